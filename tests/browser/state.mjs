@@ -1,4 +1,4 @@
-// The state page, and the preview of a resubmit.
+// The state page, and the previews of a resubmit and of a repair.
 
 import assert from "node:assert/strict";
 
@@ -56,6 +56,24 @@ export function state(world) {
     assert.equal(await page.locator("tr", { hasText: "event/preview" }).locator("pre").textContent(), "42");
     assert.equal(host.sprag("state", "get", "event/preview").stdout, "41");
     assert.equal((await host.outcome("preview", "failed", "other")).attempts, 1);
+    await close(page);
+  });
+
+  test("a repair is rehearsed up to the message that would block again", async () => {
+    const { host } = world;
+    const session = "rehearsed";
+    for (const [id, body] of Object.entries({ r1: "once", r2: "never", r3: "ok" })) {
+      await host.send("other", { id: `${session}-${id}`, session, type: "Work", body });
+    }
+    await host.outcome("rehearsed-r3", "deferred", "other");
+    const page = await tab(world.browser, host);
+    await go(page, host, `sessions?session=${session}`);
+    await page.getByRole("button", { name: `Rehearse repair of ${session}` }).click();
+    const dialog = page.getByRole("dialog");
+    await dialog.getByText("would block at rehearsed-r2; 1 parked message not reached").waitFor();
+    await dialog.locator("summary", { hasText: "rehearsed-r1" }).click();
+    await dialog.getByText("The preview succeeded").waitFor();
+    assert.equal((await host.outcome("rehearsed-r1", "failed", "other")).attempts, 1);
     await close(page);
   });
 }

@@ -134,3 +134,107 @@ fn roles_and_masks_apply() {
         assert!(String::from_utf8_lossy(&upload.as_ref().unwrap().stderr).contains("SPR0219"), "{upload:?}");
     }
 }
+
+/// Sends messages to the session `s`, and waits until the last one is parked.
+fn park(host: &Host, messages: &[(&str, Value)]) {
+    for (id, body) in messages {
+        host.send("work", &[json!({ "id": id, "session": "s", "type": "Conformance", "body": body })]);
+    }
+    host.outcome(messages.last().expect("a message").0, "deferred");
+}
+
+#[test]
+fn stubs_take_a_fix_past_an_unrecorded_request() {
+    let project = project(&CONFIG.replace("http:127.0.0.1", "http:pay.invalid"));
+    let host = project.run();
+    let charge = json!({ "steps": [{ "op": "http-json", "url": "https://pay.invalid/charge" }], "report": "tally" });
+    park(&host, &[("a", charge.clone()), ("b", charge.clone()), ("c", charge)]);
+    let stub = "[[http]]\nurl = 'https://pay.invalid/*'\nbody = { id = 'ch_1' }\n";
+    for (name, text) in [
+        ("scenario", format!("faults = []\n{stub}[[step]]\nadvance = '1s'")),
+        ("once", format!("{stub}times = 1")),
+        ("typo", format!("{stub}stauts = 200")),
+        ("empty", String::new()),
+    ] {
+        fs::write(project.path().join(name), text).unwrap();
+    }
+    for (arguments, code, text) in [
+        ("a", 1, "a at work: gets-further\n  passed the original failure"),
+        ("a", 1, "at the unrecorded request GET https://pay.invalid/charge;"),
+        ("a --stubs scenario", 0, "ch_1"),
+        ("a --stubs scenario", 0, "stubbed: GET https://pay.invalid/charge"),
+        ("--session s --stubs scenario", 0, "the session would be unblocked"),
+        ("--session s --stubs once", 1, "stopped at b, whose request needs a stub; 1 parked message not reached"),
+        ("a --stubs typo", 2, "line 4: unknown field `stauts`"),
+        ("a --stubs empty", 2, "no [[http]] table"),
+    ] {
+        let ended = replay(&project, &format!("{arguments} --component new.wasm"));
+        assert!(ended.code == Some(code) && (ended.stdout.contains(text) || ended.stderr.contains(text)), "{ended:?}");
+    }
+    assert_eq!(verdicts(&replay(&project, "a --stubs scenario --json")), json!(["still-fails"]));
+    assert_eq!(host.items("/api/audit?verb=replay-stubs").len(), 1);
+
+    let token = host.api().post("/api/tokens", "t", &json!({ "name": "ann", "role": "operator" })).unwrap().ok();
+    let operator = host.api().with_token(token["token"].as_str().unwrap());
+    for (key, path, body, status) in [
+        ("1", "/api/replay", json!({ "event": "a", "stubs": stub }), 403),
+        ("2", "/api/replay/session", json!({ "session": "s", "stubs": stub }), 403),
+        ("3", "/api/replay/session", json!({ "session": "s" }), 200),
+        ("4", "/api/replay/session/component?session=s", json!({}), 403),
+    ] {
+        assert_eq!(operator.post(path, key, &body).unwrap().status, status, "{path} {body}");
+    }
+}
+
+#[test]
+fn a_rehearsal_predicts_the_repair() {
+    let project = project(&CONFIG.replace(r#""work" } }"#, r#""work" }, inbox = { mode = "record" } }"#));
+    let host = project.run();
+    let bodies = [("a", "once"), ("b", "dead"), ("c", "ok"), ("c", "ok"), ("d", "ok"), ("e", "never"), ("f", "ok")];
+    park(&host, &bodies.map(|(id, body)| (id, json!(body))));
+    let ended = replay(&project, "--session s --json");
+    assert_eq!(verdicts(&ended), json!(["fixed", "dead-lettered", "completed", null, "completed", "failed"]));
+    let rehearsal = ended.json();
+    assert_eq!((ended.code, &rehearsal["end"], &rehearsal["remaining"]), (Some(1), &json!("blocked"), &json!(1)));
+    let effects = rehearsal["items"][4]["report"]["differences"].as_array().unwrap();
+    let log = effects.iter().find(|effect| effect["subject"] == "log/s").unwrap();
+    assert_eq!(log["after"], "a\nc\nd\n");
+    for path in ["/api/state", "/api/outbox", "/api/peek?entity=tally"] {
+        assert_eq!(host.get(path)["items"], json!([]), "{path}");
+    }
+    for (arguments, code, text) in [
+        ("--session other", 1, "no session"),
+        ("--session s --endpoint kept", 1, "no session"),
+        ("a --session s", 2, "cannot be used with"),
+    ] {
+        let ended = replay(&project, arguments);
+        assert!(ended.code == Some(code) && ended.stderr.contains(text), "{ended:?}");
+    }
+
+    project.sprag(&["resubmit", "a"]).done();
+    host.outcome("e", "failed");
+    assert_eq!(host.get("/api/state/value?endpoint=work&key=log/s")["value"], log["after"]);
+}
+
+#[test]
+fn a_rehearsal_masks_earlier_messages_and_stops_at_a_handoff() {
+    let project =
+        project(&format!("{CONFIG}mask = ['$.card']").replace("limits.time", "limits.recording = '0B', limits.time"));
+    let host = project.run();
+    let write =
+        json!({ "card": "frombody", "steps": [{ "op": "state-set", "key": "k", "value": "frombody visible" }] });
+    let read = json!({ "steps": [{ "op": "state-get", "key": "k" }], "report": "tally" });
+    let handoff = json!({ "steps": [], "end": { "as": "handoff", "reason": "later" } });
+    park(&host, &[("a", write), ("b", read.clone()), ("c", handoff), ("d", read)]);
+    let ended = replay(&project, "--session s --component new.wasm --json");
+    assert_eq!(verdicts(&ended), json!(["completed", "completed", "handoff"]));
+    assert_eq!((ended.code, &ended.json()["remaining"]), (Some(1), &json!(1)));
+    assert!(ended.json()["items"][1].to_string().contains("*** visible"), "{ended:?}");
+    assert!(!ended.stdout.contains("frombody"), "{ended:?}");
+    let audit = host.items("/api/audit?verb=replay-component");
+    assert!(audit[0]["target"].as_str().unwrap().starts_with("session s on "), "{audit:?}");
+
+    fs::copy(guest("test-http"), project.path().join("other.wasm")).unwrap();
+    let other = replay(&project, "--session s --component other.wasm");
+    assert!(other.code == Some(2) && other.stderr.contains("no message ran on the upload"), "{other:?}");
+}

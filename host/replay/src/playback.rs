@@ -1,4 +1,4 @@
-//! Serves a run's reads from a recording, and lists those that the recording lacks.
+//! Serves a run's reads from a recording or from stubs, and lists those that the recording lacks.
 
 use std::{
     collections::BTreeSet,
@@ -18,14 +18,53 @@ use sprag_core::{
     sql::{Rows, Statement, StatementError},
     time::Timestamp,
 };
-use sprag_runtime::{Environment, RunSql, StateReader, Unavailable};
+use sprag_runtime::{Environment, Handler, HandlerConfig, RunSql, StateReader, Unavailable};
 
 use crate::{
-    FixedState, HttpCall, HttpError, HttpRequest, HttpResponse, REDACTED, Recording, Scan, SqlCall, SqlStatement,
+    FixedState, HttpCall, HttpError, HttpRequest, HttpResponse, REDACTED, Recording, Redactor, Scan, SqlCall,
+    SqlStatement, stand_in, stub::Stubs,
 };
 
 /// Bounds the report of a component that reads in a loop.
 const MAX_UNRECORDED: usize = 100;
+
+/// Answers requests in addition to the recording.
+pub(crate) struct StubSource {
+    pub stubs: Stubs,
+    /// A stub also replaces a recorded response.
+    pub overrides_recording: bool,
+    pub handler: Arc<Handler>,
+}
+
+impl StubSource {
+    fn respond(&self, request: &HttpRequest) -> Option<Result<HttpResponse, HttpError>> {
+        if self.stubs.is_empty() {
+            return None;
+        }
+        self.stubs.respond(&request.method, &without_secrets(&request.url, self.handler.config()))
+    }
+}
+
+/// The URL that stubs are matched against. A pattern could otherwise guess a secret one character at a time.
+fn without_secrets(url: &str, config: &HandlerConfig) -> String {
+    let secrets = config.config.iter().flatten().filter(|(key, _)| config.secret_keys.contains(*key));
+    // A bare origin is its own stand-in, and so is each secret of an upload.
+    let secrets = secrets.filter(|(key, value)| stand_in(key, value) != **value);
+    let urls = secrets.clone().filter(|(_, value)| value.contains("://"));
+    let mut url = urls.fold(url.to_owned(), |url, (key, value)| url.replace(value.as_str(), &stand_in(key, value)));
+    Redactor::new(secrets).redact_text(&mut url);
+    url
+}
+
+/// How a run's requests were answered.
+#[derive(Default)]
+pub(crate) struct Requests {
+    pub stubbed: Vec<HttpRequest>,
+    /// The method and URL of the last request, if neither the recording nor a stub had it.
+    pub unanswered: Option<String>,
+    /// The run did not make all recorded requests.
+    pub omits_recorded: bool,
+}
 
 pub(crate) struct Playback {
     recording: Recording,
@@ -35,10 +74,12 @@ pub(crate) struct Playback {
     unused_sql: Mutex<Vec<SqlCall>>,
     unused_http: Mutex<Vec<HttpCall>>,
     unrecorded: Mutex<BTreeSet<String>>,
+    stubs: StubSource,
+    requests: Mutex<Requests>,
 }
 
 impl Playback {
-    pub(crate) fn new(mut recording: Recording) -> Arc<Self> {
+    pub(crate) fn new(mut recording: Recording, stubs: StubSource) -> Arc<Self> {
         let scanned = recording.scans.iter().flat_map(|scan| scan.entries.iter().cloned());
         let read = recording.reads.iter().filter_map(|(key, value)| Some((key.clone(), value.clone()?)));
         Arc::new(Self {
@@ -48,8 +89,15 @@ impl Playback {
             unused_sql: Mutex::new(std::mem::take(&mut recording.sql)),
             unused_http: Mutex::new(std::mem::take(&mut recording.http)),
             unrecorded: Mutex::default(),
+            stubs,
+            requests: Mutex::default(),
             recording,
         })
+    }
+
+    pub(crate) fn take_requests(&self) -> Requests {
+        let omits_recorded = !self.unused_http.lock().is_empty();
+        Requests { omits_recorded, ..std::mem::take(&mut *self.requests.lock()) }
     }
 
     pub(crate) fn take_unrecorded(&self) -> Vec<String> {
@@ -155,7 +203,17 @@ impl Environment for Playback {
         let mut unused = self.unused_http.lock();
         let has_target = |call: &HttpCall| call.request.method == *method && is_same_url(&call.request.url, url);
         let exact = unused.iter().position(|call| has_target(call) && call.request.body == *body);
-        match exact.or_else(|| unused.iter().position(has_target)).map(|index| unused.remove(index)) {
+        let recorded = exact.or_else(|| unused.iter().position(has_target)).map(|index| unused.remove(index));
+        let mut requests = self.requests.lock();
+        requests.unanswered = None;
+        let has_response = recorded.as_ref().is_some_and(|call| call.response.is_some());
+        if (self.stubs.overrides_recording || !has_response)
+            && let Some(response) = self.stubs.respond(request)
+        {
+            requests.stubbed.push(request.clone());
+            return response;
+        }
+        match recorded {
             Some(HttpCall { response: Some(response), is_complete, .. }) => {
                 if !is_complete {
                     self.report(format!("HTTP response body of {method} {url} (assumed empty)"));
@@ -163,6 +221,8 @@ impl Environment for Playback {
                 response
             }
             _ => {
+                // The recorded run may have failed while it waited for this very response.
+                requests.unanswered = recorded.is_none().then(|| format!("{method} {url}"));
                 self.report(format!("HTTP {method} {url} (not sent)"));
                 Err(HttpError::Unavailable)
             }

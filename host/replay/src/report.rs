@@ -7,8 +7,10 @@ use sprag_core::{format::Decoded, message::Message};
 use sprag_runtime::{Destinations, RunInput, RunSql, StateReader, Trace};
 
 use crate::{
-    Data, Difference, Effects, LogLine, NotHandled, Recording, Redactor, Run, RunResult, Sandbox, Status, diff,
-    playback::Playback,
+    Data, Difference, Effects, HttpRequest, LogLine, NotHandled, Recording, Redactor, Run, RunResult, Sandbox,
+    StateChange, Status, diff,
+    playback::{Playback, StubSource},
+    stub::Stubs,
 };
 
 pub struct Replay {
@@ -27,6 +29,10 @@ pub enum Verdict {
     Changed,
     Fixed,
     StillFails,
+    /// Made all recorded requests without the recorded failure, and then failed at an unrecorded one.
+    GetsFurther,
+    /// Failed at an unrecorded request without having made all recorded ones, so the failure may still lie ahead.
+    Diverges,
     Broken,
 }
 
@@ -37,6 +43,8 @@ impl Verdict {
             Self::Changed => "changed",
             Self::Fixed => "fixed",
             Self::StillFails => "still-fails",
+            Self::GetsFurther => "gets-further",
+            Self::Diverges => "diverges",
             Self::Broken => "broken",
         }
     }
@@ -53,6 +61,10 @@ pub struct Report {
     pub differences: Vec<Difference>,
     /// The reads that the recording lacks, each with what the run got instead.
     pub unrecorded: Vec<String>,
+    /// The method and URL of the unrecorded request at which the new run failed.
+    pub stopped_at: Option<String>,
+    /// The method and URL of each request that a stub answered.
+    pub stubbed: Vec<String>,
     pub truncated: bool,
     pub logs: Vec<LogLine>,
     /// Of the recorded run and of the new one.
@@ -64,10 +76,23 @@ pub struct Report {
 
 impl Sandbox {
     pub async fn replay(&self, replay: Replay) -> Result<Report, NotHandled> {
+        Ok(self.replay_with_stubs(replay, Stubs::default()).await?.0)
+    }
+
+    /// Stubs answer the requests that the recording lacks. A replay on the current state asks what would happen now,
+    /// so there they also replace recorded responses.
+    ///
+    /// Also returns the run's state writes, for the next message of a rehearsal. Never show them: they are not redacted.
+    pub async fn replay_with_stubs(
+        &self,
+        replay: Replay,
+        stubs: Stubs,
+    ) -> Result<(Report, Vec<StateChange>), NotHandled> {
         let Replay { recording: mut before, message, decoded, destinations, current_state } = replay;
+        let stubs = StubSource { stubs, overrides_recording: current_state.is_some(), handler: self.handler.clone() };
         let redactor = Redactor::for_handler(self.handler.config());
         let inexact = redactor.restore(&mut before);
-        let playback = Playback::new(before.clone());
+        let playback = Playback::new(before.clone(), stubs);
         let context = before.context.clone();
         let input = RunInput {
             endpoint: context.endpoint,
@@ -98,16 +123,31 @@ impl Sandbox {
             run.for_each_data(&mut |data| documents.push(data.clone()));
         }
         let mut unrecorded = playback.take_unrecorded();
+        let (writes, requests) = (after.writes.clone(), playback.take_requests());
+        let mut stubbed: Vec<_> = requests.stubbed.iter().map(|it| format!("{} {}", it.method, it.url)).collect();
+        let mut unanswered = requests.unanswered;
+        let was_stubbed = |request: &HttpRequest| {
+            requests
+                .stubbed
+                .iter()
+                .any(|it| (&it.method, &it.url, &it.body) == (&request.method, &request.url, &request.body))
+        };
+        let is_stubbed: Vec<bool> = after.http.iter().map(|call| was_stubbed(&call.request)).collect();
         let mut texts: Vec<_> = logs.iter_mut().map(|line| &mut line.text).chain(&mut unrecorded).collect();
+        texts.extend(stubbed.iter_mut().chain(&mut unanswered));
         redactor.redact(&mut after, &mut texts);
         redactor.redact(&mut before, &mut []);
-        unrecorded.extend(changed_requests(&before, &mut after));
+        unrecorded.extend(changed_requests(&before, &mut after, &is_stubbed));
         unrecorded.extend(inexact);
         unrecorded.extend(substituted.iter().map(|key| format!("config {key} (an upload gets a placeholder)")));
         if self.uses_files {
             unrecorded.push("files in the handler's folders".to_owned());
         }
-        Ok(Report::new([before, after], unrecorded, logs, documents))
+        let mut report = Report { stubbed, ..Report::new([before, after], unrecorded, logs, documents) };
+        if let Some(request) = unanswered {
+            report.stop_at(request, requests.omits_recorded);
+        }
+        Ok((report, writes))
     }
 }
 
@@ -122,9 +162,10 @@ fn unhandled(mut recording: Recording, error: &NotHandled) -> Run {
 
 /// Lists requests that got the response to a different request for the same URL. Comparing them after redaction keeps
 /// credentials from counting as a change.
-fn changed_requests(before: &Recording, after: &mut Recording) -> Vec<String> {
+fn changed_requests(before: &Recording, after: &mut Recording, is_stubbed: &[bool]) -> Vec<String> {
     let mut changed = Vec::new();
-    for request in after.http.iter_mut().map(|call| &mut call.request) {
+    for (call, _) in after.http.iter_mut().zip(is_stubbed).filter(|(_, is_stubbed)| !**is_stubbed) {
+        let request = &mut call.request;
         let recorded: Vec<_> = before
             .http
             .iter()
@@ -157,6 +198,39 @@ impl Report {
             (false, false) => Verdict::Changed,
         };
         let conclusive = unrecorded.is_empty() && !truncated;
-        Self { verdict, conclusive, before, after, differences, unrecorded, truncated, logs, effects, documents }
+        Self {
+            verdict,
+            conclusive,
+            before,
+            after,
+            differences,
+            unrecorded,
+            stopped_at: None,
+            stubbed: Vec::new(),
+            truncated,
+            logs,
+            effects,
+            documents,
+        }
     }
+
+    /// Blames the new run's failure on its last request, which got no answer. A handler that ignores that error and
+    /// then fails as before still fails.
+    fn stop_at(&mut self, request: String, omits_recorded: bool) {
+        if !self.after.status.is_failure() || is_same_failure(&self.before, &self.after) {
+            return;
+        }
+        self.stopped_at = Some(request);
+        if self.verdict == Verdict::StillFails {
+            // A truncated recording may have lost the request at which the recorded run failed.
+            self.verdict = if omits_recorded || self.truncated { Verdict::Diverges } else { Verdict::GetsFurther };
+        }
+    }
+}
+
+/// Ignores stack traces and numbers, because any edit moves the line numbers in them.
+fn is_same_failure(before: &RunResult, after: &RunResult) -> bool {
+    let summary =
+        |run: &RunResult| run.detail.lines().next().unwrap_or_default().replace(|c: char| c.is_ascii_digit(), "");
+    before.status == after.status && summary(before) == summary(after)
 }

@@ -81,6 +81,28 @@ pub enum DecodeError {
 }
 
 impl Recording {
+    /// A recording without inputs or effects, for replaying a message that has not run.
+    pub fn empty(handler: HandlerName, context: RunContext) -> Self {
+        Self {
+            version: VERSION,
+            handler,
+            digest: String::new(),
+            context,
+            result: RunResult::default(),
+            truncated: false,
+            seed: None,
+            wall_clock: Vec::new(),
+            monotonic_clock: Vec::new(),
+            reads: Vec::new(),
+            scans: Vec::new(),
+            sql: Vec::new(),
+            http: Vec::new(),
+            writes: Vec::new(),
+            published: Vec::new(),
+            fingerprints: BTreeMap::new(),
+        }
+    }
+
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         #[derive(Deserialize)]
         struct Header {

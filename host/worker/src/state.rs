@@ -40,19 +40,24 @@ const UNCOMMITTED: Version = Version(-1);
 
 /// Makes the runs of a batch one transaction: each sees its predecessors' writes, and the commit validates every read
 /// that reached the store.
-pub(crate) struct Overlay {
+pub struct Overlay {
     store: Arc<dyn StateReader>,
     reads: Mutex<Vec<StateRead>>,
     writes: Mutex<BTreeMap<String, StateWrite>>,
 }
 
 impl Overlay {
-    pub(crate) fn new(store: Arc<dyn StateReader>) -> Self {
+    pub fn new(store: Arc<dyn StateReader>) -> Self {
         Self { store, reads: Mutex::default(), writes: Mutex::default() }
     }
 
-    pub(crate) fn write(&self, writes: Vec<StateWrite>) {
+    pub fn write(&self, writes: Vec<StateWrite>) {
         self.writes.lock().extend(writes.into_iter().map(|write| (write.key.clone(), write)));
+    }
+
+    /// Bounds the memory of an overlay that is never committed.
+    pub fn discard_reads(&self) {
+        self.reads.lock().clear();
     }
 
     /// Adds reads that went to the store directly.

@@ -5,9 +5,12 @@ use bytes::Bytes;
 use clap::Args;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use sprag_core::ids::{EndpointName, EventId, EventType};
+use sprag_core::ids::{EndpointName, EventId, EventType, SessionId};
 
 use crate::{Caller, Result, args::parse_id, view::Listing};
+
+/// The largest text of HTTP stubs, in bytes.
+pub const MAX_STUBS: usize = 1 << 20;
 
 #[async_trait]
 pub trait Replays {
@@ -18,6 +21,9 @@ pub trait Replays {
         component: Option<Bytes>,
         caller: &Caller,
     ) -> Result<Listing<EventReplay>>;
+    /// Runs a session's failed message and then its parked ones, each on the uncommitted writes of those before it.
+    async fn rehearse(&self, request: RehearsalRequest, component: Option<Bytes>, caller: &Caller)
+    -> Result<Rehearsal>;
 }
 
 /// One event, or the most recently changed events that match the filters.
@@ -42,11 +48,60 @@ pub struct ReplayRequest {
     #[serde(default)]
     #[arg(long)]
     pub current_state: bool,
+    /// TOML with the `[[http]]` stubs of a scenario. Requires the owner role.
+    #[arg(skip)]
+    pub stubs: Option<String>,
+    /// For an upload: this many bytes at the end of the body are `stubs`.
+    #[arg(skip)]
+    pub stubs_size: Option<usize>,
     #[arg(skip)]
     pub after: Option<String>,
     #[schemars(range(min = 1, max = 1_000))]
     #[arg(skip)]
     pub limit: Option<u32>,
+}
+
+/// The session whose repair is rehearsed.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RehearsalRequest {
+    pub session: SessionId,
+    /// Needed if the session waits at several endpoints.
+    pub endpoint: Option<EndpointName>,
+    /// TOML with the `[[http]]` stubs of a scenario. Requires the owner role.
+    pub stubs: Option<String>,
+    /// For an upload: this many bytes at the end of the body are `stubs`.
+    pub stubs_size: Option<usize>,
+}
+
+/// What resubmitting a session's failed message would lead to.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Rehearsal {
+    pub endpoint: EndpointName,
+    pub session: SessionId,
+    /// In processing order. The verdict of a message without a recording is its result, or `needs-stub`.
+    pub items: Vec<EventReplay>,
+    pub end: RehearsalEnd,
+    /// Parked messages that the rehearsal did not reach.
+    pub remaining: u64,
+    /// Messages that have arrived but are not parked yet. They are not rehearsed.
+    pub queued: u64,
+    /// The end and these counts in words.
+    pub summary: String,
+}
+
+/// Why a rehearsal ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum RehearsalEnd {
+    /// No parked message is left.
+    Drained,
+    /// The last item would block the session.
+    Blocked,
+    /// The last item failed at a request that has neither a recorded response nor a stub.
+    NeedsStub,
+    /// The reports and state writes reached their size limit.
+    SizeLimit,
 }
 
 /// The replay of one event's last recorded attempt.
@@ -64,7 +119,7 @@ pub struct EventReplay {
 /// How a replay differs from the recorded attempt. Texts are masked; a shortened one ends with its full size.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ReplayReport {
-    /// `unchanged`, `changed`, `fixed`, `still-fails` or `broken`.
+    /// `unchanged`, `changed`, `fixed`, `still-fails`, `gets-further`, `diverges` or `broken`.
     pub verdict: String,
     /// Whether the replayed run failed.
     pub fails: bool,
@@ -81,6 +136,11 @@ pub struct ReplayReport {
     pub differences: Vec<EffectDifference>,
     /// Reads that the recording has no result for.
     pub unrecorded: Vec<String>,
+    /// The method and URL of the unrecorded request at which the replay failed.
+    pub stopped_at: Option<String>,
+    /// The method and URL of each request that a stub answered.
+    #[serde(default)]
+    pub stubbed: Vec<String>,
     /// The recording reached its size limit.
     pub truncated: bool,
     pub log: String,

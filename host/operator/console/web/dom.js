@@ -91,7 +91,7 @@ const TONES = {
   failed: "bad", "dead-lettered": "bad", dead_lettered: "bad", session_blocked: "bad", conflict: "bad", refused: "bad", missing: "bad", stopped: "bad", failure: "bad", unreadable: "bad",
   deferred: "warn", parked: "warn", paused: "warn", open: "warn", "circuit-open": "warn", unknown: "warn", "not-found": "warn", found: "good", missed: "warn", circuit_changed: "warn", put_back: "warn", loading: "warn",
   live: "good", current: "good", shadow: "info", canary: "info", switching: "warn", withdrawn: "bad",
-  fixed: "good", "still-fails": "bad", broken: "bad",
+  fixed: "good", "still-fails": "bad", "gets-further": "warn", diverges: "warn", "needs-stub": "warn", broken: "bad",
   handoff: "info", "handed-off": "info", retrying: "info", pending: "info", retry: "info", "in-progress": "info",
 };
 export const badge = (word) => (word ? h("span", { class: `badge ${TONES[word] ?? "plain"}` }, word) : text(null));

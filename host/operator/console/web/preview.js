@@ -1,7 +1,8 @@
-// Previews a resubmission by replaying the event on the deployed version and the current state.
+// Previews a resubmission by replaying the event, or its whole session, on the deployed version and the current state.
 
-import { operator } from "./actions.js";
+import { failed, operator } from "./actions.js";
 import { post } from "./api.js";
+import { show } from "./dialog.js";
 import { badge, button, code, digest, empty, facts, h, problem, text } from "./dom.js";
 import { indentJson } from "./json.js";
 import { table } from "./table.js";
@@ -9,8 +10,10 @@ import { table } from "./table.js";
 /** @typedef {{area: string, subject: string, before: string | null, after: string | null}} Difference */
 /**
  * @typedef {{verdict: string, fails: boolean, conclusive: boolean, truncated: boolean, before: string, after: string,
- *   recorded_digest: string, digest: string, differences: Difference[], unrecorded: string[], log: string}} Report
+ *   recorded_digest: string, digest: string, differences: Difference[], unrecorded: string[], log: string,
+ *   stopped_at: string | null}} Report
  */
+/** @typedef {{event_id: string, event_type: string, report: Report | null, why_not: string | null}} EventReplay */
 
 /** @param {string | null} value */
 const block = (value) => (value === null ? text(null) : h("pre", { tabindex: "0" }, indentJson(value)));
@@ -23,14 +26,21 @@ const COLUMNS = [
 ];
 
 /** @param {Report} report */
+function conclusion({ verdict, fails, stopped_at: request }) {
+  if (!request) return fails ? "The preview failed." : "The preview succeeded.";
+  const progress = verdict === "gets-further" ? "passed the original failure, then stopped" : "stopped";
+  return `The preview ${progress} at the unrecorded request ${request}.`;
+}
+
+/** @param {Report} report */
 function render(report) {
   const gaps = [...report.unrecorded, ...(report.truncated ? ["inputs beyond the recording's size limit"] : [])];
   return h(
     "div",
     { class: "stack" },
-    h("p", { class: "what" }, badge(report.verdict), report.fails ? " The preview failed." : " The preview succeeded."),
+    h("p", { class: "what" }, badge(report.verdict), " ", conclusion(report)),
     facts([
-      [["Recorded on ", digest(report.recorded_digest)], report.before],
+      [report.recorded_digest ? ["Recorded on ", digest(report.recorded_digest)] : "Now", report.before],
       [["Preview on ", digest(report.digest)], report.after],
     ]),
     gaps.length > 0 &&
@@ -67,4 +77,48 @@ export function preview({ event_id: event, endpoint }) {
     h("div", { class: "tools" }, start, h("p", { class: "hint" }, about)),
     result,
   );
+}
+
+/** @param {EventReplay} replay */
+function step({ event_id: event, event_type: type, report, why_not: whyNot }) {
+  const caveat = report && !report.conclusive && " (inconclusive)";
+  const title = h("summary", {}, code(event), ` ${type} `, badge(report?.verdict ?? "not run"), caveat);
+  const details = h("details", {}, title);
+  // A session can have thousands of messages, so a report is drawn when it is opened.
+  details.addEventListener("toggle", () => details.append(report ? render(report) : h("p", {}, whyNot)), {
+    once: true,
+  });
+  return details;
+}
+
+/** @param {{session: string, endpoint: string}} line */
+export function rehearseButton({ session, endpoint }) {
+  const run = async () => {
+    start.disabled = true;
+    try {
+      const { items, end, summary } = await post("replay/session", { session, endpoint });
+      const isCertain = items.every((/** @type {EventReplay} */ { report }) => report?.conclusive ?? true);
+      const about =
+        "The deployed version ran the failed message and then the parked ones on a private copy of the state. " +
+        "Nothing was committed or sent. Only the failed message has recorded SQL and HTTP results: " +
+        "other statements return no rows, and other requests fail.";
+      show(
+        `Rehearsal of the session ${session}`,
+        h(
+          "div",
+          { class: "stack rehearsal" },
+          h("p", { class: "what" }, badge(end), ` Result: ${summary}.`),
+          !isCertain && h("p", { class: "standing warn" }, "Some inputs were not recorded, so the repair may differ."),
+          items.map(step),
+          h("p", { class: "hint" }, about),
+        ),
+      );
+    } catch (error) {
+      failed(error);
+    } finally {
+      start.disabled = false;
+    }
+  };
+  const start = button("Rehearse repair", run, { ...operator(), "aria-label": `Rehearse repair of ${session}` });
+  return start;
 }

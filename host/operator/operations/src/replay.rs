@@ -1,6 +1,8 @@
 //! Selects recorded attempts and replays them, one at a time, on the deployed or an uploaded component.
 
-mod view;
+mod parked;
+mod rehearsal;
+pub(crate) mod view;
 
 use std::{
     collections::{HashMap, hash_map::Entry},
@@ -12,17 +14,17 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use sprag_api::{
     Caller, Error, EventFilter, Events as _, Page, Replays, Result,
-    replay::{EventReplay, ReplayReport, ReplayRequest},
+    replay::{EventReplay, MAX_STUBS, Rehearsal, RehearsalRequest, ReplayReport, ReplayRequest},
     view::{Event, Listing},
 };
 use sprag_core::{
     format,
-    ids::{Digest, HandlerName},
+    ids::{Digest, EndpointName, EventId, HandlerName},
     outcome::Outcome,
 };
-use sprag_replay::{Recording, Replay, Sandbox};
-use sprag_runtime::LoadError;
-use sprag_worker::state::StoreState;
+use sprag_replay::{Recording, Replay, Sandbox, stub::Stubs};
+use sprag_runtime::{Handler, LoadError};
+use sprag_worker::{EndpointConfig, state::StoreState};
 use tokio::time::Instant;
 
 use crate::{Host, convert, listings};
@@ -41,14 +43,11 @@ impl Replays for Host {
         caller: &Caller,
     ) -> Result<Listing<EventReplay>> {
         let (request, limit) = (&request, request.limit.unwrap_or(Page::DEFAULT));
+        let stubs = parse_stubs(request.stubs.as_deref())?;
         let mut selected = select(self, request, request.after.clone(), limit).await?;
-        if let Some(component) = &component {
-            // The component reads unmasked data, so it does not run without an audit entry.
-            let scope = request.event.as_deref().or(request.group.as_deref()).unwrap_or("recent events");
-            let target = format!("{scope} on {}", Digest::of(component));
-            self.audit(request.endpoint.as_ref(), caller, "replay-component", target).await?;
-        }
-        let mut replayer = Replayer { host: self, request, component, sandboxes: HashMap::new() };
+        let scope = request.event.as_deref().or(request.group.as_deref()).unwrap_or("recent events");
+        audit(self, request.endpoint.as_ref(), caller, scope, component.as_ref(), request.stubs.is_some()).await?;
+        let mut replayer = Replayer { host: self, request, component, stubs, sandboxes: HashMap::new() };
         let (mut items, mut bytes, started) = (Vec::new(), 0, Instant::now());
         loop {
             for event in selected.items {
@@ -76,6 +75,55 @@ impl Replays for Host {
         }
         Ok(Listing { items, next: selected.next })
     }
+
+    async fn rehearse(
+        &self,
+        request: RehearsalRequest,
+        component: Option<Bytes>,
+        caller: &Caller,
+    ) -> Result<Rehearsal> {
+        rehearsal::rehearse(self, request, component, caller).await
+    }
+}
+
+fn parse_stubs(text: Option<&str>) -> Result<Stubs> {
+    let Some(text) = text else { return Ok(Stubs::default()) };
+    if text.len() > MAX_STUBS {
+        return Err(Error::Invalid(format!("the stubs exceed the limit of {} MiB", MAX_STUBS >> 20)));
+    }
+    Stubs::parse(text).map_err(|cause| Error::Invalid(format!("invalid stubs: {cause}")))
+}
+
+/// A component reads unmasked data, and a stub's pattern can test for it, so neither runs without an audit entry.
+async fn audit(
+    host: &Host,
+    endpoint: Option<&EndpointName>,
+    caller: &Caller,
+    scope: &str,
+    component: Option<&Bytes>,
+    has_stubs: bool,
+) -> Result<()> {
+    match component {
+        Some(bytes) => {
+            host.audit(endpoint, caller, "replay-component", format!("{scope} on {}", Digest::of(bytes))).await
+        }
+        None if has_stubs => host.audit(endpoint, caller, "replay-stubs", scope.to_owned()).await,
+        None => Ok(()),
+    }
+}
+
+/// The recording of the event's last attempt, if it has one. `attempts` is the number of that attempt.
+async fn recording(endpoint: &EndpointConfig, id: &EventId, attempts: u32) -> Result<Option<Recording>> {
+    let (store, name) = (&endpoint.records, &endpoint.name);
+    let Some(bytes) = store.recording(name, id).await? else { return Ok(None) };
+    let recording = Recording::decode(&bytes).map_err(|error| Error::Conflict(error.to_string()))?;
+    let is_of_other_body = recording.context.attempt < attempts && store.original_message(name, id).await?.is_some();
+    Ok((!is_of_other_body).then_some(recording))
+}
+
+fn deployed(host: &Host, name: &HandlerName) -> Result<Arc<Handler>> {
+    let missing = || Error::NotFound(format!("handler {name} is not loaded; see `sprag handlers`"));
+    host.config.listing.deployed(name).ok_or_else(missing)
 }
 
 async fn select(host: &Host, request: &ReplayRequest, after: Option<String>, limit: u32) -> Result<Listing<Event>> {
@@ -100,6 +148,7 @@ struct Replayer<'a> {
     host: &'a Host,
     request: &'a ReplayRequest,
     component: Option<Bytes>,
+    stubs: Stubs,
     /// One per handler, because grants, limits and configuration differ.
     sandboxes: HashMap<HandlerName, std::result::Result<Sandbox, LoadError>>,
 }
@@ -109,25 +158,20 @@ impl Replayer<'_> {
     async fn run(&mut self, event: &Event) -> Result<ReplayReport> {
         let endpoint = self.host.endpoint(&event.endpoint)?;
         let (store, name, id) = (&endpoint.records, &endpoint.name, &event.event_id);
-        let (Some(recording), Some(message)) = (store.recording(name, id).await?, store.kept_message(name, id).await?)
-        else {
+        let recorded = recording(endpoint, id, event.attempts).await?;
+        let (Some(recording), Some(message)) = (recorded, store.kept_message(name, id).await?) else {
             let advice = match event.outcome {
                 Outcome::Failed | Outcome::DeadLettered => "a resubmit that fails again is recorded",
                 Outcome::Completed | Outcome::Skipped | Outcome::Handoff => "see `keep_bodies` and `retention.bodies`",
                 Outcome::Pending | Outcome::Deferred | Outcome::Unsupported => "no handler has finished it",
             };
-            return Err(Error::NotFound(format!("the event has no recording; {advice}")));
+            return Err(Error::NotFound(format!("the event has no recording of its current message; {advice}")));
         };
-        let recording = Recording::decode(&recording).map_err(|error| Error::Conflict(error.to_string()))?;
-        if recording.context.attempt < event.attempts && store.original_message(name, id).await?.is_some() {
-            return Err(Error::Conflict("the message was edited, and its last attempt has no recording".to_owned()));
-        }
         let (handler, recorded_digest) = (&recording.handler, recording.digest.clone());
         let sandbox = match self.sandboxes.entry(handler.clone()) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => {
-                let missing = || Error::NotFound(format!("handler {handler} is not loaded; see `sprag handlers`"));
-                let deployed = self.host.config.listing.deployed(handler).ok_or_else(missing)?;
+                let deployed = deployed(self.host, handler)?;
                 entry.insert(match &self.component {
                     Some(bytes) => Sandbox::load(&deployed, bytes.to_vec()).await,
                     None => Sandbox::new(&deployed),
@@ -143,7 +187,8 @@ impl Replayer<'_> {
             destinations: Arc::clone(&endpoint.destinations),
             current_state: self.request.current_state.then(|| Arc::new(StoreState(Arc::clone(&store.it))) as _),
         };
-        let report = sandbox.replay(replay).await.map_err(|error| Error::Conflict(error.to_string()))?;
+        let replayed = sandbox.replay_with_stubs(replay, self.stubs.fork()).await;
+        let (report, _) = replayed.map_err(|error| Error::Conflict(error.to_string()))?;
         let mask = view::ReportMask::new(&self.host.config.masks, &endpoint.formats, &message, &report);
         Ok(mask.apply(&report, recorded_digest, sandbox.digest()))
     }

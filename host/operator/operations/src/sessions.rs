@@ -234,12 +234,12 @@ async fn line(endpoint: &EndpointConfig, info: SessionInfo) -> Result<view::Sess
     })
 }
 
-fn is_unreadable(line: &view::SessionLine) -> bool {
+pub(crate) fn is_unreadable(line: &view::SessionLine) -> bool {
     line.blocked_by.as_ref().is_some_and(|block| block.kind == UNREADABLE)
 }
 
 /// A session as it is at each endpoint that has it, with how many messages are queued in it.
-async fn everywhere<'h>(
+pub(crate) async fn everywhere<'h>(
     host: &'h Host,
     session: &SessionId,
     endpoint: Option<&EndpointName>,
@@ -256,7 +256,7 @@ async fn everywhere<'h>(
     Ok(found)
 }
 
-fn ambiguous(session: &SessionId, found: &[(&EndpointConfig, view::SessionLine, u64)]) -> Error {
+pub(crate) fn ambiguous(session: &SessionId, found: &[(&EndpointConfig, view::SessionLine, u64)]) -> Error {
     let choices = found.iter().map(|(endpoint, ..)| endpoint.name.to_string()).collect();
     Error::Ambiguous { id: session.to_string(), choices }
 }

@@ -98,6 +98,11 @@ impl Redactor {
         recording.fingerprints = self.fingerprints_of_inputs(recording);
     }
 
+    /// Replaces the configuration values in a text.
+    pub fn redact_text(&self, text: &mut String) {
+        visit_text(text, &mut |data| self.replacer.apply(data));
+    }
+
     fn fingerprints_of_inputs(&self, recording: &mut Recording) -> BTreeMap<String, u64> {
         let mut used = BTreeMap::new();
         let mut visit = |data: &mut Data| {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use serde_json::json;
 use sprag_core::sql::{Rows, Statement, StatementError, Value};
-use sprag_replay::{DecodeError, Recording, Replay, Report, Sandbox, Verdict, stand_in};
+use sprag_replay::{DecodeError, Recording, Replay, Report, Sandbox, Verdict, stand_in, stub::Stubs};
 use sprag_runtime::{Folder, Handler, HandlerConfig, Isolation, Limits, RunInput, RunSql, Runtime, RuntimeConfig};
 
 use crate::{
@@ -189,6 +189,66 @@ async fn http_replays_without_a_request() {
     let report = replay(&handler, &record(&handler, input(&large)).await, &large).await;
     assert!(report.truncated && report.unrecorded[0].starts_with("HTTP response body of"), "{:?}", report.unrecorded);
     assert_eq!(server.got().len(), 5);
+}
+
+#[tokio::test]
+async fn a_failure_at_an_unrecorded_request_is_told_from_the_recorded_failure() {
+    let server = Server::start().await;
+    let handler = http::handler(&[server.grant("127.0.0.1")]);
+    let (new, busy) = (server.url("/text"), server.url("/busy"));
+    for (recorded, replayed, verdict, stopped_at) in [
+        ("unknown".to_owned(), format!("get {new}"), Verdict::GetsFurther, Some(format!("GET {new}"))),
+        (format!("success {busy}"), format!("get {new}"), Verdict::Diverges, Some(format!("GET {new}"))),
+        (format!("success {busy}"), format!("success {busy}"), Verdict::StillFails, None),
+        (format!("get {busy}"), format!("get {new}"), Verdict::Broken, Some(format!("GET {new}"))),
+    ] {
+        let report = replay(&handler, &record(&handler, input(&recorded)).await, &replayed).await;
+        assert_eq!((report.verdict, report.stopped_at), (verdict, stopped_at), "{recorded}, {replayed}");
+    }
+
+    // The recorded failure is the one that the missing response causes, apart from its numbers.
+    let (recording, body) = (record(&handler, input("unknown")).await, format!("get {new}"));
+    let mut same = request(&recording, &body);
+    same.recording.result = replay(&handler, &recording, &body).await.after;
+    same.recording.result.detail += "12\n  at another line";
+    assert_eq!(Sandbox::new(&handler).unwrap().replay(same).await.unwrap().verdict, Verdict::StillFails);
+}
+
+#[tokio::test]
+async fn stubs_replace_a_recorded_response_only_on_the_current_state() {
+    let server = Server::start().await;
+    let handler = http::handler(&[server.grant("127.0.0.1")]);
+    let post = |path, body| format!("post {} {body}", server.url(path));
+    let (recording, sandbox) = (record(&handler, input(&post("/busy", "1"))).await, Sandbox::new(&handler).unwrap());
+    let stubs = Stubs::parse("[[http]]\nurl = '*'\nbody = 'stub'").unwrap();
+    for (body, is_current, is_stubbed) in
+        [(post("/busy", "1"), false, false), (post("/text", "1"), false, true), (post("/busy", "2"), true, true)]
+    {
+        let replay = Replay { current_state: is_current.then(|| Map::of(&[]) as _), ..request(&recording, &body) };
+        let (report, _) = sandbox.replay_with_stubs(replay, stubs.fork()).await.unwrap();
+        assert_eq!((report.after.detail == "200 stub", report.stubbed.len() == 1), (is_stubbed, is_stubbed), "{body}");
+        assert!(report.conclusive, "{report:?}");
+    }
+    assert_eq!(server.got().len(), 1);
+}
+
+#[tokio::test]
+async fn a_stub_cannot_test_for_a_secret_in_a_url() {
+    let secrets = [("key", "topsecret"), ("hook", "http://pay.invalid/hooks/hidden")];
+    let settings = HandlerConfig {
+        config: Some(secrets.map(|(key, value)| (key.to_owned(), value.to_owned())).into()),
+        secret_keys: ["key".into(), "hook".into()].into(),
+        ..http::with(&["http:pay.invalid:80".into()], Limits { time: HOUR, ..Limits::default() })
+    };
+    let handler = load(&runtime(), "http", settings);
+    let (recording, sandbox) = (record(&handler, input("unknown")).await, Sandbox::new(&handler).unwrap());
+    for (pattern, matches) in [("*tops*", false), ("*hid*", false), ("http://pay.invalid/*?k=*", true)] {
+        let stubs = Stubs::parse(&format!("[[http]]\nurl = '{pattern}'")).unwrap();
+        let replay = request(&recording, "get http://pay.invalid/hooks/hidden?k=topsecret");
+        let (report, _) = sandbox.replay_with_stubs(replay, stubs).await.unwrap();
+        assert_eq!(report.stubbed.len(), usize::from(matches), "{pattern}: {report:?}");
+        assert!(!format!("{:?} {:?}", report.stubbed, report.stopped_at).contains("topsecret"));
+    }
 }
 
 #[tokio::test]

@@ -1,9 +1,11 @@
-//! Routes that replay recorded attempts.
+//! Routes that replay recorded attempts and rehearse repairs.
 
 use axum::{Extension, Json, extract::Request, http::Method};
-use serde_json::json;
+use bytes::Bytes;
+use schemars::SchemaGenerator;
+use serde_json::{Value, json};
 use sprag_api::{
-    replay::{EventReplay, ReplayRequest},
+    replay::{EventReplay, MAX_STUBS, Rehearsal, RehearsalRequest, ReplayRequest},
     view::Listing,
 };
 
@@ -17,6 +19,7 @@ use crate::{
 };
 
 type Replays = Result<(Extension<Unkept>, Json<Listing<EventReplay>>), Problem>;
+type Rehearsed = Result<(Extension<Unkept>, Json<Rehearsal>), Problem>;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -25,11 +28,41 @@ pub(super) fn routes() -> Vec<Route> {
         // An uploaded component reads unmasked data and can re-encode it, so no mask can restrict its author.
         route(Method::POST, "/replay/component", Role::Owner, uploaded)
             .doc("replayOnComponent", "Replay recorded attempts on an uploaded component, committing nothing")
-            .body(|_| {
-                let schema = json!({ "type": "string", "format": "binary" });
-                json!({ "required": true, "content": { "application/octet-stream": { "schema": schema } } })
-            }),
+            .body(binary_body),
+        route(Method::POST, "/replay/session", Role::Operator, rehearse_deployed)
+            .doc("rehearseSession", "Rehearse the repair of a session on the deployed version, committing nothing"),
+        route(Method::POST, "/replay/session/component", Role::Owner, rehearse_uploaded)
+            .doc("rehearseOnComponent", "Rehearse the repair of a session on an uploaded component, committing nothing")
+            .body(binary_body),
     ]
+}
+
+fn binary_body(_: &mut SchemaGenerator) -> Value {
+    let schema = json!({ "type": "string", "format": "binary" });
+    json!({ "required": true, "content": { "application/octet-stream": { "schema": schema } } })
+}
+
+/// Checks the stubs of a request without an upload. Whether a stub's pattern matches reveals masked values in a URL.
+fn admit_stubs(stubs: Option<&str>, stubs_size: Option<usize>, access: &Access) -> Result<(), Problem> {
+    if stubs_size.is_some() {
+        return Err(Problem::new(BAD_REQUEST, "`stubs_size` applies only to an upload; use `stubs`"));
+    }
+    stubs.map_or(Ok(()), |_| access.needs(Role::Owner))
+}
+
+/// Returns the component, and moves the `stubs_size` bytes that follow it to `stubs`.
+async fn read_upload(upload: Request, stubs: &mut Option<String>, stubs_size: Option<usize>) -> Result<Bytes, Problem> {
+    let invalid = |detail: &str| Problem::new(BAD_REQUEST, detail.to_owned());
+    let (parts, content) = upload.into_parts();
+    let limit = MAX_COMPONENT + stubs_size.unwrap_or(0).min(MAX_STUBS);
+    let mut body = crate::body::read(&parts.headers, content, limit).await?;
+    let Some(size) = stubs_size else { return Ok(body) };
+    let start = body.len().checked_sub(size).ok_or_else(|| invalid("`stubs_size` exceeds the size of the body"))?;
+    let text = String::from_utf8(body.split_off(start).into()).map_err(|_| invalid("the stubs are not UTF-8"))?;
+    match stubs.replace(text) {
+        Some(_) => Err(invalid("`stubs` cannot be combined with `stubs_size`")),
+        None => Ok(body),
+    }
 }
 
 /// Validates a request and restricts it to the token's endpoint.
@@ -44,14 +77,30 @@ fn admit(request: ReplayRequest, access: &Access) -> Result<ReplayRequest, Probl
 }
 
 async fn deployed(context: Context, Input(request): Input<ReplayRequest>) -> Replays {
+    admit_stubs(request.stubs.as_deref(), request.stubs_size, &context.access)?;
     let request = admit(request, &context.access)?;
     Ok((Extension(Unkept), Json(context.operations.replay(request, None, &context.caller).await?)))
 }
 
 async fn uploaded(context: Context, Asked(request): Asked<ReplayRequest>, upload: Request) -> Replays {
     context.access.unlimited("component uploads")?;
-    let request = admit(request, &context.access)?;
-    let (parts, content) = upload.into_parts();
-    let component = crate::body::read(&parts.headers, content, MAX_COMPONENT).await?;
+    let mut request = admit(request, &context.access)?;
+    let component = read_upload(upload, &mut request.stubs, request.stubs_size).await?;
     Ok((Extension(Unkept), Json(context.operations.replay(request, Some(component), &context.caller).await?)))
+}
+
+async fn rehearse_deployed(context: Context, Input(mut request): Input<RehearsalRequest>) -> Rehearsed {
+    admit_stubs(request.stubs.as_deref(), request.stubs_size, &context.access)?;
+    request.endpoint = context.access.only(request.endpoint)?;
+    Ok((Extension(Unkept), Json(context.operations.rehearse(request, None, &context.caller).await?)))
+}
+
+async fn rehearse_uploaded(
+    context: Context,
+    Asked(mut request): Asked<RehearsalRequest>,
+    upload: Request,
+) -> Rehearsed {
+    context.access.unlimited("component uploads")?;
+    let component = read_upload(upload, &mut request.stubs, request.stubs_size).await?;
+    Ok((Extension(Unkept), Json(context.operations.rehearse(request, Some(component), &context.caller).await?)))
 }

@@ -6,6 +6,7 @@ import { span } from "../chart.js";
 import { REASON, ask, notify, settle, show } from "../dialog.js";
 import { address, badge, button, code, digest, empty, eventLink, h, heading, link, number, plural, redraw, segment, sessionLink, short, time } from "../dom.js";
 import { FIELD, TIMES, asked, filters } from "../filters.js";
+import { rehearseButton } from "../preview.js";
 import { listing, table } from "../table.js";
 
 async function skipSession(line, done) {
@@ -63,7 +64,8 @@ export function sessions(main, { query }, life) {
       ["Oldest parked", (it) => time(it.oldest_parked_at)],
       // The host skips only what waits behind something.
       ["", (it) => (it.blocked_by?.kind === "unreadable" ? button("Repair…", () => mendSession(it, life.again), { ...operator(), "aria-label": `Repair session ${it.session}` })
-        : (it.blocked_by || it.parked > 0) && button("Skip…", () => skipSession(it, life.again), { ...operator(), class: "danger", "aria-label": `Skip session ${it.session}` })), "act"],
+        : (it.blocked_by || it.parked > 0) && h("div", { class: "row" }, rehearseButton(it),
+          button("Skip…", () => skipSession(it, life.again), { ...operator(), class: "danger", "aria-label": `Skip session ${it.session}` }))), "act"],
     ], items),
     none: () => (query.session ? empty("This session has no waiting messages", h("span", {}, "For its history, see ", link("events", { session: query.session }, "its events"), "."))
       : empty("No sessions to show", query.blocked ? "Nothing is blocked." : "Sessions appear here while they are blocked or have messages.")),

@@ -15,7 +15,7 @@ use sprag_replay::{Data, Report, RunResult};
 
 const MAX_TEXT: usize = 64 << 10;
 
-pub(super) struct ReportMask {
+pub(crate) struct ReportMask {
     /// Finds masked values wherever the handler copied them. `None` hides everything: the message is not JSON.
     words: Option<LogMask>,
     /// The masked form of each written value and body, by its text in the report.
@@ -23,7 +23,7 @@ pub(super) struct ReportMask {
 }
 
 impl ReportMask {
-    pub(super) fn new(masks: &Masks, formats: &FormatConfig, message: &Message, report: &Report) -> Self {
+    pub(crate) fn new(masks: &Masks, formats: &FormatConfig, message: &Message, report: &Report) -> Self {
         let mut bodies = HashMap::new();
         if masks.is_empty() {
             return Self { words: Some(LogMask::default()), bodies };
@@ -42,9 +42,15 @@ impl ReportMask {
         Self { words, bodies }
     }
 
+    /// Also hides the masked values of earlier messages, which may have reached this one through the state.
+    pub(super) fn after(self, earlier: Option<Self>) -> Self {
+        let Some(earlier) = earlier else { return self };
+        Self { words: earlier.words.zip(self.words).map(|(earlier, own)| earlier.union(own)), ..self }
+    }
+
     pub(super) fn apply(&self, report: &Report, recorded_digest: String, digest: Digest) -> ReplayReport {
         let result = |run: &RunResult| RunResult { status: run.status, detail: self.text(&run.detail) }.to_string();
-        let value = |text: &String| self.text(self.bodies.get(text).unwrap_or(text));
+        let value = |text: &String| self.text(self.body(text));
         let differences = report.differences.iter().filter(|it| it.area != "result").map(|it| EffectDifference {
             area: it.area.to_owned(),
             subject: self.text(&it.subject),
@@ -62,12 +68,19 @@ impl ReportMask {
             after: result(&report.after),
             differences: differences.collect(),
             unrecorded: report.unrecorded.iter().map(|read| self.text(read)).collect(),
+            stopped_at: report.stopped_at.as_deref().map(|request| self.text(request)),
+            stubbed: report.stubbed.iter().map(|request| self.text(request)).collect(),
             truncated: report.truncated,
             log: self.text(&log.join("\n")),
         }
     }
 
-    fn text(&self, text: &str) -> String {
+    /// A written value or body without the values at masked paths. Copies of them remain until [`Self::text`].
+    pub(crate) fn body<'a>(&'a self, text: &'a str) -> &'a str {
+        self.bodies.get(text).map_or(text, String::as_str)
+    }
+
+    pub(crate) fn text(&self, text: &str) -> String {
         let masked = match &self.words {
             Some(words) => words.apply(text),
             None if text.is_empty() => String::new(),
