@@ -46,7 +46,7 @@ const LONGEST_NAME: usize = 64;
 /// Starts the value of an application token.
 pub(crate) const APP_PREFIX: &str = "sprag-app-";
 
-/// A token's permissions. An owner has those of an operator, and an operator those of a reader.
+/// A token's permissions. An owner has all of them. Operators and deployers have those of a reader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Role {
@@ -54,6 +54,8 @@ pub enum Role {
     Reader,
     /// Sends messages, acts on events and endpoints, and views handler logs.
     Operator,
+    /// Deploys, rolls back and promotes handlers, and views shadow reports.
+    Deployer,
     /// Manages tokens, purges data, takes backups and views masked data.
     Owner,
     /// Sends to, calls and queries the token's entities and their endpoints, and nothing else.
@@ -65,6 +67,7 @@ impl Role {
         match self {
             Self::Reader => "reader",
             Self::Operator => "operator",
+            Self::Deployer => "deployer",
             Self::Owner => "owner",
             Self::App => "app",
         }
@@ -74,7 +77,9 @@ impl Role {
     pub(crate) fn includes(self, other: Self) -> bool {
         match self {
             Self::Owner => true,
-            Self::Operator => other != Self::Owner,
+            // Deployed code gets a handler's secrets and unmasked data, which operators cannot see.
+            Self::Operator => matches!(other, Self::Reader | Self::Operator | Self::App),
+            Self::Deployer => matches!(other, Self::Reader | Self::Deployer),
             Self::Reader | Self::App => other == self,
         }
     }
@@ -98,6 +103,9 @@ pub struct Access {
     pub link: Option<String>,
     #[serde(skip)]
     pub(crate) ground: Ground,
+    /// An identity provider can grant both operator and deployer, and neither includes the other.
+    #[serde(skip)]
+    pub(crate) second_role: Option<Role>,
     /// The entities of an application.
     #[serde(skip)]
     pub(crate) entities: Vec<EntityName>,
@@ -124,10 +132,16 @@ impl Access {
     }
 
     pub(crate) fn needs(&self, role: Role) -> Result<(), Problem> {
-        if self.role.includes(role) {
+        self.needs_either(role, None)
+    }
+
+    pub(crate) fn needs_either(&self, role: Role, alternative: Option<Role>) -> Result<(), Problem> {
+        let has = |role| self.role.includes(role) || self.second_role.is_some_and(|second| second.includes(role));
+        if has(role) || alternative.is_some_and(has) {
             return Ok(());
         }
         let needed = if role == Role::App { "operator or app" } else { role.name() };
+        let needed = alternative.map_or_else(|| needed.to_owned(), |other| format!("{needed} or {}", other.name()));
         let detail =
             format!("this needs the role {needed}; the token {:?} has the role {}", self.name, self.role.name());
         Err(Problem::new(FORBIDDEN, detail))
@@ -253,6 +267,7 @@ impl Entry {
             expires_at: line.expires_at,
             link: None,
             ground: Ground::Kept(self.hash),
+            second_role: None,
             entities: line.entities.clone(),
             rate: line.rate,
         }
@@ -334,6 +349,7 @@ impl Tokens {
             expires_at: None,
             link: None,
             ground: Ground::Host,
+            second_role: None,
             entities: Vec::new(),
             rate: Role::Owner.default_rate(),
         }
@@ -567,8 +583,9 @@ mod tests {
         let app = Grant { entities: vec!["orders".into()], ..grant(Role::App, None) };
         let (secret, _) = first.create("shop", app, None, "root").unwrap();
         first.create("ci", Grant { rate: NonZeroU32::new(5), ..grant(Role::Owner, None) }, None, "root").unwrap();
+        let (deployer, _) = first.create("release", grant(Role::Deployer, None), None, "root").unwrap();
         let stored: Vec<serde_json::Map<_, _>> = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
-        for (record, role) in stored.iter().zip(["reader", "owner"]) {
+        for (record, role) in stored.iter().zip(["reader", "owner", "reader"]) {
             let mut fields = Vec::from_iter(record.keys());
             fields.sort();
             assert_eq!(fields, ["created_at", "created_by", "endpoint", "expires_at", "name", "role", "sha256"]);
@@ -577,6 +594,7 @@ mod tests {
         }
         let second = tokens(Some(path));
         assert_eq!(second.list(), first.list());
+        assert_eq!(second.whose(&deployer).map(|access| access.role), Some(Role::Deployer));
         assert_eq!(second.whose(&secret).map(|access| (access.role, access.rate)), Some((Role::App, None)));
     }
 

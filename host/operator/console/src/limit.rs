@@ -5,7 +5,7 @@ use std::{collections::HashMap, num::NonZeroU32, time::Duration};
 use governor::{DefaultDirectRateLimiter, Quota, RateLimiter, clock::Clock as _};
 use parking_lot::Mutex;
 
-/// Requests a second of a reader, operator or owner token that has no rate of its own.
+/// Requests a second of a token, other than an application's, that has no rate of its own.
 pub(crate) const OF_A_TOKEN: NonZeroU32 = NonZeroU32::new(200).unwrap();
 /// Requests a second without a valid token, of all callers together. Those with one are not held up by it.
 const UNKNOWN: NonZeroU32 = NonZeroU32::new(20).unwrap();

@@ -35,8 +35,7 @@ const signedOut = new EventTarget();
 export const onSignedOut = (listener) => signedOut.addEventListener("out", listener);
 
 export let me = { name: null, role: null, endpoint: null };
-const RANK = { reader: 0, operator: 1, owner: 2 };
-export const may = (role) => (RANK[me.role] ?? 0) >= RANK[role];
+export const may = (role) => role === "reader" || role === me.role || me.role === "owner";
 
 export async function whoAmI() {
   me = await get("me");

@@ -36,6 +36,9 @@ pub(super) struct OidcSection {
     /// Values that grant the operator role.
     #[schemars(example = ["ops"])]
     operator: Vec<String>,
+    /// Values that grant the deployer role.
+    #[schemars(example = ["release-pipeline"])]
+    deployer: Vec<String>,
     /// Values that grant the owner role. Tokens without any role are rejected.
     #[schemars(example = ["sprag-admin"])]
     owner: Vec<String>,
@@ -75,12 +78,18 @@ impl OidcSection {
             let text = format!("`issuer` in [oidc]: {issuer:?} is not an HTTPS URL; HTTP is allowed only on loopback");
             node.reject("issuer", text);
         }
-        let roles = vec![(Role::Reader, self.reader), (Role::Operator, self.operator), (Role::Owner, self.owner)];
+        let roles = vec![
+            (Role::Reader, self.reader),
+            (Role::Operator, self.operator),
+            (Role::Deployer, self.deployer),
+            (Role::Owner, self.owner),
+        ];
         let applications = Vec::from_iter(self.app.into_iter().map(|AppSection { values, entities, rate }| {
             Application { values, entities, rate: rate.and_then(NonZeroU32::new) }
         }));
         if applications.is_empty() && roles.iter().all(|(_, values)| values.is_empty()) {
-            let text = "[oidc] grants no roles; list values of `role_claim` in `reader`, `operator`, `owner` or `app`";
+            let text = "[oidc] grants no roles; list values of `role_claim` in `reader`, `operator`, `deployer`, \
+                        `owner` or `app`";
             node.report(MISSING, text);
         }
         let authorities = node.document.paths(&self.ca_files);
@@ -139,6 +148,7 @@ mod tests {
             ("[\"sprag\"]", "[]", "is empty"),
             ("audience = [\"sprag\"]\n", "", "needs `audience`"),
             ("owner = [\"a\"]", "", "grants no roles"),
+            ("owner = ", "deployer = ", ""),
             ("owner = [\"a\"]", "app = [{ values = [\"a\"], entities = [\"q\"] }]", ""),
             ("owner = [\"a\"]", "app = [{ values = [\"a\"], entities = [] }]", "is empty"),
             ("owner = [\"a\"]", "app = [{ values = [\"a\"] }]", "needs `entities`"),

@@ -62,7 +62,9 @@ pub(crate) enum RoleArg {
     Reader,
     /// Also send messages and act on events and endpoints
     Operator,
-    /// Also manage tokens, take backups and purge records
+    /// Read like a reader, and deploy, roll back and promote handlers
+    Deployer,
+    /// Do all of the above, manage tokens, take backups and purge records
     Owner,
     /// Only send to, call and query the entities given with --entity
     App,

@@ -24,6 +24,9 @@ pub(super) struct StoredAccess {
     expires_at: Option<sprag_api::time::Time>,
     link: Option<String>,
     ground: Ground,
+    /// Only owners create sign-in links, and they need no second role.
+    #[serde(skip)]
+    second_role: Option<super::Role>,
     /// Applications cannot sign in.
     #[serde(skip)]
     entities: Vec<sprag_core::ids::EntityName>,

@@ -2,8 +2,8 @@
 //!
 //! Release 0.2.0 can share the list during a rolling upgrade, or read it after a rollback. It rejects the whole list if
 //! a role is unknown, and drops unknown fields when it rewrites the list. So newer settings are appended to
-//! `created_by`, which it preserves, and an application token is stored as a reader. That release can list and revoke
-//! such a token, but cannot authenticate it: see [`super::Hash::of`].
+//! `created_by`, which it preserves, and application and deployer tokens are stored as readers. That release lists and
+//! revokes both. It accepts a deployer as a reader, and cannot authenticate an application: see [`super::Hash::of`].
 
 use std::num::NonZeroU32;
 
@@ -33,24 +33,32 @@ struct Extension {
     /// Not empty exactly for application tokens.
     entities: Vec<EntityName>,
     rate: Option<NonZeroU32>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_deployer: bool,
 }
 
 pub(super) fn serialize<S: Serializer>(line: &TokenLine, serializer: S) -> Result<S::Ok, S::Error> {
     let TokenLine { name, role, endpoint, entities, rate, created_at, mut created_by, expires_at } = line.clone();
-    if role == Role::App || rate != role.default_rate() {
+    let is_deployer = role == Role::Deployer;
+    if role == Role::App || is_deployer || rate != role.default_rate() {
         created_by += SEPARATOR;
-        created_by += &serde_json::to_string(&Extension { entities, rate }).map_err(S::Error::custom)?;
+        created_by += &serde_json::to_string(&Extension { entities, rate, is_deployer }).map_err(S::Error::custom)?;
     }
-    let (role, endpoint) = if role == Role::App { (Role::Reader, Some(APP_ENDPOINT.into())) } else { (role, endpoint) };
+    let (role, endpoint) = match role {
+        Role::App => (Role::Reader, Some(APP_ENDPOINT.into())),
+        Role::Deployer => (Role::Reader, endpoint),
+        Role::Reader | Role::Operator | Role::Owner => (role, endpoint),
+    };
     Record { name, role, endpoint, created_at, created_by, expires_at }.serialize(serializer)
 }
 
 pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<TokenLine, D::Error> {
     let Record { name, role, endpoint, created_at, created_by, expires_at } = Record::deserialize(deserializer)?;
-    let (created_by, Extension { entities, rate }) = match created_by.split_once(SEPARATOR) {
+    let (created_by, Extension { entities, rate, is_deployer }) = match created_by.split_once(SEPARATOR) {
         Some((creator, json)) => (creator.to_owned(), serde_json::from_str(json).map_err(D::Error::custom)?),
-        None => (created_by, Extension { entities: Vec::new(), rate: role.default_rate() }),
+        None => (created_by, Extension { entities: Vec::new(), rate: role.default_rate(), is_deployer: false }),
     };
+    let role = if is_deployer { Role::Deployer } else { role };
     let (role, endpoint) = if entities.is_empty() { (role, endpoint) } else { (Role::App, None) };
     Ok(TokenLine { name, role, endpoint, entities, rate, created_at, created_by, expires_at })
 }

@@ -31,7 +31,7 @@ pub struct Settings {
     pub name_claim: String,
     /// The claim that has the roles; dots lead into it.
     pub role_claim: String,
-    /// Which values of it make which role. The highest counts.
+    /// Which values of it make which role. A token gets the permissions of all roles that it matches.
     pub roles: Vec<(Role, Vec<String>)>,
     /// Applied to tokens that have none of `roles`.
     pub applications: Vec<Application>,
@@ -167,7 +167,9 @@ impl Provider {
         let held = texts(claim(claims, &self.settings.role_claim));
         let holds = |values: &[String]| values.iter().any(|value| held.contains(&&**value));
         let roles = self.settings.roles.iter().filter(|(_, values)| holds(values)).map(|(role, _)| *role);
-        let highest = roles.reduce(|highest, role| if role.includes(highest) { role } else { highest });
+        let roles = Vec::from_iter(roles);
+        let highest = [Role::Owner, Role::Operator, Role::Deployer, Role::Reader];
+        let highest = highest.into_iter().find(|role| roles.contains(role));
         let applications =
             Vec::from_iter(self.settings.applications.iter().filter(|it| highest.is_none() && holds(&it.values)));
         let Some(role) = highest.or((!applications.is_empty()).then_some(Role::App)) else {
@@ -195,6 +197,7 @@ impl Provider {
             expires_at: self.end(claims).map(Into::into),
             link: None,
             ground: Ground::Provider,
+            second_role: roles.into_iter().find(|other| !role.includes(*other)),
             entities: applications.iter().flat_map(|it| it.entities.iter().cloned()).collect(),
             rate: applications.iter().filter_map(|it| it.rate).min().or(role.default_rate()),
         })

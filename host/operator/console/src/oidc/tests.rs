@@ -117,6 +117,7 @@ impl FakeIssuer {
                 (Role::Reader, vec!["staff".to_owned()]),
                 (Role::Operator, vec!["ops".to_owned(), "night-shift".to_owned()]),
                 (Role::Owner, vec!["admin".to_owned()]),
+                (Role::Deployer, vec!["ci".to_owned()]),
             ],
             applications: Vec::new(),
             endpoint_claim: None,
@@ -172,6 +173,24 @@ async fn the_highest_of_the_roles_counts() {
         }
     }
     assert_eq!(issuer.asked(), 2, "discovery and keys, once for all of them");
+}
+
+#[tokio::test]
+async fn operator_and_deployer_roles_add_up() {
+    let (issuer, key) = (FakeIssuer::start(), Key::new("one"));
+    issuer.has(&[&key]);
+    let provider = Provider::new(issuer.settings()).expect("valid settings");
+    for (roles, expected) in [
+        ("ops", [true, false, false]),
+        ("ci staff", [false, true, false]),
+        ("ci ops", [true, true, false]),
+        ("admin", [true, true, true]),
+    ] {
+        let claims = with(&issuer.claims(), "realm_access", json!({ "roles": roles }));
+        let access = provider.whose(&key.sign(&claims), NOW).await.expect(roles);
+        let granted = [Role::Operator, Role::Deployer, Role::Owner].map(|role| access.needs(role).is_ok());
+        assert_eq!(granted, expected, "{roles}");
+    }
 }
 
 #[tokio::test]

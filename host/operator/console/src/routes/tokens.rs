@@ -88,6 +88,11 @@ async fn grant(shared: &Shared, input: &TokenInput) -> Result<Grant, Problem> {
         (false, false) => return Err(invalid("only the role app can be restricted to entities")),
         _ => {}
     }
+    if input.role == Role::Deployer && input.endpoint.is_some() {
+        return Err(invalid(
+            "the role deployer cannot be restricted to an endpoint, because a handler can serve several",
+        ));
+    }
     if let Some(rate) = input.rate.filter(|rate| !(1..=MAX_RATE).contains(rate)) {
         return Err(invalid(&format!("`rate` must be 1 to {MAX_RATE} requests per second, not {rate}")));
     }

@@ -1,6 +1,6 @@
 // One event at one endpoint: what happened to it, who waits for it, what it carries, and what an operator can do.
 
-import { get, may, post } from "../api.js";
+import { get, may, me, post } from "../api.js";
 import { ended, failed, operator, tellAction, tellDone } from "../actions.js";
 import { REASON, ask, notify } from "../dialog.js";
 import { badge, button, code, digest, empty, eventLink, facts, h, heading, link, parts, plural, problem, redraw, segment, sessionLink, text, time } from "../dom.js";
@@ -234,7 +234,7 @@ export function event(main, { id, query }, life) {
     return [
       keep("standing", [found, session === undefined, session], () => standing(found, session)),
       open !== null && keep("open", open, () => h("p", { class: "standing warn", role: "status" }, `Action ${open} is open and will be applied when the session is next processed.`)),
-      !may("operator") && keep("role", null, () => h("p", { class: "hint" }, "Your role is reader: actions require the operator role.")),
+      !may("operator") && keep("role", null, () => h("p", { class: "hint" }, `Your role is ${me.role}: actions require the operator role.`)),
       keep("actions", [found, blocks, endpoints], () => actions(found, blocks, endpoints, life.again)),
       found.error && keep("error", found.error, () => h("pre", { class: "error", tabindex: "0", "aria-label": "Error" }, `${found.error.kind}: ${found.error.text}`)),
       ["failed", "dead-lettered"].includes(found.outcome) && keep("preview", found.attempts, () => preview(found)),
