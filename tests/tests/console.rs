@@ -7,6 +7,7 @@ mod actions;
 mod fields;
 mod listings;
 mod protocol;
+mod releases;
 
 use std::{
     fs,

@@ -5,13 +5,13 @@ use sprag_tests::host::{PATIENCE, until};
 
 use super::{Client, FUTURE, Fixture, Response, message, operations, text};
 
-/// In ascending order.
-const ROLES: [&str; 3] = ["reader", "operator", "owner"];
+const ROLES: [&str; 4] = ["reader", "operator", "deployer", "owner"];
 
-/// The lowest of `ROLES` that an operation's description names.
-fn documented_role(operation: &Value) -> &'static str {
-    let role = ROLES.into_iter().find(|role| text(&operation["description"]).contains(role));
-    role.unwrap_or_else(|| panic!("no role is documented: {operation}"))
+/// The roles that an operation's description names. Each of them is sufficient.
+fn documented_roles(operation: &Value) -> Vec<&'static str> {
+    let roles = Vec::from_iter(ROLES.into_iter().filter(|role| text(&operation["description"]).contains(role)));
+    assert!(!roles.is_empty(), "no role is documented: {operation}");
+    roles
 }
 
 #[test]
@@ -28,12 +28,12 @@ fn every_route_requires_a_token_and_its_documented_role() {
             until("the rate limit admits the request", PATIENCE, attempt)
         };
         request(&anonymous).assert_problem(401, "SPR0210", "Authorization");
-        let required = documented_role(operation);
-        let (lower, sufficient) = clients.split_at(ROLES.iter().position(|role| *role == required).unwrap());
-        for client in lower {
-            request(client).assert_problem(403, "SPR0219", required);
-        }
-        for response in sufficient.iter().map(request) {
+        let documented = documented_roles(operation);
+        for (role, response) in ROLES.into_iter().zip(clients.iter().map(request)) {
+            if role != "owner" && !documented.contains(&role) && !documented.contains(&"reader") {
+                response.assert_problem(403, "SPR0219", documented[0]);
+                continue;
+            }
             let is_routed = response.status != 405 && !text(&response.body["detail"]).contains("no route matches");
             assert!(is_routed && ![401, 403].contains(&response.status), "{response:?}");
         }
@@ -55,13 +55,26 @@ fn every_route_requires_a_token_and_its_documented_role() {
         assert!(owners.contains(route), "{route}");
     }
 
-    let [reader, operator, owner] = &clients;
+    let mut deployers = with_role("deployer");
+    deployers.sort();
+    let expected = [
+        "GET /api/handlers/{name}/shadow",
+        "POST /api/deployments",
+        "POST /api/handlers/{name}/promote",
+        "POST /api/handlers/{name}/rollback",
+    ];
+    assert_eq!(deployers, expected);
+    assert_eq!(Vec::from_iter(with_role("operator").into_iter().filter(|it| deployers.contains(it))), expected[..1]);
+    assert!(readers.iter().any(|it| it == "GET /api/handlers/{name}/history"));
+
+    let [reader, operator, deployer, owner] = &clients;
     fixture.host.send("orders", &[message("e", "s", "Order", "never")]);
     fixture.host.outcome("e", "failed");
     let export = |client: &Client, unmasked: bool| client.post("/api/events/e/export", json!({ "unmasked": unmasked }));
     export(reader, false).expect(200);
     export(reader, true).assert_problem(403, "SPR0219", "owner");
     export(operator, true).assert_problem(403, "SPR0219", "owner");
+    export(deployer, true).assert_problem(403, "SPR0219", "owner");
     export(owner, true).expect(200);
 }
 

@@ -61,6 +61,12 @@ impl Route {
         Self { id, summary, ..self }
     }
 
+    /// Also admits this role.
+    pub(crate) fn or_role(mut self, role: Role) -> Self {
+        self.gate.alternative_role = Some(role);
+        self
+    }
+
     pub(crate) fn for_any_host(self) -> Self {
         Self { gate: self.gate.for_any_host(), ..self }
     }
@@ -79,6 +85,13 @@ impl Route {
 
     pub(crate) fn body(self, describe: fn(&mut SchemaGenerator) -> Value) -> Self {
         Self { body: Some(describe), ..self }
+    }
+
+    pub(crate) fn binary_body(self) -> Self {
+        self.body(|_| {
+            let schema = json!({ "type": "string", "format": "binary" });
+            json!({ "required": true, "content": { "application/octet-stream": { "schema": schema } } })
+        })
     }
 
     /// A POST request can also get 202, if its action is still open.
@@ -127,10 +140,11 @@ impl Route {
             "content": { "application/problem+json": { "schema": schemas.subschema_for::<Problem>() } },
         });
         let roles = if self.role == Role::App { "app or operator" } else { self.role.name() };
+        let alternative = self.gate.alternative_role.map(|role| format!(" or {}", role.name())).unwrap_or_default();
         let mut operation = json!({
             "operationId": self.id,
             "summary": self.summary,
-            "description": format!("Requires the {roles} role."),
+            "description": format!("Requires the {roles}{alternative} role."),
             "parameters": parameters,
             "responses": responses,
         });

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use axum::{
-    body::{Body, HttpBody as _, to_bytes},
+    body::{Body, BodyDataStream, HttpBody as _, to_bytes},
     http::{HeaderMap, header},
     response::{IntoResponse as _, Response},
 };
@@ -58,10 +58,21 @@ pub(crate) async fn read_metered(
     }
     // Reading would tell a client that waits for `100 Continue` to send the body.
     if announced <= limit || !headers.contains_key(header::EXPECT) {
-        tokio::spawn(tokio::time::timeout(LINGER, async move { while let Some(Ok(_)) = chunks.next().await {} }));
+        drain(chunks);
     }
     let limit = if limit >> 20 > 0 { format!("{} MiB", limit >> 20) } else { format!("{limit} bytes") };
     Err(Problem::new(TOO_LARGE, format!("the request exceeds the limit of {limit}")))
+}
+
+/// Disposes of the unread body of a refused request, so that its client gets the response and not a broken pipe.
+pub(crate) fn discard(headers: &HeaderMap, body: Body) {
+    if !body.is_end_stream() && !headers.contains_key(header::EXPECT) {
+        drain(body.into_data_stream());
+    }
+}
+
+fn drain(mut chunks: BodyDataStream) {
+    tokio::spawn(tokio::time::timeout(LINGER, async move { while let Some(Ok(_)) = chunks.next().await {} }));
 }
 
 /// Copies a response's body, if it is already in memory and has at most `limit` bytes. A stream has no known length.

@@ -70,7 +70,7 @@ async fn authenticate(shared: &Shared, headers: &HeaderMap) -> Result<Access, Bo
 
 pub(crate) type ResponseFuture = Pin<Box<dyn Future<Output = Response> + Send>>;
 
-/// An API handler with its checks: host name, authentication, idempotency, role, ETag and security headers.
+/// An API handler with its checks: host name, authentication, role, idempotency, ETag and security headers.
 ///
 /// These are not middleware layers, because axum clones and boxes each layer and all inner ones for every request.
 #[derive(Clone)]
@@ -78,6 +78,8 @@ pub(crate) struct Gate {
     handler: Arc<dyn Fn(Request, Arc<Shared>) -> ResponseFuture + Send + Sync>,
     /// `None` admits every authenticated caller.
     role: Option<Role>,
+    /// A role that is also sufficient.
+    pub(crate) alternative_role: Option<Role>,
     checks_host: bool,
 }
 
@@ -89,7 +91,7 @@ impl Gate {
         let call = move |request: Request, shared: Arc<Shared>| {
             <H as Handler<T, Arc<Shared>>>::call(handler.clone(), request, shared)
         };
-        Self { handler: Arc::new(call), role, checks_host: true }
+        Self { handler: Arc::new(call), role, alternative_role: None, checks_host: true }
     }
 
     pub(crate) fn for_any_host(self) -> Self {
@@ -104,23 +106,18 @@ impl Gate {
             Ok(access) => access,
             Err(refusal) => return *refusal,
         };
-        let refusal = self.role.and_then(|role| access.needs(role).err());
+        if let Some(problem) = self.role.and_then(|role| access.needs_either(role, self.alternative_role).err()) {
+            let (parts, body) = request.into_parts();
+            crate::body::discard(&parts.headers, body);
+            return problem.into_response();
+        }
         let is_application = access.role == Role::App && self.role.is_some();
         request.extensions_mut().insert(access);
         let asked = (request.method() == Method::GET).then(|| request.headers().get(header::IF_NONE_MATCH).cloned());
         let handler = self.handler;
         let run = move |request: Request, shared: Arc<Shared>| {
-            let started = match refusal {
-                Some(problem) => Err(problem),
-                None => Ok(handler(request, shared)),
-            };
-            async move {
-                match started {
-                    Ok(running) if is_application => problem::redact(running.await),
-                    Ok(running) => running.await,
-                    Err(problem) => problem.into_response(),
-                }
-            }
+            let running = handler(request, shared);
+            async move { if is_application { problem::redact(running.await) } else { running.await } }
         };
         let response = crate::idempotency::once(shared, request, run).await.into_response();
         let Some(known) = asked else { return response };

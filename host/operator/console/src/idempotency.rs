@@ -20,7 +20,7 @@ use sha2::{Digest, Sha256};
 
 pub(crate) use self::local::Answers;
 use crate::{
-    MAX_REQUEST,
+    MAX_DEPLOYMENT, MAX_REQUEST,
     access::Access,
     problem::{BAD_REQUEST, KEY_IN_USE, KEY_REUSED, Problem},
     routes::Shared,
@@ -83,10 +83,16 @@ pub(crate) async fn once<F: Future<Output = Response> + Send + 'static>(
     let applies = request.method() != Method::GET && !request.uri().path().starts_with("/api/call/");
     let Some(key) = key(request.headers())?.filter(|_| applies) else { return Ok(run(request, shared).await) };
     // A key is its sender's own: another's request with the same one has another answer.
-    let sender = request.extensions().get::<Access>().map_or("", |access| access.name.as_str());
+    let access = request.extensions().get::<Access>();
+    let sender = access.map_or("", |access| access.name.as_str());
+    // The gate has checked the role of a POST, so only a caller that can deploy gets the larger buffer.
+    let is_deployment = request.method() == Method::POST
+        && request.uri().path() == "/api/deployments"
+        && access.is_some_and(|access| access.endpoint.is_none());
+    let limit = if is_deployment { MAX_DEPLOYMENT } else { MAX_REQUEST };
     let key = format!("{sender} {key}");
     let (parts, body) = request.into_parts();
-    let body = crate::body::read(&parts.headers, body, MAX_REQUEST).await?;
+    let body = crate::body::read(&parts.headers, body, limit).await?;
     // Hosts of different releases compare these digests, which cover the path without `/api`.
     let target = parts.uri.path_and_query().map_or("", |target| target.as_str());
     let target = target.strip_prefix("/api").unwrap_or(target);

@@ -41,8 +41,10 @@ pub use metrics::Metrics;
 
 /// Largest request that is read: a body of 16 MiB in base64, with room.
 pub const MAX_REQUEST: usize = 32 << 20;
-/// Largest component that can be uploaded for a replay.
+/// Largest component that can be uploaded for a replay or a deployment.
 pub const MAX_COMPONENT: usize = 128 << 20;
+/// Largest total size of the components of one deployment.
+pub const MAX_DEPLOYMENT: usize = 256 << 20;
 
 /// Why the audit trail has no line of what was done, where the answer itself has no place for it.
 pub const AUDIT_ERROR: &str = "sprag-audit-error";

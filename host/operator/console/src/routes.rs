@@ -12,6 +12,7 @@ mod handlers;
 mod listings;
 mod paging;
 mod query;
+mod releases;
 mod replay;
 mod schedules;
 mod send;
@@ -128,6 +129,7 @@ pub(crate) fn app(shared: Arc<Shared>) -> (Router, Router) {
         state::routes(),
         replay::routes(),
         live::routes(),
+        releases::routes(),
     ];
     let routes: Vec<Route> = resources.into_iter().flatten().collect();
     let document = api::openapi(&routes);

@@ -2,8 +2,6 @@
 
 use axum::{Extension, Json, extract::Request, http::Method};
 use bytes::Bytes;
-use schemars::SchemaGenerator;
-use serde_json::{Value, json};
 use sprag_api::{
     replay::{EventReplay, MAX_STUBS, Rehearsal, RehearsalRequest, ReplayRequest},
     view::Listing,
@@ -28,18 +26,13 @@ pub(super) fn routes() -> Vec<Route> {
         // An uploaded component reads unmasked data and can re-encode it, so no mask can restrict its author.
         route(Method::POST, "/replay/component", Role::Owner, uploaded)
             .doc("replayOnComponent", "Replay recorded attempts on an uploaded component, committing nothing")
-            .body(binary_body),
+            .binary_body(),
         route(Method::POST, "/replay/session", Role::Operator, rehearse_deployed)
             .doc("rehearseSession", "Rehearse the repair of a session on the deployed version, committing nothing"),
         route(Method::POST, "/replay/session/component", Role::Owner, rehearse_uploaded)
             .doc("rehearseOnComponent", "Rehearse the repair of a session on an uploaded component, committing nothing")
-            .body(binary_body),
+            .binary_body(),
     ]
-}
-
-fn binary_body(_: &mut SchemaGenerator) -> Value {
-    let schema = json!({ "type": "string", "format": "binary" });
-    json!({ "required": true, "content": { "application/octet-stream": { "schema": schema } } })
 }
 
 /// Checks the stubs of a request without an upload. Whether a stub's pattern matches reveals masked values in a URL.
