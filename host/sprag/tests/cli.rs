@@ -2,6 +2,8 @@
 
 #[path = "cli/behind_tls.rs"]
 mod behind_tls;
+#[path = "cli/deploy_checks.rs"]
+mod deploy_checks;
 #[path = "cli/invoke.rs"]
 mod invoke;
 #[path = "cli/manual.rs"]

@@ -91,7 +91,11 @@ pub struct Deploy {
     #[serde(default)]
     #[arg(long)]
     pub force: bool,
-    /// The migration files that the new versions need, as a comma-separated list. They must have been applied.
+    /// The migration files that the new versions need. They must have been applied. `sprag deploy` writes this as a
+    /// comma-separated list of `STORE.DIALECTS.FILES`. A fingerprint is the first 6 characters of a SHA-256 in URL-safe
+    /// base64. STORE is empty for the shared directory, or the fingerprint of the name of a store with its own.
+    /// DIALECTS has `l` for SQLite, `p` for PostgreSQL and `s` for SQL Server. FILES joins the fingerprints of
+    /// `NAME CHECKSUM`, with both as in the table `sprag_migration`.
     #[arg(skip)]
     pub migrations: Option<String>,
     /// Reason for the audit log.

@@ -52,6 +52,10 @@ impl Host {
         Self { scheduler: Some(scheduler), ..self }
     }
 
+    pub(crate) fn configured_schedules(&self) -> &[Schedule] {
+        self.scheduler.as_deref().map(|scheduler| scheduler.schedules.as_slice()).unwrap_or_default()
+    }
+
     fn schedule(&self, name: &str) -> Result<(&Scheduler, &Schedule)> {
         let found = self.scheduler.as_deref().and_then(|scheduler| {
             Some((scheduler, scheduler.schedules.iter().find(|schedule| schedule.name == name)?))

@@ -1,5 +1,6 @@
 //! Applies a project's SQL migrations to the stores in which its handlers run SQL.
 
+mod deploy;
 mod status;
 
 use std::{path::PathBuf, time::Duration};
@@ -7,8 +8,9 @@ use std::{path::PathBuf, time::Duration};
 use sprag_embedded::Engine;
 use sprag_postgres::PostgresStore;
 use sprag_sqlserver::SqlServerStore;
-use sprag_store::migrations::{self, Dialect, Migration, MigrationError};
+use sprag_store::migrations::{self, Dialect, History, Migration, MigrationError};
 
+pub(crate) use deploy::{DeployCheck, needed};
 pub(crate) use status::{Status, warnings};
 
 use super::databases::{not_opened, postgres_options, sqlserver_options};
@@ -43,14 +45,9 @@ pub(crate) fn targets(config: &Config) -> Result<Vec<Target>, Failure> {
 pub(crate) fn targets_in(config: &Config, embedded: Dialect) -> Result<Vec<Target>, Failure> {
     let mut targets: Vec<Target> = Vec::new();
     let Some(shared) = &config.host.migrations else { return Ok(targets) };
-    let mut stores: Vec<&str> = config.stores.keys().map(String::as_str).collect();
-    stores.extend(config.endpoints.iter().map(|endpoint| endpoint.store.name()));
+    let stores = store_names(config);
     for store in config.endpoints.iter().filter(|endpoint| endpoint.has_sql()).map(|endpoint| &endpoint.store) {
-        let dialect = match config.stores.get(store.name()).map(|database| database.kind) {
-            None => embedded,
-            Some(StoreKind::SqlServer) => Dialect::SqlServer,
-            Some(_) => Dialect::Postgres,
-        };
+        let dialect = server_dialect(config, store).unwrap_or(embedded);
         let own = Some(shared.join(store.name())).filter(|own| own.is_dir());
         let directory = migrations::load(own.as_ref().unwrap_or(shared), dialect, &stores).map_err(failure)?;
         let (mut found, skipped) = (directory.migrations, directory.skipped);
@@ -67,6 +64,17 @@ pub(crate) fn targets_in(config: &Config, embedded: Dialect) -> Result<Vec<Targe
         }
     }
     Ok(targets)
+}
+
+fn store_names(config: &Config) -> Vec<&str> {
+    let used = config.endpoints.iter().map(|endpoint| endpoint.store.name());
+    config.stores.keys().map(String::as_str).chain(used).collect()
+}
+
+/// `None` for the embedded engine.
+fn server_dialect(config: &Config, store: &StoreRef) -> Option<Dialect> {
+    let kind = config.stores.get(store.name())?.kind;
+    Some(if kind == StoreKind::SqlServer { Dialect::SqlServer } else { Dialect::Postgres })
 }
 
 fn failure(error: MigrationError) -> Failure {
@@ -143,15 +151,21 @@ impl Target {
 
     /// The outer error means that the store could not be opened.
     async fn pending(&self, config: &Config) -> Result<Result<Vec<usize>, MigrationError>, Failure> {
+        Ok(self.history(config).await?.and_then(|history| migrations::pending(&self.migrations, &history)))
+    }
+
+    /// The outer error means that the store could not be opened.
+    async fn history(&self, config: &Config) -> Result<Result<History, MigrationError>, Failure> {
         let (name, migrations) = (self.store.name(), &self.migrations);
         match config.stores.get(name) {
-            None => Ok(Engine::pending_migrations(&config.host.data, migrations)),
+            None => Ok(Engine::migration_history(&config.host.data)),
             Some(database) if database.kind == StoreKind::SqlServer => {
-                SqlServerStore::pending_migrations(&sqlserver_options(config, name, database), migrations)
+                SqlServerStore::migration_history(&sqlserver_options(config, name, database))
                     .await
+                    .map(Ok)
                     .map_err(|error| not_opened(name, &error.into()))
             }
-            Some(database) => PostgresStore::pending_migrations(&postgres_options(config, name, database), migrations)
+            Some(database) => PostgresStore::migration_history(&postgres_options(config, name, database), migrations)
                 .await
                 .map_err(|error| not_opened(name, &error.into())),
         }

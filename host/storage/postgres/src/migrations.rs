@@ -8,7 +8,7 @@ use std::time::Duration;
 use history::HistoryTable;
 use sprag_clock::Instant;
 use sprag_sql::{MIGRATION_TIMEOUT, pool::Lender as _};
-use sprag_store::migrations::{LOCK_TIMEOUT, Migration, MigrationError, Script, Step, StepKind, pending};
+use sprag_store::migrations::{History, LOCK_TIMEOUT, Migration, MigrationError, Script, Step, StepKind, pending};
 use tokio_postgres::error::{DbError, ErrorPosition, SqlState};
 
 use crate::{
@@ -46,16 +46,16 @@ const INVALID_INDEXES: &str = "SELECT c.oid, relname::text, format('%s.%I', reln
     AND c.oid NOT IN (SELECT index_relid FROM pg_stat_progress_create_index WHERE index_relid IS NOT NULL)";
 
 impl PostgresStore {
-    /// Returns the pending migrations. Changes nothing, and does not wait for a running migration.
-    pub async fn pending_migrations(
+    /// Returns the applied migrations. Changes nothing, and does not wait for a running migration. Fails if one of
+    /// `migrations` is recorded only in another history table.
+    pub async fn migration_history(
         options: &Options,
         migrations: &[Migration],
-    ) -> Result<Result<Vec<usize>, MigrationError>, OpenError> {
+    ) -> Result<Result<History, MigrationError>, OpenError> {
         let connections = connect(options).await?;
         let result = async {
             let lease = connections.lend().await.map_err(Fault::from)?;
-            let history = HistoryTable::find(lease.connection(), options, migrations).await?;
-            pending(migrations, &history.rows)
+            HistoryTable::find(lease.connection(), options, migrations).await.map(|table| table.rows)
         };
         Ok(result.await)
     }

@@ -36,14 +36,11 @@ const AMBIGUOUS_NAMES: &str = "SELECT t.name, s.name, hs.name FROM sys.tables AS
     WHERE p.name = ? AND s.name IN (SCHEMA_NAME(), 'dbo') AND hs.name <> SCHEMA_NAME()";
 
 impl SqlServerStore {
-    /// Returns the pending migrations. Changes nothing.
-    pub async fn pending_migrations(
-        options: &Options,
-        migrations: &[Migration],
-    ) -> Result<Result<Vec<usize>, MigrationError>, OpenError> {
+    /// Returns the applied migrations. Changes nothing.
+    pub async fn migration_history(options: &Options) -> Result<History, OpenError> {
         let connections = Connections::new(options)?;
         let history = connections.open(|connection| Box::pin(async { Ok(history(connection).await?) })).await?;
-        Ok(pending(migrations, &history.unwrap_or_default()))
+        Ok(history.unwrap_or_default())
     }
 
     /// Applies the first pending migration and returns those that were pending. Each call has its own connections,

@@ -30,7 +30,7 @@ pub(crate) async fn warnings(config: &Config) -> Vec<String> {
 }
 
 /// `None` if the store is up to date.
-fn describe(target: &Target, pending: Result<Vec<usize>, MigrationError>) -> Option<String> {
+pub(super) fn describe(target: &Target, pending: Result<Vec<usize>, MigrationError>) -> Option<String> {
     let pending = match pending {
         Ok(pending) => pending,
         Err(error) => return Some(error.to_string()),

@@ -57,17 +57,17 @@ impl Authorizer {
 }
 
 impl Engine {
-    /// Returns the pending migrations of the engine in `directory`, whether or not a host has it open.
-    pub fn pending_migrations(directory: &Path, migrations: &[Migration]) -> Result<Vec<usize>, MigrationError> {
+    /// Returns the applied migrations of the engine in `directory`, whether or not a host has it open.
+    pub fn migration_history(directory: &Path) -> Result<History, MigrationError> {
         let file = directory.join(FILE);
         if !file.try_exists().map_err(unavailable)? {
-            return pending(migrations, &History::new());
+            return Ok(History::new());
         }
         // A read-only connection could not remove the log files that it creates.
         let has_log = directory.join(format!("{FILE}-wal")).exists();
         let flags = if has_log { OpenFlags::SQLITE_OPEN_READ_ONLY } else { OpenFlags::SQLITE_OPEN_READ_WRITE };
         let connection = Connection::open_with_flags(file, flags).map_err(unavailable)?;
-        pending(migrations, &history(&connection).map_err(unavailable)?)
+        history(&connection).map_err(unavailable)
     }
 
     /// Applies the first pending migration and returns those that were pending.
