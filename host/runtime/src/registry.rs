@@ -21,6 +21,8 @@ const ANY: &str = "*";
 /// Handlers that should be loaded, with their event types. An empty list means that the types are unknown.
 pub(crate) type Expected = BTreeMap<HandlerName, Vec<EventType>>;
 
+type Handlers = BTreeMap<HandlerName, Arc<Handler>>;
+
 /// What an endpoint says about its handlers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EndpointHandlers {
@@ -30,7 +32,7 @@ pub struct EndpointHandlers {
 }
 
 impl EndpointHandlers {
-    fn takes(&self, handler: &HandlerName) -> bool {
+    pub fn takes(&self, handler: &HandlerName) -> bool {
         self.handlers.as_ref().is_none_or(|names| names.contains(handler))
     }
 }
@@ -70,7 +72,12 @@ fn remedy(name: &HandlerName) -> String {
 struct Table {
     expected: Expected,
     endpoints: Vec<EndpointHandlers>,
-    handlers: BTreeMap<HandlerName, Arc<Handler>>,
+    /// What the handlers folder has.
+    files: Handlers,
+    /// These take the place of the files. `None` is not loaded, so the endpoints that take it wait.
+    deployed: BTreeMap<HandlerName, Option<Arc<Handler>>>,
+    /// What serves. It follows from the two above.
+    handlers: Handlers,
     loading: bool,
     routes: HashMap<EndpointName, Route>,
 }
@@ -173,37 +180,63 @@ impl Registry {
     pub fn insert(&self, handler: Arc<Handler>) -> Result<Option<Arc<Handler>>, LoadError> {
         let _one = self.change.lock();
         let table = self.table.load();
-        for endpoint in table.endpoints.iter().filter(|endpoint| endpoint.takes(handler.name())) {
-            let others =
-                table.handlers.values().filter(|other| other.name() != handler.name() && endpoint.takes(other.name()));
-            for other in others {
-                let shared =
-                    handler.info().event_types.iter().find(|event_type| other.info().event_types.contains(event_type));
-                if let Some(event_type) = shared {
-                    return Err(LoadError::Claimed {
-                        event_type: event_type.to_string(),
-                        endpoint: endpoint.endpoint.to_string(),
-                        other: other.name().to_string(),
-                        fix: two_endpoints(endpoint, other.name(), handler.name(), &table),
-                    });
-                }
-            }
+        if !table.deployed.contains_key(handler.name()) {
+            table.check_claims(&handler, &table.handlers)?;
         }
-        let mut handlers = table.handlers.clone();
-        let before = handlers.insert(handler.name().clone(), Arc::clone(&handler));
-        self.publish(|table| table.handlers = handlers);
-        self.serves_no_more(before.as_ref().filter(|before| !Arc::ptr_eq(before, &handler)));
+        let before = table.files.get(handler.name()).cloned();
+        self.publish(|table| _ = table.files.insert(handler.name().clone(), handler));
         Ok(before)
     }
 
     pub fn remove(&self, name: &HandlerName) -> Option<Arc<Handler>> {
         let _one = self.change.lock();
+        let before = self.file(name)?;
+        self.publish(|table| _ = table.files.remove(name));
+        Some(before)
+    }
+
+    /// What [`Self::insert`] has put in, whether or not a deployed version serves in its place.
+    pub fn files(&self) -> Vec<Arc<Handler>> {
+        self.table.load().files.values().cloned().collect()
+    }
+
+    pub fn file(&self, name: &HandlerName) -> Option<Arc<Handler>> {
+        self.table.load().files.get(name).cloned()
+    }
+
+    /// The handlers whose files do not serve, because a version was deployed.
+    pub fn deployed(&self) -> BTreeSet<HandlerName> {
+        self.table.load().deployed.keys().cloned().collect()
+    }
+
+    /// Whether these versions could serve together, in place of those with their names.
+    pub fn check(&self, versions: &[Arc<Handler>]) -> Result<(), LoadError> {
         let table = self.table.load();
         let mut handlers = table.handlers.clone();
-        let before = handlers.remove(name)?;
-        self.publish(|table| table.handlers = handlers);
-        self.serves_no_more(Some(&before));
-        Some(before)
+        handlers.extend(versions.iter().map(|version| (version.name().clone(), Arc::clone(version))));
+        versions.iter().try_for_each(|version| table.check_claims(version, &handlers))
+    }
+
+    /// Replaces all deployed versions at once. Returns those that count as not loaded because they claim another
+    /// handler's type.
+    pub fn set_deployed(
+        &self,
+        mut deployed: BTreeMap<HandlerName, Option<Arc<Handler>>>,
+    ) -> Vec<(HandlerName, LoadError)> {
+        let _one = self.change.lock();
+        let table = self.table.load();
+        let (handlers, mut conflicts) = (serving(&table.files, &deployed), Vec::new());
+        for (name, version) in &mut deployed {
+            if let Some(Err(error)) = version.as_ref().map(|version| table.check_claims(version, &handlers)) {
+                conflicts.push((name.clone(), error));
+                *version = None;
+            }
+        }
+        let identity = |(name, version): (&HandlerName, &Option<Arc<Handler>>)| (name.clone(), version.as_ref().map(Arc::as_ptr));
+        if deployed.iter().map(identity).ne(table.deployed.iter().map(identity)) {
+            self.publish(|table| table.deployed = deployed);
+        }
+        conflicts
     }
 
     /// For `sprag dev` without a file, whose endpoints follow from the handlers.
@@ -236,23 +269,50 @@ impl Registry {
         table.endpoints.iter().find(|it| it.handlers.is_some() && it.takes(name)).map(|it| it.endpoint.clone())
     }
 
-    fn serves_no_more(&self, before: Option<&Arc<Handler>>) {
-        let mut replaced = self.replaced.lock();
-        replaced.retain(|handler| handler.strong_count() > 0);
-        replaced.extend(before.map(Arc::downgrade));
-    }
-
     fn publish(&self, change: impl FnOnce(&mut Table)) {
-        let mut table = Table::clone(&self.table.load());
+        let before = self.table.load_full();
+        let mut table = Table::clone(&before);
         change(&mut table);
-        self.table.store(Arc::new(table.with_routes()));
+        let table = table.with_routes();
+        let still_serves = |old: &Arc<Handler>| table.handlers.get(old.name()).is_some_and(|new| Arc::ptr_eq(old, new));
+        let mut replaced = self.replaced.lock();
+        replaced.retain(|old| old.upgrade().is_some_and(|old| !still_serves(&old)));
+        replaced.extend(before.handlers.values().filter(|old| !still_serves(old)).map(Arc::downgrade));
+        drop(replaced);
+        self.table.store(Arc::new(table));
         self.version.send_modify(|version| *version += 1);
     }
 }
 
+fn serving(files: &Handlers, deployed: &BTreeMap<HandlerName, Option<Arc<Handler>>>) -> Handlers {
+    let files = files.values().filter(|file| !deployed.contains_key(file.name()));
+    files.chain(deployed.values().flatten()).map(|handler| (handler.name().clone(), Arc::clone(handler))).collect()
+}
+
 impl Table {
+    fn check_claims(&self, handler: &Handler, handlers: &Handlers) -> Result<(), LoadError> {
+        for endpoint in self.endpoints.iter().filter(|endpoint| endpoint.takes(handler.name())) {
+            let others =
+                handlers.values().filter(|other| other.name() != handler.name() && endpoint.takes(other.name()));
+            for other in others {
+                let shared =
+                    handler.info().event_types.iter().find(|event_type| other.info().event_types.contains(event_type));
+                if let Some(event_type) = shared {
+                    return Err(LoadError::Claimed {
+                        event_type: event_type.to_string(),
+                        endpoint: endpoint.endpoint.to_string(),
+                        other: other.name().to_string(),
+                        fix: two_endpoints(endpoint, other.name(), handler.name(), self),
+                    });
+                }
+            }
+        }
+        Ok(())
+    }
+
     fn with_routes(self) -> Self {
-        let Self { endpoints, handlers, loading, expected, .. } = self;
+        let Self { endpoints, files, deployed, loading, expected, .. } = self;
+        let handlers = serving(&files, &deployed);
         let mut routes: HashMap<EndpointName, Route> = HashMap::new();
         for endpoint in &endpoints {
             let route = routes.entry(endpoint.endpoint.clone()).or_default();
@@ -265,7 +325,7 @@ impl Table {
                     }
                 }
             }
-            let named = endpoint.handlers.iter().flatten();
+            let named = endpoint.handlers.iter().flatten().chain(deployed.keys().filter(|_| endpoint.handlers.is_none()));
             route.missing = named.filter(|name| !handlers.contains_key(*name)).cloned().collect();
             route.loading = loading && endpoint.handlers.is_none();
             if endpoint.handlers.is_none() {
@@ -274,7 +334,7 @@ impl Table {
                 route.unavailable = absent.map(|(name, _)| name.clone()).collect();
             }
         }
-        Self { expected, endpoints, handlers, loading, routes }
+        Self { expected, endpoints, files, deployed, handlers, loading, routes }
     }
 }
 

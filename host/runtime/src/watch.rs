@@ -432,7 +432,7 @@ impl Folder {
                 || self.config.roster.entries.contains_key(name)
                 || self.registry.listed_by(name).is_some()
         });
-        for (name, file) in self.files.iter().filter(|(name, _)| self.registry.get(name).is_some()) {
+        for (name, file) in self.files.iter().filter(|(name, _)| self.registry.file(name).is_some()) {
             present.insert(name.clone(), (file.path.clone(), file.dealt_with.unwrap_or(file.stamp), None));
         }
     }
@@ -472,7 +472,7 @@ impl Folder {
                 name: name.clone(),
                 path: file.path.clone(),
                 stamp: file.stamp,
-                serving: self.registry.get(name).map(|handler| handler.digest()),
+                serving: self.registry.file(name).map(|handler| handler.digest()),
                 refused: file.refused.clone(),
                 retired: self.config.roster.retired_digest(name).map(str::to_owned),
                 config: (self.config.configs)(name),
@@ -515,7 +515,7 @@ impl Folder {
             }
             Outcome::Loaded(handler) if is_retired(handler.digest()) => self.mark_retired(name),
             Outcome::Retired(_) => file.dealt_with = None,
-            Outcome::Same if self.registry.get(&name).is_none() => file.dealt_with = None,
+            Outcome::Same if self.registry.file(&name).is_none() => file.dealt_with = None,
             Outcome::Moved | Outcome::Known => {}
             Outcome::Same => {
                 file.refused = None;
@@ -537,7 +537,7 @@ impl Folder {
     fn install(&mut self, name: HandlerName, handler: &Arc<Handler>) {
         let (digest, took, cached) = (handler.digest(), handler.took(), handler.cached());
         let event_types = handler.info().event_types.clone();
-        let serving = self.registry.get(&name);
+        let serving = self.registry.file(&name);
         if serving.is_some_and(|old| old.info().event_types.iter().any(|it| !event_types.contains(it))) {
             self.hold_for_conflicts();
         }

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use sprag_core::{
     format::FormatConfig,
-    ids::{Digest, EndpointName, EventType, HandlerName},
+    ids::{Digest, EndpointName, EventId, EventType, HandlerName},
     machine::{Arrival, Claim},
+    run::End,
 };
 use sprag_runtime::{RunInput, RunOutput};
 use tokio::sync::watch;
@@ -23,6 +24,8 @@ pub trait Handler: Send + Sync + 'static {
         false
     }
     async fn run(&self, input: RunInput) -> RunOutput;
+    /// Receives each result that is about to be committed, including a failure that the host imposed after the run.
+    fn note_result(&self, _event: &EventId, _end: &End) {}
 }
 
 /// Who takes an event type at an endpoint.
@@ -49,6 +52,11 @@ pub trait Handlers: Send + Sync + 'static {
     /// The handler of the first name that one claims, else the handler of `*`.
     fn resolve(&self, endpoint: &EndpointName, names: &[EventType]) -> Resolved;
 
+    /// Chooses among the versions of a message's handler, as a canary does.
+    fn select_version(&self, _endpoint: &EndpointName, resolved: Resolved, _arrival: &Arrival) -> Resolved {
+        resolved
+    }
+
     /// Whether every handler that the endpoint names is loaded; with none named, at least one (P27).
     fn is_ready(&self, endpoint: &EndpointName) -> bool;
 
@@ -62,7 +70,7 @@ pub trait Handlers: Send + Sync + 'static {
 }
 
 /// The type names under which [`route`] looks for the handler of a well-formed message.
-pub(crate) fn names(formats: &FormatConfig, arrival: &Arrival) -> Vec<EventType> {
+pub fn names(formats: &FormatConfig, arrival: &Arrival) -> Vec<EventType> {
     let mut names = arrival.decoded.event_types.to_vec();
     if names.is_empty() || formats.format.is_none() && formats.type_from.is_none() {
         names.push(arrival.message.event_type());

@@ -16,6 +16,9 @@ impl Handlers for Host {
     async fn handlers(&self, filter: HandlerFilter) -> Result<Listing<Handler>> {
         let endpoint = filter.endpoint.as_ref();
         let mut handlers = self.config.listing.handlers();
+        if let Some(deployments) = &self.deployments {
+            handlers.iter_mut().for_each(|handler| deployments.annotate(handler));
+        }
         let of_type = filter.event_type.map(|event_type| receivers(&handlers, event_type.as_str(), endpoint));
         handlers.retain(|handler| {
             endpoint.is_none_or(|endpoint| handler.endpoints.contains(endpoint))
@@ -26,8 +29,15 @@ impl Handlers for Host {
 
     async fn set_handler_retired(&self, name: &HandlerName, retired: bool, caller: &Caller) -> Result<Done> {
         let (listing, handler) = (Arc::clone(&self.config.listing), name.clone());
+        // The file of a deployed handler must not serve in between, and there may be none.
+        let was_restored = !retired && self.set_deployment_retired(name, false).await?;
         let changed = tokio::task::spawn_blocking(move || listing.set_retired(handler, retired)).await;
-        changed.map_err(|error| Error::Unavailable(error.to_string()))??;
+        match changed.map_err(|error| Error::Unavailable(error.to_string()))? {
+            Ok(()) if retired => _ = self.set_deployment_retired(name, true).await?,
+            Err(Error::NotFound(_)) if retired && self.set_deployment_retired(name, true).await? => {}
+            Err(Error::Conflict(_)) if was_restored => {}
+            result => result?,
+        }
         let action = if retired { "retire-handler" } else { "restore-handler" };
         Ok(self.audited(None, caller, action, name.to_string(), None, 1).await)
     }

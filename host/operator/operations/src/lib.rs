@@ -26,6 +26,7 @@ mod queries;
 mod race;
 mod rates;
 mod record;
+pub mod releases;
 mod replay;
 mod scheduled;
 pub mod schedules;
@@ -124,13 +125,18 @@ pub struct Host {
     report: parking_lot::Mutex<watchdog::Report>,
     entities: Option<Arc<dyn entities::EntityStore>>,
     scheduler: Option<Arc<schedules::Scheduler>>,
+    deployments: Option<Arc<releases::Deployments>>,
 }
 
 impl Host {
     pub fn new(config: HostConfig) -> Self {
         let stores = once(config.endpoints.iter().map(|endpoint| &endpoint.records));
         let inboxes = once(config.endpoints.iter().map(|endpoint| &endpoint.inbox_at));
-        Self { config, stores, inboxes, cluster: None, report: Default::default(), entities: None, scheduler: None }
+        Self { config, stores, inboxes, cluster: None, report: Default::default(), entities: None, scheduler: None, deployments: None }
+    }
+
+    pub fn with_deployments(self, deployments: Arc<releases::Deployments>) -> Self {
+        Self { deployments: Some(deployments), ..self }
     }
 
     /// Includes the other hosts in live events and counts.

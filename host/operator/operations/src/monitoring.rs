@@ -57,6 +57,7 @@ impl Monitoring for Host {
         checks.extend(self.config.endpoints.iter().filter_map(|endpoint| outbox_check(self, endpoint)));
         checks.extend(self.cluster.as_ref().map(|cluster| cluster.health()));
         checks.extend(super::entities::checks(self).await);
+        checks.extend(self.deployments.iter().flat_map(|deployments| deployments.checks()));
         checks.extend((self.config.beside)());
         let report = self.report.lock().clone();
         checks.extend(report.checks);

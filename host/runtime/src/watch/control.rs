@@ -119,7 +119,7 @@ impl Folder {
             None if self.files.contains_key(&name) => return,
             None => roster.entries.remove(&name),
         };
-        match (self.registry.get(&name), self.files.get_mut(&name)) {
+        match (self.registry.file(&name), self.files.get_mut(&name)) {
             (Some(handler), _) if roster.is_retired(&name, handler.digest()) => {
                 self.mark_retired(name);
                 self.hold_for_conflicts();
@@ -153,7 +153,7 @@ impl Folder {
             }
         }
         let mut errors = Vec::new();
-        for handler in self.registry.handlers() {
+        for handler in self.registry.files() {
             let updated = handler.reconfigure((self.config.configs)(handler.name()).config);
             if let Err(error) = updated.and_then(|handler| self.registry.insert(handler)) {
                 errors.push(format!("[handler.{}]: {error}", handler.name()));

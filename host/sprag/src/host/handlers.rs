@@ -7,12 +7,15 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use sprag_api::view;
+use sprag_api::{shared::SharedState, view};
 use sprag_core::{
     ids::{EndpointName, HandlerName},
     time::Timestamp,
 };
-use sprag_operations::HandlerListing;
+use sprag_operations::{
+    HandlerListing,
+    releases::{Deployments, DeploymentsConfig},
+};
 use sprag_runtime::{
     ControlError, Folder, HandlerConfig, Registry, Runtime,
     watch::{self, Control, HandlerEvent, Roster, WatchConfig, Watcher},
@@ -21,7 +24,7 @@ use sprag_telemetry::Changes;
 use sprag_worker::signal::Signals;
 use tokio::sync::watch as notice;
 
-use super::{Plan, parts, say, shared::RosterSync, telemetry};
+use super::{Plan, engine::HostEngine, migrations::DeployCheck, parts, say, shared::RosterSync, telemetry};
 use crate::{
     config::{self, Config},
     failure::Failure,
@@ -216,6 +219,31 @@ pub(super) fn start(
         .map_err(|error| Failure::failed(format!("cannot watch {}: {error}", folder.display())))
 }
 
+/// Call this before [`start`], so that the files of deployed handlers never serve.
+pub(super) async fn deployments(
+    runtime: &Runtime,
+    registry: &Arc<Registry>,
+    config: &Config,
+    engine: &HostEngine,
+    board: &Board,
+) -> Result<Arc<Deployments>, Failure> {
+    let opened = Deployments::open(DeploymentsConfig {
+        state: SharedState(engine.store()),
+        is_shared: engine.embedded().is_none(),
+        runtime: runtime.clone(),
+        registry: Arc::clone(registry),
+        configs: configs(config),
+        migrations: Arc::new(DeployCheck(config.clone())),
+        handlers_folder: config.host.handlers.clone(),
+        data_folder: config.host.data.clone(),
+        has_scanned: board.looked.subscribe(),
+    });
+    opened.await.map_err(|error| match error {
+        sprag_api::Error::Invalid(text) => Failure::failed(text).code("SPR0403"),
+        error => super::shared::unavailable(error),
+    })
+}
+
 /// The endpoints of a folder without a file, by what its handlers claim (P28).
 pub(crate) fn endpoints_for(folder: &Path, config: Config, registry: &Registry) -> Config {
     let handlers = registry.handlers();
@@ -268,6 +296,7 @@ impl HandlerListing for Listing {
         names.extend(self.registry.handlers().iter().map(|handler| handler.name().clone()));
         names.extend(self.registry.endpoints().into_iter().filter_map(|endpoint| endpoint.handlers).flatten());
         names.extend(self.registry.unavailable());
+        names.extend(self.registry.deployed());
         names
             .into_iter()
             .map(|name| {
@@ -283,6 +312,8 @@ impl HandlerListing for Listing {
                 view::Handler {
                     file: known.then(|| self.board.folder.join(format!("{name}.wasm")).display().to_string()),
                     digest: serving.as_ref().map(|handler| handler.digest().to_string()),
+                    version: None,
+                    trial: None,
                     event_types: serving
                         .iter()
                         .flat_map(|handler| &handler.info().event_types)

@@ -43,7 +43,6 @@ use sprag_operations::{Cluster, Host as Operating, HostConfig, Rates, Watchdog};
 use sprag_runtime::{Registry, Runtime, watch::Watcher};
 use sprag_worker::{
     Left, Running, Stop, Worker, WorkerConfig,
-    handlers::Registered,
     signal::{CountersByEndpoint, Signals},
 };
 use tokio::{
@@ -206,9 +205,11 @@ async fn run(
         () = signals.recv() => return Err(unclean("a second signal interrupted the shutdown", &started.in_flight.list())),
     };
     started.connectors.close().await;
-    if let Some((stop, task)) = started.cluster {
-        drop(stop);
-        if !matches!(tokio::time::timeout(TELLING, task).await, Ok(Ok(()))) {
+    let (stops, tasks): (Vec<_>, Vec<_>) = started.cluster.into_iter().chain([started.releases]).unzip();
+    drop(stops);
+    let deadline = tokio::time::Instant::now() + TELLING;
+    for task in tasks {
+        if !matches!(tokio::time::timeout_at(deadline, task).await, Ok(Ok(()))) {
             tracing::warn!("cannot publish this host's final status; the overview may omit its last messages");
         }
     }
@@ -246,6 +247,7 @@ struct Started {
     engine: HostEngine,
     /// Dropping the sender ends the task.
     cluster: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
+    releases: (oneshot::Sender<()>, JoinHandle<()>),
     stop: watch::Sender<bool>,
     in_flight: Running,
     running: JoinHandle<Vec<Left>>,
@@ -301,6 +303,7 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
     };
     let registry = Registry::new(if plan.has_default_endpoint { Vec::new() } else { parts::handlers_of(&plan.config) });
     let roster = shared::roster(&plan.config, state.as_ref()).await?;
+    let deployments = handlers::deployments(&wasm, &registry, &plan.config, &engine, &board).await?;
     let watched = handlers::start(&wasm, &registry, plan, roster.clone(), &board)?;
     let roster_sync = state.clone().map(|state| shared::RosterSync::start(state, watched.control(), roster.entries));
     if plan.has_default_endpoint {
@@ -319,7 +322,7 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
     }
     let migration_status = migrations::Status::watch(&plan.config, stopped.clone()).await;
     let endpoints = Vec::from_iter(plan.config.endpoints.iter().map(|endpoint| parts.endpoint(endpoint, &plan.config)));
-    let served_by = Arc::new(Registered(Arc::clone(&registry)));
+    let served_by = deployments.handlers();
     let lifecycle = Signals::default();
     let following = say::follow(&lifecycle, plan.show);
     let counters = Arc::new(CountersByEndpoint::default());
@@ -362,6 +365,7 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
         folder: plan.folder.clone(),
         listeners: network.credentials(),
         handlers: watched.control(),
+        deployments: Arc::clone(&deployments),
         ingresses: Arc::clone(&ingresses),
         webhooks: hooks.reloader(),
         telemetry: telemetry.reloader(),
@@ -410,7 +414,9 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
         None => None,
     };
     let operations = Operating::new(operations).with_cluster(cluster.clone()).with_entities(entities);
-    let operations = Arc::new(operations.with_scheduler(Arc::clone(&scheduler)));
+    let operations = Arc::new(operations.with_scheduler(Arc::clone(&scheduler)).with_deployments(Arc::clone(&deployments)));
+    let (stop_releases, releases_stopped) = oneshot::channel();
+    let releases = (stop_releases, tokio::spawn(deployments.run(Arc::clone(&operations), releases_stopped)));
     let watchdog = Watchdog::new(Arc::clone(&operations), worker.running(), plan.config.host.stall_after);
     let stopping = stopped.clone();
     tokio::spawn(watchdog.run(async move { stopping.wait().await }));
@@ -450,6 +456,7 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
         registry,
         engine,
         cluster,
+        releases,
         stop,
         in_flight,
         running,

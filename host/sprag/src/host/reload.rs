@@ -35,6 +35,7 @@ pub(super) struct Reloader {
     pub folder: PathBuf,
     pub listeners: Credentials,
     pub handlers: Control,
+    pub deployments: Arc<sprag_operations::releases::Deployments>,
     pub ingresses: Arc<sprag_console::ingress::Ingresses>,
     pub webhooks: sprag_hooks::Reloader,
     pub telemetry: Option<otlp::Reloader>,
@@ -84,6 +85,7 @@ impl Reloader {
         let config = &self.config;
         errors.extend(self.listeners.reload(&config.embedded).err().map(|error| format!("[embedded.tls]: {error}")));
         errors.extend(self.handlers.reconfigure(handlers::configs(config)));
+        self.deployments.reconfigure(handlers::configs(config));
         self.ingresses.reload(&config.ingresses);
         for hook in &config.webhooks {
             if let WebhookTo::Web { address, secrets, timeout, authorities } = &hook.to

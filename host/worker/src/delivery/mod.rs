@@ -49,6 +49,7 @@ pub(crate) async fn process<'a>(
     let (endpoint, before) = (claim.endpoint, live.clone());
     let handler =
         handlers::route(&*endpoint.handlers, &endpoint.config.name, &endpoint.config.formats, facts.arrival());
+    let handler = endpoint.handlers.select_version(&endpoint.config.name, handler, facts.arrival());
     let known = facts.known(endpoint.now(), &before, &handler, too_large);
     let mut context = DeliveryContext::new(claim, delivery, facts, known, &handler, live, batch);
     let mut last_run = None;
@@ -73,7 +74,10 @@ async fn attempt(context: &mut DeliveryContext<'_, '_>, last_run: &mut Option<Ru
         Decision::Commit(commit) => Concluded::Commit(commit),
         Decision::Run { handler, attempt } => match run(context, last_run, handler, attempt).await? {
             Ran::Stop(step) => return Ok(step),
-            Ran::Finished(run) => conclude(context, run, handler, attempt),
+            Ran::Finished(run) => {
+                handler.note_result(&context.facts.arrival().event_id, &run.output.end);
+                conclude(context, run, handler, attempt)
+            }
         },
     };
     commit(context, concluded, last_run.as_ref()).await

@@ -1,0 +1,54 @@
+//! Finds the reasons not to switch to a version.
+
+use std::sync::Arc;
+
+use sprag_api::{Error, Result};
+use sprag_core::ids::{EndpointName, EventType};
+use sprag_runtime::Handler;
+
+use super::{Deployments, record::Record, waiting};
+use crate::Host;
+
+/// The types that an endpoint's handlers claim before and after a switch.
+pub(super) struct TypeChange {
+    pub(super) endpoint: EndpointName,
+    pub(super) before: Vec<EventType>,
+    pub(super) after: Vec<EventType>,
+}
+
+/// One entry for each endpoint that takes one of the handlers.
+pub(super) fn type_changes(deployments: &Deployments, record: &Record, handlers: &[Arc<Handler>]) -> Vec<TypeChange> {
+    let registry = &deployments.config.registry;
+    let mut others = registry.handlers();
+    others.retain(|other| handlers.iter().all(|handler| handler.name() != other.name()));
+    let mut changes = Vec::new();
+    for endpoint in registry.endpoints().into_iter().filter(|it| handlers.iter().any(|new| it.takes(new.name()))) {
+        let unchanged = others.iter().filter(|other| endpoint.takes(other.name()));
+        let mut before: Vec<_> = unchanged.flat_map(|other| other.info().event_types.clone()).collect();
+        let mut after = before.clone();
+        for handler in handlers.iter().filter(|handler| endpoint.takes(handler.name())) {
+            let live = record.get(handler.name()).filter(|it| !it.is_retired).and_then(|it| it.live_version());
+            before.extend(live.iter().flat_map(|live| live.event_types.clone()));
+            after.extend(handler.info().event_types.clone());
+        }
+        changes.push(TypeChange { endpoint: endpoint.endpoint, before, after });
+    }
+    changes
+}
+
+/// Describes the waiting work that would lose its handler.
+pub(super) async fn orphans(host: &Host, changes: &[TypeChange]) -> Result<Vec<String>> {
+    let mut problems = Vec::new();
+    for TypeChange { endpoint, before, after } in changes {
+        problems.extend(waiting::orphans(host, endpoint, before, after).await?);
+    }
+    Ok(problems)
+}
+
+/// Returns the problems as warnings if they are overridden.
+pub(super) fn refuse_unless(is_overridden: bool, problems: Vec<String>) -> Result<Vec<String>> {
+    if is_overridden || problems.is_empty() {
+        return Ok(problems);
+    }
+    Err(Error::Conflict(format!("nothing was changed; to switch anyway, add --force:\n{}", problems.join("\n"))))
+}

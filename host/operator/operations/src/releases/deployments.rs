@@ -1,0 +1,211 @@
+//! The state that a host's release tasks and requests share.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
+
+use async_trait::async_trait;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use sprag_api::{Result, releases::Component, shared::SharedState, view};
+use sprag_core::ids::{EndpointName, HandlerName};
+use sprag_runtime::{Handler, HandlerConfig, LoadError, Registry, Runtime, watch::Configs};
+use sprag_worker::handlers::{Handlers, Registered};
+use tokio::sync::{Notify, watch};
+
+use super::{
+    checks::TypeChange,
+    folder::Folder,
+    record::Record,
+    router::{LoadedTrial, Router},
+    storage,
+};
+
+/// The prefix of the hosts' status keys.
+pub(super) const HOSTS: &str = "release-status/";
+
+pub struct DeploymentsConfig {
+    pub state: SharedState,
+    /// Other hosts may use the same state.
+    pub is_shared: bool,
+    pub runtime: Runtime,
+    pub registry: Arc<Registry>,
+    pub configs: Configs,
+    pub migrations: Arc<dyn Migrations>,
+    pub handlers_folder: PathBuf,
+    pub data_folder: PathBuf,
+    /// Becomes true when the files that were in the folder at the start are loaded or refused.
+    pub has_scanned: watch::Receiver<bool>,
+}
+
+#[async_trait]
+pub trait Migrations: Send + Sync + 'static {
+    /// One sentence per problem at the stores of these endpoints. `needed` is `Deploy::migrations`.
+    async fn pending(&self, endpoints: &[EndpointName], needed: Option<&str>) -> Vec<String>;
+}
+
+/// What a host tells the others.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct HostStatus {
+    pub(super) host: String,
+    /// The handlers that its endpoints list. `None` if an endpoint takes all.
+    pub(super) listed: Option<BTreeSet<HandlerName>>,
+    pub(super) handlers: BTreeMap<HandlerName, HandlerStatus>,
+}
+
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct HandlerStatus {
+    pub(super) revision: u64,
+    /// The digest of the version that serves.
+    pub(super) serving: Option<String>,
+    /// The digest of the file in its folder.
+    pub(super) file: Option<String>,
+    pub(super) error: Option<String>,
+    pub(super) candidate_error: Option<String>,
+    /// Messages that were routed during an ended trial are still running.
+    pub(super) is_draining: bool,
+}
+
+impl HostStatus {
+    /// `None` if the host has no endpoint for the handler.
+    pub(super) fn of(&self, name: &HandlerName) -> Option<HandlerStatus> {
+        let has_endpoint = self.listed.as_ref().is_none_or(|listed| listed.contains(name));
+        has_endpoint.then(|| self.handlers.get(name).cloned().unwrap_or_default())
+    }
+}
+
+/// The stored handler versions, as one host serves them.
+pub struct Deployments {
+    pub(super) config: DeploymentsConfig,
+    pub(super) id: String,
+    host: String,
+    pub(super) router: Arc<Router>,
+    pub(super) folder: tokio::sync::Mutex<Folder>,
+    pub(super) configs: Mutex<Configs>,
+    pub(super) is_reconfigured: AtomicBool,
+    /// The record that was last applied, and the result for each handler.
+    pub(super) applied: Mutex<(Arc<Record>, BTreeMap<HandlerName, HandlerStatus>)>,
+    /// Trials that have ended, until their last runs have and their results are saved.
+    pub(super) ended: Mutex<Vec<Arc<LoadedTrial>>>,
+    /// The changes of files that have not been checked for dropped types yet.
+    pub(super) unchecked: Mutex<Vec<TypeChange>>,
+    /// The current error of each background step.
+    problems: Mutex<BTreeMap<&'static str, String>>,
+    pub(super) record_changed: Notify,
+    pub(super) status_changed: Notify,
+}
+
+impl Deployments {
+    /// Call this before the worker starts, so that no message runs on a file that a deployment has replaced.
+    pub async fn open(config: DeploymentsConfig) -> Result<Arc<Self>> {
+        let record = storage::read(&config.state).await?;
+        let deployed = record.into_iter().filter(|(_, release)| release.overrides_folder());
+        config.registry.set_deployed(deployed.map(|(name, _)| (name, None)).collect());
+        let machine = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_else(|_| "host".to_owned());
+        let registered = Registered(Arc::clone(&config.registry));
+        Ok(Arc::new(Self {
+            id: crate::actions::fresh_id()?.to_string(),
+            host: format!("{}/{}", machine.trim(), std::process::id()),
+            router: Arc::new(Router { registered, deployed: Default::default(), tally: Arc::default() }),
+            folder: Folder::open(&config.data_folder)?.into(),
+            configs: Mutex::new(Arc::clone(&config.configs)),
+            is_reconfigured: false.into(),
+            applied: Mutex::default(),
+            ended: Mutex::default(),
+            unchecked: Mutex::default(),
+            problems: Mutex::default(),
+            record_changed: Notify::new(),
+            status_changed: Notify::new(),
+            config,
+        }))
+    }
+
+    /// The handlers for the worker.
+    pub fn handlers(&self) -> Arc<dyn Handlers> {
+        self.router.clone()
+    }
+
+    /// Gives the deployed versions new secrets.
+    pub fn reconfigure(&self, configs: Configs) {
+        *self.configs.lock() = configs;
+        self.is_reconfigured.store(true, Relaxed);
+        self.record_changed.notify_one();
+    }
+
+    /// Only the failing ones. An endpoint that must wait has a check of its own, which decides readiness.
+    pub fn checks(&self) -> Vec<view::HealthCheck> {
+        let mut failing = Vec::from_iter(self.problems.lock().values().map(|it| ("releases".to_owned(), it.clone())));
+        for (name, status) in &self.applied.lock().1 {
+            let errors = status.error.iter().chain(&status.candidate_error);
+            failing.extend(errors.map(|error| (format!("release {name}"), error.clone())));
+        }
+        let check = |(name, reason)| view::HealthCheck { name, ok: false, needed: false, reason: Some(reason) };
+        failing.into_iter().map(check).collect()
+    }
+
+    /// Logs an error once, and shows it in the health checks until the step succeeds.
+    pub(super) fn note(&self, step: &'static str, result: Result<()>) {
+        let mut problems = self.problems.lock();
+        match result {
+            Ok(()) => _ = problems.remove(step),
+            Err(error) => {
+                if problems.insert(step, format!("cannot {step}: {error}")).is_none() {
+                    tracing::warn!(%error, "cannot {step}; retrying");
+                }
+            }
+        }
+    }
+
+    pub(super) async fn update<T>(
+        &self,
+        components: &[Component],
+        change: impl Fn(&mut Record) -> Result<T>,
+    ) -> Result<T> {
+        let result = storage::update(&self.config.state, components, change).await?;
+        self.record_changed.notify_one();
+        Ok(result)
+    }
+
+    pub(super) fn record(&self) -> Arc<Record> {
+        Arc::clone(&self.applied.lock().0)
+    }
+
+    pub(super) fn handler_config(&self, name: &HandlerName) -> HandlerConfig {
+        let configs = Arc::clone(&self.configs.lock());
+        HandlerConfig { name: Some(name.clone()), ..configs(name) }
+    }
+
+    pub(super) async fn load(&self, name: &HandlerName, bytes: Vec<u8>) -> std::result::Result<Arc<Handler>, LoadError> {
+        self.config.runtime.load_async(bytes, self.handler_config(name), |_| {}).await
+    }
+
+    /// This host's endpoints that take the handler.
+    pub(super) fn endpoints_of(&self, name: &HandlerName) -> Vec<EndpointName> {
+        let endpoints = self.config.registry.endpoints().into_iter();
+        endpoints.filter(|endpoint| endpoint.takes(name)).map(|endpoint| endpoint.endpoint).collect()
+    }
+
+    pub(super) fn status(&self) -> HostStatus {
+        let lists = self.config.registry.endpoints().into_iter().map(|endpoint| endpoint.handlers);
+        let listed = lists.collect::<Option<Vec<_>>>().map(|lists| lists.into_iter().flatten().collect());
+        let mut handlers = self.applied.lock().1.clone();
+        for trial in self.ended.lock().iter().filter(|trial| trial.shadow.is_none()) {
+            handlers.entry(trial.candidate.name().clone()).or_default().is_draining = true;
+        }
+        HostStatus { host: self.host.clone(), listed, handlers }
+    }
+
+    /// The status of each running host, with this one first.
+    pub(super) async fn hosts(&self) -> Result<Vec<HostStatus>> {
+        let others = if self.config.is_shared { self.config.state.list(HOSTS, None).await? } else { Vec::new() };
+        let others = others.into_iter().filter(|(id, _)| *id != self.id).map(|(_, status)| status);
+        Ok(std::iter::once(self.status()).chain(others).collect())
+    }
+}
