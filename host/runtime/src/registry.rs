@@ -232,7 +232,8 @@ impl Registry {
                 *version = None;
             }
         }
-        let identity = |(name, version): (&HandlerName, &Option<Arc<Handler>>)| (name.clone(), version.as_ref().map(Arc::as_ptr));
+        let identity =
+            |(name, version): (&HandlerName, &Option<Arc<Handler>>)| (name.clone(), version.as_ref().map(Arc::as_ptr));
         if deployed.iter().map(identity).ne(table.deployed.iter().map(identity)) {
             self.publish(|table| table.deployed = deployed);
         }
@@ -325,7 +326,8 @@ impl Table {
                     }
                 }
             }
-            let named = endpoint.handlers.iter().flatten().chain(deployed.keys().filter(|_| endpoint.handlers.is_none()));
+            let named =
+                endpoint.handlers.iter().flatten().chain(deployed.keys().filter(|_| endpoint.handlers.is_none()));
             route.missing = named.filter(|name| !handlers.contains_key(*name)).cloned().collect();
             route.loading = loading && endpoint.handlers.is_none();
             if endpoint.handlers.is_none() {

@@ -132,7 +132,16 @@ impl Host {
     pub fn new(config: HostConfig) -> Self {
         let stores = once(config.endpoints.iter().map(|endpoint| &endpoint.records));
         let inboxes = once(config.endpoints.iter().map(|endpoint| &endpoint.inbox_at));
-        Self { config, stores, inboxes, cluster: None, report: Default::default(), entities: None, scheduler: None, deployments: None }
+        Self {
+            config,
+            stores,
+            inboxes,
+            cluster: None,
+            report: Default::default(),
+            entities: None,
+            scheduler: None,
+            deployments: None,
+        }
     }
 
     pub fn with_deployments(self, deployments: Arc<releases::Deployments>) -> Self {

@@ -414,7 +414,8 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
         None => None,
     };
     let operations = Operating::new(operations).with_cluster(cluster.clone()).with_entities(entities);
-    let operations = Arc::new(operations.with_scheduler(Arc::clone(&scheduler)).with_deployments(Arc::clone(&deployments)));
+    let operations =
+        Arc::new(operations.with_scheduler(Arc::clone(&scheduler)).with_deployments(Arc::clone(&deployments)));
     let (stop_releases, releases_stopped) = oneshot::channel();
     let releases = (stop_releases, tokio::spawn(deployments.run(Arc::clone(&operations), releases_stopped)));
     let watchdog = Watchdog::new(Arc::clone(&operations), worker.running(), plan.config.host.stall_after);

@@ -45,6 +45,14 @@ pub(super) async fn orphans(host: &Host, changes: &[TypeChange]) -> Result<Vec<S
     Ok(problems)
 }
 
+/// For changes that cannot be refused: a changed file, and the withdrawal of a canary.
+pub(super) async fn warn_of_orphans(host: Arc<Host>, changes: Vec<TypeChange>) {
+    match orphans(&host, &changes).await {
+        Ok(orphans) => orphans.iter().for_each(|text| tracing::warn!("a type is no longer handled: {text}")),
+        Err(error) => tracing::warn!(%error, "cannot check whether a dropped type is in use"),
+    }
+}
+
 /// Returns the problems as warnings if they are overridden.
 pub(super) fn refuse_unless(is_overridden: bool, problems: Vec<String>) -> Result<Vec<String>> {
     if is_overridden || problems.is_empty() {

@@ -39,7 +39,8 @@ impl Releases for Host {
             }
             let (label, by) = (request.label.clone(), Some(caller.name.clone()));
             let migrations = share.and(request.migrations.clone());
-            versions.push((name, Version { label, by, migrations, ..storage::version_of(&handler, bytes, self.now()) }));
+            versions
+                .push((name, Version { label, by, migrations, ..storage::version_of(&handler, bytes, self.now()) }));
             handlers.push(handler);
         }
         let changes = type_changes(deployments, &record, &handlers)?;
@@ -102,7 +103,8 @@ impl Releases for Host {
     async fn promote(&self, name: &HandlerName, request: Promote, caller: &Caller) -> Result<Released> {
         let (deployments, record) = self.current_record().await?;
         let seen = release_of(&record, name)?;
-        let no_trial = || Error::Conflict(format!("{name} has no version on trial; see `sprag handlers history {name}`"));
+        let no_trial =
+            || Error::Conflict(format!("{name} has no version on trial; see `sprag handlers history {name}`"));
         let number = seen.trial.ok_or_else(no_trial)?.version;
         let changes = type_changes(deployments, &record, &[load_stored(deployments, name, seen, number).await?])?;
         let needed = seen.versions.get(&number).and_then(|version| version.migrations.as_deref());
@@ -138,7 +140,12 @@ impl Host {
         Ok((deployments, storage::read(&deployments.config.state).await?))
     }
 
-    async fn problems(&self, deployments: &Deployments, changes: &[TypeChange], needed: Option<&str>) -> Result<Vec<String>> {
+    async fn problems(
+        &self,
+        deployments: &Deployments,
+        changes: &[TypeChange],
+        needed: Option<&str>,
+    ) -> Result<Vec<String>> {
         let endpoints = Vec::from_iter(changes.iter().map(|change| change.endpoint.clone()));
         let pending = deployments.config.migrations.pending(&endpoints, needed).await;
         Ok([checks::orphans(self, changes).await?, pending].concat())
@@ -200,7 +207,12 @@ async fn load(deployments: &Deployments, name: &HandlerName, bytes: Vec<u8>) -> 
     loaded.map_err(|error| Error::Invalid(format!("nothing was changed; cannot load {name}: {error}")))
 }
 
-async fn load_stored(deployments: &Deployments, name: &HandlerName, release: &Release, number: u32) -> Result<Arc<Handler>> {
+async fn load_stored(
+    deployments: &Deployments,
+    name: &HandlerName,
+    release: &Release,
+    number: u32,
+) -> Result<Arc<Handler>> {
     let version = release.versions.get(&number).ok_or_else(|| {
         Error::NotFound(format!("{name} has no stored version {number}; see `sprag handlers history {name}`"))
     })?;
@@ -223,7 +235,12 @@ fn unchanged<'a>(record: &'a mut Record, name: &HandlerName, seen: &Release) -> 
 }
 
 /// Applies a change that concerns version `number`, and describes its result.
-fn describe(name: &HandlerName, release: &mut Release, number: u32, change: impl FnOnce(&mut Release)) -> ReleasedHandler {
+fn describe(
+    name: &HandlerName,
+    release: &mut Release,
+    number: u32,
+    change: impl FnOnce(&mut Release),
+) -> ReleasedHandler {
     let (before, candidate) = (release.live, release.trial.map(|trial| trial.version));
     change(release);
     ReleasedHandler {

@@ -94,7 +94,7 @@ pub struct Deployments {
     pub(super) applied: Mutex<(Arc<Record>, BTreeMap<HandlerName, HandlerStatus>)>,
     /// Trials that have ended, until their last runs have and their results are saved.
     pub(super) ended: Mutex<Vec<Arc<LoadedTrial>>>,
-    /// The changes of files that have not been checked for dropped types yet.
+    /// Changes that have taken effect without a check for dropped types.
     pub(super) unchecked: Mutex<Vec<TypeChange>>,
     /// The current error of each background step.
     problems: Mutex<BTreeMap<&'static str, String>>,
@@ -182,7 +182,11 @@ impl Deployments {
         HandlerConfig { name: Some(name.clone()), ..configs(name) }
     }
 
-    pub(super) async fn load(&self, name: &HandlerName, bytes: Vec<u8>) -> std::result::Result<Arc<Handler>, LoadError> {
+    pub(super) async fn load(
+        &self,
+        name: &HandlerName,
+        bytes: Vec<u8>,
+    ) -> std::result::Result<Arc<Handler>, LoadError> {
         self.config.runtime.load_async(bytes, self.handler_config(name), |_| {}).await
     }
 

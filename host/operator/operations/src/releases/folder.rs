@@ -11,7 +11,11 @@ use sprag_api::{Error, Result, releases::Component};
 use sprag_core::ids::{Digest, HandlerName};
 use sprag_runtime::Handler;
 
-use super::{Deployments, checks, record::{Record, Version}, storage};
+use super::{
+    Deployments, checks,
+    record::{Record, Version},
+    storage,
+};
 use crate::Host;
 
 /// Tells a changed file from one that was there before a deployment, even if the history knows both.
@@ -111,14 +115,6 @@ async fn content(folder: &Path, file: &Handler) -> Option<Vec<u8>> {
     });
     let warn = |error| tracing::warn!(handler = %file.name(), %error, "cannot add {} to the history", digest.short());
     read.await.map_err(warn).ok()
-}
-
-/// A file cannot be refused for this, because it may already serve.
-pub(super) async fn warn_of_orphans(host: Arc<Host>, changes: Vec<checks::TypeChange>) {
-    match checks::orphans(&host, &changes).await {
-        Ok(orphans) => orphans.iter().for_each(|text| tracing::warn!("a changed handler file drops a type: {text}")),
-        Err(error) => tracing::warn!(%error, "cannot check whether a changed handler file drops a type that is in use"),
-    }
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {

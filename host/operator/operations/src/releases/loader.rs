@@ -12,7 +12,7 @@ use sprag_runtime::Handler;
 use tokio::time::Instant;
 
 use super::{
-    Deployments, POLL_INTERVAL,
+    Deployments, POLL_INTERVAL, checks,
     deployments::HandlerStatus,
     folder,
     record::{Record, Release, Source, Trial},
@@ -39,14 +39,15 @@ pub(super) struct Loader {
 impl Loader {
     pub(super) async fn run(host: Arc<Host>, deployments: Arc<Deployments>) {
         let mut changes = deployments.config.registry.changes();
-        let mut loader = Self { host, deployments: Arc::clone(&deployments), loaded: HashMap::new(), has_switched: false };
+        let mut loader =
+            Self { host, deployments: Arc::clone(&deployments), loaded: HashMap::new(), has_switched: false };
         loop {
             changes.mark_unchanged();
             deployments.note("record the handler files", folder::record_files(&loader.host, &deployments).await);
             deployments.note("read the deployed versions", loader.apply().await);
             let unchecked = std::mem::take(&mut *deployments.unchecked.lock());
             if !unchecked.is_empty() {
-                tokio::spawn(folder::warn_of_orphans(Arc::clone(&loader.host), unchecked));
+                tokio::spawn(checks::warn_of_orphans(Arc::clone(&loader.host), unchecked));
             }
             tokio::select! {
                 () = tokio::time::sleep(POLL_INTERVAL) => {}
@@ -64,7 +65,8 @@ impl Loader {
         }
         let mut record = storage::read(&deployments.config.state).await?;
         record.retain(|name, _| !deployments.endpoints_of(name).is_empty());
-        let is_used = |release: &Release, number| release.live == number || release.trial.map(|it| it.version) == number;
+        let is_used =
+            |release: &Release, number| release.live == number || release.trial.map(|it| it.version) == number;
         self.loaded.retain(|(name, number), (result, at)| {
             record.get(name).is_some_and(|release| release.overrides_folder() && is_used(release, Some(*number)))
                 && (result.is_ok() || at.elapsed() < RETRY_INTERVAL)
@@ -82,7 +84,8 @@ impl Loader {
                 status.error = live.clone().err();
                 status.candidate_error = trial.clone().and_then(std::result::Result::err);
                 // The sessions of a canary must not run on the live version here.
-                let has_sessions = release.trial.is_some_and(|it| it.active_from.is_some() || it.earlier_percent.is_some());
+                let has_sessions =
+                    release.trial.is_some_and(|it| it.active_from.is_some() || it.earlier_percent.is_some());
                 let live = live.ok().filter(|_| !has_sessions || status.candidate_error.is_none());
                 let trial = trial.and_then(std::result::Result::ok);
                 deployed.extend(live.map(|live| (name.clone(), Deployed { live, trial })));
@@ -140,7 +143,9 @@ impl Loader {
     /// Returns an error only if the store is unavailable.
     async fn load(&mut self, name: &HandlerName, release: &Release, number: u32) -> Result<Loaded<Handler>> {
         let (deployments, key) = (&self.deployments, (name.clone(), number));
-        let Some(version) = release.versions.get(&number) else { return Ok(Err(format!("version {number} is purged"))) };
+        let Some(version) = release.versions.get(&number) else {
+            return Ok(Err(format!("version {number} is purged")));
+        };
         let file = deployments.config.registry.file(name).filter(|file| file.digest().to_string() == version.digest);
         let result = match (file, self.loaded.get(&key)) {
             (Some(file), _) => Ok(file),

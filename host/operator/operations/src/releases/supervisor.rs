@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::{
     Deployments, POLL_INTERVAL,
+    checks::TypeChange,
     counts::{Stored, fails_more_often},
     deployments::{HOSTS, HandlerStatus, HostStatus},
     record::{Record, Release, Source, Trial, Version},
@@ -84,7 +85,8 @@ impl Supervisor {
         for (name, release) in record {
             let canary = release.trial.filter(|trial| !trial.is_shadow);
             let withdrawn = release.versions.iter().filter(|(_, version)| version.canary_since.is_some());
-            let withdrawn = withdrawn.filter_map(|(number, it)| Some(((name.clone(), *number, it.withdrawal.as_ref()?.at), it)));
+            let withdrawn =
+                withdrawn.filter_map(|(number, it)| Some(((name.clone(), *number, it.withdrawal.as_ref()?.at), it)));
             let withdrawn: Vec<_> = withdrawn.filter(|(key, _)| !self.resubmitted.contains(key)).collect();
             if canary.is_none() && withdrawn.is_empty() && release.source != Source::ChangedFile {
                 continue;
@@ -122,7 +124,10 @@ impl Supervisor {
         let load_error = current().find_map(|(host, it)| Some(format!("host {host} {}", it.candidate_error.as_ref()?)));
         let failures = fails_more_often(candidate, live).then(|| {
             let (failures, runs) = (candidate.failures, candidate.runs);
-            format!("{failures} of its {runs} runs failed, against {} of {} on the live version", live.failures, live.runs)
+            format!(
+                "{failures} of its {runs} runs failed, against {} of {} on the live version",
+                live.failures, live.runs
+            )
         });
         let now = self.host.now();
         if let Some(reason) = load_error.or(failures) {
@@ -152,6 +157,9 @@ impl Supervisor {
         let caller = automatic(format!("it failed on version {number} of {name}, which was withdrawn"));
         for endpoint in self.deployments.endpoints_of(name) {
             let config = self.host.endpoint(&endpoint)?;
+            let after = self.deployments.config.registry.event_types(&endpoint);
+            let before = [after.as_slice(), &version.event_types].concat();
+            self.deployments.unchecked.lock().push(TypeChange { endpoint: endpoint.clone(), before, after });
             let skew = config.transport.clock_skew().0 - self.host.engine_skew().0;
             let filter = EventFilter {
                 endpoint: Some(endpoint.clone()),
