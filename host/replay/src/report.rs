@@ -82,7 +82,7 @@ impl Sandbox {
     /// Stubs answer the requests that the recording lacks. A replay on the current state asks what would happen now,
     /// so there they also replace recorded responses.
     ///
-    /// Also returns the run's state writes, for the next message of a rehearsal. Never show them: they are not redacted.
+    /// Also returns the run's state writes, for a rehearsal's next message. They are not redacted: never show them.
     pub async fn replay_with_stubs(
         &self,
         replay: Replay,
