@@ -28,7 +28,11 @@ class Consumer:
         self.sprag, self.host, self.workload, self.sent = options.sprag, host, workload, 0
 
     def command(self, *arguments: str) -> None:
-        subprocess.run([self.sprag, *arguments], cwd=self.host.directory, check=True, stdout=subprocess.DEVNULL)
+        result = subprocess.run(
+            [self.sprag, *arguments], cwd=self.host.directory, check=False, capture_output=True, text=True
+        )
+        if result.returncode:
+            raise SystemExit(f"sprag {arguments[0]} failed: {result.stderr}")
 
     def drain(self) -> float:
         """Fills and drains a backlog, and returns the rate."""
