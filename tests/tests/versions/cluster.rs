@@ -116,8 +116,9 @@ fn shadow_promotion_canary_and_rollback_apply_each_message_once_under_kills() {
     assert_eq!(differences(&report), ["published total", "state total"], "{report}");
     let (orders, published) = (&report["types"][0], difference(&report, "published"));
     assert!(orders["inconclusive"] == 0 && published["count"] == orders["compared"], "{report}");
+    assert_eq!(published["subject"], "Invoice to invoices");
     let example = &published["examples"][0];
-    assert!(published["subject"] == "Invoice" && example["live"] == "199" && example["candidate"] == "200", "{report}");
+    assert!(example["live"] == "199" && example["candidate"] == "200", "{report}");
 
     release(&cluster.places[1], "promote orders --no-wait");
     cluster.kill(1);
@@ -131,6 +132,7 @@ fn shadow_promotion_canary_and_rollback_apply_each_message_once_under_kills() {
     cluster.kill(0);
     cluster.restart(0);
     let history = wait_for_states(cluster.host(0), "3 withdrawn, 2 live, 1 inactive");
+    wait_for(cluster.host(0), "/api/audit?verb=withdraw-canary", |audit| audit["items"][0].is_object());
     cluster.kill(1);
     assert!(history["versions"][0]["withdrawn_because"].is_string() && history["trial"].is_null(), "{history}");
     cluster.restart(1);
@@ -172,10 +174,7 @@ fn shadow_promotion_canary_and_rollback_apply_each_message_once_under_kills() {
     let resubmitted = events.iter().filter(|event| event["attempts"] != 1).filter(failed_on_canary).count();
     assert!(resubmitted >= 2, "{resubmitted} events failed on the canary");
     assert_eq!(states(&host.get(HISTORY)), "3 withdrawn, 2 inactive, 1 live");
-    let mut verbs = audit_verbs(host);
-    // A withdrawal that the kill interrupts can be audited again.
-    verbs.dedup();
-    assert_eq!(verbs, ["deploy-shadow", "promote", "deploy-canary", "withdraw-canary", "rollback"]);
+    assert_eq!(audit_verbs(host), ["deploy-shadow", "promote", "deploy-canary", "withdraw-canary", "rollback"]);
     assert!(cluster.hosts.iter().flatten().all(|host| !host.log().contains("panicked")));
     eprintln!("{} orders were applied once and in order, {resubmitted} after failing on the canary", events.len());
 }

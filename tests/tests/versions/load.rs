@@ -12,7 +12,7 @@ use std::{
 use sprag_testkit::databases::Database;
 use sprag_tests::{flow, host::pass, orders::order};
 
-/// With this many, a 50% canary gets some sessions and leaves some, whatever its digest.
+/// With this many, a 50% canary practically always gets some sessions and leaves some.
 pub(super) const SESSIONS: usize = 24;
 /// How many rounds the sender may be ahead of the hosts.
 const WINDOW: usize = 3;

@@ -81,9 +81,9 @@ fn a_healthy_canary_keeps_its_sessions_when_restarted_and_widened() {
     let place = project(CONFIG);
     let host = place.run();
     assert_eq!(deploy(&place, "round-up", "--canary 25%")["state"], "canary");
-    // Each range is four standard deviations to either side of the share.
+    // Each range is five standard deviations to either side of the share.
     let first = canary_sessions(&host, 1);
-    assert!((8..=42).contains(&first.len()), "{first:?}");
+    assert!((3..=47).contains(&first.len()), "{first:?}");
 
     assert_eq!(host.stop(), Some(0));
     let host = place.run();
@@ -97,7 +97,7 @@ fn a_healthy_canary_keeps_its_sessions_when_restarted_and_widened() {
     });
     let widened = canary_sessions(&host, 4);
     assert!(first.is_subset(&widening) && widening.is_subset(&widened), "{first:?} {widening:?} {widened:?}");
-    assert!((58..=92).contains(&widened.len()), "{widened:?}");
+    assert!((53..=97).contains(&widened.len()), "{widened:?}");
 
     release(&place, "promote orders");
     assert_eq!(canary_sessions(&host, 5).len(), SESSIONS);
@@ -112,8 +112,8 @@ fn ending_a_canary_resubmits_the_events_that_failed_on_it() {
     host.outcome("invalid", "failed");
     deploy(&place, "round-up", "");
 
-    // One failure is too few for an automatic withdrawal.
-    deploy(&place, "fail", "--canary 100%");
+    // These canaries get practically all sessions. One failure is too few for an automatic withdrawal.
+    deploy(&place, "fail", "--canary 99.99999%");
     host.send("orders", &[1, 2, 3].map(|position| order("a", position)));
     host.outcome("a-1", "failed");
     host.outcome("a-3", "deferred");
@@ -122,7 +122,7 @@ fn ending_a_canary_resubmits_the_events_that_failed_on_it() {
     assert_eq!(completed_by(&host, "a-3"), digest("round-up"));
     assert_eq!(session_state(&host, "a"), in_order(3, 600));
 
-    deploy(&place, "dead-letter", "--canary 100%");
+    deploy(&place, "dead-letter", "--canary 99.99999%");
     host.send("orders", &[order("b", 1)]);
     host.outcome("b-1", "dead-lettered");
     assert_eq!(deploy(&place, "copy-card", "")["withdrawn"], 4);

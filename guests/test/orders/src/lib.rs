@@ -1,7 +1,7 @@
 //! An order handler with two settings in its data. Tests patch them in the `.wasm` file to get many versions from one
 //! compilation (see `tests/src/orders.rs`).
 //!
-//! A body is compact JSON such as `{"position":1,"mills":1995,"card":"4111"}`. `position` counts the session's messages
+//! A body is JSON such as `{"position":1,"mills":1995,"card":"4111"}`. `position` counts the session's messages
 //! from 1, and `mills` is the price in tenths of a cent. Each run publishes an `Invoice` to `invoices`, and writes
 //! `{"applied":1,"misplaced":0,"total":199}` under the session's id. A message is misplaced if it is applied at another
 //! position than its own.
@@ -46,7 +46,7 @@ fn read_setting(setting: &'static [u8; 48]) -> Vec<String> {
 /// A member of a flat JSON object, as it is written. Without a JSON parser, each version compiles faster.
 fn member<'a>(json: &'a str, name: &str) -> Option<&'a str> {
     let mut members = json.trim_matches(['{', '}']).split(',').filter_map(|member| member.split_once(':'));
-    members.find(|(key, _)| key.trim_matches('"') == name).map(|(_, value)| value)
+    members.find(|(key, _)| key.trim().trim_matches('"') == name).map(|(_, value)| value.trim())
 }
 
 fn number(json: &str, name: &str) -> Option<u64> {
