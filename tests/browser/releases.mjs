@@ -48,6 +48,12 @@ export function releases(world) {
     await page.locator("summary").first().press("Enter");
     await page.getByRole("link", { name: "first" }).waitFor();
 
+    const reader = JSON.parse(host.sprag("token", "create", "viewer", "--role", "reader", "--json").stdout);
+    const readOnly = await tab(world.browser, host, { token: reader.token });
+    await go(readOnly, host, "handlers/pay");
+    assert.ok(await readOnly.getByRole("button", { name: "Promote" }).isDisabled());
+    await close(readOnly);
+
     await page.getByRole("button", { name: "Promote" }).press("Enter");
     await confirm(page, "Promote");
     await toast(page, "pay: version 2 is live");

@@ -124,7 +124,8 @@ fn components(config: &Config) -> Result<Vec<Found>, Failure> {
         if let Err(why) = registry.ready(&endpoint.name) {
             let folder = config.host.handlers.display();
             found.push(error(format!(
-                "endpoint {:?} cannot process messages: {why} (handlers are in {folder})",
+                "endpoint {:?} cannot process messages: {why} (handlers are in {folder}; \
+                 `check` does not load those from `sprag deploy`)",
                 endpoint.name.as_str()
             )));
         }

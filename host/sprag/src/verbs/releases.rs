@@ -26,8 +26,8 @@ use crate::{
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Requires the deployer or owner role. Exits with 1 if the deployment is refused or a host cannot load it, and with 75
-if it is saved but a host has not switched in time.
+Requires the deployer or owner role. Exits with 2 if a component is invalid, with 1 if another check refuses the
+deployment or a host cannot load it, and with 75 if it is saved but a host has not switched in time.
 
 Examples:
   sprag build --out dist
@@ -169,7 +169,9 @@ fn describe_change(handler: &ReleasedHandler) -> String {
 
 fn suggest_next(handler: &ReleasedHandler) -> Option<String> {
     let name = output::id(handler.name.as_str());
-    let decide = format!("then `sprag promote {name}` or `sprag rollback {name}`");
+    // Without `--to`, a rollback after an automatic withdrawal would replace the live version.
+    let to = handler.before.map(|live| format!(" --to {live}")).unwrap_or_default();
+    let decide = format!("then `sprag promote {name}` or `sprag rollback {name}{to}`");
     match handler.state {
         VersionState::Shadow => Some(format!("next: `sprag handlers shadow {name}`, {decide}")),
         VersionState::Canary => Some(format!("next: `sprag handlers history {name}`, {decide}")),

@@ -1,7 +1,7 @@
 // One handler: its versions, hosts, trial and shadow report, with rollback and promotion.
 
 import { tellDone } from "../actions.js";
-import { ApiError, get, me, post } from "../api.js";
+import { ApiError, get, may, me, post } from "../api.js";
 import { MAY_SAY_WHY, ask, notify } from "../dialog.js";
 import {
   badge,
@@ -13,7 +13,6 @@ import {
   h,
   heading,
   number,
-  parts,
   plural,
   redraw,
   segment,
@@ -60,7 +59,7 @@ import { table } from "../table.js";
  * @typedef {object} Change
  * @property {"rollback" | "promote"} action
  * @property {string} title
- * @property {string} about
+ * @property {unknown} about
  * @property {number} [to]
  */
 /** @typedef {(label: string, change: Change) => HTMLElement} ChangeButton */
@@ -112,9 +111,10 @@ async function confirmChange(name, { action, title, about, to }) {
   });
 }
 
-/** @param {Trial} trial @param {ChangeButton} changeButton */
+/** @param {Trial} trial @param {Version[]} versions @param {ChangeButton} changeButton */
 function trialCard(
   { version, state, percent, started_at: started, is_active: isActive, live, candidate },
+  versions,
   changeButton,
 ) {
   const isCanary = state === "canary";
@@ -141,6 +141,8 @@ function trialCard(
       }),
       changeButton("Roll back", {
         action: "rollback",
+        // Without `to`, the live version would be rolled back if the trial ended while the dialog was open.
+        to: versions.find((it) => it.state === "live")?.number,
         title: `Withdraw version ${version}?`,
         about: isCanary
           ? "Its sessions return to the live version, and its failed events are resubmitted."
@@ -191,33 +193,44 @@ function hostTable(hosts) {
   return table("Hosts", columns, hosts);
 }
 
-/** The children of a `details` element. @param {Difference} difference */
-function differenceDetails({ area, subject, field, count, examples }) {
+/** @type {Record<string, string>} */
+const AREAS = {
+  state: "state key",
+  sql: "statement",
+  http: "request",
+  unrecorded: "unrecorded input:",
+  other: "other differences",
+};
+
+/**
+ * @param {string} type
+ * @param {Difference} difference
+ * @param {Set<string | null>} openKeys
+ */
+function differenceDetails(type, { area, subject, field, count, examples }, openKeys) {
   /** @param {string | null} value */
   const side = (value) => (value === null ? hint("none") : h("code", { class: "break" }, value));
   /** @type {[string, (example: Example) => unknown, string?][]} */
-  const columns = [
-    ["Event", (it) => eventLink(it.event_id, it.endpoint), "id"],
-    ["Live", (it) => side(it.live)],
-    ["Candidate", (it) => side(it.candidate)],
-  ];
-  return [
-    h(
-      "summary",
-      { class: "break" },
-      `${plural(count, "message")}: `,
-      field && [h("code", {}, field), " in "],
-      `${area} ${subject}`,
-    ),
+  const columns = [["Event", (it) => eventLink(it.event_id, it.endpoint), "id"]];
+  if (examples.some((it) => it.live !== null || it.candidate !== null)) {
+    columns.push(["Live", (it) => side(it.live)], ["Candidate", (it) => side(it.candidate)]);
+  }
+  const key = JSON.stringify([type, area, subject, field]);
+  const title = [field && [h("code", {}, field), " in "], `${AREAS[area] ?? area} ${subject}`];
+  return h(
+    "details",
+    { "data-key": key, open: openKeys.has(key) },
+    h("summary", { class: "break" }, `${plural(count, "message")}: `, title),
     table("Examples", columns, examples),
-  ];
+  );
 }
 
 /**
  * @param {Report} report
- * @param {ReturnType<typeof parts>} part
+ * @param {HTMLElement} previous The content that is being replaced. Its open examples stay open.
  */
-function shadowSection({ version, started_at: started, dropped, types }, part) {
+function shadowSection({ version, started_at: started, dropped, types }, previous) {
+  const openKeys = new Set(Array.from(previous.querySelectorAll("details[open]"), (it) => it.getAttribute("data-key")));
   /** @param {ShadowType} type */
   const card = ({ event_type: type, compared, different, inconclusive, differences }) =>
     h(
@@ -225,13 +238,7 @@ function shadowSection({ version, started_at: started, dropped, types }, part) {
       { class: "card" },
       h("b", { class: "break" }, type),
       hint(`${number(compared)} compared, ${number(different)} different, ${number(inconclusive)} inconclusive`),
-      differences.map((difference) => {
-        // The element survives a refresh, so that its examples stay open while the count rises.
-        const key = JSON.stringify([version, type, difference.area, difference.subject, difference.field]);
-        const details = part(key, null, () => h("details", {}));
-        details.replaceChildren(...differenceDetails(difference));
-        return details;
-      }),
+      differences.map((difference) => differenceDetails(type, difference, openKeys)),
     );
   return section(
     `Shadow report of version ${version}`,
@@ -251,10 +258,9 @@ function shadowSection({ version, started_at: started, dropped, types }, part) {
  */
 export function handler(main, { id: name }, life) {
   const content = h("div", { class: "stack" });
-  const part = parts();
-  const access = ["owner", "deployer"].includes(String(me.role))
-    ? {}
-    : { disabled: true, title: "Requires the deployer or owner role" };
+  const mayDeploy = ["owner", "deployer"].includes(String(me.role));
+  const mayReadReport = mayDeploy || may("operator");
+  const access = mayDeploy ? {} : { disabled: true, title: "Requires the deployer or owner role" };
   /** @type {ChangeButton} */
   const changeButton = (label, change) => {
     const run = async () => {
@@ -274,14 +280,15 @@ export function handler(main, { id: name }, life) {
     const path = `handlers/${segment(name)}`;
     const [{ versions, trial, hosts }, report] = await Promise.all([
       get(`${path}/history`),
-      get(`${path}/shadow`).catch(unlessNotFound),
+      mayReadReport && get(`${path}/shadow`).catch(unlessNotFound),
     ]);
     redraw(
       content,
-      trial && trialCard(trial, changeButton),
+      trial && trialCard(trial, versions, changeButton),
       section("Versions", versionTable(versions, trial, changeButton)),
       section("Hosts", hostTable(hosts)),
-      report && shadowSection(report, part),
+      report && shadowSection(report, content),
+      !mayReadReport && trial?.state === "shadow" && hint("Reading the shadow report requires the operator role."),
     );
   };
   main.append(heading(name, "The handler's stored versions, and the version that each host serves."), content);

@@ -5,9 +5,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::{failure::Failure, verbs::replay::read_component};
+use sprag_console::MAX_DEPLOYMENT;
 
-const MAX_DEPLOYMENT: usize = 256 << 20;
+use crate::{failure::Failure, verbs::replay::read_component};
 
 #[derive(Default)]
 pub(super) struct Bundle {

@@ -51,13 +51,11 @@ fn format_difference(of_type: &ShadowType, difference: &ShadowDifference) -> Str
     );
     let value = |value: &Option<String>| value.as_deref().map_or_else(|| "(none)".to_owned(), inline);
     for example in &difference.examples {
-        text += &format!(
-            "\n  {} at {}\n    {BAD}live       {}{BAD:#}\n    {GOOD}candidate  {}{GOOD:#}",
-            output::id(example.event_id.as_str()),
-            output::id(example.endpoint.as_str()),
-            value(&example.live),
-            value(&example.candidate)
-        );
+        text += &format!("\n  {} at {}", output::id(example.event_id.as_str()), output::id(example.endpoint.as_str()));
+        if example.live.is_some() || example.candidate.is_some() {
+            let (live, candidate) = (value(&example.live), value(&example.candidate));
+            text += &format!("\n    {BAD}live       {live}{BAD:#}\n    {GOOD}candidate  {candidate}{GOOD:#}");
+        }
     }
     text
 }
@@ -66,6 +64,7 @@ fn format_difference(of_type: &ShadowType, difference: &ShadowDifference) -> Str
 fn predicate(difference: &ShadowDifference) -> String {
     let subject = &difference.subject;
     let (verb, object) = match (difference.area.as_str(), &difference.field) {
+        (area, None) if subject == "order" => ("change", format!("the order of the `{area}` effects")),
         ("published", Some(field)) => ("publish", format!("another `{field}` in {subject}")),
         ("published", None) => ("publish", format!("{subject} differently")),
         ("state", Some(field)) => ("store", format!("another `{field}` in the state key {subject}")),
@@ -74,8 +73,7 @@ fn predicate(difference: &ShadowDifference) -> String {
         ("sql", None) => ("differ", format!("in the statement {subject}")),
         ("http", Some(field)) => ("send", format!("another `{field}` in the request {subject}")),
         ("http", None) => ("differ", format!("in the request {subject}")),
-        ("result", Some(field)) => ("return", format!("another `{field}` in the result")),
-        ("result", None) => ("return", "another result".to_owned()),
+        ("result", _) => ("return", format!("another result ({subject})")),
         ("unrecorded", _) => ("need", format!("an input that the live run did not read: {subject}")),
         _ => ("differ", "in other ways".to_owned()),
     };
