@@ -5,6 +5,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     fmt::Write as _,
+    mem::discriminant,
     sync::{Arc, Weak},
 };
 
@@ -34,6 +35,24 @@ pub struct EndpointHandlers {
 impl EndpointHandlers {
     pub fn takes(&self, handler: &HandlerName) -> bool {
         self.handlers.as_ref().is_none_or(|names| names.contains(handler))
+    }
+}
+
+/// What a host does with a handler whose file does not count, because a version was deployed.
+#[derive(Clone)]
+pub enum Deployment {
+    Serving(Arc<Handler>),
+    /// The endpoints that take the handler wait.
+    NotLoaded,
+    Retired,
+}
+
+impl Deployment {
+    fn handler(&self) -> Option<&Arc<Handler>> {
+        match self {
+            Self::Serving(handler) => Some(handler),
+            Self::NotLoaded | Self::Retired => None,
+        }
     }
 }
 
@@ -74,8 +93,8 @@ struct Table {
     endpoints: Vec<EndpointHandlers>,
     /// What the handlers folder has.
     files: Handlers,
-    /// These take the place of the files. `None` is not loaded, so the endpoints that take it wait.
-    deployed: BTreeMap<HandlerName, Option<Arc<Handler>>>,
+    /// These take the place of the files.
+    deployed: BTreeMap<HandlerName, Deployment>,
     /// What serves. It follows from the two above.
     handlers: Handlers,
     loading: bool,
@@ -219,21 +238,18 @@ impl Registry {
 
     /// Replaces all deployed versions at once. Returns those that count as not loaded because they claim another
     /// handler's type.
-    pub fn set_deployed(
-        &self,
-        mut deployed: BTreeMap<HandlerName, Option<Arc<Handler>>>,
-    ) -> Vec<(HandlerName, LoadError)> {
+    pub fn set_deployed(&self, mut deployed: BTreeMap<HandlerName, Deployment>) -> Vec<(HandlerName, LoadError)> {
         let _one = self.change.lock();
         let table = self.table.load();
         let (handlers, mut conflicts) = (serving(&table.files, &deployed), Vec::new());
         for (name, version) in &mut deployed {
-            if let Some(Err(error)) = version.as_ref().map(|version| table.check_claims(version, &handlers)) {
+            if let Some(Err(error)) = version.handler().map(|version| table.check_claims(version, &handlers)) {
                 conflicts.push((name.clone(), error));
-                *version = None;
+                *version = Deployment::NotLoaded;
             }
         }
         let identity =
-            |(name, version): (&HandlerName, &Option<Arc<Handler>>)| (name.clone(), version.as_ref().map(Arc::as_ptr));
+            |(name, it): (&HandlerName, &Deployment)| (name.clone(), discriminant(it), it.handler().map(Arc::as_ptr));
         if deployed.iter().map(identity).ne(table.deployed.iter().map(identity)) {
             self.publish(|table| table.deployed = deployed);
         }
@@ -285,9 +301,12 @@ impl Registry {
     }
 }
 
-fn serving(files: &Handlers, deployed: &BTreeMap<HandlerName, Option<Arc<Handler>>>) -> Handlers {
+fn serving(files: &Handlers, deployed: &BTreeMap<HandlerName, Deployment>) -> Handlers {
     let files = files.values().filter(|file| !deployed.contains_key(file.name()));
-    files.chain(deployed.values().flatten()).map(|handler| (handler.name().clone(), Arc::clone(handler))).collect()
+    files
+        .chain(deployed.values().filter_map(Deployment::handler))
+        .map(|handler| (handler.name().clone(), Arc::clone(handler)))
+        .collect()
 }
 
 impl Table {
@@ -326,13 +345,15 @@ impl Table {
                     }
                 }
             }
-            let named =
-                endpoint.handlers.iter().flatten().chain(deployed.keys().filter(|_| endpoint.handlers.is_none()));
+            let awaited =
+                deployed.iter().filter(|(_, it)| endpoint.handlers.is_none() && matches!(it, Deployment::NotLoaded));
+            let named = endpoint.handlers.iter().flatten().chain(awaited.map(|(name, _)| name));
             route.missing = named.filter(|name| !handlers.contains_key(*name)).cloned().collect();
             route.loading = loading && endpoint.handlers.is_none();
             if endpoint.handlers.is_none() {
-                let absent =
-                    expected.iter().filter(|(name, types)| !handlers.contains_key(*name) && !route.covers(types));
+                let absent = expected.iter().filter(|(name, types)| {
+                    !files.contains_key(*name) && !deployed.contains_key(*name) && !route.covers(types)
+                });
                 route.unavailable = absent.map(|(name, _)| name.clone()).collect();
             }
         }

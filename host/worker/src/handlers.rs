@@ -48,12 +48,21 @@ impl Resolved {
     }
 }
 
+/// The message or query for which a version is chosen.
+#[derive(Clone, Copy)]
+pub struct Subject<'a> {
+    /// Its session, or else its event id.
+    pub key: &'a str,
+    /// The names of its type. They are rarely needed.
+    pub types: &'a dyn Fn() -> Vec<EventType>,
+}
+
 pub trait Handlers: Send + Sync + 'static {
     /// The handler of the first name that one claims, else the handler of `*`.
     fn resolve(&self, endpoint: &EndpointName, names: &[EventType]) -> Resolved;
 
     /// Chooses among the versions of a message's handler, as a canary does.
-    fn select_version(&self, _endpoint: &EndpointName, resolved: Resolved, _arrival: &Arrival) -> Resolved {
+    fn select_version(&self, _endpoint: &EndpointName, resolved: Resolved, _subject: Subject<'_>) -> Resolved {
         resolved
     }
 
@@ -110,6 +119,21 @@ pub fn route(handlers: &dyn Handlers, endpoint: &EndpointName, formats: &FormatC
             }
         }
     }
+}
+
+/// Finds a delivery's handler, and the version of it that runs.
+pub(crate) fn select(
+    handlers: &dyn Handlers,
+    endpoint: &EndpointName,
+    formats: &FormatConfig,
+    arrival: &Arrival,
+) -> Resolved {
+    let resolved = route(handlers, endpoint, formats, arrival);
+    if arrival.decoded.malformed.is_some() && matches!(resolved, Resolved::Nobody) {
+        return resolved;
+    }
+    let key = arrival.session.as_ref().map_or(arrival.producer_id.as_str(), |session| session.as_str());
+    handlers.select_version(endpoint, resolved, Subject { key, types: &|| names(formats, arrival) })
 }
 
 /// The runtime's registry as the loops see it.

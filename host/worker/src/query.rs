@@ -28,7 +28,7 @@ use tokio::sync::SemaphorePermit;
 pub use crate::config::QueryConfig;
 use crate::{
     config::{EndpointConfig, MAX_WAITING},
-    handlers::{Handlers, Resolved},
+    handlers::{Handlers, Resolved, Subject},
 };
 
 /// How long a query may wait for a slot.
@@ -60,7 +60,10 @@ pub struct Query {
 pub async fn run(endpoint: &EndpointConfig, handlers: &dyn Handlers, query: Query) -> Result<Answer, QueryError> {
     let (name, event_type) = (&endpoint.name, query.message.event_type());
     check(endpoint, &event_type, &query.message)?;
-    let handler = match handlers.resolve(name, std::slice::from_ref(&event_type)) {
+    let resolved = handlers.resolve(name, std::slice::from_ref(&event_type));
+    let key = query.message.session_id.as_ref().map_or(query.event_id.as_str(), |session| session.as_str());
+    let resolved = handlers.select_version(name, resolved, Subject { key, types: &|| vec![event_type.clone()] });
+    let handler = match resolved {
         Resolved::Handler(handler) => handler,
         Resolved::Nobody => {
             let failure = Failure::new(kind::NO_HANDLER, format!("no handler of endpoint {name} claims {event_type}"));

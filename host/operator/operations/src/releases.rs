@@ -11,6 +11,7 @@ mod folder;
 mod history;
 mod loader;
 mod record;
+mod resubmission;
 mod router;
 mod shadow;
 mod storage;
@@ -30,7 +31,8 @@ impl Deployments {
     pub async fn run(self: Arc<Self>, host: Arc<Host>, stop: impl Future) {
         let mut supervisor = Supervisor::new(Arc::clone(&host), Arc::clone(&self));
         tokio::select! {
-            () = Loader::run(host, self) => {}
+            () = Loader::run(Arc::clone(&host), Arc::clone(&self)) => {}
+            () = resubmission::run(&host, &self) => {}
             () = supervisor.run() => {}
             _ = stop => {}
         }

@@ -246,7 +246,7 @@ pub(super) async fn deployments(
 
 /// The endpoints of a folder without a file, by what its handlers claim (P28).
 pub(crate) fn endpoints_for(folder: &Path, config: Config, registry: &Registry) -> Config {
-    let handlers = registry.handlers();
+    let handlers = registry.files();
     let claims = |handler: &sprag_runtime::Handler, other: &sprag_runtime::Handler| {
         handler.name() != other.name()
             && handler.info().event_types.iter().any(|event_type| other.info().event_types.contains(event_type))
@@ -259,7 +259,8 @@ pub(crate) fn endpoints_for(folder: &Path, config: Config, registry: &Registry) 
     let names = |handlers: Vec<&Arc<sprag_runtime::Handler>>| {
         handlers.iter().map(|handler| handler.name().clone()).collect::<Vec<_>>()
     };
-    config.with_conflicts(folder, &names(conflicting), &names(rest))
+    let only_deployed = registry.deployed().into_iter().filter(|name| registry.file(name).is_none());
+    config.with_conflicts(folder, &names(conflicting), &Vec::from_iter(names(rest).into_iter().chain(only_deployed)))
 }
 
 /// What operators see of the handlers.

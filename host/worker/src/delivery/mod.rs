@@ -48,8 +48,7 @@ pub(crate) async fn process<'a>(
 ) -> Processed {
     let (endpoint, before) = (claim.endpoint, live.clone());
     let handler =
-        handlers::route(&*endpoint.handlers, &endpoint.config.name, &endpoint.config.formats, facts.arrival());
-    let handler = endpoint.handlers.select_version(&endpoint.config.name, handler, facts.arrival());
+        handlers::select(&*endpoint.handlers, &endpoint.config.name, &endpoint.config.formats, facts.arrival());
     let known = facts.known(endpoint.now(), &before, &handler, too_large);
     let mut context = DeliveryContext::new(claim, delivery, facts, known, &handler, live, batch);
     let mut last_run = None;

@@ -16,7 +16,7 @@ use sprag_runtime::Handler;
 use super::{
     Deployments,
     checks::{self, TypeChange, refuse_unless},
-    folder,
+    folder::{self, OnConflict},
     history::{self, release_of},
     record::{Record, Release, Source, Version},
     storage,
@@ -118,25 +118,26 @@ impl Releases for Host {
     }
 
     async fn handler_history(&self, name: &HandlerName) -> Result<HandlerHistory> {
-        history::history(self, self.recorded_deployments().await?, name).await
+        let deployments = self.deployments()?;
+        deployments.note(folder::STEP, folder::record_files(self, deployments, OnConflict::Wait).await);
+        history::history(self, deployments, name).await
     }
 
     async fn shadow_report(&self, name: &HandlerName) -> Result<ShadowReport> {
-        history::shadow_report(self.recorded_deployments().await?, name).await
+        history::shadow_report(self.deployments()?, name).await
     }
 }
 
 impl Host {
-    /// A file that was recorded after a deployment would undo it, so the loaded files are recorded first.
-    async fn recorded_deployments(&self) -> Result<&Arc<Deployments>> {
+    fn deployments(&self) -> Result<&Deployments> {
         let missing = || Error::Unavailable("this host does not store handler versions".to_owned());
-        let deployments = self.deployments.as_ref().ok_or_else(missing)?;
-        deployments.note("record the handler files", folder::record_files(self, deployments).await);
-        Ok(deployments)
+        self.deployments.as_deref().ok_or_else(missing)
     }
 
+    /// A file that was recorded after a command would undo it, so the loaded files are recorded first.
     async fn current_record(&self) -> Result<(&Deployments, Record)> {
-        let deployments = self.recorded_deployments().await?;
+        let deployments = self.deployments()?;
+        folder::record_files(self, deployments, OnConflict::Supersede).await?;
         Ok((deployments, storage::read(&deployments.config.state).await?))
     }
 
@@ -175,6 +176,7 @@ impl Host {
             let Some(release) = release else { return Ok(false) };
             release.end_trial("the handler was retired".to_owned(), self.now());
             release.is_retired = is_retired;
+            release.set_source(Source::Command);
             Ok(true)
         };
         deployments.update(&[], change).await

@@ -14,14 +14,14 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sprag_api::{Result, releases::Component, shared::SharedState, view};
 use sprag_core::ids::{EndpointName, HandlerName};
-use sprag_runtime::{Handler, HandlerConfig, LoadError, Registry, Runtime, watch::Configs};
+use sprag_runtime::{Handler, HandlerConfig, LoadError, Registry, Runtime, registry::Deployment, watch::Configs};
 use sprag_worker::handlers::{Handlers, Registered};
 use tokio::sync::{Notify, watch};
 
 use super::{
     checks::TypeChange,
     folder::Folder,
-    record::Record,
+    record::{Record, Release},
     router::{LoadedTrial, Router},
     storage,
 };
@@ -75,10 +75,24 @@ pub(super) struct HandlerStatus {
 
 impl HostStatus {
     /// `None` if the host has no endpoint for the handler.
-    pub(super) fn of(&self, name: &HandlerName) -> Option<HandlerStatus> {
+    fn of(&self, name: &HandlerName) -> Option<HandlerStatus> {
         let has_endpoint = self.listed.as_ref().is_none_or(|listed| listed.contains(name));
         has_endpoint.then(|| self.handlers.get(name).cloned().unwrap_or_default())
     }
+}
+
+/// What serves in place of the files.
+pub(super) fn overrides(
+    record: &Record,
+    loaded: impl Fn(&HandlerName) -> Option<Arc<Handler>>,
+) -> BTreeMap<HandlerName, Deployment> {
+    let deployment = |name, release: &Release| match loaded(name) {
+        _ if release.is_retired => Deployment::Retired,
+        Some(handler) => Deployment::Serving(handler),
+        None => Deployment::NotLoaded,
+    };
+    let overriding = record.iter().filter(|(_, release)| release.overrides_folder());
+    overriding.map(|(name, release)| (name.clone(), deployment(name, release))).collect()
 }
 
 /// The stored handler versions, as one host serves them.
@@ -106,8 +120,7 @@ impl Deployments {
     /// Call this before the worker starts, so that no message runs on a file that a deployment has replaced.
     pub async fn open(config: DeploymentsConfig) -> Result<Arc<Self>> {
         let record = storage::read(&config.state).await?;
-        let deployed = record.into_iter().filter(|(_, release)| release.overrides_folder());
-        config.registry.set_deployed(deployed.map(|(name, _)| (name, None)).collect());
+        config.registry.set_deployed(overrides(&record, |_| None));
         let machine = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_else(|_| "host".to_owned());
         let registered = Registered(Arc::clone(&config.registry));
         Ok(Arc::new(Self {
@@ -173,6 +186,14 @@ impl Deployments {
         Ok(result)
     }
 
+    /// The running hosts that have an endpoint for the handler, by name.
+    pub(super) async fn hosts_of(&self, name: &HandlerName) -> Result<Vec<(String, HandlerStatus)>> {
+        let others = if self.config.is_shared { self.config.state.list(HOSTS, None).await? } else { Vec::new() };
+        let others = others.into_iter().filter(|(id, _)| *id != self.id).map(|(_, status)| status);
+        let hosts = std::iter::once(self.status()).chain(others);
+        Ok(hosts.filter_map(|host| host.of(name).map(|status| (host.host, status))).collect())
+    }
+
     pub(super) fn record(&self) -> Arc<Record> {
         Arc::clone(&self.applied.lock().0)
     }
@@ -204,12 +225,5 @@ impl Deployments {
             handlers.entry(trial.candidate.name().clone()).or_default().is_draining = true;
         }
         HostStatus { host: self.host.clone(), listed, handlers }
-    }
-
-    /// The status of each running host, with this one first.
-    pub(super) async fn hosts(&self) -> Result<Vec<HostStatus>> {
-        let others = if self.config.is_shared { self.config.state.list(HOSTS, None).await? } else { Vec::new() };
-        let others = others.into_iter().filter(|(id, _)| *id != self.id).map(|(_, status)| status);
-        Ok(std::iter::once(self.status()).chain(others).collect())
     }
 }

@@ -18,11 +18,14 @@ use super::{
 };
 use crate::Host;
 
+pub(super) const STEP: &str = "record the handler files";
+
 /// Tells a changed file from one that was there before a deployment, even if the history knows both.
 pub(super) struct Folder {
     path: PathBuf,
     /// The digest of each file when it was last recorded. It is saved in `path`.
     previous: BTreeMap<HandlerName, String>,
+    is_saved: bool,
     /// The files that this process has recorded.
     recorded: BTreeMap<HandlerName, Digest>,
 }
@@ -36,20 +39,24 @@ impl Folder {
             Err(error) => Err(error),
         };
         let invalid = |error| Error::Invalid(format!("cannot read {}: {error}; fix or delete it", path.display()));
-        Ok(Self { previous: previous.map_err(invalid)?, path, recorded: BTreeMap::new() })
+        Ok(Self { previous: previous.map_err(invalid)?, path, is_saved: true, recorded: BTreeMap::new() })
     }
 
-    fn is_changed(&self, file: &Handler) -> bool {
-        self.previous.get(file.name()).is_some_and(|digest| *digest != file.digest().to_string())
+    fn previous(&self, file: &Handler) -> Option<&str> {
+        self.previous.get(file.name()).map(String::as_str)
     }
 
-    async fn remember(&mut self, files: &[Arc<Handler>]) -> Result<()> {
-        let before = self.previous.clone();
+    fn remember(&mut self, files: &[Arc<Handler>]) {
         for file in files {
+            let digest = file.digest().to_string();
+            self.is_saved &= self.previous(file) == Some(&digest);
+            self.previous.insert(file.name().clone(), digest);
             self.recorded.insert(file.name().clone(), file.digest());
-            self.previous.insert(file.name().clone(), file.digest().to_string());
         }
-        if self.previous == before {
+    }
+
+    async fn save(&mut self) -> Result<()> {
+        if self.is_saved {
             return Ok(());
         }
         let (path, previous) = (self.path.clone(), self.previous.clone());
@@ -60,12 +67,23 @@ impl Folder {
             fs::rename(temporary, &path)?;
             fs::File::open(path.with_file_name("."))?.sync_all()
         });
-        saved.await.map_err(|error| Error::Unavailable(format!("cannot write {}: {error}", self.path.display())))
+        saved.await.map_err(|error| Error::Unavailable(format!("cannot write {}: {error}", self.path.display())))?;
+        self.is_saved = true;
+        Ok(())
     }
 }
 
-/// Records the files that the host has loaded since the last call, in one commit.
-pub(super) async fn record_files(host: &Host, deployments: &Deployments) -> Result<()> {
+/// What becomes of a changed file that claims another handler's type.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum OnConflict {
+    /// The other handler's file may be about to change too.
+    Wait,
+    /// A command is about to run, which the file must not undo later.
+    Supersede,
+}
+
+/// Records the files that the host has loaded since the last call.
+pub(super) async fn record_files(host: &Host, deployments: &Deployments, on_conflict: OnConflict) -> Result<()> {
     let config = &deployments.config;
     let stopping = |_| Error::Unavailable("the host is stopping".to_owned());
     config.has_scanned.clone().wait_for(|has_scanned| *has_scanned).await.map(drop).map_err(stopping)?;
@@ -74,36 +92,68 @@ pub(super) async fn record_files(host: &Host, deployments: &Deployments) -> Resu
     files.retain(|file| folder.recorded.get(file.name()) != Some(&file.digest()));
     files.retain(|file| !deployments.endpoints_of(file.name()).is_empty());
     if files.is_empty() {
-        return Ok(());
+        return folder.save().await;
     }
     let record = storage::read(&config.state).await?;
+    // These files do not serve yet, so the registry has not checked them. They go live in one commit.
+    let (mut switching, others): (Vec<_>, Vec<_>) = files.into_iter().partition(|file| {
+        let (release, digest) = (record.get(file.name()), file.digest().to_string());
+        release.is_some_and(|it| it.overrides_folder() && it.yields_to_file(&digest, folder.previous(file)))
+    });
+    let conflict = config.registry.check(&switching).err();
+    let has_conflict = |file: &mut Arc<Handler>| config.registry.check(std::slice::from_ref(file)).is_err();
+    let mut refused = Vec::from_iter(switching.extract_if(.., |file| conflict.is_some() && has_conflict(file)));
+    if config.registry.check(&switching).is_err() {
+        refused.append(&mut switching);
+    }
+    for files in others.chunks(1).chain([switching.as_slice()]).filter(|files| !files.is_empty()) {
+        add_files(host, deployments, &record, &folder, files).await?;
+        folder.remember(files);
+    }
+    if on_conflict == OnConflict::Supersede {
+        let supersede = |record: &mut Record| {
+            for file in &refused {
+                record.entry(file.name().clone()).or_default().note_file(&file.digest().to_string(), true);
+            }
+            Ok(())
+        };
+        deployments.update(&[], supersede).await?;
+        folder.remember(&refused);
+    }
+    folder.save().await?;
+    let conflict = conflict.filter(|_| on_conflict == OnConflict::Wait);
+    conflict.map_or(Ok(()), |error| Err(Error::Conflict(error.to_string())))
+}
+
+async fn add_files(
+    host: &Host,
+    deployments: &Deployments,
+    record: &Record,
+    folder: &Folder,
+    files: &[Arc<Handler>],
+) -> Result<()> {
     let (mut components, mut versions, mut replacements) = (Vec::new(), Vec::new(), Vec::new());
-    for file in &files {
-        let (name, digest, is_changed) = (file.name(), file.digest().to_string(), folder.is_changed(file));
-        let release = record.get(name);
-        if release.is_some_and(|release| !release.yields_to_file(&digest, is_changed)) {
+    for file in files {
+        let (release, digest) = (record.get(file.name()), file.digest().to_string());
+        if release.is_some_and(|release| !release.yields_to_file(&digest, folder.previous(file))) {
             continue;
         }
-        let Some(bytes) = content(&config.handlers_folder, file).await else { continue };
+        let Some(bytes) = content(&deployments.config.handlers_folder, file).await else { continue };
         if release.and_then(|release| release.live_version()).is_some_and(|live| live.digest != digest) {
             replacements.push(Arc::clone(file));
         }
-        versions.push((name, storage::version_of(file, &bytes, host.now()), is_changed));
-        components.push(Component { name: name.clone(), bytes: bytes.into() });
+        versions.push((file, storage::version_of(file, &bytes, host.now())));
+        components.push(Component { name: file.name().clone(), bytes: bytes.into() });
     }
-    // The registry does not check a file while a deployment overrides it.
-    config.registry.check(&replacements).map_err(|error| Error::Conflict(error.to_string()))?;
     let add = |record: &mut Record| {
-        for (name, version, is_changed) in &versions {
-            record.entry((*name).clone()).or_default().add_file(Version::clone(version), *is_changed);
+        for (file, version) in &versions {
+            record.entry(file.name().clone()).or_default().add_file(Version::clone(version), folder.previous(file));
         }
         Ok(())
     };
     deployments.update(&components, add).await?;
-    if !replacements.is_empty() {
-        deployments.unchecked.lock().extend(checks::type_changes(deployments, &record, &replacements));
-    }
-    folder.remember(&files).await
+    deployments.unchecked.lock().extend(checks::type_changes(deployments, record, &replacements));
+    Ok(())
 }
 
 /// `None` if the file has changed since it was loaded.

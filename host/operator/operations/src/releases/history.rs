@@ -26,7 +26,7 @@ pub(super) async fn history(host: &Host, deployments: &Deployments, name: &Handl
     deployments.note("save the results of runs", save_results(deployments).await);
     let state = &deployments.config.state;
     // In this order, no host is ahead of the record.
-    let (hosts, record) = (deployments.hosts().await?, storage::read(state).await?);
+    let (hosts, record) = (deployments.hosts_of(name).await?, storage::read(state).await?);
     let (release, counts) = (release_of(&record, name)?, Stored::read(state, name).await?);
     let versions = release.versions.iter().rev().map(|(&number, version)| {
         let state = release.state_of(number);
@@ -55,14 +55,11 @@ pub(super) async fn history(host: &Host, deployments: &Deployments, name: &Handl
             candidate,
         }
     });
-    let hosts = hosts.into_iter().filter_map(|host| {
-        let status = host.of(name)?;
-        Some(HostVersion {
-            host: host.host,
-            version: status.serving.and_then(|digest| release.number_of(&digest)),
-            is_current: status.revision >= release.revision,
-            error: status.error.or(status.candidate_error),
-        })
+    let hosts = hosts.into_iter().map(|(host, status)| HostVersion {
+        host,
+        version: status.serving.and_then(|digest| release.number_of(&digest)),
+        is_current: status.revision >= release.revision,
+        error: status.error.or(status.candidate_error),
     });
     Ok(HandlerHistory { name: name.clone(), versions: versions.collect(), trial, hosts: hosts.collect() })
 }
@@ -95,6 +92,7 @@ impl Deployments {
         let error = status.and_then(|it| it.error.clone().or_else(|| it.candidate_error.clone()));
         let state = match (&handler.digest, &error) {
             (Some(_), _) => "serving",
+            (None, _) if release.is_some_and(|release| release.is_retired) => "retired",
             (None, Some(_)) => "refused",
             (None, None) => "loading",
         };

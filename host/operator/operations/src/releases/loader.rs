@@ -13,8 +13,8 @@ use tokio::time::Instant;
 
 use super::{
     Deployments, POLL_INTERVAL, checks,
-    deployments::HandlerStatus,
-    folder,
+    deployments::{HandlerStatus, overrides},
+    folder::{self, OnConflict},
     record::{Record, Release, Source, Trial},
     router::{Deployed, LoadedTrial, Share},
     shadow::Shadow,
@@ -41,9 +41,17 @@ impl Loader {
         let mut changes = deployments.config.registry.changes();
         let mut loader =
             Self { host, deployments: Arc::clone(&deployments), loaded: HashMap::new(), has_switched: false };
+        let mut next_recording = Instant::now();
         loop {
             changes.mark_unchanged();
-            deployments.note("record the handler files", folder::record_files(&loader.host, &deployments).await);
+            if next_recording <= Instant::now() {
+                let result = folder::record_files(&loader.host, &deployments, OnConflict::Wait).await;
+                // Each attempt may send large components to a store that is in trouble.
+                if matches!(result, Err(Error::Unavailable(_) | Error::Full(_))) {
+                    next_recording = Instant::now() + RETRY_INTERVAL;
+                }
+                deployments.note(folder::STEP, result);
+            }
             deployments.note("read the deployed versions", loader.apply().await);
             let unchecked = std::mem::take(&mut *deployments.unchecked.lock());
             if !unchecked.is_empty() {
@@ -74,7 +82,7 @@ impl Loader {
         let (mut deployed, mut statuses) = (HashMap::new(), BTreeMap::new());
         for (name, release) in &record {
             let mut status = HandlerStatus { revision: release.revision, ..HandlerStatus::default() };
-            if let Some(number) = release.live.filter(|_| release.overrides_folder()) {
+            if let Some(number) = release.live.filter(|_| release.overrides_folder() && !release.is_retired) {
                 let live = self.load(name, release, number).await?;
                 let mut trial = None;
                 if let Some(stored) = &release.trial {
@@ -88,7 +96,8 @@ impl Loader {
                     release.trial.is_some_and(|it| it.active_from.is_some() || it.earlier_percent.is_some());
                 let live = live.ok().filter(|_| !has_sessions || status.candidate_error.is_none());
                 let trial = trial.and_then(std::result::Result::ok);
-                deployed.extend(live.map(|live| (name.clone(), Deployed { live, trial })));
+                let endpoints = deployments.endpoints_of(name);
+                deployed.extend(live.map(|live| (name.clone(), Deployed { live, trial, endpoints })));
             }
             statuses.insert(name.clone(), status);
         }
@@ -105,8 +114,7 @@ impl Loader {
     ) {
         let (deployments, registry) = (&self.deployments, &self.deployments.config.registry);
         let served = registry.handlers();
-        let overridden = record.iter().filter(|(_, release)| release.overrides_folder());
-        let live = overridden.map(|(name, _)| (name.clone(), deployed.get(name).map(|it| it.live.clone()))).collect();
+        let live = overrides(&record, |name| deployed.get(name).map(|it| it.live.clone()));
         let trials: Vec<_> = deployed.values().filter_map(|it| it.trial.clone()).collect();
         let replaced = std::mem::replace(&mut *deployments.router.deployed.write(), deployed);
         let ended = replaced.into_values().filter_map(|it| it.trial);
@@ -175,7 +183,6 @@ impl Loader {
                 let shadow = stored.is_shadow.then(start).transpose();
                 Arc::new(LoadedTrial {
                     started_at: stored.started_at,
-                    endpoints: self.deployments.endpoints_of(candidate.name()),
                     shadow: shadow.map_err(|error| format!("cannot load version {}: {error}", stored.version))?,
                     share: Default::default(),
                     candidate,

@@ -28,8 +28,15 @@ pub(super) struct Release {
     pub(super) source: Source,
     pub(super) is_retired: bool,
     pub(super) trial: Option<Trial>,
-    /// The digests of the files that hosts have loaded from their folders, oldest first.
-    files: Vec<String>,
+    /// The files that hosts have loaded from their folders, oldest first.
+    files: Vec<KnownFile>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+struct KnownFile {
+    digest: String,
+    /// A command has chosen the live version since this file last did.
+    is_superseded: bool,
 }
 
 /// What made the live version live.
@@ -41,7 +48,7 @@ pub(super) enum Source {
     Folder,
     /// All hosts serve the live version, whatever their files are.
     Command,
-    /// Likewise, until all hosts have the file that replaced a command's version.
+    /// Likewise, but a file has replaced the command's version. Other hosts may still have superseded files, or none.
     ChangedFile,
 }
 
@@ -94,9 +101,9 @@ impl Trial {
 }
 
 impl Release {
-    /// Whether hosts serve the live version instead of their files.
+    /// Whether the record decides what hosts serve, instead of their files.
     pub(super) fn overrides_folder(&self) -> bool {
-        self.source != Source::Folder && !self.is_retired
+        self.source != Source::Folder
     }
 
     pub(super) fn live_version(&self) -> Option<&Version> {
@@ -129,25 +136,38 @@ impl Release {
         number
     }
 
-    /// Whether loading this file is a release. `is_changed`: the host last had a different file.
-    pub(super) fn yields_to_file(&self, digest: &str, is_changed: bool) -> bool {
-        self.source == Source::Folder || is_changed || !self.files.iter().any(|known| known == digest)
+    /// Whether loading this file is a release. `previous` is the file that the host had before, if it remembers one.
+    pub(super) fn yields_to_file(&self, digest: &str, previous: Option<&str>) -> bool {
+        match (self.files.iter().find(|known| known.digest == digest), previous) {
+            (Some(_), Some(previous)) if self.overrides_folder() => previous != digest,
+            (Some(known), None) => !known.is_superseded,
+            _ => true,
+        }
     }
 
     /// Records a file that a host has loaded.
-    pub(super) fn add_file(&mut self, file: Version, is_changed: bool) {
-        let (digest, now) = (file.digest.clone(), file.at);
-        if self.yields_to_file(&digest, is_changed) {
-            let number = self.add(file);
-            if self.live != Some(number) || self.is_retired {
-                let source = if self.source == Source::Folder { Source::Folder } else { Source::ChangedFile };
-                self.make_live(number, source, now);
-            }
+    pub(super) fn add_file(&mut self, file: Version, previous: Option<&str>) {
+        if !self.yields_to_file(&file.digest, previous) {
+            return;
         }
-        if !self.files.contains(&digest) {
-            self.files.push(digest);
-            self.files.drain(..self.files.len().saturating_sub(KNOWN_FILES));
+        let now = file.at;
+        self.note_file(&file.digest, false);
+        let number = self.add(file);
+        if self.live != Some(number) || self.is_retired {
+            let source = if self.overrides_folder() { Source::ChangedFile } else { Source::Folder };
+            self.make_live(number, source, now);
         }
+    }
+
+    pub(super) fn note_file(&mut self, digest: &str, is_superseded: bool) {
+        self.files.retain(|known| known.digest != digest);
+        self.files.push(KnownFile { digest: digest.to_owned(), is_superseded });
+        self.files.drain(..self.files.len().saturating_sub(KNOWN_FILES));
+    }
+
+    pub(super) fn set_source(&mut self, source: Source) {
+        self.source = source;
+        self.files.iter_mut().for_each(|known| known.is_superseded |= source == Source::Command);
     }
 
     /// Switches forwards: a rollback then returns to the version that is live now.
@@ -163,7 +183,8 @@ impl Release {
         if let Some(version) = self.versions.get_mut(&number) {
             (version.withdrawal, version.canary_since) = (None, None);
         }
-        (self.live, self.source, self.is_retired) = (Some(number), source, false);
+        (self.live, self.is_retired) = (Some(number), false);
+        self.set_source(source);
     }
 
     /// Repeating a canary with another share continues it, so that its sessions stay with it.
@@ -182,7 +203,8 @@ impl Release {
             version.canary_since.get_or_insert(now);
             version.withdrawal = None;
         }
-        (self.trial, self.source) = (Some(trial), Source::Command);
+        self.trial = Some(trial);
+        self.set_source(Source::Command);
     }
 
     pub(super) fn end_trial(&mut self, reason: String, now: Timestamp) {
@@ -196,5 +218,24 @@ impl Release {
         if let Some(&oldest_kept) = self.versions.keys().nth_back(KEPT_VERSIONS - 1) {
             self.versions.retain(|&number, _| number >= oldest_kept || needed.contains(&Some(number)));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_without_a_memory_of_its_files_follows_only_those_since_the_last_command() {
+        let mut release = Release::default();
+        let start = |release: &mut Release, digest: &str, previous| {
+            release.add_file(Version { digest: digest.to_owned(), ..Version::default() }, previous);
+            release.live_version().unwrap().digest.clone()
+        };
+        assert_eq!(["a", "b", "a", "b"].map(|file| start(&mut release, file, None)), ["a", "b", "a", "b"]);
+        release.switch(1, Source::Command, Timestamp(0));
+        assert_eq!(["b", "c", "d", "b", "c"].map(|file| start(&mut release, file, None)), ["a", "c", "d", "d", "c"]);
+        assert_eq!(start(&mut release, "d", Some("d")), "c");
+        assert_eq!(start(&mut release, "b", Some("d")), "b");
     }
 }

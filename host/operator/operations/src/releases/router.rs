@@ -6,12 +6,11 @@ use async_trait::async_trait;
 use parking_lot::{Mutex, RwLock};
 use sprag_core::{
     ids::{Digest, EndpointName, EventId, EventType, HandlerName},
-    machine::Arrival,
     run::End,
     time::Timestamp,
 };
 use sprag_runtime::{RunInput, RunOutput};
-use sprag_worker::handlers::{Handler, Handlers, Registered, Resolved};
+use sprag_worker::handlers::{Handler, Handlers, Registered, Resolved, Subject};
 use tokio::{sync::watch, time::Instant};
 
 use super::{
@@ -30,13 +29,13 @@ pub(super) struct Router {
 pub(super) struct Deployed {
     pub(super) live: Arc<sprag_runtime::Handler>,
     pub(super) trial: Option<Arc<LoadedTrial>>,
+    pub(super) endpoints: Vec<EndpointName>,
 }
 
 /// Each message that was routed during the trial holds a reference until it is committed.
 pub(super) struct LoadedTrial {
     pub(super) started_at: Timestamp,
     pub(super) candidate: Arc<sprag_runtime::Handler>,
-    pub(super) endpoints: Vec<EndpointName>,
     pub(super) shadow: Option<Shadow>,
     pub(super) share: Mutex<Share>,
 }
@@ -49,29 +48,33 @@ pub(super) struct Share {
 }
 
 impl LoadedTrial {
-    /// The side of a canary that the message is on. `None` unless a canary is active.
-    fn side(&self, arrival: &Arrival) -> Option<Bucket> {
+    /// Whether a canary has this session or message. `None` unless a canary is active.
+    fn includes(&self, key: &str) -> Option<bool> {
         let share = match *self.share.lock() {
             Share { next: Some((from, next)), .. } if from <= Instant::now() => next,
             Share { current, .. } => current,
         };
-        // Handlers that are deployed together have the same start, and therefore the same sessions.
-        let is_chosen = || {
-            let key = arrival.session.as_ref().map_or(arrival.producer_id.as_str(), |session| session.as_str());
+        (share > 0.0).then(|| {
+            // Handlers that are deployed together have the same start, and therefore the same sessions.
             let Digest([a, b, c, d, ..]) = Digest::of(format!("{} {key}", self.started_at.0).as_bytes());
             f64::from(u32::from_be_bytes([a, b, c, d])) < share * f64::from(u32::MAX)
-        };
-        (share > 0.0).then(|| if is_chosen() { Bucket::Canary } else { Bucket::Control }(self.started_at))
-    }
-
-    fn gives_candidate(&self, side: Option<Bucket>, arrival: &Arrival) -> bool {
-        matches!(side, Some(Bucket::Canary(_))) && claims(&self.candidate, arrival)
+        })
     }
 }
 
-fn claims(handler: &sprag_runtime::Handler, arrival: &Arrival) -> bool {
-    let names = [arrival.event_type.clone(), arrival.message.event_type(), "*".into()];
-    names.iter().chain(&arrival.decoded.event_types).any(|name| handler.info().event_types.contains(name))
+impl Deployed {
+    /// The version for this session or message that claims one of the types, and its side of a canary.
+    fn version(&self, key: &str, types: &[EventType]) -> Option<(Arc<dyn Handler>, Option<Bucket>)> {
+        let claims = |it: &sprag_runtime::Handler| types.iter().any(|name| it.info().event_types.contains(name));
+        let canary = self.trial.as_ref().and_then(|trial| Some((trial, trial.includes(key)?)));
+        match canary {
+            Some((trial, true)) if claims(&trial.candidate) => {
+                Some((trial.candidate.clone(), Some(Bucket::Canary(trial.started_at))))
+            }
+            _ if claims(&self.live) => Some((self.live.clone(), canary.map(|(it, _)| Bucket::Control(it.started_at)))),
+            _ => None,
+        }
+    }
 }
 
 impl Handlers for Router {
@@ -79,33 +82,32 @@ impl Handlers for Router {
         self.registered.resolve(endpoint, names)
     }
 
-    fn select_version(&self, endpoint: &EndpointName, resolved: Resolved, arrival: &Arrival) -> Resolved {
-        let deployed = self.deployed.read();
-        let (mut handler, trial): (Arc<dyn Handler>, _) = match resolved {
-            Resolved::Handler(handler) => match deployed.get(handler.name()) {
-                Some(it) if it.live.digest() != handler.digest() && claims(&it.live, arrival) => {
-                    (it.live.clone(), it.trial.clone())
-                }
-                found => (handler, found.and_then(|it| it.trial.clone())),
-            },
-            // A canary may add a type, such as that of a timer which it sets.
-            Resolved::Nobody if arrival.decoded.malformed.is_none() => {
-                let mut trials = deployed.values().filter_map(|it| it.trial.as_ref());
-                match trials.find(|it| it.endpoints.contains(endpoint) && it.gives_candidate(it.side(arrival), arrival))
-                {
-                    Some(trial) => (trial.candidate.clone(), Some(Arc::clone(trial))),
-                    None => return Resolved::Nobody,
-                }
-            }
-            other => return other,
+    fn select_version(&self, endpoint: &EndpointName, resolved: Resolved, subject: Subject<'_>) -> Resolved {
+        let resolved = match resolved {
+            Resolved::Handler(handler) => Some(handler),
+            Resolved::Nobody => None,
+            Resolved::NotReady => return Resolved::NotReady,
         };
-        let mut side = trial.as_ref().and_then(|trial| trial.side(arrival));
-        match &trial {
-            Some(trial) if trial.gives_candidate(side, arrival) => handler = trial.candidate.clone(),
-            Some(trial) => side = side.and(Some(Bucket::Control(trial.started_at))),
-            None => {}
+        let observe =
+            |handler, trial, side| Arc::new(Observed { handler, trial, side, tally: Arc::clone(&self.tally) });
+        let deployed = self.deployed.read();
+        if !deployed.is_empty() {
+            let choose = |it: &Deployed, types: &[EventType]| {
+                it.version(subject.key, types).map(|(handler, side)| observe(handler, it.trial.clone(), side))
+            };
+            let (types, own) = ((subject.types)(), resolved.as_ref().and_then(|it| deployed.get(it.name())));
+            // A canary may add a type, such as that of a timer which it sets. That beats another handler's `*`.
+            let added = || {
+                let is_claimed = || self.registered.event_types(endpoint).iter().any(|it| types.contains(it));
+                let mut here = deployed.values().filter(|it| it.endpoints.contains(endpoint));
+                here.find_map(|it| choose(it, &types)).filter(|_| resolved.is_none() || !is_claimed())
+            };
+            let chosen = own.and_then(|it| choose(it, &types)).or_else(added);
+            if let Some(chosen) = chosen.or_else(|| choose(own?, &["*".into()])) {
+                return Resolved::Handler(chosen);
+            }
         }
-        Resolved::Handler(Arc::new(Observed { handler, trial, side, tally: Arc::clone(&self.tally) }))
+        resolved.map_or(Resolved::Nobody, |handler| Resolved::Handler(observe(handler, None, None)))
     }
 
     fn is_ready(&self, endpoint: &EndpointName) -> bool {

@@ -1,20 +1,18 @@
-//! Reports this host's status and counts, and takes the decisions that depend on all hosts.
+//! Reports this host's status and counts, and activates and withdraws canaries.
 //!
 //! Every host does this. Each decision is a conditional change of the record, so none needs a leader.
 
-use std::{collections::HashSet, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use sprag_api::{Actions as _, Caller, Error, EventAction, Result};
-use sprag_core::{action::ActionKind, ids::HandlerName, outcome::Outcome, time::Timestamp};
-use sprag_store::query::{EventFilter, Page};
+use sprag_api::{Caller, Result};
+use sprag_core::ids::HandlerName;
 use tokio::time::Instant;
 
 use super::{
     Deployments, POLL_INTERVAL,
-    checks::TypeChange,
     counts::{Stored, fails_more_often},
-    deployments::{HOSTS, HandlerStatus, HostStatus},
-    record::{Record, Release, Source, Trial, Version},
+    deployments::{HOSTS, HostStatus},
+    record::{Record, Release, Trial},
 };
 use crate::Host;
 
@@ -28,15 +26,11 @@ pub(super) struct Supervisor {
     deployments: Arc<Deployments>,
     published: HostStatus,
     next_heartbeat: Instant,
-    /// The withdrawals whose failures this process has resubmitted. Each process does so once, which covers the hosts
-    /// that were killed or cut off meanwhile.
-    resubmitted: HashSet<(HandlerName, u32, Timestamp)>,
 }
 
 impl Supervisor {
     pub(super) fn new(host: Arc<Host>, deployments: Arc<Deployments>) -> Self {
-        let (published, resubmitted) = Default::default();
-        Self { host, deployments, published, next_heartbeat: Instant::now(), resubmitted }
+        Self { host, deployments, published: HostStatus::default(), next_heartbeat: Instant::now() }
     }
 
     pub(super) async fn run(&mut self) {
@@ -81,44 +75,17 @@ impl Supervisor {
         Ok(())
     }
 
-    async fn supervise(&mut self, record: &Record) -> Result<()> {
+    async fn supervise(&self, record: &Record) -> Result<()> {
         for (name, release) in record {
-            let canary = release.trial.filter(|trial| !trial.is_shadow);
-            let withdrawn = release.versions.iter().filter(|(_, version)| version.canary_since.is_some());
-            let withdrawn =
-                withdrawn.filter_map(|(number, it)| Some(((name.clone(), *number, it.withdrawal.as_ref()?.at), it)));
-            let withdrawn: Vec<_> = withdrawn.filter(|(key, _)| !self.resubmitted.contains(key)).collect();
-            if canary.is_none() && withdrawn.is_empty() && release.source != Source::ChangedFile {
-                continue;
-            }
-            let hosts = self.deployments.hosts().await?;
-            let hosts: Vec<_> = hosts.iter().filter_map(|host| Some((host.host.as_str(), host.of(name)?))).collect();
-            if let Some(canary) = canary {
-                self.supervise_canary(name, release, canary, &hosts).await?;
-            }
-            // Until then, a resubmitted event could run on the candidate again.
-            if !hosts.iter().all(|(_, status)| status.revision == release.revision && !status.is_draining) {
-                continue;
-            }
-            for (key, version) in withdrawn {
-                self.resubmit(name, key.1, version).await?;
-                self.resubmitted.insert(key);
-            }
-            let live = release.live_version().map(|live| &live.digest);
-            if release.source == Source::ChangedFile && hosts.iter().all(|(_, status)| status.file.as_ref() == live) {
-                self.change(name, release, |release| release.source = Source::Folder).await?;
+            if let Some(canary) = release.trial.filter(|trial| !trial.is_shadow) {
+                self.supervise_canary(name, release, canary).await?;
             }
         }
         Ok(())
     }
 
-    async fn supervise_canary(
-        &self,
-        name: &HandlerName,
-        release: &Release,
-        canary: Trial,
-        hosts: &[(&str, HandlerStatus)],
-    ) -> Result<()> {
+    async fn supervise_canary(&self, name: &HandlerName, release: &Release, canary: Trial) -> Result<()> {
+        let hosts = self.deployments.hosts_of(name).await?;
         let current = || hosts.iter().filter(|(_, status)| status.revision == release.revision);
         let [live, candidate] = Stored::read(&self.deployments.config.state, name).await?.of_trial(&canary);
         let load_error = current().find_map(|(host, it)| Some(format!("host {host} {}", it.candidate_error.as_ref()?)));
@@ -151,51 +118,9 @@ impl Supervisor {
         };
         self.deployments.update(&[], if_unchanged).await
     }
-
-    /// Resubmits the events whose last run failed on a withdrawn canary, in the order of their arrival.
-    async fn resubmit(&self, name: &HandlerName, number: u32, version: &Version) -> Result<()> {
-        let caller = automatic(format!("it failed on version {number} of {name}, which was withdrawn"));
-        for endpoint in self.deployments.endpoints_of(name) {
-            let config = self.host.endpoint(&endpoint)?;
-            let after = self.deployments.config.registry.event_types(&endpoint);
-            let before = [after.as_slice(), &version.event_types].concat();
-            self.deployments.unchecked.lock().push(TypeChange { endpoint: endpoint.clone(), before, after });
-            let skew = config.transport.clock_skew().0 - self.host.engine_skew().0;
-            let filter = EventFilter {
-                endpoint: Some(endpoint.clone()),
-                outcomes: vec![Outcome::Failed, Outcome::DeadLettered],
-                since: version.canary_since.map(|since| Timestamp(since.0 + skew)),
-                digest: Some(version.digest.clone()),
-                ..EventFilter::default()
-            };
-            let (mut failed, mut page) = (Vec::new(), Page::default());
-            loop {
-                let listing = config.records.events(&filter, &page).await?;
-                let rows = listing.items.into_iter().filter(|row| row.outcome.handler.as_ref() == Some(name));
-                let rows = rows.filter(|row| row.open_action.is_none());
-                failed.extend(rows.map(|row| (row.ordinal, row.outcome.event_id, row.outcome.attempts)));
-                page.after = listing.next;
-                if page.after.is_none() {
-                    break;
-                }
-            }
-            failed.sort_unstable();
-            for (_, event, attempts) in failed {
-                let action = EventAction::new(ActionKind::Resubmit, event.as_str(), &endpoint);
-                let action = EventAction { seen_attempts: Some(attempts), reason: caller.reason.clone(), ..action };
-                match self.host.act(action, &caller).await {
-                    Ok(_) => {}
-                    Err(error @ (Error::Unavailable(_) | Error::Full(_))) => return Err(error),
-                    // Usually another host or an operator was first.
-                    Err(error) => tracing::info!(%endpoint, %event, %error, "not resubmitted after the withdrawal"),
-                }
-            }
-        }
-        Ok(())
-    }
 }
 
-fn automatic(reason: String) -> Caller {
+pub(super) fn automatic(reason: String) -> Caller {
     Caller { name: "sprag".to_owned(), reason: Some(reason), idempotency_key: None }
 }
 
