@@ -15,6 +15,9 @@ use super::{Role, TokenLine};
 
 /// Precedes the JSON of an [`Extension`]. Names of tokens and OIDC users have no spaces, so they cannot forge one.
 const SEPARATOR: &str = " sprag-extension=";
+/// Follows the creator's name in a deployer token. It is not part of the [`Extension`], because a host that knows only
+/// applications rewrites that without unknown fields.
+const DEPLOYER_SUFFIX: &str = " sprag-role=deployer";
 /// Shown as the endpoint of an application token by a host that does not know the role.
 const APP_ENDPOINT: &str = "(application token)";
 
@@ -33,16 +36,16 @@ struct Extension {
     /// Not empty exactly for application tokens.
     entities: Vec<EntityName>,
     rate: Option<NonZeroU32>,
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    is_deployer: bool,
 }
 
 pub(super) fn serialize<S: Serializer>(line: &TokenLine, serializer: S) -> Result<S::Ok, S::Error> {
     let TokenLine { name, role, endpoint, entities, rate, created_at, mut created_by, expires_at } = line.clone();
-    let is_deployer = role == Role::Deployer;
-    if role == Role::App || is_deployer || rate != role.default_rate() {
+    if role == Role::Deployer {
+        created_by += DEPLOYER_SUFFIX;
+    }
+    if role == Role::App || rate != role.default_rate() {
         created_by += SEPARATOR;
-        created_by += &serde_json::to_string(&Extension { entities, rate, is_deployer }).map_err(S::Error::custom)?;
+        created_by += &serde_json::to_string(&Extension { entities, rate }).map_err(S::Error::custom)?;
     }
     let (role, endpoint) = match role {
         Role::App => (Role::Reader, Some(APP_ENDPOINT.into())),
@@ -54,11 +57,14 @@ pub(super) fn serialize<S: Serializer>(line: &TokenLine, serializer: S) -> Resul
 
 pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<TokenLine, D::Error> {
     let Record { name, role, endpoint, created_at, created_by, expires_at } = Record::deserialize(deserializer)?;
-    let (created_by, Extension { entities, rate, is_deployer }) = match created_by.split_once(SEPARATOR) {
+    let (created_by, Extension { entities, rate }) = match created_by.split_once(SEPARATOR) {
         Some((creator, json)) => (creator.to_owned(), serde_json::from_str(json).map_err(D::Error::custom)?),
-        None => (created_by, Extension { entities: Vec::new(), rate: role.default_rate(), is_deployer: false }),
+        None => (created_by, Extension { entities: Vec::new(), rate: role.default_rate() }),
     };
-    let role = if is_deployer { Role::Deployer } else { role };
+    let (role, created_by) = match created_by.strip_suffix(DEPLOYER_SUFFIX) {
+        Some(creator) => (Role::Deployer, creator.to_owned()),
+        None => (role, created_by),
+    };
     let (role, endpoint) = if entities.is_empty() { (role, endpoint) } else { (Role::App, None) };
     Ok(TokenLine { name, role, endpoint, entities, rate, created_at, created_by, expires_at })
 }
