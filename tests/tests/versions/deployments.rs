@@ -150,7 +150,7 @@ fn a_deployed_handler_can_be_retired_and_restored() {
     deploy(&place, "round-up", "");
     run(&place, "handlers retire orders").done();
     let assert_retired = |host: &Host, session: &str| {
-        wait_for_states(host, "1 inactive");
+        wait_for(host, HISTORY, |history| states(history) == "1 inactive" && history["hosts"][0]["is_current"] == true);
         host.send("orders", &[order(session, 1)]);
         host.outcome(&format!("{session}-1"), "unsupported");
     };

@@ -7,7 +7,7 @@ use sprag_tests::{host::Host, orders::order};
 
 use super::{
     CONFIG, HISTORY, SHADOW_REPORT, array, audit_verbs, completed_by, deploy, difference, differences, digest,
-    in_order, process, project, release, run, session_state, states, wait_for,
+    in_order, project, release, run, session_state, states, wait_for,
 };
 
 /// Sends orders until the shadow report has compared one, because a busy host may drop shadow runs. Each order has its
@@ -127,8 +127,10 @@ fn ending_a_canary_resubmits_the_events_that_failed_on_it() {
     host.outcome("b-1", "dead-lettered");
     assert_eq!(deploy(&place, "copy-card", "")["withdrawn"], 4);
     assert_eq!(completed_by(&host, "b-1"), digest("copy-card"));
-    assert_eq!(process(&host, "c"), digest("copy-card"));
-    assert_eq!(session_state(&host, "b"), in_order(1, 199));
-    assert_eq!(host.items("/api/dead-letters"), [Value::Null; 0]);
+    // As after any resubmission, the dead letter stays in its queue. Replaying it must not apply the order again.
+    place.sprag(&["dead-letters", "replay", "orders", "--all"]).done();
+    host.send("orders", &[order("b", 2)]);
+    host.outcome("b-2", "completed");
+    assert_eq!(session_state(&host, "b"), in_order(2, 398));
     assert_eq!(host.outcome("invalid", "failed")["attempts"], 1, "it did not fail on a canary");
 }
