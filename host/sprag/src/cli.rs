@@ -353,6 +353,9 @@ pub(crate) struct CheckArgs {
     /// Also run test messages through temporary entities and tables, then remove them
     #[arg(long, conflicts_with = "print_sample")]
     pub live: bool,
+    /// Accept handlers without a file, because they come from `sprag deploy`
+    #[arg(long)]
+    pub deployed: bool,
     /// Print JSON
     #[arg(long)]
     pub json: bool,

@@ -65,7 +65,7 @@ pub(crate) fn check(args: &CheckArgs) -> Outcome {
             (Exit::Configuration, found.collect())
         }
         Ok(config) => {
-            let mut found: Vec<Found> = components(&config)?;
+            let mut found: Vec<Found> = components(&config, args.deployed)?;
             found.extend(elsewhere(&config)?);
             found.extend(config.warnings().into_iter().map(Found::warning));
             if !args.json {
@@ -94,7 +94,7 @@ pub(crate) fn check(args: &CheckArgs) -> Outcome {
 }
 
 /// Loads every component as a host would, and says what is refused and which handlers are named but not there.
-fn components(config: &Config) -> Result<Vec<Found>, Failure> {
+fn components(config: &Config, are_deployed: bool) -> Result<Vec<Found>, Failure> {
     let registry = Registry::new(parts::handlers_of(config));
     // The user who runs `check` may have no access to the host's data.
     let (roster, unreadable) = match host::roster(config) {
@@ -110,13 +110,7 @@ fn components(config: &Config) -> Result<Vec<Found>, Failure> {
         names.push(name);
     }
     found.extend(unreadable.map(|text| Found::coded("warning", "SPR0403", text)));
-    // Such a host may get all of its handlers from deployments, and must be able to start before the first one.
-    if !config.endpoints.is_empty() && has_no_components(&config.host.handlers) {
-        found.push(Found::warning(format!(
-            "{} has no components, so only handlers from `sprag deploy` will run, and `check` does not load those; \
-             `sprag handlers` shows what a running host serves",
-            config.host.handlers.display()
-        )));
+    if are_deployed {
         return Ok(found);
     }
     found.extend(host::unused_settings(config, &names).into_iter().map(Found::warning));
@@ -125,7 +119,7 @@ fn components(config: &Config) -> Result<Vec<Found>, Failure> {
             let folder = config.host.handlers.display();
             found.push(error(format!(
                 "endpoint {:?} cannot process messages: {why} (handlers are in {folder}; \
-                 `check` does not load those from `sprag deploy`)",
+                 if they come from `sprag deploy`, add --deployed)",
                 endpoint.name.as_str()
             )));
         }
@@ -139,15 +133,6 @@ fn components(config: &Config) -> Result<Vec<Found>, Failure> {
         }
     }
     Ok(found)
-}
-
-/// False for a folder that exists but cannot be read.
-fn has_no_components(folder: &std::path::Path) -> bool {
-    let is_other_file = |entry: std::fs::DirEntry| !super::releases::is_component_file(&entry.path());
-    match std::fs::read_dir(folder) {
-        Ok(mut entries) => entries.all(|entry| entry.is_ok_and(is_other_file)),
-        Err(error) => error.kind() == std::io::ErrorKind::NotFound,
-    }
 }
 
 /// What is not on this machine: whether it can be reached, and whether what endpoints need is there.

@@ -13,7 +13,6 @@ use serde_json::json;
 use sprag_api::releases::{Deploy, Promote, Released, ReleasedHandler, Rollback, VersionState};
 
 use self::bundle::Bundle;
-pub(super) use self::bundle::is_component_file;
 use super::list::short;
 use crate::{
     cli::PlainArgs,

@@ -105,10 +105,12 @@ fn ci_deploys_with_an_address_and_a_token_but_no_secrets() {
 }
 
 #[test]
-fn check_accepts_a_host_without_components() {
+fn check_accepts_a_host_without_components_only_if_they_are_deployed() {
     for files in [&[("sprag.toml", CONFIG)][..], &[("sprag.toml", CONFIG), ("handlers/.gitkeep", "")]] {
-        let checked = run(directory_with(files).path(), "check");
-        assert_prints(&checked, &["only handlers from `sprag deploy` will run"]);
+        let directory = directory_with(files);
+        refused(&run(directory.path(), "check"), 1, &["add --deployed"]);
+        let checked = run(directory.path(), "check --deployed");
+        assert_prints(&checked, &["ok"]);
         assert!(!checked.err.contains("remove the section"), "{checked:?}");
     }
 }

@@ -67,8 +67,9 @@ impl Deployed {
     fn version(&self, key: &str, types: &[EventType]) -> Option<(Arc<dyn Handler>, Option<Bucket>)> {
         let claims = |it: &sprag_runtime::Handler| types.iter().any(|name| it.info().event_types.contains(name));
         let canary = self.trial.as_ref().and_then(|trial| Some((trial, trial.includes(key)?)));
+        let claims_all = |it: &sprag_runtime::Handler| it.info().event_types.iter().any(|name| name.as_str() == "*");
         match canary {
-            Some((trial, true)) if claims(&trial.candidate) => {
+            Some((trial, true)) if claims(&trial.candidate) || (claims_all(&trial.candidate) && claims(&self.live)) => {
                 Some((trial.candidate.clone(), Some(Bucket::Canary(trial.started_at))))
             }
             _ if claims(&self.live) => Some((self.live.clone(), canary.map(|(it, _)| Bucket::Control(it.started_at)))),

@@ -47,7 +47,7 @@ impl Bundle {
     }
 }
 
-pub(crate) fn is_component_file(path: &Path) -> bool {
+fn is_component_file(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().as_encoded_bytes();
     name.ends_with(b".wasm") && !name.starts_with(b".") && !path.is_dir()
 }
