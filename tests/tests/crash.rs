@@ -243,8 +243,12 @@ fn books(place: &Place, inbox: BTreeSet<String>) -> Books {
     let integrity: String = db.query_row("PRAGMA integrity_check", (), |row| row.get(0)).expect("readable");
     assert_eq!(integrity, "ok");
     let mut state = BTreeMap::new();
-    let mut rows =
-        db.prepare("SELECT e.name, s.key, s.value FROM state s JOIN endpoint e ON e.id = s.endpoint").expect("known");
+    // The names of the host's own namespaces start with U+0001.
+    let mut rows = db
+        .prepare(
+            "SELECT e.name, s.key, s.value FROM state s JOIN endpoint e ON e.id = s.endpoint WHERE unicode(e.name) > 1",
+        )
+        .expect("known");
     let rows = rows.query_map((), |row| Ok((row.get(0)?, row.get(1)?, row.get::<_, Vec<u8>>(2)?))).expect("readable");
     for row in rows {
         let (endpoint, key, value): (String, String, Vec<u8>) = row.expect("readable");

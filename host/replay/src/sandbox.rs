@@ -83,6 +83,14 @@ impl Sandbox {
         self.handler.digest()
     }
 
+    pub fn is_new_version(&self) -> bool {
+        self.is_new_version
+    }
+
+    pub fn claims(&self, event_type: &EventType) -> bool {
+        self.handler.info().event_types.iter().any(|claimed| claimed == event_type || claimed.as_str() == "*")
+    }
+
     /// Runs one message with the clock, randomness and HTTP responses of `environment`.
     pub async fn run(&self, input: RunInput, environment: Arc<dyn Environment>) -> Result<Run, NotHandled> {
         let claimed = &self.handler.info().event_types;

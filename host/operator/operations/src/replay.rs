@@ -22,7 +22,7 @@ use sprag_core::{
     ids::{Digest, EndpointName, EventId, HandlerName},
     outcome::Outcome,
 };
-use sprag_replay::{Recording, Replay, Sandbox, stub::Stubs};
+use sprag_replay::{Recording, Replay, RunContext, Sandbox, stub::Stubs};
 use sprag_runtime::{Handler, LoadError};
 use sprag_worker::{EndpointConfig, state::StoreState};
 use tokio::time::Instant;
@@ -69,7 +69,7 @@ impl Replays for Host {
         // A component may lack the grants of one handler and suit another. If it suits none, the request is wrong.
         if request.after.is_none()
             && replayer.sandboxes.values().all(|sandbox| sandbox.is_err())
-            && let Some((name, Err(error))) = replayer.sandboxes.iter().next()
+            && let Some(((name, _), Err(error))) = replayer.sandboxes.iter().next()
         {
             return Err(Error::Invalid(cannot_load(name, error)));
         }
@@ -121,9 +121,12 @@ async fn recording(endpoint: &EndpointConfig, id: &EventId, attempts: u32) -> Re
     Ok((!is_of_other_body).then_some(recording))
 }
 
-fn deployed(host: &Host, name: &HandlerName) -> Result<Arc<Handler>> {
+/// The version that would run the event now, which depends on its session during a canary.
+fn deployed(host: &Host, name: &HandlerName, context: &RunContext) -> Result<Arc<Handler>> {
     let missing = || Error::NotFound(format!("handler {name} is not loaded; see `sprag handlers`"));
-    host.config.listing.deployed(name).ok_or_else(missing)
+    let key = context.session.as_ref().map_or(context.event_id.as_str(), |session| session.as_str());
+    let canary = host.deployments.as_ref().and_then(|deployments| deployments.canary_for(name, key));
+    canary.or_else(|| host.config.listing.deployed(name)).ok_or_else(missing)
 }
 
 async fn select(host: &Host, request: &ReplayRequest, after: Option<String>, limit: u32) -> Result<Listing<Event>> {
@@ -150,7 +153,7 @@ struct Replayer<'a> {
     component: Option<Bytes>,
     stubs: Stubs,
     /// One per handler, because grants, limits and configuration differ.
-    sandboxes: HashMap<HandlerName, std::result::Result<Sandbox, LoadError>>,
+    sandboxes: HashMap<(HandlerName, Digest), std::result::Result<Sandbox, LoadError>>,
 }
 
 impl Replayer<'_> {
@@ -168,15 +171,13 @@ impl Replayer<'_> {
             return Err(Error::NotFound(format!("the event has no recording of its current message; {advice}")));
         };
         let (handler, recorded_digest) = (&recording.handler, recording.digest.clone());
-        let sandbox = match self.sandboxes.entry(handler.clone()) {
+        let deployed = deployed(self.host, handler, &recording.context)?;
+        let sandbox = match self.sandboxes.entry((handler.clone(), deployed.digest())) {
             Entry::Occupied(entry) => entry.into_mut(),
-            Entry::Vacant(entry) => {
-                let deployed = deployed(self.host, handler)?;
-                entry.insert(match &self.component {
-                    Some(bytes) => Sandbox::load(&deployed, bytes.to_vec()).await,
-                    None => Sandbox::new(&deployed),
-                })
-            }
+            Entry::Vacant(entry) => entry.insert(match &self.component {
+                Some(bytes) => Sandbox::load(&deployed, bytes.to_vec()).await,
+                None => Sandbox::new(&deployed),
+            }),
         };
         let sandbox = sandbox.as_ref().map_err(|error| Error::Conflict(cannot_load(handler, error)))?;
         let message = Arc::new(message);

@@ -72,7 +72,10 @@ impl Releases for Host {
     }
 
     async fn rollback(&self, name: &HandlerName, request: Rollback, caller: &Caller) -> Result<Released> {
-        let (deployments, record) = self.current_record().await?;
+        // A full disk must not prevent a rollback.
+        let deployments = self.deployments()?;
+        let unrecorded = folder::record_files(self, deployments, OnConflict::Supersede).await.err();
+        let record = storage::read(&deployments.config.state).await?;
         let seen = release_of(&record, name)?;
         let target = match (request.to, seen.trial) {
             (Some(number), _) => Some(number),
@@ -83,12 +86,13 @@ impl Releases for Host {
             Error::Conflict(format!("the live version of {name} replaced no other; choose a version with --to"))
         })?;
         // Nothing may keep an operator from ending a trial.
-        let warnings = if seen.trial.is_some() && seen.live == Some(number) {
+        let mut warnings = if seen.trial.is_some() && seen.live == Some(number) {
             Vec::new()
         } else {
             let changes = type_changes(deployments, &record, &[load_stored(deployments, name, seen, number).await?])?;
             refuse_unless(request.force, checks::orphans(self, &changes).await?)?
         };
+        warnings.extend(unrecorded.map(|error| format!("a file in this host's folder may undo the rollback: {error}")));
         let now = self.now();
         let roll_back = |record: &mut Record| {
             Ok(describe(name, unchanged(record, name, seen)?, number, |release| {

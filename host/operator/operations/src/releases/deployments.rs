@@ -23,6 +23,7 @@ use super::{
     folder::Folder,
     record::{Record, Release},
     router::{LoadedTrial, Router},
+    shadow::Throttle,
     storage,
 };
 
@@ -112,6 +113,7 @@ pub struct Deployments {
     pub(super) unchecked: Mutex<Vec<TypeChange>>,
     /// The current error of each background step.
     problems: Mutex<BTreeMap<&'static str, String>>,
+    pub(super) shadow_throttle: Arc<Throttle>,
     pub(super) record_changed: Notify,
     pub(super) status_changed: Notify,
 }
@@ -134,6 +136,7 @@ impl Deployments {
             ended: Mutex::default(),
             unchecked: Mutex::default(),
             problems: Mutex::default(),
+            shadow_throttle: Arc::default(),
             record_changed: Notify::new(),
             status_changed: Notify::new(),
             config,
@@ -143,6 +146,12 @@ impl Deployments {
     /// The handlers for the worker.
     pub fn handlers(&self) -> Arc<dyn Handlers> {
         self.router.clone()
+    }
+
+    /// The candidate of a canary that has this session or message.
+    pub(crate) fn canary_for(&self, name: &HandlerName, key: &str) -> Option<Arc<Handler>> {
+        let trial = self.router.deployed.read().get(name)?.trial.clone()?;
+        trial.includes(key)?.then(|| Arc::clone(&trial.candidate))
     }
 
     /// Gives the deployed versions new secrets.

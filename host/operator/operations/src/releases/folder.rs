@@ -133,12 +133,16 @@ async fn add_files(
     files: &[Arc<Handler>],
 ) -> Result<()> {
     let (mut components, mut versions, mut replacements) = (Vec::new(), Vec::new(), Vec::new());
+    let mut lost = Vec::new();
     for file in files {
         let (release, digest) = (record.get(file.name()), file.digest().to_string());
         if release.is_some_and(|release| !release.yields_to_file(&digest, folder.previous(file))) {
             continue;
         }
-        let Some(bytes) = content(&deployments.config.handlers_folder, file).await else { continue };
+        let Some(bytes) = content(&deployments.config.handlers_folder, file).await else {
+            lost.push(file);
+            continue;
+        };
         if release.and_then(|release| release.live_version()).is_some_and(|live| live.digest != digest) {
             replacements.push(Arc::clone(file));
         }
@@ -148,6 +152,10 @@ async fn add_files(
     let add = |record: &mut Record| {
         for (file, version) in &versions {
             record.entry(file.name().clone()).or_default().add_file(Version::clone(version), folder.previous(file));
+        }
+        // Their content cannot be stored, but they must not count as new after a later deployment.
+        for file in &lost {
+            record.entry(file.name().clone()).or_default().note_file(&file.digest().to_string(), false);
         }
         Ok(())
     };

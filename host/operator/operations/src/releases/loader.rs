@@ -179,7 +179,10 @@ impl Loader {
         let trial = match running.filter(is_same) {
             Some(running) => running,
             None => {
-                let start = || Shadow::start(&self.host, &candidate, stored.version, stored.percent, stored.started_at);
+                let throttle = &self.deployments.shadow_throttle;
+                let start = || {
+                    Shadow::start(&self.host, throttle, &candidate, stored.version, stored.percent, stored.started_at)
+                };
                 let shadow = stored.is_shadow.then(start).transpose();
                 Arc::new(LoadedTrial {
                     started_at: stored.started_at,

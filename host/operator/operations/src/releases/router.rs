@@ -49,7 +49,7 @@ pub(super) struct Share {
 
 impl LoadedTrial {
     /// Whether a canary has this session or message. `None` unless a canary is active.
-    fn includes(&self, key: &str) -> Option<bool> {
+    pub(super) fn includes(&self, key: &str) -> Option<bool> {
         let share = match *self.share.lock() {
             Share { next: Some((from, next)), .. } if from <= Instant::now() => next,
             Share { current, .. } => current,
@@ -97,14 +97,18 @@ impl Handlers for Router {
                 it.version(subject.key, types).map(|(handler, side)| observe(handler, it.trial.clone(), side))
             };
             let (types, own) = ((subject.types)(), resolved.as_ref().and_then(|it| deployed.get(it.name())));
+            let here = || deployed.values().filter(|it| it.endpoints.contains(endpoint));
             // A canary may add a type, such as that of a timer which it sets. That beats another handler's `*`.
             let added = || {
                 let is_claimed = || self.registered.event_types(endpoint).iter().any(|it| types.contains(it));
-                let mut here = deployed.values().filter(|it| it.endpoints.contains(endpoint));
-                here.find_map(|it| choose(it, &types)).filter(|_| resolved.is_none() || !is_claimed())
+                here().find_map(|it| choose(it, &types)).filter(|_| resolved.is_none() || !is_claimed())
             };
             let chosen = own.and_then(|it| choose(it, &types)).or_else(added);
-            if let Some(chosen) = chosen.or_else(|| choose(own?, &["*".into()])) {
+            let any = || match resolved {
+                Some(_) => choose(own?, &["*".into()]),
+                None => here().find_map(|it| choose(it, &["*".into()])),
+            };
+            if let Some(chosen) = chosen.or_else(any) {
                 return Resolved::Handler(chosen);
             }
         }

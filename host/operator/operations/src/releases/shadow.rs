@@ -27,7 +27,8 @@ use sprag_runtime::{LoadError, RunInput, RunOutput};
 use sprag_worker::handlers::Handler;
 use tokio::{sync::mpsc, task::JoinHandle};
 
-use self::sampler::{Sample, Sampler, Throttle};
+pub(super) use self::sampler::Throttle;
+use self::sampler::{Sample, Sampler};
 use crate::{Host, replay::view::ReportMask};
 
 /// How long a report is kept after its last change.
@@ -44,7 +45,8 @@ pub(super) struct Shadow {
 impl Shadow {
     /// Spawns the task that runs the candidate; it ends when the result is dropped. `started_at` identifies the trial.
     pub(super) fn start(
-        host: &Arc<Host>,
+        host: &Host,
+        throttle: &Arc<Throttle>,
         candidate: &sprag_runtime::Handler,
         version: u32,
         sample: Percent,
@@ -64,8 +66,8 @@ impl Shadow {
             formats: host.config.endpoints.iter().map(|it| (it.name.clone(), it.formats.clone())).collect(),
             pending: Arc::clone(&pending),
         };
-        let (sampler, samples) = Sampler::new(sample, candidate.config().limits.recording);
-        let task = tokio::spawn(runner.run(samples, sampler.throttle()));
+        let (sampler, samples) = Sampler::new(sample, candidate.config().limits.recording, Arc::clone(throttle));
+        let task = tokio::spawn(runner.run(samples, Arc::clone(throttle)));
         Ok(Self { sampler, pending, task })
     }
 
@@ -135,12 +137,13 @@ struct Runner {
 }
 
 impl Runner {
-    async fn run(self, mut samples: mpsc::Receiver<Sample>, mut throttle: Throttle) {
+    async fn run(self, mut samples: mpsc::Receiver<Sample>, throttle: Arc<Throttle>) {
         while let Some(sample) = samples.recv().await {
+            let mut turn = throttle.turn().await;
             let started = sprag_clock::real::instant();
             let comparison = self.compare(sample).await;
             merge::add_type(&mut self.pending.lock().types, comparison);
-            throttle.pause(started.elapsed()).await;
+            throttle.pause(&mut turn, started.elapsed()).await;
         }
     }
 

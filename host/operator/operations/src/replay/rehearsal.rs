@@ -13,7 +13,7 @@ use sprag_api::{
 };
 use sprag_core::{
     identity,
-    ids::{Digest, EventId, HandlerName, MessageId, SequenceNumber},
+    ids::{Digest, EventId, EventType, HandlerName, MessageId, SequenceNumber},
     machine::{self, Arrival},
     message::MessageType,
     run::StateWrite,
@@ -207,7 +207,8 @@ impl Rehearser<'_> {
         let EndpointConfig { name, formats, .. } = self.endpoint;
         match handlers::route(&*self.host.config.handlers, name, formats, arrival) {
             Resolved::Handler(handler) => Ok(Some(handler.name().clone())),
-            Resolved::Nobody => Ok(None),
+            Resolved::Nobody if arrival.decoded.malformed.is_some() => Ok(None),
+            Resolved::Nobody => Ok(self.versions.adding(&arrival.event_type)),
             Resolved::NotReady => {
                 Err(Error::Conflict(format!("a handler of endpoint {name} is not loaded; see `sprag handlers`")))
             }
@@ -349,7 +350,7 @@ impl Versions {
         stubs: &Stubs,
     ) -> Result<(Report, Vec<StateChange>, Digest)> {
         if !self.sandboxes.contains_key(name) {
-            let sandboxes = self.load(host, name).await?;
+            let sandboxes = self.load(host, name, &replay().recording.context).await?;
             self.sandboxes.insert(name.clone(), sandboxes);
         }
         let Sandboxes { deployed, upload } = &self.sandboxes[name];
@@ -368,8 +369,8 @@ impl Versions {
         Ok((report, writes, deployed.digest()))
     }
 
-    async fn load(&mut self, host: &Host, name: &HandlerName) -> Result<Sandboxes> {
-        let handler = deployed(host, name)?;
+    async fn load(&mut self, host: &Host, name: &HandlerName, context: &RunContext) -> Result<Sandboxes> {
+        let handler = deployed(host, name, context)?;
         let deployed = Sandbox::new(&handler).map_err(|error| Error::Conflict(cannot_load(name, &error)))?;
         let Some(bytes) = &self.component else { return Ok(Sandboxes { deployed, upload: None }) };
         let upload = Sandbox::load(&handler, bytes.to_vec()).await;
@@ -377,7 +378,19 @@ impl Versions {
         if let Err(error) = &upload {
             self.refusal.get_or_insert(cannot_load(name, error));
         }
-        Ok(Sandboxes { deployed, upload: upload.ok() })
+        // An upload that claims `*` must not take the messages of the endpoint's other handlers.
+        let is_alone = host.config.listing.of_endpoint(&context.endpoint).len() == 1;
+        let upload = upload.ok().filter(|upload| is_alone || upload.is_new_version());
+        if upload.is_none() {
+            self.refusal.get_or_insert(format!("it shares no event type with handler {name}"));
+        }
+        Ok(Sandboxes { deployed, upload })
+    }
+
+    /// The handler whose upload adds a type that no deployed handler takes.
+    fn adding(&self, event_type: &EventType) -> Option<HandlerName> {
+        let adds = |it: &Sandboxes| it.upload.as_ref().is_some_and(|upload| upload.claims(event_type));
+        self.sandboxes.iter().find(|(_, sandboxes)| adds(sandboxes)).map(|(name, _)| name.clone())
     }
 
     /// Keeps a rehearsal of the deployed version from passing for one of the upload.

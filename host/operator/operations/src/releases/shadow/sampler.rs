@@ -16,7 +16,7 @@ use sprag_replay::RunResult;
 use sprag_runtime::{Destinations, RunInput, RunOutput};
 use sprag_worker::handlers::Handler;
 use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore, mpsc},
+    sync::{Mutex, MutexGuard, OwnedSemaphorePermit, Semaphore, mpsc},
     time::Instant,
 };
 
@@ -45,19 +45,19 @@ pub(super) struct Sampler {
     recording_limit: usize,
     queue: mpsc::Sender<Sample>,
     free_bytes: Arc<Semaphore>,
-    live_runs: Arc<AtomicU64>,
+    throttle: Arc<Throttle>,
     dropped: AtomicU64,
 }
 
 impl Sampler {
-    pub(super) fn new(share: Percent, recording_limit: usize) -> (Self, mpsc::Receiver<Sample>) {
+    pub(super) fn new(
+        share: Percent,
+        recording_limit: usize,
+        throttle: Arc<Throttle>,
+    ) -> (Self, mpsc::Receiver<Sample>) {
         let (queue, samples) = mpsc::channel(QUEUE_LENGTH);
         let free_bytes = Arc::new(Semaphore::new(QUEUE_BYTES));
-        (Self { share, recording_limit, queue, free_bytes, live_runs: Arc::default(), dropped: 0.into() }, samples)
-    }
-
-    pub(super) fn throttle(&self) -> Throttle {
-        Throttle { live_runs: Arc::clone(&self.live_runs), seen: 0, busy_until: Instant::now() }
+        (Self { share, recording_limit, queue, free_bytes, throttle, dropped: 0.into() }, samples)
     }
 
     pub(super) fn take_dropped(&self) -> u64 {
@@ -66,7 +66,8 @@ impl Sampler {
 
     /// Returns the output that `live` would have had without the trial.
     pub(super) async fn run(&self, live: &dyn Handler, mut input: RunInput) -> RunOutput {
-        self.live_runs.fetch_add(1, Relaxed);
+        self.throttle.live_runs.fetch_add(1, Relaxed);
+        let _running = Arc::clone(&self.throttle.running);
         if input.is_query || !self.includes(&input) {
             return live.run(input).await;
         }
@@ -126,23 +127,37 @@ impl Sampler {
     }
 }
 
-/// Slows comparisons down while the live handler is busy.
-pub(super) struct Throttle {
-    live_runs: Arc<AtomicU64>,
-    seen: u64,
-    busy_until: Instant,
+/// Runs the comparisons of all of a host's trials one at a time, and slows them down while a live handler is busy.
+#[derive(Default)]
+pub(in crate::releases) struct Throttle {
+    live_runs: AtomicU64,
+    /// Each live run in progress holds a clone.
+    running: Arc<()>,
+    turn: Mutex<Activity>,
+}
+
+/// What the last pause saw of the live runs.
+#[derive(Default)]
+pub(super) struct Activity {
+    live_runs: u64,
+    busy_until: Option<Instant>,
 }
 
 impl Throttle {
-    /// Pauses after a comparison that took `worked`, but no longer than the live handler stays busy.
-    pub(super) async fn pause(&mut self, worked: Duration) {
+    /// Hold the result during a comparison and its pause.
+    pub(super) async fn turn(&self) -> MutexGuard<'_, Activity> {
+        self.turn.lock().await
+    }
+
+    /// Pauses after a comparison that took `worked`, but no longer than the live handlers stay busy.
+    pub(super) async fn pause(&self, seen: &mut Activity, worked: Duration) {
         let end = Instant::now() + worked * PAUSE_FACTOR;
         loop {
             let (now, live_runs) = (Instant::now(), self.live_runs.load(Relaxed));
-            if live_runs != self.seen {
-                (self.seen, self.busy_until) = (live_runs, now + IDLE_AFTER);
+            if live_runs != seen.live_runs || Arc::strong_count(&self.running) > 1 {
+                *seen = Activity { live_runs, busy_until: Some(now + IDLE_AFTER) };
             }
-            let until = end.min(self.busy_until);
+            let until = end.min(seen.busy_until.unwrap_or(now));
             if until <= now {
                 // A comparison may never have to wait, and must not keep the thread from other tasks.
                 return tokio::task::yield_now().await;
@@ -199,7 +214,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_output_keeps_only_a_recording_that_it_would_have_had() {
-        let (sampler, mut samples) = Sampler::new(Percent::ALL, 1 << 10);
+        let (sampler, mut samples) = Sampler::new(Percent::ALL, 1 << 10, Arc::default());
         for (action, record_success, is_kept) in
             [("complete", false, false), ("complete", true, true), ("fail", false, true)]
         {
@@ -211,7 +226,7 @@ mod tests {
 
     #[tokio::test]
     async fn queries_and_runs_that_will_be_repeated_are_ignored() {
-        let (sampler, samples) = Sampler::new(Percent::ALL, 1 << 10);
+        let (sampler, samples) = Sampler::new(Percent::ALL, 1 << 10, Arc::default());
         run(&sampler, input("outage")).await;
         run(&sampler, RunInput { speculative: true, ..input("http") }).await;
         run(&sampler, RunInput { is_query: true, ..input("complete") }).await;
@@ -222,7 +237,7 @@ mod tests {
     async fn a_full_queue_drops_and_counts() {
         // With the second limit, two recordings leave just enough bytes to reserve a third.
         for (limit, capacity) in [(1 << 10, QUEUE_LENGTH), (QUEUE_BYTES - (2 << 10), 3)] {
-            let (sampler, mut samples) = Sampler::new(Percent::ALL, limit);
+            let (sampler, mut samples) = Sampler::new(Percent::ALL, limit, Arc::default());
             for _ in 0..capacity + 5 {
                 run(&sampler, input("complete")).await;
             }
@@ -235,7 +250,7 @@ mod tests {
 
     #[tokio::test]
     async fn messages_outside_the_sample_are_not_counted_as_dropped() {
-        let (sampler, samples) = Sampler::new("5%".parse().unwrap(), 1 << 10);
+        let (sampler, samples) = Sampler::new("5%".parse().unwrap(), 1 << 10, Arc::default());
         for number in 0..1_000 {
             run(&sampler, RunInput { source: number.to_string(), ..input("complete") }).await;
         }
@@ -245,15 +260,18 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn comparisons_pause_only_while_the_handler_is_busy() {
-        let (sampler, _samples) = Sampler::new(Percent::ALL, 1 << 10);
-        let mut throttle = sampler.throttle();
+        let (sampler, _samples) = Sampler::new(Percent::ALL, 1 << 10, Arc::default());
+        let (throttle, mut turn) = (&sampler.throttle, sampler.throttle.turn().await);
         for (has_live_run, worked_ms, paused_ms) in [(false, 2, 0), (true, 2, 48), (true, 1_000, 100), (false, 2, 0)] {
             if has_live_run {
                 run(&sampler, input("complete")).await;
             }
             let started = Instant::now();
-            throttle.pause(Duration::from_millis(worked_ms)).await;
+            throttle.pause(&mut turn, Duration::from_millis(worked_ms)).await;
             assert_eq!(started.elapsed().as_millis(), paused_ms);
         }
+        let (_long_run, started) = (Arc::clone(&throttle.running), Instant::now());
+        throttle.pause(&mut turn, Duration::from_millis(200)).await;
+        assert_eq!(started.elapsed().as_millis(), 4_800);
     }
 }
