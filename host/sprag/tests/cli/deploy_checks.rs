@@ -80,6 +80,7 @@ impl Server {
 
     /// Repeats a command until its JSON meets the condition.
     #[track_caller]
+    #[expect(clippy::disallowed_methods, reason = "the interval of a bounded poll")]
     fn wait_for(&self, arguments: &str, condition: impl Fn(&Value) -> bool) {
         for _ in 0..1_200 {
             let output = run(self.command(arguments).arg("--json"));

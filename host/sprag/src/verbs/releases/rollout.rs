@@ -21,6 +21,7 @@ enum Progress {
 }
 
 /// Prints the hosts that have switched, unless `is_quiet`. The failure covers every handler with a problem.
+#[expect(clippy::disallowed_methods, reason = "the interval of a bounded poll")]
 pub(super) fn wait(
     client: &Client,
     handlers: &[ReleasedHandler],
