@@ -9,6 +9,7 @@
 pub mod actions;
 pub mod batches;
 pub mod claims;
+pub mod erase;
 pub mod expiry;
 pub mod identity;
 pub mod inbox;
@@ -73,6 +74,7 @@ macro_rules! store_conformance {
             batches::concurrent_batches_and_fences_are_serializable
             batches::outcomes_are_replaced_as_the_rules_say
             batches::events_are_taken_as_the_rules_say
+            erase::events_actions_and_unclaimed_outbox_rows_are_erased
             expiry::an_expired_key_is_absent
             expiry::only_expired_keys_are_purged
             expiry::a_recording_lives_as_long_as_the_kept_message

@@ -112,7 +112,7 @@ pub(crate) fn selected(tx: &mut Tx<'_>, request: &EventPurge, limit: u32) -> Res
     Ok(u32::try_from(found.len()).unwrap_or(limit))
 }
 
-fn delete_event(tx: &Tx<'_>, id: i64) -> Result<(), Stop> {
+pub(crate) fn delete_event(tx: &Tx<'_>, id: i64) -> Result<(), Stop> {
     // An inbox record that is to be kept for longer than its event gets a row of its own. Its hash is known with the event's.
     tx.execute(
         "INSERT INTO inbox (hash, endpoint, recorded_at, message_id) \

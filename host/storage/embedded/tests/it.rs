@@ -9,6 +9,7 @@ mod client;
 mod counts;
 mod crash;
 mod entities;
+mod erase;
 mod folder;
 mod idle;
 mod inline;

@@ -2,12 +2,14 @@
 //!
 //! `sprag_testkit::engine` checks every implementation against the rules stated here.
 
+mod erase;
 mod ingress;
 
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+pub use erase::{Caused, Eraser, QueueCounts, Selection};
 pub use ingress::{Feed, Inbound, Ingress, Rejection};
 use sprag_core::{
     effect::Commit,

@@ -12,7 +12,7 @@ use sprag_store::{EventPurge, Retention};
 
 use crate::{
     connections::Connection,
-    driver::{ReadColumn as _, Text},
+    driver::{ReadColumn as _, Text, now},
     fault::Fault,
 };
 
@@ -127,6 +127,12 @@ pub(crate) async fn selected(connection: Connection<'_>, request: EventPurge, li
     let count = connection.execute(sql, &[&Text(endpoint), &outcome.name(), &before.0, &i64::from(limit)]).await?;
     Ok(u32::try_from(count).unwrap_or(limit))
 }
+
+pub(crate) const ACTIONS_OF_SESSION: &str = "SELECT id, session FROM sprag_action WHERE session = $1";
+pub(crate) const ERASE_ACTIONS: &str = "DELETE FROM sprag_action WHERE id = ANY ($1::bigint[])";
+pub(crate) const ERASE_EVENTS: &str = "DELETE FROM sprag_event WHERE hash = ANY ($1::bytea[])";
+pub(crate) const ERASE_OUTBOX: &str =
+    concat!("DELETE FROM sprag_outbox WHERE id = ANY ($1::bigint[]) AND claimed_until <= ", now!());
 
 #[cfg(test)]
 mod tests {

@@ -16,7 +16,7 @@ use super::{
     connections::Connection,
     driver,
     fault::Fault,
-    script::{Script, Value, number, owned, rows_together, ticks_of, time},
+    script::{Script, Value, now, number, owned, rows_together, ticks_of, time},
 };
 
 macro_rules! passing {
@@ -214,6 +214,15 @@ async fn delete_history(connection: &mut Connection, events: &[Key]) -> Result<(
     }
     Ok(())
 }
+
+pub(crate) const ACTIONS_OF_SESSION: &str = "SELECT id, session_id FROM #action WHERE session_id = ?";
+/// Dependent rows go first, so that a repeated call finds what an interrupted one has left.
+pub(crate) const ERASE_ACTIONS: &str = "DELETE FROM #action_key WHERE action_id IN (...); \
+     DELETE FROM #open_action WHERE action_id IN (...); DELETE FROM #action WHERE id IN (...);";
+pub(crate) const ERASE_EVENTS: &str =
+    "DELETE FROM #history WHERE event IN (...); DELETE FROM #event WHERE hash IN (...);";
+pub(crate) const ERASE_OUTBOX: &str =
+    concat!("DELETE FROM #outbox WHERE claimed_until <= ", now!(), " AND id IN (...)");
 
 #[cfg(test)]
 mod tests {

@@ -2,6 +2,7 @@
 //! call under one lock.
 
 mod actions;
+mod erase;
 mod events;
 mod inbox;
 mod outbox;

@@ -80,6 +80,12 @@ forward! {
         outbox_size() -> Vec<(EndpointName, OutboxSize)>;
         outbox(page: &Page) -> Listing<OutboxListRow>;
     }
+    Erase {
+        erase_events(endpoint: &EndpointName, ids: &[EventId]) -> ();
+        count_actions(session: &SessionId) -> u64;
+        erase_actions(session: &SessionId) -> u64;
+        erase_outbox(ids: &[i64]) -> u64;
+    }
     Purge {
         purge_tracking(keep: &Retention, limit: u32) -> u32;
         purge_events(request: &EventPurge, limit: u32) -> u32;

@@ -77,6 +77,11 @@ impl Writer {
                 break;
             }
             self.checkpoint_if_due();
+            for work in self.local.between_groups.drain(..) {
+                (work.0)(&self.connection);
+                // The work manages the log itself. The next commit reports its size again.
+                self.log_pages.store(0, Relaxed);
+            }
         }
         if let Err(error) = self.checkpoint("TRUNCATE") {
             tracing::warn!(%error, "WAL checkpoint failed; it will run at the next start");

@@ -189,7 +189,7 @@ impl Index {
         let spec = &self.entities[scope.at.entity].entity.spec;
         let max_deliveries = if scope.at.is_dead() || place.is_parked() { u32::MAX } else { spec.max_delivery_count };
         let mut until = self.now + spec.lock_duration;
-        let message = Unsettled { lock, slot, place, is_pinned: false, is_parked: false };
+        let message = Unsettled { lock, slot, place, is_pinned: false, is_parked: false, is_erased: false };
         if scope.session.is_some() {
             let holder = self.valid_holder(scope)?;
             holder.unsettled.push_back(message);
@@ -235,6 +235,12 @@ impl Index {
 
     pub(super) fn put_back(&mut self, scope: &Scope, message: Unsettled, counts: bool) {
         let (Unsettled { mut slot, place, .. }, entity) = (message, scope.at.entity);
+        if message.is_erased && !message.is_parked {
+            self.forget_expiry(slot);
+            let message = Detached { entity, session: scope.session_id().cloned(), slot, place };
+            let (reason, description) = Default::default();
+            return self.maintenance.push(Maintenance::Discard { message, dead_letter: false, reason, description });
+        }
         if message.is_parked || (counts && self.discard_if_exhausted(scope, slot, place)) {
             return;
         }

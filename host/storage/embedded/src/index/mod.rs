@@ -4,10 +4,12 @@
 //! transaction. Locks exist only here, on monotonic time, so they end with the process. Work that the index needs done
 //! in the file, such as dead-lettering an expired message, is collected as [`Maintenance`] for the writer.
 //!
-//! Each module uses only those before it: `model`, `session`, `placement`, `locks`, `timing`, `changes`, `browse`.
+//! Each module uses only those before it: `model`, `session`, `placement`, `locks`, `timing`, `changes`, `browse`,
+//! `erase`.
 
 mod browse;
 mod changes;
+mod erase;
 mod locks;
 mod model;
 mod placement;

@@ -211,4 +211,6 @@ pub(super) struct Unsettled {
     pub(super) is_pinned: bool,
     /// It was parked during this delivery and already waits among the parked messages.
     pub(super) is_parked: bool,
+    /// Its session is being erased, so it is deleted instead of being put back.
+    pub(super) is_erased: bool,
 }

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use rusqlite::{Connection, OptionalExtension as _};
 use sprag_core::ids::{Digest, EndpointName, HandlerName};
 
+use super::between::BetweenGroups;
 use crate::error::Stop;
 
 /// How far ahead of use a counter is written down: one row for so many numbers. What was left of a block is skipped at the next start.
@@ -59,6 +60,8 @@ pub(crate) struct Local {
     pub(crate) settled: Option<usize>,
     /// For the state cache, once the open transaction commits.
     pub(crate) state_writes: Vec<(i64, String, Option<sprag_store::Versioned>)>,
+    /// Runs after the open transaction has ended, whether or not it commits.
+    pub(crate) between_groups: Vec<BetweenGroups>,
 }
 
 impl Local {
@@ -72,6 +75,7 @@ impl Local {
             decisions_used: None,
             settled: None,
             state_writes: Vec::new(),
+            between_groups: Vec::new(),
         })
     }
 

@@ -64,6 +64,10 @@ macro_rules! dialect_items {
                 blocked_sessions = listings::BLOCKED;
                 list_outbox = listings::OUTBOX;
                 outbox_size = listings::OUTBOX_SIZE;
+                actions_of_session = purge::ACTIONS_OF_SESSION;
+                erase_actions = purge::ERASE_ACTIONS;
+                erase_events = purge::ERASE_EVENTS;
+                erase_outbox = purge::ERASE_OUTBOX;
             }
             /// Runs the [`Statements`]. `execute` returns the number of changed rows.
             trait Driver {

@@ -7,6 +7,7 @@ mod actions;
 pub mod calls;
 mod commit;
 pub mod dialect;
+mod erase;
 pub mod link;
 mod listings;
 mod outbox;
@@ -29,7 +30,7 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_store::{
-    ActionRefused, Actions, Answer, ClaimFilter, Error, EventPurge, Events, Fences, InboxRecords, NewAction,
+    ActionRefused, Actions, Answer, ClaimFilter, Erase, Error, EventPurge, Events, Fences, InboxRecords, NewAction,
     OpenedClaim, Outbox, OutboxRow, Purge, Question, Records, Retention, Sql, State, Try, Versioned, Written,
     lease::{Leased, Leases},
     query::{self, Listing, Page},
@@ -237,6 +238,20 @@ implement! { InboxRecords(link)
 implement! { Purge(link)
     purge_tracking(keep: &Retention, limit: u32) -> u32 = link.purge_tracking(keep, limit).await;
     purge_events(request: &EventPurge, limit: u32) -> u32 = link.purge_events(request, limit).await;
+}
+
+implement! { Erase(link)
+    erase_events(endpoint: &EndpointName, ids: &[EventId]) -> () = {
+        let keys = Vec::from_iter(ids.iter().map(|id| event_key(&endpoint, id)));
+        sql!(link.execute(erase_events, keys)).map(drop)
+    };
+    count_actions(session: &SessionId) -> u64 = Ok(erase::actions(link, &session).await?.len() as u64);
+    erase_actions(session: &SessionId) -> u64 = {
+        let ids = erase::actions(link, &session).await?;
+        let count = ids.len() as u64;
+        sql!(link.execute(erase_actions, ids)).map(|_| count)
+    };
+    erase_outbox(ids: &[i64]) -> u64 = sql!(link.execute(erase_outbox, ids));
 }
 
 implement! { Outbox(link)

@@ -1,0 +1,184 @@
+//! Erases the messages and state of sessions.
+//!
+//! The row of a running message is deleted too. Its holder still commits, finds nothing more to fetch and releases
+//! the lane, and a later pass erases what that commit wrote.
+
+use async_trait::async_trait;
+use sprag_core::ids::SessionId;
+use sprag_engine::{Eraser, QueueCounts, Selection};
+use sprag_sql::common::fault::Fault;
+use sprag_store::{Error, codec};
+
+use super::{
+    handle::PostgresEngine,
+    lane::{Lane, part},
+    queues::Queues,
+};
+use crate::{
+    connections::{Step, Value},
+    driver::{ReadColumn as _, Text, now},
+};
+
+macro_rules! is_held {
+    () => {
+        concat!("(token IS NOT NULL AND ready_at > ", now!(once), ")")
+    };
+}
+
+/// The state of a lane whose single message was erased while it ran. Nothing else would lead a later pass, or a
+/// repeated command, to that lane.
+macro_rules! marker {
+    () => {
+        "'\\xff657261736564'::bytea"
+    };
+}
+
+/// The session is in the JSON header, before the fields of unbounded size.
+macro_rules! staged {
+    () => {
+        r#"FROM sprag_staged WHERE substring(left(header, 8192) FROM ', "session" : ("(?:[^"\\]|\\.)*")')
+           IN (SELECT to_json(session)::text FROM unnest($1::text[]) AS session)"#
+    };
+}
+
+const COUNT_STAGED: &str = concat!("SELECT count(*) ", staged!());
+const ERASE_STAGED: &str = concat!("WITH erased AS (DELETE ", staged!(), " RETURNING 1) SELECT count(*) FROM erased");
+const FIND_LANES: &str = concat!(
+    "SELECT lane, ",
+    is_held!(),
+    ", coalesce(state <> ",
+    marker!(),
+    ", false) FROM sprag_lane WHERE lane = ANY ($1::bytea[]) OR state = ",
+    marker!()
+);
+/// Scans the table. An index on `session` would slow down every send.
+const FIND_MESSAGES: &str = "SELECT entity, part, seq, lane, session, CASE WHEN session = ANY ($1::text[]) THEN NULL \
+     ELSE header END FROM sprag_message WHERE session = ANY ($1::text[]) OR (part <> 2 \
+     AND coalesce(session, '') = ANY ($2::text[]) \
+     AND EXISTS (SELECT FROM unnest($3::bytea[]) AS id WHERE position(id IN header) > 0))";
+const LOCK: &str = "SELECT FROM sprag_lane WHERE lane = ANY ($1::bytea[]) ORDER BY lane FOR UPDATE";
+const REMOVE: &str = "DELETE FROM sprag_message WHERE ctid = ANY (ARRAY(SELECT m.ctid \
+     FROM unnest($1::int[], $2::smallint[], $3::bigint[]) AS q(entity, part, seq), \
+     LATERAL (SELECT ctid FROM sprag_message WHERE entity = q.entity AND part = q.part AND seq = q.seq LIMIT 1) m))";
+const MARK: &str =
+    concat!("UPDATE sprag_lane SET state = ", marker!(), " WHERE lane = ANY ($1::bytea[]) AND ", is_held!());
+/// Without its token, the holder of an expired lease cannot commit.
+const RESET: &str =
+    concat!("UPDATE sprag_lane SET token = NULL, state = NULL WHERE lane = ANY ($1::bytea[]) AND NOT ", is_held!());
+const DELETE_EMPTY_LANES: &str = "DELETE FROM sprag_lane l WHERE lane = ANY ($1::bytea[]) AND token IS NULL \
+     AND state IS NULL AND NOT EXISTS (SELECT FROM sprag_message WHERE lane = l.lane AND part = 0) \
+     AND NOT EXISTS (SELECT FROM sprag_message WHERE lane = l.lane AND part = 2)";
+
+/// A selected row of `sprag_message`.
+struct Found {
+    entity: i32,
+    part: i16,
+    seq: i64,
+    lane: Lane,
+    /// Of one of the erased sessions, and not only caused by it.
+    is_own: bool,
+}
+
+#[async_trait]
+impl Eraser for PostgresEngine {
+    async fn count_messages(&self, selection: &Selection) -> Result<QueueCounts, Error> {
+        let (queues, mut counts) = (&self.queues, QueueCounts::default());
+        counts.staged = queues.count(COUNT_STAGED, vec![sessions(selection)]).await?;
+        counts.session_states = find_lanes(queues, selection).await?.iter().filter(|it| it.has_state).count() as u64;
+        find_messages(queues, selection, &mut counts).await?;
+        Ok(counts)
+    }
+
+    async fn erase_messages(&self, selection: &Selection) -> Result<QueueCounts, Error> {
+        // A message moves from the staging table to a lane, and a holder's commit adds messages. Looking in this
+        // order finds everything in at least one place.
+        let (queues, mut counts) = (&self.queues, QueueCounts::default());
+        counts.staged = queues.count(ERASE_STAGED, vec![sessions(selection)]).await?;
+        let lanes = find_lanes(queues, selection).await?;
+        counts.in_flight = lanes.iter().filter(|it| it.is_held).count() as u64;
+        counts.session_states = lanes.iter().filter(|it| it.has_state && !it.is_held).count() as u64;
+        let found = find_messages(queues, selection, &mut counts).await?;
+
+        let (in_lanes, others): (Vec<_>, Vec<_>) =
+            found.iter().partition(|it| [part::ACTIVE, part::PARKED].contains(&it.part));
+        // Separately, because commits lock scheduled messages before lanes.
+        queues.rows(REMOVE, keys(&others)).await?;
+
+        let singles = in_lanes.iter().filter(|it| it.is_own && it.lane.session_id().is_none());
+        let singles = Vec::from_iter(singles.map(|it| &it.lane));
+        let own = Vec::from_iter(lanes.iter().map(|it| &it.lane).chain(singles.iter().copied()));
+        let all = Vec::from_iter(own.iter().copied().chain(in_lanes.iter().map(|it| &it.lane)));
+        let steps = vec![
+            on_lanes(LOCK, &all),
+            Step { sql: REMOVE, values: keys(&in_lanes) },
+            on_lanes(MARK, &singles),
+            on_lanes(RESET, &own),
+            on_lanes(DELETE_EMPTY_LANES, &all),
+        ];
+        queues.transaction(steps).await?;
+        Ok(counts)
+    }
+}
+
+struct FoundLane {
+    lane: Lane,
+    is_held: bool,
+    has_state: bool,
+}
+
+/// The lanes of the sessions in all entities, and the marked ones.
+async fn find_lanes(queues: &Queues, selection: &Selection) -> Result<Vec<FoundLane>, Error> {
+    queues.load_catalog().await?;
+    let mut keys = Vec::new();
+    for entity in queues.catalog().all() {
+        keys.extend(selection.sessions.iter().map(|session| Lane::session(entity.id, session).0));
+    }
+    let rows = queues.rows(FIND_LANES, vec![Box::new(keys)]).await?;
+    let lanes = rows.iter().map(|row| {
+        Ok::<_, Fault>(FoundLane { lane: Lane(row.read(0)?), is_held: row.read(1)?, has_state: row.read(2)? })
+    });
+    Ok(lanes.collect::<Result<_, _>>()?)
+}
+
+async fn find_messages(queues: &Queues, selection: &Selection, counts: &mut QueueCounts) -> Result<Vec<Found>, Error> {
+    let other_sessions = Vec::from_iter(selection.caused_sessions().into_iter().map(|it| Text(it.to_owned())));
+    let ids = Vec::from_iter(selection.caused.keys().map(|id| id.as_str().as_bytes().to_vec()));
+    let rows = queues.rows(FIND_MESSAGES, vec![sessions(selection), Box::new(other_sessions), Box::new(ids)]).await?;
+    let (catalog, mut found) = (queues.catalog(), Vec::new());
+    for row in rows {
+        let (entity, part): (i32, i16) = (row.read(0)?, row.read(1)?);
+        let session = row.read::<Option<Text<String>>>(4)?.map(|it| SessionId::from(it.0));
+        let is_own = selection.has_session(session.as_ref());
+        if !is_own {
+            let (name, session) = (&catalog.by_id(entity)?.spec.name, session.as_ref().map(SessionId::as_str));
+            if !codec::decode(row.read(5)?, &[], session).is_ok_and(|message| selection.is_caused(name, &message)) {
+                continue;
+            }
+        }
+        *match part {
+            _ if !is_own => &mut counts.caused,
+            part::ACTIVE => &mut counts.active,
+            part::SCHEDULED => &mut counts.scheduled,
+            part::PARKED => &mut counts.parked,
+            _ => &mut counts.dead_letters,
+        } += 1;
+        found.push(Found { entity, part, seq: row.read(2)?, lane: Lane(row.read(3)?), is_own });
+    }
+    Ok(found)
+}
+
+fn sessions(selection: &Selection) -> Value<'static> {
+    Box::new(Vec::from_iter(selection.sessions.iter().cloned().map(Text)))
+}
+
+fn keys(messages: &[&Found]) -> Vec<Value<'static>> {
+    vec![
+        Box::new(Vec::from_iter(messages.iter().map(|it| it.entity))),
+        Box::new(Vec::from_iter(messages.iter().map(|it| it.part))),
+        Box::new(Vec::from_iter(messages.iter().map(|it| it.seq))),
+    ]
+}
+
+fn on_lanes(sql: &'static str, lanes: &[&Lane]) -> Step<'static> {
+    Step { sql, values: vec![Box::new(Vec::from_iter(lanes.iter().map(|lane| lane.0.clone())))] }
+}

@@ -1,0 +1,35 @@
+//! Erasing a session's records.
+
+use async_trait::async_trait;
+use sprag_core::ids::{EndpointName, EventId, SessionId};
+
+use super::tables::{MemoryStore, Tables};
+use crate::{Error, erase::Erase};
+
+#[async_trait]
+impl Erase for MemoryStore {
+    async fn erase_events(&self, endpoint: &EndpointName, ids: &[EventId]) -> Result<(), Error> {
+        self.tables.lock().endpoint(endpoint).events.retain(|id, _| !ids.contains(id));
+        Ok(())
+    }
+
+    async fn count_actions(&self, session: &SessionId) -> Result<u64, Error> {
+        let tables = self.tables.lock();
+        Ok(tables.actions.values().filter(|action| action.session.as_ref() == Some(session)).count() as u64)
+    }
+
+    async fn erase_actions(&self, session: &SessionId) -> Result<u64, Error> {
+        let Tables { actions, idempotency_keys, audit, .. } = &mut *self.tables.lock();
+        let count = actions.extract_if(.., |_, action| action.session.as_ref() == Some(session)).count();
+        idempotency_keys.retain(|_, id| actions.contains_key(id));
+        audit.values_mut().for_each(|(_, accepted)| accepted.retain(|id| actions.contains_key(id)));
+        Ok(count as u64)
+    }
+
+    async fn erase_outbox(&self, ids: &[i64]) -> Result<u64, Error> {
+        let (now, mut tables) = (self.time(), self.tables.lock());
+        let erased =
+            tables.outbox.extract_if(.., |id, row| ids.contains(id) && row.claimed_until.is_none_or(|at| at <= now));
+        Ok(erased.count() as u64)
+    }
+}

@@ -1,0 +1,74 @@
+//! Erasing a session's records.
+
+use std::time::Duration;
+
+use sprag_core::{
+    action::ActionKind,
+    effect::{HistoryKind, OutcomeWrite, StoreWrite},
+    ids::{ActionId, EventId},
+    outcome::Outcome,
+};
+use sprag_store::{
+    NewAction, Try,
+    query::{AuditEntry, Page},
+};
+
+use super::{
+    Subject,
+    sample::{at, endpoint, is_recorded, line, message, outcome, record, write},
+};
+
+/// Creates an open action, and its control message in the outbox.
+async fn create_action(store: &Subject, session: &str, event: &str) -> ActionId {
+    let request = NewAction {
+        kind: ActionKind::Skip,
+        endpoint: endpoint(),
+        event_id: Some(event.into()),
+        session: Some(session.into()),
+        reason: None,
+        by: "ada".into(),
+        idempotency_key: Some(event.into()),
+        is_edit: false,
+        newest_seen: ActionId(i64::MAX),
+        control: sprag_core::message::Message { session_id: Some(session.into()), ..message(event) },
+        source: "orders".into(),
+    };
+    let (by, verb, target) = ("ada".into(), "skip".into(), event.into());
+    let entry = AuditEntry { at: at(1), by, verb, endpoint: None, target, reason: None, count: 1 };
+    store.create_actions(vec![request], entry).await.expect("the store works").remove(0).expect("it is accepted")
+}
+
+/// The two sessions differ only in a trailing space, which SQL Server ignores in comparisons.
+pub async fn events_actions_and_unclaimed_outbox_rows_are_erased(store: &Subject) {
+    let mut actions = Vec::new();
+    for (session, id) in [("s", "erased"), ("s ", "kept")] {
+        let keep = Some(Box::new(message(id)));
+        let outcome = Some(OutcomeWrite { session: Some(session.into()), keep, ..outcome(id, Outcome::Completed) });
+        write(store, StoreWrite { outcome, history: Some(line(id, HistoryKind::Run)), ..record(&[id]) }).await;
+        actions.push(create_action(store, session, id).await);
+    }
+
+    assert_eq!(store.count_actions(&"s".into()).await.expect("counted"), 1);
+    for expected in [1, 0] {
+        assert_eq!(store.erase_actions(&"s".into()).await.expect("erased"), expected);
+        store.erase_events(&endpoint(), &["erased".into(), "unknown".into()]).await.expect("erased");
+    }
+    for ((id, remains), action) in [("erased", false), ("kept", true)].into_iter().zip(actions) {
+        let event = EventId::from(id);
+        let found = [
+            !store.find_events(id).await.expect("read").is_empty(),
+            !store.history(&endpoint(), &event).await.expect("read").is_empty(),
+            store.kept_message(&endpoint(), &event).await.expect("read").is_some(),
+            store.action(action).await.expect("read").is_some(),
+            store.action_of_key(id).await.expect("read").is_some(),
+        ];
+        assert_eq!(found, [remains; 5], "{id}");
+        assert!(is_recorded(store, &endpoint(), id).await, "{id}");
+    }
+
+    let rows = async || store.outbox(&Page::default()).await.expect("read").items.iter().map(|it| it.id).collect();
+    let all: Vec<i64> = rows().await;
+    let claimed = store.outbox_claim(&[endpoint()], Try::First, 1, Duration::from_secs(3_600)).await.expect("claimed");
+    assert_eq!(store.erase_outbox(&all).await.expect("erased"), 1);
+    assert_eq!(rows().await, vec![claimed[0].id]);
+}
