@@ -4,6 +4,7 @@
 //! process lives. It holds no answer that only shows something: a repeat may look again.
 //! Hosts on the PostgreSQL engine use [`shared`] instead.
 
+mod erase;
 mod local;
 mod shared;
 
@@ -17,6 +18,7 @@ use axum::{
 };
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
+use sprag_core::ids::SessionId;
 
 pub(crate) use self::local::Answers;
 use crate::{
@@ -111,6 +113,15 @@ pub(crate) async fn once<F: Future<Output = Response> + Send + 'static>(
     });
     let result = result.await.unwrap_or_else(|error| Err(sprag_api::Error::Unavailable(error.to_string())));
     Ok(result?)
+}
+
+/// Counts the saved responses that name one of these sessions and, if `erases`, replaces them. Their keys stay taken,
+/// so a repeated request still does not run.
+pub(crate) async fn erase_responses(shared: &Shared, sessions: &[SessionId], erases: bool) -> sprag_api::Result<u64> {
+    match &shared.token_store.state {
+        Some(state) => shared::erase(state, sessions, erases).await,
+        None => Ok(shared.answers.erase(sessions, erases)),
+    }
 }
 
 /// Returns the response, and a copy if a repeated request should get the same one.

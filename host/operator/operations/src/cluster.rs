@@ -27,6 +27,7 @@ use tokio::{sync::broadcast, time::Instant};
 
 use crate::{HostConfig, Rates, rates::Minutes};
 use feed::Feed;
+pub(crate) use feed::erase_live_events;
 
 const HOSTS: &str = "host/";
 const RATES: &str = "rates/";

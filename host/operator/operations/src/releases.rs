@@ -21,6 +21,7 @@ mod waiting;
 use std::{sync::Arc, time::Duration};
 
 pub use self::deployments::{Deployments, DeploymentsConfig, Migrations};
+pub(crate) use self::shadow::erase::erase_examples;
 use self::{loader::Loader, supervisor::Supervisor};
 use crate::Host;
 

@@ -7,9 +7,10 @@ use std::{
 
 use axum::response::Response;
 use parking_lot::Mutex;
+use sprag_core::ids::SessionId;
 use tokio::time::Instant;
 
-use super::{Entry, capture};
+use super::{Entry, capture, erase};
 
 /// This many of the newest keys are always kept.
 const MIN_KEYS: usize = 1_000;
@@ -42,6 +43,19 @@ impl Drop for Reservation<'_> {
 }
 
 impl Answers {
+    pub(super) fn erase(&self, sessions: &[SessionId], erases: bool) -> u64 {
+        let (mut keys, mut count) = (self.0.lock(), 0);
+        for saved in keys.entries.values_mut().filter_map(|entry| entry.answer.as_mut()) {
+            if erase::names_session(&saved.2, sessions) {
+                count += 1;
+                if erases {
+                    *saved = erase::replacement();
+                }
+            }
+        }
+        count
+    }
+
     pub(super) async fn run_once(
         &self,
         key: String,

@@ -9,12 +9,18 @@ use axum::{
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use sprag_api::{Error, Result, shared::SharedState};
-use sprag_core::run::Version;
+use sprag_api::{
+    Error, Result,
+    shared::{NAMESPACE, SharedState},
+};
+use sprag_core::{ids::SessionId, run::Version};
 
-use super::{Entry, SavedResponse, capture};
+use super::{Entry, SavedResponse, capture, erase};
 use crate::access::hex;
 
+const PREFIX: &str = "request/";
+/// Records per read, when all of an hour are searched.
+const PAGE: u32 = 500;
 /// How long a key stays reserved after its host has crashed.
 const LEASE: Duration = Duration::from_secs(15);
 const RETENTION: Duration = Duration::from_secs(3_600);
@@ -55,7 +61,7 @@ pub(super) async fn run_once(
     digest: [u8; 32],
     run: impl Future<Output = Response> + Send + 'static,
 ) -> Result<Response> {
-    let key = format!("request/{}", hex(&Sha256::digest(key)));
+    let key = format!("{PREFIX}{}", hex(&Sha256::digest(key)));
     let mut record = Record { request: digest, response: None };
     // Almost every key is new, so it is read only after the write has failed.
     if !state.compare_and_set(&key, Version::default(), &record, Some(LEASE)).await?
@@ -84,4 +90,27 @@ pub(super) async fn run_once(
         tracing::warn!(%error, "cannot save the result for an idempotency key; a repeated request would run again");
     }
     Ok(response)
+}
+
+pub(super) async fn erase(state: &SharedState, sessions: &[SessionId], erases: bool) -> Result<u64> {
+    let invalid = |key: &str| Error::Unavailable(format!("the saved response {key:?} in sprag_state is invalid"));
+    let (mut after, mut count): (Option<String>, _) = (None, 0);
+    loop {
+        let mut rows = state.0.state_scan(&NAMESPACE.into(), PREFIX, after.as_deref(), PAGE).await?;
+        for (key, row) in &rows {
+            let Record { request, response } = serde_json::from_slice(&row.value).map_err(|_| invalid(key))?;
+            let body = STANDARD.decode(response.map(|it| it.body).unwrap_or_default()).map_err(|_| invalid(key))?;
+            if erase::names_session(&body, sessions) {
+                count += 1;
+                if erases {
+                    let response = Some(EncodedResponse::encode(erase::replacement()));
+                    state.set(key, &Record { request, response }, RETENTION).await?;
+                }
+            }
+        }
+        if rows.len() < PAGE as usize {
+            return Ok(count);
+        }
+        after = rows.pop().map(|(key, _)| key);
+    }
 }

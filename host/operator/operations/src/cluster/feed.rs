@@ -2,7 +2,7 @@
 //! report how many it missed.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
     time::Duration,
 };
@@ -10,7 +10,7 @@ use std::{
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sprag_api::{Result, shared::SharedState, view::LiveEvent};
-use sprag_core::time::Timestamp;
+use sprag_core::{ids::SessionId, time::Timestamp};
 use sprag_worker::signal::{Attention, Observer, Signal, Signals};
 use tokio::sync::broadcast;
 
@@ -124,6 +124,24 @@ impl Feed {
         }
         Ok(())
     }
+}
+
+/// Counts the stored live events of these sessions and, if `erases`, removes them. Listeners see them as missed.
+pub(crate) async fn erase_live_events(
+    state: &SharedState,
+    sessions: &BTreeSet<SessionId>,
+    erases: bool,
+) -> Result<u64> {
+    let mut count = 0;
+    for (key, mut batch) in state.list::<Batch>("live/", None).await? {
+        let is_selected = |event: &mut LiveEvent| event.session.as_ref().is_some_and(|it| sessions.contains(it));
+        let found = batch.events.extract_if(.., is_selected).count() as u64;
+        if erases && found > 0 {
+            state.set(&format!("live/{key}"), &batch, BATCH_TTL).await?;
+        }
+        count += found;
+    }
+    Ok(count)
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 //! and [`Shadow::flush`] adds those to the report that all hosts share.
 
 mod comparison;
+pub(super) mod erase;
 mod ids;
 mod merge;
 mod sampler;
@@ -104,7 +105,8 @@ async fn flush(pending: &Mutex<ShadowReport>, state: &SharedState) -> Result<()>
         let key = key(&findings.name);
         loop {
             let (stored, version) = state.get(&key).await?;
-            let Some(report) = merge::updated(stored, findings) else { break };
+            let Some(mut report) = merge::updated(stored, findings) else { break };
+            erase::remove_erased(state, &mut report).await?;
             if state.compare_and_set(&key, version, &report, Some(RETENTION)).await? {
                 break;
             }

@@ -1,0 +1,119 @@
+//! Erasing the data of sessions.
+
+use async_trait::async_trait;
+use clap::Args;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use sprag_core::ids::{EndpointName, EntityName, SessionId};
+
+use crate::{Caller, Result, args::parse_id};
+
+#[async_trait]
+pub trait Erasure {
+    /// If this fails or is interrupted, repeating it erases the rest.
+    async fn forget(&self, request: Forget, caller: &Caller) -> Result<ForgetReport>;
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema, Args)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "ForgetInput")]
+pub struct Forget {
+    /// The sessions to erase, at all endpoints and in all queues.
+    #[arg(long = "session", value_name = "SESSION", required = true, value_parser = parse_id::<SessionId>)]
+    #[arg(help = "Session to erase, at all endpoints and in all queues. Repeatable")]
+    pub sessions: Vec<SessionId>,
+    /// Also erase the state keys that start with one of these prefixes, at all endpoints.
+    #[serde(default)]
+    #[arg(long = "state-prefix", value_name = "PREFIX", value_parser = parse_id::<String>)]
+    #[arg(help = "Also erase the state keys that start with this, at all endpoints. Repeatable")]
+    pub state_prefixes: Vec<String>,
+    /// Reason for the audit log. Required to erase.
+    #[arg(long)]
+    pub reason: Option<String>,
+    /// Erase the data. Otherwise it is only counted.
+    #[serde(default)]
+    #[arg(long = "yes", requires = "reason")]
+    pub confirm: bool,
+}
+
+/// What was erased, or would be.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct ForgetReport {
+    /// False for a preview.
+    pub erased: bool,
+    pub sessions: Vec<SessionId>,
+    pub counts: ErasureCounts,
+    /// The keys behind `counts.state_keys`.
+    pub state: Vec<ErasedKeys>,
+    /// Other sessions that received messages from the erased ones. They are not changed.
+    pub related: Vec<RelatedSession>,
+    /// Other places that can hold the data in this configuration.
+    pub not_reached: Vec<NotReached>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ErasureCounts {
+    pub active_messages: u64,
+    /// Includes retries and the messages of timers.
+    pub scheduled_messages: u64,
+    pub parked_messages: u64,
+    pub deferred_messages: u64,
+    pub dead_letters: u64,
+    /// Messages of the SQL function `sprag_send` that were not routed yet.
+    pub staged_messages: u64,
+    pub outbox_messages: u64,
+    /// Replies and other messages published under another session id, in entities that no endpoint reads.
+    pub replies: u64,
+    /// One per entity in which a session is blocked or has other state.
+    pub session_states: u64,
+    pub events: u64,
+    /// With their error texts.
+    pub history_entries: u64,
+    pub logs: u64,
+    /// The events' copies of their messages, with the originals of edited ones.
+    pub stored_messages: u64,
+    pub recordings: u64,
+    /// Results whose effects a remote broker has not confirmed, if they contain a message or a text.
+    pub decisions: u64,
+    /// Operators' actions, open or ended.
+    pub actions: u64,
+    pub call_answers: u64,
+    /// Responses that were kept for an `Idempotency-Key`.
+    pub saved_responses: u64,
+    pub timers: u64,
+    pub state_keys: u64,
+    pub shadow_examples: u64,
+    pub live_events: u64,
+}
+
+/// The keys under one prefix at one endpoint.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ErasedKeys {
+    pub endpoint: EndpointName,
+    pub prefix: String,
+    pub keys: u64,
+    /// In byte order.
+    pub first: String,
+    pub last: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RelatedSession {
+    pub entity: EntityName,
+    /// Null for messages without a session id.
+    pub session: Option<SessionId>,
+    pub messages: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct NotReached {
+    /// A stable name, such as `handler-tables`, `remote-broker` or `backups`.
+    pub kind: String,
+    pub text: String,
+}
+
+impl NotReached {
+    pub fn new(kind: &str, text: impl Into<String>) -> Self {
+        Self { kind: kind.to_owned(), text: text.into() }
+    }
+}

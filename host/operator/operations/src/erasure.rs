@@ -1,0 +1,211 @@
+//! `sprag forget`: erases sessions from a running host's engine and stores.
+//!
+//! The queues are emptied first, and running handlers are awaited, so that nothing writes the data back. Every record
+//! is deleted before the one that leads to it, so a repeated request finds what an interrupted one has left.
+
+mod events;
+mod queues;
+mod state;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use sprag_api::{
+    Caller, Error, Result,
+    erasure::{Erasure, Forget, ForgetReport, NotReached, RelatedSession},
+    shared::SharedState,
+};
+use sprag_core::{
+    effect::Published,
+    ids::{EntityName, SessionId},
+};
+use sprag_engine::{Eraser, Selection};
+use sprag_store::Store;
+use sprag_worker::config::{Named, once};
+
+use crate::{Host, cluster::erase_live_events, needs_reason};
+
+/// How long running handlers are awaited, and then readers of the old file.
+pub const PATIENCE: Duration = Duration::from_secs(60);
+/// How often the erasure is repeated because new messages of the sessions have arrived during it.
+const ROUNDS: u32 = 5;
+/// The start of all state keys that Sprag itself writes for an endpoint.
+const RESERVED: &str = "$sprag/";
+
+/// The parts of an erasure that depend on the engine and the configuration.
+pub struct ErasureConfig {
+    pub queues: Arc<dyn Eraser>,
+    /// The engine's own store, even if no endpoint uses it.
+    pub store: Named<dyn Store>,
+    pub remnants: Arc<dyn Remnants>,
+}
+
+/// The copies that remain when the rows have been deleted.
+#[async_trait]
+pub trait Remnants: Send + Sync + 'static {
+    /// Fails if [`Self::remove`] would lack disk space.
+    fn check_room(&self) -> Result<()>;
+
+    /// Removes deleted content from the engine's files.
+    async fn remove(&self) -> Result<()>;
+
+    fn not_reached(&self) -> Result<Vec<NotReached>>;
+}
+
+impl Host {
+    pub fn with_erasure(self, erasure: ErasureConfig) -> Self {
+        Self { erasure: Some(erasure), ..self }
+    }
+}
+
+#[async_trait]
+impl Erasure for Host {
+    async fn forget(&self, request: Forget, caller: &Caller) -> Result<ForgetReport> {
+        let config = self.erasure.as_ref().ok_or_else(|| Error::Conflict("this host cannot erase sessions".into()))?;
+        let mut job = Job::new(self, config, &request)?;
+        let (mut not_reached, room) = (config.remnants.not_reached()?, config.remnants.check_room());
+        if request.confirm {
+            let reason = needs_reason("erasing a session", request.reason.as_deref())?;
+            room?;
+            if self.config.endpoints.is_empty() {
+                return Err(Error::Conflict("this host has no endpoint, and therefore no audit log".into()));
+            }
+            // First, so that an interrupted erasure is audited too.
+            for session in &job.selection.sessions {
+                let (target, reason) = (session.to_string(), Some(reason.to_owned()));
+                self.write_audit(self.audit_entry(None, caller, "forget", target, reason, 1)).await?;
+            }
+            job.erase().await.map_err(incomplete)?;
+        } else {
+            not_reached.extend(room.err().map(|error| NotReached::new("no-room", error.to_string())));
+            job.count_queues(&job.selection.clone(), &[]).await?;
+            job.visit_records().await?;
+        }
+        Ok(job.into_report(not_reached))
+    }
+}
+
+fn incomplete(error: Error) -> Error {
+    let text = format!("the erasure is incomplete: {error}. Run the same command again to finish it");
+    if matches!(error, Error::Full(_)) { Error::Full(text) } else { Error::Unavailable(text) }
+}
+
+/// One request. A preview takes the same steps as an erasure, and skips the writes.
+struct Job<'a> {
+    host: &'a Host,
+    config: &'a ErasureConfig,
+    erases: bool,
+    stores: Vec<Named<dyn Store>>,
+    shared: SharedState,
+    selection: Selection,
+    /// None of them starts with another.
+    prefixes: Vec<String>,
+    related: BTreeMap<(EntityName, Option<SessionId>), u64>,
+    /// Published messages that the history counts but does not list.
+    unlisted: u64,
+    report: ForgetReport,
+}
+
+impl<'a> Job<'a> {
+    fn new(host: &'a Host, config: &'a ErasureConfig, request: &Forget) -> Result<Self> {
+        if request.sessions.is_empty() || request.sessions.iter().any(|session| session.as_str().is_empty()) {
+            return Err(Error::Invalid("name at least one session; a session id cannot be empty".into()));
+        }
+        let sessions = BTreeSet::from_iter(request.sessions.iter().cloned());
+        let sources = host.config.endpoints.iter().map(|endpoint| endpoint.source.clone()).collect();
+        Ok(Self {
+            host,
+            config,
+            erases: request.confirm,
+            stores: once(host.stores.iter().chain([&config.store])),
+            shared: SharedState(Arc::clone(&config.store.it)),
+            prefixes: check_prefixes(&request.state_prefixes)?,
+            related: BTreeMap::new(),
+            unlisted: 0,
+            report: ForgetReport {
+                erased: request.confirm,
+                sessions: sessions.iter().cloned().collect(),
+                ..ForgetReport::default()
+            },
+            selection: Selection { sessions, sources, ..Selection::default() },
+        })
+    }
+
+    async fn erase(&mut self) -> Result<()> {
+        let selection = self.selection.clone();
+        self.empty_queues(&selection, &[]).await?;
+        for _ in 0..ROUNDS {
+            self.visit_records().await?;
+            // A message that has arrived meanwhile may have blocked its session with an event that is now gone.
+            if !self.empty_queues(&selection, &[]).await? {
+                return self.config.remnants.remove().await;
+            }
+        }
+        Err(Error::Unavailable("new messages of the session keep arriving; stop their sender".into()))
+    }
+
+    /// Everything that is not in a queue or the outbox.
+    async fn visit_records(&mut self) -> Result<()> {
+        for store in self.stores.clone() {
+            let configured = self.host.config.endpoints.iter().filter(|it| it.records.name == store.name);
+            let mut endpoints = BTreeSet::from_iter(configured.map(|it| it.name.clone()));
+            for endpoint in &endpoints {
+                self.visit_state(&*store, endpoint).await?;
+            }
+            for session in self.selection.sessions.clone() {
+                let actions = if self.erases { store.erase_actions(&session) } else { store.count_actions(&session) };
+                self.report.counts.actions += actions.await?;
+                self.visit_events(&*store, &session, &mut endpoints).await?;
+            }
+            if self.erases {
+                state::purge_expired(&*store).await?;
+            }
+        }
+        self.report.counts.live_events +=
+            erase_live_events(&self.shared, &self.selection.sessions, self.erases).await?;
+        Ok(())
+    }
+
+    fn into_report(self, mut not_reached: Vec<NotReached>) -> ForgetReport {
+        if self.prefixes.is_empty() {
+            let text = "Handlers' state keys. They belong to no session; select them with --state-prefix.";
+            not_reached.insert(0, NotReached::new("state", text));
+        }
+        if self.unlisted > 0 {
+            let text = format!(
+                "Those of {} published messages that have another session id. The history lists only the first {} \
+                 messages of a run.",
+                self.unlisted,
+                Published::MOST
+            );
+            not_reached.insert(0, NotReached::new("unlisted-messages", text));
+        }
+        let related = self.related.into_iter();
+        let related = related.map(|((entity, session), messages)| RelatedSession { entity, session, messages });
+        ForgetReport { related: related.collect(), not_reached, ..self.report }
+    }
+}
+
+/// Returns the prefixes without those that another one covers.
+fn check_prefixes(prefixes: &[String]) -> Result<Vec<String>> {
+    let mut kept: Vec<String> = Vec::new();
+    for prefix in BTreeSet::from_iter(prefixes) {
+        if prefix.is_empty() {
+            return Err(Error::Invalid("a state prefix cannot be empty: it would erase every key".into()));
+        }
+        if RESERVED.starts_with(prefix.as_str()) || prefix.starts_with(RESERVED) {
+            return Err(Error::Invalid(format!(
+                "the state prefix {prefix:?} reaches the keys under {RESERVED}, which hold the timers and call answers \
+                 of all sessions. Those of the erased session need no prefix"
+            )));
+        }
+        if kept.last().is_none_or(|last| !prefix.starts_with(last.as_str())) {
+            kept.push(prefix.clone());
+        }
+    }
+    Ok(kept)
+}

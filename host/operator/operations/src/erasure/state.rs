@@ -1,0 +1,76 @@
+//! Timers, and the state keys under the requested prefixes.
+
+use std::time::Duration;
+
+use sprag_api::{Result, erasure::ErasedKeys};
+use sprag_core::{
+    effect::StoreWrite,
+    ids::EndpointName,
+    run::{StateWrite, UnitOfWork},
+    timer,
+};
+use sprag_store::{Retention, Store};
+
+use super::Job;
+
+/// A scan returns whole values, so this bounds its memory.
+const SCAN_STEP: u32 = 64;
+
+impl Job<'_> {
+    pub(super) async fn visit_state(&mut self, store: &dyn Store, endpoint: &EndpointName) -> Result<()> {
+        for session in &self.selection.sessions {
+            let timers = visit_prefix(store, endpoint, &timer::key(Some(session), ""), self.erases).await?;
+            self.report.counts.timers += timers.map_or(0, |it| it.keys);
+        }
+        for prefix in &self.prefixes {
+            if let Some(found) = visit_prefix(store, endpoint, prefix, self.erases).await? {
+                self.report.counts.state_keys += found.keys;
+                self.report.state.push(found);
+            }
+        }
+        Ok(())
+    }
+}
+
+async fn visit_prefix(
+    store: &dyn Store,
+    endpoint: &EndpointName,
+    prefix: &str,
+    erases: bool,
+) -> Result<Option<ErasedKeys>> {
+    let mut found: Option<ErasedKeys> = None;
+    loop {
+        let after = found.as_ref().map(|it| it.last.as_str());
+        let rows = store.state_scan(endpoint, prefix, after, SCAN_STEP).await?;
+        let keys = Vec::from_iter(rows.into_iter().map(|(key, _)| key));
+        let (Some(first), Some(last)) = (keys.first(), keys.last()) else { return Ok(found) };
+        let summary = found.get_or_insert_with(|| ErasedKeys {
+            endpoint: endpoint.clone(),
+            prefix: prefix.to_owned(),
+            keys: 0,
+            first: first.clone(),
+            last: String::new(),
+        });
+        summary.keys += keys.len() as u64;
+        summary.last.clone_from(last);
+        if erases {
+            delete_keys(store, endpoint, keys).await?;
+        }
+    }
+}
+
+/// `keys` are sorted, which is the order in which stores lock them.
+pub(super) async fn delete_keys(store: &dyn Store, endpoint: &EndpointName, keys: Vec<String>) -> Result<()> {
+    let writes = keys.into_iter().map(|key| StateWrite { key, value: None, ttl: None }).collect();
+    let unit = UnitOfWork { writes, ..UnitOfWork::default() };
+    store.write(endpoint, StoreWrite { unit, ..StoreWrite::default() }).await?;
+    Ok(())
+}
+
+/// An expired key is invisible to a scan, but its row stays until the hourly purge. This deletes all of them now.
+pub(super) async fn purge_expired(store: &dyn Store) -> Result<()> {
+    const FOREVER: Duration = Duration::from_secs(1_000 * 365 * 86_400);
+    let keep = Retention { now: store.now().await?, bodies: FOREVER, outcomes: FOREVER, audit: FOREVER };
+    while store.purge_tracking(&keep, 1_000).await? > 0 {}
+    Ok(())
+}

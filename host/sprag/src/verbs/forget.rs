@@ -1,0 +1,107 @@
+//! `sprag forget`: erases sessions, or lists what it would erase.
+
+use clap::Args;
+use sprag_api::erasure::{ErasureCounts, Forget, ForgetReport};
+
+use crate::{
+    cli::PlainArgs,
+    client::Client,
+    failure::{Exit, Failure, Outcome},
+    output::{self, cell, id_cell, optional_id_cell},
+};
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Without --yes, nothing is changed. With it, the command waits for the session's running handlers, and the embedded
+engine stops writing while it rewrites its database file. If the command fails, run it again.
+
+Examples:
+  sprag forget --session customer-07 --state-prefix order/order-0007
+  sprag forget --session order-1 --session order-2 --reason 'erasure request 4711' --yes")]
+pub(crate) struct ForgetArgs {
+    #[command(flatten)]
+    request: Forget,
+    #[command(flatten)]
+    plain: PlainArgs,
+}
+
+pub(crate) fn forget(args: &ForgetArgs) -> Outcome {
+    let body = serde_json::to_vec(&args.request).map_err(|error| Failure::failed(error.to_string()))?;
+    // Unlike a post, an upload has no time limit. Rewriting a large database takes minutes.
+    let report: ForgetReport = Client::connect(&args.plain.host)?.upload("forget", "application/json", &body)?;
+    if args.plain.json {
+        output::json(&report)?;
+        return Ok(Exit::Done);
+    }
+    print(&report)?;
+    if !report.erased {
+        anstream::eprintln!("\nNothing was changed. To erase this, add --reason TEXT --yes.");
+    }
+    Ok(Exit::Done)
+}
+
+fn print(report: &ForgetReport) -> Result<(), Failure> {
+    let sessions = Vec::from_iter(report.sessions.iter().map(|session| output::id(session.as_str()))).join(", ");
+    let found = Vec::from_iter(kinds(&report.counts).into_iter().filter(|(_, count)| *count > 0));
+    output::line(&match (found.is_empty(), report.erased) {
+        (true, _) => format!("Found no data of {sessions}."),
+        (false, true) => format!("Erased for {sessions}:"),
+        (false, false) => format!("Would erase for {sessions}:"),
+    })?;
+    for (kind, count) in found {
+        output::line(&format!("{count:>7}  {kind}"))?;
+    }
+    if !report.state.is_empty() {
+        output::line("\nState keys:")?;
+        output::table(
+            &report.state,
+            &[
+                ("endpoint", |it| id_cell(&it.endpoint)),
+                ("prefix", |it| id_cell(&it.prefix)),
+                ("keys", |it| cell(it.keys)),
+                ("first", |it| id_cell(&it.first)),
+                ("last", |it| id_cell(&it.last)),
+            ],
+        )?;
+    }
+    if !report.related.is_empty() {
+        output::line("\nNot erased: messages that were published to other sessions.")?;
+        output::table(
+            &report.related,
+            &[
+                ("entity", |it| id_cell(&it.entity)),
+                ("session", |it| optional_id_cell(it.session.as_ref())),
+                ("messages", |it| cell(it.messages)),
+            ],
+        )?;
+    }
+    output::line("\nNot reached:")?;
+    report.not_reached.iter().try_for_each(|place| output::line(&format!("  - {}", output::safe(&place.text))))
+}
+
+fn kinds(counts: &ErasureCounts) -> [(&'static str, u64); 22] {
+    [
+        ("active messages", counts.active_messages),
+        ("scheduled messages", counts.scheduled_messages),
+        ("parked messages", counts.parked_messages),
+        ("deferred messages", counts.deferred_messages),
+        ("dead letters", counts.dead_letters),
+        ("staged messages", counts.staged_messages),
+        ("outbox messages", counts.outbox_messages),
+        ("replies under other session ids", counts.replies),
+        ("session states", counts.session_states),
+        ("events", counts.events),
+        ("history entries", counts.history_entries),
+        ("logs", counts.logs),
+        ("stored messages", counts.stored_messages),
+        ("recordings", counts.recordings),
+        ("decisions", counts.decisions),
+        ("operator actions", counts.actions),
+        ("call answers", counts.call_answers),
+        ("saved API responses", counts.saved_responses),
+        ("timers", counts.timers),
+        ("state keys", counts.state_keys),
+        ("examples in shadow reports", counts.shadow_examples),
+        ("live events", counts.live_events),
+    ]
+}
