@@ -3,6 +3,7 @@
 mod effects;
 mod fixtures;
 mod interface;
+mod moving;
 mod operator;
 mod sessions;
 
@@ -51,6 +52,20 @@ fn work_resumes_from_released_postgresql_tables() {
 #[test]
 fn work_resumes_from_a_0_2_0_data_directory() {
     resume_0_2_0(&Release::V0_2.unpack("embedded"), "embedded");
+}
+
+#[test]
+fn work_resumes_after_moving_a_0_1_0_data_directory() {
+    let place = Release::V0_1.unpack("embedded");
+    let _postgres = moving::move_to_postgres(&place);
+    resume_0_1_0(&place);
+}
+
+#[test]
+fn work_resumes_after_moving_a_0_2_0_data_directory() {
+    let place = Release::V0_2.unpack("embedded");
+    let _postgres = moving::move_to_postgres(&place);
+    resume_0_2_0(&place, "main");
 }
 
 #[test]

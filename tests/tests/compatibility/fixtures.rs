@@ -6,7 +6,7 @@ use std::{
     process::Command,
 };
 
-use sprag_testkit::databases::{Database, fresh_database};
+use sprag_testkit::databases::{Database, fresh_database, migrated_database};
 use sprag_tests::host::Place;
 use tokio::runtime::Runtime;
 
@@ -55,11 +55,24 @@ impl Release {
 }
 
 pub(super) struct Postgres {
-    database: Database,
-    runtime: Runtime,
+    pub(super) database: Database,
+    pub(super) runtime: Runtime,
 }
 
 impl Postgres {
+    /// A database with Sprag's tables and no rows.
+    pub(super) fn migrated() -> Self {
+        let runtime = Runtime::new().expect("a runtime");
+        Self { database: runtime.block_on(migrated_database()), runtime }
+    }
+
+    /// The result of a scalar subquery, as text.
+    pub(super) fn value(&self, query: &str) -> String {
+        let sql = format!("SELECT ({query})::text");
+        let row = self.runtime.block_on(async { self.database.client().await.query_one(&sql, &[]).await });
+        row.expect("the query succeeds").get(0)
+    }
+
     /// Loads the directory's dump into a new database, and configures the directory to use it.
     pub(super) fn restore(place: &Place) -> Self {
         let runtime = Runtime::new().expect("a runtime");

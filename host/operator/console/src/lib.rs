@@ -29,7 +29,7 @@ use std::{
     sync::Arc,
 };
 
-pub use access::{Access, NewToken, Revoked, Role, TokenLine};
+pub use access::{Access, NewToken, Revoked, Role, TokenLine, shared::shared_tokens};
 use access::{Tokens, shared::TokenStore};
 use axum::serve::ListenerExt as _;
 use futures_util::future::BoxFuture;

@@ -124,7 +124,7 @@ pub(crate) fn reject_embedded_data(config: &Config) -> Result<(), Failure> {
         file.display()
     );
     Err(Failure::new(Exit::Configuration, text).code("SPR0407").help(
-        "finish its messages without [host] engine, stop the host and move engine.db* elsewhere; see `sprag explain SPR0407`",
+        "copy it to PostgreSQL with `sprag move`, then put engine.db* in another directory; see `sprag explain SPR0407`",
     ))
 }
 

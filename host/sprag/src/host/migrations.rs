@@ -66,7 +66,7 @@ pub(crate) fn targets_in(config: &Config, embedded: Dialect) -> Result<Vec<Targe
     Ok(targets)
 }
 
-fn store_names(config: &Config) -> Vec<&str> {
+pub(super) fn store_names(config: &Config) -> Vec<&str> {
     let used = config.endpoints.iter().map(|endpoint| endpoint.store.name());
     config.stores.keys().map(String::as_str).chain(used).collect()
 }
@@ -77,7 +77,7 @@ fn server_dialect(config: &Config, store: &StoreRef) -> Option<Dialect> {
     Some(if kind == StoreKind::SqlServer { Dialect::SqlServer } else { Dialect::Postgres })
 }
 
-fn failure(error: MigrationError) -> Failure {
+pub(super) fn failure(error: MigrationError) -> Failure {
     let (exit, advice) = match error {
         MigrationError::Unavailable(_) => (Exit::TryAgain, ""),
         MigrationError::Blocked { .. } => {

@@ -11,11 +11,13 @@ pub(crate) mod databases;
 pub(crate) mod dev;
 pub(crate) mod engine;
 mod entities;
+mod erasure;
 mod handlers;
 mod hooks;
 pub(crate) mod inventory;
 pub(crate) mod log;
 pub(crate) mod migrations;
+pub(crate) mod move_engine;
 mod network;
 pub(crate) mod parts;
 pub(crate) mod rabbitmq;
@@ -414,6 +416,7 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
         None => None,
     };
     let operations = Operating::new(operations).with_cluster(cluster.clone()).with_entities(entities);
+    let operations = operations.with_erasure(erasure::config(&engine, &plan.config));
     let operations =
         Arc::new(operations.with_scheduler(Arc::clone(&scheduler)).with_deployments(Arc::clone(&deployments)));
     let (stop_releases, releases_stopped) = oneshot::channel();

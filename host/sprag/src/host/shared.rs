@@ -12,7 +12,8 @@ use crate::{
     hostfile::random_hex,
 };
 
-const ROSTER: &str = "handlers";
+pub(super) const ROSTER: &str = "handlers";
+pub(super) const SIGNING_KEY: &str = "signing-key";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) fn unavailable(error: impl Display) -> Failure {
@@ -23,7 +24,7 @@ pub(super) async fn signing_key(config: &Config, state: Option<&SharedState>) ->
     let Some(state) = state.filter(|_| config.host.control_key.is_none()) else { return parts::control_key(config) };
     let has_file = config.host.data.join("control.key").exists();
     let key = if has_file { parts::control_key(config)? } else { random_hex(32).into_bytes() };
-    Ok(state.insert("signing-key", &key, None).await.map_err(unavailable)?.unwrap_or(key))
+    Ok(state.insert(SIGNING_KEY, &key, None).await.map_err(unavailable)?.unwrap_or(key))
 }
 
 /// The flight recorder identifies messages by sequence number, so each database needs its own file.

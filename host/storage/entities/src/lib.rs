@@ -11,6 +11,7 @@ mod prepared;
 mod route;
 mod stored;
 mod topology;
+pub mod transfer;
 mod unmatched;
 
 pub use entity::{

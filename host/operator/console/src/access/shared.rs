@@ -118,11 +118,17 @@ async fn with_timeout<T>(query: impl Future<Output = Result<T>>) -> Result<T> {
     result.map_err(|_| Error::Unavailable("the database that holds the tokens did not respond in time".to_owned()))?
 }
 
+/// The key and value of the shared state that hold the tokens in `file`. `None` if it has none.
+pub fn shared_tokens(file: &Path) -> std::result::Result<Option<(&'static str, serde_json::Value)>, String> {
+    let credentials = Credentials { entries: super::read(file)?, ..Credentials::default() };
+    let value = serde_json::to_value(&credentials).map_err(|error| error.to_string())?;
+    Ok((!credentials.entries.is_empty()).then_some((KEY, value)))
+}
+
 /// Copies a token file into a database that has no credentials yet. Merging could bring a revoked token back.
 pub(crate) async fn import(state: &SharedState, file: &Path) -> std::result::Result<(), String> {
-    let credentials = Credentials { entries: super::read(file)?, ..Credentials::default() };
-    if !credentials.entries.is_empty() {
-        match state.insert(KEY, &credentials, None).await.map_err(|error| error.to_string())? {
+    if let Some((key, credentials)) = shared_tokens(file)? {
+        match state.insert(key, &credentials, None).await.map_err(|error| error.to_string())? {
             None => tracing::info!("imported the tokens in {} into the database", file.display()),
             Some(_) => tracing::warn!("{} is ignored because the database holds the tokens", file.display()),
         }

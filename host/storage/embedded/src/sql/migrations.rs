@@ -125,7 +125,7 @@ fn connect(shared: &Shared, authorizer: Arc<Mutex<Authorizer>>) -> rusqlite::Res
     Ok(connection)
 }
 
-fn history(connection: &Connection) -> rusqlite::Result<History> {
+pub(crate) fn history(connection: &Connection) -> rusqlite::Result<History> {
     if !connection.prepare("SELECT 1 FROM sqlite_schema WHERE name = 'sprag_migration'")?.exists([])? {
         return Ok(History::new());
     }

@@ -9,3 +9,6 @@ pub(crate) mod snapshot;
 mod statement;
 pub(crate) mod transaction;
 mod typed;
+
+pub(crate) use migrations::history as migration_history;
+pub(crate) use typed::literal_converter;

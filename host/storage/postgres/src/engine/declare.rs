@@ -92,7 +92,7 @@ impl PostgresEngine {
     }
 }
 
-fn save(catalog: &Catalog, entity: &Entity) -> Result<Step<'static>, sprag_store::Error> {
+pub(super) fn save(catalog: &Catalog, entity: &Entity) -> Result<Step<'static>, sprag_store::Error> {
     let spec = &entity.spec;
     let json = serde_json::to_string(spec).map_err(|error| sprag_store::Error::Invalid(error.to_string()))?;
     let topic = spec.topic_name().and_then(|name| catalog.topology.position(&name.into()));

@@ -1,5 +1,6 @@
 //! Types and pure logic that the PostgreSQL and SQL Server dialects both build on. No SQL is executed here.
 
+pub mod action;
 pub mod check;
 pub mod fault;
 pub mod fence;

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use sprag_core::{
     action::{Action, ActionKind, ActionState},
-    ids::{ActionId, Digest},
+    ids::ActionId,
     time::Timestamp,
 };
 use sprag_store::{
@@ -15,24 +15,13 @@ use sprag_store::{
 
 use super::link::{Link, sql};
 use crate::common::{
+    action::action_key,
     fault::Fault,
     row::{Row, named, number, optional_number, optional_text, scalar, text},
-    write::{Key, control, digest_key, event_key},
+    write::{control, digest_key},
 };
 
 type Acceptance = Result<ActionId, ActionRefused>;
-
-/// What an action is on: an event has its hash, and a whole session one that no event has.
-fn target(request: &NewAction) -> Key {
-    match &request.event_id {
-        Some(event_id) => event_key(&request.endpoint, event_id),
-        None => {
-            let endpoint = request.endpoint.as_str();
-            let session = request.session.as_ref().map(|session| format!("some {session}")).unwrap_or_default();
-            Digest::of(format!("session {}:{endpoint}{session}", endpoint.len()).as_bytes()).0.to_vec()
-        }
-    }
-}
 
 /// Begins a transaction, which the caller ends.
 pub(super) async fn create(
@@ -46,7 +35,7 @@ pub(super) async fn create(
     let recent = recent.iter().map(read).collect::<Result<Vec<_>, _>>()?;
     let (rivals, mut answers, mut controls) = (Rivals::new(&recent), Vec::new(), Vec::new());
     for request in requests {
-        let target = target(request);
+        let target = action_key(&request.endpoint, request.event_id.as_ref(), request.session.as_ref());
         if let Some(answer) = earlier_answer(link, request, &target).await?.or(rivals.refusal(request).map(Err)) {
             answers.push(answer);
             continue;

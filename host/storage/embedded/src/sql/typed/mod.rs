@@ -13,6 +13,7 @@ mod error;
 mod expression;
 mod functions;
 mod json;
+mod literal;
 mod query;
 mod rows;
 mod scope;
@@ -32,6 +33,7 @@ use sqlparser::{
 };
 
 pub(super) use self::functions::register;
+pub(crate) use self::literal::literal_converter;
 use self::{
     error::{Result, failure, from_sqlite, refusal, unsupported},
     translator::Translator,

@@ -1,0 +1,118 @@
+//! `sprag move`.
+
+use std::{
+    path::PathBuf,
+    time::{Duration, Instant},
+};
+
+use clap::Args;
+use indicatif::{ProgressBar, ProgressStyle};
+use sprag_postgres::ImportProgress;
+
+use crate::{
+    config::Config,
+    failure::{Exit, Failure, Outcome},
+    host::move_engine::{self, Moved, Request},
+    output::{self, GOOD},
+};
+
+/// Without a terminal, a line replaces the bar at this interval.
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Stop the host and set `engine` under [host] first. The copy is one transaction and leaves engine.db unchanged, so it is
+safe to run again after an error or a kill.
+
+Examples:
+  sprag move
+  sprag move --from /var/lib/sprag --config postgres.toml")]
+pub(crate) struct MoveArgs {
+    /// Data directory of the embedded engine [default: from the configuration]
+    #[arg(long, value_name = "DIR")]
+    from: Option<PathBuf>,
+    /// Do not copy this table of the handlers; repeatable
+    #[arg(long, value_name = "NAME")]
+    skip_table: Vec<String>,
+    /// Do not copy this endpoint's state, inbox and history, because the database has its own; repeatable
+    #[arg(long, value_name = "NAME")]
+    skip_endpoint: Vec<String>,
+    /// Configuration file that names the PostgreSQL engine
+    #[arg(long, env = "SPRAG_CONFIG", value_name = "FILE", default_value = "sprag.toml")]
+    config: PathBuf,
+}
+
+pub(crate) fn run(args: &MoveArgs) -> Outcome {
+    let config = Config::load(&args.config)?;
+    let Some(store) = &config.host.engine else {
+        let text = format!("{} names no PostgreSQL engine to move to", args.config.display());
+        return Err(Failure::new(Exit::Configuration, text)
+            .help("add a [store.NAME] with kind = \"postgres\", and set engine = \"NAME\" under [host]"));
+    };
+    let from = args.from.as_ref().unwrap_or(&config.host.data);
+    let file = from.join(sprag_embedded::FILE);
+    if let Err(error) = file.metadata() {
+        return Err(Failure::failed(format!("cannot read {}: {error}", file.display()))
+            .help("name the embedded engine's data directory with --from"));
+    }
+    let request = Request { from, skipped_tables: &args.skip_table, skipped_endpoints: &args.skip_endpoint };
+    let mut progress = Progress::new();
+    let moved = move_engine::run(&config, store, &request, &mut progress);
+    progress.bar.finish_and_clear();
+    output::line(&match moved? {
+        Moved::Now(report) => format!("moved {} rows to [store.{store}]", report.rows),
+        Moved::Before(report) => format!("already moved to [store.{store}] at {}: {} rows", report.at, report.rows),
+    })?;
+    if config.host.data.join(sprag_embedded::FILE).exists() {
+        let data = output::safe(&config.host.data.display().to_string());
+        output::line(&format!("next: take engine.db* and tokens.json out of {data}, then start the hosts"))?;
+    }
+    Ok(Exit::Done)
+}
+
+/// Writes to stderr.
+struct Progress {
+    bar: ProgressBar,
+    step: String,
+    done: u64,
+    total: u64,
+    reported_at: Instant,
+}
+
+impl Progress {
+    fn new() -> Self {
+        let reported_at = sprag_clock::real::instant();
+        Self { bar: ProgressBar::hidden(), step: String::new(), done: 0, total: 0, reported_at }
+    }
+}
+
+impl ImportProgress for Progress {
+    fn begin(&mut self, step: &str, rows: u64) {
+        self.bar.finish_and_clear();
+        (self.step, self.done, self.total) = (output::one_line(step), 0, rows);
+        let template = if rows == 0 { "{msg}" } else { "{bar:30} {pos}/{len} {msg} {eta}" };
+        let style = ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar());
+        self.bar = ProgressBar::new(rows).with_style(style).with_message(self.step.clone());
+        self.bar.tick();
+    }
+
+    fn advance(&mut self, rows: u64) {
+        self.done += rows;
+        self.bar.set_position(self.done);
+        if self.reported_at.elapsed() >= REPORT_INTERVAL && self.bar.is_hidden() {
+            self.reported_at = sprag_clock::real::instant();
+            anstream::eprintln!("copying  {:>9} of {} {}", self.done, self.total, self.step);
+        }
+    }
+
+    fn verified(&mut self, step: &str, rows: u64) {
+        self.bar.finish_and_clear();
+        if rows > 0 {
+            anstream::eprintln!("{GOOD}verified{GOOD:#} {rows:>9} {}", output::one_line(step));
+        }
+    }
+
+    fn warn(&mut self, text: &str) {
+        self.bar.suspend(|| output::warn(text));
+    }
+}

@@ -1,0 +1,55 @@
+//! Finds handlers' tables, and identifies their rows.
+
+use rusqlite::{Connection, Result};
+use sprag_core::outcome::clip;
+use sprag_entities::transfer::Table;
+
+use crate::schema;
+
+fn quoted(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
+
+fn names(connection: &Connection, sql: &str, parameters: impl rusqlite::Params) -> Result<Vec<String>> {
+    connection.prepare(sql)?.query_map(parameters, |row| row.get(0))?.collect()
+}
+
+pub(super) fn list(connection: &Connection) -> Result<Vec<Table>> {
+    let sql = "SELECT name FROM sqlite_schema WHERE type = 'table' \
+        AND lower(name) NOT GLOB 'sqlite_*' AND lower(name) NOT GLOB 'sprag_*' ORDER BY name";
+    let mut tables = Vec::new();
+    for name in names(connection, sql, [])?.into_iter().filter(|name| !schema::TABLES.contains(&name.as_str())) {
+        let columns = names(connection, "SELECT name FROM pragma_table_xinfo(?1) ORDER BY cid", [&name])?;
+        let count = format!("SELECT count(*) FROM {}", quoted(&name));
+        let rows = connection.query_row(&count, [], |row| row.get::<_, i64>(0))?.unsigned_abs();
+        tables.push(Table { name, columns, rows });
+    }
+    Ok(tables)
+}
+
+pub(super) fn select_all(table: &Table) -> String {
+    format!("SELECT * FROM {} NOT INDEXED", quoted(&table.name))
+}
+
+pub(super) fn describe_row(connection: &Connection, table: &Table, number: u64) -> Result<String> {
+    let key = names(connection, "SELECT name FROM pragma_table_info(?1) WHERE pk > 0 ORDER BY pk", [&table.name])?;
+    let row = format!("{} LIMIT 1 OFFSET {}", select_all(table), number.saturating_sub(1));
+    let mut conditions = Vec::new();
+    for column in &key {
+        let sql = format!("SELECT quote({}) FROM ({row})", quoted(column));
+        conditions.extend(names(connection, &sql, [])?.iter().map(|value| format!("{column} = {}", clip(value))));
+    }
+    Ok(if key.is_empty() { format!("row {number}") } else { format!("row {number} ({})", conditions.join(", ")) })
+}
+
+/// `AUTOINCREMENT` promises that the ids of deleted rows are not used again.
+pub(super) fn highest(connection: &Connection, table: &Table, column: &str) -> Result<i64> {
+    let sql = format!(
+        "SELECT max(coalesce((SELECT max(CAST({} AS INTEGER)) FROM {}), 0), \
+         coalesce((SELECT seq FROM sqlite_sequence WHERE name = ?1 \
+         AND EXISTS (SELECT 1 FROM pragma_table_info(?1) c WHERE c.pk = 1 AND c.name = ?2)), 0))",
+        quoted(column),
+        quoted(&table.name)
+    );
+    connection.query_row(&sql, [table.name.as_str(), column], |row| row.get(0))
+}
