@@ -9,6 +9,7 @@ pub mod action;
 pub mod call;
 pub mod circuit;
 pub mod effect;
+pub mod error_summary;
 pub mod excerpt;
 pub mod format;
 pub mod identity;

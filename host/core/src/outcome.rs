@@ -66,6 +66,11 @@ impl Failure {
     pub fn new(kind: impl Into<String>, text: impl Into<String>) -> Self {
         Self { kind: kind.into(), text: text.into() }
     }
+
+    /// The text in one line.
+    pub fn summary(&self) -> String {
+        crate::error_summary::summary(&self.text)
+    }
 }
 
 /// Longest text kept of an error, and longest dead-letter description, in UTF-16 units: .NET, and so Service Bus, counts those.

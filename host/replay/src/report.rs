@@ -230,7 +230,7 @@ impl Report {
 
 /// Ignores stack traces and numbers, because any edit moves the line numbers in them.
 fn is_same_failure(before: &RunResult, after: &RunResult) -> bool {
-    let summary =
-        |run: &RunResult| run.detail.lines().next().unwrap_or_default().replace(|c: char| c.is_ascii_digit(), "");
-    before.status == after.status && summary(before) == summary(after)
+    let signature =
+        |run: &RunResult| sprag_core::error_summary::signature(&run.detail).replace(|c: char| c.is_ascii_digit(), "");
+    before.status == after.status && signature(before) == signature(after)
 }

@@ -55,6 +55,7 @@ impl DeadLetters for Host {
                 event_type: label.event_type,
                 session: peeked.message.session_id.clone(),
                 reason: peeked.dead_letter_reason,
+                description_summary: peeked.dead_letter_description.as_deref().map(sprag_core::error_summary::summary),
                 description: peeked.dead_letter_description,
                 delivery_count: peeked.delivery_count,
                 enqueued_at: peeked.enqueued_at.into(),

@@ -71,6 +71,7 @@ pub fn event(signal: Signal, at: Timestamp) -> LiveEvent {
         handler: signal.handler,
         attempt: signal.attempt,
         took_ms: signal.took.map(millis),
+        error_summary: error.as_ref().map(sprag_core::outcome::Failure::summary),
         error,
         text,
         retry_in_ms: retry_in.map(millis),

@@ -67,6 +67,7 @@ impl Records for Host {
             outcome: Outcome::Skipped,
             reason: said,
             error: None,
+            error_summary: None,
             updated_at: at.into(),
             ..checked.event
         };

@@ -34,9 +34,10 @@ pub fn diff_fields(before: &Effects, after: &Effects, mask: &dyn Fn(&str) -> Str
     let mut add = |area, subject: &str, field, [before, after]: [Option<String>; 2]| {
         differences.push(FieldDifference { area, subject: subject.to_owned(), field, before, after });
     };
-    // The lines after an error's first are usually a stack trace, which any edit changes.
+    // The summary leaves out a stack trace, which any edit changes.
     let [old, new] = [&before.result, &after.result].map(|it| {
-        (it.status, if it.status.is_failure() { it.detail.lines().next().unwrap_or_default() } else { &it.detail })
+        let summary = it.status.is_failure().then(|| sprag_core::error_summary::summary(&it.detail));
+        (it.status, summary.unwrap_or_else(|| it.detail.clone()))
     });
     if old != new {
         let subject = format!("{} → {}", before.result.status.name(), after.result.status.name());

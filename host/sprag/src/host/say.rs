@@ -69,7 +69,7 @@ fn line(signal: &Signal) -> Option<String> {
             let why = match (error, reason) {
                 // Not shortened: the cause of a panic comes after its location.
                 (Some(error), _) => {
-                    format!(" {}: {}", one_line(&error.kind), error.text.replace(output::is_control, " "))
+                    format!(" {}: {}", one_line(&error.kind), error.summary().replace(output::is_control, " "))
                 }
                 (None, Some(reason)) => format!(" {}", one_line(reason)),
                 (None, None) => String::new(),

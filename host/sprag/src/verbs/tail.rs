@@ -71,7 +71,7 @@ fn line(event: &LiveEvent) -> String {
         "received" | "duplicate_detected" | "skipped" => FAINT,
         _ => PLAIN,
     };
-    let error = event.error.as_ref().map(|error| format!("{}: {}", error.kind, error.text));
+    let error = event.error.as_ref().map(|error| format!("{}: {}", error.kind, error.summary()));
     let parts = [
         event.endpoint.as_ref().map(|id| output::id(id.as_str())),
         event.session.as_ref().map(|id| output::id(id.as_str())),
@@ -112,6 +112,7 @@ mod tests {
             attempt: 1,
             took_ms: None,
             error: None,
+            error_summary: None,
             text: Some("failure".to_owned()),
             retry_in_ms: None,
         };

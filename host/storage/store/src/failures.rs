@@ -7,13 +7,14 @@ use std::{
 
 use sprag_core::{
     effect::OutcomeWrite,
+    error_summary,
     ids::{Digest, EndpointName, EventType},
     outcome::Outcome,
     time::Timestamp,
 };
 
-/// Events with the same endpoint, event type, error kind and first line of the error. Dead letters and unsupported
-/// events count too, because an operator can run them again.
+/// Events with the same endpoint, event type, error kind and error signature. Dead letters and unsupported events
+/// count too, because an operator can run them again.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FailureGroup {
     /// The first 16 hex digits of SHA-256 over the four parts, each preceded by its length in bytes and a colon.
@@ -99,9 +100,11 @@ impl FailureGroup {
         Digest::of(parts.as_bytes()).to_string()[..16].to_owned()
     }
 
-    /// The first line, with `#` in place of each number and id. Those differ between failures that belong together.
+    /// The error's [signature](error_summary::signature), which is usually its first line, with `#` in place of each
+    /// number and id. Those differ between failures that belong together.
     pub fn first_line_of(text: &str) -> String {
-        let mut rest = text.lines().next().unwrap_or_default();
+        let signature = error_summary::signature(text);
+        let mut rest = signature.as_str();
         let mut line = String::with_capacity(rest.len());
         while let Some(first) = rest.chars().next() {
             let taken = match id_at_start(rest) {
@@ -164,6 +167,7 @@ mod tests {
         for (text, line) in [
             ("", ""),
             ("boom\nat 7", "boom"),
+            ("panicked at src/lib.rs:9:5:\nno order 17", "panicked at src/lib.rs:#:#: no order #"),
             ("order 4711 is not there", "order # is not there"),
             ("took 1250ms of 5s", "took #ms of #s"),
             ("order-17: é 9", "order-#: é #"),
