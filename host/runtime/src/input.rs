@@ -97,6 +97,11 @@ pub trait Destinations: Send + Sync + 'static {
     /// Why not, in one line.
     fn check(&self, entity: &EntityName) -> Result<(), String>;
 
+    /// The entities that the endpoint's `publish` setting names.
+    fn listed(&self) -> &[EntityName] {
+        &[]
+    }
+
     /// Whether the destination can delay a message until a given time.
     fn can_schedule(&self, _: &EntityName) -> bool {
         true

@@ -5,6 +5,29 @@ use serde_json::{Value, json};
 use super::{FUTURE, Fixture, PAST, message, text};
 
 #[test]
+fn the_map_shows_what_each_endpoint_received_and_sent() {
+    let fixture = Fixture::populated();
+    let map = fixture.owner.get("/api/map").expect(200);
+    let billing = json!({
+        "endpoint": "billing",
+        "source": "orders",
+        "receives": ["Order", "Refund", "probe"],
+        "sends": [
+            { "entity": "parcels", "event_types": ["probe.sent"] },
+            { "entity": "tally", "event_types": ["Tally"] },
+        ],
+    });
+    assert_eq!(map["endpoints"][0], billing);
+    let entities =
+        |map: &Value| Vec::from_iter(map["entities"].as_array().unwrap().iter().map(|it| it["entity"].clone()));
+    assert_eq!(entities(&map), ["closed", "invoices", "orders", "parcels", "small", "tally"]);
+
+    let restricted = fixture.owner.create_token("bob", "reader", Some("billing")).get("/api/map").expect(200);
+    assert_eq!(restricted["endpoints"], json!([billing]));
+    assert_eq!(entities(&restricted), ["orders", "parcels", "tally"]);
+}
+
+#[test]
 fn each_filter_selects_the_matching_items() {
     let fixture = Fixture::populated();
     let owner = &fixture.owner;

@@ -1,7 +1,9 @@
-//! Live events, statistics and health.
+//! Live events, statistics, health and the map.
 
 use async_trait::async_trait;
-use sprag_core::ids::EndpointName;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use sprag_core::ids::{EndpointName, EntityName, EventType};
 
 use crate::{
     Result,
@@ -16,6 +18,42 @@ pub trait Monitoring {
     async fn overview(&self, endpoint: Option<&EndpointName>) -> Result<Overview>;
     /// The results of the health checks.
     async fn health(&self) -> Health;
+    /// The entities and endpoints, with the message types between them.
+    async fn message_map(&self, endpoint: Option<&EndpointName>) -> Result<MessageMap>;
+}
+
+/// How entities and endpoints are connected. Message types are sampled from recent events, so rare ones can be missing.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct MessageMap {
+    pub entities: Vec<MapEntity>,
+    pub endpoints: Vec<MapEndpoint>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct MapEntity {
+    pub entity: EntityName,
+    /// `queue`, `topic`, `subscription`, or `remote` if the host's engine does not have it.
+    pub kind: String,
+    /// The topic of a subscription.
+    pub topic: Option<EntityName>,
+    pub forward_to: Option<EntityName>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct MapEndpoint {
+    pub endpoint: EndpointName,
+    pub source: EntityName,
+    /// The types of its newest events, of which up to 1,000 are read.
+    pub receives: Vec<EventType>,
+    /// The entities in its `publish` setting, and those that up to 100 of these events sent to.
+    pub sends: Vec<MapSend>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct MapSend {
+    pub entity: EntityName,
+    /// Empty if no sampled event sent to the entity.
+    pub event_types: Vec<EventType>,
 }
 
 #[async_trait]

@@ -1,9 +1,11 @@
 //! Health checks, statistics and live events.
 
+mod map;
+
 use std::{collections::BTreeSet, fmt::Display, sync::atomic::Ordering::Relaxed, time::Duration};
 
 use async_trait::async_trait;
-use sprag_api::{Live, Monitoring, Result, view};
+use sprag_api::{Live, MessageMap, Monitoring, Result, view};
 use sprag_core::{ids::EndpointName, time::Timestamp};
 use sprag_store::query;
 use sprag_worker::config::EndpointConfig;
@@ -26,6 +28,10 @@ impl Monitoring for Host {
             Some(cluster) => rates.combined_overview(cluster.remote_minutes().await?, endpoint, now),
             None => rates.overview(endpoint, now),
         })
+    }
+
+    async fn message_map(&self, endpoint: Option<&EndpointName>) -> Result<MessageMap> {
+        map::build(self, endpoint).await
     }
 
     async fn health(&self) -> view::Health {

@@ -297,6 +297,10 @@ struct Allowed {
 }
 
 impl Destinations for Allowed {
+    fn listed(&self) -> &[EntityName] {
+        self.publish.0.as_deref().unwrap_or_default()
+    }
+
     fn can_schedule(&self, entity: &EntityName) -> bool {
         !self.exchanges.contains(entity)
     }
