@@ -115,7 +115,13 @@ fn retry_at(row: &EventRow, history: &[HistoryLine]) -> Option<Timestamp> {
 async fn waiting(host: &Host, row: &EventRow) -> std::result::Result<Message, String> {
     let outcome = row.outcome.outcome;
     if outcome.is_final() {
-        return Err("it is no longer stored".to_owned());
+        let keeps_bodies = host.endpoint(&row.endpoint).is_ok_and(|endpoint| endpoint.keep_bodies);
+        let why = if outcome == Outcome::Completed && row.outcome.attempts <= 1 && !keeps_bodies {
+            "the message is no longer stored: a completed event keeps it only if its endpoint sets `keep_bodies = true`"
+        } else {
+            "the message is no longer stored; see `keep_bodies` and `retention.bodies`"
+        };
+        return Err(why.to_owned());
     }
     let missing = |why: &str| format!("the event is {}, and its message {why}", outcome.name());
     match tokio::time::timeout(LOOK, record::find_message(host, row, true)).await {
