@@ -21,6 +21,7 @@ mod entra;
 mod exchange;
 mod failover;
 mod first_handler;
+mod forget;
 mod forwarding;
 mod hosts;
 mod http;

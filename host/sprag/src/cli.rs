@@ -182,6 +182,10 @@ Examples:
     PurgeInbox(PurgeInboxArgs),
     /// Free storage by deleting the stored messages of resolved events
     PurgeEvents(crate::verbs::purge::PurgeEventsArgs),
+    /// Erase a session's messages, events and state, for example on a customer's request
+    Forget(crate::verbs::forget::ForgetArgs),
+    /// Copy a stopped embedded engine into the PostgreSQL engine
+    Move(crate::verbs::move_engine::MoveArgs),
     /// Back up the embedded database of a running host
     Backup(crate::verbs::backup::BackupArgs),
     /// Restore a backup while the host is stopped

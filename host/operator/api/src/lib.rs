@@ -14,6 +14,7 @@ pub mod call;
 pub mod duration;
 mod endpoints;
 pub mod entities;
+pub mod erasure;
 mod events;
 pub mod exchange;
 pub mod headers;
@@ -191,6 +192,7 @@ operations! {
     DeadLetters,
     Endpoints,
     Entities,
+    erasure::Erasure,
     Events,
     Exchange,
     HandlerState,

@@ -7,6 +7,7 @@ mod applications;
 mod backup;
 mod call;
 mod entities;
+mod erasure;
 mod exchange;
 mod handlers;
 mod listings;
@@ -130,6 +131,7 @@ pub(crate) fn app(shared: Arc<Shared>) -> (Router, Router) {
         replay::routes(),
         live::routes(),
         releases::routes(),
+        erasure::routes(),
     ];
     let routes: Vec<Route> = resources.into_iter().flatten().collect();
     let document = api::openapi(&routes);

@@ -11,6 +11,7 @@ mod cluster;
 mod convert;
 mod detail;
 pub mod entities;
+pub mod erasure;
 mod events;
 mod exchange;
 mod handlers;
@@ -126,6 +127,7 @@ pub struct Host {
     entities: Option<Arc<dyn entities::EntityStore>>,
     scheduler: Option<Arc<schedules::Scheduler>>,
     deployments: Option<Arc<releases::Deployments>>,
+    erasure: Option<erasure::ErasureConfig>,
 }
 
 impl Host {
@@ -141,6 +143,7 @@ impl Host {
             entities: None,
             scheduler: None,
             deployments: None,
+            erasure: None,
         }
     }
 

@@ -12,7 +12,7 @@ const GROUPS: [(&str, &str); 7] = [
     ("Inspect", "console events tail sessions parked peek scheduled state inbox audit"),
     ("Resolve failures", "replay resubmit skip skip-session repair-session handoff dead-letters outbox"),
     ("Deploy", "run deploy promote rollback check topology schema migrate"),
-    ("Administer", "endpoints entities handlers schedules token backup restore purge-inbox purge-events"),
+    ("Administer", "endpoints entities handlers schedules token backup restore move purge-inbox purge-events forget"),
     ("Get help", "doctor explain completions man"),
 ];
 

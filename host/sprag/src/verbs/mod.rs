@@ -9,10 +9,12 @@ mod doctor;
 pub(crate) mod entities;
 pub(crate) mod exchange;
 mod explain;
+pub(crate) mod forget;
 pub(crate) mod invoke;
 mod list;
 pub(crate) mod manual;
 pub(crate) mod migrate;
+pub(crate) mod move_engine;
 mod project;
 pub(crate) mod purge;
 pub(crate) mod releases;
@@ -87,6 +89,8 @@ pub(crate) fn run(cli: Cli) -> Outcome {
         Verb::Handoff(args) => act::handoff(args),
         Verb::PurgeInbox(args) => act::purge_inbox(&args),
         Verb::PurgeEvents(args) => purge::purge_events(&args),
+        Verb::Forget(args) => forget::forget(&args),
+        Verb::Move(args) => move_engine::run(&args),
         Verb::Backup(args) => backup::backup(&args),
         Verb::Restore(args) => backup::restore(&args),
         Verb::Token(verb) => token::token(verb),

@@ -3,7 +3,7 @@
 //!
 //! | Layer | Modules |
 //! |---|---|
-//! | Interfaces of [`Engine`] | `broker` (worker), `client` (gateway), `admin`, `store` and its tables, `sql` |
+//! | Interfaces of [`Engine`] | `broker` (worker), `client` (gateway), `admin`, `store` and its tables, `sql`, `export` |
 //! | Life cycle and group commit | `engine` |
 //! | Receiving | `receiver`, `peek` |
 //! | Access to the writer, the readers and the index | `shared` |
@@ -20,6 +20,7 @@ pub mod client;
 mod codes;
 mod engine;
 mod error;
+mod export;
 mod id_hash;
 mod index;
 mod leases;
@@ -51,6 +52,7 @@ pub use admin::backup::{Beside, Present, RestoreError, restore};
 pub use admin::entities::{EntityCounts, EntityView, RuleView};
 pub use admin::inventory::read_inventory;
 pub use engine::{Engine, FILE};
+pub use export::StoppedEngine;
 pub use memory::capacity::{Capacity, Usage};
 pub use meter::{Meter, Operation, OperationCount, Throttled};
 pub use options::{OpenError, Options};
@@ -60,5 +62,6 @@ pub use sprag_entities::{
     EntityStatus, FilterError, FilterSpec, FilterValue, MAX_HOPS, MAX_MESSAGE_ID, MAX_MESSAGE_SIZE, MAX_SESSION_ID,
     RuleSpec, SqlText, StoredEntity, TRANSFER_DEAD_LETTER_SUFFIX,
 };
+pub use sprag_entities::transfer;
 pub use stats::Stats;
 pub use tier::Tier;

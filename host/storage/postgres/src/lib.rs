@@ -31,7 +31,7 @@ mod state;
 mod store;
 mod tls;
 
-pub use engine::PostgresEngine;
+pub use engine::{Import, ImportPlan, ImportProgress, ImportReport, PostgresEngine};
 pub use options::{OpenError, Options, Url};
 pub use pooler::check_pooler;
 pub use schema::{VERSION as SCHEMA_VERSION, schema_sql};

@@ -8,6 +8,7 @@
 mod actions;
 pub mod codec;
 pub mod decision;
+mod erase;
 mod error;
 mod events;
 mod failures;
@@ -31,6 +32,7 @@ mod state;
 pub mod wrapper;
 
 pub use actions::{ActionRefused, Actions, NewAction};
+pub use erase::Erase;
 pub use error::Error;
 pub use events::Events;
 pub use fences::{Fences, OpenedClaim};
@@ -44,14 +46,14 @@ pub use sql::Sql;
 pub use state::{State, Versioned};
 
 /// All parts of a store. A call that has started runs to its end even if the caller stops waiting.
-pub trait Store: Records + Fences + State + InboxRecords + Events + Actions + Outbox + Pauses + Purge {}
+pub trait Store: Records + Fences + State + InboxRecords + Events + Actions + Outbox + Pauses + Purge + Erase {}
 
-impl<T: Records + Fences + State + InboxRecords + Events + Actions + Outbox + Pauses + Purge> Store for T {}
+impl<T: Records + Fences + State + InboxRecords + Events + Actions + Outbox + Pauses + Purge + Erase> Store for T {}
 
 /// Brings the methods of every part of [`Store`] into scope, for code that holds a concrete store.
 pub mod prelude {
     pub use crate::{
-        Actions as _, Events as _, Fences as _, InboxRecords as _, Outbox as _, Pauses as _, Purge as _, Records as _,
+        Actions as _, Erase as _, Events as _, Fences as _, InboxRecords as _, Outbox as _, Pauses as _, Purge as _, Records as _,
         State as _,
     };
 }

@@ -1,6 +1,8 @@
-//! Administration: entities and rules, idle entities, the inventory, and backups.
+//! Administration: entities and rules, idle entities, the inventory, backups and erasure.
 
 pub(crate) mod backup;
+mod compact;
 pub(crate) mod entities;
+mod erase;
 mod idle;
 pub(crate) mod inventory;

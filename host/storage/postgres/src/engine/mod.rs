@@ -16,8 +16,10 @@ pub(crate) mod change;
 mod claim;
 mod commit;
 mod declare;
+mod erase;
 mod guarded_send;
 mod handle;
+mod import;
 mod ingress;
 mod inventory;
 mod lane;
@@ -32,3 +34,4 @@ mod upkeep;
 mod wake;
 
 pub use handle::PostgresEngine;
+pub use import::{Import, ImportPlan, ImportProgress, ImportReport};
