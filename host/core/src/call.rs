@@ -35,6 +35,13 @@ pub fn expects_reply(message: &Message) -> bool {
     message.reply_to.as_deref() == Some(CALLER)
 }
 
+/// The queue or topic in a reply-to address. Service Bus allows a relative or an absolute path.
+pub fn entity_path(address: &str) -> &str {
+    let address = address.trim().split('?').next().unwrap_or_default();
+    let path = address.split_once("://").map_or(address, |(_, rest)| rest.split_once('/').unwrap_or_default().1);
+    path.trim_matches('/')
+}
+
 /// The content that a handler passed to `reply`, without an envelope.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reply {

@@ -18,6 +18,7 @@ use crate::{
     run::UnitOfWork,
     session_state::SessionState,
     time::Timestamp,
+    timer::Timer,
 };
 
 /// All that one decision changes.
@@ -134,7 +135,7 @@ pub enum OutcomeGuard {
 }
 
 /// The row of one event at one endpoint, as it is to be. What is none, empty or zero here and is not about the end itself (ids, session, event type,
-/// handler, digest, `enqueued_at`, `keep`) leaves what is stored; `outcome`, `reason`, `error`, `attempts` and `at` are always written.
+/// correlation id, handler, digest, `enqueued_at`, `keep`) leaves what is stored; `outcome`, `reason`, `error`, `attempts` and `at` are always written.
 #[derive(Debug, Clone, PartialEq)]
 pub struct OutcomeWrite {
     pub event_id: EventId,
@@ -144,6 +145,8 @@ pub struct OutcomeWrite {
     pub source_id: Option<MessageId>,
     pub session: Option<SessionId>,
     pub event_type: EventType,
+    /// In the form of [`stored_correlation_id`](crate::identity::stored_correlation_id).
+    pub correlation_id: Option<String>,
     pub outcome: Outcome,
     pub guard: OutcomeGuard,
     pub reason: Option<String>,
@@ -168,6 +171,7 @@ impl OutcomeWrite {
             source_id: None,
             session: None,
             event_type: "".into(),
+            correlation_id: None,
             outcome: Outcome::Pending,
             guard: OutcomeGuard::IfAbsent,
             reason: None,
@@ -271,6 +275,12 @@ pub struct PublishedMessage {
     pub session: Option<SessionId>,
     /// When it becomes visible, for one that was scheduled.
     pub due: Option<i64>,
+    /// The name of the timer, if the message is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timer: Option<String>,
+    /// It went to the handled message's reply-to address.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_reply: bool,
 }
 
 impl Published {
@@ -286,6 +296,8 @@ impl Published {
             event_type: message.event_type(),
             session: message.session_id.clone(),
             due: message.scheduled_for.map(|at| at.0),
+            timer: Timer::of(message).map(|timer| timer.name.to_owned()),
+            is_reply: false,
         };
         (count > 0).then(|| Box::new(Self { count, first: messages.take(Self::MOST).map(line).collect(), log: None }))
     }

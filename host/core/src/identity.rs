@@ -2,12 +2,14 @@
 
 use sha2::{Digest as _, Sha256};
 
-use crate::ids::{EndpointName, MessageId};
+use crate::ids::{Digest, EndpointName, MessageId};
 
 /// Longest message id the inbox takes, in UTF-16 units (spec 3, step 1).
 pub const MAX_MESSAGE_ID: usize = 512;
 /// Longest endpoint name, in UTF-16 units.
 pub const MAX_ENDPOINT: usize = 260;
+/// Longest correlation id that is stored as it is, in UTF-16 units. Service Bus has the same limit.
+const MAX_CORRELATION_ID: usize = 128;
 
 /// The inbox's key for (endpoint, message id), byte-exact (spec 4).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -57,6 +59,11 @@ pub fn usable(id: Option<&MessageId>) -> Result<&MessageId, Unusable> {
 
 pub fn utf16_len(text: &str) -> usize {
     if text.is_ascii() { text.len() } else { text.encode_utf16().count() }
+}
+
+/// A correlation id as events store it. An envelope can hold one that is too long to index, which becomes its hash.
+pub fn stored_correlation_id(id: &str) -> String {
+    if utf16_len(id) > MAX_CORRELATION_ID { format!("sha256:{}", Digest::of(id.as_bytes())) } else { id.to_owned() }
 }
 
 /// The id of the `ordinal`-th message that `handler` sends while it handles `source` (P30): the same in every run.

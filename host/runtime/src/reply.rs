@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use sprag_core::{
-    call,
+    call::{self, entity_path},
     ids::{EntityName, SessionId},
     message::{IdKind, Message, property},
 };
@@ -23,13 +23,6 @@ pub(crate) fn destination(input: &RunInput) -> Result<EntityName, String> {
     // The requester chose the address, so it gets no more access than the handler has.
     input.destinations.check(&entity).map_err(|reason| format!("cannot reply: {reason}"))?;
     Ok(entity)
-}
-
-/// Service Bus allows a relative or an absolute path.
-fn entity_path(address: &str) -> &str {
-    let address = address.trim().split('?').next().unwrap_or_default();
-    let path = address.split_once("://").map_or(address, |(_, rest)| rest.split_once('/').unwrap_or_default().1);
-    path.trim_matches('/')
 }
 
 /// Sets the reply's session, and its correlation id unless the handler did.

@@ -264,6 +264,7 @@ fn completed(n: usize) -> StoreWrite {
             source_id: None,
             session: Some(SessionId::from(format!("idle-{n}"))),
             event_type: "OrderPlaced".into(),
+            correlation_id: None,
             outcome: Outcome::Completed,
             guard: OutcomeGuard::Newer,
             reason: None,

@@ -166,11 +166,16 @@ impl Arrival {
 
     /// The event as far as its message tells, with nothing decided.
     pub fn undecided(&self, at: Timestamp) -> OutcomeWrite {
+        let correlation_id = self.decoded.correlation_id.as_deref().or(self.message.correlation_id.as_deref());
+        // Control messages carry the correlation id of whoever sent them, which need not be the event's.
+        let is_of_event = matches!(self.kind, MessageType::Event | MessageType::Retry | MessageType::Resubmission);
+        let correlation_id = correlation_id.filter(|id| is_of_event && !id.trim().is_empty());
         OutcomeWrite {
             message_id: self.message_id.clone(),
             source_id: self.source_id().cloned(),
             session: self.session.clone(),
             event_type: self.event_type.clone(),
+            correlation_id: correlation_id.map(identity::stored_correlation_id),
             // A stand-in does not change when the event first came.
             enqueued_at: if self.kind == MessageType::Event { self.enqueued_at } else { Timestamp::default() },
             ..OutcomeWrite::pending(self.event_id.clone(), at)

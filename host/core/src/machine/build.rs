@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::{Arrival, Ended, Known, Rules, open_action, set_kind};
 use crate::{
+    call,
     effect::{
         ActionResult, ActionWrite, Commit, Decision, Effect, HistoryKind, HistoryLine, OutcomeGuard, OutcomeWrite,
         Published, StoreWrite,
@@ -175,8 +176,14 @@ pub(super) fn with_reason(own: Option<String>, line: HistoryLine) -> HistoryLine
 }
 
 /// What leaves with a run that succeeded.
-pub(super) fn published(unit: &UnitOfWork) -> Option<Box<Published>> {
-    Published::of(unit.outgoing.iter().map(|outgoing| (&outgoing.entity, &outgoing.message)))
+pub(super) fn published(arrival: &Arrival, unit: &UnitOfWork) -> Option<Box<Published>> {
+    let mut published = Published::of(unit.outgoing.iter().map(|outgoing| (&outgoing.entity, &outgoing.message)))?;
+    if let Some(path) = arrival.message.reply_to.as_deref().map(call::entity_path) {
+        for message in &mut published.first {
+            message.is_reply = message.due.is_none() && message.entity.as_str() == path;
+        }
+    }
+    Some(published)
 }
 
 /// What a stand-in came from is known of its event already.

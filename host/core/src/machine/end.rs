@@ -80,7 +80,7 @@ fn resolved(
         ..build::outcome(arrival, known, outcome, ended.attempt)
     });
     let line = build::run_line(arrival, known, ended, Some(outcome));
-    let published = build::published(&write.unit).or_else(|| line.published.clone());
+    let published = build::published(arrival, &write.unit).or_else(|| line.published.clone());
     write.history = Some(HistoryLine { published, ..build::with_reason(reason, line) });
     write.action = build::applied(known, format!("the event is now {}", outcome.name()));
     let mut rest = build::unblock_own(rules, arrival, known);
@@ -161,7 +161,7 @@ fn handoff(
     };
     let attempt = ended.attempt;
     let unit = std::mem::take(&mut ended.unit);
-    let published = build::published(&unit);
+    let published = build::published(arrival, &unit);
     let write = StoreWrite {
         unit,
         outcome: Some(OutcomeWrite {

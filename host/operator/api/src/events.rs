@@ -8,6 +8,7 @@ use clap::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 use sprag_core::{
+    identity::stored_correlation_id,
     ids::{EndpointName, EventType, SessionId},
     outcome::Outcome,
 };
@@ -17,7 +18,7 @@ use crate::{
     Page, Result,
     args::{ago, parse_id},
     time::Time,
-    view::{Event, EventDetail, Group, Listing},
+    view::{Event, EventDetail, Flow, Group, Listing},
 };
 
 #[async_trait]
@@ -26,6 +27,8 @@ pub trait Events {
     async fn events(&self, filter: EventFilter, page: Page) -> Result<Listing<Event>>;
     /// One event with its history, by event id or message id.
     async fn event(&self, id: &str, endpoint: Option<&EndpointName>) -> Result<EventDetail>;
+    /// The tree of messages that an event belongs to. With `only`, nothing is read from other endpoints.
+    async fn flow(&self, id: &str, endpoint: Option<&EndpointName>, only: Option<&EndpointName>) -> Result<Flow>;
     /// Failures grouped by cause, largest group first.
     async fn groups(&self, filter: EventFilter, page: Page) -> Result<Listing<Group>>;
 }
@@ -43,6 +46,9 @@ pub struct EventFilter {
     #[serde(rename = "type")]
     #[arg(long = "type", value_name = "TYPE", value_parser = parse_id::<EventType>)]
     pub event_type: Option<EventType>,
+    /// Filter by correlation id.
+    #[arg(long, value_name = "ID", value_parser = parse_id::<String>)]
+    pub correlation: Option<String>,
     /// Filter by outcomes, comma-separated.
     #[serde(default, serialize_with = "join_outcomes", deserialize_with = "split_outcomes")]
     #[schemars(with = "Option<String>")]
@@ -72,12 +78,14 @@ pub struct EventFilter {
 
 impl From<EventFilter> for query::EventFilter {
     fn from(filter: EventFilter) -> Self {
-        let EventFilter { endpoint, session, event_type, outcome, since, until, id, error, group, digest } = filter;
+        let EventFilter { endpoint, session, event_type, correlation, outcome, since, until, id, error, group, digest } =
+            filter;
         let (since, until) = (since.map(|it| it.0), until.map(|it| it.0));
         Self {
             endpoint,
             session,
             event_type,
+            correlation_id: correlation.as_deref().map(stored_correlation_id),
             outcomes: outcome,
             since,
             until,

@@ -1,6 +1,7 @@
 //! What operators see. Each type is a JSON shape that stays (spec 9): unknown is null and never absent, times are RFC 3339.
 
 mod encoding;
+mod flow;
 mod stall;
 
 use std::collections::BTreeMap;
@@ -10,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     encoding::{base64, base64_decode, value_json},
+    flow::{Flow, FlowKind, FlowNode, FlowState},
     stall::{Stall, StallKind},
 };
 use super::{Part, time::Time};
@@ -44,6 +46,8 @@ pub struct Event {
     pub endpoint: EndpointName,
     pub session: Option<SessionId>,
     pub event_type: EventType,
+    /// One of more than 128 characters is shown as its hash.
+    pub correlation_id: Option<String>,
     pub outcome: Outcome,
     pub reason: Option<String>,
     pub error: Option<Failure>,

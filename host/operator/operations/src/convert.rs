@@ -40,6 +40,7 @@ pub(super) fn event(row: query::EventRow) -> view::Event {
         endpoint,
         session: outcome.session,
         event_type: outcome.event_type,
+        correlation_id: outcome.correlation_id,
         outcome: outcome.outcome,
         reason: outcome.reason,
         error: outcome.error,

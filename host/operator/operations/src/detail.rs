@@ -103,7 +103,7 @@ fn is_same(kept: &Message, original: &Message) -> bool {
 }
 
 /// When a failed event runs again by itself: as the last word on its last attempt has it, which may be that the retry was cancelled.
-fn retry_at(row: &EventRow, history: &[HistoryLine]) -> Option<Timestamp> {
+pub(super) fn retry_at(row: &EventRow, history: &[HistoryLine]) -> Option<Timestamp> {
     if row.outcome.outcome != Outcome::Failed {
         return None;
     }

@@ -6,7 +6,7 @@ use sprag_core::ids::EndpointName;
 use sprag_store::query;
 
 use crate::{
-    Host, convert, detail,
+    Host, convert, detail, flow,
     listings::{across, invalid_cursor},
 };
 
@@ -47,6 +47,10 @@ impl Events for Host {
 
     async fn event(&self, id: &str, endpoint: Option<&EndpointName>) -> Result<view::EventDetail> {
         detail::event(self, id, endpoint).await
+    }
+
+    async fn flow(&self, id: &str, endpoint: Option<&EndpointName>, only: Option<&EndpointName>) -> Result<view::Flow> {
+        flow::build(self, id, endpoint, only).await
     }
 
     /// The cursor is the count and the key of the last group.

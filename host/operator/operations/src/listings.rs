@@ -4,7 +4,10 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use async_trait::async_trait;
 use sprag_api::{Error, Page, Part, PeekFilter, PlaceFilter, Queues, Result, view};
-use sprag_core::ids::{EndpointName, EntityName, SequenceNumber};
+use sprag_core::{
+    ids::{EndpointName, EntityName, SequenceNumber},
+    outcome::Outcome,
+};
 use sprag_store::query;
 use sprag_transport::{Peeked, SCAN_LIMIT, Scan, Transport};
 
@@ -61,8 +64,12 @@ macro_rules! across {
 }
 pub(super) use across;
 
-/// The one event that an id names (P29): by event id first, else by the id of a message that carried it.
-pub(super) async fn find(host: &Host, id: &str, endpoint: Option<&EndpointName>) -> Result<(usize, query::EventRow)> {
+/// The events that an id names, at least one: by event id, else by the id of a message that carried them, else by prefix.
+pub(super) async fn find_all(
+    host: &Host,
+    id: &str,
+    endpoint: Option<&EndpointName>,
+) -> Result<Vec<(usize, query::EventRow)>> {
     if let Some(name) = endpoint {
         host.endpoint(name)?;
     }
@@ -71,6 +78,52 @@ pub(super) async fn find(host: &Host, id: &str, endpoint: Option<&EndpointName>)
     if found.iter().any(|(_, row)| row.outcome.event_id.as_str() == id) {
         found.retain(|(_, row)| row.outcome.event_id.as_str() == id);
     }
+    if found.is_empty() {
+        found = find_by_prefix(host, id, endpoint).await?;
+    }
+    if found.is_empty() {
+        let place = endpoint.map(|name| format!(" at endpoint {:?}", name.as_str())).unwrap_or_default();
+        return Err(Error::NotFound(format!("there is no event {id:?}{place}")));
+    }
+    Ok(found)
+}
+
+/// Completes an abbreviated hash or UUID, among the newest [`query::EVENTS_READ`] events of each outcome.
+///
+/// Other ids are never completed: an action on a purged `order-1` must not reach `order-12`.
+async fn find_by_prefix(
+    host: &Host,
+    prefix: &str,
+    endpoint: Option<&EndpointName>,
+) -> Result<Vec<(usize, query::EventRow)>> {
+    const SHORTEST_PREFIX: usize = 8;
+    const SHORTEST_ID: usize = 32;
+    let is_hex = |text: &str| text.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-');
+    let mut found = Vec::new();
+    if !(SHORTEST_PREFIX..SHORTEST_ID).contains(&prefix.len()) || !is_hex(prefix) {
+        return Ok(found);
+    }
+    for (index, store) in host.stores.iter().enumerate() {
+        for outcome in Outcome::ALL {
+            let (endpoint, id_prefix) = (endpoint.cloned(), Some(prefix.to_owned()));
+            let filter = query::EventFilter { endpoint, id_prefix, outcomes: vec![outcome], ..Default::default() };
+            let rows = store.events(&filter, &query::Page::default()).await?.items;
+            found.extend(rows.into_iter().map(|row| (index, row)));
+        }
+    }
+    let ids: BTreeSet<&str> = found.iter().map(|(_, row)| row.outcome.event_id.as_str()).collect();
+    if !ids.iter().any(|id| id.len() >= SHORTEST_ID && is_hex(id)) {
+        return Ok(Vec::new());
+    }
+    if ids.len() > 1 {
+        return Err(Error::Conflict(format!("several event ids start with {prefix:?}; give more of the id")));
+    }
+    Ok(found)
+}
+
+/// The one event that an id names (P29).
+pub(super) async fn find(host: &Host, id: &str, endpoint: Option<&EndpointName>) -> Result<(usize, query::EventRow)> {
+    let mut found = find_all(host, id, endpoint).await?;
     if found.len() > 1 {
         let mut choices: Vec<String> = found.iter().map(|(_, row)| row.endpoint.to_string()).collect();
         choices.sort();
@@ -83,10 +136,7 @@ pub(super) async fn find(host: &Host, id: &str, endpoint: Option<&EndpointName>)
         }
         return Err(Error::Ambiguous { id: id.to_owned(), choices });
     }
-    found.pop().ok_or_else(|| {
-        let place = endpoint.map(|name| format!(" at endpoint {:?}", name.as_str())).unwrap_or_default();
-        Error::NotFound(format!("there is no event {id:?}{place}"))
-    })
+    Ok(found.swap_remove(0))
 }
 
 /// An entity to look at, where it is, and the endpoint that reads it.

@@ -58,7 +58,7 @@ pub(super) fn list_page<F: Args + Serialize + Clone, T: Serialize + DeserializeO
     Ok(Exit::Done)
 }
 
-fn outcome_cell(outcome: EventOutcome) -> Cell {
+pub(super) fn outcome_cell(outcome: EventOutcome) -> Cell {
     Cell(outcome.name().to_owned(), output::of_outcome(outcome))
 }
 
@@ -72,7 +72,7 @@ fn state_cell(state: &str) -> Cell {
     Cell(state.to_owned(), style)
 }
 
-fn why(event: &Event) -> Cell {
+pub(super) fn why(event: &Event) -> Cell {
     match (&event.error, &event.reason) {
         (Some(error), _) => cell(format!("{}: {}", error.kind, error.text)),
         (None, reason) => Cell::from(reason.as_ref()),
@@ -134,16 +134,26 @@ fn complete_id(client: &Client, prefix: &str, scope: &Scope, missing: Failure) -
     Ok(id)
 }
 
-fn show(id: &str, scope: &Scope, plain: &PlainArgs) -> Outcome {
-    let client = Client::connect(&plain.host)?;
-    let get = |id: &str| client.fetch::<EventDetail>(&format!("events/{}", encode(id)), scope);
-    let detail = match get(id) {
+/// Gets `events/ID` followed by `suffix`, for an id or a prefix of one.
+pub(super) fn fetch_event<T: DeserializeOwned>(
+    client: &Client,
+    id: &str,
+    suffix: &str,
+    scope: &Scope,
+    plain: &PlainArgs,
+) -> Result<T, Failure> {
+    let get = |id: &str| client.fetch(&format!("events/{}{suffix}", encode(id)), scope);
+    match get(id) {
         // A script that waits for `order-1` must not be given `order-17`, so --json needs the whole id.
         Err(missing) if missing.code.as_deref() == Some("SPR0201") && !plain.json => {
-            get(&complete_id(&client, id, scope, missing)?)?
+            get(&complete_id(client, id, scope, missing)?)
         }
-        result => result?,
-    };
+        result => result,
+    }
+}
+
+fn show(id: &str, scope: &Scope, plain: &PlainArgs) -> Outcome {
+    let detail: EventDetail = fetch_event(&Client::connect(&plain.host)?, id, "", scope, plain)?;
     if plain.json {
         output::json(&detail)?;
         return Ok(Exit::Done);
@@ -158,6 +168,7 @@ fn show(id: &str, scope: &Scope, plain: &PlainArgs) -> Outcome {
         ("endpoint", output::id(event.endpoint.as_str())),
         ("session", optional_id_cell(event.session.as_ref()).0),
         ("type", output::id(event.event_type.as_str())),
+        ("correlation", optional_id_cell(event.correlation_id.as_ref()).0),
         ("outcome", format!("{style}{}{style:#}", event.outcome.name())),
         ("reason", or_none(event.reason.clone())),
         ("error", or_none(event.error.as_ref().map(|error| format!("{}: {}", error.kind, error.text)))),

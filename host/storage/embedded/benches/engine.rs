@@ -149,6 +149,7 @@ fn completed(delivery: &Delivery) -> Commit {
             source_id: None,
             session: delivery.message.session_id.clone(),
             event_type: delivery.message.event_type(),
+            correlation_id: None,
             outcome: Outcome::Completed,
             guard: OutcomeGuard::Newer,
             reason: None,

@@ -21,6 +21,13 @@ use crate::{
 
 type Read<T> = Result<T, ReadFailure>;
 
+/// Steps through the blocks of `sprag_event_correlation` and probes each for the id.
+const CORRELATED: &str = "e.id IN (WITH RECURSIVE block(n) AS (SELECT -1 UNION ALL \
+     SELECT (SELECT id >> 10 FROM event INDEXED BY sprag_event_correlation \
+     WHERE correlation_id IS NOT NULL AND id >> 10 > n ORDER BY id >> 10 LIMIT 1) FROM block WHERE n IS NOT NULL) \
+     SELECT c.id FROM block CROSS JOIN event c INDEXED BY sprag_event_correlation \
+     WHERE c.id >> 10 = +n AND c.correlation_id = ?)";
+
 /// A WHERE clause with its values.
 #[derive(Clone)]
 struct Conditions {
@@ -66,6 +73,8 @@ impl Conditions {
             if let Condition::Equals("endpoint", name) = condition {
                 let Some(id) = endpoint_id(connection, &name.into())? else { return Ok(None) };
                 conditions.add("e.endpoint = ?", id);
+            } else if let Condition::Equals("correlation_id", id) = condition {
+                conditions.add(CORRELATED, id.to_owned());
             } else {
                 conditions.add_filter(condition);
             }
@@ -106,11 +115,11 @@ fn each_event(
     let rows = statement.query_map(values, |row| {
         Ok(EventRow {
             outcome: read_outcome(row)?,
-            ordinal: row.get(15)?,
-            endpoint: row.get::<_, String>(16)?.into(),
-            duplicates: row.get(17)?,
-            has_message: row.get(18)?,
-            open_action: row.get::<_, Option<i64>>(19)?.map(ActionId),
+            ordinal: row.get(16)?,
+            endpoint: row.get::<_, String>(17)?.into(),
+            duplicates: row.get(18)?,
+            has_message: row.get(19)?,
+            open_action: row.get::<_, Option<i64>>(20)?.map(ActionId),
         })
     })?;
     let matching = rows.filter(|row| row.as_ref().map_or(true, |row| filter.takes(row)));
@@ -130,11 +139,19 @@ pub(crate) fn events(connection: &Connection, filter: &EventFilter, page: &Page)
             conditions.values.push(id.into());
             conditions.sql += &format!(" AND (e.at < ?{at} OR e.id < ?{})", at + 1);
         }
-        for outcome in filter.possible_outcomes() {
-            let Conditions { sql, values } = conditions.clone().with_outcome(outcome);
+        let of_outcome = |outcome| {
+            let mut conditions = conditions.clone().with_outcome(outcome);
             // The planner uses the partial index `event_session` only if the statement repeats its condition.
-            let hint = if has_session_index(filter, outcome) { " AND e.outcome <> 1" } else { "" };
-            let query = (&*format!("{sql}{hint} ORDER BY e.at DESC, e.id DESC"), params_from_iter(values));
+            conditions.sql += if has_session_index(filter, outcome) { " AND e.outcome <> 1" } else { "" };
+            conditions
+        };
+        // With an outcome in the statement, the planner could prefer `event_outcome` to the correlation index.
+        let scans = match filter.correlation_id {
+            Some(_) => vec![conditions.clone()],
+            None => filter.possible_outcomes().into_iter().map(of_outcome).collect(),
+        };
+        for Conditions { sql, values } in scans {
+            let query = (&*format!("{sql} ORDER BY e.at DESC, e.id DESC"), params_from_iter(values));
             each_event(connection, query, filter, limit, |row| found.push(([row.outcome.at.0, row.ordinal], row)))?;
         }
     }
@@ -436,6 +453,21 @@ mod tests {
         }
         let window = EventFilter { since: Some(Timestamp(100)), until: Some(Timestamp(200)), ..id };
         assert_eq!(parts(&connection, &window), [[""; 0]]);
+    }
+
+    #[test]
+    fn a_correlation_id_is_found_in_one_page_without_a_scan() {
+        let connection = filled();
+        let mark = "UPDATE event SET correlation_id = iif(id IN (3, 7, 1024, 59000), 'c', 'c' || id) WHERE id NOT BETWEEN 2000 AND 50000";
+        connection.execute(mark, []).unwrap();
+        let filter = EventFilter { correlation_id: Some("c".to_owned()), ..EventFilter::default() };
+        assert_eq!(parts(&connection, &filter), [["e-59000", "e-1024", "e-7", "e-3"]]);
+
+        let sql = format!("SELECT count(*) FROM event e WHERE {CORRELATED}");
+        let mut statement = connection.prepare(&sql).unwrap();
+        assert_eq!(statement.query_row(["c"], |row| count(row, 0)).unwrap(), 4);
+        let steps = statement.get_status(rusqlite::StatementStatus::VmStep);
+        assert!(steps < 2_000, "{steps} steps");
     }
 
     /// More events than a part may pass over that changed in the same millisecond are passed over together.

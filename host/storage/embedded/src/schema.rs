@@ -11,14 +11,14 @@
 use rusqlite::{Connection, OptionalExtension as _};
 
 /// The version that this binary writes.
-pub const VERSION: i64 = 8;
+pub const VERSION: i64 = 9;
 
 /// The oldest version whose binaries can go on with a file of [`VERSION`]. It stays while steps add what these can leave alone. It becomes the step's own
 /// number when one changes what is there, when a column or table must be kept up by all who write, and when messages are stored in a new form.
 const READABLE_FROM: i64 = 6;
 
 /// What takes a file from version `n` to `n + 1`, in order.
-const STEPS: [&str; VERSION as usize] = [V1, V2, V3, V4, V5, V6, V7, V8];
+const STEPS: [&str; VERSION as usize] = [V1, V2, V3, V4, V5, V6, V7, V8, V9];
 
 /// The host's tables. Handlers' SQL has tables of its own in the same file and does not reach these (P37). A table that comes later is called
 /// `sprag_…`, because handlers may have taken any other name.
@@ -285,6 +285,15 @@ ALTER TABLE kept ADD COLUMN recording BLOB;
 CREATE TABLE sprag_fence (
   token INTEGER PRIMARY KEY, endpoint INTEGER NOT NULL, session TEXT NOT NULL, at INTEGER NOT NULL, UNIQUE (endpoint, session)
 );
+";
+
+/// Version 9: events' correlation ids.
+///
+/// The ids are random, so with a plain index every event would write a page of its own. This one is sorted by blocks of
+/// 1,024 rows first: a commit writes only the last few pages, and a search probes each block.
+const V9: &str = "
+ALTER TABLE event ADD COLUMN correlation_id TEXT;
+CREATE INDEX sprag_event_correlation ON event (id >> 10, correlation_id) WHERE correlation_id IS NOT NULL;
 ";
 
 #[cfg(test)]

@@ -543,8 +543,8 @@ fn insert_event(
     let (source_id, source_flag) = id_columns(new.source_id.as_ref(), event_id, SOURCE_ID_IS_EVENT_ID);
     tx.execute(
         "INSERT INTO event (hash, endpoint, event_id, flags, message_id, source_id, session, event_type, outcome, reason, error_kind, \
-         error_text, attempts, version, enqueued_at, at, lines, duplicates, recorded_at) \
-         VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13, ?14, ?15, ?16, ?17, ?18, ?19)",
+         error_text, attempts, version, enqueued_at, at, lines, duplicates, recorded_at, correlation_id) \
+         VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13, ?14, ?15, ?16, ?17, ?18, ?19, ?20)",
         rusqlite::params![
             hash,
             endpoint,
@@ -565,6 +565,7 @@ fn insert_event(
             lines,
             duplicates,
             recorded.then_some(tx.now.0),
+            new.correlation_id,
         ],
     )?;
     Ok(())
@@ -607,7 +608,8 @@ fn stored_outcome(tx: &Tx<'_>, event: i64) -> Result<OutcomeWrite, Stop> {
 
 /// What the new outcome leaves unsaid stays.
 fn update_event(tx: &mut Tx<'_>, event: i64, new: &OutcomeWrite) -> Result<(), Stop> {
-    let filled = rules::merge_outcome(new.clone(), &stored_outcome(tx, event)?);
+    let stored = stored_outcome(tx, event)?;
+    let filled = rules::merge_outcome(new.clone(), &stored);
     let version = tx.local.version(tx.connection, filled.handler.as_ref(), filled.digest.as_ref())?;
     let (message_id, message_flag) = id_columns(filled.message_id.as_ref(), &filled.event_id, MESSAGE_ID_IS_EVENT_ID);
     let (source_id, source_flag) = id_columns(filled.source_id.as_ref(), &filled.event_id, SOURCE_ID_IS_EVENT_ID);
@@ -631,6 +633,10 @@ fn update_event(tx: &mut Tx<'_>, event: i64, new: &OutcomeWrite) -> Result<(), S
             filled.at.0,
         ],
     )?;
+    // A statement of its own, because naming the column rewrites its index entry even if the value stays.
+    if filled.correlation_id != stored.correlation_id {
+        tx.execute("UPDATE event SET correlation_id = ?2 WHERE id = ?1", (event, &filled.correlation_id))?;
+    }
     Ok(())
 }
 
@@ -676,7 +682,7 @@ fn insert_line(tx: &mut Tx<'_>, event: i64, n: i64, line: &HistoryLine) -> Resul
 
 /// An event's row with the names of its endpoint and version, for [`read_outcome`].
 pub(crate) const EVENT_COLUMNS: &str = "e.event_id, e.flags, e.message_id, e.source_id, e.session, e.event_type, e.outcome, e.reason, \
-     e.error_kind, e.error_text, e.attempts, v.handler, v.digest, e.enqueued_at, e.at";
+     e.error_kind, e.error_text, e.attempts, v.handler, v.digest, e.enqueued_at, e.at, e.correlation_id";
 pub(crate) const EVENT_TABLES: &str = "event e LEFT JOIN version v ON v.id = e.version";
 
 pub(crate) fn read_outcome(row: &Row<'_>) -> rusqlite::Result<OutcomeWrite> {
@@ -693,6 +699,7 @@ pub(crate) fn read_outcome(row: &Row<'_>) -> rusqlite::Result<OutcomeWrite> {
         source_id: id(3, SOURCE_ID_IS_EVENT_ID)?,
         session: optional_text(row, 4)?,
         event_type: row.get::<_, String>(5)?.into(),
+        correlation_id: row.get(15)?,
         outcome: row.get::<_, Option<i64>>(6)?.and_then(codes::outcome_of).unwrap_or(Outcome::Pending),
         guard: OutcomeGuard::default(),
         reason: row.get(7)?,

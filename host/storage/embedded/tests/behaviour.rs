@@ -452,6 +452,7 @@ fn outcome(event: &str, outcome: Outcome) -> OutcomeWrite {
         source_id: None,
         session: Some("1".into()),
         event_type: "OrderPlaced".into(),
+        correlation_id: None,
         outcome,
         guard: OutcomeGuard::Newer,
         reason: None,

@@ -67,12 +67,13 @@ macro_rules! put_events {
     ($guard:expr) => {
         concat!(
             "INSERT INTO sprag_event AS e (hash, endpoint, event_id, message_id, source_id, session, event_type, outcome, reason, error_kind, \
-             error_text, attempts, handler, digest, enqueued_at, at, kept_session, kept_header, kept_body, recording) \
+             error_text, attempts, handler, digest, enqueued_at, at, kept_session, kept_header, kept_body, recording, \
+             correlation_id) \
              SELECT unnest($1::bytea[]), unnest($2::text[]), unnest($3::text[]), unnest($4::text[]), unnest($5::text[]), \
              unnest($6::text[]), unnest($7::text[]), unnest($8::text[]), unnest($9::text[]), unnest($10::text[]), \
              unnest($11::text[]), unnest($12::bigint[]), unnest($13::text[]), unnest($14::bytea[]), \
              unnest($15::bigint[]), unnest($16::bigint[]), unnest($17::text[]), unnest($18::bytea[]), \
-             unnest($19::bytea[]), unnest($20::bytea[]) \
+             unnest($19::bytea[]), unnest($20::bytea[]), unnest($21::text[]) \
              ON CONFLICT (hash) DO UPDATE SET message_id = coalesce(EXCLUDED.message_id, e.message_id), \
              source_id = coalesce(EXCLUDED.source_id, e.source_id), session = coalesce(EXCLUDED.session, e.session), \
              event_type = CASE WHEN EXCLUDED.event_type = '' THEN e.event_type ELSE EXCLUDED.event_type END, \
@@ -81,8 +82,9 @@ macro_rules! put_events {
              enqueued_at = CASE WHEN EXCLUDED.enqueued_at = 0 THEN e.enqueued_at ELSE EXCLUDED.enqueued_at END, at = EXCLUDED.at, \
              kept_session = CASE WHEN EXCLUDED.kept_header IS NULL THEN e.kept_session ELSE EXCLUDED.kept_session END, \
              kept_header = coalesce(EXCLUDED.kept_header, e.kept_header), kept_body = coalesce(EXCLUDED.kept_body, e.kept_body), \
-             recording = coalesce(EXCLUDED.recording, e.recording) \
-             WHERE CASE WHEN e.hash = ANY($21::bytea[]) AND e.source_id IS NOT NULL \
+             recording = coalesce(EXCLUDED.recording, e.recording), \
+             correlation_id = coalesce(EXCLUDED.correlation_id, e.correlation_id) \
+             WHERE CASE WHEN e.hash = ANY($22::bytea[]) AND e.source_id IS NOT NULL \
              AND (e.source_id, e.session) IS DISTINCT FROM (EXCLUDED.source_id, EXCLUDED.session) \
              THEN e.attempts / 0 = 0 ELSE e.outcome IS NULL",
             $guard,
@@ -280,6 +282,7 @@ fn event_columns<'a>(events: &[&'a Event]) -> Vec<Value<'a>> {
         kept_header,
         kept_body,
         recording,
+        correlation_id,
     )
 }
 

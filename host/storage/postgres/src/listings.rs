@@ -63,7 +63,7 @@ macro_rules! columns {
          e.attempts, e.handler, e.digest, e.enqueued_at, e.at, e.kept_header IS NOT NULL, \
          (SELECT count(*) FROM sprag_history h WHERE h.event = e.hash AND h.kind = 'duplicate'), \
          (SELECT a.id FROM sprag_action a WHERE a.target = e.hash AND a.state = 'open'), \
-         (SELECT min(h.n) FROM sprag_history h WHERE h.event = e.hash)"
+         (SELECT min(h.n) FROM sprag_history h WHERE h.event = e.hash), e.correlation_id"
     };
 }
 
@@ -113,6 +113,14 @@ fn newest_first_statement(filter: &EventFilter, after: Option<&Position>, batch:
         let (at, key) = (conditions.value(*at), conditions.value(key.clone()));
         // The first part is for the index.
         conditions.text.push_str(&format!(" AND e.at <= ${at} AND (e.at < ${at} OR e.hash > ${key})"));
+    }
+    if filter.correlation_id.is_some() {
+        // The expression keeps the planner from preferring `sprag_event_outcome` to `sprag_event_correlation`.
+        conditions.add("coalesce(e.outcome, 'pending') = ANY(?::text[])", names(filter.possible_outcomes()));
+        let (text, batch) = (conditions.text.clone(), conditions.value(batch));
+        let order = format!("ORDER BY e.at DESC, e.hash LIMIT ${batch}");
+        let matches = format!("SELECT * FROM sprag_event e WHERE true{text} {order}");
+        return (format!("SELECT {} FROM ({matches}) e {order}", columns!()), conditions);
     }
     let (pending, decided): (Vec<Outcome>, Vec<Outcome>) =
         filter.possible_outcomes().into_iter().partition(|outcome| *outcome == Outcome::Pending);
@@ -310,6 +318,8 @@ mod tests {
         let (session, session_values) = newest_first_statement(&of_session, None, 101);
         let (group, group_values) = newest_first_statement(&of_group, None, 1_000);
         let (start, start_values) = newest_first_statement(&by_start, None, 101);
+        let correlated = EventFilter { correlation_id: Some("c".to_owned()), ..EventFilter::default() };
+        let (correlated, correlated_values) = newest_first_statement(&correlated, Some(&after), 101);
         let far: Vec<Value<'static>> = vec![
             Box::new(names([Outcome::Completed, Outcome::Failed])),
             Box::new(i64::MAX),
@@ -320,6 +330,7 @@ mod tests {
         for (sql, values, indexes) in [
             (all.as_str(), all_values, &["sprag_event_outcome"][..]),
             (&session, session_values, &["sprag_event_session"]),
+            (&correlated, correlated_values, &["sprag_event_correlation"]),
             (&group, group_values, &["sprag_event_outcome"]),
             (&start, start_values, &["sprag_event_outcome"]),
             (REACH, Conditions { text: String::new(), values: far }, &["sprag_event_outcome"]),

@@ -14,6 +14,8 @@ pub(super) enum AdvisoryLock {
     /// One migration of handlers' tables at a time. Version 0.3 takes [`Self::OutboxClaim`] instead; if it runs the
     /// same file concurrently, the history's primary key lets only one of the two commit.
     Migration = 0x73_70_72_61_67_00_00_04,
+    /// One host at a time builds an index in the background.
+    IndexBuild = 0x73_70_72_61_67_00_00_10,
 }
 
 impl AdvisoryLock {

@@ -5,6 +5,8 @@
 //! old hosts come back while they are replaced one by one. Tables that are too new for this binary are refused, because writing into them could
 //! lose what the newer one keeps there.
 
+pub(crate) mod correlation_index;
+
 use sprag_sql::{
     SchemaSteps,
     common::schema::{Table, tables_of},
@@ -19,7 +21,7 @@ use crate::{
 };
 
 /// The version that this binary writes.
-pub const VERSION: i32 = 7;
+pub const VERSION: i32 = 8;
 
 /// The oldest version whose binaries can go on with tables of [`VERSION`]. It stays while steps add what these can leave alone. It becomes the step's own
 /// number when one changes what is there, when a column or table must be kept up by all who write, and when messages are stored in a new form.
@@ -34,6 +36,7 @@ const STEPS: [&str; VERSION as usize] = [
     include_str!("schema_v5.sql"),
     concat!(include_str!("schema_v6.sql"), include_str!("engine/queues.sql"), include_str!("engine/routing.sql")),
     concat!(include_str!("schema_v7.sql"), include_str!("sequences.sql"), include_str!("engine/send.sql")),
+    include_str!("schema_v8.sql"),
 ];
 
 /// `sprag_schema`, which tells the version of the rest.

@@ -52,6 +52,7 @@ impl PostgresStore {
             .await?;
         if will_write {
             connections.watch_for_abandoned_transactions();
+            schema::correlation_index::ensure(&connections, auto_create).await?;
         }
         let snapshots = Snapshots::new(connections.clone(), &options);
         let (timeout, idle_limit) = (options.statement_timeout, options.idle_limit);

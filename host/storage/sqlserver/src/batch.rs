@@ -49,7 +49,8 @@ macro_rules! text {
 
 /// The columns of `event`, and as many places.
 const EVENT_COLUMNS: &str = "hash, endpoint, event_id, message_id, source_id, session_id, event_type, outcome, reason, error_kind, error_text, attempts, \
-     handler, digest, enqueued_at, noted_at, kept_session, kept_header, kept_body, recording, id_key, message_key, source_key, session_key";
+     handler, digest, enqueued_at, noted_at, kept_session, kept_header, kept_body, recording, id_key, message_key, source_key, session_key, \
+     correlation_id, correlation_key";
 /// Texts that meet the row's own in one expression are compared as those are, so that no two comparisons contend for it.
 const EVENT_ROW: &str = concat!(
     "(CAST(? AS binary(32)), ?, ?, ",
@@ -64,7 +65,9 @@ const EVENT_ROW: &str = concat!(
     text!(),
     ", ?, ?, ?, ",
     text!(),
-    ", ?, ?, ?, ?, ?, ?, ?)"
+    ", ?, ?, ?, ?, ?, ?, ?, ",
+    text!(),
+    ", ?)"
 );
 
 /// What the new outcome leaves unsaid stays.
@@ -76,7 +79,8 @@ const EVENT_CHANGES: &str = "message_id = COALESCE(v.message_id, e.message_id), 
      digest = COALESCE(v.digest, e.digest), enqueued_at = CASE WHEN v.enqueued_at = 0 THEN e.enqueued_at ELSE v.enqueued_at END, \
      noted_at = v.noted_at, kept_session = CASE WHEN v.kept_header IS NULL THEN e.kept_session ELSE v.kept_session END, \
      kept_header = COALESCE(v.kept_header, e.kept_header), kept_body = COALESCE(v.kept_body, e.kept_body), \
-     recording = COALESCE(v.recording, e.recording)";
+     recording = COALESCE(v.recording, e.recording), correlation_id = COALESCE(v.correlation_id, e.correlation_id), \
+     correlation_key = COALESCE(v.correlation_key, e.correlation_key)";
 
 const KEEP_SESSION: &str =
     "session_id = COALESCE(v.session_id, e.session_id), session_key = COALESCE(v.session_key, e.session_key)";
@@ -263,6 +267,8 @@ fn event_row(row: &Event) -> Vec<Value<'_>> {
         secondary_key(row, row.message_id.as_ref()).into(),
         secondary_key(row, row.source_id.as_ref()).into(),
         row.session.as_ref().map(|session| digest_key(session.0.as_str())).into(),
+        (&row.correlation_id).into(),
+        row.correlation_id.as_ref().map(|id| digest_key(&id.0)).into(),
     ]
 }
 

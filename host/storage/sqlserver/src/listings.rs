@@ -30,6 +30,9 @@ fn equals(script: &mut Script<'_>, column: &str, text: &str) -> String {
 fn conditions<'a>(script: &mut Script<'_>, filter: impl Iterator<Item = Condition<'a>>) -> String {
     let render = |condition| match condition {
         Condition::Equals("session", id) => format!(" AND e.session_key = {}", script.hash(digest_key(id).into())),
+        Condition::Equals("correlation_id", id) => {
+            format!(" AND e.correlation_key = {}", script.hash(digest_key(id).into()))
+        }
         Condition::Equals(column, text) => equals(script, &format!("e.{column}"), text),
         Condition::StartsWith(_, text) if text.is_empty() || text.len() > LONGEST_PREFIX => String::new(),
         Condition::StartsWith(column, text) => format!(" AND CHARINDEX({}, e.{column}) = 1", script.place(owned(text))),
@@ -49,14 +52,14 @@ fn check_prefix(name: &str, prefix: Option<&String>) -> Result<(), Error> {
 
 /// The columns that [`EVENT`] is made of. They are named wherever rows are put together: engines differ in what they make of `*` there.
 const EVENT_COLUMNS: &str = "hash, endpoint, event_id, message_id, source_id, session_id, event_type, outcome, reason, error_kind, error_text, attempts, \
-     handler, digest, enqueued_at, noted_at, kept_header";
+     handler, digest, enqueued_at, noted_at, kept_header, correlation_id";
 
 /// An event's columns.
 const EVENT: &str = "e.hash, e.endpoint, e.event_id, e.message_id, e.source_id, e.session_id, e.event_type, e.outcome, e.reason, e.error_kind, \
      e.error_text, e.attempts, e.handler, e.digest, e.enqueued_at, e.noted_at, CASE WHEN e.kept_header IS NULL THEN 0 ELSE 1 END, \
      (SELECT COUNT(*) FROM #history AS h WHERE h.event = e.hash AND h.kind = 'duplicate'), \
      (SELECT o.action_id FROM #open_action AS o WHERE o.target = e.hash), \
-     (SELECT MIN(h.n) FROM #history AS h WHERE h.event = e.hash)";
+     (SELECT MIN(h.n) FROM #history AS h WHERE h.event = e.hash), e.correlation_id";
 
 /// `= 'failed'`, for the column of the outcome.
 fn is_it(outcome: Outcome) -> String {

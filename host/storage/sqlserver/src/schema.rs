@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// The version that this binary writes.
-pub const VERSION: i32 = 5;
+pub const VERSION: i32 = 6;
 
 /// The oldest version whose binaries can go on with tables of [`VERSION`]. It stays while steps add what these can leave alone. It becomes the step's own
 /// number when one changes what is there, when a column or table must be kept up by all who write, and when messages are stored in a new form.
@@ -35,6 +35,7 @@ const STEPS: [&str; VERSION as usize] = [
     include_str!("schema_v3.sql"),
     include_str!("schema_v4.sql"),
     include_str!("schema_v5.sql"),
+    include_str!("schema_v6.sql"),
 ];
 
 /// How often a host begins again that found others making the same tables.
@@ -204,9 +205,21 @@ pub(crate) async fn prepare(connection: &mut Connection, auto_create: bool) -> R
     }
     // A version that is not there is shown by what is missing.
     match problems(connection, &names).await? {
-        problems if problems.is_empty() => Ok(()),
+        problems if problems.is_empty() => Ok(check_correlation_index(connection, &names).await?),
         problems => Err(OpenError::Schema(problems).into()),
     }
+}
+
+/// The migration does not index a large table; see `schema_v6.sql`.
+async fn check_correlation_index(connection: &mut Connection, names: &Names) -> Result<(), Fault> {
+    let find = "SELECT 1 FROM sys.indexes AS i INNER JOIN sys.tables AS t ON t.object_id = i.object_id \
+         INNER JOIN sys.schemas AS s ON s.schema_id = t.schema_id \
+         WHERE LOWER(s.name) = LOWER(?) AND LOWER(i.name) = 'event_correlation'";
+    if connection.row(Script::of(find, vec![names.schema.as_str().into()])).await?.is_none() {
+        let create = names.fill("CREATE INDEX event_correlation ON #event (correlation_key, outcome, noted_at)");
+        tracing::warn!("correlation ids are not indexed; run this, with ONLINE = ON if the edition has it: {create}");
+    }
+    Ok(())
 }
 
 const TABLE_IS_THERE: &str = "SELECT 1 FROM sys.tables AS t INNER JOIN sys.schemas AS s ON s.schema_id = t.schema_id \

@@ -41,6 +41,8 @@ pub struct EventFilter {
     pub endpoint: Option<EndpointName>,
     pub session: Option<SessionId>,
     pub event_type: Option<EventType>,
+    /// In its stored form. Every store has an index for it.
+    pub correlation_id: Option<String>,
     pub outcomes: Vec<Outcome>,
     /// Changed at this time or later.
     pub since: Option<Timestamp>,
@@ -80,6 +82,7 @@ impl EventFilter {
             self.endpoint.as_ref().map(|endpoint| Condition::Equals("endpoint", endpoint.as_str())),
             self.session.as_ref().map(|session| Condition::Equals("session", session.as_str())),
             self.event_type.as_ref().map(|event_type| Condition::Equals("event_type", event_type.as_str())),
+            self.correlation_id.as_deref().map(|id| Condition::Equals("correlation_id", id)),
             self.since.map(Condition::Since),
             self.until.map(Condition::Before),
             self.id_prefix.as_deref().map(|prefix| Condition::StartsWith("event_id", prefix)),
@@ -88,10 +91,11 @@ impl EventFilter {
     }
 
     /// The times that a page with this cursor time may have to scan, up to [`EVENTS_READ`] events per outcome. `None`:
-    /// the filter has only outcomes and times, so the index finds nothing but matches.
+    /// the filter has a correlation id, or only outcomes and times, so an index serves it.
     pub fn scan_range(&self, cursor: Option<i64>) -> Option<RangeInclusive<i64>> {
-        let is_indexed =
-            *self == Self { outcomes: self.outcomes.clone(), since: self.since, until: self.until, ..Self::default() };
+        let is_indexed = self.correlation_id.is_some()
+            || *self
+                == Self { outcomes: self.outcomes.clone(), since: self.since, until: self.until, ..Self::default() };
         let newest = self.until.map_or(i64::MAX, |until| until.0.saturating_sub(1)).min(cursor.unwrap_or(i64::MAX));
         (!is_indexed).then(|| self.since.map_or(i64::MIN, |since| since.0)..=newest)
     }
@@ -104,6 +108,7 @@ impl EventFilter {
         self.endpoint.as_ref().is_none_or(|endpoint| endpoint == name)
             && self.session.as_ref().is_none_or(|session| event.session.as_ref() == Some(session))
             && self.event_type.as_ref().is_none_or(|event_type| *event_type == event.event_type)
+            && (self.correlation_id.is_none() || self.correlation_id == event.correlation_id)
             && self.has_outcome(event.outcome)
             && self.since.is_none_or(|since| event.at >= since)
             && self.until.is_none_or(|until| event.at < until)

@@ -93,6 +93,7 @@ pub fn merge_outcome(new: OutcomeWrite, stored: &OutcomeWrite) -> OutcomeWrite {
         source_id: new.source_id.or_else(|| stored.source_id.clone()),
         session: new.session.or_else(|| stored.session.clone()),
         event_type: if new.event_type.as_str().is_empty() { stored.event_type.clone() } else { new.event_type },
+        correlation_id: new.correlation_id.or_else(|| stored.correlation_id.clone()),
         handler: new.handler.or_else(|| stored.handler.clone()),
         digest: new.digest.or(stored.digest),
         enqueued_at: if new.enqueued_at == Timestamp::default() { stored.enqueued_at } else { new.enqueued_at },

@@ -30,6 +30,7 @@ fn write(outcome: Outcome, error: Option<Failure>) -> OutcomeWrite {
         source_id: Some("m-1".into()),
         session: Some("s".into()),
         event_type: "OrderPlaced".into(),
+        correlation_id: None,
         outcome,
         guard: OutcomeGuard::Newer,
         reason: None,

@@ -37,6 +37,7 @@ async fn lost(world: &World, id: &str, ago: Duration) {
         source_id: Some(format!("m-{id}").into()),
         session: Some("s".into()),
         event_type: "Order".into(),
+        correlation_id: None,
         outcome: Outcome::Deferred,
         guard: OutcomeGuard::Newer,
         reason: Some("waits for E1".into()),

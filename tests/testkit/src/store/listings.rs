@@ -106,6 +106,30 @@ pub async fn a_search_goes_on_in_parts(store: &dyn Store) {
     }
 }
 
+pub async fn events_are_found_by_correlation_id(store: &Subject) {
+    let rows = [
+        ("a", Some("c"), Outcome::Completed),
+        ("b", Some("c "), Outcome::Completed),
+        ("c", Some("c"), Outcome::Failed),
+        ("d", None, Outcome::Deferred),
+        ("e", Some("c"), Outcome::Pending),
+        // A later outcome adds a missing id, and leaves a stored one.
+        ("d", Some("c"), Outcome::Completed),
+        ("c", None, Outcome::Skipped),
+    ];
+    for (time, (event, id, result)) in (1..).zip(rows) {
+        let correlation_id = id.map(str::to_owned);
+        write(store, only(OutcomeWrite { correlation_id, at: at(time), ..outcome(event, result) })).await;
+    }
+    let all = EventFilter { correlation_id: Some("c".to_owned()), ..EventFilter::default() };
+    let completed = EventFilter { outcomes: vec![Outcome::Completed], ..all.clone() };
+    for (filter, expected) in [(all, &["c", "d", "e", "a"][..]), (completed, &["d", "a"])] {
+        let found = walk(1, |page| store_events(store, filter.clone(), page)).await;
+        assert_eq!(found.iter().map(|row| row.outcome.event_id.as_str()).collect::<Vec<_>>(), expected);
+        assert!(found.iter().all(|row| row.outcome.correlation_id.as_deref() == Some("c")));
+    }
+}
+
 /// Each member of the filter narrows; together they narrow further.
 pub async fn events_are_filtered(store: &Subject) {
     let put = |endpoint: &'static str, entry: OutcomeWrite| async move {

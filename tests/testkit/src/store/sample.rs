@@ -147,6 +147,7 @@ pub fn outcome(event: &str, outcome: Outcome) -> OutcomeWrite {
         source_id: Some(event.into()),
         session: Some("customer-1".into()),
         event_type: "order-placed".into(),
+        correlation_id: None,
         outcome,
         guard: OutcomeGuard::Newer,
         reason: None,

@@ -294,6 +294,7 @@ pub async fn a_resubmission_writes_over_a_final_outcome(store: &Subject) {
 /// `OutcomeWrite`: what is none, empty or zero leaves what is stored; the end itself is always written.
 pub async fn what_an_outcome_does_not_say_stays(store: &Subject) {
     let first = OutcomeWrite {
+        correlation_id: Some("order-1".into()),
         message_id: Some("own".into()),
         source_id: Some("source".into()),
         reason: Some("why".into()),
@@ -306,6 +307,7 @@ pub async fn what_an_outcome_does_not_say_stays(store: &Subject) {
         source_id: None,
         session: None,
         event_type: "".into(),
+        correlation_id: None,
         outcome: Outcome::Skipped,
         guard: OutcomeGuard::Newer,
         reason: None,

@@ -5,7 +5,7 @@ use sprag_api::{
     AuditFilter, EventFilter, HandlerFilter, InboxFilter, OutboxFilter, Page, PeekFilter, PlaceFilter, Scope,
     SessionFilter,
     view::{
-        AuditLine, BlockedSessions, DeadLetter, Endpoint, Event, EventDetail, Group, Handler, Health, InboxLine,
+        AuditLine, BlockedSessions, DeadLetter, Endpoint, Event, EventDetail, Flow, Group, Handler, Health, InboxLine,
         Listing, OutboxLine, Overview, ParkedMessage, PeekedMessage, ScheduledMessage, SessionLine,
     },
 };
@@ -22,6 +22,8 @@ pub(super) fn routes() -> Vec<Route> {
             .doc("listEvents", "List events, most recently changed first"),
         route(Method::GET, "/events/{id}", Role::Reader, event)
             .doc("getEvent", "Get an event with its history and message"),
+        route(Method::GET, "/events/{id}/flow", Role::Reader, flow)
+            .doc("getFlow", "Get the tree of messages that an event belongs to"),
         route(Method::GET, "/groups", Role::Reader, groups).doc("listGroups", "List failures grouped by cause"),
         route(Method::GET, "/sessions", Role::Reader, sessions)
             .doc("listSessions", "List sessions that are blocked or have messages"),
@@ -81,6 +83,11 @@ async fn event(context: Context, Named(id): Named<String>, Asked(which): Asked<S
         events.retain(|other| context.access.sees(Some(&other.endpoint)));
     }
     Ok(Json(event))
+}
+
+async fn flow(context: Context, Named(id): Named<String>, Asked(which): Asked<Scope>) -> Answer<Flow> {
+    let endpoint = context.access.only(which.endpoint)?;
+    Ok(Json(context.operations.flow(&id, endpoint.as_ref(), context.access.endpoint.as_ref()).await?))
 }
 
 async fn blocked_sessions(context: Context) -> Answer<Listing<BlockedSessions>> {

@@ -168,7 +168,10 @@ const TO_VERSION_5: &str = "DO $$ DECLARE object text; BEGIN FOR object IN \
 async fn migrates_with_its_data(version: i32, downgrade: &str) {
     let (store, database) = crate::support::fresh().await;
     let migrate = async {
-        let downgrade = format!("{TO_VERSION_5}; {downgrade}; UPDATE sprag_schema SET version = {version}");
+        let downgrade = format!(
+            "ALTER TABLE sprag_event DROP correlation_id; {TO_VERSION_5}; {downgrade}; \
+             UPDATE sprag_schema SET version = {version}"
+        );
         database.client().await.batch_execute(&downgrade).await.expect("the schema is downgraded");
         assert!(matches!(refused(strict(&database)).await, OpenError::Older { found, .. } if found == version));
         let host = engine::open(options(database.url())).await;
@@ -189,6 +192,22 @@ async fn version_4_is_migrated_with_its_data() {
 #[tokio::test]
 async fn version_5_is_migrated_with_its_data() {
     migrates_with_its_data(5, "").await;
+}
+
+/// A host that stopped during the build leaves an invalid index, and a large table has none after its migration.
+#[tokio::test]
+async fn a_missing_or_invalid_correlation_index_is_built_in_the_background() {
+    let database = sprag_testkit::databases::migrated_database().await;
+    let client = database.client().await;
+    let valid = "SELECT 1 FROM pg_index WHERE indexrelid = to_regclass('sprag_event_correlation') AND indisvalid";
+    let rows = "INSERT INTO sprag_event (hash, endpoint, event_id, event_type, attempts, enqueued_at, at) \
+        SELECT sha256(n::text::bytea), 'e', n::text, 't', 0, 0, 0 FROM generate_series(1, 2) n";
+    client.batch_execute(&format!("{rows}; DROP INDEX sprag_event_correlation")).await.unwrap();
+    let failing = "CREATE UNIQUE INDEX CONCURRENTLY sprag_event_correlation ON sprag_event (at)";
+    client.batch_execute(failing).await.unwrap_err();
+    PostgresStore::open(strict(&database)).await.unwrap();
+    let _store = PostgresStore::open(options(database.url())).await.unwrap();
+    sprag_testkit::wait::until("the index is valid", async || client.execute(valid, &[]).await.unwrap() == 1).await;
 }
 
 /// Release 0.2.0 created `sprag_send` in step 6.

@@ -137,6 +137,7 @@ pub struct Event {
     pub source_id: Option<Text<MessageId>>,
     pub session: Option<Text<SessionId>>,
     pub event_type: Text<EventType>,
+    pub correlation_id: Option<Text<String>>,
     /// None: it is pending.
     pub outcome: Option<&'static str>,
     pub reason: Option<Text<String>>,
@@ -237,6 +238,7 @@ impl Event {
             source_id: outcome.source_id.map(Text),
             session: outcome.session.map(Text),
             event_type: Text(outcome.event_type),
+            correlation_id: outcome.correlation_id.map(Text),
             outcome: Some(outcome.outcome).filter(|it| *it != Outcome::Pending).map(Outcome::name),
             reason: outcome.reason.map(Text),
             error_kind,

@@ -56,6 +56,7 @@ fn read_event(row: &Row) -> Result<EventRow, Fault> {
         source_id: optional_text(row, 4)?.map(Into::into),
         session: optional_text(row, 5)?.map(Into::into),
         event_type: text(row, 6)?.into(),
+        correlation_id: optional_text(row, 20)?,
         outcome: optional_outcome(row, 7)?.unwrap_or(Outcome::Pending),
         guard: OutcomeGuard::default(),
         reason: optional_text(row, 8)?,

@@ -212,7 +212,8 @@ async fn a_newer_schema_is_refused_unless_it_only_has_more() {
 }
 
 const TO_VERSION_4: &str = "DROP TABLE sprag.fence; ALTER TABLE sprag.state DROP expires_at; \
-    ALTER TABLE sprag.event DROP recording; UPDATE sprag.schema_version SET version = 4";
+    ALTER TABLE sprag.event DROP recording, DROP correlation_id, DROP correlation_key; \
+    UPDATE sprag.schema_version SET version = 4";
 
 #[tokio::test]
 async fn version_4_is_migrated_with_its_data() {

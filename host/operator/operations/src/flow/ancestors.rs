@@ -1,0 +1,70 @@
+//! Follows an event's causes up to the root of its flow.
+
+use sprag_api::Result;
+use sprag_core::{identity::outgoing_id, ids::MessageId};
+
+use super::{Builder, Tracked};
+
+/// A recurring timer makes a chain without end.
+const MAX_ANCESTORS: usize = 100;
+
+impl Builder<'_> {
+    /// The event's ancestors, starting with the root, and then the event.
+    pub(super) async fn ancestors(&mut self, event: Tracked) -> Result<Vec<Tracked>> {
+        let mut path = vec![event];
+        while let Some(child) = path.last()
+            && let Some(cause) = child.cause()
+        {
+            if path.len() > MAX_ANCESTORS {
+                self.note(format!(
+                    "The flow starts {MAX_ANCESTORS} steps before the event. Open the flow of its first event to go \
+                     further back."
+                ));
+                break;
+            }
+            let mut candidates = self.find(cause.as_str()).await?;
+            let is_known = !candidates.is_empty();
+            // Leaving out the path ends a cycle of reused ids.
+            candidates.retain(|candidate| path.iter().all(|known| known.key() != candidate.key()));
+            let is_ambiguous = candidates.len() > 1;
+            if let Some(parent) = choose_sender(candidates, child, cause) {
+                path.push(parent);
+                continue;
+            }
+            if self.only.is_none() && (is_ambiguous || !is_known) {
+                let why = if is_known { "has several events" } else { "was purged or handled by another system" };
+                self.note(format!("The flow starts earlier, with message {:?}, which {why}.", cause.as_str()));
+            }
+            break;
+        }
+        path.reverse();
+        Ok(path)
+    }
+}
+
+/// Which of the cause's events sent the child's message. A message to a topic has an event at each subscription.
+fn choose_sender(mut candidates: Vec<Tracked>, child: &Tracked, cause: &MessageId) -> Option<Tracked> {
+    let lists =
+        |event: &Tracked| event.listed().filter_map(|(_, it)| it.message_id.as_ref()).any(|id| child.has_id(id));
+    if let Some(index) = candidates.iter().position(|event| lists(event) || has_generated(event, child)) {
+        return Some(candidates.swap_remove(index));
+    }
+    if child.has_id(cause) {
+        return None;
+    }
+    if candidates.iter().any(|event| event.unlisted() > 0) {
+        candidates.retain(|event| event.unlisted() > 0);
+    }
+    candidates.pop().filter(|_| candidates.is_empty())
+}
+
+/// Whether the child has the default id of a message that the event's history counts but does not list.
+fn has_generated(event: &Tracked, child: &Tracked) -> bool {
+    let Some(source) = &event.row.outcome.source_id else { return false };
+    event.history.iter().any(|line| {
+        let (Some(handler), Some(published)) = (&line.handler, &line.published) else { return false };
+        let listed = u32::try_from(published.first.len()).unwrap_or(u32::MAX);
+        let id_of = |ordinal| outgoing_id(&event.row.endpoint, source.as_str(), handler.as_str(), ordinal);
+        (listed..published.count).any(|ordinal| child.has_id(&id_of(ordinal)))
+    })
+}
