@@ -51,6 +51,8 @@ pub struct Event {
     pub outcome: Outcome,
     pub reason: Option<String>,
     pub error: Option<Failure>,
+    /// The error's text in one line.
+    pub error_summary: Option<String>,
     pub attempts: u32,
     pub handler: Option<HandlerName>,
     pub digest: Option<String>,
@@ -259,7 +261,7 @@ pub struct Group {
     pub endpoint: EndpointName,
     pub event_type: EventType,
     pub kind: String,
-    /// The first line of the error, with numbers and ids replaced by `#`.
+    /// The first line of the error, or its summary if that line names no cause. Numbers and ids are replaced by `#`.
     pub first_line: String,
     pub count: u64,
     pub oldest_at: Time,
@@ -343,6 +345,8 @@ pub struct DeadLetter {
     pub session: Option<SessionId>,
     pub reason: Option<String>,
     pub description: Option<String>,
+    /// The description in one line.
+    pub description_summary: Option<String>,
     pub delivery_count: u32,
     pub enqueued_at: Time,
     pub dead_at: Option<Time>,
@@ -559,6 +563,8 @@ pub struct LiveEvent {
     pub attempt: u32,
     pub took_ms: Option<u64>,
     pub error: Option<Failure>,
+    /// The error's text in one line.
+    pub error_summary: Option<String>,
     /// Depending on `kind`: the reason, the type of block, the handler version or the number of missed notifications.
     pub text: Option<String>,
     pub retry_in_ms: Option<u64>,

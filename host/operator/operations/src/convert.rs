@@ -43,6 +43,7 @@ pub(super) fn event(row: query::EventRow) -> view::Event {
         correlation_id: outcome.correlation_id,
         outcome: outcome.outcome,
         reason: outcome.reason,
+        error_summary: outcome.error.as_ref().map(sprag_core::outcome::Failure::summary),
         error: outcome.error,
         attempts: outcome.attempts,
         handler: outcome.handler,

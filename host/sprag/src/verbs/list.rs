@@ -74,7 +74,7 @@ fn state_cell(state: &str) -> Cell {
 
 pub(super) fn why(event: &Event) -> Cell {
     match (&event.error, &event.reason) {
-        (Some(error), _) => cell(format!("{}: {}", error.kind, error.text)),
+        (Some(error), _) => cell(format!("{}: {}", error.kind, error.summary())),
         (None, reason) => Cell::from(reason.as_ref()),
     }
 }
@@ -197,8 +197,8 @@ fn show(id: &str, scope: &Scope, plain: &PlainArgs) -> Outcome {
         ("VERSION", |line| Cell::from(line.digest.as_deref().map(|digest| short(Some(digest))))),
         ("BY", |line| optional_id_cell(line.by.as_ref())),
         ("REASON", |line| match (&line.error, &line.reason) {
-            (Some(error), Some(reason)) => cell(format!("{reason}; {}: {}", error.kind, error.text)),
-            (Some(error), None) => cell(format!("{}: {}", error.kind, error.text)),
+            (Some(error), Some(reason)) => cell(format!("{reason}; {}: {}", error.kind, error.summary())),
+            (Some(error), None) => cell(format!("{}: {}", error.kind, error.summary())),
             (None, reason) => Cell::from(reason.as_ref()),
         }),
     ];
@@ -398,7 +398,7 @@ pub(crate) fn dead_letters(command: DeadLettersVerb) -> Outcome {
         ("SESSION", |letter| optional_id_cell(letter.session.as_ref())),
         ("TYPE", |letter| id_cell(&letter.event_type)),
         ("REASON", |letter| Cell::from(letter.reason.as_ref())),
-        ("DESCRIPTION", |letter| Cell::from(letter.description.as_ref())),
+        ("DESCRIPTION", |letter| Cell::from(letter.description_summary.as_ref().or(letter.description.as_ref()))),
     ];
     list_page(&args, "dead-letters", "no dead letters", columns)
 }

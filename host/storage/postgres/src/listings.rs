@@ -177,12 +177,11 @@ pub(crate) async fn alike(
     filter: &EventFilter,
     outcomes: &[Outcome],
 ) -> Result<Vec<Row>, Fault> {
-    // Alike as far as SQL can tell; what is left is put together by the caller. Where the whole text is asked about, it must be whole.
-    let what = if filter.error_text.is_some() { "e.error_text" } else { "split_part(e.error_text, E'\\n', 1)" };
+    // Merges equal texts only. The caller forms the groups, which can depend on any line of an error.
     let mut conditions = Conditions::of(filter.conditions());
     conditions.add("e.outcome = ANY(?::text[])", names(outcomes.iter().copied()));
     let sql = format!(
-        "SELECT e.endpoint, e.event_type, e.error_kind, coalesce({what}, ''), count(*), min(e.at), max(e.at), e.digest \
+        "SELECT e.endpoint, e.event_type, e.error_kind, coalesce(e.error_text, ''), count(*), min(e.at), max(e.at), e.digest \
          FROM sprag_event e WHERE (e.error_kind IS NOT NULL OR e.outcome = 'unsupported'){} GROUP BY 1, 2, 3, 4, e.digest",
         conditions.text
     );

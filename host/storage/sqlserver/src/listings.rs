@@ -153,7 +153,7 @@ pub(crate) const RECORDING: &str = "SELECT recording FROM #event WHERE hash = CA
 pub(crate) const ORIGINAL: &str = "SELECT original_session, original_header, original_body FROM #event \
      WHERE hash = CAST(? AS binary(32)) AND original_header IS NOT NULL";
 
-/// Failures that are alike as far as SQL can tell; what is left is put together by who asks. Where the whole text is asked about, it is whole.
+/// Merges failures with equal texts. The caller forms the groups, which can depend on any line of an error.
 pub(crate) async fn alike(
     connection: &mut Connection,
     filter: &EventFilter,
@@ -162,15 +162,10 @@ pub(crate) async fn alike(
     check_prefix("an event id", filter.id_prefix.as_ref())?;
     let mut script = Script::default();
     let conditions = conditions(&mut script, filter.conditions());
-    let what = if filter.error_text.is_some() {
-        "COALESCE(e.error_text, '')"
-    } else {
-        "CASE WHEN CHARINDEX(NCHAR(10), e.error_text) > 0 THEN LEFT(e.error_text, CHARINDEX(NCHAR(10), e.error_text) - 1) ELSE COALESCE(e.error_text, '') END"
-    };
     let outcomes = outcomes.iter().map(|outcome| format!("'{}'", outcome.name())).collect::<Vec<_>>().join(", ");
     let sql = format!(
         "SELECT g.endpoint, g.event_type, g.kind, g.line, COUNT(*), MIN(g.noted_at), MAX(g.noted_at), g.digest FROM \
-         (SELECT e.endpoint, e.event_type, e.error_kind AS kind, {what} AS line, e.noted_at, e.digest FROM #event AS e \
+         (SELECT e.endpoint, e.event_type, e.error_kind AS kind, COALESCE(e.error_text, '') AS line, e.noted_at, e.digest FROM #event AS e \
          WHERE e.outcome IN ({outcomes}) AND (e.error_kind IS NOT NULL OR e.outcome = 'unsupported'){conditions}) AS g GROUP BY g.endpoint, DATALENGTH(g.endpoint), g.event_type, DATALENGTH(g.event_type), \
          g.kind, DATALENGTH(g.kind), g.line, DATALENGTH(g.line), g.digest"
     );

@@ -346,6 +346,21 @@ pub async fn failure_groups_count_alike_failures(store: &Subject) {
 
 /// What differs from one failure to the next makes no group of its own, and a group can be asked for in parts.
 pub async fn numbers_and_ids_make_no_group(store: &Subject) {
+    // The first lines are equal, so a store that reads no further has one group.
+    for (n, (field, input)) in [("email", "a"), ("email", "b"), ("total", "a")].into_iter().enumerate() {
+        let text =
+            format!("ZodError: [\n  {{\"code\": \"custom\", \"path\": [\"{field}\"], \"message\": \"{input}\"}}\n]");
+        write(store, only(OutcomeWrite { at: at(n as u64), ..failed(&format!("z-{n}"), "exception", &text) })).await;
+    }
+    let groups = store.failure_groups(&EventFilter::default()).await.expect("groups are listed");
+    let seen: Vec<_> = groups.iter().map(|group| (group.first_line.as_str(), group.count)).collect();
+    assert_eq!(seen, [("ZodError: total: custom", 1), ("ZodError: email: custom", 2)]);
+    let of_email = EventFilter { group: Some(groups[1].key.clone()), ..EventFilter::default() };
+    assert_eq!(names(&events(store, of_email).await), ["z-0", "z-1"]);
+    for n in 0..3 {
+        write(store, only(OutcomeWrite { attempts: 2, ..outcome(&format!("z-{n}"), Outcome::Completed) })).await;
+    }
+
     for (n, (text, session)) in [
         ("order 17 is not there", "a"),
         ("order 4711 is not there", "b"),

@@ -45,6 +45,8 @@ pub(super) fn routes() -> Vec<Route> {
             "Read queued messages without receiving them; `after=0:NUMBER` starts at that sequence number",
         ),
         route(Method::GET, "/overview", Role::Reader, overview).doc("getOverview", "Get statistics for the last hour"),
+        route(Method::GET, "/map", Role::Reader, message_map)
+            .doc("getMap", "Get the entities and endpoints, with the message types between them"),
         route(Method::GET, "/health", Role::Reader, health).doc("getHealth", "Get the results of the health checks"),
         route(Method::GET, "/me", Role::Reader, me).doc("getMe", "Get the caller's name and role"),
     ]
@@ -115,6 +117,11 @@ async fn peek(context: Context, query: ListQuery<PeekFilter>) -> Answer<Listing<
 async fn overview(context: Context, Asked(asked): Asked<Scope>) -> Answer<Overview> {
     let endpoint = context.access.only(asked.endpoint)?;
     Ok(Json(context.operations.overview(endpoint.as_ref()).await?))
+}
+
+async fn message_map(context: Context, Asked(asked): Asked<Scope>) -> Answer<sprag_api::MessageMap> {
+    let endpoint = context.access.only(asked.endpoint)?;
+    Ok(Json(context.operations.message_map(endpoint.as_ref()).await?))
 }
 
 async fn health(context: Context) -> Answer<Health> {
