@@ -155,3 +155,15 @@ fn problems_name_their_line_in_the_output_and_in_junit() {
     let parsed = Command::new("python3").args(["-c", script]).current_dir(place.path()).output().unwrap();
     assert_eq!(String::from_utf8_lossy(&parsed.stdout), "10 10 13 True\n", "{parsed:?}");
 }
+
+#[test]
+fn a_rate_follows_virtual_time_with_duplicates_and_crashes() {
+    let config = CONFIG.replace("[handler.h]", "rate = \"2/m\"\n[handler.h]");
+    let completed = |id: u32| format!("expect.events = [{{ id = 'step-{id}', outcome = 'completed' }}]\n");
+    let publishes = step("then = 'done'");
+    let scenario = format!("{publishes}{}{publishes}advance = '29999ms'\n", completed(1));
+    let (early, _place) = run(&config, &[format!("{scenario}{}", completed(2))]);
+    assert_fails(&early, "step-2");
+    let (ended, _place) = run(&config, &[format!("{scenario}[[step]]\nadvance = '1ms'\n{}", completed(2))]);
+    assert!(ended.done().stdout.ends_with("1 passed, 0 failed\n"));
+}

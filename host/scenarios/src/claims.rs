@@ -156,6 +156,10 @@ impl Claim for ProbedClaim {
         Ok(())
     }
 
+    fn can_delay(&self) -> bool {
+        self.inner.can_delay()
+    }
+
     async fn release(&self, delay: Duration) -> Result<(), Error> {
         let mut release = self.release.lock();
         release.delay = release.delay.max(delay);

@@ -11,7 +11,7 @@ use sprag_core::{
 use sprag_engine::{Claim, Engine};
 use sprag_runtime::Registry;
 use sprag_store::prelude::*;
-use sprag_worker::{Keep, Left, Stop, Worker, WorkerConfig, signal::Signals};
+use sprag_worker::{Keep, Left, Stop, Worker, WorkerConfig, limits::Limiter, signal::Signals};
 use tokio::{
     sync::{mpsc, oneshot, watch},
     task::JoinSet,
@@ -89,12 +89,15 @@ impl<'a> Simulator<'a> {
     /// Aborts the worker wherever it is, and starts another on the same engine and flight recorder.
     async fn restart(&mut self) -> Result<(), Problem> {
         self.worker.shutdown().await;
-        self.endpoints.clear();
+        // Limits carry on, so that a crash does not change when later messages run.
+        let limiters: Vec<_> = self.endpoints.drain(..).map(|endpoint| endpoint.config.limiter).collect();
+        let mut limiters = limiters.into_iter();
         let mut endpoints = self.project.endpoints(&self.broker).await.map_err(Problem::error)?;
         for config in &mut endpoints {
             let (offers, receiver) = mpsc::unbounded_channel();
             let engine = Arc::clone(&config.engine);
             config.engine = Arc::new(GatedEngine { inner: Arc::clone(&engine), offers: receiver.into() });
+            config.limiter = limiters.next().unwrap_or_else(|| config.limiter.as_deref().map(Limiter::for_scenario));
             // A saturated endpoint makes its sessions take turns in real time.
             config.concurrency = config.concurrency.max(4);
             self.endpoints.push(Endpoint {

@@ -34,6 +34,10 @@ pub(crate) struct Reservation<'a> {
 }
 
 impl<'a> Reservation<'a> {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.fetched.is_none() && self.parked.is_none()
+    }
+
     /// Returns the share of the previous fetch, and waits until the next one fits or the host stops.
     pub(crate) async fn wait(
         &mut self,

@@ -13,7 +13,7 @@ use sprag_store::{Store, inbox::Inbox};
 use sprag_transport::Transport;
 use tokio::sync::{Semaphore, watch};
 
-use crate::{intake::Intake, unreadable::Unreadable};
+use crate::{intake::Intake, limits::Limiter, unreadable::Unreadable};
 
 /// A store or an inbox under the name that configuration has for the place. Two of one name are one: endpoints that have it in common share its rows.
 pub struct Named<T: ?Sized> {
@@ -75,6 +75,8 @@ pub struct EndpointConfig {
     pub inbox_at: Named<dyn Inbox>,
     /// Sessions, or messages of an entity without sessions, side by side.
     pub concurrency: usize,
+    /// `None` for an endpoint without rate or per-key limits.
+    pub limiter: Option<Arc<Limiter>>,
     /// The most messages of one session that are fetched and committed together.
     pub max_batch: usize,
     /// None: the inbox is off.

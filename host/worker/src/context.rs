@@ -12,7 +12,7 @@ use sprag_core::{
 use sprag_engine::{Claim, CommitError, Committed, Decided};
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::{endpoint::Endpoint, intake::Pass, trace::Ending};
+use crate::{endpoint::Endpoint, intake::Pass, limits::Permit, trace::Ending};
 
 #[derive(Clone, Copy)]
 pub(crate) struct ClaimContext<'a> {
@@ -20,6 +20,8 @@ pub(crate) struct ClaimContext<'a> {
     pub(crate) claim: &'a dyn Claim,
     pub(crate) pass: &'a Pass,
     pub(crate) slot: &'a Mutex<Option<OwnedSemaphorePermit>>,
+    /// What the endpoint's limits last granted to the claim.
+    pub(crate) permit: &'a Mutex<Option<Permit>>,
 }
 
 impl ClaimContext<'_> {
@@ -29,6 +31,18 @@ impl ClaimContext<'_> {
         if self.claim.session().is_none() && self.endpoint.config.concurrency > 1 {
             self.slot.lock().take();
         }
+    }
+
+    /// Whether the endpoint's limits let the message run now.
+    pub(crate) async fn try_admit(&self, arrival: &Arrival) -> bool {
+        let config = &self.endpoint.config;
+        let Some(limiter) = &config.limiter else { return true };
+        let (subject, previous) = (self.endpoint.subject(arrival), self.permit.lock().take());
+        let Some(permit) = Box::pin(limiter.try_admit(arrival, &config.formats, &subject, previous)).await else {
+            return false;
+        };
+        *self.permit.lock() = Some(permit);
+        true
     }
 
     pub(crate) async fn commit_one(
@@ -84,6 +98,8 @@ pub(crate) enum Step {
     Postponed,
     /// Parked messages come first; then it has to be processed again.
     Drain,
+    /// A limit holds it back. It has to be processed again once the limit allows.
+    Limited,
     /// Undecided. It is redelivered after the delay.
     PutBack {
         counted: bool,

@@ -26,6 +26,8 @@ pub(crate) async fn serve(endpoint: Arc<Endpoint>) {
     let slots = Arc::new(Semaphore::new(config.concurrency));
     let slot = async || Arc::clone(&slots).acquire_owned().await.expect("the semaphore is never closed");
     let mut tasks = JoinSet::new();
+    // It outlasts the stop signal, because running handlers need their leases renewed.
+    let maintenance: JoinSet<()> = config.limiter.iter().map(|limiter| Arc::clone(limiter).maintain()).collect();
     let mut changes = endpoint.handlers.changes();
     let mut backoff = Backoff::new(config.back_off, MAX_BACKOFF);
     let mut has_served = false;
@@ -89,6 +91,10 @@ pub(crate) async fn serve(endpoint: Arc<Endpoint>) {
     config.engine.suspend().await;
     while let Some(ended) = tasks.join_next().await {
         report(ended);
+    }
+    drop(maintenance);
+    if let Some(limiter) = &config.limiter {
+        limiter.close().await;
     }
 }
 

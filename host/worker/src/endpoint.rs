@@ -67,7 +67,8 @@ pub(crate) struct Endpoint {
     /// How many messages the next fetch asks for. It adapts to their size, their run time and conflicts.
     pub(crate) fetch_limit: AtomicUsize,
     pub(crate) budget: crate::budget::Budget,
-    /// Keeps messages without sessions within `concurrency`, although some are received ahead.
+    /// Keeps claims within `concurrency` although they can give up their slots: messages without sessions, to let the
+    /// next be received ahead, and any claim that waits for a limit.
     pub(crate) turns: Semaphore,
     pub(crate) traced: TracedEndpoint,
     pub(crate) stop: Stop,

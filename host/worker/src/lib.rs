@@ -17,6 +17,7 @@ pub mod handlers;
 mod identify;
 pub mod intake;
 mod lease;
+pub mod limits;
 mod nimbus;
 mod observer;
 mod outgoing;

@@ -8,12 +8,16 @@ use std::{
 use sprag_core::{
     action::{Action, ActionKind},
     ids::SessionId,
+    limits::header_size,
     machine::{self, Arrival},
     message::{Delivery, Origin},
     session_state::SessionState,
 };
 use sprag_engine::{Claim, Error, Parked};
-use tokio::{sync::OwnedSemaphorePermit, time::Instant};
+use tokio::{
+    sync::{OwnedSemaphorePermit, SemaphorePermit},
+    time::{Instant, timeout},
+};
 use tracing::{debug, error, warn};
 
 use crate::{
@@ -23,6 +27,7 @@ use crate::{
     endpoint::{Endpoint, Fault},
     facts,
     intake::Pass,
+    limits::Placement,
     nimbus, observer, repair,
     signal::Counters,
     trace::{self, Ending},
@@ -36,6 +41,8 @@ const EMPTY_WAIT: Duration = Duration::from_secs(5);
 const BUSY_DELAY: Duration = Duration::from_secs(1);
 /// How long a session keeps its slot while the endpoint has no free one.
 const TURN: Duration = Duration::from_secs(2);
+/// The longest that a message keeps its claim while it waits for a limit. Operators' commands may need the lock.
+const LINE_WAIT: Duration = Duration::from_secs(20);
 /// How often a drain checks whether an operator wants to skip some of it.
 const SKIP_CHECK: Duration = Duration::from_millis(100);
 /// An older skip does not pause a drain: its control message may be lost.
@@ -58,10 +65,12 @@ pub(crate) async fn hold(
     slot: OwnedSemaphorePermit,
 ) {
     let renewed = endpoint.renewals.add(&claim);
-    let slot = Some(slot).into();
-    let context = ClaimContext { endpoint: &endpoint, claim: &*claim, pass: &pass, slot: &slot };
-    let mut holder = Holder { context, live: Live::default(), since: Instant::now(), memory: Reservation::default() };
+    let (slot, permit) = (Some(slot).into(), Default::default());
+    let context = ClaimContext { endpoint: &endpoint, claim: &*claim, pass: &pass, slot: &slot, permit: &permit };
+    let (live, memory) = Default::default();
+    let mut holder = Holder { context, live, since: Instant::now(), memory, turn: None, held_memory: None };
     let delay = holder.serve(message).await.err().unwrap_or_default();
+    holder.yield_turn();
     drop(renewed);
     // An immediate release only waits for the broker, so the next claim can start meanwhile.
     context.slot.lock().take_if(|_| delay.is_zero());
@@ -86,6 +95,10 @@ struct Holder<'a> {
     live: Live,
     since: Instant,
     memory: Reservation<'a>,
+    /// From [`Endpoint::turns`].
+    turn: Option<SemaphorePermit<'a>>,
+    /// For a message that waits for a limit in memory, because its engine cannot delay it.
+    held_memory: Option<SemaphorePermit<'a>>,
 }
 
 impl Holder<'_> {
@@ -96,7 +109,7 @@ impl Holder<'_> {
                 message = Ok(self.fetch(1).await?.into_iter().map(|it| it.delivery).collect());
             }
             for delivery in message.map_err(|error| self.lost(&error))? {
-                let _turn = endpoint.turns.acquire().await;
+                self.turn = endpoint.turns.acquire().await.ok();
                 if !self.may_continue() {
                     self.put_back(&delivery, false, None).await;
                     continue;
@@ -105,6 +118,9 @@ impl Holder<'_> {
             }
             return Ok(());
         };
+        if endpoint.config.limiter.is_some() {
+            self.turn = endpoint.turns.acquire().await.ok();
+        }
         let stored = claim.state().await.map_err(|error| self.lost(&error))?;
         self.live.state = match SessionState::from_bytes(stored.as_deref()) {
             Ok(state) => state,
@@ -130,6 +146,9 @@ impl Holder<'_> {
 
     async fn reserve(&mut self, origin: Origin) -> Flow {
         let Endpoint { config, budget, stop, .. } = self.context.endpoint;
+        if config.limiter.is_some() {
+            self.context.permit.lock().take_if(|permit| permit.is_spent());
+        }
         self.memory.wait(budget, config, self.context.claim, origin, stop).await.map_err(|error| self.lost(&error))
     }
 
@@ -149,7 +168,9 @@ impl Holder<'_> {
     fn decode(&self, delivery: Delivery) -> Incoming {
         let Endpoint { config, rules, .. } = self.context.endpoint;
         let arrival = Arrival::read(&config.source, &delivery, &rules.seal, &config.formats);
-        Incoming { delivery, arrival: nimbus::trust_source_id(config, arrival), is_reported: false.into() }
+        let subject = || self.context.endpoint.subject(&arrival);
+        let is_reported = config.limiter.as_ref().is_some_and(|limiter| limiter.was_deferred(&subject(), &arrival));
+        Incoming { delivery, arrival: nimbus::trust_source_id(config, arrival), is_reported: is_reported.into() }
     }
 
     /// Settles the fetched messages in order. Returns false if a batch had to be repeated.
@@ -235,6 +256,13 @@ impl Holder<'_> {
                     Ok(()) => None,
                     Err(delay) => break (false, Err(delay)),
                 },
+                Step::Limited => match Box::pin(self.wait_for_limit(incoming)).await {
+                    Ok(()) => None,
+                    // Putting the message back would offer it again at once.
+                    Err(delay) if self.session().is_none() => return Err(delay),
+                    Err(delay) if is_parked => break (false, self.save_drain().await.and(Err(delay))),
+                    Err(delay) => break (false, Err(delay)),
+                },
                 Step::TooLarge(why) => Some(why),
                 Step::Repeat => None,
             };
@@ -244,12 +272,59 @@ impl Holder<'_> {
         result
     }
 
+    /// Waits without a slot until the message should be processed again, or returns the delay to release it with.
+    async fn wait_for_limit(&mut self, Incoming { delivery, arrival, .. }: &Incoming) -> Flow {
+        let ClaimContext { endpoint, claim, pass, slot, permit } = self.context;
+        let Endpoint { config, turns, stop, .. } = endpoint;
+        let Some(limiter) = &config.limiter else { return Ok(()) };
+        self.yield_turn();
+        // Other keys would have to wait for a circuit's probe, or for a share of the memory budget.
+        let may_keep_claim = !pass.is_probe() && self.memory.is_empty();
+        let placement = limiter.enqueue(arrival, &config.formats, endpoint.subject(arrival), may_keep_claim);
+        let gives_up_slot = match placement {
+            Placement::Deferred(delay) if claim.can_delay() => return Err(delay),
+            Placement::Deferred(_) => {
+                let size = delivery.message.body.len() + header_size(&delivery.message);
+                self.held_memory = self.held_memory.take().or_else(|| limiter.reserve_memory(size));
+                self.held_memory.is_some()
+            }
+            Placement::InLine(_) => true,
+        };
+        slot.lock().take_if(|_| gives_up_slot);
+        let wait = async {
+            match placement {
+                Placement::InLine(place) => {
+                    let (granted, turn) = timeout(LINE_WAIT, place.wait(turns.acquire())).await.ok()?;
+                    *permit.lock() = Some(granted);
+                    turn.ok()
+                }
+                Placement::Deferred(delay) => {
+                    claim.hold(delay).await;
+                    turns.acquire().await.ok()
+                }
+            }
+        };
+        self.turn = tokio::select! {
+            biased;
+            () = stop.wait() => None,
+            () = config.intake.left(pass) => None,
+            turn = wait => turn,
+        };
+        if self.turn.is_some() { Ok(()) } else { Err(Duration::ZERO) }
+    }
+
+    fn yield_turn(&mut self) {
+        self.turn = None;
+        self.context.permit.lock().take();
+    }
+
     /// Without a session the lock is held for the delay, because the source would offer the message again at once.
     /// Returns the delay that is left for the claim's release.
     async fn hold_lock(&self, delay: Duration) -> Duration {
         if self.context.claim.session().is_some() {
             return delay;
         }
+        self.context.permit.lock().take();
         tokio::select! {
             () = self.context.claim.hold(delay) => {}
             () = self.context.endpoint.stop.wait() => {}
@@ -281,11 +356,7 @@ impl Holder<'_> {
         loop {
             self.reserve(Origin::Parked).await?;
             if !self.may_continue() || !has_waited && turn.is_some_and(|turn| self.must_yield(since, turn)) {
-                // A count of zero would end the drain before it has seen that nothing is left.
-                if self.live.changed && self.live.state.parked > 0 {
-                    let saved = claim.set_state(self.live.state.to_bytes().map(Into::into)).await;
-                    saved.map_err(|error| self.lost(&error))?;
-                }
+                self.save_drain().await?;
                 return Err(Duration::ZERO);
             }
             let parked = match claim.fetch_parked().await.map_err(|error| self.lost(&error))? {
@@ -325,6 +396,16 @@ impl Holder<'_> {
         }
     }
 
+    /// Stores how far an interrupted drain has come.
+    async fn save_drain(&self) -> Flow {
+        // A count of zero would end the drain before it has seen that nothing is left.
+        if !self.live.changed || self.live.state.parked == 0 {
+            return Ok(());
+        }
+        let saved = self.context.claim.set_state(self.live.state.to_bytes().map(Into::into)).await;
+        saved.map_err(|error| self.lost(&error))
+    }
+
     /// A skip's control message is queued behind the delivery that started the drain, so the drain has to pause for it.
     async fn pause_for_skip(&mut self, next: &Incoming) -> Result<bool, Fault> {
         let ClaimContext { endpoint, claim, .. } = self.context;
@@ -359,7 +440,8 @@ impl Holder<'_> {
     }
 
     fn must_yield(&self, since: Instant, turn: Duration) -> bool {
-        self.context.endpoint.is_saturated.load(Ordering::Relaxed) && since.elapsed() >= turn
+        let Endpoint { is_saturated, turns, .. } = self.context.endpoint;
+        (is_saturated.load(Ordering::Relaxed) || turns.available_permits() == 0) && since.elapsed() >= turn
     }
 
     fn session(&self) -> Option<&str> {

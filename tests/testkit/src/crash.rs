@@ -133,6 +133,10 @@ impl Claim for CrashingClaim {
         self.inner.put_back(delivery, counts_as_delivery).await
     }
 
+    fn can_delay(&self) -> bool {
+        self.inner.can_delay()
+    }
+
     async fn release(&self, delay: Duration) -> Result<(), Error> {
         self.inner.release(delay).await
     }

@@ -16,6 +16,9 @@ use sprag_core::{
 /// What stands in place of a hidden value.
 pub const HIDDEN: &str = "***";
 
+/// The members in which envelopes keep their payload.
+const PAYLOAD_MEMBERS: [&str; 4] = ["data", "data_base64", "message", "MessageContent"];
+
 /// Paths such as `$.card.number`, `$.items[*].price`, `$.names[0]`, `$.*.secret`, `$['a name']`; `$` is the whole payload. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct Masks(Arc<[Path]>);
@@ -41,6 +44,30 @@ impl Masks {
 
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// Whether a mask may cover the value that a selector finds. Either path can start at the envelope or at the
+    /// payload inside it. Properties are never masked.
+    pub fn may_hide(&self, selector: &str) -> bool {
+        if self.is_empty() || !(selector.starts_with("$.") || selector.starts_with("$[")) {
+            return false;
+        }
+        let Ok(Path { steps: selected, .. }) = Path::parse(selector) else { return true };
+        let covers = |mask: &[Step], path: &[Step]| {
+            mask.len() <= path.len()
+                && mask.iter().zip(path).all(|steps| match steps {
+                    (Step::Name(masked), Step::Name(name)) => masked.eq_ignore_ascii_case(name),
+                    (masked, step) => *masked == Step::All || masked == step,
+                })
+        };
+        let is_envelope = |step: &Step| match step {
+            Step::Name(name) => PAYLOAD_MEMBERS.iter().any(|member| member.eq_ignore_ascii_case(name)),
+            step => *step == Step::All,
+        };
+        self.0.iter().any(|Path { steps: mask, .. }| {
+            (0..selected.len()).any(|start| covers(mask, &selected[start..]))
+                || mask.split_first().is_some_and(|(first, rest)| is_envelope(first) && covers(rest, &selected))
+        })
     }
 
     /// The message as operators see it. Paths apply to the body, and to the payload that `formats` find inside it.
@@ -227,6 +254,22 @@ mod tests {
         };
         assert_eq!(shown(r#""data":{"card":4}"#), envelope(r#""data":{"card":"***"}"#));
         assert_eq!(shown(r#""data_base64":"eyJjYXJkIjo0fQ==""#), r#"{"card":"***"}"#);
+    }
+
+    #[test]
+    fn a_selected_value_is_hidden_if_a_mask_may_cover_it() {
+        for (mask, selector, is_hidden) in [
+            ("$.Customer", "$.customer.email", true),
+            ("$.items[*].id", "$.items[0].id", true),
+            ("$.email", "$.data.email", true),
+            ("$.data.email", "$.email", true),
+            ("$.card", "$[\"card\"]", true),
+            ("$.card.*", "$.tenant", false),
+            ("$.customer.email", "$.customer.id", false),
+            ("$", "tenant", false),
+        ] {
+            assert_eq!(Masks::new([mask]).unwrap().may_hide(selector), is_hidden, "{mask} {selector}");
+        }
     }
 
     #[test]

@@ -3,7 +3,11 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
-use sprag_api::{Caller, Endpoints, Pause, Reason, Result, view};
+use sprag_api::{
+    Caller, Endpoints, Pause, Reason, Result,
+    mask::{HIDDEN, Masks},
+    view,
+};
 use sprag_core::{
     circuit::State,
     ids::{EndpointName, EntityName},
@@ -14,6 +18,7 @@ use super::{Host, needs_reason};
 use sprag_worker::{
     config::{EndpointConfig, InboxConfig},
     intake::{Paused, Shown},
+    limits::{LimitKind, Limits, Report},
 };
 
 #[async_trait]
@@ -68,6 +73,14 @@ async fn describe(host: &Host, endpoint: &EndpointConfig) -> view::Endpoint {
         Some(info) => Some(info.requires_session),
         None => endpoint.engine.settings().await.ok().map(|settings| settings.requires_session),
     };
+    let mut limits = None;
+    if let Some(limiter) = &endpoint.limiter {
+        let report = limiter.report().await.unwrap_or_else(|error| {
+            reasons.push(format!("cannot read what other hosts hold back: {error}"));
+            limiter.local_report()
+        });
+        limits = Some(describe_limits(limiter.limits(), report, &host.config.masks));
+    }
     view::Endpoint {
         endpoint: endpoint.name.clone(),
         source: endpoint.source.clone(),
@@ -82,6 +95,30 @@ async fn describe(host: &Host, endpoint: &EndpointConfig) -> view::Endpoint {
         parked: info.map(|info| info.parked),
         dead_letters: info.map(|info| info.dead_letters),
         oldest_parked_at: depth.and_then(|depth| depth.oldest_parked_at).map(Into::into),
+        limits,
+    }
+}
+
+fn describe_limits(Limits { rate, per_key }: &Limits, report: Report, masks: &Masks) -> view::Limits {
+    let key = per_key.as_ref().map(|it| it.from.to_string());
+    let is_masked = key.as_ref().is_some_and(|selector| masks.may_hide(selector));
+    let held = report.held.into_iter().map(|row| view::Held {
+        key: row.key.map(|key| if is_masked { HIDDEN.to_owned() } else { key }),
+        limit: match row.limit {
+            LimitKind::Rate => view::LimitKind::Rate,
+            LimitKind::KeyRate => view::LimitKind::KeyRate,
+            LimitKind::KeyConcurrency => view::LimitKind::KeyConcurrency,
+        },
+        waiting: row.waiting,
+        since: row.since.into(),
+    });
+    view::Limits {
+        rate: rate.map(|rate| rate.to_string()),
+        key,
+        key_rate: per_key.as_ref().and_then(|it| it.rate).map(|rate| rate.to_string()),
+        key_concurrency: per_key.as_ref().and_then(|it| it.concurrency),
+        waiting: report.waiting,
+        held: held.collect(),
     }
 }
 

@@ -131,6 +131,9 @@ pub(crate) fn status(out: &mut Snapshot, status: &Status, counters: &CountersByE
     let running =
         status.endpoints.iter().filter_map(|it| of_endpoint(&it.endpoint, Some((it.state == "running").into())));
     out.gauges("sprag_endpoint_running", "1 while the endpoint receives messages, else 0", running);
+    let held = status.endpoints.iter();
+    let held = held.filter_map(|it| of_endpoint(&it.endpoint, it.limits.as_ref().map(|limits| limits.waiting as f64)));
+    out.gauges("sprag_limit_waiting", "Sessions or messages that a rate or concurrency limit holds back", held);
     let checks = status.checks.iter().map(|it| {
         series(&[("check", it.name.as_str()), ("needed", if it.needed { "yes" } else { "no" })], it.ok.into())
     });

@@ -101,12 +101,14 @@ fn queues_are_told_apart() {
         let endpoint = json!({
             "endpoint": name, "source": "q", "state": "running", "reasons": [], "requires_session": true, "concurrency": 1, "handlers": [],
             "inbox": null, "active": 11, "scheduled": 12, "parked": parked, "dead_letters": 14, "oldest_parked_at": since,
+            "limits": (parked > 0).then(|| json!({ "waiting": 16, "held": [] })),
         });
         serde_json::from_value(endpoint).expect("an endpoint")
     };
     let endpoints = vec![endpoint("work", 13, Some("1970-01-01T00:00:30Z")), endpoint("idle", 0, None)];
     let blocked = vec![("work".into(), Some(15)), ("idle".into(), Some(0))];
     let text = scrape(&telemetry, &Status { endpoints, blocked, checks: Vec::new() });
+    holds(&text, "sprag_limit_waiting{endpoint=\"work\"}", "16.0");
     holds(&text, "sprag_sessions_blocked{endpoint=\"work\"}", "15.0");
     holds(&text, "sprag_sessions_blocked{endpoint=\"idle\"}", "0.0");
     for (place, count) in [("active", 11), ("scheduled", 12), ("parked", 13), ("dead-letters", 14)] {

@@ -10,11 +10,13 @@ use sprag_core::{
     ids::{EndpointName, EntityName, EventType, HandlerName},
     retry::RetryPolicy,
 };
+use sprag_worker::limits::Limits;
 
 use super::{
     Config, RabbitSource, Remote, StoreKind, StoreRef, Topology, circuit,
     document::{BAD_VALUE, DUPLICATE, MISSING, Node},
     entities::check_entity,
+    limits::PerKeySection,
     retry::RetrySection,
     schema::{duration, name, one_of},
     source::{Source, SourceSection},
@@ -90,6 +92,8 @@ pub(crate) struct Endpoint {
     pub formats: FormatConfig,
     #[serde(skip)]
     pub circuit: Option<circuit::Settings>,
+    #[serde(skip)]
+    pub limits: Limits,
 }
 
 fn unresolved_source() -> EntityName {
@@ -121,6 +125,13 @@ pub(super) struct EndpointSection {
     /// Circuit breaker: pause the endpoint while too many runs fail. Default: off.
     #[schemars(example = json!({ "minimum_runs": 10, "open": "1m" }))]
     circuit: Option<circuit::CircuitSection>,
+    /// Maximum runs per second (`/s`), minute (`/m`) or hour (`/h`), over all hosts (docs/rate-limits.md). Default: no
+    /// limit.
+    #[schemars(example = &"50/s")]
+    rate: Option<String>,
+    /// Limits for each value of a property or JSON path, such as a tenant, over all hosts. Default: none.
+    #[schemars(example = json!({ "from": "$.tenant", "concurrency": 4 }))]
+    per_key: Option<PerKeySection>,
 }
 
 #[derive(Debug, Clone, Deserialize, JsonSchema)]
@@ -172,6 +183,10 @@ impl EndpointSection {
                 id_from: parse(&node.get("id_from"), self.id_from),
             },
             circuit: self.circuit.map(|circuit| circuit.0),
+            limits: Limits {
+                rate: parse(&node.get("rate"), self.rate),
+                per_key: self.per_key.and_then(|per_key| per_key.resolve(&node.get("per_key"))),
+            },
             ..self.endpoint
         };
         if config.endpoints.iter().any(|other| other.name == endpoint.name) {

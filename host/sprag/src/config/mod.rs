@@ -13,6 +13,7 @@ mod host;
 mod identity;
 mod ingress;
 mod json;
+mod limits;
 mod parse;
 mod rabbitmq;
 mod retry;

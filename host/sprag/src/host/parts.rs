@@ -123,6 +123,7 @@ impl Parts {
             None => Arc::clone(&records.it),
             Some(_) => Arc::new(InboxBeside::new(Arc::clone(&records.it), Arc::clone(&inbox_at.it))),
         };
+        let is_shared = (endpoint.remote.is_some() || config.host.engine.is_some()) && !endpoint.single_host;
         let engine = match is_atomic(endpoint, config) {
             true => self.engine.endpoint(endpoint),
             false => Arc::new(SplitEngine::new(sprag_split::Parts {
@@ -135,12 +136,13 @@ impl Parts {
                     lock_duration: remote.lock_duration,
                     max_delivery_count: remote.max_delivery_count,
                 }),
-                is_shared: (endpoint.remote.is_some() || config.host.engine.is_some()) && !endpoint.single_host,
+                is_shared,
             })),
         };
         EndpointConfig {
             name: endpoint.name.clone(),
             source: endpoint.source.clone(),
+            limiter: sprag_worker::limits::Limiter::new(&endpoint.name, &endpoint.limits, &records.it, is_shared),
             engine,
             transport,
             store,

@@ -185,6 +185,7 @@ fn rename(model: &Endpoint, name: &str) -> Endpoint {
         source: name.into(),
         concurrency: 1,
         circuit: None,
+        limits: Default::default(),
         rabbitmq: None,
         formats: Default::default(),
         ..model.clone()

@@ -14,7 +14,7 @@ use sprag_runtime::{RunInput, RunOutput, RunSql};
 use tracing::warn;
 
 use super::{admission, batch, context::DeliveryContext, store_errors};
-use crate::{context::Step, handlers::Handler, outgoing, signal::Counters, sql::Transaction, timers};
+use crate::{context::Step, handlers::Handler, limits::Permit, outgoing, signal::Counters, sql::Transaction, timers};
 
 pub(super) enum Ran<'r> {
     Finished(&'r mut Run),
@@ -30,6 +30,9 @@ pub(super) async fn run<'r>(
     attempt: u32,
 ) -> Result<Ran<'r>, CommitError> {
     if context.admission.is_none() {
+        if !context.claim.try_admit(context.facts.arrival()).await {
+            return Ok(Ran::Stop(Step::Limited));
+        }
         match admission::admit(context.claim, context.facts, &context.observer).await {
             Ok(admission) => context.admission = Some(admission),
             Err(step) => return Ok(Ran::Stop(step)),
@@ -88,6 +91,9 @@ async fn execute(context: &mut DeliveryContext<'_, '_>, handler: &dyn Handler, a
         true => tokio::time::timeout(batch::MAX_WAIT, running).await.ok().filter(|output| !output.external)?,
         false => running.await,
     };
+    if config.limiter.is_some() {
+        context.claim.permit.lock().iter_mut().for_each(Permit::count_run);
+    }
     context.observer.ran(handler, attempt, output.took);
     if output.log_dropped > 0 {
         let log_dropped = output.log_dropped;

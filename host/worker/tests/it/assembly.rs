@@ -21,6 +21,7 @@ use sprag_testkit::network::Network;
 use sprag_transport::Transport;
 use sprag_worker::{
     EndpointConfig, InboxConfig, Intake, Keep, Named, WorkerConfig,
+    limits::Limiter,
     signal::{CountersByEndpoint, Signals},
 };
 use tokio::sync::watch;
@@ -134,6 +135,7 @@ pub(crate) fn endpoint(
         name: ENDPOINT.into(),
         source: SOURCE.into(),
         sql: None,
+        limiter: Limiter::new(&ENDPOINT.into(), &setup.limits, &store, setup.shares_limits),
         transport,
         records: Named::new("main", Arc::clone(&store)),
         inbox_at: Named::new("main", Arc::new(InboxOf::new(Arc::clone(&store)))),

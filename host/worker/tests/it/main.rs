@@ -28,6 +28,7 @@ mod handoff;
 mod identity;
 mod intake;
 mod lease;
+mod limits;
 mod no_host;
 mod observed;
 mod order;

@@ -29,6 +29,11 @@ impl ObservedEngine {
         Self { inner, bench, reported_lock: setup.reported_lock, claims: Mutex::default(), is_suspended: false.into() }
     }
 
+    /// How many claims the embedded engine has handed out since locks were last expired.
+    pub(crate) fn claimed(&self) -> usize {
+        self.claims.lock().len()
+    }
+
     /// Whether the worker has stopped asking for claims.
     pub(crate) fn is_suspended(&self) -> bool {
         self.is_suspended.load(SeqCst)

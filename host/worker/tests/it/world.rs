@@ -33,6 +33,7 @@ use sprag_testkit::{crash::CrashingEngine, faulty_store::FaultyStore};
 use sprag_transport::{MessageBrowser as _, Part, Peeked, ReceivingTransport, SessionInfo};
 use sprag_worker::{
     EndpointConfig, InboxConfig, Left, Stop, Worker, WorkerConfig,
+    limits::Limits,
     signal::{Counters, CountersByEndpoint},
 };
 use tokio::{sync::watch, task::JoinHandle, time::timeout};
@@ -74,6 +75,9 @@ pub(crate) struct Setup {
     /// The inbox is in this other store. In memory only.
     pub(crate) inbox_in: Option<Arc<FaultyStore>>,
     pub(crate) circuit: Option<circuit::Settings>,
+    pub(crate) limits: Limits,
+    /// Limits are kept in the store, as they are for several hosts.
+    pub(crate) shares_limits: bool,
     pub(crate) masks: Masks,
     /// The largest message that the source takes. On Service Bus only.
     pub(crate) max_message_size: u64,
@@ -100,6 +104,8 @@ impl Default for Setup {
             lease: None,
             inbox_in: None,
             circuit: None,
+            limits: Limits::default(),
+            shares_limits: false,
             masks: Masks::default(),
             max_message_size: 1 << 20,
             remembers: InboxConfig::default(),

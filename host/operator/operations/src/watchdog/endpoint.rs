@@ -151,7 +151,19 @@ impl EndpointWatch {
             Some(None) => (self.peek(endpoint, has_committed, now).await, false),
             None => (Vec::new(), false),
         };
-        self.history.add(heads, has_committed, now, self.stall_after);
+        let is_limiting = is_limiting(endpoint).await;
+        self.history.add(heads, has_committed || is_limiting, now, self.stall_after);
+        if is_limiting {
+            // The source cannot tell these from messages that wait for a limit. Each host still reports its own runs
+            // and releases.
+            let is_readable = |head: &&Head| !head.session.as_ref().is_some_and(|it| endpoint.unreadable.has(it));
+            let History { heads, taken, .. } = &mut self.history;
+            for head in heads.iter().filter(is_readable) {
+                if matches!(head.state, HeadState::Held | HeadState::Delayed) {
+                    taken.remove(&position(head));
+                }
+            }
+        }
         let ready = self.history.ready().count();
         is_sampled && ready < Head::MAX_READY && self.history.heads.len() - ready < Head::MAX_TAKEN
     }
@@ -182,6 +194,12 @@ impl EndpointWatch {
         };
         scan.messages.into_iter().map(head).collect()
     }
+}
+
+/// Whether a limit holds messages back on any host.
+async fn is_limiting(endpoint: &EndpointConfig) -> bool {
+    let Some(limiter) = &endpoint.limiter else { return false };
+    query(limiter.report()).await.is_some_and(|report| report.waiting > 0)
 }
 
 const UNREADABLE: &str = "its state is unreadable; see `sprag repair-session`";

@@ -56,6 +56,7 @@ const NAMES: [(&str, &str, &str); 65] = [
     ("sprag_queue_messages", "sprag.queue.messages", "{message}"),
     ("sprag_parked_oldest_age_seconds", "sprag.parked.oldest_age", "s"),
     ("sprag_endpoint_running", "sprag.endpoint.running", "1"),
+    ("sprag_limit_waiting", "sprag.limit.waiting", "{message}"),
     ("sprag_stall_age_seconds", "sprag.stall.age", "s"),
     ("sprag_clock_skew_seconds", "sprag.clock.skew", "s"),
     ("sprag_health_check", "sprag.health.check", "1"),

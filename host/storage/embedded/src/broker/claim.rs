@@ -142,9 +142,17 @@ impl Claim for LocalClaim {
         Ok(self.receiver().settle(delivery.lock, settlement.into()).await?)
     }
 
+    fn can_delay(&self) -> bool {
+        true
+    }
+
     async fn release(&self, delay: Duration) -> Result<(), Error> {
         let Held::Message { receiver, lock, .. } = &self.held else { return self.receiver().release(delay) };
-        match receiver.settle(*lock, Settle::Release).await.map_err(Error::from) {
+        let released = match delay {
+            Duration::ZERO => receiver.settle(*lock, Settle::Release).await.map_err(Error::from),
+            _ => receiver.shared.with_index(|index| index.delay(&receiver.scope, lock.0, delay)),
+        };
+        match released {
             // The lock ended with the message's settlement or expired, so there is nothing to return.
             Err(Error::LockLost) => Ok(()),
             result => result,

@@ -41,6 +41,7 @@ impl Index {
                 max = usize::MAX;
             }
             add(&mut queue.available.range(from..).map(|(_, slot)| slot), Place::waiting(part), max);
+            add(&mut queue.delayed.range(from..).map(|(_, slot)| slot), Place::waiting(part), max);
             add(&mut queue.deferred.range(from..).map(|(_, slot)| slot), Place::deferred(part), max);
             queue.locked.values().for_each(|(_, it)| add(&mut [&it.slot].into_iter(), it.place, 1));
         }
@@ -100,6 +101,7 @@ impl Index {
             _ => None,
         });
         let held = held.chain(queue.locked.values().map(|(_, message)| single(&message.slot, HeadState::Held)));
+        let delayed = delayed.chain(queue.delayed.values().map(|slot| single(slot, HeadState::Delayed)));
         let is_free = |id: &&SessionId| entity.sessions.get(*id).is_some_and(|session| session.holder.is_none());
         let ready = entity.ready.iter().filter(is_free).filter_map(|id| of_session(id, HeadState::Ready));
         let ready = ready.chain(queue.available.values().map(|slot| single(slot, HeadState::Ready)));

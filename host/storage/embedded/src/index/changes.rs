@@ -133,7 +133,7 @@ impl Index {
         self.expiry.retain(|_, (of, _)| *of != entity);
         self.deadlines.retain(|_, deadline| match deadline {
             Deadline::Lock(scope) => scope.at.entity != entity,
-            Deadline::Pause(of, _) => *of != entity,
+            Deadline::Pause(of, _) | Deadline::Delay(of, _) => *of != entity,
         });
     }
 }

@@ -45,6 +45,8 @@ pub(super) struct Scheduled {
 pub(super) enum Deadline {
     Lock(Scope),
     Pause(EntityIndex, SessionId),
+    /// The end of the delay of a message without a session.
+    Delay(EntityIndex, i64),
 }
 
 #[derive(Debug)]
@@ -68,6 +70,8 @@ pub(crate) struct EntityState {
 #[derive(Debug, Default)]
 pub(crate) struct Queue {
     pub(super) available: BTreeMap<i64, Slot>,
+    /// Released by a worker, and not offered until their [`Deadline::Delay`].
+    pub(super) delayed: BTreeMap<i64, Slot>,
     pub(super) deferred: BTreeMap<i64, Slot>,
     /// By token, with the end of the lock.
     pub(super) locked: HashMap<u64, (Instant, Unsettled)>,
@@ -106,7 +110,7 @@ impl Queue {
 
     /// Removes a message that is neither locked nor deferred.
     pub(crate) fn take(&mut self, seq: i64) -> Option<Slot> {
-        self.available.remove(&seq)
+        self.available.remove(&seq).or_else(|| self.delayed.remove(&seq))
     }
 }
 

@@ -5,9 +5,10 @@ use std::time::Duration;
 use sprag_clock::Instant;
 use sprag_core::ids::SessionId;
 use sprag_entities::{Address, EntityIndex};
+use sprag_transport::Error;
 
 use super::{
-    model::{Detached, Maintenance, NEVER, Place},
+    model::{Detached, Maintenance, NEVER, Place, Scope},
     placement::{Deadline, Index},
 };
 
@@ -28,6 +29,7 @@ impl Index {
                     }
                     self.offer(entity, &id);
                 }
+                (_, Deadline::Delay(entity, seq)) => self.end_delay(entity, seq),
             }
         }
         self.activate_due();
@@ -49,6 +51,27 @@ impl Index {
         let wall_wait = self.next_due().map(|at| u64::try_from(at.saturating_sub(self.wall)).unwrap_or(0));
         let wall_tick = wall_wait.map(|wait| self.now + Duration::from_millis(wait).min(WALL_CHECK));
         self.deadlines.first_key_value().map(|(key, _)| key.0).into_iter().chain(wall_tick).min()
+    }
+
+    /// Returns an active message without a session to its place, uncounted. It is not offered during `delay`.
+    pub(crate) fn delay(&mut self, scope: &Scope, lock: u64, delay: Duration) -> Result<(), Error> {
+        let seq = self.unsettled(scope, lock).ok_or(Error::LockLost)?.slot.seq;
+        self.abandon(scope, lock, false)?;
+        let (deadline, queue) = ((self.now + delay, self.token()), self.queue(scope.at));
+        if let Some(slot) = queue.available.remove(&seq) {
+            queue.delayed.insert(seq, slot);
+            self.deadlines.insert(deadline, Deadline::Delay(scope.at.entity, seq));
+        }
+        Ok(())
+    }
+
+    fn end_delay(&mut self, entity: EntityIndex, seq: i64) {
+        let Some(slot) = self.queue(Address::own(entity)).delayed.remove(&seq) else { return };
+        if self.entities[entity].forwards(Place::Active) {
+            self.forward(Detached { entity, session: None, slot, place: Place::Active });
+        } else {
+            self.put(entity, None, slot, Place::Active);
+        }
     }
 
     fn activate_due(&mut self) {

@@ -113,6 +113,10 @@ impl Claim for LaneClaim {
         }
     }
 
+    fn can_delay(&self) -> bool {
+        true
+    }
+
     fn leave_to_other_hosts(&self, _: Duration) -> Duration {
         self.avoided.add(self.lease.lane.clone());
         Duration::ZERO

@@ -70,6 +70,8 @@ impl Cluster {
             retry: retries(2).filter(|_| plan.retries),
             runs_ahead: plan.batches,
             latency: plan.latency,
+            limits: if plan.limits { crate::limits::limits(Some("20/s"), None, Some(2)) } else { Default::default() },
+            shares_limits: plan.topology == Topology::ServiceBus,
             ..Setup::default()
         };
         let (names, remote) = match plan.topology {

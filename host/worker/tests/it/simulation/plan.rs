@@ -19,6 +19,8 @@ pub(super) struct Plan {
     pub(super) concurrency: usize,
     pub(super) batches: bool,
     pub(super) retries: bool,
+    /// The endpoint has a rate, and a concurrency per key.
+    pub(super) limits: bool,
     /// The one-way latency of a healthy network.
     pub(super) latency: Duration,
     /// How often the operator looks for blocked sessions.
@@ -206,6 +208,8 @@ impl Plan {
             latency: millis(&[(1, 3)]),
             operator_interval: Duration::from_millis(between(200, 1_500).into()),
             faults: (0..between(2, 6)).map(draw_fault).collect(),
+            // Derived, so that each seed keeps the faults and results that it draws.
+            limits: count % 4 == 0,
             events,
             sends,
         }
