@@ -98,7 +98,8 @@ export function actions(world) {
     await host.send("work", message("c1", "cora", "ok"));
     await host.outcome("c1", "completed");
     const page = await event(world, "c1");
-    await press(page, "Run again");
+    await page.getByText("keep_bodies = true").waitFor();
+    await press(page, "Run with a new body");
     await page.getByRole("dialog").getByText("no longer stored").waitFor();
     await confirm(page, "Run again", { Body: "ok" });
     const runs = await until("it has run twice", async () => {
@@ -161,10 +162,10 @@ export function actions(world) {
     await page.getByRole("dialog").getByLabel("File").setInputFiles(path);
     await page.getByRole("dialog").getByRole("button", { name: "Send" }).click();
     const link = page.locator("#notes .toast").getByRole("link");
-    const id = await link.textContent();
+    const id = await link.locator("code").getAttribute("title");
     await host.outcome(id, "completed");
     await link.click();
-    await page.getByRole("heading", { level: 1, name: id }).waitFor();
+    await page.getByRole("heading", { level: 1, name: "Work · yolanda" }).waitFor();
     await page.getByText("Came from").waitFor();
     await close(page);
   });

@@ -4,6 +4,7 @@ import { after, before } from "node:test";
 
 import { actions } from "./actions.mjs";
 import { call } from "./call.mjs";
+import { flows } from "./flows.mjs";
 import { HANG_GUARD, Host, browse } from "./host.mjs";
 import { pages } from "./pages.mjs";
 import { releases } from "./releases.mjs";
@@ -76,6 +77,7 @@ after(async () => {
 
 pages(world);
 actions(world);
+flows(world);
 releases(world);
 repair(world);
 safety(world);

@@ -146,7 +146,7 @@ export function pages(world) {
     assert.equal(await page.evaluate(() => document.activeElement.id), "search");
     await page.keyboard.type("p2");
     await page.keyboard.press("Enter");
-    await loaded(page, /events\?id=p2/);
+    await loaded(page, /search\?q=p2/);
     await page.locator("tbody tr").first().waitFor();
     await page.keyboard.press("Escape");
     assert.notEqual(await page.evaluate(() => document.activeElement.id), "search");
@@ -158,7 +158,7 @@ export function pages(world) {
     const outline = await page.evaluate(() => getComputedStyle(document.activeElement).outlineStyle);
     assert.equal(outline, "solid", "the focus is seen");
     await page.keyboard.press("Enter");
-    await page.getByRole("heading", { level: 1, name: "p2" }).waitFor();
+    await page.getByRole("heading", { level: 1, name: "Work · paula" }).waitFor();
     await close(page);
   });
 
@@ -188,7 +188,7 @@ export function pages(world) {
   test("landmarks and names, on every page", async () => {
     const { host, browser } = world;
     const page = await tab(browser, host);
-    for (const [path, title] of [...PAGES, ["events/p2?endpoint=work", "p2"]]) {
+    for (const [path, title] of [...PAGES, ["events/p2?endpoint=work", "Work · paula"], ["search?q=paula", "Search: paula"]]) {
       await go(page, host, path);
       await page.getByRole("heading", { level: 1, name: title, exact: true }).waitFor();
       assert.equal(await page.getByRole("main").count(), 1, path);

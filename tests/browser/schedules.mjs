@@ -44,7 +44,10 @@ export function schedules(world) {
     await page.getByLabel("Reason").fill("first run");
     await page.getByRole("dialog").getByRole("button", { name: "Trigger" }).click();
     await row.getByRole("link", { name: "completed" }).press("Enter");
-    await page.getByRole("heading", { name: /leap-day@.*-trigger-/ }).waitFor();
+    await page
+      .locator("dd code", { hasText: /leap-day@.*-trigger-/ })
+      .first()
+      .waitFor();
     assert.equal((await host.get("audit")).items[0].reason, "first run");
     await close(page);
   });

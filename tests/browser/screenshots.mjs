@@ -21,7 +21,10 @@ try {
   await host.outcome(POISONED, "failed", "orders");
   await until("the shop has nothing more to do", async () => (await host.get("endpoints")).items.every((it) => it.active === 0 && it.scheduled === 0));
   browser = await browse();
+  const { items: [undeliverable] } = await host.get("events?outcome=dead-lettered");
+  const { nodes: [{ event: order }] } = await host.get(`events/${undeliverable.event_id}/flow`);
   const shots = [
+    ["flow", `events/${order.event_id}?endpoint=orders`, ".flow"], ["map", "overview", ".map"],
     ["overview", "overview", ".chart"], ["events", "events?endpoint=orders", "tbody tr"], ["event", `events/${POISONED}?endpoint=orders`, ".timeline"],
     ["sessions", "sessions?blocked=true", "tbody tr"], ["groups", "groups", "tbody tr"], ["overview-dark", "overview", ".chart", "dark"], ["narrow", "events", "tbody tr", "light", { viewport: { width: 390, height: 760 } }],
   ];
@@ -29,7 +32,8 @@ try {
     const page = await tab(browser, host, { ...view, colorScheme });
     await go(page, host, path);
     await page.locator(sign).first().waitFor();
-    await page.screenshot({ path: join(folder, `${name}.png`), animations: "disabled", caret: "hide" });
+    const subject = name === "map" ? page.locator("section:has(.map)") : page;
+    await subject.screenshot({ path: join(folder, `${name}.png`), animations: "disabled", caret: "hide" });
     await page.context().close();
     console.log(`${name}.png`);
   }

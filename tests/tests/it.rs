@@ -21,6 +21,7 @@ mod entra;
 mod exchange;
 mod failover;
 mod first_handler;
+mod flows;
 mod forget;
 mod forwarding;
 mod hosts;

@@ -106,6 +106,8 @@ Examples:
   sprag events show order-17
   sprag events groups")]
     Events(WithDefault<EventsVerb, ListArgs<EventFilter>>),
+    /// Show the tree of messages that an event belongs to
+    Flow(crate::verbs::flow::FlowArgs),
     /// List sessions and the events that block them
     #[command(after_help = "Example:\n  sprag sessions --blocked")]
     Sessions(ListArgs<SessionFilter>),

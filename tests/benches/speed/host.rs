@@ -116,6 +116,7 @@ impl Host {
                     name: endpoint(),
                     source: source(),
                     sql: None,
+                    limiter: None,
                     resolver: None,
                     nimbus: Default::default(),
                     transport: shared,

@@ -127,6 +127,7 @@ macro_rules! store_conformance {
             listings::two_thousand_five_hundred_events_without_loss_or_repeat
             listings::events_come_newest_first
             listings::events_are_filtered
+            listings::events_are_found_by_correlation_id
             listings::what_was_put_back_is_pending
             listings::find_events_knows_every_id
             listings::failure_groups_count_alike_failures

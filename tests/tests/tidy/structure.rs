@@ -71,8 +71,8 @@ fn a_storage_trait_has_at_most_twelve_methods() {
                 }
             }
             traits += 1;
-            // Five of the fourteen methods of `Claim` are optional hints.
-            let limit = if item[0] == "Claim" { 14 } else { 12 };
+            // Six of the fifteen methods of `Claim` are optional hints.
+            let limit = if item[0] == "Claim" { 15 } else { 12 };
             problems.extend((methods > limit).then(|| format!("{}: {} has {methods}", named(&path), item[0])));
         }
     }

@@ -2,6 +2,7 @@
 
 mod encoding;
 mod flow;
+mod limits;
 mod stall;
 
 use std::collections::BTreeMap;
@@ -12,6 +13,7 @@ use serde::{Deserialize, Serialize};
 pub use self::{
     encoding::{base64, base64_decode, value_json},
     flow::{Flow, FlowKind, FlowNode, FlowState},
+    limits::{Held, LimitKind, Limits},
     stall::{Stall, StallKind},
 };
 use super::{Part, time::Time};
@@ -439,6 +441,8 @@ pub struct Endpoint {
     pub dead_letters: Option<u64>,
     /// When the oldest parked message was parked; null if there is none.
     pub oldest_parked_at: Option<Time>,
+    /// Null for an endpoint without rate or per-key limits.
+    pub limits: Option<Limits>,
 }
 
 /// An endpoint that was paused or resumed.

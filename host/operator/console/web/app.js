@@ -12,6 +12,7 @@ import { live } from "./pages/live.js";
 import { overview } from "./pages/overview.js";
 import { audit, deadLetters, inbox, outbox, parked, scheduled, waiting } from "./pages/queues.js";
 import { schedules } from "./pages/schedules.js";
+import { search as searchPage } from "./pages/search.js";
 import { groups, sessions } from "./pages/sessions.js";
 import { state } from "./pages/state.js";
 import { tokens } from "./pages/tokens.js";
@@ -95,6 +96,7 @@ function route() {
     try { id = decodeURIComponent(id); } catch { /* as it is */ }
     return { page, query, id };
   }
+  if (name === "search") return { page: { path: name, title: "Search", render: searchPage }, query };
   return { page: PAGES.find((page) => page.path === (name || "overview")), query };
 }
 
@@ -162,7 +164,7 @@ function switchTheme() {
 // --- The frame ------------------------------------------------------------------------------------------------------------------
 
 function frame() {
-  const search = h("input", { id: "search", type: "search", placeholder: "Event id…", "aria-label": "Search for an event by the start of its id", "aria-keyshortcuts": "/", spellcheck: "false", autocomplete: "off" });
+  const search = h("input", { id: "search", type: "search", placeholder: "Session, correlation id, type or event id…", "aria-label": "Search by session, correlation id, type or event id", "aria-keyshortcuts": "/", spellcheck: "false", autocomplete: "off" });
   const list = [];
   for (const page of PAGES) {
     if (page.group) list.push(h("li", { class: "group", "aria-hidden": "true" }, page.group));
@@ -172,7 +174,7 @@ function frame() {
     h("a", { class: "skip", href: "#main", onclick: (event) => { event.preventDefault(); document.querySelector("main").focus(); } }, "Skip to content"),
     h("header", { id: "top" },
       h("a", { class: "brand", href: "#/overview" }, "Sprag"),
-      h("form", { role: "search", "aria-label": "Events", onsubmit: (event) => { event.preventDefault(); location.hash = address("events", { id: search.value.trim() }); } }, search, h("kbd", { "aria-hidden": "true" }, "/")),
+      h("form", { role: "search", "aria-label": "Events", onsubmit: (event) => { event.preventDefault(); location.hash = address("search", { q: search.value.trim() }); } }, search, h("kbd", { "aria-hidden": "true" }, "/")),
       h("div", { class: "who" },
         h("span", { id: "fresh", class: "hint", title: "Last refresh. The page refreshes automatically." }),
         button(icon("M13.5 2v4.5H9l1.7-1.7A4 4 0 1 0 12 8h2a6 6 0 1 1-1.9-4.4z"), () => life.again(), { class: "quiet", id: "refresh", "aria-label": "Refresh this page", title: "Refresh (r)" }),

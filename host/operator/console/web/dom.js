@@ -1,5 +1,7 @@
 // Elements and texts. What comes from messages becomes a text node here and nothing else: no module of the console parses HTML.
 
+import { isShort, shortId, shortSession, splitNamespace, words } from "./names.js";
+
 const SVG = "http://www.w3.org/2000/svg";
 
 function fill(element, attributes, children) {
@@ -27,7 +29,12 @@ const name = (element) => `${element.tagName} ${element.getAttribute("aria-label
 export function redraw(place, ...content) {
   const at = place.contains(document.activeElement) ? document.activeElement : null;
   const was = at && name(at);
-  place.replaceChildren(...content.flat(2).filter(Boolean));
+  const children = content.flat(2).filter(Boolean);
+  // An element that stays is not detached, because that would reset its scroll position.
+  for (const child of [...place.childNodes]) if (!children.includes(child)) child.remove();
+  children.forEach((child, index) => {
+    if (place.childNodes[index] !== child) place.insertBefore(child, place.childNodes[index] ?? null);
+  });
   if (at) (at.isConnected ? at : [...place.querySelectorAll("a, button, summary, [tabindex]")].find((it) => name(it) === was))?.focus({ preventScroll: true });
 }
 
@@ -73,13 +80,21 @@ export function tick() {
   }
 }
 
-export const took = (ms) => (ms === null || ms === undefined ? "" : ms < 1000 ? `${ms} ms` : `${(ms / 1000).toFixed(1)} s`);
+const DURATIONS = [["d", 86_400_000], ["h", 3_600_000], ["min", 60_000], ["s", 1_000]];
+
+export function took(ms) {
+  if (ms === null || ms === undefined) return "";
+  const [unit, size] = DURATIONS.find(([, size]) => ms >= size) ?? [];
+  return unit ? `${(ms / size).toFixed(1)} ${unit}` : `${ms} ms`;
+}
 
 export const text = (value) =>
   value === null || value === undefined || value === "" ? h("span", { class: "none" }, "–") : value;
 
 export const code = (value) =>
   value === null || value === undefined ? text(null) : h("code", { title: value }, value);
+
+export const idCode = (id) => (id ? h("code", { title: id }, shortId(id)) : text(null));
 
 // The start of a digest tells versions apart; the title has all of it.
 export const digest = (value) =>
@@ -89,10 +104,10 @@ export const digest = (value) =>
 const TONES = {
   completed: "good", serving: "good", running: "good", applied: "good", received: "plain",
   failed: "bad", "dead-lettered": "bad", dead_lettered: "bad", session_blocked: "bad", conflict: "bad", refused: "bad", missing: "bad", stopped: "bad", failure: "bad", unreadable: "bad",
-  deferred: "warn", parked: "warn", paused: "warn", open: "warn", "circuit-open": "warn", unknown: "warn", "not-found": "warn", found: "good", missed: "warn", circuit_changed: "warn", put_back: "warn", loading: "warn",
+  unsupported: "warn", deferred: "warn", parked: "warn", paused: "warn", open: "warn", "circuit-open": "warn", unknown: "warn", "not-found": "warn", found: "good", missed: "warn", circuit_changed: "warn", put_back: "warn", loading: "warn",
   live: "good", current: "good", shadow: "info", canary: "info", switching: "warn", withdrawn: "bad",
   fixed: "good", "still-fails": "bad", "gets-further": "warn", diverges: "warn", "needs-stub": "warn", broken: "bad",
-  handoff: "info", "handed-off": "info", retrying: "info", pending: "info", retry: "info", "in-progress": "info",
+  timer: "info", reply: "info", handoff: "info", "handed-off": "info", retrying: "info", pending: "info", retry: "info", "in-progress": "info",
 };
 export const badge = (word) => (word ? h("span", { class: `badge ${TONES[word] ?? "plain"}` }, word) : text(null));
 
@@ -109,13 +124,22 @@ export function address(path, query) {
 }
 
 export const eventLink = (event, endpoint) =>
-  event ? link(`events/${segment(event)}`, { endpoint }, h("code", { title: event }, event)) : text(null);
+  event ? link(`events/${segment(event)}`, { endpoint }, idCode(event)) : text(null);
 
-// A type or an endpoint in a table: cut when it is long, so that one row cannot widen the page.
-export const short = (value) => (value ? h("span", { class: "name", title: value }, value) : text(null));
+const withBreaks = (parts) => parts.flatMap((part, index) => (index ? [h("wbr"), part] : [part]));
+const breakable = (value) => (isShort(value) ? h("span", { class: "when" }, value) : withBreaks(words(value)));
+
+// A name that wraps between its words, with a long namespace in smaller type.
+export function longName(value) {
+  const [namespace, ending] = splitNamespace(value);
+  return h("span", { class: "break" }, namespace && [h("span", { class: "namespace" }, withBreaks(namespace.split(/(?<=[./:+])/))), h("wbr")], h("span", { class: namespace ? "ending" : null }, breakable(ending)));
+}
+
+// A type, endpoint or entity in a table.
+export const short = (value) => (value ? h("span", { class: "name", title: value }, longName(value)) : text(null));
 
 export const sessionLink = (session, endpoint) =>
-  session ? h("a", { class: "name", title: session, href: address("events", { session, endpoint }) }, session) : text(null);
+  session ? h("a", { class: "name", title: session, href: address("events", { session, endpoint }) }, breakable(shortSession(session))) : text(null);
 
 export const button = (label, onclick, attributes) => h("button", { type: "button", onclick, ...attributes }, label);
 

@@ -12,7 +12,7 @@ function typing(target) {
 function help(pages) {
   const line = (keys, what) => h("div", {}, h("dt", {}, keys.split(" ").map((key) => h("kbd", {}, key))), h("dd", {}, what));
   show("Keyboard shortcuts", h("dl", { class: "keys" },
-    line("/", "search for an event by the start of its id"), line("r", "refresh this page"), line("j k", "next and previous row"),
+    line("/", "search"), line("r", "refresh this page"), line("j k", "next and previous row"),
     line("n p", "next and previous page of a list"), line("?", "show this list"), line("Esc", "close a dialog, leave a field"),
     pages.map((page) => line(`g ${page.key}`, page.title))));
 }

@@ -2,8 +2,9 @@
 
 import { get, may, post } from "./api.js";
 import { show } from "./dialog.js";
-import { button, code, facts, h, link, plural, problem, segment, text, time } from "./dom.js";
+import { button, code, facts, h, idCode, link, plural, problem, segment, text, time } from "./dom.js";
 import { indentJson } from "./json.js";
+import { eventTitle } from "./names.js";
 
 const payload = (label, body) => h("pre", { tabindex: "0", "aria-label": label }, indentJson(body));
 
@@ -44,15 +45,15 @@ export function message(event, view) {
   body.append(ask);
   return h("div", {}, facts([
     ["Message id", code(view.message_id)], ["Subject", text(view.subject)], ["Content type", text(view.content_type)],
-    ["Correlation", code(view.correlation_id)], ["Reply to", text(view.reply_to)],
-    ...CAUSES.map(([title, name]) => typeof view.headers[name] === "string" && [title, link("events", { id: view.headers[name] }, code(view.headers[name]))]),
+    ["Correlation", view.correlation_id ? link("events", { correlation: view.correlation_id }, code(view.correlation_id)) : text(null)], ["Reply to", text(view.reply_to)],
+    ...CAUSES.map(([title, name]) => typeof view.headers[name] === "string" && [title, link("events", { id: view.headers[name] }, idCode(view.headers[name]))]),
   ]), body);
 }
 
 // A button that looks at a message where it lies, without taking it. `part`: of its entity.
 export const look = (part, it) => button("View", async () => {
   const place = h("div", { class: "stack" }, h("p", { class: "hint" }, "Loading…"));
-  show(it.event_id, place);
+  show(eventTitle(it), place);
   try {
     const { items: [found] } = await get("peek", { entity: it.entity, part, after: `0:${it.sequence_number}`, limit: 1 });
     place.replaceChildren(found?.sequence_number === it.sequence_number

@@ -3,7 +3,7 @@
 import { failed, operator } from "./actions.js";
 import { post } from "./api.js";
 import { show } from "./dialog.js";
-import { badge, button, code, digest, empty, facts, h, problem, text } from "./dom.js";
+import { badge, button, code, digest, empty, facts, h, idCode, problem, text } from "./dom.js";
 import { indentJson } from "./json.js";
 import { table } from "./table.js";
 
@@ -82,7 +82,7 @@ export function preview({ event_id: event, endpoint }) {
 /** @param {EventReplay} replay */
 function step({ event_id: event, event_type: type, report, why_not: whyNot }) {
   const caveat = report && !report.conclusive && " (inconclusive)";
-  const title = h("summary", {}, code(event), ` ${type} `, badge(report?.verdict ?? "not run"), caveat);
+  const title = h("summary", {}, idCode(event), ` ${type} `, badge(report?.verdict ?? "not run"), caveat);
   const details = h("details", {}, title);
   // A session can have thousands of messages, so a report is drawn when it is opened.
   details.addEventListener("toggle", () => details.append(report ? render(report) : h("p", {}, whyNot)), {

@@ -1,6 +1,6 @@
 // What happened to one event, line by line: when, what, how long it took, and what came of it.
 
-import { badge, clock, code, digest, empty, h, link, plural, segment, time, took } from "./dom.js";
+import { badge, clock, digest, empty, h, idCode, link, plural, segment, time, took } from "./dom.js";
 
 const EXACT = { hour: "2-digit", minute: "2-digit", second: "2-digit" };
 const DAY = 86_400_000;
@@ -12,7 +12,7 @@ function published(line) {
   if (line.published_count === 0) return null;
   const more = line.published_count - line.published.length;
   return h("ul", { class: "published", "aria-label": "Published messages" }, line.published.map((it) => h("li", {},
-    "sent ", code(it.message_id), ` ${it.event_type} to ${it.entity}`, it.due_at && h("span", {}, ", due ", time(it.due_at)), became(it.events))),
+    "sent ", idCode(it.message_id), ` ${it.event_type} to ${it.entity}`, it.due_at && h("span", {}, ", due ", time(it.due_at)), became(it.events))),
   more > 0 && h("li", {}, `and ${plural(more, "more message")}`));
 }
 

@@ -14,6 +14,7 @@ pub mod entities;
 pub mod erasure;
 mod events;
 mod exchange;
+mod flow;
 mod handlers;
 mod inbox;
 mod intake;

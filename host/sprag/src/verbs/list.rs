@@ -452,7 +452,12 @@ pub(crate) fn endpoints(args: &PlainArgs) -> Outcome {
         ("DEAD", |endpoint| Cell::from(endpoint.dead_letters)),
         ("REASON", |endpoint| cell(endpoint.reasons.join("; "))),
     ];
-    list(args, "endpoints", "no endpoints", columns)
+    let listing: Listing<Endpoint> = Client::connect(&args.host)?.get("endpoints")?;
+    output::listing(&listing, args.json, "no endpoints", columns)?;
+    if !args.json {
+        super::limits::print_held(&listing.items)?;
+    }
+    Ok(Exit::Done)
 }
 
 pub(crate) fn audit(args: &ListArgs<AuditFilter>) -> Outcome {

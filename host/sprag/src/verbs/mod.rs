@@ -9,8 +9,10 @@ mod doctor;
 pub(crate) mod entities;
 pub(crate) mod exchange;
 mod explain;
+pub(crate) mod flow;
 pub(crate) mod forget;
 pub(crate) mod invoke;
+mod limits;
 mod list;
 pub(crate) mod manual;
 pub(crate) mod migrate;
@@ -58,6 +60,7 @@ pub(crate) fn run(cli: Cli) -> Outcome {
         Verb::Call(args) => call::call(args),
         Verb::Query(args) => call::query(&args),
         Verb::Events(args) => list::events(args.or(EventsVerb::List)),
+        Verb::Flow(args) => flow::run(&args),
         Verb::Sessions(args) => list::sessions(&args),
         Verb::Parked(args) => match args.or(ParkedVerb::List) {
             ParkedVerb::List(list) => list::parked(&list),

@@ -114,6 +114,11 @@ pub trait Claim: Send + Sync {
     /// call is [`Claim::release`].
     async fn put_back(&self, delivery: &Delivery, counts_as_delivery: bool) -> Result<(), Error>;
 
+    /// Whether [`Claim::release`] applies its delay. Some brokers cannot delay a message without a session.
+    fn can_delay(&self) -> bool {
+        self.session().is_some()
+    }
+
     /// Waits for completions in flight, returns unsettled messages in order without counting a delivery, and ends the
     /// claim. A session is not offered again before `delay` has passed.
     async fn release(&self, delay: Duration) -> Result<(), Error>;

@@ -53,8 +53,8 @@ impl<T: Records + Fences + State + InboxRecords + Events + Actions + Outbox + Pa
 /// Brings the methods of every part of [`Store`] into scope, for code that holds a concrete store.
 pub mod prelude {
     pub use crate::{
-        Actions as _, Erase as _, Events as _, Fences as _, InboxRecords as _, Outbox as _, Pauses as _, Purge as _, Records as _,
-        State as _,
+        Actions as _, Erase as _, Events as _, Fences as _, InboxRecords as _, Outbox as _, Pauses as _, Purge as _,
+        Records as _, State as _,
     };
 }
 

@@ -3,9 +3,12 @@
 import { get, may, me, post } from "../api.js";
 import { ended, failed, operator, tellAction, tellDone } from "../actions.js";
 import { REASON, ask, notify } from "../dialog.js";
-import { badge, button, code, digest, empty, eventLink, facts, h, heading, link, parts, plural, problem, redraw, segment, sessionLink, text, time } from "../dom.js";
+import { badge, button, code, digest, empty, eventLink, facts, h, heading, idCode, link, longName, parts, plural, problem, redraw, segment, sessionLink, text, time } from "../dom.js";
+import { withCopyButton } from "../copy.js";
+import { flowSection } from "../flow.js";
 import { indentJson } from "../json.js";
 import { message } from "../message.js";
+import { eventTitle } from "../names.js";
 import { preview } from "../preview.js";
 import { table } from "../table.js";
 import { became, timeline } from "../timeline.js";
@@ -101,7 +104,7 @@ function actions(event, blocks, endpoints, reload) {
       path: "resubmit", about: "Runs the event again with the original, unedited message.",
       body: () => ({ original: true, ...(can.again && { again: true }) }),
     }),
-    can.again && act("Run again", {
+    can.again && act(kept ? "Run again" : "Run with a new body", {
       path: "resubmit", verb: "Run again", about: "This event is already resolved. Running it again repeats the handler's effects.",
       fields: editable ? [body] : [],
       body: (values) => ({ again: true, ...(editable && edited(values.body)) }),
@@ -169,14 +172,23 @@ function recovery(event, reload) {
 }
 
 const known = (event) => facts([
-  ["Outcome", badge(event.outcome)], event.reason && ["Reason", event.reason], ["Type", event.event_type], ["Session", sessionLink(event.session, event.endpoint)],
+  ["Outcome", badge(event.outcome)], event.reason && ["Reason", event.reason], ["Event id", withCopyButton(code(event.event_id))],
+  ["Type", link("events", { type: event.event_type }, longName(event.event_type || "No type"))], ["Session", sessionLink(event.session, event.endpoint)],
+  event.correlation_id && ["Correlation id", link("events", { correlation: event.correlation_id }, code(event.correlation_id))],
   ["Endpoint", link("events", { endpoint: event.endpoint }, event.endpoint)], ["Handler", h("span", {}, text(event.handler), " ", event.digest && digest(event.digest))],
   ["Attempts", event.attempts], event.retry_at && ["Next retry", time(event.retry_at)], ["Duplicates", event.duplicates], ["Enqueued", time(event.enqueued_at)], ["Changed", time(event.updated_at)],
-  event.source_id && event.source_id !== event.event_id && ["First delivered as", code(event.source_id)],
-  event.cause && ["Came from", h("span", {}, link("events", { id: event.cause.message_id }, code(event.cause.message_id)), became(event.cause.events))],
+  event.source_id && event.source_id !== event.event_id && ["First delivered as", idCode(event.source_id)],
+  event.cause && ["Came from", h("span", {}, link("events", { id: event.cause.message_id }, idCode(event.cause.message_id)), became(event.cause.events))],
   event.elsewhere.length > 0 && ["Also at", event.elsewhere.map((it, n) => h("span", {}, n ? ", " : "", link(`events/${segment(it.event_id)}`, { endpoint: it.endpoint }, it.endpoint), " ", badge(it.outcome)))],
   event.group && ["Similar failures", link("events", { group: event.group }, "view the group")],
 ]);
+
+// An error of several lines starts with its summary.
+function errorText({ error, error_summary: summary }) {
+  const block = (label, content) => h("pre", { class: "error", tabindex: "0", "aria-label": label }, `${error.kind}: ${content}`);
+  if (summary === error.text.trimEnd()) return block("Error", error.text);
+  return h("div", { class: "cause" }, block("Error", summary), h("details", {}, h("summary", {}, "Full error"), block("Full error", error.text)));
+}
 
 const waits = ({ outcome }) => ["deferred", "pending"].includes(outcome);
 
@@ -206,7 +218,9 @@ export function event(main, { id, query }, life) {
       if (!life.over) failed(error);
     }
   };
-  main.append(heading(id, h("span", {}, link("events", {}, "Events"), query.endpoint && ` at ${query.endpoint}`)), place);
+  const flow = flowSection();
+  const title = h("span", {}, "Event");
+  main.append(heading(title, h("span", { class: "break" }, link("events", {}, "Events"), query.endpoint && ` at ${query.endpoint}`)), place);
   life.refresh = async () => {
     let found;
     try {
@@ -220,10 +234,13 @@ export function event(main, { id, query }, life) {
       return;
     }
     if (life.over) return;
+    if (title.textContent !== eventTitle(found)) title.replaceChildren(longName(found.event_type || "No type"), found.session ? ` · ${found.session}` : "");
+    document.title = `${eventTitle(found)} · Sprag`;
     const draw = () => !life.over && redraw(place, content(found));
     draw();
     follow(found.open_action);
     await Promise.all([
+      flow.load(found),
       get("endpoints").then(({ items }) => { endpoints = items.map((it) => it.endpoint); }, () => {}).then(draw),
       found.session && get("sessions", { session: found.session, endpoint: found.endpoint, limit: 1 }).then(({ items }) => { session = items[0] ?? null; }, (error) => { session = error; }).then(draw),
     ]);
@@ -236,9 +253,10 @@ export function event(main, { id, query }, life) {
       open !== null && keep("open", open, () => h("p", { class: "standing warn", role: "status" }, `Action ${open} is open and will be applied when the session is next processed.`)),
       !may("operator") && keep("role", null, () => h("p", { class: "hint" }, `Your role is ${me.role}: actions require the operator role.`)),
       keep("actions", [found, blocks, endpoints], () => actions(found, blocks, endpoints, life.again)),
-      found.error && keep("error", found.error, () => h("pre", { class: "error", tabindex: "0", "aria-label": "Error" }, `${found.error.kind}: ${found.error.text}`)),
+      found.error && keep("error", found.error, () => errorText(found)),
       ["failed", "dead-lettered"].includes(found.outcome) && keep("preview", found.attempts, () => preview(found)),
       keep("known", found, () => known(found)),
+      flow.element,
       keep("timeline", found.history, () => h("section", {}, h("h2", {}, "Timeline"), timeline(found.history))),
       keep("message", [found.message, found.outcome], () => h("section", {}, h("h2", {}, "Message"), found.message ? message(found, found.message) : unkept(found))),
       found.original && keep("original", found.original, () => h("section", {}, h("h2", {}, "Original message"), message(null, found.original))),

@@ -12,19 +12,20 @@ const OUTCOMES = ["pending", "completed", "failed", "deferred", "skipped", "dead
 const FIELDS = [
   { name: "id", label: "Id begins with" },
   { name: "outcome", label: "Outcome", choices: [["failed,dead-lettered", "failed or dead"], ...OUTCOMES.map((name) => [name, name])] },
-  FIELD.endpoint, FIELD.type, FIELD.session, { name: "error", label: "Error contains" }, ...TIMES,
+  FIELD.endpoint, FIELD.type, FIELD.session, { name: "correlation", label: "Correlation id" }, { name: "error", label: "Error contains" }, ...TIMES,
 ];
 
 const columns = [
   ["Event", (it) => eventLink(it.event_id, it.endpoint), "id"],
-  ["Outcome", (it) => badge(it.outcome)],
+  ["Outcome", (it) => h("div", {}, badge(it.outcome), it.attempts > 1 && h("div", { class: "hint when" }, `${it.attempts} attempts`))],
   ["Type", (it) => short(it.event_type)],
   ["Session", (it) => sessionLink(it.session, null)],
   ["Endpoint", (it) => short(it.endpoint)],
-  ["Error or reason", (it) => (it.error ? h("span", { class: "error", title: it.error.text }, h("b", {}, it.error.kind), " ", it.error.text.split("\n")[0]) : text(it.reason)), "wide"],
-  ["Attempts", (it) => it.attempts, "count"],
+  ["Error or reason", (it) => (it.error ? h("span", { class: "clip", title: it.error.text }, h("b", {}, it.error.kind), " ", it.error_summary) : text(it.reason)), "wide"],
   ["Changed", (it) => time(it.updated_at), "when"],
 ];
+
+export const eventTable = (items) => table("Events", columns, items);
 
 const AS_IN_FILE = "as in the file";
 
@@ -46,7 +47,7 @@ export function events(main, { query }, life) {
   life.refresh = listing(place, {
     path: "events",
     query: () => asked(query),
-    render: (items) => table("Events", columns, items),
+    render: eventTable,
     none: () => (Object.values(query).some(Boolean)
       ? empty("No matching events", h("span", {}, "Remove a filter, or ", h("a", { href: "#/events" }, "see all events"), "."))
       : empty("No events yet", h("span", {}, "Send one: ", h("code", {}, "sprag send QUEUE --session S --type T --body TEXT")))),

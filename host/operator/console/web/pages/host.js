@@ -4,7 +4,8 @@ import { get, post } from "../api.js";
 import { operator, tellDone } from "../actions.js";
 import { spark } from "../chart.js";
 import { MAY_SAY_WHY, REASON, ask } from "../dialog.js";
-import { badge, button, code, digest, empty, facts, h, heading, link, number, redraw, segment, text, time } from "../dom.js";
+import { badge, button, code, digest, empty, facts, h, heading, link, longName, number, redraw, segment, short, text, time } from "../dom.js";
+import { limitsCard } from "../limits.js";
 import { table } from "../table.js";
 
 const TURNS = {
@@ -32,17 +33,32 @@ function turns(it, health, done) {
   return h("div", { class: "row" }, verbs.map((verb) => turn(verb, it.endpoint, done)));
 }
 
+// Null if the count is unavailable.
+const blockedAt = ({ items }, endpoint) => (items.find((it) => it.endpoint === endpoint) ?? { count: 0 }).count;
+
+// A subscription that is named after its endpoint is shown as its topic.
+const origin = ({ source, endpoint }) => (source.endsWith(`/${endpoint}`) ? source.slice(0, -endpoint.length - 1) : source);
+
 const NONE = ["No endpoints", "Add an [[endpoint]] to sprag.toml. Under sprag run, restart the host afterwards."];
 
-// `hour` and `health` may be missing: the rest is shown without them.
-export function endpointTable(items, { hour, health }, done) {
+// The outcomes that count as open failures. Dead letters have their own count.
+export const OPEN_FAILURES = { outcome: "failed,unsupported" };
+
+export const failuresAt = (groups, endpoint) => groups.items.reduce((total, group) => total + (group.endpoint === endpoint ? group.count : 0), 0);
+
+// `hour`, `health`, `groups` and `blocked` may be missing: the rest is shown without them.
+export function endpointTable(items, { hour, health, groups, blocked }, done) {
   if (items.length === 0) return empty(...NONE);
   const count = (path, n, query) => (n ? link(path, query, number(n)) : number(n));
+  const alarm = (tone, path, n, query, suffix = "") => (n ? link(path, query, h("span", { class: `badge ${tone}` }, number(n), suffix)) : `${number(n)}${suffix}`);
   const lines = new Map(hour?.endpoints?.map((line) => [line.endpoint, line]));
   return table("Endpoints", [
-    ["Endpoint", (it) => h("div", {}, link("events", { endpoint: it.endpoint }, h("b", {}, it.endpoint)), it.source !== it.endpoint && h("span", { class: "hint" }, ` from ${it.source}`))],
-    ["State", (it) => h("div", {}, badge(it.state), it.reasons.map((reason) => h("div", { class: "hint" }, reason)))],
+    ["Endpoint", (it) => h("div", {}, link("events", { endpoint: it.endpoint }, h("b", {}, short(it.endpoint))), it.source !== it.endpoint && h("div", { class: "hint" }, "from ", longName(origin(it))))],
+    ["State", (it) => h("div", {}, badge(it.state), it.limits?.waiting > 0 && h("div", { class: "hint when" }, `${number(it.limits.waiting)} held back`), it.reasons.map((reason) => h("div", { class: "hint" }, reason)))],
     ["Last hour", (it) => (lines.has(it.endpoint) ? spark(lines.get(it.endpoint)) : text(null))],
+    // With more groups than one page holds, the count is a lower bound.
+    ["Failures", (it) => alarm("bad", "groups", groups && failuresAt(groups, it.endpoint), { endpoint: it.endpoint }, groups?.next ? "+" : ""), "count"],
+    ["Blocked", (it) => alarm("warn", "sessions", blocked && blockedAt(blocked, it.endpoint), { endpoint: it.endpoint, blocked: "true" }), "count"],
     ["Waiting", (it) => count("waiting", it.active, { entity: it.source }), "count"],
     ["Parked", (it) => count("parked", it.parked, { endpoint: it.endpoint }), "count"],
     ["Scheduled", (it) => count("scheduled", it.scheduled, { endpoint: it.endpoint }), "count"],
@@ -53,11 +69,13 @@ export function endpointTable(items, { hour, health }, done) {
 }
 
 export function endpoints(main, _route, life) {
-  const place = h("div", { class: "page" });
-  const part = (path) => get(path).catch(() => undefined);
+  const place = h("div", { class: "page stack" });
+  const part = (path, query) => get(path, query).catch(() => undefined);
   life.refresh = async () => {
-    const [{ items }, hour, health] = await Promise.all([get("endpoints"), part("overview"), part("health")]);
-    redraw(place, endpointTable(items, { hour, health }, life.again));
+    const [{ items }, hour, health, groups, blocked] = await Promise.all([get("endpoints"), part("overview"), part("health"), part("groups", OPEN_FAILURES), part("sessions/blocked")]);
+    const limited = items.filter((it) => it.limits);
+    redraw(place, endpointTable(items, { hour, health, groups, blocked }, life.again),
+      limited.length > 0 && h("section", {}, h("h2", {}, "Limits"), h("div", { class: "cards" }, limited.map(limitsCard))));
   };
   main.append(heading("Endpoints", "The state and backlog of each endpoint."), place);
 }
@@ -74,8 +92,8 @@ export function handlers(main, _route, life) {
       h("h2", { class: "break" }, link(`handlers/${segment(it.name)}`, {}, it.name), " ", badge(it.state), it.trial && [" ", badge(it.trial)]),
       it.error && h("div", { class: "problem", role: "status" }, h("p", { class: "what" }, it.digest ? "The new file was refused; the previous version keeps serving" : "The file was refused"), h("pre", {}, it.error)),
       facts([
-        ["Endpoints", it.endpoints.map((endpoint, n) => [n ? ", " : "", link("events", { endpoint }, endpoint)])],
-        ["Event types", list(it.event_types, text(null))],
+        ["Endpoints", h("ul", { class: "names" }, it.endpoints.map((endpoint) => h("li", {}, link("events", { endpoint }, endpoint))))],
+        ["Event types", it.event_types.length ? h("ul", { class: "names" }, it.event_types.map((type) => h("li", {}, longName(type)))) : text(null)],
         ["Grants", list(it.grants, "none")],
         it.running?.length > 0 && ["Running now", it.running.map(({ digest: version, runs }, n) => [n ? ", " : "", number(runs), version !== it.digest && h("span", {}, " on ", digest(version))])],
         ["Isolation", text(it.isolation)], ["Loaded", time(it.loaded_at)], ["File", code(it.file)], ["Version", [it.version && `${it.version} · `, digest(it.digest)]],

@@ -7,8 +7,6 @@ const KEPT = 300;
 const LONGEST_PAUSE = 15_000;
 const EXACT = { hour: "2-digit", minute: "2-digit", second: "2-digit", fractionalSecondDigits: 3 };
 
-const said = (value) => (value === null || value === undefined ? "" : typeof value === "string" ? value : `${value.kind}: ${value.text}`);
-
 function row(it, detail) {
   const cell = (title, kind, ...content) => h("td", { "data-title": title, class: kind }, content);
   return h("tr", {}, cell("Time", "when", h("span", { title: it.at }, clock(it.at, EXACT))), cell("Activity", null, badge(it.kind)), cell("Event", "id", eventLink(it.event_id, it.endpoint)),
@@ -43,7 +41,7 @@ export function live(main, _route, life) {
     h("div", { class: "page" }, h("table", {}, h("caption", { class: "unseen" }, "Live"), h("thead", {}, h("tr", {}, titles)), lines)));
 
   const add = (it) => {
-    const detail = [it.handler, it.attempt ? `attempt ${it.attempt}` : "", took(it.took_ms), said(it.error) || said(it.text)].filter(Boolean).join(" · ");
+    const detail = [it.handler, it.attempt ? `attempt ${it.attempt}` : "", took(it.took_ms), it.error ? `${it.error.kind}: ${it.error_summary ?? it.error.text}` : it.text].filter(Boolean).join(" · ");
     const all = [it.kind, it.event_id, it.event_type, it.session, it.endpoint, detail].join(" ").toLowerCase();
     if (life.over || !all.includes(wanted.value.trim().toLowerCase())) return;
     if (!held) {

@@ -3,16 +3,20 @@
 import { get } from "../api.js";
 import { rates } from "../chart.js";
 import { address, badge, digest, empty, h, heading, link, number, parts, plural, problem, redraw, time } from "../dom.js";
+import { limitsCard } from "../limits.js";
+import { messageMap } from "../map.js";
 import { freeSpaceButton } from "../storage.js";
 import { table } from "../table.js";
-import { NO_HANDLER, endpointTable } from "./host.js";
+import { NO_HANDLER, OPEN_FAILURES, endpointTable, failuresAt } from "./host.js";
 
 const MINUTES = 60;
+// The map reads many events and seldom changes, so it is loaded less often than the other parts.
+const MAP_INTERVAL = 300_000;
 
 // What the page shows, each from its own answer: a broker that is not near is asked for every message to count them, and nothing else waits for that. A
 // missing part says so in its place; the rest of the page is still of use.
 const PARTS = {
-  hour: () => get("overview"), health: () => get("health"), handlers: () => get("handlers"), groups: () => get("groups", { outcome: "failed,unsupported" }),
+  hour: () => get("overview"), health: () => get("health"), handlers: () => get("handlers"), groups: () => get("groups", OPEN_FAILURES),
   blocked: () => get("sessions/blocked"), endpoints: () => get("endpoints"),
 };
 
@@ -41,7 +45,7 @@ function tiles({ endpoints, groups, blocked }) {
   const closed = items.filter((endpoint) => endpoint.state !== "running");
   const [parked, dead, open] = [sum("parked"), sum("dead_letters"), closed.filter((endpoint) => endpoint.state === "circuit-open").length];
   return h("section", { class: "tiles", "aria-label": "Now" },
-    tile(groups, "Failures open", number(failures), failures ? `in ${plural(groups.value.items.length, "group")}` : "nothing to resolve", "#/groups", failures ? "bad" : ""),
+    tile(groups, "Failures open", `${number(failures)}${groups.value?.next ? "+" : ""}`, failures ? `in ${plural(groups.value.items.length, "group")}` : "nothing to resolve", "#/groups", failures ? "bad" : ""),
     // A store that does not answer may know of more.
     tile(blocked, "Sessions blocked", `${number(sessions)}${counts.includes(null) ? "+" : ""}`, sessions ? "their messages wait" : counts.includes(null) ? "count incomplete" : "none", address("sessions", { blocked: "true" }), sessions ? "warn" : ""),
     tile(endpoints, "Parked", number(parked), oldest ? h("span", {}, "oldest ", time(oldest)) : "none", "#/parked", parked ? "warn" : ""),
@@ -85,17 +89,24 @@ export function overview(main, _route, life) {
   const keep = parts();
   // The last answer for each part; none until the first has come.
   const known = Object.fromEntries(Object.keys(PARTS).map((name) => [name, {}]));
+  let map = {};
+  let mapLoadedAt = -Infinity;
   main.append(heading("Overview", "Throughput, failures and backlog."), place);
   const draw = () => {
     if (life.over) return;
     const { hour, endpoints, handlers, groups, blocked, health } = known;
     const section = (title, { value, error }, data, show) => (value || error) && keep(title, data, () => h("section", {}, h("h2", {}, title), error ? problem(error) : show()));
     const minutes = hour.value && padded(hour.value.minutes);
+    const held = endpoints.value?.items.filter((it) => it.limits?.waiting > 0) ?? [];
+    const failures = (endpoint) => (groups.value ? failuresAt(groups.value, endpoint) : 0);
     redraw(place,
       (health.value || health.error) && keep("health", health, () => healthLine(health, life.again)),
       keep("tiles", [endpoints, groups, blocked], () => tiles({ endpoints, groups, blocked })),
       section("The last hour", hour, [hour.error, minutes, handlers], () => rates(minutes, handlers.value?.items ?? [])),
-      section("Endpoints", endpoints, [endpoints, hour.value?.endpoints, health], () => endpointTable(endpoints.value.items, { hour: hour.value, health: health.value }, life.again)),
+      section("Endpoints", endpoints, [endpoints, hour.value?.endpoints, health, groups, blocked],
+        () => endpointTable(endpoints.value.items, { hour: hour.value, health: health.value, groups: groups.value, blocked: blocked.value }, life.again)),
+      held.length > 0 && section("Held back by limits", endpoints, held, () => h("div", { class: "cards" }, held.map(limitsCard))),
+      section("Map", map, [map, map.value?.endpoints.map((it) => failures(it.endpoint))], () => messageMap(map.value, failures)),
       section("Handlers", handlers, handlers, () => handlerTable(handlers.value)));
   };
   life.refresh = async () => {
@@ -111,5 +122,9 @@ export function overview(main, _route, life) {
       return null;
     }));
     if (failures.every(Boolean)) throw failures[0];
+    if (life.over || (map.value && Date.now() - mapLoadedAt < MAP_INTERVAL)) return;
+    map = await get("map").then((value) => ({ value }), (error) => ({ error }));
+    mapLoadedAt = Date.now();
+    draw();
   };
 }

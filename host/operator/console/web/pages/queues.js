@@ -3,7 +3,7 @@
 import { get, post } from "../api.js";
 import { operator, tellDone } from "../actions.js";
 import { MAY_SAY_WHY, REASON, ask, notify } from "../dialog.js";
-import { badge, button, code, digest, empty, eventLink, h, heading, link, number, plural, redraw, sessionLink, short, text, time } from "../dom.js";
+import { badge, button, code, digest, empty, eventLink, h, heading, idCode, link, number, plural, redraw, sessionLink, short, text, time } from "../dom.js";
 import { FIELD, TIMES, asked, filters } from "../filters.js";
 import { look } from "../message.js";
 import { listing, table } from "../table.js";
@@ -28,7 +28,7 @@ const page = ({ path, from = path, part, title, about, fields = [], columns, non
 };
 
 // What lies in a queue that no endpoint reads has no event here.
-const eventOf = (it) => (it.endpoint ? eventLink(it.event_id, it.endpoint) : code(it.event_id));
+const eventOf = (it) => (it.endpoint ? eventLink(it.event_id, it.endpoint) : idCode(it.event_id));
 
 const WAITING = { path: "waiting", title: "Waiting", about: "Queued messages in arrival order. They appear under Events once they are received." };
 
@@ -37,7 +37,7 @@ const waitingIn = page({
   // They come with their bodies.
   limit: 20,
   columns: () => [
-    ["Event", (it) => code(it.event_id), "id"], ["Type", (it) => short(it.event_type)], ["Session", (it) => sessionLink(it.session)], ["Queue", (it) => short(it.entity)],
+    ["Event", (it) => idCode(it.event_id), "id"], ["Type", (it) => short(it.event_type)], ["Session", (it) => sessionLink(it.session)], ["Queue", (it) => short(it.entity)],
     ["Deliveries", (it) => it.delivery_count, "count"], ["Enqueued", (it) => time(it.enqueued_at)], ["", (it) => look("active", it), "act"],
   ],
   none: () => ["No queued messages", "Messages in blocked sessions are listed under Parked."],
@@ -108,7 +108,7 @@ export const deadLetters = page({
   fields: [FIELD.endpoint, FIELD.entity, FIELD.type, FIELD.session, ...TIMES],
   tools: (items, again) => h("div", { class: "row" }, [...new Map(items.map((it) => [it.entity, it])).values()].map((it) => [replay(it, true, again), drop(it, true, again)])),
   columns: (again) => [
-    ["Event", eventOf, "id"], ["Reason", (it) => h("div", {}, h("b", {}, text(it.reason)), it.description && h("div", { class: "clip", title: it.description }, it.description)), "wide"],
+    ["Event", eventOf, "id"], ["Reason", (it) => h("div", {}, h("b", {}, text(it.reason)), it.description && h("div", { class: "clip", title: it.description }, it.description_summary)), "wide"],
     ["Type", (it) => short(it.event_type)], ["Session", (it) => sessionLink(it.session, it.endpoint)], ["Queue", (it) => short(it.entity)],
     ["Deliveries", (it) => it.delivery_count, "count"], ["Dead since", (it) => time(it.dead_at)],
     ["", (it) => h("div", { class: "row" }, look("dead-letters", it), replay(it, false, again), drop(it, false, again)), "act"],
@@ -120,7 +120,7 @@ export const inbox = page({
   path: "inbox", title: "Inbox", about: "Deduplication records, and leases on messages in flight.",
   fields: [FIELD.endpoint, { name: "message_id", label: "Message id" }, ...TIMES],
   columns: () => [
-    ["Message", (it) => code(it.message_id), "id"], ["Endpoint", (it) => short(it.endpoint)], ["State", (it) => badge(it.state)], ["Recorded", (it) => time(it.recorded_at)],
+    ["Message", (it) => idCode(it.message_id), "id"], ["Endpoint", (it) => short(it.endpoint)], ["State", (it) => badge(it.state)], ["Recorded", (it) => time(it.recorded_at)],
     ["Expires", (it) => time(it.expires_at)], ["Owner", (it) => text(it.owner)],
   ],
   none: (query) => [query.message_id ? "No record of that message" : "The inbox is empty", "Only endpoints with `inbox = { mode = … }` keep records, for as long as their `retention`."],
@@ -130,7 +130,7 @@ export const outbox = page({
   path: "outbox", title: "Outbox", about: "Published messages that have not been sent yet.",
   fields: [FIELD.endpoint, FIELD.session, ...TIMES],
   columns: (again) => [
-    ["Message", (it) => h("div", {}, code(it.message_id), it.poison && badge("stopped")), "id"], ["To", (it) => short(it.entity)], ["From", (it) => h("span", {}, it.endpoint, " ", it.event_id && eventLink(it.event_id, it.endpoint))],
+    ["Message", (it) => h("div", {}, idCode(it.message_id), it.poison && badge("stopped")), "id"], ["To", (it) => short(it.entity)], ["From", (it) => h("span", {}, it.endpoint, " ", it.event_id && eventLink(it.event_id, it.endpoint))],
     ["Tries", (it) => it.tries, "count"], ["Error", (it) => text(it.error), "wide"], ["Created", (it) => time(it.created_at)],
     ["", (it) => h("div", { class: "row" },
       sure("Retry…", `Retry message ${it.id}`, { title: "Try to send it again?", verb: "Retry", done: "Retried", run: (why) => post(`outbox/${it.id}/retry`, why) }, again),

@@ -128,12 +128,13 @@ export function groups(main, { query }, life) {
   const place = h("div", { class: "page" });
   let shown = "";
   life.refresh = async () => {
-    const { items } = await get("groups", asked(query));
+    const { items, next } = await get("groups", asked(query));
     if (life.over || JSON.stringify(items) === shown) return;
     shown = JSON.stringify(items);
     const axis = [Math.min(...items.map((it) => new Date(it.oldest_at))), Date.now()];
     const act = (it, kind) => button(`${VERBS[kind]}…`, () => actOnGroup(it, kind, narrowed(query), life.again), { ...operator(), class: kind === "skip" ? "danger" : null, "aria-label": `${VERBS[kind]} group ${it.first_line}` });
-    redraw(place, unsupportedTogether(items, act), items.length ? table("Failed groups", [
+    const cut = next && h("p", { class: "standing warn" }, `Only the ${number(items.length)} largest groups are shown. Use the filters to see others.`);
+    redraw(place, cut, unsupportedTogether(items, act), items.length ? table("Failed groups", [
       ["Failure", (it) => h("div", {}, h("b", { class: "bad-text" }, it.kind), h("div", { class: "clip", title: it.first_line }, it.first_line)), "wide"],
       ["Type", (it) => short(it.event_type)],
       ["Endpoint", (it) => short(it.endpoint)],

@@ -18,7 +18,7 @@ use super::settings::{Broker, Settings, destination};
 use crate::snapshot::{self, Labels, Series, Snapshot};
 
 /// The Prometheus name, the OpenTelemetry name and the UCUM unit. `tests/tests/otlp.rs` checks them against the docs.
-const NAMES: [(&str, &str, &str); 65] = [
+const NAMES: [(&str, &str, &str); 66] = [
     ("messaging_client_consumed_messages_total", "messaging.client.consumed.messages", "{message}"),
     ("messaging_client_sent_messages_total", "messaging.client.sent.messages", "{message}"),
     ("messaging_client_operation_duration_seconds", "messaging.client.operation.duration", "s"),

@@ -1,0 +1,131 @@
+// Finds events by session, correlation id, type or event id.
+
+import { get } from "../api.js";
+import { button, empty, h, heading, link, longName, number, plural, problem, redraw } from "../dom.js";
+import { eventTable } from "./events.js";
+
+/** @typedef {{ event_id: string, endpoint: string, updated_at: string }} FoundEvent */
+/** @typedef {{ filter: string, label: string, items: FoundEvent[], next: string | null }} Result */
+
+const LIMIT = 25;
+const FILTERS = { session: "Session", correlation: "Correlation id", type: "Type", id: "Event id begins with" };
+
+/** A short page with a cursor: the host stopped scanning, and older events may match. @param {Result} result */
+const stoppedEarly = ({ items, next }) => next !== null && items.length < LIMIT;
+
+/**
+ * The types that handlers claim or endpoints have received recently.
+ * @returns {Promise<string[]>}
+ */
+async function knownTypes() {
+  /** @type {[{ items: { event_types: string[] }[] }, { endpoints: { receives: string[] }[] }]} */
+  const [handlers, map] = await Promise.all([get("handlers"), get("map")]);
+  const types = [...handlers.items.flatMap((it) => it.event_types), ...map.endpoints.flatMap((it) => it.receives)];
+  return [...new Set(types)].filter((type) => type !== "*").sort();
+}
+
+/** @param {Result[]} results */
+function mergeEvents(results) {
+  const all = results.flatMap((result) => result.items);
+  const unique = new Map(all.map((event) => [JSON.stringify([event.endpoint, event.event_id]), event]));
+  return [...unique.values()].sort((left, right) => Date.parse(right.updated_at) - Date.parse(left.updated_at));
+}
+
+/**
+ * @param {string} text
+ * @param {Result[]} results
+ * @param {string[]} types
+ * @param {boolean} hasSession Whether a session of this name is blocked or has messages.
+ */
+function matchList(text, results, types, hasSession) {
+  /** @param {string} label @param {...unknown} content */
+  const match = (label, ...content) => h("li", {}, h("span", { class: "hint" }, `${label} `), content);
+  const matches = [
+    ...results
+      .filter(({ items }) => items.length > 0)
+      .map(({ filter, label, items, next }) => {
+        const count = next ? `at least ${number(items.length)}` : plural(items.length, "event");
+        return match(label, link("events", { [filter]: text }, longName(text)), ` (${count})`);
+      }),
+    hasSession && match("Blocked or waiting session", link("sessions", { session: text }, longName(text))),
+    ...types.map((type) => match("Type", link("events", { type }, longName(type)))),
+  ].filter(Boolean);
+  return matches.length > 0 && h("ul", { class: "matches", "aria-label": "Matches" }, matches);
+}
+
+/**
+ * @param {HTMLElement} main
+ * @param {{ query: Record<string, string> }} route
+ * @param {{ refresh: (() => Promise<void>) | null, again: () => Promise<void>, over: boolean }} life
+ */
+export function search(main, { query: { q: text = "" } }, life) {
+  const content = h("div", { class: "stack" });
+  const about = "Finds a whole session or correlation id, the start of an event id, or any part of a type.";
+  main.append(heading(text ? `Search: ${text}` : "Search", about), content);
+  if (!text) {
+    content.append(empty("Nothing to search for", "Press / and type a session, a correlation id, a type or an id."));
+    return;
+  }
+  /** @type {Result[]} */
+  let results = [];
+  /** @type {string[] | undefined} */
+  let types;
+  let hasSession = false;
+  let hasSearchedOlder = false;
+  let shown = "";
+
+  /**
+   * @param {Result} result
+   * @returns {Promise<Result>}
+   */
+  const nextPage = async (result) => {
+    const page = await get("events", { [result.filter]: text, limit: LIMIT, after: result.next });
+    return { ...result, items: [...result.items, ...page.items], next: page.next };
+  };
+  const searchOlder = async () => {
+    older.disabled = true;
+    hasSearchedOlder = true;
+    try {
+      results = await Promise.all(results.map((result) => (stoppedEarly(result) ? nextPage(result) : result)));
+      draw();
+    } catch (error) {
+      shown = "";
+      content.append(problem(error));
+    } finally {
+      older.disabled = false;
+    }
+  };
+  const older = button("Search older events", searchOlder);
+
+  function draw() {
+    const data = JSON.stringify([results, types, hasSession]);
+    if (life.over || data === shown) return;
+    shown = data;
+    const events = mergeEvents(results);
+    const hasExactType = results.some(({ filter, items }) => filter === "type" && items.length > 0);
+    const similar = (types ?? []).filter(
+      (type) => type.toLowerCase().includes(text.toLowerCase()) && !(hasExactType && type === text),
+    );
+    const advice = "A message appears here once an endpoint has received it, and until its history is purged.";
+    redraw(
+      content,
+      matchList(text, results, similar, hasSession) || empty(types ? "Nothing found" : "Searching…", advice),
+      results.some(stoppedEarly) && h("div", { class: "tools" }, older, "Only recent events were searched."),
+      events.length > 0 && eventTable(events),
+    );
+  }
+
+  life.refresh = async () => {
+    // A refresh would discard the older matches.
+    if (hasSearchedOlder) return;
+    const firstPages = Object.entries(FILTERS).map(([filter, label]) =>
+      nextPage({ filter, label, items: [], next: null }),
+    );
+    const [sessions, ...pages] = await Promise.all([get("sessions", { session: text, limit: 1 }), ...firstPages]);
+    if (hasSearchedOlder) return;
+    [results, hasSession] = [pages, sessions.items.length > 0];
+    draw();
+    types ??= await knownTypes();
+    draw();
+  };
+}
