@@ -105,7 +105,7 @@ Examples:
   sprag events --outcome failed --since 1h
   sprag events show order-17
   sprag events groups")]
-    Events(WithDefault<EventsVerb, ListArgs<EventFilter>>),
+    Events(Box<WithDefault<EventsVerb, ListArgs<EventFilter>>>),
     /// Show the tree of messages that an event belongs to
     Flow(crate::verbs::flow::FlowArgs),
     /// List sessions and the events that block them

@@ -44,7 +44,9 @@ const STATES = {
   scheduled: ["scheduled"],
   no_endpoint: ["sent", "No endpoint here reads it."],
   answered: ["answered", "Returned to the caller."],
-  no_record: ["no record", "Purged, cancelled, expired or filtered out."],
+  cancelled: ["cancelled"],
+  no_record: ["no record", "Purged, deleted, expired or filtered out."],
+  unknown: ["unknown", "It has no event, and its queue was not searched to the end."],
   hidden: ["hidden", "Your token is for another endpoint."],
 };
 
@@ -74,7 +76,7 @@ function hint(...parts) {
  */
 function card(node, parent, start) {
   const { event } = node;
-  const [state, explanation] = event ? [event.outcome] : (STATES[node.state] ?? STATES.no_record);
+  const [state, explanation] = event ? [event.outcome] : (STATES[node.state] ?? STATES.unknown);
   const place = node.endpoint ?? node.entity;
   const cause = event?.error ? `${event.error.kind}: ${event.error_summary}` : event?.reason;
   const offset = event && Math.max(0, Date.parse(event.updated_at) - start);
@@ -103,7 +105,7 @@ function card(node, parent, start) {
     ),
     cause && h("div", { class: `clip ${hasFailed(node) ? "bad-text" : "hint"}`, title: cause }, cause),
     hint(explanation),
-    node.repeats !== null && hint("The same event appears earlier in the flow."),
+    node.repeats !== null && hint("The same event appears elsewhere in the flow."),
     node.omitted > 0 && hint(`${plural(node.omitted, "more message")} not shown`),
     parent && h("span", { class: "unseen" }, `, sent by ${parent.event_type} at ${parent.endpoint}`),
   );
