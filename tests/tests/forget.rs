@@ -29,6 +29,7 @@ endpoint = [
 
 [handler.steps]
 limits.time = "1h"
+config = {}
 GRANT
 
 [host]
@@ -57,7 +58,9 @@ impl Fixture {
         let database = (backend != Backend::Embedded).then(|| runtime.block_on(migrated_database()));
         let store = if backend == Backend::Split { ", store = 'db'" } else { "" };
         let mut config = CONFIG.replace("GRANT", &gate.grant()).replace(", STORE", store);
-        config += if backend == Backend::Postgres { "engine = 'db'\n" } else { "" };
+        if backend == Backend::Postgres {
+            config = config.replace("embedded = {", "# {") + "engine = 'db'\n";
+        }
         config += if database.is_some() { "[store.db]\nkind = 'postgres'\nurl = 'file:database.txt'\n" } else { "" };
         let place = Place::new(&config, &[("conformance-rust", "steps")]);
         database.iter().for_each(|database| flow::set_url(&place, database.url()));

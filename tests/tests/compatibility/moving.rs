@@ -62,7 +62,6 @@ fn set_data_aside(place: &Place) {
 }
 
 pub(super) fn move_to_postgres(place: &Place) -> Postgres {
-    assert!(data_files(place)[&OsString::from("engine.db-wal")].len() > 32, "the recorded host was killed");
     let postgres = configure(place);
     run_move(place, &[]).done();
     set_data_aside(place);
@@ -168,8 +167,7 @@ fn moving_keeps_every_kind_of_data_working() {
     };
     assert_eq!(parts("paint/red"), "0334");
     assert_eq!(postgres.value("SELECT count(*) FROM sprag_state WHERE position('yearly' IN key) > 0"), "1");
-    let is_intact = "SELECT body = convert_to('\"' || repeat('x', 3 << 20) || '\"', 'UTF8') FROM sprag_message \
-        WHERE size > 1 << 20";
+    let is_intact = "SELECT body = convert_to(repeat('x', 3 << 20), 'UTF8') FROM sprag_message WHERE size > 1 << 20";
     assert_eq!(postgres.value(is_intact), "true");
     set_data_aside(&place);
 

@@ -53,7 +53,7 @@ mod tests {
     #[test]
     fn invalid_limits_are_explained() {
         for (written, problem) in [
-            ("rate = 50", "50/s"),
+            ("rate = 50", "expected a quoted string"),
             ("rate = \"50\"", "is not a rate such as"),
             ("rate = \"50/d\"", "is not a rate such as"),
             ("rate = \"0/s\"", "a whole number from 1"),

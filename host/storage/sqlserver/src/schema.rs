@@ -472,7 +472,7 @@ mod tests {
             STEPS
                 .iter()
                 .flat_map(|step| statements(step))
-                .all(|text| ["CREATE ", "ALTER ", "UPDATE "].iter().any(|start| text.starts_with(start)))
+                .all(|text| ["CREATE ", "ALTER ", "UPDATE ", "IF "].iter().any(|start| text.starts_with(start)))
         );
     }
 }

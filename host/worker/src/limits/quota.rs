@@ -96,6 +96,8 @@ pub(super) struct State {
     /// Messages that wait for this quota, in line or deferred.
     pub(super) waiting: u32,
     pub(super) waiting_since: Timestamp,
+    /// The latest turn that a deferred message has been given.
+    pub(super) last_turn_at: Duration,
 }
 
 pub(super) struct Quota {

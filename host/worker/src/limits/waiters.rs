@@ -119,8 +119,14 @@ impl Waiters {
         let mut wait = ready_in.max(seat_interval) + spacing * ahead;
         if !is_scenario {
             let lead = if may_keep_claim { LEAD.min(spacing * 4) } else { Duration::ZERO };
-            wait = wait.saturating_sub(lead).max(MIN_DELAY);
+            // Messages that return together all count each other as ahead. They would get the same late turn, and the
+            // quota would be idle until then. So each gets at most the turn after the last one.
+            let mut state = quota.state.lock();
+            let line_end = (ready_in.max(seat_interval) + spacing * in_line as u32).saturating_sub(lead);
+            let after_last = (state.last_turn_at.saturating_sub(now) + spacing).max(line_end);
+            wait = wait.saturating_sub(lead).min(after_last).max(MIN_DELAY);
             wait = turn_at.filter(|_| !is_due).map_or(wait, |at| wait.min(at - now));
+            state.last_turn_at = state.last_turn_at.max(now + wait);
         }
         if self.all.len() >= MAX_REMEMBERED {
             self.overflow_until = (self.overflow_until.max(now + wait) + spacing).min(now + MAX_OVERFLOW);
