@@ -29,7 +29,10 @@ fn resume_0_2_0(place: &Place, store: &str) -> Host {
     operator::import_recorded_export(place, &host);
     effects::check_overdue_timers(place, &host);
     effects::check_expiry_and_rows(&host, store);
-    effects::replay_recorded_failure(place);
+    // The recorded message names its store, and `sprag move` changes that name.
+    if !moving::is_moved(place) {
+        effects::replay_recorded_failure(place);
+    }
     sessions::drain(Release::V0_2, place, &host);
     assert_eq!(host.stop(), Some(0));
     let host = place.run();

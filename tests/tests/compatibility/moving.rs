@@ -61,6 +61,10 @@ fn set_data_aside(place: &Place) {
     fs::rename(place.path().join(".sprag"), place.path().join("old")).expect("a writable directory");
 }
 
+pub(super) fn is_moved(place: &Place) -> bool {
+    place.path().join("old").exists()
+}
+
 pub(super) fn move_to_postgres(place: &Place) -> Postgres {
     let postgres = configure(place);
     run_move(place, &[]).done();
