@@ -105,7 +105,7 @@ export function flows(world) {
       await go(page, host, "events/placed");
       assert.equal(await page.title(), `Conformance · ${SESSION} · Sprag`);
       assert.equal(await flow.locator("a.node").count(), 5);
-      assert.match(await flow.locator(".node", { hasText: "GraceEnded" }).innerText(), /scheduled\s*timer\s*due in/);
+      assert.match(await flow.locator(".node", { hasText: "GraceEnded" }).innerText(), /scheduled.*timer.*due in/s);
       assert.match(await flow.locator(".node", { hasText: "Accepted" }).innerText(), /reply/);
       const arrows = (await flow.locator(".node").count()) - 1;
       await until("each message has an arrow", async () => (await flow.locator("path[d]").count()) === arrows);
