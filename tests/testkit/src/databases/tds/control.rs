@@ -5,7 +5,6 @@ use super::NO_TRANSACTION;
 use super::{
     protocol::Writer,
     session::{Refusal, Session},
-    translate::translate,
 };
 
 impl Session {
@@ -31,14 +30,6 @@ impl Session {
         }
         if let Some((_, dropped)) = text.strip_prefix("IF ").and_then(|text| text.split_once("') IS NOT NULL DROP ")) {
             self.plain(&format!("DROP {}", dropped.replacen(' ', " IF EXISTS ", 1).replace(['[', ']'], "\""))).await?;
-            return Ok(true);
-        }
-        if let Some((condition, index)) = text.strip_prefix("IF ").and_then(|text| text.split_once("\nCREATE INDEX ")) {
-            let [query, create] = &translate(&format!("SELECT 1 WHERE {condition}; CREATE INDEX {index}"), &[])?[..]
-            else {
-                return Err("IF takes one statement".to_owned().into());
-            };
-            self.plain(&format!("DO $$ BEGIN IF EXISTS ({}) THEN {}; END IF; END $$", query.sql, create.sql)).await?;
             return Ok(true);
         }
         match text {

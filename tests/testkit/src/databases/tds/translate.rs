@@ -141,6 +141,16 @@ fn one(statement: &[Token], types: &[String]) -> Result<Statement> {
     if first("CREATE") {
         return create(&statement[1..]);
     }
+    if first("IF")
+        && let Some(start) = find(statement, &["CREATE"])
+    {
+        let condition = Writer { types, places: Vec::new() }.level(&statement[1..start])?;
+        let created = create(&statement[start + 1..])?;
+        return Ok(Statement {
+            sql: format!("DO $$ BEGIN IF {condition} THEN {}; END IF; END $$", created.sql),
+            ..created
+        });
+    }
     if first("ALTER") {
         return add_columns(&statement[1..]);
     }
