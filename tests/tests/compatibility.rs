@@ -29,10 +29,7 @@ fn resume_0_2_0(place: &Place, store: &str) -> Host {
     operator::import_recorded_export(place, &host);
     effects::check_overdue_timers(place, &host);
     effects::check_expiry_and_rows(&host, store);
-    // The recorded message names its store, and `sprag move` changes that name.
-    if !moving::is_moved(place) {
-        effects::replay_recorded_failure(place);
-    }
+    effects::replay_recorded_failure(place);
     sessions::drain(Release::V0_2, place, &host);
     assert_eq!(host.stop(), Some(0));
     let host = place.run();
@@ -68,7 +65,8 @@ fn work_resumes_after_moving_a_0_1_0_data_directory() {
 fn work_resumes_after_moving_a_0_2_0_data_directory() {
     let place = Release::V0_2.unpack("embedded");
     let _postgres = moving::move_to_postgres(&place);
-    resume_0_2_0(&place, "main");
+    // The handler keeps the store's old name.
+    resume_0_2_0(&place, "embedded");
 }
 
 #[test]

@@ -282,6 +282,7 @@ fn bad_requests_and_other_roles_are_refused() {
     assert!(fixture.host().items("/api/audit?verb=forget").is_empty());
 
     fs::create_dir(fixture.hosts[0].1.path().join(".sprag/replaced-1")).unwrap();
-    let preview = fixture.forget("--session ada").done();
+    let preview = fixture.forget("--session ada --state-prefix nobody/").done();
+    assert!(preview.stderr.contains("no state key starts with \"nobody/\""), "{preview:?}");
     assert!(preview.stdout.contains("replaced-1") && preview.stderr.contains("Nothing was changed"), "{preview:?}");
 }

@@ -18,7 +18,7 @@ use sprag_core::{
     sql::{Rows, Statement, StatementError},
     time::Timestamp,
 };
-use sprag_runtime::{Environment, Handler, HandlerConfig, RunSql, StateReader, Unavailable};
+use sprag_runtime::{EMBEDDED, Environment, Handler, HandlerConfig, RunSql, StateReader, Unavailable};
 
 use crate::{
     FixedState, HttpCall, HttpError, HttpRequest, HttpResponse, REDACTED, Recording, Redactor, Scan, SqlCall,
@@ -80,6 +80,11 @@ pub(crate) struct Playback {
 
 impl Playback {
     pub(crate) fn new(mut recording: Recording, stubs: StubSource) -> Arc<Self> {
+        // `sprag move` renames the store, and the handler's grant changes with it.
+        let granted = Vec::from_iter(stubs.handler.config().grant.iter().filter_map(|it| it.strip_prefix("sql:")));
+        if recording.context.database.as_deref() == Some(EMBEDDED) && !granted.contains(&EMBEDDED) {
+            recording.context.database = Some(granted.first().copied().unwrap_or(EMBEDDED).to_owned());
+        }
         let scanned = recording.scans.iter().flat_map(|scan| scan.entries.iter().cloned());
         let read = recording.reads.iter().filter_map(|(key, value)| Some((key.clone(), value.clone()?)));
         Arc::new(Self {

@@ -49,5 +49,6 @@ pub use self::{
     },
     registry::{Registry, Resolution},
     snapshot::replace_snapshot,
+    sql::EMBEDDED,
     watch::ControlError,
 };

@@ -14,6 +14,9 @@ use crate::{
 /// Longest statement.
 const MAX_STATEMENT: usize = 1 << 20;
 
+/// The embedded store's name. A component can use it for any store of its endpoint, so it survives `sprag move`.
+pub const EMBEDDED: &str = "embedded";
+
 type Answer<T> = wasmtime::Result<Result<T, SqlError>>;
 
 impl Host for RunState {
@@ -48,13 +51,13 @@ impl RunState {
     async fn carry_out(&mut self, database: String, text: String, parameters: Vec<Value>, typed: bool) -> Answer<Rows> {
         self.begin_external_call()?;
         let refuse = |text: String| Ok(Err(SqlError::Refused(text)));
-        let grant = format!("sql:{database}");
-        let Some(sql) = self.input.sql.clone().filter(|sql| sql.database() == database) else {
+        let Some(sql) = self.input.sql.clone().filter(|sql| sql.database() == database || database == EMBEDDED) else {
             return refuse(match &self.input.sql {
                 Some(sql) => format!("the endpoint's store is {:?}, not {database:?}", sql.database()),
                 None => "the endpoint has no SQL: its inbox must have mode = \"transaction\"".to_owned(),
             });
         };
+        let grant = format!("sql:{}", sql.database());
         if !self.shared.config.grants(&grant) {
             return refuse(format!("{grant:?} is not granted to this handler"));
         }

@@ -61,10 +61,6 @@ fn set_data_aside(place: &Place) {
     fs::rename(place.path().join(".sprag"), place.path().join("old")).expect("a writable directory");
 }
 
-pub(super) fn is_moved(place: &Place) -> bool {
-    place.path().join("old").exists()
-}
-
 pub(super) fn move_to_postgres(place: &Place) -> Postgres {
     let postgres = configure(place);
     run_move(place, &[]).done();
@@ -159,7 +155,7 @@ fn moving_keeps_every_kind_of_data_working() {
     write(&place, "sprag.toml", &configuration);
     let postgres = configure(&place);
     let moved = run_move(&place, &[]).done();
-    for text in ["\"paint/red\" was moved", "had deferred 1 of", "1 outbox messages", "1 parked messages"] {
+    for text in ["\"paint/red\" was moved", "had deferred 1 of", "outbox messages: 1\n", "parked messages: 1\n"] {
         assert!(moved.stderr.contains(text), "{text}: {moved:?}");
     }
     assert!(!moved.stderr.contains("administration API"), "{moved:?}");

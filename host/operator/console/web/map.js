@@ -88,9 +88,9 @@ const endpointCard = (endpoint, ...details) =>
 
 /**
  * @param {MessageMap} map
- * @param {(endpoint: string) => number} failuresAt
+ * @param {(endpoint: string) => { failures: number, deadLetters: number }} problemsAt
  */
-export function messageMap(map, failuresAt) {
+export function messageMap(map, problemsAt) {
   const rows = rowsOf(map);
   if (rows.length === 0) return empty("No entities", "Add a [[queue]] or a [[topic]] to sprag.toml.");
   /** @type {import("./diagram.js").Edge[]} */
@@ -104,7 +104,7 @@ export function messageMap(map, failuresAt) {
       return from;
     });
     const receivers = row.receivers.map(({ endpoint, source }) => {
-      const failures = failuresAt(endpoint);
+      const { failures, deadLetters } = problemsAt(endpoint);
       const subscription = source.slice(row.name.length + 1);
       const to = endpointCard(
         endpoint,
@@ -112,6 +112,7 @@ export function messageMap(map, failuresAt) {
           subscription !== endpoint &&
           h("div", { class: "hint" }, "subscription ", longName(subscription)),
         failures > 0 && h("div", {}, h("span", { class: "badge bad" }, plural(failures, "failure"))),
+        deadLetters > 0 && h("div", {}, h("span", { class: "badge bad" }, plural(deadLetters, "dead letter"))),
       );
       edges.push({ from: entity, to });
       return to;

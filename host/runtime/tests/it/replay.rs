@@ -119,12 +119,13 @@ async fn a_recording_fits_its_limit_and_reports_truncation() {
 #[derive(Default)]
 pub(crate) struct FakeDatabase {
     pub(crate) statements: Mutex<Vec<String>>,
+    name: Option<&'static str>,
 }
 
 #[async_trait]
 impl RunSql for FakeDatabase {
     fn database(&self) -> &str {
-        "embedded"
+        self.name.unwrap_or("embedded")
     }
 
     async fn statement(&self, statement: Statement) -> Result<Rows, StatementError> {
@@ -170,6 +171,16 @@ async fn sql_results_replay_in_order_and_new_statements_are_reported() {
     assert_eq!((fixed.verdict, fixed.conclusive), (Verdict::Fixed, false));
     assert_eq!(differences(&fixed)[1..], ["sql SELECT n + ()", "sql INSERT + ()"]);
     assert_eq!(fixed.unrecorded, ["SQL INSERT (assumed to affect one row and return none)"]);
+}
+
+#[tokio::test]
+async fn the_name_embedded_reaches_another_store_only_with_its_grant() {
+    for (grant, statements) in [("sql:main", 1), ("sql:embedded", 0)] {
+        let handler = load(&runtime(), "sql", HandlerConfig { grant: vec![grant.into()], ..HandlerConfig::default() });
+        let database = Arc::new(FakeDatabase { name: Some("main"), ..FakeDatabase::default() });
+        record(&handler, RunInput { sql: Some(database.clone()), ..input("SELECT n") }).await;
+        assert_eq!(database.statements.lock().len(), statements, "{grant}");
+    }
 }
 
 #[tokio::test]

@@ -16,7 +16,7 @@ Without --yes, nothing is changed. With it, the command waits for the session's 
 engine stops writing while it rewrites its database file. If the command fails, run it again.
 
 Examples:
-  sprag forget --session customer-07 --state-prefix order/order-0007
+  sprag forget --session customer-07 --state-prefix order/order-0026
   sprag forget --session order-1 --session order-2 --reason 'erasure request 4711' --yes")]
 pub(crate) struct ForgetArgs {
     #[command(flatten)]
@@ -34,6 +34,11 @@ pub(crate) fn forget(args: &ForgetArgs) -> Outcome {
         return Ok(Exit::Done);
     }
     print(&report)?;
+    for prefix in &args.request.state_prefixes {
+        if !report.state.iter().any(|found| prefix.starts_with(&found.prefix)) {
+            output::warn(&format!("no state key starts with {prefix:?}"));
+        }
+    }
     if !report.erased {
         anstream::eprintln!("\nNothing was changed. To erase this, add --reason TEXT --yes.");
     }
@@ -49,7 +54,7 @@ fn print(report: &ForgetReport) -> Result<(), Failure> {
         (false, false) => format!("Would erase for {sessions}:"),
     })?;
     for (kind, count) in found {
-        output::line(&format!("{count:>7}  {kind}"))?;
+        output::line(&format!("  {kind}: {count}"))?;
     }
     if !report.state.is_empty() {
         output::line("\nState keys:")?;

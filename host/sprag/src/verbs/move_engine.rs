@@ -65,7 +65,8 @@ pub(crate) fn run(args: &MoveArgs) -> Outcome {
     })?;
     if config.host.data.join(sprag_embedded::FILE).exists() {
         let data = output::safe(&config.host.data.display().to_string());
-        output::line(&format!("next: take engine.db* and tokens.json out of {data}, then start the hosts"))?;
+        let tokens = if config.host.data.join("tokens.json").exists() { " and tokens.json" } else { "" };
+        output::line(&format!("next: take engine.db*{tokens} out of {data}, then start the hosts"))?;
     }
     Ok(Exit::Done)
 }
@@ -101,14 +102,14 @@ impl ImportProgress for Progress {
         self.bar.set_position(self.done);
         if self.reported_at.elapsed() >= REPORT_INTERVAL && self.bar.is_hidden() {
             self.reported_at = sprag_clock::real::instant();
-            anstream::eprintln!("copying  {:>9} of {} {}", self.done, self.total, self.step);
+            anstream::eprintln!("copying  {}: {} of {}", self.step, self.done, self.total);
         }
     }
 
     fn verified(&mut self, step: &str, rows: u64) {
         self.bar.finish_and_clear();
         if rows > 0 {
-            anstream::eprintln!("{GOOD}verified{GOOD:#} {rows:>9} {}", output::one_line(step));
+            anstream::eprintln!("{GOOD}verified{GOOD:#} {}: {rows}", output::one_line(step));
         }
     }
 

@@ -165,7 +165,7 @@ fn print(Report { file, schedules, took, result, .. }: &Report) -> Result<(), Fa
         let (file, seconds) = (output::safe(&file.display().to_string()), took.as_secs_f64());
         let plural = if *schedules == 1 { "" } else { "s" };
         return output::line(&format!(
-            "{GOOD}ok{GOOD:#}      {file} {FAINT}({schedules} schedule{plural}, {seconds:.1} s){FAINT:#}"
+            "{GOOD}ok{GOOD:#}      {file} {FAINT}({schedules} execution{plural}, {seconds:.1} s){FAINT:#}"
         ));
     };
     let indent = |text: &str| output::safe(text).replace('\n', "\n        ");

@@ -55,7 +55,7 @@ impl Part {
             Self::Sessions => "session states",
             Self::SeenIds => "duplicate detection ids",
             Self::State => "state keys",
-            Self::HostState => "versions, schedules and pauses",
+            Self::HostState => "rows of handler versions, schedules and pauses",
             Self::Inbox => "inbox records",
             Self::Finals => "final outcomes",
             Self::Decisions => "unconfirmed decisions",

@@ -98,7 +98,10 @@ export function overview(main, _route, life) {
     const section = (title, { value, error }, data, show) => (value || error) && keep(title, data, () => h("section", {}, h("h2", {}, title), error ? problem(error) : show()));
     const minutes = hour.value && padded(hour.value.minutes);
     const held = endpoints.value?.items.filter((it) => it.limits?.waiting > 0) ?? [];
-    const failures = (endpoint) => (groups.value ? failuresAt(groups.value, endpoint) : 0);
+    const problemsAt = (endpoint) => ({
+      failures: groups.value ? failuresAt(groups.value, endpoint) : 0,
+      deadLetters: endpoints.value?.items.find((it) => it.endpoint === endpoint)?.dead_letters ?? 0,
+    });
     redraw(place,
       (health.value || health.error) && keep("health", health, () => healthLine(health, life.again)),
       keep("tiles", [endpoints, groups, blocked], () => tiles({ endpoints, groups, blocked })),
@@ -106,7 +109,7 @@ export function overview(main, _route, life) {
       section("Endpoints", endpoints, [endpoints, hour.value?.endpoints, health, groups, blocked],
         () => endpointTable(endpoints.value.items, { hour: hour.value, health: health.value, groups: groups.value, blocked: blocked.value }, life.again)),
       held.length > 0 && section("Held back by limits", endpoints, held, () => h("div", { class: "cards" }, held.map(limitsCard))),
-      section("Map", map, [map, map.value?.endpoints.map((it) => failures(it.endpoint))], () => messageMap(map.value, failures)),
+      section("Map", map, [map, map.value?.endpoints.map((it) => problemsAt(it.endpoint))], () => messageMap(map.value, problemsAt)),
       section("Handlers", handlers, handlers, () => handlerTable(handlers.value)));
   };
   life.refresh = async () => {
