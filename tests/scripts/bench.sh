@@ -23,7 +23,7 @@ run_bench() {
   sprag="$target/release/sprag"
   local amqp='ready|send|batches|receive|crowd' inbox='coalescing|purge|hosts' languages='reload|restate|calls'
   local shapes='servicebus|backlog|recording|shadow|outgoing|job-queues|rabbitmq|scale-out|million|steady|refusals'
-  shapes+='|large'
+  shapes+='|large|flow|limits|maintenance'
   local bench=(cargo bench --workspace --bench) tools=(compilers)
   [[ ! $part =~ ^(|inbox-cost|$inbox|$shapes)$ ]] || tools+=(postgresql)
   [[ ! $part =~ ^(|rabbitmq|steady)$ ]] || tools+=(rabbitmq)

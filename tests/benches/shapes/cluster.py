@@ -25,15 +25,18 @@ def start_host(sprag: Path, database: Database, concurrency: int = 64) -> Abstra
     return run_host(sprag, config, "test-counter", DATABASE=database.url)
 
 
-def fill(hosts: list[Host], total: int, handler_options: str = "") -> None:
-    """Queues the messages while the endpoint is paused."""
-
+def fill_paused(hosts: list[Host], total: int, handler_options: str = "") -> None:
     def content(_session: str, number: int) -> dict[str, object]:
         return {"type": "Count", "body": f"{number // SESSIONS + 1}{handler_options}\n".ljust(1024, "x")}
 
     for host in hosts:
         request(host.port, "/api/endpoints/q/pause", {"reason": "filling"}, host.token)
     Workload(total, SESSIONS, content, quick=False).send(hosts[0], range(total))
+
+
+def fill(hosts: list[Host], total: int, handler_options: str = "") -> None:
+    """Queues the messages while the endpoint is paused, and resumes it."""
+    fill_paused(hosts, total, handler_options)
     for host in hosts:
         request(host.port, "/api/endpoints/q/resume", {}, host.token)
 
