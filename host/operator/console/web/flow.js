@@ -3,7 +3,7 @@
 import { get } from "./api.js";
 import { diagram } from "./diagram.js";
 import { address, badge, h, longName, plural, problem, redraw, segment, time, took } from "./dom.js";
-import { shortSession } from "./names.js";
+import { shortHashes, shortSession } from "./names.js";
 
 /**
  * @typedef {object} FlowEvent
@@ -78,7 +78,7 @@ function card(node, parent, start) {
   const { event } = node;
   const [state, explanation] = event ? [event.outcome] : (STATES[node.state] ?? STATES.unknown);
   const place = node.endpoint ?? node.entity;
-  const cause = event?.error ? `${event.error.kind}: ${event.error_summary}` : event?.reason;
+  const cause = event?.error ? `${event.error.kind}: ${event.error_summary}` : shortHashes(event?.reason ?? "");
   const offset = event && Math.max(0, Date.parse(event.updated_at) - start);
   return h(
     event ? "a" : "div",

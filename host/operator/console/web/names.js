@@ -31,6 +31,9 @@ export const isShort = (name) => name.length <= SHORT_NAME;
 export const shortId = (id) =>
   /^[0-9a-f]{64}$/.test(id) ? `${id.slice(0, 12)}…` : id.replace(/^(.{10}).{3,}(.{8})$/su, "$1…$2");
 
+/** Shortens the hashes in a text such as "waits for ID". @param {string} text */
+export const shortHashes = (text) => text.replace(/\b[0-9a-f]{64}\b/g, shortId);
+
 /**
  * Shortens a UUID within a session id. Both ends stay, because ordered UUIDs begin alike.
  * @param {string} session

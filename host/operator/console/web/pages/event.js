@@ -175,7 +175,7 @@ const known = (event) => facts([
   ["Outcome", badge(event.outcome)], event.reason && ["Reason", event.reason], ["Event id", withCopyButton(code(event.event_id))],
   ["Type", link("events", { type: event.event_type }, longName(event.event_type || "No type"))], ["Session", sessionLink(event.session, event.endpoint)],
   event.correlation_id && ["Correlation id", link("events", { correlation: event.correlation_id }, code(event.correlation_id))],
-  ["Endpoint", link("events", { endpoint: event.endpoint }, event.endpoint)], ["Handler", h("span", {}, text(event.handler), " ", event.digest && digest(event.digest))],
+  ["Endpoint", link("events", { endpoint: event.endpoint }, longName(event.endpoint))], ["Handler", h("span", {}, text(event.handler), " ", event.digest && digest(event.digest))],
   ["Attempts", event.attempts], event.retry_at && ["Next retry", time(event.retry_at)], ["Duplicates", event.duplicates], ["Enqueued", time(event.enqueued_at)], ["Changed", time(event.updated_at)],
   event.source_id && event.source_id !== event.event_id && ["First delivered as", idCode(event.source_id)],
   event.cause && ["Came from", h("span", {}, link("events", { id: event.cause.message_id }, idCode(event.cause.message_id)), became(event.cause.events))],

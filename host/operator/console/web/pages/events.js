@@ -4,6 +4,7 @@ import { get, post } from "../api.js";
 import { operator, tellDone } from "../actions.js";
 import { ask } from "../dialog.js";
 import { badge, button, empty, eventLink, h, heading, sessionLink, short, text, time } from "../dom.js";
+import { shortHashes } from "../names.js";
 import { FIELD, TIMES, asked, filters } from "../filters.js";
 import { readJsonFile } from "../json.js";
 import { listing, table } from "../table.js";
@@ -21,7 +22,7 @@ const columns = [
   ["Type", (it) => short(it.event_type)],
   ["Session", (it) => sessionLink(it.session, null)],
   ["Endpoint", (it) => short(it.endpoint)],
-  ["Error or reason", (it) => (it.error ? h("span", { class: "clip", title: it.error.text }, h("b", {}, it.error.kind), " ", it.error_summary) : text(it.reason)), "wide"],
+  ["Error or reason", (it) => (it.error ? h("span", { class: "clip", title: it.error.text }, h("b", {}, it.error.kind), " ", it.error_summary) : text(it.reason && shortHashes(it.reason))), "wide"],
   ["Changed", (it) => time(it.updated_at), "when"],
 ];
 

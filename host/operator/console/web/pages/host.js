@@ -92,7 +92,7 @@ export function handlers(main, _route, life) {
       h("h2", { class: "break" }, link(`handlers/${segment(it.name)}`, {}, it.name), " ", badge(it.state), it.trial && [" ", badge(it.trial)]),
       it.error && h("div", { class: "problem", role: "status" }, h("p", { class: "what" }, it.digest ? "The new file was refused; the previous version keeps serving" : "The file was refused"), h("pre", {}, it.error)),
       facts([
-        ["Endpoints", h("ul", { class: "names" }, it.endpoints.map((endpoint) => h("li", {}, link("events", { endpoint }, endpoint))))],
+        ["Endpoints", h("ul", { class: "names" }, it.endpoints.map((endpoint) => h("li", {}, link("events", { endpoint }, longName(endpoint)))))],
         ["Event types", it.event_types.length ? h("ul", { class: "names" }, it.event_types.map((type) => h("li", {}, longName(type)))) : text(null)],
         ["Grants", list(it.grants, "none")],
         it.running?.length > 0 && ["Running now", it.running.map(({ digest: version, runs }, n) => [n ? ", " : "", number(runs), version !== it.digest && h("span", {}, " on ", digest(version))])],

@@ -2,7 +2,7 @@
 
 import { get } from "../api.js";
 import { rates } from "../chart.js";
-import { address, badge, digest, empty, h, heading, link, number, parts, plural, problem, redraw, time } from "../dom.js";
+import { address, badge, digest, empty, h, heading, link, longName, number, parts, plural, problem, redraw, time } from "../dom.js";
 import { limitsCard } from "../limits.js";
 import { messageMap } from "../map.js";
 import { freeSpaceButton } from "../storage.js";
@@ -81,7 +81,7 @@ const handlerTable = ({ items }) => (items.length === 0 ? empty(...NO_HANDLER) :
   ["State", (it) => h("div", {}, badge(it.state), it.error && h("div", { class: "hint clip", title: it.error }, it.digest ? "newest file refused: " : "", it.error.split("\n")[0]))],
   ["Version", (it) => digest(it.digest)],
   ["Last reload", (it) => time(it.loaded_at)],
-  ["Endpoints", (it) => it.endpoints.join(", ")],
+  ["Endpoints", (it) => h("span", {}, it.endpoints.map((endpoint, index) => [index > 0 && ", ", longName(endpoint)]))],
 ], items));
 
 export function overview(main, _route, life) {
