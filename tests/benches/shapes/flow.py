@@ -19,7 +19,7 @@ from shadow import Consumer
 from workload import Workload
 
 MESSAGES = {"embedded": 10_000, "pg": 4_000}
-PAIRS_PER_HALF = 10
+PAIRS_PER_HALF = 25
 
 
 @contextmanager
