@@ -18,6 +18,12 @@ pub(crate) fn id_hash(endpoint: &str, id: &str) -> i64 {
     i64::from_le_bytes(digest[..8].try_into().expect("eight of thirty-two bytes"))
 }
 
+/// Stored with an event. Two bytes suffice to tell apart most of the 1,024 ids in a block of the index.
+pub(crate) fn correlation_hash(id: &str) -> i16 {
+    let digest = Sha256::digest(id);
+    i16::from_le_bytes([digest[0], digest[1]])
+}
+
 pub(crate) fn inbox_hash(endpoint: &EndpointName, id: &MessageId) -> i64 {
     id_hash(endpoint.as_str(), id.as_str())
 }

@@ -15,18 +15,18 @@ use sprag_store::query::*;
 use crate::{
     actions, codec, codes, decision,
     error::ReadFailure,
-    id_hash::id_hash,
+    id_hash::{correlation_hash, id_hash},
     tracking::{self, EVENT_COLUMNS, EVENT_TABLES, endpoint_id, optional_text, read_outcome},
 };
 
 type Read<T> = Result<T, ReadFailure>;
 
-/// Steps through the blocks of `sprag_event_correlation` and probes each for the id.
+/// Steps through the blocks of `sprag_event_correlation` and probes each for the id's hash.
 const CORRELATED: &str = "e.id IN (WITH RECURSIVE block(n) AS (SELECT -1 UNION ALL \
      SELECT (SELECT id >> 10 FROM event INDEXED BY sprag_event_correlation \
-     WHERE correlation_id IS NOT NULL AND id >> 10 > n ORDER BY id >> 10 LIMIT 1) FROM block WHERE n IS NOT NULL) \
+     WHERE correlation_hash IS NOT NULL AND id >> 10 > n ORDER BY id >> 10 LIMIT 1) FROM block WHERE n IS NOT NULL) \
      SELECT c.id FROM block CROSS JOIN event c INDEXED BY sprag_event_correlation \
-     WHERE c.id >> 10 = +n AND c.correlation_id = ?)";
+     WHERE c.id >> 10 = +n AND c.correlation_hash = ?)";
 
 /// A WHERE clause with its values.
 #[derive(Clone)]
@@ -74,7 +74,8 @@ impl Conditions {
                 let Some(id) = endpoint_id(connection, &name.into())? else { return Ok(None) };
                 conditions.add("e.endpoint = ?", id);
             } else if let Condition::Equals("correlation_id", id) = condition {
-                conditions.add(CORRELATED, id.to_owned());
+                conditions.add(CORRELATED, correlation_hash(id));
+                conditions.add_filter(condition);
             } else {
                 conditions.add_filter(condition);
             }
@@ -458,14 +459,16 @@ mod tests {
     #[test]
     fn a_correlation_id_is_found_in_one_page_without_a_scan() {
         let connection = filled();
-        let mark = "UPDATE event SET correlation_id = iif(id IN (3, 7, 1024, 59000), 'c', 'c' || id) WHERE id NOT BETWEEN 2000 AND 50000";
+        // SHA-256 of "c" starts with 2e 7d. Event 5 has another id with that hash.
+        let mark = "UPDATE event SET correlation_id = iif(id IN (3, 7, 1024, 59000), 'c', 'c' || id), \
+             correlation_hash = iif(id IN (3, 5, 7, 1024, 59000), 0x7d2e, -id) WHERE id NOT BETWEEN 2000 AND 50000";
         connection.execute(mark, []).unwrap();
         let filter = EventFilter { correlation_id: Some("c".to_owned()), ..EventFilter::default() };
         assert_eq!(parts(&connection, &filter), [["e-59000", "e-1024", "e-7", "e-3"]]);
 
         let sql = format!("SELECT count(*) FROM event e WHERE {CORRELATED}");
         let mut statement = connection.prepare(&sql).unwrap();
-        assert_eq!(statement.query_row(["c"], |row| count(row, 0)).unwrap(), 4);
+        assert_eq!(statement.query_row([correlation_hash("c")], |row| count(row, 0)).unwrap(), 5);
         let steps = statement.get_status(rusqlite::StatementStatus::VmStep);
         assert!(steps < 2_000, "{steps} steps");
     }

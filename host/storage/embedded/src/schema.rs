@@ -290,10 +290,12 @@ CREATE TABLE sprag_fence (
 /// Version 9: events' correlation ids.
 ///
 /// The ids are random, so with a plain index every event would write a page of its own. This one is sorted by blocks of
-/// 1,024 rows first: a commit writes only the last few pages, and a search probes each block.
+/// 1,024 rows first: a commit writes only the last few pages, and a search probes each block. It holds a short hash of
+/// the id, which keeps a block to about four pages.
 const V9: &str = "
 ALTER TABLE event ADD COLUMN correlation_id TEXT;
-CREATE INDEX sprag_event_correlation ON event (id >> 10, correlation_id) WHERE correlation_id IS NOT NULL;
+ALTER TABLE event ADD COLUMN correlation_hash INTEGER;
+CREATE INDEX sprag_event_correlation ON event (id >> 10, correlation_hash) WHERE correlation_hash IS NOT NULL;
 ";
 
 #[cfg(test)]

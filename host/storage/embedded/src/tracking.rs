@@ -17,7 +17,7 @@ use crate::{
     codes, decision,
     entity::{EntityIndex, EntityKind},
     error::Stop,
-    id_hash::{id_hash, inbox_hash},
+    id_hash::{correlation_hash, id_hash, inbox_hash},
     leases,
     messages::{self, Prepared},
     state,
@@ -543,8 +543,8 @@ fn insert_event(
     let (source_id, source_flag) = id_columns(new.source_id.as_ref(), event_id, SOURCE_ID_IS_EVENT_ID);
     tx.execute(
         "INSERT INTO event (hash, endpoint, event_id, flags, message_id, source_id, session, event_type, outcome, reason, error_kind, \
-         error_text, attempts, version, enqueued_at, at, lines, duplicates, recorded_at, correlation_id) \
-         VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13, ?14, ?15, ?16, ?17, ?18, ?19, ?20)",
+         error_text, attempts, version, enqueued_at, at, lines, duplicates, recorded_at, correlation_id, correlation_hash) \
+         VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13, ?14, ?15, ?16, ?17, ?18, ?19, ?20, ?21)",
         rusqlite::params![
             hash,
             endpoint,
@@ -566,6 +566,7 @@ fn insert_event(
             duplicates,
             recorded.then_some(tx.now.0),
             new.correlation_id,
+            new.correlation_id.as_deref().map(correlation_hash),
         ],
     )?;
     Ok(())
@@ -635,7 +636,9 @@ fn update_event(tx: &mut Tx<'_>, event: i64, new: &OutcomeWrite) -> Result<(), S
     )?;
     // A statement of its own, because naming the column rewrites its index entry even if the value stays.
     if filled.correlation_id != stored.correlation_id {
-        tx.execute("UPDATE event SET correlation_id = ?2 WHERE id = ?1", (event, &filled.correlation_id))?;
+        let id = filled.correlation_id.as_deref();
+        let sql = "UPDATE event SET correlation_id = ?2, correlation_hash = ?3 WHERE id = ?1";
+        tx.execute(sql, (event, id, id.map(correlation_hash)))?;
     }
     Ok(())
 }
