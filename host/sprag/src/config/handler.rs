@@ -143,13 +143,17 @@ fn check_grant(node: &Node<'_>, grant: &str, handler: &str, config: &Config) {
             }
         }
         Some(("sql", store)) if check_name(store).is_ok() => {
-            let mut endpoints = config.endpoints.iter().filter(|it| it.has_sql() && it.store.name() == store);
-            if !endpoints.any(|it| it.handlers.is_empty() || it.handlers.contains(&handler.into())) {
+            let stores: Vec<_> = (config.endpoints.iter())
+                .filter(|it| it.has_sql() && (it.handlers.is_empty() || it.handlers.contains(&handler.into())))
+                .map(|it| it.store.name())
+                .collect();
+            if !stores.contains(&store) {
+                let advice = stores.first().map(|it| format!("; to use its endpoint's store, grant \"sql:{it}\""));
                 let text = format!(
                     "[handler.{handler}] is granted {grant:?}, and no endpoint that runs it has store = {store:?} \
                      with inbox = {{ mode = \"transaction\" }}"
                 );
-                node.report(UNKNOWN_NAME, text);
+                node.report(UNKNOWN_NAME, text + &advice.unwrap_or_default());
             }
         }
         _ => {

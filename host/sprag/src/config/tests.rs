@@ -257,6 +257,10 @@ fn each_mistake_has_one_clear_message_with_its_place() {
             "no endpoint that runs it has store = \"main\" with inbox = { mode = \"transaction\" }",
         ),
         (
+            "[[endpoint]]\nname = \"e\"\nsource = { queue = \"q\" }\nstore = \"a\"\ninbox = { mode = \"transaction\" }\n[[queue]]\nname = \"q\"\n[store.a]\nkind = \"embedded\"\n[handler.h]\ngrant = [\"sql:embedded\"]\n",
+            "; to use its endpoint's store, grant \"sql:a\"",
+        ),
+        (
             "[[endpoint]]\nname = \"e\"\nsource = { queue = \"q\" }\nstore = \"memory\"\ninbox = { mode = \"transaction\" }\n[[queue]]\nname = \"q\"\n",
             "the store \"memory\" has no SQL",
         ),
