@@ -9,7 +9,7 @@ import hashlib
 from argparse import Namespace
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
-from statistics import fmean, stdev
+from statistics import geometric_mean, stdev
 
 from backlog import content
 from postgres import start_postgres
@@ -45,20 +45,29 @@ def workload_with(field: str, total: int, quick: bool) -> Workload:
     return Workload(total, 512, with_id, quick)
 
 
+def measure_round(options: Namespace, store: str) -> list[tuple[float, float]]:
+    """Returns pairs of rates without and with correlation ids, from two new hosts."""
+    plain, indexed = (
+        workload_with(it, MESSAGES[store], options.quick) for it in ("reply_to_session", "correlation_id")
+    )
+    pairs = 1 if options.quick else PAIRS_PER_HALF
+    rates: list[tuple[float, float]] = []
+    with start_host(options, store) as first_host, start_host(options, store) as second_host:
+        first, second = (Consumer(options, host, plain) for host in (first_host, second_host))
+        for off, on in ((first, second), (second, first)):
+            off.workload, on.workload = plain, indexed
+            # The first pair warms both hosts up.
+            rates += [(off.drain(), on.drain()) for _ in range(pairs + 1)][1:]
+    return rates
+
+
 def compare(options: Namespace, report: Report) -> None:
-    for store, total in MESSAGES.items():
-        plain, indexed = (workload_with(it, total, options.quick) for it in ("reply_to_session", "correlation_id"))
-        pairs = 1 if options.quick else PAIRS_PER_HALF
-        rates: list[tuple[float, float]] = []
-        with start_host(options, store) as first_host, start_host(options, store) as second_host:
-            first, second = (Consumer(options, host, plain) for host in (first_host, second_host))
-            for off, on in ((first, second), (second, first)):
-                off.workload, on.workload = plain, indexed
-                # The first pair warms both hosts up.
-                rates += [(off.drain(), on.drain()) for _ in range(pairs + 1)][1:]
+    for store in MESSAGES:
+        rates = [pair for _ in range(options.rounds) for pair in measure_round(options, store)]
         ratios = [on / off for off, on in rates]
         report.values(f"flow_{store}_off", [off for off, _ in rates], 0, "messages/s")
         report.values(f"flow_{store}_on", [on for _, on in rates], 0, "messages/s")
         error = stdev(ratios) / len(ratios) ** 0.5
-        text = f"x off; mean {fmean(ratios):.3f}, standard error {error:.3f}, {len(ratios)} pairs"
+        # Noise would raise the arithmetic mean of the ratios.
+        text = f"x off; geometric mean {geometric_mean(ratios):.3f}, standard error {error:.3f}, {len(ratios)} pairs"
         report.values(f"flow_{store}_ratio", ratios, 3, text)
