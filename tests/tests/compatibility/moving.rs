@@ -173,6 +173,7 @@ fn moving_keeps_every_kind_of_data_working() {
 
     let host = place.run();
     assert_eq!(listings.map(|path| host.get(path)), before);
+    assert_eq!(host.get("/api/events?correlation=c-1&outcome=completed")["items"][0]["event_id"], "done");
     assert_eq!(host.api().with_token(token["token"].as_str().unwrap()).get("/api/me").unwrap().status, 200);
     host.send("unique", &[large]);
     assert_eq!(parts("unique"), "0");

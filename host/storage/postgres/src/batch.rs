@@ -20,6 +20,7 @@ use tokio_postgres::{
 
 use crate::{
     connections::{Around, Connection, Step, Value, borrowed, column},
+    correlation_key,
     driver::{Bind as _, ReadColumn as _, convert, now},
     engine::change,
     fault::{Fault, PostgresFault as _},
@@ -61,19 +62,19 @@ const RECORD: &str = record!(" ON CONFLICT (hash) DO NOTHING RETURNING hash, fal
 
 /// What the new outcome leaves unsaid stays.
 ///
-/// `$21` lists the events that are claimed. COMMIT is pipelined behind this statement, so a lost claim has to abort the
+/// `$23` lists the events that are claimed. COMMIT is pipelined behind this statement, so a lost claim has to abort the
 /// transaction on the server. Plain SQL cannot raise an error, hence the division by zero.
 macro_rules! put_events {
     ($guard:expr) => {
         concat!(
             "INSERT INTO sprag_event AS e (hash, endpoint, event_id, message_id, source_id, session, event_type, outcome, reason, error_kind, \
              error_text, attempts, handler, digest, enqueued_at, at, kept_session, kept_header, kept_body, recording, \
-             correlation_id) \
+             correlation_id, correlation_key) \
              SELECT unnest($1::bytea[]), unnest($2::text[]), unnest($3::text[]), unnest($4::text[]), unnest($5::text[]), \
              unnest($6::text[]), unnest($7::text[]), unnest($8::text[]), unnest($9::text[]), unnest($10::text[]), \
              unnest($11::text[]), unnest($12::bigint[]), unnest($13::text[]), unnest($14::bytea[]), \
              unnest($15::bigint[]), unnest($16::bigint[]), unnest($17::text[]), unnest($18::bytea[]), \
-             unnest($19::bytea[]), unnest($20::bytea[]), unnest($21::text[]) \
+             unnest($19::bytea[]), unnest($20::bytea[]), unnest($21::text[]), unnest($22::bigint[]) \
              ON CONFLICT (hash) DO UPDATE SET message_id = coalesce(EXCLUDED.message_id, e.message_id), \
              source_id = coalesce(EXCLUDED.source_id, e.source_id), session = coalesce(EXCLUDED.session, e.session), \
              event_type = CASE WHEN EXCLUDED.event_type = '' THEN e.event_type ELSE EXCLUDED.event_type END, \
@@ -83,8 +84,9 @@ macro_rules! put_events {
              kept_session = CASE WHEN EXCLUDED.kept_header IS NULL THEN e.kept_session ELSE EXCLUDED.kept_session END, \
              kept_header = coalesce(EXCLUDED.kept_header, e.kept_header), kept_body = coalesce(EXCLUDED.kept_body, e.kept_body), \
              recording = coalesce(EXCLUDED.recording, e.recording), \
-             correlation_id = coalesce(EXCLUDED.correlation_id, e.correlation_id) \
-             WHERE CASE WHEN e.hash = ANY($22::bytea[]) AND e.source_id IS NOT NULL \
+             correlation_id = coalesce(EXCLUDED.correlation_id, e.correlation_id), \
+             correlation_key = coalesce(EXCLUDED.correlation_key, e.correlation_key) \
+             WHERE CASE WHEN e.hash = ANY($23::bytea[]) AND e.source_id IS NOT NULL \
              AND (e.source_id, e.session) IS DISTINCT FROM (EXCLUDED.source_id, EXCLUDED.session) \
              THEN e.attempts / 0 = 0 ELSE e.outcome IS NULL",
             $guard,
@@ -215,6 +217,7 @@ pub(super) fn steps<'a>(plan: &'a Plan<'a>) -> Vec<Step<'a>> {
         if !some.is_empty() {
             let claims: Vec<&Event> = some.iter().copied().filter(|event| event.is_claim).collect();
             let mut values = event_columns(&some);
+            values.push(column(&some, |event| event.correlation_id.as_ref().map(|id| correlation_key::next(&id.0))));
             values.extend(columns!(&claims, hash));
             steps.push(Step { sql, values });
         }

@@ -7,6 +7,7 @@ mod address;
 mod batch;
 mod check;
 mod connections;
+mod correlation_key;
 mod dialect;
 mod driver;
 mod engine;

@@ -10,6 +10,7 @@ use tokio_postgres::types::ToSql;
 
 use crate::{
     connections::{Connection, Value, borrowed},
+    correlation_key,
     driver::{ReadColumn as _, Text, convert},
     fault::Fault,
 };
@@ -114,7 +115,8 @@ fn newest_first_statement(filter: &EventFilter, after: Option<&Position>, batch:
         // The first part is for the index.
         conditions.text.push_str(&format!(" AND e.at <= ${at} AND (e.at < ${at} OR e.hash > ${key})"));
     }
-    if filter.correlation_id.is_some() {
+    if let Some(id) = &filter.correlation_id {
+        conditions.add(&correlation_key::condition(), correlation_key::hash(id));
         // The expression keeps the planner from preferring `sprag_event_outcome` to `sprag_event_correlation`.
         conditions.add("coalesce(e.outcome, 'pending') = ANY(?::text[])", names(filter.possible_outcomes()));
         let (text, batch) = (conditions.text.clone(), conditions.value(batch));

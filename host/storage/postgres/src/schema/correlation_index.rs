@@ -6,8 +6,8 @@ const IS_VALID: &str =
     "SELECT 1 FROM pg_index WHERE indexrelid = to_regclass('sprag_event_correlation') AND indisvalid";
 /// An interrupted build leaves an invalid index.
 const DROP: &str = "DROP INDEX CONCURRENTLY IF EXISTS sprag_event_correlation";
-const CREATE: &str = "CREATE INDEX CONCURRENTLY sprag_event_correlation ON sprag_event (correlation_id, at) \
-     WHERE correlation_id IS NOT NULL";
+const CREATE: &str = "CREATE INDEX CONCURRENTLY sprag_event_correlation ON sprag_event (correlation_key) \
+     WHERE correlation_key IS NOT NULL";
 
 /// Returns at once. Until the index exists, a filter by correlation id reads the whole table.
 pub(crate) async fn ensure(connections: &Connections, may_create: bool) -> Result<(), OpenError> {

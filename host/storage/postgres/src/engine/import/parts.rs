@@ -19,6 +19,7 @@ use super::{
     session::{Session, failed, verify_count},
 };
 use crate::{
+    correlation_key,
     driver::Text,
     engine::{
         catalog::{Catalog, Entity},
@@ -108,7 +109,12 @@ const MAPPINGS: [Mapping; 17] = [
     Mapping::hashed(Part::Finals, "sprag_final", "endpoint message_id at"),
     Mapping::hashed(Part::Decisions, "sprag_decision", "endpoint message_id outcome rest at"),
     Mapping::hashed(Part::Leases, "sprag_lease", "endpoint message_id owner taken_at"),
-    Mapping { inputs: "endpoint event_id", ..Mapping::hashed(Part::Events, "sprag_event", EVENT) },
+    Mapping {
+        inputs: "endpoint event_id correlation_id",
+        derived: "hash correlation_key",
+        derive: event_keys,
+        ..Mapping::plain(Part::Events, "sprag_event", EVENT)
+    },
     Mapping {
         inputs: "endpoint event_id",
         derived: "event",
@@ -136,7 +142,7 @@ const MAPPINGS: [Mapping; 17] = [
 
 /// Other endpoints may already use the database as their store, but two sets of one endpoint's data cannot be merged.
 pub(super) fn check_endpoints(session: &Session, source: &dyn Source) -> Result<()> {
-    let is_per_endpoint = |it: &&Mapping| it.part == Part::State || it.derived == "hash";
+    let is_per_endpoint = |it: &&Mapping| it.part == Part::State || it.derived.starts_with("hash");
     for Mapping { part, table, condition, .. } in MAPPINGS.iter().filter(is_per_endpoint) {
         let rows = session.rows(&format!("SELECT DISTINCT endpoint FROM {table} WHERE {condition}"), &[])?;
         let used: BTreeSet<String> = rows.iter().map(|row| row.get::<_, Text<String>>(0).0).collect();
@@ -266,6 +272,12 @@ fn seen_key(context: &Context, _: Part, row: &[Value<'_>]) -> Result<Fields> {
 
 fn identity_hash(_: &Context, _: Part, row: &[Value<'_>]) -> Result<Fields> {
     Ok(vec![field(message_key(&text(&row[0])?.into(), &text(&row[1])?.into()))])
+}
+
+fn event_keys(context: &Context, kind: Part, row: &[Value<'_>]) -> Result<Fields> {
+    let mut fields = identity_hash(context, kind, row)?;
+    fields.push(optional_text(&row[2]).and_then(|id| field(correlation_key::next(id).to_be_bytes())));
+    Ok(fields)
 }
 
 fn outbox_lane(_: &Context, _: Part, row: &[Value<'_>]) -> Result<Fields> {
