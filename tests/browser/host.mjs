@@ -61,7 +61,7 @@ export class Host {
   }
 
   get environment() {
-    const own = { SPRAG_CACHE: join(tools, "compiled"), ...process.env, USER: "olga" };
+    const own = { SPRAG_CACHE: join(tools, "compiled"), ...process.env, USER: "operator" };
     for (const name of ["SPRAG_HOST", "SPRAG_TOKEN", "SPRAG_LOG"]) delete own[name];
     return own;
   }
