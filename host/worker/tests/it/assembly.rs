@@ -21,6 +21,7 @@ use sprag_testkit::network::Network;
 use sprag_transport::Transport;
 use sprag_worker::{
     EndpointConfig, InboxConfig, Intake, Keep, Named, WorkerConfig,
+    handlers::Handlers,
     limits::Limiter,
     signal::{CountersByEndpoint, Signals},
 };
@@ -182,7 +183,7 @@ pub(crate) fn operations(
 
 pub(crate) fn worker_config(
     endpoint: EndpointConfig,
-    handlers: Arc<Scripts>,
+    handlers: Arc<dyn Handlers>,
     flight: PathBuf,
     counters: Arc<CountersByEndpoint>,
 ) -> WorkerConfig {

@@ -1,103 +1,179 @@
 //! The hosts of a topology, each under a supervisor that starts it again after a crash.
 
 use std::{
+    fmt,
     fs::{self, File},
+    future::pending,
     path::PathBuf,
     sync::Arc,
     time::Duration,
 };
 
+use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use sprag_embedded::Engine;
 use sprag_engine::EntitySettings;
 use sprag_gateway::amqp::Server;
 use sprag_servicebus::ServiceBus;
 use sprag_split::SplitEngine;
 use sprag_store::{Store, memory::MemoryStore};
 use sprag_testkit::faulty_store::{FaultyStore, Interceptor};
-use sprag_worker::{EndpointConfig, Stop, Worker, signal::CountersByEndpoint};
+use sprag_worker::{EndpointConfig, Stop, Worker, handlers::Handlers, signal::CountersByEndpoint};
 use tokio::time::sleep;
 
 use super::{
-    faults::{Process, Schedule, StoreFaults},
+    faults::{Fault, Process, Schedule, StoreFaults},
     faulty_engine::Faulty,
-    handler,
-    plan::{LOCK_DURATION, Plan, Topology, between},
-    record::Record,
+    random::pick,
+    storage::Storage,
+    trace::Trace,
 };
 use crate::{
     assembly,
-    world::{ENDPOINT, SOURCE, Script, Scripts, Setup, retries},
+    world::{ENDPOINT, SOURCE, Script, Scripts, Setup},
 };
 
+pub(super) const LOCK_DURATION: Duration = Duration::from_secs(10);
 /// Shorter than a slow run, so that some shutdowns leave one behind.
 const GRACE: Duration = Duration::from_secs(3);
-/// More than a plan's faults can use up. A broker that dead-letters a message gives up its order.
-const MAX_DELIVERIES: u32 = 30;
 
-/// The broker and the store, without faults.
-#[derive(Clone)]
-pub(super) struct Storage {
-    pub(super) broker: Engine,
-    pub(super) store: Arc<dyn Store>,
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Topology {
+    /// One host with the embedded engine.
+    Embedded,
+    /// Two hosts with one atomic engine that outlives them, as on PostgreSQL. An embedded engine stands in for it.
+    Shared,
+    /// Two hosts with the Service Bus client and the split engine. They share a broker and a store.
+    ServiceBus,
+}
+
+/// The part of a plan that every family has.
+pub(super) struct Environment {
+    pub(super) topology: Topology,
+    pub(super) setup: Setup,
+    pub(super) faults: Vec<Fault>,
+}
+
+impl fmt::Display for Environment {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Setup { sessions, inbox, lease, deliveries, concurrency, runs_ahead, retry, limits, .. } = &self.setup;
+        let features = [
+            (*sessions, "sessions"),
+            (*inbox, "inbox"),
+            (lease.is_some(), "leases"),
+            (retry.is_some(), "retries"),
+            (*runs_ahead, "batches"),
+            (limits.rate.is_some() || limits.per_key.is_some(), "limits"),
+        ];
+        write!(f, "{:?}, concurrency {concurrency}, {deliveries} deliveries", self.topology)?;
+        features.iter().filter(|(is_on, _)| *is_on).try_for_each(|(_, name)| write!(f, ", {name}"))
+    }
+}
+
+/// What a family runs on each host.
+#[async_trait]
+pub(super) trait Application: Send + Sync + 'static {
+    async fn start(self: Arc<Self>, parts: &HostParts) -> Services;
+}
+
+/// The parts of a host that is starting.
+pub(super) struct HostParts {
+    pub(super) process: Arc<Process>,
+    pub(super) storage: Storage,
+    /// Its store and engine suffer the host's faults.
+    pub(super) endpoint: EndpointConfig,
+    /// Gives other calls the same faults.
+    pub(super) faults: Arc<dyn Interceptor>,
+    pub(super) setup: Setup,
+    pub(super) stop: Stop,
+    /// Outlives the process.
+    pub(super) data_folder: PathBuf,
+    counters: Arc<CountersByEndpoint>,
+}
+
+impl HostParts {
+    pub(super) fn operations(&self, script: &Arc<Script>) -> sprag_operations::Host {
+        assembly::operations(&self.setup, &self.endpoint, script, &self.counters)
+    }
+}
+
+pub(super) struct Services {
+    pub(super) handlers: Arc<dyn Handlers>,
+    pub(super) operations: Arc<sprag_operations::Host>,
+    /// Runs for as long as the worker does, and never returns.
+    pub(super) background: BoxFuture<'static, ()>,
+}
+
+impl Services {
+    pub(super) fn new(script: Arc<Script>, operations: sprag_operations::Host) -> Self {
+        Self { handlers: Arc::new(Scripts(script)), operations: Arc::new(operations), background: Box::pin(pending()) }
+    }
 }
 
 /// A host that has started.
 pub(super) struct Host {
     pub(super) process: Arc<Process>,
-    pub(super) operations: sprag_operations::Host,
+    pub(super) operations: Arc<sprag_operations::Host>,
     pub(super) storage: Storage,
 }
 
 pub(super) struct Cluster {
-    plan: Arc<Plan>,
-    record: Arc<Record>,
-    schedule: Arc<Schedule>,
     setup: Setup,
-    /// What outlives the hosts. With the embedded engine, only their files do.
-    remote: Option<(Storage, Server)>,
+    application: Arc<dyn Application>,
+    trace: Arc<Trace>,
+    schedule: Arc<Schedule>,
+    /// The storage that outlives the hosts. With the embedded engine, only their files do.
+    shared: Option<Storage>,
+    gateway: Option<Server>,
     hosts: Mutex<Vec<Arc<Host>>>,
     dir: tempfile::TempDir,
 }
 
 impl Cluster {
-    pub(super) async fn start(plan: Arc<Plan>, record: Arc<Record>, schedule: Arc<Schedule>) -> Arc<Self> {
+    pub(super) async fn start(
+        Environment { topology, setup, .. }: Environment,
+        application: Arc<dyn Application>,
+        trace: Arc<Trace>,
+        schedule: Arc<Schedule>,
+    ) -> Arc<Self> {
         let dir = tempfile::tempdir().expect("a temporary folder");
-        let setup = Setup {
-            lock: LOCK_DURATION,
-            deliveries: MAX_DELIVERIES,
-            concurrency: plan.concurrency,
-            retry: retries(2).filter(|_| plan.retries),
-            runs_ahead: plan.batches,
-            latency: plan.latency,
-            limits: if plan.limits { crate::limits::limits(Some("20/s"), None, Some(2)) } else { Default::default() },
-            shares_limits: plan.topology == Topology::ServiceBus,
-            ..Setup::default()
-        };
-        let (names, remote) = match plan.topology {
-            Topology::Embedded => (&["A"][..], None),
+        let setup = Setup { lock: LOCK_DURATION, shares_limits: topology != Topology::Embedded, ..setup };
+        let shared = match topology {
+            Topology::Embedded => None,
+            Topology::Shared => Some(open_embedded(&setup, &dir).await),
             Topology::ServiceBus => {
                 let broker = assembly::remote_broker(&setup, dir.path()).await;
-                let server = assembly::server(&broker);
-                (&["A", "B"][..], Some((Storage { broker, store: Arc::new(MemoryStore::new()) }, server)))
+                Some(Storage { broker, store: Arc::new(MemoryStore::new()) })
             }
         };
-        let cluster = Arc::new(Self { plan, record, schedule, setup, remote, hosts: Mutex::default(), dir });
+        let gateway =
+            shared.as_ref().filter(|_| topology == Topology::ServiceBus).map(|it| assembly::server(&it.broker));
+        let names = if shared.is_some() { &["A", "B"][..] } else { &["A"] };
+        let hosts = Mutex::default();
+        let cluster = Arc::new(Self { setup, application, trace, schedule, shared, gateway, hosts, dir });
         for name in names {
             tokio::spawn(Arc::clone(&cluster).supervise(name));
         }
         cluster
     }
 
+    /// The one-way latency of a healthy network.
+    pub(super) fn latency(&self) -> Duration {
+        self.setup.latency
+    }
+
+    pub(super) fn live_hosts(&self) -> Vec<Arc<Host>> {
+        let mut hosts = self.hosts.lock();
+        hosts.retain(|host| host.process.is_alive());
+        hosts.clone()
+    }
+
     /// A random live host. Waits while all are down.
     pub(super) async fn any_host(&self) -> Arc<Host> {
         loop {
-            {
-                let mut hosts = self.hosts.lock();
-                hosts.retain(|host| host.process.is_alive());
-                if !hosts.is_empty() {
-                    return Arc::clone(&hosts[between(1, hosts.len() as u32) as usize - 1]);
-                }
+            let hosts = self.live_hosts();
+            if !hosts.is_empty() {
+                return Arc::clone(pick(&hosts));
             }
             sleep(Duration::from_millis(100)).await;
         }
@@ -105,6 +181,9 @@ impl Cluster {
 
     /// Reads the storage. The embedded engine is readable only while its host is up.
     pub(super) async fn read<T>(&self, read: impl AsyncFn(&Storage) -> T) -> T {
+        if let Some(storage) = &self.shared {
+            return read(storage).await;
+        }
         loop {
             let host = self.any_host().await;
             if let Ok(result) = host.process.run(read(&host.storage)).await {
@@ -113,55 +192,86 @@ impl Cluster {
         }
     }
 
-    async fn supervise(self: Arc<Self>, name: &str) {
-        let flight = |generation: u32| self.dir.path().join(format!("flight-{name}{generation}"));
+    /// Repeats an operator's request, through any host, until it succeeds.
+    pub(super) async fn insist<T>(
+        &self,
+        name: &str,
+        request: impl AsyncFn(&sprag_operations::Host) -> sprag_api::Result<T>,
+    ) -> T {
+        loop {
+            let host = self.any_host().await;
+            self.trace.log("operator", format_args!("{name} through {}", host.process.name));
+            match host.process.run(request(&host.operations)).await {
+                Ok(Ok(response)) => {
+                    self.trace.log("operator", format_args!("{name} has succeeded"));
+                    return response;
+                }
+                Ok(Err(error)) => self.trace.log("operator", format_args!("{name} fails: {error}")),
+                Err(_) => self.trace.log("operator", format_args!("{name} gets no response")),
+            };
+            sleep(Duration::from_secs(1)).await;
+        }
+    }
+
+    async fn supervise(self: Arc<Self>, name: &'static str) {
+        let data_folder = self.dir.path().join(name);
+        let flight = |generation: u32| data_folder.join(format!("flight-{generation}"));
+        fs::create_dir(&data_folder).expect("the folder is writable");
         File::create(flight(1)).expect("the folder is writable");
         for generation in 1.. {
-            let (storage, network) = match &self.remote {
-                Some((storage, server)) => (storage.clone(), Some(assembly::network(server, &self.setup))),
-                None => {
-                    let broker = assembly::embedded_engine(&self.setup, self.dir.path()).await;
-                    (Storage { store: Arc::new(broker.clone()), broker }, None)
-                }
+            let storage = match &self.shared {
+                Some(storage) => storage.clone(),
+                None => open_embedded(&self.setup, &self.dir).await,
             };
+            let network = self.gateway.as_ref().map(|server| assembly::network(server, &self.setup));
             let (stop, stopping) = Stop::new();
-            let process = Arc::new(Process::new(format!("host {name}{generation}"), network, stop));
-            let downtime = process.run(self.serve(&process, &storage, flight(generation), stopping)).await.err();
+            let process = Arc::new(Process::new(name, generation, network, stop));
+            let faults: Arc<dyn Interceptor> =
+                Arc::new(StoreFaults { process: Arc::clone(&process), schedule: Arc::clone(&self.schedule) });
+            let parts = HostParts {
+                endpoint: self.endpoint(&process, &storage, &faults),
+                process: Arc::clone(&process),
+                storage,
+                faults,
+                setup: self.setup.clone(),
+                stop: stopping,
+                data_folder: data_folder.clone(),
+                counters: Arc::default(),
+            };
+            let downtime = process.run(self.serve(&parts, flight(generation))).await.err();
             // A process that exits by itself also ends the tasks that it has left.
             if downtime.is_none() {
                 process.kill(Duration::ZERO);
             }
-            if self.remote.is_none() {
-                storage.broker.crash();
+            if self.shared.is_none() {
+                parts.storage.broker.crash();
             }
+            drop(parts);
             fs::copy(flight(generation), flight(generation + 1)).expect("the folder is writable");
             sleep(downtime.unwrap_or_default()).await;
         }
     }
 
-    async fn serve(&self, process: &Arc<Process>, storage: &Storage, flight: PathBuf, stop: Stop) {
-        self.record.log(&process.name, "starts");
-        let endpoint = self.endpoint(process, storage);
-        let context = (Arc::clone(process), Arc::clone(&self.plan), Arc::clone(&self.record));
-        let script = Script::new(&self.setup, move |input, _| {
-            let (process, plan, record) = context.clone();
-            handler::run(input, process, plan, record)
-        });
-        let counters: Arc<CountersByEndpoint> = Arc::default();
-        let operations = assembly::operations(&self.setup, &endpoint, &script, &counters);
-        let config = assembly::worker_config(endpoint, Arc::new(Scripts(script)), flight, counters);
-        let worker = Worker::build(config, stop).await.expect("the worker starts");
-        self.hosts.lock().push(Arc::new(Host { process: Arc::clone(process), operations, storage: storage.clone() }));
-        let left = worker.run(GRACE).await;
-        self.record.log(&process.name, format_args!("exits with {} runs unfinished", left.len()));
+    async fn serve(&self, parts: &HostParts, flight: PathBuf) {
+        let process = &parts.process;
+        self.trace.log(&process.name, "starts");
+        let Services { handlers, operations, background } = Arc::clone(&self.application).start(parts).await;
+        let config = assembly::worker_config(parts.endpoint.clone(), handlers, flight, Arc::clone(&parts.counters));
+        let worker = Worker::build(config, parts.stop.clone()).await.expect("the worker starts");
+        let host = Host { process: Arc::clone(process), operations, storage: parts.storage.clone() };
+        self.hosts.lock().push(Arc::new(host));
+        let left = tokio::select! {
+            left = worker.run(GRACE) => left,
+            () = background => unreachable!("a host's background work never stops"),
+        };
+        self.trace.log(&process.name, format_args!("exits with {} runs unfinished", left.len()));
     }
 
-    fn endpoint(&self, process: &Arc<Process>, Storage { broker, store }: &Storage) -> EndpointConfig {
-        let faults: Arc<dyn Interceptor> =
-            Arc::new(StoreFaults { process: Arc::clone(process), schedule: Arc::clone(&self.schedule) });
-        let store: Arc<dyn Store> = Arc::new(FaultyStore::new(Arc::clone(store)).with_interceptor(Arc::clone(&faults)));
+    fn endpoint(&self, process: &Process, storage: &Storage, faults: &Arc<dyn Interceptor>) -> EndpointConfig {
+        let Storage { broker, store } = storage;
+        let store: Arc<dyn Store> = Arc::new(FaultyStore::new(Arc::clone(store)).with_interceptor(Arc::clone(faults)));
         let Some(network) = process.network.clone() else {
-            let engine = Faulty { inner: broker.endpoint(ENDPOINT.into(), SOURCE.into()), faults };
+            let engine = Faulty { inner: broker.endpoint(ENDPOINT.into(), SOURCE.into()), faults: Arc::clone(faults) };
             return assembly::endpoint(&self.setup, Arc::new(broker.clone()), store, Arc::new(engine));
         };
         let client = ServiceBus::new(assembly::client_over(network, &self.setup)).expect("the settings are valid");
@@ -172,12 +282,17 @@ impl Cluster {
             transport: Arc::clone(&transport) as _,
             store: Arc::clone(&store),
             expected: Some(EntitySettings {
-                requires_session: true,
+                requires_session: self.setup.sessions,
                 lock_duration: LOCK_DURATION,
-                max_delivery_count: MAX_DELIVERIES,
+                max_delivery_count: self.setup.deliveries,
             }),
             is_shared: true,
         });
         assembly::endpoint(&self.setup, transport, store, Arc::new(engine))
     }
+}
+
+async fn open_embedded(setup: &Setup, dir: &tempfile::TempDir) -> Storage {
+    let broker = assembly::embedded_engine(setup, dir.path()).await;
+    Storage { store: Arc::new(broker.clone()), broker }
 }

@@ -1,58 +1,84 @@
-//! One simulation: sends the messages under faults, stops the faults, waits for the system to drain and checks it.
+//! One simulation: runs a scenario's workload under faults, stops the faults, waits for the backlog and checks the end.
 
-use std::{sync::Arc, time::Duration};
+use std::{future::pending, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use sprag_transport::MessageSender as _;
+use sprag_api::{Endpoints as _, Pause, Reason};
 use tokio::{
     sync::mpsc,
     time::{sleep, timeout},
 };
 
 use super::{
-    checks,
-    cluster::Cluster,
-    faults::{Schedule, Triggered},
-    operator,
-    plan::{FaultKind, Plan},
-    record::Record,
+    cluster::{Application, Cluster, Environment, Topology},
+    faults::{FaultKind, Schedule, Triggered},
+    storage::Storage,
+    trace::Trace,
 };
-use crate::world::{SOURCE, event};
+use crate::world::{ENDPOINT, operator};
 
-/// Faults are triggered until the system has drained, but no longer than this.
+/// After the workload, faults are triggered until the system has drained, but no longer than this.
 const FAULT_PERIOD: Duration = Duration::from_secs(60);
 /// The time to drain after the last fault. It allows for a few slow runs, expired locks and 30 s backoffs in a row.
 const DRAIN_LIMIT: Duration = Duration::from_secs(180);
 /// Only a hang reaches this.
-const TOTAL_LIMIT: Duration = Duration::from_secs(900);
+const TOTAL_LIMIT: Duration = Duration::from_secs(1_200);
 const POLL: Duration = Duration::from_millis(500);
 
-/// Returns the violated guarantees.
-pub(super) async fn run(plan: Arc<Plan>, record: Arc<Record>) -> Vec<String> {
-    record.log("plan", &plan);
-    let (trigger, triggered) = mpsc::unbounded_channel();
-    let schedule = Arc::new(Schedule::new(&plan, trigger));
-    let cluster = Cluster::start(Arc::clone(&plan), Arc::clone(&record), Arc::clone(&schedule)).await;
-    let driver = Driver { plan: &plan, record: &record, cluster: &cluster, schedule: &schedule };
-    tokio::select! {
-        biased;
-        violations = driver.run(triggered) => violations,
-        () = operator::resolve_blocks(&cluster, &plan, &record) => unreachable!("the operator never stops"),
-        () = sleep(TOTAL_LIMIT) => vec![format!("progress: a send or an operator's request hangs after {TOTAL_LIMIT:?}")],
+/// A family of scenarios: the actors outside the hosts, and the checks.
+pub(super) trait Scenario: Application + Sized {
+    /// Draws the plan from the seed.
+    fn draw(topology: Topology, trace: Arc<Trace>) -> (Environment, Self);
+
+    /// The results and actions that the soak's seeds must produce between them.
+    fn expected_occurrences(topology: Topology) -> Vec<&'static str>;
+
+    async fn workload(&self, cluster: &Cluster);
+
+    /// Actors that work until the simulation ends, such as an operator. Never returns.
+    async fn background(&self, _cluster: &Cluster) {
+        pending().await
     }
+
+    /// Describes the first unfinished work that it finds.
+    async fn backlog(&self, storage: &Storage) -> Option<String>;
+
+    /// Each violation starts with the name of its check.
+    async fn violations(&self, cluster: &Cluster) -> Vec<String>;
 }
 
-struct Driver<'a> {
-    plan: &'a Plan,
-    record: &'a Record,
+pub(super) async fn run<S: Scenario>(topology: Topology, trace: Arc<Trace>) -> Vec<String> {
+    let (environment, scenario) = S::draw(topology, Arc::clone(&trace));
+    trace.log("plan", &environment);
+    let scenario = Arc::new(scenario);
+    let (trigger, triggered) = mpsc::unbounded_channel();
+    let schedule = Arc::new(Schedule::new(environment.faults.clone(), trigger));
+    let application = Arc::clone(&scenario);
+    let cluster = Cluster::start(environment, application, Arc::clone(&trace), Arc::clone(&schedule)).await;
+    let driver = Driver { scenario: &*scenario, trace: &trace, cluster: &cluster, schedule: &schedule };
+    let violations = tokio::select! {
+        biased;
+        violations = driver.run(triggered) => violations,
+        () = scenario.background(&cluster) => unreachable!("the background actors never stop"),
+        () = sleep(TOTAL_LIMIT) => vec![format!("progress: a request hangs after {TOTAL_LIMIT:?}")],
+    };
+    // Any difference in the order of tasks or calls is likely to change these, even if no other line shows it.
+    let entropy = getrandom::u32().expect("the seed provides random numbers");
+    trace.log("plan", format_args!("ends; the next random numbers are {entropy} and {}", sprag_clock::random()));
+    violations
+}
+
+struct Driver<'a, S> {
+    scenario: &'a S,
+    trace: &'a Trace,
     cluster: &'a Cluster,
     schedule: &'a Schedule,
 }
 
-impl Driver<'_> {
+impl<S: Scenario> Driver<'_, S> {
     async fn run(&self, triggered: mpsc::UnboundedReceiver<Triggered>) -> Vec<String> {
         let workload = async {
-            self.send_all().await;
+            self.scenario.workload(self.cluster).await;
             tokio::select! {
                 () = self.until_drained() => {}
                 () = sleep(FAULT_PERIOD) => {}
@@ -60,43 +86,25 @@ impl Driver<'_> {
             self.schedule.stop();
         };
         tokio::join!(workload, self.apply_faults(triggered));
-        self.record.log("plan", "the faults are over");
+        self.trace.log("plan", "the faults are over");
         let is_drained = timeout(DRAIN_LIMIT, self.until_drained()).await.is_ok();
         let mut violations = Vec::new();
         if !is_drained {
-            let backlog = self.cluster.read(checks::backlog).await;
-            violations.push(format!("progress: {DRAIN_LIMIT:?} after the last fault there is {backlog:?}"));
+            let backlog = self.backlog().await.unwrap_or_else(|| "the system has only just drained".to_owned());
+            violations.push(format!("progress: {DRAIN_LIMIT:?} after the last fault, {backlog}"));
         }
-        violations.extend(self.cluster.read(async |it| checks::violations(self.plan, self.record, it).await).await);
+        violations.extend(self.scenario.violations(self.cluster).await);
         if !violations.is_empty() {
-            self.cluster.read(async |it| checks::log_histories(self.plan, self.record, it).await).await;
+            self.cluster.read(async |storage| storage.log_histories(self.trace).await).await;
         }
         violations
-    }
-
-    /// Sends each message until the broker acknowledges it, as a producer would.
-    async fn send_all(&self) {
-        for send in &self.plan.sends {
-            sleep(send.delay).await;
-            let (planned, source) = (&self.plan.events[send.event], SOURCE.into());
-            loop {
-                let host = self.cluster.any_host().await;
-                let sending = host.storage.broker.send(&source, vec![event(&planned.session, &planned.id)]);
-                if let Ok(result) = host.process.run(sending).await {
-                    result.expect("the broker takes the message");
-                    break;
-                }
-            }
-            self.record.log("producer", format_args!("{} is accepted", planned.id));
-            self.record.update(&planned.id, |it| it.accepted += 1);
-        }
     }
 
     /// Returns when the schedule has stopped and the last fault is over.
     async fn apply_faults(&self, mut triggered: mpsc::UnboundedReceiver<Triggered>) {
         let apply = async |(process, fault): Triggered| match fault.kind {
-            FaultKind::Pause => operator::pause(self.cluster, self.record, fault.duration).await,
-            _ => process.suffer(fault, self.plan, self.record).await,
+            FaultKind::Pause => self.pause(fault.duration).await,
+            _ => process.suffer(fault, self.cluster.latency(), self.trace).await,
         };
         let mut active = FuturesUnordered::new();
         loop {
@@ -108,10 +116,31 @@ impl Driver<'_> {
         }
     }
 
+    /// Pauses the endpoint, and resumes it after `duration` even if the pause seemed to fail.
+    async fn pause(&self, duration: Duration) {
+        let endpoint = ENDPOINT.into();
+        let caller = operator();
+        let host = self.cluster.any_host().await;
+        let request = Pause { reason: "planned".to_owned() };
+        if let Ok(Ok(_)) = host.process.run(host.operations.pause_endpoint(&endpoint, request, &caller)).await {
+            self.trace.count(FaultKind::Pause.name());
+            self.trace.log("operator", "has paused the endpoint");
+        }
+        sleep(duration).await;
+        let resume = async |operations: &sprag_operations::Host| {
+            operations.resume_endpoint(&endpoint, Reason::default(), &caller).await
+        };
+        self.cluster.insist("resume", resume).await;
+    }
+
+    async fn backlog(&self) -> Option<String> {
+        self.cluster.read(async |storage| self.scenario.backlog(storage).await).await
+    }
+
     async fn until_drained(&self) {
         loop {
             sleep(POLL).await;
-            if self.cluster.read(checks::backlog).await.is_none() {
+            if self.backlog().await.is_none() {
                 return;
             }
         }

@@ -1,4 +1,4 @@
-//! Injects the plan's faults at a host's boundaries: its store calls, its network and its life.
+//! Draws faults and injects them at a host's boundaries: its store calls, its network and its life.
 
 use std::{collections::HashMap, future::pending, sync::Arc, time::Duration};
 
@@ -11,15 +11,116 @@ use sprag_testkit::{
 };
 use tokio::{
     sync::{mpsc, watch},
-    time::{Instant, sleep},
+    time::{Instant, sleep, sleep_until},
 };
 
 use super::{
-    plan::{Fault, FaultKind, Plan, between},
-    record::Record,
+    cluster::{LOCK_DURATION, Topology},
+    random::{between, choose, millis},
+    trace::Trace,
 };
 
 const SLOW_LATENCY: Duration = Duration::from_millis(400);
+
+/// Strikes the host that makes the `nth` store call of this kind, so that faults coincide with work.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Fault {
+    pub(super) call: Call,
+    pub(super) nth: u32,
+    pub(super) kind: FaultKind,
+    /// From the call to the fault. Faults of the call itself ignore it.
+    pub(super) delay: Duration,
+    /// How long the fault lasts, or the host stays down.
+    pub(super) duration: Duration,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum FaultKind {
+    /// The process is killed, and its connections close.
+    Crash,
+    /// The host shuts down in order and starts again.
+    Restart,
+    /// The call fails without an effect.
+    ErrorBefore,
+    /// The call takes effect and then fails.
+    ErrorAfter,
+    /// All of the host's store calls fail.
+    StoreOutage,
+    /// The call takes effect late, even if its host has crashed meanwhile.
+    SlowCall,
+    /// An operator pauses and resumes the endpoint.
+    Pause,
+    /// A crash that the broker does not notice.
+    PowerLoss,
+    /// The host's connections close, and new ones succeed.
+    Cut,
+    /// No bytes arrive for a while.
+    Partition,
+    SlowNetwork,
+    /// A slow call while the host cannot reach the broker, so that the other host takes over its sessions.
+    Freeze,
+    /// The process stands still, as after SIGSTOP: its runs do not end and its store calls do not arrive.
+    Suspend,
+}
+
+impl FaultKind {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Crash => "crash",
+            Self::Restart => "restart",
+            Self::ErrorBefore => "store error before the effect",
+            Self::ErrorAfter => "store error after the effect",
+            Self::StoreOutage => "store outage",
+            Self::SlowCall => "slow store call",
+            Self::Pause => "pause",
+            Self::PowerLoss => "power loss",
+            Self::Cut => "cut connection",
+            Self::Partition => "partition",
+            Self::SlowNetwork => "slow network",
+            Self::Freeze => "freeze",
+            Self::Suspend => "suspension",
+        }
+    }
+}
+
+impl Fault {
+    /// One of the first `calls` store calls of a kind triggers it.
+    pub(super) fn draw(topology: Topology, calls: u32) -> Self {
+        Self {
+            call: choose(&triggers(topology)),
+            nth: between(1, calls),
+            kind: choose(&kinds(topology)),
+            delay: millis(&[(2, 8), (1, 40)]),
+            duration: choose(&[(1, Duration::ZERO), (1, LOCK_DURATION)]) + millis(&[(1, 3_000)]),
+        }
+    }
+}
+
+pub(super) fn names(topology: Topology) -> Vec<&'static str> {
+    kinds(topology).into_iter().map(|(_, kind)| kind.name()).collect()
+}
+
+/// With their weights.
+fn kinds(topology: Topology) -> Vec<(u32, FaultKind)> {
+    use FaultKind::*;
+    let mut kinds =
+        vec![(4, Crash), (1, Restart), (2, ErrorBefore), (3, ErrorAfter), (1, StoreOutage), (1, SlowCall), (1, Pause)];
+    match topology {
+        Topology::Embedded => {}
+        Topology::Shared => kinds.push((4, Suspend)),
+        Topology::ServiceBus => kinds.extend([(1, PowerLoss), (4, Cut), (1, Partition), (1, SlowNetwork), (4, Freeze)]),
+    }
+    kinds
+}
+
+/// The calls that trigger faults, with their weights.
+fn triggers(topology: Topology) -> Vec<(u32, Call)> {
+    let mut calls = vec![(16, Call::Write), (2, Call::Check), (1, Call::State), (1, Call::Actions)];
+    if topology == Topology::ServiceBus {
+        calls.extend([(2, Call::Fence), (2, Call::Outbox), (1, Call::DecisionDone), (1, Call::CloseClaim)]);
+    }
+    calls
+}
 
 /// A fault and the process that it strikes.
 pub(super) type Triggered = (Arc<Process>, Fault);
@@ -34,8 +135,8 @@ struct Armed {
 }
 
 impl Schedule {
-    pub(super) fn new(plan: &Plan, triggered: mpsc::UnboundedSender<Triggered>) -> Self {
-        Self(Mutex::new(Some(Armed { pending: plan.faults.clone(), calls: HashMap::new(), triggered })))
+    pub(super) fn new(pending: Vec<Fault>, triggered: mpsc::UnboundedSender<Triggered>) -> Self {
+        Self(Mutex::new(Some(Armed { pending, calls: HashMap::new(), triggered })))
     }
 
     pub(super) fn stop(&self) {
@@ -60,6 +161,8 @@ impl Schedule {
 /// calls and handler runs never return, their network and embedded engine are dead, and the next process
 /// gets a copy of their flight recorder.
 pub(super) struct Process {
+    /// The same for each start of a host.
+    pub(super) machine: &'static str,
     pub(super) name: String,
     /// The path to the broker, if that is remote.
     pub(super) network: Option<Network>,
@@ -68,11 +171,25 @@ pub(super) struct Process {
     /// Set by the crash, to the time until the next start.
     downtime: watch::Sender<Option<Duration>>,
     store_down_until: Mutex<Instant>,
+    suspended_until: Mutex<Instant>,
 }
 
 impl Process {
-    pub(super) fn new(name: String, network: Option<Network>, stop: watch::Sender<bool>) -> Self {
-        Self { name, network, stop, downtime: watch::Sender::new(None), store_down_until: Mutex::new(Instant::now()) }
+    pub(super) fn new(
+        machine: &'static str,
+        generation: u32,
+        network: Option<Network>,
+        stop: watch::Sender<bool>,
+    ) -> Self {
+        Self {
+            machine,
+            name: format!("host {machine}{generation}"),
+            network,
+            stop,
+            downtime: watch::Sender::new(None),
+            store_down_until: Mutex::new(Instant::now()),
+            suspended_until: Mutex::new(Instant::now()),
+        }
     }
 
     pub(super) fn is_alive(&self) -> bool {
@@ -89,7 +206,15 @@ impl Process {
         }
     }
 
-    pub(super) async fn hang_if_crashed(&self) {
+    /// Waits while the process is suspended, and never returns after its crash.
+    pub(super) async fn wait_until_running(&self) {
+        loop {
+            let until = *self.suspended_until.lock();
+            if until <= Instant::now() {
+                break;
+            }
+            sleep_until(until).await;
+        }
         if !self.is_alive() {
             pending::<()>().await;
         }
@@ -116,7 +241,7 @@ impl Process {
     }
 
     /// Applies a fault and returns when it is over. [`StoreFaults`] has applied its effect on the triggering call.
-    pub(super) async fn suffer(&self, fault: Fault, plan: &Plan, record: &Record) {
+    pub(super) async fn suffer(&self, fault: Fault, latency: Duration, trace: &Trace) {
         let Fault { kind, duration, .. } = fault;
         let is_in_call = matches!(kind, FaultKind::ErrorBefore | FaultKind::ErrorAfter);
         if !is_in_call && !matches!(kind, FaultKind::SlowCall | FaultKind::Freeze) {
@@ -125,17 +250,18 @@ impl Process {
         if !self.is_alive() {
             return;
         }
-        record.count(kind.name());
+        trace.count(kind.name());
         if is_in_call {
-            record.log(&self.name, format_args!("FAULT {}: {:?}", kind.name(), fault.call));
+            trace.log(&self.name, format_args!("FAULT {}: {:?}", kind.name(), fault.call));
             return;
         }
-        record.log(&self.name, format_args!("FAULT {} for {duration:?}, after {:?}", kind.name(), fault.call));
+        trace.log(&self.name, format_args!("FAULT {} for {duration:?}, after {:?}", kind.name(), fault.call));
         match kind {
             FaultKind::Crash => self.kill(duration),
             FaultKind::PowerLoss => self.lose_power(duration),
             FaultKind::Restart => drop(self.stop.send_replace(true)),
             FaultKind::StoreOutage => *self.store_down_until.lock() = Instant::now() + duration,
+            FaultKind::Suspend => *self.suspended_until.lock() = Instant::now() + duration,
             FaultKind::Cut => return self.on_network(Network::cut),
             FaultKind::Partition => self.on_network(|network| network.set_stalled(true)),
             FaultKind::SlowNetwork => self.on_network(|network| network.set_latency(SLOW_LATENCY)),
@@ -148,7 +274,7 @@ impl Process {
         sleep(duration).await;
         self.on_network(|network| match kind {
             FaultKind::Partition => network.set_stalled(false),
-            FaultKind::SlowNetwork => network.set_latency(plan.latency),
+            FaultKind::SlowNetwork => network.set_latency(latency),
             FaultKind::Freeze => network.set_refusing(false),
             _ => {}
         });
@@ -165,7 +291,7 @@ impl StoreFaults {
     /// Every call takes time in both directions, so that other tasks and crashes can come between two calls.
     async fn travel(&self) {
         sleep(Duration::from_millis(between(0, 2).into())).await;
-        self.process.hang_if_crashed().await;
+        self.process.wait_until_running().await;
     }
 }
 

@@ -18,13 +18,13 @@ use tracing_subscriber::{
     registry,
 };
 
-use super::record::Record;
+use super::trace::Trace;
 
 thread_local! {
     static PANICS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
 }
 
-struct ToTrace(Arc<Record>);
+struct ToTrace(Arc<Trace>);
 
 impl<S: Subscriber> Layer<S> for ToTrace {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
@@ -42,7 +42,7 @@ impl<S: Subscriber> Layer<S> for ToTrace {
 }
 
 /// Captures this thread's logs until the guard is dropped. `SPRAG_LOG=sprag=debug` captures more.
-pub(super) fn capture(record: &Arc<Record>) -> DefaultGuard {
+pub(super) fn capture(trace: &Arc<Trace>) -> DefaultGuard {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
         let previous = std::panic::take_hook();
@@ -55,7 +55,7 @@ pub(super) fn capture(record: &Arc<Record>) -> DefaultGuard {
         Ok(filter) => filter.parse().expect("SPRAG_LOG is a list of target=level"),
         Err(_) => Targets::new().with_target("sprag", Level::WARN),
     };
-    set_default(registry().with(ToTrace(Arc::clone(record))).with(filter))
+    set_default(registry().with(ToTrace(Arc::clone(trace))).with(filter))
 }
 
 pub(super) fn take_panics() -> Vec<String> {

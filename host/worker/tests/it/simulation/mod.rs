@@ -1,90 +1,56 @@
-//! Real workers under seeded faults, on virtual time. `docs/internals/testing.md` is the manual.
+//! Real hosts under seeded faults, on virtual time. `docs/internals/testing.md` is the manual.
 //!
-//! A seed becomes a [`plan`]. [`driver`] carries it out on a [`cluster`] of hosts, with the [`handler`], the
-//! [`operator`] and the injected [`faults`]. They all write to one [`record`], which [`checks`] compares with the end
-//! state.
+//! Each family of scenarios draws a plan from the seed and has its own checks. The [`driver`] runs a scenario on a
+//! [`cluster`] of hosts with injected [`faults`], and the [`runner`] gives each seed its own process.
 
-mod checks;
+mod canaries;
 mod cluster;
+mod determinism;
 mod driver;
+mod erasure;
 mod faults;
 mod faulty_engine;
-mod handler;
 mod logs;
-mod operator;
-mod plan;
-mod record;
-
-use std::{
-    collections::BTreeMap,
-    panic::{AssertUnwindSafe, catch_unwind},
-    sync::Arc,
-};
+mod ordering;
+mod random;
+mod requests;
+mod runner;
+mod schedules;
+mod storage;
+mod trace;
 
 use self::{
-    plan::{Plan, Topology},
-    record::Record,
+    canaries::Canaries, cluster::Topology, erasure::Erasure, ordering::Ordering, requests::Requests, runner::Suite,
+    schedules::Schedules,
 };
-use crate::waiting::soak_size;
 
-/// Tests per topology. They divide the seeds between them.
-const SHARDS: u64 = 2;
+/// Each row is a test: its family, its topology, and its number of seeds in `./x test` and in the soak.
+macro_rules! suites {
+    ($($name:ident: $family:ident, $topology:ident, $short:literal, $soak:literal;)*) => {
+        const SUITES: &[Suite] = &[$(Suite::new::<$family>(stringify!($name), Topology::$topology, $short, $soak)),*];
+        $(#[test]
+        fn $name() {
+            Suite::new::<$family>(stringify!($name), Topology::$topology, $short, $soak).test();
+        })*
+    };
+}
 
-/// Runs one seed and returns how often each kind of fault, result and action occurred.
-fn run_seed(topology: Topology, seed: u64) -> BTreeMap<&'static str, u32> {
-    let record = Arc::new(Record::default());
-    let _capture = logs::capture(&record);
-    let result = catch_unwind(AssertUnwindSafe(|| {
-        sprag_clock::simulate(seed, async { driver::run(Arc::new(Plan::draw(topology)), Arc::clone(&record)).await })
-    }));
-    let mut violations = result.unwrap_or_default();
-    violations.extend(logs::take_panics());
-    assert!(
-        violations.is_empty(),
-        "{trace}\nseed {seed} failed:\n- {violations}\nrerun it with: SPRAG_SEED={seed} ./x test simulation::{test}",
-        trace = record.trace(),
-        violations = violations.join("\n- "),
-        test = topology.name(),
-    );
-    if sprag_testkit::seed().is_some() {
-        println!("{}", record.trace());
+suites! {
+    ordering_embedded: Ordering, Embedded, 20, 3_000;
+    ordering_service_bus: Ordering, ServiceBus, 25, 3_000;
+    requests_embedded: Requests, Embedded, 20, 3_000;
+    requests_shared: Requests, Shared, 30, 4_000;
+    requests_service_bus: Requests, ServiceBus, 8, 1_500;
+    erasure_embedded: Erasure, Embedded, 8, 1_000;
+    erasure_shared: Erasure, Shared, 15, 2_000;
+    canaries_embedded: Canaries, Embedded, 3, 500;
+    canaries_shared: Canaries, Shared, 5, 1_000;
+    schedules_shared: Schedules, Shared, 10, 1_000;
+}
+
+#[test]
+fn a_seed_repeats_exactly() {
+    for suite in SUITES {
+        suite.assert_repeatable();
     }
-    record.occurrences()
-}
-
-fn run_shard(topology: Topology, shard: u64) {
-    if let Some(seed) = sprag_testkit::seed() {
-        run_seed(topology, seed);
-        return;
-    }
-    let mut totals = BTreeMap::<_, u32>::new();
-    for seed in (0..soak_size(100, 10_000)).filter(|seed| seed % SHARDS == shard) {
-        for (kind, count) in run_seed(topology, seed) {
-            *totals.entry(kind).or_default() += count;
-        }
-    }
-    println!("{totals:#?}");
-    let expected = topology.fault_names().into_iter().chain(handler::OCCURRENCES).chain(checks::OCCURRENCES);
-    let missing: Vec<_> = expected.filter(|kind| !totals.contains_key(kind)).collect();
-    assert!(missing.is_empty(), "no seed produced {missing:?}");
-}
-
-#[test]
-fn embedded_even_seeds() {
-    run_shard(Topology::Embedded, 0);
-}
-
-#[test]
-fn embedded_odd_seeds() {
-    run_shard(Topology::Embedded, 1);
-}
-
-#[test]
-fn service_bus_even_seeds() {
-    run_shard(Topology::ServiceBus, 0);
-}
-
-#[test]
-fn service_bus_odd_seeds() {
-    run_shard(Topology::ServiceBus, 1);
 }

@@ -11,11 +11,14 @@ use sprag_runtime::{RunInput, Unavailable};
 use tokio::time::sleep;
 
 use super::{
-    faults::Process,
-    plan::{Event, LOCK_DURATION, Plan, Run, RunResult},
-    record::{Record, RunRecord},
+    Ordering,
+    plan::{Event, Run, RunResult},
+    record::RunRecord,
 };
-use crate::world::{OUT, STORE_FAILED, fails};
+use crate::{
+    simulation::{cluster::LOCK_DURATION, faults::Process},
+    world::{OUT, STORE_FAILED, fails},
+};
 
 pub(super) const OCCURRENCES: [&str; 6] = ["done", "transient", "failed", "handoff", "slow run", "batched run"];
 
@@ -27,27 +30,23 @@ pub(super) fn publication(event: &Event, run: usize, ordinal: u32) -> String {
     format!("{}/{run}/{ordinal}", event.id)
 }
 
-pub(super) async fn run(
-    input: RunInput,
-    process: Arc<Process>,
-    plan: Arc<Plan>,
-    record: Arc<Record>,
-) -> (End, UnitOfWork) {
-    process.hang_if_crashed().await;
+pub(super) async fn run(input: RunInput, process: Arc<Process>, scenario: Arc<Ordering>) -> (End, UnitOfWork) {
+    let Ordering { plan, record, trace } = &*scenario;
+    process.wait_until_running().await;
     let event = plan.event(input.event_id.as_str());
     let number = record.event(&event.id).runs.len() + 1;
     let Run { result, duration } =
         event.runs.get(number - 1).copied().unwrap_or(Run { result: RunResult::Done, duration: Duration::ZERO });
-    let began = record.log(&process.name, format_args!("{} run {number} begins", event.id));
+    let began = trace.log(&process.name, format_args!("{} run {number} begins", event.id));
     record.update(&event.id, |it| it.runs.push(RunRecord { began, result: None }));
 
     // Every result comes with effects. The worker must drop those of a run that did not succeed.
     let Ok(unit) = effects(&input, event, number).await else {
-        record.log(&process.name, format_args!("{} run {number} cannot read its state", event.id));
+        trace.log(&process.name, format_args!("{} run {number} cannot read its state", event.id));
         return (End::transient(STORE_FAILED), UnitOfWork::default());
     };
     sleep(duration).await;
-    process.hang_if_crashed().await;
+    process.wait_until_running().await;
 
     let (name, end) = match result {
         RunResult::Done => ("done", End::Done),
@@ -55,14 +54,14 @@ pub(super) async fn run(
         RunResult::Failed => ("failed", fails("planned")),
         RunResult::Handoff => ("handoff", End::Handoff { reason: "job".into(), external_id: None, expected_by: None }),
     };
-    record.log(&process.name, format_args!("{} run {number} returns {name}", event.id));
+    trace.log(&process.name, format_args!("{} run {number} returns {name}", event.id));
     record.update(&event.id, |it| it.runs[number - 1].result = Some(result));
-    record.count(name);
+    trace.count(name);
     if duration > LOCK_DURATION {
-        record.count("slow run");
+        trace.count("slow run");
     }
     if input.speculative {
-        record.count("batched run");
+        trace.count("batched run");
     }
     (end, unit)
 }

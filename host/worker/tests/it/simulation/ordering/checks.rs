@@ -4,48 +4,26 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use sprag_core::{
-    action::ActionKind, ids::SequenceNumber, message::Body, outcome::Outcome, session_state::SessionState,
-};
-use sprag_store::query::{EventFilter, Page};
-use sprag_transport::{EntityMonitor as _, MessageBrowser as _, Part};
+use sprag_core::{action::ActionKind, outcome::Outcome};
+use sprag_transport::Part;
 
 use super::{
-    cluster::Storage,
+    Ordering,
     handler::{effect_key, publication},
-    plan::{Event, Plan, RunResult, Topology},
-    record::{EventRecord, Record, Step},
+    plan::{Event, RunResult},
+    record::EventRecord,
 };
-use crate::world::{ENDPOINT, OUT, SOURCE};
+use crate::{
+    simulation::{
+        cluster::Topology,
+        storage::{Storage, body_text},
+        trace::{Step, Trace},
+    },
+    world::{OUT, SOURCE},
+};
 
 pub(super) const OCCURRENCES: [&str; 6] =
     ["duplicate", "interrupted run", "success that did not commit", "resubmit", "skip", "handoff-complete"];
-
-/// More than a plan can produce of anything.
-const ALL: u32 = 10_000;
-const READABLE: &str = "the storage has no faults here";
-
-/// Describes the first unfinished work that it finds.
-pub(super) async fn backlog(Storage { broker, store }: &Storage) -> Option<String> {
-    let source = broker.describe(&SOURCE.into()).await.expect(READABLE);
-    if source.active + source.scheduled + source.parked > 0 {
-        return Some(format!("{} active, {} scheduled and {} parked", source.active, source.scheduled, source.parked));
-    }
-    if let Ok(parking) = broker.describe(&format!("{SOURCE}.deferred").into()).await
-        && parking.active > 0
-    {
-        return Some(format!("{} parked", parking.active));
-    }
-    for session in broker.sessions(&SOURCE.into(), None, 100).await.expect(READABLE) {
-        let state = SessionState::from_bytes(session.state.as_deref()).expect("the state is valid");
-        if state.block.is_some() {
-            return Some(format!("a block on session {}: {state:?}", session.session));
-        }
-    }
-    let outbox = store.outbox_size().await.expect(READABLE);
-    let unsent: u64 = outbox.iter().map(|(_, size)| size.waiting + size.poison).sum();
-    (unsent > 0).then(|| format!("{unsent} in the outbox"))
-}
 
 /// An event at the end of a simulation.
 struct Final<'a> {
@@ -57,10 +35,9 @@ struct Final<'a> {
     outcome: Option<Outcome>,
 }
 
-pub(super) async fn violations(plan: &Plan, record: &Record, Storage { broker, store }: &Storage) -> Vec<String> {
-    let state = store.state_scan(&ENDPOINT.into(), "", None, ALL).await.expect(READABLE);
-    let state: BTreeMap<_, _> = state.into_iter().map(|(key, it)| (key, text(&it.value))).collect();
-    let rows = store.events(&EventFilter::default(), &Page::default()).await.expect(READABLE).items;
+pub(super) async fn violations(Ordering { plan, record, trace }: &Ordering, storage: &Storage) -> Vec<String> {
+    let state = storage.state().await;
+    let rows = storage.events().await;
     let conclude = |event| {
         let event: &Event = event;
         let record = record.event(&event.id);
@@ -73,11 +50,10 @@ pub(super) async fn violations(plan: &Plan, record: &Record, Storage { broker, s
     };
     let events: Vec<_> = plan.events.iter().map(conclude).collect();
     let mut published = Vec::new();
-    for peeked in broker.peek(&OUT.into(), Part::Active, None, SequenceNumber(0), ALL as usize).await.expect(READABLE) {
-        let Body::Data(body) = &peeked.message.body else { panic!("the handler publishes only data") };
+    for peeked in storage.peek(OUT, Part::Active).await {
         let id = peeked.message.message_id.as_ref().map(ToString::to_string);
         let session = peeked.message.session_id.as_ref().map(ToString::to_string).unwrap_or_default();
-        published.push(Published { session, body: text(body), id });
+        published.push(Published { session, body: body_text(&peeked.message), id });
     }
 
     let mut violations: Vec<_> = events.iter().filter_map(|event| event.check().err()).collect();
@@ -88,9 +64,9 @@ pub(super) async fn violations(plan: &Plan, record: &Record, Storage { broker, s
         violations.extend(check_publications(plan.topology, &events, &published).err());
     }
     violations.extend(check_lists(&events, &state).err());
-    let dead_letters = broker.describe(&SOURCE.into()).await.expect(READABLE).dead_letters;
+    let dead_letters = storage.peek(SOURCE, Part::DeadLetters).await.len();
     violations.extend((dead_letters > 0).then(|| format!("loss: {dead_letters} messages were dead-lettered")));
-    events.iter().for_each(|event| event.count_occurrences(record));
+    events.iter().for_each(|event| event.count_occurrences(trace));
     violations
 }
 
@@ -126,7 +102,7 @@ impl Final<'_> {
         }
     }
 
-    fn count_occurrences(&self, record: &Record) {
+    fn count_occurrences(&self, trace: &Trace) {
         let EventRecord { accepted, runs, .. } = &self.record;
         let is_dropped = |run: usize| runs[run - 1].result == Some(RunResult::Done) && !self.committed.contains(&run);
         let resubmitted = self.record.requested(&[ActionKind::Resubmit]);
@@ -139,11 +115,7 @@ impl Final<'_> {
             self.outcome == Some(Outcome::Skipped),
             is_completed && self.committed_result() == Some(RunResult::Handoff),
         ];
-        OCCURRENCES
-            .into_iter()
-            .zip(occurred)
-            .filter(|(_, occurred)| *occurred)
-            .for_each(|(kind, _)| record.count(kind));
+        OCCURRENCES.into_iter().zip(occurred).filter(|(_, occurred)| *occurred).for_each(|(kind, _)| trace.count(kind));
     }
 }
 
@@ -198,20 +170,4 @@ fn check_publications(topology: Topology, session: &[&Final<'_>], published: &[&
         .map(|it| it.body.clone())
         .collect();
     if found == expected { Ok(()) } else { Err(format!("publications: {found:?} arrived instead of {expected:?}")) }
-}
-
-/// Adds the product's view to the trace of a failure.
-pub(super) async fn log_histories(plan: &Plan, record: &Record, storage: &Storage) {
-    for event in &plan.events {
-        let history = storage.store.history(&ENDPOINT.into(), &event.id.as_str().into()).await.expect(READABLE);
-        let lines = history.iter().map(|line| {
-            let outcome = line.outcome.map_or("", Outcome::name);
-            format!("{:.3} {:?} {outcome}", record.seconds_at(line.at), line.kind)
-        });
-        record.log("history", format_args!("{}: {}", event.id, lines.collect::<Vec<_>>().join(", ")));
-    }
-}
-
-fn text(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).into_owned()
 }

@@ -1,0 +1,307 @@
+//! Runs the [`Requests`] workload during a canary, which is then promoted, rolled back or withdrawn automatically.
+//!
+//! Two versions of a component are really deployed and loaded, so the product routes by their digests and types. The simulated
+//! handler runs in their place.
+
+use std::{fs, future::pending, path::Path, sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use sprag_api::{
+    releases::{Component, Deploy, Promote, Releases as _, Rollback},
+    shared::SharedState,
+};
+use sprag_core::{
+    ids::{Digest, EndpointName, EventId, EventType, HandlerName},
+    outcome::Outcome,
+    run::End,
+    time::Timestamp,
+};
+use sprag_operations::{
+    Host,
+    releases::{Deployments, DeploymentsConfig, Migrations},
+};
+use sprag_runtime::{
+    HandlerConfig, PoolMode, Registry, RunInput, RunOutput, Runtime, RuntimeConfig, registry::EndpointHandlers,
+};
+use sprag_worker::handlers::{Handler, Handlers, Resolved, Subject};
+use tokio::{sync::watch, time::sleep};
+
+use super::{
+    cluster::{Application, Cluster, Environment, HostParts, Services, Topology},
+    driver::Scenario,
+    random::{between, choose, millis, one_in},
+    requests::{
+        Requests, Version,
+        plan::{Plan, RunResult},
+    },
+    storage::Storage,
+    trace::Trace,
+};
+use crate::world::{ENDPOINT, Scripts, operator};
+
+const HANDLER: &str = "h";
+/// Both components claim this type.
+const COMMON_TYPE: &str = "Order";
+/// Only the candidate claims this one.
+const NEW_TYPE: &str = "Shipment";
+/// Sessions of their own, so that a canary gets a part of many events.
+const SESSIONS: [&str; 16] = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l", "m", "n", "o", "p"];
+const POLL: Duration = Duration::from_secs(1);
+
+pub(super) struct Canaries {
+    requests: Arc<Requests>,
+    runtime: Runtime,
+    live: Bytes,
+    candidate: Bytes,
+    is_promoted: bool,
+    /// From the last request to the promotion or rollback.
+    delay: Duration,
+    last_seen_active: Mutex<Timestamp>,
+}
+
+#[async_trait]
+impl Application for Canaries {
+    async fn start(self: Arc<Self>, parts: &HostParts) -> Services {
+        let deployments = self.open_deployments(parts).await;
+        let script = self.requests.script(parts, Version::Live);
+        let operations = Arc::new(parts.operations(&script).with_deployments(Arc::clone(&deployments)));
+        let handlers = Arc::new(SimulatedVersions {
+            router: deployments.handlers(),
+            candidate_digest: Digest::of(&self.candidate),
+            live: Scripts(script),
+            candidate: Scripts(self.requests.script(parts, Version::Candidate)),
+        });
+        let background = Box::pin(deployments.run(Arc::clone(&operations), pending::<()>()));
+        Services { handlers, operations, background }
+    }
+}
+
+impl Scenario for Canaries {
+    fn draw(topology: Topology, trace: Arc<Trace>) -> (Environment, Self) {
+        let (mut environment, _) = Plan::draw(topology);
+        environment.faults.iter_mut().for_each(|fault| fault.nth *= 3);
+        let is_promoted = one_in(4);
+        // Only many events, with failures on the candidate alone, are evidence enough for a withdrawal.
+        let is_broken = !is_promoted && one_in(3);
+        let count = if is_broken { 24 } else { between(4, 8) };
+        let mut plan = Plan::draw_requests(count, environment.setup.inbox, true);
+        for (event, session) in plan.events.iter_mut().zip(SESSIONS.into_iter().cycle()) {
+            if is_broken || one_in(2) {
+                event.runs.clear();
+            }
+            if is_broken || !is_promoted && one_in(2) {
+                event.on_candidate = Some(choose(&[(1, RunResult::Failed), (1, RunResult::DeadLetter)]));
+            }
+            let event_type = if !is_broken && one_in(5) { NEW_TYPE } else { COMMON_TYPE };
+            for request in plan.requests.iter_mut().filter(|request| request.id == event.id) {
+                request.session = session;
+                request.event_type = event_type;
+            }
+        }
+        let requests = Arc::new(Requests::new(plan, trace));
+        requests.is_operator_on_duty.send_replace(one_in(3));
+        let cache_dir = Some(Path::new(env!("CARGO_TARGET_TMPDIR")).join("../tests-compiled"));
+        let config = RuntimeConfig { cache_dir, pool: PoolMode::Off, ..RuntimeConfig::default() };
+        let scenario = Self {
+            requests,
+            runtime: Runtime::new(config).expect("the runtime starts"),
+            live: component(COMMON_TYPE),
+            candidate: component(&format!("{COMMON_TYPE} {NEW_TYPE}")),
+            is_promoted,
+            delay: millis(&[(1, 500), (2, 8_000)]),
+            last_seen_active: Mutex::default(),
+        };
+        (environment, scenario)
+    }
+
+    fn expected_occurrences(_: Topology) -> Vec<&'static str> {
+        vec!["promotion", "rollback", "automatic withdrawal", "new type during the canary"]
+    }
+
+    async fn workload(&self, cluster: &Cluster) {
+        let caller = operator();
+        let canary = Deploy { canary: Some("40%".parse().expect("a percentage")), ..Deploy::default() };
+        for (name, bytes, request) in [("deploy", &self.live, Deploy::default()), ("canary", &self.candidate, canary)] {
+            let components = || vec![Component { name: HANDLER.into(), bytes: bytes.clone() }];
+            cluster.insist(name, async |host| host.deploy(components(), request.clone(), &caller).await).await;
+        }
+        while !self.is_canary_active(cluster).await {
+            sleep(POLL).await;
+        }
+        self.requests.workload(cluster).await;
+        sleep(self.delay).await;
+        let ending = match (self.is_canary_active(cluster).await, self.is_promoted) {
+            (false, _) => "automatic withdrawal",
+            (true, true) => "promotion",
+            (true, false) => "rollback",
+        };
+        self.requests.trace.count(ending);
+        cluster.insist("end the canary", async |host| self.end_canary(host).await).await;
+        // The hosts resubmit the canary's failures meanwhile.
+        sleep(5 * POLL).await;
+        self.requests.is_operator_on_duty.send_replace(true);
+    }
+
+    async fn background(&self, cluster: &Cluster) {
+        self.requests.background(cluster).await;
+    }
+
+    async fn backlog(&self, storage: &Storage) -> Option<String> {
+        self.requests.backlog(storage).await
+    }
+
+    async fn violations(&self, cluster: &Cluster) -> Vec<String> {
+        let mut violations = self.requests.violations(cluster).await;
+        let active_until = *self.last_seen_active.lock();
+        let plan = &self.requests.plan;
+        for event in plan.events.iter().filter(|it| plan.requests_of(it).any(|it| it.event_type == NEW_TYPE)) {
+            let history = cluster.read(async |storage| storage.history(&event.id).await).await;
+            for line in history.iter().filter(|line| line.at < active_until) {
+                self.requests.trace.count("new type during the canary");
+                if line.outcome == Some(Outcome::Unsupported) {
+                    violations.push(format!("routing: {} was unsupported while a canary claimed its type", event.id));
+                }
+            }
+        }
+        violations
+    }
+}
+
+impl Canaries {
+    async fn open_deployments(&self, parts: &HostParts) -> Arc<Deployments> {
+        loop {
+            let config = DeploymentsConfig {
+                state: SharedState(Arc::clone(&parts.endpoint.store)),
+                is_shared: parts.setup.shares_limits,
+                runtime: self.runtime.clone(),
+                registry: Registry::new(vec![EndpointHandlers { endpoint: ENDPOINT.into(), handlers: None }]),
+                configs: Arc::new(|_| HandlerConfig { grant: vec!["state".into()], ..HandlerConfig::named(HANDLER) }),
+                migrations: Arc::new(NoMigrations),
+                handlers_folder: parts.data_folder.join("handlers"),
+                data_folder: parts.data_folder.clone(),
+                has_scanned: watch::channel(true).1,
+            };
+            match Deployments::open(config).await {
+                Ok(deployments) => return deployments,
+                Err(error) => self.requests.trace.log(&parts.process.name, format_args!("cannot start: {error}")),
+            };
+            sleep(POLL).await;
+        }
+    }
+
+    async fn is_canary_active(&self, cluster: &Cluster) -> bool {
+        let asked_at = sprag_clock::now();
+        let history = cluster.insist("history", async |host| host.handler_history(&HANDLER.into()).await).await;
+        let is_active = history.trial.is_some_and(|trial| trial.is_active);
+        if is_active {
+            *self.last_seen_active.lock() = asked_at;
+        }
+        is_active
+    }
+
+    /// Can be repeated after a lost response.
+    async fn end_canary(&self, host: &Host) -> sprag_api::Result<()> {
+        let name = HANDLER.into();
+        if host.handler_history(&name).await?.trial.is_none() {
+            return Ok(());
+        }
+        if self.is_promoted {
+            host.promote(&name, Promote::default(), &operator()).await?;
+        } else {
+            host.rollback(&name, Rollback { to: Some(1), ..Rollback::default() }, &operator()).await?;
+        }
+        Ok(())
+    }
+}
+
+/// The test guest `orders`, whose data has a padded setting with the types that it claims.
+fn component(types: &str) -> Bytes {
+    const SETTING: &[u8] = b"@types=";
+    const WIDTH: usize = 41;
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../guests/out/test-orders.wasm");
+    let mut bytes = fs::read(path).unwrap_or_else(|error| panic!("{path}: {error}: run guests/test/build first"));
+    let position = bytes.windows(SETTING.len()).position(|it| it == SETTING).expect("the guest has the setting");
+    bytes[position + SETTING.len()..][..WIDTH].copy_from_slice(format!("{types:WIDTH$}").as_bytes());
+    bytes.into()
+}
+
+struct NoMigrations;
+
+#[async_trait]
+impl Migrations for NoMigrations {
+    async fn pending(&self, _: &[EndpointName], _: Option<&str>) -> Vec<String> {
+        Vec::new()
+    }
+}
+
+/// The product's router, with the simulated handler in the place of each component.
+struct SimulatedVersions {
+    router: Arc<dyn Handlers>,
+    candidate_digest: Digest,
+    live: Scripts,
+    candidate: Scripts,
+}
+
+impl Handlers for SimulatedVersions {
+    fn resolve(&self, endpoint: &EndpointName, names: &[EventType]) -> Resolved {
+        self.router.resolve(endpoint, names)
+    }
+
+    fn select_version(&self, endpoint: &EndpointName, resolved: Resolved, subject: Subject<'_>) -> Resolved {
+        let selected = match self.router.select_version(endpoint, resolved, subject) {
+            Resolved::Handler(handler) => handler,
+            other => return other,
+        };
+        let scripts = if selected.digest() == self.candidate_digest { &self.candidate } else { &self.live };
+        let Resolved::Handler(script) = scripts.resolve(endpoint, &[COMMON_TYPE.into()]) else {
+            unreachable!("a script claims every type")
+        };
+        Resolved::Handler(Arc::new(SimulatedVersion { selected, script }))
+    }
+
+    fn is_ready(&self, endpoint: &EndpointName) -> bool {
+        self.router.is_ready(endpoint)
+    }
+
+    fn changes(&self) -> watch::Receiver<u64> {
+        self.router.changes()
+    }
+
+    fn event_types(&self, endpoint: &EndpointName) -> Vec<EventType> {
+        self.router.event_types(endpoint)
+    }
+}
+
+struct SimulatedVersion {
+    selected: Arc<dyn Handler>,
+    script: Arc<dyn Handler>,
+}
+
+#[async_trait]
+impl Handler for SimulatedVersion {
+    fn name(&self) -> &HandlerName {
+        self.selected.name()
+    }
+
+    fn digest(&self) -> Digest {
+        self.selected.digest()
+    }
+
+    fn reads_envelopes(&self) -> bool {
+        self.selected.reads_envelopes()
+    }
+
+    fn can_run_ahead(&self) -> bool {
+        self.script.can_run_ahead()
+    }
+
+    async fn run(&self, input: RunInput) -> RunOutput {
+        self.script.run(input).await
+    }
+
+    fn note_result(&self, event: &EventId, end: &End) {
+        self.selected.note_result(event, end);
+    }
+}
