@@ -215,6 +215,10 @@ impl Process {
             }
             sleep_until(until).await;
         }
+        self.hang_if_crashed().await;
+    }
+
+    pub(super) async fn hang_if_crashed(&self) {
         if !self.is_alive() {
             pending::<()>().await;
         }

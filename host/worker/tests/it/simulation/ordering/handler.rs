@@ -32,7 +32,7 @@ pub(super) fn publication(event: &Event, run: usize, ordinal: u32) -> String {
 
 pub(super) async fn run(input: RunInput, process: Arc<Process>, scenario: Arc<Ordering>) -> (End, UnitOfWork) {
     let Ordering { plan, record, trace } = &*scenario;
-    process.wait_until_running().await;
+    process.hang_if_crashed().await;
     let event = plan.event(input.event_id.as_str());
     let number = record.event(&event.id).runs.len() + 1;
     let Run { result, duration } =
@@ -46,7 +46,7 @@ pub(super) async fn run(input: RunInput, process: Arc<Process>, scenario: Arc<Or
         return (End::transient(STORE_FAILED), UnitOfWork::default());
     };
     sleep(duration).await;
-    process.wait_until_running().await;
+    process.hang_if_crashed().await;
 
     let (name, end) = match result {
         RunResult::Done => ("done", End::Done),

@@ -1,6 +1,6 @@
 //! The simulated handler. Its effects, its reply and its errors all carry the label of their run.
 
-use std::{sync::Arc, time::Duration};
+use std::{future::pending, sync::Arc, time::Duration};
 
 use sprag_core::{
     identity,
@@ -61,7 +61,7 @@ pub(super) async fn run(
     scenario: Arc<Requests>,
 ) -> (End, UnitOfWork) {
     let Requests { plan, record, trace, intervene, .. } = &*scenario;
-    process.wait_until_running().await;
+    process.hang_if_crashed().await;
     let request = plan.request(&body_text(&input.message));
     let event = plan.event(&request.id);
     let number = record.update(&event.id, |it| it.runs.len() + 1);
@@ -89,7 +89,7 @@ pub(super) async fn run(
     let has_crashed = process.run(work).await.is_err();
     drop(running);
     if has_crashed {
-        process.wait_until_running().await;
+        return pending().await;
     }
 
     let result = event.on_candidate.filter(|_| version == Version::Candidate).unwrap_or(planned.result);
