@@ -4,6 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     future::ready,
     iter,
+    ops::RangeInclusive,
     sync::Arc,
     time::Duration,
 };
@@ -42,7 +43,8 @@ use super::{
 use crate::world::{ENDPOINT, OUT, Script, Setup};
 
 /// Some of them share times.
-const EXPRESSIONS: [&str; 5] = ["*/10 * * * * *", "*/15 * * * * *", "7,37 * * * * *", "3/20 * * * * *", "25 * * * * *"];
+const EXPRESSIONS: [&str; 5] =
+    ["*/10 * * * * *", "*/15 * * * * *", "7,37 * * * * *", "3,23,43 * * * * *", "25 * * * * *"];
 const OLD: usize = 0;
 const NEW: usize = 1;
 const POLL: Duration = Duration::from_secs(1);
@@ -68,16 +70,29 @@ struct Stop {
 struct Record {
     /// The version in each machine's configuration.
     configured: BTreeMap<&'static str, usize>,
+    has_new_version_started: bool,
+    /// A host has started with the old version after one had started with the new.
+    has_old_version_returned: bool,
     /// For each version, the times that a host with it has listed as its next.
     announced: [BTreeSet<Timestamp>; 2],
     /// The ranges that a host has listed as skipped, each with the time when it was first seen.
     skipped: BTreeMap<(Timestamp, Timestamp), Timestamp>,
 }
 
+impl Record {
+    /// Returns the version with which the machine starts.
+    fn start(&mut self, machine: &str) -> usize {
+        let version = self.configured.get(machine).copied().unwrap_or(OLD);
+        self.has_new_version_started |= version == NEW;
+        self.has_old_version_returned |= version == OLD && self.has_new_version_started;
+        version
+    }
+}
+
 #[async_trait]
 impl Application for Schedules {
     async fn start(self: Arc<Self>, parts: &HostParts) -> Services {
-        let version = self.record.lock().configured.get(parts.process.machine).copied().unwrap_or(OLD);
+        let version = self.record.lock().start(parts.process.machine);
         let schedule = self.versions[version].clone();
         self.trace.log(&parts.process.name, format_args!("has cron {:?}", schedule.timetable.expression.as_str()));
         let engine = FaultyEngine {
@@ -159,24 +174,27 @@ impl Scenario for Schedules {
         let mut sent = BTreeSet::new();
         for peeked in &messages {
             let id = peeked.message.message_id.as_ref().expect("a schedule's messages have ids").as_str();
-            let time = time_of(id);
-            let is_time = |it: &Schedule| it.timetable.next_after(Timestamp(time.0 - 1)) == Some(time);
+            let time = parse_time(id.strip_prefix("tick@").expect("an id is the schedule's name and the time"));
             if !sent.insert(time) {
                 violations.push(format!("schedule: {id} was sent twice"));
             }
-            if !self.versions.iter().any(is_time) || peeked.enqueued_at < time {
+            if !self.versions.iter().any(|it| is_time_of(it, time)) || peeked.enqueued_at < time {
                 violations.push(format!("schedule: {id} was sent at {}, when it was not due", peeked.enqueued_at));
             }
             self.trace.count(if peeked.enqueued_at.since(time) > POLL { "time sent late" } else { "time sent" });
         }
+        let mut skipped = self.logged_skips();
+        skipped.extend(record.skipped.iter().map(|(&(first, last), &at)| (first..=last, at)));
         for time in self.due_times(&record, end).difference(&sent) {
-            let mut ranges = record.skipped.iter();
-            match ranges.rfind(|((first, last), _)| (first..=last).contains(&time)) {
+            let reports = skipped.iter().filter(|(range, _)| range.contains(time));
+            // The old version's missed times are dropped, and so are those of a version that takes over again.
+            let must_catch_up = self.versions[NEW].missed == Missed::All
+                && !record.has_old_version_returned
+                && !is_time_of(&self.versions[OLD], *time);
+            match reports.map(|(_, at)| *at).max() {
                 None => violations.push(format!("schedule: {time} was neither sent nor reported as skipped")),
-                Some((_, seen_at))
-                    if self.versions[NEW].missed == Missed::All || seen_at.since(*time) < MISSED_AFTER =>
-                {
-                    violations.push(format!("schedule: {time} was skipped at {seen_at}, against its rule"));
+                Some(at) if must_catch_up || at.since(*time) < MISSED_AFTER => {
+                    violations.push(format!("schedule: {time} was skipped at {at}, against its rule"));
                 }
                 Some(_) => self.trace.count("time skipped"),
             }
@@ -200,6 +218,15 @@ impl Schedules {
             }
             sleep(POLL).await;
         }
+    }
+
+    /// The ranges in the hosts' warnings, each with the time of the warning.
+    fn logged_skips(&self) -> Vec<(RangeInclusive<Timestamp>, Timestamp)> {
+        let field = |line: &str, name| {
+            parse_time(line.split(' ').find_map(|it| it.strip_prefix(name)).expect("the warning names the range"))
+        };
+        let warnings = self.trace.find("missed times were skipped");
+        warnings.iter().map(|(at, line)| (field(line, "first=")..=field(line, "last="), *at)).collect()
     }
 
     /// The times that hosts have announced, and all that follow them. The edit drops the old version's missed times, so
@@ -231,10 +258,12 @@ fn schedule(cron: &str, missed: Missed) -> Schedule {
     }
 }
 
-/// An id is the schedule's name, `@` and the time.
-fn time_of(id: &str) -> Timestamp {
-    let time = id.split_once('@').and_then(|(_, time)| time.parse::<sprag_api::time::Time>().ok());
-    time.unwrap_or_else(|| panic!("{id} names no time")).0
+fn is_time_of(schedule: &Schedule, time: Timestamp) -> bool {
+    schedule.timetable.next_after(Timestamp(time.0 - 1)) == Some(time)
+}
+
+fn parse_time(text: &str) -> Timestamp {
+    text.parse::<sprag_api::time::Time>().unwrap_or_else(|_| panic!("{text} is not a time")).0
 }
 
 /// Gives a scheduler's sends the host's faults.

@@ -31,6 +31,11 @@ impl Trace {
         self.lines.lock()[step - 1].0
     }
 
+    /// The lines that contain `text`, each with its time.
+    pub(super) fn find(&self, text: &str) -> Vec<(Timestamp, String)> {
+        self.lines.lock().iter().filter(|(_, line)| line.contains(text)).cloned().collect()
+    }
+
     /// Counts towards the proof that the seeds cover every kind of fault, result and action.
     pub(super) fn count(&self, kind: &str) {
         *self.occurrences.lock().entry(kind.to_owned()).or_default() += 1;

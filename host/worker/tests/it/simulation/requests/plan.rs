@@ -183,9 +183,18 @@ impl Event {
                 intervention: one_in(3).then(|| Intervention::draw(target as usize)),
             }
         };
+        let mut runs: Vec<_> = (0..between(1, 5)).map(draw_run).collect();
+        if one_in(4) {
+            // An action that overlaps a retry is too rare otherwise.
+            let action = *pick(&[Action::Resubmit, Action::Skip]);
+            let intervention = Some(Intervention { action, event: index as usize, delay: millis(&[(1, 50)]) });
+            let failure = Run { result: Failed, duration: Duration::ZERO, intervention: None };
+            let retry = Run { result: choose(&[(3, Done), (1, Failed)]), duration: millis(&[(1, 150)]), intervention };
+            runs.splice(0..0, [failure, retry]);
+        }
         Self {
             id: format!("e{}", index + 1),
-            runs: (0..between(1, 5)).map(draw_run).collect(),
+            runs,
             on_candidate: None,
             deadline: one_in(2).then(|| millis(&[(1, 100), (1, 3_000)])),
             resolution: choose(&[(3, Resolution::Finish), (1, Resolution::Abandon)]),
