@@ -71,6 +71,8 @@ pub struct StoreWrite {
     /// The event id was free when the store was asked. If the event's row has a source id by now, and that or its session
     /// differs from the outcome's, another message has taken the id: nothing is written.
     pub claims_event: bool,
+    /// What `outcome` was decided on. If the event's row says otherwise by now, nothing is written.
+    pub expects: Option<ExpectedEvent>,
     /// One more line of the event's history.
     pub history: Option<HistoryLine>,
     /// State writes and outgoing messages of a run that succeeded.
@@ -83,6 +85,17 @@ pub struct StoreWrite {
     pub fence: Option<Fence>,
     /// The inputs of the run, for replay. Stored and deleted with the outcome's kept message.
     pub recording: Option<Bytes>,
+}
+
+/// The state of an event's row that a decision depends on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ExpectedEvent {
+    /// The event has no row, or is pending.
+    Undecided,
+    Decided {
+        outcome: Outcome,
+        attempts: u32,
+    },
 }
 
 /// A fencing token, issued by the store each time a host claims the session.

@@ -10,6 +10,7 @@ pub mod actions;
 pub mod batches;
 pub mod claims;
 pub mod erase;
+pub mod expectations;
 pub mod expiry;
 pub mod identity;
 pub mod inbox;
@@ -123,6 +124,9 @@ macro_rules! store_conformance {
             claims::a_taken_event_id_refuses_the_whole_write
             claims::a_row_without_a_source_id_can_be_claimed
             claims::concurrent_claims_have_one_winner
+            expectations::a_changed_event_refuses_the_whole_write
+            expectations::a_recorded_first_delivery_is_only_a_duplicate
+            expectations::concurrent_decisions_have_one_winner
             listings::unsupported_events_form_groups_in_order_of_arrival
             listings::two_thousand_five_hundred_events_without_loss_or_repeat
             listings::events_come_newest_first

@@ -164,7 +164,9 @@ pub(crate) fn examine(
         Some(id) => is_recorded(tx, name, endpoint, id)?,
         None => false,
     };
-    let admitted = rules::admit(rules::Facts { fenced, lease_lost, decided, event_taken, recorded })?;
+    let stored = head.as_ref().and_then(Option::as_ref).and_then(Head::outcome);
+    let event_changed = event_taken || rules::is_event_changed(write.expects, stored, recorded);
+    let admitted = rules::admit(rules::Facts { fenced, lease_lost, decided, event_changed, recorded })?;
     if admitted == rules::Standing::New {
         for read in &write.unit.reads {
             if !still_holds(tx, endpoint, read)? {
@@ -437,6 +439,13 @@ pub(crate) struct Head {
     recorded: bool,
 }
 
+impl Head {
+    /// The outcome and the attempt count.
+    fn outcome(&self) -> Option<(Outcome, u32)> {
+        self.outcome.and_then(codes::outcome_of).map(|outcome| (outcome, self.attempts))
+    }
+}
+
 fn find_event(tx: &Tx<'_>, endpoint: i64, hash: i64, event_id: &EventId) -> Result<Option<Head>, Stop> {
     if tx.shared.known.excludes(hash) {
         return Ok(None);
@@ -484,8 +493,7 @@ fn write_event(
             own_line.map(|line| (event, 0, line))
         }
         (Some(head), outcome) => {
-            let stored = head.outcome.and_then(codes::outcome_of).map(|outcome| (outcome, head.attempts));
-            if let Some(outcome) = outcome.filter(|outcome| rules::may_replace(stored, outcome)) {
+            if let Some(outcome) = outcome.filter(|outcome| rules::may_replace(head.outcome(), outcome)) {
                 update_event(tx, head.id, outcome)?;
                 if let Some(keep) = keep {
                     keep_message(tx, head.id, keep, about.recording)?;

@@ -155,6 +155,7 @@ pub fn commit_error(error: sprag_store::Error) -> CommitError {
     match error {
         sprag_store::Error::Fenced => CommitError::LockLost,
         sprag_store::Error::StateConflict => CommitError::StateConflict,
+        sprag_store::Error::EventChanged => CommitError::EventChanged,
         sprag_store::Error::LeaseLost => CommitError::LeaseLost,
         sprag_store::Error::Refused(text) | sprag_store::Error::Invalid(text) => CommitError::Refused(text),
         error => CommitError::Unavailable(error.to_string()),

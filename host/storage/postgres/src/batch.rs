@@ -63,7 +63,8 @@ const RECORD: &str = record!(" ON CONFLICT (hash) DO NOTHING RETURNING hash, fal
 /// What the new outcome leaves unsaid stays.
 ///
 /// `$23` lists the events that are claimed. COMMIT is pipelined behind this statement, so a lost claim has to abort the
-/// transaction on the server. Plain SQL cannot raise an error, hence the division by zero.
+/// transaction on the server. Plain SQL cannot raise an error, hence the division by zero. `$guard` says whether a
+/// stored outcome is replaced.
 macro_rules! put_events {
     ($guard:expr) => {
         concat!(
@@ -88,7 +89,7 @@ macro_rules! put_events {
              correlation_key = coalesce(EXCLUDED.correlation_key, e.correlation_key) \
              WHERE CASE WHEN e.hash = ANY($23::bytea[]) AND e.source_id IS NOT NULL \
              AND (e.source_id, e.session) IS DISTINCT FROM (EXCLUDED.source_id, EXCLUDED.session) \
-             THEN e.attempts / 0 = 0 ELSE e.outcome IS NULL",
+             THEN e.attempts / 0 = 0 WHEN e.outcome IS NULL THEN true ELSE ",
             $guard,
             " END"
         )
@@ -97,13 +98,16 @@ macro_rules! put_events {
 
 /// [`sprag_store::rules::may_replace`] in SQL.
 const PUT_EVENTS: [(OutcomeGuard, &str); 3] = [
-    (
-        OutcomeGuard::Newer,
-        put_events!(concat!(" OR (e.attempts <= EXCLUDED.attempts AND e.outcome NOT IN ", finals!(), ")")),
-    ),
-    (OutcomeGuard::IfAbsent, put_events!("")),
-    (OutcomeGuard::Resubmitted, put_events!(" OR true")),
+    (OutcomeGuard::Newer, put_events!(concat!("e.attempts <= EXCLUDED.attempts AND e.outcome NOT IN ", finals!()))),
+    (OutcomeGuard::IfAbsent, put_events!("false")),
+    (OutcomeGuard::Resubmitted, put_events!("true")),
 ];
+/// Aborts the transaction if an event has an outcome.
+const PUT_FIRST_OUTCOMES: &str = put_events!("e.attempts / 0 = 0");
+
+/// `$1` is sorted.
+const HOLD_EVENTS: &str = "SELECT q.hash, e.outcome, e.attempts FROM unnest((SELECT $1::bytea[])) AS q(hash), \
+     LATERAL (SELECT outcome, attempts FROM sprag_event WHERE hash = q.hash LIMIT 1 FOR NO KEY UPDATE) e";
 
 /// The rows that history needs where no outcome was ever written.
 const PUT_STUBS: &str = "INSERT INTO sprag_event AS e (hash, endpoint, event_id, event_type, attempts, enqueued_at, at) \
@@ -174,11 +178,13 @@ pub(crate) async fn leave(connection: Connection<'_>, outgoing: &[&OutgoingRow])
 /// Takes the batch's locks and keys. A transaction that holds one of them makes this wait until it has ended.
 pub(crate) async fn lock(connection: Connection<'_>, batch: &[&Prepared], begin: bool) -> Result<Locked, Fault> {
     let (fences, ends) = (plan::fences(batch), Vec::from_iter(batch.iter().flat_map(|write| &write.lease)));
+    let events = plan::decided_events(batch);
     let locks = [
         (!fences.is_empty()).then(|| Step { sql: fences::HOLD, values: vec![Box::new(fences)] }),
         (!ends.is_empty()).then(|| Step { sql: leases::HOLD, values: columns!(&ends, hash, owner) }),
         claim(batch),
         state::lock(batch),
+        (!events.is_empty()).then(|| Step { sql: HOLD_EVENTS, values: vec![Box::new(events)] }),
     ];
     let are_sent = locks.each_ref().map(Option::is_some);
     let steps: Vec<_> = locks.into_iter().flatten().chain(state::reread(batch)).collect();
@@ -186,8 +192,10 @@ pub(crate) async fn lock(connection: Connection<'_>, batch: &[&Prepared], begin:
     let needs_custom_plans = batch.iter().any(|write| write.has_scanned() || write.lease.is_some());
     let start = if needs_custom_plans { Around::Begin } else { Around::BeginWithGenericPlans };
     let mut answers = connection.together(if begin { start } else { Around::Nothing }, &steps).await?;
-    let [fences, leases, claimed, _] = are_sent.map(|is_sent| if is_sent { answers.remove(0) } else { Vec::new() });
+    let [fences, leases, claimed, _, events] =
+        are_sent.map(|is_sent| if is_sent { answers.remove(0) } else { Vec::new() });
     let mut locked = Locked { fences: convert(fences)?, state: convert(answers.concat())?, ..Locked::default() };
+    locked.events = convert(events)?;
     locked.leases.extend(keys(&convert(leases)?)?);
     for row in claimed {
         let set = if row.read(1)? { &mut locked.decisions } else { &mut locked.records };
@@ -198,31 +206,24 @@ pub(crate) async fn lock(connection: Connection<'_>, batch: &[&Prepared], begin:
 
 pub(crate) async fn commit(connection: Connection<'_>, plan: &Plan<'_>) -> Result<(), Fault> {
     match connection.together(Around::Commit, &steps(plan)).await {
-        Err(fault) if fault.db_error().is_some_and(is_lost_claim) => Err(Error::EventTaken.into()),
+        Err(fault) if fault.db_error().is_some_and(is_lost_claim) => Err(Error::EventChanged.into()),
         other => other.map(|results| change::report_unmatched(&change::of(plan), &results)),
     }
 }
 
 /// The statements of the write phase. No result is needed, so COMMIT can be pipelined behind them.
 pub(super) fn steps<'a>(plan: &'a Plan<'a>) -> Vec<Step<'a>> {
-    let Plan { events, lines, outgoing, actions, .. } = plan;
+    let Plan { events, first_outcomes, lines, outgoing, actions, .. } = plan;
     let mut steps = Vec::from_iter(Step::allow_upload(plan.bytes));
     steps.extend(state::apply(plan));
     for (sql, keys) in [(leases::OVER, &plan.leases_over), (leases::HANDED_OFF, &plan.leases_handed_off)] {
         steps.extend((!keys.is_empty()).then(|| Step { sql, values: vec![Box::new(keys)] }));
     }
+    steps.extend(put_events(PUT_FIRST_OUTCOMES, first_outcomes.clone()));
     for (guard, sql) in PUT_EVENTS {
-        let mut some: Vec<&Event> = events.iter().copied().filter(|event| event.guard == guard).collect();
-        some.sort_unstable_by_key(|event| &event.hash);
-        if !some.is_empty() {
-            let claims: Vec<&Event> = some.iter().copied().filter(|event| event.is_claim).collect();
-            let mut values = event_columns(&some);
-            values.push(column(&some, |event| event.correlation_id.as_ref().map(|id| correlation_key::next(&id.0))));
-            values.extend(columns!(&claims, hash));
-            steps.push(Step { sql, values });
-        }
+        steps.extend(put_events(sql, events.iter().copied().filter(|event| event.guard == guard).collect()));
     }
-    let written: HashSet<&Key> = events.iter().map(|event| &event.hash).collect();
+    let written: HashSet<&Key> = events.iter().chain(first_outcomes).map(|event| &event.hash).collect();
     let stubs: Vec<&Line> = lines.iter().copied().filter(|line| !written.contains(&line.event)).collect();
     if !stubs.is_empty() {
         steps.push(Step { sql: PUT_STUBS, values: columns!(&stubs, event, endpoint, event_id, at) });
@@ -241,6 +242,18 @@ pub(super) fn steps<'a>(plan: &'a Plan<'a>) -> Vec<Step<'a>> {
     }
     steps.extend(change::steps(&change::of(plan)));
     steps
+}
+
+fn put_events<'a>(sql: &'static str, mut events: Vec<&'a Event>) -> Option<Step<'a>> {
+    if events.is_empty() {
+        return None;
+    }
+    events.sort_unstable_by_key(|event| &event.hash);
+    let claims: Vec<&Event> = events.iter().copied().filter(|event| event.is_claim).collect();
+    let mut values = event_columns(&events);
+    values.push(column(&events, |event| event.correlation_id.as_ref().map(|id| correlation_key::next(&id.0))));
+    values.extend(columns!(&claims, hash));
+    Some(Step { sql, values })
 }
 
 /// A handler's deferred trigger can divide by zero at COMMIT too, but its error has a call stack.

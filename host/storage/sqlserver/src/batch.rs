@@ -102,6 +102,14 @@ const GUARDS: [(OutcomeGuard, &str); 3] = [
     (OutcomeGuard::Resubmitted, " OR 1 = 1"),
 ];
 
+/// The update takes the rows' locks.
+const HOLD_EVENTS: &str = "UPDATE #event SET attempts = attempts WHERE hash IN (...); \
+     SELECT hash, outcome, attempts FROM #event WHERE hash IN (...);";
+
+/// Whether the row `e` has another outcome than `v`, which was only to be written where there was none.
+const IS_DECIDED_BY_ANOTHER: &str =
+    concat!("e.noted_at <> v.noted_at OR e.attempts <> v.attempts OR e.outcome <> v.outcome ", binary!());
+
 const LINE_COLUMNS: &str = "event, kind, noted_at, message_id, outcome, attempt, started_at, took, handler, digest, reason, error_kind, error_text, by_whom, \
      queued, cause, published, retry_at";
 const LINE_ROW: &str = "(?, CAST(? AS binary(32)), ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)";
@@ -124,7 +132,9 @@ pub(crate) async fn lock(connection: &mut Connection, batch: &[&Prepared], begin
     let mut scripts = insert_ids(RECORD, batch.iter().flat_map(|write| &write.records).collect(), &locked);
     scripts.extend(insert_ids(FINISH, batch.iter().flat_map(|write| &write.finals).collect(), &locked));
     locked.records.extend(keys(&connection.all_rows(scripts).await?)?);
-    Ok(Locked { state: state::lock(connection, batch).await?, ..locked })
+    locked.state = state::lock(connection, batch).await?;
+    locked.events = connection.all_rows(for_hashes(HOLD_EVENTS, &plan::decided_events(batch))).await?;
+    Ok(locked)
 }
 
 /// Omits the ids of writes that lost their decision.
@@ -137,20 +147,26 @@ fn insert_ids<'a>(sql: &str, mut ids: Vec<&'a IdRow>, locked: &Locked) -> Vec<Sc
 pub(crate) async fn commit(connection: &mut Connection, plan: &Plan<'_>) -> Result<(), Fault> {
     let mut scripts = for_hashes("DELETE FROM #lease WHERE hash IN (...);", &plan.leases_over);
     scripts.extend(state::apply(plan));
-    scripts.extend(put_events(&plan.events));
+    scripts.extend(put_events(&plan.first_outcomes, "", Some(IS_DECIDED_BY_ANOTHER)));
+    for (guard, condition) in GUARDS {
+        let events: Vec<&Event> = plan.events.iter().copied().filter(|event| event.guard == guard).collect();
+        scripts.extend(put_events(&events, condition, None));
+    }
     scripts.extend(add_lines(&plan.lines));
     scripts.extend(send(&plan.outgoing));
     scripts.extend(plan.actions.iter().map(|end| end_action(end)));
-    // The only rows that these statements return are lost claims.
+    // The only rows that these statements return are events that another message has changed.
     if !connection.all_rows(scripts).await?.is_empty() {
-        return Err(Error::EventTaken.into());
+        return Err(Error::EventChanged.into());
     }
     connection.end(Ok(())).await
 }
 
-fn put_events<'a>(events: &[&'a Event]) -> Vec<Script<'a>> {
+/// `condition` says when a stored outcome is replaced. The scripts return the lost claims, and the rows for which
+/// `conflict` holds.
+fn put_events<'a>(events: &[&'a Event], condition: &str, conflict: Option<&str>) -> Vec<Script<'a>> {
     let mut scripts = Vec::new();
-    for ((guard, condition), is_claim) in GUARDS.into_iter().flat_map(|guard| [(guard, false), (guard, true)]) {
+    for is_claim in [false, true] {
         let (session, unless_taken) =
             if is_claim { (CLAIM_SESSION, format!(" AND {IS_TAKEN} = 0")) } else { (KEEP_SESSION, String::new()) };
         let mut sql = format!(
@@ -163,13 +179,16 @@ fn put_events<'a>(events: &[&'a Event]) -> Vec<Script<'a>> {
              WHERE v.endpoint IS NOT NULL AND NOT EXISTS (SELECT 1 FROM #event AS t WHERE t.hash = v.hash) ORDER BY v.hash;"
         );
         // After the insert, so that a row which another host committed in between is seen too.
-        if is_claim {
+        let is_taken = is_claim.then(|| format!("{IS_TAKEN} = 1"));
+        let conflicts: Vec<&str> = is_taken.as_deref().into_iter().chain(conflict).collect();
+        if !conflicts.is_empty() {
             sql += &format!(
                 " SELECT e.hash FROM #event AS e INNER JOIN (...) AS v({EVENT_COLUMNS}) ON e.hash = v.hash \
-                 WHERE {IS_TAKEN} = 1;"
+                 WHERE {};",
+                conflicts.join(" OR ")
             );
         }
-        let rows = events.iter().copied().filter(|event| event.guard == guard && event.is_claim == is_claim);
+        let rows = events.iter().copied().filter(|event| event.is_claim == is_claim);
         scripts.extend(for_rows(&sql, EVENT_ROW, rows.map(event_row).collect()));
     }
     scripts

@@ -15,9 +15,9 @@ pub enum Error {
     /// The write's fencing token is no longer the session's. Nothing was written.
     #[error("the session was claimed again after this host claimed it")]
     Fenced,
-    /// The write claims an event id that another message has taken since the check. Nothing was written.
-    #[error("another message has taken the event id")]
-    EventTaken,
+    /// Since the check, another message has taken the event id or changed the event's outcome. Nothing was written.
+    #[error("another message has changed the event")]
+    EventChanged,
     /// The store has stopped writing until it is opened again, after a failed fsync or on a full disk.
     #[error("the store rejects writes until the host is restarted: {0}")]
     Closed(String),

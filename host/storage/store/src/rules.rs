@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sprag_core::{
-    effect::{OutcomeGuard, OutcomeWrite, StoreWrite},
+    effect::{ExpectedEvent, OutcomeGuard, OutcomeWrite, StoreWrite},
     ids::EventId,
     outcome::Outcome,
     run::{StateRead, Version},
@@ -26,8 +26,8 @@ pub struct Facts {
     pub lease_lost: bool,
     /// A decision with the same message id is stored.
     pub decided: bool,
-    /// The write claims its event, and [`is_event_taken`].
-    pub event_taken: bool,
+    /// The write claims its event and [`is_event_taken`], or [`is_event_changed`].
+    pub event_changed: bool,
     /// The write's first record is in the inbox.
     pub recorded: bool,
 }
@@ -55,7 +55,7 @@ pub fn admit(facts: Facts) -> Result<Standing, Error> {
         Facts { fenced: true, .. } => Err(Error::Fenced),
         Facts { lease_lost: true, .. } => Err(Error::LeaseLost),
         Facts { decided: true, .. } => Ok(Standing::Decided),
-        Facts { event_taken: true, .. } => Err(Error::EventTaken),
+        Facts { event_changed: true, .. } => Err(Error::EventChanged),
         Facts { recorded: true, .. } => Ok(Standing::Recorded),
         Facts { .. } => Ok(Standing::New),
     }
@@ -65,7 +65,7 @@ pub fn admit(facts: Facts) -> Result<Standing, Error> {
 pub fn admit_to_batch(alone: Result<Standing, Error>) -> Result<(), Error> {
     match alone {
         Ok(Standing::New) => Ok(()),
-        Ok(_) | Err(Error::EventTaken | Error::LeaseLost) => Err(Error::StateConflict),
+        Ok(_) | Err(Error::EventChanged | Error::LeaseLost) => Err(Error::StateConflict),
         Err(error) => Err(error),
     }
 }
@@ -75,6 +75,17 @@ pub fn is_event_taken(source_id: Option<&str>, session: Option<&str>, claim: &Ou
     source_id.is_some()
         && (source_id != claim.source_id.as_ref().map(|id| id.as_str())
             || session != claim.session.as_ref().map(|id| id.as_str()))
+}
+
+/// Whether an event's outcome and attempt count differ from those that a write was decided on. `recorded`: the write's
+/// first record is in the inbox. A first delivery is then only a duplicate, which [`Standing::Recorded`] covers.
+pub fn is_event_changed(expected: Option<ExpectedEvent>, stored: Option<(Outcome, u32)>, recorded: bool) -> bool {
+    let stored = stored.filter(|(outcome, _)| *outcome != Outcome::Pending);
+    match expected {
+        None => false,
+        Some(ExpectedEvent::Undecided) => stored.is_some() && !recorded,
+        Some(ExpectedEvent::Decided { outcome, attempts }) => stored != Some((outcome, attempts)),
+    }
 }
 
 /// Whether `new` overwrites the stored outcome and attempt count. A pending event has no outcome.

@@ -196,7 +196,7 @@ pub async fn events_are_taken_as_the_rules_say(store: &Subject) {
         write(store, only(row(old))).await;
         let result = store.write(&endpoint(), StoreWrite { claims_event: true, ..only(row(new)) }).await;
         let both = (rules::is_event_taken(old.0, old.1, &row(new)), result);
-        assert!(matches!(both, (true, Err(Error::EventTaken)) | (false, Ok(_))), "{old:?} {new:?}: {both:?}");
+        assert!(matches!(both, (true, Err(Error::EventChanged)) | (false, Ok(_))), "{old:?} {new:?}: {both:?}");
     }
 }
 

@@ -35,7 +35,7 @@ pub async fn a_taken_event_id_refuses_the_whole_write(store: &Subject) {
                     StoreWrite { record: vec!["late".into()], ..claim(event, source, session, Outcome::Completed) };
                 late.outcome = late.outcome.map(|row| OutcomeWrite { guard, ..row });
                 let refused = store.write(&endpoint(), late).await;
-                assert!(matches!(refused, Err(Error::EventTaken)), "{event} {source:?} {session:?}: {refused:?}");
+                assert!(matches!(refused, Err(Error::EventChanged)), "{event} {source:?} {session:?}: {refused:?}");
             }
         }
         let first =
@@ -67,8 +67,8 @@ pub async fn race(hosts: &[Subject; 2]) {
     let races: Vec<_> = events.map(|event| (start(&event, 0), start(&event, 1), event)).collect();
     for (first, second, event) in races {
         let winner = match (first.await.expect("no panic"), second.await.expect("no panic")) {
-            (Ok(_), Err(Error::EventTaken)) => "m0",
-            (Err(Error::EventTaken), Ok(_)) => "m1",
+            (Ok(_), Err(Error::EventChanged)) => "m0",
+            (Err(Error::EventChanged), Ok(_)) => "m1",
             other => panic!("{event}: {other:?}"),
         };
         assert_eq!(owner(&hosts[0], &event).await.and_then(|owner| owner.source_id), Some(winner.into()));

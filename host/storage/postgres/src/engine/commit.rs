@@ -188,7 +188,7 @@ impl LaneClaim {
         had_conflict.fetch_or(matches!(result, Err(sprag_store::Error::StateConflict)), Relaxed);
         match result {
             Ok(written) => Ok(Committed { written, sent: if written == Written::Done { sent } else { 0 } }),
-            Err(sprag_store::Error::EventTaken) if is_batch => Err(CommitError::StateConflict),
+            Err(sprag_store::Error::EventChanged) if is_batch => Err(CommitError::StateConflict),
             Err(error) => Err(sprag_engine::commit_error(error)),
         }
     }

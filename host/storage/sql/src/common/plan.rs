@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use sprag_core::{
-    effect::LeaseEnding,
+    effect::{ExpectedEvent, LeaseEnding},
     ids::EndpointName,
     run::{StateRead, StateWrite, Version},
 };
@@ -14,7 +14,7 @@ use sprag_store::{
 
 use super::{
     fault::Fault,
-    row::{Row, bytes, number, state_key},
+    row::{Row, bytes, count, number, optional_outcome, state_key},
     write::{ActionEnd, Event, Key, Line, OutgoingRow, Prepared, QueueChange},
 };
 
@@ -30,11 +30,19 @@ pub struct Locked {
     pub records: HashSet<Key>,
     /// State rows that the [`reads`] find now.
     pub state: Vec<Row>,
+    /// Key, outcome and attempt count of each of the [`decided_events`] that exists.
+    pub events: Vec<Row>,
 }
 
 /// The fences to lock, in lock order.
 pub fn fences<'a>(batch: &[&'a Prepared]) -> Vec<&'a Key> {
     BTreeSet::from_iter(batch.iter().flat_map(|write| &write.fence).map(|(key, _)| key)).into_iter().collect()
+}
+
+/// The events that must still have the outcome that their writes were decided on, in lock order.
+pub fn decided_events<'a>(batch: &[&'a Prepared]) -> Vec<&'a Key> {
+    let writes = batch.iter().filter(|write| matches!(write.expects, Some(ExpectedEvent::Decided { .. })));
+    BTreeSet::from_iter(writes.flat_map(|write| &write.event).map(|event| &event.hash)).into_iter().collect()
 }
 
 /// The state reads to validate, numbered.
@@ -56,6 +64,8 @@ pub struct Plan<'a> {
     pub leases_over: Vec<&'a Key>,
     pub leases_handed_off: Vec<&'a Key>,
     pub events: Vec<&'a Event>,
+    /// Events that must have no outcome yet. A missing row cannot be locked, so their statement has to check this.
+    pub first_outcomes: Vec<&'a Event>,
     pub lines: Vec<&'a Line>,
     pub outgoing: Vec<&'a OutgoingRow>,
     pub actions: Vec<&'a ActionEnd>,
@@ -74,6 +84,12 @@ impl<'a> Plan<'a> {
         for row in &locked.state {
             current.entry(number(row, 0)?).or_default().push((state_key(row)?, Version(number(row, 2)?)));
         }
+        let mut outcomes = HashMap::new();
+        for row in &locked.events {
+            if let Some(outcome) = optional_outcome(row, 1)? {
+                outcomes.insert(bytes(row, 0)?, (outcome, count(row, 2)?));
+            }
+        }
         let (mut plan, mut positions) = (Self::default(), 0..);
         for write in batch {
             let mut reads_hold = true;
@@ -81,13 +97,15 @@ impl<'a> Plan<'a> {
                 let is_overwritten = matches!(read, StateRead::Key { key, .. } if plan.state.contains_key(&(&write.endpoint, key.as_str())));
                 reads_hold &= !is_overwritten && rules::read_holds(read, current.remove(&n).unwrap_or_default());
             }
+            let recorded = write.records.first().is_some_and(|row| !locked.records.contains(&row.hash));
+            let stored = write.event.as_ref().and_then(|event| outcomes.get(&event.hash[..]).copied());
             let verdict = match rules::admit(Facts {
                 fenced: write.fence.as_ref().is_some_and(|(key, token)| tokens.get(&key[..]) != Some(token)),
                 lease_lost: write.lease.iter().any(|end| end.owner.is_some() && !locked.leases.contains(&end.hash)),
                 decided: write.decision.as_ref().is_some_and(|row| !locked.decisions.contains(&row.hash)),
-                // The statement that writes the event checks this, under the row's lock.
-                event_taken: false,
-                recorded: write.records.first().is_some_and(|row| !locked.records.contains(&row.hash)),
+                // The statement that writes the event checks claims and first outcomes, under the row's lock.
+                event_changed: rules::is_event_changed(write.expects, stored, recorded),
+                recorded,
             }) {
                 Ok(Standing::New) if !reads_hold => Err(Error::StateConflict),
                 alone if write.must_be_new => rules::admit_to_batch(alone).map(|()| Standing::New),
@@ -111,7 +129,13 @@ impl<'a> Plan<'a> {
             let stays = standing == Standing::New && end.how == LeaseEnding::HandedOff && end.owner.is_some();
             if stays { self.leases_handed_off.push(&end.hash) } else { self.leases_over.push(&end.hash) }
         }
-        self.events.extend(write.event.as_ref().filter(|_| standing != Standing::Decided));
+        match standing {
+            Standing::New if write.expects == Some(ExpectedEvent::Undecided) => {
+                self.first_outcomes.extend(&write.event)
+            }
+            Standing::New | Standing::Recorded => self.events.extend(&write.event),
+            Standing::Decided => {}
+        }
         self.lines.extend(&write.line);
         self.actions.extend(&write.action);
         self.queues.extend(write.queues.as_deref().map(|change| (change, standing == Standing::New)));

@@ -8,7 +8,10 @@ use std::{
 };
 
 use sprag_core::{
-    effect::{ActionResult, ActionWrite, Decision, HistoryLine, LeaseEnding, OutcomeGuard, OutcomeWrite, StoreWrite},
+    effect::{
+        ActionResult, ActionWrite, Decision, ExpectedEvent, HistoryLine, LeaseEnding, OutcomeGuard, OutcomeWrite,
+        StoreWrite,
+    },
     identity::IdentityHash,
     ids::{
         ActionId, Digest, EndpointName, EntityName, EventId, EventType, HandlerName, LeaseOwner, MessageId, SessionId,
@@ -81,6 +84,8 @@ pub struct Prepared {
     pub records: Vec<IdRow>,
     pub finals: Vec<IdRow>,
     pub event: Option<Event>,
+    /// See [`StoreWrite::expects`].
+    pub expects: Option<ExpectedEvent>,
     pub line: Option<Line>,
     pub outgoing: Vec<OutgoingRow>,
     pub endpoint: EndpointName,
@@ -343,6 +348,7 @@ impl Prepared {
             finals: rows(write.finals),
             decision,
             event: event.map(|event| Event { recording, ..event }),
+            expects: write.expects,
             line: write.history.map(|line| Line::new(endpoint, line)),
             outgoing,
             endpoint: endpoint.clone(),

@@ -107,12 +107,16 @@ fn admit(endpoint: &mut Endpoint, write: &StoreWrite, now: Timestamp) -> Result<
         })
     };
     let token = |session| fences.get(session).map(|(token, ..)| *token);
+    let is_claim_lost = write.claims_event && write.outcome.as_ref().is_some_and(is_taken);
+    let recorded = write.record.first().is_some_and(|id| inbox.contains_key(id));
+    let event = rules::event_of(write).and_then(|id| events.get(id));
+    let stored = event.map(|event| (event.outcome.outcome, event.outcome.attempts));
     let standing = rules::admit(Facts {
         fenced: write.fence.as_ref().is_some_and(|fence| token(&fence.session) != Some(fence.token)),
         lease_lost,
         decided: write.decision.as_ref().is_some_and(|new| decisions.contains_key(&new.message_id)),
-        event_taken: write.claims_event && write.outcome.as_ref().is_some_and(is_taken),
-        recorded: write.record.first().is_some_and(|id| inbox.contains_key(id)),
+        event_changed: is_claim_lost || rules::is_event_changed(write.expects, stored, recorded),
+        recorded,
     })?;
     let still_holds = |read: &StateRead| {
         let current = match read {
