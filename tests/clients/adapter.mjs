@@ -16,9 +16,11 @@ function toMessage({ json, text, base64, at, ...fields }) {
 async function run({ url, token, method, entity, messages, id, endpoint, raw, timeout, traceparent }, signal) {
   if (!clients.has(url + token)) clients.set(url + token, new Sprag({ url, token }));
   const client = clients.get(url + token);
-  const options = { timeout, traceparent, signal };
+  const repeats = [];
+  const options = { timeout, traceparent, signal, onRepeat: ({ bodyDiffers }) => repeats.push(bodyDiffers) };
   const message = { ...toMessage(messages[0] ?? {}), ...options };
   if (method === "inspect") return inspect(client, { depth: null, showHidden: true }) + JSON.stringify(client);
+  if (method === "repeats") return client.call(entity, message).then(() => repeats);
   if (method === "send") return client.send(entity, message);
   if (method === "sendBatch") return client.sendBatch(entity, messages.map(toMessage), options);
   const parameters =

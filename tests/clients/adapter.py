@@ -12,7 +12,7 @@ from functools import cache, partial
 from typing import Any
 
 import sprag_client
-from sprag_client import AsyncSprag, CallReference, Message, Reply
+from sprag_client import AsyncSprag, CallReference, Message, Repeat, Reply
 
 connect = cache(getattr(sprag_client, sys.argv[1]))
 threads = ThreadPoolExecutor(64)
@@ -37,6 +37,7 @@ def to_message(fields: dict[str, Any]) -> Message:
 async def run(command: dict[str, Any]) -> object:
     client = connect(command["url"], command["token"])
     entity, messages = command["entity"], [to_message(fields) for fields in command["messages"]]
+    repeats: list[Repeat] = []
     match command["method"]:
         case "inspect":
             return repr(client) + repr(vars(client))
@@ -46,6 +47,8 @@ async def run(command: dict[str, Any]) -> object:
             operation = partial(client.send_batch, entity, messages)
         case "call":
             operation = partial(client.call, entity, messages[0], endpoint=command.get("endpoint"))
+        case "repeats":
+            operation = partial(client.call, entity, messages[0], on_repeat=repeats.append)
         case "wait":
             operation = partial(client.wait, CallReference(entity, command["id"], command.get("endpoint")))
         case "query":
@@ -53,6 +56,8 @@ async def run(command: dict[str, Any]) -> object:
     operation = partial(operation, timeout=command["timeout"] / 1000, traceparent=command.get("traceparent"))
     loop = asyncio.get_running_loop()
     result = await (operation() if isinstance(client, AsyncSprag) else loop.run_in_executor(threads, operation))
+    if command["method"] == "repeats":
+        return [repeat.body_differs for repeat in repeats]
     if not isinstance(result, Reply):
         return result
     if not command.get("raw") or result.type is None:

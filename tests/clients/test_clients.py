@@ -192,6 +192,14 @@ class Clients(unittest.TestCase):
         self.error_of(handoff, "CallPending", status="handed-off")
 
     @each_client
+    def test_a_repeat_is_reported_with_whether_its_body_differs(self, client: Client) -> None:
+        session = new_session()
+        bodies = ["first", "first", "second"]
+        repeats = [client.run("repeats", "orders", count(session, id=session, text=body)) for body in bodies]
+        self.assertEqual(repeats, [[], [False], [True]])
+        self.assertEqual(self.counted_ids(client, session), [session])
+
+    @each_client
     def test_a_slow_call_is_awaited_until_the_deadline(self, client: Client) -> None:
         session, gate, proxy = new_session(), Gate(), Proxy(self.host, end_wait_early)
         # Only one subscription matches, so the client learns the endpoint from the response.
@@ -199,6 +207,7 @@ class Clients(unittest.TestCase):
         until(lambda: len(proxy.requests) >= 2)
         self.assertEqual([request.method for request in proxy.requests[:2]], ["POST", "GET"])
         id = proxy.requests[0].query["id"]
+        self.assertIn("request", proxy.requests[1].query)
 
         # On a busy machine, the deadline can pass before the host's response arrives.
         waiting = client.start("wait", ODD_ENTITY, id=id, endpoint="billing", timeout=1000)

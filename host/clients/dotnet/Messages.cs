@@ -37,7 +37,14 @@ public record RequestOptions
 
     /// <summary>W3C trace context. Without it, <see cref="HttpClient"/> propagates the current activity.</summary>
     public string? TraceParent { get; init; }
+
+    /// <summary>For calls and waits: runs before the result if that is an earlier request's with the same id.</summary>
+    public Action<Repeat>? OnRepeat { get; init; }
 }
+
+/// <summary>A result belongs to an earlier request with the same id.</summary>
+/// <param name="BodyDiffers">Whether the earlier request had another body. Null if the host does not know.</param>
+public sealed record Repeat(bool? BodyDiffers);
 
 public sealed record CallOptions : RequestOptions
 {
@@ -46,7 +53,11 @@ public sealed record CallOptions : RequestOptions
 }
 
 /// <summary>Identifies a call that the host has stored.</summary>
-public sealed record CallReference(string Entity, string MessageId, string? Endpoint = null);
+public sealed record CallReference(string Entity, string MessageId, string? Endpoint = null)
+{
+    /// <summary>Tells this call from another one with the same id.</summary>
+    public string? Request { get; init; }
+}
 
 /// <summary>A handler's reply, with its event type.</summary>
 public sealed record Reply(string? Type, string? ContentType, ReadOnlyMemory<byte> Body)

@@ -1,4 +1,5 @@
 using System.Diagnostics;
+using System.Net.Http.Headers;
 using System.Text.Json;
 
 namespace Sprag.Client;
@@ -43,6 +44,9 @@ internal sealed class Operation(
 
     private readonly long started = Stopwatch.GetTimestamp();
     private bool maybeStored;
+    private bool hasReportedRepeat;
+
+    public Action<Repeat>? OnRepeat { get; init; }
 
     private double RemainingMs => (timeout - Stopwatch.GetElapsedTime(started)).TotalMilliseconds;
 
@@ -102,6 +106,7 @@ internal sealed class Operation(
                 body));
             // 507 is a full queue.
             maybeStored |= received.Headers.Contains("Sprag-Message-Id") || status is >= 500 and not 507;
+            ReportRepeat(received.Headers);
             if (received.IsSuccessStatusCode) return (response, null, 0);
 
             var (code, detail) = (response.Member("code"), response.Member("detail"));
@@ -123,6 +128,14 @@ internal sealed class Operation(
             var reason = cause is OperationCanceledException ? "timed out" : cause.GetBaseException().Message;
             return (null, Error($"no response from {url}: {reason}", cause: cause), 0);
         }
+    }
+
+    private void ReportRepeat(HttpResponseHeaders headers)
+    {
+        if (hasReportedRepeat || !headers.Contains("Sprag-Repeated")) return;
+        hasReportedRepeat = true;
+        var isKnown = headers.TryGetValues("Sprag-Body-Differs", out var differs);
+        OnRepeat?.Invoke(new Repeat(isKnown ? differs!.First() == "true" : null));
     }
 
     private HttpRequestMessage CreateMessage(Request request)

@@ -131,12 +131,14 @@ public sealed class SpragClient
         var timeout = options?.Timeout ?? Timeout;
         if (timeout == System.Threading.Timeout.InfiniteTimeSpan) timeout = TimeSpan.MaxValue;
         ArgumentOutOfRangeException.ThrowIfLessThanOrEqual(timeout, TimeSpan.Zero);
-        return new Operation(http, url, token, timeout, options?.TraceParent, ids, cancellationToken);
+        return new Operation(http, url, token, timeout, options?.TraceParent, ids, cancellationToken)
+        { OnRepeat = options?.OnRepeat };
     }
 
     // Builds the address itself: the host's Location lacks a proxy's path prefix.
     private static Request AnswerRequest(CallReference call) =>
-        new(HttpMethod.Get, "call", call.Entity, ("id", call.MessageId), ("endpoint", call.Endpoint));
+        new(HttpMethod.Get, "call", call.Entity,
+            ("id", call.MessageId), ("endpoint", call.Endpoint), ("request", call.Request));
 
     private static async Task<Reply?> AwaitAnswerAsync(
         Operation operation, CallReference call, Request first, bool whileDelayed)
@@ -146,9 +148,9 @@ public sealed class SpragClient
         {
             var status = response.Member("status") ?? throw operation.Unexpected(response.Status);
             var location = response.Member("location") ?? throw operation.Unexpected(response.Status);
+            var parameters = HttpUtility.ParseQueryString(location.Split('?')[^1]);
             // On a topic, the host may have chosen the endpoint by the subscriptions' filters.
-            var endpoint = HttpUtility.ParseQueryString(location.Split('?')[^1])["endpoint"];
-            call = call with { Endpoint = endpoint ?? call.Endpoint };
+            call = call with { Endpoint = parameters["endpoint"] ?? call.Endpoint, Request = parameters["request"] };
             if ((status != "pending" && !whileDelayed) || operation.WaitMs <= 0)
             {
                 throw new CallPendingException(status, call) { MessageIds = [call.MessageId], HttpStatus = 202 };

@@ -33,7 +33,7 @@ export class CallPending extends SpragError {
   name = "CallPending";
 
   /** @param {PendingStatus} status @param {CallReference} call */
-  constructor(status, { entity, messageId, endpoint }) {
+  constructor(status, { entity, messageId, endpoint, request }) {
     super(`call ${messageId} is stored and has no answer yet (${status})`, {
       httpStatus: 202,
       messageIds: [messageId],
@@ -41,5 +41,6 @@ export class CallPending extends SpragError {
     this.status = status;
     this.entity = entity;
     this.endpoint = endpoint;
+    this.request = request;
   }
 }

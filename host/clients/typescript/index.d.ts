@@ -15,6 +15,13 @@ export interface RequestOptions {
   signal?: AbortSignal;
   /** W3C trace context of the caller. */
   traceparent?: string;
+  /** For `call` and `wait`: runs before the result if that belongs to an earlier request with the same id. */
+  onRepeat?: (repeat: Repeat) => void;
+}
+
+export interface Repeat {
+  /** Whether the earlier request had another body. Undefined if the host does not know. */
+  bodyDiffers: boolean | undefined;
 }
 
 export interface Query {
@@ -49,6 +56,8 @@ export interface CallReference {
   entity: string;
   messageId: string;
   endpoint?: string;
+  /** Tells this call from another one with the same id. */
+  request?: string;
 }
 
 export interface RawReply {
@@ -131,4 +140,5 @@ export class CallPending extends SpragError implements CallReference {
   readonly entity: string;
   readonly messageId: string;
   readonly endpoint: string | undefined;
+  readonly request: string | undefined;
 }

@@ -87,8 +87,8 @@ export class Sprag {
  * Builds the address itself: the host's `Location` lacks a proxy's path prefix.
  * @param {Operation} operation @param {api.CallReference} call
  */
-function getAnswer(operation, { entity, messageId, endpoint }) {
-  return operation.request("GET", "call", entity, { query: { id: messageId, endpoint } });
+function getAnswer(operation, { entity, messageId, endpoint, request }) {
+  return operation.request("GET", "call", entity, { query: { id: messageId, endpoint, request } });
 }
 
 /**
@@ -99,9 +99,11 @@ async function awaitAnswer(operation, call, response, whileDelayed) {
   while (response.status === 202) {
     const { status, location } = parseObject(response);
     if (typeof status !== "string" || typeof location !== "string") throw operation.unexpected(response);
+    const parameters = new URLSearchParams(location.split("?")[1]);
     // On a topic, the host may have chosen the endpoint by the subscriptions' filters.
-    const endpoint = new URLSearchParams(location.split("?")[1]).get("endpoint") ?? call.endpoint;
-    call = { entity: call.entity, messageId: call.messageId, endpoint };
+    const endpoint = parameters.get("endpoint") ?? call.endpoint;
+    const request = parameters.get("request") ?? undefined;
+    call = { entity: call.entity, messageId: call.messageId, endpoint, request };
     if ((status !== "pending" && !whileDelayed) || performance.now() >= operation.waitUntil) {
       throw new CallPending(/** @type {api.PendingStatus} */ (status), call);
     }

@@ -24,6 +24,7 @@ export class Operation {
   #deadline;
   /** Whether an attempt may have reached the host's storage. */
   #maybeStored = false;
+  #hasReportedRepeat = false;
 
   /** @param {Connection} connection @param {RequestOptions} options @param {string[]} messageIds */
   constructor(connection, options, messageIds) {
@@ -74,6 +75,7 @@ export class Operation {
       } else {
         const { status } = response;
         this.#maybeStored ||= response.headers.has("sprag-message-id") || (status >= 500 && status !== 507);
+        this.#reportRepeat(response.headers);
         if (status >= 200 && status < 300) return response;
         const problem = parseObject(response);
         const details = { httpStatus: status, code: problem.code, messageIds: this.messageIds };
@@ -96,6 +98,14 @@ export class Operation {
   unexpected({ status }) {
     this.#maybeStored = true;
     return this.#error(`${this.#connection.url} did not respond like a Sprag host`, { httpStatus: status });
+  }
+
+  /** @param {Headers} headers */
+  #reportRepeat(headers) {
+    if (this.#hasReportedRepeat || !headers.has("sprag-repeated")) return;
+    this.#hasReportedRepeat = true;
+    const differs = headers.get("sprag-body-differs");
+    this.#options.onRepeat?.({ bodyDiffers: differs === null ? undefined : differs === "true" });
   }
 
   /** @param {string} message @param {ErrorDetails} details */

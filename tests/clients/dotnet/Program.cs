@@ -49,12 +49,19 @@ async Task<object?> RunAsync(Command command, CancellationToken cancellation)
     var client = new SpragClient(command.Url, command.Token, command.Inject ? injected : null);
     var (entity, messages) = (command.Entity, Array.ConvertAll(command.Messages, fields => fields.ToMessage()));
     var call = new CallReference(entity, command.Id ?? "", command.Endpoint);
+    var repeats = new List<bool?>();
     var options = new CallOptions
     {
+        OnRepeat = repeat => repeats.Add(repeat.BodyDiffers),
         Timeout = TimeSpan.FromMilliseconds(command.Timeout),
         TraceParent = command.Traceparent,
         Endpoint = command.Endpoint,
     };
+    if (command.Method == "repeats")
+    {
+        await client.CallAsync(entity, messages[0], options, cancellation);
+        return repeats;
+    }
     return (command.Method, command.Raw) switch
     {
         ("inspect", _) => client.ToString(),

@@ -1,7 +1,7 @@
 """Send to, call and query Sprag handlers from an application."""
 
 from ._client import AsyncSprag, Sprag
-from ._types import CallFailed, CallPending, CallReference, Message, OutcomeUnknown, Reply, SpragError
+from ._types import CallFailed, CallPending, CallReference, Message, OutcomeUnknown, Repeat, Reply, SpragError
 
 __all__ = [
     "AsyncSprag",
@@ -10,6 +10,7 @@ __all__ = [
     "CallReference",
     "Message",
     "OutcomeUnknown",
+    "Repeat",
     "Reply",
     "Sprag",
     "SpragError",

@@ -2,13 +2,13 @@
 
 import asyncio
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Self, TypedDict, TypeVar, Unpack
 
 import httpx
 
 from ._protocol import Connection, Operation, Steps
-from ._types import CallReference, Message, Reply
+from ._types import CallReference, Message, Repeat, Reply
 
 T = TypeVar("T")
 
@@ -21,6 +21,8 @@ class Options(TypedDict, total=False):
     """Deadline of this operation with all its retries, in seconds."""
     traceparent: str | None
     """W3C trace context of the caller."""
+    on_repeat: Callable[[Repeat], object] | None
+    """For `call` and `wait`: runs before the result if that belongs to an earlier request with the same id."""
 
 
 class Sprag:

@@ -7,7 +7,7 @@ import random
 import re
 import time
 import uuid
-from collections.abc import Generator, Iterable, Mapping
+from collections.abc import Callable, Generator, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from email.utils import parsedate_to_datetime
@@ -16,7 +16,7 @@ from urllib.parse import quote, unquote, urlencode
 
 import httpx
 
-from ._types import CallFailed, CallPending, CallReference, Message, OutcomeUnknown, Reply, SpragError
+from ._types import CallFailed, CallPending, CallReference, Message, OutcomeUnknown, Repeat, Reply, SpragError
 
 # 507 is a full queue.
 RETRIED_STATUSES = {429, 502, 503, 504, 507}
@@ -62,12 +62,19 @@ class Connection:
 class Operation:
     """Yields the attempts of one operation, and receives each one's response or connection error."""
 
-    def __init__(self, connection: Connection, timeout: float | None = None, traceparent: str | None = None) -> None:
+    def __init__(
+        self,
+        connection: Connection,
+        timeout: float | None = None,
+        traceparent: str | None = None,
+        on_repeat: Callable[[Repeat], object] | None = None,
+    ) -> None:
         timeout = connection.timeout if timeout is None else timeout
         if not timeout > 0:
             raise ValueError("timeout must be a positive number of seconds")
         self.connection = connection
         self.traceparent = traceparent
+        self.on_repeat = on_repeat
         self.deadline = time.monotonic() + timeout
         # Leaves time for the host's "pending" response to arrive before the deadline.
         self.wait_until = self.deadline - min(1, timeout / 5)
@@ -105,8 +112,9 @@ class Operation:
             status, location = accepted.get("status"), accepted.get("location")
             if status is None or location is None:
                 raise self.unexpected(response)
+            parameters = httpx.URL(location).params
             # On a topic, the host may have chosen the endpoint by the subscriptions' filters.
-            call = replace(call, endpoint=httpx.URL(location).params.get("endpoint", call.endpoint))
+            call = replace(call, endpoint=parameters.get("endpoint", call.endpoint), request=parameters.get("request"))
             if (status != "pending" and not while_delayed) or time.monotonic() >= self.wait_until:
                 raise CallPending(status, call)
             # A host that is stopping ends each wait immediately.
@@ -115,7 +123,7 @@ class Operation:
 
     def get_answer(self, call: CallReference, delay: float = 0) -> Steps[httpx.Response]:
         # Builds the address itself: the host's `Location` lacks a proxy's path prefix.
-        query = {"id": call.message_id, "endpoint": call.endpoint}
+        query = {"id": call.message_id, "endpoint": call.endpoint, "request": call.request}
         return self.request("GET", "call", call.entity, query, {}, None, delay)
 
     def post(self, route: str, name: str, message: Message, query: Fields) -> Steps[httpx.Response]:
@@ -157,6 +165,7 @@ class Operation:
             else:
                 status = response.status_code
                 self.maybe_stored |= "sprag-message-id" in response.headers or (status >= 500 and status != 507)
+                self.report_repeat(response.headers)
                 if response.is_success:
                     return response
                 problem = parse_object(response)
@@ -169,6 +178,14 @@ class Operation:
                 delay += retry_after(response)
             if time.monotonic() + delay >= self.deadline:
                 raise error
+
+    def report_repeat(self, headers: httpx.Headers) -> None:
+        """Calls `on_repeat` at most once."""
+        if self.on_repeat is None or "sprag-repeated" not in headers:
+            return
+        differs = headers.get("sprag-body-differs")
+        self.on_repeat(Repeat(None if differs is None else differs == "true"))
+        self.on_repeat = None
 
     def unexpected(self, response: httpx.Response) -> SpragError:
         self.maybe_stored = True

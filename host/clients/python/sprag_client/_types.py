@@ -52,6 +52,16 @@ class CallReference:
     entity: str
     message_id: str
     endpoint: str | None = None
+    request: str | None = None
+    """Tells this call from another one with the same id."""
+
+
+@dataclass(frozen=True)
+class Repeat:
+    """A result belongs to an earlier request with the same id."""
+
+    body_differs: bool | None
+    """Whether the earlier request had another body. None if the host does not know."""
 
 
 class SpragError(Exception):
