@@ -1,6 +1,8 @@
 //! `POST` and `GET /api/call` on the embedded and the PostgreSQL engine.
 #![expect(clippy::unwrap_used, reason = "a failed request in a helper fails the test")]
 
+mod identity;
+
 use std::{fs, io::Write as _, net::TcpStream, thread};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -21,6 +23,7 @@ queue = [
   { name = "jobs" },
   { name = "front", forward_to = "orders" },
   { name = "expiring", ttl = "1s", dead_letter_on_expiry = true },
+  { name = "windowed", ttl = "1s", duplicate_window = "10m" },
   { name = "unread" },
 ]
 topic = [{ name = "news", subscriptions = [{ name = "a" }, { name = "b", filter = "region = 'b'" }] }]
@@ -29,6 +32,7 @@ endpoint = [
   { name = "retried", source = { queue = "retried" }, inbox = {}, retry = { base = "1h", max = "1h", attempts = 2 } },
   { name = "jobs", source = { queue = "jobs" } },
   { name = "expiring", source = { queue = "expiring" } },
+  { name = "windowed", source = { queue = "windowed" } },
   { name = "a", source = { topic = "news", subscription = "a" } },
   { name = "b", source = { topic = "news", subscription = "b" } },
 ]
@@ -71,6 +75,10 @@ struct Response {
 impl Response {
     fn header(&self, name: &str) -> &str {
         self.headers.get(name).map_or("", |value| value.to_str().unwrap())
+    }
+
+    fn repeat(&self) -> [&str; 2] {
+        ["sprag-repeated", "sprag-body-differs"].map(|name| self.header(name))
     }
 
     #[track_caller]
@@ -172,7 +180,12 @@ fn check_replies(host: &Host, client: &Client) {
     first.assert_reply("one");
     assert_eq!(["sprag-message-id", "sprag-reply-type"].map(|it| first.header(it)), ["%C3%A9%201", "Gr%C3%B6%C3%9Fe"]);
     assert!(first.header("content-security-policy").starts_with("sandbox"));
-    client.call("orders?session=s&id=%C3%A9+1", &reply("two")).assert_reply("one");
+    assert_eq!(first.repeat(), ["", ""]);
+    for (body, differs) in [("one", "false"), ("two", "true")] {
+        let repeat = client.call("orders?session=s&id=%C3%A9+1", &reply(body));
+        repeat.assert_reply("one");
+        assert_eq!(repeat.repeat(), ["true", differs]);
+    }
     client.call("orders?session=t&id=%C3%A9+1", &reply("two")).assert_problem(409, "another type or session");
     client.call("front?session=s", &reply("forwarded")).assert_reply("forwarded");
     assert_eq!(client.call("orders?session=s", &json!({})).status, 204);
@@ -237,7 +250,9 @@ fn check_failures(host: &Host, client: &Client) {
         .assert_failure("after-publish", "dead-lettered");
 
     client.call("orders?session=f&id=f1", &end("failed")).assert_failure("k", "failed");
-    client.call("orders?session=f&id=f1", &reply("no")).assert_failure("k", "failed");
+    let corrected = client.call("orders?session=f&id=f1", &reply("no"));
+    corrected.assert_failure("k", "failed");
+    assert_eq!(corrected.repeat(), ["true", "true"]);
     let parked =
         ["f2", "f3"].map(|id| client.call(&format!("orders?session=f&id={id}"), &reply(id)).assert_waiting("parked"));
     client.get(&parked[0], "0s").assert_waiting("parked");
@@ -318,6 +333,7 @@ fn calls_on_the_embedded_engine() {
     check_routing(&client);
     check_failures(&host, &client);
     check_backlog(&host, [&client; 2], &gate);
+    identity::check(&place, &host, &client);
     client.get(&expiring, "5m").assert_failure("TTLExpiredException", "dead-lettered");
     let replay = place.sprag(&["replay", "twice"]);
     assert!(replay.stdout.contains("twice"), "{replay:?}");
@@ -352,6 +368,9 @@ fn calls_through_two_hosts_on_postgresql() {
                       WHERE datname = current_database() AND query LIKE 'NOTIFY%'";
     flow::execute(&runtime, &runtime.block_on(database.client()), disconnect);
     check_backlog(&hosts[0], [&a, &b], &gate);
+    let [first, second] = hosts;
+    assert_eq!(second.stop(), Some(0));
+    identity::check(&places[0], &first, &a);
     let permanent = "SELECT count(*) FROM sprag_state WHERE expires_at IS NULL AND value LIKE '%retrying%' \
                      AND endpoint = 'orders'";
     let permanent = flow::number(&runtime, &runtime.block_on(database.client()), permanent);

@@ -1,19 +1,24 @@
 //! Calls: messages whose sender waits for the handler's reply.
 //!
 //! The handler replies to the address [`CALLER`]. The reply leaves the run as an outgoing message, but is never sent:
-//! the worker stores it in the endpoint's state, in the same commit as the run's other effects.
+//! the machine stores it in the call's [`Record`], in the same commit as the run's other effects.
 
+pub mod acceptance;
 mod record;
+mod request;
 mod ticket;
 
 use bytes::Bytes;
 pub use record::{
-    CallState, CallStatus, KEY_PREFIX, LAST_KEY, Progress, Record, cut_scan, is_key, key, notification_key,
+    CallState, CallStatus, KEY_PREFIX, LAST_KEY, Progress, Record, StoredCall, cut_scan, is_key, key, notification_key,
 };
+pub use request::{InvalidRequest, Repeat, Request};
 use serde::{Deserialize, Serialize};
 pub use ticket::{Ticket, fingerprint};
 
 use crate::{
+    identity,
+    ids::{EndpointName, SessionId},
     message::{Body, Message},
     outcome::{Failure, Outcome},
     run::{End, UnitOfWork},
@@ -28,11 +33,25 @@ pub mod kind {
     pub const DISCARDED: &str = "discarded";
     /// An operator skipped the message.
     pub const SKIPPED: &str = "skipped";
+    /// A message that was not this call has used its id. Callers get a conflict instead of this failure.
+    pub const ID_USED: &str = "id-used";
 }
 
 /// Whether the handler of this message may reply to [`CALLER`].
 pub fn expects_reply(message: &Message) -> bool {
     message.reply_to.as_deref() == Some(CALLER)
+}
+
+/// The reply-to address that a handler sees. It names one message, so that a saved address cannot answer another call.
+/// `source` is the message's source id, which its retries and resubmissions share.
+pub fn address(endpoint: &EndpointName, source: &str, session: Option<&SessionId>) -> String {
+    let hash = identity::derived(&["caller", endpoint.as_str(), source, session.map_or("", SessionId::as_str)]);
+    format!("{CALLER}/{}", &hash.as_str()[..16])
+}
+
+/// Whether this is [`CALLER`] or the [`address`] of any message.
+pub fn is_address(entity: &str) -> bool {
+    entity.strip_prefix(CALLER).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 /// The queue or topic in a reply-to address. Service Bus allows a relative or an absolute path.

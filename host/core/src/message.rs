@@ -24,6 +24,8 @@ pub mod property {
     pub const ORIGINAL_SESSION_ID: &str = "OriginalSessionId";
     pub const DEFERRAL_SEQUENCE: &str = "DeferralSequence";
     pub const RETRY_COUNT: &str = "RetryCount";
+    /// On a retry or a deadline without a session: the attempts before the event's last resubmission.
+    pub const SINCE_ATTEMPT: &str = "SpragSinceAttempt";
     pub const PARENT_MESSAGE_ID: &str = "ParentMessageId";
     pub const ORIGINATING_MESSAGE_ID: &str = "OriginatingMessageId";
     /// The operator's action that a control message stands for.

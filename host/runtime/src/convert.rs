@@ -13,7 +13,7 @@ use sprag_core::{
     time::Timestamp,
 };
 
-use crate::{bindings::sprag::handler::types as wit, input::RunInput};
+use crate::{bindings::sprag::handler::types as wit, input::RunInput, reply};
 
 /// Which form of a message a component receives.
 #[derive(Clone, Copy, PartialEq)]
@@ -44,6 +44,7 @@ pub(crate) struct Parts<'a> {
     properties: Vec<(&'a str, wit::PropertyValueResult)>,
     body: Cow<'a, [u8]>,
     sections: Vec<u64>,
+    caller_address: Option<String>,
 }
 
 impl<'a> Parts<'a> {
@@ -74,13 +75,14 @@ impl<'a> Parts<'a> {
                 (Cow::Owned(lists.to_string().into_bytes()), Vec::new())
             }
         };
-        Self { view, event_type, properties, body, sections }
+        Self { view, event_type, properties, body, sections, caller_address: reply::caller_address(input) }
     }
 }
 
 /// The host's own properties differ between a delivery and its retries, so handlers do not see them.
 fn is_host_name(name: &str) -> bool {
-    [property::MESSAGE_TYPE, property::PRODUCER_MESSAGE_TYPE].contains(&name) || property::RESERVED.contains(&name)
+    [property::MESSAGE_TYPE, property::PRODUCER_MESSAGE_TYPE, property::SINCE_ATTEMPT].contains(&name)
+        || property::RESERVED.contains(&name)
 }
 
 /// Some of the host's property names are common enough that producers use them too.
@@ -164,7 +166,7 @@ pub(crate) fn to_guest<'a>(
         correlation_id: correlation_id.or(message.correlation_id.as_deref()),
         content_type: if is_unwrapped { payload_content_type(input) } else { message.content_type.as_deref() },
         subject: message.subject.as_deref(),
-        reply_to: message.reply_to.as_deref(),
+        reply_to: parts.caller_address.as_deref().or(message.reply_to.as_deref()),
         enqueued_at: u64::try_from(input.enqueued_at.0).unwrap_or(0),
         properties,
         body: &parts.body,

@@ -95,7 +95,7 @@ impl config::Host for RunState {
 
 impl outgoing::Host for RunState {
     fn publish(&mut self, message: OutgoingMessage) -> wasmtime::Result<Result<String, PublishError>> {
-        if message.entity != call::CALLER {
+        if !call::is_address(&message.entity) {
             self.forbid_in_query("publish a message")?;
         }
         Ok(self.hold_back(message, Route::Publish { at: None }))
@@ -163,9 +163,12 @@ impl RunState {
         let ordinal = self.work.ordinal;
         self.work.ordinal = ordinal.saturating_add(1);
         let bytes = self.within_limits(&message)?;
-        let entity = EntityName::from(message.entity);
-        let is_for_caller = entity.as_str() == call::CALLER;
-        let hops = if is_for_caller { self.may_reply_to_caller(route)? } else { self.may_send(&entity, route)? };
+        let is_for_caller = call::is_address(&message.entity);
+        let entity = EntityName::from(if is_for_caller { call::CALLER } else { message.entity.as_str() });
+        let hops = match is_for_caller {
+            true => self.may_reply_to_caller(&message.entity, route)?,
+            false => self.may_send(&entity, route)?,
+        };
         let mut properties = Properties::new();
         for types::PropertyResult { name, value } in message.properties {
             let value = from_guest(value).map_err(PublishError::Invalid)?;
@@ -264,9 +267,11 @@ impl RunState {
     }
 
     /// Like [`Self::may_send`]. The caller needs no permission, and its reply reaches no further handler.
-    fn may_reply_to_caller(&mut self, route: Route<'_>) -> Result<i64, PublishError> {
+    fn may_reply_to_caller(&mut self, address: &str, route: Route<'_>) -> Result<i64, PublishError> {
         let text = if !call::expects_reply(&self.input.message) {
             "cannot publish to $caller: the handled message is not a call or a query"
+        } else if address != call::CALLER && reply::caller_address(&self.input).as_deref() != Some(address) {
+            "cannot publish to the $caller address of another message: only a call's own run can answer it"
         } else if matches!(route, Route::Publish { at: Some(_) }) {
             "cannot schedule a reply to $caller: the caller receives it when this run commits"
         } else if self.work.outgoing.iter().any(|earlier| earlier.entity.as_str() == call::CALLER) {

@@ -25,6 +25,12 @@ pub(crate) fn destination(input: &RunInput) -> Result<EntityName, String> {
     Ok(entity)
 }
 
+/// The reply-to address that the handler sees in place of `$caller`. A query keeps `$caller`, because it saves nothing.
+pub(crate) fn caller_address(input: &RunInput) -> Option<String> {
+    (call::expects_reply(&input.message) && !input.is_query)
+        .then(|| call::address(&input.endpoint, &input.source, input.session.as_ref()))
+}
+
 /// Sets the reply's session, and its correlation id unless the handler did.
 pub(crate) fn address(reply: &mut Message, input: &RunInput) {
     let request = &input.message;

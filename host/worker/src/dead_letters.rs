@@ -3,9 +3,8 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use sprag_core::{
-    effect::{HistoryKind, HistoryLine, OutcomeGuard, OutcomeWrite, StoreWrite},
     ids::SequenceNumber,
-    machine::{self, Arrival},
+    machine::{self, Arrival, BrokerDeadLetter},
     message::{Delivery, LockToken, MessageType, Origin, property},
     outcome::{Failure, Outcome},
     seal::Seal,
@@ -17,7 +16,7 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use crate::{
-    calls::Call,
+    calls,
     config::EndpointConfig,
     endpoint::{Endpoint, Fault},
     identify::{self, Identified},
@@ -223,53 +222,25 @@ pub async fn note(
     if !is_of_event(&arrival) || !is_transports && !REASONS.contains(&reason.as_str()) {
         return Ok(());
     }
-    let Identified { arrival, answer: known, .. } = look_up(config, arrival).await?;
-    let claims_event = machine::claims_event(&arrival, &known);
-    // Final: noted before, and perhaps run again since by an operator.
-    if known.is_final || known.outcome.as_ref().is_some_and(|stored| stored.outcome.is_final()) {
+    let failure = Failure::new(reason.clone(), dead.dead_letter_description.unwrap_or_default());
+    let letter = BrokerDeadLetter { message: dead.message, failure: failure.clone(), noticed_at: at };
+    loop {
+        let call = calls::read_for(config, &arrival, &SessionState::default()).await?;
+        let Identified { arrival, answer, .. } = look_up(config, arrival.clone()).await?;
+        let Some(mut write) = machine::record_dead_letter(&arrival, &answer, call.as_ref(), letter.clone()) else {
+            return Ok(());
+        };
+        crate::resolver::attach(config, &arrival, &mut write);
+        match config.store.write(&config.name, write).await {
+            Err(sprag_store::Error::EventChanged | sprag_store::Error::StateConflict) => continue,
+            written => written?,
+        };
+        calls::notify(config, call.as_ref());
+        config.outbox.send_replace(());
+        let attempt = answer.outcome.map_or(0, |stored| stored.attempts);
+        let outcome = Outcome::DeadLettered;
+        let kind = SignalKind::Outcome { outcome, reason: Some(reason), error: Some(failure), retry_in: None };
+        signals.send(|| Signal { attempt, ..Signal::about(kind, &config.name, &arrival) });
         return Ok(());
     }
-    let mut call = Call::of(config, &arrival, &known, &SessionState::default());
-    if let Some(call) = &mut call {
-        call.load().await?;
-        // The first message with the call's id decides its outcome.
-        if call.is_recorded() && call.is_repeat() {
-            return Ok(());
-        }
-    }
-    let attempts = known.outcome.as_ref().map_or(0, |stored| stored.attempts);
-    let outcome = Outcome::DeadLettered;
-    let error = Some(Failure::new(reason.clone(), dead.dead_letter_description.unwrap_or_default()));
-    let kind = SignalKind::Outcome { outcome, reason: Some(reason.clone()), error: error.clone(), retry_in: None };
-    let finals: BTreeSet<_> = arrival.source_id().into_iter().chain(&arrival.message_id).cloned().collect();
-    let mut write = StoreWrite {
-        claims_event,
-        finals: finals.into_iter().collect(),
-        outcome: Some(OutcomeWrite {
-            outcome,
-            guard: OutcomeGuard::Newer,
-            reason: Some(reason.clone()),
-            error: error.clone(),
-            attempts,
-            enqueued_at: dead.enqueued_at,
-            keep: Some(Box::new(dead.message)),
-            ..arrival.undecided(at)
-        }),
-        history: Some(HistoryLine {
-            message_id: arrival.message_id.clone(),
-            outcome: Some(outcome),
-            attempt: attempts,
-            reason: Some(format!("dead-lettered by the broker: {reason}")),
-            error,
-            ..HistoryLine::new(arrival.event_id.clone(), HistoryKind::Decided, at)
-        }),
-        ..Default::default()
-    };
-    crate::resolver::attach(config, &arrival, &mut write);
-    call.iter().for_each(|call| call.update(&mut write, None));
-    config.store.write(&config.name, write).await?;
-    call.iter().for_each(Call::notify);
-    config.outbox.send_replace(());
-    signals.send(|| Signal { attempt: attempts, ..Signal::about(kind, &config.name, &arrival) });
-    Ok(())
 }

@@ -4,6 +4,7 @@ use std::{borrow::Cow, time::Duration};
 
 use sprag_core::{
     action::Action,
+    call::StoredCall,
     machine::{self, Arrival, CrashEvidence, Crashes, Known},
     session_state::SessionState,
     time::Timestamp,
@@ -11,6 +12,7 @@ use sprag_core::{
 use sprag_engine::Provenance;
 
 use crate::{
+    calls,
     context::{ClaimContext, Incoming, Live, Step},
     endpoint::Endpoint,
     handlers::{self, Resolved},
@@ -23,6 +25,7 @@ use crate::{
 pub(crate) struct Facts {
     pub(crate) identified: Identified,
     pub(crate) action: Option<Action>,
+    pub(crate) call: Option<Box<StoredCall>>,
     pub(crate) crashes: Crashes,
     pub(crate) provenance: Provenance,
     pub(crate) lease: Lease,
@@ -48,6 +51,7 @@ impl Facts {
             state_changed: live.changed,
             answer: &self.identified.answer,
             action: self.action.as_ref(),
+            call: self.call.as_deref(),
             claim: handler.claim(),
             host_ended: self.crashes.count,
             lease: self.lease.status.clone(),
@@ -94,6 +98,8 @@ async fn query(
     state: &SessionState,
 ) -> Result<Facts, sprag_store::Error> {
     let (config, queried_at) = (&endpoint.config, endpoint.now());
+    // First, so that a commit which finds the record unchanged also knows that it saw the event that belongs to it.
+    let call = calls::read_for(config, arrival, state).await?.map(Box::new);
     let identified = identify::identify(config, &endpoint.reservations, arrival.clone(), state.block.as_ref()).await?;
     let Identified { arrival, answer, .. } = &identified;
     let action = match arrival.action {
@@ -105,7 +111,7 @@ async fn query(
         true => Crashes::default(),
         false => evidence.weigh(&endpoint.rules, arrival, config.store.history(&config.name, &arrival.event_id).await?),
     };
-    Ok(Facts { identified, action, crashes, provenance, lease: Lease::default(), queried_at })
+    Ok(Facts { identified, action, call, crashes, provenance, lease: Lease::default(), queried_at })
 }
 
 fn evidence(Endpoint { config, recorder, .. }: &Endpoint, provenance: Provenance) -> CrashEvidence {
@@ -141,6 +147,7 @@ pub(crate) async fn gather_batch(context: ClaimContext<'_>, waiting: &[Incoming]
         vec![]
     });
     let facts = |(identified, incoming): (Identified, &Incoming)| Facts {
+        call: calls::assume_new(config, &identified.arrival, state).map(Box::new),
         identified,
         action: None,
         crashes: Crashes::default(),

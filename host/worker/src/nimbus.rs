@@ -111,6 +111,7 @@ pub(crate) async fn handle(context: ClaimContext<'_>, request: Request, delivery
         state_changed: live.changed,
         answer: &Answer::default(),
         action: None,
+        call: None,
         claim: Claim::Nobody,
         host_ended: 0,
         lease: machine::Lease::Off,

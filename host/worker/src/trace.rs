@@ -115,6 +115,7 @@ pub(crate) fn kind(error: &CommitError) -> &'static str {
         CommitError::LockLost => "lock-lost",
         CommitError::LeaseLost => "lease-lost",
         CommitError::StateConflict => "state-conflict",
+        CommitError::EventChanged => "event-changed",
         CommitError::Unavailable(_) => "unavailable",
         CommitError::Partial(_) => "partial",
         CommitError::TooLarge(_) => "too-large",

@@ -106,6 +106,7 @@ fn known<'a>(state: &'a SessionState, answer: &'a Answer) -> Known<'a> {
         state_changed: false,
         answer,
         action: None,
+        call: None,
         claim: Claim::Handler,
         host_ended: 0,
         lease: machine::Lease::Off,
@@ -187,6 +188,7 @@ async fn a_forged_copy_is_a_message_like_any_other() {
                 is_plain(&arrival, id.as_str());
                 let handler = HandlerName::from("h");
                 let ended = Ended {
+                    reply: None,
                     end: End::Done,
                     unit: UnitOfWork::default(),
                     attempt,

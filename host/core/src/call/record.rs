@@ -6,13 +6,15 @@ use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Answer, Reply, Ticket, kind};
+use super::{Answer, Reply, Ticket, kind, request::body_digest};
 use crate::{
-    effect::{HistoryKind, HistoryLine, OutcomeWrite},
+    effect::{HistoryKind, HistoryLine, OutcomeWrite, StoreWrite},
     identity,
     ids::{EndpointName, EventId},
+    message::Message,
     outcome::{self, Failure, Outcome},
-    run::{StateWrite, Version},
+    run::{StateRead, StateWrite, Version},
+    time::Timestamp,
 };
 
 /// Neither handlers nor operators can read or write state keys that start with this.
@@ -104,17 +106,38 @@ pub struct Record {
     pub progress: Progress,
     /// From the last run. After a handoff, the caller gets it once the handoff is completed.
     pub reply: Option<Reply>,
+    /// Of the body that the caller sent. Release 0.3.0 stored none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub body_digest: Option<String>,
+    /// When the call's message was enqueued, for as long as it is undecided and can expire in its queue.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub queued_since: Option<i64>,
+    /// The call did not run, and the event is another message's. `progress` is a failure, which release 0.3.0 can read.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_refused: bool,
 }
 
 impl Record {
-    pub fn new(ticket: Ticket<'_>, event_id: EventId) -> Self {
+    /// `original` is the message as its caller sent it, if that is available.
+    pub fn new(ticket: Ticket<'_>, event_id: EventId, original: Option<&Message>) -> Self {
         Self {
             fingerprint: ticket.fingerprint.to_owned(),
             nonce: ticket.nonce.to_owned(),
             event_id,
             progress: Progress::Waiting(CallStatus::Pending),
             reply: None,
+            body_digest: original.map(body_digest),
+            queued_since: None,
+            is_refused: false,
         }
+    }
+
+    /// The record of a call whose id another message has used.
+    #[must_use]
+    pub fn refused(self) -> Self {
+        let failure = Failure::new(kind::ID_USED, "a message that was not this call has used its id");
+        let progress = Progress::Failed { failure, outcome: Outcome::Skipped };
+        Self { progress, reply: None, queued_since: None, is_refused: true, ..self }
     }
 
     pub fn decode(value: &Bytes) -> Result<Self, serde_json::Error> {
@@ -135,6 +158,15 @@ impl Record {
         StateWrite { key, value: Some(value.into()), ttl: expires.then_some(retention) }
     }
 
+    pub fn is_waiting(&self) -> bool {
+        matches!(self.progress, Progress::Waiting(_))
+    }
+
+    /// Whether the call's message has outlived its time to live without a decision.
+    pub fn has_expired(&self, ttl: Duration, now: Timestamp) -> bool {
+        self.queued_since.is_some_and(|since| Timestamp(since).after(ttl) <= now)
+    }
+
     pub fn is_unresolved(&self) -> bool {
         match &self.progress {
             Progress::Waiting(_) => true,
@@ -149,6 +181,40 @@ impl Record {
             Progress::Completed => CallState::Answered(Answer::Completed(self.reply)),
             Progress::Failed { failure, outcome } => CallState::Answered(Answer::Failed { failure, outcome }),
         }
+    }
+}
+
+/// A call's record as it was read. Every change is conditional on that read.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StoredCall {
+    pub key: String,
+    pub record: Option<Record>,
+    pub version: Version,
+    /// How long the endpoint keeps answers.
+    pub retention: Duration,
+}
+
+impl StoredCall {
+    /// Makes `write` delete the record.
+    pub fn delete(&self, write: &mut StoreWrite) {
+        self.change(write, StateWrite { key: self.key.clone(), value: None, ttl: None });
+    }
+
+    /// Makes `write` store the record. `may_be_last`: it expires even if it is unresolved.
+    pub fn replace(&self, write: &mut StoreWrite, record: &Record, may_be_last: bool) {
+        let mut change = record.to_write(self.key.clone(), self.retention);
+        if may_be_last {
+            change.ttl = Some(self.retention);
+        }
+        self.change(write, change);
+    }
+
+    fn change(&self, write: &mut StoreWrite, change: StateWrite) {
+        let unit = &mut write.unit;
+        unit.reads.push(StateRead::Key { key: self.key.clone(), version: self.version });
+        // Stores lock keys in this order.
+        let position = unit.writes.partition_point(|other| other.key < self.key);
+        unit.writes.insert(position, change);
     }
 }
 

@@ -46,6 +46,8 @@ pub struct Arrival {
     pub stands_for: Option<MessageId>,
     /// The attempt that a retry or a deadline follows.
     pub follows: u32,
+    /// The attempts before the last resubmission, for a retry or a deadline on a source without sessions.
+    pub since_attempt: u32,
     pub action: Option<ActionId>,
     pub session: Option<SessionId>,
     pub sequence: SequenceNumber,
@@ -123,6 +125,10 @@ impl Arrival {
             stands_for: signed_source
                 .filter(|source| believed && identity::usable(Some(source)).is_ok() && Some(source) != own_id.as_ref()),
             follows: believed.then(|| small(property::RETRY_COUNT)).flatten().unwrap_or(0),
+            since_attempt: matches!(kind, MessageType::Retry | MessageType::HandoffExpired)
+                .then(|| small(property::SINCE_ATTEMPT))
+                .flatten()
+                .unwrap_or(0),
             action: believed.then(|| number(property::ACTION_ID)).flatten().map(ActionId),
             session: message.session_id.clone(),
             sequence: delivery.sequence,

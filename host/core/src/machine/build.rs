@@ -277,6 +277,7 @@ pub(super) fn trigger_at(rules: &Rules, arrival: &Arrival, id: MessageId, schedu
 pub(super) fn stand_in(
     rules: &Rules,
     arrival: &Arrival,
+    known: &Known<'_>,
     kind: MessageType,
     id: MessageId,
     attempt: u32,
@@ -291,8 +292,21 @@ pub(super) fn stand_in(
     if let Some(source) = arrival.source_id() {
         message.set_property(property::INBOX_MESSAGE_ID, Value::string(source.as_str()));
     }
+    // With sessions, the block keeps this number.
+    let since = since_attempt(arrival, known, attempt);
+    if !rules.sessions && since > 0 {
+        message.set_property(property::SINCE_ATTEMPT, Value::Long(since.into()));
+    }
     rules.seal.sign(&mut message);
     Effect::Enqueue(Box::new(message))
+}
+
+/// The attempts before the event's last resubmission, which the retry policy does not count.
+pub(super) fn since_attempt(arrival: &Arrival, known: &Known<'_>, attempt: u32) -> u32 {
+    match arrival.kind {
+        MessageType::Resubmission => attempt.saturating_sub(1),
+        _ => known.state.block_of(&arrival.event_id).map_or(arrival.since_attempt, |block| block.since_attempt),
+    }
 }
 
 /// The event's message without what made an earlier copy a stand-in; what is kept for an operator and what the next stand-in is made from.
@@ -319,6 +333,7 @@ pub fn without_delivery_fields(mut message: Message) -> Message {
             message.properties.remove(name);
         }
     }
+    message.properties.remove(property::SINCE_ATTEMPT);
     // Any other value is the producer's own, and may be what `type_from` reads.
     if message.text_property(property::MESSAGE_TYPE).and_then(MessageType::from_name).is_some() {
         message.properties.remove(property::MESSAGE_TYPE);
@@ -526,7 +541,7 @@ pub(super) fn fail(rules: &Rules, arrival: &Arrival, known: &Known<'_>, fail: Fa
     let mut rest = vec![];
     if let Some(at) = retry_at {
         let id = identity::retry_id(&rules.endpoint, arrival.source_text(), attempt);
-        rest.push(stand_in(rules, arrival, MessageType::Retry, id, attempt, at));
+        rest.push(stand_in(rules, arrival, known, MessageType::Retry, id, attempt, at));
     }
     if rules.sessions {
         rest.push(Effect::SetState(blocked(arrival, known, BlockKind::Failure, attempt)));
@@ -539,17 +554,13 @@ pub(super) fn fail(rules: &Rules, arrival: &Arrival, known: &Known<'_>, fail: Fa
 /// a count too high is harmless, one too low is not (P16). The time since when is that of the first block of the same kind.
 pub(super) fn blocked(arrival: &Arrival, known: &Known<'_>, kind: BlockKind, attempt: u32) -> SessionState {
     let before = known.state.block_of(&arrival.event_id);
-    let since_attempt = match arrival.kind {
-        MessageType::Resubmission => attempt.saturating_sub(1),
-        _ => before.map_or(0, |block| block.since_attempt),
-    };
     SessionState {
         block: Some(Block {
             event_id: arrival.event_id.clone(),
             source_id: before.and_then(|block| block.source_id.clone()).or_else(|| arrival.source_id().cloned()),
             kind,
             attempt,
-            since_attempt,
+            since_attempt: since_attempt(arrival, known, attempt),
             since: before.filter(|block| block.kind == kind).map_or(known.now, |block| block.since),
         }),
         backoff: None,

@@ -127,11 +127,7 @@ fn failed(
     failure: Failure,
     retry_after: Option<std::time::Duration>,
 ) -> crate::effect::Commit {
-    let since = match arrival.kind {
-        // The policy counts from the operator's action.
-        MessageType::Resubmission => ended.attempt.saturating_sub(1),
-        _ => known.state.block_of(&arrival.event_id).map_or(0, |block| block.since_attempt),
-    };
+    let since = build::since_attempt(arrival, known, ended.attempt);
     let delay = rules.retry.as_ref().and_then(|policy| {
         policy.delay(Failed {
             failure: &failure,
@@ -181,7 +177,7 @@ fn handoff(
     let mut rest = vec![];
     if let Some(expected_by) = expected_by {
         let id = identity::handoff_expiry_id(&rules.endpoint, arrival.source_text(), attempt);
-        rest.push(build::stand_in(rules, arrival, MessageType::HandoffExpired, id, attempt, expected_by));
+        rest.push(build::stand_in(rules, arrival, known, MessageType::HandoffExpired, id, attempt, expected_by));
     }
     if rules.sessions {
         rest.push(Effect::SetState(build::blocked(arrival, known, BlockKind::Handoff, attempt)));

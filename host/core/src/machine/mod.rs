@@ -4,11 +4,13 @@
 //! [`conclude`]. Nothing else decides anything, and nothing here has a clock, does I/O or waits. `docs/internals/protocol.md` holds the rules named P1 to P38.
 //!
 //! Read on in [`arrival`] (what a delivery is), `event`, `stand_in`, `operator` (the paths by kind of message), `end` (after a run), `lease`
-//! (what a decision does to the lease it was made under) and `build` (the effects, in their order).
+//! (what a decision does to the lease it was made under), `calls` (to a call's record), `unlocked` (decisions without a
+//! delivery) and `build` (the effects, in their order).
 
 pub mod arrival;
 mod batch;
 mod build;
+mod calls;
 mod end;
 mod event;
 mod guards;
@@ -19,12 +21,14 @@ mod stand_in;
 #[cfg(test)]
 mod tests;
 mod transient;
+mod unlocked;
 
 use std::time::Duration;
 
 use crate::{
     action::{Action, ActionState},
-    effect::{Commit, Decision, Effect, HistoryKind, HistoryLine, StoreWrite},
+    call::{Reply, StoredCall},
+    effect::{Commit, Decision, Effect, ExpectedEvent, OutcomeGuard, StoreWrite},
     ids::{Digest, EndpointName, EventType, HandlerName, LeaseOwner, MessageId, SessionId},
     message::{MessageType, Origin},
     outcome::Outcome,
@@ -37,10 +41,12 @@ use crate::{
 pub use arrival::{Arrival, set_kind};
 pub use batch::{may_run_ahead, may_share_commit};
 pub use build::{DUPLICATE, without_delivery_fields};
+pub use calls::{call_id, is_other_request, reserve_call};
 pub use end::keeps_completed;
 pub use guards::{CrashEvidence, Crashes, after_conflict, isolation_note, next_hop, uncommitted_note};
 pub use ownership::{Ownership, without_suffix};
 pub use transient::{backoff_delay, pause_drain};
+pub use unlocked::{BrokerDeadLetter, cancel_call_retry, record_dead_letter, skip_lost_call};
 
 /// What an endpoint's configuration says about its deliveries.
 #[derive(Debug, Clone)]
@@ -79,6 +85,27 @@ pub struct Answer {
     pub owner: Option<EventOwner>,
 }
 
+impl Answer {
+    /// The inbox has the message.
+    fn is_recorded(&self) -> bool {
+        self.own_recorded || self.source_recorded
+    }
+
+    /// The event was skipped, settled or dead-lettered, and no resubmission has reopened it. Its ids stay final either
+    /// way, so that a late copy of its first message does not run.
+    fn has_ended(&self) -> bool {
+        self.is_final && self.outcome.as_ref().is_none_or(|stored| stored.outcome.is_final())
+    }
+
+    /// The condition of a write that was decided on this answer.
+    fn expected(&self) -> ExpectedEvent {
+        match self.outcome {
+            Some(StoredOutcome { outcome, attempts }) => ExpectedEvent::Decided { outcome, attempts },
+            None => ExpectedEvent::Undecided,
+        }
+    }
+}
+
 /// The message that an event id belongs to. Producers choose event ids, so different messages can claim the same one.
 #[derive(Debug, Clone, PartialEq)]
 pub struct EventOwner {
@@ -113,6 +140,8 @@ pub struct Known<'a> {
     pub answer: &'a Answer,
     /// The operator's action that the delivery carries.
     pub action: Option<&'a Action>,
+    /// What is stored under the delivery's [`call_id`], read before `answer`. `None` if it has no such id.
+    pub call: Option<&'a StoredCall>,
     pub claim: Claim,
     /// Runs of this delivery that ended with the process.
     pub host_ended: u32,
@@ -153,6 +182,8 @@ pub enum Next {
 pub struct Ended<'a> {
     pub end: End,
     pub unit: UnitOfWork,
+    /// The reply to the caller, which is not among the unit's outgoing messages.
+    pub reply: Option<Reply>,
     pub attempt: u32,
     pub handler: &'a HandlerName,
     pub digest: Digest,
@@ -179,7 +210,7 @@ pub enum Concluded {
 /// Decides what to do with a delivery that has arrived, before any run.
 pub fn decide(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next {
     match by_kind(rules, arrival, known) {
-        Next::Commit(commit) => Next::Commit(finish(commit, arrival, known)),
+        Next::Commit(commit) => Next::Commit(finish(commit, arrival, known, None)),
         other => other,
     }
 }
@@ -190,20 +221,12 @@ pub fn acknowledge(rules: &Rules, arrival: &Arrival, known: &Known<'_>, reply: O
     build::complete_with(rules, arrival, known, StoreWrite { unit, ..StoreWrite::default() })
 }
 
-/// Completes the repeat of a call without a run. The event's outcome stays that of the first message.
-pub fn drop_repeated_call(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Commit {
-    // A line for an event that has no row would create a pending one.
-    let line = known.answer.outcome.as_ref().map(|stored| HistoryLine {
-        reason: Some(DUPLICATE.into()),
-        ..build::history(arrival, known, HistoryKind::Duplicate, None, stored.attempts)
-    });
-    let commit = build::complete_with(rules, arrival, known, StoreWrite { history: line, ..StoreWrite::default() });
-    finish(commit, arrival, known)
-}
-
 fn by_kind(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next {
     if arrival.kind == MessageType::DrainTrigger {
         return stand_in::trigger(rules, arrival, known);
+    }
+    if known.call.is_some_and(|call| calls::is_repeat(arrival, known.answer, call)) {
+        return Next::Commit(calls::drop_repeat(rules, arrival, known));
     }
     if let Some(decision) = &known.answer.decision {
         if rules.sessions && is_decided_elsewhere(arrival, known) {
@@ -242,16 +265,24 @@ fn is_decided_elsewhere(arrival: &Arrival, known: &Known<'_>) -> bool {
 /// Decides what a run's end means.
 pub fn conclude(rules: &Rules, arrival: &Arrival, known: &Known<'_>, mut ended: Ended<'_>) -> Concluded {
     let recording = ended.unit.recording.take();
+    let reply = ended.reply.take();
     match end::conclude(rules, arrival, known, ended) {
         Concluded::Commit(mut commit) => {
             if let Some(Effect::Store(write)) = commit.effects.first_mut() {
                 write.recording = recording.filter(|_| write.outcome.as_ref().is_some_and(|it| it.keep.is_some()));
             }
-            Concluded::Commit(finish(commit, arrival, known))
+            Concluded::Commit(finish(commit, arrival, known, reply))
         }
         Concluded::PutBack { delay, mut note, postpone } => {
             note.claims_event = claims_event(arrival, known.answer);
-            Concluded::PutBack { delay, note, postpone: postpone.map(|commit| finish(commit, arrival, known)) }
+            let mut postpone = postpone.map(|commit| finish(commit, arrival, known, None));
+            if let Some(call) = known.call {
+                match postpone.as_mut().and_then(|commit| commit.effects.first_mut()) {
+                    Some(Effect::Store(parking)) => calls::record_transient(parking, arrival, call, true),
+                    _ => calls::record_transient(&mut note, arrival, call, false),
+                }
+            }
+            Concluded::PutBack { delay, note, postpone }
         }
     }
 }
@@ -261,10 +292,17 @@ pub fn claims_event(arrival: &Arrival, answer: &Answer) -> bool {
     arrival.kind == MessageType::Event && arrival.ownership(answer) == Ownership::Free
 }
 
-/// Adds the conditions under which the store accepts the commit.
-fn finish(mut commit: Commit, arrival: &Arrival, known: &Known<'_>) -> Commit {
+/// Adds the call's record, and the conditions under which the store accepts the commit.
+fn finish(mut commit: Commit, arrival: &Arrival, known: &Known<'_>, reply: Option<Reply>) -> Commit {
     if let Some(Effect::Store(write)) = commit.effects.first_mut() {
         write.claims_event = write.outcome.is_some() && claims_event(arrival, known.answer);
+        // Skipping a session decides its blocker, which the store was not asked about.
+        let decides_event = arrival.kind != MessageType::SkipSession
+            && write.outcome.as_ref().is_some_and(|outcome| outcome.guard != OutcomeGuard::IfAbsent);
+        write.expects = decides_event.then(|| known.answer.expected());
+        if let Some(call) = known.call {
+            calls::record_decision(write, arrival, known.answer, call, reply);
+        }
     }
     lease::ended_by(commit, arrival, known)
 }

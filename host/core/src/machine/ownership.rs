@@ -25,7 +25,7 @@ pub enum Ownership {
 impl Answer {
     /// The inbox has the message, or it was skipped, discarded or dead-lettered.
     pub fn is_done(&self) -> bool {
-        self.own_recorded || self.source_recorded || self.is_final
+        self.is_recorded() || self.is_final
     }
 }
 

@@ -1,6 +1,6 @@
 //! Messages that the host sends to itself: a retry, a handoff's deadline, a drain trigger.
 
-use super::{Arrival, Known, Next, Rules, build, event, is_drainable};
+use super::{Arrival, Known, Next, Rules, build, calls, event, is_drainable};
 use crate::{
     effect::{Effect, HistoryKind},
     outcome::{Failure, Outcome, kind},
@@ -12,8 +12,11 @@ use crate::{
 /// retry (P12).
 pub(super) fn retry(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next {
     // The source too: a holder that had lost its session may have recorded the event after a later one saw it fail.
-    if known.answer.own_recorded || known.answer.source_recorded || known.answer.is_final {
+    if known.answer.is_recorded() || known.answer.has_ended() {
         return Next::Commit(build::duplicate(rules, arrival, known));
+    }
+    if calls::is_answered(arrival, known) {
+        return Next::Commit(build::ignore(rules, arrival, known, "the call has been answered"));
     }
     let failed_then = has_outcome(arrival, known, Outcome::Failed);
     // A retry that waited behind another event's block was shown as deferred meanwhile; its attempt has not moved.
@@ -77,7 +80,7 @@ pub(super) fn handoff_expired(rules: &Rules, arrival: &Arrival, known: &Known<'_
     } else {
         has_outcome(arrival, known, Outcome::Handoff)
     };
-    if !waits || known.answer.is_final {
+    if !waits || known.answer.has_ended() {
         return Next::Commit(build::ignore(rules, arrival, known, "the handoff is settled"));
     }
     let failure = Failure::new(kind::HANDOFF_EXPIRED, "the job that was handed off was not settled in time");
@@ -92,7 +95,7 @@ pub(super) fn failed_handoff(
     failure: Failure,
 ) -> crate::effect::Commit {
     let attempt = next_attempt(arrival, known);
-    let since = known.state.block.as_ref().map_or(0, |block| block.since_attempt);
+    let since = build::since_attempt(arrival, known, attempt);
     let delay = rules.retry.as_ref().and_then(|policy| {
         policy.delay(Failed {
             failure: &failure,

@@ -98,6 +98,7 @@ impl Case {
             state_changed: false,
             answer: &self.answer,
             action: None,
+            call: None,
             claim: self.claim,
             host_ended: self.host_ended,
             lease: self.lease.clone(),
@@ -114,6 +115,7 @@ impl Case {
         let ended = Ended {
             end,
             unit: UnitOfWork::default(),
+            reply: None,
             attempt: 1,
             handler: &handler,
             digest: Digest([0; 32]),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-pub use sprag_core::call::{Answer, CALLER, CallState, CallStatus, Reply};
+pub use sprag_core::call::{Answer, CALLER, CallState, CallStatus, Repeat, Reply, Request};
 use sprag_core::{
     ids::{EndpointName, EntityName, MessageId},
     message::{Message, Trace},
@@ -19,6 +19,10 @@ pub const MAX_TIMEOUT: Duration = Duration::from_secs(300);
 pub const MESSAGE_ID_HEADER: &str = "sprag-message-id";
 /// Response header with the reply's type, percent-encoded.
 pub const REPLY_TYPE_HEADER: &str = "sprag-reply-type";
+/// Response header, `true` if the response is about an earlier request with the same id.
+pub const REPEATED_HEADER: &str = "sprag-repeated";
+/// Response header of a repeat: `true` or `false`, or absent if the earlier body is unknown.
+pub const BODY_DIFFERS_HEADER: &str = "sprag-body-differs";
 
 /// The parameters of a call. The request's body is the message's body.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, clap::Args)]
@@ -54,6 +58,8 @@ pub struct CallRequest {
 pub struct AnswerRequest {
     /// The call's message id
     pub id: MessageId,
+    /// From the `Location` of the call's 202 response. It tells this call from another one with the same id
+    pub request: Option<String>,
     /// The endpoint whose answer counts, if several receive the message
     pub endpoint: Option<EndpointName>,
     /// How long to wait for the answer, at most 5m. Default: 30s
@@ -74,6 +80,10 @@ pub struct CallAccepted {
 pub trait OpenCall: Send + Sync {
     fn message_id(&self) -> &MessageId;
     fn endpoint(&self) -> &EndpointName;
+    /// The request that is waited for. `None` if the call was opened by its id alone.
+    fn request(&self) -> Option<&Request>;
+    /// Set if the last [`Self::state`] was that of an earlier request with the same id.
+    fn repeat(&self) -> Option<Repeat>;
     /// Reads the committed state. An id that belongs to another message is a conflict.
     async fn state(&mut self) -> Result<CallState>;
     /// Returns when the state may have changed since the call was opened, or since this last returned.
@@ -107,5 +117,6 @@ pub trait Calls: Send + Sync + 'static {
         endpoint: Option<&EndpointName>,
         is_allowed: &EndpointFilter<'_>,
         id: MessageId,
+        request: Option<Request>,
     ) -> Result<Box<dyn OpenCall>>;
 }

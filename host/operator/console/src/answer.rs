@@ -10,7 +10,9 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use schemars::{JsonSchema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use sprag_api::call::{Answer, CALLER, CallAccepted, CallRequest, REPLY_TYPE_HEADER, Reply};
+use sprag_api::call::{
+    Answer, BODY_DIFFERS_HEADER, CALLER, CallAccepted, CallRequest, REPEATED_HEADER, REPLY_TYPE_HEADER, Repeat, Reply,
+};
 use sprag_core::{
     input::json,
     message::{Body, Message, Trace, property},
@@ -101,6 +103,14 @@ fn respond_with_reply(Reply { event_type, content_type, body }: Reply) -> Respon
     response
 }
 
+/// Tells the caller that the response is about an earlier request.
+pub(crate) fn mark_repeat(headers: &mut HeaderMap, repeat: Repeat) {
+    headers.insert(REPEATED_HEADER, HeaderValue::from_static("true"));
+    if let Some(differs) = repeat.body_differs {
+        headers.insert(BODY_DIFFERS_HEADER, HeaderValue::from_static(if differs { "true" } else { "false" }));
+    }
+}
+
 /// The OpenAPI request body of [`read_message`].
 pub(crate) fn describe_body(_: &mut SchemaGenerator) -> Value {
     let content = json!({ "*/*": { "schema": {} }, "application/json": { "schema": {} } });
@@ -127,7 +137,7 @@ pub(crate) fn describe_answer(schemas: &mut SchemaGenerator, _: &Method) -> Valu
     })
 }
 
-/// Adds what only a call has: 202 and the message id header.
+/// Adds what only a call has: 202, and the headers for its id and for a repeat.
 pub(crate) fn describe_call(schemas: &mut SchemaGenerator, method: &Method) -> Value {
     let mut responses = describe_answer(schemas, method);
     responses["202"] = json!({
@@ -136,7 +146,10 @@ pub(crate) fn describe_call(schemas: &mut SchemaGenerator, method: &Method) -> V
         "content": { "application/json": { "schema": schemas.subschema_for::<CallAccepted>() } },
     });
     for status in ["200", "202", "204", "422"] {
-        responses[status]["headers"]["Sprag-Message-Id"] = describe_header("The call's id, percent-encoded");
+        let headers = &mut responses[status]["headers"];
+        headers["Sprag-Message-Id"] = describe_header("The call's id, percent-encoded");
+        headers["Sprag-Repeated"] = describe_header("`true` if this is the answer to an earlier request with the id");
+        headers["Sprag-Body-Differs"] = describe_header("For a repeat: `true` if the earlier request had another body");
     }
     responses
 }

@@ -402,7 +402,9 @@ impl Draft<'_> {
         machine::set_kind(&mut control, request.kind.message_type());
         control.set_property(property::EVENT_ID, Value::string(event_id.as_str()));
         let source = row.outcome.source_id.as_ref().or(row.outcome.message_id.as_ref());
-        if let Some(source) = source.filter(|_| !request.again) {
+        // Any other event has had no effect yet, and must keep the id by which its retries recognise a success.
+        let is_rerun = request.again && matches!(row.outcome.outcome, Outcome::Completed | Outcome::Skipped);
+        if let Some(source) = source.filter(|_| !is_rerun) {
             control.set_property(property::INBOX_MESSAGE_ID, Value::string(source.as_str()));
         }
         guard.host.config.seal.sign(&mut control);

@@ -13,8 +13,10 @@ use sprag_api::{
 use sprag_core::{
     action::ActionKind,
     ids::{EntityName, SequenceNumber},
+    machine,
     message::MessageType,
     outcome::Outcome,
+    session_state::SessionState,
 };
 use sprag_store::{NewAction, Question};
 use sprag_transport::{Part, Peeked, Transport};
@@ -23,7 +25,7 @@ use super::{
     Host, actions, listings, needs_reason,
     race::{RaceGuard, Snapshots},
 };
-use sprag_worker::dead_letters;
+use sprag_worker::{calls, dead_letters};
 
 /// Letters that are taken together.
 const AT_ONCE: usize = 200;
@@ -206,20 +208,30 @@ async fn next(
 async fn way(host: &Host, guard: &RaceGuard<'_>, letter: Peeked, caller: &Caller) -> Result<Way> {
     let endpoint = guard.endpoint;
     let arrival = dead_letters::identify(endpoint, &host.config.seal, &letter).await?;
-    if !dead_letters::is_of_event(&arrival) {
+    // Without sessions, an expired handoff ends as the dead letter of its deadline, which carries the event's message.
+    let is_deadline = arrival.kind == MessageType::HandoffExpired;
+    if !dead_letters::is_of_event(&arrival) && !is_deadline {
         return Ok(Way::Back);
     }
     // What the watcher would note in a moment, it would note of a message that is back at work.
     dead_letters::note(endpoint, &host.config.seal, &host.config.signals, host.now(), letter.clone(), false).await?;
+    // The event under the call's id is another caller's. On its queue, the message is recognised as a repeat.
+    let call = calls::read_for(endpoint, &arrival, &SessionState::default()).await?;
+    if arrival.kind == MessageType::Event && call.is_some_and(|call| machine::is_other_request(&arrival, &call)) {
+        return Ok(Way::Back);
+    }
     let question = Question {
         endpoint: &endpoint.name,
         message_id: arrival.message_id.as_ref(),
         source_id: arrival.stands_for.as_ref(),
         event_id: &arrival.event_id,
         inbox: false,
-        outcome: false,
+        outcome: true,
     };
-    if !endpoint.store.check(question).await?.is_final {
+    let answer = endpoint.store.check(question).await?;
+    // The event is kept for longer than its final ids.
+    let is_dead = answer.outcome.is_some_and(|stored| stored.outcome == Outcome::DeadLettered);
+    if !is_dead && (is_deadline || !answer.is_final) {
         return Ok(Way::Back);
     }
     let event = arrival.event_id.as_str();

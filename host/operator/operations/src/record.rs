@@ -10,9 +10,10 @@ use sprag_api::{
     view,
 };
 use sprag_core::{
+    call::StoredCall,
     effect::{HistoryKind, HistoryLine, OutcomeWrite},
     ids::{EndpointName, SequenceNumber},
-    machine::Arrival,
+    machine::{self, Arrival},
     message::{Message, MessageType, property},
     outcome::{Outcome, clip},
     seal::Seal,
@@ -23,7 +24,7 @@ use sprag_transport::{Part, Peeked, Place, SCAN_LIMIT, Scan};
 use tokio::time::{Instant, timeout_at};
 
 use super::{Host, convert, listings, needs_reason};
-use sprag_worker::{config::EndpointConfig, dead_letters};
+use sprag_worker::{calls, config::EndpointConfig, dead_letters};
 
 /// Messages that are looked at with one request: they are in memory with their bodies.
 const AT_ONCE: usize = 100;
@@ -40,6 +41,11 @@ impl Records for Host {
         let (index, row) = listings::find(self, id, request.endpoint.as_ref()).await?;
         let seen = row.outcome.clone();
         let name = row.endpoint.clone();
+        let endpoint = self.endpoint(&name)?;
+        let call = match &seen.source_id {
+            Some(id) if endpoint.transport.call_support().is_some() => Some(calls::read(endpoint, id.as_str()).await?),
+            _ => None,
+        };
         let checked = inspect(self, index, row).await?;
         if let Some(why) = checked.why_not {
             return Err(Error::Conflict(format!(
@@ -55,7 +61,7 @@ impl Records for Host {
             ..HistoryLine::new(seen.event_id.clone(), HistoryKind::Action, self.now())
         };
         let (at, said) = (line.at, line.reason.clone());
-        if !self.stores[index].skip_record(&name, &seen, line).await? {
+        if !skip(endpoint, &seen, call.as_ref(), line).await? {
             return Err(Error::Conflict(format!(
                 "the record of event {:?} changed during the search for its message; check it again",
                 seen.event_id.as_str()
@@ -73,6 +79,24 @@ impl Records for Host {
         };
         Ok(RecordSkipped { event, audit_error })
     }
+}
+
+/// Skips the event if it is unchanged. A call gets its answer in the same write.
+async fn skip(
+    endpoint: &EndpointConfig,
+    seen: &OutcomeWrite,
+    call: Option<&StoredCall>,
+    line: HistoryLine,
+) -> Result<bool> {
+    let Some(write) = call.and_then(|call| machine::skip_lost_call(call, seen, line.clone())) else {
+        return Ok(endpoint.store.skip_record(&endpoint.name, seen, line).await?);
+    };
+    match endpoint.store.write(&endpoint.name, write).await {
+        Err(sprag_store::Error::EventChanged | sprag_store::Error::StateConflict) => return Ok(false),
+        written => written?,
+    };
+    calls::notify(endpoint, call);
+    Ok(true)
 }
 
 async fn inspect(host: &Host, index: usize, row: EventRow) -> Result<RecordCheck> {

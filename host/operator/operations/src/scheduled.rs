@@ -4,15 +4,16 @@ use async_trait::async_trait;
 use sprag_api::{Caller, CancelScheduled, Error, Page, PlaceFilter, Result, ScheduledMessages, view};
 use sprag_core::{
     effect::{ActionResult, ActionWrite, HistoryKind, HistoryLine, StoreWrite},
-    machine::Arrival,
+    machine::{self, Arrival},
     message::MessageType,
     outcome::clip,
+    session_state::SessionState,
     time::Timestamp,
 };
 use sprag_transport::Part;
 
 use super::{Host, convert, listings::peek_places, race};
-use sprag_worker::{config::EndpointConfig, dead_letters};
+use sprag_worker::{calls, config::EndpointConfig, dead_letters};
 
 #[async_trait]
 impl ScheduledMessages for Host {
@@ -42,6 +43,7 @@ impl ScheduledMessages for Host {
         let endpoint = self.reader_of(entity);
         // Once it is gone, nothing tells what it was.
         let mut cancelled = None;
+        let mut has_answered_call = false;
         if let Some(endpoint) = endpoint
             && let scan = transport.peek_bounded(entity, Part::Scheduled, None, sequence, 1).await?
             && let Some(peeked) = scan.messages.iter().find(|peeked| peeked.sequence == sequence)
@@ -58,9 +60,14 @@ impl ScheduledMessages for Host {
                     StoreWrite { action: Some(ActionWrite { id, result, at: self.now() }), ..StoreWrite::default() };
                 endpoint.store.write(&endpoint.name, write).await?;
             }
+            has_answered_call = answer_call(endpoint, &arrival).await?;
             cancelled = Some((endpoint, arrival, peeked.message.scheduled_for));
         }
-        transport.cancel_scheduled(entity, sequence).await?;
+        match transport.cancel_scheduled(entity, sequence).await {
+            // The retry has just become due, but the call's answer keeps it from running.
+            Err(sprag_transport::Error::NoSuchScheduled(..)) if has_answered_call => {}
+            result => result?,
+        }
         if let Some((endpoint, arrival, due)) = cancelled
             && let Err(error) = note(self, endpoint, &arrival, due, caller).await
         {
@@ -69,6 +76,23 @@ impl ScheduledMessages for Host {
         }
         let target = format!("{entity}#{sequence}");
         Ok(self.audited(endpoint.map(|it| &it.name), caller, "scheduled-cancel", target, None, 1).await)
+    }
+}
+
+/// Gives the caller who waits for this retry the last failure. Returns false if there is no such caller.
+async fn answer_call(endpoint: &EndpointConfig, retry: &Arrival) -> Result<bool> {
+    loop {
+        let Some(call) = calls::read_for(endpoint, retry, &SessionState::default()).await? else { return Ok(false) };
+        let event = race::find_row(endpoint, &retry.event_id).await?;
+        let Some(write) = event.and_then(|row| machine::cancel_call_retry(retry, &call, &row.outcome)) else {
+            return Ok(false);
+        };
+        match endpoint.store.write(&endpoint.name, write).await {
+            Err(sprag_store::Error::StateConflict) => continue,
+            written => written?,
+        };
+        calls::notify(endpoint, Some(&call));
+        return Ok(true);
     }
 }
 

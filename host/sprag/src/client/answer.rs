@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use percent_encoding::percent_decode_str;
 use serde::Serialize;
-use sprag_api::call::{Answer, CallAccepted, CallState, REPLY_TYPE_HEADER, Reply};
+use sprag_api::call::{
+    Answer, BODY_DIFFERS_HEADER, CallAccepted, CallState, REPEATED_HEADER, REPLY_TYPE_HEADER, Repeat, Reply,
+};
 use sprag_console::answer::FailureProblem;
 use sprag_core::outcome::Failure as HandlerFailure;
 use ureq::http::{Response, StatusCode};
@@ -25,6 +27,8 @@ pub(crate) struct CallResponse {
     pub state: CallState,
     /// The endpoint whose answer a waiting call needs. A topic's filters may have selected it.
     pub endpoint: Option<String>,
+    /// Set if the state is that of an earlier call with the same id.
+    pub repeat: Option<Repeat>,
 }
 
 impl Client {
@@ -58,6 +62,8 @@ impl Client {
         let body = response.body_mut().with_config().limit(LARGEST).read_to_vec();
         let body = body.map_err(|error| self.unreachable(&error))?;
         let header = |name| response.headers().get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
+        let body_differs = header(BODY_DIFFERS_HEADER).map(|value| value == "true");
+        let repeat = header(REPEATED_HEADER).map(|_| Repeat { body_differs });
         let answer = match response.status() {
             StatusCode::OK => Answer::Completed(Some(Reply {
                 event_type: header(REPLY_TYPE_HEADER).map(|text| percent_decode_str(&text).decode_utf8_lossy().into()),
@@ -69,7 +75,7 @@ impl Client {
                 let CallAccepted { status, location, .. } = self.parse(&String::from_utf8_lossy(&body))?;
                 let endpoint = location.split(['?', '&']).find_map(|parameter| parameter.strip_prefix("endpoint="));
                 let endpoint = endpoint.map(|name| percent_decode_str(name).decode_utf8_lossy().into());
-                return Ok(CallResponse { state: CallState::Waiting(status), endpoint });
+                return Ok(CallResponse { state: CallState::Waiting(status), endpoint, repeat });
             }
             status => match serde_json::from_slice(&body) {
                 Ok(FailureProblem { kind, text, outcome, .. }) => {
@@ -82,6 +88,6 @@ impl Client {
                 }
             },
         };
-        Ok(CallResponse { state: CallState::Answered(answer), endpoint: None })
+        Ok(CallResponse { state: CallState::Answered(answer), endpoint: None, repeat })
     }
 }

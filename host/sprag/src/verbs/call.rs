@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde_json::json;
 use sprag_api::{
     args::parse_id,
-    call::{Answer, AnswerRequest, CallRequest, CallState, CallStatus, DEFAULT_TIMEOUT, Reply},
+    call::{Answer, AnswerRequest, CallRequest, CallState, CallStatus, DEFAULT_TIMEOUT, Repeat, Reply},
     query::QueryRequest,
 };
 use sprag_console::wire::NewMessage;
@@ -16,7 +16,10 @@ use sprag_core::outcome;
 
 use super::send::{headers, read_body};
 use crate::{
-    client::{self, Client, HostArgs, answer::Payload},
+    client::{
+        self, Client, HostArgs,
+        answer::{CallResponse, Payload},
+    },
     config,
     failure::{Exit, Failure, Outcome},
     hostfile,
@@ -138,11 +141,19 @@ pub(crate) fn call(args: CallArgs) -> Outcome {
     let (client, path) = (Client::connect(&args.host)?, format!("call/{}", client::encode(&args.entity)));
     let response = if args.resume {
         let (endpoint, timeout) = (request.endpoint.clone(), request.timeout.clone());
-        client.request_answer(&path, &AnswerRequest { id: id.as_str().into(), endpoint, timeout }, None, wait)?
+        client.request_answer(
+            &path,
+            &AnswerRequest { id: id.as_str().into(), request: None, endpoint, timeout },
+            None,
+            wait,
+        )?
     } else {
         client.request_answer(&path, &request, Some(&payload), wait).map_err(|failure| add_help(failure, &id))?
     };
-    let exit = report(&response.state, Some(&id), args.json)?;
+    if let Some(repeat) = response.repeat {
+        anstream::eprintln!("{WAITING}repeated id:{WAITING:#} {}", describe_repeat(repeat));
+    }
+    let exit = report(&response, Some(&id), args.json)?;
     if let CallState::Waiting(status) = response.state {
         let endpoint = response.endpoint.map(|name| format!(" --endpoint {}", output::id(&name)));
         let (entity, id, endpoint) = (output::id(&args.entity), output::id(&id), endpoint.unwrap_or_default());
@@ -159,7 +170,7 @@ pub(crate) fn query(args: &QueryArgs) -> Outcome {
         headers: args.message.headers()?,
     };
     let (payload, path) = (args.message.payload()?, format!("query/{}", client::encode(&args.endpoint)));
-    report(&Client::connect(&args.host)?.request_answer(&path, &request, Some(&payload), None)?.state, None, args.json)
+    report(&Client::connect(&args.host)?.request_answer(&path, &request, Some(&payload), None)?, None, args.json)
 }
 
 fn add_help(failure: Failure, id: &str) -> Failure {
@@ -182,6 +193,13 @@ fn describe(status: CallStatus) -> &'static str {
     }
 }
 
+fn describe_repeat(repeat: Repeat) -> &'static str {
+    match repeat.body_differs {
+        Some(true) => "this is the answer to an earlier call with another body; use a new id to run this one",
+        Some(false) | None => "this is the answer to an earlier call; nothing ran again",
+    }
+}
+
 /// The output of `--json`.
 #[derive(Serialize)]
 struct Envelope<'a> {
@@ -190,6 +208,11 @@ struct Envelope<'a> {
     message_id: Option<&'a str>,
     reply: Option<ReplyView<'a>>,
     failure: Option<FailureView<'a>>,
+    /// The answer is that of an earlier call with the same id.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    repeated: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    body_differs: Option<bool>,
 }
 
 #[derive(Serialize)]
@@ -209,8 +232,8 @@ struct FailureView<'a> {
 }
 
 impl<'a> Envelope<'a> {
-    fn new(state: &'a CallState, message_id: Option<&'a str>) -> Self {
-        let (status, reply, failure) = match state {
+    fn new(response: &'a CallResponse, message_id: Option<&'a str>) -> Self {
+        let (status, reply, failure) = match &response.state {
             CallState::Waiting(status) => (json!(status), None, None),
             CallState::Answered(Answer::Completed(reply)) => (json!("completed"), reply.as_ref(), None),
             CallState::Answered(Answer::Failed { failure, outcome }) => {
@@ -227,20 +250,21 @@ impl<'a> Envelope<'a> {
                 body_base64: body.is_none().then(|| STANDARD.encode(&reply.body)),
             }
         });
-        Self { status, message_id, reply, failure }
+        let body_differs = response.repeat.and_then(|repeat| repeat.body_differs);
+        Self { status, message_id, reply, failure, repeated: response.repeat.is_some(), body_differs }
     }
 }
 
 /// Prints the reply or the envelope. A handler's failure is returned as the command's.
-fn report(state: &CallState, message_id: Option<&str>, as_json: bool) -> Outcome {
+fn report(response: &CallResponse, message_id: Option<&str>, as_json: bool) -> Outcome {
     if as_json {
-        output::json(&Envelope::new(state, message_id))?;
+        output::json(&Envelope::new(response, message_id))?;
     }
-    match state {
+    match &response.state {
         CallState::Waiting(_) => return Ok(Exit::TryAgain),
         CallState::Answered(Answer::Failed { failure, .. }) => {
             let failure = Failure::failed(format!("{}: {}", failure.kind, failure.text)).code("SPR0230");
-            let help = message_id.map(|id| format!("see `sprag events {}`", output::id(id)));
+            let help = message_id.map(|id| format!("see `sprag events show {}`", output::id(id)));
             return Err(Failure { help, ..failure });
         }
         CallState::Answered(Answer::Completed(_)) if as_json => {}

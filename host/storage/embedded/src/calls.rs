@@ -6,7 +6,7 @@ use sprag_core::{
     message::Message,
 };
 use sprag_entities::Prepared;
-use sprag_transport::{CallSupport, Callers, Destination, Error};
+use sprag_transport::{CallSupport, Callers, Destination, Error, Receipt};
 
 use crate::{Engine, messages};
 
@@ -16,17 +16,23 @@ impl CallSupport for Engine {
         self.shared.topology().destinations(entity, message)
     }
 
-    async fn send_call(&self, entity: &EntityName, endpoint: &EndpointName, message: Message) -> Result<(), Error> {
+    async fn send_call(
+        &self,
+        entity: &EntityName,
+        endpoint: &EndpointName,
+        message: Message,
+    ) -> Result<Receipt, Error> {
         let at = self.position(entity)?;
         let batch = self.prepare(at, vec![message])?;
         // Other subscribers, and a store in another database, must not keep the effects of a message that is then lost.
-        if self.shared.topology().entities[at].spec.passes_on() || !self.shared.served.read().contains(endpoint) {
-            self.send_prepared(at, batch).await?;
+        let passes_on = self.shared.topology().entities[at].spec.passes_on();
+        let mut receipts = if passes_on || !self.shared.served.read().contains(endpoint) {
+            self.send_prepared(at, batch).await?
         } else {
             let bytes = batch.iter().map(Prepared::bytes).sum();
-            self.shared.write_provisional(bytes, move |tx| messages::send_all(tx, at, &batch)).await?;
-        }
-        Ok(())
+            self.shared.write_provisional(bytes, move |tx| messages::send_all(tx, at, &batch)).await?
+        };
+        Ok(receipts.pop().expect("each message has a receipt"))
     }
 
     async fn sync_calls(&self) -> Result<(), Error> {

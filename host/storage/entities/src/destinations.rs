@@ -30,14 +30,14 @@ struct DryRun<'a> {
 }
 
 impl DryRun<'_> {
-    fn add(&mut self, entity: EntityIndex, rejection: Option<String>) {
-        self.found.push(Destination { entity: self.topology.entities[entity].spec.name.clone(), rejection });
+    fn add(&mut self, entity: EntityIndex, rejection: Option<String>, ttl: Option<Duration>) {
+        self.found.push(Destination { entity: self.topology.entities[entity].spec.name.clone(), rejection, ttl });
     }
 
     fn add_reachable(&mut self, index: EntityIndex, hops: u32) {
         let entity = &self.topology.entities[index];
         if !entity.spec.passes_on() {
-            return self.add(index, None);
+            return self.add(index, None, None);
         }
         entity.subscriptions.iter().for_each(|subscription| self.add_reachable(*subscription, hops));
         if let Some(target) = entity.forward_to.filter(|_| hops < MAX_HOPS) {
@@ -52,8 +52,8 @@ impl Sink for DryRun<'_> {
 
     fn store(&mut self, entity: EntityIndex, _: &Prepared, placement: Placement<'_>) -> Result<(), Error> {
         match placement {
-            Placement::Queued { .. } => self.add(entity, None),
-            Placement::Dead { description, .. } => self.add(entity, Some(description.to_owned())),
+            Placement::Queued { ttl, .. } => self.add(entity, None, ttl),
+            Placement::Dead { description, .. } => self.add(entity, Some(description.to_owned()), None),
         }
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! What calls need from a broker: where a message will go, and a way to wake its caller.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
@@ -10,7 +10,7 @@ use sprag_core::{
 };
 use tokio::sync::watch;
 
-use crate::Error;
+use crate::{Error, Receipt};
 
 /// A queue or subscription in which a message would be stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,6 +18,8 @@ pub struct Destination {
     pub entity: EntityName,
     /// Why the message would become a dead letter there.
     pub rejection: Option<String>,
+    /// How long the message may wait there.
+    pub ttl: Option<Duration>,
 }
 
 #[async_trait]
@@ -27,7 +29,8 @@ pub trait CallSupport: Send + Sync {
 
     /// Sends a call that `endpoint` will answer. A power failure may lose it until its answer has committed or
     /// [`Self::sync_calls`] has returned.
-    async fn send_call(&self, entity: &EntityName, endpoint: &EndpointName, message: Message) -> Result<(), Error>;
+    async fn send_call(&self, entity: &EntityName, endpoint: &EndpointName, message: Message)
+    -> Result<Receipt, Error>;
 
     /// Makes all calls durable that have been sent.
     async fn sync_calls(&self) -> Result<(), Error> {

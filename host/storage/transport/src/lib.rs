@@ -120,6 +120,8 @@ pub struct Receipt {
     pub sequence: SequenceNumber,
     /// The message was discarded, because it matched no subscription.
     pub is_unmatched: bool,
+    /// Duplicate detection has dropped the message, or one of its copies.
+    pub is_duplicate: bool,
 }
 
 /// Settings and counts of an entity.
@@ -269,7 +271,7 @@ pub trait MessageSender: Send + Sync + 'static {
     /// Like [`MessageSender::send`], with what the broker knows about routing. A remote broker reports nothing unmatched.
     async fn send_with_receipts(&self, entity: &EntityName, messages: Vec<Message>) -> Result<Vec<Receipt>, Error> {
         let numbers = self.send(entity, messages).await?;
-        Ok(numbers.into_iter().map(|sequence| Receipt { sequence, is_unmatched: false }).collect())
+        Ok(numbers.into_iter().map(|sequence| Receipt { sequence, is_unmatched: false, is_duplicate: false }).collect())
     }
 
     /// Sends one of the host's own messages to the source itself, bypassing duplicate detection. A remote broker may
@@ -487,6 +489,9 @@ pub enum CommitError {
     /// Nothing was changed; the run is to be repeated under the same lock (P4).
     #[error("state that the handler read was modified concurrently")]
     StateConflict,
+    /// Nothing was changed: another message has changed the event, so this one has to be decided again.
+    #[error("another message has changed the event")]
+    EventChanged,
     /// Nothing was changed: somebody has taken over the lease under which it was decided; the delivery comes again (P5).
     #[error("the lease on the message was lost before the commit")]
     LeaseLost,

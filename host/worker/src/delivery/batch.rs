@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use sprag_core::{
+    call::StoredCall,
     circuit::Verdict,
     effect::Effect,
     machine::{self, Concluded},
@@ -13,7 +14,7 @@ use sprag_runtime::RunOutput;
 use tokio::time::Instant;
 
 use crate::{
-    calls::{self, Call},
+    calls,
     context::{ClaimContext, Step},
     observer::{self, DeliveryObserver},
     resolver,
@@ -30,7 +31,7 @@ pub(super) const MAX_WAIT: Duration = Duration::from_secs(1);
 pub(super) struct Staged<'a> {
     pub(super) observer: DeliveryObserver<'a>,
     pub(super) verdict: Verdict,
-    pub(super) call: Option<Box<Call<'a>>>,
+    pub(super) call: Option<&'a StoredCall>,
 }
 
 pub(crate) struct Batch<'a> {
@@ -97,10 +98,17 @@ impl<'a> Batch<'a> {
         let began = Instant::now();
         let result = claim.commit(decisions).await;
         let took = began.elapsed();
-        staged.iter().filter_map(|member| member.call.as_ref()).for_each(|call| call.notify());
+        for member in &staged {
+            calls::notify(&endpoint.config, member.call);
+        }
         match &result {
             Ok(_) => {}
-            Err(CommitError::StateConflict | CommitError::Refused(_) | CommitError::TooLarge(_)) => {
+            Err(
+                CommitError::StateConflict
+                | CommitError::EventChanged
+                | CommitError::Refused(_)
+                | CommitError::TooLarge(_),
+            ) => {
                 self.failure = Some(Step::Repeat);
                 return false;
             }

@@ -19,6 +19,7 @@ use super::{
     run::Run,
 };
 use crate::{
+    calls,
     context::{Live, Step, decided},
     observer, resolver,
 };
@@ -49,7 +50,7 @@ pub(super) async fn commit(
     let answered = answered.map_err(|error| CommitError::Unavailable(error.to_string()))?;
 
     if let (Some(batch), Some(verdict)) = (context.batch.take(), verdict) {
-        let staged = Staged { observer: context.observer.take(), verdict, call: context.call.take() };
+        let staged = Staged { observer: context.observer.take(), verdict, call: context.facts.call.as_deref() };
         batch.push(decided(context.delivery, arrival, answered.unwrap_or(commit)), staged);
         return Ok(Step::Staged);
     }
@@ -59,7 +60,7 @@ pub(super) async fn commit(
     }
     let (ends_lease, began) = (commit.write().is_some_and(|write| write.lease.is_some()), Instant::now());
     let result = submit(context, commit, answered).await;
-    context.call.iter().for_each(|call| call.notify());
+    calls::notify(config, context.call());
     let published = context.observer.committed(&result, began.elapsed());
     let committed = result?;
     if ends_lease {
@@ -102,7 +103,7 @@ async fn put_back(
     let (config, arrival) = (&context.claim.endpoint.config, context.facts.arrival());
     let text = note.history.as_ref().and_then(|line| Some(line.error.as_ref()?.text.clone()));
     context.observer.note(note).await;
-    context.call.iter().for_each(|call| call.notify());
+    calls::notify(config, context.call());
     context.observer.put_back(text.unwrap_or_default(), delay);
     verdict.into_iter().for_each(|verdict| config.intake.record(context.claim.pass, verdict));
     let put_back = Step::PutBack { counted: arrival.origin == Origin::Main, delay };
@@ -112,6 +113,7 @@ async fn put_back(
         warn!(endpoint = %config.name, event = %arrival.event_id, %error, "the retry could not be scheduled; the message will be redelivered");
         return put_back;
     }
+    calls::notify(config, context.call());
     *context.live = after;
     Step::Postponed
 }

@@ -24,6 +24,7 @@ pub(super) fn conclude(
     let ended = Ended {
         end: end.clone(),
         unit: std::mem::replace(unit, rest),
+        reply: run.reply.clone(),
         attempt,
         handler: handler.name(),
         digest: handler.digest(),
@@ -31,15 +32,9 @@ pub(super) fn conclude(
         took: *took,
         random: if matches!(end, End::Failed { .. }) { random() } else { 0.5 },
     };
-    let known = Known { now: endpoint.now(), ..context.known.clone() };
-    let mut concluded = machine::conclude(&endpoint.rules, arrival, &known, ended);
-    match (&context.call, &mut concluded) {
-        (Some(call), Concluded::Commit(commit)) => call.update_commit(commit, run.reply.as_ref()),
-        (Some(call), Concluded::PutBack { note, .. }) => call.update(note, None),
-        (None, _) if run.reply.is_some() => {
-            warn!(endpoint = %endpoint.config.name, event = %arrival.event_id, "the reply to $caller is dropped, because the message was not sent as a call");
-        }
-        (None, _) => {}
+    let known = Known { now: endpoint.now(), call: context.call(), ..context.known.clone() };
+    if known.call.is_none() && ended.reply.is_some() {
+        warn!(endpoint = %endpoint.config.name, event = %arrival.event_id, "the reply to $caller is dropped, because the message was not sent as a call");
     }
-    concluded
+    machine::conclude(&endpoint.rules, arrival, &known, ended)
 }

@@ -1,6 +1,7 @@
 //! What the steps of one message share.
 
 use sprag_core::{
+    call::StoredCall,
     machine::Known,
     message::{Delivery, MessageType},
 };
@@ -11,7 +12,6 @@ use super::{
     batch::Batch,
 };
 use crate::{
-    calls::Call,
     context::{ClaimContext, Live, Processed, Step},
     facts::Facts,
     handlers::Resolved,
@@ -30,7 +30,8 @@ pub(super) struct DeliveryContext<'a, 'm> {
     pub(super) live: &'m mut Live,
     /// `None` from the moment that the message is known to commit alone.
     pub(super) batch: Option<&'m mut Batch<'a>>,
-    pub(super) call: Option<Box<Call<'a>>>,
+    /// The call's record after this delivery has reserved it. It replaces the one in `known`.
+    pub(super) reserved: Option<Box<StoredCall>>,
     pub(super) observer: DeliveryObserver<'a>,
     /// Taken for the first run, and kept for its repeats.
     pub(super) admission: Option<Admission<'a>>,
@@ -55,8 +56,24 @@ impl<'a, 'm> DeliveryContext<'a, 'm> {
             warn!(endpoint = %config.name, event = %arrival.event_id, "a copy of the message that blocks its session is completed without a run");
         }
         let observer = DeliveryObserver::new(claim.endpoint, delivery, &facts.identified, facts.provenance);
-        let call = Call::of(config, arrival, answer, known.state).map(Box::new);
-        Self { claim, delivery, facts, known, handler, live, batch, call, observer, admission: None, conflicts: 0 }
+        Self {
+            claim,
+            delivery,
+            facts,
+            known,
+            handler,
+            live,
+            batch,
+            reserved: None,
+            observer,
+            admission: None,
+            conflicts: 0,
+        }
+    }
+
+    /// The record of the call that the message is about, as last read.
+    pub(super) fn call(&self) -> Option<&StoredCall> {
+        self.reserved.as_deref().or(self.known.call)
     }
 
     /// Releases what the message holds, and ends its span.

@@ -8,6 +8,7 @@ use sprag_engine::{CommitError, commit_error};
 
 use super::context::DeliveryContext;
 use crate::{
+    calls,
     context::Step,
     endpoint::Endpoint,
     handlers::{Handler, Resolved},
@@ -31,30 +32,21 @@ pub(super) async fn decide<'m>(context: &mut DeliveryContext<'_, 'm>) -> Result<
     {
         return Ok(Decision::Stop(step));
     }
-    // The messages of a batch are new to the store. Their commit verifies that they have no call record either.
-    let is_alone = context.batch.is_none();
     loop {
-        if let Some(call) = context.call.as_mut().filter(|_| is_alone) {
-            Box::pin(call.load()).await.map_err(commit_error)?;
-        }
-        let next = match context.call.as_ref().is_some_and(|call| call.is_repeat()) {
-            true => Next::Commit(machine::drop_repeated_call(rules, arrival, &context.known)),
-            false => machine::decide(rules, arrival, &context.known),
-        };
-        let (handler, attempt) = match (next, context.handler) {
-            (Next::Commit(mut commit), _) => {
-                context.call.iter().for_each(|call| call.update_commit(&mut commit, None));
-                return Ok(Decision::Commit(commit));
-            }
-            (Next::Run { attempt }, Resolved::Handler(handler)) => (&**handler, attempt),
+        let known = Known { call: context.call(), ..context.known.clone() };
+        let run = match (machine::decide(rules, arrival, &known), context.handler) {
+            (Next::Commit(commit), _) => return Ok(Decision::Commit(commit)),
+            (Next::Run { attempt }, Resolved::Handler(handler)) => Decision::Run { handler: &**handler, attempt },
             (Next::Run { .. } | Next::PutBack, _) => return Ok(Decision::Stop(Step::release(config.back_off))),
             (Next::Drain, _) => return Ok(Decision::Stop(Step::Drain)),
         };
-        match context.call.as_ref().filter(|_| is_alone && !rules.sessions) {
-            // Reserving has changed the call's record, so the decision is made again.
-            Some(call) if Box::pin(call.reserve()).await.map_err(commit_error)? => {}
-            _ => return Ok(Decision::Run { handler, attempt }),
-        }
+        let Some((reservation, call)) = machine::reserve_call(rules, arrival, &known).zip(known.call) else {
+            return Ok(run);
+        };
+        config.store.reserve_call(&config.name, reservation).await.map_err(commit_error)?;
+        // The record has a new version, so the decision is made again.
+        let reserved = Box::pin(calls::reread(config, call)).await.map_err(commit_error)?;
+        context.reserved = Some(Box::new(reserved));
     }
 }
 

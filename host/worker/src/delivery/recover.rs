@@ -5,9 +5,10 @@ use std::time::Duration;
 use sprag_clock::random;
 use sprag_core::{machine, run::End};
 use sprag_engine::CommitError;
+use tracing::debug;
 
 use super::{context::DeliveryContext, run::Run, store_errors};
-use crate::context::Step;
+use crate::{calls, context::Step};
 
 pub(super) enum Recovery {
     TryAgain,
@@ -21,6 +22,11 @@ pub(super) async fn recover(
     error: CommitError,
     took: Duration,
 ) -> Recovery {
+    if is_outdated(context, &error).await {
+        let endpoint = &context.claim.endpoint.config.name;
+        debug!(%endpoint, event = %context.facts.arrival().event_id, "another message has changed the event; deciding again");
+        return Recovery::Stop(Step::Repeat);
+    }
     match (&error, last_run.take()) {
         (CommitError::StateConflict, Some(run)) => {
             context.observer.conflicted();
@@ -42,6 +48,18 @@ pub(super) async fn recover(
         }
     }
     Recovery::TryAgain
+}
+
+/// Whether the facts that the message was decided on no longer hold, so that another run with them would be wrong.
+async fn is_outdated(context: &DeliveryContext<'_, '_>, error: &CommitError) -> bool {
+    match (error, context.call()) {
+        (CommitError::EventChanged, _) => true,
+        // After an error, gathering the facts again waits for the store.
+        (CommitError::StateConflict, Some(call)) => {
+            !calls::reread(&context.claim.endpoint.config, call).await.is_ok_and(|now| now.version == call.version)
+        }
+        _ => false,
+    }
 }
 
 /// Reports the error, and finds out whether the message or an outage is its cause.

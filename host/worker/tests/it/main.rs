@@ -33,6 +33,7 @@ mod no_host;
 mod observed;
 mod order;
 mod outage;
+mod outcomes;
 mod outgoing;
 mod parking;
 mod plain;

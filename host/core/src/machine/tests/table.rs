@@ -9,10 +9,12 @@ use std::fmt::Debug;
 use super::*;
 use crate::{
     action::ActionKind,
+    call::{self, CallStatus, Progress, Record, Ticket},
     effect::{HistoryKind, HistoryLine, OutcomeGuard},
     ids::ActionId,
+    outcome::Failure,
     retry::{Jitter, Schedule, Strategy},
-    run::StateWrite,
+    run::{StateWrite, Version},
 };
 
 const TABLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/machine/tests/table.txt");
@@ -47,6 +49,7 @@ struct Situation {
     delivery: Delivery,
     action: Option<Action>,
     end: Option<End>,
+    record: Option<Record>,
     /// The words that select behaviour later on.
     flags: Vec<String>,
 }
@@ -64,7 +67,8 @@ impl Situation {
             id_assigned: false,
             message: arrival(Origin::Main, |_| {}).message,
         };
-        let mut situation = Self { case: Case::default(), delivery, action: None, end: None, flags: vec![] };
+        let mut situation =
+            Self { case: Case::default(), delivery, action: None, end: None, record: None, flags: vec![] };
         words.split(' ').for_each(|word| situation.apply(word));
         situation
     }
@@ -97,6 +101,8 @@ impl Situation {
             "max-deliveries" => (self.delivery.max_delivery_count, rules.max_deliveries) = (number(), number()),
             "no-broker-limit" => self.delivery.max_delivery_count = u32::MAX,
             "from-parked" => (self.delivery.origin, self.delivery.parked_as) = (Origin::Parked, value.parse().ok()),
+            "since" => message.set_property(property::SINCE_ATTEMPT, Value::Uint(number())),
+            "call" => Ticket::attach(message, &"m1".into(), "nonce"),
             "no-action" => self.action = None,
             "other-action" => self.action.as_mut().expect(word).event_id = Some("E0".into()),
             // The endpoint.
@@ -136,6 +142,8 @@ impl Situation {
             "attempts" => answer.outcome.as_mut().expect(word).attempts = number(),
             "in-other-session" => answer.owner.as_mut().expect(word).session = Some("t".into()),
             "no-owner" => answer.owner = None,
+            "record" => self.record = Some(record(value)),
+            "other-request" => self.record.as_mut().expect(word).nonce = "other".into(),
             // The handler's result.
             "succeeds" => self.end = Some(End::Done),
             "fails" => self.end = Some(End::failed("kind", "text")),
@@ -158,7 +166,7 @@ impl Situation {
                 self.case.state = SessionState::default();
             }
             "signed" | "unsigned" | "drained" | "effects" | "read" | "ownership" | "pause" | "acknowledge"
-            | "after-drain" => {
+            | "after-drain" | "reserve" | "broker-dead-letter" | "cancel-retry" | "skip-lost" => {
                 self.flags.push(word.to_owned());
             }
             _ => {
@@ -202,8 +210,44 @@ impl Situation {
         Known { action: self.action.as_ref(), state_changed: self.has("drained"), ..self.case.known() }
     }
 
+    fn call(&self) -> Option<StoredCall> {
+        let arrival = self.arrival();
+        let key = call::key(call_id(&arrival, &self.case.state)?);
+        let version = Version(self.record.is_some().into());
+        Some(StoredCall { key, record: self.record.clone(), version, retention: Duration::from_secs(60) })
+    }
+
+    /// The write of a function that decides without a commit, if the situation names one.
+    fn other_write(&self) -> Option<Option<StoreWrite>> {
+        let arrival = self.arrival();
+        let call = self.call();
+        let row = self.case.answer.outcome.as_ref().map(|stored| OutcomeWrite {
+            outcome: stored.outcome,
+            attempts: stored.attempts,
+            error: Some(Failure::new("kind", "text")),
+            ..arrival.undecided(Timestamp(5))
+        });
+        Some(if self.has("reserve") {
+            reserve_call(&self.case.rules, &arrival, &Known { call: call.as_ref(), ..self.known() })
+        } else if self.has("broker-dead-letter") {
+            let message = Message::clone(&arrival.message);
+            let letter = BrokerDeadLetter { message, failure: Failure::new("expired", "text"), noticed_at: NOW };
+            record_dead_letter(&arrival, &self.case.answer, call.as_ref(), letter)
+        } else if self.has("cancel-retry") {
+            cancel_call_retry(&arrival, &call?, &row?)
+        } else if self.has("skip-lost") {
+            let line =
+                HistoryLine { reason: Some("lost".into()), ..HistoryLine::new("E1".into(), HistoryKind::Action, NOW) };
+            skip_lost_call(&call?, &row?, line)
+        } else {
+            return None;
+        })
+    }
+
     fn evaluate(&self) -> Result<Concluded, Next> {
-        let (rules, arrival, known) = (&self.case.rules, &self.arrival(), &self.known());
+        let call = self.call();
+        let known = &Known { call: call.as_ref(), ..self.known() };
+        let (rules, arrival) = (&self.case.rules, &self.arrival());
         let outgoing = Outgoing { entity: "out".into(), message: Message::default() };
         let unit = self.has("effects").then(|| UnitOfWork {
             outgoing: vec![outgoing.clone()],
@@ -219,7 +263,8 @@ impl Situation {
             (Next::Run { attempt }, Some(end)) => {
                 let (unit, handler, digest) = (unit.unwrap_or_default(), &"h".into(), Digest([0; 32]));
                 let (started_at, took) = (Timestamp(9), Duration::from_millis(1));
-                let ended = Ended { end, unit, attempt, handler, digest, started_at, took, random: 0.5 };
+                let reply = Some(Reply { body: "reply".into(), ..Reply::default() });
+                let ended = Ended { end, unit, reply, attempt, handler, digest, started_at, took, random: 0.5 };
                 Ok(conclude(rules, arrival, known, ended))
             }
             (next, _) => Err(next),
@@ -239,6 +284,9 @@ impl Situation {
             return vec![format!("{:?}", read.ownership(&self.case.answer))];
         } else if self.has("after-drain") {
             return vec![changes(&after_drain(state), state)];
+        }
+        if let Some(write) = self.other_write() {
+            return write.map_or_else(|| vec!["nothing".into()], |write| self.write(write));
         }
         let (mut lines, commit) = match self.evaluate() {
             Err(next) => return vec![format!("{next:?}")],
@@ -278,7 +326,9 @@ impl Situation {
             ..OutcomeWrite::pending("E1".into(), NOW)
         };
         let UnitOfWork { outgoing, writes, .. } = std::mem::take(&mut write.unit);
+        let (records, writes): (Vec<_>, Vec<_>) = writes.into_iter().partition(|it| call::is_key(&it.key));
         let parts = [
+            records.first().map(|it| format!("  call {}", describe_record(it))),
             write.outcome.as_mut().and_then(|it| it.keep.take()).map(|it| format!("  keep {}", self.message(*it))),
             write.outcome.take().map(|it| format!("  row {}", changes(&it, &usual_outcome))),
             write.history.take().map(|it| format!("  history {}", changes(&it, &usual_line))),
@@ -297,6 +347,32 @@ impl Situation {
         message.properties.remove(property::SIGNATURE);
         format!("{signed}{}", changes(&message, &arrival(Origin::Main, |_| {}).message))
     }
+}
+
+fn record(progress: &str) -> Record {
+    let ticket = Ticket { fingerprint: "f", nonce: "nonce", id: "m1" };
+    let mut record = Record::new(ticket, "E1".into(), None);
+    match progress {
+        "queued" => record.queued_since = Some(1),
+        "parked" => record.progress = Progress::Waiting(CallStatus::Parked),
+        "retrying" => record.progress = Progress::Waiting(CallStatus::Retrying),
+        "handed-off" => {
+            record.progress = Progress::Waiting(CallStatus::HandedOff);
+            record.reply = Some(Reply { body: "early".into(), ..Reply::default() });
+        }
+        "completed" => record.progress = Progress::Completed,
+        "failed" => {
+            record.progress = Progress::Failed { failure: Failure::new("kind", "text"), outcome: Outcome::Failed }
+        }
+        _ => panic!("{progress}"),
+    }
+    record
+}
+
+fn describe_record(write: &StateWrite) -> String {
+    let written = Record::decode(write.value.as_ref().expect("the machine deletes no record")).expect("readable");
+    let base = Record { fingerprint: written.fingerprint.clone(), ..record("queued") };
+    format!("{}expires:{}", changes(&written, &Record { queued_since: None, ..base }), write.ttl.is_some())
 }
 
 /// The fields of a struct that differ from those of `base`, on one line.

@@ -83,10 +83,12 @@ async fn await_call(
         let text = format!("`id` must not be blank or exceed {} UTF-16 units", identity::MAX_MESSAGE_ID);
         return Err(Problem::new(BAD_REQUEST, text));
     }
+    let earlier = request.request.as_deref().map(str::parse).transpose();
+    let earlier = earlier.map_err(|error| Problem::new(BAD_REQUEST, format!("invalid `request`: {error}")))?;
     let endpoint = context.authorize_call(&entity, request.endpoint)?;
     let _slot = GET_SLOTS.try_acquire().map_err(too_many_waiting)?;
     let is_allowed = |endpoint: &_| context.authorize_endpoint(endpoint).is_ok();
-    let call = context.operations.open_call(&entity, endpoint.as_ref(), &is_allowed, request.id).await?;
+    let call = context.operations.open_call(&entity, endpoint.as_ref(), &is_allowed, request.id, earlier).await?;
     Ok(respond(&context, &entity, call, deadline, |_| true).await)
 }
 
@@ -139,6 +141,9 @@ async fn respond(
         None => accepted(entity, &*call, status).await.into_response(),
     };
     response.headers_mut().insert(MESSAGE_ID_HEADER, encoded_header(call.message_id().as_str()));
+    if let Some(repeat) = call.repeat() {
+        answer::mark_repeat(response.headers_mut(), repeat);
+    }
     response
 }
 
@@ -158,7 +163,10 @@ async fn accepted(entity: &EntityName, call: &dyn OpenCall, status: CallStatus) 
     call.sync().await?;
     let [entity, id, endpoint] =
         [entity.as_str(), call.message_id().as_str(), call.endpoint().as_str()].map(percent_encode);
-    let location = format!("/api/call/{entity}?id={id}&endpoint={endpoint}");
+    let mut location = format!("/api/call/{entity}?id={id}&endpoint={endpoint}");
+    if let Some(request) = call.request() {
+        location += &format!("&request={}", percent_encode(&request.to_string()));
+    }
     let body = CallAccepted { status, message_id: call.message_id().clone(), location: location.clone() };
     Ok((StatusCode::ACCEPTED, [(header::LOCATION, location)], Json(body)).into_response())
 }

@@ -25,9 +25,10 @@ pub(crate) fn send_all(tx: &mut Tx<'_>, entity: EntityIndex, batch: &[Prepared])
     tx.admit(entity, batch.iter().map(|message| u64::from(message.size)).sum())?;
     let send_one = |message| {
         let (copies, unmatched) = (tx.effects.changes.len(), tx.effects.unmatched.len());
+        let duplicates = tx.effects.duplicates;
         let sequence = send(tx, entity, message)?;
         let is_unmatched = tx.effects.changes.len() == copies && tx.effects.unmatched.len() > unmatched;
-        Ok(Receipt { sequence, is_unmatched })
+        Ok(Receipt { sequence, is_unmatched, is_duplicate: tx.effects.duplicates > duplicates })
     };
     batch.iter().map(send_one).collect()
 }
@@ -135,6 +136,7 @@ impl Sink for Tx<'_> {
     ) -> Result<i64, Stop> {
         let target = &self.topology.entities[entity];
         if let Some(first) = rows::seen_before(self, target, message, window)? {
+            self.effects.duplicates += 1;
             return Ok(first.0);
         }
         let seq = route(self)?;

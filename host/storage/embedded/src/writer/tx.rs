@@ -32,6 +32,8 @@ pub(crate) struct Effects {
     /// New messages for the cache.
     pub(crate) fresh: Vec<(i64, CachedMessage)>,
     pub(crate) unmatched: Vec<Unmatched>,
+    /// How many messages duplicate detection has dropped.
+    pub(crate) duplicates: usize,
 }
 
 impl Tx<'_> {

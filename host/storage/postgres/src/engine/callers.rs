@@ -5,7 +5,7 @@ use sprag_core::{
     ids::{EndpointName, EntityName},
     message::Message,
 };
-use sprag_transport::{CallSupport, Callers, Destination, Error, MessageSender as _};
+use sprag_transport::{CallSupport, Callers, Destination, Error, Receipt};
 
 use super::handle::PostgresEngine;
 
@@ -17,8 +17,9 @@ impl CallSupport for PostgresEngine {
         self.queues.catalog().topology.destinations(entity, message)
     }
 
-    async fn send_call(&self, entity: &EntityName, _: &EndpointName, message: Message) -> Result<(), Error> {
-        self.send(entity, vec![message]).await.map(drop)
+    async fn send_call(&self, entity: &EntityName, _: &EndpointName, message: Message) -> Result<Receipt, Error> {
+        let mut receipts = self.queues.send_messages(entity, vec![message]).await?;
+        Ok(receipts.pop().expect("each message has a receipt"))
     }
 
     fn callers(&self) -> &Callers {

@@ -328,7 +328,11 @@ pub(super) fn receipts<'a>(
             }
         }
         let sequence = SequenceNumber(*numbers.first().ok_or_else(missing)?);
-        receipts.push(Receipt { sequence, is_unmatched: was_discarded && !has_copy });
+        receipts.push(Receipt {
+            sequence,
+            is_unmatched: was_discarded && !has_copy,
+            is_duplicate: numbers.contains(&0),
+        });
     }
     Ok(receipts)
 }

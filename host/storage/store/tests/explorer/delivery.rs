@@ -34,6 +34,7 @@ impl Search<'_> {
         world.note(format_args!("receive {:?} {:.8} from {origin:?}", arrival.kind, arrival.event_id.as_str()));
         world.ids.extend(arrival.message_id.clone());
         let lease = self.take_lease(&mut world, &arrival);
+        let call = machine::call_id(&arrival, state).map(|id| world.call(id));
         let answer = world.check(arrival.message_id.as_ref(), arrival.stands_for.as_ref(), &arrival.event_id);
         let action = world.actions.iter().find(|action| Some(action.id) == arrival.action).cloned();
         let known = Known {
@@ -42,6 +43,7 @@ impl Search<'_> {
             state_changed,
             answer: &answer,
             action: action.as_ref(),
+            call: call.as_ref(),
             claim: Claim::Handler,
             host_ended: 0,
             lease,
@@ -51,6 +53,10 @@ impl Search<'_> {
             Next::Commit(commit) => self.commit(world, &arrival, &known, &commit),
             Next::Drain => self.drain(world, state, state_changed),
             Next::Run { attempt } => {
+                if let Some(reservation) = machine::reserve_call(&self.rules, &arrival, &known) {
+                    assert!(world.write(&reservation), "the store rejected a reservation{}", world.schedule);
+                    return self.handle(world, state, state_changed, origin);
+                }
                 self.check_run(&world, &arrival, &answer);
                 for (world, end) in results(world) {
                     self.conclude(world, &arrival, &known, end, attempt);
@@ -107,6 +113,7 @@ impl Search<'_> {
         let ended = Ended {
             end,
             unit: if succeeded { unit_of_work(&world, arrival) } else { UnitOfWork::default() },
+            reply: None,
             attempt,
             handler: &"h".into(),
             digest: Digest([0; 32]),
@@ -121,6 +128,10 @@ impl Search<'_> {
                     frozen.late = (!world.atomic).then(|| commit.clone());
                     self.visit(frozen);
                 }
+                if let Some(mut overlapped) = world.with(Incident::Overlap) {
+                    overlapped.overlapping = Some((overlapped.broker.queue.remove(0), without_reads(commit.clone())));
+                    self.visit(overlapped);
+                }
                 self.commit(world, arrival, known, &commit);
             }
             Concluded::PutBack { note, postpone, .. } => {
@@ -131,6 +142,21 @@ impl Search<'_> {
                 }
             }
         }
+    }
+
+    pub(crate) fn commit_overlapping(&mut self, mut world: World, commit: &Commit) {
+        let mut commit = commit.clone();
+        let id = world.broker.queue[0].message.message_id.clone().expect("each message has an id");
+        if let Some(Effect::Store(write)) = commit.effects.first_mut()
+            && let Some(change) = write.unit.writes.iter_mut().find(|change| change.key == LEDGER)
+        {
+            let event = write.outcome.as_ref().expect("a run has an outcome").event_id.as_str();
+            change.value = Some((world.ledger().0 + event).into());
+        }
+        if world.apply(&commit.effects, Origin::Main) {
+            ready(world.store_mut().decision_done(&endpoint(), &id));
+        }
+        self.visit(world);
     }
 
     fn commit(&mut self, mut world: World, arrival: &Arrival, known: &Known<'_>, commit: &Commit) {
@@ -183,6 +209,14 @@ fn results(mut world: World) -> Vec<(World, End)> {
         ends.into_iter().filter_map(|(incident, end)| Some((world.with(incident)?, end))).collect();
     results.push((world, End::Done));
     results
+}
+
+/// A handler need not read any state, so a conflict on the ledger must not be what keeps two runs apart.
+fn without_reads(mut commit: Commit) -> Commit {
+    if let Some(Effect::Store(write)) = commit.effects.first_mut() {
+        write.unit.reads.retain(|read| !matches!(read, StateRead::Key { key, .. } if key == LEDGER));
+    }
+    commit
 }
 
 /// Appends the event to the ledger and publishes one message.

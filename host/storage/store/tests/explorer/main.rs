@@ -56,6 +56,28 @@ fn without_sessions() {
 }
 
 #[test]
+fn a_resubmitted_dead_letter_that_fails_or_hands_off() {
+    Scope::new("ab", &[DeadLetter, Resubmit, Failure, Handoff]).explore();
+}
+
+#[test]
+fn actions_that_overlap_a_run() {
+    let scope = Scope::new("a", &[Failure, Failure, Resubmit, Skip, Overlap]);
+    Scope { sessions: false, inbox: false, ..scope }.explore();
+}
+
+#[test]
+fn repeated_calls_with_sessions() {
+    Scope { calls: true, inbox: false, ..Scope::new("aba", &[Failure, DeadLetter, Resubmit, Crash]) }.explore();
+}
+
+#[test]
+fn repeated_calls_that_overlap() {
+    let scope = Scope::new("aa", &[DeadLetter, Resubmit, Failure, Skip, Overlap]);
+    Scope { calls: true, sessions: false, inbox: false, ..scope }.explore();
+}
+
+#[test]
 fn leases() {
     Scope { leases: true, ..Scope::new("aab", &[Failure, Handoff, Crash]) }.explore();
 }

@@ -7,10 +7,11 @@ use std::{
 
 use sprag_core::{
     action::{Action, ActionKind, ActionState},
+    call::{Progress, Ticket},
     effect::Effect,
     ids::ActionId,
     machine::{self, Answer, Arrival, Rules},
-    message::{Message, Origin, Value, property},
+    message::{Message, MessageType, Origin, Value, property},
     outcome::Outcome,
     retry::{Jitter, RetryPolicy, Schedule, Strategy},
     seal::Seal,
@@ -27,18 +28,25 @@ pub(crate) struct Scope {
     pub(crate) incidents: &'static [Incident],
     pub(crate) sessions: bool,
     pub(crate) leases: bool,
+    pub(crate) inbox: bool,
+    /// Each message is a call, and one with an earlier letter is its caller's repeat.
+    pub(crate) calls: bool,
 }
 
 impl Scope {
     pub(crate) fn new(messages: &'static str, incidents: &'static [Incident]) -> Self {
-        Self { messages, incidents, sessions: true, leases: false }
+        Self { messages, incidents, sessions: true, leases: false, inbox: true, calls: false }
     }
 
     pub(crate) fn explore(&self) {
         for atomic in [true, false] {
-            let mut start = World::new(atomic, self.incidents);
-            for id in self.messages.chars() {
-                start.broker.enqueue(self.message(&id.to_string()));
+            let mut start = World::new(atomic, self.inbox, self.incidents);
+            for (nonce, id) in self.messages.chars().map(String::from).enumerate() {
+                let mut message = self.message(&id);
+                if self.calls {
+                    Ticket::attach(&mut message, &id.as_str().into(), &nonce.to_string());
+                }
+                start.broker.enqueue(message);
             }
             let mut search = Search { scope: self, rules: self.rules(), seen: HashSet::new(), open: VecDeque::new() };
             search.visit(start);
@@ -72,7 +80,7 @@ impl Scope {
         Rules {
             endpoint: endpoint(),
             sessions: self.sessions,
-            inbox: true,
+            inbox: self.inbox,
             retry: Some(RetryPolicy { schedule, on: vec![], rules: vec![] }),
             backoff: Duration::from_secs(1),
             max_deliveries: 10,
@@ -127,11 +135,19 @@ impl Search<'_> {
             next.apply(&commit.effects[..commit.effects.iter().take_while(needs_no_lock).count()], Origin::Main);
             self.visit(next);
         }
+        if let Some((queued, commit)) = &world.overlapping {
+            let mut next = world.clone();
+            next.note("the overlapping run commits");
+            next.overlapping = None;
+            // If the store refuses the commit, the message is decided again.
+            next.broker.queue.insert(0, queued.clone());
+            self.commit_overlapping(next, commit);
+        }
         let has_open_action = world.actions.iter().any(|action| action.state == ActionState::Open);
         if !has_open_action {
             self.operate(world);
         }
-        if deliverable == 0 && world.broker.scheduled.is_empty() {
+        if deliverable == 0 && world.broker.scheduled.is_empty() && world.overlapping.is_none() {
             assert!(!has_open_action, "an action never ends{}", world.schedule);
             self.finish(world);
         }
@@ -142,7 +158,7 @@ impl Search<'_> {
         let choices: [(_, _, &[Outcome]); 5] = [
             (Incident::Skip, ActionKind::Skip, &[Outcome::Failed, Outcome::Handoff, Outcome::Deferred]),
             (Incident::SkipSession, ActionKind::SkipSession, &[Outcome::Failed, Outcome::Handoff]),
-            (Incident::Resubmit, ActionKind::Resubmit, &[Outcome::Failed]),
+            (Incident::Resubmit, ActionKind::Resubmit, &[Outcome::Failed, Outcome::DeadLettered]),
             (Incident::SettleHandoff, ActionKind::HandoffComplete, &[Outcome::Handoff]),
             (Incident::SettleHandoff, ActionKind::HandoffFail, &[Outcome::Handoff]),
         ];
@@ -162,6 +178,10 @@ impl Search<'_> {
         let blocker = world.broker.state.block.as_ref().map(|block| block.event_id.to_string());
         let has_failed = |event: &&String| matches!(world.outcome(event), Some(Outcome::Failed | Outcome::Handoff));
         if let Some(event) = if self.scope.sessions { blocker.as_ref() } else { events.iter().find(has_failed) } {
+            assert!(
+                !world.awaits_control_message.contains(event),
+                "the retry or deadline of {event} is lost{schedule}"
+            );
             assert!(world.actions.len() < 6, "skipping {event} has no effect{schedule}");
             return self.act(world.clone(), ActionKind::Skip, event);
         }
@@ -175,6 +195,12 @@ impl Search<'_> {
         let id = ActionId(world.actions.last().map_or(1, |last| last.id.0 + 1));
         let event = Some(event).filter(|_| kind != ActionKind::SkipSession);
         let mut control = self.scope.message(&format!("action-{id}"));
+        // A resubmission is a copy of the event's kept message.
+        let record = event.and_then(|event| world.call(event).record).filter(|_| kind == ActionKind::Resubmit);
+        if let Some(record) = record {
+            Ticket::attach(&mut control, &record.event_id.as_str().into(), &record.nonce);
+            control.message_id = Some(format!("action-{id}").into());
+        }
         machine::set_kind(&mut control, kind.message_type());
         control.set_property(property::ACTION_ID, Value::Long(id.0));
         if let Some(event) = event {
@@ -193,6 +219,9 @@ impl Search<'_> {
             at: NOW,
             state: ActionState::Open,
         });
+        if let Some(event) = event.filter(|event| world.outcome(event) == Some(Outcome::DeadLettered)) {
+            world.reopened.insert(event.to_owned());
+        }
         world.broker.enqueue(control);
         self.visit(world);
     }
@@ -200,22 +229,46 @@ impl Search<'_> {
     pub(crate) fn check_run(&self, world: &World, arrival: &Arrival, answer: &Answer) {
         let (event, schedule) = (arrival.event_id.as_str(), &world.schedule);
         assert!(!answer.own_recorded && !answer.source_recorded, "a recorded message runs{schedule}");
-        let revives_dead_letter = arrival.action.is_some() && world.outcome(event) == Some(Outcome::DeadLettered);
-        assert!(!answer.is_final || revives_dead_letter, "a message with a final outcome runs{schedule}");
+        let is_reopened = world.reopened.contains(event) && arrival.kind != MessageType::Event;
+        assert!(!answer.is_final || is_reopened, "a message with a final outcome runs{schedule}");
         for earlier in self.scope.events().iter().filter(|other| self.scope.sessions && other.as_str() < event) {
-            assert!(world.is_resolved(earlier), "{event} overtakes {earlier}{schedule}");
+            assert!(
+                world.is_resolved(earlier) || world.reopened.contains(earlier),
+                "{event} overtakes {earlier}{schedule}"
+            );
         }
     }
 
     fn check_effects(&self, world: &World) {
         let ((ledger, _), schedule) = (world.ledger(), &world.schedule);
         assert_eq!(world.published(), ledger.len() as u64, "a unit of work is applied in part{schedule}");
-        assert!(!self.scope.sessions || ledger.chars().is_sorted(), "effects are out of order: {ledger}{schedule}");
+        // A resubmitted dead letter runs after its successors.
+        let in_order = ledger.chars().filter(|event| !world.reopened.contains(&event.to_string()));
+        assert!(!self.scope.sessions || in_order.is_sorted(), "effects are out of order: {ledger}{schedule}");
         // A handoff commits its effects, and the handler runs again if the external job fails.
         let repeats = ledger.len() - ledger.chars().collect::<BTreeSet<_>>().len();
         assert!(repeats <= world.failed_handoffs, "effects are applied twice: {ledger}{schedule}");
         for event in self.scope.events().iter().filter(|event| world.outcome(event) == Some(Outcome::Completed)) {
             assert!(ledger.contains(event), "{event} completed without its effects{schedule}");
         }
+        if self.scope.calls {
+            self.scope.events().iter().for_each(|event| check_answer(world, event));
+        }
     }
+}
+
+/// The call's record alone says what has become of the event and its effects.
+fn check_answer(world: &World, event: &str) {
+    let schedule = &world.schedule;
+    let progress = world.call(event).record.map(|record| record.progress);
+    let outcome = world.outcome(event);
+    let agrees = match &progress {
+        None => outcome.is_none(),
+        Some(Progress::Waiting(_)) => !world.is_resolved(event),
+        Some(Progress::Completed) => outcome == Some(Outcome::Completed),
+        Some(Progress::Failed { outcome: answered, .. }) => outcome == Some(*answered),
+    };
+    assert!(agrees, "{event} is {outcome:?}, but its caller is told {progress:?}{schedule}");
+    let has_effects = world.ledger().0.contains(event);
+    assert_eq!(has_effects, progress == Some(Progress::Completed), "{event} has the wrong answer{schedule}");
 }

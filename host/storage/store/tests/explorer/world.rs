@@ -10,6 +10,7 @@ use std::{
 use futures_util::FutureExt as _;
 use sprag_core::{
     action::{Action, ActionState},
+    call::{self, Record, StoredCall},
     effect::{Commit, Effect, StoreWrite},
     ids::{EndpointName, EventId, LeaseOwner, MessageId},
     message::{Message, Origin},
@@ -41,6 +42,8 @@ pub(crate) enum Incident {
     LostCompletion,
     /// A host loses its locks after a run, and commits at any later time while a second host continues.
     FrozenHost,
+    /// Without sessions, other messages are processed between a run and its commit.
+    Overlap,
 }
 
 #[derive(Debug, Clone)]
@@ -86,6 +89,13 @@ pub(crate) struct World {
     pub(crate) actions: Vec<Action>,
     /// What the frozen host will commit.
     pub(crate) late: Option<Commit>,
+    /// A message whose run has ended, with the commit that it has not made yet.
+    pub(crate) overlapping: Option<(Queued, Commit)>,
+    pub(crate) inbox: bool,
+    /// Events that were resubmitted as dead letters.
+    pub(crate) reopened: BTreeSet<String>,
+    /// Events whose last decision scheduled a retry or a deadline.
+    pub(crate) awaits_control_message: BTreeSet<String>,
     pub(crate) failed_handoffs: usize,
     pub(crate) budget: Vec<Incident>,
     pub(crate) schedule: String,
@@ -100,7 +110,7 @@ pub(crate) fn ready<T>(call: impl Future<Output = Result<T, Error>>) -> T {
 }
 
 impl World {
-    pub(crate) fn new(atomic: bool, budget: &[Incident]) -> Self {
+    pub(crate) fn new(atomic: bool, inbox: bool, budget: &[Incident]) -> Self {
         Self {
             atomic,
             broker: Broker::default(),
@@ -111,6 +121,10 @@ impl World {
             ids: BTreeSet::new(),
             actions: vec![],
             late: None,
+            overlapping: None,
+            inbox,
+            reopened: BTreeSet::new(),
+            awaits_control_message: BTreeSet::new(),
             failed_handoffs: 0,
             budget: budget.to_vec(),
             schedule: format!("\natomic: {atomic}"),
@@ -150,9 +164,17 @@ impl World {
             message_id,
             source_id,
             event_id,
-            inbox: true,
+            inbox: self.inbox,
             outcome: true,
         }))
+    }
+
+    pub(crate) fn call(&self, id: &str) -> StoredCall {
+        let key = call::key(id);
+        let stored = ready(self.store.state_get(&endpoint(), &key));
+        let record = stored.as_ref().map(|stored| Record::decode(&stored.value).expect("the machine wrote it"));
+        let version = stored.map(|stored| stored.version).unwrap_or_default();
+        StoredCall { key, record, version, retention: Duration::from_secs(3_600) }
     }
 
     pub(crate) fn outcome(&self, event: &str) -> Option<Outcome> {
@@ -190,6 +212,8 @@ impl World {
             self.ledger().0,
             &self.actions,
             &self.late,
+            (&self.overlapping, &self.reopened),
+            self.ids.iter().filter_map(|id| self.call(id.as_str()).record).collect::<Vec<_>>(),
             &self.budget,
             self.failed_handoffs,
         );
@@ -204,8 +228,18 @@ impl World {
         let before = outcome(self);
         match self.store_mut().write(&endpoint(), write.clone()).now_or_never().expect("the memory store never waits") {
             Ok(_) => {}
-            Err(Error::StateConflict | Error::LeaseLost) => return false,
+            Err(Error::StateConflict | Error::EventChanged | Error::LeaseLost) => return false,
             Err(error) => panic!("{error}{}", self.schedule),
+        }
+        if let Some(line) =
+            write.history.as_ref().filter(|line| line.outcome.is_some() && outcome(self) == line.outcome)
+        {
+            // Each handoff in these scopes has a deadline.
+            if line.retry_at.is_some() || line.outcome == Some(Outcome::Handoff) {
+                self.awaits_control_message.insert(line.event_id.to_string());
+            } else {
+                self.awaits_control_message.remove(line.event_id.as_str());
+            }
         }
         self.failed_handoffs += usize::from(
             before == Some(Outcome::Handoff) && matches!(outcome(self), Some(Outcome::Failed | Outcome::DeadLettered)),

@@ -1,0 +1,118 @@
+//! Decisions about an event whose message no host holds: the broker has given it up, or an operator has.
+//!
+//! No lock orders these with the event's deliveries. Each write is therefore conditional on the event or on the call's
+//! record, as they were read.
+
+use std::collections::BTreeSet;
+
+use super::{Answer, Arrival, calls, claims_event};
+use crate::{
+    call::{CallStatus, Progress, Record, StoredCall},
+    effect::{ExpectedEvent, HistoryKind, HistoryLine, OutcomeGuard, OutcomeWrite, StoreWrite},
+    message::{Message, MessageType},
+    outcome::{Failure, Outcome},
+    time::Timestamp,
+};
+
+/// A message that the broker has dead-lettered.
+#[derive(Debug, Clone)]
+pub struct BrokerDeadLetter {
+    pub message: Message,
+    /// The broker's reason and description.
+    pub failure: Failure,
+    pub noticed_at: Timestamp,
+}
+
+/// Ends the event of a dead letter. `None` if that is recorded already, or if the event has moved on.
+pub fn record_dead_letter(
+    arrival: &Arrival,
+    answer: &Answer,
+    call: Option<&StoredCall>,
+    letter: BrokerDeadLetter,
+) -> Option<StoreWrite> {
+    let stored = answer.outcome.as_ref();
+    let is_current_retry = arrival.kind == MessageType::Retry
+        && stored.is_some_and(|stored| stored.outcome == Outcome::Failed && stored.attempts == arrival.follows);
+    // A final id stays when an operator reopens the event, and from then on only its retries count.
+    if answer.is_final && !is_current_retry || stored.is_some_and(|stored| stored.outcome.is_final()) {
+        return None;
+    }
+    // The first message with a call's id decides its outcome.
+    if call.is_some_and(|call| calls::is_repeat(arrival, answer, call)) {
+        return None;
+    }
+    let BrokerDeadLetter { message, failure, noticed_at } = letter;
+    let attempts = stored.map_or(0, |stored| stored.attempts);
+    let finals: BTreeSet<_> = arrival.source_id().into_iter().chain(&arrival.message_id).cloned().collect();
+    let mut write = StoreWrite {
+        claims_event: claims_event(arrival, answer),
+        expects: Some(answer.expected()),
+        finals: finals.into_iter().collect(),
+        outcome: Some(OutcomeWrite {
+            outcome: Outcome::DeadLettered,
+            guard: OutcomeGuard::Newer,
+            reason: Some(failure.kind.clone()),
+            error: Some(failure.clone()),
+            attempts,
+            enqueued_at: arrival.enqueued_at,
+            keep: Some(Box::new(message)),
+            ..arrival.undecided(noticed_at)
+        }),
+        history: Some(HistoryLine {
+            message_id: arrival.message_id.clone(),
+            outcome: Some(Outcome::DeadLettered),
+            attempt: attempts,
+            reason: Some(format!("dead-lettered by the broker: {}", failure.kind)),
+            error: Some(failure),
+            ..HistoryLine::new(arrival.event_id.clone(), HistoryKind::Decided, noticed_at)
+        }),
+        ..StoreWrite::default()
+    };
+    if let Some(call) = call {
+        calls::record_decision(&mut write, arrival, answer, call, None);
+    }
+    Some(write)
+}
+
+/// Answers a call with its last failure, because an operator cancels `retry`. From then on the retry does not run, even
+/// if it is delivered. `None` if the call does not wait for this retry. Read `call` before `event`.
+pub fn cancel_call_retry(retry: &Arrival, call: &StoredCall, event: &OutcomeWrite) -> Option<StoreWrite> {
+    let is_due =
+        retry.kind == MessageType::Retry && event.outcome == Outcome::Failed && event.attempts == retry.follows;
+    let record = waiting_record(call, event).filter(|_| is_due)?;
+    let mut write = StoreWrite::default();
+    call.replace(&mut write, &Record { progress: Progress::of(event, None), ..record }, false);
+    Some(write)
+}
+
+/// Skips a call whose parked message cannot be found. `line` is the operator's history entry. `None` if the event is
+/// not a waiting call's.
+pub fn skip_lost_call(call: &StoredCall, event: &OutcomeWrite, line: HistoryLine) -> Option<StoreWrite> {
+    let record = waiting_record(call, event)?;
+    let skipped = OutcomeWrite {
+        outcome: Outcome::Skipped,
+        guard: OutcomeGuard::Newer,
+        reason: line.reason.clone(),
+        error: None,
+        at: line.at,
+        keep: None,
+        ..event.clone()
+    };
+    let progress = Progress::of(&skipped, Some(&line));
+    let mut write = StoreWrite {
+        expects: Some(ExpectedEvent::Decided { outcome: Outcome::Deferred, attempts: event.attempts }),
+        outcome: Some(skipped),
+        history: Some(line),
+        ..StoreWrite::default()
+    };
+    call.replace(&mut write, &Record { progress, queued_since: None, ..record }, false);
+    Some(write)
+}
+
+fn waiting_record(call: &StoredCall, event: &OutcomeWrite) -> Option<Record> {
+    let waits = |record: &Record| {
+        matches!(record.progress, Progress::Waiting(CallStatus::Retrying | CallStatus::Parked))
+            && record.event_id == event.event_id
+    };
+    call.record.clone().filter(waits)
+}
