@@ -24,6 +24,7 @@ mod first_handler;
 mod flows;
 mod forget;
 mod forwarding;
+mod git_ignore;
 mod hosts;
 mod http;
 mod inboxes;

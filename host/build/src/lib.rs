@@ -14,6 +14,7 @@ mod component;
 mod discover;
 mod edit;
 mod embedded;
+pub mod git;
 mod inputs;
 mod javascript;
 mod npm;

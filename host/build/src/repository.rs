@@ -8,7 +8,7 @@ use crate::component::write;
 use crate::project::{json_file, not_readable, read, toml_at, toml_file, toml_strings};
 use crate::scaffold::{SPRAG_TOML, TSX, check_name, fill};
 use crate::workspace::{Kind, Workspace};
-use crate::{Doing, Error, Import, Language, cargo, discover, edit, embedded, new, new_typescript};
+use crate::{Doing, Error, Import, Language, cargo, discover, edit, embedded, git, new, new_typescript};
 
 const HOST_FILES: &str = "/handlers/*.wasm\n/.sprag\n";
 
@@ -59,6 +59,7 @@ pub fn add_handler(
     let mut edits = Edits::default();
     if let Some(file) = &configuration {
         edits.configure(file, name, with)?;
+        edits.ignore_host_files(file.with_file_name(".gitignore"))?;
     }
     for (workspace, is_member) in &workspaces {
         if *is_member { edits.join(workspace, &directory, name)? } else { edits.exclude(workspace, &directory)? }
@@ -155,10 +156,6 @@ impl Edits {
         let section = &template[template.find("[handler.").unwrap_or(0)..];
         if !file.exists() {
             self.files.insert(file.to_owned(), if projects.is_empty() { &template } else { section }.to_owned());
-            // `.sprag` holds the host's data and an API token.
-            let ignore = file.with_file_name(".gitignore");
-            let ignored = if ignore.exists() { read(&ignore)? } else { String::new() };
-            self.files.insert(ignore, edit::append(&ignored, HOST_FILES));
             return Ok(());
         }
         let existing: toml::Table = read(file)?.parse().map_err(|error| not_readable(file, &error))?;
@@ -181,6 +178,15 @@ impl Edits {
         self.edit(file, &format!("the handler {name}"), |text| {
             Some(edit::append(text, addition)).filter(|text| text.parse::<toml::Table>().is_ok())
         })
+    }
+
+    /// The host runs at the repository's root, so its files appear there and not in the handler's directory.
+    fn ignore_host_files(&mut self, file: PathBuf) -> Result<(), Error> {
+        let text = if file.exists() { read(&file)? } else { String::new() };
+        if let Some(text) = git::with_patterns(&text, &Vec::from_iter(HOST_FILES.lines())) {
+            self.files.insert(file, text);
+        }
+        Ok(())
     }
 
     fn join(&mut self, workspace: &Workspace, directory: &Path, name: &str) -> Result<(), Error> {

@@ -45,7 +45,23 @@ impl Toolbox {
         let folder = folder.into();
         fs::create_dir_all(&folder).doing(|| format!("creating {}", folder.display()))?;
         let folder = fs::canonicalize(&folder).doing(|| format!("opening {}", folder.display()))?;
-        Ok(Toolbox { folder, running: None })
+        let toolbox = Toolbox { folder, running: None };
+        toolbox.ignore(&["/built/", "/rust/"])?;
+        Ok(toolbox)
+    }
+
+    /// CI systems cache only directories of the checkout, so `SPRAG_TOOLS` may be in a repository. The entries are named,
+    /// because Python's build back ends read the `.gitignore` of parent directories, and `*` would empty their wheels.
+    fn ignore(&self, patterns: &[&str]) -> Result<(), Error> {
+        match crate::git::ignore_cache(&self.folder, patterns) {
+            // Tools that are already installed can be used from a read-only directory.
+            Err(error)
+                if matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem) =>
+            {
+                Ok(())
+            }
+            written => written.doing(|| format!("writing {}/.gitignore", self.folder.display())),
+        }
     }
 
     /// For builds beside something else: what they run can be ended by [`Toolbox::end`].
@@ -104,6 +120,7 @@ impl Toolbox {
 
     /// Waits until no other process uses what `name` stands for.
     pub(crate) fn lock(&self, name: &str) -> Result<File, Error> {
+        self.ignore(&[&format!("/{name}/"), &format!("/{name}.lock")])?;
         let path = self.folder.join(format!("{name}.lock"));
         let doing = || format!("locking {}", path.display());
         let file = File::create(&path).doing(doing)?;

@@ -6,11 +6,13 @@ use std::{
     fs, io,
     io::Write as _,
     net::SocketAddr,
-    os::unix::fs::{DirBuilderExt as _, PermissionsExt as _},
+    os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
 };
 
 use serde::{Deserialize, Serialize};
+
+use crate::git_ignore;
 
 const FOLDER: &str = ".sprag";
 const FILE: &str = "host.json";
@@ -43,7 +45,11 @@ pub(crate) struct Written {
 impl HostFile {
     /// Writes the file for a host that runs `folder` and keeps its data in `data`.
     pub(crate) fn write(self, folder: &Path, data: &Path) -> io::Result<Written> {
-        let path = match self.write_into(&folder.join(FOLDER)) {
+        let own = folder.join(FOLDER);
+        // The data directory was prepared when the engine was opened.
+        let is_data = matches!((fs::canonicalize(&own), fs::canonicalize(data)), (Ok(one), Ok(other)) if one == other);
+        let prepared = if is_data { Ok(()) } else { git_ignore::prepare_data(&own) };
+        let path = match prepared.and_then(|()| self.write_into(&own)) {
             Err(error)
                 if matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem) =>
             {
@@ -56,7 +62,6 @@ impl HostFile {
 
     /// Whole or not at all.
     fn write_into(&self, folder: &Path) -> io::Result<PathBuf> {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
         let mut file = tempfile::Builder::new()
             .prefix(".host.")
             .permissions(fs::Permissions::from_mode(0o600))

@@ -8,6 +8,7 @@ mod cli;
 mod client;
 mod config;
 mod failure;
+mod git_ignore;
 mod host;
 mod hostfile;
 mod live_check;

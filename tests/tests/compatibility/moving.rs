@@ -21,6 +21,7 @@ fn write(place: &Place, name: &str, text: &str) {
 fn data_files(place: &Place) -> BTreeMap<OsString, Vec<u8>> {
     let entries = fs::read_dir(place.path().join(".sprag")).expect("a data directory");
     let entries = entries.map(|entry| entry.expect("a readable directory"));
+    let entries = entries.filter(|entry| entry.file_name() != ".gitignore");
     entries.map(|entry| (entry.file_name(), fs::read(entry.path()).expect("a readable file"))).collect()
 }
 

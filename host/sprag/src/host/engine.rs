@@ -2,9 +2,8 @@
 
 use std::{
     collections::BTreeSet,
-    fs::{DirBuilder, File, TryLockError},
+    fs::{File, TryLockError},
     io::{self, Write as _},
-    os::unix::fs::DirBuilderExt as _,
     path::Path,
     sync::Arc,
 };
@@ -21,7 +20,7 @@ use super::{databases, entities, parts};
 use crate::{
     config::{Config, Endpoint},
     failure::{Exit, Failure},
-    hostfile,
+    git_ignore, hostfile,
 };
 
 #[derive(Clone)]
@@ -133,7 +132,7 @@ fn lock_directory(data: &Path) -> Result<File, Failure> {
     let failed = |error: io::Error| {
         Failure::failed(format!("cannot use the data directory {}: {error}", data.display())).code("SPR0403")
     };
-    DirBuilder::new().recursive(true).mode(0o700).create(data).map_err(failed)?;
+    git_ignore::prepare_data(data).map_err(failed)?;
     let mut file =
         File::options().read(true).append(true).create(true).open(data.join(hostfile::LOCK)).map_err(failed)?;
     match file.try_lock() {

@@ -36,13 +36,17 @@ use super::{
 use crate::{
     config::{self, Config, StoreRef},
     failure::{Exit, Failure},
-    namespaces,
+    git_ignore, namespaces,
 };
 
 /// First pause before a delivery that ended transiently comes again.
 const BACK_OFF: Duration = Duration::from_millis(500);
 
 pub(crate) async fn open(config: &Config) -> Result<Engine, Failure> {
+    // The engine reports a directory that cannot be created.
+    if fs::create_dir_all(&config.host.data).is_ok() {
+        git_ignore::protect_data(&config.host.data);
+    }
     let options = Options {
         emulate: config.embedded.emulate,
         max_size: Some(config.host.max_size),
@@ -348,7 +352,9 @@ pub(crate) fn handlers_of(config: &Config) -> Vec<EndpointHandlers> {
 /// Compiled code is shared by every host of this user, so that a component is compiled once per machine.
 /// Where the user has no place that can be written to, as in a container, it is kept with the data.
 pub(crate) fn cache_folder(config: &Config) -> PathBuf {
-    sprag_runtime::default_cache_dir().unwrap_or_else(|| config.host.data.join("compiled"))
+    let folder = sprag_runtime::default_cache_dir().unwrap_or_else(|| config.host.data.join("compiled"));
+    git_ignore::protect_cache(&folder);
+    folder
 }
 
 /// An async runtime for a command that does not run a host.

@@ -108,6 +108,8 @@ pub(crate) fn restore(args: &RestoreArgs) -> Outcome {
             Box::new(opened.map_err(|error| Failure::failed(format!("{}: {error}", args.file.display())))?)
         }
     };
+    fs::create_dir_all(&data).map_err(|error| Failure::failed(format!("cannot create {}: {error}", data.display())))?;
+    crate::git_ignore::protect_data(&data);
     let present = if args.replace { Present::SetAside(&BESIDE) } else { Present::Kept };
     let replaced = sprag_embedded::restore(from, &args.file, &data, present, sprag_clock::now(), |beside| {
         write_beside(&data, beside)

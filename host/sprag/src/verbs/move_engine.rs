@@ -55,6 +55,7 @@ pub(crate) fn run(args: &MoveArgs) -> Outcome {
         return Err(Failure::failed(format!("cannot read {}: {error}", file.display()))
             .help("name the embedded engine's data directory with --from"));
     }
+    crate::git_ignore::protect_data(from);
     let request = Request { from, skipped_tables: &args.skip_table, skipped_endpoints: &args.skip_endpoint };
     let mut progress = Progress::new();
     let moved = move_engine::run(&config, store, &request, &mut progress);
