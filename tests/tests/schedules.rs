@@ -102,11 +102,26 @@ fn now() -> Timestamp {
     Timestamp(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis().try_into().unwrap())
 }
 
+/// Hosts with two expressions ran from `time` on. The host with the other expression wrote last, and got further.
+fn overtaken_cursor(time: &str) -> StateWrite {
+    let later = format!("{}-{:02}-01T00:00:00Z", YEARLY.last_year, YEARLY.month + 1);
+    let other = format!("0 0 1 {} * UTC", YEARLY.month + 1);
+    let value = json!({
+        "through": later, "since": time, "timetable": other, "endpoints": ["work"], "is_removed": false,
+        "timetables": [
+            { "timetable": other, "since": time, "through": later },
+            { "timetable": format!("{} UTC", YEARLY.cron), "since": time, "through": time },
+        ],
+    });
+    StateWrite { key: "schedule/overtaken".to_owned(), value: Some(value.to_string().into()), ttl: None }
+}
+
 fn past_cursors() -> Vec<StateWrite> {
     let past = "2019-12-01T00:00:00Z";
     let mut cursors =
         Vec::from(["all", "latest", "skip", "full", "removed"].map(|it| cursor(it, YEARLY.cron, past, "work")));
-    cursors.push(cursor("changed", "0 0 1 3 *", past, "work"));
+    cursors.push(cursor("changed", "0 0 1 2 *", past, "work"));
+    cursors.push(overtaken_cursor(past));
     cursors.push(cursor("foreign", YEARLY.cron, past, "elsewhere"));
     cursors.push(cursor("ahead", EVERY_SECOND, "2999-01-01T00:00:00Z", "work"));
     cursors
@@ -123,6 +138,7 @@ fn run_with_past_cursors(place: &Place, engine: &str) {
         schedule("skip", YEARLY.cron, "sink", "missed = 'skip'"),
         schedule("new", YEARLY.cron, "sink", all),
         schedule("changed", YEARLY.cron, "sink", all),
+        schedule("overtaken", YEARLY.cron, "sink", all),
         schedule("full", YEARLY.cron, "small", &format!("{all}\nbody = 'ok {}'", "x".repeat(300))),
         schedule("manual", YEARLY.cron, "work", "timezone = 'Asia/Tokyo'\nbody = 'ok'"),
     ]
@@ -147,6 +163,8 @@ fn run_with_past_cursors(place: &Place, engine: &str) {
     for (name, expected) in [("all", &years[..]), ("latest", latest), ("skip", &[]), ("new", &[]), ("changed", &[])] {
         expect_times(&host, name, expected);
     }
+    expect_times(&host, "overtaken", &years);
+    listed(&host, "changed", |it| it["skipped"]["first"]["local"] == "2020-02-01T00:00:00+00:00");
     let skipped = &caught_up(&host, "latest")["skipped"];
     assert_eq!([&skipped["first"]["local"], &skipped["last"]["local"]], [&earlier[0], earlier.last().unwrap()]);
     let first_id = format!("all@{}Z", midnight(2020));
@@ -253,8 +271,9 @@ fn two_hosts_send_each_time_once_under_kills() {
     runtime.block_on(async { store(&PostgresStore::open(Options::new(database.url())).await.unwrap(), cursors).await });
     let config = [POSTGRES, ENTITIES, &schedule("tick", EVERY_SECOND, "sink", "missed = 'all'")].concat();
     // The hosts disagree about a second schedule, as during a rollout.
-    let places = ["*/2 * * * * *", "*/3 * * * * *"]
-        .map(|cron| Place::new(&(config.clone() + &schedule("rollout", cron, "sink", "")), &[("test-probe", "probe")]));
+    let places = ["*/2 * * * * *", "*/3 * * * * *"].map(|cron| {
+        Place::new(&(config.clone() + &schedule("rollout", cron, "sink", "missed = 'all'")), &[("test-probe", "probe")])
+    });
     places.iter().for_each(|place| flow::set_url(place, database.url()));
     let mut hosts = Vec::from_iter(places.iter().map(|place| place.spawn(&["run"])));
     hosts.iter_mut().for_each(Host::ready);
@@ -271,15 +290,24 @@ fn two_hosts_send_each_time_once_under_kills() {
     }
     hosts.iter().for_each(await_tick);
     let times = sent_times(&hosts[0], "tick");
-    let expected = (1..).map(|second| format!("{}+00:00", &Timestamp(start + second * 1000).to_string()[..19]));
+    let local_time = |second: i64| format!("{}+00:00", &Timestamp(start + second * 1000).to_string()[..19]);
+    let expected = (1..).map(local_time);
     assert!(times.len() > 500);
     assert_eq!(times, Vec::from_iter(expected.take(times.len())));
 
-    let times = until("both expressions have fired", PATIENCE, || {
+    // From the later start on, no host may move past a time of the other's expression.
+    let is_multiple = |time: &String, of: u8| time[17..19].parse::<u8>().unwrap().is_multiple_of(of);
+    let from = until("both expressions have fired", PATIENCE, || {
         let times = sent_times(&hosts[0], "rollout");
-        let seconds = Vec::from_iter(times.iter().map(|time| time[17..19].parse::<u8>().unwrap()));
-        (seconds.iter().any(|it| it % 2 != 0) && seconds.iter().any(|it| it % 3 != 0)).then_some(times)
+        let first_without = |of| times.iter().filter(|time| !is_multiple(time, of)).min().cloned();
+        Some(first_without(2)?.max(first_without(3)?))
     });
+    let seconds = (1..=(now().0 - start) / 1000).map(local_time);
+    let expected = Vec::from_iter(seconds.filter(|it| *it >= from && (is_multiple(it, 2) || is_multiple(it, 3))));
+    let mut times = until("every time of both expressions is sent", PATIENCE, || {
+        Some(sent_times(&hosts[0], "rollout")).filter(|sent| expected.iter().all(|it| sent.contains(it)))
+    });
+    times.sort();
     assert!(times.is_sorted_by(|earlier, later| earlier < later), "{times:?}");
 }
 

@@ -115,7 +115,7 @@ impl Timetable {
     }
 
     /// The last time that is later than `after` and no later than `until`. Bisects, because there may be millions.
-    pub(crate) fn last_between(&self, after: Timestamp, until: Timestamp) -> Option<Timestamp> {
+    pub fn last_between(&self, after: Timestamp, until: Timestamp) -> Option<Timestamp> {
         let next = |after| self.next_after(after).filter(|time| *time <= until);
         let (mut last, mut bound) = (next(after)?, until);
         while last < bound {

@@ -51,7 +51,7 @@ pub struct Schedule {
     pub last: Option<ScheduleRun>,
     /// The last message that an operator triggered.
     pub last_trigger: Option<ScheduleRun>,
-    /// The most recent times that the rule for missed times dropped.
+    /// The most recent times that were dropped, by the rule for missed times or after a change of the timetable.
     pub skipped: Option<SkippedTimes>,
     /// The endpoints at which the schedule's fixed session is blocked.
     pub blocked: Vec<ScheduleBlock>,

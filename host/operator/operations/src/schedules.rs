@@ -1,5 +1,6 @@
 //! Lists and triggers recurring schedules.
 
+mod cursor;
 mod scheduler;
 
 use std::sync::Arc;
@@ -72,7 +73,7 @@ impl Host {
         let (cursor, _) = scheduler.cursor(schedule).await?;
         let (trigger, _) = scheduler.state.get(&trigger_key(schedule)).await?;
         let status = scheduler.status(schedule);
-        let position = status.position(cursor.as_ref());
+        let position = status.started_at.and(cursor.as_ref()).and_then(|cursor| cursor.position(schedule));
         let (last_sent, skipped) = cursor.map(|cursor| (cursor.last_sent, cursor.skipped)).unwrap_or_default();
         let last = last_sent.and_then(|time| Some(Sent { time, message_id: schedule.message(time.0).message_id? }));
         Ok(view::Schedule {

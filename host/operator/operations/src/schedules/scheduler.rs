@@ -7,8 +7,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
-use sprag_api::{Error, Result, shared::SharedState, time::Time, view::HealthCheck};
+use serde::Serialize;
+use sprag_api::{Error, Result, shared::SharedState, view::HealthCheck};
 use sprag_clock::Backoff;
 use sprag_core::{
     ids::{EndpointName, EntityName},
@@ -16,11 +16,13 @@ use sprag_core::{
     run::Version,
     time::Timestamp,
 };
-use sprag_schedules::{Due, MISSED_AFTER, Schedule};
+use sprag_schedules::{MISSED_AFTER, Schedule};
 use sprag_transport::Transport;
 use sprag_worker::Stop;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
+
+use super::cursor::{Cursor, REMOVED_AFTER};
 
 const CURSORS: &str = "schedule/";
 /// The most messages, and about the most bytes, in one transaction of a schedule that is catching up.
@@ -30,9 +32,6 @@ const BATCH_BYTES: usize = 1 << 20;
 const CLOCK_CHECK: Duration = Duration::from_secs(1);
 const CURSOR_CHECK: Duration = Duration::from_secs(60);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(5));
-/// A schedule that this host lacks counts as removed once it is this overdue. A deployment that is rolled back sooner
-/// loses no times.
-const REMOVED_AFTER: Duration = Duration::from_secs(3600);
 const REMOVAL_CHECK: Duration = Duration::from_secs(600);
 
 /// An engine that can send messages and update [`SharedState`] in one transaction.
@@ -48,35 +47,12 @@ pub trait ScheduleEngine: Send + Sync + 'static {
     ) -> std::result::Result<bool, sprag_transport::Error>;
 }
 
-/// The progress of one schedule.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(super) struct Cursor {
-    /// All times up to this one have been sent or skipped.
-    through: Time,
-    /// The expression and zone of the host that wrote the cursor last, and when they came into use.
-    timetable: String,
-    since: Time,
-    /// That host's next time and endpoints, from which other hosts tell whether the schedule was removed.
-    next: Option<Time>,
-    endpoints: Vec<EndpointName>,
-    is_removed: bool,
-    pub last_sent: Option<Time>,
-    pub skipped: Option<(Time, Time)>,
-}
-
 /// What this host knows about one of its schedules.
 #[derive(Clone, Default)]
 pub(super) struct Status {
-    /// When this host's timetable came into use. During a rollout, the cursor may describe another one.
-    since: Option<Timestamp>,
+    /// When this host found its timetable in the cursor, or added it.
+    pub started_at: Option<Timestamp>,
     pub error: Option<String>,
-}
-
-impl Status {
-    /// The time after which the schedule continues. `None` until this host has started it.
-    pub(super) fn position(&self, cursor: Option<&Cursor>) -> Option<Timestamp> {
-        Some(self.since?.max(cursor?.through.0))
-    }
 }
 
 pub struct Scheduler {
@@ -181,40 +157,30 @@ impl Scheduler {
     async fn advance(&self, schedule: &Schedule, batch: usize) -> Result<Duration> {
         let (stored, version) = self.cursor(schedule).await?;
         let now = self.state.0.now().await?;
-        let timetable = format!("{} {}", schedule.timetable.expression.as_str(), schedule.timetable.zone.name());
-        // A timetable that is new, changed or added again has no missed times.
-        let continued = stored.as_ref().filter(|it| it.timetable == timetable && !it.is_removed).map(|it| it.since.0);
-        let known = self.status(schedule).since.or(continued);
-        self.update_status(schedule, |status| status.since = known);
-        let since = known.unwrap_or(now);
-        let through = stored.as_ref().map_or(now, |it| it.through.0);
-        let position = since.max(through);
-
-        let Due { skipped, times } = schedule.due(position, now, batch);
-        let reached = times.last().copied().or(skipped.map(|(_, last)| last));
-        let next = schedule.timetable.next_after(reached.unwrap_or(position));
-        let is_registered = stored.is_some() && known.is_some();
-        if reached.is_some() || !is_registered {
-            let cursor = Cursor {
-                through: reached.unwrap_or(through).into(),
-                timetable,
-                since: since.into(),
-                next: next.map(Time),
-                endpoints: self.endpoints.clone(),
-                is_removed: false,
-                last_sent: times.last().copied().map(Time).or(stored.as_ref().and_then(|it| it.last_sent)),
-                skipped: skipped.map(|(first, last)| (Time(first), Time(last))).or(stored.and_then(|it| it.skipped)),
-            };
-            let messages = times.iter().map(|time| schedule.message(*time)).collect();
-            if !self.commit(schedule, messages, (&cursor_key(schedule), version), &cursor).await? {
+        let stored = stored.unwrap_or_default();
+        let started_at = self.status(schedule).started_at;
+        let step = match started_at {
+            Some(started_at) => stored.advance(schedule, started_at, now, batch),
+            None => stored.start(schedule, now),
+        };
+        let step = step.finish(&stored, schedule, &self.endpoints);
+        if let Some(step) = &step {
+            let messages = step.times.iter().map(|time| schedule.message(*time)).collect();
+            if !self.commit(schedule, messages, (&cursor_key(schedule), version), &step.cursor).await? {
                 return Ok(Duration::ZERO);
             }
-            if let Some((first, last)) = skipped {
+            for (timetable, (first, last)) in &step.skipped {
                 let rule = schedule.missed.name();
-                warn!(schedule = schedule.name, %first, %last, rule, "missed times were skipped");
+                warn!(schedule = schedule.name, %first, %last, rule, timetable, "missed times were skipped");
             }
         }
-        self.update_status(schedule, |status| status.since = Some(since));
+        self.update_status(schedule, |status| status.started_at = started_at.or(Some(now)));
+        // More times may be due, of this timetable or of a replaced one.
+        if step.is_some() || started_at.is_none() {
+            return Ok(Duration::ZERO);
+        }
+        let position = stored.position(schedule).unwrap_or(now);
+        let next = schedule.timetable.next_after(position);
         if position.since(now) > MISSED_AFTER {
             return Err(Error::Conflict(format!(
                 "the engine's clock has gone back, and the schedule has already reached {position}; it continues \
@@ -259,17 +225,17 @@ impl Scheduler {
                 continue;
             }
             let key = format!("{CURSORS}{name}");
-            let (Some(cursor), version) = self.state.get::<Cursor>(&key).await? else { continue };
+            let (Some(mut cursor), version) = self.state.get::<Cursor>(&key).await? else { continue };
             // Hosts of other endpoints can share the engine, and their schedules are not this host's to judge.
             let is_ours = cursor.endpoints == self.endpoints
                 || cursor.endpoints.iter().any(|endpoint| self.endpoints.contains(endpoint));
             let now = self.state.0.now().await?;
             let is_overdue = cursor.next.is_some_and(|next| now.since(next.0) > REMOVED_AFTER);
-            if is_ours
-                && is_overdue
-                && !cursor.is_removed
-                && self.state.compare_and_set(&key, version, &Cursor { is_removed: true, ..cursor }, None).await?
-            {
+            if !is_ours || !is_overdue || cursor.is_removed {
+                continue;
+            }
+            cursor.is_removed = true;
+            if self.state.compare_and_set(&key, version, &cursor, None).await? {
                 info!(schedule = name, "the schedule was removed; if it is added again, it will not catch up");
             }
         }

@@ -1,0 +1,175 @@
+use std::collections::BTreeSet;
+
+use serde_json::json;
+
+use super::*;
+
+/// 2027-01-01T00:00:00Z.
+const START: i64 = 1_798_761_600_000;
+
+fn at(second: i64) -> Timestamp {
+    Timestamp(START + second * 1000)
+}
+
+fn schedule(cron: &str, missed: Missed) -> Schedule {
+    Schedule {
+        name: "s".to_owned(),
+        timetable: Timetable { expression: Expression::parse(cron).unwrap(), zone: Zone::get("UTC").unwrap() },
+        missed,
+        entity: "q".into(),
+        event_type: "T".into(),
+        session: None,
+        body: Default::default(),
+        content_type: None,
+    }
+}
+
+/// The stored cursor and what was committed with it. Times are in seconds from [`START`].
+#[derive(Default)]
+struct Engine {
+    cursor: Cursor,
+    sent: Vec<i64>,
+    skipped: Vec<(i64, i64)>,
+}
+
+impl Engine {
+    fn commit(&mut self, step: Step, schedule: &Schedule) -> bool {
+        let Some(step) = step.finish(&self.cursor, schedule, &[]) else { return false };
+        let second = |time: Timestamp| (time.0 - START) / 1000;
+        self.sent.extend(step.times.iter().copied().map(second));
+        self.skipped.extend(step.skipped.iter().map(|(_, (first, last))| (second(*first), second(*last))));
+        self.cursor = serde_json::from_value(json!(step.cursor)).unwrap();
+        true
+    }
+
+    fn start(&mut self, schedule: &Schedule, now: i64) {
+        self.commit(self.cursor.start(schedule, at(now)), schedule);
+    }
+
+    fn run(&mut self, schedule: &Schedule, now: i64) {
+        while self.commit(self.cursor.advance(schedule, at(0), at(now), 2), schedule) {}
+    }
+
+    fn restart(&mut self, schedule: &Schedule, now: i64) {
+        self.start(schedule, now);
+        self.run(schedule, now);
+    }
+}
+
+#[test]
+fn a_timetable_keeps_its_times_while_another_one_passes_them() {
+    let old = schedule("*/10 * * * * *", Missed::All);
+    let new = schedule("15,20 * * * * *", Missed::All);
+    let mut engine = Engine::default();
+    engine.restart(&old, 0);
+    engine.restart(&new, 5);
+    engine.run(&old, 30);
+    engine.restart(&new, 90);
+    assert_eq!(engine.sent, [10, 20, 30, 15, 75, 80]);
+    engine.run(&old, 90);
+    assert_eq!(engine.sent[6..], [40, 50, 60, 70, 90]);
+    assert_eq!(engine.skipped, []);
+}
+
+#[test]
+fn an_edit_sends_the_recent_times_of_the_old_timetable_and_reports_the_others() {
+    let old = schedule("*/30 * * * * *", Missed::All);
+    let new = schedule("5 * * * * *", Missed::All);
+    let mut engine = Engine::default();
+    engine.restart(&old, 0);
+    engine.restart(&new, 130);
+    engine.run(&new, 200);
+    assert_eq!(engine.sent, [90, 120, 185]);
+    assert_eq!(engine.skipped, [(30, 60)]);
+
+    // After a rollback, the old timetable does not catch up.
+    engine.restart(&old, 260);
+    assert_eq!(engine.sent[3..], [210, 245, 240]);
+    assert_eq!(engine.skipped[1..], [(150, 180)]);
+}
+
+#[test]
+fn a_timetable_that_lost_its_hosts_long_ago_does_not_catch_up() {
+    let old = schedule("0 * * * *", Missed::All);
+    let new = schedule("0,30 * * * *", Missed::All);
+    let mut engine = Engine::default();
+    engine.restart(&old, 0);
+    engine.restart(&new, 1);
+    engine.run(&old, 7200);
+    engine.restart(&new, 7300);
+    assert_eq!(engine.sent, [3600, 7200]);
+    assert_eq!(engine.skipped, [(1800, 5400)]);
+}
+
+#[test]
+fn replaced_timetables_are_forgotten() {
+    let daily = schedule("@daily", Missed::Latest);
+    let mut engine = Engine::default();
+    engine.restart(&schedule("@hourly", Missed::Latest), 0);
+    engine.restart(&daily, 1);
+    engine.run(&daily, 29 * 86_400);
+    assert_eq!(engine.cursor.timetables.len(), 2);
+    engine.run(&daily, 32 * 86_400);
+    assert_eq!(engine.cursor.timetables.len(), 1);
+}
+
+#[test]
+fn hosts_of_release_0_3_0_can_share_the_cursor() {
+    let schedule = schedule("*/10 * * * * *", Missed::All);
+    let mut engine = Engine::default();
+    engine.restart(&schedule, 0);
+    engine.run(&schedule, 20);
+    let mut stored = json!(engine.cursor);
+    assert_eq!(stored["through"], json!(Time(at(20))));
+    // Such a host sends the next time, and drops the field that it does not know.
+    stored["through"] = json!(Time(at(30)));
+    stored.as_object_mut().unwrap().remove("timetables");
+    engine.cursor = serde_json::from_value(stored).unwrap();
+    engine.run(&schedule, 40);
+    assert_eq!(engine.sent, [10, 20, 40]);
+}
+
+/// Hosts start, stop and stall at random. In the end all timetables run again, so each has to account for every time
+/// since its first start.
+#[test]
+fn every_time_is_sent_once_or_reported() {
+    for seed in 1..=60_u64 {
+        let mut state = seed;
+        let mut random = |bound: u64| {
+            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            (state >> 33) % bound
+        };
+        let periods = [10, 15, 20];
+        let schedules = periods.map(|period| {
+            let missed = [Missed::All, Missed::Latest, Missed::Skip][random(3) as usize];
+            schedule(&format!("*/{period} * * * * *"), missed)
+        });
+        let mut engine = Engine::default();
+        let mut first_starts = [None; 3];
+        let mut now = 0;
+        for _ in 0..30 {
+            now += [0, 1, 7, 25, 90][random(5) as usize];
+            let index = random(3) as usize;
+            let schedule = &schedules[index];
+            if first_starts[index].is_none() || random(3) == 0 {
+                first_starts[index].get_or_insert(now);
+                engine.start(schedule, now);
+            } else {
+                engine.commit(engine.cursor.advance(schedule, at(0), at(now), 1 + random(3) as usize), schedule);
+            }
+        }
+        schedules.iter().for_each(|schedule| engine.restart(schedule, now));
+
+        let mut due = BTreeSet::new();
+        for (period, first_start) in periods.into_iter().zip(first_starts) {
+            due.extend((first_start.unwrap_or(now) + 1..=now).filter(|second| second % period == 0));
+        }
+        let sent = BTreeSet::from_iter(engine.sent.iter().copied());
+        assert_eq!(sent.len(), engine.sent.len(), "seed {seed} repeats a time");
+        assert!(sent.is_subset(&due), "seed {seed} sends a time that was not due");
+        for time in due.difference(&sent) {
+            let is_reported = engine.skipped.iter().any(|(first, last)| (first..=last).contains(&time));
+            assert!(is_reported, "seed {seed} loses {time}");
+        }
+    }
+}
