@@ -25,7 +25,7 @@ service_tests="(
   + binary(process) & test(/^(azure|bank|deploy|deploys|entra|failover|hosts|interop|live_check|nimbus|otlp)::/)
   + binary(process) & test(/^(outage|payment_inbox|poolers|rabbitmq|repair|scenarios|strange_state|topology)::/)
   + binary(process) & test(/^(crash_limit|outbox|webhooks)::|^stalls::on_remote|sql_server|slow_link/)
-  + binary(process) & test(/^versions::cluster::/)
+  + binary(process) & test(/^versions::cluster::|^versions::canaries::.*postgres/)
   + test(/a_full_disk|a_folder_that_cannot_be_|resident_memory_is_flat|^sqlserver::purge::/)
 ) - ($build_tests) - ($repeated_tests)"
 

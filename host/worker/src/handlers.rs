@@ -6,7 +6,8 @@ use async_trait::async_trait;
 use sprag_core::{
     format::FormatConfig,
     ids::{Digest, EndpointName, EventId, EventType, HandlerName},
-    machine::{Arrival, Claim},
+    machine::{Arrival, Claim, Concluded},
+    outcome::Outcome,
     run::End,
 };
 use sprag_runtime::{RunInput, RunOutput};
@@ -65,6 +66,9 @@ pub trait Handlers: Send + Sync + 'static {
     fn select_version(&self, _endpoint: &EndpointName, resolved: Resolved, _subject: Subject<'_>) -> Resolved {
         resolved
     }
+
+    /// Receives each message that was committed as unsupported, dead-lettered, or failed without a retry.
+    fn note_stranded(&self, _endpoint: &EndpointName, _arrival: &Arrival) {}
 
     /// Whether every handler that the endpoint names is loaded; with none named, at least one (P27).
     fn is_ready(&self, endpoint: &EndpointName) -> bool;
@@ -134,6 +138,17 @@ pub(crate) fn select(
     }
     let key = arrival.session.as_ref().map_or(arrival.producer_id.as_str(), |session| session.as_str());
     handlers.select_version(endpoint, resolved, Subject { key, types: &|| names(formats, arrival) })
+}
+
+/// Whether the decision leaves its event to an operator. See [`Handlers::note_stranded`].
+pub(crate) fn strands(concluded: &Concluded) -> bool {
+    let Concluded::Commit(commit) = concluded else { return false };
+    let Some(write) = commit.write() else { return false };
+    match write.outcome.as_ref().map(|event| event.outcome) {
+        Some(Outcome::Unsupported | Outcome::DeadLettered) => true,
+        Some(Outcome::Failed) => write.history.as_ref().is_none_or(|line| line.retry_at.is_none()),
+        _ => false,
+    }
 }
 
 /// The runtime's registry as the loops see it.

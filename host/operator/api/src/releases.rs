@@ -136,7 +136,7 @@ pub struct Promote {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Released {
     pub handlers: Vec<ReleasedHandler>,
-    /// The problems that `force` overrode.
+    /// The problems that `force` overrode, and the failed calls that a withdrawn canary leaves to an operator.
     pub warnings: Vec<String>,
     /// Why the audit entry could not be written; null on success. The action took effect in either case.
     pub audit_error: Option<String>,
@@ -191,6 +191,9 @@ pub struct HandlerVersion {
     pub state: VersionState,
     /// Why its trial ended; null unless the state is `withdrawn`.
     pub withdrawn_because: Option<String>,
+    /// The calls that had failed on this canary when it was withdrawn. Only an operator resubmits a call.
+    #[serde(default)]
+    pub calls_not_resubmitted: u64,
     #[serde(flatten)]
     pub counts: RunCounts,
 }
@@ -199,8 +202,12 @@ pub struct HandlerVersion {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RunCounts {
     pub runs: u64,
-    /// Runs that failed, were dead-lettered or had a transient result.
+    /// Runs that failed, were dead-lettered or had a transient result, and runs that published a `stranded` message.
     pub failures: u64,
+    /// Messages that its runs published during a canary, and that ended as unsupported, dead-lettered or failed at any
+    /// endpoint.
+    #[serde(default)]
+    pub stranded: u64,
 }
 
 /// A shadow or canary trial in progress.

@@ -9,12 +9,14 @@ mod counts;
 mod deployments;
 mod folder;
 mod history;
+mod kept_calls;
 mod loader;
 mod record;
 mod resubmission;
 mod router;
 mod shadow;
 mod storage;
+mod stranded;
 mod supervisor;
 mod waiting;
 
@@ -34,6 +36,7 @@ impl Deployments {
         tokio::select! {
             () = Loader::run(Arc::clone(&host), Arc::clone(&self)) => {}
             () = resubmission::run(&host, &self) => {}
+            () = stranded::run(&host, &self) => {}
             () = supervisor.run() => {}
             _ = stop => {}
         }

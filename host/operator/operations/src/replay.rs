@@ -125,7 +125,8 @@ async fn recording(endpoint: &EndpointConfig, id: &EventId, attempts: u32) -> Re
 fn deployed(host: &Host, name: &HandlerName, context: &RunContext) -> Result<Arc<Handler>> {
     let missing = || Error::NotFound(format!("handler {name} is not loaded; see `sprag handlers`"));
     let key = context.session.as_ref().map_or(context.event_id.as_str(), |session| session.as_str());
-    let canary = host.deployments.as_ref().and_then(|deployments| deployments.canary_for(name, key));
+    let canary =
+        host.deployments.as_ref().and_then(|deployments| deployments.canary_for(name, key, &context.event_type));
     canary.or_else(|| host.config.listing.deployed(name)).ok_or_else(missing)
 }
 

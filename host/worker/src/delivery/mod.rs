@@ -79,5 +79,11 @@ async fn attempt(context: &mut DeliveryContext<'_, '_>, last_run: &mut Option<Ru
             }
         },
     };
-    commit(context, concluded, last_run.as_ref()).await
+    let strands = handlers::strands(&concluded);
+    let step = commit(context, concluded, last_run.as_ref()).await?;
+    if strands && matches!(step, Step::Settled) {
+        let endpoint = context.claim.endpoint;
+        endpoint.handlers.note_stranded(&endpoint.config.name, context.facts.arrival());
+    }
+    Ok(step)
 }

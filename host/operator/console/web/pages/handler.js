@@ -21,7 +21,7 @@ import {
 } from "../dom.js";
 import { table } from "../table.js";
 
-/** @typedef {{ runs: number, failures: number }} Counts */
+/** @typedef {{ runs: number, failures: number, stranded: number }} Counts */
 /**
  * @typedef {object} VersionFields
  * @property {number} number
@@ -31,6 +31,7 @@ import { table } from "../table.js";
  * @property {string} at
  * @property {string} state
  * @property {string | null} withdrawn_because
+ * @property {number} calls_not_resubmitted
  */
 /** @typedef {VersionFields & Counts} Version */
 /**
@@ -119,7 +120,10 @@ function trialCard(
 ) {
   const isCanary = state === "canary";
   /** @param {Counts} counts */
-  const failed = (counts) => `${failureRate(counts)} of ${plural(counts.runs, "run")}`;
+  const failed = (counts) => {
+    const stranded = counts.stranded > 0 ? `, with ${plural(counts.stranded, "stranded message")}` : "";
+    return `${failureRate(counts)} of ${plural(counts.runs, "run")}${stranded}`;
+  };
   return h(
     "section",
     { class: "card", "aria-label": "Trial" },
@@ -145,7 +149,7 @@ function trialCard(
         to: versions.find((it) => it.state === "live")?.number,
         title: `Withdraw version ${version}?`,
         about: isCanary
-          ? "Its sessions return to the live version, and its failed events are resubmitted."
+          ? "Its sessions return to the live version, and its failed events are resubmitted, except for calls."
           : "The shadow trial ends.",
       }),
     ),
@@ -163,11 +167,14 @@ function versionTable(versions, trial, changeButton) {
       title: `Roll back to version ${to}?`,
       about: ["All hosts switch to it. State and tables stay as they are.", trial && " The current trial ends."],
     });
+  /** @param {Version} version */
+  const keptCalls = ({ calls_not_resubmitted: count }) =>
+    count > 0 && hint(`Not resubmitted: ${plural(count, "failed call")}.`);
   /** @type {[string, (version: Version) => unknown, string?][]} */
   const columns = [
     ["Version", (it) => h("b", {}, it.number)],
     ["Digest", (it) => digest(it.digest)],
-    ["State", (it) => h("div", {}, badge(it.state), it.withdrawn_because && hint(it.withdrawn_because))],
+    ["State", (it) => h("div", {}, badge(it.state), it.withdrawn_because && hint(it.withdrawn_because), keptCalls(it))],
     ["Label", (it) => (it.label ? h("span", { class: "break" }, it.label) : text(null))],
     ["By", (it) => (it.by ? h("span", { class: "break" }, it.by) : hint("handlers folder"))],
     ["When", (it) => time(it.at)],

@@ -18,8 +18,9 @@ use super::{
     checks::{self, TypeChange, refuse_unless},
     folder::{self, OnConflict},
     history::{self, release_of},
+    kept_calls::Report,
     record::{Record, Release, Source, Version},
-    storage,
+    resubmission, storage,
 };
 use crate::Host;
 
@@ -160,7 +161,7 @@ impl Host {
         &self,
         verb: &str,
         handlers: Vec<ReleasedHandler>,
-        warnings: Vec<String>,
+        mut warnings: Vec<String>,
         caller: &Caller,
     ) -> Released {
         let mut audit_error = None;
@@ -169,7 +170,36 @@ impl Host {
             let target = format!("{name} version {version} ({digest:.12}){forced}");
             audit_error = self.audited(None, caller, verb, target, None, 1).await.audit_error.or(audit_error);
         }
+        for handler in &handlers {
+            // The change is saved, so a failure here must not fail the command.
+            let described = self.describe_kept_calls(handler).await;
+            warnings.extend(described.unwrap_or_else(|error| {
+                vec![format!(
+                    "cannot count the calls that failed on the withdrawn version of {}: {error}",
+                    handler.name
+                )]
+            }));
+        }
         Released { handlers, warnings, audit_error }
+    }
+
+    /// One sentence for each endpoint that has failed calls of a canary that this change has withdrawn.
+    async fn describe_kept_calls(&self, change: &ReleasedHandler) -> Result<Vec<String>> {
+        let mut sentences = Vec::new();
+        let Some(number) = change.withdrawn else { return Ok(sentences) };
+        let name = &change.name;
+        let deployments = self.deployments()?;
+        let record = storage::read(&deployments.config.state).await?;
+        let release = release_of(&record, name)?;
+        let Some(version) = release.versions.get(&number).filter(|it| it.canary_since.is_some()) else {
+            return Ok(sentences);
+        };
+        for endpoint in &deployments.endpoints_of(name) {
+            let count = resubmission::failures(self, endpoint, name, version).await?.calls;
+            sentences
+                .extend((count > 0).then(|| Report { name, release, version: number, endpoint, count }.describe()));
+        }
+        Ok(sentences)
     }
 
     /// Retires or restores a handler's deployed version. Returns false if it has none.

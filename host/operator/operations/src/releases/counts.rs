@@ -45,7 +45,9 @@ impl Stored {
     }
 
     pub(super) fn of(&self, key: &str) -> RunCounts {
-        self.0.get(key).copied().unwrap_or_default()
+        let counts = self.0.get(key).copied().unwrap_or_default();
+        // A stranded message can be saved before its run, and several hosts can blame the same run.
+        RunCounts { failures: counts.failures.min(counts.runs), ..counts }
     }
 
     /// The live version's counts, then the candidate's.
@@ -73,21 +75,30 @@ pub(super) struct Tally {
 impl Tally {
     /// Retries of one bad message must not make a version look bad, so an event's failure counts once.
     pub(super) fn add(&self, name: &HandlerName, digest: Digest, trial: Option<Bucket>, failed: Option<&EventId>) {
-        if let Some(event) = failed {
-            let mut known = self.failed.lock();
-            if known.len() >= REMEMBERED_FAILURES {
-                known.clear();
-            }
-            if !known.insert((digest, event.clone())) {
-                return;
-            }
+        if failed.is_none_or(|event| self.is_first_failure(digest, event)) {
+            self.count(name, digest, trial, RunCounts { runs: 1, failures: failed.is_some().into(), stranded: 0 });
         }
+    }
+
+    /// A run counts as one failure, however many of its messages are stranded, because they are not independent evidence.
+    pub(super) fn add_stranded(&self, name: &HandlerName, digest: Digest, side: Bucket, publisher: &EventId) {
+        let failures = self.is_first_failure(digest, publisher).into();
+        self.count(name, digest, Some(side), RunCounts { runs: 0, failures, stranded: 1 });
+    }
+
+    fn is_first_failure(&self, digest: Digest, event: &EventId) -> bool {
+        let mut known = self.failed.lock();
+        if known.len() >= REMEMBERED_FAILURES {
+            known.clear();
+        }
+        known.insert((digest, event.clone()))
+    }
+
+    fn count(&self, name: &HandlerName, digest: Digest, trial: Option<Bucket>, added: RunCounts) {
         let mut unsaved = self.unsaved.lock();
         let buckets = unsaved.entry(name.clone()).or_default();
         for bucket in [Some(Bucket::Version(digest)), trial].into_iter().flatten() {
-            let counts = buckets.entry(bucket).or_default();
-            counts.runs += 1;
-            counts.failures += u64::from(failed.is_some());
+            add_to(buckets.entry(bucket).or_default(), added);
         }
     }
 
@@ -103,8 +114,7 @@ impl Tally {
                     stored.retain(|key, _| release.number_of(key).is_some() || of_trial.contains(key));
                 }
                 for (bucket, counts) in &added {
-                    let sum = stored.entry(bucket.key()).or_default();
-                    *sum = RunCounts { runs: sum.runs + counts.runs, failures: sum.failures + counts.failures };
+                    add_to(stored.entry(bucket.key()).or_default(), *counts);
                 }
                 if state.compare_and_set(&key(&name), version, &stored, None).await? {
                     break;
@@ -120,11 +130,19 @@ impl Tally {
         let mut buckets = unsaved.remove(&name).unwrap_or_default();
         buckets.retain(|bucket, left| {
             let saved = saved.get(bucket).copied().unwrap_or_default();
-            *left = RunCounts { runs: left.runs - saved.runs, failures: left.failures - saved.failures };
-            left.runs > 0
+            left.runs -= saved.runs;
+            left.failures -= saved.failures;
+            left.stranded -= saved.stranded;
+            *left != RunCounts::default()
         });
         unsaved.extend((!buckets.is_empty()).then_some((name, buckets)));
     }
+}
+
+fn add_to(sum: &mut RunCounts, added: RunCounts) {
+    sum.runs += added.runs;
+    sum.failures += added.failures;
+    sum.stranded += added.stranded;
 }
 
 /// If both versions were equally good, each failure would fall on the candidate with its share of the runs. The
@@ -134,7 +152,7 @@ pub(super) fn fails_more_often(candidate: RunCounts, live: RunCounts) -> bool {
     if candidate.failures < 2 || live.runs == 0 || rate(candidate) < 2.0 * rate(live) {
         return false;
     }
-    let overall = rate(RunCounts { runs: candidate.runs + live.runs, failures: candidate.failures + live.failures });
+    let overall = (candidate.failures + live.failures) as f64 / (candidate.runs + live.runs) as f64;
     let evidence = |it: RunCounts| if it.failures == 0 { 0.0 } else { it.failures as f64 * (rate(it) / overall).ln() };
     evidence(candidate) + evidence(live) > -SIGNIFICANCE.ln()
 }
@@ -157,7 +175,7 @@ mod tests {
             ((5, 5), (0, 0), false),
         ];
         for (candidate, live, expected) in cases {
-            let counts = |(failures, runs)| RunCounts { runs, failures };
+            let counts = |(failures, runs)| RunCounts { runs, failures, stranded: 0 };
             assert_eq!(fails_more_often(counts(candidate), counts(live)), expected, "{candidate:?} against {live:?}");
         }
     }

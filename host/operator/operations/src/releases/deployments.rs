@@ -13,7 +13,7 @@ use async_trait::async_trait;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sprag_api::{Result, releases::Component, shared::SharedState, view};
-use sprag_core::ids::{EndpointName, HandlerName};
+use sprag_core::ids::{EndpointName, EventType, HandlerName};
 use sprag_runtime::{Handler, HandlerConfig, LoadError, Registry, Runtime, registry::Deployment, watch::Configs};
 use sprag_worker::handlers::{Handlers, Registered};
 use tokio::sync::{Notify, watch};
@@ -128,7 +128,12 @@ impl Deployments {
         Ok(Arc::new(Self {
             id: crate::actions::fresh_id()?.to_string(),
             host: format!("{}/{}", machine.trim(), std::process::id()),
-            router: Arc::new(Router { registered, deployed: Default::default(), tally: Arc::default() }),
+            router: Arc::new(Router {
+                registered,
+                deployed: Default::default(),
+                tally: Arc::default(),
+                stranded: Default::default(),
+            }),
             folder: Folder::open(&config.data_folder)?.into(),
             configs: Mutex::new(Arc::clone(&config.configs)),
             is_reconfigured: false.into(),
@@ -148,10 +153,13 @@ impl Deployments {
         self.router.clone()
     }
 
-    /// The candidate of a canary that has this session or message.
-    pub(crate) fn canary_for(&self, name: &HandlerName, key: &str) -> Option<Arc<Handler>> {
-        let trial = self.router.deployed.read().get(name)?.trial.clone()?;
-        trial.includes(key)?.then(|| Arc::clone(&trial.candidate))
+    /// The candidate of a canary that has this session or message, or that alone claims its type.
+    pub(crate) fn canary_for(&self, name: &HandlerName, key: &str, event_type: &EventType) -> Option<Arc<Handler>> {
+        let deployed = self.router.deployed.read();
+        let deployed = deployed.get(name)?;
+        let trial = deployed.trial.as_ref()?;
+        let is_chosen = trial.includes(key) == Some(true) || deployed.adds(std::slice::from_ref(event_type));
+        is_chosen.then(|| Arc::clone(&trial.candidate))
     }
 
     /// Gives the deployed versions new secrets.

@@ -10,6 +10,7 @@ use sprag_core::ids::HandlerName;
 use super::{
     Deployments,
     counts::Stored,
+    kept_calls::KeptCalls,
     record::{Record, Release},
     shadow, storage,
     supervisor::save_results,
@@ -28,6 +29,7 @@ pub(super) async fn history(host: &Host, deployments: &Deployments, name: &Handl
     // In this order, no host is ahead of the record.
     let (hosts, record) = (deployments.hosts_of(name).await?, storage::read(state).await?);
     let (release, counts) = (release_of(&record, name)?, Stored::read(state, name).await?);
+    let kept_calls = KeptCalls::read(state, name).await?.counts(release);
     let versions = release.versions.iter().rev().map(|(&number, version)| {
         let state = release.state_of(number);
         let withdrawal = version.withdrawal.as_ref().filter(|_| state == VersionState::Withdrawn);
@@ -40,6 +42,7 @@ pub(super) async fn history(host: &Host, deployments: &Deployments, name: &Handl
             at: version.at.into(),
             state,
             withdrawn_because: withdrawal.map(|it| it.reason.clone()),
+            calls_not_resubmitted: kept_calls.get(&number).copied().unwrap_or(0),
             counts: counts.of(&version.digest),
         }
     });

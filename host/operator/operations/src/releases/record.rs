@@ -98,6 +98,11 @@ impl Trial {
     pub(super) fn is_active(&self, now: Timestamp) -> bool {
         self.is_shadow || self.active_from.is_some_and(|from| from <= now)
     }
+
+    /// Whether a canary has a share of the sessions, which may be an earlier one.
+    pub(super) fn has_sessions_at(&self, time: Timestamp) -> bool {
+        self.earlier_percent.is_some() || self.is_active(time)
+    }
 }
 
 impl Release {
@@ -108,6 +113,11 @@ impl Release {
 
     pub(super) fn live_version(&self) -> Option<&Version> {
         self.versions.get(&self.live?)
+    }
+
+    /// The candidate of a trial, then the live version.
+    pub(super) fn compared_versions(&self) -> impl Iterator<Item = &Version> {
+        self.trial.and_then(|trial| self.versions.get(&trial.version)).into_iter().chain(self.live_version())
     }
 
     pub(super) fn number_of(&self, digest: &str) -> Option<u32> {

@@ -2,21 +2,26 @@
 //!
 //! Every process does so once per withdrawal, which covers hosts that were killed or cut off meanwhile. An event that
 //! has run again no longer has the canary's digest, so it is not resubmitted twice.
+//!
+//! Calls are never resubmitted. A caller who was refused may have ordered again, and a call that still awaits a retry
+//! can be refused before its resubmission runs.
 
 use std::collections::HashSet;
 
 use sprag_api::{Actions as _, Caller, Error, EventAction, Result};
 use sprag_core::{
     action::ActionKind,
+    call::Ticket,
     ids::{EndpointName, EventType, HandlerName},
     outcome::Outcome,
     time::Timestamp,
 };
-use sprag_store::query::{EventFilter, Page};
+use sprag_store::query::{EventFilter, EventRow, Page};
 
 use super::{
     Deployments, POLL_INTERVAL,
     checks::TypeChange,
+    kept_calls::Report,
     record::{Release, Version},
     supervisor::automatic,
 };
@@ -59,7 +64,10 @@ async fn after_withdrawals(
         }
         let after = registry.event_types(&endpoint);
         let caller = automatic(format!("it failed on version {number} of {name}, which was withdrawn"));
-        resubmit(host, &endpoint, name, version, &after, &caller).await?;
+        let Failures { messages, calls } = failures(host, &endpoint, name, version).await?;
+        resubmit(host, messages, version, &after, &caller).await?;
+        let report = Report { name, release, version: number, endpoint: &endpoint, count: calls };
+        report.save(host, &deployments.config.state).await?;
         let before = [after.as_slice(), &version.event_types].concat();
         deployments.unchecked.lock().push(TypeChange { endpoint: endpoint.clone(), before, after });
         finished.insert(key);
@@ -67,15 +75,19 @@ async fn after_withdrawals(
     Ok(())
 }
 
-/// In the order of arrival. `handled` are the types that the endpoint's handlers claim now.
-async fn resubmit(
+/// The events that are failed or dead-lettered after a run on a canary.
+pub(super) struct Failures {
+    /// In the order of arrival, without calls.
+    messages: Vec<EventRow>,
+    pub(super) calls: u64,
+}
+
+pub(super) async fn failures(
     host: &Host,
     endpoint: &EndpointName,
     name: &HandlerName,
     version: &Version,
-    handled: &[EventType],
-    caller: &Caller,
-) -> Result<()> {
+) -> Result<Failures> {
     let config = host.endpoint(endpoint)?;
     let skew = config.transport.clock_skew().0 - host.engine_skew().0;
     let filter = EventFilter {
@@ -85,26 +97,44 @@ async fn resubmit(
         digest: Some(version.digest.clone()),
         ..EventFilter::default()
     };
-    // An event that only the candidate handled stays failed. As an unsupported one, its session would overtake it.
-    let is_dropped = |it: &EventType| version.event_types.contains(it) && !handled.contains(it);
-    let (mut failed, mut page) = (Vec::new(), Page::default());
+    let mut found = Failures { messages: Vec::new(), calls: 0 };
+    let mut page = Page::default();
     loop {
         let listing = config.records.events(&filter, &page).await?;
-        let rows = listing.items.into_iter().filter(|row| {
-            row.outcome.handler.as_ref() == Some(name)
-                && row.open_action.is_none()
-                && !is_dropped(&row.outcome.event_type)
-        });
-        failed.extend(rows.map(|row| (row.ordinal, row.outcome.event_id, row.outcome.attempts)));
+        for row in listing.items {
+            if row.outcome.handler.as_ref() != Some(name) || row.open_action.is_some() {
+                continue;
+            }
+            let message = config.records.kept_message(endpoint, &row.outcome.event_id).await?;
+            if message.is_some_and(|message| Ticket::of(&message).is_some()) {
+                found.calls += 1;
+            } else {
+                found.messages.push(row);
+            }
+        }
         page.after = listing.next;
         if page.after.is_none() {
             break;
         }
     }
-    failed.sort_unstable();
-    for (_, event, attempts) in failed {
+    found.messages.sort_unstable_by_key(|row| row.ordinal);
+    Ok(found)
+}
+
+/// `handled` are the types that the endpoint's handlers claim now.
+async fn resubmit(
+    host: &Host,
+    failed: Vec<EventRow>,
+    version: &Version,
+    handled: &[EventType],
+    caller: &Caller,
+) -> Result<()> {
+    // An event that only the candidate handled stays failed. As an unsupported one, its session would overtake it.
+    let is_dropped = |it: &EventType| version.event_types.contains(it) && !handled.contains(it);
+    for EventRow { endpoint, outcome, .. } in failed.iter().filter(|row| !is_dropped(&row.outcome.event_type)) {
+        let event = &outcome.event_id;
         let action = EventAction::new(ActionKind::Resubmit, event.as_str(), endpoint);
-        let action = EventAction { seen_attempts: Some(attempts), reason: caller.reason.clone(), ..action };
+        let action = EventAction { seen_attempts: Some(outcome.attempts), reason: caller.reason.clone(), ..action };
         match host.act(action, caller).await {
             Ok(_) => {}
             Err(error @ (Error::Unavailable(_) | Error::Full(_))) => return Err(error),

@@ -6,6 +6,7 @@ use async_trait::async_trait;
 use parking_lot::{Mutex, RwLock};
 use sprag_core::{
     ids::{Digest, EndpointName, EventId, EventType, HandlerName},
+    machine::Arrival,
     run::End,
     time::Timestamp,
 };
@@ -16,12 +17,14 @@ use tokio::{sync::watch, time::Instant};
 use super::{
     counts::{Bucket, Tally},
     shadow::Shadow,
+    stranded::Backlog,
 };
 
 pub(super) struct Router {
     pub(super) registered: Registered,
     pub(super) deployed: RwLock<HashMap<HandlerName, Deployed>>,
     pub(super) tally: Arc<Tally>,
+    pub(super) stranded: Backlog,
 }
 
 /// The registry also has `live`. This copy changes together with the trial, so that no session of a canary runs on the
@@ -62,19 +65,37 @@ impl LoadedTrial {
     }
 }
 
+fn claims(handler: &sprag_runtime::Handler, types: &[EventType]) -> bool {
+    types.iter().any(|name| handler.info().event_types.contains(name))
+}
+
+fn claims_all(handler: &sprag_runtime::Handler) -> bool {
+    handler.info().event_types.iter().any(|name| name.as_str() == "*")
+}
+
 impl Deployed {
+    /// Whether a canary claims one of the types, and the live version cannot take the message.
+    ///
+    /// Such a message goes to the canary in every session, and even before the canary has its share: another canary may
+    /// already publish the type, and to any session.
+    pub(super) fn adds(&self, types: &[EventType]) -> bool {
+        let canary = self.trial.as_ref().filter(|trial| trial.shadow.is_none());
+        canary.is_some_and(|it| claims(&it.candidate, types)) && !claims(&self.live, types) && !claims_all(&self.live)
+    }
+
     /// The version for this session or message that claims one of the types, and its side of a canary.
     fn version(&self, key: &str, types: &[EventType]) -> Option<(Arc<dyn Handler>, Option<Bucket>)> {
-        let claims = |it: &sprag_runtime::Handler| types.iter().any(|name| it.info().event_types.contains(name));
-        let canary = self.trial.as_ref().and_then(|trial| Some((trial, trial.includes(key)?)));
-        let claims_all = |it: &sprag_runtime::Handler| it.info().event_types.iter().any(|name| name.as_str() == "*");
-        match canary {
-            Some((trial, true)) if claims(&trial.candidate) || (claims_all(&trial.candidate) && claims(&self.live)) => {
-                Some((trial.candidate.clone(), Some(Bucket::Canary(trial.started_at))))
+        let is_live_type = claims(&self.live, types);
+        let mut control = None;
+        if let Some(trial) = &self.trial {
+            let is_included = trial.includes(key);
+            let can_run = claims(&trial.candidate, types) || (claims_all(&trial.candidate) && is_live_type);
+            if (is_included == Some(true) && can_run) || self.adds(types) {
+                return Some((trial.candidate.clone(), Some(Bucket::Canary(trial.started_at))));
             }
-            _ if claims(&self.live) => Some((self.live.clone(), canary.map(|(it, _)| Bucket::Control(it.started_at)))),
-            _ => None,
+            control = is_included.map(|_| Bucket::Control(trial.started_at));
         }
+        if is_live_type { Some((self.live.clone(), control)) } else { None }
     }
 }
 
@@ -113,6 +134,10 @@ impl Handlers for Router {
             }
         }
         resolved.map_or(Resolved::Nobody, |handler| Resolved::Handler(observe(handler, None, None)))
+    }
+
+    fn note_stranded(&self, endpoint: &EndpointName, arrival: &Arrival) {
+        self.stranded.add(endpoint, arrival);
     }
 
     fn is_ready(&self, endpoint: &EndpointName) -> bool {

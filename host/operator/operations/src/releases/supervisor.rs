@@ -91,8 +91,9 @@ impl Supervisor {
         let load_error = current().find_map(|(host, it)| Some(format!("host {host} {}", it.candidate_error.as_ref()?)));
         let failures = fails_more_often(candidate, live).then(|| {
             let (failures, runs) = (candidate.failures, candidate.runs);
+            let or_stranded = if candidate.stranded > 0 { " or stranded a message" } else { "" };
             format!(
-                "{failures} of its {runs} runs failed, against {} of {} on the live version",
+                "{failures} of its {runs} runs failed{or_stranded}, against {} of {} on the live version",
                 live.failures, live.runs
             )
         });

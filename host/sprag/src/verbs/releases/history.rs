@@ -45,6 +45,10 @@ fn print_versions(versions: &[HandlerVersion]) -> Result<(), Failure> {
         if let Some(cause) = &version.withdrawn_because {
             output::line(&format!("version {} was withdrawn: {}", version.number, inline(cause)))?;
         }
+        if version.calls_not_resubmitted > 0 {
+            let count = grouped(version.calls_not_resubmitted);
+            output::line(&format!("  failed calls that were not resubmitted: {count}"))?;
+        }
     }
     Ok(())
 }
@@ -59,7 +63,7 @@ fn state_cell(state: VersionState) -> Cell {
     Cell(state_name(state).to_owned(), style)
 }
 
-fn failures(RunCounts { runs, failures }: RunCounts) -> String {
+fn failures(RunCounts { runs, failures, .. }: RunCounts) -> String {
     if failures == 0 || runs == 0 {
         return grouped(failures);
     }
@@ -71,7 +75,13 @@ fn failures(RunCounts { runs, failures }: RunCounts) -> String {
 
 fn describe_trial(trial: &Trial) -> String {
     let (version, percent, since) = (trial.version, trial.percent, output::time(trial.started_at).0);
-    let counts = |counts: RunCounts| format!("{} of {} runs failed", failures(counts), grouped(counts.runs));
+    let counts = |counts: RunCounts| {
+        let failed = format!("{} of {} runs failed", failures(counts), grouped(counts.runs));
+        match counts.stranded {
+            0 => failed,
+            stranded => format!("{failed}; stranded messages: {}", grouped(stranded)),
+        }
+    };
     match trial.state {
         VersionState::Shadow => format!("version {version} shadows up to {percent} of the messages since {since}"),
         _ if trial.is_active => format!(
