@@ -1,9 +1,12 @@
-//! The fixtures' handler. It appends each message's label to a list in state, one list per session.
+//! The fixtures' handler. It appends each message's label to a list in state, one list per session, and replies
+//! to a call with the label.
 
 use std::time::Duration;
 
 use serde::Deserialize;
-use sprag_handler::{Content, Failure, Handler, Message, Success, cancel_timer, config, set_timer, sql, state};
+use sprag_handler::{
+    Content, Failure, Handler, Message, Outgoing, Success, cancel_timer, config, reply, set_timer, sql, state,
+};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -30,7 +33,7 @@ impl Handler for Orders {
 
     fn handle(message: Message) -> Result<Success, Failure> {
         let order: Order = message.json()?;
-        let session = message.session_id.unwrap_or_default();
+        let session = message.session_id.unwrap_or_else(|| order.label.clone());
         let database = sql::Database::new(&order.database);
         let mut labels: Vec<String> = state::get_json(&session)?.unwrap_or_default();
         let mut success = Success::Done;
@@ -41,6 +44,8 @@ impl Handler for Orders {
             Some(kind @ ("fail" | "retry")) if config::get("outage").as_deref() == Some("yes") => {
                 return Err(Failure::failed(kind, "simulated outage"));
             }
+            Some("discard") => return Ok(Success::discard("not wanted")),
+            Some("dead-letter") => return Err(Failure::dead_letter("invalid", "not acceptable")),
             Some("handoff") => success = Success::handoff("waiting for approval"),
             Some("remind") => set_timer("reminder", HOUR, Content::new("Order").bytes(r#"{"label": "timer"}"#))?,
             Some("cancel") => cancel_timer("reminder")?,
@@ -49,6 +54,13 @@ impl Handler for Orders {
                 database.execute("INSERT INTO booking (label) VALUES ($1)", &[order.label.as_str().into()])?;
             }
             _ => {}
+        }
+        match message.reply_to {
+            Some(address) if order.action.as_deref() == Some("publish") => {
+                Outgoing::new(address, "Accepted").json(&order.label)?.publish()?;
+            }
+            Some(_) => _ = reply(Content::new("Accepted").json(&order.label)?)?,
+            None => {}
         }
         labels.push(order.label);
         state::set_json(&session, &labels)?;

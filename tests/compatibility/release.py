@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
+from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
 
@@ -42,6 +43,17 @@ class Host:
     def get(self, path: str) -> Any:
         return json.loads(self.get_text(path))
 
+    def exchange(self, path: str, body: Any = None) -> dict[str, Any]:
+        """Posts `body`, or gets `path` without one. An error status is a result too."""
+        headers = {"Authorization": f"Bearer {self.token}", "Content-Type": "application/json"}
+        request = Request(self.address + path, None if body is None else json.dumps(body).encode(), headers)
+        try:
+            response = urlopen(request)
+        except HTTPError as error:
+            response = error
+        with response:
+            return {"status": response.status, "body": json.loads(response.read() or "null")}
+
 
 @contextmanager
 def shifted_database_clock(seconds: int) -> Iterator[None]:
@@ -56,13 +68,14 @@ def shifted_database_clock(seconds: int) -> Iterator[None]:
 
 @contextmanager
 def running_host(sprag: Path, year: int) -> Iterator[Host]:
-    """Runs a host whose clock, like the database's, starts on 1 January of `year`. Its handler has an outage."""
+    """Runs a host whose clock, like the database's, starts on 1 January of `year`. Its handlers have an outage."""
     shift = int(datetime(year, 1, 1, tzinfo=UTC).timestamp() - time.time())
     run("cc", "-shared", "-fPIC", "-o", "shifted_clock.so", Path(__file__).with_name("shifted_clock.c"))
     variables = {
         "LD_PRELOAD": "./shifted_clock.so",
         "CLOCK_SHIFT": str(shift),
         "SPRAG_HANDLER__ORDERS__CONFIG__OUTAGE": "yes",
+        "SPRAG_HANDLER__PRICES__CONFIG__OUTAGE": "yes",
     }
     host_file = Path(".sprag/host.json")
     with shifted_database_clock(shift), subprocess.Popen([sprag, "run"], env=os.environ | variables) as process:

@@ -1,11 +1,14 @@
 //! Data, components and names of earlier releases still work. `tests/compatibility/generate` recorded them.
 
+mod calls;
 mod effects;
 mod fixtures;
 mod interface;
 mod moving;
 mod operator;
+mod schedules;
 mod sessions;
+mod versions;
 
 use serde_json::json;
 use sprag_tests::host::{Host, Place};
@@ -21,8 +24,8 @@ fn resume_0_1_0(place: &Place) {
     sessions::check_duplicates_and_state(Release::V0_1, place, &place.run());
 }
 
-/// `store` names the database of the handler's table. Returns the host after a restart.
-fn resume_0_2_0(place: &Place, store: &str) -> Host {
+/// Continues the work that releases from 0.2.0 on have in common. `store` names the database of the handler's table.
+fn resume_orders(release: Release, place: &Place, store: &str) -> Host {
     effects::apply_another_migration(place);
     let host = place.run();
     operator::check_recorded_responses(place, &host);
@@ -30,10 +33,30 @@ fn resume_0_2_0(place: &Place, store: &str) -> Host {
     effects::check_overdue_timers(place, &host);
     effects::check_expiry_and_rows(&host, store);
     effects::replay_recorded_failure(place);
-    sessions::drain(Release::V0_2, place, &host);
-    assert_eq!(host.stop(), Some(0));
+    sessions::drain(release, place, &host);
+    host
+}
+
+/// Returns the host after a restart.
+fn resume_0_2_0(place: &Place, store: &str) -> Host {
+    assert_eq!(resume_orders(Release::V0_2, place, store).stop(), Some(0));
     let host = place.run();
     sessions::check_duplicates_and_state(Release::V0_2, place, &host);
+    host
+}
+
+/// Returns the host after a restart.
+fn resume_0_3_0(place: &Place, store: &str) -> Host {
+    let host = resume_orders(Release::V0_3, place, store);
+    operator::check_tokens(place, &host);
+    calls::check_recorded_answers(place, &host);
+    calls::finish(place, &host);
+    versions::continue_and_withdraw_canary(place, &host);
+    assert_eq!(host.stop(), Some(0));
+    let host = place.run();
+    sessions::check_duplicates_and_state(Release::V0_3, place, &host);
+    calls::check_effects(place, &host);
+    schedules::check_progress(&host);
     host
 }
 
@@ -92,4 +115,24 @@ fn work_resumes_from_a_0_2_0_postgresql_engine() {
         )"#,
     );
     sessions::wait_for_labels(&host, "sql", &["1", "2"]);
+}
+
+#[test]
+fn work_resumes_from_a_0_3_0_data_directory() {
+    resume_0_3_0(&Release::V0_3.unpack("embedded"), "embedded");
+}
+
+#[test]
+fn work_resumes_after_restoring_and_moving_a_0_3_0_backup() {
+    let place = Release::V0_3.unpack("backup");
+    place.sprag(&["restore", "backup.db"]).done();
+    let _postgres = moving::move_to_postgres(&place);
+    resume_0_3_0(&place, "embedded");
+}
+
+#[test]
+fn work_resumes_from_a_0_3_0_postgresql_engine() {
+    let place = Release::V0_3.unpack("postgres");
+    let _postgres = Postgres::restore(&place);
+    resume_0_3_0(&place, "main").outcome("sql-1", "completed");
 }

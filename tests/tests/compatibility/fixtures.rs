@@ -6,6 +6,7 @@ use std::{
     process::Command,
 };
 
+use serde::de::DeserializeOwned;
 use sprag_testkit::databases::{Database, fresh_database, migrated_database};
 use sprag_tests::host::Place;
 use tokio::runtime::Runtime;
@@ -14,6 +15,7 @@ use tokio::runtime::Runtime;
 pub(super) enum Release {
     V0_1,
     V0_2,
+    V0_3,
 }
 
 pub(super) fn fixture(name: &str) -> PathBuf {
@@ -24,13 +26,19 @@ pub(super) fn read(path: &Path) -> String {
     fs::read_to_string(path).unwrap_or_else(|error| panic!("cannot read {}: {error}", path.display()))
 }
 
+/// A file that was recorded with the data.
+pub(super) fn read_json<T: DeserializeOwned>(place: &Place, name: &str) -> T {
+    serde_json::from_str(&read(&place.path().join(name))).unwrap_or_else(|error| panic!("{name}: {error}"))
+}
+
 impl Release {
-    pub(super) const ALL: [Self; 2] = [Self::V0_1, Self::V0_2];
+    pub(super) const ALL: [Self; 3] = [Self::V0_1, Self::V0_2, Self::V0_3];
 
     fn file(self, name: &str) -> PathBuf {
         let version = match self {
             Self::V0_1 => "0.1.0",
             Self::V0_2 => "0.2.0",
+            Self::V0_3 => "0.3.0",
         };
         fixture(version).join(name)
     }

@@ -1,14 +1,17 @@
-//! The token, API responses and export that an operator saved from 0.2.0.
+//! The tokens, API responses and export that an operator saved from 0.2.0 and 0.3.0.
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use sprag_tests::host::{Host, Place};
 
-use super::{fixtures::read, sessions::wait_for_labels};
+use super::{
+    fixtures::{read, read_json},
+    sessions::wait_for_labels,
+};
 
 /// Fields may be added, and the explanations in `why_…` fields may be reworded.
-fn assert_includes(current: &Value, recorded: &Value, path: &str) {
+pub(super) fn assert_includes(current: &Value, recorded: &Value, path: &str) {
     match (current, recorded) {
         (Value::Object(current), Value::Object(recorded)) => {
             for (name, recorded) in recorded {
@@ -30,8 +33,7 @@ fn assert_includes(current: &Value, recorded: &Value, path: &str) {
 /// Repeats the recorded requests with the recorded token. They cover a timer that is not due yet.
 pub(super) fn check_recorded_responses(place: &Place, host: &Host) {
     let api = host.api().with_token(&read(&place.path().join("token.txt")));
-    let responses: BTreeMap<String, Value> =
-        serde_json::from_str(&read(&place.path().join("responses.json"))).expect("a JSON object");
+    let responses: BTreeMap<String, Value> = read_json(place, "responses.json");
     assert!(!responses.is_empty());
     for (path, recorded) in responses {
         let response = api.get(&path).expect("the host responds");
@@ -44,6 +46,23 @@ pub(super) fn check_recorded_responses(place: &Place, host: &Host) {
         };
         assert_includes(&current, &recorded, &path);
     }
+}
+
+/// Each token of 0.3.0 has the permissions and the lifetime that it was created with.
+pub(super) fn check_tokens(place: &Place, host: &Host) {
+    let tokens: BTreeMap<String, String> = read_json(place, "tokens.json");
+    let api = |name: &str| host.api().with_token(&tokens[name]);
+    let status = |name: &str, path: &str| api(name).get(path).expect("the host responds").status;
+    assert_eq!(["expiring", "expired", "revoked"].map(|name| status(name, "/api/events")), [200, 401, 401]);
+    assert_eq!(["calls", "jobs"].map(|name| status("endpoint", &format!("/api/events?endpoint={name}"))), [200, 403]);
+    assert_eq!(["/api/handlers/prices/history", "/api/tokens"].map(|path| status("deployer", path)), [200, 403]);
+
+    let call = |queue: &str, session: &str| {
+        let path = format!("/api/call/{queue}?type=Order{session}");
+        api("app").post(&path, &format!("{queue}-completed"), &json!({})).expect("the host responds").status
+    };
+    assert_eq!([call("calls", "&session=calls-completed"), call("jobs", "")], [200, 403]);
+    assert_eq!(status("app", "/api/events"), 403);
 }
 
 pub(super) fn import_recorded_export(place: &Place, host: &Host) {
