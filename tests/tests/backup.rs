@@ -3,7 +3,7 @@
 use std::fs;
 
 use serde_json::json;
-use sprag_tests::host::Place;
+use sprag_tests::host::{Host, Place};
 
 const CONFIG: &str = r#"
 [host]
@@ -65,6 +65,51 @@ fn a_host_goes_on_from_a_backup() {
     assert_eq!(host.stop(), Some(0));
     let again = other.sprag(&["restore", file.to_str().expect("a path")]);
     assert!(again.code == Some(1) && again.stderr.contains("--replace"), "{again:?}");
+}
+
+#[test]
+fn a_restore_keeps_revocations_or_names_the_tokens_that_return() {
+    let place = Place::new(CONFIG, &[("test-noop", "noop")]);
+    let host = place.run();
+    let create = |host: &Host, name: &str, key: &str| {
+        let created = host.api().post("/api/tokens", key, &json!({ "name": name, "role": "owner" }));
+        created.expect("a response").ok()["token"].as_str().expect("a token").to_owned()
+    };
+    let tokens = ["kept", "leaked", "rotated"].map(|name| create(&host, name, name));
+    let file = place.path().join("backup.db");
+    let file = file.to_str().expect("a path");
+    place.sprag(&["backup", file]).done();
+    for name in ["leaked", "rotated"] {
+        place.sprag(&["token", "revoke", name]).done();
+    }
+    create(&host, "rotated", "again");
+    assert_eq!(host.stop(), Some(0));
+    let restore = |place: &Place| place.sprag(&["restore", file, "--replace"]).done().stderr;
+    let statuses =
+        |host: &Host| tokens.each_ref().map(|it| host.api().with_token(it).get("/api/me").expect("a response").status);
+
+    // The second restore replaces the first one's data.
+    for _ in 0..2 {
+        let printed = restore(&place);
+        assert!(printed.contains("stay revoked: leaked, rotated") && !printed.contains("warning"), "{printed}");
+    }
+    let host = place.run();
+    assert_eq!(statuses(&host), [200, 401, 401]);
+    assert_eq!(host.stop(), Some(0));
+
+    let data = place.path().join(".sprag");
+    let warns_of = |reason: &str| {
+        let printed = restore(&place);
+        assert!(printed.contains(reason) && printed.contains("work again: kept, leaked, rotated"), "{printed}");
+    };
+    fs::write(data.join("tokens.json"), "{").unwrap();
+    warns_of("is damaged");
+    fs::write(data.join("tokens.json"), "[]").unwrap();
+    fs::write(data.join("control.key"), "another installation").unwrap();
+    warns_of("another signing key");
+    fs::remove_dir_all(&data).unwrap();
+    warns_of("had no tokens.json");
+    assert_eq!(statuses(&place.run()), [200; 3]);
 }
 
 /// Who asks need not be on the host's machine; who may not ask gets nothing, and neither a file.

@@ -158,6 +158,11 @@ fn erases_one_session_and_nothing_else(backend: Backend) {
     }
     populate(host, "ada", SECRET);
     populate(host, "bob", OTHER);
+    for (session, key) in [("eve", "ada/mail"), ("fay", "bob/mail")] {
+        let read = json!([{ "op": "state-get", "key": key }]);
+        host.send("work", &[message(session, session, read, json!({ "as": "failed", "kind": "k", "text": "t" }))]);
+        host.outcome(session, "failed");
+    }
     until("all messages are in place", PATIENCE, || (fixture.depths() == [4, 2, 2, 2]).then_some(()));
     until("the outbox is empty", PATIENCE, || host.items("/api/outbox").is_empty().then_some(()));
 
@@ -173,6 +178,10 @@ fn erases_one_session_and_nothing_else(backend: Backend) {
         assert_eq!(report["counts"]["call_answers"], u64::from(has_calls), "{report}");
         assert_eq!(report["related"], json!([{ "entity": "work", "session": "stock", "messages": 1 }]));
     }
+    assert_eq!(preview["counts"]["recordings"], report["counts"]["recordings"]);
+    let replay = fixture.hosts[0].1.sprag(&["replay", "eve"]);
+    assert!(replay.stderr.contains("no recording"), "{replay:?}");
+    assert_eq!(fixture.forget("--session nobody --state-prefix bob/ --json").done().json()["counts"]["recordings"], 2);
     assert_eq!(report["not_reached"].to_string().contains("WAL of [store.db]"), fixture.database.is_some());
     assert_eq!(fixture.copies(SECRET), [""; 0]);
     assert_eq!(fixture.depths(), [2, 1, 1, 1]);
@@ -196,16 +205,19 @@ fn erases_one_session_and_nothing_else(backend: Backend) {
     host.outcome("bob-parked", "completed");
 }
 
-/// A transient result is recorded outside the commit, so revoking the handler's lock would not have stopped it.
+/// Neither the running messages nor the fetched ones behind them take effect.
 fn waits_for_running_handlers(backend: Backend) {
     let mut fixture = Fixture::start(backend);
     let steps = json!([
         { "op": "http", "method": "GET", "url": fixture.gate.held_url() },
         { "op": "state-set", "key": "ada/late", "value": SECRET },
         { "op": "publish", "entity": "replies", "event_type": "Late", "body": SECRET },
+        { "op": "publish", "entity": "work", "event_type": "Unknown", "session_id": "stock", "body": SECRET },
     ]);
     let transient = json!({ "as": "transient", "text": SECRET, "retry_after": 1 });
-    fixture.host().send("work", &[message("ada", "commits", steps.clone(), done())]);
+    let mut messages = vec![message("ada", "first", json!([]), done())];
+    messages.extend((0..8).map(|n| message("ada", &format!("commits-{n}"), steps.clone(), done())));
+    fixture.host().send("work", &messages);
     fixture.host().send("plain", &[message("ada", "transient", steps, transient)]);
     fixture.gate.wait_for_requests(2);
     if backend == Backend::Postgres {
@@ -219,7 +231,9 @@ fn waits_for_running_handlers(backend: Backend) {
     let arguments = Vec::from_iter(["forget"].into_iter().chain(ERASE.split(' ')));
     thread::scope(|scope| {
         let command = scope.spawn(|| place.sprag(&arguments));
-        until("the first pass is over", PATIENCE, || (fixture.depths()[1] == 0).then_some(()));
+        // The embedded engine counts a fetched message as active until its holder releases it.
+        let is_over = |depths: [u64; 4]| depths[1] == 0 && (backend != Backend::Postgres || depths[0] == 0);
+        until("the first pass is over", PATIENCE, || is_over(fixture.depths()).then_some(()));
         assert!(!command.is_finished());
         fixture.gate.open();
         command.join().expect("the command ends").done();
@@ -257,6 +271,11 @@ fn a_running_handler_writes_nothing_back() {
 #[test]
 fn a_handler_on_another_host_writes_nothing_back() {
     waits_for_running_handlers(Backend::Postgres);
+}
+
+#[test]
+fn a_running_handler_writes_nothing_to_a_separate_store() {
+    waits_for_running_handlers(Backend::Split);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use sprag_core::{effect::Effect, ids::SessionId, message::Delivery, run::Outgoing};
 use sprag_engine::{
-    Claim, CommitError, Committed, Decided, Engine, EntitySettings, Error, Parked, Provenance, Written,
+    Claim, CommitError, Committed, Decided, Engine, EntitySettings, Error, Fencing, Note, Parked, Provenance, Written,
 };
 use tokio::sync::{mpsc, oneshot};
 
@@ -90,6 +90,17 @@ impl ProbedClaim {
             }
         }
         point
+    }
+}
+
+#[async_trait]
+impl Fencing for ProbedClaim {
+    async fn confirm(&self, delivery: &Delivery) -> Result<(), Error> {
+        self.inner.confirm(delivery).await
+    }
+
+    async fn note(&self, delivery: &Delivery, note: Note) -> Result<(), sprag_store::Error> {
+        self.inner.note(delivery, note).await
     }
 }
 

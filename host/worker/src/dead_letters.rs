@@ -19,6 +19,7 @@ use crate::{
     calls,
     config::EndpointConfig,
     endpoint::{Endpoint, Fault},
+    erasure,
     identify::{self, Identified},
     resend,
     signal::{Signal, SignalKind, Signals},
@@ -231,6 +232,10 @@ pub async fn note(
             return Ok(());
         };
         crate::resolver::attach(config, &arrival, &mut write);
+        let places = config.transport.dead_letter_places(&config.source);
+        if !erasure::guard_message(config, &places, dead.sequence, &mut write).await? {
+            return Ok(());
+        }
         match config.store.write(&config.name, write).await {
             Err(sprag_store::Error::EventChanged | sprag_store::Error::StateConflict) => continue,
             written => written?,

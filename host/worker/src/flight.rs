@@ -23,6 +23,7 @@ const MAGIC: u8 = 0xF1;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct EndedRun {
     pub(crate) endpoint: EndpointName,
+    pub(crate) sequence: SequenceNumber,
     pub(crate) event_id: EventId,
     pub(crate) message_id: Option<MessageId>,
     /// Such runs of this delivery so far.
@@ -187,13 +188,15 @@ fn decode(bytes: &[u8]) -> Option<(bool, Key, EndedRun)> {
         std::str::from_utf8(text).ok().map(str::to_owned)
     };
     let endpoint = EndpointName::from(text()?);
+    let sequence = SequenceNumber(i64::from_le_bytes(*sequence));
     let ended = EndedRun {
         endpoint: endpoint.clone(),
+        sequence,
         event_id: EventId::from(text()?),
         message_id: text().filter(|id| !id.is_empty()).map(MessageId::from),
         count: u32::from_le_bytes(*count),
     };
-    Some((running == 1, (endpoint, SequenceNumber(i64::from_le_bytes(*sequence))), ended))
+    Some((running == 1, (endpoint, sequence), ended))
 }
 
 #[cfg(test)]
@@ -223,6 +226,7 @@ mod tests {
             ended,
             [EndedRun {
                 endpoint: endpoint.clone(),
+                sequence: SequenceNumber(7),
                 event_id: event.clone(),
                 message_id: Some(message.clone()),
                 count: 3

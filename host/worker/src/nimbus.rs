@@ -21,6 +21,7 @@ use crate::{
     config::EndpointConfig,
     context::{ClaimContext, Live, Step},
     endpoint::Endpoint,
+    fence::Fence,
     resolver::{Response, log_refusal, log_unanswered},
 };
 
@@ -81,13 +82,14 @@ impl Request {
     async fn answer(
         self,
         endpoint: &Endpoint,
+        fence: Fence<'_>,
         arrival: &Arrival,
         state: &SessionState,
     ) -> Result<Option<Response>, sprag_store::Error> {
         let (config, event) = (&endpoint.config, &arrival.event_id);
         match self {
             Self::Heartbeat => return Ok(Some(heartbeat(config, arrival, endpoint.now()))),
-            Self::Command(kind) => return commands::apply(endpoint, kind, arrival, state).await,
+            Self::Command(kind) => return commands::apply(endpoint, fence, kind, arrival, state).await,
             Self::Continuation => {
                 warn!(endpoint = %config.name, %event, "completed a legacy NimBus ContinuationRequest without a run; Sprag does not fetch messages that NimBus deferred in the broker");
             }
@@ -118,8 +120,10 @@ pub(crate) async fn handle(context: ClaimContext<'_>, request: Request, delivery
         too_large: None,
     };
     let commit = |reply| context.commit_one(delivery, arrival, machine::acknowledge(rules, arrival, &known, reply));
-    let mut result = match request.answer(endpoint, arrival, known.state).await {
+    let fence = Fence { claim: context.claim, delivery };
+    let mut result = match request.answer(endpoint, fence, arrival, known.state).await {
         Ok(response) => commit(response.and_then(|response| response.into_outgoing(config, arrival))).await,
+        Err(sprag_store::Error::Fenced) => Err(CommitError::LockLost),
         Err(error) => Err(CommitError::Unavailable(error.to_string())),
     };
     if let Err(CommitError::Refused(why)) = &result {

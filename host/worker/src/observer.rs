@@ -14,13 +14,14 @@ use sprag_core::{
     session_state::SessionState,
     time::Timestamp,
 };
-use sprag_engine::{CommitError, Committed, Provenance, Written};
+use sprag_engine::{CommitError, Committed, Note, Provenance, Written};
 use tracing::{debug, warn};
 
 use crate::{
     context::{Incoming, Step},
     dead_letters,
     endpoint::Endpoint,
+    fence::Fence,
     handlers::Handler,
     identify::Identified,
     signal::{Counters, Signal, SignalKind},
@@ -78,6 +79,7 @@ pub(crate) fn published(endpoint: &Endpoint, count: u64, committed: Committed) {
 
 pub(crate) struct DeliveryObserver<'a> {
     endpoint: &'a Endpoint,
+    pub(crate) fence: Fence<'a>,
     pub(crate) arrival: &'a Arrival,
     pub(crate) provenance: Provenance,
     span: Option<Box<dyn Trail>>,
@@ -98,14 +100,14 @@ struct CommitSummary<'a> {
 impl<'a> DeliveryObserver<'a> {
     pub(crate) fn new(
         endpoint: &'a Endpoint,
-        delivery: &Delivery,
+        fence: Fence<'a>,
         identified: &'a Identified,
         provenance: Provenance,
     ) -> Self {
         let Identified { arrival, answer, .. } = identified;
-        let span = endpoint.signals.tracer().and_then(|tracer| tracer.takes(&endpoint.traced, delivery, arrival));
+        let span = endpoint.signals.tracer().and_then(|tracer| tracer.takes(&endpoint.traced, fence.delivery, arrival));
         let attempt = answer.outcome.as_ref().map_or(0, |stored| stored.attempts);
-        Self { endpoint, arrival, provenance, span, attempt, run: None, commit: None }
+        Self { endpoint, fence, arrival, provenance, span, attempt, run: None, commit: None }
     }
 
     /// Hands the span and the pending report over, for a commit that happens later.
@@ -204,12 +206,37 @@ impl<'a> DeliveryObserver<'a> {
     }
 
     /// Shows operators an attempt that decided nothing. Best effort, because the store may be what failed.
-    pub(crate) async fn note(&self, note: StoreWrite) {
+    ///
+    /// An error is the step of a message that the claim no longer holds. Its result must not be reported either.
+    pub(crate) async fn note(&self, note: StoreWrite) -> Result<(), Step> {
         let Endpoint { config, counters, gate, .. } = self.endpoint;
         Counters::add(&counters.transient);
-        if let Err(error) = config.store.write(&config.name, note).await {
+        match self.fence.track(note).await {
+            Ok(()) => {}
+            Err(sprag_store::Error::Fenced) => return Err(Box::pin(self.lock_lost()).await),
+            Err(error) => gate.log(&config.name, &error),
+        }
+        Ok(())
+    }
+
+    /// Whether another host could take this delivery for a crash, unless the event's history explains it.
+    fn needs_explanation(&self) -> bool {
+        self.provenance.counted_deliveries.is_some() && dead_letters::is_of_event(self.arrival)
+    }
+
+    async fn lock_lost(&self) -> Step {
+        let Endpoint { config, counters, gate, .. } = self.endpoint;
+        let text = CommitError::LockLost.to_string();
+        Counters::add(&counters.lock_lost);
+        counters.progress.record_release(self.endpoint.subject(self.arrival), &text, config.back_off);
+        warn!(endpoint = %config.name, event = %self.arrival.event_id, "the lock was lost before the commit: nothing changed, and the message will be redelivered unless it was erased");
+        if self.needs_explanation()
+            && let Some(line) = machine::uncommitted_note(self.arrival, self.endpoint.now(), text).history
+            && let Err(error) = self.fence.note(Note::LostLock(line)).await
+        {
             gate.log(&config.name, &error);
         }
+        Step::LockLost
     }
 
     pub(crate) fn put_back(&self, text: String, pause: Duration) {
@@ -226,16 +253,16 @@ impl<'a> DeliveryObserver<'a> {
             warn!(%endpoint, %event, "no copy of the message can be sent to its own source: {why}");
             return Step::TooLarge(why.clone());
         }
-        if self.provenance.counted_deliveries.is_some() && dead_letters::is_of_event(arrival) {
-            self.note(machine::uncommitted_note(arrival, self.endpoint.now(), error.to_string())).await;
+        if matches!(error, CommitError::LockLost) {
+            return self.lock_lost().await;
+        }
+        if self.needs_explanation()
+            && let Err(step) =
+                self.note(machine::uncommitted_note(arrival, self.endpoint.now(), error.to_string())).await
+        {
+            return step;
         }
         match error {
-            CommitError::LockLost => {
-                Counters::add(&counters.lock_lost);
-                counters.progress.record_release(self.endpoint.subject(arrival), &error.to_string(), config.back_off);
-                warn!(%endpoint, %event, "the lock was lost before the commit: nothing changed, and the message will be redelivered");
-                return Step::LockLost;
-            }
             CommitError::LeaseLost => {
                 Counters::add(&counters.lease_lost);
                 warn!(%endpoint, %event, "the lease was lost before the commit: nothing changed, and the message will be redelivered");

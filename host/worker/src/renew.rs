@@ -85,7 +85,7 @@ mod tests {
 
     use bytes::Bytes;
     use sprag_core::{ids::SessionId, message::Delivery};
-    use sprag_engine::{CommitError, Committed, Decided, Parked};
+    use sprag_engine::{CommitError, Committed, Decided, Fencing, Note, Parked};
 
     use super::*;
 
@@ -94,6 +94,17 @@ mod tests {
         id: SessionId,
         answers: bool,
         renewals: AtomicU64,
+    }
+
+    #[async_trait::async_trait]
+    impl Fencing for Held {
+        async fn confirm(&self, _: &Delivery) -> Result<(), Error> {
+            unreachable!("only its lock is renewed")
+        }
+
+        async fn note(&self, _: &Delivery, _: Note) -> Result<(), sprag_store::Error> {
+            unreachable!("only its lock is renewed")
+        }
     }
 
     #[async_trait::async_trait]

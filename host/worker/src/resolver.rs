@@ -23,7 +23,7 @@ use sprag_runtime::RunOutput;
 use sprag_store::{Error, Written, query::EventRow};
 use tracing::{error, warn};
 
-use crate::config::EndpointConfig;
+use crate::{config::EndpointConfig, erasure::Marker};
 
 /// The author of NimBus's commands in histories and the audit log.
 pub(crate) const OPERATOR: &str = "nimbus:Manager";
@@ -265,9 +265,14 @@ async fn answer_lost_race(config: &EndpointConfig, arrival: &Arrival, now: Times
     if config.resolver.is_none() || !is_request(arrival) {
         return Ok(());
     }
+    let mut write = StoreWrite::default();
+    write.unit.reads.push(Marker::Messages.read(config).await?.0);
+    // The commit has just added to the event's history, so only an erasure can have removed the event.
+    if find_event(config, &arrival.event_id).await?.is_none() {
+        return Ok(());
+    }
     let current = Response::current(config, arrival).await?.filter(|it| it.outcome.outcome != Outcome::Pending);
     let response = current.unwrap_or_else(|| Response::duplicate(arrival, now));
-    let mut write = StoreWrite::default();
     write.unit.outgoing.extend(response.into_outgoing(config, arrival));
     config.store.write(&config.name, write).await?;
     config.outbox.send_replace(());

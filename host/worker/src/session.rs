@@ -26,6 +26,7 @@ use crate::{
     delivery::{self, Batch},
     endpoint::{Endpoint, Fault},
     facts,
+    fence::Fence,
     intake::Pass,
     limits::Placement,
     nimbus, observer, repair,
@@ -247,7 +248,9 @@ impl Holder<'_> {
                 Step::Postponed if is_parked => break (false, Ok(false)),
                 Step::Settled | Step::Staged | Step::Postponed => return Ok(true),
                 Step::LockLost => return Err(self.context.endpoint.config.back_off),
-                Step::PutBack { counted, delay } => break (counted, Err(self.hold_lock(delay).await)),
+                Step::PutBack { counted, delay } => {
+                    break (counted, Err(self.hold_lock(&incoming.delivery, delay).await));
+                }
                 Step::Drain if is_parked => {
                     error!(session = self.session(), "no decision was reached on a parked message; it stays parked");
                     break (false, Err(UNDECIDED_DELAY));
@@ -278,6 +281,8 @@ impl Holder<'_> {
         let Endpoint { config, turns, stop, .. } = endpoint;
         let Some(limiter) = &config.limiter else { return Ok(()) };
         self.yield_turn();
+        // An erased message must not add its key to the limit's report.
+        claim.confirm(delivery).await.map_err(|error| self.lost(&error))?;
         // Other keys would have to wait for a circuit's probe, or for a share of the memory budget.
         let may_keep_claim = !pass.is_probe() && self.memory.is_empty();
         let placement = limiter.enqueue(arrival, &config.formats, endpoint.subject(arrival), may_keep_claim);
@@ -309,6 +314,7 @@ impl Holder<'_> {
             () = stop.wait() => None,
             () = config.intake.left(pass) => None,
             turn = wait => turn,
+            () = Fence { claim, delivery }.until_lost() => None,
         };
         if self.turn.is_some() { Ok(()) } else { Err(Duration::ZERO) }
     }
@@ -320,7 +326,7 @@ impl Holder<'_> {
 
     /// Without a session the lock is held for the delay, because the source would offer the message again at once.
     /// Returns the delay that is left for the claim's release.
-    async fn hold_lock(&self, delay: Duration) -> Duration {
+    async fn hold_lock(&self, delivery: &Delivery, delay: Duration) -> Duration {
         if self.context.claim.session().is_some() {
             return delay;
         }
@@ -328,6 +334,7 @@ impl Holder<'_> {
         tokio::select! {
             () = self.context.claim.hold(delay) => {}
             () = self.context.endpoint.stop.wait() => {}
+            () = Fence { claim: self.context.claim, delivery }.until_lost() => {}
         }
         Duration::ZERO
     }

@@ -12,10 +12,9 @@ use sprag_core::{
     machine::Rules,
     outcome::{Failure, kind},
     seal::Seal,
-    time::Timestamp,
 };
-use sprag_store::{Store, Try};
-use sprag_transport::EntitySettings;
+use sprag_store::Try;
+use sprag_transport::{EntitySettings, Part, Place};
 use tokio::{sync::Semaphore, task::JoinSet};
 use tracing::warn;
 
@@ -23,10 +22,12 @@ use crate::{
     config::{EndpointConfig, Keep, once},
     dead_letters, dispatch,
     endpoint::Endpoint,
+    erasure,
     flight::{EndedRun, FlightRecorder},
     handlers::Handlers,
     relay::{self, Relay, Told},
     renew::Renewals,
+    resolver,
     rollout::Rollout,
     running::{Left, Running},
     signal::{CountersByEndpoint, Signals},
@@ -83,7 +84,9 @@ impl Worker {
             FlightRecorder::open(&flight).map_err(|error| Error::Flight { path: flight.clone(), error })?;
         for run in &ended {
             if let Some(endpoint) = endpoints.iter().find(|endpoint| endpoint.name == run.endpoint) {
-                note_ended(&*endpoint.store, run, endpoint.transport.clock_skew().apply(sprag_clock::now())).await;
+                if let Err(error) = note_ended(endpoint, run).await {
+                    warn!(endpoint = %run.endpoint, event = %run.event_id, %error, "cannot record a crashed run in the event's history");
+                }
             }
         }
         let recorder = Arc::new(recorder);
@@ -246,15 +249,22 @@ fn refuse_lease(config: &EndpointConfig, settings: &EntitySettings) -> Result<()
 }
 
 /// The attempt is shown to the operator; the count itself stays in the recorder until the message is decided.
-async fn note_ended(store: &dyn Store, run: &EndedRun, at: Timestamp) {
+async fn note_ended(config: &EndpointConfig, run: &EndedRun) -> Result<(), sprag_store::Error> {
+    let at = config.transport.clock_skew().apply(sprag_clock::now());
     let line = HistoryLine {
         message_id: run.message_id.clone(),
         attempt: run.count,
         error: Some(Failure::new(kind::HOST_ENDED, "the host crashed during the run")),
         ..HistoryLine::new(run.event_id.clone(), HistoryKind::Transient, at)
     };
-    let write = StoreWrite { history: Some(line), ..Default::default() };
-    if let Err(error) = store.write(&run.endpoint, write).await {
-        warn!(endpoint = %run.endpoint, event = %run.event_id, %error, "cannot record a crashed run in the event's history");
+    let mut write = StoreWrite { history: Some(line), ..Default::default() };
+    // Another host may have erased the message and its event since the crash.
+    let active = [Place::new(config.source.clone(), Part::Active)];
+    if !config.engine.is_shared()
+        || erasure::guard_message(config, &active, run.sequence, &mut write).await?
+        || resolver::find_event(config, &run.event_id).await?.is_some()
+    {
+        config.store.write(&run.endpoint, write).await?;
     }
+    Ok(())
 }

@@ -12,7 +12,9 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use sprag_core::{effect::Effect, ids::SessionId, message::Delivery};
-use sprag_engine::{Claim, CommitError, Committed, Decided, Engine, EntitySettings, Error, Parked, Provenance};
+use sprag_engine::{
+    Claim, CommitError, Committed, Decided, Engine, EntitySettings, Error, Fencing, Note, Parked, Provenance,
+};
 
 const CRASHED: &str = "the process ended here";
 
@@ -87,6 +89,17 @@ impl Engine for CrashingEngine {
 struct CrashingClaim {
     inner: Arc<dyn Claim>,
     engine: CrashingEngine,
+}
+
+#[async_trait]
+impl Fencing for CrashingClaim {
+    async fn confirm(&self, delivery: &Delivery) -> Result<(), Error> {
+        self.inner.confirm(delivery).await
+    }
+
+    async fn note(&self, delivery: &Delivery, note: Note) -> Result<(), sprag_store::Error> {
+        self.inner.note(delivery, note).await
+    }
 }
 
 #[async_trait]

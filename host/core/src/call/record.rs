@@ -10,7 +10,7 @@ use super::{Answer, Reply, Ticket, kind, request::body_digest};
 use crate::{
     effect::{HistoryKind, HistoryLine, OutcomeWrite, StoreWrite},
     identity,
-    ids::{EndpointName, EventId},
+    ids::{EndpointName, EventId, SessionId},
     message::Message,
     outcome::{self, Failure, Outcome},
     run::{StateRead, StateWrite, Version},
@@ -103,6 +103,9 @@ pub struct Record {
     /// Of the request whose message counts. Other messages with the call's id are repeats.
     pub nonce: String,
     pub event_id: EventId,
+    /// Set by a reservation, which can be erased before there is an event that leads to it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub session: Option<SessionId>,
     pub progress: Progress,
     /// From the last run. After a handoff, the caller gets it once the handoff is completed.
     pub reply: Option<Reply>,
@@ -124,6 +127,7 @@ impl Record {
             fingerprint: ticket.fingerprint.to_owned(),
             nonce: ticket.nonce.to_owned(),
             event_id,
+            session: None,
             progress: Progress::Waiting(CallStatus::Pending),
             reply: None,
             body_digest: original.map(body_digest),

@@ -64,7 +64,8 @@ pub(super) fn is_answered(arrival: &Arrival, known: &Known<'_>) -> bool {
 /// running alongside. `None` if there is nothing to write.
 pub fn reserve_call(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Option<StoreWrite> {
     let call = known.call.filter(|call| !rules.sessions && call.record.is_none())?;
-    let record = Record { queued_since: queued_since(arrival), ..new_record(arrival)? };
+    let record =
+        Record { session: arrival.session.clone(), queued_since: queued_since(arrival), ..new_record(arrival)? };
     let mut write = StoreWrite::default();
     call.replace(&mut write, &record, false);
     Some(write)

@@ -72,6 +72,7 @@ pub struct ErasureCounts {
     pub logs: u64,
     /// The events' copies of their messages, with the originals of edited ones.
     pub stored_messages: u64,
+    /// Includes other sessions' recordings of runs that used an erased state key.
     pub recordings: u64,
     /// Results whose effects a remote broker has not confirmed, if they contain a message or a text.
     pub decisions: u64,

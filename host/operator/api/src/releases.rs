@@ -7,7 +7,7 @@ use bytes::Bytes;
 use clap::Args;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use sprag_core::ids::{EndpointName, EventId, EventType, HandlerName};
+use sprag_core::ids::{EndpointName, EventId, EventType, HandlerName, SessionId};
 
 use crate::{Caller, Result, time::Time};
 
@@ -271,7 +271,8 @@ pub struct ShadowDifference {
     /// `result`, `state`, `sql`, `published` or `http`; `unrecorded` for an input that was missing; `other` for
     /// differences beyond the limit on groups.
     pub area: String,
-    /// The state key, statement, published type or request, with `*` in place of ids.
+    /// The state key, statement, published type or request, with `*` in place of ids. `(erased)` once
+    /// `sprag forget` has removed all examples.
     pub subject: String,
     /// A path such as `lines[].total`, or a SQL parameter such as `$2`. Null if the whole effect differs.
     pub field: Option<String>,
@@ -284,6 +285,11 @@ pub struct ShadowDifference {
 pub struct ShadowExample {
     pub event_id: EventId,
     pub endpoint: EndpointName,
+    #[serde(default)]
+    pub session: Option<SessionId>,
+    /// For a difference in state: the key with its ids, masked and shortened like the subject.
+    #[serde(default)]
+    pub state_key: Option<String>,
     /// Null if only the candidate has the effect or field.
     pub live: Option<String>,
     /// Null if only the live version has it.

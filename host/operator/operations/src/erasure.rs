@@ -1,10 +1,13 @@
 //! `sprag forget`: erases sessions from a running host's engine and stores.
 //!
-//! The queues are emptied first, and running handlers are awaited, so that nothing writes the data back. Every record
-//! is deleted before the one that leads to it, so a repeated request finds what an interrupted one has left.
+//! The queues are emptied first. From then on no run of an erased message starts or commits, and running handlers are
+//! awaited. Every record is deleted before the one that leads to it, so a repeated request finds what an interrupted
+//! one has left.
 
+mod calls;
 mod events;
 mod queues;
+mod recordings;
 mod state;
 
 use std::{
@@ -21,13 +24,16 @@ use sprag_api::{
 };
 use sprag_core::{
     effect::Published,
-    ids::{EntityName, SessionId},
+    ids::{EndpointName, EntityName, EventId, SessionId},
 };
 use sprag_engine::{Eraser, Selection};
 use sprag_store::Store;
-use sprag_worker::config::{Named, once};
+use sprag_worker::{
+    config::{Named, once},
+    limits,
+};
 
-use crate::{Host, cluster::erase_live_events, needs_reason};
+use crate::{Host, cluster::erase_live_events, needs_reason, recent_erasures::Erased, releases::erase_examples};
 
 /// How long running handlers are awaited, and then readers of the old file.
 pub const PATIENCE: Duration = Duration::from_secs(60);
@@ -107,6 +113,7 @@ struct Job<'a> {
     related: BTreeMap<(EntityName, Option<SessionId>), u64>,
     /// Published messages that the history counts but does not list.
     unlisted: u64,
+    unreadable_recordings: BTreeSet<(EndpointName, EventId)>,
     report: ForgetReport,
 }
 
@@ -126,6 +133,7 @@ impl<'a> Job<'a> {
             prefixes: check_prefixes(&request.state_prefixes)?,
             related: BTreeMap::new(),
             unlisted: 0,
+            unreadable_recordings: BTreeSet::new(),
             report: ForgetReport {
                 erased: request.confirm,
                 sessions: sessions.iter().cloned().collect(),
@@ -150,9 +158,15 @@ impl<'a> Job<'a> {
 
     /// Everything that is not in a queue or the outbox.
     async fn visit_records(&mut self) -> Result<()> {
+        let erased = Erased::new(&self.selection.sessions, &self.prefixes, sprag_clock::now());
+        if self.erases {
+            erased.announce(&self.shared).await?;
+        }
+        self.report.counts.shadow_examples += erase_examples(&self.shared, &erased, self.erases).await?;
         for store in self.stores.clone() {
             let configured = self.host.config.endpoints.iter().filter(|it| it.records.name == store.name);
-            let mut endpoints = BTreeSet::from_iter(configured.map(|it| it.name.clone()));
+            let served = BTreeSet::from_iter(configured.map(|it| it.name.clone()));
+            let mut endpoints = served.clone();
             for endpoint in &endpoints {
                 self.visit_state(&*store, endpoint).await?;
             }
@@ -161,12 +175,30 @@ impl<'a> Job<'a> {
                 self.report.counts.actions += actions.await?;
                 self.visit_events(&*store, &session, &mut endpoints).await?;
             }
+            self.visit_recordings(&*store).await?;
             if self.erases {
+                for endpoint in &served {
+                    self.erase_reserved_calls(&*store, endpoint).await?;
+                }
                 state::purge_expired(&*store).await?;
             }
         }
+        if self.erases {
+            self.erase_limit_keys().await?;
+        }
         self.report.counts.live_events +=
             erase_live_events(&self.shared, &self.selection.sessions, self.erases).await?;
+        Ok(())
+    }
+
+    /// Follows the queues, so that no erased message joins a limit's line again.
+    async fn erase_limit_keys(&self) -> Result<()> {
+        for limiter in self.host.config.endpoints.iter().filter_map(|endpoint| endpoint.limiter.as_ref()) {
+            limiter.remove_sessions(&self.selection.sessions);
+        }
+        for store in &self.stores {
+            limits::announce_erasure(&**store, &self.selection.sessions).await?;
+        }
         Ok(())
     }
 
@@ -174,6 +206,18 @@ impl<'a> Job<'a> {
         if self.prefixes.is_empty() {
             let text = "Handlers' state keys. They belong to no session; select them with --state-prefix.";
             not_reached.insert(0, NotReached::new("state", text));
+        } else {
+            let text =
+                "Values that handlers copied from the erased state keys into other keys, messages, requests or logs.";
+            not_reached.insert(0, NotReached::new("copied-state", text));
+        }
+        if let Some((endpoint, event)) = self.unreadable_recordings.first() {
+            let text = format!(
+                "Recordings that this host cannot read ({}, such as that of {event} at {endpoint}). They may hold \
+                 erased state. Repeat the command on the newest host, or purge those events.",
+                self.unreadable_recordings.len()
+            );
+            not_reached.insert(0, NotReached::new("unreadable-recordings", text));
         }
         if self.unlisted > 0 {
             let text = format!(

@@ -27,6 +27,7 @@ mod outbox;
 mod queries;
 mod race;
 mod rates;
+mod recent_erasures;
 mod record;
 pub mod releases;
 mod replay;

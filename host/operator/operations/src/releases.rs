@@ -23,7 +23,7 @@ mod waiting;
 use std::{sync::Arc, time::Duration};
 
 pub use self::deployments::{Deployments, DeploymentsConfig, Migrations};
-pub(crate) use self::shadow::erase::erase_examples;
+pub(crate) use self::shadow::erase::{erase_event_examples, erase_examples};
 use self::{loader::Loader, supervisor::Supervisor};
 use crate::Host;
 

@@ -12,8 +12,11 @@ use sprag_api::{Error, Result};
 use sprag_embedded::{Beside, Engine};
 use sprag_operations::Backup;
 
+pub(crate) const KEY_FILE: &str = "control.key";
+pub(crate) const TOKEN_FILE: &str = "tokens.json";
+
 /// Without the key, the host's own messages that wait would be strangers' after a restore (P31); tokens are hashes.
-const CARRIED: [&str; 2] = ["control.key", "tokens.json"];
+const CARRIED: [&str; 2] = [KEY_FILE, TOKEN_FILE];
 
 /// What a data folder has of its host beside the engine. Notes of runs (`flight`) say something of this engine's events only.
 pub(crate) const BESIDE: [&str; 3] = [CARRIED[0], CARRIED[1], "flight"];

@@ -1,5 +1,7 @@
 //! `backup`, which a running host is asked for, and `restore`, for a folder that no host runs.
 
+mod revocations;
+
 use std::{
     fs::{self, File},
     io,
@@ -10,6 +12,7 @@ use clap::Args;
 use sprag_api::view::BackupDone;
 use sprag_embedded::{Present, RestoreError};
 
+use self::revocations::{Replaced, Tokens};
 use crate::{
     client::{Client, HostArgs},
     config::Config,
@@ -111,8 +114,12 @@ pub(crate) fn restore(args: &RestoreArgs) -> Outcome {
     fs::create_dir_all(&data).map_err(|error| Failure::failed(format!("cannot create {}: {error}", data.display())))?;
     crate::git_ignore::protect_data(&data);
     let present = if args.replace { Present::SetAside(&BESIDE) } else { Present::Kept };
+    let credentials = Replaced::read(&data);
+    let mut tokens = Tokens::default();
     let replaced = sprag_embedded::restore(from, &args.file, &data, present, sprag_clock::now(), |beside| {
-        write_beside(&data, beside)
+        let mut files = beside.to_vec();
+        tokens = credentials.apply(&mut files)?;
+        write_beside(&data, &files)
     })
     .map_err(|error| {
         let failure = Failure::failed(error.to_string());
@@ -125,5 +132,6 @@ pub(crate) fn restore(args: &RestoreArgs) -> Outcome {
         anstream::eprintln!("moved the previous data to {}", replaced.display());
     }
     anstream::eprintln!("restored into {}; messages processed since the backup may be processed again", data.display());
+    tokens.print();
     Ok(Exit::Done)
 }

@@ -196,6 +196,11 @@ impl Receiver {
         self.shared.with_index(|index| index.renew(&self.scope, lock.0))
     }
 
+    /// Fails unless the message is still locked and has not been erased.
+    pub(crate) fn confirm(&self, lock: LockToken) -> Result<(), Error> {
+        self.shared.with_index(|index| index.confirm(&self.scope, lock.0))
+    }
+
     /// How long the session is still locked.
     pub(crate) fn remaining(&self) -> Duration {
         self.shared.with_index(|index| {

@@ -81,9 +81,11 @@ pub trait Eraser: Send + Sync + 'static {
     /// Changes nothing.
     async fn count_messages(&self, selection: &Selection) -> Result<QueueCounts, Error>;
 
-    /// Makes one pass. It revokes no endpoint's lock, because a worker records some results, such as a transient
-    /// error, without one. A message that is running is not delivered again, and counts as `in_flight` in every pass
-    /// until its holder has let go. A session's state is erased only then.
+    /// Makes one pass. Once it returns, no message that it has found starts a run or commits, even if a worker has
+    /// fetched it: see [`crate::Fencing`].
+    ///
+    /// The worker keeps its lock, and counts as `in_flight` in every pass until it has released the lock. A running
+    /// handler is therefore awaited. A session's state is erased only then.
     ///
     /// After a pass that returns only zeros, no handler is running for the sessions.
     async fn erase_messages(&self, selection: &Selection) -> Result<QueueCounts, Error>;

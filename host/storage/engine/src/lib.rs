@@ -3,6 +3,7 @@
 //! `sprag_testkit::engine` checks every implementation against the rules stated here.
 
 mod erase;
+mod fencing;
 mod ingress;
 
 use std::{sync::Arc, time::Duration};
@@ -10,6 +11,7 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use bytes::Bytes;
 pub use erase::{Caused, Eraser, QueueCounts, Selection};
+pub use fencing::{Fencing, Note};
 pub use ingress::{Feed, Inbound, Ingress, Rejection};
 use sprag_core::{
     effect::Commit,
@@ -50,7 +52,7 @@ pub trait Engine: Send + Sync + 'static {
 /// The exclusive right to one session, or to one message of a source without sessions. One lock covers all fetched
 /// messages. A claim that is dropped without [`Claim::release`] lasts until that lock expires at the latest.
 #[async_trait]
-pub trait Claim: Send + Sync {
+pub trait Claim: Fencing {
     fn session(&self) -> Option<&SessionId>;
 
     /// The session's stored state. The worker reads it once per session claim, before the first fetch.
@@ -75,6 +77,9 @@ pub trait Claim: Send + Sync {
     async fn fetch_parked(&self) -> Result<Parked, Error>;
 
     /// The most bytes that the next [`Claim::fetch`] or [`Claim::fetch_parked`] reads, or 0 if that is unknown.
+    ///
+    /// That call then reads no more than this or [`SMALL_FETCH`], whatever has arrived or expired meanwhile. If the
+    /// first message no longer fits, it returns none, or [`Parked::Busy`].
     async fn next_fetch_size(&self, _origin: Origin) -> Result<u64, Error> {
         Ok(0)
     }
@@ -88,7 +93,8 @@ pub trait Claim: Send + Sync {
     async fn renew(&self) -> Result<Duration, Error>;
 
     /// Commits the decisions on the oldest unsettled messages, or on one parked message. It runs to its end even if
-    /// the caller stops waiting. A claim that another host has taken over fails with [`CommitError::LockLost`].
+    /// the caller stops waiting. It fails with [`CommitError::LockLost`] if another host has taken the claim over,
+    /// or the messages have been erased.
     ///
     /// In a batch of several, each commit is one store write followed by `Complete`, without SQL, lease or action. Ids
     /// are distinct, and all state reads and writes are in the first. The store writes all or none: if one would be

@@ -131,6 +131,7 @@ pub(crate) async fn selected(connection: Connection<'_>, request: EventPurge, li
 pub(crate) const ACTIONS_OF_SESSION: &str = "SELECT id, session FROM sprag_action WHERE session = $1";
 pub(crate) const ERASE_ACTIONS: &str = "DELETE FROM sprag_action WHERE id = ANY ($1::bigint[])";
 pub(crate) const ERASE_EVENTS: &str = "DELETE FROM sprag_event WHERE hash = ANY ($1::bytea[])";
+pub(crate) const ERASE_RECORDINGS: &str = "UPDATE sprag_event SET recording = NULL WHERE hash = ANY ($1::bytea[])";
 pub(crate) const ERASE_OUTBOX: &str =
     concat!("DELETE FROM sprag_outbox WHERE id = ANY ($1::bigint[]) AND claimed_until <= ", now!());
 

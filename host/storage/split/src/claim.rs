@@ -11,13 +11,14 @@ use sprag_core::{
     limits::header_size,
     message::{Delivery, Origin},
 };
-use sprag_engine::{Claim, CommitError, Committed, Decided, Error, Parked, Provenance};
+use sprag_engine::{Claim, CommitError, Committed, Decided, Error, Fencing, Note, Parked, Provenance};
 use sprag_transport::Settlement;
 use tokio::{sync::oneshot, time::Instant};
 
 use crate::{
     cleanup::Cleanup,
     commit::{Lock, Pipeline},
+    notes,
     open_claims::{ClaimRecord, OwnClaims},
     parts::Parts,
 };
@@ -69,6 +70,17 @@ impl SplitClaim {
 /// False for a message that an earlier claim had processed already, and only failed to settle.
 fn is_progress(decided: &Decided) -> bool {
     decided.commit.write().is_some_and(|it| it.history.as_ref().is_none_or(|line| line.kind != HistoryKind::Duplicate))
+}
+
+#[async_trait]
+impl Fencing for SplitClaim {
+    async fn confirm(&self, delivery: &Delivery) -> Result<(), Error> {
+        self.pipeline.confirm_message(delivery).await
+    }
+
+    async fn note(&self, delivery: &Delivery, note: Note) -> Result<(), sprag_store::Error> {
+        notes::write(&self.pipeline, delivery, note).await
+    }
 }
 
 #[async_trait]
@@ -132,6 +144,15 @@ impl Claim for SplitClaim {
 
     async fn fetch_parked(&self) -> Result<Parked, Error> {
         self.pipeline.session()?.receive_parked().await
+    }
+
+    async fn next_fetch_size(&self, origin: Origin) -> Result<u64, Error> {
+        let Lock::Session(session) = &self.pipeline.lock else { return Ok(0) };
+        // Messages whose completions are in flight would be measured instead of the next ones.
+        if !self.window.lock().is_prefetching {
+            self.pipeline.flush().await;
+        }
+        session.next_fetch_size(origin).await
     }
 
     fn provenance(&self, delivery: &Delivery) -> Provenance {

@@ -47,7 +47,7 @@ pub(crate) struct Pipeline {
     cleanup: Arc<Cleanup>,
     /// Set only after the broker has confirmed the lock since the token was issued. A host that froze before it asked
     /// for its token gets a newer one than its successor, and must never use it.
-    fence: OnceLock<Fence>,
+    pub(crate) fence: OnceLock<Fence>,
     in_flight: Semaphore,
     /// The first completion that failed after its commit had returned.
     failure: OnceLock<Error>,
@@ -106,6 +106,9 @@ impl Pipeline {
         self.check_destinations(&writes).await?;
         let only_completes = batch.iter().all(|it| it.commit.effects == [Effect::Complete]);
         self.check_lock(is_recorded, only_completes).await?;
+        if let Some(oldest) = batch.first() {
+            self.confirm_message(&oldest.delivery).await.map_err(broker_error)?;
+        }
         for write in &mut writes {
             write.fence = self.fence.get().cloned();
             write.decision.take_if(|_| is_recorded);
@@ -238,6 +241,24 @@ impl Pipeline {
                 let result = self.parts.transport.settle(&self.parts.source, delivery.lock, settlement).await;
                 confirmed_at.lock().take_if(|_| matches!(result, Ok(()) | Err(Error::LockLost)));
                 result
+            }
+        }
+    }
+
+    /// Fails if the message has been erased.
+    pub(crate) async fn confirm_message(&self, delivery: &Delivery) -> Result<(), Error> {
+        match &self.lock {
+            Lock::Session(session) => session.confirm(delivery.lock).await,
+            Lock::Message { .. } => self.parts.transport.confirm(&self.parts.source, delivery.lock).await,
+        }
+    }
+
+    /// Whether the lock is known to have ended. The broker is not asked.
+    pub(crate) fn has_expired(&self) -> bool {
+        match &self.lock {
+            Lock::Session(session) => session.remaining().is_zero(),
+            Lock::Message { duration, confirmed_at, .. } => {
+                confirmed_at.lock().is_none_or(|at| at.elapsed() >= *duration)
             }
         }
     }

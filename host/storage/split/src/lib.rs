@@ -6,6 +6,7 @@
 mod claim;
 mod cleanup;
 mod commit;
+mod notes;
 mod open_claims;
 mod parts;
 

@@ -221,6 +221,7 @@ pub(crate) const ERASE_ACTIONS: &str = "DELETE FROM #action_key WHERE action_id 
      DELETE FROM #open_action WHERE action_id IN (...); DELETE FROM #action WHERE id IN (...);";
 pub(crate) const ERASE_EVENTS: &str =
     "DELETE FROM #history WHERE event IN (...); DELETE FROM #event WHERE hash IN (...);";
+pub(crate) const ERASE_RECORDINGS: &str = "UPDATE #event SET recording = NULL WHERE hash IN (...)";
 pub(crate) const ERASE_OUTBOX: &str =
     concat!("DELETE FROM #outbox WHERE claimed_until <= ", now!(), " AND id IN (...)");
 

@@ -11,6 +11,9 @@ pub trait Erase: Send + Sync + 'static {
     /// Deletes events with their history, messages and recordings. Unknown ids are ignored.
     async fn erase_events(&self, endpoint: &EndpointName, ids: &[EventId]) -> Result<(), Error>;
 
+    /// Deletes only the recordings of events. Unknown ids are ignored.
+    async fn erase_recordings(&self, endpoint: &EndpointName, ids: &[EventId]) -> Result<(), Error>;
+
     /// Counts the open and ended actions on a session and its events, at all endpoints.
     async fn count_actions(&self, session: &SessionId) -> Result<u64, Error>;
 

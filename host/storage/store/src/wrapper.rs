@@ -82,6 +82,7 @@ forward! {
     }
     Erase {
         erase_events(endpoint: &EndpointName, ids: &[EventId]) -> ();
+        erase_recordings(endpoint: &EndpointName, ids: &[EventId]) -> ();
         count_actions(session: &SessionId) -> u64;
         erase_actions(session: &SessionId) -> u64;
         erase_outbox(ids: &[i64]) -> u64;

@@ -16,7 +16,7 @@ pub use calls::{CallSupport, Callers, Destination, Subscription};
 pub use head::{Head, HeadState, Upkeep};
 use sprag_core::{
     ids::{EntityName, MessageId, SequenceNumber, SessionId},
-    message::{Delivery, LockToken, Message},
+    message::{Delivery, LockToken, Message, Origin},
     time::{Skew, Timestamp},
 };
 
@@ -256,6 +256,11 @@ pub trait MessageReceiver: Send + Sync + 'static {
     /// Extends a delivery's lock (entities without sessions). Answers for how long it holds from now.
     async fn renew(&self, source: &EntityName, lock: LockToken) -> Result<Duration, Error>;
 
+    /// Like [`SessionChecks::confirm`], for an entity without sessions.
+    async fn confirm(&self, _source: &EntityName, _lock: LockToken) -> Result<(), Error> {
+        Ok(())
+    }
+
     /// Settles a delivery of an entity without sessions.
     async fn settle(&self, source: &EntityName, lock: LockToken, settlement: Settlement) -> Result<(), Error>;
 }
@@ -437,9 +442,23 @@ pub trait EntityMonitor: MessageBrowser {
     }
 }
 
+/// The checks that only Sprag's own engines can make for a held session. A remote broker keeps the defaults.
+#[async_trait]
+pub trait SessionChecks: Send + Sync {
+    /// Fails with [`Error::LockLost`] if an unsettled message has been erased or its lock is lost.
+    async fn confirm(&self, _lock: LockToken) -> Result<(), Error> {
+        Ok(())
+    }
+
+    /// The size of the next receive, which it also bounds: see `Claim::next_fetch_size`. 0 if it is unknown.
+    async fn next_fetch_size(&self, _origin: Origin) -> Result<u64, Error> {
+        Ok(0)
+    }
+}
+
 /// A session that this host holds. Dropping it without [`Session::release`] gives it back when its lock lapses at the latest.
 #[async_trait]
-pub trait Session: Send + Sync {
+pub trait Session: SessionChecks {
     fn id(&self) -> &SessionId;
 
     /// For how long the lock holds from now, without asking the broker: counted on monotonic time from the last renewal.

@@ -43,8 +43,11 @@ pub(super) async fn admit<'a>(
     if facts.crashes.is_last_try {
         let claims_event = machine::claims_event(arrival, &facts.identified.answer);
         let note = StoreWrite { claims_event, ..machine::isolation_note(arrival, endpoint.now()) };
-        if let Err(error) = endpoint.config.store.write(name, note).await {
-            let error = CommitError::Unavailable(error.to_string());
+        if let Err(error) = observer.fence.track(note).await {
+            let error = match error {
+                sprag_store::Error::Fenced => CommitError::LockLost,
+                error => CommitError::Unavailable(error.to_string()),
+            };
             return Err(Box::pin(observer.not_committed(&error)).await);
         }
     }

@@ -9,7 +9,7 @@ use sprag_core::{
     message::Origin,
     run::End,
 };
-use sprag_engine::{CommitError, Committed};
+use sprag_engine::{CommitError, Committed, commit_error};
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -21,7 +21,7 @@ use super::{
 use crate::{
     calls,
     context::{Live, Step, decided},
-    observer, resolver,
+    erasure, observer, resolver,
 };
 
 /// `run` is the run that led to `concluded`, if there was one.
@@ -44,6 +44,9 @@ pub(super) async fn commit(
             return Ok(Box::pin(put_back(context, delay, *note, postpone, verdict)).await);
         }
     };
+    if let Some(run) = run {
+        erasure::guard_recording(config, &mut commit, &run.output.end, run.started_at).await.map_err(commit_error)?;
+    }
     let after = Live::after(&context.known, arrival, &commit);
     context.observer.committing(context.known.state, &after.state, &mut commit);
     let answered = resolver::respond(config, arrival, &context.known, &commit, output, context.observer.trace()).await;
@@ -102,7 +105,9 @@ async fn put_back(
 ) -> Step {
     let (config, arrival) = (&context.claim.endpoint.config, context.facts.arrival());
     let text = note.history.as_ref().and_then(|line| Some(line.error.as_ref()?.text.clone()));
-    context.observer.note(note).await;
+    if let Err(step) = context.observer.note(note).await {
+        return step;
+    }
     calls::notify(config, context.call());
     context.observer.put_back(text.unwrap_or_default(), delay);
     verdict.into_iter().for_each(|verdict| config.intake.record(context.claim.pass, verdict));

@@ -14,6 +14,7 @@ use super::{
 use crate::{
     context::{ClaimContext, Live, Processed, Step},
     facts::Facts,
+    fence::Fence,
     handlers::Resolved,
     observer::DeliveryObserver,
 };
@@ -55,7 +56,8 @@ impl<'a, 'm> DeliveryContext<'a, 'm> {
         {
             warn!(endpoint = %config.name, event = %arrival.event_id, "a copy of the message that blocks its session is completed without a run");
         }
-        let observer = DeliveryObserver::new(claim.endpoint, delivery, &facts.identified, facts.provenance);
+        let fence = Fence { claim: claim.claim, delivery };
+        let observer = DeliveryObserver::new(claim.endpoint, fence, &facts.identified, facts.provenance);
         Self {
             claim,
             delivery,

@@ -4,7 +4,7 @@ use sprag_core::{
     effect::Commit,
     machine::{self, Claim, Known, Next},
 };
-use sprag_engine::{CommitError, commit_error};
+use sprag_engine::{CommitError, Note, commit_error};
 
 use super::context::DeliveryContext;
 use crate::{
@@ -43,7 +43,7 @@ pub(super) async fn decide<'m>(context: &mut DeliveryContext<'_, 'm>) -> Result<
         let Some((reservation, call)) = machine::reserve_call(rules, arrival, &known).zip(known.call) else {
             return Ok(run);
         };
-        config.store.reserve_call(&config.name, reservation).await.map_err(commit_error)?;
+        Box::pin(context.observer.fence.note(Note::CallReservation(reservation))).await.map_err(commit_error)?;
         // The record has a new version, so the decision is made again.
         let reserved = Box::pin(calls::reread(config, call)).await.map_err(commit_error)?;
         context.reserved = Some(Box::new(reserved));

@@ -65,7 +65,9 @@ async fn is_outdated(context: &DeliveryContext<'_, '_>, error: &CommitError) -> 
 /// Reports the error, and finds out whether the message or an outage is its cause.
 async fn report(context: &DeliveryContext<'_, '_>, error: &CommitError, took: Duration) -> Step {
     if matches!(error, CommitError::Unavailable(_) | CommitError::Refused(_))
-        && let Some(delay) = store_errors::record(context.claim, context.facts, error.to_string(), took).await
+        && let Some(delay) =
+            store_errors::record(context.claim.endpoint, context.observer.fence, context.facts, error.to_string(), took)
+                .await
     {
         return context.observer.failed_alone(error, delay);
     }

@@ -39,6 +39,9 @@ pub(super) async fn run<'r>(
         }
     }
     if last_run.is_none() {
+        context.claim.endpoint.rollout.wait_until_announced().await;
+        // After every wait, because the message may have been erased meanwhile.
+        context.observer.fence.confirm().await?;
         *last_run = execute(context, handler, attempt).await;
     }
     let Some(run) = last_run else { return Ok(Ran::Stop(Step::Repeat)) };
@@ -53,7 +56,6 @@ async fn execute(context: &mut DeliveryContext<'_, '_>, handler: &dyn Handler, a
         let output = timers::not_run(End::Failed { failure, retry_after: None });
         return Some(Run { output, reply: None, started_at, transaction: None });
     }
-    endpoint.rollout.wait_until_announced().await;
     let speculative = batch.is_some_and(|batch| !batch.is_empty());
     if speculative && !handler.can_run_ahead() {
         return None;

@@ -14,7 +14,7 @@ use sprag_core::{
 use sprag_runtime::RunSql as _;
 use sprag_store::Error;
 
-use crate::{context::ClaimContext, dead_letters, endpoint::Endpoint, facts::Facts, sql::Transaction};
+use crate::{dead_letters, endpoint::Endpoint, facts::Facts, fence::Fence, sql::Transaction};
 
 /// Endpoint names cannot contain control characters, so handlers cannot reach this state.
 const PROBE_NAMESPACE: &str = "\u{1}probe";
@@ -24,19 +24,20 @@ const PROBE_TIME: Duration = Duration::from_secs(10);
 
 /// Counts an attempt that ended with `error` after `took`. Returns the delay before the next one, if the store works.
 pub(super) async fn record(
-    context: ClaimContext<'_>,
+    endpoint: &Endpoint,
+    fence: Fence<'_>,
     facts: &Facts,
     error: String,
     took: Duration,
 ) -> Option<Duration> {
-    let (endpoint, arrival) = (context.endpoint, facts.arrival());
+    let arrival = facts.arrival();
     let is_in_outage = !probe(endpoint).await;
     // A lock that is still held shows that the broker served this host during the attempt.
-    let mut store_works = !is_in_outage && context.claim.renew().await.is_ok();
+    let mut store_works = !is_in_outage && fence.claim.renew().await.is_ok();
     if store_works && dead_letters::is_of_event(arrival) {
         // The note shows operators the error, and tests the tables that the probe does not write.
         let note = machine::uncommitted_note(arrival, endpoint.now(), error.clone());
-        store_works = endpoint.config.store.write(&endpoint.config.name, note).await.is_ok();
+        store_works = fence.track(note).await.is_ok();
     }
     let step = endpoint.store_faults.count(facts.provenance.key, error, took, store_works, is_in_outage);
     // The jitter separates messages that failed in one shared transaction.

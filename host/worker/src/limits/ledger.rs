@@ -26,7 +26,7 @@ use tracing::warn;
 use super::quota::{CATCH_UP, Quota, State, Status, Tally, start_time};
 
 /// Endpoint names cannot contain control characters, so handlers cannot reach this state.
-const NAMESPACE: &str = "\u{1}limits";
+pub(super) const NAMESPACE: &str = "\u{1}limits";
 /// The longest stretch of time that one batch of several tokens covers.
 const BATCH_TIME: Duration = Duration::from_millis(100);
 /// Tokens are taken at most this far ahead, and stay valid at least this long after their time.
@@ -188,15 +188,20 @@ impl Ledger {
     async fn save(&self, quota: &Quota, record: &Record, version: Version, store_now: Duration) -> Result<bool, Error> {
         let end = record.hosts.values().map(|lease| lease.until).fold(record.next_at + CATCH_UP, Duration::max);
         let value = (end > store_now).then_some((record, end.saturating_sub(store_now) + TOKEN_WINDOW));
-        match self.write(quota.id.clone(), value, Some(version)).await {
+        match self.write(quota.id.clone(), value, Some(StateRead::Key { key: quota.id.clone(), version })).await {
             Err(Error::StateConflict) => Ok(false),
             result => result.map(|()| true),
         }
     }
 
     /// Replaces this host's report, which expires after `ttl`.
-    pub(super) async fn publish<T: Serialize>(&self, report: Option<&T>, ttl: Duration) -> Result<(), Error> {
-        self.write(self.report_prefix() + &self.host, report.map(|report| (report, ttl)), None).await
+    pub(super) async fn publish<T: Serialize>(
+        &self,
+        report: Option<&T>,
+        ttl: Duration,
+        condition: Option<StateRead>,
+    ) -> Result<(), Error> {
+        self.write(self.report_prefix() + &self.host, report.map(|report| (report, ttl)), condition).await
     }
 
     /// The reports of the other hosts.
@@ -222,12 +227,12 @@ impl Ledger {
         &self,
         key: String,
         value: Option<(&T, Duration)>,
-        expected: Option<Version>,
+        condition: Option<StateRead>,
     ) -> Result<(), Error> {
         let (value, ttl) = value.unzip();
         let value = value.map(serde_json::to_vec).transpose().map_err(|error| Error::Invalid(error.to_string()))?;
         let unit = UnitOfWork {
-            reads: Vec::from_iter(expected.map(|version| StateRead::Key { key: key.clone(), version })),
+            reads: Vec::from_iter(condition),
             writes: vec![StateWrite { key, value: value.map(Into::into), ttl }],
             ..UnitOfWork::default()
         };

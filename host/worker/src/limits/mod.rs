@@ -6,6 +6,7 @@
 //!
 //! The head of each key's line joins the endpoint's line, so keys take turns at the endpoint's rate.
 
+mod erasure;
 mod ledger;
 mod quota;
 mod report;
@@ -13,13 +14,21 @@ mod settings;
 mod waiters;
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeSet, HashMap},
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
 use parking_lot::Mutex;
-use sprag_core::{excerpt::excerpt, format::FormatConfig, identity::IdentityHash, ids::EndpointName, machine::Arrival};
+use sprag_core::{
+    excerpt::excerpt,
+    format::FormatConfig,
+    identity::IdentityHash,
+    ids::{EndpointName, SessionId},
+    machine::Arrival,
+    run::StateRead,
+    time::Timestamp,
+};
 use sprag_store::Store;
 use tokio::{
     sync::{Semaphore, SemaphorePermit},
@@ -28,11 +37,13 @@ use tokio::{
 use tracing::debug;
 
 use self::{
+    erasure::Erasures,
     ledger::Ledger,
     quota::{Clock, Quota, Rules, Seat, Status, Tally},
     waiters::{Request, Waiters},
 };
 pub use self::{
+    erasure::announce_erasure,
     quota::LimitKind,
     report::{Held, Report},
     settings::{KeyLimits, Limits, Rate},
@@ -65,6 +76,8 @@ pub struct Limiter {
     total: Option<Arc<Quota>>,
     keys: Mutex<HashMap<IdentityHash, Arc<Quota>>>,
     waiters: Mutex<Waiters>,
+    /// The time of the latest erasure that has been applied to the waiters.
+    erased_until: Mutex<Timestamp>,
     hold_memory: Semaphore,
 }
 
@@ -177,6 +190,7 @@ impl Limiter {
             total: None,
             keys: Mutex::default(),
             waiters: Mutex::default(),
+            erased_until: Mutex::default(),
             hold_memory: Semaphore::new(HOLD_BYTES),
         };
         let rules = limiter.limits.rate.map(|rate| limiter.rules(Some(rate), LimitKind::Rate, None));
@@ -270,6 +284,7 @@ impl Limiter {
             quota,
             subject: subject.clone(),
             sequence: arrival.sequence,
+            session: arrival.session.clone(),
             may_keep_claim,
             min_interval: min_interval.unwrap_or_default(),
         };
@@ -290,6 +305,40 @@ impl Limiter {
         self.hold_memory.try_acquire_many(u32::try_from(bytes.max(MIN_HOLD_BYTES)).ok()?).ok()
     }
 
+    /// Stops counting the messages of erased sessions. Other hosts learn of them through [`announce_erasure`].
+    pub fn remove_sessions(&self, sessions: &BTreeSet<SessionId>) {
+        self.waiters.lock().remove_sessions(|session| sessions.contains(session));
+    }
+
+    /// Applies other hosts' erasures. Returns the condition for storing a report, or `None` if nothing waits.
+    async fn apply_erasures(&self) -> Result<Option<StateRead>, sprag_store::Error> {
+        if !self.is_shared || self.waiters.lock().is_empty() {
+            return Ok(None);
+        }
+        let erasures = Erasures::read(&*self.store).await?;
+        let mut applied = self.erased_until.lock();
+        if erasures.latest() > *applied {
+            self.waiters.lock().remove_sessions(|session| erasures.is_erased_after(session, *applied));
+            *applied = erasures.latest();
+        }
+        Ok(Some(erasures.unchanged))
+    }
+
+    /// Returns whether a report of this host may be stored now.
+    async fn publish(&self, was_published: bool) -> Result<bool, sprag_store::Error> {
+        let condition = self.apply_erasures().await?;
+        let report = Some(self.local_report()).filter(|report| condition.is_some() && report.waiting > 0);
+        if report.is_none() && !was_published {
+            return Ok(false);
+        }
+        match self.ledger.publish(report.as_ref(), REPORT_TTL, condition).await {
+            Ok(()) => Ok(report.is_some()),
+            // An erasure has come in between. The next round applies it.
+            Err(sprag_store::Error::StateConflict) => Ok(true),
+            Err(error) => Err(error),
+        }
+    }
+
     /// What this host holds back.
     pub fn local_report(&self) -> Report {
         self.waiters.lock().report(self.clock.now(), self.is_shared)
@@ -297,6 +346,7 @@ impl Limiter {
 
     /// What all hosts hold back.
     pub async fn report(&self) -> Result<Report, sprag_store::Error> {
+        self.apply_erasures().await?;
         let mut reports = if self.is_shared { self.ledger.reports().await? } else { Vec::new() };
         reports.push(self.local_report());
         Ok(Report::merge(reports))
@@ -320,12 +370,10 @@ impl Limiter {
             let mut is_published = false;
             loop {
                 sleep(SWEEP_TICK).await;
-                let report = Some(self.local_report()).filter(|report| report.waiting > 0);
-                if (std::mem::replace(&mut is_published, report.is_some()) || is_published)
-                    && let Err(error) = self.ledger.publish(report.as_ref(), REPORT_TTL).await
-                {
+                is_published = self.publish(is_published).await.unwrap_or_else(|error| {
                     self.ledger.log(&error);
-                }
+                    true
+                });
             }
         };
         let has_leases = self.is_shared && self.limits.per_key.as_ref().is_some_and(|it| it.concurrency.is_some());

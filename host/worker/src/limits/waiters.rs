@@ -10,7 +10,7 @@ use std::{
 };
 
 use sprag_clock::random;
-use sprag_core::ids::SequenceNumber;
+use sprag_core::ids::{SequenceNumber, SessionId};
 
 use super::{
     quota::{Clock, LimitKind, Quota},
@@ -41,6 +41,8 @@ const MAX_OVERFLOW: Duration = Duration::from_secs(3_600);
 struct Waiter {
     quota: Arc<Quota>,
     sequence: SequenceNumber,
+    /// Also on a source without sessions, for an erasure.
+    session: Option<SessionId>,
     /// `None`: it is in line.
     deferral: Option<Deferral>,
 }
@@ -52,13 +54,18 @@ struct Deferral {
 }
 
 impl Waiter {
-    fn new(quota: &Arc<Quota>, sequence: SequenceNumber, deferral: Option<Deferral>) -> Self {
+    fn new(
+        quota: &Arc<Quota>,
+        sequence: SequenceNumber,
+        session: Option<SessionId>,
+        deferral: Option<Deferral>,
+    ) -> Self {
         let mut state = quota.state.lock();
         if state.waiting == 0 {
             state.waiting_since = sprag_clock::now();
         }
         state.waiting += 1;
-        Self { quota: Arc::clone(quota), sequence, deferral }
+        Self { quota: Arc::clone(quota), sequence, session, deferral }
     }
 }
 
@@ -73,6 +80,7 @@ pub(super) struct Request<'a> {
     pub(super) quota: &'a Arc<Quota>,
     pub(super) subject: Subject,
     pub(super) sequence: SequenceNumber,
+    pub(super) session: Option<SessionId>,
     pub(super) may_keep_claim: bool,
     /// The least time between two runs that the endpoint's rate leaves to this quota.
     pub(super) min_interval: Duration,
@@ -89,7 +97,7 @@ pub(super) struct Waiters {
 impl Waiters {
     /// Returns the delay if the message is deferred. Otherwise it is in line until [`Self::leave_line`].
     pub(super) fn add(&mut self, request: Request<'_>) -> Option<Duration> {
-        let Request { quota, subject, sequence, may_keep_claim, min_interval } = request;
+        let Request { quota, subject, sequence, session, may_keep_claim, min_interval } = request;
         let (now, in_line) = (quota.rules.clock.now(), quota.in_line.load(Relaxed));
         let is_scenario = matches!(quota.rules.clock, Clock::Scenario);
         // It is dropped last, so that the quota stays held back without interruption.
@@ -111,7 +119,7 @@ impl Waiters {
         let is_next = is_due || ahead as usize <= in_line || in_line < SHORT_LINE && line_wait < LEAD / 2;
         if may_keep_claim && !is_scenario && has_room && is_next && line_wait <= MAX_LINE_WAIT {
             self.in_lines += 1;
-            self.all.insert(subject, Waiter::new(quota, sequence, None));
+            self.all.insert(subject, Waiter::new(quota, sequence, session, None));
             return None;
         }
 
@@ -138,7 +146,7 @@ impl Waiters {
         // Engines count whole milliseconds.
         let delay = Duration::from_millis(delay.as_nanos().div_ceil(1_000_000).max(1) as u64);
         let deferral = Deferral { turn_at: now + wait, returns_at: now + delay };
-        self.all.insert(subject, Waiter::new(quota, sequence, Some(deferral)));
+        self.all.insert(subject, Waiter::new(quota, sequence, session, Some(deferral)));
         Some(delay)
     }
 
@@ -149,6 +157,14 @@ impl Waiters {
 
     pub(super) fn remove(&mut self, subject: &Subject) {
         self.all.remove(subject);
+    }
+
+    pub(super) fn remove_sessions(&mut self, is_erased: impl Fn(&SessionId) -> bool) {
+        self.all.retain(|_, waiter| !waiter.session.as_ref().is_some_and(&is_erased));
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.all.is_empty()
     }
 
     pub(super) fn contains(&self, subject: &Subject, sequence: SequenceNumber) -> bool {

@@ -12,10 +12,12 @@ use sprag_core::{
     outcome::{Failure, Outcome, clip, kind},
     session_state::{Block, SessionState},
 };
+use sprag_engine::CommitError;
 use sprag_store::{Error, NewAction, query::AuditEntry};
 
 use crate::{
     endpoint::Endpoint,
+    fence::Fence,
     resolver::{self, OPERATOR, Response, log_refusal},
 };
 
@@ -24,6 +26,7 @@ pub(super) const DISABLED: &str = "nimbus_commands is off; enable it on the endp
 /// Returns no response for an accepted command: the action's own outcome follows.
 pub(super) async fn apply(
     endpoint: &Endpoint,
+    fence: Fence<'_>,
     kind: ActionKind,
     arrival: &Arrival,
     state: &SessionState,
@@ -33,7 +36,8 @@ pub(super) async fn apply(
     let arrival = &Arrival { event_id, ..arrival.clone() };
     // The Manager's resubmissions and skips have no message id of their own.
     let delivery = format!("{}@{}", arrival.place, arrival.enqueued_at.0);
-    let command = Command { endpoint, kind, arrival, id: identity::outgoing_id(&config.name, &delivery, OPERATOR, 0) };
+    let command =
+        Command { endpoint, fence, kind, arrival, id: identity::outgoing_id(&config.name, &delivery, OPERATOR, 0) };
     if !config.nimbus.commands {
         return command.refuse(DISABLED).await;
     }
@@ -68,6 +72,7 @@ pub(super) async fn apply(
 
 struct Command<'a> {
     endpoint: &'a Endpoint,
+    fence: Fence<'a>,
     kind: ActionKind,
     arrival: &'a Arrival,
     /// The action's idempotency key and the id of its control message. A redelivery has the same.
@@ -99,7 +104,8 @@ impl Command<'_> {
 
     /// Records an event that NimBus left unresolved before this endpoint took over.
     async fn adopt(&self, block: Option<&Block>) -> Result<OutcomeWrite, Error> {
-        let (config, now, event_id) = (&self.endpoint.config, self.endpoint.now(), &self.arrival.event_id);
+        let now = self.endpoint.now();
+        let event_id = &self.arrival.event_id;
         let source_id = block.and_then(|block| block.source_id.clone()).unwrap_or_else(|| event_id.as_str().into());
         let reason = Some("left unresolved by NimBus".to_owned());
         let event = OutcomeWrite {
@@ -111,7 +117,7 @@ impl Command<'_> {
         };
         let line = HistoryLine { reason, ..HistoryLine::new(event_id.clone(), HistoryKind::Decided, now) };
         let write = StoreWrite { outcome: Some(event.clone()), history: Some(line), ..StoreWrite::default() };
-        config.store.write(&config.name, write).await?;
+        self.fence.track(write).await?;
         Ok(event)
     }
 
@@ -151,6 +157,10 @@ impl Command<'_> {
             control: self.control_message(message, event),
             source: config.source.clone(),
         };
+        self.fence.confirm().await.map_err(|error| match error {
+            CommitError::LockLost => Error::Fenced,
+            error => Error::Unavailable(error.to_string()),
+        })?;
         if let Some(Err(refused)) = config.store.create_actions(vec![action], audit).await?.pop() {
             return self.refuse(&refused.to_string()).await;
         }

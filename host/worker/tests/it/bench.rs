@@ -191,6 +191,12 @@ impl Behind {
         (Self { server, role }, store)
     }
 
+    /// The engine of a second host.
+    pub(crate) async fn open_engine(&self) -> PostgresEngine {
+        let options = postgres::Options { pool_size: 2, ..postgres_options(self.server.database(), &self.role) };
+        PostgresEngine::open(options).await.expect("the database opens")
+    }
+
     /// To the tables, which are on PostgreSQL either way.
     pub(crate) async fn client(&self) -> Client {
         self.server.database().client().await

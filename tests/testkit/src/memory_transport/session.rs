@@ -29,6 +29,8 @@ impl MemorySession {
     }
 }
 
+impl sprag_transport::SessionChecks for MemorySession {}
+
 #[async_trait]
 impl Session for MemorySession {
     fn id(&self) -> &SessionId {

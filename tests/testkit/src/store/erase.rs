@@ -44,8 +44,15 @@ pub async fn events_actions_and_unclaimed_outbox_rows_are_erased(store: &Subject
     for (session, id) in [("s", "erased"), ("s ", "kept")] {
         let keep = Some(Box::new(message(id)));
         let outcome = Some(OutcomeWrite { session: Some(session.into()), keep, ..outcome(id, Outcome::Completed) });
-        write(store, StoreWrite { outcome, history: Some(line(id, HistoryKind::Run)), ..record(&[id]) }).await;
+        let history = Some(line(id, HistoryKind::Run));
+        write(store, StoreWrite { outcome, history, recording: Some("inputs".into()), ..record(&[id]) }).await;
         actions.push(create_action(store, session, id).await);
+    }
+
+    store.erase_recordings(&endpoint(), &["erased".into(), "unknown".into()]).await.expect("erased");
+    for (id, remains) in [("erased", false), ("kept", true)] {
+        assert_eq!(store.recording(&endpoint(), &id.into()).await.expect("read").is_some(), remains, "{id}");
+        assert!(store.kept_message(&endpoint(), &id.into()).await.expect("read").is_some(), "{id}");
     }
 
     assert_eq!(store.count_actions(&"s".into()).await.expect("counted"), 1);

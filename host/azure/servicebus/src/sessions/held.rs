@@ -161,6 +161,8 @@ impl HeldSession {
     }
 }
 
+impl sprag_transport::SessionChecks for HeldSession {}
+
 #[async_trait]
 impl Session for HeldSession {
     fn id(&self) -> &SessionId {

@@ -190,6 +190,8 @@ impl EntityMonitor for Prefixed {
     }
 }
 
+impl sprag_transport::SessionChecks for PrefixedSession {}
+
 #[async_trait]
 impl Session for PrefixedSession {
     fn id(&self) -> &SessionId {

@@ -15,7 +15,7 @@ use sprag_worker::signal::{Attention, Observer, Signal, Signals};
 use tokio::sync::broadcast;
 
 use super::Peers;
-use crate::live;
+use crate::{live, recent_erasures::Erased};
 
 /// Limits the database load that an open console causes.
 const MAX_BATCH: usize = 1_000;
@@ -23,6 +23,8 @@ const KEPT_BATCHES: usize = 20;
 const BATCH_TTL: Duration = Duration::from_secs(60);
 /// Covers the polls that pass before this host learns of a new listener.
 const BACKLOG: Duration = Duration::from_secs(2);
+/// An event up to this long after its session's erasure may precede it, on another host's clock.
+const MAX_SKEW: Duration = Duration::from_secs(5);
 
 #[derive(Serialize, Deserialize)]
 struct Batch {
@@ -83,7 +85,12 @@ impl Feed {
             pending.dropped = 0;
             return Ok(self.next_event);
         }
-        let Pending { signals, dropped } = std::mem::take(&mut *self.recorder.0.lock());
+        let Pending { mut signals, dropped } = std::mem::take(&mut *self.recorder.0.lock());
+        let erasures = if signals.is_empty() { Vec::new() } else { Erased::list(state).await? };
+        for erased in erasures {
+            let until = erased.at().after(MAX_SKEW);
+            signals.retain(|(signal, at)| *at > until || !erased.has_session(signal.session.as_ref()));
+        }
         if !signals.is_empty() {
             self.next_event += dropped + signals.len() as u64;
             let events = signals.into_iter().map(|(signal, at)| live::event(signal, at)).collect();

@@ -18,7 +18,7 @@ use sprag_store::{
 };
 
 use super::{Job, state::delete_keys};
-use crate::releases::erase_examples;
+use crate::releases::erase_event_examples;
 
 impl Job<'_> {
     /// `visited` has the endpoints whose state is done. Events can also lead to one that this host does not serve.
@@ -78,7 +78,7 @@ impl Job<'_> {
         counts.events += events.len() as u64;
         counts.call_answers += calls.len() as u64;
         counts.decisions += decisions.len() as u64;
-        counts.shadow_examples += erase_examples(&self.shared, endpoint, &events, self.erases).await?;
+        counts.shadow_examples += erase_event_examples(&self.shared, endpoint, &events, self.erases).await?;
         if !self.erases {
             return if replies.caused.is_empty() { Ok(()) } else { self.count_queues(&replies, &events).await };
         }

@@ -10,11 +10,12 @@ use sprag_core::{
     timer,
 };
 use sprag_store::{Retention, Store};
+use sprag_worker::erasure::Marker;
 
 use super::Job;
 
 /// A scan returns whole values, so this bounds its memory.
-const SCAN_STEP: u32 = 64;
+pub(super) const SCAN_STEP: u32 = 64;
 
 impl Job<'_> {
     pub(super) async fn visit_state(&mut self, store: &dyn Store, endpoint: &EndpointName) -> Result<()> {
@@ -26,6 +27,27 @@ impl Job<'_> {
             if let Some(found) = visit_prefix(store, endpoint, prefix, self.erases).await? {
                 self.report.counts.state_keys += found.keys;
                 self.report.state.push(found);
+            }
+        }
+        if self.erases {
+            self.fence_late_writes(store, endpoint).await?;
+        }
+        Ok(())
+    }
+
+    /// Precedes the search for the endpoint's events and recordings, so that a late write either fails or is found.
+    async fn fence_late_writes(&self, store: &dyn Store, endpoint: &EndpointName) -> Result<()> {
+        let config = self.host.endpoint(endpoint).ok();
+        let now = config.map_or_else(|| self.host.now(), |config| self.host.now_at(config));
+        Marker::Messages.write(store, endpoint, now).await?;
+        if !self.prefixes.is_empty() {
+            Marker::State.write(store, endpoint, now).await?;
+        }
+        // A separate store cannot see the engine's locks. It refuses a frozen host only if it has issued a newer token.
+        if config.is_some_and(|it| it.engine.is_shared() && it.records.name != self.config.store.name) {
+            for session in &self.selection.sessions {
+                store.open_claim(endpoint, session).await?;
+                store.close_claim(endpoint, session).await?;
             }
         }
         Ok(())

@@ -161,23 +161,41 @@ fn apply(tx: &mut Tx<'_>, plan: &Plan, sessions: &[SessionId]) -> Result<(), Sto
     Ok(())
 }
 
-#[async_trait]
-impl Erase for Engine {
-    async fn erase_events(&self, endpoint: &EndpointName, ids: &[EventId]) -> Result<(), Error> {
+impl Engine {
+    /// Calls `change` with the row id of each event that exists, in one transaction.
+    async fn change_events(
+        &self,
+        endpoint: &EndpointName,
+        ids: &[EventId],
+        change: fn(&Tx<'_>, i64) -> Result<(), Stop>,
+    ) -> Result<(), Error> {
         const FIND: &str =
             "SELECT id FROM event INDEXED BY event_hash WHERE hash = ?1 AND endpoint = ?2 AND event_id = ?3";
-        let (name, ids) = (endpoint.clone(), ids.to_vec());
-        let erased = self.shared.write(256 * ids.len(), move |tx| {
+        let name = endpoint.clone();
+        let ids = ids.to_vec();
+        let changed = self.shared.write(256 * ids.len(), move |tx| {
             let endpoint = tx.local.endpoint(tx.connection, &name)?;
             for id in &ids {
                 let key = (id_hash(name.as_str(), id.as_str()), endpoint, id.as_str());
                 if let Some(event) = tx.first(FIND, key, |row| row.get(0))? {
-                    purge::delete_event(tx, event)?;
+                    change(tx, event)?;
                 }
             }
             Ok(())
         });
-        Ok(erased.await?)
+        Ok(changed.await?)
+    }
+}
+
+#[async_trait]
+impl Erase for Engine {
+    async fn erase_events(&self, endpoint: &EndpointName, ids: &[EventId]) -> Result<(), Error> {
+        self.change_events(endpoint, ids, purge::delete_event).await
+    }
+
+    async fn erase_recordings(&self, endpoint: &EndpointName, ids: &[EventId]) -> Result<(), Error> {
+        const ERASE: &str = "UPDATE kept SET recording = NULL WHERE event = ?1";
+        self.change_events(endpoint, ids, |tx, event| tx.execute(ERASE, [event]).map(drop)).await
     }
 
     async fn count_actions(&self, session: &SessionId) -> Result<u64, Error> {

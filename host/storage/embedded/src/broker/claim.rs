@@ -9,11 +9,12 @@ use sprag_core::{
     ids::{EndpointName, EntityName, SessionId},
     message::{Delivery, LockToken, Origin},
 };
-use sprag_engine::{Claim, CommitError, Committed, Decided, EntitySettings, Error, Parked};
-use sprag_transport::{EntityMonitor as _, MessageReceiver as _, Session as _, Settlement};
+use sprag_engine::{Claim, CommitError, Committed, Decided, EntitySettings, Error, Fencing, Note, Parked};
+use sprag_transport::{EntityMonitor as _, MessageReceiver as _, Session as _, SessionChecks as _, Settlement};
 
 use super::{
     commit::commit,
+    note,
     receive::{WorkerSession, delivery},
 };
 use crate::{
@@ -86,6 +87,17 @@ impl LocalClaim {
 }
 
 #[async_trait]
+impl Fencing for LocalClaim {
+    async fn confirm(&self, delivery: &Delivery) -> Result<(), Error> {
+        self.receiver().confirm(delivery.lock)
+    }
+
+    async fn note(&self, delivery: &Delivery, note: Note) -> Result<(), sprag_store::Error> {
+        note::write(self.receiver(), self.endpoint.clone(), delivery.lock, note).await
+    }
+}
+
+#[async_trait]
 impl Claim for LocalClaim {
     fn session(&self) -> Option<&SessionId> {
         self.receiver().scope.session_id()
@@ -114,9 +126,7 @@ impl Claim for LocalClaim {
 
     async fn next_fetch_size(&self, origin: Origin) -> Result<u64, Error> {
         Ok(match &self.held {
-            Held::Session(WorkerSession(it)) => {
-                it.shared.index.lock().next_fetch_size(it.scope.at.entity, it.session().0, origin)
-            }
+            Held::Session(session) => session.next_fetch_size(origin).await?,
             Held::Message { unread, .. } => unread.lock().map_or(0, |locked| locked.slot.size.into()),
         })
     }

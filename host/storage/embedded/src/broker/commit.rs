@@ -135,7 +135,7 @@ fn plan(shared: &Shared, entity: EntityIndex, decided: Decided) -> Result<Plan, 
 fn pin_all(index: &mut Index, scope: &Scope, plans: &[Plan]) -> Result<Vec<Pinned>, Error> {
     let mut targets = Vec::with_capacity(plans.len());
     for plan in plans {
-        match index.pin(scope, plan.lock.0) {
+        match index.confirm(scope, plan.lock.0).and_then(|()| index.pin(scope, plan.lock.0)) {
             Ok(target) => targets.push(target),
             Err(error) => {
                 targets.iter().for_each(|target| index.unpin(&target.pin));

@@ -5,5 +5,6 @@ mod claim;
 mod commit;
 mod guarded_send;
 mod ingress;
+mod note;
 mod receive;
 mod send;

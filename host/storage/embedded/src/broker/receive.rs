@@ -8,8 +8,9 @@ use sprag_core::{
     ids::{EntityName, SequenceNumber, SessionId},
     message::{Delivery, LockToken, Message, Origin},
 };
+use sprag_engine::SMALL_FETCH;
 use sprag_entities::{Address, EntityKind};
-use sprag_transport::{Error, MessageReceiver, Parked, Session, Settlement};
+use sprag_transport::{Error, MessageReceiver, Parked, Session, SessionChecks, Settlement};
 
 use crate::{
     Engine,
@@ -86,6 +87,10 @@ impl MessageReceiver for Engine {
         self.receiver(source, false)?.renew(lock)
     }
 
+    async fn confirm(&self, source: &EntityName, lock: LockToken) -> Result<(), Error> {
+        self.receiver(source, false)?.confirm(lock)
+    }
+
     async fn settle(&self, source: &EntityName, lock: LockToken, settlement: Settlement) -> Result<(), Error> {
         Ok(self.receiver(source, false)?.settle(lock, settlement.into()).await?)
     }
@@ -98,6 +103,21 @@ pub(super) struct WorkerSession(pub(super) Receiver);
 impl WorkerSession {
     pub(super) fn lock(&self) -> LockToken {
         self.0.session().1
+    }
+}
+
+#[async_trait]
+impl SessionChecks for WorkerSession {
+    async fn confirm(&self, lock: LockToken) -> Result<(), Error> {
+        self.0.confirm(lock)
+    }
+
+    async fn next_fetch_size(&self, origin: Origin) -> Result<u64, Error> {
+        let Receiver { shared, scope, .. } = &self.0;
+        shared.with_index(|index| {
+            let size = index.next_fetch_size(scope.at.entity, self.id(), origin);
+            index.bound_next_fetch(scope, size.max(SMALL_FETCH)).map(|()| size)
+        })
     }
 }
 
@@ -140,8 +160,12 @@ impl Session for WorkerSession {
     }
 
     async fn receive_parked(&self) -> Result<Parked, Error> {
-        let parked = receive(&self.0, Demand::Parked, Duration::ZERO).await?.pop();
-        Ok(parked.map_or(Parked::Empty { certain: true }, Parked::Copy))
+        if let Some(parked) = receive(&self.0, Demand::Parked, Duration::ZERO).await?.pop() {
+            return Ok(Parked::Copy(parked));
+        }
+        let Receiver { shared, scope, .. } = &self.0;
+        let exceeds_bound = shared.with_index(|index| index.held(scope).map(|it| it.all_parked().next().is_some()))?;
+        Ok(if exceeds_bound { Parked::Busy } else { Parked::Empty { certain: true } })
     }
 
     /// The row is parked in place, so the copy is not needed.

@@ -2,6 +2,7 @@
 
 use sprag_core::ids::SessionId;
 use sprag_entities::{Address, EntityIndex, Letters};
+use sprag_transport::Error;
 
 use super::{
     model::{Detached, Place, Scope, Unsettled},
@@ -12,7 +13,7 @@ impl Index {
     /// Detaches a message that is not scheduled. `None`: it is being settled or moved, or a worker holds it.
     ///
     /// A network client loses its lock on the message, because it might hold it forever. If the entity `is_source` of
-    /// an endpoint, the holder keeps the message, and it is deleted when it returns.
+    /// an endpoint, the holder keeps its lock but fails [`Self::confirm`], and the message is deleted when it returns.
     pub(crate) fn detach_for_erasure(
         &mut self,
         entity: EntityIndex,
@@ -35,6 +36,12 @@ impl Index {
             self.offer(entity, id);
         }
         Some(message)
+    }
+
+    /// Fails unless the delivery is still locked and has not been erased.
+    pub(crate) fn confirm(&mut self, scope: &Scope, lock: u64) -> Result<(), Error> {
+        self.lock_end(scope, lock)?;
+        self.unsettled(scope, lock).filter(|message| !message.is_erased).map(drop).ok_or(Error::LockLost)
     }
 
     /// Whether a receiver holds the session, or the writes of its last holder are outstanding.

@@ -85,7 +85,16 @@ impl Index {
         }
         let (until, wake) = (self.now + state.entity.spec.lock_duration, Arc::new(Notify::new()));
         let (counted, unsettled) = (Counted::All, VecDeque::new());
-        let holder = Holder { token, until, pins: 0, ended: None, counted, unsettled, wake: Arc::clone(&wake) };
+        let holder = Holder {
+            token,
+            until,
+            pins: 0,
+            ended: None,
+            counted,
+            fetch_bound: None,
+            unsettled,
+            wake: Arc::clone(&wake),
+        };
         session.holder = Some(Box::new(holder));
         let scope = Scope { at: Address::own(entity), session: Some((id.clone(), token)) };
         self.deadlines.insert((until, token), Deadline::Lock(scope.clone()));
@@ -131,6 +140,12 @@ impl Index {
         Ok(duration)
     }
 
+    /// Makes the next [`Self::lock_next`] of a session end before the message that would exceed `bytes`.
+    pub(crate) fn bound_next_fetch(&mut self, scope: &Scope, bytes: u64) -> Result<(), Error> {
+        self.valid_holder(scope)?.fetch_bound = Some(bytes);
+        Ok(())
+    }
+
     /// Locks the next messages in order, and discards those that have expired or used all their deliveries.
     pub(crate) fn lock_next(&mut self, scope: &Scope, demand: Demand) -> Result<Vec<Locked>, Error> {
         let (max, mut bytes_left, counted) = match demand {
@@ -138,8 +153,10 @@ impl Index {
             Demand::Prefetch(max) => (max, PREFETCH_BYTES, Counted::Oldest),
             Demand::Credit(max) => (max.max(1), PAGE_BYTES as u64, Counted::All),
         };
+        let mut room = u64::MAX;
         if let Some(id) = scope.session_id() {
             let holder = self.valid_holder(scope)?;
+            room = holder.fetch_bound.take().unwrap_or(room);
             let mut unsettled = holder.unsettled.iter().map(|message| message.place);
             match demand {
                 Demand::Next if unsettled.any(|place| place == Place::Active) => return Ok(Vec::new()),
@@ -152,10 +169,13 @@ impl Index {
         }
         let mut locked = Vec::new();
         while locked.len() < max && bytes_left > 0 {
+            let fits = |slot: &Slot| u64::from(slot.size) <= room;
             let next = match (&scope.session, demand) {
                 (None, _) => self.queue(scope.at).available.pop_first().map(|it| (Place::waiting(scope.at.part), it.1)),
-                (_, Demand::Parked) => self.held(scope)?.parked.pop_front().map(|it| (Place::Parked(it.0), it.1)),
-                _ => self.held(scope)?.active.pop_front().map(|slot| (Place::Active, slot)),
+                (_, Demand::Parked) => {
+                    self.held(scope)?.parked.pop_front_if(|it| fits(&it.1)).map(|it| (Place::Parked(it.0), it.1))
+                }
+                _ => self.held(scope)?.active.pop_front_if(|it| fits(it)).map(|slot| (Place::Active, slot)),
             };
             let Some((place, slot)) = next else { break };
             if slot.expires_at <= self.wall {
@@ -163,6 +183,7 @@ impl Index {
                 self.discard_expired(Detached { entity: scope.at.entity, session, slot, place });
             } else if !self.discard_if_exhausted(scope, slot, place) {
                 bytes_left = bytes_left.saturating_sub(slot.size.into());
+                room -= u64::from(slot.size);
                 locked.push(self.lock(scope, slot, place)?);
             }
         }

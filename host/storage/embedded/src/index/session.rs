@@ -40,6 +40,8 @@ pub(super) struct Holder {
     /// Set when the lock is released or expires: when the session may be offered again. It is freed with the last pin.
     pub(super) ended: Option<Instant>,
     pub(super) counted: Counted,
+    /// The most bytes of the next fetch, if the worker has reserved memory for it.
+    pub(super) fetch_bound: Option<u64>,
     /// In order of delivery, and therefore of lock tokens.
     pub(super) unsettled: VecDeque<Unsettled>,
     /// Wakes the holder when it waits for a message.

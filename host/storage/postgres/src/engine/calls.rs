@@ -40,21 +40,22 @@ macro_rules! delivery_columns {
 }
 
 /// Takes no locks, because the server may have to wait for the host to read the bodies. A lane's messages end with
-/// the one that reaches 512 KiB.
+/// the one that reaches 512 KiB, or before the one that would exceed `max_bytes`.
 const FETCH: &str = concat!(
     "SELECT ",
     delivery_columns!(),
-    ", q.n FROM unnest((SELECT $1::bytea[]), (SELECT $2::bigint[]), (SELECT $3::bigint[])) \
-     WITH ORDINALITY AS q(lane, head, most, n), \
+    ", q.n FROM unnest((SELECT $1::bytea[]), (SELECT $2::bigint[]), (SELECT $3::bigint[]), (SELECT $4::bigint[])) \
+     WITH ORDINALITY AS q(lane, head, most, max_bytes, n), \
      LATERAL (SELECT *, sum(size::int) OVER (ORDER BY seq ROWS UNBOUNDED PRECEDING) - size AS before \
      FROM sprag_message WHERE lane = q.lane AND part = 0 AND seq >= q.head ORDER BY seq LIMIT q.most) m \
-     WHERE before < 524288"
+     WHERE before < 524288 AND before + size <= q.max_bytes"
 );
 
 pub(super) const FETCH_PARKED: &str = concat!(
     "SELECT ",
     delivery_columns!(),
-    " FROM sprag_message WHERE lane = $1 AND part = 2 ORDER BY parked_as, seq LIMIT 1"
+    " FROM (SELECT * FROM sprag_message WHERE lane = $1 AND part = 2 ORDER BY parked_as, seq LIMIT 1) m \
+     WHERE size <= $2::bigint"
 );
 
 /// The most bytes that [`FETCH`] reads from each lane. With a constant limit, the planner may read and sort the whole
@@ -71,6 +72,7 @@ pub(super) struct Fetch {
     pub(super) lane: Lane,
     pub(super) head: i64,
     pub(super) limit: usize,
+    pub(super) max_bytes: i64,
 }
 
 #[async_trait]
@@ -85,7 +87,12 @@ impl Call for Fetch {
     async fn run(lease: &mut Lease, calls: &[Self]) -> Results<Vec<Row>> {
         let calls = Vec::from_iter(calls);
         let limit = |it: &Self| i64::try_from(it.limit).unwrap_or(i64::MAX);
-        let values = [column(&calls, |it| &it.lane.0), column(&calls, |it| it.head), column(&calls, limit)];
+        let values = [
+            column(&calls, |it| &it.lane.0),
+            column(&calls, |it| it.head),
+            column(&calls, limit),
+            column(&calls, |it| it.max_bytes),
+        ];
         let mut found: HashMap<i64, Vec<Row>> = HashMap::new();
         for row in lease.connection().rows(FETCH, &borrowed(&values)).await? {
             found.entry(row.read(9)?).or_default().push(row);

@@ -27,6 +27,8 @@ use crate::{
 pub(crate) struct Change {
     /// The transaction fails with [`sprag_store::Error::Fenced`] unless the lane still has this token.
     pub(super) hold: Option<(Lane, i64)>,
+    /// It also fails in that way if this message of the held lane has been erased.
+    pub(super) requires: Option<MessageKey>,
     /// The new state of the held lane.
     pub(super) state: Option<Option<Bytes>>,
     pub(super) moves: Vec<Move>,
@@ -37,6 +39,13 @@ pub(crate) struct Change {
     pub(super) sends: Vec<Routed>,
     /// Sent only if the store write of the same commit is new.
     pub(super) published: Vec<Routed>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct MessageKey {
+    pub(super) entity: i32,
+    pub(super) part: i16,
+    pub(super) seq: i64,
 }
 
 #[derive(Debug)]
@@ -92,6 +101,11 @@ const FENCE: &str = "SELECT sprag_raise('SP001', 'the lease was lost') \
      FROM unnest((SELECT $1::bytea[]), (SELECT $2::bigint[])) AS q(lane, token) \
      WHERE q.token IS DISTINCT FROM (SELECT token FROM sprag_lane WHERE lane = q.lane)";
 
+/// Follows [`LOCK`]. An erasure takes the same lock before it deletes a lane's messages.
+const REQUIRE: &str = "SELECT sprag_raise('SP001', 'the message was erased') \
+     FROM unnest((SELECT $1::int[]), (SELECT $2::smallint[]), (SELECT $3::bigint[])) AS q(entity, part, seq) \
+     WHERE (SELECT seq FROM sprag_message WHERE entity = q.entity AND part = q.part AND seq = q.seq LIMIT 1) IS NULL";
+
 const SET_STATE: &str = "UPDATE sprag_lane SET state = ($2::bytea[])[array_position($1::bytea[], lane)] \
      WHERE lane = ANY ($1::bytea[])";
 
@@ -135,6 +149,7 @@ pub(crate) fn steps<'a>(changes: &[(&'a Change, bool)]) -> Vec<Step<'a>> {
     let all = || changes.iter().map(|(change, _)| *change);
     let sent: Vec<&Routed> = sent(changes).collect();
     let holds: Vec<_> = all().flat_map(|it| &it.hold).collect();
+    let required: Vec<_> = all().flat_map(|it| &it.requires).collect();
     let states: Vec<_> = all().filter_map(|it| Some((&it.hold.as_ref()?.0, it.state.as_ref()?))).collect();
     let (removed, moved): (Vec<&Move>, _) = all().flat_map(|it| &it.moves).partition(|it| it.to == Target::Removed);
 
@@ -146,6 +161,14 @@ pub(crate) fn steps<'a>(changes: &[(&'a Change, bool)]) -> Vec<Step<'a>> {
         lock(holds.iter().map(|it| &it.0).chain(sent.iter().flat_map(|it| it.lanes()))),
         (!holds.is_empty())
             .then(|| Step { sql: FENCE, values: vec![column(&holds, |it| &it.0.0), column(&holds, |it| it.1)] }),
+        (!required.is_empty()).then(|| Step {
+            sql: REQUIRE,
+            values: vec![
+                column(&required, |it| it.entity),
+                column(&required, |it| it.part),
+                column(&required, |it| it.seq),
+            ],
+        }),
         (!states.is_empty()).then(|| Step {
             sql: SET_STATE,
             values: vec![column(&states, |it| &it.0.0), column(&states, |it| it.1.as_deref())],

@@ -16,7 +16,8 @@ use sprag_core::{
     message::Delivery,
 };
 use sprag_engine::{
-    Claim, CommitError, Committed, Decided, Engine, EntitySettings, Error, Parked, Provenance, Rejection, Written,
+    Claim, CommitError, Committed, Decided, Engine, EntitySettings, Error, Fencing, Note, Parked, Provenance,
+    Rejection, Written,
 };
 use sprag_sql::common::write::{Prepared, message_key};
 use sprag_transport::Settlement;
@@ -68,6 +69,19 @@ struct LaneClaim {
     /// The cause may have been an outdated route, so routes are verified from then on.
     had_conflict: Arc<AtomicBool>,
     avoided: Arc<Avoided>,
+}
+
+#[async_trait]
+impl Fencing for LaneClaim {
+    async fn confirm(&self, delivery: &Delivery) -> Result<(), Error> {
+        self.lease.confirm(delivery.lock).await
+    }
+
+    async fn note(&self, delivery: &Delivery, note: Note) -> Result<(), sprag_store::Error> {
+        // Releasing a lost lease takes back the delivery that its expiry counted, which leaves nothing to explain.
+        let (Note::Tracking(write) | Note::CallReservation(write)) = note else { return Ok(()) };
+        self.lease.note(delivery, Prepared::new(&self.endpoint, write)?).await
+    }
 }
 
 #[async_trait]
@@ -144,6 +158,7 @@ impl LaneClaim {
         let (is_batch, mut outboxed) = (batch.len() > 1, Vec::new());
         for Decided { delivery, mut message_id, commit } in batch {
             let (delivery, mut target) = (lease.unsettled(delivery.lock).map_err(refused)?, None);
+            change.requires.get_or_insert(lease.key_of(&delivery));
             for effect in commit.effects {
                 match effect {
                     Effect::Store(mut write) => {

@@ -1,7 +1,7 @@
 //! Erases the messages and state of sessions.
 //!
-//! The row of a running message is deleted too. Its holder still commits, finds nothing more to fetch and releases
-//! the lane, and a later pass erases what that commit wrote.
+//! The rows of fetched messages are deleted too. Their holder's commits and notes require those rows, so it writes
+//! nothing more and releases the lane.
 
 use async_trait::async_trait;
 use sprag_core::ids::SessionId;
@@ -12,6 +12,7 @@ use sprag_store::{Error, codec};
 use super::{
     handle::PostgresEngine,
     lane::{Lane, part},
+    lease::fencing::CONFIRMED_FOR,
     queues::Queues,
 };
 use crate::{
@@ -116,6 +117,9 @@ impl Eraser for PostgresEngine {
             on_lanes(DELETE_EMPTY_LANES, &all),
         ];
         queues.transaction(steps).await?;
+        if !in_lanes.is_empty() {
+            tokio::time::sleep(CONFIRMED_FOR).await;
+        }
         Ok(counts)
     }
 }

@@ -3,6 +3,8 @@
 //! Fetching writes nothing. A delivery is counted when it is abandoned or its lease expires. A worker that outlives its
 //! lease takes that count back, so that an outage uses up no deliveries.
 
+pub(super) mod fencing;
+
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
@@ -15,7 +17,7 @@ use sprag_core::{
     sql::TransactionId,
     time::Timestamp,
 };
-use sprag_engine::Rejection;
+use sprag_engine::{Rejection, SMALL_FETCH};
 use sprag_sql::{
     common::{
         fault::Fault,
@@ -66,6 +68,10 @@ struct Held {
     /// No active message has a lower number.
     head: i64,
     last_fetched: i64,
+    /// The start of the last request that found the fetched messages in the lane.
+    confirmed_at: Option<Instant>,
+    /// The most bytes of the next read, if the worker has reserved memory for it.
+    fetch_bound: Option<u64>,
     prefetched: Option<Result<Vec<Delivery>, Error>>,
     unsettled: Vec<Delivery>,
 }
@@ -93,6 +99,8 @@ impl Lease {
                 state: row.read::<Option<Vec<u8>>>(3)?.map(Bytes::from),
                 head,
                 last_fetched: head - 1,
+                confirmed_at: None,
+                fetch_bound: None,
                 prefetched: None,
                 unsettled: Vec::new(),
             }),
@@ -155,7 +163,11 @@ impl Lease {
         if self.held()?.unsettled.iter().any(|it| it.origin == Origin::Parked) {
             return Ok(Parked::Busy);
         }
+        let is_bounded = self.held()?.fetch_bound.is_some();
         let oldest = self.read(Origin::Parked, 1).await?.pop();
+        if oldest.is_none() && is_bounded && self.next_fetch_size(Origin::Parked).await? > 0 {
+            return Ok(Parked::Busy);
+        }
         self.held()?.unsettled.extend(oldest.clone());
         Ok(oldest.map_or(Parked::Empty { certain: true }, Parked::Copy))
     }
@@ -167,13 +179,18 @@ impl Lease {
             Origin::Main => FetchSize { lane, head: self.head() }.submit(&inner.fetch_sizes, &inner.pool).await,
             Origin::Parked => self.queues.count(PARKED_SIZE, vec![Box::new(lane.0)]).await,
         };
-        size.map_err(transport_error)
+        let size = size.map_err(transport_error)?;
+        self.held.lock().fetch_bound = Some(size.max(SMALL_FETCH));
+        Ok(size)
     }
 
     /// Disposes of expired, exhausted and unreadable messages on the way.
     async fn read(&self, origin: Origin, limit: usize) -> Result<Vec<Delivery>, Error> {
+        let bound = self.held.lock().fetch_bound.take();
+        let max_bytes = bound.and_then(|bytes| i64::try_from(bytes).ok()).unwrap_or(i64::MAX);
         loop {
-            let rows = self.rows(origin, limit).await.map_err(transport_error)?;
+            let began = Instant::now();
+            let rows = self.rows(origin, limit, max_bytes).await.map_err(transport_error)?;
             let (mut change, mut deliveries) = (Change::default(), Vec::new());
             for row in &rows {
                 match self.delivery(origin, row) {
@@ -189,6 +206,9 @@ impl Lease {
                 continue;
             }
             deliveries.sort_by_key(|it| it.sequence);
+            if !deliveries.is_empty() {
+                self.held.lock().confirmed_at = Some(began);
+            }
             if origin == Origin::Main {
                 let mut held = self.held()?;
                 held.head = deliveries.first().map_or(held.last_fetched + 1, |it| it.sequence.0);
@@ -198,13 +218,13 @@ impl Lease {
         }
     }
 
-    async fn rows(&self, origin: Origin, limit: usize) -> Result<Vec<Row>, sprag_store::Error> {
+    async fn rows(&self, origin: Origin, limit: usize, max_bytes: i64) -> Result<Vec<Row>, sprag_store::Error> {
         let lane = self.lane.clone();
         if origin == Origin::Parked {
-            return self.queues.call(|it| Box::pin(async move { it.rows(FETCH_PARKED, &[&lane.0]).await })).await;
+            return self.queues.rows(FETCH_PARKED, vec![Box::new(lane.0), Box::new(max_bytes)]).await;
         }
         let limit = if self.held.lock().last_fetched < self.single_until { 1 } else { limit };
-        Fetch { lane, head: self.head(), limit }.submit(&self.queues.0.fetches, &self.queues.0.pool).await
+        Fetch { lane, head: self.head(), limit, max_bytes }.submit(&self.queues.0.fetches, &self.queues.0.pool).await
     }
 
     /// With the place where it goes if it must not be delivered.
@@ -300,12 +320,14 @@ impl Lease {
         if writes.is_empty() {
             writes.push(Prepared::new(&"".into(), StoreWrite::default())?);
         }
+        let confirmed_at = change.requires.map(|_| Instant::now());
         writes[0].queues = Some(Box::new(change));
         let result = self.queues.0.store.commit_with(writes, transaction).await;
         let mut held = self.held.lock();
         match &result {
             Ok(_) => {
                 held.unsettled.retain(|it| !moved.contains(&it.sequence.0));
+                held.confirmed_at = held.confirmed_at.max(confirmed_at);
                 if let Some(state) = state {
                     held.state = state;
                 }

@@ -146,6 +146,10 @@ impl MessageReceiver for PostgresEngine {
         self.received(source, lock)?.renew().await
     }
 
+    async fn confirm(&self, source: &EntityName, lock: LockToken) -> Result<(), Error> {
+        self.received(source, lock)?.confirm(lock).await
+    }
+
     async fn settle(&self, source: &EntityName, lock: LockToken, settlement: Settlement) -> Result<(), Error> {
         let lease = self.received(source, lock)?;
         lease.settle(lock, settlement).await?;
@@ -293,6 +297,17 @@ impl HeldSession {
             Error::Unavailable(format!("{} requires sessions but has a message without one", lease.entity.spec.name))
         })?;
         Ok(Arc::new(Self { id, lease, parked: Mutex::default() }))
+    }
+}
+
+#[async_trait]
+impl sprag_transport::SessionChecks for HeldSession {
+    async fn confirm(&self, lock: LockToken) -> Result<(), Error> {
+        self.lease.confirm(lock).await
+    }
+
+    async fn next_fetch_size(&self, origin: sprag_core::message::Origin) -> Result<u64, Error> {
+        self.lease.next_fetch_size(origin).await
     }
 }
 

@@ -68,6 +68,7 @@ macro_rules! dialect_items {
                 erase_actions = purge::ERASE_ACTIONS;
                 erase_events = purge::ERASE_EVENTS;
                 erase_outbox = purge::ERASE_OUTBOX;
+                erase_recordings = purge::ERASE_RECORDINGS;
             }
             /// Runs the [`Statements`]. `execute` returns the number of changed rows.
             trait Driver {

@@ -245,6 +245,10 @@ implement! { Erase(link)
         let keys = Vec::from_iter(ids.iter().map(|id| event_key(&endpoint, id)));
         sql!(link.execute(erase_events, keys)).map(drop)
     };
+    erase_recordings(endpoint: &EndpointName, ids: &[EventId]) -> () = {
+        let keys = Vec::from_iter(ids.iter().map(|id| event_key(&endpoint, id)));
+        sql!(link.execute(erase_recordings, keys)).map(drop)
+    };
     count_actions(session: &SessionId) -> u64 = Ok(erase::actions(link, &session).await?.len() as u64);
     erase_actions(session: &SessionId) -> u64 = {
         let ids = erase::actions(link, &session).await?;

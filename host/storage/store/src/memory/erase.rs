@@ -13,6 +13,16 @@ impl Erase for MemoryStore {
         Ok(())
     }
 
+    async fn erase_recordings(&self, endpoint: &EndpointName, ids: &[EventId]) -> Result<(), Error> {
+        let mut tables = self.tables.lock();
+        for id in ids {
+            if let Some(kept) = tables.event(endpoint, id).and_then(|event| event.kept.as_mut()) {
+                kept.recording = None;
+            }
+        }
+        Ok(())
+    }
+
     async fn count_actions(&self, session: &SessionId) -> Result<u64, Error> {
         let tables = self.tables.lock();
         Ok(tables.actions.values().filter(|action| action.session.as_ref() == Some(session)).count() as u64)

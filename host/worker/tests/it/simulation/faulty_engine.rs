@@ -8,7 +8,9 @@ use sprag_core::{
     ids::SessionId,
     message::{Delivery, Origin},
 };
-use sprag_engine::{Claim, CommitError, Committed, Decided, Engine, EntitySettings, Error, Parked, Provenance};
+use sprag_engine::{
+    Claim, CommitError, Committed, Decided, Engine, EntitySettings, Error, Fencing, Note, Parked, Provenance,
+};
 use sprag_testkit::faulty_store::{Call, Interceptor};
 
 pub(super) struct Faulty<T: ?Sized> {
@@ -33,6 +35,17 @@ impl Engine for Faulty<dyn Engine> {
 
     async fn suspend(&self) {
         self.inner.suspend().await;
+    }
+}
+
+#[async_trait]
+impl Fencing for Faulty<dyn Claim> {
+    async fn confirm(&self, delivery: &Delivery) -> Result<(), Error> {
+        self.inner.confirm(delivery).await
+    }
+
+    async fn note(&self, delivery: &Delivery, note: Note) -> Result<(), sprag_store::Error> {
+        self.faults.intercept(Call::Write, self.inner.note(delivery, note)).await?
     }
 }
 

@@ -31,7 +31,7 @@ impl Origin {
     }
 
     pub(super) fn not_replayed(&self, error: &str) -> ShadowType {
-        let group = self.group(UNRECORDED, shorten(error), None, [None, None]);
+        let group = self.group(UNRECORDED, shorten(error), None, None, [None, None]);
         ShadowType { inconclusive: 1, differences: vec![group], ..self.unchanged() }
     }
 
@@ -55,6 +55,7 @@ impl Origin {
         let show = |text: &str| shorten(&mask.text(text));
         let (mut groups, mut seen) = (Vec::new(), HashSet::new());
         for FieldDifference { area, subject, field, before, after } in differences {
+            let state_key = state_key(area, &subject).map(show);
             let subject = match area {
                 "result" => subject,
                 "sql" | "published" => show(&subject),
@@ -63,7 +64,13 @@ impl Origin {
             };
             let field = field.map(|field| if area == "sql" { field } else { show(&fold_field(&field)) });
             if seen.insert((area, subject.clone(), field.clone())) {
-                groups.push(self.group(area, subject, field, [before, after].map(|value| value.as_deref().map(show))));
+                groups.push(self.group(
+                    area,
+                    subject,
+                    field,
+                    state_key,
+                    [before, after].map(|value| value.as_deref().map(show)),
+                ));
             }
         }
         ShadowType { different, inconclusive: u64::from(!report.conclusive), differences: groups, ..self.unchanged() }
@@ -74,12 +81,31 @@ impl Origin {
         area: &str,
         subject: String,
         field: Option<String>,
+        state_key: Option<String>,
         values: [Option<String>; 2],
     ) -> ShadowDifference {
         let [live, candidate] = values;
-        let example =
-            ShadowExample { event_id: self.event_id.clone(), endpoint: self.endpoint.clone(), live, candidate };
+        let example = ShadowExample {
+            event_id: self.event_id.clone(),
+            endpoint: self.endpoint.clone(),
+            session: self.session.clone(),
+            state_key,
+            live,
+            candidate,
+        };
         ShadowDifference { area: area.to_owned(), subject, field, count: 1, examples: vec![example] }
+    }
+}
+
+/// The state key or scanned prefix that a difference is about.
+pub(super) fn state_key<'a>(area: &str, subject: &'a str) -> Option<&'a str> {
+    match area {
+        "state" => Some(subject),
+        UNRECORDED => {
+            let read = subject.strip_prefix("state key ").or_else(|| subject.strip_prefix("state scan "))?;
+            Some(read.rsplit_once(" (").map_or(read, |(key, _)| key))
+        }
+        _ => None,
     }
 }
 

@@ -1,37 +1,66 @@
-//! Removes the examples of erased events from shadow reports.
+//! Removes erased sessions and state keys from shadow reports.
 //!
-//! Any host may still have a sample of such an event in memory. So the erased events are listed for a while, and
-//! hosts leave them out of every report that they write.
+//! A heading can hold a message's data too: a state key, a URL or the name of a JSON member. It stays only while an
+//! example shows that another message has produced it.
+//!
+//! Any host may still have a sample in memory, so hosts apply recent erasures to every report that they write.
 
 use std::{collections::BTreeSet, time::Duration};
 
-use sprag_api::{Result, releases::ShadowReport, shared::SharedState};
-use sprag_core::ids::{Digest, EndpointName, EventId};
+use sprag_api::{
+    Result,
+    releases::{ShadowDifference, ShadowExample, ShadowReport},
+    shared::SharedState,
+};
+use sprag_core::ids::{EndpointName, EventId};
 
-use super::RETENTION;
+use super::{RETENTION, comparison::state_key, merge::OTHER};
+use crate::recent_erasures::{Erased, hash};
 
 const REPORTS: &str = "shadow-report/";
-const ERASED: &str = "shadow-erased/";
+const ERASED_EVENTS: &str = "shadow-erased/";
 /// Far longer than a sample waits for its comparison.
 const ERASED_RETENTION: Duration = Duration::from_secs(3_600);
+const ERASED_SUBJECT: &str = "(erased)";
 
-/// Counts the examples of these events in all reports and, if `erases`, removes them.
-pub(crate) async fn erase_examples(
+/// Counts the examples of the erased sessions and keys and, if `erases`, removes them. Announce `erased` first.
+pub(crate) async fn erase_examples(state: &SharedState, erased: &Erased, erases: bool) -> Result<u64> {
+    change_reports(state, erases, |report| remove_selected(report, erased)).await
+}
+
+/// The same by event, for examples of hosts up to release 0.3.0, which name no session.
+pub(crate) async fn erase_event_examples(
     state: &SharedState,
     endpoint: &EndpointName,
     events: &[EventId],
     erases: bool,
 ) -> Result<u64> {
-    let hashes = BTreeSet::from_iter(events.iter().map(|event| hash(endpoint, event)));
+    let hashes = BTreeSet::from_iter(events.iter().map(|event| event_hash(endpoint, event)));
     if erases && let Some(first) = hashes.first() {
-        state.set(&format!("{ERASED}{first}"), &hashes, ERASED_RETENTION).await?;
+        state.set(&format!("{ERASED_EVENTS}{first}"), &hashes, ERASED_RETENTION).await?;
     }
+    change_reports(state, erases, |report| remove_events(report, &hashes)).await
+}
+
+/// Call this after reading the version of the stored report that `report` will replace.
+pub(super) async fn remove_erased(state: &SharedState, report: &mut ShadowReport) -> Result<()> {
+    for erased in Erased::list(state).await? {
+        remove_selected(report, &erased);
+    }
+    for (_, hashes) in state.list::<BTreeSet<String>>(ERASED_EVENTS, None).await? {
+        remove_events(report, &hashes);
+    }
+    Ok(())
+}
+
+/// Adds up the results of `change`. The changed reports are stored only if `erases`.
+async fn change_reports(state: &SharedState, erases: bool, change: impl Fn(&mut ShadowReport) -> u64) -> Result<u64> {
     let mut count = 0;
     for (name, _) in state.list::<ShadowReport>(REPORTS, None).await? {
         let key = format!("{REPORTS}{name}");
         while let (Some(mut report), version) = state.get::<ShadowReport>(&key).await? {
-            let found = remove(&mut report, &hashes);
-            // Also written without a change: a host that has read the list too early must then read it again.
+            let found = change(&mut report);
+            // Also written without a change: a host that has read the erasures too early must then read them again.
             if !erases || state.compare_and_set(&key, version, &report, Some(RETENTION)).await? {
                 count += found;
                 break;
@@ -41,24 +70,34 @@ pub(crate) async fn erase_examples(
     Ok(count)
 }
 
-/// Call this after reading the version of the stored report that `report` will replace.
-pub(super) async fn remove_erased(state: &SharedState, report: &mut ShadowReport) -> Result<()> {
-    for (_, hashes) in state.list::<BTreeSet<String>>(ERASED, None).await? {
-        remove(report, &hashes);
-    }
-    Ok(())
+fn remove_selected(report: &mut ShadowReport, erased: &Erased) -> u64 {
+    remove(report, |heading_key, example| {
+        let key = example.state_key.as_deref().or(heading_key);
+        erased.has_session(example.session.as_ref()) || key.is_some_and(|key| erased.has_key(key))
+    })
 }
 
-fn remove(report: &mut ShadowReport, hashes: &BTreeSet<String>) -> u64 {
+fn remove_events(report: &mut ShadowReport, hashes: &BTreeSet<String>) -> u64 {
+    remove(report, |_, it| it.session.is_none() && hashes.contains(&event_hash(&it.endpoint, &it.event_id)))
+}
+
+/// `is_erased` gets the state key in the example's heading, if there is one.
+fn remove(report: &mut ShadowReport, is_erased: impl Fn(Option<&str>, &ShadowExample) -> bool) -> u64 {
     let mut count = 0;
     for group in report.types.iter_mut().flat_map(|counts| &mut counts.differences) {
-        count += group.examples.extract_if(.., |it| hashes.contains(&hash(&it.endpoint, &it.event_id))).count();
+        let ShadowDifference { area, subject, field, examples, .. } = group;
+        count += examples.extract_if(.., |example| is_erased(state_key(area, subject), example)).count();
+        // The subjects of these areas are Sprag's own words.
+        if examples.is_empty() && area != "result" && area != OTHER {
+            ERASED_SUBJECT.clone_into(subject);
+            *field = None;
+        }
     }
     count as u64
 }
 
-fn hash(endpoint: &EndpointName, event: &EventId) -> String {
-    Digest::of(format!("{endpoint}\0{event}").as_bytes()).to_string()[..16].to_owned()
+fn event_hash(endpoint: &EndpointName, event: &EventId) -> String {
+    hash(&format!("{endpoint}\0{event}"))
 }
 
 #[cfg(test)]
@@ -66,14 +105,20 @@ mod tests {
     use std::sync::Arc;
 
     use parking_lot::Mutex;
-    use sprag_api::releases::{ShadowDifference, ShadowExample, ShadowType};
+    use sprag_api::releases::ShadowType;
     use sprag_store::memory::MemoryStore;
 
     use super::{super::flush, *};
 
     fn findings(event: &str) -> Mutex<ShadowReport> {
-        let examples =
-            vec![ShadowExample { event_id: event.into(), endpoint: "orders".into(), live: None, candidate: None }];
+        let examples = vec![ShadowExample {
+            event_id: event.into(),
+            endpoint: "orders".into(),
+            session: None,
+            state_key: None,
+            live: None,
+            candidate: None,
+        }];
         let differences =
             vec![ShadowDifference { area: "state".into(), subject: String::new(), field: None, count: 1, examples }];
         let types =
@@ -88,14 +133,38 @@ mod tests {
         flush(&findings("stored"), &state).await.unwrap();
         let (endpoint, events) = ("orders".into(), ["stored".into(), "late".into()]);
         for erases in [false, true] {
-            assert_eq!(erase_examples(&state, &endpoint, &events, erases).await.unwrap(), 1);
+            assert_eq!(erase_event_examples(&state, &endpoint, &events, erases).await.unwrap(), 1);
         }
         flush(&findings("late"), &state).await.unwrap();
         flush(&findings("other"), &state).await.unwrap();
 
         let report = super::super::report(&state, &"orders".into()).await.unwrap().unwrap();
-        let group = &report.types[0].differences[0];
-        let examples = Vec::from_iter(group.examples.iter().map(|example| example.event_id.as_str()));
-        assert_eq!((group.count, examples), (3, vec!["other"]));
+        let groups = &report.types[0].differences;
+        let examples = Vec::from_iter(groups.iter().flat_map(|it| &it.examples).map(|it| it.event_id.as_str()));
+        assert_eq!((groups.iter().map(|it| it.count).sum::<u64>(), examples), (3, vec!["other"]));
+
+        let erased = Erased::new(&["ada".into()].into(), &["cart/17/".into()], sprag_clock::now());
+        let samples = [("ada", "mail/ada@example.org"), ("bob", "cart/17/items"), ("bob", "cart/18/items")];
+        for is_late in [false, true] {
+            for (session, key) in samples {
+                flush(&findings_in(session, key), &state).await.unwrap();
+            }
+            if !is_late {
+                erased.announce(&state).await.unwrap();
+                assert_eq!(erase_examples(&state, &erased, true).await.unwrap(), 2);
+            }
+            let report = super::super::report(&state, &"orders".into()).await.unwrap().unwrap();
+            let text = serde_json::to_string(&report).unwrap();
+            assert!(!text.contains("ada") && !text.contains("cart/17") && text.contains("cart/18"), "{text}");
+        }
+    }
+
+    fn findings_in(session: &str, key: &str) -> Mutex<ShadowReport> {
+        let mut report = findings(key).into_inner();
+        let group = &mut report.types[0].differences[0];
+        group.subject = key.replace(char::is_numeric, "*");
+        group.examples[0].session = Some(session.into());
+        group.examples[0].state_key = Some(key.into());
+        Mutex::new(report)
     }
 }

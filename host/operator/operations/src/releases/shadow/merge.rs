@@ -12,7 +12,7 @@ const MAX_EXAMPLES: usize = 3;
 /// Stands for the event types beyond the limit.
 const OTHER_TYPES: &str = "(other types)";
 /// The area of the groups beyond the limits.
-const OTHER: &str = "other";
+pub(super) const OTHER: &str = "other";
 
 /// Empties a report, and returns its findings if it had any.
 pub(super) fn take(report: &mut ShadowReport) -> Option<ShadowReport> {
@@ -97,7 +97,14 @@ mod tests {
     use super::*;
 
     fn message(event_type: &str, id: &str, area: &str, fields: impl IntoIterator<Item = usize>) -> ShadowType {
-        let example = ShadowExample { event_id: id.into(), endpoint: "orders".into(), live: None, candidate: None };
+        let example = ShadowExample {
+            event_id: id.into(),
+            endpoint: "orders".into(),
+            session: None,
+            state_key: None,
+            live: None,
+            candidate: None,
+        };
         let differences = fields.into_iter().map(|field| ShadowDifference {
             area: area.into(),
             subject: String::new(),

@@ -1,0 +1,65 @@
+//! Checks that a lease still holds a fetched message, which an erasure on any host can delete.
+
+use std::time::Duration;
+
+use sprag_core::message::{Delivery, LockToken, Origin};
+use sprag_sql::common::write::Prepared;
+use sprag_transport::Error;
+use tokio::time::Instant;
+
+use super::Lease;
+use crate::{
+    connections::Value,
+    engine::{
+        change::{Change, MessageKey},
+        lane::part,
+        queues::transport_error,
+    },
+};
+
+/// A fetch, commit or query that found the lane's messages is trusted for this long, so that an ordinary run costs no
+/// further round trip. An erasure waits just as long before it reports that it has stopped a held lane.
+pub(in crate::engine) const CONFIRMED_FOR: Duration = Duration::from_millis(100);
+
+const IS_HELD: &str = "SELECT count(*) FROM sprag_lane WHERE lane = $1 AND token = $2 \
+     AND EXISTS (SELECT FROM sprag_message WHERE entity = $3 AND part = $4 AND seq = $5)";
+
+impl Lease {
+    pub(in crate::engine) fn key_of(&self, delivery: &Delivery) -> MessageKey {
+        let part = if delivery.origin == Origin::Parked { part::PARKED } else { part::ACTIVE };
+        MessageKey { entity: self.entity.id, part, seq: delivery.sequence.0 }
+    }
+
+    /// An erasure deletes all messages of a lane at once, so evidence for one of them holds for the others.
+    pub(in crate::engine) async fn confirm(&self, lock: LockToken) -> Result<(), Error> {
+        if self.remaining().is_zero() {
+            return Err(Error::LockLost);
+        }
+        let MessageKey { entity, part, seq } = {
+            let held = self.held.lock();
+            if held.confirmed_at.is_some_and(|at| at.elapsed() < CONFIRMED_FOR) {
+                return Ok(());
+            }
+            self.key_of(held.unsettled.iter().find(|it| it.lock == lock).ok_or(Error::LockLost)?)
+        };
+        let values: Vec<Value<'static>> =
+            vec![Box::new(self.lane.0.clone()), Box::new(self.token), Box::new(entity), Box::new(part), Box::new(seq)];
+        let began = Instant::now();
+        if self.queues.count(IS_HELD, values).await.map_err(transport_error)? == 0 {
+            return Err(Error::LockLost);
+        }
+        self.held.lock().confirmed_at = Some(began);
+        Ok(())
+    }
+
+    /// Only the database judges the lease, because a note has to explain a commit whose outcome is in doubt.
+    pub(in crate::engine) async fn note(
+        &self,
+        delivery: &Delivery,
+        mut write: Prepared,
+    ) -> Result<(), sprag_store::Error> {
+        let hold = Some((self.lane.clone(), self.token));
+        write.queues = Some(Box::new(Change { hold, requires: Some(self.key_of(delivery)), ..Change::default() }));
+        self.queues.0.store.commit_with(vec![write], None).await.map(drop)
+    }
+}

@@ -1,0 +1,43 @@
+//! Ties what a worker does for a message to its claim. After a lost lock or an erasure, nothing runs or is written.
+
+use std::time::Duration;
+
+use sprag_core::{effect::StoreWrite, message::Delivery};
+use sprag_engine::{Claim, CommitError, Error, Note};
+
+/// How often a message that waits with its claim checks whether it has been erased.
+const POLL: Duration = Duration::from_secs(1);
+
+/// A fetched message with its claim. All writes for it that are not its commit go through this.
+#[derive(Clone, Copy)]
+pub(crate) struct Fence<'a> {
+    pub(crate) claim: &'a dyn Claim,
+    pub(crate) delivery: &'a Delivery,
+}
+
+impl Fence<'_> {
+    pub(crate) async fn confirm(self) -> Result<(), CommitError> {
+        self.claim.confirm(self.delivery).await.map_err(|error| match error {
+            Error::LockLost => CommitError::LockLost,
+            error => CommitError::Unavailable(error.to_string()),
+        })
+    }
+
+    /// Returns once the claim is known not to hold the message. Other errors are left to the check before its run.
+    pub(crate) async fn until_lost(self) {
+        loop {
+            tokio::time::sleep(POLL).await;
+            if matches!(self.confirm().await, Err(CommitError::LockLost)) {
+                return;
+            }
+        }
+    }
+
+    pub(crate) async fn note(self, note: Note) -> Result<(), sprag_store::Error> {
+        self.claim.note(self.delivery, note).await
+    }
+
+    pub(crate) async fn track(self, write: StoreWrite) -> Result<(), sprag_store::Error> {
+        self.note(Note::Tracking(write)).await
+    }
+}
