@@ -8,7 +8,9 @@ mod abandoned;
 mod addresses;
 mod cluster;
 mod database;
+mod liveness;
 mod load;
+mod processes;
 mod takeover;
 
 use std::{

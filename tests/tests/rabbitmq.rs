@@ -348,7 +348,9 @@ fn a_host_without_the_broker_leaves_publishing_to_the_others() {
         let place = project(POSTGRES, &url_with_ports(&server, main), "heartbeat = '5m'", &["work"]);
         let file = place.path().join("sprag.toml");
         let section = "[rabbitmq.second]\nurl = 'file:second.txt'\nexchanges = [{ name = 'direct', exchange = '' }]";
-        fs::write(&file, fs::read_to_string(&file).unwrap() + section).unwrap();
+        // The queue has to move from the killed host without its lease expiring.
+        let config = fs::read_to_string(&file).unwrap().replace("session_from", "lock_duration = '5m', session_from");
+        fs::write(&file, config + section).unwrap();
         fs::write(place.path().join("second.txt"), server.url()).unwrap();
         flow::set_url(&place, database.url());
         place
@@ -397,7 +399,6 @@ fn a_host_without_the_broker_leaves_publishing_to_the_others() {
     partitioned.kill();
     let attempts = silent.accepted();
     server.ctl(&["close_all_connections", "test"]);
-    flow::execute(&runtime, &client, flow::EXPIRE_LEASES);
     round_trip(&server, 12..16);
     assert_eq!(silent.accepted(), attempts);
 }

@@ -31,7 +31,6 @@ mod toolbox;
 mod uv;
 mod workspace;
 
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
@@ -265,16 +264,7 @@ impl Compiler {
     }
 }
 
-/// Writes beside the file and renames, so that whoever watches it sees the old content or the new, never a part.
 fn replace(file: &Path, content: &[u8]) -> Result<(), Error> {
-    let name = file.file_name().expect("a file's path ends in its name").to_string_lossy();
-    let beside = file.with_file_name(format!(".{name}.{}.part", std::process::id()));
-    let written = fs::File::create(&beside)
-        .and_then(|mut part| part.write_all(content).and_then(|()| part.sync_all()))
-        .and_then(|()| fs::rename(&beside, file));
-    if written.is_err() {
-        // The first error is the one to tell; a part that stays behind is hidden and harmless.
-        drop(fs::remove_file(&beside));
-    }
+    let written = sprag_files::replace(file, content, sprag_files::Readers::All);
     written.doing(|| format!("writing {}", file.display()))
 }

@@ -31,7 +31,9 @@ use crate::{
     topology,
 };
 
-/// Polling for the lease, the predecessor's departure and the backlog, and retries of the engine.
+/// Polling for the lease, which is a part of the time that a takeover takes.
+const LEASE_POLL: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(250));
+/// Polling for the predecessor's departure and the backlog, and retries of the engine.
 pub(crate) const POLL: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
 /// The longest drain before a pause. It stays below one minute, the shortest `consumer_timeout` that RabbitMQ supports.
 const PAUSE_DRAIN: Duration = Duration::from_secs(30);
@@ -98,7 +100,7 @@ impl Source {
     async fn acquire(&self, ingress: &dyn Ingress, connection: &Connection) -> Result<Arc<dyn Feed>, Error> {
         // A standby host also reports a missing queue.
         topology::inspect_queue(connection, &self.options.queue).await?;
-        let mut backoff = POLL;
+        let mut backoff = LEASE_POLL;
         loop {
             connection.ensure_connected()?;
             match ingress.acquire(&self.options.target).await {

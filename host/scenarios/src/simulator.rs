@@ -109,6 +109,7 @@ impl<'a> Simulator<'a> {
             });
         }
         let config = WorkerConfig {
+            membership: sprag_store::membership::Membership::generate(),
             endpoints,
             handlers: Arc::new(ProbedHandlers::start(self.registry, Arc::clone(&self.probe))?),
             flight: self.broker.directory().join("flight"),

@@ -48,6 +48,7 @@ pub(crate) type Fault = Box<dyn std::error::Error + Send + Sync>;
 /// An endpoint with all that its loops share.
 pub(crate) struct Endpoint {
     pub(crate) config: EndpointConfig,
+    pub(crate) host: sprag_store::membership::HostId,
     pub(crate) rules: Rules,
     pub(crate) lock_duration: Duration,
     pub(crate) handlers: Arc<dyn Handlers>,

@@ -18,6 +18,7 @@ use sprag_core::{
 use sprag_store::{
     Error, Store,
     lease::{Leased, Leases},
+    membership::HostId,
 };
 use tokio::task::JoinHandle;
 use tracing::debug;
@@ -39,7 +40,12 @@ impl Lease {
         let duration = config.inbox.as_ref().and_then(|inbox| inbox.lease).filter(|_| arrival.unusable.is_none());
         let Some(duration) = duration else { return new(machine::Lease::Off, None) };
         let Some(id) = arrival.leased_as().cloned() else { return new(machine::Lease::NotTaken, None) };
-        let key = Key { store: Arc::clone(&config.store), endpoint: config.name.clone(), id, owner: new_owner() };
+        let key = Key {
+            store: Arc::clone(&config.store),
+            endpoint: config.name.clone(),
+            id,
+            owner: new_owner(endpoint.host),
+        };
         let leased = loop {
             match async { key.leases()?.acquire(&key.endpoint, &key.id, &key.owner, duration).await }.await {
                 Ok(leased) => break leased,
@@ -124,17 +130,16 @@ impl Key {
     }
 }
 
-/// Unique to each acquisition. It names the machine and the process, so that an operator can find the holder.
-fn new_owner() -> LeaseOwner {
+/// Unique to each acquisition. It names the machine and the process, so that an operator can find the holder, and
+/// has the host's tag between slashes, so that an engine can find the leases of a dead host.
+fn new_owner(host: HostId) -> LeaseOwner {
     static NEXT: AtomicU64 = AtomicU64::new(1);
     static PROCESS: LazyLock<String> = LazyLock::new(|| {
         let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
         let host = Some(host.trim()).filter(|name| !name.is_empty()).unwrap_or("host");
-        // Without randomness, the start time tells processes apart.
-        let nonce = getrandom::u64().unwrap_or_else(|_| sprag_clock::since_epoch().as_nanos() as u64);
-        format!("{host}/{}/{nonce:016x}", std::process::id())
+        format!("{host}/{}", std::process::id())
     });
-    LeaseOwner::from(format!("{}/{}", *PROCESS, NEXT.fetch_add(1, Ordering::Relaxed)))
+    LeaseOwner::from(format!("{}/{}/{}", *PROCESS, host.tag(), NEXT.fetch_add(1, Ordering::Relaxed)))
 }
 
 #[cfg(test)]
@@ -145,7 +150,8 @@ mod tests {
 
     #[test]
     fn owners_are_never_the_same() {
-        let owners: HashSet<_> = (0..1_000).map(|_| new_owner()).collect();
+        let host = sprag_store::membership::Membership::generate().id();
+        let owners: HashSet<_> = (0..1_000).map(|_| new_owner(host)).collect();
         assert_eq!(owners.len(), 1_000);
         assert!(owners.iter().all(|owner| owner.as_str().contains(&std::process::id().to_string())));
     }

@@ -13,14 +13,15 @@ use std::{
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use sprag_clock::random;
 use sprag_core::{
-    effect::StoreWrite,
     ids::{EndpointName, EventType},
     machine::Arrival,
-    run::{StateWrite, UnitOfWork},
 };
-use sprag_store::{Error, Store};
+use sprag_store::{
+    Error,
+    membership::{HEARTBEAT, Membership, TTL, Topic},
+    shared::SharedState,
+};
 use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout},
@@ -29,14 +30,9 @@ use tracing::debug;
 
 use crate::{config::EndpointConfig, handlers, handlers::Handlers, stop::Stop};
 
-/// Endpoint names cannot contain control characters, so handlers cannot reach this state.
 const NAMESPACE: &str = "\u{1}event-types";
-const HEARTBEAT: Duration = Duration::from_secs(5);
-/// A host counts as live for this long after its last announcement.
-const TTL: Duration = Duration::from_secs(15);
 /// How long runs wait for an announcement. A silent store must not stop the endpoints of other stores.
 const ANNOUNCE_WAIT: Duration = Duration::from_secs(3);
-const PAGE: u32 = 100;
 
 /// This host's announcements, for the endpoints that it shares with other hosts.
 pub(crate) struct Rollout {
@@ -49,8 +45,7 @@ pub(crate) struct Rollout {
 
 struct Announcer {
     endpoint: EndpointName,
-    store: Arc<dyn Store>,
-    key: String,
+    types: Topic<Vec<EventType>>,
     /// The version of the handlers at the last finished attempt.
     attempted: watch::Sender<Option<u64>>,
     contact: Mutex<Contact>,
@@ -63,12 +58,12 @@ struct Contact {
 }
 
 impl Rollout {
-    pub(crate) fn new(endpoints: &[EndpointConfig], handlers: Arc<dyn Handlers>) -> Arc<Self> {
-        let (host, now) = (format!("{:x}{:x}", random().to_bits(), random().to_bits()), Instant::now());
+    pub(crate) fn new(membership: &Membership, endpoints: &[EndpointConfig], handlers: Arc<dyn Handlers>) -> Arc<Self> {
+        let now = Instant::now();
+        let state = |config: &EndpointConfig| SharedState::in_namespace(Arc::clone(&config.records.it), NAMESPACE);
         let announcer = |config: &EndpointConfig| Announcer {
             endpoint: config.name.clone(),
-            store: Arc::clone(&config.records.it),
-            key: prefix(&config.name) + &host,
+            types: membership.topic(state(config), format!("{}\u{1}", config.name)),
             attempted: watch::Sender::new(None),
             contact: Mutex::new(Contact { announced_at: now, trusted_from: now }),
         };
@@ -87,7 +82,7 @@ impl Rollout {
             let mut changes = self.changes.clone();
             loop {
                 let version = *changes.borrow_and_update();
-                if let Err(error) = announcer.announce(&self.handlers.event_types(&announcer.endpoint)).await {
+                if let Err(error) = announcer.announce(self.handlers.event_types(&announcer.endpoint)).await {
                     debug!(endpoint = %announcer.endpoint, %error, "cannot announce this host's event types; retrying");
                 }
                 announcer.attempted.send_replace(Some(version));
@@ -136,30 +131,16 @@ impl Rollout {
         if own.contact.lock().had_recent_outage() {
             return Ok(true);
         }
-        let (names, prefix, mut after) = (handlers::names(&config.formats, arrival), prefix(&config.name), None);
-        loop {
-            let mut rows = own.store.state_scan(&NAMESPACE.into(), &prefix, after.as_deref(), PAGE).await?;
-            for (_, row) in rows.iter().filter(|(key, _)| *key != own.key) {
-                let types: Vec<EventType> = serde_json::from_slice(&row.value)
-                    .map_err(|error| Error::Invalid(format!("another host's event types are unreadable: {error}")))?;
-                if types.iter().any(|claimed| claimed.as_str() == "*" || names.contains(claimed)) {
-                    return Ok(true);
-                }
-            }
-            if rows.len() < PAGE as usize {
-                return Ok(false);
-            }
-            after = rows.pop().map(|(key, _)| key);
-        }
+        let names = handlers::names(&config.formats, arrival);
+        // A crashed host may restart in a moment. Until its announcement expires, its messages wait instead of failing.
+        let peers = own.types.peers_including_dead().await?;
+        Ok(peers.iter().flat_map(|(_, types)| types).any(|claimed| claimed.as_str() == "*" || names.contains(claimed)))
     }
 }
 
 impl Announcer {
-    async fn announce(&self, types: &[EventType]) -> Result<(), Error> {
-        let value = serde_json::to_vec(types).map_err(|error| Error::Invalid(error.to_string()))?;
-        let writes = vec![StateWrite { key: self.key.clone(), value: Some(value.into()), ttl: Some(TTL) }];
-        let unit = UnitOfWork { writes, ..Default::default() };
-        self.store.write(&NAMESPACE.into(), StoreWrite { unit, ..Default::default() }).await?;
+    async fn announce(&self, types: Vec<EventType>) -> Result<(), Error> {
+        self.types.renew(&types).await?;
         let (mut contact, now) = (self.contact.lock(), Instant::now());
         if contact.is_overdue() {
             contact.trusted_from = now + TTL;
@@ -177,8 +158,4 @@ impl Contact {
     fn had_recent_outage(&self) -> bool {
         self.is_overdue() || Instant::now() < self.trusted_from
     }
-}
-
-fn prefix(endpoint: &EndpointName) -> String {
-    format!("{endpoint}\u{1}")
 }

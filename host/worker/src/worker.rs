@@ -13,7 +13,7 @@ use sprag_core::{
     outcome::{Failure, kind},
     seal::Seal,
 };
-use sprag_store::Try;
+use sprag_store::{Try, membership::Membership};
 use sprag_transport::{EntitySettings, Part, Place};
 use tokio::{sync::Semaphore, task::JoinSet};
 use tracing::warn;
@@ -43,6 +43,7 @@ const RELAY_GRACE: Duration = Duration::from_secs(1);
 
 /// What all endpoints share.
 pub struct WorkerConfig {
+    pub membership: Membership,
     pub endpoints: Vec<EndpointConfig>,
     pub handlers: Arc<dyn Handlers>,
     /// The flight recorder's file.
@@ -67,6 +68,7 @@ pub enum Error {
 
 /// Serves all endpoints.
 pub struct Worker {
+    membership: Membership,
     endpoints: Vec<Arc<Endpoint>>,
     running: Running,
     counters: Arc<CountersByEndpoint>,
@@ -79,7 +81,7 @@ pub struct Worker {
 impl Worker {
     /// Gets ready: notes the runs that ended with the last process, and looks at every source.
     pub async fn build(config: WorkerConfig, stop: Stop) -> Result<Self, Error> {
-        let WorkerConfig { endpoints, handlers, flight, seal, keep, purges, signals, counters } = config;
+        let WorkerConfig { membership, endpoints, handlers, flight, seal, keep, purges, signals, counters } = config;
         let (recorder, ended) =
             FlightRecorder::open(&flight).map_err(|error| Error::Flight { path: flight.clone(), error })?;
         for run in &ended {
@@ -92,7 +94,7 @@ impl Worker {
         let recorder = Arc::new(recorder);
         let running = Running::default();
         let isolation = Arc::default();
-        let rollout = Rollout::new(&endpoints, Arc::clone(&handlers));
+        let rollout = Rollout::new(&membership, &endpoints, Arc::clone(&handlers));
         let mut built = Vec::with_capacity(endpoints.len());
         for config in endpoints {
             config.intake.begin(config.name.clone(), signals.clone(), counters.of(&config.name));
@@ -108,6 +110,7 @@ impl Worker {
                 look.store(-1, Ordering::Relaxed);
             }
             built.push(Arc::new(Endpoint {
+                host: membership.id(),
                 rules: Rules {
                     endpoint: config.name.clone(),
                     sessions: settings.requires_session,
@@ -146,7 +149,7 @@ impl Worker {
                 config,
             }));
         }
-        Ok(Self { endpoints: built, running, counters, keep, purges, sinks: Sinks::new(), stop })
+        Ok(Self { membership, endpoints: built, running, counters, keep, purges, sinks: Sinks::new(), stop })
     }
 
     /// Sends messages for these destinations to their sinks instead of the endpoint's transport.
@@ -161,6 +164,7 @@ impl Worker {
         if let Some(endpoint) = self.endpoints.first() {
             upkeep.spawn(Arc::clone(&endpoint.rollout).keep_announcing(self.stop.clone()));
         }
+        upkeep.spawn(wake_relays_after_deaths(self.membership.clone(), self.endpoints.clone()));
         for endpoint in &self.endpoints {
             loops.spawn(dispatch::serve(Arc::clone(endpoint)));
             upkeep.spawn(Arc::clone(&endpoint.renewals).keep(endpoint.lock_duration));
@@ -230,6 +234,16 @@ impl Worker {
             }
         }
         relays
+    }
+}
+
+/// The outbox rows that a dead host had claimed are free again, and would otherwise wait for the next poll.
+async fn wake_relays_after_deaths(membership: Membership, endpoints: Vec<Arc<Endpoint>>) {
+    let mut deaths = membership.deaths();
+    while deaths.changed().await.is_ok() {
+        for endpoint in &endpoints {
+            endpoint.config.outbox.send_replace(());
+        }
     }
 }
 

@@ -109,6 +109,7 @@ impl Host {
         let (counters, signals) = (Arc::new(CountersByEndpoint::default()), Signals::default());
         let worker = Worker::build(
             WorkerConfig {
+                membership: sprag_store::membership::Membership::generate(),
                 endpoints: vec![EndpointConfig {
                     intake: sprag_worker::Intake::new(None),
                     unreadable: Arc::default(),

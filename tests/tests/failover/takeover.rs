@@ -49,7 +49,7 @@ pub(super) fn force(cluster: &mut Cluster, victim: usize, fault: HostFault, turn
     started.elapsed()
 }
 
-fn accept(listener: &TcpListener) -> Option<TcpStream> {
+pub(super) fn accept(listener: &TcpListener) -> Option<TcpStream> {
     match listener.accept() {
         Ok((request, _)) => Some(request),
         Err(error) if error.kind() == ErrorKind::WouldBlock => None,

@@ -29,7 +29,6 @@ pub mod releases;
 pub mod replay;
 pub mod schedules;
 mod sessions;
-pub mod shared;
 pub mod state;
 mod storage;
 pub mod time;
@@ -39,6 +38,8 @@ use clap::Args;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sprag_core::ids::EndpointName;
+/// For the console, which has no other access to a store.
+pub use sprag_store::shared;
 
 pub use self::{
     actions::*, audit::*, endpoints::*, entities::Entities, events::*, exchange::Exchange, inbox::*, monitoring::*,

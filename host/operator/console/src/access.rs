@@ -12,10 +12,8 @@ pub(crate) mod shared;
 mod stored;
 
 use std::{
-    fs::Permissions,
-    io::{self, Write as _},
+    io,
     num::NonZeroU32,
-    os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -498,13 +496,9 @@ impl Tokens {
 fn write(path: &Path, kept: &[Kept]) -> io::Result<()> {
     let folder = path.parent().unwrap_or(Path::new("."));
     std::fs::create_dir_all(folder)?;
-    let mut file =
-        tempfile::Builder::new().prefix(".tokens.").permissions(Permissions::from_mode(0o600)).tempfile_in(folder)?;
-    serde_json::to_writer_pretty(&mut file, kept)?;
-    file.write_all(b"\n")?;
-    file.as_file().sync_all()?;
-    file.persist(path).map_err(|error| error.error)?;
-    std::fs::File::open(folder)?.sync_all()
+    let mut text = serde_json::to_vec_pretty(kept)?;
+    text.push(b'\n');
+    sprag_files::replace(path, &text, sprag_files::Readers::Owner)
 }
 
 fn read(path: &Path) -> Result<Vec<Entry>, String> {
@@ -535,6 +529,8 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
     use super::*;
 
     fn grant(role: Role, endpoint: Option<EndpointName>) -> Grant {

@@ -22,8 +22,9 @@ use sprag_core::{
     ids::{EndpointName, EntityName, SessionId},
     session_state::SessionState,
 };
+use sprag_store::membership::{Membership, Topic};
 use sprag_worker::EndpointConfig;
-use tokio::{sync::broadcast, time::Instant};
+use tokio::sync::broadcast;
 
 use crate::{HostConfig, Rates, rates::Minutes};
 use feed::Feed;
@@ -32,8 +33,6 @@ pub(crate) use feed::erase_live_events;
 const HOSTS: &str = "host/";
 const RATES: &str = "rates/";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-const HEARTBEAT: Duration = Duration::from_secs(5);
-const STATUS_TTL: Duration = Duration::from_secs(15);
 const RATES_TTL: Duration = Duration::from_secs(3_600);
 
 #[derive(Default, Clone, PartialEq, Serialize, Deserialize)]
@@ -61,8 +60,9 @@ type Peers = BTreeMap<String, HostStatus>;
 /// This host's view of the others.
 pub struct Cluster {
     state: SharedState,
-    /// Sorts by start time, and changes with every start.
     id: String,
+    statuses: Topic<HostStatus>,
+    minutes: Topic<Minutes>,
     endpoints: Vec<EndpointConfig>,
     entities: BTreeSet<EntityName>,
     rates: Arc<Rates>,
@@ -76,22 +76,22 @@ pub struct Cluster {
 /// The values last written, so that unchanged ones are not written again.
 struct Published {
     feed: Feed,
-    status: HostStatus,
     minutes: Minutes,
-    next_heartbeat: Instant,
 }
 
 impl Cluster {
     /// Call this before the worker starts, and [`Cluster::run`] afterwards.
-    pub async fn join(state: SharedState, config: &HostConfig, entities: BTreeSet<EntityName>) -> Result<Arc<Self>> {
-        let published = Published {
-            feed: Feed::new(&config.signals),
-            status: HostStatus::default(),
-            minutes: Minutes::new(),
-            next_heartbeat: Instant::now(),
-        };
+    pub async fn join(
+        membership: &Membership,
+        state: SharedState,
+        config: &HostConfig,
+        entities: BTreeSet<EntityName>,
+    ) -> Result<Arc<Self>> {
+        let published = Published { feed: Feed::new(&config.signals), minutes: Minutes::new() };
         let cluster = Self {
-            id: format!("{:020}-{}", state.0.now().await?.0, crate::actions::fresh_id()?),
+            id: membership.id().to_string(),
+            statuses: membership.topic(state.clone(), HOSTS),
+            minutes: membership.topic(state.clone(), RATES).with_ttl(RATES_TTL),
             state,
             endpoints: config.endpoints.clone(),
             entities,
@@ -121,8 +121,7 @@ impl Cluster {
 
     async fn synchronize(&self, is_serving: bool) -> Result<()> {
         let mut published = self.published.lock().await;
-        let mut peers: Peers = self.state.list(HOSTS, None).await?.into_iter().collect();
-        peers.remove(&self.id);
+        let peers: Peers = self.statuses.peers().await?.into_iter().collect();
         let previous = std::mem::replace(&mut *self.peers.lock(), peers.clone());
         let mut endpoints = BTreeMap::new();
         for endpoint in self.endpoints.iter().filter(|_| is_serving) {
@@ -139,13 +138,10 @@ impl Cluster {
             endpoints,
             entities: Some(if is_serving { self.entities.clone() } else { BTreeSet::new() }),
         };
-        if status != published.status || Instant::now() >= published.next_heartbeat {
-            self.state.set(&format!("{HOSTS}{}", self.id), &status, STATUS_TTL).await?;
-            (published.status, published.next_heartbeat) = (status, Instant::now() + HEARTBEAT);
-        }
+        self.statuses.announce(&status).await?;
         let minutes = self.rates.busy_minutes(sprag_clock::now());
         if minutes != published.minutes {
-            self.state.set(&format!("{RATES}{}", self.id), &minutes, RATES_TTL).await?;
+            self.minutes.renew(&minutes).await?;
             published.minutes = minutes;
         }
         Ok(())
@@ -173,7 +169,7 @@ impl Cluster {
 
     /// For each other running host, the entities in its configuration, if it reports them.
     pub(crate) async fn remote_entities(&self) -> Result<Vec<Option<BTreeSet<EntityName>>>> {
-        let peers = self.state.list::<HostStatus>(HOSTS, None).await?.into_iter().filter(|(id, _)| *id != self.id);
+        let peers = self.statuses.peers().await?.into_iter();
         // The final status of a stopped host has no endpoints.
         Ok(peers
             .filter(|(_, it)| it.entities.is_some() || !it.endpoints.is_empty())
@@ -183,8 +179,8 @@ impl Cluster {
 
     /// The counts of the other hosts, including those that have stopped.
     pub(crate) async fn remote_minutes(&self) -> Result<Minutes> {
-        let hosts = self.state.list::<Minutes>(RATES, None).await?;
-        Ok(hosts.into_iter().filter(|(id, _)| *id != self.id).flat_map(|(_, minutes)| minutes).collect())
+        let hosts = self.minutes.peers_including_dead().await?;
+        Ok(hosts.into_iter().flat_map(|(_, minutes)| minutes).collect())
     }
 
     /// Rereads each reported session, because only the host that repaired one stops reporting it at once.

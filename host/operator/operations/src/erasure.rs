@@ -129,7 +129,7 @@ impl<'a> Job<'a> {
             config,
             erases: request.confirm,
             stores: once(host.stores.iter().chain([&config.store])),
-            shared: SharedState(Arc::clone(&config.store.it)),
+            shared: SharedState::new(Arc::clone(&config.store.it)),
             prefixes: check_prefixes(&request.state_prefixes)?,
             related: BTreeMap::new(),
             unlisted: 0,

@@ -5,8 +5,7 @@
 
 use std::{
     collections::BTreeMap,
-    fs,
-    io::{self, Write as _},
+    fs, io,
     path::{Path, PathBuf},
 };
 
@@ -67,14 +66,8 @@ impl Roster {
     /// Replaces the file atomically if the entries have changed.
     pub(super) fn save(&mut self) -> Result<(), String> {
         let Some(path) = self.file.as_ref().filter(|_| self.entries != self.saved) else { return Ok(()) };
-        let write = || -> io::Result<()> {
-            let temporary = path.with_extension("new");
-            let mut file = fs::File::create(&temporary)?;
-            file.write_all(&serde_json::to_vec_pretty(&self.entries)?)?;
-            file.sync_all()?;
-            fs::rename(&temporary, path)?;
-            fs::File::open(path.with_file_name("."))?.sync_all()
-        };
+        let write =
+            || sprag_files::replace(path, &serde_json::to_vec_pretty(&self.entries)?, sprag_files::Readers::All);
         write().map_err(|error| format!("cannot write {}: {error}", path.display()))?;
         self.saved = self.entries.clone();
         Ok(())

@@ -13,7 +13,7 @@ use sprag_core::ids::EntityName;
 use sprag_embedded::{DeclareError, Engine};
 use sprag_engine::Ingress;
 use sprag_postgres::PostgresEngine;
-use sprag_store::Store;
+use sprag_store::{Store, membership::Membership};
 use sprag_transport::ReceivingTransport;
 
 use super::{databases, entities, parts};
@@ -36,6 +36,14 @@ impl HostEngine {
         let lock = lock_directory(&config.host.data)?;
         reject_embedded_data(config)?;
         Ok(Self::Postgres(databases::open_engine(config, name).await?, Arc::new(lock)))
+    }
+
+    /// Gives this start of the host its id. On PostgreSQL, other hosts can tell from now on whether it is alive.
+    pub(super) async fn join(&self) -> Membership {
+        match self {
+            Self::Embedded(_) => Membership::generate(),
+            Self::Postgres(engine, _) => engine.join().await,
+        }
     }
 
     pub(crate) async fn declare(&self, config: &Config) -> Result<(), Failure> {
@@ -72,7 +80,7 @@ impl HostEngine {
     }
 
     pub(super) fn shared_state(&self) -> Option<SharedState> {
-        self.embedded().is_none().then(|| SharedState(self.store()))
+        self.embedded().is_none().then(|| SharedState::new(self.store()))
     }
 
     pub(super) fn store(&self) -> Arc<dyn Store> {

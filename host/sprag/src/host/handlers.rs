@@ -225,10 +225,12 @@ pub(super) async fn deployments(
     registry: &Arc<Registry>,
     config: &Config,
     engine: &HostEngine,
+    membership: &sprag_store::membership::Membership,
     board: &Board,
 ) -> Result<Arc<Deployments>, Failure> {
     let opened = Deployments::open(DeploymentsConfig {
-        state: SharedState(engine.store()),
+        membership: membership.clone(),
+        state: SharedState::new(engine.store()),
         is_shared: engine.embedded().is_none(),
         runtime: runtime.clone(),
         registry: Arc::clone(registry),

@@ -290,6 +290,7 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
     if let Some(provider) = identities(&plan.config)? {
         console = console.with_identities(provider);
     }
+    let membership = engine.join().await;
     let state = engine.shared_state();
     if let Some(state) = state.clone() {
         let sharing = console.with_shared_state(state, &plan.config.host.data.join("tokens.json")).await;
@@ -305,7 +306,7 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
     };
     let registry = Registry::new(if plan.has_default_endpoint { Vec::new() } else { parts::handlers_of(&plan.config) });
     let roster = shared::roster(&plan.config, state.as_ref()).await?;
-    let deployments = handlers::deployments(&wasm, &registry, &plan.config, &engine, &board).await?;
+    let deployments = handlers::deployments(&wasm, &registry, &plan.config, &engine, &membership, &board).await?;
     let watched = handlers::start(&wasm, &registry, plan, roster.clone(), &board)?;
     let roster_sync = state.clone().map(|state| shared::RosterSync::start(state, watched.control(), roster.entries));
     if plan.has_default_endpoint {
@@ -318,7 +319,7 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
 
     let seal = Seal::new(&shared::signing_key(&plan.config, state.as_ref()).await?);
     let (stop, stopped) = Stop::new();
-    let parts = Parts::build(&engine, &plan.config).await?.keep_memory(&mut persistent.memory);
+    let parts = Parts::build(&engine, membership.clone(), &plan.config).await?.keep_memory(&mut persistent.memory);
     if plan.show.is_some() {
         migrations::apply_and_watch(&plan.config, engine.embedded()).await?;
     }
@@ -349,6 +350,7 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
     engine.declare(&plan.config).await?;
     let entities = inventory::Inventory::start(&engine, &plan.config).await?;
     let worker = WorkerConfig {
+        membership: membership.clone(),
         endpoints: endpoints.clone(),
         handlers: served_by.clone(),
         flight: shared::flight_file(&plan.config, state.as_ref()).await?,
@@ -412,7 +414,9 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
         },
     };
     let cluster = match state {
-        Some(state) => Some(Cluster::join(state, &operations, entities.names()).await.map_err(shared::unavailable)?),
+        Some(state) => {
+            Some(Cluster::join(&membership, state, &operations, entities.names()).await.map_err(shared::unavailable)?)
+        }
         None => None,
     };
     let operations = Operating::new(operations).with_cluster(cluster.clone()).with_entities(entities);

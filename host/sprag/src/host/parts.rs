@@ -3,7 +3,6 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
-    io::Write as _,
     path::PathBuf,
     sync::Arc,
     time::Duration,
@@ -22,6 +21,7 @@ use sprag_split::SplitEngine;
 use sprag_store::{
     Store,
     inbox::{Inbox, InboxBeside, InboxOf},
+    membership::Membership,
     memory::MemoryStore,
 };
 use sprag_transport::{EntitySettings, ReceivingTransport, Transport};
@@ -66,6 +66,7 @@ pub(crate) async fn open(config: &Config) -> Result<Engine, Failure> {
 /// What endpoints are put together from: transports and stores, each once.
 pub(crate) struct Parts {
     pub(super) engine: HostEngine,
+    membership: Membership,
     /// The engine's transport. Listings and relays recognise a shared transport by its pointer.
     local: Arc<dyn ReceivingTransport>,
     remote: BTreeMap<String, Arc<dyn ReceivingTransport>>,
@@ -78,7 +79,7 @@ pub(crate) struct Parts {
 impl Parts {
     /// Opens what endpoints use. A namespace that cannot be reached is no error: it is tried again. A database has to answer once, because
     /// nothing is known of its tables before.
-    pub(crate) async fn build(engine: &HostEngine, config: &Config) -> Result<Self, Failure> {
+    pub(crate) async fn build(engine: &HostEngine, membership: Membership, config: &Config) -> Result<Self, Failure> {
         let mut remote: BTreeMap<String, Arc<dyn ReceivingTransport>> = BTreeMap::new();
         for (name, namespace) in &config.servicebus {
             remote.insert(name.clone(), namespaces::transport(config, name, namespace)?);
@@ -95,6 +96,7 @@ impl Parts {
             local: engine.transport(),
             memory: Arc::new(MemoryStore::new()),
             engine: engine.clone(),
+            membership,
             remote,
             databases,
             outbox: watch::Sender::default(),
@@ -146,7 +148,12 @@ impl Parts {
         EndpointConfig {
             name: endpoint.name.clone(),
             source: endpoint.source.clone(),
-            limiter: sprag_worker::limits::Limiter::new(&endpoint.name, &endpoint.limits, &records.it, is_shared),
+            limiter: sprag_worker::limits::Limiter::new(
+                &endpoint.name,
+                &endpoint.limits,
+                &records.it,
+                is_shared.then_some(&self.membership),
+            ),
             engine,
             transport,
             store,
@@ -393,11 +400,7 @@ pub(super) fn control_key(config: &Config) -> Result<Vec<u8>, Failure> {
         .code("SPR0403")),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             let key = crate::hostfile::random_hex(32).into_bytes();
-            // Whole or not at all: half a key would not verify what the whole one signed.
-            let mut file =
-                tempfile::NamedTempFile::with_prefix_in(".control.key.", &config.host.data).map_err(failed)?;
-            file.write_all(&key).and_then(|()| file.as_file().sync_all()).map_err(failed)?;
-            file.persist(&path).map_err(|error| failed(error.error))?;
+            sprag_files::replace(&path, &key, sprag_files::Readers::Owner).map_err(failed)?;
             Ok(key)
         }
         Err(error) => Err(failed(error)),

@@ -14,7 +14,7 @@ pub(super) fn scheduler(config: &Config, engine: &HostEngine) -> Arc<Scheduler> 
     Arc::new(Scheduler::new(
         config.schedules.clone(),
         Arc::new(engine.clone()),
-        SharedState(engine.store()),
+        SharedState::new(engine.store()),
         engine.transport(),
         config.endpoints.iter().map(|endpoint| endpoint.name.clone()).collect(),
     ))

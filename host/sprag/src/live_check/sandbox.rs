@@ -116,7 +116,8 @@ impl Sandbox {
         }
         let engine = self.engine.insert(HostEngine::open(config).await.map_err(|failure| failure.text)?);
         engine.declare(config).await.map_err(|failure| failure.text)?;
-        let parts = Parts::build(engine, config).await.map_err(|failure| failure.text)?;
+        let membership = sprag_store::membership::Membership::generate();
+        let parts = Parts::build(engine, membership, config).await.map_err(|failure| failure.text)?;
         let endpoint = parts.endpoint(&config.endpoints[0], config);
         if config.stores.values().any(|database| database.kind == StoreKind::Cosmos) {
             self.resources.push(Resource::InboxRecords(endpoint.inbox_at.clone()));

@@ -80,6 +80,7 @@ impl Scenario {
         endpoint.inbox.get_or_insert_default();
         let probe = Arc::new(Probe::new());
         let config = WorkerConfig {
+            membership: sprag_store::membership::Membership::generate(),
             endpoints: vec![endpoint.clone()],
             handlers: probe.clone(),
             flight: sandbox.directory().join("flight"),

@@ -9,7 +9,7 @@ use std::{
 use deadpool_postgres::ClientWrapper;
 use futures_util::future::{MaybeDone, maybe_done};
 use sprag_store::Error;
-use tokio_postgres::{Row, error::SqlState, types::ToSql};
+use tokio_postgres::{Row, SimpleQueryMessage, SimpleQueryRow, error::SqlState, types::ToSql};
 
 use crate::{
     fault::{Fault, driver_fault},
@@ -108,11 +108,16 @@ pub(crate) struct Connection<'c> {
     client: &'c ClientWrapper,
     probe: &'c dyn Probe,
     patience: Duration,
+    host_number: i64,
 }
 
 impl<'c> Connection<'c> {
-    pub(crate) fn new(client: &'c ClientWrapper, probe: &'c dyn Probe, patience: Duration) -> Self {
-        Self { client, probe, patience }
+    pub(crate) fn new(client: &'c ClientWrapper, probe: &'c dyn Probe, patience: Duration, host_number: i64) -> Self {
+        Self { client, probe, patience, host_number }
+    }
+
+    pub(crate) fn host_number(&self) -> i64 {
+        self.host_number
     }
 
     pub(crate) fn client(&self) -> &ClientWrapper {
@@ -186,11 +191,24 @@ impl<'c> Connection<'c> {
         self.bounded(self.client.batch_execute(sql)).await
     }
 
+    /// Like [`Self::batch`], and returns the rows of all statements as text.
+    pub(crate) async fn text_rows(&self, sql: &str) -> Result<Vec<SimpleQueryRow>, Fault> {
+        let messages = self.bounded(self.client.simple_query(sql)).await?;
+        let row = |message| match message {
+            SimpleQueryMessage::Row(row) => Some(row),
+            _ => None,
+        };
+        Ok(messages.into_iter().filter_map(row).collect())
+    }
+
     pub(crate) async fn begin(&self) -> Result<(), Fault> {
         self.batch("BEGIN").await
     }
 
-    async fn bounded<T>(&self, work: impl Future<Output = Result<T, tokio_postgres::Error>>) -> Result<T, Fault> {
+    pub(crate) async fn bounded<T>(
+        &self,
+        work: impl Future<Output = Result<T, tokio_postgres::Error>>,
+    ) -> Result<T, Fault> {
         let (mut work, mut waited) = (std::pin::pin!(work), Duration::ZERO);
         while waited < self.patience {
             // The probes become rare during a long statement, such as a migration.

@@ -1,4 +1,4 @@
-//! The fixed keys of Sprag's advisory locks.
+//! The keys of Sprag's advisory locks.
 
 /// Each key starts with "sprag" in ASCII. The compiler rejects duplicates. Hosts of different versions share a
 /// database during an upgrade, so a key never changes its meaning.
@@ -22,4 +22,9 @@ impl AdvisoryLock {
     pub(super) const fn key(self) -> i64 {
         self as i64
     }
+}
+
+/// The statement that shows that a host is alive, for as long as its connection lasts. The key is the host's number.
+pub(super) fn hold_host_lock(number: i64) -> String {
+    format!("SELECT pg_advisory_lock_shared({number}::bigint)")
 }

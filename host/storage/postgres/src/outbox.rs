@@ -23,7 +23,8 @@ const CLAIM: &str = concat!(
      AND NOT EXISTS (SELECT 1 FROM sprag_outbox p WHERE o.lane IS NOT NULL AND p.lane = o.lane AND p.id < o.id AND p.endpoint = ANY($3::text[]) \
      AND (p.again_at IS NULL OR p.again_at > c.now OR p.claimed_until > c.now OR p.tries > 0 OR o.tries > 0)) ORDER BY o.id LIMIT $1), \
      sized AS (SELECT id, sum(size) OVER (ORDER BY id) - size AS before FROM due) \
-     UPDATE sprag_outbox o SET claimed_until = c.now + $2 FROM sized, clock c WHERE o.id = sized.id AND sized.before < $7::bigint \
+     UPDATE sprag_outbox o SET claimed_until = c.now + $2, claimed_by = (c.now + $2) # $8::bigint \
+     FROM sized, clock c WHERE o.id = sized.id AND sized.before < $7::bigint \
      RETURNING o.id",
 );
 /// Runs after the claim has committed: a frozen host must not hold its lock while the server sends the bodies.
@@ -65,6 +66,7 @@ pub(crate) async fn claim(
             Box::new(entities),
             Box::new(are_included),
             Box::new(i64::from(filter.bytes)),
+            Box::new(connection.host_number()),
         ],
     };
     let claimed = connection.together(Around::Both, &[lock, claim]).await?.remove(1);

@@ -30,6 +30,9 @@ pub(crate) struct Connections(Arc<Inner>);
 struct Inner {
     pool: Arc<ConnectionPool<PoolLogin>>,
     peer: Peer,
+    /// Random, and below 2^62. It marks the claims that are made through this pool.
+    host_number: i64,
+    basic_settings: String,
     /// The longest wait for the response to one statement. The server's own timeout comes first.
     patience: Duration,
     /// How long a transaction may wait for this host.
@@ -49,11 +52,33 @@ impl Connections {
         let manager = PoolLogin { login, settings: settings(options, idle_limit) };
         let pool = ConnectionPool::new(manager, pool_size, statement_timeout);
         let patience = statement_timeout + connect_timeout;
-        Ok(Self(Arc::new(Inner { pool, peer, patience, idle_limit, probe_delay, probing: Arc::default() })))
+        let random =
+            getrandom::u64().map_err(|error| OpenError::Unavailable(format!("cannot generate an id: {error}")))?;
+        let host_number = (random >> 2).cast_signed();
+        let basic_settings = basic_settings(options);
+        Ok(Self(Arc::new(Inner {
+            pool,
+            peer,
+            host_number,
+            basic_settings,
+            patience,
+            idle_limit,
+            probe_delay,
+            probing: Arc::default(),
+        })))
     }
 
     pub(crate) fn peer(&self) -> &Peer {
         &self.0.peer
+    }
+
+    pub(crate) fn host_number(&self) -> i64 {
+        self.0.host_number
+    }
+
+    /// The statements that let a [dedicated](Self::dedicated) connection use the tables.
+    pub(crate) fn basic_settings(&self) -> &str {
+        &self.0.basic_settings
     }
 
     /// Runs administrative work in the caller's own task.
@@ -80,7 +105,7 @@ impl Connections {
     }
 
     pub(crate) fn wrap<'c>(&'c self, client: &'c ClientWrapper) -> Connection<'c> {
-        Connection::new(client, self, self.0.patience)
+        Connection::new(client, self, self.0.patience, self.0.host_number)
     }
 
     /// Ends other hosts' [abandoned] transactions until the pool is dropped.
@@ -168,11 +193,16 @@ pub(crate) const STORE_PLANNER: &str = "SET enable_seqscan = off; SET jit = off"
 /// For users' SQL, inside a transaction.
 pub(crate) const DEFAULT_PLANNER: &str = "SET LOCAL enable_seqscan TO DEFAULT; SET LOCAL jit TO DEFAULT";
 
-/// The statements that prepare a pooled connection.
-fn settings(options: &Options, idle_limit: Duration) -> String {
+fn basic_settings(options: &Options) -> String {
     let timeout = options.statement_timeout.as_millis();
     let search_path =
         options.schema.as_deref().map(|name| format!("SET search_path = {}; ", quoted(name))).unwrap_or_default();
+    format!("{search_path}SET statement_timeout = {timeout}")
+}
+
+/// The statements that prepare a pooled connection.
+fn settings(options: &Options, idle_limit: Duration) -> String {
+    let basic = basic_settings(options);
     // No other timeout ends a server process that is blocked sending rows to a frozen host.
     let send_limit =
         options.idle_limit.map(|limit| format!("SET tcp_user_timeout = {}; ", limit.as_millis())).unwrap_or_default();
@@ -182,7 +212,7 @@ fn settings(options: &Options, idle_limit: Duration) -> String {
     // A commit is reported only once it is on disk, whatever the server's default; stronger settings stay. A temporary
     // table, which a handler can create with a SELECT, must not shadow the host's table of that name.
     format!(
-        "{search_path}{send_limit}{keepalives}; {limits}; SET statement_timeout = {timeout}; SET {}; {STORE_PLANNER}; \
+        "{send_limit}{keepalives}; {limits}; {basic}; SET {}; {STORE_PLANNER}; \
          SET default_transaction_isolation = 'read committed'; SET client_min_messages = 'warning'; SET standard_conforming_strings = on; \
          SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'off'; \
          SELECT set_config('search_path', current_setting('search_path') || ', pg_temp', false) WHERE current_schema() IS NOT NULL",

@@ -47,7 +47,7 @@ pub async fn check_pooler(options: &Options) -> Result<Option<String>, OpenError
 
 /// A pooler that reuses the most recent backend gives both clients the same one. One that rotates them changes a
 /// client's backend between two statements.
-async fn shares_backends(first: &Client, second: &Client) -> Result<bool, Error> {
+pub(crate) async fn shares_backends(first: &Client, second: &Client) -> Result<bool, Error> {
     let own = [backend(first).await?, backend(second).await?];
     Ok(own[0] == own[1] || backend(second).await? != own[1] || backend(first).await? != own[0])
 }

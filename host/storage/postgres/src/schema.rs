@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// The version that this binary writes.
-pub const VERSION: i32 = 8;
+pub const VERSION: i32 = 9;
 
 /// The oldest version whose binaries can go on with tables of [`VERSION`]. It stays while steps add what these can leave alone. It becomes the step's own
 /// number when one changes what is there, when a column or table must be kept up by all who write, and when messages are stored in a new form.
@@ -37,6 +37,7 @@ const STEPS: [&str; VERSION as usize] = [
     concat!(include_str!("schema_v6.sql"), include_str!("engine/queues.sql"), include_str!("engine/routing.sql")),
     concat!(include_str!("schema_v7.sql"), include_str!("sequences.sql"), include_str!("engine/send.sql")),
     include_str!("schema_v8.sql"),
+    include_str!("schema_v9.sql"),
 ];
 
 /// `sprag_schema`, which tells the version of the rest.
@@ -54,7 +55,7 @@ fn expected() -> Vec<Table> {
 }
 
 /// Keys that arbitrate between hosts. Without one of these two hosts would both win.
-const KEYS: [(&str, &str); 13] = [
+const KEYS: [(&str, &str); 14] = [
     ("sprag_inbox", "hash"),
     ("sprag_final", "hash"),
     ("sprag_decision", "hash"),
@@ -66,6 +67,7 @@ const KEYS: [(&str, &str); 13] = [
     ("sprag_action", "idempotency_key"),
     ("sprag_lease", "hash"),
     ("sprag_fence", "hash"),
+    ("sprag_host", "number"),
     ("sprag_lane", "lane"),
     ("sprag_message", "entity, part, seq"),
 ];

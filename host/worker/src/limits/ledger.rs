@@ -11,27 +11,20 @@ use std::{
 
 use futures_util::{StreamExt as _, future::try_join, stream};
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use sprag_clock::random;
-use sprag_core::{
-    effect::StoreWrite,
-    ids::EndpointName,
-    run::{StateRead, StateWrite, UnitOfWork, Version},
-    time::Timestamp,
-};
-use sprag_store::{Error, Store};
+use serde::{Deserialize, Serialize};
+use sprag_core::{ids::EndpointName, run::Version, time::Timestamp};
+use sprag_store::{Error, membership::Membership, shared::SharedState};
 use tokio::time::Instant;
 use tracing::warn;
 
 use super::quota::{CATCH_UP, Quota, State, Status, Tally, start_time};
 
-/// Endpoint names cannot contain control characters, so handlers cannot reach this state.
 pub(super) const NAMESPACE: &str = "\u{1}limits";
 /// The longest stretch of time that one batch of several tokens covers.
 const BATCH_TIME: Duration = Duration::from_millis(100);
 /// Tokens are taken at most this far ahead, and stay valid at least this long after their time.
 const TOKEN_WINDOW: Duration = Duration::from_secs(1);
-/// How long the seats of a killed host stay occupied.
+/// How long the seats of a host that has fallen silent stay occupied, unless it is known to be dead.
 const LEASE: Duration = Duration::from_secs(10);
 /// How often a host that has the seats it needs checks whether another host wants some.
 const REVIEW: Duration = Duration::from_millis(500);
@@ -39,7 +32,6 @@ const REVIEW: Duration = Duration::from_millis(500);
 const ROTATION_SECONDS: u64 = 2;
 const ERROR_DELAY: Duration = Duration::from_secs(1);
 const CONCURRENT_REVIEWS: usize = 64;
-const PAGE: u32 = 100;
 
 /// Times are on the store's clock, since 1970.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -68,8 +60,8 @@ struct Tokens {
 
 pub(super) struct Ledger {
     endpoint: EndpointName,
-    store: Arc<dyn Store>,
-    /// Changes with every start.
+    state: SharedState,
+    membership: Membership,
     host: String,
     /// The quotas whose records may have a lease of this host.
     listed: Mutex<HashMap<String, Arc<Quota>>>,
@@ -77,9 +69,9 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
-    pub(super) fn new(endpoint: EndpointName, store: Arc<dyn Store>) -> Self {
-        let host = format!("{:x}{:x}", random().to_bits(), random().to_bits());
-        Self { endpoint, store, host, listed: Mutex::default(), logged_at: Mutex::default() }
+    pub(super) fn new(endpoint: EndpointName, state: SharedState, membership: Membership) -> Self {
+        let host = membership.id().to_string();
+        Self { endpoint, state, membership, host, listed: Mutex::default(), logged_at: Mutex::default() }
     }
 
     /// Resolves [`Status::Unknown`]. While the store fails, the quota stays blocked.
@@ -121,19 +113,17 @@ impl Ledger {
 
     /// The caller holds `quota.exchange`.
     async fn exchange(&self, quota: &Arc<Quota>, wants_tokens: bool) -> Result<(), Error> {
-        let (clock, namespace) = (quota.rules.clock, EndpointName::from(NAMESPACE));
+        let clock = quota.rules.clock;
         if quota.rules.needs_lease {
             quota.state.lock().is_listed = true;
             self.listed.lock().insert(quota.id.clone(), Arc::clone(quota));
         }
         loop {
             let began = clock.now();
-            let (store_now, row) = try_join(self.store.now(), self.store.state_get(&namespace, &quota.id)).await?;
+            let (store_now, (stored, version)) =
+                try_join(self.state.store().now(), self.state.get::<Record>(&quota.id)).await?;
             let (now, store_now) = (clock.now(), store_now.since(Timestamp(0)));
-            let (stored, version) = match row {
-                Some(row) => (decode(&row.value)?, row.version),
-                None => (Record::default(), Version::default()),
-            };
+            let stored = stored.unwrap_or_default();
             let mut record = stored.clone();
             let (seats, tokens) = {
                 let mut state = quota.state.lock();
@@ -167,7 +157,7 @@ impl Ledger {
     /// Updates this host's lease in the record, and returns the seats that it may use once that is stored.
     fn plan_lease(&self, quota: &Quota, state: &mut State, record: &mut Record, store_now: Duration) -> Option<u32> {
         let limit = quota.rules.concurrency.filter(|_| quota.rules.needs_lease)?;
-        record.hosts.retain(|_, lease| lease.until > store_now);
+        record.hosts.retain(|host, lease| lease.until > store_now && !self.membership.is_dead(host));
         let until = record.hosts.remove(&self.host).map(|old| old.until).filter(|until| *until > store_now + LEASE / 2);
         let (wanted, taken) = (demand(quota, state), record.hosts.values().map(|lease| lease.seats).sum());
         let mut demands: Vec<u32> = record.hosts.values().map(|lease| lease.wanted).collect();
@@ -187,56 +177,10 @@ impl Ledger {
     /// Returns false if another host has changed the record.
     async fn save(&self, quota: &Quota, record: &Record, version: Version, store_now: Duration) -> Result<bool, Error> {
         let end = record.hosts.values().map(|lease| lease.until).fold(record.next_at + CATCH_UP, Duration::max);
-        let value = (end > store_now).then_some((record, end.saturating_sub(store_now) + TOKEN_WINDOW));
-        match self.write(quota.id.clone(), value, Some(StateRead::Key { key: quota.id.clone(), version })).await {
-            Err(Error::StateConflict) => Ok(false),
-            result => result.map(|()| true),
+        if end <= store_now {
+            return self.state.compare_and_delete(&quota.id, version).await;
         }
-    }
-
-    /// Replaces this host's report, which expires after `ttl`.
-    pub(super) async fn publish<T: Serialize>(
-        &self,
-        report: Option<&T>,
-        ttl: Duration,
-        condition: Option<StateRead>,
-    ) -> Result<(), Error> {
-        self.write(self.report_prefix() + &self.host, report.map(|report| (report, ttl)), condition).await
-    }
-
-    /// The reports of the other hosts.
-    pub(super) async fn reports<T: DeserializeOwned>(&self) -> Result<Vec<T>, Error> {
-        let (prefix, mut after, mut reports) = (self.report_prefix(), None, Vec::new());
-        loop {
-            let mut rows = self.store.state_scan(&NAMESPACE.into(), &prefix, after.as_deref(), PAGE).await?;
-            for (_, row) in rows.iter().filter(|(key, _)| key.strip_prefix(&prefix) != Some(self.host.as_str())) {
-                reports.push(decode(&row.value)?);
-            }
-            if rows.len() < PAGE as usize {
-                return Ok(reports);
-            }
-            after = rows.pop().map(|(key, _)| key);
-        }
-    }
-
-    fn report_prefix(&self) -> String {
-        format!("held/{}\u{1}", self.endpoint)
-    }
-
-    async fn write<T: Serialize>(
-        &self,
-        key: String,
-        value: Option<(&T, Duration)>,
-        condition: Option<StateRead>,
-    ) -> Result<(), Error> {
-        let (value, ttl) = value.unzip();
-        let value = value.map(serde_json::to_vec).transpose().map_err(|error| Error::Invalid(error.to_string()))?;
-        let unit = UnitOfWork {
-            reads: Vec::from_iter(condition),
-            writes: vec![StateWrite { key, value: value.map(Into::into), ttl }],
-            ..UnitOfWork::default()
-        };
-        self.store.write(&NAMESPACE.into(), StoreWrite { unit, ..StoreWrite::default() }).await.map(drop)
+        self.state.compare_and_set(&quota.id, version, record, Some(end.saturating_sub(store_now) + TOKEN_WINDOW)).await
     }
 
     pub(super) fn log(&self, error: &Error) {
@@ -288,12 +232,6 @@ fn divide(mut seats: u32, demands: &[u32], first: usize) -> Vec<u32> {
         host += 1;
     }
     shares
-}
-
-/// The parser's message is omitted, because it can quote a key.
-fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
-    serde_json::from_slice(bytes)
-        .map_err(|error| Error::Invalid(format!("a stored limit is invalid at column {}", error.column())))
 }
 
 #[cfg(test)]

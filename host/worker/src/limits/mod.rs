@@ -29,7 +29,11 @@ use sprag_core::{
     run::StateRead,
     time::Timestamp,
 };
-use sprag_store::Store;
+use sprag_store::{
+    Store,
+    membership::{Membership, Topic},
+    shared::SharedState,
+};
 use tokio::{
     sync::{Semaphore, SemaphorePermit},
     time::{Instant, sleep, timeout},
@@ -72,6 +76,8 @@ pub struct Limiter {
     store: Arc<dyn Store>,
     is_shared: bool,
     ledger: Ledger,
+    /// What each host holds back.
+    reports: Topic<Report>,
     /// The quota of the whole endpoint.
     total: Option<Arc<Quota>>,
     keys: Mutex<HashMap<IdentityHash, Arc<Quota>>>,
@@ -165,10 +171,15 @@ async fn take_when_ready(quota: &Arc<Quota>, ledger: &Ledger) -> Option<Seat> {
 }
 
 impl Limiter {
-    /// `None` if there are no limits. `is_shared`: other hosts with the same store may serve the endpoint.
-    pub fn new(endpoint: &EndpointName, limits: &Limits, store: &Arc<dyn Store>, is_shared: bool) -> Option<Arc<Self>> {
+    /// `None` if there are no limits. `membership` is given if other hosts with the same store may serve the endpoint.
+    pub fn new(
+        endpoint: &EndpointName,
+        limits: &Limits,
+        store: &Arc<dyn Store>,
+        membership: Option<&Membership>,
+    ) -> Option<Arc<Self>> {
         let clock = Clock::Monotonic(Instant::now());
-        (*limits != Limits::default()).then(|| Self::build(endpoint, limits.clone(), store, is_shared, clock))
+        (*limits != Limits::default()).then(|| Self::build(endpoint, limits.clone(), store, membership, clock))
     }
 
     /// The same rates for `sprag test`, which serves one claim at a time and advances only wall time. Every message
@@ -176,17 +187,27 @@ impl Limiter {
     pub fn for_scenario(&self) -> Arc<Self> {
         let mut limits = self.limits.clone();
         limits.per_key.iter_mut().for_each(|per_key| per_key.concurrency = None);
-        Self::build(&self.endpoint, limits, &self.store, false, Clock::Scenario)
+        Self::build(&self.endpoint, limits, &self.store, None, Clock::Scenario)
     }
 
-    fn build(name: &EndpointName, limits: Limits, store: &Arc<dyn Store>, is_shared: bool, clock: Clock) -> Arc<Self> {
+    fn build(
+        name: &EndpointName,
+        limits: Limits,
+        store: &Arc<dyn Store>,
+        membership: Option<&Membership>,
+        clock: Clock,
+    ) -> Arc<Self> {
+        let is_shared = membership.is_some();
+        let membership = membership.cloned().unwrap_or_else(Membership::generate);
+        let state = SharedState::in_namespace(Arc::clone(store), ledger::NAMESPACE);
         let mut limiter = Self {
             limits,
             endpoint: name.clone(),
             clock,
             store: Arc::clone(store),
             is_shared,
-            ledger: Ledger::new(name.clone(), Arc::clone(store)),
+            reports: membership.topic(state.clone(), format!("held/{name}\u{1}")).with_ttl(REPORT_TTL),
+            ledger: Ledger::new(name.clone(), state, membership),
             total: None,
             keys: Mutex::default(),
             waiters: Mutex::default(),
@@ -327,15 +348,12 @@ impl Limiter {
     /// Returns whether a report of this host may be stored now.
     async fn publish(&self, was_published: bool) -> Result<bool, sprag_store::Error> {
         let condition = self.apply_erasures().await?;
-        let report = Some(self.local_report()).filter(|report| condition.is_some() && report.waiting > 0);
-        if report.is_none() && !was_published {
-            return Ok(false);
-        }
-        match self.ledger.publish(report.as_ref(), REPORT_TTL, condition).await {
-            Ok(()) => Ok(report.is_some()),
-            // An erasure has come in between. The next round applies it.
-            Err(sprag_store::Error::StateConflict) => Ok(true),
-            Err(error) => Err(error),
+        let report = self.local_report();
+        match condition.filter(|_| report.waiting > 0) {
+            // If an erasure has come in between, the next round applies it.
+            Some(condition) => self.reports.renew_if(&report, condition).await.map(|_| true),
+            None if was_published => self.reports.withdraw().await.map(|()| false),
+            None => Ok(false),
         }
     }
 
@@ -347,7 +365,8 @@ impl Limiter {
     /// What all hosts hold back.
     pub async fn report(&self) -> Result<Report, sprag_store::Error> {
         self.apply_erasures().await?;
-        let mut reports = if self.is_shared { self.ledger.reports().await? } else { Vec::new() };
+        let peers = if self.is_shared { self.reports.peers().await? } else { Vec::new() };
+        let mut reports: Vec<Report> = peers.into_iter().map(|(_, report)| report).collect();
         reports.push(self.local_report());
         Ok(Report::merge(reports))
     }

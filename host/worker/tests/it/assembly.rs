@@ -16,7 +16,7 @@ use sprag_gateway::{
 use sprag_operations::{Host, HostConfig, Rates};
 use sprag_runtime::Anywhere;
 use sprag_servicebus::{ConnectionString, Connector, EntitySettings, topology::MOST_DELIVERIES};
-use sprag_store::{Store, inbox::InboxOf};
+use sprag_store::{Store, inbox::InboxOf, membership::Membership};
 use sprag_testkit::network::Network;
 use sprag_transport::Transport;
 use sprag_worker::{
@@ -135,7 +135,12 @@ pub(crate) fn endpoint(
         name: ENDPOINT.into(),
         source: SOURCE.into(),
         sql: None,
-        limiter: Limiter::new(&ENDPOINT.into(), &setup.limits, &store, setup.shares_limits),
+        limiter: Limiter::new(
+            &ENDPOINT.into(),
+            &setup.limits,
+            &store,
+            setup.shares_limits.then(Membership::generate).as_ref(),
+        ),
         transport,
         records: Named::new("main", Arc::clone(&store)),
         inbox_at: Named::new("main", Arc::new(InboxOf::new(Arc::clone(&store)))),
@@ -187,6 +192,7 @@ pub(crate) fn worker_config(
     counters: Arc<CountersByEndpoint>,
 ) -> WorkerConfig {
     WorkerConfig {
+        membership: Membership::generate(),
         endpoints: vec![endpoint],
         handlers,
         flight,

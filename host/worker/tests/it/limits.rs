@@ -10,6 +10,7 @@ use sprag_core::{
     outcome::Outcome,
     run::{End, UnitOfWork},
 };
+use sprag_store::membership::Membership;
 use sprag_transport::Part;
 use sprag_worker::{
     EndpointConfig, Intake, Stop, Worker,
@@ -57,6 +58,7 @@ simulated! {
     keys_take_turns_at_the_endpoints_rate
     a_rate_holds_on_one_host_and_on_two
     concurrency_holds_on_two_hosts_and_recovers_from_a_kill
+    the_seats_of_a_dead_host_are_free_before_their_lease_ends
     a_slow_rate_survives_a_restart_and_keeps_no_keys_in_memory
     a_pause_ends_the_wait
     waiting_is_no_stall
@@ -145,11 +147,13 @@ struct Peer {
     stop: watch::Sender<bool>,
     task: JoinHandle<()>,
     limiter: Arc<Limiter>,
+    membership: Membership,
 }
 
 impl Peer {
     async fn start(world: &World, limits: &Limits) -> Self {
-        let limiter = Limiter::new(&ENDPOINT.into(), limits, &world.store, true).expect("it has limits");
+        let membership = Membership::generate();
+        let limiter = Limiter::new(&ENDPOINT.into(), limits, &world.store, Some(&membership)).expect("it has limits");
         let endpoint =
             EndpointConfig { limiter: Some(Arc::clone(&limiter)), intake: Intake::new(None), ..world.endpoint.clone() };
         let (dir, (stop, stopped)) = (tempfile::tempdir().expect("a temporary folder"), Stop::new());
@@ -160,7 +164,7 @@ impl Peer {
             assert!(worker.run(HOUR).await.is_empty());
             drop(dir);
         });
-        Self { stop, task, limiter }
+        Self { stop, task, limiter, membership }
     }
 
     async fn stop(self) {
@@ -375,6 +379,24 @@ async fn concurrency_holds_on_two_hosts_and_recovers_from_a_kill() {
     world.end().await;
 }
 
+async fn the_seats_of_a_dead_host_are_free_before_their_lease_ends() {
+    let limits = limits(None, None, Some(1));
+    let setup = Setup { limits: limits.clone(), shares_limits: true, lock: 300 * SECOND, ..Setup::default() };
+    let (world, _gate) = gated(Bench::Embedded, setup).await;
+    send(&world, "big", 1, 1).await;
+    let victim = Peer::start(&world, &limits).await;
+    until("the victim has the seat", async || world.script.began().len() == 1).await;
+    victim.task.abort();
+    let survivor = Peer::start(&world, &limits).await;
+    world.send(vec![message("big", 1, 0)]).await;
+    sleep(2 * SECOND).await;
+    assert_eq!(world.script.began().len(), 1, "a silent host keeps its seat");
+    survivor.membership.set_dead([victim.membership.id()]);
+    sleep(SECOND).await;
+    assert_eq!(world.script.began().len(), 2);
+    survivor.task.abort();
+}
+
 async fn two_hosts_share_a_key(bench: Bench) {
     let limits = limits(None, Some("1000/s"), Some(2));
     let (world, gate) = gated(bench, Setup { limits: limits.clone(), shares_limits: true, ..Setup::default() }).await;
@@ -406,7 +428,7 @@ async fn a_slow_rate_survives_a_restart_and_keeps_no_keys_in_memory() {
     until("the keys are forgotten", async || world.endpoint.limiter.iter().all(|it| it.known_keys() == 0)).await;
     world.stop().await;
 
-    world.endpoint.limiter = Limiter::new(&ENDPOINT.into(), &limits, &world.store, false);
+    world.endpoint.limiter = Limiter::new(&ENDPOINT.into(), &limits, &world.store, None);
     world.go().await;
     world.send(vec![message("t7", 0, 1)]).await;
     until_within(HOUR, "the second run", async || runs.starts("t7-").len() == 2).await;

@@ -96,7 +96,7 @@ pub(super) async fn erase(state: &SharedState, sessions: &[SessionId], erases: b
     let invalid = |key: &str| Error::Unavailable(format!("the saved response {key:?} in sprag_state is invalid"));
     let (mut after, mut count): (Option<String>, _) = (None, 0);
     loop {
-        let mut rows = state.0.state_scan(&NAMESPACE.into(), PREFIX, after.as_deref(), PAGE).await?;
+        let mut rows = state.store().state_scan(&NAMESPACE.into(), PREFIX, after.as_deref(), PAGE).await?;
         for (key, row) in &rows {
             let Record { request, response } = serde_json::from_slice(&row.value).map_err(|_| invalid(key))?;
             let body = STANDARD.decode(response.map(|it| it.body).unwrap_or_default()).map_err(|_| invalid(key))?;

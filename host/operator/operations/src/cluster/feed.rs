@@ -162,7 +162,7 @@ mod tests {
     #[tokio::test]
     async fn every_event_is_forwarded_once_or_counted_as_missed() {
         let _clock = sprag_clock::VirtualClock::stopped(Timestamp(0), 0).inject();
-        let (state, signals) = (SharedState(Arc::new(MemoryStore::new())), Signals::default());
+        let (state, signals) = (SharedState::new(Arc::new(MemoryStore::new())), Signals::default());
         let mut writer = Feed::new(&signals);
         let mut reader = Feed::new(&Signals::default());
         let (listeners, mut listener) = broadcast::channel(2 * MAX_BATCH);

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use sprag_api::{Result, releases::Component, shared::SharedState, view};
 use sprag_core::ids::{EndpointName, EventType, HandlerName};
 use sprag_runtime::{Handler, HandlerConfig, LoadError, Registry, Runtime, registry::Deployment, watch::Configs};
+use sprag_store::membership::{Membership, Topic};
 use sprag_worker::handlers::{Handlers, Registered};
 use tokio::sync::{Notify, watch};
 
@@ -28,9 +29,10 @@ use super::{
 };
 
 /// The prefix of the hosts' status keys.
-pub(super) const HOSTS: &str = "release-status/";
+const HOSTS: &str = "release-status/";
 
 pub struct DeploymentsConfig {
+    pub membership: Membership,
     pub state: SharedState,
     /// Other hosts may use the same state.
     pub is_shared: bool,
@@ -99,7 +101,7 @@ pub(super) fn overrides(
 /// The stored handler versions, as one host serves them.
 pub struct Deployments {
     pub(super) config: DeploymentsConfig,
-    pub(super) id: String,
+    pub(super) statuses: Topic<HostStatus>,
     host: String,
     pub(super) router: Arc<Router>,
     pub(super) folder: tokio::sync::Mutex<Folder>,
@@ -126,7 +128,7 @@ impl Deployments {
         let machine = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_else(|_| "host".to_owned());
         let registered = Registered(Arc::clone(&config.registry));
         Ok(Arc::new(Self {
-            id: crate::actions::fresh_id()?.to_string(),
+            statuses: config.membership.topic(config.state.clone(), HOSTS),
             host: format!("{}/{}", machine.trim(), std::process::id()),
             router: Arc::new(Router {
                 registered,
@@ -205,8 +207,8 @@ impl Deployments {
 
     /// The running hosts that have an endpoint for the handler, by name.
     pub(super) async fn hosts_of(&self, name: &HandlerName) -> Result<Vec<(String, HandlerStatus)>> {
-        let others = if self.config.is_shared { self.config.state.list(HOSTS, None).await? } else { Vec::new() };
-        let others = others.into_iter().filter(|(id, _)| *id != self.id).map(|(_, status)| status);
+        let others = if self.config.is_shared { self.statuses.peers().await? } else { Vec::new() };
+        let others = others.into_iter().map(|(_, status)| status);
         let hosts = std::iter::once(self.status()).chain(others);
         Ok(hosts.filter_map(|host| host.of(name).map(|status| (host.host, status))).collect())
     }

@@ -61,11 +61,7 @@ impl Folder {
         }
         let (path, previous) = (self.path.clone(), self.previous.clone());
         let saved = blocking(move || {
-            let temporary = path.with_extension("new");
-            fs::write(&temporary, serde_json::to_vec_pretty(&previous)?)?;
-            fs::File::open(&temporary)?.sync_all()?;
-            fs::rename(temporary, &path)?;
-            fs::File::open(path.with_file_name("."))?.sync_all()
+            sprag_files::replace(&path, &serde_json::to_vec_pretty(&previous)?, sprag_files::Readers::All)
         });
         saved.await.map_err(|error| Error::Unavailable(format!("cannot write {}: {error}", self.path.display())))?;
         self.is_saved = true;

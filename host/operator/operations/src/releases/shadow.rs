@@ -188,7 +188,7 @@ mod tests {
 
     #[tokio::test]
     async fn hosts_add_to_the_report_of_the_newest_trial() {
-        let state = SharedState(Arc::new(MemoryStore::new()));
+        let state = SharedState::new(Arc::new(MemoryStore::new()));
         for (started_at, dropped, expected) in [(10, 1, (10, 1)), (10, 2, (10, 3)), (20, 4, (20, 4)), (10, 8, (20, 4))]
         {
             flush(&findings(started_at, dropped), &state).await.unwrap();
@@ -199,7 +199,7 @@ mod tests {
 
     #[tokio::test]
     async fn findings_survive_a_failed_flush_and_are_written_once() {
-        let (state, pending) = (SharedState(Arc::new(MemoryStore::new())), findings(10, 5));
+        let (state, pending) = (SharedState::new(Arc::new(MemoryStore::new())), findings(10, 5));
         let key = key(&"orders".into());
         state.set(&key, &"not a report", RETENTION).await.unwrap();
         flush(&pending, &state).await.unwrap_err();

@@ -69,7 +69,7 @@ pub(super) async fn update<T>(
             writes: values.into_iter().map(|(key, value)| StateWrite { key, value, ttl: None }).collect(),
             ..UnitOfWork::default()
         };
-        match state.0.write(&NAMESPACE.into(), StoreWrite { unit, ..StoreWrite::default() }).await {
+        match state.store().write(&NAMESPACE.into(), StoreWrite { unit, ..StoreWrite::default() }).await {
             Err(sprag_store::Error::StateConflict) => {}
             written => return Ok(written.map(|_| result)?),
         }
@@ -80,7 +80,7 @@ pub(super) async fn update<T>(
 pub(super) async fn component(state: &SharedState, name: &HandlerName, version: &Version) -> Result<Vec<u8>> {
     let mut bytes = Vec::with_capacity(version.size);
     for key in keys(name, version) {
-        if let Some(chunk) = state.0.state_get(&NAMESPACE.into(), &key).await? {
+        if let Some(chunk) = state.store().state_get(&NAMESPACE.into(), &key).await? {
             bytes.extend_from_slice(&chunk.value);
         }
     }

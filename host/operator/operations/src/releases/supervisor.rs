@@ -11,38 +11,36 @@ use tokio::time::Instant;
 use super::{
     Deployments, POLL_INTERVAL,
     counts::{Stored, fails_more_often},
-    deployments::{HOSTS, HostStatus},
     record::{Record, Release, Trial},
 };
 use crate::Host;
 
-const HEARTBEAT: Duration = Duration::from_secs(5);
-const STATUS_TTL: Duration = Duration::from_secs(15);
+/// How often run counts are saved while no trial needs them sooner.
+const SAVE_INTERVAL: Duration = Duration::from_secs(5);
 /// Long enough for every host to read the time at which a canary becomes active.
 const ACTIVATION_DELAY: Duration = Duration::from_secs(3);
 
 pub(super) struct Supervisor {
     host: Arc<Host>,
     deployments: Arc<Deployments>,
-    published: HostStatus,
-    next_heartbeat: Instant,
+    next_save: Instant,
 }
 
 impl Supervisor {
     pub(super) fn new(host: Arc<Host>, deployments: Arc<Deployments>) -> Self {
-        Self { host, deployments, published: HostStatus::default(), next_heartbeat: Instant::now() }
+        Self { host, deployments, next_save: Instant::now() }
     }
 
     pub(super) async fn run(&mut self) {
         let deployments = Arc::clone(&self.deployments);
         loop {
-            let (record, is_due) = (deployments.record(), self.next_heartbeat <= Instant::now());
+            let (record, is_due) = (deployments.record(), self.next_save <= Instant::now());
             if is_due {
-                self.next_heartbeat = Instant::now() + HEARTBEAT;
+                self.next_save = Instant::now() + SAVE_INTERVAL;
             }
             // A canary's runs have ended when only this list refers to it.
             deployments.ended.lock().retain(|trial| trial.shadow.is_some() || Arc::strong_count(trial) > 1);
-            deployments.note("report this host's versions", self.publish(is_due).await);
+            deployments.note("report this host's versions", self.publish().await);
             if is_due || record.values().any(|release| release.trial.is_some()) {
                 deployments.note("save the results of runs", save_results(&deployments).await);
             }
@@ -57,20 +55,14 @@ impl Supervisor {
     /// Saves the last results, and keeps the other hosts from waiting for this one.
     pub(super) async fn leave(self) -> Result<()> {
         if self.deployments.config.is_shared {
-            self.deployments.config.state.delete(&self.key()).await?;
+            self.deployments.statuses.withdraw().await?;
         }
         save_results(&self.deployments).await
     }
 
-    fn key(&self) -> String {
-        format!("{HOSTS}{}", self.deployments.id)
-    }
-
-    async fn publish(&mut self, is_due: bool) -> Result<()> {
-        let status = self.deployments.status();
-        if self.deployments.config.is_shared && (is_due || status != self.published) {
-            self.deployments.config.state.set(&self.key(), &status, STATUS_TTL).await?;
-            self.published = status;
+    async fn publish(&self) -> Result<()> {
+        if self.deployments.config.is_shared {
+            self.deployments.statuses.announce(&self.deployments.status()).await?;
         }
         Ok(())
     }

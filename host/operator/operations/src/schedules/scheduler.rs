@@ -114,7 +114,7 @@ impl Scheduler {
     }
 
     pub(super) async fn cursor(&self, schedule: &Schedule) -> Result<(Option<Cursor>, Version)> {
-        self.state.get(&cursor_key(schedule)).await
+        Ok(self.state.get(&cursor_key(schedule)).await?)
     }
 
     /// Sends messages of `schedule` and sets `key`, unless another host has changed it.
@@ -126,7 +126,7 @@ impl Scheduler {
         value: &(impl Serialize + Sync),
     ) -> Result<bool> {
         if messages.is_empty() {
-            return self.state.compare_and_set(key, version, value, None).await;
+            return Ok(self.state.compare_and_set(key, version, value, None).await?);
         }
         let value = serde_json::to_vec(value).map_err(|error| Error::Invalid(error.to_string()))?;
         Ok(self.engine.send_and_set(&schedule.entity, messages, (key, version), value).await?)
@@ -156,7 +156,7 @@ impl Scheduler {
     /// Sends up to `batch` due times, and returns the delay until the next one.
     async fn advance(&self, schedule: &Schedule, batch: usize) -> Result<Duration> {
         let (stored, version) = self.cursor(schedule).await?;
-        let now = self.state.0.now().await?;
+        let now = self.state.store().now().await?;
         let stored = stored.unwrap_or_default();
         let started_at = self.status(schedule).started_at;
         let step = match started_at {
@@ -229,7 +229,7 @@ impl Scheduler {
             // Hosts of other endpoints can share the engine, and their schedules are not this host's to judge.
             let is_ours = cursor.endpoints == self.endpoints
                 || cursor.endpoints.iter().any(|endpoint| self.endpoints.contains(endpoint));
-            let now = self.state.0.now().await?;
+            let now = self.state.store().now().await?;
             let is_overdue = cursor.next.is_some_and(|next| now.since(next.0) > REMOVED_AFTER);
             if !is_ours || !is_overdue || cursor.is_removed {
                 continue;

@@ -185,8 +185,13 @@ impl Project for Sandbox {
     }
 
     async fn endpoints(&self, engine: &Engine) -> Result<Vec<EndpointConfig>, String> {
-        let parts =
-            Parts::build(&HostEngine::Embedded(engine.clone()), &self.config).await.map_err(|failure| failure.text)?;
+        let parts = Parts::build(
+            &HostEngine::Embedded(engine.clone()),
+            sprag_store::membership::Membership::generate(),
+            &self.config,
+        )
+        .await
+        .map_err(|failure| failure.text)?;
         let endpoints = self.config.endpoints.iter().zip(&self.is_remote).map(|(endpoint, is_remote)| {
             let mut assembled = parts.endpoint(endpoint, &self.config);
             if *is_remote {

@@ -15,7 +15,7 @@ use tokio::{
 use super::{
     calls::without_flush,
     catalog::Entity,
-    lane::{Lane, unique},
+    lane::Lane,
     lease::Lease,
     queues::{Queues, transport_error},
 };
@@ -106,7 +106,8 @@ impl Queues {
         let (queues, entity) = (self.clone(), Arc::clone(entity));
         let leases = self.call(move |connection| {
             Box::pin(async move {
-                let (token, began) = (unique(), Instant::now());
+                let token = queues.new_token();
+                let began = Instant::now();
                 let duration = millis(entity.spec.lock_duration);
                 let mut claim = Step { sql, values: vec![Box::new(id), Box::new(token), Box::new(duration)] };
                 claim.values.extend(which);

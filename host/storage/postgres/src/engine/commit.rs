@@ -26,6 +26,7 @@ use super::{
     change::{Change, Target},
     claim::{Avoided, Claimer},
     lease::Lease,
+    liveness::outage::wait_for_database,
     routing,
 };
 
@@ -154,6 +155,7 @@ impl Claim for LaneClaim {
 impl LaneClaim {
     async fn write(self, batch: Vec<Decided>) -> Result<Committed, CommitError> {
         let Self { endpoint, lease, had_conflict, .. } = &self;
+        wait_for_database(&lease.queues, lease.remaining()).await;
         let (mut change, mut writes, mut transaction) = (Change::default(), Vec::new(), None);
         let (is_batch, mut outboxed) = (batch.len() > 1, Vec::new());
         for Decided { delivery, mut message_id, commit } in batch {

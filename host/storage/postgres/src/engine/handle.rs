@@ -11,8 +11,10 @@ use sprag_core::{
     message::LockToken,
 };
 use sprag_sql::SqlStore;
+use sprag_store::membership::Membership;
+use tokio::{sync::OnceCell, task::JoinSet};
 
-use super::{claim::Claimer, commit::Endpoint, lease::Lease, queues::Queues, upkeep};
+use super::{claim::Claimer, commit::Endpoint, lease::Lease, liveness, queues::Queues, upkeep};
 use crate::{
     options::{IDLE_LIMIT, OpenError, Options},
     pool::Connections,
@@ -24,6 +26,7 @@ use crate::{
 pub struct PostgresEngine {
     pub(super) queues: Queues,
     pub(super) receivers: Arc<Receivers>,
+    liveness: Arc<OnceCell<JoinSet<()>>>,
 }
 
 /// The state of those who receive through the transport traits.
@@ -45,7 +48,14 @@ impl PostgresEngine {
         queues.load_catalog().await.map_err(unavailable)?;
         upkeep::stranded::rescue_stranded(&queues).await.map_err(unavailable)?;
         tokio::spawn(upkeep::run(Arc::downgrade(&queues.0)));
-        Ok(Self { queues, receivers: Arc::default() })
+        Ok(Self { queues, receivers: Arc::default(), liveness: Arc::default() })
+    }
+
+    /// From now until the last clone is dropped, shows the other hosts that this one is alive, and releases the locks of
+    /// those that die. Where that is impossible, it logs the reason, and locks last until they expire.
+    pub async fn join(&self) -> Membership {
+        self.liveness.get_or_init(|| liveness::start(&self.queues)).await;
+        self.queues.membership().clone()
     }
 
     pub fn store(&self) -> SqlStore {

@@ -38,8 +38,12 @@ impl Lane {
     }
 }
 
-/// An increasing number from a random start. A database sequence would not do for fencing tokens: claims are not
-/// flushed to disk, so it could repeat a value after a crash or failover.
+/// A host's fencing tokens count up from its random number, and this many identify it. Later ones still fence.
+///
+/// A database sequence would not do: claims are not flushed to disk, so it could repeat a value after a crash or failover.
+pub(super) const TOKENS_PER_HOST: i64 = 1 << 40;
+
+/// An increasing number from a random start.
 pub(super) fn unique() -> i64 {
     static NEXT: LazyLock<AtomicI64> =
         LazyLock::new(|| getrandom::u64().expect("the system provides random numbers").cast_signed().into());

@@ -5,8 +5,8 @@
 //! proves with the claim's token in each transaction that the lane is still its own (`change`).
 //!
 //! The modules depend one way. From the bottom: `status`, `catalog`, `routing`, `change` and `calls` build statements;
-//! `queues` holds the shared state; `send`, `lease`, `claim`, `commit`, `browse` and `upkeep` work on it; `handle` has
-//! [`PostgresEngine`]; the remaining modules implement its traits and public methods.
+//! `queues` holds the shared state; `send`, `lease`, `claim`, `commit`, `browse`, `upkeep` and `liveness` work on it;
+//! `handle` has [`PostgresEngine`]; the remaining modules implement its traits and public methods.
 
 mod browse;
 mod callers;
@@ -24,6 +24,7 @@ mod ingress;
 mod inventory;
 mod lane;
 mod lease;
+mod liveness;
 mod monitor;
 mod queues;
 mod routing;

@@ -2,7 +2,10 @@
 
 use std::{
     collections::{BTreeSet, HashSet},
-    sync::Arc,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, AtomicI64, Ordering::Relaxed},
+    },
 };
 
 use futures_util::future::BoxFuture;
@@ -16,7 +19,10 @@ use sprag_sql::{
     sql_store::calls::Call as _,
     together::Together,
 };
-use sprag_store::Error;
+use sprag_store::{
+    Error,
+    membership::{HostId, Membership},
+};
 use tokio_postgres::Row;
 
 use super::{
@@ -42,6 +48,10 @@ pub(super) struct Inner {
     pub(super) store: SqlStore,
     pub(super) pool: Connections,
     pub(super) wake: Wake,
+    membership: OnceLock<Membership>,
+    next_token: AtomicI64,
+    /// A connection was lost or refused, and no probe has reached the database since.
+    pub(super) may_be_down: Arc<AtomicBool>,
     pub(super) inserts: Together<Insert>,
     pub(super) fetches: Together<Fetch>,
     pub(super) fetch_sizes: Together<FetchSize>,
@@ -64,6 +74,9 @@ impl Queues {
         Self(Arc::new(Inner {
             store,
             wake: Wake::start(pool.clone()),
+            membership: OnceLock::new(),
+            next_token: pool.host_number().into(),
+            may_be_down: Arc::default(),
             pool,
             inserts: Together::new(2),
             fetches: Together::new(2),
@@ -77,6 +90,17 @@ impl Queues {
             keeps_exhausted: RwLock::default(),
             upkeep_error: Mutex::default(),
         }))
+    }
+
+    /// The id has the database's time, so that hosts agree on their order. The catalog must have been loaded.
+    pub(super) fn membership(&self) -> &Membership {
+        let id = || HostId { started_at: self.catalog().observed.now(), number: self.0.pool.host_number() };
+        self.0.membership.get_or_init(|| Membership::new(id()))
+    }
+
+    /// See [`TOKENS_PER_HOST`](super::lane::TOKENS_PER_HOST).
+    pub(super) fn new_token(&self) -> i64 {
+        self.0.next_token.fetch_add(1, Relaxed)
     }
 
     /// Runs `work` on a pooled connection, to its end even if the caller stops waiting.

@@ -19,7 +19,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use crate::{driver::ReadColumn as _, fault::Fault, login::Session, pool::Connections};
+use crate::{driver::ReadColumn as _, fault::Fault, locks::hold_host_lock, login::Session, pool::Connections};
 
 /// The shortest time between two notifications of one host.
 const SPACING: Duration = Duration::from_millis(10);
@@ -120,7 +120,9 @@ impl Hints {
     }
 
     async fn listen(&self, connections: &Connections, backoff: &mut Backoff) -> Result<(), String> {
-        let listening = connections.dedicated("SET synchronous_commit = off; LISTEN sprag").await;
+        // With the lock on two connections, the loss of one does not look like the death of the host.
+        let lock = hold_host_lock(connections.host_number());
+        let listening = connections.dedicated(&format!("SET synchronous_commit = off; LISTEN sprag; {lock}")).await;
         let Session { client, mut notifications } = listening.map_err(|error| error.to_string())?;
         let connection = connections.wrap(&client);
         let own = std::sync::OnceLock::new();

@@ -129,7 +129,7 @@ mod tests {
 
     #[tokio::test]
     async fn stored_and_late_examples_of_erased_events_are_removed() {
-        let state = SharedState(Arc::new(MemoryStore::new()));
+        let state = SharedState::new(Arc::new(MemoryStore::new()));
         flush(&findings("stored"), &state).await.unwrap();
         let (endpoint, events) = ("orders".into(), ["stored".into(), "late".into()]);
         for erases in [false, true] {

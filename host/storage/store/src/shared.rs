@@ -1,4 +1,4 @@
-//! JSON values that all hosts of one engine share. They live in the store's key-value state, which already has
+//! JSON values that the hosts of one store share. They live in the store's key-value state, which already has
 //! versions, expiry on the database's clock, and purging.
 
 use std::{sync::Arc, time::Duration};
@@ -8,21 +8,39 @@ use sprag_core::{
     effect::StoreWrite,
     run::{StateRead, StateWrite, UnitOfWork, Version},
 };
-use sprag_store::Store;
 
-use crate::{Error, Result};
+use crate::{Store, error::Error};
 
-/// Endpoint names cannot contain control characters, so neither handlers nor the state API can reach these keys.
+type Result<T> = std::result::Result<T, Error>;
+
+/// The namespace of the hosts of one engine. Namespaces start with a control character, which endpoint names cannot
+/// contain, so neither handlers nor the state API can reach their keys.
 pub const NAMESPACE: &str = "\u{1}cluster";
 const PAGE: u32 = 100;
 
 #[derive(Clone)]
-pub struct SharedState(pub Arc<dyn Store>);
+pub struct SharedState {
+    store: Arc<dyn Store>,
+    namespace: &'static str,
+}
 
 impl SharedState {
+    /// The values in [`NAMESPACE`].
+    pub fn new(store: Arc<dyn Store>) -> Self {
+        Self::in_namespace(store, NAMESPACE)
+    }
+
+    pub fn in_namespace(store: Arc<dyn Store>, namespace: &'static str) -> Self {
+        Self { store, namespace }
+    }
+
+    pub fn store(&self) -> &Arc<dyn Store> {
+        &self.store
+    }
+
     /// The value and its version. A missing key has the default version.
     pub async fn get<T: DeserializeOwned>(&self, key: &str) -> Result<(Option<T>, Version)> {
-        Ok(match self.0.state_get(&NAMESPACE.into(), key).await? {
+        Ok(match self.store.state_get(&self.namespace.into(), key).await? {
             Some(row) => (Some(decode(key, &row.value)?), row.version),
             None => (None, Version::default()),
         })
@@ -32,7 +50,7 @@ impl SharedState {
     pub async fn list<T: DeserializeOwned>(&self, prefix: &str, mut after: Option<String>) -> Result<Vec<(String, T)>> {
         let mut entries = Vec::new();
         loop {
-            let mut rows = self.0.state_scan(&NAMESPACE.into(), prefix, after.as_deref(), PAGE).await?;
+            let mut rows = self.store.state_scan(&self.namespace.into(), prefix, after.as_deref(), PAGE).await?;
             for (key, row) in &rows {
                 entries.push((key[prefix.len()..].to_owned(), decode(key, &row.value)?));
             }
@@ -77,27 +95,44 @@ impl SharedState {
         self.write(key, None, None, None).await.map(drop)
     }
 
-    async fn write(
+    /// Returns false, and deletes nothing, if the key no longer has `version`.
+    pub async fn compare_and_delete(&self, key: &str, version: Version) -> Result<bool> {
+        self.write(key, None, None, Some(version)).await
+    }
+
+    pub(crate) async fn write(
         &self,
         key: &str,
         value: Option<Vec<u8>>,
         ttl: Option<Duration>,
         expected: Option<Version>,
     ) -> Result<bool> {
+        let condition = expected.map(|version| StateRead::Key { key: key.to_owned(), version });
+        self.write_if(key, value, ttl, condition).await
+    }
+
+    pub(crate) async fn write_if(
+        &self,
+        key: &str,
+        value: Option<Vec<u8>>,
+        ttl: Option<Duration>,
+        condition: Option<StateRead>,
+    ) -> Result<bool> {
+        let is_conditional = condition.is_some();
         let unit = UnitOfWork {
-            reads: Vec::from_iter(expected.map(|version| StateRead::Key { key: key.to_owned(), version })),
+            reads: Vec::from_iter(condition),
             writes: vec![StateWrite { key: key.to_owned(), value: value.map(Into::into), ttl }],
             ..UnitOfWork::default()
         };
-        match self.0.write(&NAMESPACE.into(), StoreWrite { unit, ..StoreWrite::default() }).await {
+        match self.store.write(&self.namespace.into(), StoreWrite { unit, ..StoreWrite::default() }).await {
             Ok(_) => Ok(true),
-            Err(sprag_store::Error::StateConflict) if expected.is_some() => Ok(false),
-            Err(error) => Err(error.into()),
+            Err(Error::StateConflict) if is_conditional => Ok(false),
+            Err(error) => Err(error),
         }
     }
 }
 
-fn encode(value: &impl Serialize) -> Result<Vec<u8>> {
+pub(crate) fn encode(value: &impl Serialize) -> Result<Vec<u8>> {
     serde_json::to_vec(value).map_err(|error| Error::Invalid(error.to_string()))
 }
 

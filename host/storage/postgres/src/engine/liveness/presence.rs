@@ -1,0 +1,160 @@
+//! The connection that holds a host's lock, and its statements on `sprag_host`.
+//!
+//! Each statement is one message with its numbers inlined. The server therefore never waits for a host that falls
+//! silent within a statement, which would keep a transaction open for as long as this connection lasts.
+
+use std::str::FromStr;
+
+use sprag_core::time::Timestamp;
+use sprag_store::membership::HostId;
+use tokio_postgres::SimpleQueryRow;
+
+use crate::{
+    connections::Connection,
+    driver::now,
+    fault::Fault,
+    locks::hold_host_lock,
+    login::{LoginError, Session},
+    pool::Connections,
+    pooler::shares_backends,
+};
+
+/// The server must not drop a host that is cut off or frozen before its leases have expired, which takes at most five
+/// minutes. PostgreSQL 13 has no `idle_session_timeout`.
+const SETTINGS: &str = "SET tcp_keepalives_idle = 300; SET tcp_keepalives_interval = 10; SET tcp_keepalives_count = 3; \
+     SET tcp_user_timeout = 0; SELECT set_config(name, '0', false) FROM pg_settings WHERE name = 'idle_session_timeout'; \
+     SET default_transaction_isolation = 'read committed'; SET synchronous_commit = off; SET jit = off";
+
+/// The advisory locks that have a 64-bit key and are shared.
+const LOCKS: &str = "WITH locks AS MATERIALIZED (SELECT pid, classid::bigint << 32 | objid::bigint AS number FROM pg_locks \
+     WHERE locktype = 'advisory' AND objsubid = 1 AND mode = 'ShareLock')";
+const HOLDS_LOCK: &str = "number IN (SELECT number FROM locks)";
+const SERVER_STARTED_AT: &str = "(extract(epoch FROM pg_postmaster_start_time()) * 1000)::bigint";
+/// A dead host stays listed until its announcements and its leases on limits have expired.
+const IS_FORGOTTEN: &str = concat!("coalesce(died_at < ", now!(), " - 60000, false)");
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum PresenceError {
+    #[error(transparent)]
+    Login(#[from] LoginError),
+    #[error(transparent)]
+    Statement(#[from] Fault),
+}
+
+pub(super) enum Status {
+    /// The hosts that have registered since the server started.
+    Direct(Vec<Registration>),
+    /// Another server process has answered, or the lock was released behind this host's back.
+    Pooled,
+}
+
+pub(super) struct Registration {
+    pub(super) id: HostId,
+    pub(super) holds_lock: bool,
+    pub(super) is_dead: bool,
+}
+
+pub(super) struct Presence {
+    pool: Connections,
+    session: Session,
+    id: HostId,
+    /// The server process that took the lock.
+    backend: i32,
+}
+
+impl Presence {
+    /// `None` if a pooler shares server connections between clients, so that a lock says nothing about its client.
+    pub(super) async fn connect_unless_pooled(pool: &Connections, id: HostId) -> Result<Option<Self>, PresenceError> {
+        let first = pool.dedicated("").await?;
+        let second = pool.dedicated("").await?;
+        if pool.wrap(&first.client).bounded(shares_backends(&first.client, &second.client)).await? {
+            return Ok(None);
+        }
+        drop(second);
+        Self::take_lock(pool, first, id).await.map(Some)
+    }
+
+    pub(super) async fn connect(pool: &Connections, id: HostId) -> Result<Self, PresenceError> {
+        Self::take_lock(pool, pool.dedicated("").await?, id).await
+    }
+
+    async fn take_lock(pool: &Connections, session: Session, id: HostId) -> Result<Self, PresenceError> {
+        let sql =
+            format!("{}; {SETTINGS}; {}; SELECT pg_backend_pid()", hold_host_lock(id.number), pool.basic_settings());
+        let rows = pool.wrap(&session.client).text_rows(&sql).await?;
+        let backend = parse(rows.last().ok_or(Fault::NoAnswer)?, 0)?;
+        Ok(Self { pool: pool.clone(), session, id, backend })
+    }
+
+    fn connection(&self) -> Connection<'_> {
+        self.pool.wrap(&self.session.client)
+    }
+
+    /// False if the server has only refused a statement.
+    pub(super) fn is_broken(&self, error: &PresenceError) -> bool {
+        let is_refusal = matches!(error, PresenceError::Statement(fault) if fault.rejection().is_some());
+        self.session.client.is_closed() || !is_refusal
+    }
+
+    pub(super) async fn read(&self) -> Result<Status, PresenceError> {
+        let sql = format!(
+            "{LOCKS} SELECT (pg_backend_pid() = {backend} AND EXISTS (SELECT FROM locks WHERE pid = {backend} \
+             AND number = {own}))::text, number, started_at, ({HOLDS_LOCK})::text, (died_at IS NOT NULL)::text \
+             FROM (SELECT) one LEFT JOIN sprag_host ON server_started_at = {SERVER_STARTED_AT} AND NOT {IS_FORGOTTEN}",
+            backend = self.backend,
+            own = self.id.number,
+        );
+        let mut hosts = Vec::new();
+        for row in self.connection().text_rows(&sql).await? {
+            if !parse::<bool>(&row, 0)? {
+                return Ok(Status::Pooled);
+            }
+            if row.get(1).is_some() {
+                let id = HostId { number: parse(&row, 1)?, started_at: Timestamp(parse(&row, 2)?) };
+                hosts.push(Registration { id, holds_lock: parse(&row, 3)?, is_dead: parse(&row, 4)? });
+            }
+        }
+        Ok(Status::Direct(hosts))
+    }
+
+    /// Also deletes the rows that no longer count.
+    pub(super) async fn register(&self) -> Result<(), PresenceError> {
+        let sql = format!(
+            "INSERT INTO sprag_host (number, started_at, server_started_at) VALUES ({}, {}, {SERVER_STARTED_AT}) \
+             ON CONFLICT (number) DO UPDATE SET server_started_at = EXCLUDED.server_started_at, died_at = NULL; \
+             DELETE FROM sprag_host WHERE number IN (SELECT number FROM sprag_host \
+             WHERE server_started_at <> {SERVER_STARTED_AT} OR {IS_FORGOTTEN} FOR UPDATE SKIP LOCKED)",
+            self.id.number, self.id.started_at.0
+        );
+        Ok(self.connection().batch(&sql).await?)
+    }
+
+    pub(super) async fn unregister(&self) -> Result<(), PresenceError> {
+        Ok(self.connection().batch(&format!("DELETE FROM sprag_host WHERE number = {}", self.id.number)).await?)
+    }
+
+    /// Deletes the rows of the hosts that have no lock now, so that no host judges them. Live ones register again.
+    pub(super) async fn excuse_absent_hosts(&self) -> Result<(), PresenceError> {
+        let sql = format!(
+            "{LOCKS} DELETE FROM sprag_host WHERE number IN (SELECT number FROM sprag_host \
+             WHERE died_at IS NULL AND NOT {HOLDS_LOCK} ORDER BY number FOR UPDATE)"
+        );
+        Ok(self.connection().batch(&sql).await?)
+    }
+
+    /// Returns false if the host has come back or has been excused.
+    pub(super) async fn mark_dead(&self, host: HostId) -> Result<bool, PresenceError> {
+        let sql = format!(
+            "{LOCKS} UPDATE sprag_host SET died_at = coalesce(died_at, {}) WHERE number = {} AND NOT {HOLDS_LOCK} \
+             RETURNING number",
+            now!(),
+            host.number
+        );
+        Ok(!self.connection().text_rows(&sql).await?.is_empty())
+    }
+}
+
+fn parse<T: FromStr>(row: &SimpleQueryRow, column: usize) -> Result<T, Fault> {
+    let value = row.get(column).and_then(|text| text.parse().ok());
+    value.ok_or_else(|| Fault::Unreadable(format!("column {column} of a query on sprag_host")))
+}
