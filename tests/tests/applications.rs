@@ -185,6 +185,19 @@ fn check_scope(place: &Place, host: &Host, app: &Client) {
 
     let operator = Client::new(place, "address", &create_token(place, "on-call --role operator --endpoint billing"));
     assert!(operator.expect("POST /api/send/orders", MESSAGE, 403).body.contains("--role app --entity orders"));
+
+    // A reply must not take a restricted operator's data to another entity.
+    let operator = Client::new(place, "address", &create_token(place, "payer --role operator --endpoint salaries"));
+    for (address, status) in [("small", 403), ("sb://payroll/small", 403), ("payroll", 200)] {
+        let message = json!({ "type": "noop", "reply_to": address });
+        operator.expect("POST /api/send/payroll", &message.to_string(), status);
+        let time = "2026-01-01T00:00:00Z";
+        let event = json!({
+            "event_id": "e", "endpoint": "salaries", "event_type": "noop", "outcome": "failed", "enqueued_at": time,
+        });
+        let file = json!({ "sprag_event": 1, "exported_at": time, "event": event, "message": { "reply_to": address } });
+        operator.expect("POST /api/import", &json!({ "file": file }).to_string(), status);
+    }
 }
 
 fn check_calls_and_queries(place: &Place, host: &Host, app: &Client) {
@@ -192,6 +205,7 @@ fn check_calls_and_queries(place: &Place, host: &Host, app: &Client) {
     app.expect("POST /api/call/orders?type=noop&id=leap@1", "", 403);
     app.expect("GET /api/call/orders?id=own&endpoint=billing", "", 204);
     app.expect("POST /api/query/billing?type=Status", "", 204);
+    app.expect("POST /api/query/billing?type=Status&headers=%7B%22SpragIngress%22:%22stripe%22%7D", "", 403);
     for route in [
         "POST /api/query/NAME?type=Status",
         "POST /api/call/NAME?type=noop",
@@ -241,6 +255,7 @@ fn check_host(place: &Place, host: &Host) -> String {
         ["admin", [], 1_000_000],
         ["viewer", [], 200],
         ["on-call", [], 200],
+        ["payer", [], 200],
         ["front", ["front"], null],
         ["slow", ["orders"], 1],
     ]);

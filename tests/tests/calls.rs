@@ -3,7 +3,12 @@
 
 mod identity;
 
-use std::{fs, io::Write as _, net::TcpStream, thread};
+use std::{
+    fs,
+    io::{Read as _, Write as _},
+    net::TcpStream,
+    thread,
+};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::{Value, json};
@@ -394,9 +399,10 @@ fn calls_with_a_store_apart_from_the_broker() {
 #[test]
 fn waiting_calls_are_limited_and_a_disconnect_frees_the_place() {
     let place = Place::new(
-        "queue = [{ name = 'q' }]\nendpoint = [{ name = 'q', source = { queue = 'q' } }]\n\
-                            embedded = { listen = 'off', administration = 'off' }\nhost.console = '127.0.0.1:0'\n\
-                            handler.noop.limits.time = '1h'",
+        "queue = [{ name = 'q' }, { name = 'other', max_message_size = '1KiB' }]\n\
+         endpoint = [{ name = 'q', source.queue = 'q' }, { name = 'other', source.queue = 'other' }]\n\
+         embedded = { listen = 'off', administration = 'off' }\nhost.console = '127.0.0.1:0'\n\
+         handler.noop.limits.time = '1h'",
         &[("test-noop", "noop")],
     );
     let host = place.run();
@@ -421,8 +427,33 @@ fn waiting_calls_are_limited_and_a_disconnect_frees_the_place() {
     });
     assert_eq!((refused.status, refused.header("retry-after")), (429, "1"));
     assert_eq!(client.post("q?type=Work&timeout=5m", &[], "").status, 204);
+    client.get("/api/call/other?id=unsent", "0s").assert_waiting("pending");
     drop(connections);
     until("a place is free", PATIENCE, || (client.get(location, "0s").status == 202).then_some(()));
+
+    place.sprag(&["endpoints", "pause", "q", "--reason", "test"]).done();
+    let post = |target: &str, length: usize| {
+        let mut connection = TcpStream::connect(address).unwrap();
+        let headers = format!("host: {address}\r\nauthorization: {}\r\ncontent-length: {length}", client.authorization);
+        connection.write_all(format!("POST /api/{target} HTTP/1.1\r\n{headers}\r\n\r\n").as_bytes()).unwrap();
+        connection
+    };
+    let mut connections = Vec::from_iter((0..999).map(|_| post("call/q?type=Work&timeout=5m", 0)));
+    until("the paused endpoint's limit is reached", PATIENCE, || {
+        connections.push(post("call/q?type=Work&timeout=5m", 0));
+        (client.post("q?type=Work&timeout=0s", &[], "").status == 429).then_some(())
+    });
+    assert_eq!(client.post("other?type=Work&timeout=5m", &[], "").status, 204);
+
+    // The announced length is enough for the refusal: the body is never sent.
+    for target in ["call/other?type=Work", "query/other?type=Work"] {
+        let mut connection = post(target, 20 << 20);
+        connection.set_read_timeout(Some(PATIENCE)).unwrap();
+        let mut status = [0; 12];
+        connection.read_exact(&mut status).unwrap();
+        assert_eq!(&status, b"HTTP/1.1 400", "{target}");
+    }
+    client.post("other?type=Work", &[], &"x".repeat(1_025)).assert_problem(400, "accepts at most 1024 bytes");
 }
 
 #[test]

@@ -231,7 +231,7 @@ fn only_a_form_with_one_json_field_has_a_payload() {
 }
 
 #[test]
-fn unfinished_bodies_take_bounded_memory() {
+fn unfinished_bodies_take_bounded_memory_and_do_not_keep_a_provider_out() {
     let config = CONFIG.replace("4KiB", "1MiB") + "[embedded]\nlisten = 'off'\nadministration = 'off'";
     let place = Place::new(&config, &[("test-ledger", "ledger")]);
     fs::write(place.path().join("new.txt"), NEW).unwrap();
@@ -245,10 +245,8 @@ fn unfinished_bodies_take_bounded_memory() {
         stream.write_all(request.as_bytes()).map(|()| stream)
     };
     let connections = Vec::from_iter((0..70).map(begin_request));
-    until("a body is refused", PATIENCE, || (count(&host, "not-stored") > 0.0).then_some(()));
+    // 64 MiB have room for 67 of these bodies.
+    until("three bodies are dropped", PATIENCE, || (count(&host, "not-stored") >= 3.0).then_some(()));
+    deliver(&host, "pay", NEW, &(event("large") + &" ".repeat(500_000)));
     drop(connections);
-    let body = event("after");
-    until("the memory is free again", PATIENCE, || {
-        (post(host.address(), "pay", &sign(NEW, 0, &body), &body).0 == 200).then_some(())
-    });
 }

@@ -20,6 +20,7 @@ pub mod machine;
 pub mod message;
 mod named_enum;
 pub mod outcome;
+pub mod reserved_ids;
 pub mod retry;
 pub mod run;
 pub mod seal;

@@ -9,7 +9,7 @@ use std::{
 use parking_lot::Mutex;
 use sprag_core::{
     ids::{EventId, EventType, MessageId, SessionId},
-    machine::{Answer, Arrival, Ownership},
+    machine::{Answer, Arrival, EventOwner, Ownership},
     message::MessageType,
     session_state::Block,
 };
@@ -115,6 +115,12 @@ pub(crate) async fn identify(
             }
             return Ok(Identified { arrival, answer, _reservation: reservation });
         }
+        if let Some(unsubstituted) = arrival.unsubstituted()
+            && Box::pin(is_known_unsubstituted(config, &unsubstituted)).await?
+        {
+            arrival = unsubstituted;
+            continue;
+        }
         if arrival.has_decoded_ids
             && let Some(undecoded) = Box::pin(known_undecoded(config, &arrival, &answer)).await?
         {
@@ -142,7 +148,7 @@ pub(crate) async fn identify_new(
     for (&arrival, undecoded) in arrivals.iter().zip(&undecoded) {
         let ids = [arrival.message_id.as_ref(), arrival.stands_for.as_ref(), arrival.wire_id.as_ref()];
         let ids = ids.into_iter().flatten().map(MessageId::as_str).chain([arrival.event_id.as_str()]);
-        if ids.clone().any(|id| taken.contains(id)) {
+        if arrival.reserved_id.is_some() || ids.clone().any(|id| taken.contains(id)) {
             break;
         }
         let Some(reservation) = reservations.try_reserve(arrival) else { break };
@@ -165,6 +171,22 @@ async fn was_renamed(config: &EndpointConfig, arrival: &Arrival) -> Result<bool,
     }
     let renamed = arrival.renamed();
     Ok(renamed.ownership(&check(config, &renamed).await?) == Ownership::Own)
+}
+
+/// Whether the store recorded this message before its ids were reserved: under release 0.3.0, or before the webhook or
+/// schedule was configured. A new message never joins an unresolved event, which may be the real webhook's.
+async fn is_known_unsubstituted(config: &EndpointConfig, arrival: &Arrival) -> Result<bool, Error> {
+    let found = check(config, arrival).await?;
+    let is_same = |owner: &EventOwner| owner.event_type == arrival.event_type && owner.session == arrival.session;
+    Ok(match &found.owner {
+        Some(owner) => {
+            arrival.ownership(&found) == Ownership::Own && is_same(owner) && (found.is_done() || arrival.was_seen())
+        }
+        // The event has been purged.
+        None => {
+            found.is_done() && arrival.message_id.as_ref().is_some_and(|id| id.as_str() == arrival.event_id.as_str())
+        }
+    })
 }
 
 /// The delivery under the transport's ids, if the store knows it by those. That is how version 0.1.0 recorded every

@@ -10,8 +10,10 @@ use sprag_amqp::{
     },
     value::{Array, Map, Symbol, Value},
 };
+use sprag_core::message::Message;
 use sprag_embedded::{EntitySpec, EntityStatus, FilterSpec};
 use sprag_gateway::amqp::Config;
+use sprag_transport::MessageSender;
 use support::{Broker, Client, LONG_LOCK, SHORT_LOCK, SimulatedBroker, condition, in_session, map, message, until};
 
 #[tokio::test]
@@ -623,6 +625,48 @@ async fn a_stop_closes_connections_after_their_writes() {
     assert_eq!(broker.handle.counts().connections, 0);
     let late = tokio::net::TcpStream::connect(broker.handle.address().unwrap()).await;
     assert!(late.is_err(), "nobody listens any more");
+}
+
+/// The client's stream ends at each point between the grant of credit and the last transfer.
+#[tokio::test]
+async fn receive_and_delete_loses_nothing_when_the_client_half_closes() {
+    let broker = Broker::start(vec![EntitySpec::queue("q")]).await;
+    let mut producer = broker.client().await;
+    let sender = producer.sender("q").await.unwrap();
+    let mut received = 0;
+    for round in 1..=20 {
+        producer.send(sender, &message("waiting")).await;
+        let mut client = broker.client().await;
+        let own_sender = client.sender("q").await.unwrap();
+        let attach = Attach { sender_settle: SenderSettle::Settled, ..Client::<tokio::net::TcpStream>::receiving("q") };
+        let receiver = client.attach(attach).await.unwrap().0;
+        client.give(receiver, 0, 100, false).await;
+        client.transfer(own_sender, &message("last"), true).await;
+        for _ in 0..round % 5 {
+            tokio::task::yield_now().await;
+        }
+        if round % 2 == 0 {
+            client.say(Performative::Close(None)).await;
+        }
+        received += client.half_close().await;
+        assert_eq!(received + broker.engine.entity(&"q".into()).unwrap().counts.active, 2 * round);
+    }
+}
+
+#[tokio::test]
+async fn a_client_cannot_take_the_id_of_a_webhook() {
+    let reserved_ids = ["pay:".to_owned()].into_iter().collect();
+    let spec =
+        EntitySpec { duplicate_detection: Some(Duration::from_secs(600)), reserved_ids, ..EntitySpec::queue("q") };
+    let broker = Broker::start(vec![spec]).await;
+    let mut webhook = Message { message_id: Some("pay:1".into()), ..Message::default() };
+    webhook.set_property("SpragIngress", sprag_core::message::Value::string("pay"));
+    let queue = "q".into();
+    for _ in 0..2 {
+        broker.engine.target(&queue).unwrap().send(vec![webhook.clone()]).await.unwrap();
+        MessageSender::send(&broker.engine, &queue, vec![webhook.clone()]).await.unwrap();
+        assert_eq!(broker.engine.entity(&queue).unwrap().counts.active, 2);
+    }
 }
 
 #[test]

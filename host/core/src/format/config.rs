@@ -3,7 +3,7 @@
 use std::str::FromStr;
 
 use super::Selector;
-use crate::named_enum::named_enum;
+use crate::{named_enum::named_enum, reserved_ids::ReservedIds};
 
 /// An endpoint's format settings.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -15,6 +15,8 @@ pub struct FormatConfig {
     pub type_from: Option<Selector>,
     /// Overrides the format's event id and deduplication id in messages that have the selected value.
     pub id_from: Option<Selector>,
+    /// The ids that only webhooks and schedules may have, wherever a message carries them.
+    pub reserved_ids: ReservedIds,
 }
 
 named_enum! {

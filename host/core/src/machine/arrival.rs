@@ -11,6 +11,7 @@ use crate::{
     identity::{self, Unusable},
     ids::{ActionId, EntityName, EventId, EventType, MessageId, SequenceNumber, SessionId},
     message::{Delivery, Message, MessageType, Origin, Value, property},
+    reserved_ids::{self, ReservedIds},
     seal::Seal,
     time::Timestamp,
 };
@@ -66,6 +67,10 @@ pub struct Arrival {
     pub message: Arc<Message>,
     /// The ids above are the format's.
     pub has_decoded_ids: bool,
+    /// The sender's own message id, if it is reserved and `message_id` holds its substitute.
+    pub reserved_id: Option<MessageId>,
+    /// Empty for a retry or a control message, whose ids the host has chosen.
+    pub reserved_ids: ReservedIds,
 }
 
 impl Arrival {
@@ -106,12 +111,17 @@ impl Arrival {
         let is_call = Ticket::of(message).is_some();
         let decoded_id = decoded.event_id.clone().filter(|_| !sealed && !is_call);
         let deduplication_id = decoded.deduplication_id.clone().filter(|_| !is_call);
+        let reserved_ids =
+            if kind == MessageType::Event { formats.reserved_ids.clone() } else { ReservedIds::default() };
+        let is_signed_source = |id: &MessageId| {
+            signed_source.as_ref() == Some(reserved_ids.substitute(message, id).as_ref().unwrap_or(id))
+        };
         let deduplication_id =
-            deduplication_id.filter(|id| !sealed || kind == MessageType::Event && signed_source.as_ref() == Some(id));
+            deduplication_id.filter(|id| !sealed || kind == MessageType::Event && is_signed_source(id));
         let has_decoded_ids = !sealed && (decoded_id.is_some() || deduplication_id.is_some());
         let event_id = decoded_id.unwrap_or_else(|| undecoded_event_id(message, wire_id.as_ref(), &place));
         let own_id = deduplication_id.or_else(|| wire_id.clone());
-        let arrival = Self {
+        let mut arrival = Self {
             kind,
             origin: delivery.origin,
             unsigned_control: (is_operators && !sealed).then_some(wished),
@@ -122,8 +132,9 @@ impl Arrival {
             wire_id,
             message_id: None,
             unusable: None,
-            stands_for: signed_source
-                .filter(|source| believed && identity::usable(Some(source)).is_ok() && Some(source) != own_id.as_ref()),
+            stands_for: signed_source.clone().filter(|source| {
+                believed && identity::usable(Some(source)).is_ok() && !own_id.as_ref().is_some_and(is_signed_source)
+            }),
             follows: believed.then(|| small(property::RETRY_COUNT)).flatten().unwrap_or(0),
             since_attempt: matches!(kind, MessageType::Retry | MessageType::HandoffExpired)
                 .then(|| small(property::SINCE_ATTEMPT))
@@ -142,13 +153,26 @@ impl Arrival {
             place,
             message: as_sent,
             has_decoded_ids,
+            reserved_id: None,
+            reserved_ids: reserved_ids.clone(),
         };
+        if !sealed {
+            arrival.avoid_reserved_event_id();
+        }
         arrival.with_own_id(own_id)
+    }
+
+    fn avoid_reserved_event_id(&mut self) {
+        if self.reserved_ids.foreign_prefix(&self.message, self.event_id.as_str()).is_some() {
+            self.event_id = reserved_ids::suffixed(self.event_id.as_str()).into();
+        }
     }
 
     fn with_own_id(mut self, id: Option<MessageId>) -> Self {
         self.unusable = identity::usable(id.as_ref()).err();
         self.message_id = id.filter(|_| self.unusable.is_none());
+        let substitute = self.message_id.as_ref().and_then(|id| self.reserved_ids.substitute(&self.message, id));
+        self.reserved_id = substitute.and_then(|substitute| self.message_id.replace(substitute));
         if self.source_id().is_none() {
             // With the time, because a queue that is created again reuses its sequence numbers.
             self.stands_for = Some(format!("{}@{}", self.place, self.enqueued_at.0).into());
@@ -160,8 +184,29 @@ impl Arrival {
     pub fn undecoded(&self) -> Option<Self> {
         self.has_decoded_ids.then(|| {
             let event_id = undecoded_event_id(&self.message, self.wire_id.as_ref(), &self.place);
-            Self { producer_id: event_id.clone(), event_id, stands_for: None, has_decoded_ids: false, ..self.clone() }
-                .with_own_id(self.wire_id.clone())
+            let mut undecoded = Self {
+                producer_id: event_id.clone(),
+                event_id,
+                stands_for: None,
+                has_decoded_ids: false,
+                ..self.clone()
+            };
+            undecoded.avoid_reserved_event_id();
+            undecoded.with_own_id(self.wire_id.clone())
+        })
+    }
+
+    /// The delivery under the reserved ids that its sender gave. None: it has no such id.
+    pub fn unsubstituted(&self) -> Option<Self> {
+        let has_reserved_event_id =
+            self.reserved_ids.foreign_prefix(&self.message, self.producer_id.as_str()).is_some();
+        (self.reserved_id.is_some() || has_reserved_event_id).then(|| Self {
+            event_id: self.producer_id.clone(),
+            message_id: self.reserved_id.clone().or_else(|| self.message_id.clone()),
+            has_decoded_ids: false,
+            reserved_id: None,
+            reserved_ids: ReservedIds::default(),
+            ..self.clone()
         })
     }
 

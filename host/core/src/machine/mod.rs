@@ -44,6 +44,7 @@ pub use build::{DUPLICATE, without_delivery_fields};
 pub use calls::{call_id, is_other_request, reserve_call};
 pub use end::keeps_completed;
 pub use guards::{CrashEvidence, Crashes, after_conflict, isolation_note, next_hop, uncommitted_note};
+pub(crate) use ownership::with_suffix;
 pub use ownership::{Ownership, without_suffix};
 pub use transient::{backoff_delay, pause_drain};
 pub use unlocked::{BrokerDeadLetter, cancel_call_retry, record_dead_letter, skip_lost_call};

@@ -62,10 +62,14 @@ impl Arrival {
     pub fn renamed(&self) -> Self {
         let source = self.source_id().map_or("", |id| id.as_str());
         let session = self.session.as_ref().map_or("", |id| id.as_str());
-        let hash = identity::derived(&["event", self.event_id.as_str(), source, session]);
-        let event_id = EventId::from(format!("{}~{}", self.producer_id, &hash.as_str()[..SUFFIX_DIGITS]));
-        Self { event_id, ..self.clone() }
+        let event_id = with_suffix(self.producer_id.as_str(), &["event", self.event_id.as_str(), source, session]);
+        Self { event_id: EventId::from(event_id), ..self.clone() }
     }
+}
+
+/// Appends a hash of `parts`, which [`without_suffix`] removes.
+pub(crate) fn with_suffix(id: &str, parts: &[&str]) -> String {
+    format!("{id}~{}", &identity::derived(parts).as_str()[..SUFFIX_DIGITS])
 }
 
 /// The producer's id within one that [`Arrival::renamed`] gave.

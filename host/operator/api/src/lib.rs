@@ -199,6 +199,7 @@ operations! {
     HandlerState,
     Handlers,
     Inboxes,
+    mask::errors::ErrorMasks,
     Monitoring,
     Outbox,
     query::Queries,

@@ -1,5 +1,6 @@
 //! What operators do not see of a payload, by configured paths. Handlers get everything.
 
+pub mod errors;
 pub mod log;
 
 use std::{ops::Range, sync::Arc};

@@ -30,4 +30,6 @@ pub struct QueryRequest {
 pub trait Queries: Send + Sync + 'static {
     /// Runs the endpoint's handler on a snapshot of committed data. Cancelling the call stops the run.
     async fn query(&self, endpoint: &EndpointName, message: Message, trace: Option<Trace>) -> Result<Answer>;
+    /// The largest body of a query, in bytes.
+    fn max_query_size(&self, endpoint: &EndpointName) -> Result<usize>;
 }

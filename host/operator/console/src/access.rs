@@ -7,6 +7,7 @@
 //! *Invariant:* no token is ever written, logged or listed. What comes of a link may do what the link's maker may, under the same name, and ends with
 //! the token that the link was made with.
 
+pub(crate) mod errors;
 mod scope;
 pub(crate) mod shared;
 mod stored;

@@ -1,6 +1,6 @@
 //! Reads a request body into one buffer, so that it is in memory only once.
 
-use std::time::Duration;
+use std::{fmt::Display, time::Duration};
 
 use axum::{
     body::{Body, BodyDataStream, HttpBody as _, to_bytes},
@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures_util::StreamExt as _;
 
 use crate::{
+    MAX_REQUEST,
     listener::READ_TIMEOUT,
     problem::{BAD_REQUEST, INTERNAL, Problem, TIMED_OUT, TOO_LARGE},
 };
@@ -22,15 +23,42 @@ const SMALL_BODY: usize = 256 << 10;
 
 /// Refuses a body that announces more than `limit` bytes without reading it.
 pub(crate) async fn read(headers: &HeaderMap, body: Body, limit: usize) -> Result<Bytes, Problem> {
-    read_metered(headers, body, limit, |_| Ok(())).await
+    read_metered(headers, body, limit, |_| {}).await
 }
 
-/// Like [`read`]. `admit` gets the size of each chunk, and can refuse it.
+/// Reads the body of a call or a query, and buffers no more than `limit` bytes. `owner` names the source of that limit.
+pub(crate) async fn read_message(
+    headers: &HeaderMap,
+    body: Body,
+    limit: Result<Option<u64>, sprag_api::Error>,
+    owner: impl Display,
+) -> Result<Bytes, Problem> {
+    let limit = match limit {
+        Ok(limit) => limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(MAX_REQUEST),
+        Err(error) => {
+            discard(headers, body);
+            return Err(error.into());
+        }
+    };
+    if limit >= MAX_REQUEST || body.size_hint().lower() > MAX_REQUEST as u64 {
+        return read(headers, body, MAX_REQUEST).await;
+    }
+    match read(headers, body, limit).await {
+        // The engine refuses a message with this error too, if only its headers take it over the limit.
+        Err(problem) if problem.status == TOO_LARGE.0.as_u16() => {
+            let text = format!("the body is too large; {owner} accepts at most {limit} bytes");
+            Err(sprag_api::Error::Invalid(text).into())
+        }
+        result => result,
+    }
+}
+
+/// Like [`read`]. `count` gets the size of each chunk.
 pub(crate) async fn read_metered(
     headers: &HeaderMap,
     body: Body,
     limit: usize,
-    mut admit: impl FnMut(usize) -> Result<(), Problem>,
+    mut count: impl FnMut(usize),
 ) -> Result<Bytes, Problem> {
     let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
     let mut chunks = body.into_data_stream();
@@ -46,7 +74,7 @@ pub(crate) async fn read_metered(
             if length > limit {
                 break;
             }
-            admit(chunk.len())?;
+            count(chunk.len());
             if chunk.len() == announced {
                 return Ok(chunk);
             }

@@ -1,7 +1,7 @@
 //! A mutation that is sent twice with one `Idempotency-Key` happens once.
 //!
-//! Actions on events keep their key in the store as well, so they are safe over a restart; [`local`] covers everything else while the
-//! process lives. It holds no answer that only shows something: a repeat may look again.
+//! Sends and actions on events commit their key with their effect, so they are safe over a crash; [`local`] covers
+//! everything else while the process lives. It holds no answer that only shows something: a repeat may look again.
 //! Hosts on the PostgreSQL engine use [`shared`] instead.
 
 mod erase;
@@ -32,6 +32,14 @@ use crate::{
 #[derive(Clone, Copy)]
 pub(crate) struct Unkept;
 
+/// The digest of a request that has a key, among its extensions.
+#[derive(Clone, Copy)]
+pub(crate) struct RequestDigest(pub(crate) [u8; 32]);
+
+pub(crate) fn key_reused() -> Problem {
+    Problem::new(KEY_REUSED, "this Idempotency-Key was used for another request")
+}
+
 /// Answers above this size are not remembered. Of what changes something only a large group of events has one, and those keep their key themselves.
 const LARGEST_ANSWER: usize = 4 << 20;
 const LONGEST_KEY: usize = 255;
@@ -49,7 +57,7 @@ impl Entry {
     /// The response to a later request with this entry's key.
     fn respond(&self, request: [u8; 32]) -> Response {
         if self.request != request {
-            return Problem::new(KEY_REUSED, "this Idempotency-Key was used for another request").into_response();
+            return key_reused().into_response();
         }
         match &self.answer {
             Some(saved) => saved.clone().into_response(),
@@ -93,7 +101,7 @@ pub(crate) async fn once<F: Future<Output = Response> + Send + 'static>(
         && access.is_some_and(|access| access.endpoint.is_none());
     let limit = if is_deployment { MAX_DEPLOYMENT } else { MAX_REQUEST };
     let key = format!("{sender} {key}");
-    let (parts, body) = request.into_parts();
+    let (mut parts, body) = request.into_parts();
     let body = crate::body::read(&parts.headers, body, limit).await?;
     // Hosts of different releases compare these digests, which cover the path without `/api`.
     let target = parts.uri.path_and_query().map_or("", |target| target.as_str());
@@ -102,6 +110,7 @@ pub(crate) async fn once<F: Future<Output = Response> + Send + 'static>(
     // Sign-in links are never saved, and must work during a database outage.
     let state = shared.token_store.state.clone().filter(|_| parts.uri.path() != "/api/links");
     let digest: [u8; 32] = Sha256::new_with_prefix(head).chain_update(&body).finalize().into();
+    parts.extensions.insert(RequestDigest(digest));
     // The handler starts only when this future is polled.
     let run = run(Request::from_parts(parts, Body::from(body)), Arc::clone(&shared));
     // A separate task finishes the request and saves its response even if the client disconnects.

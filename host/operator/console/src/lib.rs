@@ -246,6 +246,8 @@ impl Console {
             names: self.config.names,
             reserved_id_prefixes: self.config.reserved_id_prefixes,
             answers: Default::default(),
+            post_slots: Default::default(),
+            get_slots: Default::default(),
             readiness: Default::default(),
             stopped,
         });

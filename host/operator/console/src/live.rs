@@ -14,7 +14,7 @@ use axum::{
     },
 };
 use serde_json::json;
-use sprag_api::{Live, Scope, view::LiveEvent};
+use sprag_api::{Live, Operations, Scope, view::LiveEvent};
 use sprag_core::ids::EndpointName;
 use tokio::{
     sync::watch,
@@ -22,7 +22,7 @@ use tokio::{
 };
 
 use crate::{
-    access::{Access, Role, Tokens},
+    access::{Access, Role, Tokens, errors::mask_live_event},
     api::{Route, route, success},
     problem::Problem,
     routes::{Asked, Context},
@@ -43,9 +43,13 @@ pub(crate) fn routes() -> Vec<Route> {
 async fn live(context: Context, Asked(asked): Asked<Scope>) -> Result<Response, Problem> {
     let only = context.access.only(asked.endpoint)?;
     let (tokens, live, stopped) = (Arc::clone(&context.tokens), context.operations.live(), context.stopped.clone());
-    let stream = Stream { live, only, stopped, tokens, access: context.access };
+    let masks = context.masks_errors().then(|| Arc::clone(&context.operations));
+    let stream = Stream { live, only, stopped, tokens, masks, access: context.access };
     let events = futures_util::stream::unfold(stream, |mut stream| async move {
-        let event = stream.next().await?;
+        let mut event = stream.next().await?;
+        if let Some(operations) = stream.masks.clone() {
+            mask_live_event(&*operations, &mut event).await;
+        }
         Some((Event::default().json_data(&event), stream))
     });
     Ok(Sse::new(events).keep_alive(KeepAlive::new().interval(KEPT_ALIVE)).into_response())
@@ -56,6 +60,8 @@ struct Stream {
     only: Option<EndpointName>,
     stopped: watch::Receiver<bool>,
     tokens: Arc<Tokens>,
+    /// Set if the caller sees errors masked.
+    masks: Option<Arc<dyn Operations>>,
     access: Access,
 }
 
@@ -117,6 +123,7 @@ mod tests {
                 only: None,
                 stopped: stopped.clone(),
                 tokens: Arc::clone(&tokens),
+                masks: None,
                 access,
             }
         };

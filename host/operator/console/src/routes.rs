@@ -20,6 +20,7 @@ mod send;
 mod state;
 mod storage;
 mod tokens;
+mod waiting;
 
 use std::{borrow::Cow, net::SocketAddr, ops::Deref, sync::Arc};
 
@@ -43,7 +44,7 @@ use crate::{
     api::{self, Documented, Route},
     body,
     gate::{self, Gate},
-    idempotency::{self, Answers},
+    idempotency::{self, Answers, RequestDigest},
     limit::Limits,
     live,
     oidc::Provider,
@@ -70,6 +71,9 @@ pub(crate) struct Shared {
     pub names: Vec<String>,
     pub reserved_id_prefixes: Vec<String>,
     pub answers: Answers,
+    /// The methods are limited separately, so that callers who wait on blocked sessions do not keep new calls out.
+    pub post_slots: waiting::Slots,
+    pub get_slots: waiting::Slots,
     pub readiness: Readiness,
     /// True when the host stops.
     pub stopped: watch::Receiver<bool>,
@@ -83,12 +87,14 @@ pub(crate) struct Context {
     shared: Arc<Shared>,
     pub access: Access,
     pub caller: Caller,
+    /// Set if the request has an idempotency key.
+    digest: Option<RequestDigest>,
 }
 
 impl Context {
     fn new(shared: Arc<Shared>, access: Access, idempotency_key: Option<String>) -> Self {
         let caller = Caller { name: access.name.clone(), reason: None, idempotency_key };
-        Self { shared, access, caller }
+        Self { shared, access, caller, digest: None }
     }
 }
 
@@ -106,7 +112,8 @@ impl FromRequestParts<Arc<Shared>> for Context {
     async fn from_request_parts(parts: &mut Parts, shared: &Arc<Shared>) -> Result<Self, Problem> {
         let access = parts.extensions.remove::<Access>();
         let access = access.ok_or_else(|| Problem::new(UNAUTHORIZED, "the request is not authenticated"))?;
-        Ok(Self::new(Arc::clone(shared), access, idempotency::key(&parts.headers)?))
+        let context = Self::new(Arc::clone(shared), access, idempotency::key(&parts.headers)?);
+        Ok(Self { digest: parts.extensions.remove(), ..context })
     }
 }
 

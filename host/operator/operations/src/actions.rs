@@ -47,13 +47,7 @@ pub(super) async fn send_unchecked(
     let began = Instant::now();
     let sent = transport.send_with_receipts(entity, messages).await;
     trace::tell(traced, began.elapsed(), sent.as_ref().err());
-    // A message that duplicate detection dropped may have no number.
-    let mut receipts = sent?.into_iter();
-    let confirm = |message_id| {
-        let (sequence_number, unmatched) = receipts.next().map(|it| (it.sequence, it.is_unmatched)).unzip();
-        view::Sent { message_id, sequence_number, unmatched: unmatched == Some(true) }
-    };
-    Ok(ids.into_iter().map(confirm).collect())
+    Ok(crate::send::confirm(ids, sent?))
 }
 
 /// A message without a trace context gets a span of its own or, if tracing is off, its sender's context.

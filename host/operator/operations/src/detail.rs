@@ -112,7 +112,7 @@ pub(super) fn retry_at(row: &EventRow, history: &[HistoryLine]) -> Option<Timest
 }
 
 /// The message of an event that has not run to an end: it is where it waits, and kept nowhere else. Else why it is not to be had.
-async fn waiting(host: &Host, row: &EventRow) -> std::result::Result<Message, String> {
+pub(super) async fn waiting(host: &Host, row: &EventRow) -> std::result::Result<Message, String> {
     let outcome = row.outcome.outcome;
     if outcome.is_final() {
         let keeps_bodies = host.endpoint(&row.endpoint).is_ok_and(|endpoint| endpoint.keep_bodies);

@@ -47,7 +47,8 @@ enum Way {
 impl DeadLetters for Host {
     async fn dead_letters(&self, filter: PlaceFilter, page: Page) -> Result<view::Listing<view::DeadLetter>> {
         let part = sprag_api::Part::DeadLetters;
-        listings::peek_places(self, &filter, true, part, page, usize::MAX, |entity, endpoint, label, peeked| {
+        listings::peek_places(self, &filter, true, part, page, usize::MAX, |entity, endpoint, label, mut peeked| {
+            peeked.dead_letter_description.iter_mut().for_each(|text| self.mask_description(&peeked.message, text));
             Some(view::DeadLetter {
                 entity: entity.clone(),
                 endpoint: endpoint.cloned(),

@@ -12,6 +12,7 @@ mod convert;
 mod detail;
 pub mod entities;
 pub mod erasure;
+mod error_masks;
 mod events;
 mod exchange;
 mod flow;
@@ -55,6 +56,7 @@ use sprag_transport::Transport;
 pub use cluster::Cluster;
 pub use live::{event as live_event, missed as missed_event};
 pub use rates::Rates;
+pub use send::SendEngine;
 pub use watchdog::{Watchdog, describe_skew, measure_skew};
 
 use sprag_worker::{
@@ -127,6 +129,7 @@ pub struct Host {
     /// Empty unless a [`Watchdog`] runs.
     report: parking_lot::Mutex<watchdog::Report>,
     entities: Option<Arc<dyn entities::EntityStore>>,
+    send_engine: Option<Arc<dyn SendEngine>>,
     scheduler: Option<Arc<schedules::Scheduler>>,
     deployments: Option<Arc<releases::Deployments>>,
     erasure: Option<erasure::ErasureConfig>,
@@ -143,6 +146,7 @@ impl Host {
             cluster: None,
             report: Default::default(),
             entities: None,
+            send_engine: None,
             scheduler: None,
             deployments: None,
             erasure: None,
@@ -188,6 +192,9 @@ impl Host {
     fn view_of(&self, message: &Message) -> view::MessageView {
         let mut view = self.config.masks.view(message, self.config.endpoints.iter().map(|endpoint| &endpoint.formats));
         view.headers.remove(property::SIGNATURE);
+        if let Some(serde_json::Value::String(text)) = view.headers.get_mut(property::DEAD_LETTER_DESCRIPTION) {
+            self.mask_description(message, text);
+        }
         view
     }
 

@@ -5,6 +5,7 @@ use sprag_api::{Error, Result, call::Answer, query::Queries};
 use sprag_core::{
     ids::EndpointName,
     message::{Message, Trace},
+    reserved_ids::mark_unverified,
 };
 use sprag_worker::{
     query::{self, Query, QueryError},
@@ -15,8 +16,13 @@ use crate::Host;
 
 #[async_trait]
 impl Queries for Host {
-    async fn query(&self, name: &EndpointName, message: Message, trace: Option<Trace>) -> Result<Answer> {
+    fn max_query_size(&self, endpoint: &EndpointName) -> Result<usize> {
+        Ok(self.endpoint(endpoint)?.max_body)
+    }
+
+    async fn query(&self, name: &EndpointName, mut message: Message, trace: Option<Trace>) -> Result<Answer> {
         let endpoint = self.endpoint(name)?;
+        mark_unverified(&mut message);
         let id = getrandom::u64().map_err(|error| Error::Unavailable(format!("cannot create an id: {error}")))?;
         let event_id = format!("query-{id:016x}").into();
         let request = Query { message, event_id, received_at: self.now_at(endpoint), trace, environment: None };

@@ -7,6 +7,7 @@ use sprag_core::{
     format::{Format, FormatConfig, Selector},
     ids::{MessageId, SessionId},
     message::{Body, Message, MessageType, Rare, Value, property},
+    reserved_ids::mark_unverified,
 };
 use sprag_engine::{Inbound, Rejection};
 
@@ -44,6 +45,7 @@ pub fn inbound(
         message.properties.extend(value.map(|value| (format!("{PREFIX}{name}").into(), Value::string(value))));
     }
     restore_barewire_headers(&mut message, properties, formats);
+    mark_unverified(&mut message);
     match session_from.map(|selector| find_session(&message, selector, formats)).transpose() {
         Ok(session) => message.session_id = session,
         Err(description) => rejection = rejection.or(Some(Rejection { reason: "NoSessionId".into(), description })),

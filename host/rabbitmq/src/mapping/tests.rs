@@ -8,6 +8,7 @@ use lapin::{
 use sprag_core::{
     format::{self, Decoded, FormatConfig, PublishContext, PublishFormat, Selector},
     message::{Body, Message, MessageType, Value, property},
+    reserved_ids::ReservedIds,
     time::Timestamp,
 };
 use sprag_engine::Inbound;
@@ -32,6 +33,12 @@ fn receive(properties: &BasicProperties, body: impl AsRef<[u8]>, session_from: O
 
 fn envelope(id: &str, member: &str) -> String {
     format!(r#"{{"messageId":"{id}","messageType":["urn:message:Shop:Paid"],"{member}":{PAYLOAD}}}"#)
+}
+
+#[test]
+fn a_message_cannot_pass_as_a_webhook() {
+    let message = receive(&headers(&[("SpragIngress", "pay")]), PAYLOAD, None).message;
+    assert_eq!(ReservedIds::from_iter(["pay:".to_owned()]).foreign_prefix(&message, "pay:1"), Some("pay:"));
 }
 
 /// The bytes are the output of pika's `BasicProperties.encode`.

@@ -181,6 +181,7 @@ impl EndpointSection {
                 publish_format: parse(&node.get("publish_format"), Some(self.publish_format)).unwrap_or_default(),
                 type_from: parse(&node.get("type_from"), self.type_from),
                 id_from: parse(&node.get("id_from"), self.id_from),
+                ..FormatConfig::default()
             },
             circuit: self.circuit.map(|circuit| circuit.0),
             limits: Limits {

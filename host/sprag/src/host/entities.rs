@@ -4,6 +4,7 @@
 
 use sprag_embedded::{EntityKind, EntitySpec, FilterSpec};
 
+use super::reserved_ids;
 use crate::config::{Config, Queue};
 
 pub(super) fn specs(config: &Config) -> Vec<EntitySpec> {
@@ -23,6 +24,9 @@ pub(super) fn specs(config: &Config) -> Vec<EntitySpec> {
             let filter = subscription.filter.clone().unwrap_or(FilterSpec::All);
             specs.push(spec(subscription, EntityKind::Subscription(filter), topic.max_message_size));
         }
+    }
+    for spec in &mut specs {
+        spec.reserved_ids = reserved_ids::at(config, &spec.name);
     }
     specs
 }

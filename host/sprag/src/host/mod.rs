@@ -22,8 +22,10 @@ mod network;
 pub(crate) mod parts;
 pub(crate) mod rabbitmq;
 mod reload;
+mod reserved_ids;
 mod say;
 mod schedules;
+mod sends;
 mod service;
 mod shared;
 mod storage;
@@ -420,6 +422,7 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
         None => None,
     };
     let operations = Operating::new(operations).with_cluster(cluster.clone()).with_entities(entities);
+    let operations = operations.with_send_engine(Arc::new(engine.clone()));
     let operations = operations.with_erasure(erasure::config(&engine, &plan.config));
     let operations =
         Arc::new(operations.with_scheduler(Arc::clone(&scheduler)).with_deployments(Arc::clone(&deployments)));
@@ -504,10 +507,8 @@ fn mark_minutes(rates: Arc<Rates>, stopped: Stop) {
 }
 
 async fn bind(config: &Config, token: String, previous: Option<&Handover>) -> Result<Console, Failure> {
-    let webhook_ids = config.ingresses.iter().map(|ingress| format!("{}:", ingress.name));
-    let schedule_ids = config.schedules.iter().map(|schedule| format!("{}@", schedule.name));
     let console = sprag_console::Config {
-        reserved_id_prefixes: webhook_ids.chain(schedule_ids).collect(),
+        reserved_id_prefixes: reserved_ids::prefixes(config).map(|(prefix, _)| prefix).collect(),
         listen: config.host.console,
         names: config.host.console_names.clone(),
         token,

@@ -9,6 +9,7 @@ use std::{
 };
 
 use sprag_core::{
+    format::FormatConfig,
     format::{PublishFormat, nimbus},
     ids::EntityName,
     limits::{self, Violation},
@@ -168,7 +169,10 @@ impl Parts {
             }),
             sql: endpoint.has_sql().then(|| endpoint.store.name().into()),
             retry: endpoint.retry.clone(),
-            formats: endpoint.formats.clone(),
+            formats: FormatConfig {
+                reserved_ids: super::reserved_ids::at(config, &endpoint.source),
+                ..endpoint.formats.clone()
+            },
             host_ended_limit: endpoint.host_ended_limit,
             queries: Arc::new(sprag_worker::query::QueryConfig::new(
                 endpoint.queries.clone(),

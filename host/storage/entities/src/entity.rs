@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use sprag_core::{
     ids::{EntityName, SessionId},
     message::Message,
+    reserved_ids::ReservedIds,
 };
 use sprag_transport::Error;
 
@@ -77,6 +78,9 @@ pub struct EntitySpec {
     /// Settings that this engine does not act on, kept for those who ask for them.
     #[serde(default)]
     pub other: BTreeMap<String, String>,
+    /// Duplicate detection does not let another sender's message stand for a webhook or a schedule with these ids.
+    #[serde(default)]
+    pub reserved_ids: ReservedIds,
 }
 
 /// What may be done with an entity at the moment. What it holds stays.
@@ -154,6 +158,7 @@ impl EntitySpec {
             rules: Vec::new(),
             user_metadata: None,
             other: BTreeMap::new(),
+            reserved_ids: ReservedIds::default(),
         }
     }
 

@@ -93,9 +93,17 @@ impl<'a> Router<'a> {
     /// Routes a producer's message, which the caller has validated for `entity`.
     pub fn send<S: Sink>(self, sink: &mut S, entity: EntityIndex, message: &Prepared) -> Numbered<S> {
         let route = |sink: &mut S| self.place(sink, entity, message, false);
-        match self.spec(entity).duplicate_detection.filter(|_| !message.id_assigned) {
-            Some(window) => sink.deduplicate(entity, message, window, &route),
-            None => route(sink),
+        let spec = self.spec(entity);
+        let Some(window) = spec.duplicate_detection.filter(|_| !message.id_assigned) else { return route(sink) };
+        match spec.reserved_ids.substitute(&message.message, message.id()) {
+            // Only the id is compared. `route` stores the message unchanged.
+            Some(id) => sink.deduplicate(
+                entity,
+                &Prepared::exact(Message { message_id: Some(id), ..Message::default() })?,
+                window,
+                &route,
+            ),
+            None => sink.deduplicate(entity, message, window, &route),
         }
     }
 

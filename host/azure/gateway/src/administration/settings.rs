@@ -104,6 +104,7 @@ pub(super) fn read(
     if let Some(now) = now {
         let others = now.other.iter().filter(|(name, _)| !KEPT.iter().any(|(kept, _)| kept == name));
         spec.other = others.map(|(name, value)| (name.clone(), value.clone())).collect();
+        spec.reserved_ids = now.reserved_ids.clone();
     }
     let (mut detects, mut window) = (false, None);
     let mut seen = BTreeSet::new();

@@ -21,6 +21,12 @@ const LAST_WRITE: Duration = Duration::from_secs(5);
 /// Longer than any connection lives.
 const FAR: Duration = Duration::from_secs(86_400 * 365);
 
+/// The result of a read that the peer has yet to handle.
+enum Input {
+    Bytes,
+    End,
+}
+
 /// Serves one connection until it has ended.
 pub(super) async fn run<S: AsyncRead + AsyncWrite>(stream: S, mut peer: Peer, mut stop: watch::Receiver<bool>) {
     let (mut reader, mut writer) = tokio::io::split(stream);
@@ -31,8 +37,21 @@ pub(super) async fn run<S: AsyncRead + AsyncWrite>(stream: S, mut peer: Peer, mu
     let mut is_flushed = true;
     let timer = tokio::time::sleep(FAR);
     tokio::pin!(timer);
+    let mut unhandled = None;
     loop {
+        if let Some(next) = unhandled.take_if(|_| !peer.is_deleting()) {
+            match next {
+                Input::Bytes => peer.amqp().handle_input(&mut input, Instant::now().into_std()),
+                Input::End => peer.amqp().handle_disconnect(Instant::now().into_std()),
+            }
+            peer.resume_fetches();
+        } else if unhandled.is_some() {
+            peer.hold_fetches();
+        }
         peer.advance();
+        if unhandled.is_some() && !peer.is_deleting() {
+            continue;
+        }
         if written == output.len() {
             output.clear();
             written = 0;
@@ -61,11 +80,11 @@ pub(super) async fn run<S: AsyncRead + AsyncWrite>(stream: S, mut peer: Peer, mu
             read = async {
                 input.reserve(read_size);
                 reader.read_buf(&mut input).await
-            }, if peer.wants_input() => match read {
-                Ok(0) => peer.amqp().handle_disconnect(Instant::now().into_std()),
+            }, if unhandled.is_none() && peer.wants_input() => match read {
+                Ok(0) => unhandled = Some(Input::End),
                 Ok(len) => {
                     read_size = if len >= read_size { LARGE_READ } else { READ };
-                    peer.amqp().handle_input(&mut input, Instant::now().into_std());
+                    unhandled = Some(Input::Bytes);
                 }
                 Err(error) => {
                     tracing::debug!(%error, "a connection broke");

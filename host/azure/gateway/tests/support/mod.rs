@@ -345,6 +345,16 @@ impl<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin> Client<S> {
         }
     }
 
+    /// Ends the client's half of the stream, and counts the messages that arrive until the broker ends its own.
+    pub(crate) async fn half_close(&mut self) -> u64 {
+        self.stream.shutdown().await.unwrap();
+        let mut transfers = 0;
+        while let Some((performative, _)) = self.heard().await {
+            transfers += u64::from(matches!(performative, Performative::Transfer(_)));
+        }
+        transfers
+    }
+
     /// Waits for the end of the connection, and gives the error of the close that came before it.
     pub(crate) async fn closed(&mut self) -> Option<AmqpError> {
         let mut error = None;

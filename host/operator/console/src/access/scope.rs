@@ -3,6 +3,7 @@
 //! A refusal is the same whether or not its target exists, so an application cannot probe for names.
 
 use sprag_core::{
+    call::CALLER,
     format::ingress,
     ids::{EndpointName, EntityName},
     message::{Message, property},
@@ -44,7 +45,8 @@ impl Context {
         }
     }
 
-    /// Keeps an application from posing as a webhook or a schedule, and from suppressing one by using its id first.
+    /// Keeps an application from posing as a webhook or a schedule. Ids in envelopes and bodies, which only the
+    /// endpoint decodes, are kept apart by [`sprag_core::reserved_ids`].
     pub(crate) fn authorize_origin(&self, message: &Message) -> Result<(), Problem> {
         if self.access.role != Role::App {
             return Ok(());
@@ -58,6 +60,15 @@ impl Context {
             (None, None) => return Ok(()),
         };
         Err(Problem::new(FORBIDDEN, format!("{reserved} is reserved for webhooks and schedules")))
+    }
+
+    /// A handler's reply would take the caller's data to this address, so the caller must be able to send there.
+    pub(crate) fn authorize_reply_to(&self, address: Option<&str>) -> Result<(), Problem> {
+        let Some(address) = address.filter(|address| !address.is_empty()) else { return Ok(()) };
+        if self.access.role == Role::App && !self.access.has_entity(address) {
+            return Err(self.access.out_of_scope(&format!("set `reply_to` to {address:?}")));
+        }
+        if address == CALLER { Ok(()) } else { self.entity_of(&address.into()) }
     }
 
     /// Checks a call's entity and endpoint. Returns the endpoint that the request or the token selects.
@@ -87,19 +98,12 @@ impl Context {
 }
 
 impl Access {
-    /// Checks what a send can reach besides its destination: a reply's destination, and the audit log.
-    pub(crate) fn authorize_side_effects(&self, messages: &[Message], reason: Option<&str>) -> Result<(), Problem> {
-        if self.role != Role::App {
-            return Ok(());
-        }
-        if reason.is_some() {
+    /// A send with a reason is audited.
+    pub(crate) fn authorize_reason(&self, reason: Option<&str>) -> Result<(), Problem> {
+        if self.role == Role::App && reason.is_some() {
             return Err(Problem::new(FORBIDDEN, "an application token cannot write to the audit log; omit `reason`"));
         }
-        let mut addresses = messages.iter().filter_map(|message| message.reply_to.as_deref());
-        match addresses.find(|address| !address.is_empty() && !self.has_entity(address)) {
-            Some(address) => Err(self.out_of_scope(&format!("set `reply_to` to {address:?}"))),
-            None => Ok(()),
-        }
+        Ok(())
     }
 
     /// Brokers ignore the case of entity names.

@@ -8,6 +8,7 @@ mod selector;
 mod signature;
 mod statistics;
 mod template;
+mod uploads;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -22,15 +23,15 @@ use axum::{
 use bytes::Bytes;
 use parking_lot::RwLock;
 use serde_json::json;
-use sprag_api::{Caller, Error, Operations};
+use sprag_api::{Error, Operations};
 use sprag_core::ids::EntityName;
-use tokio::sync::{Semaphore, SemaphorePermit};
 
 use self::{
     message::Extracted,
     selector::Delivery,
     signature::Rejection,
     statistics::{Outcome, Statistics},
+    uploads::Uploads,
 };
 pub use self::{
     message::Mapping,
@@ -72,7 +73,7 @@ impl Ingresses {
     pub fn new(settings: &[Settings]) -> Arc<Self> {
         let entry = |settings: &Settings| {
             let statistics = Statistics::new(&settings.name);
-            let unverified = Semaphore::new(UNVERIFIED_BYTES.max(4 * settings.max_body_bytes));
+            let unverified = Uploads::new(UNVERIFIED_BYTES.max(4 * settings.max_body_bytes));
             let ingress = Ingress { settings: RwLock::new(Arc::new(settings.clone())), statistics, unverified };
             (settings.name.clone(), ingress)
         };
@@ -118,8 +119,7 @@ async fn receive(
 struct Ingress {
     settings: RwLock<Arc<Settings>>,
     statistics: Statistics,
-    /// One permit for each byte of the bodies that are being read.
-    unverified: Semaphore,
+    unverified: Uploads,
 }
 
 impl Ingress {
@@ -143,10 +143,9 @@ impl Ingress {
             return Ok(self.ignore("the event type is not in `types`"));
         };
         let id = message.message_id.as_ref().map(ToString::to_string).unwrap_or_default();
-        let caller = Caller { name: format!("ingress {}", settings.name), reason: None, idempotency_key: None };
-        let sent = operations.send(&settings.entity, vec![message], None, &caller).await;
+        let sent = operations.send_webhook(&settings.entity, message).await;
         let sent = sent.map_err(|error| self.refuse(Outcome::NotStored, error.into()))?;
-        if sent.messages.items.iter().any(|sent| sent.unmatched) {
+        if sent.iter().any(|sent| sent.unmatched) {
             return Ok(self.ignore("the event matched no subscription"));
         }
         if missing.is_empty() {
@@ -160,22 +159,18 @@ impl Ingress {
 
     async fn read_body(&self, settings: &Settings, headers: &HeaderMap, body: Body) -> Result<Bytes, Problem> {
         let limit = settings.max_body_bytes;
-        let mut reserved: Option<SemaphorePermit<'_>> = None;
-        let reserve = |bytes: usize| {
-            let permit = u32::try_from(bytes).ok().and_then(|bytes| self.unverified.try_acquire_many(bytes).ok());
-            let permit =
-                permit.ok_or_else(|| Error::Unavailable("too many webhooks are arriving at once".to_owned()))?;
-            match &mut reserved {
-                Some(earlier) => earlier.merge(permit),
-                None => reserved = Some(permit),
+        let upload = self.unverified.begin();
+        let reading = body::read_metered(headers, body, limit, |bytes| upload.grow(bytes));
+        let result = tokio::select! {
+            biased;
+            () = upload.evicted() => {
+                let detail = "the body arrived too slowly, and newer webhooks needed its memory";
+                return Err(self.refuse(Outcome::NotStored, Error::Unavailable(detail.to_owned()).into()));
             }
-            Ok(())
+            result = tokio::time::timeout(BODY_TIMEOUT, reading) => result,
         };
-        match tokio::time::timeout(BODY_TIMEOUT, body::read_metered(headers, body, limit, reserve)).await {
+        match result {
             Ok(Ok(body)) => Ok(body),
-            Ok(Err(problem)) if problem.status == StatusCode::SERVICE_UNAVAILABLE.as_u16() => {
-                Err(self.refuse(Outcome::NotStored, problem))
-            }
             Ok(Err(problem)) if problem.status == TOO_LARGE.0.as_u16() => {
                 let detail = format!("the body exceeds {limit} bytes, the `max_message_size` of its destination");
                 Err(self.refuse(Outcome::TooLarge, Problem::new(TOO_LARGE, detail)))

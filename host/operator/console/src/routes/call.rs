@@ -15,15 +15,11 @@ use sprag_api::{
         MESSAGE_ID_HEADER, OpenCall,
     },
 };
-use sprag_core::{identity, ids::EntityName};
-use tokio::{
-    sync::{Semaphore, TryAcquireError},
-    time::{Instant, sleep_until, timeout},
-};
+use sprag_core::{identity, ids::EntityName, reserved_ids::mark_unverified};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::{Asked, Context, Named};
 use crate::{
-    MAX_REQUEST,
     access::Role,
     answer::{self, encoded_header, percent_encode},
     api::{Route, route},
@@ -32,12 +28,6 @@ use crate::{
     problem::{BAD_REQUEST, Problem},
 };
 
-const TOO_MANY_WAITING: (StatusCode, &str) = (StatusCode::TOO_MANY_REQUESTS, "SPR0231");
-/// The most requests of each method that wait at a time, over all listeners of a host.
-const MAX_WAITING: usize = 1_000;
-/// The methods are limited separately, so that callers who wait on blocked sessions do not keep new calls out.
-static POST_SLOTS: Semaphore = Semaphore::const_new(MAX_WAITING);
-static GET_SLOTS: Semaphore = Semaphore::const_new(MAX_WAITING);
 /// How long the read after the timeout may take before the response is 202.
 const LAST_READ: Duration = Duration::from_secs(1);
 
@@ -61,14 +51,17 @@ async fn call(
     content: Body,
 ) -> Result<Response, Problem> {
     let endpoint = context.authorize_call(&entity, request.endpoint.take())?;
-    let content = body::read(&headers, content, MAX_REQUEST).await?;
+    let limit = context.operations.max_message_size(&entity).await;
+    let content = body::read_message(&headers, content, limit, format!("{entity} (`max_message_size`)")).await?;
     let deadline = deadline(request.timeout.as_deref())?;
     request.id = request.id.or(context.caller.idempotency_key.clone());
-    let message = answer::read_message(request, &headers, content)?;
+    let mut message = answer::read_message(request, &headers, content)?;
     context.authorize_origin(&message)?;
-    let _slot = POST_SLOTS.try_acquire().map_err(too_many_waiting)?;
+    mark_unverified(&mut message);
     let trace = answer::read_trace(&headers);
     let is_allowed = |endpoint: &_| context.authorize_endpoint(endpoint).is_ok();
+    let endpoint = context.operations.route_call(&entity, endpoint.as_ref(), &is_allowed, &message).await?;
+    let _slot = endpoint.as_ref().map(|endpoint| context.post_slots.acquire(endpoint)).transpose()?;
     let call = context.operations.call(&entity, endpoint.as_ref(), &is_allowed, message, trace.as_ref()).await?;
     Ok(respond(&context, &entity, call, deadline, |status| status == CallStatus::Pending).await)
 }
@@ -86,9 +79,9 @@ async fn await_call(
     let earlier = request.request.as_deref().map(str::parse).transpose();
     let earlier = earlier.map_err(|error| Problem::new(BAD_REQUEST, format!("invalid `request`: {error}")))?;
     let endpoint = context.authorize_call(&entity, request.endpoint)?;
-    let _slot = GET_SLOTS.try_acquire().map_err(too_many_waiting)?;
     let is_allowed = |endpoint: &_| context.authorize_endpoint(endpoint).is_ok();
     let call = context.operations.open_call(&entity, endpoint.as_ref(), &is_allowed, request.id, earlier).await?;
+    let _slot = context.get_slots.acquire(call.endpoint())?;
     Ok(respond(&context, &entity, call, deadline, |_| true).await)
 }
 
@@ -102,10 +95,6 @@ fn deadline(timeout: Option<&str>) -> Result<Instant, Problem> {
         )));
     }
     Ok(Instant::now() + timeout)
-}
-
-fn too_many_waiting(_: TryAcquireError) -> Problem {
-    Problem::new(TOO_MANY_WAITING, format!("{MAX_WAITING} calls are already waiting on this host; try again in 1 s"))
 }
 
 /// Waits for the answer while `keeps_waiting` accepts the call's status, but not past the deadline or a shutdown.
@@ -150,7 +139,9 @@ async fn respond(
 /// Returns the final response, or else updates `status`.
 async fn poll(context: &Context, call: &mut dyn OpenCall, status: &mut CallStatus) -> Option<Response> {
     match call.state().await {
-        Ok(CallState::Answered(answer)) => return Some(answer::respond(context, answer)),
+        Ok(CallState::Answered(answer)) => {
+            return Some(answer::respond(context, context.mask_failure(call, answer).await));
+        }
         Ok(CallState::Waiting(latest)) => *status = latest,
         // The message is stored, so its answer can still come once the store recovers.
         Err(Error::Unavailable(error)) => tracing::debug!(error, "cannot read the state of a call; still waiting"),

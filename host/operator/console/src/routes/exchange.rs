@@ -29,7 +29,9 @@ pub(super) fn routes() -> Vec<Route> {
 
 async fn check(context: Context, Named(id): Named<String>, Asked(which): Asked<Scope>) -> Answer<RecordCheck> {
     let endpoint = context.access.only(which.endpoint)?;
-    Ok(Json(context.operations.check_record(&id, endpoint.as_ref()).await?))
+    let mut check = context.operations.check_record(&id, endpoint.as_ref()).await?;
+    context.mask_events(vec![&mut check.event]).await?;
+    Ok(Json(check))
 }
 
 async fn skip_record(
@@ -56,6 +58,7 @@ async fn export(
 
 async fn import(context: Context, Input(mut input): Input<Import>) -> Answer<Imported> {
     context.access.only(Some(input.to.as_ref().unwrap_or(&input.file.event.endpoint).clone()))?;
+    context.authorize_reply_to(input.file.message.reply_to.as_deref())?;
     input.only.clone_from(&context.access.endpoint);
     Ok(Json(context.operations.import(input, &context.caller).await?))
 }

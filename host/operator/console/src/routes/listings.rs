@@ -61,9 +61,6 @@ macro_rules! listing {
         }
     };
 }
-listing!(events, ListQuery<EventFilter>, Event);
-// Groups are few, and a caller that counts them needs them all.
-listing!(groups, ListQuery<EventFilter, { Page::MAX }>, Group);
 listing!(sessions, ListQuery<SessionFilter>, SessionLine);
 listing!(parked, ListQuery<PlaceFilter>, ParkedMessage);
 listing!(scheduled, ListQuery<PlaceFilter>, ScheduledMessage);
@@ -72,9 +69,29 @@ listing!(inbox, ListQuery<InboxFilter>, InboxLine);
 listing!(outbox, ListQuery<OutboxFilter>, OutboxLine);
 listing!(audit, ListQuery<AuditFilter>, AuditLine);
 
+async fn events(context: Context, mut query: ListQuery<EventFilter>) -> Answer<Listing<Event>> {
+    query.filter.endpoint = context.access.only(query.filter.endpoint)?;
+    let search = query.filter.error.clone();
+    let mut events = context.operations.events(query.filter, query.page).await?;
+    context.mask_found_events(&mut events.items, search.as_deref()).await?;
+    Ok(Json(events))
+}
+
+/// Groups are few, and a caller that counts them needs them all.
+async fn groups(context: Context, mut query: ListQuery<EventFilter, { Page::MAX }>) -> Answer<Listing<Group>> {
+    query.filter.endpoint = context.access.only(query.filter.endpoint)?;
+    let search = query.filter.error.clone();
+    let mut groups = context.operations.groups(query.filter, query.page).await?;
+    context.mask_found_groups(&mut groups.items, search.as_deref()).await?;
+    Ok(Json(groups))
+}
+
 async fn event(context: Context, Named(id): Named<String>, Asked(which): Asked<Scope>) -> Answer<EventDetail> {
     let endpoint = context.access.only(which.endpoint)?;
     let mut event = context.operations.event(&id, endpoint.as_ref()).await?;
+    if context.masks_errors() {
+        context.operations.mask_detail(&mut event).await?;
+    }
     // A handler can log its state and secrets, which `mask` knows nothing about.
     if context.access.needs(Role::Operator).is_err() {
         event.history.iter_mut().for_each(|entry| entry.withhold_log("it requires the operator role"));
@@ -89,7 +106,10 @@ async fn event(context: Context, Named(id): Named<String>, Asked(which): Asked<S
 
 async fn flow(context: Context, Named(id): Named<String>, Asked(which): Asked<Scope>) -> Answer<Flow> {
     let endpoint = context.access.only(which.endpoint)?;
-    Ok(Json(context.operations.flow(&id, endpoint.as_ref(), context.access.endpoint.as_ref()).await?))
+    let mut flow = context.operations.flow(&id, endpoint.as_ref(), context.access.endpoint.as_ref()).await?;
+    let events = flow.nodes.iter_mut().filter_map(|node| node.event.as_mut()).collect();
+    context.mask_events(events).await?;
+    Ok(Json(flow))
 }
 
 async fn blocked_sessions(context: Context) -> Answer<Listing<BlockedSessions>> {
@@ -127,6 +147,7 @@ async fn message_map(context: Context, Asked(asked): Asked<Scope>) -> Answer<spr
 async fn health(context: Context) -> Answer<Health> {
     let mut health = context.operations.health().await;
     health.stalls.retain(|stall| context.access.endpoint.is_none() || context.access.endpoint == stall.endpoint);
+    health.stalls.iter_mut().for_each(|stall| context.mask_stall(stall));
     Ok(Json(health))
 }
 

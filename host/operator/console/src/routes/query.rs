@@ -11,7 +11,6 @@ use sprag_core::ids::EndpointName;
 
 use super::{Asked, Context, Named, Ops};
 use crate::{
-    MAX_REQUEST,
     access::{Access, Role},
     answer,
     api::{Route, route},
@@ -39,9 +38,11 @@ async fn query(
     let context = Context::new(shared, access, None);
     context.authorize_endpoint(&endpoint)?;
     let (parts, content) = request.into_parts();
-    let content = body::read(&parts.headers, content, MAX_REQUEST).await?;
+    let limit = context.operations.max_query_size(&endpoint).map(|limit| Some(limit as u64));
+    let content = body::read_message(&parts.headers, content, limit, format!("endpoint {endpoint}")).await?;
     let parameters = CallRequest { event_type, session, headers, ..CallRequest::default() };
     let message = answer::read_message(parameters, &parts.headers, content)?;
+    context.authorize_origin(&message)?;
     let result = context.operations.query(&endpoint, message, answer::read_trace(&parts.headers)).await?;
     Ok(answer::respond(&context, result))
 }

@@ -22,7 +22,13 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 async fn list(context: Context) -> Answer<Listing<Schedule>> {
-    Ok(Json(context.operations.schedules(context.access.only(None)?.as_ref()).await?))
+    let mut schedules = context.operations.schedules(context.access.only(None)?.as_ref()).await?;
+    let mut events = Vec::new();
+    for schedule in &mut schedules.items {
+        events.extend(schedule.last.iter_mut().chain(&mut schedule.last_trigger).flat_map(|run| &mut run.events));
+    }
+    context.mask_events(events).await?;
+    Ok(Json(schedules))
 }
 
 async fn trigger(

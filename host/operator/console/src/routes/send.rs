@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use sprag_api::view::AllSent;
 use sprag_core::{
-    ids::EntityName,
+    ids::{Digest, EntityName},
     message::{Message, Trace},
     time::Timestamp,
 };
@@ -22,6 +22,7 @@ use crate::{
     access::Role,
     answer::read_trace,
     api::{Documented, Route, route},
+    idempotency::{RequestDigest, key_reused},
     problem::Problem,
     wire::{NewMessage, reader::MessageReader, strict},
 };
@@ -122,9 +123,14 @@ async fn submit(
     trace: Option<Trace>,
 ) -> Answer<AllSent> {
     messages.iter().try_for_each(|message| context.authorize_origin(message))?;
-    context.access.authorize_side_effects(&messages, reason.as_deref())?;
+    messages.iter().try_for_each(|message| context.authorize_reply_to(message.reply_to.as_deref()))?;
+    context.access.authorize_reason(reason.as_deref())?;
     context.caller.reason = reason;
-    Ok(Json(context.operations.send(entity, messages, trace.as_ref(), &context.caller).await?))
+    let Some(RequestDigest(digest)) = context.digest else {
+        return Ok(Json(context.operations.send(entity, messages, trace.as_ref(), &context.caller).await?));
+    };
+    let sent = context.operations.send_once(entity, messages, trace.as_ref(), &context.caller, Digest(digest)).await?;
+    sent.map(Json).ok_or_else(key_reused)
 }
 
 fn read_list(

@@ -12,15 +12,15 @@ use sprag_worker::EndpointConfig;
 
 use crate::Host;
 
-pub(super) struct Target<'h> {
-    pub(super) endpoint: &'h EndpointConfig,
+pub(crate) struct Target<'h> {
+    pub(crate) endpoint: &'h EndpointConfig,
     /// How long the message may wait in the endpoint's source.
-    pub(super) ttl: Option<Duration>,
+    pub(crate) ttl: Option<Duration>,
 }
 
 impl Host {
     /// The endpoint whose answer counts. Refuses a message that would never reach it.
-    pub(super) async fn select_target<'h>(
+    pub(crate) async fn select_target<'h>(
         &'h self,
         entity: &EntityName,
         endpoint: Option<&EndpointName>,

@@ -10,6 +10,7 @@ use sprag_core::{
     ids::{EventId, MessageId, SessionId},
     message::property,
     outcome::Outcome,
+    reserved_ids,
     time::Timestamp,
 };
 
@@ -167,7 +168,10 @@ impl<'a> Waiter<'a> {
         message: &Tracked,
         may_be_taken: bool,
     ) -> Result<Option<EventDetail>, Failure> {
-        let mut ids = message.envelope_id.iter().map(EventId::as_str).chain([message.id.as_str()]);
+        let given = message.envelope_id.iter().map(EventId::as_str).chain([message.id.as_str()]);
+        // An id that is reserved for a webhook or a schedule always gets a suffix.
+        let suffixed = Vec::from_iter(given.clone().filter(|id| id.contains([':', '@'])).map(reserved_ids::suffixed));
+        let mut ids = suffixed.iter().map(String::as_str).chain(given);
         let Some(owner) = ids.find_map(|id| self.event_by_id(endpoint, id).transpose()).transpose()? else {
             return Ok(None);
         };

@@ -194,6 +194,8 @@ impl Project for Sandbox {
         .map_err(|failure| failure.text)?;
         let endpoints = self.config.endpoints.iter().zip(&self.is_remote).map(|(endpoint, is_remote)| {
             let mut assembled = parts.endpoint(endpoint, &self.config);
+            // A scenario's `send` stands for a webhook too, and expects its id.
+            assembled.formats.reserved_ids = Default::default();
             if *is_remote {
                 // A remote broker has entities that the configuration does not declare.
                 assembled.destinations = Arc::new(parts::PublishList(endpoint.publish.clone()));

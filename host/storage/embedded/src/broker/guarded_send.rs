@@ -8,7 +8,7 @@ use sprag_core::{
     run::{StateRead, StateWrite, UnitOfWork, Version},
 };
 use sprag_entities::Prepared;
-use sprag_transport::Error;
+use sprag_transport::{Error, Receipt};
 
 use crate::{
     Engine,
@@ -27,11 +27,25 @@ impl Engine {
         (key, version): (&str, Version),
         value: Bytes,
     ) -> Result<bool, Error> {
+        let write = StateWrite { key: key.to_owned(), value: Some(value), ttl: None };
+        Ok(self.send_if(entity, messages, namespace, version, write).await?.is_some())
+    }
+
+    /// Sends `messages` and applies `write` in one transaction. Returns `None`, and does neither, unless the written
+    /// key has `version`.
+    pub async fn send_if(
+        &self,
+        entity: &EntityName,
+        messages: Vec<Message>,
+        namespace: EndpointName,
+        version: Version,
+        write: StateWrite,
+    ) -> Result<Option<Vec<Receipt>>, Error> {
         let at = self.position(entity)?;
         let messages = self.prepare(at, messages)?;
         let unit = UnitOfWork {
-            reads: vec![StateRead::Key { key: key.to_owned(), version }],
-            writes: vec![StateWrite { key: key.to_owned(), value: Some(value), ttl: None }],
+            reads: vec![StateRead::Key { key: write.key.clone(), version }],
+            writes: vec![write],
             ..UnitOfWork::default()
         };
         let write = PreparedWrite::new(StoreWrite { unit, ..StoreWrite::default() }, false)?;
@@ -39,12 +53,12 @@ impl Engine {
         let written = self.shared.write(bytes, move |tx| {
             // Everything that can refuse comes before the first write.
             let standing = tracking::examine(tx, &namespace, &write, false)?;
-            messages::send_all(tx, at, &messages)?;
-            tracking::write(tx, &namespace, &write, standing, false)
+            let receipts = messages::send_all(tx, at, &messages)?;
+            tracking::write(tx, &namespace, &write, standing, false).map(|_| receipts)
         });
         match written.await {
-            Ok(_) => Ok(true),
-            Err(Stop::Store(sprag_store::Error::StateConflict)) => Ok(false),
+            Ok(receipts) => Ok(Some(receipts)),
+            Err(Stop::Store(sprag_store::Error::StateConflict)) => Ok(None),
             Err(stop) => Err(stop.into()),
         }
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use sprag_core::{
     ids::{EntityName, SequenceNumber},
     message::Message,
+    reserved_ids::mark_unverified,
 };
 
 use super::error::Error;
@@ -73,8 +74,9 @@ impl Target {
     }
 
     /// Sends all or none; those with `scheduled_for` become visible then. Answers their numbers once they are on the disk.
-    pub async fn send(&self, messages: Vec<Message>) -> Result<Vec<SequenceNumber>, Error> {
+    pub async fn send(&self, mut messages: Vec<Message>) -> Result<Vec<SequenceNumber>, Error> {
         self.check()?;
+        messages.iter_mut().for_each(mark_unverified);
         let (shared, batch) = (&self.engine.shared, self.engine.prepare(self.at, messages)?);
         // Service Bus charges a credit for each filter that a message is evaluated against.
         let topology = shared.topology();

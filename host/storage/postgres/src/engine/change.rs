@@ -3,15 +3,17 @@
 //! COMMIT is pipelined behind them, so lanes are never locked while the server waits for the host's next decision. A
 //! transaction locks scheduled messages first, then lanes in key order, then the lanes' messages.
 
-use std::{any::Any, collections::BTreeSet};
+use std::{any::Any, collections::BTreeSet, slice, sync::Arc};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use sprag_core::outcome::clip;
 use sprag_engine::Rejection;
 use sprag_sql::common::{
     plan::Plan,
     write::{Key, QueueChange},
 };
+use sprag_transport::Receipt;
 use tokio_postgres::Row;
 
 use super::{
@@ -39,6 +41,8 @@ pub(crate) struct Change {
     pub(super) sends: Vec<Routed>,
     /// Sent only if the store write of the same commit is new.
     pub(super) published: Vec<Routed>,
+    /// Receives the receipts of the messages after the commit.
+    pub(super) receipts: Option<Arc<Mutex<Vec<Receipt>>>>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -135,12 +139,21 @@ fn sent<'a>(changes: &[(&'a Change, bool)]) -> impl Iterator<Item = &'a Routed> 
     changes.iter().flat_map(|&(it, is_new)| it.published.iter().filter(move |_| is_new).chain(&it.sends))
 }
 
-/// Follows the commit of [`steps`]. `results` ends with the rows of their last statement.
+/// Follows the commit of [`steps`], and also fills [`Change::receipts`]. `results` ends with the rows of their
+/// last statement.
 pub(crate) fn report_unmatched(changes: &[(&Change, bool)], results: &[Vec<Row>]) {
-    if sent(changes).any(Routed::has_unmatched)
-        && let Err(error) = routing::receipts(sent(changes), results)
-    {
-        tracing::warn!(%error, "cannot report the messages that matched no subscription");
+    if !sent(changes).any(Routed::has_unmatched) && changes.iter().all(|(change, _)| change.receipts.is_none()) {
+        return;
+    }
+    let mut receipts = match routing::receipts(sent(changes), results) {
+        Ok(receipts) => receipts.into_iter(),
+        Err(error) => return tracing::warn!(%error, "cannot read the numbers and routes of stored messages"),
+    };
+    for entry in changes {
+        let own = receipts.by_ref().take(sent(slice::from_ref(entry)).count()).collect();
+        if let Some(wanted) = &entry.0.receipts {
+            *wanted.lock() = own;
+        }
     }
 }
 

@@ -1,5 +1,7 @@
 //! A send that commits together with a compare-and-set of one state key.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use sprag_core::{
     effect::StoreWrite,
@@ -10,7 +12,7 @@ use sprag_core::{
 use sprag_entities::Prepared;
 use sprag_sql::common::write;
 use sprag_store::prelude::*;
-use sprag_transport::Error;
+use sprag_transport::{Error, Receipt};
 
 use super::{change::Change, handle::PostgresEngine};
 
@@ -24,14 +26,30 @@ impl PostgresEngine {
         (key, version): (&str, Version),
         value: Bytes,
     ) -> Result<bool, Error> {
+        let write = StateWrite { key: key.to_owned(), value: Some(value), ttl: None };
+        Ok(self.send_if(entity, messages, namespace, version, write).await?.is_some())
+    }
+
+    /// Sends `messages` and applies `write` in one transaction. Returns `None`, and does neither, unless the written
+    /// key has `version`.
+    pub async fn send_if(
+        &self,
+        entity: &EntityName,
+        messages: Vec<Message>,
+        namespace: EndpointName,
+        version: Version,
+        write: StateWrite,
+    ) -> Result<Option<Vec<Receipt>>, Error> {
         let messages = messages.into_iter().map(Prepared::new).collect::<Result<Vec<_>, _>>()?;
+        let key = &write.key.clone();
         let unit = UnitOfWork {
-            reads: vec![StateRead::Key { key: key.to_owned(), version }],
-            writes: vec![StateWrite { key: key.to_owned(), value: Some(value), ttl: None }],
+            reads: vec![StateRead::Key { key: write.key.clone(), version }],
+            writes: vec![write],
             ..UnitOfWork::default()
         };
         let (store, namespace, unit) = (&self.queues.0.store, &namespace, &unit);
-        let commit = |change: Change| async move {
+        let commit = |mut change: Change| async move {
+            let receipts = Arc::clone(change.receipts.insert(Arc::default()));
             let destinations = change.destinations();
             let mut write =
                 write::Prepared::new(namespace, StoreWrite { unit: unit.clone(), ..StoreWrite::default() })?;
@@ -39,12 +57,12 @@ impl PostgresEngine {
             match store.commit_with(vec![write], None).await {
                 Ok(_) => {
                     self.queues.0.wake.notify(destinations);
-                    Ok(true)
+                    Ok(Some(std::mem::take(&mut *receipts.lock())))
                 }
                 // A stale route is a conflict too. It leaves the key unchanged, and is repeated with a fresh catalog.
                 Err(conflict @ sprag_store::Error::StateConflict) => {
                     let current = store.state_get(namespace, key).await?.map(|row| row.version).unwrap_or_default();
-                    if current == version { Err(conflict) } else { Ok(false) }
+                    if current == version { Err(conflict) } else { Ok(None) }
                 }
                 Err(error) => Err(error),
             }

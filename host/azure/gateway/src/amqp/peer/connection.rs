@@ -37,6 +37,8 @@ pub(super) struct Connection {
     pub(super) awaiting_output: Vec<LinkKey>,
     /// The size of the transfers that the engine has yet to commit.
     pub(super) uncommitted_bytes: usize,
+    /// Jobs that are deleting messages for receive-and-delete links.
+    pub(super) deletions: usize,
     pub(super) is_stopping: bool,
 }
 
@@ -52,6 +54,7 @@ impl Connection {
             unsettled: HashMap::new(),
             awaiting_output: Vec::new(),
             uncommitted_bytes: 0,
+            deletions: 0,
             is_stopping: false,
             context,
         }

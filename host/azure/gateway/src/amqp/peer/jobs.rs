@@ -19,6 +19,7 @@ pub(in crate::amqp) enum Done {
     Sent { link: LinkKey, delivery: Option<IncomingKey>, bytes: usize, result: Result<(), Failure> },
     SessionAccepted { link: LinkKey, session: Result<Option<ClientSession>, Error> },
     Fetched { link: LinkKey, consumer: Consumer, messages: Result<Vec<ClientMessage>, Error> },
+    Deleted { link: LinkKey, messages: Vec<ClientMessage> },
     Settled { delivery: OutgoingKey, lock: LockToken, outcome: Option<DeliveryState>, result: Result<(), Error> },
     Executed(Box<(ReplyTo, Outcome)>),
     SessionLost { link: LinkKey, session: SessionId },

@@ -11,7 +11,9 @@
 //! 4. `connection` is the state that all links share.
 //! 5. `jobs`, `idle`, `login` and `replies`.
 //!
-//! *Invariant:* when a client disconnects, its waits are cancelled without taking a message, and its writes finish.
+//! *Invariant:* when a client disconnects, its waits are cancelled without taking a message, and its writes finish. A
+//! deletion starts only when all input has been handled, and later input waits until its messages are in the output. So
+//! neither a detach nor the end of the client's stream can come between a deletion and its transfer.
 
 mod attach;
 mod connection;
@@ -48,11 +50,19 @@ pub(super) struct Peer {
     requests: Requests,
     /// False if the broker is at its connection limit.
     is_admitted: bool,
+    /// `Some` while input waits for deletions. It collects the fetches that finish meanwhile, which would start more.
+    held_fetches: Option<Vec<Done>>,
 }
 
 impl Peer {
     pub(super) fn new(context: Arc<Context>, is_admitted: bool) -> Self {
-        Self { conn: Connection::new(context), links: Links::default(), requests: Requests::default(), is_admitted }
+        Self {
+            conn: Connection::new(context),
+            links: Links::default(),
+            requests: Requests::default(),
+            is_admitted,
+            held_fetches: None,
+        }
     }
 
     pub(super) fn amqp(&mut self) -> &mut protocol::Connection {
@@ -64,6 +74,24 @@ impl Peer {
         let conn = &self.conn;
         let is_closing = conn.is_stopping && conn.amqp.is_open();
         conn.amqp.wants_input() && !is_closing && conn.uncommitted_bytes < INPUT_LIMIT && !conn.is_output_full()
+    }
+
+    /// Whether input has to wait, because messages are being deleted for the client.
+    pub(super) fn is_deleting(&self) -> bool {
+        self.conn.deletions > 0
+    }
+
+    /// Starts no deletion until [`Self::resume_fetches`].
+    pub(super) fn hold_fetches(&mut self) {
+        self.held_fetches.get_or_insert_default();
+    }
+
+    /// Handles the events of the input that was waiting, and then the fetches that were held for it.
+    pub(super) fn resume_fetches(&mut self) {
+        while let Some(event) = self.conn.amqp.poll_event() {
+            self.handle_event(event);
+        }
+        self.held_fetches.take().into_iter().flatten().for_each(|done| self.finish(done));
     }
 
     /// Handles all pending events and finished jobs.
@@ -91,6 +119,9 @@ impl Peer {
 
     pub(super) fn finish(&mut self, done: Done) {
         let Self { conn, links, .. } = self;
+        if let Some(held) = self.held_fetches.as_mut().filter(|_| matches!(done, Done::Fetched { .. })) {
+            return held.push(done);
+        }
         match done {
             Done::Sent { link, delivery, bytes, result } => {
                 conn.uncommitted_bytes -= bytes;
@@ -103,6 +134,10 @@ impl Peer {
                 links.with_receiver(conn, link, |receiver, conn| receiver.finish_fetch(conn, messages));
             }
             Done::Fetched { consumer, messages, .. } => receiver::release_orphans(conn, consumer, messages),
+            Done::Deleted { link, messages } => {
+                conn.deletions -= 1;
+                links.with_receiver(conn, link, |receiver, conn| receiver.deliver_fetched(conn, messages));
+            }
             Done::Settled { delivery, lock, outcome, result } => {
                 links.forget_delivery(conn, lock);
                 settlement::confirm(conn, delivery, outcome, result);
@@ -140,6 +175,7 @@ impl Peer {
     /// Removes all links and runs the remaining jobs. Dropping a job's result releases a session that it accepted.
     pub(super) async fn end(mut self) {
         self.remove_links(|_| true);
+        self.resume_fetches();
         while let Some(done) = self.next_job().await {
             if let Done::Fetched { consumer, messages, .. } = done {
                 receiver::release_orphans(&mut self.conn, consumer, messages);

@@ -37,11 +37,11 @@ pub(super) struct Receiver {
     pub(super) consumer: Consumer,
     link: LinkKey,
     mode: Mode,
-    /// Present while a fetch is in flight.
+    /// Present while a fetch, or the deletion of its messages, is in flight.
     fetch: Option<Cancel>,
     lock_watch: Cancel,
     is_draining: bool,
-    /// Fetched messages. They stay here only if they are already deleted and the client has withdrawn its credit.
+    /// Fetched messages. They stay here only if they are already deleted and the link has no credit.
     ready: VecDeque<ClientMessage>,
     average_size: usize,
     unsettled: usize,
@@ -113,17 +113,15 @@ impl Receiver {
         let max = deliverable.min(FETCH_MESSAGES).min((FETCH_BYTES / self.average_size.max(1)).max(1));
         let wait = if self.is_draining { Duration::ZERO } else { FOREVER };
         let cancel = self.fetch.insert(Cancel::default()).clone();
-        let (link, consumer, mode, context) = (self.link, self.consumer.clone(), self.mode, Arc::clone(&conn.context));
+        let link = self.link;
+        let consumer = self.consumer.clone();
+        let context = Arc::clone(&conn.context);
         conn.jobs.wait(async move {
             let fetch = async { consumer.receive(max.min(context.engine.meter().wait_to_deliver().await), wait).await };
             let messages = tokio::select! {
                 biased;
                 messages = fetch => messages,
                 () = cancel.cancelled() => Ok(Vec::new()),
-            };
-            let messages = match messages {
-                Ok(messages) if mode == Mode::Delete => Ok(delete(&consumer, messages).await),
-                other => other,
             };
             Done::Fetched { link, consumer, messages }
         });
@@ -143,6 +141,34 @@ impl Receiver {
             return Ok(());
         }
         let messages = messages?;
+        if self.mode == Mode::Delete && !messages.is_empty() {
+            self.start_deletion(conn, messages);
+            return Ok(());
+        }
+        self.deliver_fetched(conn, messages)
+    }
+
+    /// Deletes the locked messages that the link can still transmit, and releases the others.
+    fn start_deletion(&mut self, conn: &mut Connection, mut messages: Vec<ClientMessage>) {
+        let deliverable = if conn.is_stopping { 0 } else { conn.amqp.deliverable(self.link) as usize };
+        let surplus = locks(messages.split_off(deliverable.min(messages.len())));
+        let link = self.link;
+        let consumer = self.consumer.clone();
+        self.fetch = Some(Cancel::default());
+        conn.deletions += 1;
+        conn.jobs.write(async move {
+            // The surplus is released first, so that the next fetch starts with it.
+            settle_all(&consumer, surplus, Settle::Release).await;
+            Done::Deleted { link, messages: delete(&consumer, messages).await }
+        });
+    }
+
+    pub(super) fn deliver_fetched(
+        &mut self,
+        conn: &mut Connection,
+        messages: Vec<ClientMessage>,
+    ) -> Result<(), Failure> {
+        self.fetch = None;
         let is_exhausted = messages.is_empty();
         self.ready.extend(messages);
         self.deliver_ready(conn);
@@ -239,13 +265,17 @@ fn locks(messages: impl IntoIterator<Item = ClientMessage>) -> Vec<LockToken> {
 /// Returns undelivered messages to their entity, in order.
 fn unlock(conn: &mut Connection, consumer: Consumer, locks: Vec<LockToken>, settle: Settle) {
     conn.jobs.write(async move {
-        for lock in locks {
-            if let Err(error) = consumer.settle(lock, settle.clone()).await {
-                tracing::debug!(%error, "cannot release an undelivered message");
-            }
-        }
+        settle_all(&consumer, locks, settle).await;
         Done::Nothing
     });
+}
+
+async fn settle_all(consumer: &Consumer, locks: Vec<LockToken>, settle: Settle) {
+    for lock in locks {
+        if let Err(error) = consumer.settle(lock, settle.clone()).await {
+            tracing::debug!(%error, "cannot release an undelivered message");
+        }
+    }
 }
 
 /// Deletes messages and returns those that were deleted. The others are redelivered when their locks expire.

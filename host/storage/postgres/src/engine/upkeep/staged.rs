@@ -12,7 +12,10 @@ use std::{sync::Arc, time::Duration};
 
 use header::Header;
 use sprag_clock::{Backoff, Instant};
-use sprag_core::message::{Body, Message};
+use sprag_core::{
+    message::{Body, Message},
+    reserved_ids::mark_unverified,
+};
 use sprag_engine::Rejection;
 use sprag_entities::Prepared;
 use sprag_sql::common::{fault::Fault, write::millis};
@@ -145,13 +148,14 @@ fn prepare(catalog: &Catalog, row: &Row) -> Result<Staged, Fault> {
     let reject = |body, reason: &str, description| {
         (Message { body, ..Message::default() }, Some(Rejection { reason: reason.into(), description }))
     };
-    let (message, rejection) = match (&too_large, serde_json::from_str::<Header>(header)) {
+    let (mut message, rejection) = match (&too_large, serde_json::from_str::<Header>(header)) {
         (Some(description), _) => reject(body, "MessageSizeExceeded", description.clone()),
         (None, Ok(header)) => (header.into_message(body), None),
         (None, Err(error)) => {
             reject(body, "InvalidMessage", format!("cannot read the staged header ({error}): {header}"))
         }
     };
+    mark_unverified(&mut message);
     let routed = Prepared::new(message).and_then(|it| catalog.route_inbound(entity, &it, rejection.as_ref()));
     let change = routed.map(|routed| Change { sends: vec![routed], ..Change::default() }).map_err(store_error);
     Ok(Staged { id, tries, change, too_large })

@@ -1,0 +1,143 @@
+//! Masks error texts with the values of the message that failed.
+
+use async_trait::async_trait;
+use sprag_api::{
+    Result,
+    mask::{
+        errors::{ErrorMask, ErrorMasks},
+        log::LogMask,
+    },
+    view::{Event, EventDetail, Group},
+};
+use sprag_core::{
+    ids::{EndpointName, EventId, MessageId},
+    message::Message,
+    outcome::Outcome,
+};
+use sprag_store::query::{EventFilter, FailureGroup, Page};
+
+use crate::{Host, detail, listings};
+
+impl Host {
+    /// The mask for texts about this message.
+    pub(crate) fn message_mask(&self, message: &Message) -> ErrorMask {
+        if self.config.masks.is_empty() {
+            return ErrorMask(Some(LogMask::default()));
+        }
+        ErrorMask(self.config.masks.for_log(message, self.config.endpoints.iter().map(|endpoint| &endpoint.formats)))
+    }
+
+    /// Masks the description of a dead letter. Owners get it masked too, like the message that it comes with.
+    pub(crate) fn mask_description(&self, message: &Message, description: &mut String) {
+        if self.has_masks() {
+            self.message_mask(message).apply(description);
+        }
+    }
+
+    /// `None`: the event's message is not stored.
+    async fn stored_mask(&self, endpoint: &EndpointName, event: &EventId) -> Result<Option<ErrorMask>> {
+        // Events outlive the configuration of their endpoint, so every store is asked.
+        for store in &self.stores {
+            let Some(kept) = store.kept_message(endpoint, event).await? else { continue };
+            let mut words = self.message_mask(&kept).0;
+            if let Some(original) = store.original_message(endpoint, event).await? {
+                words = words.zip(self.message_mask(&original).0).map(|(kept, original)| kept.union(original));
+            }
+            return Ok(Some(ErrorMask(words)));
+        }
+        Ok(None)
+    }
+}
+
+#[async_trait]
+impl ErrorMasks for Host {
+    fn has_masks(&self) -> bool {
+        !self.config.masks.is_empty()
+    }
+
+    async fn event_mask(&self, endpoint: &EndpointName, event: &EventId) -> Result<ErrorMask> {
+        Ok(self.stored_mask(endpoint, event).await?.unwrap_or(ErrorMask(None)))
+    }
+
+    async fn call_mask(&self, endpoint: &EndpointName, call: &MessageId) -> Result<ErrorMask> {
+        let mut events = self.find_events(call.as_str()).await?.into_iter().map(|(_, row)| row);
+        match events.find(|row| row.endpoint == *endpoint && row.outcome.source_id.as_ref() == Some(call)) {
+            Some(row) => self.event_mask(endpoint, &row.outcome.event_id).await,
+            None => Ok(ErrorMask(None)),
+        }
+    }
+
+    async fn mask_event(&self, event: &mut Event) -> Result<()> {
+        if event.error.is_some() || has_handler_reason(event) {
+            apply_to_event(&self.event_mask(&event.endpoint, &event.event_id).await?, event);
+        }
+        Ok(())
+    }
+
+    async fn mask_detail(&self, detail: &mut EventDetail) -> Result<()> {
+        let EventDetail { event, history, .. } = detail;
+        let mask = match self.stored_mask(&event.endpoint, &event.event_id).await? {
+            Some(mask) => mask,
+            // After a transient result, the message is still in its queue.
+            None if event.attempts > 0 && !event.outcome.is_final() => {
+                let (_, row) = listings::find(self, event.event_id.as_str(), Some(&event.endpoint)).await?;
+                detail::waiting(self, &row).await.map_or(ErrorMask(None), |message| self.message_mask(&message))
+            }
+            None => ErrorMask(None),
+        };
+        apply_to_event(&mask, event);
+        let first_run = history.iter().position(|entry| entry.started_at.is_some());
+        let last_run = history.iter().rposition(|entry| entry.started_at.is_some());
+        let unknown = ErrorMask(None);
+        for (index, entry) in history.iter_mut().enumerate() {
+            // Only the first and the latest version of an edited message are stored.
+            let is_known = detail.original.is_none() || [first_run, last_run].contains(&Some(index));
+            let mask = if is_known { &mask } else { &unknown };
+            entry.error.iter_mut().for_each(|error| mask.apply(&mut error.text));
+            let is_run = entry.started_at.is_some() && entry.outcome != Some(Outcome::Completed);
+            if let Some(reason) = entry.reason.as_mut().filter(|reason| is_run || quotes_transient_error(reason)) {
+                mask.apply(reason);
+            }
+        }
+        Ok(())
+    }
+
+    async fn mask_group(&self, group: &mut Group) -> Result<String> {
+        let filter = EventFilter {
+            endpoint: Some(group.endpoint.clone()),
+            event_type: Some(group.event_type.clone()),
+            group: Some(group.key.clone()),
+            ..EventFilter::default()
+        };
+        for store in &self.stores {
+            let Some(row) = store.events(&filter, &Page { after: None, limit: 1 }).await?.items.pop() else { continue };
+            // The line of an unsupported event is fixed.
+            let Some(mut error) = row.outcome.error else { return Ok(group.first_line.clone()) };
+            self.event_mask(&row.endpoint, &row.outcome.event_id).await?.apply(&mut error.text);
+            // In the stored line, digits are already replaced, so the masked words would no longer match.
+            group.first_line = FailureGroup::first_line_of(&error.text);
+            return Ok(error.text);
+        }
+        ErrorMask(None).apply(&mut group.first_line);
+        Ok(group.first_line.clone())
+    }
+}
+
+fn apply_to_event(mask: &ErrorMask, event: &mut Event) {
+    if has_handler_reason(event) {
+        event.reason.iter_mut().for_each(|reason| mask.apply(reason));
+    }
+    event.error.iter_mut().for_each(|error| mask.apply(&mut error.text));
+    event.error_summary.iter_mut().for_each(|summary| mask.apply(summary));
+}
+
+/// A handler gives the reason when it discards, hands off or dead-letters a message.
+fn has_handler_reason(event: &Event) -> bool {
+    let is_of_run = event.handler.is_some() && event.outcome != Outcome::Completed;
+    event.reason.as_deref().is_some_and(|reason| is_of_run || quotes_transient_error(reason))
+}
+
+/// The reason of a message that waits out its backoff delay among the parked ones.
+fn quotes_transient_error(reason: &str) -> bool {
+    reason.starts_with("transient failure")
+}

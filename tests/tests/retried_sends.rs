@@ -1,0 +1,76 @@
+//! A send that is repeated with its `Idempotency-Key` stores its messages once, also after a crash.
+#![expect(clippy::unwrap_used, reason = "a failed request in a helper fails the test")]
+
+use serde_json::{Value, json};
+use sprag_testkit::databases::migrated_database;
+use sprag_tests::{
+    flow,
+    host::{Answer, Api, Place},
+};
+
+const EMBEDDED: &str = "embedded = { listen = 'off', administration = 'off' }";
+const POSTGRES: &str = "host.engine = 'db'\nstore.db = { kind = 'postgres', url = 'file:database.txt' }";
+/// Nothing reads the queues, so they show every stored copy.
+const CONFIG: &str = r#"
+host.console = "127.0.0.1:0"
+queue = [{ name = "orders" }, { name = "small", max_size = "1KiB" }, { name = "work" }]
+topic = [{ name = "news" }]
+endpoint = [{ name = "work", source.queue = "work" }]
+"#;
+
+fn send(api: &Api, entity: &str, key: &str, messages: &Value) -> Answer {
+    api.post(&format!("/api/send/{entity}"), key, messages).unwrap()
+}
+
+fn column(sent: &Value, name: &str) -> Value {
+    sent["items"].as_array().unwrap().iter().map(|item| item[name].clone()).collect()
+}
+
+/// `lose_responses` puts the host's records into their state after a crash between a send's commit and its response.
+fn a_retry_stores_nothing(engine: &str, url: &str, lose_responses: impl Fn()) {
+    let place = Place::new(&format!("{engine}{CONFIG}"), &[("test-noop", "noop")]);
+    flow::set_url(&place, url);
+    let host = place.run();
+    let batch = json!([{ "type": "Order", "id": "a" }, { "type": "Order" }, { "type": "Order", "id": "a" }]);
+    let large = json!([{ "type": "Order", "body": "x".repeat(700) }]);
+    let first = send(&host.api(), "orders", "batch", &batch).ok();
+    let stored = column(&host.get("/api/peek?entity=orders"), "sequence_number");
+    assert_eq!(column(&first, "sequence_number"), stored);
+    assert_eq!(send(&host.api(), "orders", "batch", &batch).ok(), first);
+    send(&host.api(), "small", "large", &large).ok();
+    assert_eq!(column(&send(&host.api(), "news", "unmatched", &large).ok(), "unmatched"), json!([true]));
+    host.kill();
+    lose_responses();
+
+    let host = place.run();
+    let repeated = send(&host.api(), "orders", "batch", &batch).ok();
+    assert_eq!(column(&repeated, "message_id"), json!(["a", null, "a"]));
+    // The first attempt has left no room for a second copy.
+    send(&host.api(), "small", "large", &large).ok();
+    let reused = send(&host.api(), "orders", "unmatched", &large);
+    assert!(reused.status == 422 && reused.json["code"] == "SPR0216", "{reused:?}");
+    assert_eq!(column(&host.get("/api/peek?entity=orders"), "sequence_number"), stored);
+    assert_eq!(host.items("/api/peek?entity=small").len(), 1);
+
+    let token = place.sprag(&["token", "create", "shop", "--role", "app", "--entity", "orders"]).done().stdout;
+    send(&host.api().with_token(token.trim()), "orders", "batch", &batch).ok();
+    assert_eq!(host.items("/api/peek?entity=orders").len(), 6, "a key belongs to its caller");
+}
+
+#[test]
+fn on_the_embedded_engine() {
+    // Responses are only in memory.
+    a_retry_stores_nothing(EMBEDDED, "", || {});
+}
+
+#[test]
+fn on_the_postgresql_engine() {
+    let runtime = flow::runtime();
+    let database = runtime.block_on(migrated_database());
+    let client = runtime.block_on(database.client());
+    a_retry_stores_nothing(POSTGRES, database.url(), || {
+        let sql =
+            "WITH lost AS (DELETE FROM sprag_state WHERE key LIKE 'request/%' RETURNING 1) SELECT count(*) FROM lost";
+        assert_eq!(flow::number(&runtime, &client, sql), 3);
+    });
+}
