@@ -1,7 +1,14 @@
 //! `POST` and `GET /api/call` on the embedded and the PostgreSQL engine.
 #![expect(clippy::unwrap_used, reason = "a failed request in a helper fails the test")]
 
-use std::{fs, io::Write as _, net::TcpStream, thread};
+mod identity;
+
+use std::{
+    fs,
+    io::{Read as _, Write as _},
+    net::TcpStream,
+    thread,
+};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::{Value, json};
@@ -21,6 +28,7 @@ queue = [
   { name = "jobs" },
   { name = "front", forward_to = "orders" },
   { name = "expiring", ttl = "1s", dead_letter_on_expiry = true },
+  { name = "windowed", ttl = "1s", duplicate_window = "10m" },
   { name = "unread" },
 ]
 topic = [{ name = "news", subscriptions = [{ name = "a" }, { name = "b", filter = "region = 'b'" }] }]
@@ -29,6 +37,7 @@ endpoint = [
   { name = "retried", source = { queue = "retried" }, inbox = {}, retry = { base = "1h", max = "1h", attempts = 2 } },
   { name = "jobs", source = { queue = "jobs" } },
   { name = "expiring", source = { queue = "expiring" } },
+  { name = "windowed", source = { queue = "windowed" } },
   { name = "a", source = { topic = "news", subscription = "a" } },
   { name = "b", source = { topic = "news", subscription = "b" } },
 ]
@@ -71,6 +80,10 @@ struct Response {
 impl Response {
     fn header(&self, name: &str) -> &str {
         self.headers.get(name).map_or("", |value| value.to_str().unwrap())
+    }
+
+    fn repeat(&self) -> [&str; 2] {
+        ["sprag-repeated", "sprag-body-differs"].map(|name| self.header(name))
     }
 
     #[track_caller]
@@ -172,7 +185,12 @@ fn check_replies(host: &Host, client: &Client) {
     first.assert_reply("one");
     assert_eq!(["sprag-message-id", "sprag-reply-type"].map(|it| first.header(it)), ["%C3%A9%201", "Gr%C3%B6%C3%9Fe"]);
     assert!(first.header("content-security-policy").starts_with("sandbox"));
-    client.call("orders?session=s&id=%C3%A9+1", &reply("two")).assert_reply("one");
+    assert_eq!(first.repeat(), ["", ""]);
+    for (body, differs) in [("one", "false"), ("two", "true")] {
+        let repeat = client.call("orders?session=s&id=%C3%A9+1", &reply(body));
+        repeat.assert_reply("one");
+        assert_eq!(repeat.repeat(), ["true", differs]);
+    }
     client.call("orders?session=t&id=%C3%A9+1", &reply("two")).assert_problem(409, "another type or session");
     client.call("front?session=s", &reply("forwarded")).assert_reply("forwarded");
     assert_eq!(client.call("orders?session=s", &json!({})).status, 204);
@@ -237,7 +255,9 @@ fn check_failures(host: &Host, client: &Client) {
         .assert_failure("after-publish", "dead-lettered");
 
     client.call("orders?session=f&id=f1", &end("failed")).assert_failure("k", "failed");
-    client.call("orders?session=f&id=f1", &reply("no")).assert_failure("k", "failed");
+    let corrected = client.call("orders?session=f&id=f1", &reply("no"));
+    corrected.assert_failure("k", "failed");
+    assert_eq!(corrected.repeat(), ["true", "true"]);
     let parked =
         ["f2", "f3"].map(|id| client.call(&format!("orders?session=f&id={id}"), &reply(id)).assert_waiting("parked"));
     client.get(&parked[0], "0s").assert_waiting("parked");
@@ -318,6 +338,7 @@ fn calls_on_the_embedded_engine() {
     check_routing(&client);
     check_failures(&host, &client);
     check_backlog(&host, [&client; 2], &gate);
+    identity::check(&place, &host, &client);
     client.get(&expiring, "5m").assert_failure("TTLExpiredException", "dead-lettered");
     let replay = place.sprag(&["replay", "twice"]);
     assert!(replay.stdout.contains("twice"), "{replay:?}");
@@ -352,6 +373,9 @@ fn calls_through_two_hosts_on_postgresql() {
                       WHERE datname = current_database() AND query LIKE 'NOTIFY%'";
     flow::execute(&runtime, &runtime.block_on(database.client()), disconnect);
     check_backlog(&hosts[0], [&a, &b], &gate);
+    let [first, second] = hosts;
+    assert_eq!(second.stop(), Some(0));
+    identity::check(&places[0], &first, &a);
     let permanent = "SELECT count(*) FROM sprag_state WHERE expires_at IS NULL AND value LIKE '%retrying%' \
                      AND endpoint = 'orders'";
     let permanent = flow::number(&runtime, &runtime.block_on(database.client()), permanent);
@@ -375,9 +399,10 @@ fn calls_with_a_store_apart_from_the_broker() {
 #[test]
 fn waiting_calls_are_limited_and_a_disconnect_frees_the_place() {
     let place = Place::new(
-        "queue = [{ name = 'q' }]\nendpoint = [{ name = 'q', source = { queue = 'q' } }]\n\
-                            embedded = { listen = 'off', administration = 'off' }\nhost.console = '127.0.0.1:0'\n\
-                            handler.noop.limits.time = '1h'",
+        "queue = [{ name = 'q' }, { name = 'other', max_message_size = '1KiB' }]\n\
+         endpoint = [{ name = 'q', source.queue = 'q' }, { name = 'other', source.queue = 'other' }]\n\
+         embedded = { listen = 'off', administration = 'off' }\nhost.console = '127.0.0.1:0'\n\
+         handler.noop.limits.time = '1h'",
         &[("test-noop", "noop")],
     );
     let host = place.run();
@@ -402,8 +427,33 @@ fn waiting_calls_are_limited_and_a_disconnect_frees_the_place() {
     });
     assert_eq!((refused.status, refused.header("retry-after")), (429, "1"));
     assert_eq!(client.post("q?type=Work&timeout=5m", &[], "").status, 204);
+    client.get("/api/call/other?id=unsent", "0s").assert_waiting("pending");
     drop(connections);
     until("a place is free", PATIENCE, || (client.get(location, "0s").status == 202).then_some(()));
+
+    place.sprag(&["endpoints", "pause", "q", "--reason", "test"]).done();
+    let post = |target: &str, length: usize| {
+        let mut connection = TcpStream::connect(address).unwrap();
+        let headers = format!("host: {address}\r\nauthorization: {}\r\ncontent-length: {length}", client.authorization);
+        connection.write_all(format!("POST /api/{target} HTTP/1.1\r\n{headers}\r\n\r\n").as_bytes()).unwrap();
+        connection
+    };
+    let mut connections = Vec::from_iter((0..999).map(|_| post("call/q?type=Work&timeout=5m", 0)));
+    until("the paused endpoint's limit is reached", PATIENCE, || {
+        connections.push(post("call/q?type=Work&timeout=5m", 0));
+        (client.post("q?type=Work&timeout=0s", &[], "").status == 429).then_some(())
+    });
+    assert_eq!(client.post("other?type=Work&timeout=5m", &[], "").status, 204);
+
+    // The announced length is enough for the refusal: the body is never sent.
+    for target in ["call/other?type=Work", "query/other?type=Work"] {
+        let mut connection = post(target, 20 << 20);
+        connection.set_read_timeout(Some(PATIENCE)).unwrap();
+        let mut status = [0; 12];
+        connection.read_exact(&mut status).unwrap();
+        assert_eq!(&status, b"HTTP/1.1 400", "{target}");
+    }
+    client.post("other?type=Work", &[], &"x".repeat(1_025)).assert_problem(400, "accepts at most 1024 bytes");
 }
 
 #[test]

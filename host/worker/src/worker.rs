@@ -12,10 +12,9 @@ use sprag_core::{
     machine::Rules,
     outcome::{Failure, kind},
     seal::Seal,
-    time::Timestamp,
 };
-use sprag_store::{Store, Try};
-use sprag_transport::EntitySettings;
+use sprag_store::{Try, membership::Membership};
+use sprag_transport::{EntitySettings, Part, Place};
 use tokio::{sync::Semaphore, task::JoinSet};
 use tracing::warn;
 
@@ -23,10 +22,12 @@ use crate::{
     config::{EndpointConfig, Keep, once},
     dead_letters, dispatch,
     endpoint::Endpoint,
+    erasure,
     flight::{EndedRun, FlightRecorder},
     handlers::Handlers,
     relay::{self, Relay, Told},
     renew::Renewals,
+    resolver,
     rollout::Rollout,
     running::{Left, Running},
     signal::{CountersByEndpoint, Signals},
@@ -42,6 +43,7 @@ const RELAY_GRACE: Duration = Duration::from_secs(1);
 
 /// What all endpoints share.
 pub struct WorkerConfig {
+    pub membership: Membership,
     pub endpoints: Vec<EndpointConfig>,
     pub handlers: Arc<dyn Handlers>,
     /// The flight recorder's file.
@@ -66,6 +68,7 @@ pub enum Error {
 
 /// Serves all endpoints.
 pub struct Worker {
+    membership: Membership,
     endpoints: Vec<Arc<Endpoint>>,
     running: Running,
     counters: Arc<CountersByEndpoint>,
@@ -78,18 +81,20 @@ pub struct Worker {
 impl Worker {
     /// Gets ready: notes the runs that ended with the last process, and looks at every source.
     pub async fn build(config: WorkerConfig, stop: Stop) -> Result<Self, Error> {
-        let WorkerConfig { endpoints, handlers, flight, seal, keep, purges, signals, counters } = config;
+        let WorkerConfig { membership, endpoints, handlers, flight, seal, keep, purges, signals, counters } = config;
         let (recorder, ended) =
             FlightRecorder::open(&flight).map_err(|error| Error::Flight { path: flight.clone(), error })?;
         for run in &ended {
             if let Some(endpoint) = endpoints.iter().find(|endpoint| endpoint.name == run.endpoint) {
-                note_ended(&*endpoint.store, run, endpoint.transport.clock_skew().apply(sprag_clock::now())).await;
+                if let Err(error) = note_ended(endpoint, run).await {
+                    warn!(endpoint = %run.endpoint, event = %run.event_id, %error, "cannot record a crashed run in the event's history");
+                }
             }
         }
         let recorder = Arc::new(recorder);
         let running = Running::default();
         let isolation = Arc::default();
-        let rollout = Rollout::new(&endpoints, Arc::clone(&handlers));
+        let rollout = Rollout::new(&membership, &endpoints, Arc::clone(&handlers));
         let mut built = Vec::with_capacity(endpoints.len());
         for config in endpoints {
             config.intake.begin(config.name.clone(), signals.clone(), counters.of(&config.name));
@@ -105,6 +110,7 @@ impl Worker {
                 look.store(-1, Ordering::Relaxed);
             }
             built.push(Arc::new(Endpoint {
+                host: membership.id(),
                 rules: Rules {
                     endpoint: config.name.clone(),
                     sessions: settings.requires_session,
@@ -143,7 +149,7 @@ impl Worker {
                 config,
             }));
         }
-        Ok(Self { endpoints: built, running, counters, keep, purges, sinks: Sinks::new(), stop })
+        Ok(Self { membership, endpoints: built, running, counters, keep, purges, sinks: Sinks::new(), stop })
     }
 
     /// Sends messages for these destinations to their sinks instead of the endpoint's transport.
@@ -158,6 +164,7 @@ impl Worker {
         if let Some(endpoint) = self.endpoints.first() {
             upkeep.spawn(Arc::clone(&endpoint.rollout).keep_announcing(self.stop.clone()));
         }
+        upkeep.spawn(wake_relays_after_deaths(self.membership.clone(), self.endpoints.clone()));
         for endpoint in &self.endpoints {
             loops.spawn(dispatch::serve(Arc::clone(endpoint)));
             upkeep.spawn(Arc::clone(&endpoint.renewals).keep(endpoint.lock_duration));
@@ -230,6 +237,16 @@ impl Worker {
     }
 }
 
+/// The outbox rows that a dead host had claimed are free again, and would otherwise wait for the next poll.
+async fn wake_relays_after_deaths(membership: Membership, endpoints: Vec<Arc<Endpoint>>) {
+    let mut deaths = membership.deaths();
+    while deaths.changed().await.is_ok() {
+        for endpoint in &endpoints {
+            endpoint.config.outbox.send_replace(());
+        }
+    }
+}
+
 /// Leases are for sources without sessions, whose locks keep copies apart already, and for stores that have them (spec 4).
 fn refuse_lease(config: &EndpointConfig, settings: &EntitySettings) -> Result<(), Error> {
     let Some(lease) = config.inbox.as_ref().and_then(|inbox| inbox.lease) else { return Ok(()) };
@@ -246,15 +263,22 @@ fn refuse_lease(config: &EndpointConfig, settings: &EntitySettings) -> Result<()
 }
 
 /// The attempt is shown to the operator; the count itself stays in the recorder until the message is decided.
-async fn note_ended(store: &dyn Store, run: &EndedRun, at: Timestamp) {
+async fn note_ended(config: &EndpointConfig, run: &EndedRun) -> Result<(), sprag_store::Error> {
+    let at = config.transport.clock_skew().apply(sprag_clock::now());
     let line = HistoryLine {
         message_id: run.message_id.clone(),
         attempt: run.count,
         error: Some(Failure::new(kind::HOST_ENDED, "the host crashed during the run")),
         ..HistoryLine::new(run.event_id.clone(), HistoryKind::Transient, at)
     };
-    let write = StoreWrite { history: Some(line), ..Default::default() };
-    if let Err(error) = store.write(&run.endpoint, write).await {
-        warn!(endpoint = %run.endpoint, event = %run.event_id, %error, "cannot record a crashed run in the event's history");
+    let mut write = StoreWrite { history: Some(line), ..Default::default() };
+    // Another host may have erased the message and its event since the crash.
+    let active = [Place::new(config.source.clone(), Part::Active)];
+    if !config.engine.is_shared()
+        || erasure::guard_message(config, &active, run.sequence, &mut write).await?
+        || resolver::find_event(config, &run.event_id).await?.is_some()
+    {
+        config.store.write(&run.endpoint, write).await?;
     }
+    Ok(())
 }

@@ -47,13 +47,7 @@ pub(super) async fn send_unchecked(
     let began = Instant::now();
     let sent = transport.send_with_receipts(entity, messages).await;
     trace::tell(traced, began.elapsed(), sent.as_ref().err());
-    // A message that duplicate detection dropped may have no number.
-    let mut receipts = sent?.into_iter();
-    let confirm = |message_id| {
-        let (sequence_number, unmatched) = receipts.next().map(|it| (it.sequence, it.is_unmatched)).unzip();
-        view::Sent { message_id, sequence_number, unmatched: unmatched == Some(true) }
-    };
-    Ok(ids.into_iter().map(confirm).collect())
+    Ok(crate::send::confirm(ids, sent?))
 }
 
 /// A message without a trace context gets a span of its own or, if tracing is off, its sender's context.
@@ -402,7 +396,9 @@ impl Draft<'_> {
         machine::set_kind(&mut control, request.kind.message_type());
         control.set_property(property::EVENT_ID, Value::string(event_id.as_str()));
         let source = row.outcome.source_id.as_ref().or(row.outcome.message_id.as_ref());
-        if let Some(source) = source.filter(|_| !request.again) {
+        // Any other event has had no effect yet, and must keep the id by which its retries recognise a success.
+        let is_rerun = request.again && matches!(row.outcome.outcome, Outcome::Completed | Outcome::Skipped);
+        if let Some(source) = source.filter(|_| !is_rerun) {
             control.set_property(property::INBOX_MESSAGE_ID, Value::string(source.as_str()));
         }
         guard.host.config.seal.sign(&mut control);

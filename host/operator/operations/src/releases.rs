@@ -9,19 +9,21 @@ mod counts;
 mod deployments;
 mod folder;
 mod history;
+mod kept_calls;
 mod loader;
 mod record;
 mod resubmission;
 mod router;
 mod shadow;
 mod storage;
+mod stranded;
 mod supervisor;
 mod waiting;
 
 use std::{sync::Arc, time::Duration};
 
 pub use self::deployments::{Deployments, DeploymentsConfig, Migrations};
-pub(crate) use self::shadow::erase::erase_examples;
+pub(crate) use self::shadow::erase::{erase_event_examples, erase_examples};
 use self::{loader::Loader, supervisor::Supervisor};
 use crate::Host;
 
@@ -34,6 +36,7 @@ impl Deployments {
         tokio::select! {
             () = Loader::run(Arc::clone(&host), Arc::clone(&self)) => {}
             () = resubmission::run(&host, &self) => {}
+            () = stranded::run(&host, &self) => {}
             () = supervisor.run() => {}
             _ = stop => {}
         }

@@ -2,9 +2,8 @@
 
 use std::{
     collections::BTreeSet,
-    fs::{DirBuilder, File, TryLockError},
+    fs::{File, TryLockError},
     io::{self, Write as _},
-    os::unix::fs::DirBuilderExt as _,
     path::Path,
     sync::Arc,
 };
@@ -14,14 +13,14 @@ use sprag_core::ids::EntityName;
 use sprag_embedded::{DeclareError, Engine};
 use sprag_engine::Ingress;
 use sprag_postgres::PostgresEngine;
-use sprag_store::Store;
+use sprag_store::{Store, membership::Membership};
 use sprag_transport::ReceivingTransport;
 
 use super::{databases, entities, parts};
 use crate::{
     config::{Config, Endpoint},
     failure::{Exit, Failure},
-    hostfile,
+    git_ignore, hostfile,
 };
 
 #[derive(Clone)]
@@ -37,6 +36,14 @@ impl HostEngine {
         let lock = lock_directory(&config.host.data)?;
         reject_embedded_data(config)?;
         Ok(Self::Postgres(databases::open_engine(config, name).await?, Arc::new(lock)))
+    }
+
+    /// Gives this start of the host its id. On PostgreSQL, other hosts can tell from now on whether it is alive.
+    pub(super) async fn join(&self) -> Membership {
+        match self {
+            Self::Embedded(_) => Membership::generate(),
+            Self::Postgres(engine, _) => engine.join().await,
+        }
     }
 
     pub(crate) async fn declare(&self, config: &Config) -> Result<(), Failure> {
@@ -73,7 +80,7 @@ impl HostEngine {
     }
 
     pub(super) fn shared_state(&self) -> Option<SharedState> {
-        self.embedded().is_none().then(|| SharedState(self.store()))
+        self.embedded().is_none().then(|| SharedState::new(self.store()))
     }
 
     pub(super) fn store(&self) -> Arc<dyn Store> {
@@ -133,7 +140,7 @@ fn lock_directory(data: &Path) -> Result<File, Failure> {
     let failed = |error: io::Error| {
         Failure::failed(format!("cannot use the data directory {}: {error}", data.display())).code("SPR0403")
     };
-    DirBuilder::new().recursive(true).mode(0o700).create(data).map_err(failed)?;
+    git_ignore::prepare_data(data).map_err(failed)?;
     let mut file =
         File::options().read(true).append(true).create(true).open(data.join(hostfile::LOCK)).map_err(failed)?;
     match file.try_lock() {

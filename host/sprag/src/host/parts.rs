@@ -3,13 +3,13 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
-    io::Write as _,
     path::PathBuf,
     sync::Arc,
     time::Duration,
 };
 
 use sprag_core::{
+    format::FormatConfig,
     format::{PublishFormat, nimbus},
     ids::EntityName,
     limits::{self, Violation},
@@ -22,6 +22,7 @@ use sprag_split::SplitEngine;
 use sprag_store::{
     Store,
     inbox::{Inbox, InboxBeside, InboxOf},
+    membership::Membership,
     memory::MemoryStore,
 };
 use sprag_transport::{EntitySettings, ReceivingTransport, Transport};
@@ -36,13 +37,17 @@ use super::{
 use crate::{
     config::{self, Config, StoreRef},
     failure::{Exit, Failure},
-    namespaces,
+    git_ignore, namespaces,
 };
 
 /// First pause before a delivery that ended transiently comes again.
 const BACK_OFF: Duration = Duration::from_millis(500);
 
 pub(crate) async fn open(config: &Config) -> Result<Engine, Failure> {
+    // The engine reports a directory that cannot be created.
+    if fs::create_dir_all(&config.host.data).is_ok() {
+        git_ignore::protect_data(&config.host.data);
+    }
     let options = Options {
         emulate: config.embedded.emulate,
         max_size: Some(config.host.max_size),
@@ -62,6 +67,7 @@ pub(crate) async fn open(config: &Config) -> Result<Engine, Failure> {
 /// What endpoints are put together from: transports and stores, each once.
 pub(crate) struct Parts {
     pub(super) engine: HostEngine,
+    membership: Membership,
     /// The engine's transport. Listings and relays recognise a shared transport by its pointer.
     local: Arc<dyn ReceivingTransport>,
     remote: BTreeMap<String, Arc<dyn ReceivingTransport>>,
@@ -74,7 +80,7 @@ pub(crate) struct Parts {
 impl Parts {
     /// Opens what endpoints use. A namespace that cannot be reached is no error: it is tried again. A database has to answer once, because
     /// nothing is known of its tables before.
-    pub(crate) async fn build(engine: &HostEngine, config: &Config) -> Result<Self, Failure> {
+    pub(crate) async fn build(engine: &HostEngine, membership: Membership, config: &Config) -> Result<Self, Failure> {
         let mut remote: BTreeMap<String, Arc<dyn ReceivingTransport>> = BTreeMap::new();
         for (name, namespace) in &config.servicebus {
             remote.insert(name.clone(), namespaces::transport(config, name, namespace)?);
@@ -91,6 +97,7 @@ impl Parts {
             local: engine.transport(),
             memory: Arc::new(MemoryStore::new()),
             engine: engine.clone(),
+            membership,
             remote,
             databases,
             outbox: watch::Sender::default(),
@@ -142,7 +149,12 @@ impl Parts {
         EndpointConfig {
             name: endpoint.name.clone(),
             source: endpoint.source.clone(),
-            limiter: sprag_worker::limits::Limiter::new(&endpoint.name, &endpoint.limits, &records.it, is_shared),
+            limiter: sprag_worker::limits::Limiter::new(
+                &endpoint.name,
+                &endpoint.limits,
+                &records.it,
+                is_shared.then_some(&self.membership),
+            ),
             engine,
             transport,
             store,
@@ -157,7 +169,10 @@ impl Parts {
             }),
             sql: endpoint.has_sql().then(|| endpoint.store.name().into()),
             retry: endpoint.retry.clone(),
-            formats: endpoint.formats.clone(),
+            formats: FormatConfig {
+                reserved_ids: super::reserved_ids::at(config, &endpoint.source),
+                ..endpoint.formats.clone()
+            },
             host_ended_limit: endpoint.host_ended_limit,
             queries: Arc::new(sprag_worker::query::QueryConfig::new(
                 endpoint.queries.clone(),
@@ -348,7 +363,9 @@ pub(crate) fn handlers_of(config: &Config) -> Vec<EndpointHandlers> {
 /// Compiled code is shared by every host of this user, so that a component is compiled once per machine.
 /// Where the user has no place that can be written to, as in a container, it is kept with the data.
 pub(crate) fn cache_folder(config: &Config) -> PathBuf {
-    sprag_runtime::default_cache_dir().unwrap_or_else(|| config.host.data.join("compiled"))
+    let folder = sprag_runtime::default_cache_dir().unwrap_or_else(|| config.host.data.join("compiled"));
+    git_ignore::protect_cache(&folder);
+    folder
 }
 
 /// An async runtime for a command that does not run a host.
@@ -387,11 +404,7 @@ pub(super) fn control_key(config: &Config) -> Result<Vec<u8>, Failure> {
         .code("SPR0403")),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             let key = crate::hostfile::random_hex(32).into_bytes();
-            // Whole or not at all: half a key would not verify what the whole one signed.
-            let mut file =
-                tempfile::NamedTempFile::with_prefix_in(".control.key.", &config.host.data).map_err(failed)?;
-            file.write_all(&key).and_then(|()| file.as_file().sync_all()).map_err(failed)?;
-            file.persist(&path).map_err(|error| failed(error.error))?;
+            sprag_files::replace(&path, &key, sprag_files::Readers::Owner).map_err(failed)?;
             Ok(key)
         }
         Err(error) => Err(failed(error)),

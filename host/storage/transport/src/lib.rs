@@ -16,7 +16,7 @@ pub use calls::{CallSupport, Callers, Destination, Subscription};
 pub use head::{Head, HeadState, Upkeep};
 use sprag_core::{
     ids::{EntityName, MessageId, SequenceNumber, SessionId},
-    message::{Delivery, LockToken, Message},
+    message::{Delivery, LockToken, Message, Origin},
     time::{Skew, Timestamp},
 };
 
@@ -120,6 +120,8 @@ pub struct Receipt {
     pub sequence: SequenceNumber,
     /// The message was discarded, because it matched no subscription.
     pub is_unmatched: bool,
+    /// Duplicate detection has dropped the message, or one of its copies.
+    pub is_duplicate: bool,
 }
 
 /// Settings and counts of an entity.
@@ -254,6 +256,11 @@ pub trait MessageReceiver: Send + Sync + 'static {
     /// Extends a delivery's lock (entities without sessions). Answers for how long it holds from now.
     async fn renew(&self, source: &EntityName, lock: LockToken) -> Result<Duration, Error>;
 
+    /// Like [`SessionChecks::confirm`], for an entity without sessions.
+    async fn confirm(&self, _source: &EntityName, _lock: LockToken) -> Result<(), Error> {
+        Ok(())
+    }
+
     /// Settles a delivery of an entity without sessions.
     async fn settle(&self, source: &EntityName, lock: LockToken, settlement: Settlement) -> Result<(), Error>;
 }
@@ -269,7 +276,7 @@ pub trait MessageSender: Send + Sync + 'static {
     /// Like [`MessageSender::send`], with what the broker knows about routing. A remote broker reports nothing unmatched.
     async fn send_with_receipts(&self, entity: &EntityName, messages: Vec<Message>) -> Result<Vec<Receipt>, Error> {
         let numbers = self.send(entity, messages).await?;
-        Ok(numbers.into_iter().map(|sequence| Receipt { sequence, is_unmatched: false }).collect())
+        Ok(numbers.into_iter().map(|sequence| Receipt { sequence, is_unmatched: false, is_duplicate: false }).collect())
     }
 
     /// Sends one of the host's own messages to the source itself, bypassing duplicate detection. A remote broker may
@@ -435,9 +442,23 @@ pub trait EntityMonitor: MessageBrowser {
     }
 }
 
+/// The checks that only Sprag's own engines can make for a held session. A remote broker keeps the defaults.
+#[async_trait]
+pub trait SessionChecks: Send + Sync {
+    /// Fails with [`Error::LockLost`] if an unsettled message has been erased or its lock is lost.
+    async fn confirm(&self, _lock: LockToken) -> Result<(), Error> {
+        Ok(())
+    }
+
+    /// The size of the next receive, which it also bounds: see `Claim::next_fetch_size`. 0 if it is unknown.
+    async fn next_fetch_size(&self, _origin: Origin) -> Result<u64, Error> {
+        Ok(0)
+    }
+}
+
 /// A session that this host holds. Dropping it without [`Session::release`] gives it back when its lock lapses at the latest.
 #[async_trait]
-pub trait Session: Send + Sync {
+pub trait Session: SessionChecks {
     fn id(&self) -> &SessionId;
 
     /// For how long the lock holds from now, without asking the broker: counted on monotonic time from the last renewal.
@@ -487,6 +508,9 @@ pub enum CommitError {
     /// Nothing was changed; the run is to be repeated under the same lock (P4).
     #[error("state that the handler read was modified concurrently")]
     StateConflict,
+    /// Nothing was changed: another message has changed the event, so this one has to be decided again.
+    #[error("another message has changed the event")]
+    EventChanged,
     /// Nothing was changed: somebody has taken over the lease under which it was decided; the delivery comes again (P5).
     #[error("the lease on the message was lost before the commit")]
     LeaseLost,

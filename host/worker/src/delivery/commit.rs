@@ -9,7 +9,7 @@ use sprag_core::{
     message::Origin,
     run::End,
 };
-use sprag_engine::{CommitError, Committed};
+use sprag_engine::{CommitError, Committed, commit_error};
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -19,8 +19,9 @@ use super::{
     run::Run,
 };
 use crate::{
+    calls,
     context::{Live, Step, decided},
-    observer, resolver,
+    erasure, observer, resolver,
 };
 
 /// `run` is the run that led to `concluded`, if there was one.
@@ -43,13 +44,16 @@ pub(super) async fn commit(
             return Ok(Box::pin(put_back(context, delay, *note, postpone, verdict)).await);
         }
     };
+    if let Some(run) = run {
+        erasure::guard_recording(config, &mut commit, &run.output.end, run.started_at).await.map_err(commit_error)?;
+    }
     let after = Live::after(&context.known, arrival, &commit);
     context.observer.committing(context.known.state, &after.state, &mut commit);
     let answered = resolver::respond(config, arrival, &context.known, &commit, output, context.observer.trace()).await;
     let answered = answered.map_err(|error| CommitError::Unavailable(error.to_string()))?;
 
     if let (Some(batch), Some(verdict)) = (context.batch.take(), verdict) {
-        let staged = Staged { observer: context.observer.take(), verdict, call: context.call.take() };
+        let staged = Staged { observer: context.observer.take(), verdict, call: context.facts.call.as_deref() };
         batch.push(decided(context.delivery, arrival, answered.unwrap_or(commit)), staged);
         return Ok(Step::Staged);
     }
@@ -59,7 +63,7 @@ pub(super) async fn commit(
     }
     let (ends_lease, began) = (commit.write().is_some_and(|write| write.lease.is_some()), Instant::now());
     let result = submit(context, commit, answered).await;
-    context.call.iter().for_each(|call| call.notify());
+    calls::notify(config, context.call());
     let published = context.observer.committed(&result, began.elapsed());
     let committed = result?;
     if ends_lease {
@@ -101,8 +105,10 @@ async fn put_back(
 ) -> Step {
     let (config, arrival) = (&context.claim.endpoint.config, context.facts.arrival());
     let text = note.history.as_ref().and_then(|line| Some(line.error.as_ref()?.text.clone()));
-    context.observer.note(note).await;
-    context.call.iter().for_each(|call| call.notify());
+    if let Err(step) = context.observer.note(note).await {
+        return step;
+    }
+    calls::notify(config, context.call());
     context.observer.put_back(text.unwrap_or_default(), delay);
     verdict.into_iter().for_each(|verdict| config.intake.record(context.claim.pass, verdict));
     let put_back = Step::PutBack { counted: arrival.origin == Origin::Main, delay };
@@ -112,6 +118,7 @@ async fn put_back(
         warn!(endpoint = %config.name, event = %arrival.event_id, %error, "the retry could not be scheduled; the message will be redelivered");
         return put_back;
     }
+    calls::notify(config, context.call());
     *context.live = after;
     Step::Postponed
 }

@@ -6,6 +6,7 @@
 //!
 //! The head of each key's line joins the endpoint's line, so keys take turns at the endpoint's rate.
 
+mod erasure;
 mod ledger;
 mod quota;
 mod report;
@@ -13,14 +14,26 @@ mod settings;
 mod waiters;
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeSet, HashMap},
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
 use parking_lot::Mutex;
-use sprag_core::{excerpt::excerpt, format::FormatConfig, identity::IdentityHash, ids::EndpointName, machine::Arrival};
-use sprag_store::Store;
+use sprag_core::{
+    excerpt::excerpt,
+    format::FormatConfig,
+    identity::IdentityHash,
+    ids::{EndpointName, SessionId},
+    machine::Arrival,
+    run::StateRead,
+    time::Timestamp,
+};
+use sprag_store::{
+    Store,
+    membership::{Membership, Topic},
+    shared::SharedState,
+};
 use tokio::{
     sync::{Semaphore, SemaphorePermit},
     time::{Instant, sleep, timeout},
@@ -28,11 +41,13 @@ use tokio::{
 use tracing::debug;
 
 use self::{
+    erasure::Erasures,
     ledger::Ledger,
     quota::{Clock, Quota, Rules, Seat, Status, Tally},
     waiters::{Request, Waiters},
 };
 pub use self::{
+    erasure::announce_erasure,
     quota::LimitKind,
     report::{Held, Report},
     settings::{KeyLimits, Limits, Rate},
@@ -61,10 +76,14 @@ pub struct Limiter {
     store: Arc<dyn Store>,
     is_shared: bool,
     ledger: Ledger,
+    /// What each host holds back.
+    reports: Topic<Report>,
     /// The quota of the whole endpoint.
     total: Option<Arc<Quota>>,
     keys: Mutex<HashMap<IdentityHash, Arc<Quota>>>,
     waiters: Mutex<Waiters>,
+    /// The time of the latest erasure that has been applied to the waiters.
+    erased_until: Mutex<Timestamp>,
     hold_memory: Semaphore,
 }
 
@@ -152,10 +171,15 @@ async fn take_when_ready(quota: &Arc<Quota>, ledger: &Ledger) -> Option<Seat> {
 }
 
 impl Limiter {
-    /// `None` if there are no limits. `is_shared`: other hosts with the same store may serve the endpoint.
-    pub fn new(endpoint: &EndpointName, limits: &Limits, store: &Arc<dyn Store>, is_shared: bool) -> Option<Arc<Self>> {
+    /// `None` if there are no limits. `membership` is given if other hosts with the same store may serve the endpoint.
+    pub fn new(
+        endpoint: &EndpointName,
+        limits: &Limits,
+        store: &Arc<dyn Store>,
+        membership: Option<&Membership>,
+    ) -> Option<Arc<Self>> {
         let clock = Clock::Monotonic(Instant::now());
-        (*limits != Limits::default()).then(|| Self::build(endpoint, limits.clone(), store, is_shared, clock))
+        (*limits != Limits::default()).then(|| Self::build(endpoint, limits.clone(), store, membership, clock))
     }
 
     /// The same rates for `sprag test`, which serves one claim at a time and advances only wall time. Every message
@@ -163,20 +187,31 @@ impl Limiter {
     pub fn for_scenario(&self) -> Arc<Self> {
         let mut limits = self.limits.clone();
         limits.per_key.iter_mut().for_each(|per_key| per_key.concurrency = None);
-        Self::build(&self.endpoint, limits, &self.store, false, Clock::Scenario)
+        Self::build(&self.endpoint, limits, &self.store, None, Clock::Scenario)
     }
 
-    fn build(name: &EndpointName, limits: Limits, store: &Arc<dyn Store>, is_shared: bool, clock: Clock) -> Arc<Self> {
+    fn build(
+        name: &EndpointName,
+        limits: Limits,
+        store: &Arc<dyn Store>,
+        membership: Option<&Membership>,
+        clock: Clock,
+    ) -> Arc<Self> {
+        let is_shared = membership.is_some();
+        let membership = membership.cloned().unwrap_or_else(Membership::generate);
+        let state = SharedState::in_namespace(Arc::clone(store), ledger::NAMESPACE);
         let mut limiter = Self {
             limits,
             endpoint: name.clone(),
             clock,
             store: Arc::clone(store),
             is_shared,
-            ledger: Ledger::new(name.clone(), Arc::clone(store)),
+            reports: membership.topic(state.clone(), format!("held/{name}\u{1}")).with_ttl(REPORT_TTL),
+            ledger: Ledger::new(name.clone(), state, membership),
             total: None,
             keys: Mutex::default(),
             waiters: Mutex::default(),
+            erased_until: Mutex::default(),
             hold_memory: Semaphore::new(HOLD_BYTES),
         };
         let rules = limiter.limits.rate.map(|rate| limiter.rules(Some(rate), LimitKind::Rate, None));
@@ -270,6 +305,7 @@ impl Limiter {
             quota,
             subject: subject.clone(),
             sequence: arrival.sequence,
+            session: arrival.session.clone(),
             may_keep_claim,
             min_interval: min_interval.unwrap_or_default(),
         };
@@ -290,6 +326,37 @@ impl Limiter {
         self.hold_memory.try_acquire_many(u32::try_from(bytes.max(MIN_HOLD_BYTES)).ok()?).ok()
     }
 
+    /// Stops counting the messages of erased sessions. Other hosts learn of them through [`announce_erasure`].
+    pub fn remove_sessions(&self, sessions: &BTreeSet<SessionId>) {
+        self.waiters.lock().remove_sessions(|session| sessions.contains(session));
+    }
+
+    /// Applies other hosts' erasures. Returns the condition for storing a report, or `None` if nothing waits.
+    async fn apply_erasures(&self) -> Result<Option<StateRead>, sprag_store::Error> {
+        if !self.is_shared || self.waiters.lock().is_empty() {
+            return Ok(None);
+        }
+        let erasures = Erasures::read(&*self.store).await?;
+        let mut applied = self.erased_until.lock();
+        if erasures.latest() > *applied {
+            self.waiters.lock().remove_sessions(|session| erasures.is_erased_after(session, *applied));
+            *applied = erasures.latest();
+        }
+        Ok(Some(erasures.unchanged))
+    }
+
+    /// Returns whether a report of this host may be stored now.
+    async fn publish(&self, was_published: bool) -> Result<bool, sprag_store::Error> {
+        let condition = self.apply_erasures().await?;
+        let report = self.local_report();
+        match condition.filter(|_| report.waiting > 0) {
+            // If an erasure has come in between, the next round applies it.
+            Some(condition) => self.reports.renew_if(&report, condition).await.map(|_| true),
+            None if was_published => self.reports.withdraw().await.map(|()| false),
+            None => Ok(false),
+        }
+    }
+
     /// What this host holds back.
     pub fn local_report(&self) -> Report {
         self.waiters.lock().report(self.clock.now(), self.is_shared)
@@ -297,7 +364,9 @@ impl Limiter {
 
     /// What all hosts hold back.
     pub async fn report(&self) -> Result<Report, sprag_store::Error> {
-        let mut reports = if self.is_shared { self.ledger.reports().await? } else { Vec::new() };
+        self.apply_erasures().await?;
+        let peers = if self.is_shared { self.reports.peers().await? } else { Vec::new() };
+        let mut reports: Vec<Report> = peers.into_iter().map(|(_, report)| report).collect();
         reports.push(self.local_report());
         Ok(Report::merge(reports))
     }
@@ -320,12 +389,10 @@ impl Limiter {
             let mut is_published = false;
             loop {
                 sleep(SWEEP_TICK).await;
-                let report = Some(self.local_report()).filter(|report| report.waiting > 0);
-                if (std::mem::replace(&mut is_published, report.is_some()) || is_published)
-                    && let Err(error) = self.ledger.publish(report.as_ref(), REPORT_TTL).await
-                {
+                is_published = self.publish(is_published).await.unwrap_or_else(|error| {
                     self.ledger.log(&error);
-                }
+                    true
+                });
             }
         };
         let has_leases = self.is_shared && self.limits.per_key.as_ref().is_some_and(|it| it.concurrency.is_some());

@@ -13,8 +13,9 @@ use async_trait::async_trait;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sprag_api::{Result, releases::Component, shared::SharedState, view};
-use sprag_core::ids::{EndpointName, HandlerName};
+use sprag_core::ids::{EndpointName, EventType, HandlerName};
 use sprag_runtime::{Handler, HandlerConfig, LoadError, Registry, Runtime, registry::Deployment, watch::Configs};
+use sprag_store::membership::{Membership, Topic};
 use sprag_worker::handlers::{Handlers, Registered};
 use tokio::sync::{Notify, watch};
 
@@ -28,9 +29,10 @@ use super::{
 };
 
 /// The prefix of the hosts' status keys.
-pub(super) const HOSTS: &str = "release-status/";
+const HOSTS: &str = "release-status/";
 
 pub struct DeploymentsConfig {
+    pub membership: Membership,
     pub state: SharedState,
     /// Other hosts may use the same state.
     pub is_shared: bool,
@@ -99,7 +101,7 @@ pub(super) fn overrides(
 /// The stored handler versions, as one host serves them.
 pub struct Deployments {
     pub(super) config: DeploymentsConfig,
-    pub(super) id: String,
+    pub(super) statuses: Topic<HostStatus>,
     host: String,
     pub(super) router: Arc<Router>,
     pub(super) folder: tokio::sync::Mutex<Folder>,
@@ -126,9 +128,14 @@ impl Deployments {
         let machine = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_else(|_| "host".to_owned());
         let registered = Registered(Arc::clone(&config.registry));
         Ok(Arc::new(Self {
-            id: crate::actions::fresh_id()?.to_string(),
+            statuses: config.membership.topic(config.state.clone(), HOSTS),
             host: format!("{}/{}", machine.trim(), std::process::id()),
-            router: Arc::new(Router { registered, deployed: Default::default(), tally: Arc::default() }),
+            router: Arc::new(Router {
+                registered,
+                deployed: Default::default(),
+                tally: Arc::default(),
+                stranded: Default::default(),
+            }),
             folder: Folder::open(&config.data_folder)?.into(),
             configs: Mutex::new(Arc::clone(&config.configs)),
             is_reconfigured: false.into(),
@@ -148,10 +155,13 @@ impl Deployments {
         self.router.clone()
     }
 
-    /// The candidate of a canary that has this session or message.
-    pub(crate) fn canary_for(&self, name: &HandlerName, key: &str) -> Option<Arc<Handler>> {
-        let trial = self.router.deployed.read().get(name)?.trial.clone()?;
-        trial.includes(key)?.then(|| Arc::clone(&trial.candidate))
+    /// The candidate of a canary that has this session or message, or that alone claims its type.
+    pub(crate) fn canary_for(&self, name: &HandlerName, key: &str, event_type: &EventType) -> Option<Arc<Handler>> {
+        let deployed = self.router.deployed.read();
+        let deployed = deployed.get(name)?;
+        let trial = deployed.trial.as_ref()?;
+        let is_chosen = trial.includes(key) == Some(true) || deployed.adds(std::slice::from_ref(event_type));
+        is_chosen.then(|| Arc::clone(&trial.candidate))
     }
 
     /// Gives the deployed versions new secrets.
@@ -197,8 +207,8 @@ impl Deployments {
 
     /// The running hosts that have an endpoint for the handler, by name.
     pub(super) async fn hosts_of(&self, name: &HandlerName) -> Result<Vec<(String, HandlerStatus)>> {
-        let others = if self.config.is_shared { self.config.state.list(HOSTS, None).await? } else { Vec::new() };
-        let others = others.into_iter().filter(|(id, _)| *id != self.id).map(|(_, status)| status);
+        let others = if self.config.is_shared { self.statuses.peers().await? } else { Vec::new() };
+        let others = others.into_iter().map(|(_, status)| status);
         let hosts = std::iter::once(self.status()).chain(others);
         Ok(hosts.filter_map(|host| host.of(name).map(|status| (host.host, status))).collect())
     }

@@ -3,15 +3,17 @@
 //! COMMIT is pipelined behind them, so lanes are never locked while the server waits for the host's next decision. A
 //! transaction locks scheduled messages first, then lanes in key order, then the lanes' messages.
 
-use std::{any::Any, collections::BTreeSet};
+use std::{any::Any, collections::BTreeSet, slice, sync::Arc};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use sprag_core::outcome::clip;
 use sprag_engine::Rejection;
 use sprag_sql::common::{
     plan::Plan,
     write::{Key, QueueChange},
 };
+use sprag_transport::Receipt;
 use tokio_postgres::Row;
 
 use super::{
@@ -27,6 +29,8 @@ use crate::{
 pub(crate) struct Change {
     /// The transaction fails with [`sprag_store::Error::Fenced`] unless the lane still has this token.
     pub(super) hold: Option<(Lane, i64)>,
+    /// It also fails in that way if this message of the held lane has been erased.
+    pub(super) requires: Option<MessageKey>,
     /// The new state of the held lane.
     pub(super) state: Option<Option<Bytes>>,
     pub(super) moves: Vec<Move>,
@@ -37,6 +41,15 @@ pub(crate) struct Change {
     pub(super) sends: Vec<Routed>,
     /// Sent only if the store write of the same commit is new.
     pub(super) published: Vec<Routed>,
+    /// Receives the receipts of the messages after the commit.
+    pub(super) receipts: Option<Arc<Mutex<Vec<Receipt>>>>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct MessageKey {
+    pub(super) entity: i32,
+    pub(super) part: i16,
+    pub(super) seq: i64,
 }
 
 #[derive(Debug)]
@@ -92,6 +105,11 @@ const FENCE: &str = "SELECT sprag_raise('SP001', 'the lease was lost') \
      FROM unnest((SELECT $1::bytea[]), (SELECT $2::bigint[])) AS q(lane, token) \
      WHERE q.token IS DISTINCT FROM (SELECT token FROM sprag_lane WHERE lane = q.lane)";
 
+/// Follows [`LOCK`]. An erasure takes the same lock before it deletes a lane's messages.
+const REQUIRE: &str = "SELECT sprag_raise('SP001', 'the message was erased') \
+     FROM unnest((SELECT $1::int[]), (SELECT $2::smallint[]), (SELECT $3::bigint[])) AS q(entity, part, seq) \
+     WHERE (SELECT seq FROM sprag_message WHERE entity = q.entity AND part = q.part AND seq = q.seq LIMIT 1) IS NULL";
+
 const SET_STATE: &str = "UPDATE sprag_lane SET state = ($2::bytea[])[array_position($1::bytea[], lane)] \
      WHERE lane = ANY ($1::bytea[])";
 
@@ -121,12 +139,21 @@ fn sent<'a>(changes: &[(&'a Change, bool)]) -> impl Iterator<Item = &'a Routed> 
     changes.iter().flat_map(|&(it, is_new)| it.published.iter().filter(move |_| is_new).chain(&it.sends))
 }
 
-/// Follows the commit of [`steps`]. `results` ends with the rows of their last statement.
+/// Follows the commit of [`steps`], and also fills [`Change::receipts`]. `results` ends with the rows of their
+/// last statement.
 pub(crate) fn report_unmatched(changes: &[(&Change, bool)], results: &[Vec<Row>]) {
-    if sent(changes).any(Routed::has_unmatched)
-        && let Err(error) = routing::receipts(sent(changes), results)
-    {
-        tracing::warn!(%error, "cannot report the messages that matched no subscription");
+    if !sent(changes).any(Routed::has_unmatched) && changes.iter().all(|(change, _)| change.receipts.is_none()) {
+        return;
+    }
+    let mut receipts = match routing::receipts(sent(changes), results) {
+        Ok(receipts) => receipts.into_iter(),
+        Err(error) => return tracing::warn!(%error, "cannot read the numbers and routes of stored messages"),
+    };
+    for entry in changes {
+        let own = receipts.by_ref().take(sent(slice::from_ref(entry)).count()).collect();
+        if let Some(wanted) = &entry.0.receipts {
+            *wanted.lock() = own;
+        }
     }
 }
 
@@ -135,6 +162,7 @@ pub(crate) fn steps<'a>(changes: &[(&'a Change, bool)]) -> Vec<Step<'a>> {
     let all = || changes.iter().map(|(change, _)| *change);
     let sent: Vec<&Routed> = sent(changes).collect();
     let holds: Vec<_> = all().flat_map(|it| &it.hold).collect();
+    let required: Vec<_> = all().flat_map(|it| &it.requires).collect();
     let states: Vec<_> = all().filter_map(|it| Some((&it.hold.as_ref()?.0, it.state.as_ref()?))).collect();
     let (removed, moved): (Vec<&Move>, _) = all().flat_map(|it| &it.moves).partition(|it| it.to == Target::Removed);
 
@@ -146,6 +174,14 @@ pub(crate) fn steps<'a>(changes: &[(&'a Change, bool)]) -> Vec<Step<'a>> {
         lock(holds.iter().map(|it| &it.0).chain(sent.iter().flat_map(|it| it.lanes()))),
         (!holds.is_empty())
             .then(|| Step { sql: FENCE, values: vec![column(&holds, |it| &it.0.0), column(&holds, |it| it.1)] }),
+        (!required.is_empty()).then(|| Step {
+            sql: REQUIRE,
+            values: vec![
+                column(&required, |it| it.entity),
+                column(&required, |it| it.part),
+                column(&required, |it| it.seq),
+            ],
+        }),
         (!states.is_empty()).then(|| Step {
             sql: SET_STATE,
             values: vec![column(&states, |it| &it.0.0), column(&states, |it| it.1.as_deref())],

@@ -16,7 +16,8 @@ use sprag_core::{
     message::Delivery,
 };
 use sprag_engine::{
-    Claim, CommitError, Committed, Decided, Engine, EntitySettings, Error, Parked, Provenance, Rejection, Written,
+    Claim, CommitError, Committed, Decided, Engine, EntitySettings, Error, Fencing, Note, Parked, Provenance,
+    Rejection, Written,
 };
 use sprag_sql::common::write::{Prepared, message_key};
 use sprag_transport::Settlement;
@@ -25,6 +26,7 @@ use super::{
     change::{Change, Target},
     claim::{Avoided, Claimer},
     lease::Lease,
+    liveness::outage::wait_for_database,
     routing,
 };
 
@@ -68,6 +70,19 @@ struct LaneClaim {
     /// The cause may have been an outdated route, so routes are verified from then on.
     had_conflict: Arc<AtomicBool>,
     avoided: Arc<Avoided>,
+}
+
+#[async_trait]
+impl Fencing for LaneClaim {
+    async fn confirm(&self, delivery: &Delivery) -> Result<(), Error> {
+        self.lease.confirm(delivery.lock).await
+    }
+
+    async fn note(&self, delivery: &Delivery, note: Note) -> Result<(), sprag_store::Error> {
+        // Releasing a lost lease takes back the delivery that its expiry counted, which leaves nothing to explain.
+        let (Note::Tracking(write) | Note::CallReservation(write)) = note else { return Ok(()) };
+        self.lease.note(delivery, Prepared::new(&self.endpoint, write)?).await
+    }
 }
 
 #[async_trait]
@@ -140,10 +155,12 @@ impl Claim for LaneClaim {
 impl LaneClaim {
     async fn write(self, batch: Vec<Decided>) -> Result<Committed, CommitError> {
         let Self { endpoint, lease, had_conflict, .. } = &self;
+        wait_for_database(&lease.queues, lease.remaining()).await;
         let (mut change, mut writes, mut transaction) = (Change::default(), Vec::new(), None);
         let (is_batch, mut outboxed) = (batch.len() > 1, Vec::new());
         for Decided { delivery, mut message_id, commit } in batch {
             let (delivery, mut target) = (lease.unsettled(delivery.lock).map_err(refused)?, None);
+            change.requires.get_or_insert(lease.key_of(&delivery));
             for effect in commit.effects {
                 match effect {
                     Effect::Store(mut write) => {
@@ -188,7 +205,7 @@ impl LaneClaim {
         had_conflict.fetch_or(matches!(result, Err(sprag_store::Error::StateConflict)), Relaxed);
         match result {
             Ok(written) => Ok(Committed { written, sent: if written == Written::Done { sent } else { 0 } }),
-            Err(sprag_store::Error::EventTaken) if is_batch => Err(CommitError::StateConflict),
+            Err(sprag_store::Error::EventChanged) if is_batch => Err(CommitError::StateConflict),
             Err(error) => Err(sprag_engine::commit_error(error)),
         }
     }
