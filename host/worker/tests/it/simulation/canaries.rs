@@ -14,6 +14,7 @@ use sprag_api::{
 };
 use sprag_core::{
     ids::{Digest, EndpointName, EventId, EventType, HandlerName},
+    machine::Arrival,
     outcome::Outcome,
     run::End,
     time::Timestamp,
@@ -25,6 +26,7 @@ use sprag_operations::{
 use sprag_runtime::{
     HandlerConfig, PoolMode, Registry, RunInput, RunOutput, Runtime, RuntimeConfig, registry::EndpointHandlers,
 };
+use sprag_store::membership::Membership;
 use sprag_worker::handlers::{Handler, Handlers, Resolved, Subject};
 use tokio::{sync::watch, time::sleep};
 
@@ -173,7 +175,8 @@ impl Canaries {
     async fn open_deployments(&self, parts: &HostParts) -> Arc<Deployments> {
         loop {
             let config = DeploymentsConfig {
-                state: SharedState(Arc::clone(&parts.endpoint.store)),
+                membership: Membership::generate(),
+                state: SharedState::new(Arc::clone(&parts.endpoint.store)),
                 is_shared: parts.setup.shares_limits,
                 runtime: self.runtime.clone(),
                 registry: Registry::new(vec![EndpointHandlers { endpoint: ENDPOINT.into(), handlers: None }]),
@@ -259,6 +262,10 @@ impl Handlers for SimulatedVersions {
             unreachable!("a script claims every type")
         };
         Resolved::Handler(Arc::new(SimulatedVersion { selected, script }))
+    }
+
+    fn note_stranded(&self, endpoint: &EndpointName, arrival: &Arrival) {
+        self.router.note_stranded(endpoint, arrival);
     }
 
     fn is_ready(&self, endpoint: &EndpointName) -> bool {

@@ -162,7 +162,7 @@ impl Erasure {
             let found = [
                 (rows.iter().any(|row| row.outcome.event_id.as_str() == id), "event"),
                 (!storage.history(id).await.is_empty(), "history"),
-                (state.contains_key(&call::key(id)), "call record"),
+                (state.keys().any(|key| key.starts_with(&call::key(id))), "call record"),
             ];
             remains
                 .extend(found.into_iter().filter(|(is_found, _)| *is_found).map(|(_, it)| format!("the {it} of {id}")));

@@ -104,7 +104,7 @@ impl Application for Schedules {
         let scheduler = Arc::new(Scheduler::new(
             vec![schedule],
             Arc::new(engine),
-            SharedState(Arc::clone(&parts.endpoint.store)),
+            SharedState::new(Arc::clone(&parts.endpoint.store)),
             Arc::clone(&parts.endpoint.transport),
             vec![ENDPOINT.into()],
         ));

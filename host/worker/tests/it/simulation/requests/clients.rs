@@ -128,12 +128,13 @@ async fn post(host: &Host, request: &Request) -> Result<(Response, Option<Locati
 
 /// `GET` of a call's `Location`, without waiting.
 async fn get(host: &Host, location: &Location) -> Result<Response> {
-    let mut call = host.open_call(&SOURCE.into(), None, &|_| true, location.id.clone()).await?;
+    let mut call =
+        host.open_call(&SOURCE.into(), None, &|_| true, location.id.clone(), location.request.clone()).await?;
     Ok(response(call.state().await?))
 }
 
 fn location(call: &dyn OpenCall) -> Location {
-    Location { id: call.message_id().clone() }
+    Location { id: call.message_id().clone(), request: call.request().cloned() }
 }
 
 fn response(state: CallState) -> Response {

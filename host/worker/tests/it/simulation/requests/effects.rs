@@ -2,7 +2,10 @@
 //!
 //! The runs that committed are found from their effects in the state, not from the product's outcomes or history.
 
-use sprag_core::outcome::{Outcome, kind};
+use sprag_core::{
+    effect::HistoryLine,
+    outcome::{Outcome, kind},
+};
 use sprag_store::query::EventRow;
 
 use super::{
@@ -30,7 +33,7 @@ pub(super) struct EventEnd<'a> {
     pub(super) committed: Vec<usize>,
     /// What the product reports to operators.
     pub(super) outcome: Option<Outcome>,
-    history: Vec<sprag_core::effect::HistoryLine>,
+    history: Vec<HistoryLine>,
 }
 
 fn find_row<'a>(rows: &'a [EventRow], event: &Event) -> Option<&'a EventRow> {

@@ -111,7 +111,7 @@ impl Plan {
             inbox,
             lease: (inbox && !sessions && one_in(3)).then_some(LOCK_DURATION),
             deliveries: choose(&[(1, 3), (2, 30)]),
-            concurrency: between(1, 4) as usize,
+            concurrency: if sessions { between(1, 3) } else { between(1, 8) } as usize,
             runs_ahead: one_in(2),
             retry: draw_retry_policy(),
             latency: millis(&[(1, 3)]),
@@ -189,8 +189,9 @@ impl Event {
             let action = *pick(&[Action::Resubmit, Action::Skip]);
             let intervention = Some(Intervention { action, event: index as usize, delay: millis(&[(1, 50)]) });
             let failure = Run { result: Failed, duration: Duration::ZERO, intervention: None };
-            let retry = Run { result: choose(&[(3, Done), (1, Failed)]), duration: millis(&[(1, 150)]), intervention };
-            runs.splice(0..0, [failure, retry]);
+            let retry = Run { result: choose(&[(3, Done), (1, Failed)]), duration: millis(&[(1, 400)]), intervention };
+            let rival = Run { result: Done, duration: millis(&[(1, 400)]), intervention: None };
+            runs.splice(0..0, [failure, retry].into_iter().chain(one_in(2).then_some(rival)));
         }
         Self {
             id: format!("e{}", index + 1),

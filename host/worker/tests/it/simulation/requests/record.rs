@@ -3,7 +3,11 @@
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
-use sprag_core::{ids::ActionId, time::Timestamp};
+use sprag_core::{
+    call,
+    ids::{ActionId, MessageId},
+    time::Timestamp,
+};
 
 use super::plan::{Action, Plan, RunResult};
 use crate::simulation::trace::Step;
@@ -80,7 +84,8 @@ pub(crate) enum Response {
 /// What a 202 gives the caller to find its call again.
 #[derive(Clone)]
 pub(crate) struct Location {
-    pub(crate) id: sprag_core::ids::MessageId,
+    pub(crate) id: MessageId,
+    pub(crate) request: Option<call::Request>,
 }
 
 impl Record {
