@@ -180,7 +180,7 @@ fn erases_one_session_and_nothing_else(backend: Backend) {
     }
     assert_eq!(preview["counts"]["recordings"], report["counts"]["recordings"]);
     let replay = fixture.hosts[0].1.sprag(&["replay", "eve"]);
-    assert!(replay.stderr.contains("no recording"), "{replay:?}");
+    assert!(replay.stdout.contains("no recording"), "{replay:?}");
     assert_eq!(fixture.forget("--session nobody --state-prefix bob/ --json").done().json()["counts"]["recordings"], 2);
     assert_eq!(report["not_reached"].to_string().contains("WAL of [store.db]"), fixture.database.is_some());
     assert_eq!(fixture.copies(SECRET), [""; 0]);

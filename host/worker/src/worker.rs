@@ -85,10 +85,10 @@ impl Worker {
         let (recorder, ended) =
             FlightRecorder::open(&flight).map_err(|error| Error::Flight { path: flight.clone(), error })?;
         for run in &ended {
-            if let Some(endpoint) = endpoints.iter().find(|endpoint| endpoint.name == run.endpoint) {
-                if let Err(error) = note_ended(endpoint, run).await {
-                    warn!(endpoint = %run.endpoint, event = %run.event_id, %error, "cannot record a crashed run in the event's history");
-                }
+            if let Some(endpoint) = endpoints.iter().find(|endpoint| endpoint.name == run.endpoint)
+                && let Err(error) = note_ended(endpoint, run).await
+            {
+                warn!(endpoint = %run.endpoint, event = %run.event_id, %error, "cannot record a crashed run in the event's history");
             }
         }
         let recorder = Arc::new(recorder);

@@ -33,6 +33,11 @@ impl Index {
         })?;
         self.forget_expiry(message.slot);
         if let Some(id) = &message.session {
+            // A delay was for the erased messages, and must not hold up later ones.
+            let emptied = self.entities[entity].sessions.get_mut(id).filter(|session| session.active.is_empty());
+            if let Some(pause) = emptied.and_then(|session| session.pause.take()) {
+                self.deadlines.remove(&pause);
+            }
             self.offer(entity, id);
         }
         Some(message)
