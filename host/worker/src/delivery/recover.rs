@@ -23,6 +23,16 @@ pub(super) async fn recover(
     took: Duration,
 ) -> Recovery {
     if is_outdated(context, &error).await {
+        last_run.take();
+        // A newer holder of the session may have made the change, and then this claim's session state is outdated too.
+        let lost = match context.claim.claim.renew().await {
+            Ok(_) => None,
+            Err(sprag_engine::Error::LockLost) => Some(CommitError::LockLost),
+            Err(error) => Some(CommitError::Unavailable(error.to_string())),
+        };
+        if let Some(error) = lost {
+            return Recovery::Stop(context.observer.not_committed(&error).await);
+        }
         let endpoint = &context.claim.endpoint.config.name;
         debug!(%endpoint, event = %context.facts.arrival().event_id, "another message has changed the event; deciding again");
         return Recovery::Stop(Step::Repeat);

@@ -17,7 +17,7 @@ use crate::world::{
 simulated! {
     a_run_whose_session_was_lost_changes_nothing
     a_run_whose_message_was_lost_changes_nothing
-    a_success_that_comes_after_its_session_was_lost_is_not_run_again
+    a_success_that_comes_after_its_session_was_lost_is_refused
 }
 
 on_every_bench! {
@@ -151,9 +151,9 @@ async fn a_run_whose_message_was_lost_changes_nothing() {
     world.end().await;
 }
 
-/// P5, P9: the second holder saw the event fail and waits for its retry; then the first one's success comes late. The retry does not run what is
-/// recorded; it lets the session go on.
-async fn a_success_that_comes_after_its_session_was_lost_is_not_run_again() {
+/// The second holder has seen the event fail when the first one's success comes. No fence refuses that commit on a
+/// single host, but the event has changed, so only the retry takes effect.
+async fn a_success_that_comes_after_its_session_was_lost_is_refused() {
     let gate = Gate::new();
     let at = gate.clone();
     let mut setup = Setup { retry: retries(3), ..Setup::default() };
@@ -178,11 +178,13 @@ async fn a_success_that_comes_after_its_session_was_lost_is_not_run_again() {
     world.memory().transport.lose_session(&SOURCE.into(), &"s".into());
     world.until_outcome("E2", Outcome::Deferred).await;
     gate.open();
-    world.until_outcome("E1", Outcome::Completed).await;
+    until("the first run finds its lock lost", async || world.count(|counters| &counters.lock_lost) > 0).await;
+    assert_eq!(world.outcome("E1").await, Some(Outcome::Failed));
     tokio::time::sleep(Duration::from_secs(700)).await;
     world.until_outcome("E2", Outcome::Completed).await;
     world.until_idle().await;
-    assert_eq!(world.script.began(), ["E1", "E1", "E2"]);
+    assert_eq!(world.script.began(), ["E1", "E1", "E1", "E2"]);
+    assert_eq!(completed_runs(&world, "E1").await, 1);
     assert_eq!(world.raw_state("s").await, None);
     world.end().await;
 }
