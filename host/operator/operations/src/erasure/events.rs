@@ -86,7 +86,8 @@ impl Job<'_> {
             self.empty_queues(&replies, &events).await?;
         }
         if !calls.is_empty() {
-            delete_keys(store, endpoint, calls.into_iter().collect()).await?;
+            let keys = calls.into_iter().flat_map(|record| [call::acceptance::key(&record), record]);
+            delete_keys(store, endpoint, keys.collect()).await?;
         }
         if !decisions.is_empty() {
             store.decisions_done(endpoint, &decisions).await?;
