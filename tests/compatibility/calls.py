@@ -36,17 +36,20 @@ class Calls:
             self.call(host, f"{queue}-skipped", "retry", 202)
             run(self.sprag, "skip", f"{queue}-skipped", "--reason", "not needed")
             self.call(host, f"{queue}-skipped", "retry", 422)
+        # Without sessions, a failure is dead-lettered, so its answer expires too.
+        self.call(host, "jobs-failed", "fail", 422)
+        self.call(host, "jobs-resubmitted", "fail", 422)
 
     def record_unfinished(self, host: Host) -> None:
         """Needs the host of the past. Pauses both endpoints, and writes calls.json."""
         for queue in QUEUES:
-            self.call(host, f"{queue}-failed", "fail", 422)
-            self.call(host, f"{queue}-resubmitted", "fail", 422)
             self.call(host, f"{queue}-handoff", "handoff", 202)
             self.call(host, f"{queue}-overdue", "retry", 202)
             self.call(host, f"{queue}-cancelled", "retry", 202)
             self.cancel_retry(host, queue, f"{queue}-cancelled")
             self.call(host, f"{queue}-cancelled", "retry", 422)
+        self.call(host, "calls-failed", "fail", 422)
+        self.call(host, "calls-resubmitted", "fail", 422)
         self.call(host, "calls-parked", "", 202, session="calls-failed")
 
         for queue in QUEUES:
