@@ -14,9 +14,8 @@ use crate::{config, hostfile, output};
 /// Everything that Sprag writes in a data directory. A configured directory may also hold the user's files, now or
 /// later, so only `.sprag` is ignored as a whole.
 const DATA_FILES: &[&str] = &[
-    "/.control.key.*",
+    "/.??????.part",
     "/.host.??????",
-    "/.tokens.??????",
     "/control.key",
     "/engine.db",
     "/engine.db-*",
@@ -25,9 +24,7 @@ const DATA_FILES: &[&str] = &[
     "/flight",
     "/flight-[0-9a-f][0-9a-f][0-9a-f][0-9a-f]????????????",
     "/handler-files.json",
-    "/handler-files.new",
     "/handlers.json",
-    "/handlers.new",
     "/host.json",
     "/replaced-[0-9]*Z/",
     "/tokens.json",
