@@ -80,7 +80,8 @@ fn a_withdrawal_keeps_refusals(place: &Place) {
     let history = place.sprag(&["handlers", "history", "orders"]).done().stdout;
     assert!(history.contains("failed calls that were not resubmitted: 1"), "{history}");
 
-    // An automatic withdrawal, of a version whose failures block their sessions.
+    // An automatic withdrawal, of a version whose failures block their sessions. The live version strands all of its
+    // invoices, which must not hide these failures.
     deploy(place, "fail", "--canary 50%");
     let sessions = (0..SESSIONS).map(|number| format!("s{number}"));
     let refused = Vec::from_iter(sessions.filter(|session| call(&host, session, 1).status == 422));
@@ -139,7 +140,7 @@ fn new_types_are_routed_and_stranded_messages_counted(place: &Place) {
     let message =
         json!({ "id": "wire", "session": "b", "content_type": "application/cloudevents+json", "body": envelope });
     host.send("orders", &[typed(message, "Refund")]);
-    wait_for(&host, "/api/events?endpoint=billing&outcome=failed", |events| array(&events["items"]).len() == 1);
+    wait_for(&host, "/api/events?endpoint=billing&outcome=dead-lettered", |events| array(&events["items"]).len() == 1);
     wait_for(&host, HISTORY, |history| history["trial"]["candidate"]["stranded"] == 2);
     release(place, "rollback billing");
 

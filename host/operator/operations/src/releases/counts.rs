@@ -8,6 +8,7 @@ use sprag_core::{
     ids::{Digest, EventId, HandlerName},
     time::Timestamp,
 };
+use sprag_store::query::EventRow;
 
 use super::record::{Record, Trial};
 
@@ -24,6 +25,26 @@ pub(super) enum Bucket {
     /// The live version during the canary that started at this time.
     Control(Timestamp),
     Canary(Timestamp),
+}
+
+/// Some of a bucket's failures. Each part is compared separately, so that messages which both versions strand all the
+/// time, such as a type that one subscription ignores, hide neither a failed run nor another stranded type.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+enum Part {
+    /// The runs that count as failed only because they stranded a message.
+    Stranding,
+    /// The runs that stranded one type at one endpoint. A short hash of both bounds the number of parts.
+    Kind(u8),
+}
+
+type Counter = (Bucket, Option<Part>);
+
+fn counter_key((bucket, part): Counter) -> String {
+    match part {
+        None => bucket.key(),
+        Some(Part::Stranding) => format!("{}/stranding", bucket.key()),
+        Some(Part::Kind(kind)) => format!("{}/{kind}", bucket.key()),
+    }
 }
 
 impl Bucket {
@@ -54,6 +75,29 @@ impl Stored {
     pub(super) fn of_trial(&self, trial: &Trial) -> [RunCounts; 2] {
         trial_keys(trial).map(|key| self.of(&key))
     }
+
+    /// Why the canary must be withdrawn, if it must.
+    pub(super) fn verdict(&self, trial: &Trial) -> Option<String> {
+        let stored = |counter| self.0.get(&counter_key(counter)).copied().unwrap_or_default();
+        let compare = |verb: &str, failures: &dyn Fn(Bucket) -> u64| {
+            let [live, candidate] = [Bucket::Control(trial.started_at), Bucket::Canary(trial.started_at)].map(|side| {
+                let runs = stored((side, None)).runs;
+                RunCounts { runs, failures: failures(side).min(runs), stranded: 0 }
+            });
+            fails_more_often(candidate, live).then(|| {
+                format!(
+                    "{} of its {} runs {verb}, against {} of {} on the live version",
+                    candidate.failures, candidate.runs, live.failures, live.runs
+                )
+            })
+        };
+        let all = |side| stored((side, None)).failures;
+        let part = |side, part| stored((side, Some(part))).failures;
+        let of_kind = |kind| compare("stranded a message of one type", &|side| part(side, Part::Kind(kind)));
+        compare("failed", &|side| all(side).saturating_sub(part(side, Part::Stranding)))
+            .or_else(|| (0..=u8::MAX).find_map(of_kind))
+            .or_else(|| compare("failed or stranded a message", &all))
+    }
 }
 
 fn key(name: &HandlerName) -> String {
@@ -67,39 +111,57 @@ fn trial_keys(trial: &Trial) -> [String; 2] {
 /// This host's counts since it last saved them.
 #[derive(Default)]
 pub(super) struct Tally {
-    unsaved: Mutex<HashMap<HandlerName, BTreeMap<Bucket, RunCounts>>>,
-    failed: Mutex<HashSet<(Digest, EventId)>>,
+    unsaved: Mutex<HashMap<HandlerName, BTreeMap<Counter, RunCounts>>>,
+    failed: Mutex<HashSet<(Digest, EventId, Option<Part>)>>,
     saving: tokio::sync::Mutex<()>,
 }
 
 impl Tally {
     /// Retries of one bad message must not make a version look bad, so an event's failure counts once.
     pub(super) fn add(&self, name: &HandlerName, digest: Digest, trial: Option<Bucket>, failed: Option<&EventId>) {
-        if failed.is_none_or(|event| self.is_first_failure(digest, event)) {
-            self.count(name, digest, trial, RunCounts { runs: 1, failures: failed.is_some().into(), stranded: 0 });
+        if failed.is_none_or(|event| self.is_first_failure(digest, event, None)) {
+            let added = RunCounts { runs: 1, failures: failed.is_some().into(), stranded: 0 };
+            for bucket in [Some(Bucket::Version(digest)), trial].into_iter().flatten() {
+                self.count(name, (bucket, None), added);
+            }
         }
     }
 
     /// A run counts as one failure, however many of its messages are stranded, because they are not independent evidence.
-    pub(super) fn add_stranded(&self, name: &HandlerName, digest: Digest, side: Bucket, publisher: &EventId) {
-        let failures = self.is_first_failure(digest, publisher).into();
-        self.count(name, digest, Some(side), RunCounts { runs: 0, failures, stranded: 1 });
+    pub(super) fn add_stranded(
+        &self,
+        name: &HandlerName,
+        digest: Digest,
+        side: Bucket,
+        publisher: &EventId,
+        stranded: &EventRow,
+    ) {
+        let is_first = self.is_first_failure(digest, publisher, None);
+        let Digest([kind, ..]) =
+            Digest::of(format!("{} {}", stranded.endpoint, stranded.outcome.event_type).as_bytes());
+        let kind = Part::Kind(kind);
+        let is_first_of_kind = self.is_first_failure(digest, publisher, Some(kind));
+        // The part comes first, so that a concurrent save cannot take this for a failure of the run itself.
+        for (counter, is_failure) in [
+            ((side, Some(Part::Stranding)), is_first),
+            ((side, Some(kind)), is_first_of_kind),
+            ((side, None), is_first),
+            ((Bucket::Version(digest), None), is_first),
+        ] {
+            self.count(name, counter, RunCounts { runs: 0, failures: is_failure.into(), stranded: 1 });
+        }
     }
 
-    fn is_first_failure(&self, digest: Digest, event: &EventId) -> bool {
+    fn is_first_failure(&self, digest: Digest, event: &EventId, part: Option<Part>) -> bool {
         let mut known = self.failed.lock();
         if known.len() >= REMEMBERED_FAILURES {
             known.clear();
         }
-        known.insert((digest, event.clone()))
+        known.insert((digest, event.clone(), part))
     }
 
-    fn count(&self, name: &HandlerName, digest: Digest, trial: Option<Bucket>, added: RunCounts) {
-        let mut unsaved = self.unsaved.lock();
-        let buckets = unsaved.entry(name.clone()).or_default();
-        for bucket in [Some(Bucket::Version(digest)), trial].into_iter().flatten() {
-            add_to(buckets.entry(bucket).or_default(), added);
-        }
+    fn count(&self, name: &HandlerName, counter: Counter, added: RunCounts) {
+        add_to(self.unsaved.lock().entry(name.clone()).or_default().entry(counter).or_default(), added);
     }
 
     pub(super) async fn save(&self, state: &SharedState, record: &Record) -> Result<()> {
@@ -111,10 +173,12 @@ impl Tally {
                 let mut stored = stored.unwrap_or_default();
                 if let Some(release) = record.get(&name).filter(|_| stored.len() >= PRUNE_AT) {
                     let of_trial = Vec::from_iter(release.trial.iter().flat_map(trial_keys));
-                    stored.retain(|key, _| release.number_of(key).is_some() || of_trial.contains(key));
+                    let is_of_trial =
+                        |key: &str| of_trial.iter().any(|side| key.split('/').next() == Some(side.as_str()));
+                    stored.retain(|key, _| release.number_of(key).is_some() || is_of_trial(key));
                 }
-                for (bucket, counts) in &added {
-                    add_to(stored.entry(bucket.key()).or_default(), *counts);
+                for (counter, counts) in &added {
+                    add_to(stored.entry(counter_key(*counter)).or_default(), *counts);
                 }
                 if state.compare_and_set(&key(&name), version, &stored, None).await? {
                     break;
@@ -125,7 +189,7 @@ impl Tally {
         Ok(())
     }
 
-    fn subtract(&self, name: HandlerName, saved: &BTreeMap<Bucket, RunCounts>) {
+    fn subtract(&self, name: HandlerName, saved: &BTreeMap<Counter, RunCounts>) {
         let mut unsaved = self.unsaved.lock();
         let mut buckets = unsaved.remove(&name).unwrap_or_default();
         buckets.retain(|bucket, left| {
@@ -147,7 +211,7 @@ fn add_to(sum: &mut RunCounts, added: RunCounts) {
 
 /// If both versions were equally good, each failure would fall on the candidate with its share of the runs. The
 /// Chernoff bound limits the probability of the observed split.
-pub(super) fn fails_more_often(candidate: RunCounts, live: RunCounts) -> bool {
+fn fails_more_often(candidate: RunCounts, live: RunCounts) -> bool {
     let rate = |it: RunCounts| it.failures as f64 / it.runs as f64;
     if candidate.failures < 2 || live.runs == 0 || rate(candidate) < 2.0 * rate(live) {
         return false;
@@ -160,6 +224,22 @@ pub(super) fn fails_more_often(candidate: RunCounts, live: RunCounts) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn messages_that_both_versions_strand_hide_no_new_fault() {
+        let percent = sprag_api::releases::Percent::ALL;
+        let started_at = Timestamp(1);
+        let trial =
+            Trial { version: 2, started_at, is_shadow: false, percent, active_from: None, earlier_percent: None };
+        let all = RunCounts { runs: 40, failures: 40, stranded: 40 };
+        let keys = ["control-1", "control-1/stranding", "control-1/7", "canary-1", "canary-1/stranding", "canary-1/7"];
+        let mut stored = Stored(keys.into_iter().map(|key| (key.to_owned(), all)).collect());
+        assert_eq!(stored.verdict(&trial), None);
+        stored.0.insert("canary-1/8".to_owned(), all);
+        assert!(stored.verdict(&trial).is_some_and(|reason| reason.starts_with("40 of its 40 runs stranded")));
+        stored.0.remove("canary-1/stranding");
+        assert!(stored.verdict(&trial).is_some_and(|reason| reason.starts_with("40 of its 40 runs failed,")));
+    }
 
     #[test]
     fn a_canary_is_withdrawn_only_on_clear_evidence() {

@@ -112,7 +112,7 @@ fn attribute(deployments: &Deployments, canaries: &Record, stranded: &EventRow, 
         }
         _ => return,
     };
-    deployments.router.tally.add_stranded(name, digest, side, &run.event_id);
+    deployments.router.tally.add_stranded(name, digest, side, &run.event_id, stranded);
 }
 
 /// The run that published the message of this event.

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::{
     Deployments, POLL_INTERVAL,
-    counts::{Stored, fails_more_often},
+    counts::Stored,
     record::{Record, Release, Trial},
 };
 use crate::Host;
@@ -79,16 +79,8 @@ impl Supervisor {
     async fn supervise_canary(&self, name: &HandlerName, release: &Release, canary: Trial) -> Result<()> {
         let hosts = self.deployments.hosts_of(name).await?;
         let current = || hosts.iter().filter(|(_, status)| status.revision == release.revision);
-        let [live, candidate] = Stored::read(&self.deployments.config.state, name).await?.of_trial(&canary);
+        let failures = Stored::read(&self.deployments.config.state, name).await?.verdict(&canary);
         let load_error = current().find_map(|(host, it)| Some(format!("host {host} {}", it.candidate_error.as_ref()?)));
-        let failures = fails_more_often(candidate, live).then(|| {
-            let (failures, runs) = (candidate.failures, candidate.runs);
-            let or_stranded = if candidate.stranded > 0 { " or stranded a message" } else { "" };
-            format!(
-                "{failures} of its {runs} runs failed{or_stranded}, against {} of {} on the live version",
-                live.failures, live.runs
-            )
-        });
         let now = self.host.now();
         if let Some(reason) = load_error.or(failures) {
             if self.change(name, release, |release| release.end_trial(reason.clone(), now)).await? {
