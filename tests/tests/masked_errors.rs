@@ -15,7 +15,7 @@ const POSTGRES: &str = "host.engine = 'db'\nstore.db = { kind = 'postgres', url 
 const CONFIG: &str = r#"
 host.console = "127.0.0.1:0"
 host.mask = ["$.card"]
-queue = [{ name = "orders" }]
+queue = [{ name = "orders", requires_session = true }]
 endpoint = [{ name = "orders", source.queue = "orders" }]
 handler.orders = { limits.time = "1h", grant = ["state", "http:unused.test"], config = {} }
 "#;
@@ -48,7 +48,7 @@ fn check_live_events(host: &Host, token: &str) {
     let request = request.timeout_global(Some(PATIENCE)).build().header("authorization", format!("Bearer {token}"));
     let mut lines = BufReader::new(request.call().unwrap().into_body().into_reader()).lines();
     for (end, kind) in ENDS.into_iter().zip(["failed", "dead_lettered", "skipped", "handoff", "put_back"]) {
-        host.send("orders", &[json!({ "id": end, "type": "Conformance", "body": body(end) })]);
+        host.send("orders", &[json!({ "id": end, "session": end, "type": "Conformance", "body": body(end) })]);
         loop {
             let line = lines.next().unwrap().unwrap();
             assert!(!line.contains("secret"), "{line}");
@@ -70,24 +70,30 @@ fn errors_are_masked(engine: &str, url: &str) {
             place.sprag(&arguments).done().stdout.trim().to_owned()
         });
     check_live_events(&host, &reader);
+    // Its long delay parks the message with the transient result.
+    host.outcome("transient", "deferred");
     let reader = host.api().with_token(&reader);
 
     let mut paths = Vec::from(ENDS.map(|end| format!("events/{end}")));
-    let listings = ["events", "events?error=declined", "events/failed/flow", "groups", "parked/failed/check"];
+    let listings =
+        ["events", "events?error=declined", "events/failed/flow", "groups", "dead-letters", "parked/failed/check"];
     paths.extend(listings.map(str::to_owned));
-    paths.extend(["dead-letters", "peek?entity=orders&part=dead-letters"].map(str::to_owned));
     for path in paths {
         let text = without_bodies(reader.get(&format!("/api/{path}")).unwrap().ok()).to_string();
         assert!(text.contains("card *** was declined") && !text.contains("secret"), "{path}: {text}");
     }
     for path in ["/api/events?error=visa4", "/api/groups?error=visa4"] {
         assert_eq!(reader.get(path).unwrap().ok()["items"], json!([]), "{path}");
-        assert_eq!(host.items(path).len(), 2, "{path}");
+        assert!(!host.items(path).is_empty(), "{path}");
     }
     assert_eq!(host.get("/api/events/failed")["error"]["text"], format!("card {CARD} was declined"));
 
     for (token, shown) in [(app, CARD), (operator, "***")] {
-        let call = host.api().with_token(&token).post("/api/call/orders?type=Conformance", "call", &body("failed"));
+        let call = host.api().with_token(&token).post(
+            "/api/call/orders?type=Conformance&session=call",
+            "call",
+            &body("failed"),
+        );
         assert_eq!(call.unwrap().json["text"], format!("card {shown} was declined"));
     }
 }

@@ -79,7 +79,7 @@ impl ErrorMasks for Host {
         let mask = match self.stored_mask(&event.endpoint, &event.event_id).await? {
             Some(mask) => mask,
             // After a transient result, the message is still in its queue.
-            None if event.attempts > 0 && !event.outcome.is_final() => {
+            None if !event.outcome.is_final() && history.iter().any(|entry| entry.started_at.is_some()) => {
                 let (_, row) = listings::find(self, event.event_id.as_str(), Some(&event.endpoint)).await?;
                 detail::waiting(self, &row).await.map_or(ErrorMask(None), |message| self.message_mask(&message))
             }
