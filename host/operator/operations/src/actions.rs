@@ -325,6 +325,10 @@ async fn ends_a_stuck_block(endpoint: &EndpointConfig, kind: ActionKind, row: &q
     ) else {
         return Ok(false);
     };
+    // A message can have a session id on a source without sessions.
+    if !endpoint.engine.settings().await?.requires_session {
+        return Ok(false);
+    }
     let found = endpoint.transport.session(&endpoint.source, id).await?;
     let Some(found) = found.filter(|found| found.is_state_known) else { return Ok(false) };
     let state = SessionState::from_bytes(found.state.as_deref()).map_err(|error| {
