@@ -126,7 +126,7 @@ macro_rules! store_conformance {
             claims::concurrent_claims_have_one_winner
             expectations::a_changed_event_refuses_the_whole_write
             expectations::a_recorded_first_delivery_is_only_a_duplicate
-            expectations::concurrent_decisions_have_one_winner
+            expectations::concurrent_writes_to_an_event_have_one_winner
             listings::unsupported_events_form_groups_in_order_of_arrival
             listings::two_thousand_five_hundred_events_without_loss_or_repeat
             listings::events_come_newest_first

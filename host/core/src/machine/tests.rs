@@ -602,7 +602,8 @@ fn copies_lose_every_expiry_field() {
         message.rare_mut().absolute_expiry_time = Some(Timestamp(1_000));
     });
     let [_, parked, _] = build::parking(&rules(true), &sent, SessionState::default());
-    let retry = build::stand_in(&rules(true), &sent, MessageType::Retry, "r".into(), 1, Timestamp(5_000));
+    let case = Case::default();
+    let retry = build::stand_in(&case.rules, &sent, &case.known(), MessageType::Retry, "r".into(), 1, Timestamp(5_000));
     for effect in [parked, retry] {
         let (Effect::Park { copy, .. } | Effect::Enqueue(copy)) = effect else { panic!("{effect:?}") };
         assert_eq!((copy.time_to_live, copy.rare), (None, None));

@@ -62,7 +62,7 @@ pub async fn a_recorded_first_delivery_is_only_a_duplicate(store: &Subject) {
     assert!(matches!(retry, Err(Error::EventChanged)), "{retry:?}");
 }
 
-pub async fn concurrent_decisions_have_one_winner(store: &Subject) {
+pub async fn concurrent_writes_to_an_event_have_one_winner(store: &Subject) {
     let mut races = Vec::new();
     for number in 0..20 {
         let event = format!("e{number}");
