@@ -172,9 +172,9 @@ fn a_host_keeps_its_locks_while_it_is_cut_off_or_has_a_connection() {
         }
         // The server loses one connection of a host that cannot replace it.
         silent.silence(true);
-        let listener = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE pid = ANY ($1) \
+        let terminate = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE pid = ANY ($1) \
             AND query LIKE '%sprag_host%'";
-        assert!(fixture.client.execute(listener, &[&fixture.backends(&cut_off).await]).await.unwrap() > 0);
+        assert!(fixture.client.execute(terminate, &[&fixture.backends(&cut_off).await]).await.unwrap() > 0);
 
         // The other host's connections stop carrying responses, so it would not learn that they have been closed.
         let stuck = fixture.backends(&half_open).await;

@@ -105,9 +105,40 @@ fn a_restarted_host_and_then_another_take_over_from_killed_ones() {
 }
 
 #[test]
+fn a_send_that_a_kill_interrupted_can_be_repeated_on_another_host() {
+    let runtime = flow::runtime();
+    let database = runtime.block_on(migrated_database());
+    let client = runtime.block_on(database.client());
+    let service = Service::new();
+    let places = [(); 2].map(|()| service.project(database.url()));
+    let [victim, survivor] = places.each_ref().map(Place::run);
+    let message = json!({ "id": "job", "type": "Conformance", "body": { "steps": [] } });
+    let request = json!({ "entity": "jobs", "messages": [message] });
+
+    flow::execute(&runtime, &client, "BEGIN; LOCK sprag_message IN SHARE MODE");
+    let api = victim.api();
+    thread::scope(|scope| {
+        let interrupted = scope.spawn(|| api.post("/api/send", "key", &request));
+        let reserved = "SELECT count(*) FROM sprag_state WHERE key LIKE 'request/%'";
+        until("the key is reserved", PATIENCE, || (flow::number(&runtime, &client, reserved) == 1).then_some(()));
+        victim.kill();
+        interrupted.join().unwrap().unwrap_err();
+    });
+    flow::execute(&runtime, &client, "COMMIT; UPDATE sprag_state SET expires_at = NULL WHERE key LIKE 'request/%'");
+    let repeated = until("the key is free", PATIENCE, || {
+        Some(survivor.api().post("/api/send", "key", &request).unwrap()).filter(|answer| answer.status != 409)
+    });
+    repeated.ok();
+    survivor.outcome("job", "completed");
+}
+
+#[test]
 fn a_live_host_keeps_its_session_through_freezes_and_database_restarts() {
     let runtime = flow::runtime();
-    let server = Server::start(Setup { settings: vec![("fsync".to_owned(), "off".to_owned())], ..Setup::default() });
+    // A shutdown waits for the login timeout of a host that froze while it connected.
+    let settings = [("fsync", "off"), ("authentication_timeout", "5s")];
+    let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+    let server = Server::start(Setup { settings, ..Setup::default() });
     let service = Service::new();
     let [slow, other] = [(); 2].map(|()| service.project(&server.url("postgres")));
     let execute = |sql: &str| flow::execute(&runtime, &runtime.block_on(server.client("postgres")), sql);

@@ -39,7 +39,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sprag_core::ids::EndpointName;
 /// For the console, which has no other access to a store.
-pub use sprag_store::shared;
+pub use sprag_store::{membership, shared};
 
 pub use self::{
     actions::*, audit::*, endpoints::*, entities::Entities, events::*, exchange::Exchange, inbox::*, monitoring::*,

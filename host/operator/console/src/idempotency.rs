@@ -115,8 +115,8 @@ pub(crate) async fn once<F: Future<Output = Response> + Send + 'static>(
     let run = run(Request::from_parts(parts, Body::from(body)), Arc::clone(&shared));
     // A separate task finishes the request and saves its response even if the client disconnects.
     let result = tokio::spawn(async move {
-        match state {
-            Some(state) => shared::run_once(state, key, digest, run).await,
+        match state.zip(shared.membership.as_ref()) {
+            Some((state, membership)) => shared::run_once(state, membership, key, digest, run).await,
             None => Ok(shared.answers.run_once(key, digest, run).await),
         }
     });

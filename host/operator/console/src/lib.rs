@@ -34,7 +34,7 @@ use access::{Tokens, shared::TokenStore};
 use axum::serve::ListenerExt as _;
 use futures_util::future::BoxFuture;
 pub use sprag_api::duration;
-use sprag_api::{Operations, shared::SharedState};
+use sprag_api::{Operations, membership::Membership, shared::SharedState};
 use tokio::{net::TcpListener, sync::watch};
 
 pub use metrics::Metrics;
@@ -88,6 +88,7 @@ pub struct Console {
     metrics: Option<Metrics>,
     ingress: axum::Router,
     shared: Option<SharedState>,
+    membership: Option<Membership>,
     identities: Option<Arc<oidc::Provider>>,
     applications: Option<Socket>,
 }
@@ -167,6 +168,7 @@ impl Console {
             metrics: None,
             ingress: axum::Router::new(),
             shared: None,
+            membership: None,
             identities: None,
             applications: None,
         })
@@ -216,9 +218,14 @@ impl Console {
     }
 
     /// Shares tokens, sign-ins and idempotency keys with other hosts. A new database gets the tokens of `token_file`.
-    pub async fn with_shared_state(self, state: SharedState, token_file: &Path) -> Result<Self, Error> {
+    pub async fn with_shared_state(
+        self,
+        membership: Membership,
+        state: SharedState,
+        token_file: &Path,
+    ) -> Result<Self, Error> {
         access::shared::import(&state, token_file).await.map_err(|why| Error::Tokens(token_file.to_owned(), why))?;
-        Ok(Self { shared: Some(state), ..self })
+        Ok(Self { shared: Some(state), membership: Some(membership), ..self })
     }
 
     /// Serves until `stop`, then finishes the requests that have begun. Those that wait for an action stop waiting.
@@ -240,6 +247,7 @@ impl Console {
             operations,
             tokens: Arc::clone(&self.tokens),
             token_store: TokenStore::new(self.tokens, self.shared),
+            membership: self.membership,
             identities: self.identities,
             limits: Default::default(),
             address: self.socket.address,

@@ -63,6 +63,8 @@ pub(crate) struct Shared {
     pub operations: Arc<dyn Operations>,
     pub tokens: Arc<Tokens>,
     pub token_store: TokenStore,
+    /// Set if the host shares its state with others.
+    pub membership: Option<sprag_api::membership::Membership>,
     /// An identity provider whose tokens count, too.
     pub identities: Option<Arc<Provider>>,
     pub limits: Limits,

@@ -295,7 +295,8 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
     let membership = engine.join().await;
     let state = engine.shared_state();
     if let Some(state) = state.clone() {
-        let sharing = console.with_shared_state(state, &plan.config.host.data.join("tokens.json")).await;
+        let tokens = plan.config.host.data.join("tokens.json");
+        let sharing = console.with_shared_state(membership.clone(), state, &tokens).await;
         console = sharing.map_err(|error| Failure::failed(error.to_string()).code("SPR0403"))?;
     }
     let address = console.address();

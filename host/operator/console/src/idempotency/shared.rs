@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use sprag_api::{
     Error, Result,
+    membership::Membership,
     shared::{NAMESPACE, SharedState},
 };
 use sprag_core::{ids::SessionId, run::Version};
@@ -21,7 +22,7 @@ use crate::access::hex;
 const PREFIX: &str = "request/";
 /// Records per read, when all of an hour are searched.
 const PAGE: u32 = 500;
-/// How long a key stays reserved after its host has crashed.
+/// How long a key stays reserved after its host has failed, unless that host is known to be dead.
 const LEASE: Duration = Duration::from_secs(15);
 const RETENTION: Duration = Duration::from_secs(3_600);
 
@@ -30,6 +31,9 @@ struct Record {
     request: [u8; 32],
     /// `None` while the request is in progress.
     response: Option<EncodedResponse>,
+    /// The host that runs the request. Release 0.3.0 does not store it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    host: Option<String>,
 }
 
 /// Header values and the body are in base64.
@@ -55,18 +59,31 @@ impl EncodedResponse {
     }
 }
 
+/// Stores `record`, unless the key has a response or another request is in progress. Returns that record then.
+async fn reserve(state: &SharedState, membership: &Membership, key: &str, record: &Record) -> Result<Option<Record>> {
+    // Almost every key is new, so it is read only after the write has failed.
+    let mut version = Version::default();
+    while !state.compare_and_set(key, version, record, Some(LEASE)).await? {
+        let (stored, stored_version) = state.get::<Record>(key).await?;
+        let is_abandoned = |stored: &Record| stored.host.as_ref().is_some_and(|host| membership.is_dead(host));
+        if let Some(first) = stored.filter(|stored| !is_abandoned(stored)) {
+            return Ok(Some(first));
+        }
+        version = stored_version;
+    }
+    Ok(None)
+}
+
 pub(super) async fn run_once(
     state: SharedState,
+    membership: &Membership,
     key: String,
     digest: [u8; 32],
     run: impl Future<Output = Response> + Send + 'static,
 ) -> Result<Response> {
     let key = format!("{PREFIX}{}", hex(&Sha256::digest(key)));
-    let mut record = Record { request: digest, response: None };
-    // Almost every key is new, so it is read only after the write has failed.
-    if !state.compare_and_set(&key, Version::default(), &record, Some(LEASE)).await?
-        && let Some(first) = state.insert(&key, &record, Some(LEASE)).await?
-    {
+    let mut record = Record { request: digest, response: None, host: Some(membership.id().to_string()) };
+    if let Some(first) = reserve(&state, membership, &key, &record).await? {
         let answer = first.response.map(EncodedResponse::decode).transpose();
         let answer = answer.map_err(|error| Error::Unavailable(format!("the saved response is invalid: {error}")))?;
         return Ok(Entry { request: first.request, answer }.respond(digest));
@@ -81,6 +98,7 @@ pub(super) async fn run_once(
         }
     };
     let (response, saved) = capture(response).await;
+    record.host = None;
     record.response = saved.map(EncodedResponse::encode);
     let stored = match record.response {
         Some(_) => state.set(&key, &record, RETENTION).await,
@@ -98,13 +116,13 @@ pub(super) async fn erase(state: &SharedState, sessions: &[SessionId], erases: b
     loop {
         let mut rows = state.store().state_scan(&NAMESPACE.into(), PREFIX, after.as_deref(), PAGE).await?;
         for (key, row) in &rows {
-            let Record { request, response } = serde_json::from_slice(&row.value).map_err(|_| invalid(key))?;
+            let Record { request, response, .. } = serde_json::from_slice(&row.value).map_err(|_| invalid(key))?;
             let body = STANDARD.decode(response.map(|it| it.body).unwrap_or_default()).map_err(|_| invalid(key))?;
             if erase::names_session(&body, sessions) {
                 count += 1;
                 if erases {
                     let response = Some(EncodedResponse::encode(erase::replacement()));
-                    state.set(key, &Record { request, response }, RETENTION).await?;
+                    state.set(key, &Record { request, response, host: None }, RETENTION).await?;
                 }
             }
         }
