@@ -233,7 +233,7 @@ pub async fn note(
         };
         crate::resolver::attach(config, &arrival, &mut write);
         let places = config.transport.dead_letter_places(&config.source);
-        if !erasure::guard_message(config, &places, dead.sequence, &mut write).await? {
+        if erasure::guard_message(config, &places, dead.sequence, &mut write).await? == erasure::Presence::Gone {
             return Ok(());
         }
         match config.store.write(&config.name, write).await {

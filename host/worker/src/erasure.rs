@@ -7,7 +7,7 @@
 use sprag_core::{
     call,
     effect::{Commit, Effect, StoreWrite},
-    ids::{EndpointName, SequenceNumber},
+    ids::{EndpointName, SequenceNumber, SessionId},
     run::{End, StateRead, StateWrite},
     time::Timestamp,
 };
@@ -52,27 +52,37 @@ impl Marker {
     }
 }
 
-/// Makes a write about a message that is not locked fail if the message is erased first. Returns false if the message
-/// is in none of the places any more.
+/// Whether a message is in one of the places that were searched.
+#[derive(PartialEq, Eq)]
+pub(crate) enum Presence {
+    Found {
+        session: Option<SessionId>,
+    },
+    Gone,
+    /// The message is on a remote broker.
+    Unknown,
+}
+
+/// Makes a write about a message that is not locked fail if the message is erased first.
 pub(crate) async fn guard_message(
     config: &EndpointConfig,
     places: &[Place],
     sequence: SequenceNumber,
     write: &mut StoreWrite,
-) -> Result<bool, Error> {
+) -> Result<Presence, Error> {
     // A remote broker's messages are never erased, and it bills every peek.
     if config.transport.metered().is_some() {
-        return Ok(true);
+        return Ok(Presence::Unknown);
     }
     write.unit.reads.push(Marker::Messages.read(config).await?.0);
     for Place { entity, part, .. } in places {
         let found = config.transport.peek(entity, *part, None, sequence, 1).await;
         let found = found.map_err(|error| Error::Unavailable(error.to_string()))?;
-        if found.iter().any(|message| message.sequence == sequence) {
-            return Ok(true);
+        if let Some(peeked) = found.into_iter().find(|peeked| peeked.sequence == sequence) {
+            return Ok(Presence::Found { session: peeked.message.session_id.clone() });
         }
     }
-    Ok(false)
+    Ok(Presence::Gone)
 }
 
 /// Drops the recording of a failed run if state keys were erased during the run, which may have read them. The commit

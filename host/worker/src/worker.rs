@@ -7,7 +7,7 @@ use std::{
 };
 
 use sprag_core::{
-    effect::{HistoryKind, HistoryLine, StoreWrite},
+    effect::{HistoryKind, HistoryLine, OutcomeWrite, StoreWrite},
     ids::EndpointName,
     machine::Rules,
     outcome::{Failure, kind},
@@ -22,7 +22,7 @@ use crate::{
     config::{EndpointConfig, Keep, once},
     dead_letters, dispatch,
     endpoint::Endpoint,
-    erasure,
+    erasure::{self, Presence},
     flight::{EndedRun, FlightRecorder},
     handlers::Handlers,
     relay::{self, Relay, Told},
@@ -272,13 +272,14 @@ async fn note_ended(config: &EndpointConfig, run: &EndedRun) -> Result<(), sprag
         ..HistoryLine::new(run.event_id.clone(), HistoryKind::Transient, at)
     };
     let mut write = StoreWrite { history: Some(line), ..Default::default() };
-    // Another host may have erased the message and its event since the crash.
+    // The message and its event may have been erased since the crash.
     let active = [Place::new(config.source.clone(), Part::Active)];
-    if !config.engine.is_shared()
-        || erasure::guard_message(config, &active, run.sequence, &mut write).await?
-        || resolver::find_event(config, &run.event_id).await?.is_some()
-    {
-        config.store.write(&run.endpoint, write).await?;
+    let presence = erasure::guard_message(config, &active, run.sequence, &mut write).await?;
+    if presence != Presence::Unknown && resolver::find_event(config, &run.event_id).await?.is_none() {
+        let Presence::Found { session } = presence else { return Ok(()) };
+        // The line creates the event, and an erasure finds an event only by its session.
+        write.outcome = Some(OutcomeWrite { session, ..OutcomeWrite::pending(run.event_id.clone(), at) });
     }
+    config.store.write(&run.endpoint, write).await?;
     Ok(())
 }
