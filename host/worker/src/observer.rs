@@ -214,6 +214,8 @@ impl<'a> DeliveryObserver<'a> {
         match self.fence.track(note).await {
             Ok(()) => {}
             Err(sprag_store::Error::Fenced) => return Err(Box::pin(self.lock_lost()).await),
+            // Another message has decided the event meanwhile, so the note is out of date.
+            Err(sprag_store::Error::StateConflict | sprag_store::Error::EventChanged) => {}
             Err(error) => gate.log(&config.name, &error),
         }
         Ok(())
