@@ -23,7 +23,7 @@ use tokio::time::sleep;
 
 use super::{
     faults::{Fault, Process, Schedule, StoreFaults},
-    faulty_engine::Faulty,
+    faulty_engine::FaultyEngine,
     random::pick,
     storage::Storage,
     trace::Trace,
@@ -271,7 +271,11 @@ impl Cluster {
         let Storage { broker, store } = storage;
         let store: Arc<dyn Store> = Arc::new(FaultyStore::new(Arc::clone(store)).with_interceptor(Arc::clone(faults)));
         let Some(network) = process.network.clone() else {
-            let engine = Faulty { inner: broker.endpoint(ENDPOINT.into(), SOURCE.into()), faults: Arc::clone(faults) };
+            let engine = FaultyEngine {
+                inner: broker.endpoint(ENDPOINT.into(), SOURCE.into()),
+                faults: Arc::clone(faults),
+                is_shared: self.shared.is_some(),
+            };
             return assembly::endpoint(&self.setup, Arc::new(broker.clone()), store, Arc::new(engine));
         };
         let client = ServiceBus::new(assembly::client_over(network, &self.setup)).expect("the settings are valid");

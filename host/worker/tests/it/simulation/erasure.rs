@@ -20,7 +20,7 @@ use super::{
     random::{between, millis, one_in},
     requests::{
         Requests, Version,
-        plan::{Event, Plan},
+        plan::{Event, Plan, message_id_of},
     },
     storage::{READABLE, Storage},
     trace::{Step, Trace},
@@ -160,9 +160,9 @@ impl Erasure {
         let state = storage.state().await;
         for Event { id, .. } in self.erased_events() {
             let found = [
-                (rows.iter().any(|row| row.outcome.event_id.as_str() == id), "event"),
+                (rows.iter().any(|row| message_id_of(row.outcome.event_id.as_str()) == id), "event"),
                 (!storage.history(id).await.is_empty(), "history"),
-                (state.keys().any(|key| key.starts_with(&call::key(id))), "call record"),
+                (state.contains_key(&call::key(id)), "call record"),
             ];
             remains
                 .extend(found.into_iter().filter(|(is_found, _)| *is_found).map(|(_, it)| format!("the {it} of {id}")));

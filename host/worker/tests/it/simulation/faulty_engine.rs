@@ -13,13 +13,19 @@ use sprag_engine::{
 };
 use sprag_testkit::faulty_store::{Call, Interceptor};
 
-pub(super) struct Faulty<T: ?Sized> {
-    pub(super) inner: Arc<T>,
+pub(super) struct FaultyEngine {
+    pub(super) inner: Arc<dyn Engine>,
     pub(super) faults: Arc<dyn Interceptor>,
+    pub(super) is_shared: bool,
+}
+
+struct FaultyClaim {
+    inner: Arc<dyn Claim>,
+    faults: Arc<dyn Interceptor>,
 }
 
 #[async_trait]
-impl Engine for Faulty<dyn Engine> {
+impl Engine for FaultyEngine {
     async fn settings(&self) -> Result<EntitySettings, Error> {
         self.inner.settings().await
     }
@@ -30,16 +36,23 @@ impl Engine for Faulty<dyn Engine> {
 
     async fn claim(&self, max: usize, wait: Duration) -> Result<Vec<Arc<dyn Claim>>, Error> {
         let claims = self.inner.claim(max, wait).await?;
-        Ok(claims.into_iter().map(|inner| Arc::new(Faulty { inner, faults: Arc::clone(&self.faults) }) as _).collect())
+        Ok(claims
+            .into_iter()
+            .map(|inner| Arc::new(FaultyClaim { inner, faults: Arc::clone(&self.faults) }) as _)
+            .collect())
     }
 
     async fn suspend(&self) {
         self.inner.suspend().await;
     }
+
+    fn is_shared(&self) -> bool {
+        self.is_shared
+    }
 }
 
 #[async_trait]
-impl Fencing for Faulty<dyn Claim> {
+impl Fencing for FaultyClaim {
     async fn confirm(&self, delivery: &Delivery) -> Result<(), Error> {
         self.inner.confirm(delivery).await
     }
@@ -50,7 +63,7 @@ impl Fencing for Faulty<dyn Claim> {
 }
 
 #[async_trait]
-impl Claim for Faulty<dyn Claim> {
+impl Claim for FaultyClaim {
     fn session(&self) -> Option<&SessionId> {
         self.inner.session()
     }

@@ -95,7 +95,7 @@ impl Application for Schedules {
         let version = self.record.lock().start(parts.process.machine);
         let schedule = self.versions[version].clone();
         self.trace.log(&parts.process.name, format_args!("has cron {:?}", schedule.timetable.expression.as_str()));
-        let engine = FaultyEngine {
+        let engine = FaultySender {
             engine: parts.storage.broker.clone(),
             faults: Arc::clone(&parts.faults),
             host: parts.process.name.clone(),
@@ -267,7 +267,7 @@ fn parse_time(text: &str) -> Timestamp {
 }
 
 /// Gives a scheduler's sends the host's faults.
-struct FaultyEngine {
+struct FaultySender {
     engine: Engine,
     faults: Arc<dyn Interceptor>,
     host: String,
@@ -275,7 +275,7 @@ struct FaultyEngine {
 }
 
 #[async_trait]
-impl ScheduleEngine for FaultyEngine {
+impl ScheduleEngine for FaultySender {
     async fn send_and_set(
         &self,
         entity: &EntityName,

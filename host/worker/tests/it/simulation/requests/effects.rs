@@ -4,6 +4,7 @@
 
 use sprag_core::{
     effect::HistoryLine,
+    machine::DUPLICATE,
     outcome::{Outcome, kind},
 };
 use sprag_store::query::EventRow;
@@ -12,7 +13,7 @@ use super::{
     Requests,
     handler::effect_key,
     operator::{awaits_scheduled_message, is_resolved, note_closed_actions},
-    plan::{Action, Event, Resolution, RunResult},
+    plan::{Action, Event, Resolution, RunResult, message_id_of},
     record::{ActionEffect, EventRecord, RunRecord},
 };
 use crate::simulation::{storage::Storage, trace::Trace};
@@ -36,8 +37,10 @@ pub(super) struct EventEnd<'a> {
     history: Vec<HistoryLine>,
 }
 
+/// A colliding call can have a row of its own, which ends as a duplicate.
 fn find_row<'a>(rows: &'a [EventRow], event: &Event) -> Option<&'a EventRow> {
-    rows.iter().find(|row| row.outcome.event_id.as_str() == event.id)
+    let rows = rows.iter().filter(|row| message_id_of(row.outcome.event_id.as_str()) == event.id);
+    rows.min_by_key(|row| row.outcome.reason.as_deref() == Some(DUPLICATE))
 }
 
 /// Describes the first event that still needs a run, a scheduled message or the operator.
@@ -61,7 +64,8 @@ pub(super) async fn unresolved(scenario: &Requests, storage: &Storage) -> Option
             return Some(format!("an action on {id} is open"));
         }
         if !is_resolved(row) && !is_abandoned {
-            let is_waiting = awaits_scheduled_message(event, row, &storage.history(id).await);
+            let is_waiting =
+                awaits_scheduled_message(event, row, &storage.history(row.outcome.event_id.as_str()).await);
             return Some(match outcome {
                 Outcome::Failed if is_waiting => format!("the scheduled retry of {id} has not run"),
                 Outcome::Handoff if is_waiting => format!("the deadline of {id} has not ended its handoff"),

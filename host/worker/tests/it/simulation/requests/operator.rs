@@ -18,7 +18,7 @@ use tokio::time::sleep;
 
 use super::{
     Requests,
-    plan::{Action, Event, Intervention, Resolution},
+    plan::{Action, Event, Intervention, Resolution, message_id_of},
     record::{ActionEffect, ActionRecord},
 };
 use crate::{
@@ -40,7 +40,7 @@ const EXHAUSTED: &str = "MaxDeliveryCountExceeded";
 pub(super) async fn intervene(scenario: &Requests, cluster: &Cluster) {
     let carry_out = async |Intervention { action, event, delay }| {
         sleep(delay).await;
-        act(scenario, cluster, &scenario.plan.events[event], action).await;
+        act(scenario, cluster, &scenario.plan.events[event].id, action).await;
     };
     let mut due = scenario.interventions.lock().await;
     let mut active = FuturesUnordered::new();
@@ -59,8 +59,8 @@ pub(super) async fn resolve(scenario: &Requests, cluster: &Cluster) {
         sleep(scenario.plan.operator_interval).await;
         cluster.read(async |storage| note_closed_actions(scenario, storage).await).await;
         if *scenario.is_operator_on_duty.borrow() {
-            for (event, action) in cluster.read(async |storage| decide(scenario, storage).await).await {
-                act(scenario, cluster, scenario.plan.event(&event), action).await;
+            for (event_id, action) in cluster.read(async |storage| decide(scenario, storage).await).await {
+                act(scenario, cluster, &event_id, action).await;
             }
         }
     }
@@ -70,8 +70,9 @@ async fn decide(scenario: &Requests, storage: &Storage) -> Vec<(String, Action)>
     let letters = storage.peek(SOURCE, Part::DeadLetters).await;
     let mut decisions = Vec::new();
     for row in storage.events().await.iter().filter(|row| !is_resolved(row)) {
-        let event = scenario.plan.event(row.outcome.event_id.as_str());
-        let history = storage.history(&event.id).await;
+        let event_id = row.outcome.event_id.as_str();
+        let event = scenario.plan.event(message_id_of(event_id));
+        let history = storage.history(event_id).await;
         let is_exhausted = |it: &Peeked| is_about(it, event) && it.dead_letter_reason.as_deref() == Some(EXHAUSTED);
         let is_waiting = row.open_action.is_some() || awaits_scheduled_message(event, row, &history);
         let action = match (row.outcome.outcome, event.resolution) {
@@ -87,7 +88,7 @@ async fn decide(scenario: &Requests, storage: &Storage) -> Vec<(String, Action)>
             (Outcome::DeadLettered, _) => choose(&[(1, Action::Resubmit), (1, Action::Replay)]),
             _ => Action::Resubmit,
         };
-        decisions.push((event.id.clone(), action));
+        decisions.push((event_id.to_owned(), action));
     }
     decisions
 }
@@ -123,8 +124,9 @@ pub(super) async fn note_closed_actions(scenario: &Requests, storage: &Storage) 
     }
 }
 
-async fn act(scenario: &Requests, cluster: &Cluster, event: &Event, action: Action) {
+async fn act(scenario: &Requests, cluster: &Cluster, event_id: &str, action: Action) {
     let Requests { plan, record, trace, .. } = scenario;
+    let event = plan.event(message_id_of(event_id));
     let part = if action == Action::Cancel { Part::Scheduled } else { Part::DeadLetters };
     let messages = cluster.read(async |storage| storage.peek(SOURCE, part).await).await;
     let numbers: Vec<_> = messages.iter().filter(|it| is_about(it, event)).map(|it| it.sequence).collect();
@@ -136,13 +138,13 @@ async fn act(scenario: &Requests, cluster: &Cluster, event: &Event, action: Acti
     let is_affected = |other: &&Event| other.id == event.id || action == Action::SkipSession && is_in_session(other);
 
     let host = cluster.any_host().await;
-    let name = format!("{action:?} {}", if action == Action::SkipSession { session } else { &event.id });
+    let name = format!("{action:?} {}", if action == Action::SkipSession { session } else { event_id });
     let requested = trace.log("operator", format_args!("{name} through {}", host.process.name));
     for affected in plan.events.iter().filter(is_affected) {
         let entry = ActionRecord { action, requested, returned: None, effect: ActionEffect::Unknown };
         record.update(&affected.id, |it| it.actions.push(entry));
     }
-    let (effect, text) = match host.process.run(request(&host, action, event, session, numbers)).await {
+    let (effect, text) = match host.process.run(request(&host, action, event_id, session, numbers)).await {
         Ok(Ok(id)) => {
             trace.count(&format!("{action:?}"));
             (id.map_or(ActionEffect::Unknown, ActionEffect::Open), "is accepted".to_owned())
@@ -164,7 +166,7 @@ async fn act(scenario: &Requests, cluster: &Cluster, event: &Event, action: Acti
 async fn request(
     Host { operations, .. }: &Host,
     action: Action,
-    event: &Event,
+    event_id: &str,
     session: &str,
     numbers: Vec<SequenceNumber>,
 ) -> sprag_api::Result<Option<ActionId>> {
@@ -188,10 +190,10 @@ async fn request(
             return operations.skip_session(&session.into(), skip, &caller).await.map(|_| None);
         }
     };
-    Ok(Some(operations.act(wish_for(kind, &event.id, None), &caller).await?.id))
+    Ok(Some(operations.act(wish_for(kind, event_id, None), &caller).await?.id))
 }
 
 fn is_about(Peeked { message, .. }: &Peeked, event: &Event) -> bool {
     let id = message.text_property(property::EVENT_ID).or(message.message_id.as_ref().map(|id| id.as_str()));
-    id == Some(&event.id)
+    id.is_some_and(|id| message_id_of(id) == event.id)
 }

@@ -162,6 +162,11 @@ impl Plan {
     }
 }
 
+/// The product adds a suffix to the event id of a message whose id another session has used.
+pub(crate) fn message_id_of(event_id: &str) -> &str {
+    event_id.split_once('~').map_or(event_id, |(id, _)| id)
+}
+
 fn draw_retry_policy() -> Option<RetryPolicy> {
     let mut policy = retries(between(2, 3)).filter(|_| !one_in(4))?;
     policy.schedule.base += millis(&[(2, 0), (1, 2_000)]);
