@@ -87,7 +87,7 @@ fn a_configured_directory_is_ignored_by_every_command_that_writes_it() {
     flow::set_url(&place, database.url());
     write(&place, "sprag.toml", &format!("{POSTGRES}data = 'scratch'\n"));
     fs::remove_file(place.path().join("restored/.gitignore")).unwrap();
-    place.sprag(&["move", "--from", "restored", "--skip-endpoint", "q"]).done();
+    place.sprag(&["move", "--from", "restored"]).done();
     let _host = place.run();
     write(&place, "scratch/notes.txt", "");
     assert_eq!(untracked(&place), ["scratch/notes.txt"]);
