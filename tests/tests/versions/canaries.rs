@@ -135,11 +135,12 @@ fn new_types_are_routed_and_stranded_messages_counted(place: &Place) {
     // The canary of `billing` gets the invoices as a new type, and fails them. That strands them too. The envelope's id
     // keeps the invoice from naming its cause.
     deploy_bytes(place, "billing", &version_claiming("round-down", "Credit Invoice"), "--canary 0.00001%");
-    let data = &order("b", 1)["body"];
-    let envelope = json!({ "specversion": "1.0", "id": "b-1", "source": "/shop", "type": "Refund", "data": data });
-    let message =
-        json!({ "id": "wire", "session": "b", "content_type": "application/cloudevents+json", "body": envelope });
-    host.send("orders", &[typed(message, "Refund")]);
+    let mut message = typed(order("b", 1), "Refund");
+    message["headers"] = json!({
+        "cloudEvents:specversion": "1.0", "cloudEvents:id": "other", "cloudEvents:source": "/shop",
+        "cloudEvents:type": "Refund",
+    });
+    host.send("orders", &[message]);
     wait_for(&host, "/api/events?endpoint=billing&outcome=dead-lettered", |events| array(&events["items"]).len() == 1);
     wait_for(&host, HISTORY, |history| history["trial"]["candidate"]["stranded"] == 2);
     release(place, "rollback billing");
