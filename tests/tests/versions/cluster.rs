@@ -180,6 +180,14 @@ fn shadow_promotion_canary_and_rollback_apply_each_message_once_under_kills() {
 }
 
 #[test]
+fn forget_erases_the_headings_of_a_shared_shadow_report() {
+    let cluster = Cluster::start([CONFIG; 2], &version("round-down"));
+    wait_for(cluster.host(0), HISTORY, |history| array(&history["hosts"]).len() == 2);
+    deploy(&cluster.places[0], "round-up", "--shadow");
+    super::trials::check_erasure_of_headings(cluster.host(0), &cluster.places[1]);
+}
+
+#[test]
 fn a_host_that_lacks_a_grant_reports_it_and_processes_nothing() {
     // The folder's version claims `wasi` and needs no grant. It would fail an order.
     let without_grant = CONFIG.replace(r#"grant = ["state"]"#, "");

@@ -3,7 +3,10 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
-use sprag_tests::{host::Host, orders::order};
+use sprag_tests::{
+    host::{Host, Place},
+    orders::order,
+};
 
 use super::{
     CONFIG, HISTORY, SHADOW_REPORT, array, audit_verbs, completed_by, deploy, difference, differences, digest,
@@ -45,6 +48,28 @@ fn a_shadow_report_counts_only_messages_that_differ_and_outlives_its_trial() {
     assert!(history["trial"].is_null() && history["versions"][0]["runs"] == 0, "{history}");
     assert_eq!(host.get(SHADOW_REPORT), report);
     assert_eq!(run(&place, "promote orders").code, Some(1), "there is no candidate");
+}
+
+/// Erases, through the host of `place`, the only session that has differed in a trial of `round-up`.
+pub(super) fn check_erasure_of_headings(host: &Host, place: &Place) {
+    let before = send_until_compared(host, "ada", &json!({ "position": 1, "mills": 1995 }));
+    assert_eq!(differences(&before), ["published total", "state total"], "{before}");
+    let session = difference(&before, "state")["examples"][0]["session"].as_str().unwrap();
+    let erased = run(place, &format!("forget --session {session} --reason requested --yes")).done().json();
+    assert_eq!(erased["counts"]["shadow_examples"], 2, "{erased}");
+    let after = host.get(SHADOW_REPORT);
+    for area in ["published", "state"] {
+        let expected = json!({ "area": area, "subject": "(erased)", "field": null, "count": 1, "examples": [] });
+        assert_eq!(*difference(&after, area), expected);
+    }
+}
+
+#[test]
+fn forget_erases_the_headings_of_a_shadow_report() {
+    let place = project(CONFIG);
+    let host = place.run();
+    deploy(&place, "round-up", "--shadow");
+    check_erasure_of_headings(&host, &place);
 }
 
 #[test]

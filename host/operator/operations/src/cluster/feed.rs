@@ -160,6 +160,21 @@ mod tests {
     use crate::cluster::HostStatus;
 
     #[tokio::test]
+    async fn an_event_whose_session_was_erased_before_it_was_stored_is_dropped() {
+        let state = SharedState::new(Arc::new(MemoryStore::new()));
+        let signals = Signals::default();
+        let mut feed = Feed::new(&signals);
+        for session in ["ada", "bob"] {
+            signals.send(|| Signal { session: Some(session.into()), ..Signal::aside(SignalKind::DuplicateDetected) });
+        }
+        Erased::new(&["ada".into()].into(), &[], sprag_clock::now()).announce(&state).await.unwrap();
+        feed.publish(&state, "a", true).await.unwrap();
+        for (session, stored) in [("ada", 0), ("bob", 1)] {
+            assert_eq!(erase_live_events(&state, &[session.into()].into(), false).await.unwrap(), stored);
+        }
+    }
+
+    #[tokio::test]
     async fn every_event_is_forwarded_once_or_counted_as_missed() {
         let _clock = sprag_clock::VirtualClock::stopped(Timestamp(0), 0).inject();
         let (state, signals) = (SharedState::new(Arc::new(MemoryStore::new())), Signals::default());
