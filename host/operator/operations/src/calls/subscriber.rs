@@ -123,6 +123,22 @@ impl Subscriber {
     }
 
     async fn is_id_used(&self) -> Result<bool> {
+        let known = self.check_id().await?;
+        let is_own_event = known.owner.as_ref().is_some_and(|owner| owner.source_id.as_ref() == Some(&self.id));
+        Ok(known.is_done() || is_own_event && known.outcome.is_some())
+    }
+
+    /// Whether a message that was not a call has put the id into the inbox while the call was running. The store then
+    /// drops the call's commit as a duplicate, together with the update of its record.
+    async fn is_overtaken(&self, record: &Record) -> Result<bool> {
+        if record.queued_since.is_none() || self.endpoint.inbox.is_none() || !self.check_id().await?.own_recorded {
+            return Ok(false);
+        }
+        // The call's own commit may have come between the reads.
+        Ok(calls::read(&self.endpoint, self.id.as_str()).await?.record.as_ref() == Some(record))
+    }
+
+    async fn check_id(&self) -> Result<sprag_store::Answer> {
         let EndpointConfig { name, store, inbox, .. } = &self.endpoint;
         let question = Question {
             endpoint: name,
@@ -132,14 +148,12 @@ impl Subscriber {
             inbox: inbox.is_some(),
             outcome: true,
         };
-        let known = store.check(question).await?;
-        let is_own_event = known.owner.as_ref().is_some_and(|owner| owner.source_id.as_ref() == Some(&self.id));
-        Ok(known.is_done() || is_own_event && known.outcome.is_some())
+        Ok(store.check(question).await?)
     }
 
     /// Refuses a record that is, or may be, another caller's.
     async fn check_owner(&self, record: &Record) -> Result<()> {
-        if record.is_refused {
+        if record.is_refused || self.is_overtaken(record).await? {
             return Err(self.conflict(NOT_A_CALL));
         }
         if let Some(request) = &self.request {

@@ -3,6 +3,7 @@
 mod calls;
 mod overlaps;
 mod reopening;
+mod rival_sends;
 
 use std::time::Duration;
 
