@@ -1,7 +1,7 @@
 //! Runs the [`Requests`] workload during a canary, which is then promoted, rolled back or withdrawn automatically.
 //!
-//! Two versions of a component are really deployed and loaded, so the product routes by their digests and types. The simulated
-//! handler runs in their place.
+//! Two versions of a component are really deployed and loaded, so the product routes by their digests and types. The
+//! simulated handler runs in their place.
 
 use std::{fs, future::pending, path::Path, sync::Arc, time::Duration};
 

@@ -2,10 +2,10 @@
 //!
 //! Virtual time and jitter come from `sprag_clock`. Three other things would differ between runs:
 //!
-//! - **The system's randomness** gives ids, and the keys of every `HashMap`. This binary defines `getrandom`, which takes
-//!   the place of the C library's, and a simulation's thread gets bytes from its seed.
-//! - **Tokio's generator** orders the branches of `select!` and the receivers of a `watch` channel. Tokio derives its seed
-//!   from such a key and from the number of runtimes that the process has built, so each run needs a new process.
+//! - **The system's randomness** gives ids, and the keys of every `HashMap`. This binary defines `getrandom`, which
+//!   takes the place of the C library's, and a simulation's thread gets bytes from its seed.
+//! - **Tokio's generator** orders the branches of `select!` and the receivers of a `watch` channel. Tokio derives its
+//!   seed from such a key and from the number of runtimes that the process has built, so each run needs a new process.
 //! - **Blocking tasks** would finish at any moment. Here they run only while the runtime's own thread waits for them.
 
 use std::{cell::Cell, mem::forget, sync::Arc, thread, time::Duration};

@@ -89,7 +89,10 @@ impl Caller<'_> {
         let agrees = match response {
             Response::Waiting => false,
             Response::Completed(_) => outcome == Some(Outcome::Completed),
-            Response::Failed { .. } => outcome != Some(Outcome::Completed),
+            // A send with the call's id may still complete the event after the call has failed.
+            Response::Failed { .. } => {
+                outcome != Some(Outcome::Completed) || self.end.committed.last().is_some_and(|run| !self.owns(*run))
+            }
             Response::Conflict => true,
         };
         if agrees { Ok(()) } else { Err(format!("gets {response:?} in the end, and its event is {outcome:?}")) }

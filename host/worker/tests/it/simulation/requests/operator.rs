@@ -52,8 +52,8 @@ pub(super) async fn intervene(scenario: &Requests, cluster: &Cluster) {
     }
 }
 
-/// Resolves the events that would otherwise stay as they are. It waits for every retry and deadline that the product has
-/// announced, so that it cannot hide the loss of one.
+/// Resolves the events that would otherwise stay as they are. It waits for every retry and deadline that the product
+/// has announced, so that it cannot hide the loss of one.
 pub(super) async fn resolve(scenario: &Requests, cluster: &Cluster) {
     loop {
         sleep(scenario.plan.operator_interval).await;
