@@ -4,7 +4,10 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use hmac::{Hmac, Mac};
 use sha2::Sha256;
 
-use crate::message::{Message, Value, property};
+use crate::{
+    ids::{Digest, MessageId},
+    message::{Message, Value, property},
+};
 
 /// Signs and checks with the key of `[host] control_key`.
 #[derive(Clone)]
@@ -46,6 +49,13 @@ impl Seal {
             let text = STANDARD.encode(code);
             message.set_property(property::SIGNATURE, Value::string(text.as_str()));
         }
+    }
+
+    /// Makes the id of one of the host's messages unpredictable. A sender who used the id first would otherwise turn
+    /// that message into a duplicate.
+    pub fn conceal(&self, id: &MessageId) -> MessageId {
+        let code = self.0.clone().chain_update("id:").chain_update(id.as_str()).finalize();
+        Digest(code.into_bytes().into()).to_string().into()
     }
 
     /// In constant time.

@@ -99,9 +99,16 @@ async fn query(
 ) -> Result<Facts, sprag_store::Error> {
     let (config, queried_at) = (&endpoint.config, endpoint.now());
     // First, so that a commit which finds the record unchanged also knows that it saw the event that belongs to it.
-    let call = calls::read_for(config, arrival, state).await?.map(Box::new);
+    let mut call = calls::read_for(config, arrival, state).await?;
     let identified = identify::identify(config, &endpoint.reservations, arrival.clone(), state.block.as_ref()).await?;
     let Identified { arrival, answer, .. } = &identified;
+    if call.is_none()
+        && config.transport.call_support().is_some()
+        && let Some(id) = machine::rival_call_id(&endpoint.rules, arrival, answer)
+    {
+        call = Some(calls::read(config, id).await?).filter(|call| machine::holds_event(call, arrival));
+    }
+    let call = call.map(Box::new);
     let action = match arrival.action {
         Some(id) => config.store.action(id).await?,
         None => None,

@@ -262,7 +262,7 @@ pub(super) fn unblock_own(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -
 pub(super) fn trigger(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Effect {
     let id =
         identity::derived(&["drain", &arrival.place, &known.now.0.to_string(), &known.state.next_sequence.to_string()]);
-    trigger_at(rules, arrival, id, None)
+    trigger_at(rules, arrival, rules.seal.conceal(&id), None)
 }
 
 pub(super) fn trigger_at(rules: &Rules, arrival: &Arrival, id: MessageId, scheduled_for: Option<Timestamp>) -> Effect {
@@ -540,7 +540,7 @@ pub(super) fn fail(rules: &Rules, arrival: &Arrival, known: &Known<'_>, fail: Fa
     }
     let mut rest = vec![];
     if let Some(at) = retry_at {
-        let id = identity::retry_id(&rules.endpoint, arrival.source_text(), attempt);
+        let id = rules.seal.conceal(&identity::retry_id(&rules.endpoint, arrival.source_text(), attempt));
         rest.push(stand_in(rules, arrival, known, MessageType::Retry, id, attempt, at));
     }
     if rules.sessions {

@@ -8,7 +8,7 @@ use super::{Answer, Arrival, Known, Rules, build};
 use crate::{
     call::{CallStatus, Progress, Record, Reply, StoredCall, Ticket},
     effect::{Commit, HistoryKind, HistoryLine, OutcomeGuard, StoreWrite},
-    message::MessageType,
+    message::{MessageType, Origin},
     outcome::Outcome,
     session_state::SessionState,
 };
@@ -26,6 +26,20 @@ pub fn call_id<'a>(arrival: &'a Arrival, state: &'a SessionState) -> Option<&'a 
     Some(id.as_str())
 }
 
+/// The id under which an ordinary message may meet an unresolved call. Without sessions it would run as a copy of that
+/// event, and leave the call without an answer. Pass the record as [`Known::call`] if it [`holds_event`].
+pub fn rival_call_id<'a>(rules: &Rules, arrival: &'a Arrival, answer: &Answer) -> Option<&'a str> {
+    let is_unresolved = answer.outcome.as_ref().is_some_and(|stored| !stored.outcome.is_final());
+    let may_meet = !rules.sessions && arrival.kind == MessageType::Event && is_unresolved;
+    arrival.message_id.as_ref().filter(|_| may_meet).map(|id| id.as_str())
+}
+
+/// Whether the call has decided the delivery's event, and still waits for its end.
+pub fn holds_event(call: &StoredCall, arrival: &Arrival) -> bool {
+    let record = call.record.as_ref();
+    record.is_some_and(|it| it.is_waiting() && it.queued_since.is_none() && it.event_id == arrival.event_id)
+}
+
 /// Whether the record under a message's call id is that of another request.
 pub fn is_other_request(arrival: &Arrival, call: &StoredCall) -> bool {
     let both = Ticket::of(&arrival.message).zip(call.record.as_ref());
@@ -39,7 +53,8 @@ pub(super) fn is_repeat(arrival: &Arrival, answer: &Answer, call: &StoredCall) -
         return false;
     }
     let outcome = answer.outcome.as_ref().map(|stored| stored.outcome);
-    let is_parked = outcome == Some(Outcome::Deferred) && (call.record.is_some() || arrival.was_seen());
+    // Parking a call writes its record, which can expire while a backoff keeps the call parked.
+    let is_parked = outcome == Some(Outcome::Deferred) && (call.record.is_some() || arrival.origin == Origin::Parked);
     let is_decided = outcome.is_some() && !is_parked;
     is_decided || is_other_request(arrival, call) || call.record.as_ref().is_some_and(|record| !record.is_waiting())
 }
@@ -129,6 +144,8 @@ fn record_of(arrival: &Arrival, call: &StoredCall) -> Option<Record> {
         Some(ticket) if ticket.nonce != record.nonce => None,
         // Another message may have taken the event id since the call was reserved.
         Some(_) if !is_rerun(arrival) => Some(Record { event_id: arrival.event_id.clone(), ..record }),
+        // The call's own message has decided nothing yet, so this action is about another message with its id.
+        None if record.queued_since.is_some() => None,
         _ => Some(record),
     }
 }

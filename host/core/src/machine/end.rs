@@ -176,7 +176,7 @@ fn handoff(
     };
     let mut rest = vec![];
     if let Some(expected_by) = expected_by {
-        let id = identity::handoff_expiry_id(&rules.endpoint, arrival.source_text(), attempt);
+        let id = rules.seal.conceal(&identity::handoff_expiry_id(&rules.endpoint, arrival.source_text(), attempt));
         rest.push(build::stand_in(rules, arrival, known, MessageType::HandoffExpired, id, attempt, expected_by));
     }
     if rules.sessions {

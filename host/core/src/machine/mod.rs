@@ -41,7 +41,7 @@ use crate::{
 pub use arrival::{Arrival, set_kind};
 pub use batch::{may_run_ahead, may_share_commit};
 pub use build::{DUPLICATE, without_delivery_fields};
-pub use calls::{call_id, is_other_request, reserve_call};
+pub use calls::{call_id, holds_event, is_other_request, reserve_call, rival_call_id};
 pub use end::keeps_completed;
 pub use guards::{CrashEvidence, Crashes, after_conflict, isolation_note, next_hop, uncommitted_note};
 pub(crate) use ownership::with_suffix;

@@ -163,10 +163,11 @@ fn resolve(
 fn cancel_scheduled(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Option<Effect> {
     let block = known.state.block_of(&arrival.event_id)?;
     let source = block.source_id.as_ref().or(arrival.stands_for.as_ref())?.as_str();
-    Some(Effect::CancelScheduled(match block.kind {
+    let id = match block.kind {
         BlockKind::Failure => identity::retry_id(&rules.endpoint, source, block.attempt),
         BlockKind::Handoff => identity::handoff_expiry_id(&rules.endpoint, source, block.attempt),
-    }))
+    };
+    Some(Effect::CancelScheduled(rules.seal.conceal(&id)))
 }
 
 fn handoff_failed(rules: &Rules, arrival: &Arrival, known: &Known<'_>, action: &Action) -> Commit {

@@ -49,6 +49,7 @@ pub(super) fn conclude(
     let delay = backoff_delay(rules, failures).max(retry_after.unwrap_or_default());
     let until = known.now.after(delay);
     let ended_by = identity::derived(&["backoff", &arrival.place, &failures.to_string(), &until.0.to_string()]);
+    let ended_by = rules.seal.conceal(&ended_by);
     let backoff = Backoff { event_id: arrival.event_id.clone(), failures, until, ended_by };
     let line = HistoryLine {
         error: Some(Failure::new("transient", clip(text))),
@@ -106,7 +107,7 @@ fn wait_parked(rules: &Rules, arrival: &Arrival, known: &Known<'_>, backoff: Bac
 
 /// Makes the next parked message wait, so that a skip in the session's queue is applied before it runs.
 pub fn pause_drain(rules: &Rules, next: &Arrival, state: &SessionState, now: Timestamp) -> (Commit, SessionState) {
-    let ended_by = identity::derived(&["pause", &next.place, &now.0.to_string()]);
+    let ended_by = rules.seal.conceal(&identity::derived(&["pause", &next.place, &now.0.to_string()]));
     let trigger = build::trigger_at(rules, next, ended_by.clone(), Some(now.after(rules.backoff)));
     let failures = state
         .backoff

@@ -122,7 +122,7 @@ impl Actions for Host {
         let guard = snapshots.at(self, endpoint)?;
         guard.check_event(&row).await?;
         guard.check_seen(&row, wish.seen_attempts).await?;
-        match check_state(wish.kind, &row, wish.again) {
+        match check_state(self, wish.kind, &row, wish.again) {
             Err(Error::Conflict(_)) if ends_a_stuck_block(endpoint, wish.kind, &row).await? => {
                 guard.check_unblocking(&row).await?
             }
@@ -192,7 +192,7 @@ impl Actions for Host {
             let event = EventAction::new(kind, row.outcome.event_id.as_str(), &row.endpoint);
             let event = EventAction { reason: request.reason.clone(), ..event };
             let draft = Draft { guard: &guard, row, request: &event, caller };
-            let made = match guard.check_event(row).await.and_then(|()| check_state(kind, row, false)) {
+            let made = match guard.check_event(row).await.and_then(|()| check_state(self, kind, row, false)) {
                 Ok(()) if !request.dry_run => draft.complete(store).await.map(Some),
                 Ok(()) if kind == ActionKind::Resubmit && !row.has_message => Err(not_kept(row)),
                 Ok(()) => Ok(None),
@@ -276,14 +276,16 @@ impl Actions for Host {
 }
 
 /// What P13 allows, said with the state that stands against it (A38).
-pub(super) fn check_state(kind: ActionKind, row: &query::EventRow, again: bool) -> Result<()> {
+pub(super) fn check_state(host: &Host, kind: ActionKind, row: &query::EventRow, again: bool) -> Result<()> {
     let event = row.outcome.event_id.as_str();
     let now = row.outcome.outcome;
+    // A handler's reason can quote a masked value.
+    let reason = row.outcome.reason.as_ref().filter(|_| host.config.masks.is_empty());
     let since = format!(
         "event {event:?} has been {} since {}{}",
         now.name(),
         row.outcome.at,
-        row.outcome.reason.as_ref().map(|reason| format!(" ({reason})")).unwrap_or_default()
+        reason.map(|reason| format!(" ({reason})")).unwrap_or_default()
     );
     let allowed = match kind {
         ActionKind::Resubmit => match now {

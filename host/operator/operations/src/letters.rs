@@ -249,7 +249,7 @@ async fn way(host: &Host, guard: &RaceGuard<'_>, letter: Peeked, caller: &Caller
         return Ok(Way::Back);
     }
     let wish = EventAction::new(ActionKind::Resubmit, event, &endpoint.name);
-    match guard.check_event(&row).await.and_then(|()| actions::check_state(wish.kind, &row, false)) {
+    match guard.check_event(&row).await.and_then(|()| actions::check_state(host, wish.kind, &row, false)) {
         Ok(()) => {
             let action = actions::Draft { guard, row: &row, request: &wish, caller }.resubmit(Some(letter.message))?;
             Ok(Way::Resubmitted(Box::new(action)))

@@ -27,7 +27,7 @@ on_threads! {
 }
 
 fn retry_id(event: &str, attempt: u32) -> MessageId {
-    identity::retry_id(&ENDPOINT.into(), &format!("m-{event}"), attempt)
+    crate::assembly::seal().conceal(&identity::retry_id(&ENDPOINT.into(), &format!("m-{event}"), attempt))
 }
 
 /// A25, 31, 32: a retry that succeeds lets the session go on; the event is recorded under its first id and the retry's own, so that the

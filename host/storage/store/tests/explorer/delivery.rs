@@ -6,7 +6,8 @@ use sprag_core::{
     effect::{Commit, Effect, StoreWrite},
     ids::{Digest, SequenceNumber},
     machine::{self, Arrival, Claim, Concluded, Ended, Known, Lease, Next},
-    message::{Delivery, LockToken, Message, Origin},
+    message::{Delivery, LockToken, Message, MessageType, Origin},
+    outcome::Outcome,
     run::{End, Outgoing, StateRead, StateWrite, UnitOfWork},
     session_state::SessionState,
     time::Timestamp,
@@ -33,6 +34,10 @@ impl Search<'_> {
         let arrival = self.receive(&world, origin);
         world.note(format_args!("receive {:?} {:.8} from {origin:?}", arrival.kind, arrival.event_id.as_str()));
         world.ids.extend(arrival.message_id.clone());
+        let event = arrival.event_id.as_str();
+        if arrival.kind == MessageType::Resubmission && world.outcome(event) == Some(Outcome::DeadLettered) {
+            world.reopened.insert(event.to_owned());
+        }
         let lease = self.take_lease(&mut world, &arrival);
         let call = machine::call_id(&arrival, state).map(|id| world.call(id));
         let answer = world.check(arrival.message_id.as_ref(), arrival.stands_for.as_ref(), &arrival.event_id);

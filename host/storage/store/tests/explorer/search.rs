@@ -219,9 +219,6 @@ impl Search<'_> {
             at: NOW,
             state: ActionState::Open,
         });
-        if let Some(event) = event.filter(|event| world.outcome(event) == Some(Outcome::DeadLettered)) {
-            world.reopened.insert(event.to_owned());
-        }
         world.broker.enqueue(control);
         self.visit(world);
     }

@@ -6,7 +6,7 @@ use sprag_api::{CancelScheduled, ScheduledMessages as _, call::Calls as _};
 use sprag_core::{
     action::ActionKind,
     effect::{HistoryKind, HistoryLine},
-    machine,
+    identity, machine,
     message::Message,
     outcome::Outcome,
     run::End,
@@ -16,7 +16,7 @@ use sprag_transport::Part;
 use super::{answer, effects, message, slow_retries, start, try_call};
 use crate::{
     bench::on_bench,
-    world::{Bench, SOURCE, Setup, World, event, fails, operator, until},
+    world::{Bench, SOURCE, Setup, World, event, fails, operator, retries, until},
 };
 
 on_bench! { embedded Embedded:
@@ -24,12 +24,16 @@ on_bench! { embedded Embedded:
     a_call_behind_a_send_with_its_id_is_refused_or_answered
     a_cancelled_retry_does_not_run_if_it_is_delivered
     a_skipped_lost_call_does_not_run_if_it_is_found
+    a_send_does_not_take_over_a_call_that_waits_for_its_retry
+    a_sender_cannot_use_the_id_of_a_retry
 }
 on_bench! { postgres_engine PostgresEngine:
     the_loser_of_an_id_gets_a_conflict
     a_call_behind_a_send_with_its_id_is_refused_or_answered
     a_cancelled_retry_does_not_run_if_it_is_delivered
     a_skipped_lost_call_does_not_run_if_it_is_found
+    a_send_does_not_take_over_a_call_that_waits_for_its_retry
+    a_sender_cannot_use_the_id_of_a_retry
 }
 
 /// No handler is loaded yet, so messages queue up.
@@ -123,5 +127,33 @@ async fn a_skipped_lost_call_does_not_run_if_it_is_found(bench: Bench) {
     assert_eq!(answer(&mut *call).await, "skipped");
     assert_eq!(world.outcome("E2").await, Some(Outcome::Skipped));
     assert_eq!(world.script.runs_of("E2"), 0);
+    world.end().await;
+}
+
+async fn a_send_does_not_take_over_a_call_that_waits_for_its_retry(bench: Bench) {
+    let setup = Setup { sessions: false, inbox: false, retry: slow_retries(), ..Setup::default() };
+    let world = start(bench, setup.clone(), |_, number| ready(if number == 1 { fails("no") } else { End::Done })).await;
+    let mut call = try_call(&world, message(&setup, "E1")).await.expect("the call is accepted");
+    assert_eq!(answer(&mut *call).await, "Retrying");
+    world.send(vec![message(&setup, "E1")]).await;
+    until("the send is dropped", async || world.history_kinds("E1").await.contains(&HistoryKind::Duplicate)).await;
+    assert_eq!(answer(&mut *call).await, "Retrying");
+    world.act_and_wait(ActionKind::Resubmit, "E1").await;
+    assert_eq!(answer(&mut *call).await, "run 2");
+    world.end().await;
+}
+
+/// The id is all that a sender can derive without the host's key.
+async fn a_sender_cannot_use_the_id_of_a_retry(bench: Bench) {
+    let setup = Setup { retry: retries(3), ..Setup::default() };
+    let world = start(bench, setup, |input, _| {
+        ready(if input.event_id.as_str() == "E1" && input.attempt == 1 { fails("no") } else { End::Done })
+    })
+    .await;
+    let guess = identity::retry_id(&world.endpoint.name, "m-E1", 1);
+    world.send(vec![Message { message_id: Some(guess), ..event("s", "rival") }]).await;
+    let mut call = try_call(&world, event("s", "E1")).await.expect("the call is accepted");
+    world.until_outcome("E1", Outcome::Completed).await;
+    assert_eq!(answer(&mut *call).await, "run 2");
     world.end().await;
 }
