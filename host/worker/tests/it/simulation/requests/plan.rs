@@ -132,7 +132,7 @@ impl Plan {
                 name: format!("{}.1", event.id),
                 id: event.id.clone(),
                 is_call: has_calls && !one_in(3),
-                session: pick(&SESSIONS),
+                session: pick::<&str>(&SESSIONS),
                 event_type: USUAL_TYPE,
                 delay: millis(&[(3, 10), (1, 1_500)]),
                 timeout: millis(&[(2, 0), (1, 1_000)]),
