@@ -148,7 +148,13 @@ impl Search<'_> {
             self.operate(world);
         }
         if deliverable == 0 && world.broker.scheduled.is_empty() && world.overlapping.is_none() {
-            assert!(!has_open_action, "an action never ends{}", world.schedule);
+            // A resubmission waits behind another event's block (P13), which `finish` then removes.
+            let is_parked = |action: &Action| {
+                let id = Value::Long(action.id.0);
+                world.broker.parked.iter().any(|(_, parked)| parked.message.property(property::ACTION_ID) == Some(&id))
+            };
+            let mut open = world.actions.iter().filter(|action| action.state == ActionState::Open);
+            assert!(open.all(is_parked), "an action never ends{}", world.schedule);
             self.finish(world);
         }
     }
