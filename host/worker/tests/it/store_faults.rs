@@ -226,9 +226,11 @@ async fn a_lease_that_its_holder_outlives_uses_up_no_delivery() {
     world.until_began("E1", 1).await;
     for run in 1..=5 {
         client.batch_execute("UPDATE sprag_lane SET ready_at = 0 WHERE token IS NOT NULL").await.unwrap();
-        world.until_began("E1", run as usize + 1).await;
-        finish.send_replace(run);
         let counted = "SELECT FROM sprag_message WHERE deliveries > 0";
+        until("the expiry is counted", async || !client.query(counted, &[]).await.unwrap().is_empty()).await;
+        // The redelivery looks like a crash, and such runs take turns (P23), so it may wait for this one.
+        finish.send_replace(run);
+        world.until_began("E1", run as usize + 1).await;
         until("the delivery is refunded", async || client.query(counted, &[]).await.unwrap().is_empty()).await;
     }
     finish.send_replace(u32::MAX);
