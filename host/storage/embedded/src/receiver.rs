@@ -264,9 +264,12 @@ impl Receiver {
         parked.await
     }
 
-    /// Pins a delivery whose row is about to change.
+    /// Pins a delivery whose row is about to change. Fails if an erasure has deleted that row.
     fn pin(&self, lock: LockToken) -> Result<Pinned, Error> {
-        let pinned = self.shared.with_index(|index| index.pin(&self.scope, lock.0))?;
+        let pinned = self.shared.with_index(|index| {
+            index.confirm(&self.scope, lock.0)?;
+            index.pin(&self.scope, lock.0)
+        })?;
         self.shared.cache.lock().remove(pinned.slot.seq);
         Ok(pinned)
     }

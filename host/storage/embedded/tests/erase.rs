@@ -59,6 +59,21 @@ async fn a_client_loses_the_messages_that_it_has_locked_or_deferred() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_crash_does_not_redeliver_an_erased_message_that_a_worker_held() {
+    for spec in [EntitySpec::queue("q"), EntitySpec::queue("q").with_sessions()] {
+        let (engine, dir) = engine(vec![spec]).await;
+        engine.send(&"q".into(), vec![personal("a", 1)]).await.unwrap();
+        let _held = claim(&engine, "q").await;
+        let selection = Selection { sources: ["q".into()].into(), ..selection() };
+        for pass in 1..=2 {
+            assert!(engine.erase_messages(&selection).await.unwrap().in_flight > 0, "pass {pass} misses the worker");
+        }
+        engine.crash();
+        assert_eq!(open_inline(dir.path()).inventory()[0].active, 0);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn compaction_removes_old_remnants_once_readers_have_ended() {
     let (engine, dir) = engine(vec![EntitySpec::queue("q")]).await;
     // Small bodies leave remnants inside live pages, and large ones in free pages.

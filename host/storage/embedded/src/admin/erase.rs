@@ -28,6 +28,8 @@ struct Found {
 #[derive(Default)]
 struct Plan {
     detached: Vec<Detached>,
+    /// Messages that workers hold. Their rows are deleted at once, because a crash would otherwise redeliver them.
+    held: Vec<i64>,
     scheduled: Vec<i64>,
     states: Vec<(EntityIndex, SessionId)>,
 }
@@ -117,6 +119,9 @@ fn plan(
         } else if let Some(message) = index.detach_for_erasure(it.entity, it.session.as_ref(), it.seq, is_source) {
             plan.detached.push(message);
         } else {
+            if index.is_held_erased(it.entity, it.session.as_ref(), it.seq) {
+                plan.held.push(it.seq);
+            }
             counts.in_flight += 1;
             continue;
         }
@@ -124,6 +129,10 @@ fn plan(
     }
     plan.states = stored_states(index, topology, selection);
     for (entity, stored) in topology.entities.iter().enumerate().filter(|(_, it)| selection.is_source(&it.spec.name)) {
+        // A held message has no row after the first pass, but its handler may still be running.
+        if !stored.is_gone() {
+            counts.in_flight += index.count_held_erased(entity) as u64;
+        }
         for session in selection.sessions.iter().filter(|it| !stored.is_gone() && index.has_holder(entity, it)) {
             counts.in_flight += 1;
             // The worker has read this state, and writes it only when it changes.
@@ -145,6 +154,9 @@ fn apply(tx: &mut Tx<'_>, plan: &Plan, sessions: &[SessionId]) -> Result<(), Sto
     for message in &plan.detached {
         tx.execute("DELETE FROM message WHERE seq = ?1", [message.slot.seq])?;
         tx.change(Change::Moved { message: message.clone(), to: None });
+    }
+    for &seq in &plan.held {
+        tx.execute("DELETE FROM message WHERE seq = ?1", [seq])?;
     }
     for &seq in &plan.scheduled {
         // One that has come due meanwhile has a new number, and the next pass finds it.

@@ -13,7 +13,7 @@ impl Index {
     /// Detaches a message that is not scheduled. `None`: it is being settled or moved, or a worker holds it.
     ///
     /// A network client loses its lock on the message, because it might hold it forever. If the entity `is_source` of
-    /// an endpoint, the holder keeps its lock but fails [`Self::confirm`], and the message is deleted when it returns.
+    /// an endpoint, the holder keeps its lock but fails [`Self::confirm`], and the message is dropped when it returns.
     pub(crate) fn detach_for_erasure(
         &mut self,
         entity: EntityIndex,
@@ -47,6 +47,18 @@ impl Index {
     pub(crate) fn confirm(&mut self, scope: &Scope, lock: u64) -> Result<(), Error> {
         self.lock_end(scope, lock)?;
         self.unsettled(scope, lock).filter(|message| !message.is_erased).map(drop).ok_or(Error::LockLost)
+    }
+
+    /// Whether the message is erased and still locked, and no write is changing its row. The row can then be deleted.
+    pub(crate) fn is_held_erased(&mut self, entity: EntityIndex, session: Option<&SessionId>, seq: i64) -> bool {
+        let Some((scope, lock)) = self.find_lock(entity, session, seq) else { return false };
+        self.unsettled(&scope, lock).is_some_and(|it| it.is_erased && !it.is_pinned && !it.is_parked)
+    }
+
+    /// The erased messages that workers still hold without a session lock.
+    pub(crate) fn count_held_erased(&self, entity: EntityIndex) -> usize {
+        let locked = &self.entities[entity].queues[Letters::Own as usize].locked;
+        locked.values().filter(|(_, message)| message.is_erased).count()
     }
 
     /// Whether a receiver holds the session, or the writes of its last holder are outstanding.
