@@ -74,7 +74,8 @@ async fn decide(scenario: &Requests, storage: &Storage) -> Vec<(String, Action)>
         let event = scenario.plan.event(message_id_of(event_id));
         let history = storage.history(event_id).await;
         let is_exhausted = |it: &Peeked| is_about(it, event) && it.dead_letter_reason.as_deref() == Some(EXHAUSTED);
-        let is_waiting = row.open_action.is_some() || awaits_scheduled_message(event, row, &history);
+        let is_announced = awaits_scheduled_message(event, row, &history);
+        let is_waiting = row.open_action.is_some() || is_announced && !may_be_cancelled(scenario, storage, event).await;
         let action = match (row.outcome.outcome, event.resolution) {
             // The message that the event waits for may be that dead letter.
             _ if is_waiting && letters.iter().any(is_exhausted) => Action::Replay,
@@ -91,6 +92,13 @@ async fn decide(scenario: &Requests, storage: &Storage) -> Vec<(String, Action)>
         decisions.push((event_id.to_owned(), action));
     }
     decisions
+}
+
+/// Whether a cancellation may have removed the event's retry or deadline, and then failed before its history line.
+async fn may_be_cancelled(scenario: &Requests, storage: &Storage, event: &Event) -> bool {
+    let last = scenario.record.update(&event.id, |it| it.actions.last().copied());
+    last.is_some_and(|it| it.action == Action::Cancel && matches!(it.effect, ActionEffect::Unknown))
+        && !storage.peek(SOURCE, Part::Scheduled).await.iter().any(|it| is_about(it, event))
 }
 
 pub(super) fn is_resolved(row: &EventRow) -> bool {
