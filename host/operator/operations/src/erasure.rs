@@ -174,6 +174,10 @@ impl<'a> Job<'a> {
                 let actions = if self.erases { store.erase_actions(&session) } else { store.count_actions(&session) };
                 self.report.counts.actions += actions.await?;
                 self.visit_events(&*store, &session, &mut endpoints).await?;
+                // The store accepts actions on an event until the event is gone.
+                if self.erases {
+                    self.report.counts.actions += store.erase_actions(&session).await?;
+                }
             }
             self.visit_recordings(&*store).await?;
             if self.erases {
