@@ -2,7 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "test helpers fail by panicking")]
 
-use std::{fs, process::Command};
+use std::{fs, os::unix::fs::PermissionsExt as _, process::Command};
 
 use sprag_testkit::databases::migrated_database;
 use sprag_tests::{
@@ -105,6 +105,30 @@ fn a_project_root_as_the_data_directory_keeps_the_users_files_visible() {
     let _host = place.run();
     assert_eq!(untracked(&place), [".gitignore", "flight-booking/handler.js", "src/tokens.json"]);
     assert_eq!(fs::read(place.path().join(".gitignore")).unwrap(), first);
+}
+
+/// The only program on the `PATH` is a fake Python, which fails after it has begun to install the C compiler.
+#[test]
+fn a_tools_directory_is_ignored_by_the_build_that_fills_it() {
+    let place = repository("");
+    place.sprag(&["new", "orders", "--lang", "c", "--dir", "apps"]).done();
+    write(&place, "bin/python3", "#!/bin/sh\n: > \"$3/pyvenv.cfg\"\necho interrupted >&2\nexit 1\n");
+    fs::set_permissions(place.path().join("bin/python3"), fs::Permissions::from_mode(0o755)).unwrap();
+    git(&place, &["add", "--all"]);
+
+    let tools = place.path().join("tools");
+    let mut command = place.command(&["build"]);
+    command.env("SPRAG_TOOLS", &tools).env("PATH", place.path().join("bin"));
+    let build = Ended::of(command);
+    assert!(build.code == Some(1) && build.stderr.contains("interrupted"), "{build:?}");
+    let ignored = git(&place, &["ls-files", "--others", "--ignored", "--exclude-standard", "tools"]);
+    assert!(ignored.contains("/pyvenv.cfg\n") && ignored.contains(".lock\n"), "{ignored}");
+
+    // Successful builds write the first two. A pattern that also hid the third would empty Python's wheels.
+    for name in ["tools/built/stamp.json", "tools/rust/CACHEDIR.TAG", "tools/notes.txt"] {
+        write(&place, name, "");
+    }
+    assert_eq!(untracked(&place), ["tools/notes.txt"]);
 }
 
 #[test]

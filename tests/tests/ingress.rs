@@ -26,6 +26,7 @@ host.applications = "127.0.0.1:0"
 queue = [
     { name = "events", requires_session = true, max_message_size = "4KiB" },
     { name = "full", duplicate_window = "7d", max_size = "1KiB" },
+    { name = "large", duplicate_window = "7d", max_message_size = "1MiB" },
 ]
 # The ledger handler has this name for the endpoint at which it counts and logs each body.
 endpoint = [{ name = "tally", source.queue = "events", inbox = {}, type_from = "$.object", id_from = "$.object" }]
@@ -48,6 +49,12 @@ session_from = "text:fixed"
 [[ingress]]
 name = "full"
 entity = "full"
+verify = "stripe"
+secret = "file:new.txt"
+
+[[ingress]]
+name = "large"
+entity = "large"
 verify = "stripe"
 secret = "file:new.txt"
 "#;
@@ -176,6 +183,22 @@ fn check_rotation(place: &Place, host: &Host) {
     deliver(host, "pay", NEW, &body);
 }
 
+/// Unfinished bodies take bounded memory, and do not lock a provider out.
+fn check_stalled_uploads(host: &Host) {
+    let request =
+        format!("POST /ingress/large HTTP/1.1\r\nHost: a\r\nContent-Length: 1048576\r\n\r\n{}", " ".repeat(1_000_000));
+    let begin_request = |_| {
+        let mut stream = TcpStream::connect(host.address().trim_start_matches("http://")).expect("the host listens");
+        // The host may close a refused connection before all of it is written.
+        stream.write_all(request.as_bytes()).map(|()| stream)
+    };
+    let connections = Vec::from_iter((0..70).map(begin_request));
+    // 64 MiB have room for 67 of these bodies.
+    host.wait_for_metric(r#"sprag_ingress_requests_total{ingress="large",result="not-stored"}"#, 3);
+    deliver(host, "large", NEW, &(event("large") + &" ".repeat(500_000)));
+    drop(connections);
+}
+
 fn webhooks_take_effect_once(engine: &str, url: &str) {
     let place = flow::place(&format!("{engine}{CONFIG}"), url);
     fs::write(place.path().join("new.txt"), NEW).expect("the secret is written");
@@ -201,6 +224,7 @@ fn webhooks_take_effect_once(engine: &str, url: &str) {
     host.outcome(&deliver(&host, "pay", NEW, &event("3")), "completed");
     assert_eq!(processed(&host, "o-1"), ["1", "2", "3"].map(event));
     check_unusual_events(&host);
+    check_stalled_uploads(&host);
 }
 
 #[test]
@@ -228,25 +252,4 @@ fn only_a_form_with_one_json_field_has_a_payload() {
     for body in ["payload=text", "payload=1&more=2", r#"{"title": "&payload={}&"}"#] {
         assert_eq!(payload(body, &[ingress::PROPERTY]), None, "{body}");
     }
-}
-
-#[test]
-fn unfinished_bodies_take_bounded_memory_and_do_not_keep_a_provider_out() {
-    let config = CONFIG.replace("4KiB", "1MiB") + "[embedded]\nlisten = 'off'\nadministration = 'off'";
-    let place = Place::new(&config, &[("test-ledger", "ledger")]);
-    fs::write(place.path().join("new.txt"), NEW).unwrap();
-    fs::write(place.path().join("old.txt"), OLD).unwrap();
-    let host = place.run();
-    let request =
-        format!("POST /ingress/pay HTTP/1.1\r\nHost: a\r\nContent-Length: 1048576\r\n\r\n{}", " ".repeat(1_000_000));
-    let begin_request = |_| {
-        let mut stream = TcpStream::connect(host.address().trim_start_matches("http://")).unwrap();
-        // The host may close a refused connection before all of it is written.
-        stream.write_all(request.as_bytes()).map(|()| stream)
-    };
-    let connections = Vec::from_iter((0..70).map(begin_request));
-    // 64 MiB have room for 67 of these bodies.
-    until("three bodies are dropped", PATIENCE, || (count(&host, "not-stored") >= 3.0).then_some(()));
-    deliver(&host, "pay", NEW, &(event("large") + &" ".repeat(500_000)));
-    drop(connections);
 }

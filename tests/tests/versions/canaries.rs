@@ -3,11 +3,11 @@
 use std::fs;
 
 use serde_json::{Value, json};
-use sprag_testkit::databases::migrated_database;
+use sprag_testkit::databases::{Database, migrated_database};
 use sprag_tests::{
     flow,
     host::{Answer, Host, Place, guest},
-    orders::{order, version, version_claiming},
+    orders::{order, version_claiming},
 };
 
 use super::{
@@ -15,40 +15,37 @@ use super::{
     wait_for_states,
 };
 
-/// `[host]` comes last. The handler `orders` publishes an `Invoice` to `invoices` in each run.
+/// `[host]` comes last.
 const CONFIG: &str = r#"
 queue = [{ name = "orders", requires_session = true }, { name = "invoices" }]
-endpoint = [
-  { name = "orders", source.queue = "orders", handlers = ["orders"] },
-  { name = "billing", source.queue = "invoices", handlers = ["billing"] },
-]
-handler.orders = { limits.time = "1h", grant = ["state"] }
-handler.billing = { limits.time = "1h", grant = ["state"] }
 
 [host]
 console = "127.0.0.1:0"
 "#;
+/// Each handler's name, queue and event type. `orders` publishes an `Invoice` to `invoices` in each run.
+const HANDLERS: [(&str, &str, &str); 2] = [("orders", "orders", "Order"), ("billing", "invoices", "Credit")];
 /// With this many, a 50% canary practically always gets enough sessions for a withdrawal, and leaves enough.
 const SESSIONS: usize = 80;
 
-fn on_embedded(test: fn(&Place)) {
-    test(&Place::new(CONFIG, &[]));
-}
-
-fn on_postgres(test: fn(&Place)) {
-    let runtime = flow::runtime();
-    let database = runtime.block_on(migrated_database());
-    let store = "engine = 'db'\n[store.db]\nkind = 'postgres'\nurl = 'file:database.txt'";
-    let place = Place::new(&format!("{CONFIG}{store}"), &[]);
-    flow::set_url(&place, database.url());
-    test(&place);
-}
-
-/// Nothing claims `Invoice`.
-fn start(place: &Place, orders: &[u8]) -> Host {
-    fs::write(place.handler("orders"), orders).unwrap();
-    fs::write(place.handler("billing"), version_claiming("round-down", "Credit")).unwrap();
-    place.run()
+/// A project with the endpoints and handlers of these names. Nothing claims `Invoice`.
+fn project(names: &[&str], database: Option<&Database>) -> Place {
+    let mut config = CONFIG.to_owned();
+    if database.is_some() {
+        config += "engine = 'db'\n[store.db]\nkind = 'postgres'\nurl = 'file:database.txt'\n";
+    }
+    let handlers = HANDLERS.iter().filter(|(name, ..)| names.contains(name));
+    for (name, queue, _) in handlers.clone() {
+        config += &format!(
+            "[[endpoint]]\nname = '{name}'\nsource.queue = '{queue}'\nhandlers = ['{name}']\n\
+             [handler.{name}]\nlimits.time = '1h'\ngrant = ['state']\n"
+        );
+    }
+    let place = Place::new(&config, &[]);
+    for (name, _, event_type) in handlers {
+        fs::write(place.handler(name), version_claiming("round-down", event_type)).unwrap();
+    }
+    database.into_iter().for_each(|database| flow::set_url(&place, database.url()));
+    place
 }
 
 /// Calls with the order's id, so that a repeat returns the current answer.
@@ -62,7 +59,7 @@ fn wait_for_kept_calls(host: &Host, count: usize) {
 }
 
 fn a_withdrawal_keeps_refusals(place: &Place) {
-    let host = start(place, &version("round-down"));
+    let host = place.run();
     deploy(place, "dead-letter", "--canary 99.99999%");
     assert_eq!(call(&host, "refused", 1).status, 422);
     host.send("orders", &[order("sent", 1)]);
@@ -100,12 +97,14 @@ fn a_withdrawal_keeps_refusals(place: &Place) {
 
 #[test]
 fn a_withdrawal_keeps_refusals_on_the_embedded_engine() {
-    on_embedded(a_withdrawal_keeps_refusals);
+    a_withdrawal_keeps_refusals(&project(&["orders", "billing"], None));
 }
 
 #[test]
 fn a_withdrawal_keeps_refusals_on_postgres() {
-    on_postgres(a_withdrawal_keeps_refusals);
+    let runtime = flow::runtime();
+    let database = runtime.block_on(migrated_database());
+    a_withdrawal_keeps_refusals(&project(&["orders", "billing"], Some(&database)));
 }
 
 fn typed(mut message: Value, event_type: &str) -> Value {
@@ -118,39 +117,44 @@ fn deploy_bytes(place: &Place, name: &str, component: &[u8], flags: &str) {
     release(place, &format!("deploy {name}.wasm {flags}"));
 }
 
-fn new_types_are_routed_and_stranded_messages_counted(place: &Place) {
-    let host = start(place, &version("round-down"));
+/// `host` runs the endpoint `orders`, and `billing_host` the endpoint `billing`.
+fn new_types_are_routed_and_stranded_messages_counted(
+    (place, host): (&Place, &Host),
+    (billing_place, billing_host): (&Place, &Host),
+) {
     // This canary gets practically no session.
     let candidate = version_claiming("round-up", "Order Refund");
     deploy_bytes(place, "orders", &candidate, "--canary 0.00001%");
-    assert_eq!(process(&host, "a"), digest("round-down"));
+    assert_eq!(process(host, "a"), digest("round-down"));
     host.send("orders", &[typed(order("a", 2), "Refund")]);
     host.outcome("a-2", "completed");
-    assert_eq!(session_state(&host, "a"), in_order(2, 399));
+    assert_eq!(session_state(host, "a"), in_order(2, 399));
 
     // Both versions strand their invoices, which does not speak against the candidate.
     let one = json!({ "runs": 1, "failures": 1, "stranded": 1 });
-    wait_for(&host, HISTORY, |history| history["trial"]["live"] == one && history["trial"]["candidate"] == one);
+    wait_for(host, HISTORY, |history| history["trial"]["live"] == one && history["trial"]["candidate"] == one);
 
     // The canary of `billing` gets the invoices as a new type, and fails them. That strands them too. The envelope's id
     // keeps the invoice from naming its cause.
-    deploy_bytes(place, "billing", &version_claiming("round-down", "Credit Invoice"), "--canary 0.00001%");
+    deploy_bytes(billing_place, "billing", &version_claiming("round-down", "Credit Invoice"), "--canary 0.00001%");
     let mut message = typed(order("b", 1), "Refund");
     message["headers"] = json!({
         "cloudEvents:specversion": "1.0", "cloudEvents:id": "other", "cloudEvents:source": "/shop",
         "cloudEvents:type": "Refund",
     });
     host.send("orders", &[message]);
-    wait_for(&host, "/api/events?endpoint=billing&outcome=dead-lettered", |events| array(&events["items"]).len() == 1);
-    wait_for(&host, HISTORY, |history| history["trial"]["candidate"]["stranded"] == 2);
-    release(place, "rollback billing");
+    wait_for(billing_host, "/api/events?endpoint=billing&outcome=dead-lettered", |events| {
+        array(&events["items"]).len() == 1
+    });
+    wait_for(host, HISTORY, |history| history["trial"]["candidate"]["stranded"] == 2);
+    release(billing_place, "rollback billing");
 
     // Only the candidate publishes now.
     deploy_bytes(place, "orders", &fs::read(guest("test-noop")).unwrap(), "");
     deploy(place, "round-up", "--canary 50%");
     let orders = (0..SESSIONS).map(|number| order(&format!("s{number}"), 1));
     host.send("orders", &Vec::from_iter(orders));
-    let history = wait_for_states(&host, "4 withdrawn, 3 live, 2 withdrawn, 1 inactive");
+    let history = wait_for_states(host, "4 withdrawn, 3 live, 2 withdrawn, 1 inactive");
     let withdrawn = &history["versions"][0];
     assert!(withdrawn["withdrawn_because"].as_str().unwrap().contains("stranded a message"), "{history}");
     assert!(withdrawn["stranded"].as_u64() > Some(1) && history["versions"][1]["stranded"] == 0, "{history}");
@@ -158,10 +162,16 @@ fn new_types_are_routed_and_stranded_messages_counted(place: &Place) {
 
 #[test]
 fn new_types_are_routed_and_stranded_messages_counted_on_the_embedded_engine() {
-    on_embedded(new_types_are_routed_and_stranded_messages_counted);
+    let place = project(&["orders", "billing"], None);
+    let host = place.run();
+    new_types_are_routed_and_stranded_messages_counted((&place, &host), (&place, &host));
 }
 
+/// The host at which the invoices strand has neither the endpoint nor the handler that published them.
 #[test]
-fn new_types_are_routed_and_stranded_messages_counted_on_postgres() {
-    on_postgres(new_types_are_routed_and_stranded_messages_counted);
+fn new_types_are_routed_and_stranded_messages_counted_on_two_postgres_hosts() {
+    let runtime = flow::runtime();
+    let database = runtime.block_on(migrated_database());
+    let [orders, billing] = ["orders", "billing"].map(|name| project(&[name], Some(&database)));
+    new_types_are_routed_and_stranded_messages_counted((&orders, &orders.run()), (&billing, &billing.run()));
 }
