@@ -146,6 +146,16 @@ impl Client {
         let request = self.agent.get(format!("{}{location}&timeout={timeout}", self.address));
         read(request.header("authorization", &self.authorization).call().unwrap())
     }
+
+    /// Sends a request without its body, on a new connection.
+    fn send_head(&self, method: &str, target: &str, content_length: usize) -> TcpStream {
+        let address = self.address.trim_start_matches("http://");
+        let mut connection = TcpStream::connect(address).unwrap();
+        let headers =
+            format!("host: {address}\r\nauthorization: {}\r\ncontent-length: {content_length}", self.authorization);
+        connection.write_all(format!("{method} {target} HTTP/1.1\r\n{headers}\r\n\r\n").as_bytes()).unwrap();
+        connection
+    }
 }
 
 fn read(mut response: ureq::http::Response<ureq::Body>) -> Response {
@@ -295,6 +305,20 @@ fn check_failures(host: &Host, client: &Client) {
     client.call("orders?session=later", &transient).assert_waiting("retrying");
 }
 
+/// A dead letter's id is final, but the call is open again once its resubmission has scheduled a retry.
+fn check_resubmitted_dead_letter(host: &Host, client: &Client) {
+    let call = || client.call("retried?session=reopened&id=reopened", &end("dead-letter"));
+    let resubmit = |body: Value, outcome: &str| {
+        host.api().post("/api/events/reopened/resubmit", outcome, &json!({ "body": body })).unwrap().ok();
+        host.outcome("reopened", outcome);
+    };
+    call().assert_failure("r", "dead-lettered");
+    resubmit(end("failed"), "failed");
+    let location = call().assert_waiting("retrying");
+    resubmit(reply("repaired"), "completed");
+    client.get(&location, "5m").assert_reply("repaired");
+}
+
 /// Calls that queue up behind a held run commit in batches, and their repeats do not run.
 fn check_backlog(host: &Host, clients: [&Client; 2], gate: &Gate) {
     let held = ["orders?session=b&id=held", "jobs?id=held-job"];
@@ -337,6 +361,7 @@ fn calls_on_the_embedded_engine() {
     check_replies(&host, &client);
     check_routing(&client);
     check_failures(&host, &client);
+    check_resubmitted_dead_letter(&host, &client);
     check_backlog(&host, [&client; 2], &gate);
     identity::check(&place, &host, &client);
     client.get(&expiring, "5m").assert_failure("TTLExpiredException", "dead-lettered");
@@ -368,6 +393,7 @@ fn calls_through_two_hosts_on_postgresql() {
     check_replies(&hosts[0], &b);
     check_routing(&a);
     check_failures(&hosts[1], &a);
+    check_resubmitted_dead_letter(&hosts[1], &a);
     // The remaining calls are answered although the hosts lose their notification connections.
     let disconnect = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
                       WHERE datname = current_database() AND query LIKE 'NOTIFY%'";
@@ -396,35 +422,45 @@ fn calls_with_a_store_apart_from_the_broker() {
     check_backlog(&host, [&client; 2], &gate);
 }
 
-#[test]
-fn waiting_calls_are_limited_and_a_disconnect_frees_the_place() {
-    let place = Place::new(
-        "queue = [{ name = 'q' }, { name = 'other', max_message_size = '1KiB' }]\n\
-         endpoint = [{ name = 'q', source.queue = 'q' }, { name = 'other', source.queue = 'other' }]\n\
-         embedded = { listen = 'off', administration = 'off' }\nhost.console = '127.0.0.1:0'\n\
-         handler.noop.limits.time = '1h'",
-        &[("test-noop", "noop")],
-    );
+fn read_status(mut connection: &TcpStream) -> String {
+    connection.set_nonblocking(false).unwrap();
+    connection.set_read_timeout(Some(PATIENCE)).unwrap();
+    let mut status = [0; 12];
+    connection.read_exact(&mut status).unwrap();
+    String::from_utf8_lossy(&status).into_owned()
+}
+
+/// Makes 1,001 requests that wait, and returns their connections once the host has refused one.
+fn reach_waiting_limit(client: &Client, method: &str, target: &str) -> Vec<TcpStream> {
+    let request = |timeout| client.send_head(method, &format!("{target}&timeout={timeout}"), 0);
+    let mut connections = vec![request("5m")];
+    // A response between the batches keeps the listener's backlog and the database pool's queue short. None follows the
+    // last batch, because its request could take the last place from a request that waits.
+    for _ in 0..10 {
+        assert_eq!(read_status(&request("0s")), "HTTP/1.1 202");
+        connections.extend((0..100).map(|_| request("5m")));
+    }
+    connections.iter().for_each(|connection| connection.set_nonblocking(true).unwrap());
+    let refused = until("the limit is reached", PATIENCE, || connections.iter().find(|it| it.peek(&mut [0]).is_ok()));
+    assert_eq!(read_status(refused), "HTTP/1.1 429");
+    connections
+}
+
+/// `engine` ends the configuration.
+fn waiting_calls_and_bodies_are_limited(engine: &str, url: &str) {
+    let config = "queue = [{ name = 'q' }, { name = 'other', max_message_size = '1KiB' }]\n\
+                  endpoint = [{ name = 'q', source.queue = 'q' }, { name = 'other', source.queue = 'other' }]\n\
+                  host.console = '127.0.0.1:0'\nhandler.noop.limits.time = '1h'";
+    let place = Place::new(&format!("{config}\n{engine}"), &[("test-noop", "noop")]);
+    flow::set_url(&place, url);
     let host = place.run();
     let client = Client::new(&place, &host);
     let files = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).unwrap();
-    let (address, location) = (host.address().trim_start_matches("http://"), "/api/call/q?id=unsent");
-    let request = format!(
-        "GET {location}&timeout=5m HTTP/1.1\r\nhost: {address}\r\nauthorization: {}\r\n\r\n",
-        client.authorization
-    );
-    let connect = || {
-        let mut connection = TcpStream::connect(address).unwrap();
-        connection.write_all(request.as_bytes()).unwrap();
-        connection
-    };
-    let mut connections: Vec<TcpStream> = (0..999).map(|_| connect()).collect();
-    // A probe can take the last place from a connection, so each one is followed by another connection.
-    let refused = until("the limit is reached", PATIENCE, || {
-        connections.push(connect());
-        Some(client.get(location, "0s")).filter(|response| response.status != 202)
-    });
+
+    let location = "/api/call/q?id=unsent";
+    let connections = reach_waiting_limit(&client, "GET", location);
+    let refused = client.get(location, "0s");
     assert_eq!((refused.status, refused.header("retry-after")), (429, "1"));
     assert_eq!(client.post("q?type=Work&timeout=5m", &[], "").status, 204);
     client.get("/api/call/other?id=unsent", "0s").assert_waiting("pending");
@@ -432,28 +468,27 @@ fn waiting_calls_are_limited_and_a_disconnect_frees_the_place() {
     until("a place is free", PATIENCE, || (client.get(location, "0s").status == 202).then_some(()));
 
     place.sprag(&["endpoints", "pause", "q", "--reason", "test"]).done();
-    let post = |target: &str, length: usize| {
-        let mut connection = TcpStream::connect(address).unwrap();
-        let headers = format!("host: {address}\r\nauthorization: {}\r\ncontent-length: {length}", client.authorization);
-        connection.write_all(format!("POST /api/{target} HTTP/1.1\r\n{headers}\r\n\r\n").as_bytes()).unwrap();
-        connection
-    };
-    let mut connections = Vec::from_iter((0..999).map(|_| post("call/q?type=Work&timeout=5m", 0)));
-    until("the paused endpoint's limit is reached", PATIENCE, || {
-        connections.push(post("call/q?type=Work&timeout=5m", 0));
-        (client.post("q?type=Work&timeout=0s", &[], "").status == 429).then_some(())
-    });
+    let _connections = reach_waiting_limit(&client, "POST", "/api/call/q?type=Work");
     assert_eq!(client.post("other?type=Work&timeout=5m", &[], "").status, 204);
+    assert_eq!(client.post("q?type=Work&timeout=0s", &[], "").status, 429);
 
     // The announced length is enough for the refusal: the body is never sent.
-    for target in ["call/other?type=Work", "query/other?type=Work"] {
-        let mut connection = post(target, 20 << 20);
-        connection.set_read_timeout(Some(PATIENCE)).unwrap();
-        let mut status = [0; 12];
-        connection.read_exact(&mut status).unwrap();
-        assert_eq!(&status, b"HTTP/1.1 400", "{target}");
+    for target in ["/api/call/other?type=Work", "/api/query/other?type=Work"] {
+        assert_eq!(read_status(&client.send_head("POST", target, 20 << 20)), "HTTP/1.1 400", "{target}");
     }
     client.post("other?type=Work", &[], &"x".repeat(1_025)).assert_problem(400, "accepts at most 1024 bytes");
+}
+
+#[test]
+fn waiting_calls_and_bodies_are_limited_on_the_embedded_engine() {
+    waiting_calls_and_bodies_are_limited("embedded = { listen = 'off', administration = 'off' }", "");
+}
+
+#[test]
+fn waiting_calls_and_bodies_are_limited_on_postgresql() {
+    let runtime = flow::runtime();
+    let database = runtime.block_on(migrated_database());
+    waiting_calls_and_bodies_are_limited(&format!("host.engine = 'db'\n{STORE}"), database.url());
 }
 
 #[test]

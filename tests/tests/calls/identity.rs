@@ -10,6 +10,7 @@ pub(super) fn check(place: &Place, host: &Host, client: &Client) {
     check_colliding_ids(host, client);
     check_saved_address(client);
     check_repeat_after_expiry(host, client);
+    check_repeat_after_erasure(place, host, client);
     check_command_line(place);
 }
 
@@ -63,6 +64,18 @@ fn check_repeat_after_expiry(host: &Host, client: &Client) {
         let call = || client.call(&format!("windowed?id={id}&timeout=2s"), &reply("second"));
         until("the repeat runs", PATIENCE, || Some(call()).filter(|it| it.status != 202)).assert_reply("second");
     }
+}
+
+/// The duplicate window still has both ids, and the inbox has that of the completed call. Neither repeat stays at 202.
+fn check_repeat_after_erasure(place: &Place, host: &Host, client: &Client) {
+    let call = |query: &str, body: &str| client.call(&format!("retried?session=erased&{query}"), &reply(body));
+    call("id=answered", "first").assert_reply("first");
+    while_paused(host, "retried", || {
+        call("id=unanswered&timeout=0s", "first").assert_waiting("pending");
+        place.sprag(&["forget", "--session", "erased", "--reason", "requested", "--yes"]).done();
+    });
+    call("id=unanswered", "second").assert_reply("second");
+    call("id=answered", "second").assert_problem(409, "new id");
 }
 
 fn check_command_line(place: &Place) {
