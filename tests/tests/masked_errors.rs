@@ -82,11 +82,16 @@ fn errors_are_masked(engine: &str, url: &str) {
         let text = without_bodies(reader.get(&format!("/api/{path}")).unwrap().ok()).to_string();
         assert!(text.contains("card *** was declined") && !text.contains("secret"), "{path}: {text}");
     }
-    for path in ["/api/events?error=visa4", "/api/groups?error=visa4"] {
-        assert_eq!(reader.get(path).unwrap().ok()["items"], json!([]), "{path}");
+    for path in ["/api/events?error=visa4&limit=1", "/api/groups?error=visa4&limit=1"] {
+        assert_eq!(reader.get(path).unwrap().ok(), json!({ "items": [], "next": null }), "{path}");
         assert!(!host.items(path).is_empty(), "{path}");
     }
     assert_eq!(host.get("/api/events/failed")["error"]["text"], format!("card {CARD} was declined"));
+
+    let resubmitted = host.api().post("/api/events/failed/resubmit?wait=60", "again", &json!({})).unwrap().ok();
+    assert_eq!(resubmitted["text"], format!("the event failed again: declined: card {CARD} was declined"));
+    let action = reader.get(&format!("/api/actions/{}", resubmitted["id"])).unwrap().ok();
+    assert_eq!(action["text"], "the event failed again: declined: card *** was declined");
 
     for (token, shown) in [(app, CARD), (operator, "***")] {
         let call = host.api().with_token(&token).post(

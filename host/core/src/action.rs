@@ -10,6 +10,9 @@ use crate::{
     time::Timestamp,
 };
 
+/// Starts the result of an action whose run has failed. The failure's kind and text follow.
+pub const FAILED_AGAIN: &str = "the event failed again: ";
+
 named_enum! {
     /// The kind of an operator action.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]

@@ -1,12 +1,12 @@
 //! Hides masked values in error texts from every caller who is not an owner.
 
 use sprag_api::{
-    Operations,
+    EventFilter, Operations, Page,
     call::{Answer, OpenCall},
     mask::errors::ErrorMask,
-    view::{Event, Group, LiveEvent, Stall, StallKind},
+    view::{Action, Event, Group, Listing, LiveEvent, Stall, StallKind},
 };
-use sprag_core::outcome::Outcome;
+use sprag_core::{action::FAILED_AGAIN, outcome::Outcome};
 
 use super::Role;
 use crate::{problem::Problem, routes::Context};
@@ -25,25 +25,45 @@ impl Context {
         Ok(())
     }
 
-    /// Masks the result of a search. A match in the hidden part is dropped, because it would confirm a guessed value.
-    pub(crate) async fn mask_found_events(&self, events: &mut Vec<Event>, search: Option<&str>) -> Result<(), Problem> {
-        self.mask_events(events.iter_mut().collect()).await?;
-        if self.masks_errors() {
-            events.retain(|event| matches(event.error.as_ref().map_or("", |error| &error.text), search));
+    /// Lists masked events. A match in the hidden part is dropped, because it would confirm a guessed value.
+    pub(crate) async fn masked_events(&self, filter: EventFilter, page: Page) -> Result<Listing<Event>, Problem> {
+        let list = |page| self.operations.events(filter.clone(), page);
+        if !self.masks_errors() {
+            return Ok(list(page).await?);
         }
-        Ok(())
+        let search = filter.error.as_deref();
+        let mask = |mut event: Event| async move {
+            self.operations.mask_event(&mut event).await?;
+            Ok(matches(event.error.as_ref().map_or("", |error| &error.text), search).then_some(event))
+        };
+        Ok(fill_page(page, search.is_some(), list, mask).await?)
     }
 
-    /// Like [`Self::mask_found_events`].
-    pub(crate) async fn mask_found_groups(&self, groups: &mut Vec<Group>, search: Option<&str>) -> Result<(), Problem> {
-        if self.masks_errors() {
-            for mut group in std::mem::take(groups) {
-                if matches(&self.operations.mask_group(&mut group).await?, search) {
-                    groups.push(group);
-                }
-            }
+    /// Like [`Self::masked_events`].
+    pub(crate) async fn masked_groups(&self, filter: EventFilter, page: Page) -> Result<Listing<Group>, Problem> {
+        let list = |page| self.operations.groups(filter.clone(), page);
+        if !self.masks_errors() {
+            return Ok(list(page).await?);
         }
-        Ok(())
+        let search = filter.error.as_deref();
+        let mask = |mut group: Group| async move {
+            let text = self.operations.mask_group(&mut group).await?;
+            Ok(matches(&text, search).then_some(group))
+        };
+        Ok(fill_page(page, search.is_some(), list, mask).await?)
+    }
+
+    /// The result of a resubmission quotes the error of its run.
+    pub(crate) async fn mask_action(&self, mut action: Action) -> Action {
+        let error = action.text.as_deref().and_then(|text| text.strip_prefix(FAILED_AGAIN)?.split_once(": "));
+        if let (Some((kind, error)), Some(event)) = (error, &action.event_id)
+            && self.masks_errors()
+        {
+            let mut error = error.to_owned();
+            or_hide_all(self.operations.event_mask(&action.endpoint, event).await).apply(&mut error);
+            action.text = Some(format!("{FAILED_AGAIN}{kind}: {error}"));
+        }
+        action
     }
 
     /// The error of a stalled session or message can be a handler's, and its message is not at hand.
@@ -62,6 +82,33 @@ impl Context {
             or_hide_all(self.operations.call_mask(call.endpoint(), call.message_id()).await).apply(&mut failure.text);
         }
         answer
+    }
+}
+
+/// Reads on until the page is full, because a short page with a cursor would show that `mask` has dropped a match.
+async fn fill_page<T, Listed, Masked>(
+    mut page: Page,
+    is_search: bool,
+    list: impl Fn(Page) -> Listed,
+    mask: impl Fn(T) -> Masked,
+) -> sprag_api::Result<Listing<T>>
+where
+    Listed: Future<Output = sprag_api::Result<Listing<T>>>,
+    Masked: Future<Output = sprag_api::Result<Option<T>>>,
+{
+    let mut items = Vec::new();
+    loop {
+        let mut listing = list(page.clone()).await?;
+        for item in std::mem::take(&mut listing.items) {
+            if let Some(masked) = mask(item).await? {
+                items.push(masked);
+                page.limit = page.limit.saturating_sub(1);
+            }
+        }
+        if !is_search || page.limit == 0 || listing.next.is_none() {
+            return Ok(Listing { items, ..listing });
+        }
+        page.after = listing.next;
     }
 }
 

@@ -153,8 +153,9 @@ async fn act(
 }
 
 /// 202 while the action is open, and 200 when it has ended.
-async fn followed(shared: &Shared, action: Action, wait: Duration) -> Result<Response, Problem> {
-    let action = if wait.is_zero() || !action.is_open() { action } else { ended(shared, action.id, wait).await? };
+async fn followed(context: &Context, action: Action, wait: Duration) -> Result<Response, Problem> {
+    let action = if wait.is_zero() || !action.is_open() { action } else { ended(context, action.id, wait).await? };
+    let action = context.mask_action(action).await;
     let status = if action.is_open() { StatusCode::ACCEPTED } else { StatusCode::OK };
     Ok((status, [("location", format!("/api/actions/{}", action.id))], Json(action)).into_response())
 }
@@ -234,7 +235,7 @@ async fn action(context: Context, Named(id): Named<i64>, Asked(wait): Asked<Wait
     let wait = waiting(wait)?;
     let action = ended(&context, ActionId(id), wait).await?;
     context.access.only(Some(action.endpoint.clone()))?;
-    Ok(Json(action))
+    Ok(Json(context.mask_action(action).await))
 }
 
 async fn cancel_scheduled(context: Context, Input(input): Input<CancelScheduled>) -> Answer<Done> {

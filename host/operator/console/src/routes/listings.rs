@@ -71,19 +71,13 @@ listing!(audit, ListQuery<AuditFilter>, AuditLine);
 
 async fn events(context: Context, mut query: ListQuery<EventFilter>) -> Answer<Listing<Event>> {
     query.filter.endpoint = context.access.only(query.filter.endpoint)?;
-    let search = query.filter.error.clone();
-    let mut events = context.operations.events(query.filter, query.page).await?;
-    context.mask_found_events(&mut events.items, search.as_deref()).await?;
-    Ok(Json(events))
+    Ok(Json(context.masked_events(query.filter, query.page).await?))
 }
 
 /// Groups are few, and a caller that counts them needs them all.
 async fn groups(context: Context, mut query: ListQuery<EventFilter, { Page::MAX }>) -> Answer<Listing<Group>> {
     query.filter.endpoint = context.access.only(query.filter.endpoint)?;
-    let search = query.filter.error.clone();
-    let mut groups = context.operations.groups(query.filter, query.page).await?;
-    context.mask_found_groups(&mut groups.items, search.as_deref()).await?;
-    Ok(Json(groups))
+    Ok(Json(context.masked_groups(query.filter, query.page).await?))
 }
 
 async fn event(context: Context, Named(id): Named<String>, Asked(which): Asked<Scope>) -> Answer<EventDetail> {
