@@ -214,6 +214,9 @@ fn commands_print_replies_failures_and_how_to_continue() {
     place.sprag(&["skip", "blocker", "--reason", "test"]).done();
     host.outcome("parked", "completed");
     assert_eq!(place.sprag(&["call", "shop", "--id", "parked", "--resume"]).done().stdout, "at last");
+    let hint = parked.stderr.split_once("to keep waiting: sprag ").unwrap().1;
+    assert!(hint.contains(" --request "), "{hint}");
+    assert_eq!(place.sprag(&Vec::from_iter(hint.split_whitespace())).done().stdout, "at last");
 }
 
 #[test]

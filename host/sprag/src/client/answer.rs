@@ -27,6 +27,8 @@ pub(crate) struct CallResponse {
     pub state: CallState,
     /// The endpoint whose answer a waiting call needs. A topic's filters may have selected it.
     pub endpoint: Option<String>,
+    /// Tells a waiting call from others with its id.
+    pub request: Option<String>,
     /// Set if the state is that of an earlier call with the same id.
     pub repeat: Option<Repeat>,
 }
@@ -73,9 +75,16 @@ impl Client {
             StatusCode::NO_CONTENT => Answer::Completed(None),
             StatusCode::ACCEPTED => {
                 let CallAccepted { status, location, .. } = self.parse(&String::from_utf8_lossy(&body))?;
-                let endpoint = location.split(['?', '&']).find_map(|parameter| parameter.strip_prefix("endpoint="));
-                let endpoint = endpoint.map(|name| percent_decode_str(name).decode_utf8_lossy().into());
-                return Ok(CallResponse { state: CallState::Waiting(status), endpoint, repeat });
+                let parameter = |prefix: &str| {
+                    let value = location.split(['?', '&']).find_map(|parameter| parameter.strip_prefix(prefix))?;
+                    Some(percent_decode_str(value).decode_utf8_lossy().into_owned())
+                };
+                return Ok(CallResponse {
+                    state: CallState::Waiting(status),
+                    endpoint: parameter("endpoint="),
+                    request: parameter("request="),
+                    repeat,
+                });
             }
             status => match serde_json::from_slice(&body) {
                 Ok(FailureProblem { kind, text, outcome, .. }) => {
@@ -88,6 +97,6 @@ impl Client {
                 }
             },
         };
-        Ok(CallResponse { state: CallState::Answered(answer), endpoint: None, repeat })
+        Ok(CallResponse { state: CallState::Answered(answer), endpoint: None, request: None, repeat })
     }
 }

@@ -50,6 +50,9 @@ pub(crate) struct CallArgs {
     #[arg(long, requires = "id")]
     #[arg(conflicts_with_all = ["event_type", "session", "correlation_id", "body", "content_type", "header"])]
     resume: bool,
+    /// With --resume: tells your call from others with the same id. Copy it from the command that the call printed
+    #[arg(long = "request", value_name = "KEY", requires = "resume")]
+    request_key: Option<String>,
     /// Print the status, message id, reply and failure as JSON
     #[arg(long)]
     json: bool,
@@ -143,7 +146,7 @@ pub(crate) fn call(args: CallArgs) -> Outcome {
         let (endpoint, timeout) = (request.endpoint.clone(), request.timeout.clone());
         client.request_answer(
             &path,
-            &AnswerRequest { id: id.as_str().into(), request: None, endpoint, timeout },
+            &AnswerRequest { id: id.as_str().into(), request: args.request_key, endpoint, timeout },
             None,
             wait,
         )?
@@ -158,7 +161,8 @@ pub(crate) fn call(args: CallArgs) -> Outcome {
         let endpoint = response.endpoint.map(|name| format!(" --endpoint {}", output::id(&name)));
         let (entity, id, endpoint) = (output::id(&args.entity), output::id(&id), endpoint.unwrap_or_default());
         anstream::eprintln!("{WAITING}no answer yet:{WAITING:#} {}", describe(status));
-        anstream::eprintln!("  to keep waiting: sprag call {entity} --id {id}{endpoint} --resume");
+        let request = response.request.map(|key| format!(" --request {}", output::id(&key))).unwrap_or_default();
+        anstream::eprintln!("  to keep waiting: sprag call {entity} --id {id}{endpoint} --resume{request}");
     }
     Ok(exit)
 }
