@@ -557,6 +557,7 @@ pub(crate) fn nothing() -> RunInput {
         source_entity: "".into(),
         speculative: false,
         is_query: false,
+        request_gate: None,
         record_success: false,
         clock_skew: Default::default(),
         environment: None,

@@ -9,6 +9,7 @@ mod capture;
 mod coding;
 mod connection;
 mod decompress;
+mod gate;
 mod grant;
 mod length;
 mod pool;
@@ -44,7 +45,6 @@ use wasmtime_wasi_http::{
     p2::bindings::http::{outgoing_handler::Host as _, types},
 };
 
-pub use self::grant::HttpGrant;
 use self::{
     capture::Traffic,
     connection::Connection,
@@ -52,6 +52,7 @@ use self::{
     grant::{Allowed, Wanted},
     pool::{Lease, Origin, Pool},
 };
+pub use self::{gate::RequestGate, grant::HttpGrant};
 use crate::{
     component::LoadError,
     config::HandlerConfig,
@@ -150,6 +151,7 @@ struct Run {
     /// Requests that it may still make. They bound its connections, too.
     left: u32,
     over: watch::Sender<()>,
+    gate: Option<Arc<RequestGate>>,
     stub: Option<Arc<dyn Environment>>,
 }
 
@@ -167,6 +169,7 @@ impl Http {
             until: deadline - limits.time / 10,
             left: limits.http_requests,
             over: watch::Sender::new(()),
+            gate: input.request_gate.clone(),
             stub: input.environment.clone().filter(|environment| !environment.uses_network()),
         });
         let is_recorded = limits.recording > 0 || input.environment.is_some();
@@ -256,6 +259,7 @@ impl Calls {
             trace: run.trace.clone(),
             until: run.until,
             over: run.over.subscribe(),
+            gate: run.gate.clone(),
             stub: run.stub.clone(),
         })
     }
@@ -300,6 +304,7 @@ struct Call {
     trace: Option<Trace>,
     until: Instant,
     over: watch::Receiver<()>,
+    gate: Option<Arc<RequestGate>>,
     stub: Option<Arc<dyn Environment>>,
 }
 
@@ -318,6 +323,9 @@ impl Call {
     async fn exchange(self, mut request: Request<WasiBody>, options: RequestOptions) -> Answered {
         if let Some(environment) = self.stub.clone() {
             return self.stub(&*environment, request).await;
+        }
+        if let Some(gate) = &self.gate {
+            gate.pass().await;
         }
         self.complete(&mut request);
         let (response, lease) = self.send(length::declare_if_empty(request).await, &options).await?;

@@ -16,7 +16,7 @@ use sprag_core::{
 
 pub use sprag_core::message::Trace;
 
-use crate::environment::Environment;
+use crate::{environment::Environment, http::RequestGate};
 
 /// One run of one event.
 #[derive(Clone)]
@@ -57,6 +57,8 @@ pub struct RunInput {
     pub clock_skew: Skew,
     /// Replaces the clock, randomness, network and log. `None` in production.
     pub environment: Option<Arc<dyn Environment>>,
+    /// No HTTP request is sent before this is open.
+    pub request_gate: Option<Arc<RequestGate>>,
 }
 
 impl Default for RunInput {
@@ -140,6 +142,11 @@ pub trait StateReader: Send + Sync + 'static {
         after: Option<&str>,
         limit: u32,
     ) -> Result<Vec<(String, Bytes, Version)>, Unavailable>;
+
+    /// Waits for a limited time until the store responds again. Returns whether a failed read is worth repeating.
+    async fn wait_for_recovery(&self) -> bool {
+        false
+    }
 }
 
 /// SQL of one run, in a transaction that begins with its first statement. Whoever makes it ends it, once the run has ended.

@@ -155,7 +155,10 @@ impl RunState {
             return Ok(Ok(value.clone()));
         }
         self.faults.asks(Duration::ZERO, self.shared.config.limits.time);
-        let read = self.input.state.get(&self.input.endpoint, key).await;
+        let mut read = self.input.state.get(&self.input.endpoint, key).await;
+        if read.is_err() && self.wait_for_store().await {
+            read = self.input.state.get(&self.input.endpoint, key).await;
+        }
         self.faults.answered();
         let (value, version) = match read {
             Ok(Some((value, version))) => (Some(value), version),
@@ -171,7 +174,10 @@ impl RunState {
     /// One step of a scan, written down as a read.
     async fn fetch(&mut self, prefix: &str, after: Option<&str>, limit: u32) -> Answer<Vec<(String, Bytes)>> {
         self.faults.asks(Duration::ZERO, self.shared.config.limits.time);
-        let scanned = self.input.state.scan(&self.input.endpoint, prefix, after, limit).await;
+        let mut scanned = self.input.state.scan(&self.input.endpoint, prefix, after, limit).await;
+        if scanned.is_err() && self.wait_for_store().await {
+            scanned = self.input.state.scan(&self.input.endpoint, prefix, after, limit).await;
+        }
         self.faults.answered();
         let mut stored = match scanned {
             Ok(stored) => stored,
@@ -232,6 +238,15 @@ impl RunState {
         };
         self.work.writes.insert(key, value);
         Ok(())
+    }
+
+    /// A run that has made external calls outlasts a short outage, because its next try would repeat them.
+    async fn wait_for_store(&mut self) -> bool {
+        if !self.external {
+            return false;
+        }
+        self.faults.note_outage();
+        self.input.state.wait_for_recovery().await
     }
 
     fn unavailable(&mut self, text: String) -> StateError {

@@ -42,7 +42,7 @@ pub use self::{
     engine::{Error, Mode, Runtime},
     environment::Environment,
     handler::{Compile, Handler, Info, query},
-    http::HttpGrant,
+    http::{HttpGrant, RequestGate},
     input::{
         Anywhere, Destinations, NoState, RunInput, RunOutput, RunSql, StateReader, Trace, Unavailable,
         http_after_write_warning,

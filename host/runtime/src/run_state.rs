@@ -85,6 +85,11 @@ impl Faults {
         is_late
     }
 
+    /// The run loses time to an outage of the store.
+    pub(crate) fn note_outage(&mut self) {
+        self.was_late = true;
+    }
+
     fn is_overdue(&self) -> bool {
         self.overdue_from.is_some_and(|from| sprag_clock::real::instant() >= from)
     }

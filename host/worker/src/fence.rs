@@ -1,9 +1,10 @@
 //! Ties what a worker does for a message to its claim. After a lost lock or an erasure, nothing runs or is written.
 
-use std::time::Duration;
+use std::{pin::Pin, time::Duration};
 
 use sprag_core::{effect::StoreWrite, message::Delivery};
 use sprag_engine::{Claim, CommitError, Error, Note};
+use sprag_runtime::RequestGate;
 
 /// How often a message that waits with its claim checks whether it has been erased.
 const POLL: Duration = Duration::from_secs(1);
@@ -31,6 +32,24 @@ impl Fence<'_> {
                 return;
             }
         }
+    }
+
+    /// Drives a run, and flushes its lock before its first HTTP request. Otherwise a crash of the database could give
+    /// the message to another host, which would repeat the request.
+    pub(crate) async fn flush_before_requests<F: Future>(self, gate: &RequestGate, mut run: Pin<&mut F>) -> F::Output {
+        let flush = async {
+            gate.wait_for_request().await;
+            // The commit finds out whether the lock has survived.
+            if let Err(error) = self.claim.flush().await {
+                tracing::debug!(%error, "cannot flush a lock before an HTTP request");
+            }
+        };
+        tokio::select! {
+            biased;
+            output = &mut run => return output,
+            () = flush => gate.open(),
+        }
+        run.await
     }
 
     pub(crate) async fn note(self, note: Note) -> Result<(), sprag_store::Error> {

@@ -95,6 +95,7 @@ pub async fn run(endpoint: &EndpointConfig, handlers: &dyn Handlers, query: Quer
         trace: query.trace,
         environment: query.environment,
         is_query: true,
+        request_gate: None,
         clock_skew: endpoint.transport.clock_skew(),
         ..RunInput::default()
     };

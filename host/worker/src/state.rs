@@ -1,6 +1,6 @@
 //! Handler state as a run reads it: from the store, or through the uncommitted writes of its batch.
 
-use std::{collections::BTreeMap, ops::Bound, sync::Arc};
+use std::{collections::BTreeMap, ops::Bound, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -12,6 +12,11 @@ use sprag_core::{
 };
 use sprag_runtime::{StateReader, Unavailable};
 use sprag_store::Store;
+use tokio::time::{sleep, timeout};
+
+/// Below the default `shutdown_grace`, so that a host still stops cleanly during an outage.
+const MAX_OUTAGE: Duration = Duration::from_secs(20);
+const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
 pub struct StoreState(pub Arc<dyn Store>);
 
@@ -32,6 +37,16 @@ impl StateReader for StoreState {
         let found = self.0.state_scan(endpoint, prefix, after, limit).await;
         let found = found.map_err(|error| Unavailable(error.to_string()))?;
         Ok(found.into_iter().map(|(key, found)| (key, found.value, found.version)).collect())
+    }
+
+    async fn wait_for_recovery(&self) -> bool {
+        let probe = async {
+            while let Err(error) = self.0.now().await {
+                tracing::debug!(%error, "a read of state waits for the store");
+                sleep(PROBE_INTERVAL).await;
+            }
+        };
+        timeout(MAX_OUTAGE, probe).await.is_ok()
     }
 }
 
@@ -72,6 +87,10 @@ impl Overlay {
 
 #[async_trait]
 impl StateReader for Overlay {
+    async fn wait_for_recovery(&self) -> bool {
+        self.store.wait_for_recovery().await
+    }
+
     async fn get(&self, endpoint: &EndpointName, key: &str) -> Result<Option<(Bytes, Version)>, Unavailable> {
         if let Some(write) = self.writes.lock().get(key) {
             return Ok(write.value.clone().map(|value| (value, UNCOMMITTED)));

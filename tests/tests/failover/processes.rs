@@ -136,26 +136,19 @@ fn a_send_that_a_kill_interrupted_can_be_repeated_on_another_host() {
 fn a_live_host_keeps_its_session_through_freezes_and_database_restarts() {
     let runtime = flow::runtime();
     // A shutdown waits for the login timeout of a host that froze while it connected.
-    let settings = [("fsync", "off"), ("authentication_timeout", "5s")];
+    let settings = [("fsync", "off"), ("authentication_timeout", "5s"), ("wal_writer_delay", "10s")];
     let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
     let server = Server::start(Setup { settings, ..Setup::default() });
     let service = Service::new();
     let [slow, other] = [(); 2].map(|()| service.project(&server.url("postgres")));
-    let execute = |sql: &str| flow::execute(&runtime, &runtime.block_on(server.client("postgres")), sql);
-    let mut slow = slow.spawn_with(&["run"], [("SPRAG_LOG", "sprag_postgres=debug")]);
+    let mut slow = slow.spawn_with(&["run"], [("SPRAG_LOG", "sprag_postgres=debug,sprag_worker::state=debug")]);
     slow.ready();
     let request = service.start_run(&slow, "orders", "held");
-    // A claim is not flushed by itself.
-    execute("CHECKPOINT");
 
     // The marker's host is the only one that runs, and it is new, so it has not seen the restart.
     let restarts: [(&str, &dyn Fn()); 3] = [
-        ("no-restart", &|| {}),
-        ("clean-restart", &|| {
-            server.stop_in_order();
-            server.start_again();
-        }),
-        // The server recovers from the crash of one process, and keeps its start time.
+        // The server recovers from the crash of one process, and keeps its start time. This comes first, so that only
+        // the host can have flushed its claim.
         ("crash", &|| {
             let client = runtime.block_on(server.client("postgres"));
             let backend = flow::number(&runtime, &client, "SELECT pg_backend_pid()::bigint");
@@ -163,6 +156,11 @@ fn a_live_host_keeps_its_session_through_freezes_and_database_restarts() {
             rustix::process::kill_process(backend, rustix::process::Signal::KILL).unwrap();
             let has_recovered = |log: &str| Some(log.split_once("reinitializing")?.1.contains("ready to accept"));
             until("the server recovers", PATIENCE, || has_recovered(&server.log())?.then_some(()));
+        }),
+        ("no-restart", &|| {}),
+        ("clean-restart", &|| {
+            server.stop_in_order();
+            server.start_again();
         }),
     ];
     for (marker, restart) in restarts {
@@ -183,14 +181,21 @@ fn a_live_host_keeps_its_session_through_freezes_and_database_restarts() {
         until("the host is a member", PATIENCE, || (flow::number(&runtime, &client, registered) == 1).then_some(()));
     }
 
-    // The run ends while the database is down.
+    // One run ends while the database is down, and another reads its state.
+    let mut command = service.command();
+    command["steps"][1] = json!({ "op": "state-get", "key": "any" });
+    slow.send("jobs", &[json!({ "id": "reader", "type": "Conformance", "body": command })]);
+    let readers_request = service.request();
     let logged = slow.log().len();
     let wait_for_log = |text: &str| until(text, PATIENCE, || slow.log()[logged..].contains(text).then_some(()));
     server.stop_in_order();
     wait_for_log("cannot reconnect to show");
     drop(request);
     wait_for_log("a commit waits for the database");
+    drop(readers_request);
+    wait_for_log("a read of state waits for the store");
     server.start_again();
     assert_eq!(slow.outcome("held", "completed")["attempts"], 1);
+    slow.outcome("reader", "completed");
     assert!(accept(&service.0).is_none(), "a request was repeated");
 }

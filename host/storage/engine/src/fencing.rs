@@ -29,4 +29,14 @@ pub trait Fencing: Send + Sync {
     /// Fails with [`sprag_store::Error::Fenced`], and writes nothing, if the claim no longer holds the message. Only
     /// [`Note::LostLock`] needs no lock.
     async fn note(&self, delivery: &Delivery, note: Note) -> Result<(), sprag_store::Error>;
+
+    /// Whether the lock may not be on disk yet, so that a crash of the database can undo it while its holder runs.
+    fn is_unflushed(&self) -> bool {
+        false
+    }
+
+    /// Waits until the lock is on disk.
+    async fn flush(&self) -> Result<(), Error> {
+        Ok(())
+    }
 }

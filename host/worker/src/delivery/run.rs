@@ -1,6 +1,6 @@
 //! Step 2: runs the handler.
 
-use std::sync::Arc;
+use std::{pin::pin, sync::Arc};
 
 use sprag_core::{
     call::Reply,
@@ -10,7 +10,7 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_engine::CommitError;
-use sprag_runtime::{RunInput, RunOutput, RunSql};
+use sprag_runtime::{RequestGate, RunInput, RunOutput, RunSql};
 use tracing::warn;
 
 use super::{admission, batch, context::DeliveryContext, store_errors};
@@ -63,7 +63,9 @@ async fn execute(context: &mut DeliveryContext<'_, '_>, handler: &dyn Handler, a
     let begin = |database| Arc::new(Transaction::new(Arc::clone(&config.store), config.name.clone(), database));
     let transaction = config.sql.clone().map(begin);
     Counters::add(&endpoint.counters.runs);
-    let running = timers::run(
+    let fence = context.observer.fence;
+    let request_gate = fence.claim.is_unflushed().then(Arc::<RequestGate>::default);
+    let running = pin!(timers::run(
         handler,
         RunInput {
             endpoint: config.name.clone(),
@@ -87,11 +89,15 @@ async fn execute(context: &mut DeliveryContext<'_, '_>, handler: &dyn Handler, a
             environment: None,
             is_query: false,
             record_success: machine::keeps_completed(&endpoint.rules, arrival),
+            request_gate: request_gate.clone(),
         },
-    );
-    let mut output = match speculative {
-        true => tokio::time::timeout(batch::MAX_WAIT, running).await.ok().filter(|output| !output.external)?,
-        false => running.await,
+    ));
+    let mut output = match &request_gate {
+        _ if speculative => {
+            tokio::time::timeout(batch::MAX_WAIT, running).await.ok().filter(|output| !output.external)?
+        }
+        Some(gate) => fence.flush_before_requests(gate, running).await,
+        None => running.await,
     };
     if config.limiter.is_some() {
         context.claim.permit.lock().iter_mut().for_each(Permit::count_run);

@@ -78,6 +78,14 @@ impl Fencing for LaneClaim {
         self.lease.confirm(delivery.lock).await
     }
 
+    fn is_unflushed(&self) -> bool {
+        self.lease.is_unflushed()
+    }
+
+    async fn flush(&self) -> Result<(), Error> {
+        self.lease.flush().await
+    }
+
     async fn note(&self, delivery: &Delivery, note: Note) -> Result<(), sprag_store::Error> {
         // Releasing a lost lease takes back the delivery that its expiry counted, which leaves nothing to explain.
         let (Note::Tracking(write) | Note::CallReservation(write)) = note else { return Ok(()) };

@@ -64,6 +64,8 @@ struct Held {
     in_doubt: bool,
     /// Releasing the lease after it has expired takes back the delivery that the expiry counted.
     is_refundable: bool,
+    /// A claim does not wait for the disk.
+    is_unflushed: bool,
     state: Option<Bytes>,
     /// No active message has a lower number.
     head: i64,
@@ -96,6 +98,7 @@ impl Lease {
                 deadline: Some(began + entity.spec.lock_duration),
                 in_doubt: false,
                 is_refundable: false,
+                is_unflushed: true,
                 state: row.read::<Option<Vec<u8>>>(3)?.map(Bytes::from),
                 head,
                 last_fetched: head - 1,

@@ -23,6 +23,8 @@ pub(in crate::engine) const CONFIRMED_FOR: Duration = Duration::from_millis(100)
 
 const IS_HELD: &str = "SELECT count(*) FROM sprag_lane WHERE lane = $1 AND token = $2 \
      AND EXISTS (SELECT FROM sprag_message WHERE entity = $3 AND part = $4 AND seq = $5)";
+/// Only a transaction that has written waits for the disk, and its flush includes all earlier commits.
+const FLUSH: &str = "UPDATE sprag_lane SET token = token WHERE lane = $1 AND token = $2 RETURNING token";
 
 impl Lease {
     pub(in crate::engine) fn key_of(&self, delivery: &Delivery) -> MessageKey {
@@ -49,6 +51,19 @@ impl Lease {
             return Err(Error::LockLost);
         }
         self.held.lock().confirmed_at = Some(began);
+        Ok(())
+    }
+
+    pub(in crate::engine) fn is_unflushed(&self) -> bool {
+        self.held.lock().is_unflushed
+    }
+
+    pub(in crate::engine) async fn flush(&self) -> Result<(), Error> {
+        let values: Vec<Value<'static>> = vec![Box::new(self.lane.0.clone()), Box::new(self.token)];
+        if self.queues.rows(FLUSH, values).await.map_err(transport_error)?.is_empty() {
+            return Err(Error::LockLost);
+        }
+        self.held.lock().is_unflushed = false;
         Ok(())
     }
 
