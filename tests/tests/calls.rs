@@ -28,7 +28,7 @@ queue = [
   { name = "jobs" },
   { name = "front", forward_to = "orders" },
   { name = "expiring", ttl = "1s", dead_letter_on_expiry = true },
-  { name = "windowed", ttl = "1s", duplicate_window = "10m" },
+  { name = "windowed", ttl = "1s", dead_letter_on_expiry = false, duplicate_window = "10m" },
   { name = "unread" },
 ]
 topic = [{ name = "news", subscriptions = [{ name = "a" }, { name = "b", filter = "region = 'b'" }] }]
@@ -405,7 +405,7 @@ fn calls_through_two_hosts_on_postgresql() {
     let permanent = "SELECT count(*) FROM sprag_state WHERE expires_at IS NULL AND value LIKE '%retrying%' \
                      AND endpoint = 'orders'";
     let permanent = flow::number(&runtime, &runtime.block_on(database.client()), permanent);
-    assert_eq!(permanent, 0, "the record of a transient result expires, because its message can");
+    assert_eq!(permanent, 1, "a call that a transient result has parked keeps its record");
 }
 
 #[test]

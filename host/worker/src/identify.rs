@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use sprag_core::{
     ids::{EventId, EventType, MessageId, SessionId},
     machine::{Answer, Arrival, EventOwner, Ownership},
-    message::MessageType,
+    message::{MessageType, Origin},
     session_state::Block,
 };
 use sprag_store::{Error, Question};
@@ -178,9 +178,11 @@ async fn was_renamed(config: &EndpointConfig, arrival: &Arrival) -> Result<bool,
 async fn is_known_unsubstituted(config: &EndpointConfig, arrival: &Arrival) -> Result<bool, Error> {
     let found = check(config, arrival).await?;
     let is_same = |owner: &EventOwner| owner.event_type == arrival.event_type && owner.session == arrival.session;
+    // Not `was_seen`, which also holds for a dead letter that expired without a delivery.
+    let was_delivered = arrival.delivery_count > 1 || arrival.origin == Origin::Parked;
     Ok(match &found.owner {
         Some(owner) => {
-            arrival.ownership(&found) == Ownership::Own && is_same(owner) && (found.is_done() || arrival.was_seen())
+            arrival.ownership(&found) == Ownership::Own && is_same(owner) && (found.is_done() || was_delivered)
         }
         // The event has been purged.
         None => {

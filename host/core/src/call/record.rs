@@ -10,7 +10,7 @@ use super::{Answer, Reply, Ticket, kind, request::body_digest};
 use crate::{
     effect::{HistoryKind, HistoryLine, OutcomeWrite, StoreWrite},
     identity,
-    ids::{EndpointName, EventId, SessionId},
+    ids::{EndpointName, EventId, SequenceNumber, SessionId},
     message::Message,
     outcome::{self, Failure, Outcome},
     run::{StateRead, StateWrite, Version},
@@ -115,6 +115,9 @@ pub struct Record {
     /// When the call's message was enqueued, for as long as it is undecided and can expire in its queue.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub queued_since: Option<i64>,
+    /// The message's number in that queue. It counts only while `queued_since` is set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sequence: Option<SequenceNumber>,
     /// The call did not run, and the event is another message's. `progress` is a failure, which release 0.3.0 can read.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_refused: bool,
@@ -132,6 +135,7 @@ impl Record {
             reply: None,
             body_digest: original.map(body_digest),
             queued_since: None,
+            sequence: None,
             is_refused: false,
         }
     }

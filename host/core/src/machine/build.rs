@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Arrival, Ended, Known, Rules, open_action, set_kind};
+use super::{Arrival, Ended, Known, Rules, StoredOutcome, open_action, set_kind};
 use crate::{
     call,
     effect::{
@@ -479,9 +479,14 @@ pub(super) fn duplicate(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> 
     // A copy in another session was handled while this one was parked: its row must not stay deferred.
     let is_deferred = known.answer.outcome.as_ref().is_some_and(|stored| stored.outcome == Outcome::Deferred);
     let leaves_row = is_deferred && attempts == 0 && arrival.origin == Origin::Parked;
+    // The same while it waited for this retry: nothing else would end the event, or its block.
+    let is_due = |stored: &StoredOutcome| {
+        matches!(stored.outcome, Outcome::Failed | Outcome::Deferred) && stored.attempts == arrival.follows
+    };
+    let ends_retries = arrival.kind == MessageType::Retry && known.answer.outcome.as_ref().is_some_and(is_due);
     let write = StoreWrite {
         outcome: Some(OutcomeWrite {
-            guard: if leaves_row { OutcomeGuard::Newer } else { OutcomeGuard::IfAbsent },
+            guard: if leaves_row || ends_retries { OutcomeGuard::Newer } else { OutcomeGuard::IfAbsent },
             reason: Some(DUPLICATE.into()),
             ..outcome(arrival, known, Outcome::Skipped, attempts)
         }),
@@ -494,7 +499,7 @@ pub(super) fn duplicate(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> 
     };
     // What was run again since its end, and failed or was handed off then, blocks for that.
     let is_at_work = known.answer.outcome.as_ref().is_some_and(|stored| !stored.outcome.is_final());
-    let mut rest = if is_at_work { vec![] } else { unblock_own(rules, arrival, known) };
+    let mut rest = if is_at_work && !ends_retries { vec![] } else { unblock_own(rules, arrival, known) };
     rest.push(Effect::Complete);
     let mut effects = vec![Effect::Store(Box::new(write))];
     effects.extend(with_state(arrival, known, rest));
@@ -530,7 +535,7 @@ pub(super) fn fail(rules: &Rules, arrival: &Arrival, known: &Known<'_>, fail: Fa
             ..outcome(arrival, known, end, attempt)
         }),
         history: Some(HistoryLine { outcome: Some(end), error: Some(failure.clone()), retry_at, ..line }),
-        action: applied(known, format!("the event failed again: {}: {}", failure.kind, failure.text)),
+        action: applied(known, format!("{}{}: {}", crate::action::FAILED_AGAIN, failure.kind, failure.text)),
         ..Default::default()
     };
     if dead {

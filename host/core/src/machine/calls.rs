@@ -79,8 +79,12 @@ pub(super) fn is_answered(arrival: &Arrival, known: &Known<'_>) -> bool {
 /// running alongside. `None` if there is nothing to write.
 pub fn reserve_call(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Option<StoreWrite> {
     let call = known.call.filter(|call| !rules.sessions && call.record.is_none())?;
-    let record =
-        Record { session: arrival.session.clone(), queued_since: queued_since(arrival), ..new_record(arrival)? };
+    let record = Record {
+        session: arrival.session.clone(),
+        queued_since: queued_since(arrival),
+        sequence: Some(arrival.sequence),
+        ..new_record(arrival)?
+    };
     let mut write = StoreWrite::default();
     call.replace(&mut write, &record, false);
     Some(write)
@@ -117,7 +121,7 @@ pub(super) fn record_decision(
         HistoryKind::Run => reply.filter(|_| Ticket::of(&arrival.message).is_some()),
         _ => record.reply,
     };
-    call.replace(write, &Record { progress, reply, queued_since: None, ..record }, is_rerun(arrival));
+    call.replace(write, &Record { progress, reply, queued_since: None, sequence: None, ..record }, is_rerun(arrival));
 }
 
 /// Tells the caller of a transient result. `is_parked`: the message waits where it cannot expire.
@@ -128,10 +132,11 @@ pub(super) fn record_transient(write: &mut StoreWrite, arrival: &Arrival, call: 
     let record = Record {
         progress: Progress::Waiting(CallStatus::Retrying),
         queued_since: queued_since(arrival).filter(|_| !is_parked),
+        sequence: Some(arrival.sequence),
         ..record
     };
-    // The message can expire or be removed without a further decision.
-    call.replace(write, &record, true);
+    // A queued message can expire without a further decision.
+    call.replace(write, &record, record.queued_since.is_some());
 }
 
 /// The record that a delivery may change, or the one that it creates.

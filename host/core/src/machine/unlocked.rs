@@ -9,7 +9,7 @@ use super::{Answer, Arrival, calls, claims_event};
 use crate::{
     call::{CallStatus, Progress, Record, StoredCall},
     effect::{ExpectedEvent, HistoryKind, HistoryLine, OutcomeGuard, OutcomeWrite, StoreWrite},
-    message::{Message, MessageType},
+    message::{Message, MessageType, Origin},
     outcome::{Failure, Outcome},
     time::Timestamp,
 };
@@ -31,10 +31,7 @@ pub fn record_dead_letter(
     letter: BrokerDeadLetter,
 ) -> Option<StoreWrite> {
     let stored = answer.outcome.as_ref();
-    let is_current_retry = arrival.kind == MessageType::Retry
-        && stored.is_some_and(|stored| stored.outcome == Outcome::Failed && stored.attempts == arrival.follows);
-    // A final id stays when an operator reopens the event, and from then on only its retries count.
-    if answer.is_final && !is_current_retry || stored.is_some_and(|stored| stored.outcome.is_final()) {
+    if !is_awaited(arrival, answer) {
         return None;
     }
     // The first message with a call's id decides its outcome.
@@ -74,13 +71,39 @@ pub fn record_dead_letter(
     Some(write)
 }
 
+/// Whether the event depends on this message. The loss of a mere copy must not end an event that has a retry, a
+/// handoff or a parked message under way.
+fn is_awaited(arrival: &Arrival, answer: &Answer) -> bool {
+    let Some(stored) = &answer.outcome else { return !answer.is_final };
+    if stored.outcome.is_final() {
+        return false;
+    }
+    let is_due = matches!(stored.outcome, Outcome::Failed | Outcome::Deferred) && stored.attempts == arrival.follows;
+    match arrival.kind {
+        MessageType::Retry if is_due => true,
+        // A final id stays when an operator reopens the event, and from then on only its retries count.
+        _ if answer.is_final => false,
+        // The message was given up before it could schedule the retry or the deadline of its decision.
+        _ if answer.decision.is_some() => true,
+        MessageType::Event => stored.outcome == Outcome::Deferred && arrival.origin == Origin::Parked,
+        MessageType::Resubmission => stored.outcome != Outcome::Handoff,
+        _ => false,
+    }
+}
+
 /// Answers a call with its last failure, because an operator cancels `retry`. From then on the retry does not run, even
-/// if it is delivered. `None` if the call does not wait for this retry. Read `call` before `event`.
-pub fn cancel_call_retry(retry: &Arrival, call: &StoredCall, event: &OutcomeWrite) -> Option<StoreWrite> {
+/// if it is delivered. `None` if the call does not wait for this retry. Read `call` before `event`. `line` is the
+/// operator's history entry.
+pub fn cancel_call_retry(
+    retry: &Arrival,
+    call: &StoredCall,
+    event: &OutcomeWrite,
+    line: HistoryLine,
+) -> Option<StoreWrite> {
     let is_due =
         retry.kind == MessageType::Retry && event.outcome == Outcome::Failed && event.attempts == retry.follows;
     let record = waiting_record(call, event).filter(|_| is_due)?;
-    let mut write = StoreWrite::default();
+    let mut write = StoreWrite { history: Some(line), ..StoreWrite::default() };
     call.replace(&mut write, &Record { progress: Progress::of(event, None), ..record }, false);
     Some(write)
 }

@@ -73,7 +73,8 @@ impl Erasure for Host {
     async fn forget(&self, request: Forget, caller: &Caller) -> Result<ForgetReport> {
         let config = self.erasure.as_ref().ok_or_else(|| Error::Conflict("this host cannot erase sessions".into()))?;
         let mut job = Job::new(self, config, &request)?;
-        let (mut not_reached, room) = (config.remnants.not_reached()?, config.remnants.check_room());
+        let mut not_reached = config.remnants.not_reached()?;
+        let room = config.remnants.check_room();
         if request.confirm {
             let reason = needs_reason("erasing a session", request.reason.as_deref())?;
             room?;
@@ -147,9 +148,13 @@ impl<'a> Job<'a> {
         let selection = self.selection.clone();
         self.empty_queues(&selection, &[]).await?;
         for _ in 0..ROUNDS {
+            let actions_before = self.report.counts.actions;
             self.visit_records().await?;
+            // A resubmission can run until its event is gone, and may have written what this round had already erased.
+            let has_found_actions = self.report.counts.actions > actions_before;
             // A message that has arrived meanwhile may have blocked its session with an event that is now gone.
-            if !self.empty_queues(&selection, &[]).await? {
+            let has_found_messages = self.empty_queues(&selection, &[]).await?;
+            if !has_found_actions && !has_found_messages {
                 return self.config.remnants.remove().await;
             }
         }

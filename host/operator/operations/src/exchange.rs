@@ -6,7 +6,7 @@ use sprag_api::{
     exchange::{Export, ExportedEvent, ExportedFrom, ExportedMessage, Import, ImportError, Imported, VERSION},
 };
 use sprag_core::{
-    effect::{HistoryKind, HistoryLine, Published, StoreWrite},
+    effect::{HistoryKind, HistoryLine, OutcomeWrite, Published},
     excerpt::excerpt,
     format,
     ids::{EndpointName, EventId, MessageId},
@@ -19,7 +19,7 @@ use sprag_worker::config::EndpointConfig;
 use super::{
     Host,
     actions::{fresh_id, refuse_reserved},
-    listings, record,
+    history, listings, record,
 };
 
 /// The longest event id or type that an import copies into a header, in bytes.
@@ -180,16 +180,15 @@ pub(super) async fn link(
     caller: &Caller,
 ) {
     // The original may be of another host.
-    let Ok((index, row)) = listings::find(host, event_id.as_str(), Some(endpoint)).await else { return };
-    let line = HistoryLine {
-        attempt: row.outcome.attempts,
-        reason: Some(reason),
+    let Ok((index, _)) = listings::find(host, event_id.as_str(), Some(endpoint)).await else { return };
+    let describe = |event: &OutcomeWrite| HistoryLine {
+        attempt: event.attempts,
+        reason: Some(reason.clone()),
         by: Some(caller.name.clone()),
-        published,
-        ..HistoryLine::new(row.outcome.event_id, HistoryKind::Action, host.now())
+        published: published.clone(),
+        ..HistoryLine::new(event_id.clone(), HistoryKind::Action, host.now())
     };
-    let write = StoreWrite { history: Some(line), ..StoreWrite::default() };
-    if let Err(error) = host.stores[index].write(endpoint, write).await {
+    if let Err(error) = history::append(&*host.stores[index], endpoint, event_id, describe).await {
         tracing::warn!(%endpoint, event = %event_id, %error, "sent a copy but could not record it in the event's history");
     }
 }

@@ -1,7 +1,7 @@
 //! Dead letters: back to work, or away.
 //!
 //! The end of an event makes its ids final, so a letter that an endpoint reads once more would be taken for a duplicate and be gone without a run (P2).
-//! There a replay is a resubmission, with the message of the letter, and the letter goes once that is accepted: after a crash between the two it
+//! There a replay is a resubmission, with the event's latest message, and the letter goes once that is accepted: after a crash between the two it
 //! is still there, and the event is done or open. Anything else goes back as it is.
 
 use std::collections::BTreeSet;
@@ -12,7 +12,7 @@ use sprag_api::{
 };
 use sprag_core::{
     action::ActionKind,
-    ids::{EntityName, SequenceNumber},
+    ids::{EntityName, EventId, SequenceNumber},
     machine,
     message::MessageType,
     outcome::Outcome,
@@ -25,8 +25,9 @@ use super::{
     Host, actions, listings, needs_reason,
     race::{RaceGuard, Snapshots},
 };
-use sprag_worker::{calls, dead_letters};
+use sprag_worker::{EndpointConfig, calls, dead_letters};
 
+pub(crate) const DROP_VERB: &str = "dead-letters-drop";
 /// Letters that are taken together.
 const AT_ONCE: usize = 200;
 /// What an address of dead letters ends with.
@@ -168,7 +169,7 @@ impl DeadLetters for Host {
             [one] => format!("{entity}#{one}"),
             _ => entity.to_string(),
         };
-        Ok(self.audited(endpoint.as_ref(), caller, "dead-letters-drop", target, Some(request.reason), count).await)
+        Ok(self.audited(endpoint.as_ref(), caller, DROP_VERB, target, Some(request.reason), count).await)
     }
 }
 
@@ -182,6 +183,18 @@ async fn there_now(transport: &dyn Transport, entity: &EntityName) -> Result<BTr
         numbers.extend(found.into_iter().map(|letter| letter.sequence));
         from = SequenceNumber(last.0.saturating_add(1));
     }
+}
+
+/// The events that have a message in the endpoint's dead-letter queue.
+pub(crate) async fn events_with_letters(host: &Host, endpoint: &EndpointConfig) -> Result<BTreeSet<EventId>> {
+    let mut events = BTreeSet::new();
+    let mut wanted = there_now(&*endpoint.transport, &endpoint.source).await?;
+    while let Some(letters) = next(&*endpoint.transport, &endpoint.source, &mut wanted).await? {
+        for letter in letters {
+            events.insert(dead_letters::identify(endpoint, &host.config.seal, &letter).await?.event_id);
+        }
+    }
+    Ok(events)
 }
 
 async fn peek(transport: &dyn Transport, entity: &EntityName, from: SequenceNumber) -> Result<Vec<Peeked>> {
@@ -231,11 +244,20 @@ async fn way(host: &Host, guard: &RaceGuard<'_>, letter: Peeked, caller: &Caller
     };
     let answer = endpoint.store.check(question).await?;
     // The event is kept for longer than its final ids.
-    let is_dead = answer.outcome.is_some_and(|stored| stored.outcome == Outcome::DeadLettered);
-    if !is_dead && (is_deadline || !answer.is_final) {
+    let outcome = answer.outcome.map(|stored| stored.outcome);
+    let event = arrival.event_id.as_str();
+    if let Some(outcome) = outcome.filter(|outcome| *outcome != Outcome::DeadLettered)
+        && !answer.is_final
+        && arrival.kind == MessageType::Event
+        && was_dead_lettered(endpoint, &arrival.event_id).await?
+    {
+        // On its queue, the message would no longer be recognised.
+        let outcome = outcome.name();
+        return Ok(Way::Stays(format!("event {event:?} has been resubmitted and is {outcome}; drop its dead letter")));
+    }
+    if outcome != Some(Outcome::DeadLettered) && (is_deadline || !answer.is_final) {
         return Ok(Way::Back);
     }
-    let event = arrival.event_id.as_str();
     let (_, row) = match listings::find(host, event, Some(&endpoint.name)).await {
         Err(Error::NotFound(_)) => return Ok(Way::Stays(format!("event {event:?} is resolved and is being purged"))),
         found => found?,
@@ -251,10 +273,18 @@ async fn way(host: &Host, guard: &RaceGuard<'_>, letter: Peeked, caller: &Caller
     let wish = EventAction::new(ActionKind::Resubmit, event, &endpoint.name);
     match guard.check_event(&row).await.and_then(|()| actions::check_state(host, wish.kind, &row, false)) {
         Ok(()) => {
-            let action = actions::Draft { guard, row: &row, request: &wish, caller }.resubmit(Some(letter.message))?;
+            // The letter can be a copy from another sender, or older than an operator's edit.
+            let kept = endpoint.store.kept_message(&endpoint.name, &arrival.event_id).await?;
+            let draft = actions::Draft { guard, row: &row, request: &wish, caller };
+            let action = draft.resubmit(kept.or(Some(letter.message)))?;
             Ok(Way::Resubmitted(Box::new(action)))
         }
         Err(Error::Conflict(why)) => Ok(Way::Stays(why)),
         Err(error) => Err(error),
     }
+}
+
+async fn was_dead_lettered(endpoint: &EndpointConfig, event: &EventId) -> Result<bool> {
+    let history = endpoint.store.history(&endpoint.name, event).await?;
+    Ok(history.iter().any(|line| line.outcome == Some(Outcome::DeadLettered)))
 }

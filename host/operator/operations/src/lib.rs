@@ -17,6 +17,7 @@ mod events;
 mod exchange;
 mod flow;
 mod handlers;
+mod history;
 mod inbox;
 mod intake;
 mod labels;

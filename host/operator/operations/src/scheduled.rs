@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 use sprag_api::{Caller, CancelScheduled, Error, Page, PlaceFilter, Result, ScheduledMessages, view};
 use sprag_core::{
-    effect::{ActionResult, ActionWrite, HistoryKind, HistoryLine, StoreWrite},
+    effect::{ActionResult, ActionWrite, HistoryKind, HistoryLine, OutcomeWrite, StoreWrite},
     machine::{self, Arrival},
     message::MessageType,
     outcome::clip,
@@ -12,7 +12,7 @@ use sprag_core::{
 };
 use sprag_transport::Part;
 
-use super::{Host, convert, listings::peek_places, race};
+use super::{Host, convert, history, listings::peek_places, race};
 use sprag_worker::{calls, config::EndpointConfig, dead_letters};
 
 #[async_trait]
@@ -42,7 +42,7 @@ impl ScheduledMessages for Host {
         let transport = self.transport_of(entity).await?;
         let endpoint = self.reader_of(entity);
         // Once it is gone, nothing tells what it was.
-        let mut cancelled = None;
+        let mut unrecorded = None;
         let mut has_answered_call = false;
         if let Some(endpoint) = endpoint
             && let scan = transport.peek_bounded(entity, Part::Scheduled, None, sequence, 1).await?
@@ -60,33 +60,38 @@ impl ScheduledMessages for Host {
                     StoreWrite { action: Some(ActionWrite { id, result, at: self.now() }), ..StoreWrite::default() };
                 endpoint.store.write(&endpoint.name, write).await?;
             }
-            has_answered_call = answer_call(endpoint, &arrival).await?;
-            cancelled = Some((endpoint, arrival, peeked.message.scheduled_for));
+            let line = describe_cancellation(&arrival, peeked.message.scheduled_for, caller, self.now());
+            if let Some(line) = line {
+                has_answered_call = answer_call(endpoint, &arrival, &line).await?;
+                unrecorded = (!has_answered_call).then_some((endpoint, line));
+            }
         }
         match transport.cancel_scheduled(entity, sequence).await {
             // The retry has just become due, but the call's answer keeps it from running.
             Err(sprag_transport::Error::NoSuchScheduled(..)) if has_answered_call => {}
             result => result?,
         }
-        if let Some((endpoint, arrival, due)) = cancelled
-            && let Err(error) = note(self, endpoint, &arrival, due, caller).await
-        {
-            let (endpoint, event) = (&endpoint.name, &arrival.event_id);
-            tracing::warn!(%endpoint, %event, %error, "cannot record a cancellation in the event's history");
+        if let Some((endpoint, line)) = unrecorded {
+            let event = &line.event_id;
+            let describe = |event: &OutcomeWrite| HistoryLine { outcome: Some(event.outcome), ..line.clone() };
+            if let Err(error) = history::append(&*endpoint.store, &endpoint.name, event, describe).await {
+                let endpoint = &endpoint.name;
+                tracing::warn!(%endpoint, %event, %error, "cannot record a cancellation in the event's history");
+            }
         }
         let target = format!("{entity}#{sequence}");
         Ok(self.audited(endpoint.map(|it| &it.name), caller, "scheduled-cancel", target, None, 1).await)
     }
 }
 
-/// Gives the caller who waits for this retry the last failure. Returns false if there is no such caller.
-async fn answer_call(endpoint: &EndpointConfig, retry: &Arrival) -> Result<bool> {
+/// Gives the caller who waits for this retry the last failure, and adds `line` to the history in the same write. Returns
+/// false if there is no such caller.
+async fn answer_call(endpoint: &EndpointConfig, retry: &Arrival, line: &HistoryLine) -> Result<bool> {
     loop {
         let Some(call) = calls::read_for(endpoint, retry, &SessionState::default()).await? else { return Ok(false) };
-        let event = race::find_row(endpoint, &retry.event_id).await?;
-        let Some(write) = event.and_then(|row| machine::cancel_call_retry(retry, &call, &row.outcome)) else {
-            return Ok(false);
-        };
+        let Some(row) = race::find_row(endpoint, &retry.event_id).await? else { return Ok(false) };
+        let line = HistoryLine { outcome: Some(row.outcome.outcome), ..line.clone() };
+        let Some(write) = machine::cancel_call_retry(retry, &call, &row.outcome, line) else { return Ok(false) };
         match endpoint.store.write(&endpoint.name, write).await {
             Err(sprag_store::Error::StateConflict) => continue,
             written => written?,
@@ -96,30 +101,24 @@ async fn answer_call(endpoint: &EndpointConfig, retry: &Arrival) -> Result<bool>
     }
 }
 
-/// Adds a cancelled retry or deadline to the history of its event.
-async fn note(
-    host: &Host,
-    endpoint: &EndpointConfig,
+/// The history entry for a cancelled retry or deadline, without the outcome that its event keeps.
+fn describe_cancellation(
     arrival: &Arrival,
     due: Option<Timestamp>,
     caller: &Caller,
-) -> Result<()> {
+    now: Timestamp,
+) -> Option<HistoryLine> {
     let what = match arrival.kind {
         MessageType::Retry => "its retry",
         MessageType::HandoffExpired => "its deadline",
-        _ => return Ok(()),
+        _ => return None,
     };
-    let Some(event) = race::find_row(endpoint, &arrival.event_id).await? else { return Ok(()) };
     let due = due.map(|at| format!(", due {at},")).unwrap_or_default();
     let why = caller.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
-    let line = HistoryLine {
-        // It stays as it is, until an operator does something.
-        outcome: Some(event.outcome.outcome),
+    Some(HistoryLine {
         attempt: arrival.follows,
         reason: Some(clip(&format!("{what}{due} was cancelled{why}"))),
         by: Some(caller.name.clone()),
-        ..HistoryLine::new(arrival.event_id.clone(), HistoryKind::Action, host.now())
-    };
-    endpoint.store.write(&endpoint.name, StoreWrite { history: Some(line), ..StoreWrite::default() }).await?;
-    Ok(())
+        ..HistoryLine::new(arrival.event_id.clone(), HistoryKind::Action, now)
+    })
 }

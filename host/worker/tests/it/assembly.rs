@@ -48,6 +48,8 @@ pub(crate) fn entities(setup: &Setup) -> Vec<EntitySpec> {
         lock_duration: setup.lock,
         max_delivery_count: setup.deliveries,
         max_message_size: setup.max_message_size,
+        default_ttl: setup.ttl,
+        dead_letter_on_expiry: true,
         ..EntitySpec::queue(SOURCE)
     };
     vec![source, EntitySpec::queue(OUT)]

@@ -2,10 +2,20 @@
 
 #![expect(clippy::unwrap_used, reason = "test helpers fail by panicking")]
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicI32, Ordering},
+    },
+    time::Duration,
+};
 
 use async_trait::async_trait;
-use sprag_api::erasure::{Erasure as _, Forget, NotReached};
+use sprag_api::{
+    CancelScheduled, ScheduledMessages as _,
+    erasure::{Erasure as _, Forget, NotReached},
+};
 use sprag_core::{
     action::ActionKind,
     call,
@@ -16,14 +26,19 @@ use sprag_core::{
 };
 use sprag_engine::{Eraser, Selection};
 use sprag_operations::erasure::{ErasureConfig, Remnants};
-use sprag_store::query::{EventFilter, Page};
+use sprag_store::{
+    Store,
+    query::{EventFilter, Page},
+};
+use sprag_testkit::faulty_store::{Call, FaultyStore, Interceptor, Reply};
 use sprag_transport::{Part, Settlement};
-use sprag_worker::{EndpointConfig, dead_letters, signal::Signals};
+use sprag_worker::{EndpointConfig, Named, dead_letters, signal::Signals};
 
 use crate::{
     assembly,
     bench::on_bench,
     limits::limits,
+    outcomes::slow_retries,
     waiting::is_time_virtual,
     world::{
         Bench, ENDPOINT, Gate, HANG_GUARD, HOUR, SOURCE, STORE_FAILED, Setup, World, event, fails, on_every_bench,
@@ -46,6 +61,8 @@ on_both_engines! {
     a_run_that_outlives_the_erasure_writes_nothing
     an_erased_dead_letter_is_not_tracked
     a_run_that_overlaps_an_erasure_of_state_stores_no_recording
+    a_resubmission_at_any_step_of_an_erasure_leaves_nothing
+    a_cancellation_that_an_erasure_overtakes_writes_nothing
 }
 on_every_bench! { a_run_that_lost_its_lock_adds_no_note }
 
@@ -66,6 +83,47 @@ impl Remnants for NoRemnants {
     fn not_reached(&self) -> sprag_api::Result<Vec<NotReached>> {
         Ok(Vec::new())
     }
+}
+
+/// Holds one store call back while another operation runs.
+struct Pause {
+    kind: Call,
+    /// The calls of that kind that pass first.
+    passing: AtomicI32,
+    reached: Gate,
+    resumed: Gate,
+}
+
+impl Pause {
+    fn before(kind: Call, passing: i32) -> Arc<Self> {
+        Arc::new(Self { kind, passing: passing.into(), reached: Gate::new(), resumed: Gate::new() })
+    }
+
+    /// Returns false if `paused` has ended without making that call, so that `meanwhile` has not run.
+    async fn run(&self, paused: impl Future<Output = ()>, meanwhile: impl Future<Output = ()>) -> bool {
+        let mut paused = pin!(paused);
+        tokio::select! {
+            () = &mut paused => return false,
+            () = self.reached.pass() => {}
+        }
+        meanwhile.await;
+        self.resumed.open();
+        paused.await;
+        true
+    }
+}
+
+#[async_trait]
+impl Interceptor for Pause {
+    async fn before(&self, call: Call) -> Result<Reply, sprag_store::Error> {
+        if call == self.kind && self.passing.fetch_sub(1, Ordering::SeqCst) == 0 {
+            self.reached.open();
+            self.resumed.pass().await;
+        }
+        Ok(Reply::Deliver)
+    }
+
+    async fn after(&self) {}
 }
 
 /// Each run writes the state key of its event. The first run of an event named `slow…` waits for the gate.
@@ -115,15 +173,22 @@ impl Fixture {
         self.eraser().await.erase_messages(&selection).await.unwrap();
     }
 
+    /// Another host's view of the endpoint, whose store calls pass through `pause`.
+    fn paused_endpoint(&self, pause: &Arc<Pause>) -> EndpointConfig {
+        let store = FaultyStore::new(Arc::clone(&self.world.store)).with_interceptor(pause.clone());
+        let store: Arc<dyn Store> = Arc::new(store);
+        EndpointConfig { records: Named::new("main", Arc::clone(&store)), store, ..self.world.endpoint.clone() }
+    }
+
     async fn forget(&self, state_prefixes: &[&str]) {
-        let World { endpoint, script, counters, .. } = &self.world;
+        self.forget_with(&self.world.endpoint, self.eraser().await, state_prefixes).await;
+    }
+
+    async fn forget_with(&self, endpoint: &EndpointConfig, queues: Arc<dyn Eraser>, state_prefixes: &[&str]) {
+        let World { script, counters, .. } = &self.world;
         let limiter = endpoint.limiter.clone().filter(|_| !self.setup.shares_limits);
         let endpoint = EndpointConfig { limiter, ..endpoint.clone() };
-        let config = ErasureConfig {
-            queues: self.eraser().await,
-            store: endpoint.records.clone(),
-            remnants: Arc::new(NoRemnants),
-        };
+        let config = ErasureConfig { queues, store: endpoint.records.clone(), remnants: Arc::new(NoRemnants) };
         let request = Forget {
             sessions: vec![ADA.into()],
             state_prefixes: state_prefixes.iter().map(ToString::to_string).collect(),
@@ -329,5 +394,57 @@ async fn a_run_that_overlaps_an_erasure_of_state_stores_no_recording(bench: Benc
     fixture.forget(&["ada/"]).await;
     fixture.gate.open();
     assert!(!has_recording("slow-fails").await);
+    fixture.world.end().await;
+}
+
+async fn a_resubmission_at_any_step_of_an_erasure_leaves_nothing(bench: Bench) {
+    let fixture = Fixture::build(bench, Setup::default()).await;
+    let world = &fixture.world;
+    let eraser = fixture.eraser().await;
+    world.go().await;
+    let mut accepted = 0;
+    for step in 0.. {
+        let id = format!("ada/{step}-fails");
+        world.send_events(ADA, &[&id]).await;
+        world.until_outcome(&id, Outcome::Failed).await;
+        let pause = Pause::before(Call::Listing, step);
+        let endpoint = fixture.paused_endpoint(&pause);
+        let mut is_event_gone = false;
+        let resubmit = async {
+            match world.act(ActionKind::Resubmit, &id).await {
+                Ok(_) => world.until_outcome(&id, Outcome::Completed).await,
+                Err(sprag_api::Error::NotFound(_)) => is_event_gone = true,
+                Err(error) => panic!("{error}"),
+            }
+        };
+        assert!(pause.run(fixture.forget_with(&endpoint, Arc::clone(&eraser), &["ada/"]), resubmit).await);
+        assert!(!fixture.has_key(&id).await, "step {step}");
+        assert_eq!(fixture.events().await, [""; 0], "step {step}");
+        assert_eq!(world.store.count_actions(&ADA.into()).await.unwrap(), 0, "step {step}");
+        if is_event_gone {
+            break;
+        }
+        accepted += 1;
+    }
+    assert!(accepted > 0);
+    fixture.world.end().await;
+}
+
+async fn a_cancellation_that_an_erasure_overtakes_writes_nothing(bench: Bench) {
+    let fixture = Fixture::build(bench, Setup { retry: slow_retries(), ..Setup::default() }).await;
+    let world = &fixture.world;
+    world.go().await;
+    world.send_events(ADA, &["it-fails"]).await;
+    world.until_outcome("it-fails", Outcome::Failed).await;
+    let sequence_number = world.peek(SOURCE, Part::Scheduled).await[0].sequence;
+    let pause = Pause::before(Call::Write, 0);
+    let host = assembly::operations(&fixture.setup, &fixture.paused_endpoint(&pause), &world.script, &world.counters);
+    let cancel = async {
+        let request = CancelScheduled { entity: SOURCE.into(), sequence_number, reason: None };
+        host.cancel_scheduled(request, &operator()).await.unwrap();
+    };
+    assert!(pause.run(cancel, fixture.forget(&[])).await);
+    assert_eq!(fixture.events().await, [""; 0]);
+    assert_eq!(world.history("it-fails").await, []);
     fixture.world.end().await;
 }

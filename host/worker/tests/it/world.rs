@@ -65,6 +65,8 @@ pub(crate) struct Setup {
     /// The one-way latency of the in-memory network to Service Bus.
     pub(crate) latency: Duration,
     pub(crate) deliveries: u32,
+    /// The source's time to live.
+    pub(crate) ttl: Option<Duration>,
     pub(crate) concurrency: usize,
     pub(crate) retry: Option<RetryPolicy>,
     pub(crate) ready: bool,
@@ -97,6 +99,7 @@ impl Default for Setup {
             reported_lock: None,
             latency: Duration::ZERO,
             deliveries: 10,
+            ttl: None,
             concurrency: 8,
             retry: None,
             ready: true,

@@ -234,7 +234,7 @@ impl Situation {
             let letter = BrokerDeadLetter { message, failure: Failure::new("expired", "text"), noticed_at: NOW };
             record_dead_letter(&arrival, &self.case.answer, call.as_ref(), letter)
         } else if self.has("cancel-retry") {
-            cancel_call_retry(&arrival, &call?, &row?)
+            cancel_call_retry(&arrival, &call?, &row?, HistoryLine::new("E1".into(), HistoryKind::Action, NOW))
         } else if self.has("skip-lost") {
             let line =
                 HistoryLine { reason: Some("lost".into()), ..HistoryLine::new("E1".into(), HistoryKind::Action, NOW) };
@@ -247,7 +247,8 @@ impl Situation {
     fn evaluate(&self) -> Result<Concluded, Next> {
         let call = self.call();
         let known = &Known { call: call.as_ref(), ..self.known() };
-        let (rules, arrival) = (&self.case.rules, &self.arrival());
+        let rules = &self.case.rules;
+        let arrival = &self.arrival();
         let outgoing = Outgoing { entity: "out".into(), message: Message::default() };
         let unit = self.has("effects").then(|| UnitOfWork {
             outgoing: vec![outgoing.clone()],

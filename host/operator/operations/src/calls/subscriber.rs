@@ -10,13 +10,13 @@ use sprag_api::{
 };
 use sprag_clock::Backoff;
 use sprag_core::{
-    call::{self, Record, StoredCall, acceptance},
+    call::{self, Record, StoredCall, Ticket, acceptance},
     effect::StoreWrite,
     ids::{EndpointName, MessageId},
     run::{StateRead, StateWrite, UnitOfWork},
 };
 use sprag_store::{Question, Versioned};
-use sprag_transport::{CallSupport, Subscription};
+use sprag_transport::{CallSupport, Part, Subscription};
 use sprag_worker::{EndpointConfig, calls};
 
 use super::legacy;
@@ -102,10 +102,16 @@ impl Subscriber {
     }
 
     async fn has_expired(&self, record: &Record, ttl: Option<Duration>) -> Result<bool> {
-        match ttl.filter(|_| record.queued_since.is_some()) {
-            Some(ttl) => Ok(record.has_expired(ttl, self.endpoint.store.now().await?)),
-            None => Ok(false),
-        }
+        let Some(ttl) = ttl.filter(|_| record.queued_since.is_some()) else { return Ok(false) };
+        Ok(record.has_expired(ttl, self.endpoint.store.now().await?) && !self.is_in_queue(record).await?)
+    }
+
+    /// A message that a worker holds stays in its queue after its time to live, and may still commit.
+    async fn is_in_queue(&self, record: &Record) -> Result<bool> {
+        let Some(sequence) = record.sequence else { return Ok(false) };
+        let EndpointConfig { transport, source, .. } = &self.endpoint;
+        let found = transport.peek(source, Part::Active, None, sequence, 1).await?;
+        Ok(found.iter().any(|peeked| Ticket::of(&peeked.message).is_some_and(|ticket| ticket.nonce == record.nonce)))
     }
 
     /// Refuses an id that has no record although the endpoint has handled a message with it.

@@ -86,17 +86,16 @@ impl Feed {
             return Ok(self.next_event);
         }
         let Pending { mut signals, dropped } = std::mem::take(&mut *self.recorder.0.lock());
-        let erasures = if signals.is_empty() { Vec::new() } else { Erased::list(state).await? };
-        for erased in erasures {
-            let until = erased.at().after(MAX_SKEW);
-            signals.retain(|(signal, at)| *at > until || !erased.has_session(signal.session.as_ref()));
-        }
+        remove_erased(state, &mut signals).await?;
         if !signals.is_empty() {
             self.next_event += dropped + signals.len() as u64;
-            let events = signals.into_iter().map(|(signal, at)| live::event(signal, at)).collect();
             let key = batch_key(host, self.next_event);
-            state.set(&key, &Batch { end: self.next_event, events }, BATCH_TTL).await?;
-            self.written.push_back(key);
+            self.store_batch(state, &key, &signals).await?;
+            self.written.push_back(key.clone());
+            // An erasure that began after the first check may have listed the batches before this one was stored.
+            if remove_erased(state, &mut signals).await? {
+                self.store_batch(state, &key, &signals).await?;
+            }
         }
         // Expired rows are purged only hourly, which is too late for this volume.
         if self.written.len() > KEPT_BATCHES
@@ -105,6 +104,11 @@ impl Feed {
             state.delete(&oldest).await?;
         }
         Ok(self.next_event)
+    }
+
+    async fn store_batch(&self, state: &SharedState, key: &str, signals: &VecDeque<(Signal, Timestamp)>) -> Result<()> {
+        let events = signals.iter().map(|(signal, at)| live::event(signal.clone(), *at)).collect();
+        Ok(state.set(key, &Batch { end: self.next_event, events }, BATCH_TTL).await?)
     }
 
     pub(super) async fn receive(
@@ -131,6 +135,19 @@ impl Feed {
         }
         Ok(())
     }
+}
+
+/// Removes the signals of sessions that have been erased since. Returns whether there were any.
+async fn remove_erased(state: &SharedState, signals: &mut VecDeque<(Signal, Timestamp)>) -> Result<bool> {
+    let count = signals.len();
+    if count == 0 {
+        return Ok(false);
+    }
+    for erased in Erased::list(state).await? {
+        let until = erased.at().after(MAX_SKEW);
+        signals.retain(|(signal, at)| *at > until || !erased.has_session(signal.session.as_ref()));
+    }
+    Ok(signals.len() < count)
 }
 
 /// Counts the stored live events of these sessions and, if `erases`, removes them. Listeners see them as missed.
@@ -177,7 +194,8 @@ mod tests {
     #[tokio::test]
     async fn every_event_is_forwarded_once_or_counted_as_missed() {
         let _clock = sprag_clock::VirtualClock::stopped(Timestamp(0), 0).inject();
-        let (state, signals) = (SharedState::new(Arc::new(MemoryStore::new())), Signals::default());
+        let state = SharedState::new(Arc::new(MemoryStore::new()));
+        let signals = Signals::default();
         let mut writer = Feed::new(&signals);
         let mut reader = Feed::new(&Signals::default());
         let (listeners, mut listener) = broadcast::channel(2 * MAX_BATCH);

@@ -1,9 +1,10 @@
 //! Follows an event's causes up to the root of its flow.
 
 use sprag_api::Result;
-use sprag_core::{identity::outgoing_id, ids::MessageId};
+use sprag_core::ids::MessageId;
 
 use super::{Builder, Tracked};
+use crate::history::unlisted_ids;
 
 /// A recurring timer makes a chain without end.
 const MAX_ANCESTORS: usize = 100;
@@ -60,11 +61,5 @@ fn choose_sender(mut candidates: Vec<Tracked>, child: &Tracked, cause: &MessageI
 
 /// Whether the child has the default id of a message that the event's history counts but does not list.
 fn has_generated(event: &Tracked, child: &Tracked) -> bool {
-    let Some(source) = &event.row.outcome.source_id else { return false };
-    event.history.iter().any(|line| {
-        let (Some(handler), Some(published)) = (&line.handler, &line.published) else { return false };
-        let listed = u32::try_from(published.first.len()).unwrap_or(u32::MAX);
-        let id_of = |ordinal| outgoing_id(&event.row.endpoint, source.as_str(), handler.as_str(), ordinal);
-        (listed..published.count).any(|ordinal| child.has_id(&id_of(ordinal)))
-    })
+    event.history.iter().flat_map(|line| unlisted_ids(&event.row, line)).any(|id| child.has_id(&id))
 }

@@ -26,6 +26,7 @@ on_bench! { embedded Embedded:
     a_skipped_lost_call_does_not_run_if_it_is_found
     a_send_does_not_take_over_a_call_that_waits_for_its_retry
     a_sender_cannot_use_the_id_of_a_retry
+    a_retry_whose_id_another_session_has_used_frees_its_session
 }
 on_bench! { postgres_engine PostgresEngine:
     the_loser_of_an_id_gets_a_conflict
@@ -34,6 +35,7 @@ on_bench! { postgres_engine PostgresEngine:
     a_skipped_lost_call_does_not_run_if_it_is_found
     a_send_does_not_take_over_a_call_that_waits_for_its_retry
     a_sender_cannot_use_the_id_of_a_retry
+    a_retry_whose_id_another_session_has_used_frees_its_session
 }
 
 /// No handler is loaded yet, so messages queue up.
@@ -155,5 +157,26 @@ async fn a_sender_cannot_use_the_id_of_a_retry(bench: Bench) {
     let mut call = try_call(&world, event("s", "E1")).await.expect("the call is accepted");
     world.until_outcome("E1", Outcome::Completed).await;
     assert_eq!(answer(&mut *call).await, "run 2");
+    world.end().await;
+}
+
+async fn a_retry_whose_id_another_session_has_used_frees_its_session(bench: Bench) {
+    let world = start(bench, Setup { retry: slow_retries(), ..Setup::default() }, |input, _| {
+        ready(if input.event_id.as_str() == "E1" { fails("no") } else { End::Done })
+    })
+    .await;
+    let mut call = try_call(&world, event("s", "E1")).await.expect("the call is accepted");
+    assert_eq!(answer(&mut *call).await, "Retrying");
+    let rival = Message { message_id: Some(call.message_id().clone()), ..event("t", "rival") };
+    world.send(vec![rival, event("s", "next")]).await;
+    world.until_outcome("rival", Outcome::Completed).await;
+
+    let retry = world.peek(SOURCE, Part::Scheduled).await.remove(0);
+    world.transport.cancel_scheduled(&SOURCE.into(), retry.sequence).await.expect("it is scheduled");
+    let due = Message { scheduled_for: None, ..retry.message };
+    world.transport.enqueue(&SOURCE.into(), due).await.expect("it is enqueued");
+    world.until_outcome("next", Outcome::Completed).await;
+    assert_eq!(world.outcome("E1").await, Some(Outcome::Skipped));
+    assert_eq!(answer(&mut *call).await, "conflict");
     world.end().await;
 }

@@ -1,6 +1,7 @@
 //! One outcome per event, for sends and calls alike, whichever messages and actions follow the first delivery.
 
 mod calls;
+mod expiry;
 mod overlaps;
 mod reopening;
 mod rival_sends;
@@ -45,7 +46,7 @@ async fn effects(world: &World, event: &str) -> Vec<u32> {
 }
 
 /// Retries that no test waits for.
-fn slow_retries() -> Option<RetryPolicy> {
+pub(crate) fn slow_retries() -> Option<RetryPolicy> {
     let mut policy = retries(3)?;
     policy.schedule.base = Duration::from_secs(86_400);
     Some(policy)

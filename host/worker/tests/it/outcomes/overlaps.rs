@@ -17,6 +17,7 @@ on_every_store! {
     a_skip_overtakes_a_running_retry
     a_retry_overtakes_a_running_resubmission
     a_late_copy_does_not_undo_a_skip
+    with_sessions_an_action_waits_for_the_running_retry
 }
 
 fn setups() -> [Setup; 2] {
@@ -126,5 +127,19 @@ async fn a_late_copy_does_not_undo_a_skip(bench: Bench) {
     .await;
     assert_eq!(effects(&world, "E1").await, [0; 0]);
     assert_eq!(world.outcome("E1").await, Some(Outcome::Skipped));
+    world.end().await;
+}
+
+async fn with_sessions_an_action_waits_for_the_running_retry(bench: Bench) {
+    let setup = Setup { retry: retries(5), ..Setup::default() };
+    let gate = Gate::new();
+    let world = start_gated(bench, setup.clone(), vec![(Some(gate.clone()), End::Done)]).await;
+    let mut call = call_or_send(&world, message(&setup, "E1")).await;
+    world.until_began("E1", 2).await;
+    let action = world.act_now(ActionKind::Skip, "E1").await;
+    gate.open();
+    assert!(matches!(world.answered(action.id).await, ActionState::Conflict { .. }));
+    assert_eq!(effects(&world, "E1").await, [2]);
+    assert_answer(&mut call, "run 2").await;
     world.end().await;
 }

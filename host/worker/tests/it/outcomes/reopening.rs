@@ -2,15 +2,17 @@
 
 use std::future::ready;
 
-use sprag_core::{action::ActionKind, outcome::Outcome, run::End};
+use sprag_api::Actions as _;
+use sprag_core::{action::ActionKind, message::Body, outcome::Outcome, run::End};
 use sprag_transport::Part;
 
 use super::{assert_answer, call_or_send, effects, message, start};
-use crate::world::{Bench, SOURCE, Setup, World, fails, on_every_bench, retries, until};
+use crate::world::{Bench, SOURCE, Setup, World, fails, on_every_bench, operator, retries, until, wish_for};
 
 on_every_bench! {
     a_resubmitted_dead_letter_gets_all_its_retries
     a_replayed_dead_letter_keeps_its_handoff_deadline
+    a_replay_keeps_an_operators_edit
 }
 
 fn dead_letter() -> End {
@@ -72,5 +74,22 @@ async fn a_replayed_dead_letter_keeps_its_handoff_deadline(bench: Bench) {
     assert_eq!(world.replay().await.expect("it is resubmitted"), 1);
     world.until_outcome("E1", Outcome::Completed).await;
     assert_answer(&mut call, "run 3").await;
+    world.end().await;
+}
+
+async fn a_replay_keeps_an_operators_edit(bench: Bench) {
+    let edit = || Body::Data("edited".into());
+    let world = start(bench, Setup::default(), move |input, number| {
+        ready(if number > 2 && input.message.body == edit() { End::Done } else { dead_letter() })
+    })
+    .await;
+    world.send_events("s", &["E1"]).await;
+    until_dead_lettered(&world, 1).await;
+    let resubmission = wish_for(ActionKind::Resubmit, "E1", Some(edit()));
+    world.operations.act(resubmission, &operator()).await.expect("it is a dead letter");
+    until_dead_lettered(&world, 2).await;
+    world.replay().await.expect("the older letter is resubmitted");
+    world.until_outcome("E1", Outcome::Completed).await;
+    assert_eq!(effects(&world, "E1").await, [3]);
     world.end().await;
 }

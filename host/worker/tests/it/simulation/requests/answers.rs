@@ -6,7 +6,7 @@ use super::{
     Requests,
     effects::EventEnd,
     handler::{FAILURE_KIND, label},
-    plan::Request,
+    plan::{Action, Request},
     record::{ActionEffect, Reading, Response},
 };
 
@@ -73,7 +73,12 @@ impl Caller<'_> {
                 action.requested <= later.ended
                     && !matches!(action.effect, ActionEffect::Applied(step) if step < earlier.began)
             });
-            if !is_by_operator || !matches!(earlier.response, Response::Failed { .. }) {
+            // A resubmission that is parked reopens the call, even if its session is then skipped.
+            let is_reopened = later.response == Response::Waiting
+                && self.end.record.actions.iter().any(|it| {
+                    it.action == Action::Resubmit && it.effect == ActionEffect::Overtaken && it.requested <= later.ended
+                });
+            if !(is_by_operator || is_reopened) || !matches!(earlier.response, Response::Failed { .. }) {
                 return Err(format!(
                     "got {:?} and then {:?}, which no action explains",
                     earlier.response, later.response

@@ -106,6 +106,7 @@ fn message(request: &Request) -> Message {
         message_id: Some(request.id.as_str().into()),
         session_id: Some(request.session.into()),
         body: Body::Data(request.name.clone().into()),
+        time_to_live: request.expires.then_some(Duration::from_millis(1)),
         ..Message::default()
     };
     message.set_property(property::EVENT_TYPE_ID, Value::string(request.event_type));

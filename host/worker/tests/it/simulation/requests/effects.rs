@@ -13,18 +13,21 @@ use super::{
     Requests,
     handler::effect_key,
     operator::{awaits_scheduled_message, is_resolved, note_closed_actions},
-    plan::{Action, Event, Resolution, RunResult, message_id_of},
+    plan::{Action, Event, Plan, Resolution, RunResult, message_id_of},
     record::{ActionEffect, EventRecord, RunRecord},
 };
 use crate::simulation::{storage::Storage, trace::Trace};
 
-pub(super) const OCCURRENCES: [&str; 5] = [
+pub(super) const OCCURRENCES: [&str; 6] = [
     "action during a run",
     "success that did not commit",
     "retry of a resubmitted dead letter",
     kind::HANDOFF_EXPIRED,
     kind::DELIVERIES_EXHAUSTED,
+    EXPIRED,
 ];
+/// The broker's reason for a message that has outlived its time to live.
+const EXPIRED: &str = "TTLExpiredException";
 
 /// An event at the end of a simulation.
 pub(super) struct EventEnd<'a> {
@@ -100,6 +103,18 @@ impl EventEnd<'_> {
         &self.record.runs[number - 1]
     }
 
+    /// Whether the id has named two events that both took effect. A handoff puts no record into the inbox, so it does
+    /// not make a message in another session a duplicate, unless both are calls.
+    pub(super) fn has_two_events(&self, plan: &Plan) -> bool {
+        self.committed.windows(2).any(|runs| {
+            let earlier = plan.request(&self.run(runs[0]).request);
+            let later = plan.request(&self.run(runs[1]).request);
+            self.run(runs[0]).result == Some(RunResult::Handoff)
+                && earlier.session != later.session
+                && !(earlier.is_call && later.is_call)
+        })
+    }
+
     /// A handoff commits, and its event runs again only after the handoff has failed or expired.
     fn may_follow(&self, earlier: &RunRecord, later: &RunRecord) -> bool {
         let has_expired = earlier.deadline.is_some_and(|deadline| deadline <= later.began_at);
@@ -119,6 +134,10 @@ pub(super) fn check(end: &EventEnd<'_>) -> Result<(), String> {
     }
     if let Some(runs) = committed.windows(2).find(|runs| !end.may_follow(end.run(runs[0]), end.run(runs[1]))) {
         return Err(format!("effects: the runs {runs:?} of {id} both committed"));
+    }
+    let mut after_first_outcome = end.history.iter().skip_while(|line| line.outcome.is_none()).skip(1);
+    if after_first_outcome.any(|line| line.error.as_ref().is_some_and(|error| error.kind == EXPIRED)) {
+        return Err(format!("effects: the expiry of a copy has ended {id}"));
     }
     let last_result = committed.last().and_then(|run| end.run(*run).result);
     let is_applied =
@@ -157,6 +176,7 @@ pub(super) fn count_occurrences(end: &EventEnd<'_>, trace: &Trace) {
         after_dead_letter.any(|line| line.retry_at.is_some()),
         has_error(kind::HANDOFF_EXPIRED),
         has_error(kind::DELIVERIES_EXHAUSTED),
+        has_error(EXPIRED),
     ];
     OCCURRENCES.into_iter().zip(occurred).filter(|(_, occurred)| *occurred).for_each(|(kind, _)| trace.count(kind));
 }

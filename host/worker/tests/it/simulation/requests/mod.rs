@@ -109,7 +109,7 @@ impl Scenario for Requests {
         }
         let ends = cluster.read(async |storage| effects::read_ends(self, storage).await).await;
         let mut violations = Vec::new();
-        for end in &ends {
+        for end in ends.iter().filter(|end| !end.has_two_events(&self.plan)) {
             violations.extend(effects::check(end).err());
             violations.extend(answers::check(self, end));
             effects::count_occurrences(end, &self.trace);

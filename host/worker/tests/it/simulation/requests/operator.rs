@@ -123,7 +123,7 @@ pub(super) async fn note_closed_actions(scenario: &Requests, storage: &Storage) 
             let effect = match storage.store.action(id).await.expect(READABLE).map(|it| it.state) {
                 Some(ActionState::Open) => continue,
                 Some(ActionState::Applied { .. }) => ActionEffect::Applied(scenario.trace.step()),
-                Some(ActionState::Conflict { .. }) => ActionEffect::Refused,
+                Some(ActionState::Conflict { .. }) => ActionEffect::Overtaken,
                 // It has been erased.
                 None => ActionEffect::Unknown,
             };

@@ -100,6 +100,8 @@ pub(crate) struct Request {
     pub(crate) delay: Duration,
     /// How long a call waits before it takes the 202 and follows the `Location`.
     pub(crate) timeout: Duration,
+    /// The message becomes a dead letter unless a host takes it at once.
+    pub(crate) expires: bool,
 }
 
 impl Plan {
@@ -136,6 +138,7 @@ impl Plan {
                 event_type: USUAL_TYPE,
                 delay: millis(&[(3, 10), (1, 1_500)]),
                 timeout: millis(&[(2, 0), (1, 1_000)]),
+                expires: false,
             };
             // Without an inbox, a send with a used id is a new message.
             let repeats = if first.is_call || has_inbox { choose(&[(3, 0), (2, 1), (1, 2)]) } else { 0 };
@@ -239,6 +242,7 @@ impl Request {
             4 => repeat.is_call = !has_inbox,
             _ => {}
         }
+        repeat.expires = !repeat.is_call && one_in(2);
         repeat
     }
 

@@ -58,6 +58,8 @@ pub(crate) enum ActionEffect {
     Open(ActionId),
     /// No later than this step.
     Applied(Step),
+    /// It was accepted, and has ended in a conflict.
+    Overtaken,
     Refused,
 }
 
@@ -105,7 +107,7 @@ impl Record {
 impl EventRecord {
     /// The actions that may have taken effect.
     pub(crate) fn effective_actions(&self) -> impl Iterator<Item = &ActionRecord> {
-        self.actions.iter().filter(|action| action.effect != ActionEffect::Refused)
+        self.actions.iter().filter(|action| !matches!(action.effect, ActionEffect::Overtaken | ActionEffect::Refused))
     }
 
     pub(crate) fn may_have_applied(&self, actions: &[Action]) -> bool {

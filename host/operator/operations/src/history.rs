@@ -1,0 +1,44 @@
+//! Reads and extends an event's history outside its deliveries.
+
+use sprag_core::{
+    effect::{ExpectedEvent, HistoryLine, OutcomeGuard, OutcomeWrite, StoreWrite},
+    identity::outgoing_id,
+    ids::{EndpointName, EventId, MessageId},
+    outcome::Outcome,
+};
+use sprag_store::{Error, Store, query::EventRow};
+
+/// The default ids of the messages that a run has published, and that its entry counts but does not list.
+pub(crate) fn unlisted_ids<'a>(event: &'a EventRow, run: &'a HistoryLine) -> impl Iterator<Item = MessageId> + 'a {
+    let ordinals = run.published.iter().flat_map(|published| (0..published.count).skip(published.first.len()));
+    ordinals.filter_map(|ordinal| {
+        let source = event.outcome.source_id.as_ref()?;
+        Some(outgoing_id(&event.endpoint, source.as_str(), run.handler.as_ref()?.as_str(), ordinal))
+    })
+}
+
+/// Appends the entry that `describe` builds from the event's current row. An event that has been erased or purged gets
+/// none, because the store would create a row for it that no session leads to.
+pub(crate) async fn append(
+    store: &dyn Store,
+    endpoint: &EndpointName,
+    event_id: &EventId,
+    describe: impl Fn(&OutcomeWrite) -> HistoryLine,
+) -> Result<(), Error> {
+    loop {
+        let rows = store.find_events(event_id.as_str()).await?;
+        let found = rows.into_iter().find(|row| row.endpoint == *endpoint && row.outcome.event_id == *event_id);
+        let Some(event) = found.map(|row| row.outcome) else { return Ok(()) };
+        let mut write = StoreWrite { history: Some(describe(&event)), ..StoreWrite::default() };
+        // A store cannot tell a pending event from a missing one.
+        if event.outcome != Outcome::Pending {
+            write.expects = Some(ExpectedEvent::Decided { outcome: event.outcome, attempts: event.attempts });
+            // This only names the row that `expects` applies to.
+            write.outcome = Some(OutcomeWrite { guard: OutcomeGuard::IfAbsent, keep: None, ..event });
+        }
+        match store.write(endpoint, write).await {
+            Err(Error::EventChanged) => {}
+            written => return written.map(drop),
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! The expiry of a message or a record neither ends an event that is under way, nor runs a resolved one again.
+
+#![expect(clippy::unwrap_used, reason = "test helpers fail by panicking")]
+
+use std::{future::ready, time::Duration};
+
+use sprag_core::{action::ActionKind, call, outcome::Outcome, run::End};
+use sprag_store::Retention;
+use sprag_transport::{Part, Settlement};
+use sprag_worker::{dead_letters, signal::Signals};
+
+use super::{answer, effects, message, slow_retries, start, try_call};
+use crate::{
+    bench::on_bench,
+    world::{Bench, ENDPOINT, Gate, HANG_GUARD, HOUR, SOURCE, Setup, fails, until},
+};
+
+macro_rules! on_both_engines {
+    ($($name:ident)*) => {
+        on_bench! { embedded Embedded: $($name)* }
+        on_bench! { postgres_engine PostgresEngine: $($name)* }
+    };
+}
+
+on_both_engines! {
+    an_expired_copy_does_not_end_a_retry_or_a_handoff
+    a_repeat_does_not_displace_a_call_that_runs_past_its_time_to_live
+    the_record_of_a_parked_call_does_not_expire
+}
+on_bench! { on_virtual_time Embedded: a_resolved_dead_letter_is_not_replayed_after_its_ids_have_expired }
+
+async fn an_expired_copy_does_not_end_a_retry_or_a_handoff(bench: Bench) {
+    let setup = Setup { sessions: false, retry: slow_retries(), ..Setup::default() };
+    let world = start(bench, setup.clone(), |input, _| {
+        ready(match input.event_id.as_str() {
+            "retried" => fails("not yet"),
+            _ => End::Handoff { reason: "job".into(), external_id: None, expected_by: None },
+        })
+    })
+    .await;
+    let events = [("retried", Outcome::Failed), ("handed-off", Outcome::Handoff)];
+    for (id, outcome) in events {
+        world.send(vec![message(&setup, id)]).await;
+        world.until_outcome(id, outcome).await;
+    }
+    world.stop().await;
+    for (id, _) in events {
+        world.send(vec![message(&setup, id)]).await;
+        let lock = world.transport.receive(&SOURCE.into(), 1, HANG_GUARD).await.unwrap()[0].lock;
+        let expiry = Settlement::DeadLetter { reason: "TTLExpiredException".into(), description: String::new() };
+        world.transport.settle(&SOURCE.into(), lock, expiry).await.unwrap();
+    }
+    let letters = world.peek(SOURCE, Part::DeadLetters).await;
+    assert_eq!(letters.len(), events.len());
+    for letter in letters {
+        let signals = Signals::default();
+        dead_letters::note(&world.endpoint, &world.seal, &signals, sprag_clock::now(), letter, false).await.unwrap();
+    }
+    for (id, outcome) in events {
+        assert_eq!(world.outcome(id).await, Some(outcome));
+    }
+    world.end().await;
+}
+
+async fn a_resolved_dead_letter_is_not_replayed_after_its_ids_have_expired(bench: Bench) {
+    let setup = Setup { inbox: false, ..Setup::default() };
+    let world = start(bench, setup.clone(), |_, number| {
+        ready(if number == 1 { End::DeadLetter { reason: "refused".into(), text: String::new() } } else { End::Done })
+    })
+    .await;
+    world.send(vec![message(&setup, "E1")]).await;
+    world.until_outcome("E1", Outcome::DeadLettered).await;
+    let age = Duration::from_secs(10);
+    tokio::time::sleep(2 * age).await;
+    world.act_and_wait(ActionKind::Resubmit, "E1").await;
+    world.until_outcome("E1", Outcome::Completed).await;
+    let keep = Retention { now: world.store.now().await.unwrap(), bodies: age, outcomes: age, audit: age };
+    while world.store.purge_tracking(&keep, 100).await.unwrap() > 0 {}
+
+    let refusal = world.replay().await.unwrap_err().to_string();
+    assert!(refusal.contains("has been resubmitted and is completed"), "{refusal}");
+    world.until_idle().await;
+    assert_eq!(effects(&world, "E1").await, [2]);
+    world.end().await;
+}
+
+async fn a_repeat_does_not_displace_a_call_that_runs_past_its_time_to_live(bench: Bench) {
+    let ttl = Duration::from_secs(2);
+    let setup = Setup { sessions: false, ttl: Some(ttl), ..Setup::default() };
+    let gate = Gate::new();
+    let handler_gate = gate.clone();
+    let world = start(bench, setup.clone(), move |_, _| {
+        let gate = handler_gate.clone();
+        async move {
+            gate.pass().await;
+            End::Done
+        }
+    })
+    .await;
+    try_call(&world, message(&setup, "E1")).await.unwrap();
+    world.until_began("E1", 1).await;
+    let expiry = world.store.now().await.unwrap().after(ttl);
+    until("the time to live has passed", async || world.store.now().await.unwrap() > expiry).await;
+    let mut repeat = try_call(&world, message(&setup, "E1")).await.unwrap();
+    gate.open();
+    assert_eq!(answer(&mut *repeat).await, "run 1");
+    world.until_idle().await;
+    assert_eq!(world.script.runs_of("E1"), 1);
+    world.end().await;
+}
+
+async fn the_record_of_a_parked_call_does_not_expire(bench: Bench) {
+    let setup = Setup::default();
+    let busy = |_: &_, _| ready(End::Transient { text: "busy".into(), retry_after: Some(HOUR) });
+    let world = start(bench, setup.clone(), busy).await;
+    assert_eq!(answer(&mut *try_call(&world, message(&setup, "E1")).await.unwrap()).await, "Retrying");
+    world.until_outcome("E1", Outcome::Deferred).await;
+    let record = world.store.state_get(&ENDPOINT.into(), &call::key("m-E1")).await.unwrap().unwrap();
+    assert_eq!(record.expires_at, None);
+    world.end().await;
+}
