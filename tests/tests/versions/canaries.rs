@@ -62,7 +62,12 @@ fn a_withdrawal_keeps_refusals(place: &Place) {
     let host = place.run();
     deploy(place, "dead-letter", "--canary 99.99999%");
     assert_eq!(call(&host, "refused", 1).status, 422);
-    host.send("orders", &[order("sent", 1)]);
+    host.send("orders", &[order("dropped", 1)]);
+    host.outcome("dropped-1", "dead-lettered");
+    place.sprag(&["dead-letters", "drop", "orders", "--all", "--reason", "test"]).done();
+    host.send("orders", &[order("copied", 1), order("sent", 1)]);
+    host.outcome("copied-1", "dead-lettered");
+    place.sprag(&["resubmit", "copied-1", "--to", "billing"]).done();
     host.outcome("sent-1", "dead-lettered");
 
     let ended = run(place, "rollback orders").done().json();

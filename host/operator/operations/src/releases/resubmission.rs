@@ -4,7 +4,8 @@
 //! has run again no longer has the canary's digest, so it is not resubmitted twice.
 //!
 //! Calls are never resubmitted. A caller who was refused may have ordered again, and a call that still awaits a retry
-//! can be refused before its resubmission runs.
+//! can be refused before its resubmission runs. Neither is a failed handoff, whose run has committed, or an event that
+//! an operator has dealt with.
 
 use std::collections::HashSet;
 
@@ -12,11 +13,13 @@ use sprag_api::{Actions as _, Caller, Error, EventAction, Result};
 use sprag_core::{
     action::ActionKind,
     call::Ticket,
+    effect::HistoryKind,
     ids::{EndpointName, EventType, HandlerName},
-    outcome::Outcome,
+    outcome::{Outcome, kind},
     time::Timestamp,
 };
-use sprag_store::query::{EventFilter, EventRow, Page};
+use sprag_store::query::{AuditFilter, EventFilter, EventRow, Page};
+use sprag_worker::EndpointConfig;
 
 use super::{
     Deployments, POLL_INTERVAL,
@@ -25,7 +28,7 @@ use super::{
     record::{Release, Version},
     supervisor::automatic,
 };
-use crate::Host;
+use crate::{Host, letters};
 
 /// A version's number and the time of its withdrawal, at one endpoint.
 type Finished = HashSet<(HandlerName, EndpointName, u32, Timestamp)>;
@@ -64,7 +67,8 @@ async fn after_withdrawals(
         }
         let after = registry.event_types(&endpoint);
         let caller = automatic(format!("it failed on version {number} of {name}, which was withdrawn"));
-        let Failures { messages, calls } = failures(host, &endpoint, name, version).await?;
+        let Failures { mut messages, calls } = failures(host, &endpoint, name, version).await?;
+        remove_dropped(host, &endpoint, version, &mut messages).await?;
         resubmit(host, messages, version, &after, &caller).await?;
         let report = Report { name, release, version: number, endpoint: &endpoint, count: calls };
         report.save(host, &deployments.config.state).await?;
@@ -77,7 +81,7 @@ async fn after_withdrawals(
 
 /// The events that are failed or dead-lettered after a run on a canary.
 pub(super) struct Failures {
-    /// In the order of arrival, without calls.
+    /// Those that may be resubmitted, in the order of arrival.
     messages: Vec<EventRow>,
     pub(super) calls: u64,
 }
@@ -108,7 +112,7 @@ pub(super) async fn failures(
             let message = config.records.kept_message(endpoint, &row.outcome.event_id).await?;
             if message.is_some_and(|message| Ticket::of(&message).is_some()) {
                 found.calls += 1;
-            } else {
+            } else if !is_failed_handoff(&row) && !has_operator_acted(config, &row).await? {
                 found.messages.push(row);
             }
         }
@@ -119,6 +123,40 @@ pub(super) async fn failures(
     }
     found.messages.sort_unstable_by_key(|row| row.ordinal);
     Ok(found)
+}
+
+fn is_failed_handoff(row: &EventRow) -> bool {
+    let kinds = [kind::HANDOFF_EXPIRED, kind::HANDOFF_FAILED];
+    row.outcome.error.as_ref().is_some_and(|error| kinds.contains(&error.kind.as_str()))
+}
+
+/// Whether an operator has cancelled the event's retry or sent a copy elsewhere since it last failed.
+async fn has_operator_acted(config: &EndpointConfig, row: &EventRow) -> Result<bool> {
+    let history = config.records.history(&config.name, &row.outcome.event_id).await?;
+    let last = history.iter().rfind(|line| line.kind == HistoryKind::Action || line.outcome.is_some());
+    Ok(last.is_some_and(|line| line.kind == HistoryKind::Action))
+}
+
+/// Removes the events whose dead letters an operator has dropped.
+async fn remove_dropped(
+    host: &Host,
+    endpoint: &EndpointName,
+    version: &Version,
+    rows: &mut Vec<EventRow>,
+) -> Result<()> {
+    let config = host.endpoint(endpoint)?;
+    // Without a drop, a letter can also be missing because its queue forwards dead letters.
+    let drops = AuditFilter {
+        endpoint: Some(endpoint.clone()),
+        verb: Some(letters::DROP_VERB.to_owned()),
+        since: version.canary_since,
+        ..AuditFilter::default()
+    };
+    if !config.store.audit(&drops, &Page { after: None, limit: 1 }).await?.items.is_empty() {
+        let remaining = letters::events_with_letters(host, config).await?;
+        rows.retain(|row| row.outcome.outcome != Outcome::DeadLettered || remaining.contains(&row.outcome.event_id));
+    }
+    Ok(())
 }
 
 /// `handled` are the types that the endpoint's handlers claim now.

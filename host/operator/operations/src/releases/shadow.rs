@@ -199,7 +199,8 @@ mod tests {
 
     #[tokio::test]
     async fn findings_survive_a_failed_flush_and_are_written_once() {
-        let (state, pending) = (SharedState::new(Arc::new(MemoryStore::new())), findings(10, 5));
+        let state = SharedState::new(Arc::new(MemoryStore::new()));
+        let pending = findings(10, 5);
         let key = key(&"orders".into());
         state.set(&key, &"not a report", RETENTION).await.unwrap();
         flush(&pending, &state).await.unwrap_err();

@@ -18,7 +18,7 @@ use sprag_core::{
 use sprag_store::query::{EventFilter, EventRow, Page};
 
 use super::{Deployments, POLL_INTERVAL, counts::Bucket, record::Record, storage, supervisor::save_results};
-use crate::{Host, race};
+use crate::{Host, history::unlisted_ids, race};
 
 /// More stranded messages than this cannot wait for their lookup. The others are logged as not counted.
 const MAX_WAITING: usize = 10_000;
@@ -40,7 +40,7 @@ struct Waiting {
 struct Stranded {
     endpoint: EndpointName,
     event: EventId,
-    /// The id under which it was published. Unknown for a retry.
+    /// The id under which it was published. Unknown for a retry or a deadline.
     wire_id: Option<MessageId>,
 }
 
@@ -48,7 +48,9 @@ impl Backlog {
     /// Ignores a message that no handler has published. An operator's resubmission was counted at its first failure.
     pub(super) fn add(&self, endpoint: &EndpointName, arrival: &Arrival) {
         let is_published = arrival.message.property(property::HOP_COUNT).is_some();
-        if !is_published || !matches!(arrival.kind, MessageType::Event | MessageType::Retry) {
+        if !is_published
+            || !matches!(arrival.kind, MessageType::Event | MessageType::Retry | MessageType::HandoffExpired)
+        {
             return;
         }
         let wire_id = arrival.wire_id.clone().filter(|_| arrival.kind == MessageType::Event);
@@ -125,14 +127,21 @@ async fn publisher(
     let Some(id) = wire_id.or(row.outcome.source_id.as_ref()) else { return Ok(None) };
     let history = host.endpoint(&row.endpoint)?.store.history(&row.endpoint, &row.outcome.event_id).await?;
     if let Some(cause) = history.iter().find_map(|line| line.cause.as_ref()) {
+        let mut partly_listed = Vec::new();
         for (store, parent) in host.find_events(cause.as_str()).await? {
             let lines = host.stores[store].history(&parent.endpoint, &parent.outcome.event_id).await?;
-            // The history lists only a run's first messages.
-            let is_partial =
-                |line: &HistoryLine| line.published.as_ref().is_some_and(|it| it.count as usize > it.first.len());
-            if let Some(line) = lines.into_iter().rfind(|line| lists(line, id) || is_partial(line)) {
-                return Ok(Some(line));
+            for line in lines.into_iter().rev() {
+                if lists(&line, id) || unlisted_ids(&parent, &line).any(|unlisted| unlisted == *id) {
+                    return Ok(Some(line));
+                }
+                if line.published.as_ref().is_some_and(|it| it.count as usize > it.first.len()) {
+                    partly_listed.push(line);
+                }
             }
+        }
+        // The handler has chosen the id, so the publisher is known only if no other run can have published it.
+        if partly_listed.len() == 1 {
+            return Ok(partly_listed.pop());
         }
     }
     search_recent_runs(host, canaries, id, row.outcome.enqueued_at).await

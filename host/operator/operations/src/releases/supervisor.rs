@@ -34,7 +34,8 @@ impl Supervisor {
     pub(super) async fn run(&mut self) {
         let deployments = Arc::clone(&self.deployments);
         loop {
-            let (record, is_due) = (deployments.record(), self.next_save <= Instant::now());
+            let record = deployments.record();
+            let is_due = self.next_save <= Instant::now();
             if is_due {
                 self.next_save = Instant::now() + SAVE_INTERVAL;
             }

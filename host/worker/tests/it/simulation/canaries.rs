@@ -13,9 +13,10 @@ use sprag_api::{
     shared::SharedState,
 };
 use sprag_core::{
+    effect::HistoryLine,
     ids::{Digest, EndpointName, EventId, EventType, HandlerName},
     machine::Arrival,
-    outcome::Outcome,
+    outcome::{Outcome, kind},
     run::End,
     time::Timestamp,
 };
@@ -96,6 +97,10 @@ impl Scenario for Canaries {
             if is_broken || !is_promoted && one_in(2) {
                 event.on_candidate = Some(choose(&[(1, RunResult::Failed), (1, RunResult::DeadLetter)]));
             }
+            if !is_broken && one_in(4) {
+                event.on_candidate = Some(RunResult::Handoff).filter(|_| !is_promoted);
+                event.deadline = Some(millis(&[(1, 100)]));
+            }
             let event_type = if !is_broken && one_in(5) { NEW_TYPE } else { COMMON_TYPE };
             for request in plan.requests.iter_mut().filter(|request| request.id == event.id) {
                 request.session = session;
@@ -119,7 +124,7 @@ impl Scenario for Canaries {
     }
 
     fn expected_occurrences(_: Topology) -> Vec<&'static str> {
-        vec!["promotion", "rollback", "automatic withdrawal", "new type during the canary"]
+        vec!["promotion", "rollback", "automatic withdrawal", "new type during the canary", "expired handoff"]
     }
 
     async fn workload(&self, cluster: &Cluster) {
@@ -167,11 +172,30 @@ impl Scenario for Canaries {
                 }
             }
         }
+        for event in &plan.events {
+            let history = cluster.read(async |storage| storage.history(&event.id).await).await;
+            violations
+                .extend(self.check_withdrawal(&history).err().map(|text| format!("withdrawal: {} {text}", event.id)));
+        }
         violations
     }
 }
 
 impl Canaries {
+    /// A handoff has committed, so only a person or the retry policy may run its event again.
+    fn check_withdrawal(&self, history: &[HistoryLine]) -> Result<(), &'static str> {
+        let outcomes = Vec::from_iter(history.iter().filter(|line| line.outcome.is_some()));
+        for (index, line) in outcomes.iter().enumerate() {
+            if line.error.as_ref().is_some_and(|error| error.kind == kind::HANDOFF_EXPIRED) {
+                self.requests.trace.count("expired handoff");
+                if outcomes.get(index + 1).is_some_and(|next| next.by.as_deref() == Some("sprag")) {
+                    return Err("was resubmitted after its handoff had committed");
+                }
+            }
+        }
+        Ok(())
+    }
+
     async fn open_deployments(&self, parts: &HostParts) -> Arc<Deployments> {
         loop {
             let config = DeploymentsConfig {
