@@ -11,7 +11,7 @@ use sprag_core::{
     session_state::SessionState,
     time::Timestamp,
 };
-use sprag_transport::{Error, Peeked, Place, SCAN_LIMIT};
+use sprag_transport::{Error, Part, Peeked, Place, SCAN_LIMIT};
 use tokio::time::Instant;
 use tracing::debug;
 
@@ -30,6 +30,7 @@ const LOOK: Duration = Duration::from_secs(5);
 /// Of the time, at most one part in so many goes into looking at all of them.
 const WHOLE_LOOKS: u32 = 50;
 const AT_ONCE: usize = 100;
+const EXPIRED: &str = "TTLExpiredException";
 
 /// Looks for ever, in every place where a message of the endpoint can have been given up.
 pub(crate) async fn watch(endpoint: Arc<Endpoint>) {
@@ -192,21 +193,33 @@ pub fn is_of_event(arrival: &Arrival) -> bool {
 fn is_replaceable(arrival: &Arrival, dead: &Peeked) -> bool {
     let is_control = arrival.kind != MessageType::Event && arrival.origin == Origin::Main;
     match dead.dead_letter_reason.as_deref().unwrap_or_default() {
-        "TTLExpiredException" => is_control,
+        EXPIRED => is_control,
         // A retry or resubmission runs a handler, and sending it again would defeat the delivery limit.
         "MaxDeliveryCountExceeded" => is_control && !is_of_event(arrival),
         _ => false,
     }
 }
 
+/// Whether another message of the event is running or about to, so that it will decide the event. Running messages are
+/// at the front of their session or queue.
+async fn has_copy_in_front(config: &EndpointConfig, seal: &Seal, letter: &Arrival) -> Result<bool, sprag_store::Error> {
+    // A remote broker bills every peek.
+    if config.transport.metered().is_some() || letter.kind != MessageType::Event || letter.message_id.is_none() {
+        return Ok(false);
+    }
+    let unavailable = |error: Error| sprag_store::Error::Unavailable(error.to_string());
+    let has_sessions = config.engine.settings().await.map_err(unavailable)?.requires_session;
+    let session = letter.session.as_ref().filter(|_| has_sessions);
+    let count = if has_sessions { AT_ONCE } else { config.concurrency.max(AT_ONCE) };
+    let front =
+        config.transport.peek(&config.source, Part::Active, session, START, count).await.map_err(unavailable)?;
+    let is_copy = |other: Arrival| other.message_id == letter.message_id && other.session == letter.session;
+    Ok(front.iter().map(|peeked| read(config, seal, peeked)).any(is_copy))
+}
+
 /// Reasons that only a transport gives. A host's own are in its tracking already.
-const REASONS: [&str; 5] = [
-    "MaxDeliveryCountExceeded",
-    "TTLExpiredException",
-    "HeaderSizeExceeded",
-    "MaxTransferHopCountExceeded",
-    "Session ID is null",
-];
+const REASONS: [&str; 5] =
+    ["MaxDeliveryCountExceeded", EXPIRED, "HeaderSizeExceeded", "MaxTransferHopCountExceeded", "Session ID is null"];
 
 /// Sets the event of a message to dead-lettered that the transport has given up, unless that is known, or what is known is later. `is_transports`: it is
 /// where only a transport puts anything, whatever the reason.
@@ -231,6 +244,11 @@ pub async fn note(
         let Some(mut write) = machine::record_dead_letter(&arrival, &answer, call.as_ref(), letter.clone()) else {
             return Ok(());
         };
+        // A call's record already tells which message counts.
+        let is_undecided = answer.outcome.is_none() && call.as_ref().is_none_or(|call| call.record.is_none());
+        if is_undecided && reason == EXPIRED && has_copy_in_front(config, seal, &arrival).await? {
+            return Ok(());
+        }
         crate::resolver::attach(config, &arrival, &mut write);
         let places = config.transport.dead_letter_places(&config.source);
         if erasure::guard_message(config, &places, dead.sequence, &mut write).await? == erasure::Presence::Gone {

@@ -4,7 +4,7 @@
 
 use std::{future::ready, time::Duration};
 
-use sprag_core::{action::ActionKind, call, outcome::Outcome, run::End};
+use sprag_core::{action::ActionKind, call, message::Message, outcome::Outcome, run::End};
 use sprag_store::Retention;
 use sprag_transport::{Part, Settlement};
 use sprag_worker::{dead_letters, signal::Signals};
@@ -12,7 +12,7 @@ use sprag_worker::{dead_letters, signal::Signals};
 use super::{answer, effects, message, slow_retries, start, try_call};
 use crate::{
     bench::on_bench,
-    world::{Bench, ENDPOINT, Gate, HANG_GUARD, HOUR, SOURCE, Setup, fails, until},
+    world::{Bench, ENDPOINT, Gate, HANG_GUARD, HOUR, SOURCE, Setup, World, fails, until},
 };
 
 macro_rules! on_both_engines {
@@ -24,10 +24,45 @@ macro_rules! on_both_engines {
 
 on_both_engines! {
     an_expired_copy_does_not_end_a_retry_or_a_handoff
+    an_expired_copy_does_not_end_a_first_run
     a_repeat_does_not_displace_a_call_that_runs_past_its_time_to_live
     the_record_of_a_parked_call_does_not_expire
 }
 on_bench! { on_virtual_time Embedded: a_resolved_dead_letter_is_not_replayed_after_its_ids_have_expired }
+
+async fn start_gated(bench: Bench, setup: Setup, gate: Gate) -> World {
+    start(bench, setup, move |_, _| {
+        let gate = gate.clone();
+        async move {
+            gate.pass().await;
+            End::Done
+        }
+    })
+    .await
+}
+
+/// Does what the host's next poll would.
+async fn note_dead_letters(world: &World, count: usize) {
+    until("the copies have expired", async || world.peek(SOURCE, Part::DeadLetters).await.len() == count).await;
+    for letter in world.peek(SOURCE, Part::DeadLetters).await {
+        let signals = Signals::default();
+        dead_letters::note(&world.endpoint, &world.seal, &signals, sprag_clock::now(), letter, false).await.unwrap();
+    }
+}
+
+async fn an_expired_copy_does_not_end_a_first_run(bench: Bench) {
+    let setup = Setup { sessions: false, concurrency: 1, ..Setup::default() };
+    let gate = Gate::new();
+    let world = start_gated(bench, setup.clone(), gate.clone()).await;
+    world.send(vec![message(&setup, "E1")]).await;
+    world.until_began("E1", 1).await;
+    world.send(vec![Message { time_to_live: Some(Duration::from_millis(1)), ..message(&setup, "E1") }]).await;
+    note_dead_letters(&world, 1).await;
+    gate.open();
+    world.until_outcome("E1", Outcome::Completed).await;
+    assert_eq!(effects(&world, "E1").await, [1]);
+    world.end().await;
+}
 
 async fn an_expired_copy_does_not_end_a_retry_or_a_handoff(bench: Bench) {
     let setup = Setup { sessions: false, retry: slow_retries(), ..Setup::default() };
@@ -50,12 +85,7 @@ async fn an_expired_copy_does_not_end_a_retry_or_a_handoff(bench: Bench) {
         let expiry = Settlement::DeadLetter { reason: "TTLExpiredException".into(), description: String::new() };
         world.transport.settle(&SOURCE.into(), lock, expiry).await.unwrap();
     }
-    let letters = world.peek(SOURCE, Part::DeadLetters).await;
-    assert_eq!(letters.len(), events.len());
-    for letter in letters {
-        let signals = Signals::default();
-        dead_letters::note(&world.endpoint, &world.seal, &signals, sprag_clock::now(), letter, false).await.unwrap();
-    }
+    note_dead_letters(&world, events.len()).await;
     for (id, outcome) in events {
         assert_eq!(world.outcome(id).await, Some(outcome));
     }
@@ -88,15 +118,7 @@ async fn a_repeat_does_not_displace_a_call_that_runs_past_its_time_to_live(bench
     let ttl = Duration::from_secs(2);
     let setup = Setup { sessions: false, ttl: Some(ttl), ..Setup::default() };
     let gate = Gate::new();
-    let handler_gate = gate.clone();
-    let world = start(bench, setup.clone(), move |_, _| {
-        let gate = handler_gate.clone();
-        async move {
-            gate.pass().await;
-            End::Done
-        }
-    })
-    .await;
+    let world = start_gated(bench, setup.clone(), gate.clone()).await;
     try_call(&world, message(&setup, "E1")).await.unwrap();
     world.until_began("E1", 1).await;
     let expiry = world.store.now().await.unwrap().after(ttl);
