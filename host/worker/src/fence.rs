@@ -18,10 +18,7 @@ pub(crate) struct Fence<'a> {
 
 impl Fence<'_> {
     pub(crate) async fn confirm(self) -> Result<(), CommitError> {
-        self.claim.confirm(self.delivery).await.map_err(|error| match error {
-            Error::LockLost => CommitError::LockLost,
-            error => CommitError::Unavailable(error.to_string()),
-        })
+        self.claim.confirm(self.delivery).await.map_err(to_commit_error)
     }
 
     /// Returns once the claim is known not to hold the message. Other errors are left to the check before its run.
@@ -35,21 +32,23 @@ impl Fence<'_> {
     }
 
     /// Drives a run, and flushes its lock before its first HTTP request. Otherwise a crash of the database could give
-    /// the message to another host, which would repeat the request.
-    pub(crate) async fn flush_before_requests<F: Future>(self, gate: &RequestGate, mut run: Pin<&mut F>) -> F::Output {
+    /// the message to another host, which would repeat the request. After an error, no request has been sent.
+    pub(crate) async fn flush_before_requests<F: Future>(
+        self,
+        gate: &RequestGate,
+        mut run: Pin<&mut F>,
+    ) -> Result<F::Output, CommitError> {
         let flush = async {
             gate.wait_for_request().await;
-            // The commit finds out whether the lock has survived.
-            if let Err(error) = self.claim.flush().await {
-                tracing::debug!(%error, "cannot flush a lock before an HTTP request");
-            }
+            self.claim.flush().await
         };
         tokio::select! {
             biased;
-            output = &mut run => return output,
-            () = flush => gate.open(),
+            output = &mut run => return Ok(output),
+            flushed = flush => flushed.map_err(to_commit_error)?,
         }
-        run.await
+        gate.open();
+        Ok(run.await)
     }
 
     pub(crate) async fn note(self, note: Note) -> Result<(), sprag_store::Error> {
@@ -58,5 +57,12 @@ impl Fence<'_> {
 
     pub(crate) async fn track(self, write: StoreWrite) -> Result<(), sprag_store::Error> {
         self.note(Note::Tracking(write)).await
+    }
+}
+
+fn to_commit_error(error: Error) -> CommitError {
+    match error {
+        Error::LockLost => CommitError::LockLost,
+        error => CommitError::Unavailable(error.to_string()),
     }
 }

@@ -8,10 +8,10 @@ use sprag_core::{
 };
 use sprag_runtime::{RunInput, RunOutput};
 
-use crate::handlers::Handler;
+use crate::{fence::Fence, handlers::Handler};
 
 /// Runs the handler, unless the message belongs to a timer that is no longer set.
-pub(crate) async fn run(handler: &dyn Handler, input: RunInput) -> RunOutput {
+pub(crate) async fn run(handler: &dyn Handler, fence: Fence<'_>, input: RunInput) -> RunOutput {
     let Some(Timer { id, name }) = Timer::of(&input.message) else { return handler.run(input).await };
     let key = timer::key(input.session.as_ref(), name);
     let version = match input.state.get(&input.endpoint, &key).await {
@@ -25,6 +25,10 @@ pub(crate) async fn run(handler: &dyn Handler, input: RunInput) -> RunOutput {
             return RunOutput { store_failed: true, ..not_run(end) };
         }
     };
+    // The message may have been erased during the read.
+    if let Err(error) = fence.confirm().await {
+        return not_run(End::transient(format!("cannot run timer {name:?}: {error}")));
+    }
     let mut output = handler.run(input).await;
     // After any other result the key stays, so that a retry or resubmission still runs. A handoff can fail later.
     let is_finished = matches!(output.end, End::Done | End::Discard { .. });

@@ -61,12 +61,25 @@ pub(super) fn is_repeat(arrival: &Arrival, answer: &Answer, call: &StoredCall) -
 
 /// Completes a repeat without a run. The event's outcome stays that of the first message.
 pub(super) fn drop_repeat(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Commit {
+    if has_own_pending_row(arrival, known) {
+        return build::duplicate(rules, arrival, known);
+    }
     // A line for an event that has no row would create a pending one.
     let line = known.answer.outcome.as_ref().map(|stored| HistoryLine {
         reason: Some(build::DUPLICATE.into()),
         ..build::history(arrival, known, HistoryKind::Duplicate, None, stored.attempts)
     });
     build::complete_with(rules, arrival, known, StoreWrite { history: line, ..StoreWrite::default() })
+}
+
+/// Whether an earlier try of a repeat has left a pending event that is not the winner's, and that nothing else would end.
+fn has_own_pending_row(arrival: &Arrival, known: &Known<'_>) -> bool {
+    let is_pending = known.answer.outcome.is_none() && known.answer.owner.is_some();
+    // A reservation has the event id that its message had then. In another session, that message gets a new one.
+    let is_elsewhere = |winner: &Record| {
+        winner.event_id != arrival.event_id || winner.session.is_some() && winner.session != arrival.session
+    };
+    is_pending && known.call.and_then(|call| call.record.as_ref()).is_some_and(is_elsewhere)
 }
 
 /// Whether the caller has its answer, so that only an operator may run the event again.

@@ -72,8 +72,7 @@ impl DeadLetters for Host {
     async fn replay_dead_letters(&self, request: ReplayDeadLetters, caller: &Caller) -> Result<view::Replayed> {
         let (entity, sequences) = (&request.entity, &request.sequence_numbers[..]);
         let caller = &caller.because(request.reason);
-        let own = entity.as_str().strip_suffix(DEAD_LETTERS).filter(|own| !own.ends_with(TRANSFER));
-        let entity = &own.map_or_else(|| entity.clone(), EntityName::from);
+        let entity = &owner_of(entity);
         let transport = &**self.transport_of(entity).await?;
         let mut wanted: BTreeSet<SequenceNumber> = match sequences {
             [] => there_now(transport, entity).await?,
@@ -164,13 +163,19 @@ impl DeadLetters for Host {
                 return Err(Error::NotFound(format!("none of these is a dead letter of {:?}", entity.as_str())));
             }
         }
-        let endpoint = self.reader_of(entity).map(|endpoint| endpoint.name.clone());
+        let endpoint = self.reader_of(&owner_of(entity)).map(|endpoint| endpoint.name.clone());
         let target = match sequences {
             [one] => format!("{entity}#{one}"),
             _ => entity.to_string(),
         };
         Ok(self.audited(endpoint.as_ref(), caller, DROP_VERB, target, Some(request.reason), count).await)
     }
+}
+
+/// The entity whose own dead-letter queue has this address, or else the address itself.
+fn owner_of(address: &EntityName) -> EntityName {
+    let owner = address.as_str().strip_suffix(DEAD_LETTERS).filter(|owner| !owner.ends_with(TRANSFER));
+    owner.map_or_else(|| address.clone(), EntityName::from)
 }
 
 /// The numbers of the letters that are there now. What dies again meanwhile, or is put back and dies, has another number or is not asked for.

@@ -73,7 +73,12 @@ impl ScheduledMessages for Host {
         }
         if let Some((endpoint, line)) = unrecorded {
             let event = &line.event_id;
-            let describe = |event: &OutcomeWrite| HistoryLine { outcome: Some(event.outcome), ..line.clone() };
+            let describe = |event: &OutcomeWrite| HistoryLine {
+                outcome: Some(event.outcome),
+                // A resubmission does not name the attempt that it follows.
+                attempt: if line.attempt == 0 { event.attempts } else { line.attempt },
+                ..line.clone()
+            };
             if let Err(error) = history::append(&*endpoint.store, &endpoint.name, event, describe).await {
                 let endpoint = &endpoint.name;
                 tracing::warn!(%endpoint, %event, %error, "cannot record a cancellation in the event's history");
@@ -101,7 +106,7 @@ async fn answer_call(endpoint: &EndpointConfig, retry: &Arrival, line: &HistoryL
     }
 }
 
-/// The history entry for a cancelled retry or deadline, without the outcome that its event keeps.
+/// The history entry for a cancelled retry, deadline or resubmission, without the outcome that its event keeps.
 fn describe_cancellation(
     arrival: &Arrival,
     due: Option<Timestamp>,
@@ -111,6 +116,7 @@ fn describe_cancellation(
     let what = match arrival.kind {
         MessageType::Retry => "its retry",
         MessageType::HandoffExpired => "its deadline",
+        MessageType::Resubmission => "its resubmission",
         _ => return None,
     };
     let due = due.map(|at| format!(", due {at},")).unwrap_or_default();

@@ -40,33 +40,38 @@ pub(super) async fn run<'r>(
     }
     if last_run.is_none() {
         context.claim.endpoint.rollout.wait_until_announced().await;
-        // After every wait, because the message may have been erased meanwhile.
-        context.observer.fence.confirm().await?;
-        *last_run = execute(context, handler, attempt).await;
+        *last_run = execute(context, handler, attempt).await?;
     }
     let Some(run) = last_run else { return Ok(Ran::Stop(Step::Repeat)) };
     run.store_error().map_or(Ok(Ran::Finished(run)), Err)
 }
 
 /// `None`: the run could not finish ahead of the batch's commit, and had no effect.
-async fn execute(context: &mut DeliveryContext<'_, '_>, handler: &dyn Handler, attempt: u32) -> Option<Run> {
+async fn execute(
+    context: &mut DeliveryContext<'_, '_>,
+    handler: &dyn Handler,
+    attempt: u32,
+) -> Result<Option<Run>, CommitError> {
     let (endpoint, batch) = (context.claim.endpoint, context.batch.as_deref());
     let (config, arrival, started_at) = (&endpoint.config, context.facts.arrival(), endpoint.now());
     if let Some(failure) = store_errors::verdict(endpoint, context.facts.provenance.key).await {
         let output = timers::not_run(End::Failed { failure, retry_after: None });
-        return Some(Run { output, reply: None, started_at, transaction: None });
+        return Ok(Some(Run { output, reply: None, started_at, transaction: None }));
     }
     let speculative = batch.is_some_and(|batch| !batch.is_empty());
     if speculative && !handler.can_run_ahead() {
-        return None;
+        return Ok(None);
     }
+    // After every wait, because the message may have been erased meanwhile.
+    let fence = context.observer.fence;
+    fence.confirm().await?;
     let begin = |database| Arc::new(Transaction::new(Arc::clone(&config.store), config.name.clone(), database));
     let transaction = config.sql.clone().map(begin);
     Counters::add(&endpoint.counters.runs);
-    let fence = context.observer.fence;
     let request_gate = fence.claim.is_unflushed().then(Arc::<RequestGate>::default);
     let running = pin!(timers::run(
         handler,
+        fence,
         RunInput {
             endpoint: config.name.clone(),
             decoded: Arc::clone(&arrival.decoded),
@@ -93,10 +98,14 @@ async fn execute(context: &mut DeliveryContext<'_, '_>, handler: &dyn Handler, a
         },
     ));
     let mut output = match &request_gate {
-        _ if speculative => {
-            tokio::time::timeout(batch::MAX_WAIT, running).await.ok().filter(|output| !output.external)?
+        _ if speculative => match tokio::time::timeout(batch::MAX_WAIT, running).await {
+            Ok(output) if !output.external => output,
+            _ => return Ok(None),
+        },
+        Some(gate) => {
+            let output = fence.flush_before_requests(gate, running).await;
+            output.inspect_err(|_| transaction.iter().for_each(|transaction| transaction.end()))?
         }
-        Some(gate) => fence.flush_before_requests(gate, running).await,
         None => running.await,
     };
     if config.limiter.is_some() {
@@ -116,7 +125,7 @@ async fn execute(context: &mut DeliveryContext<'_, '_>, handler: &dyn Handler, a
         run = run.overruled(End::Failed { failure, retry_after: None });
     }
     run.output.unit.transaction = run.transaction.as_ref().and_then(|transaction| transaction.id());
-    Some(run)
+    Ok(Some(run))
 }
 
 /// A finished run. Dropping it rolls back SQL that no commit has ended.

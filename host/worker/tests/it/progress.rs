@@ -208,6 +208,8 @@ async fn a_postponed_resubmission_can_be_cancelled(bench: Bench) {
     let sequence = scheduled().await[0].sequence;
     let request = CancelScheduled { entity: SOURCE.into(), sequence_number: sequence, reason: None };
     world.operations.cancel_scheduled(request, &operator()).await.expect("it is scheduled");
+    let reason = world.history("E1").await.pop().and_then(|line| line.reason).expect("the cancellation has an entry");
+    assert!(reason.starts_with("its resubmission"), "{reason}");
     world.act_and_wait(ActionKind::Skip, "E1").await;
     assert_eq!(world.outcome("E1").await, Some(Outcome::Skipped));
     world.end().await;

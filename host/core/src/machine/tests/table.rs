@@ -139,6 +139,11 @@ impl Situation {
                 let session = message.session_id.clone();
                 answer.owner = Some(EventOwner { source_id: Some("m1".into()), session, event_type: "T".into() });
             }
+            "pending" => {
+                let session = message.session_id.clone();
+                answer.owner = Some(EventOwner { source_id: Some("m1".into()), session, event_type: "T".into() });
+            }
+            "other-event" => self.record.as_mut().expect(word).event_id = "E2".into(),
             "attempts" => answer.outcome.as_mut().expect(word).attempts = number(),
             "in-other-session" => answer.owner.as_mut().expect(word).session = Some("t".into()),
             "no-owner" => answer.owner = None,

@@ -12,7 +12,8 @@ use sprag_clock::Backoff;
 use sprag_core::{
     call::{self, Record, StoredCall, Ticket, acceptance},
     effect::StoreWrite,
-    ids::{EndpointName, MessageId},
+    ids::{EndpointName, EventId, MessageId},
+    outcome::Outcome,
     run::{StateRead, StateWrite, UnitOfWork},
 };
 use sprag_store::{Question, Versioned};
@@ -129,7 +130,7 @@ impl Subscriber {
     }
 
     async fn is_id_used(&self) -> Result<bool> {
-        let known = self.check_id().await?;
+        let known = self.check_id(&self.id.as_str().into()).await?;
         let is_own_event = known.owner.as_ref().is_some_and(|owner| owner.source_id.as_ref() == Some(&self.id));
         Ok(known.is_done() || is_own_event && known.outcome.is_some())
     }
@@ -137,20 +138,25 @@ impl Subscriber {
     /// Whether a message that was not a call has put the id into the inbox while the call was running. The store then
     /// drops the call's commit as a duplicate, together with the update of its record.
     async fn is_overtaken(&self, record: &Record) -> Result<bool> {
-        if record.queued_since.is_none() || self.endpoint.inbox.is_none() || !self.check_id().await?.own_recorded {
+        if !record.is_waiting() || self.endpoint.inbox.is_none() {
+            return Ok(false);
+        }
+        let known = self.check_id(&record.event_id).await?;
+        let has_completed = known.outcome.is_some_and(|stored| stored.outcome == Outcome::Completed);
+        if !known.own_recorded || record.queued_since.is_none() && !has_completed {
             return Ok(false);
         }
         // The call's own commit may have come between the reads.
         Ok(calls::read(&self.endpoint, self.id.as_str()).await?.record.as_ref() == Some(record))
     }
 
-    async fn check_id(&self) -> Result<sprag_store::Answer> {
+    async fn check_id(&self, event_id: &EventId) -> Result<sprag_store::Answer> {
         let EndpointConfig { name, store, inbox, .. } = &self.endpoint;
         let question = Question {
             endpoint: name,
             message_id: Some(&self.id),
             source_id: None,
-            event_id: &self.id.as_str().into(),
+            event_id,
             inbox: inbox.is_some(),
             outcome: true,
         };

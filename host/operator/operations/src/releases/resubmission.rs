@@ -31,7 +31,8 @@ use super::{
 use crate::{Host, letters};
 
 /// A version's number and the time of its withdrawal, at one endpoint.
-type Finished = HashSet<(HandlerName, EndpointName, u32, Timestamp)>;
+type Withdrawal = (HandlerName, EndpointName, u32, Timestamp);
+type Finished = HashSet<Withdrawal>;
 
 pub(super) async fn run(host: &Host, deployments: &Deployments) {
     let mut finished = Finished::new();
@@ -69,7 +70,8 @@ async fn after_withdrawals(
         let caller = automatic(format!("it failed on version {number} of {name}, which was withdrawn"));
         let Failures { mut messages, calls } = failures(host, &endpoint, name, version).await?;
         remove_dropped(host, &endpoint, version, &mut messages).await?;
-        resubmit(host, messages, version, &after, &caller).await?;
+        let handled = types_after_withdrawal(deployments, &key, &after).await?;
+        resubmit(host, messages, version, &handled, &caller).await?;
         let report = Report { name, release, version: number, endpoint: &endpoint, count: calls };
         report.save(host, &deployments.config.state).await?;
         let before = [after.as_slice(), &version.event_types].concat();
@@ -77,6 +79,19 @@ async fn after_withdrawals(
         finished.insert(key);
     }
     Ok(())
+}
+
+/// The types that the endpoint's handlers claimed when the first process dealt with this withdrawal. A later process
+/// would otherwise resubmit the events of a type that another version has claimed since.
+async fn types_after_withdrawal(
+    deployments: &Deployments,
+    (name, endpoint, number, at): &Withdrawal,
+    claimed: &[EventType],
+) -> Result<Vec<EventType>> {
+    let state = &deployments.config.state;
+    let key = format!("withdrawn-types/{name}/{endpoint}/{number}/{}", at.0);
+    let claimed = claimed.to_vec();
+    Ok(state.insert(&key, &claimed, None).await?.unwrap_or(claimed))
 }
 
 /// The events that are failed or dead-lettered after a run on a canary.
@@ -159,7 +174,7 @@ async fn remove_dropped(
     Ok(())
 }
 
-/// `handled` are the types that the endpoint's handlers claim now.
+/// `handled` are the types that the endpoint's handlers claim without the canary.
 async fn resubmit(
     host: &Host,
     failed: Vec<EventRow>,

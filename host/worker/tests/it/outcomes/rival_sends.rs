@@ -4,6 +4,7 @@ use std::future::ready;
 
 use sprag_core::{
     action::{ActionKind, ActionState},
+    message::Message,
     outcome::Outcome,
     run::End,
 };
@@ -11,15 +12,17 @@ use sprag_core::{
 use super::{answer, effects, start, try_call};
 use crate::{
     bench::on_bench,
-    world::{Bench, Gate, HOUR, Setup, event},
+    world::{Bench, Gate, HOUR, Setup, event, fails, retries},
 };
 
 on_bench! { embedded Embedded:
     a_running_call_that_a_send_overtakes_gets_a_conflict
+    a_running_retry_that_a_send_overtakes_gets_a_conflict
     an_action_on_a_sends_event_does_not_answer_a_waiting_call
 }
 on_bench! { postgres_engine PostgresEngine:
     a_running_call_that_a_send_overtakes_gets_a_conflict
+    a_running_retry_that_a_send_overtakes_gets_a_conflict
     an_action_on_a_sends_event_does_not_answer_a_waiting_call
 }
 
@@ -61,5 +64,33 @@ async fn an_action_on_a_sends_event_does_not_answer_a_waiting_call(bench: Bench)
     world.until_outcome("E1", Outcome::Handoff).await;
     assert!(matches!(world.act_and_wait(ActionKind::HandoffFail, "E1").await, ActionState::Applied { .. }));
     assert_eq!(answer(&mut *call).await, "Retrying");
+    world.end().await;
+}
+
+async fn a_running_retry_that_a_send_overtakes_gets_a_conflict(bench: Bench) {
+    let gate = Gate::new();
+    let held = gate.clone();
+    let world = start(bench, Setup { retry: retries(3), ..Setup::default() }, move |input, number| {
+        let held = held.clone();
+        let is_call = input.event_id.as_str() == "E1";
+        async move {
+            if is_call && number == 1 {
+                return fails("no");
+            }
+            if is_call {
+                held.pass().await;
+            }
+            End::Done
+        }
+    })
+    .await;
+    let mut call = try_call(&world, event("s", "E1")).await.expect("the call is accepted");
+    world.until_began("E1", 2).await;
+    world.send(vec![Message { message_id: Some(call.message_id().clone()), ..event("t", "rival") }]).await;
+    world.until_outcome("rival", Outcome::Completed).await;
+    gate.open();
+    world.until_idle().await;
+    assert_eq!(effects(&world, "E1").await, [0; 0]);
+    assert_eq!(answer(&mut *call).await, "conflict");
     world.end().await;
 }
