@@ -11,7 +11,7 @@ use sprag_core::{
     session_state::SessionState,
     time::Timestamp,
 };
-use sprag_transport::{Error, Part, Peeked, Place, SCAN_LIMIT};
+use sprag_transport::{Error, Peeked, Place, SCAN_LIMIT};
 use tokio::time::Instant;
 use tracing::debug;
 
@@ -20,6 +20,7 @@ use crate::{
     config::EndpointConfig,
     endpoint::{Endpoint, Fault},
     erasure,
+    expired_copies::Expired,
     identify::{self, Identified},
     resend,
     signal::{Signal, SignalKind, Signals},
@@ -200,23 +201,6 @@ fn is_replaceable(arrival: &Arrival, dead: &Peeked) -> bool {
     }
 }
 
-/// Whether another message of the event is running or about to, so that it will decide the event. Running messages are
-/// at the front of their session or queue.
-async fn has_copy_in_front(config: &EndpointConfig, seal: &Seal, letter: &Arrival) -> Result<bool, sprag_store::Error> {
-    // A remote broker bills every peek.
-    if config.transport.metered().is_some() || letter.kind != MessageType::Event || letter.message_id.is_none() {
-        return Ok(false);
-    }
-    let unavailable = |error: Error| sprag_store::Error::Unavailable(error.to_string());
-    let has_sessions = config.engine.settings().await.map_err(unavailable)?.requires_session;
-    let session = letter.session.as_ref().filter(|_| has_sessions);
-    let count = if has_sessions { AT_ONCE } else { config.concurrency.max(AT_ONCE) };
-    let front =
-        config.transport.peek(&config.source, Part::Active, session, START, count).await.map_err(unavailable)?;
-    let is_copy = |other: Arrival| other.message_id == letter.message_id && other.session == letter.session;
-    Ok(front.iter().map(|peeked| read(config, seal, peeked)).any(is_copy))
-}
-
 /// Reasons that only a transport gives. A host's own are in its tracking already.
 const REASONS: [&str; 5] =
     ["MaxDeliveryCountExceeded", EXPIRED, "HeaderSizeExceeded", "MaxTransferHopCountExceeded", "Session ID is null"];
@@ -244,9 +228,9 @@ pub async fn note(
         let Some(mut write) = machine::record_dead_letter(&arrival, &answer, call.as_ref(), letter.clone()) else {
             return Ok(());
         };
-        // A call's record already tells which message counts.
-        let is_undecided = answer.outcome.is_none() && call.as_ref().is_none_or(|call| call.record.is_none());
-        if is_undecided && reason == EXPIRED && has_copy_in_front(config, seal, &arrival).await? {
+        let read = &|peeked: &Peeked| read(config, seal, peeked);
+        let expired = Expired { config, letter: &arrival, answer: &answer, call: call.as_ref(), read };
+        if reason == EXPIRED && expired.is_copy().await? {
             return Ok(());
         }
         crate::resolver::attach(config, &arrival, &mut write);

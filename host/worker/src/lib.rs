@@ -12,6 +12,7 @@ mod delivery;
 mod dispatch;
 mod endpoint;
 pub mod erasure;
+mod expired_copies;
 mod facts;
 mod fence;
 mod flight;

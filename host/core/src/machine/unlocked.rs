@@ -9,7 +9,7 @@ use super::{Answer, Arrival, calls, claims_event};
 use crate::{
     call::{CallStatus, Progress, Record, StoredCall},
     effect::{ExpectedEvent, HistoryKind, HistoryLine, OutcomeGuard, OutcomeWrite, StoreWrite},
-    message::{Message, MessageType, Origin},
+    message::{Message, MessageType},
     outcome::{Failure, Outcome},
     time::Timestamp,
 };
@@ -71,8 +71,8 @@ pub fn record_dead_letter(
     Some(write)
 }
 
-/// Whether the event depends on this message. The loss of a mere copy must not end an event that has a retry, a
-/// handoff or a parked message under way.
+/// Whether the event depends on this message. The loss of a mere copy must not end an event that has a retry or a
+/// handoff under way.
 fn is_awaited(arrival: &Arrival, answer: &Answer) -> bool {
     let Some(stored) = &answer.outcome else { return !answer.is_final };
     if stored.outcome.is_final() {
@@ -85,7 +85,8 @@ fn is_awaited(arrival: &Arrival, answer: &Answer) -> bool {
         _ if answer.is_final => false,
         // The message was given up before it could schedule the retry or the deadline of its decision.
         _ if answer.decision.is_some() => true,
-        MessageType::Event => stored.outcome == Outcome::Deferred && arrival.origin == Origin::Parked,
+        // A parked message can expire too.
+        MessageType::Event => stored.outcome == Outcome::Deferred,
         MessageType::Resubmission => stored.outcome != Outcome::Handoff,
         _ => false,
     }

@@ -12,7 +12,7 @@ use sprag_worker::{dead_letters, signal::Signals};
 use super::{answer, effects, message, slow_retries, start, try_call};
 use crate::{
     bench::on_bench,
-    world::{Bench, ENDPOINT, Gate, HANG_GUARD, HOUR, SOURCE, Setup, World, fails, until},
+    world::{Bench, ENDPOINT, Gate, HANG_GUARD, HOUR, SOURCE, Setup, World, event, fails, until},
 };
 
 macro_rules! on_both_engines {
@@ -25,6 +25,7 @@ macro_rules! on_both_engines {
 on_both_engines! {
     an_expired_copy_does_not_end_a_retry_or_a_handoff
     an_expired_copy_does_not_end_a_first_run
+    only_the_expiry_of_its_last_message_ends_a_parked_event
     a_repeat_does_not_displace_a_call_that_runs_past_its_time_to_live
     the_record_of_a_parked_call_does_not_expire
 }
@@ -139,5 +140,20 @@ async fn the_record_of_a_parked_call_does_not_expire(bench: Bench) {
     world.until_outcome("E1", Outcome::Deferred).await;
     let record = world.store.state_get(&ENDPOINT.into(), &call::key("m-E1")).await.unwrap().unwrap();
     assert_eq!(record.expires_at, None);
+    world.end().await;
+}
+
+async fn only_the_expiry_of_its_last_message_ends_a_parked_event(bench: Bench) {
+    let world = start(bench, Setup::default(), |_, _| ready(fails("no"))).await;
+    let expiring = |id, ttl| Message { time_to_live: Some(ttl), ..event("s", id) };
+    world.send(vec![event("s", "blocker"), event("s", "kept"), expiring("alone", Duration::from_secs(3))]).await;
+    until("both are parked", async || world.outcome("alone").await.is_some()).await;
+    world.stop().await;
+    let parked_at = world.store.now().await.unwrap();
+    until("the clock has moved on", async || world.store.now().await.unwrap() > parked_at).await;
+    world.send(vec![expiring("kept", Duration::from_millis(1))]).await;
+    note_dead_letters(&world, 2).await;
+    assert_eq!(world.outcome("kept").await, Some(Outcome::Deferred));
+    assert_eq!(world.outcome("alone").await, Some(Outcome::DeadLettered));
     world.end().await;
 }

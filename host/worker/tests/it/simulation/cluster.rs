@@ -130,6 +130,10 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
+    pub(super) fn has_remote_broker(&self) -> bool {
+        self.gateway.is_some()
+    }
+
     pub(super) async fn start(
         Environment { topology, setup, .. }: Environment,
         application: Arc<dyn Application>,

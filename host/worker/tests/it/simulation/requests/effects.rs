@@ -135,10 +135,6 @@ pub(super) fn check(end: &EventEnd<'_>) -> Result<(), String> {
     if let Some(runs) = committed.windows(2).find(|runs| !end.may_follow(end.run(runs[0]), end.run(runs[1]))) {
         return Err(format!("effects: the runs {runs:?} of {id} both committed"));
     }
-    let mut after_first_outcome = end.history.iter().skip_while(|line| line.outcome.is_none()).skip(1);
-    if after_first_outcome.any(|line| line.error.as_ref().is_some_and(|error| error.kind == EXPIRED)) {
-        return Err(format!("effects: the expiry of a copy has ended {id}"));
-    }
     let last_result = committed.last().and_then(|run| end.run(*run).result);
     let is_applied =
         |action| record.actions.iter().any(|it| it.action == action && matches!(it.effect, ActionEffect::Applied(_)));
@@ -161,6 +157,20 @@ pub(super) fn check(end: &EventEnd<'_>) -> Result<(), String> {
     Err(format!(
         "effects: {id} is {outcome:?} after the actions {actions:?}; the last committed run was {last_result:?}"
     ))
+}
+
+/// A retry or a deadline has no time to live, so only a copy can expire while the event waits for one.
+pub(super) fn check_expiry(end: &EventEnd<'_>) -> Result<(), String> {
+    let outcomes = Vec::from_iter(end.history.iter().filter(|line| line.outcome.is_some()));
+    let is_ended_by_copy = |pair: &[&HistoryLine]| {
+        matches!(pair[0].outcome, Some(Outcome::Failed | Outcome::Handoff))
+            && pair[1].error.as_ref().is_some_and(|error| error.kind == EXPIRED)
+            && end.record.runs.iter().all(|run| !run.can_expire)
+    };
+    if outcomes.windows(2).any(is_ended_by_copy) {
+        return Err(format!("effects: the expiry of a copy has ended {}", end.event.id));
+    }
+    Ok(())
 }
 
 pub(super) fn count_occurrences(end: &EventEnd<'_>, trace: &Trace) {

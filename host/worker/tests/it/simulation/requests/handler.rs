@@ -70,6 +70,7 @@ pub(super) async fn run(
     let place = if version == Version::Candidate { " on the candidate" } else { "" };
     let run = RunRecord {
         request: request.name.clone(),
+        can_expire: request.expires,
         host: process.name.clone(),
         began: trace.log(&process.name, format_args!("{label} begins{place}")),
         began_at: sprag_clock::now(),

@@ -111,6 +111,10 @@ impl Scenario for Requests {
         let mut violations = Vec::new();
         for end in ends.iter().filter(|end| !end.has_two_events(&self.plan)) {
             violations.extend(effects::check(end).err());
+            // On Service Bus, a message expires together with the rest of its session.
+            if !cluster.has_remote_broker() {
+                violations.extend(effects::check_expiry(end).err());
+            }
             violations.extend(answers::check(self, end));
             effects::count_occurrences(end, &self.trace);
         }

@@ -31,6 +31,8 @@ pub(crate) struct EventRecord {
 pub(crate) struct RunRecord {
     /// The name of the request whose message ran.
     pub(crate) request: String,
+    /// That message has a time to live.
+    pub(crate) can_expire: bool,
     pub(crate) host: String,
     pub(crate) began: Step,
     pub(crate) began_at: Timestamp,
