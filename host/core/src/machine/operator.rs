@@ -71,7 +71,7 @@ fn resubmission(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next {
     // Without a source id it was asked for as a new event (`--again`).
     let again = arrival.stands_for.is_none();
     let resolved = matches!(stored(known), Some(Outcome::Completed | Outcome::Skipped | Outcome::Handoff));
-    if resolved && !again {
+    if resolved && !again && !was_skipped_by_copy(arrival, known) {
         return Next::Commit(late(rules, arrival, known));
     }
     // A copy in another session has been handled since.
@@ -105,6 +105,13 @@ fn resubmission(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next {
         };
         Next::Commit(build::decided(rules, arrival, known, write, vec![Effect::Complete]))
     })
+}
+
+/// A parked copy of an event that has never run is dropped as a duplicate, and takes the deferred event with it. That
+/// must not cancel a resubmission which was parked behind the copy.
+fn was_skipped_by_copy(arrival: &Arrival, known: &Known<'_>) -> bool {
+    let never_ran = known.answer.outcome.as_ref().is_some_and(|stored| stored.attempts == 0);
+    arrival.origin == Origin::Parked && stored(known) == Some(Outcome::Skipped) && never_ran
 }
 
 /// Gives up on one event: blocked, handed off, or still parked.
