@@ -32,7 +32,7 @@ pub(crate) async fn replace(config: &EndpointConfig, dead: &Peeked, arrival: &Ar
         None if arrival.kind == MessageType::DrainTrigger => true,
         None => answer.outcome.is_some_and(|stored| !stored.outcome.is_final()),
     };
-    if !is_needed {
+    if !is_needed && !has_unfinished_decision(config, arrival).await? {
         return Ok(false);
     }
     let mut message = dead.message.clone();
@@ -54,4 +54,17 @@ pub(crate) async fn replace(config: &EndpointConfig, dead: &Peeked, arrival: &Ar
     let write = StoreWrite { finals: vec![marker], ..StoreWrite::default() };
     config.store.write(&config.name, write).await?;
     Ok(true)
+}
+
+/// Whether the message has ended its event or action in the store, and may not have unblocked its session yet.
+async fn has_unfinished_decision(config: &EndpointConfig, arrival: &Arrival) -> Result<bool, sprag_store::Error> {
+    let question = Question {
+        endpoint: &config.name,
+        message_id: arrival.message_id.as_ref(),
+        source_id: None,
+        event_id: &arrival.event_id,
+        inbox: false,
+        outcome: false,
+    };
+    Ok(config.store.check(question).await?.decision.is_some())
 }
