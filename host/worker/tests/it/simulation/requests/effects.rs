@@ -109,7 +109,8 @@ impl EventEnd<'_> {
         self.committed.windows(2).any(|runs| {
             let earlier = plan.request(&self.run(runs[0]).request);
             let later = plan.request(&self.run(runs[1]).request);
-            self.run(runs[0]).result == Some(RunResult::Handoff)
+            // Runs are numbered as they begin, and can commit in another order.
+            runs.iter().any(|run| self.run(*run).result == Some(RunResult::Handoff))
                 && earlier.session != later.session
                 && !(earlier.is_call && later.is_call)
         })
