@@ -1,4 +1,4 @@
-# Prometheus alert rules. See docs/telemetry.md for the metrics and docs/operate.md for troubleshooting.
+# Prometheus alert rules. See docs/telemetry.md for the metrics and docs/failures.md for troubleshooting.
 groups:
   - name: sprag
     rules:

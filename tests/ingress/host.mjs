@@ -81,7 +81,7 @@ export class Manual {
 
   async start(page) {
     this.page = page;
-    const pages = new Set(["ingress.md", page]);
+    const pages = new Set(["incoming-webhooks.md", page]);
     const config = [...pages].flatMap((name) => codeBlocks(name, "toml")).join("\n");
     for (const [, name] of config.matchAll(/"env:(\w+)"/g)) {
       this.secrets[name] = `whsec_${randomBytes(24).toString("hex")}`;

@@ -1,4 +1,4 @@
-// The examples of docs/ingress-custom.md, read from the page. Twilio's library signs its requests; the others are signed
+// The examples of docs/custom-webhooks.md, read from the page. Twilio's library signs its requests; the others are signed
 // with node:crypto, as their providers' documentation describes.
 
 import assert from "node:assert/strict";
@@ -13,7 +13,7 @@ const manual = new Manual();
 const { secrets } = manual;
 const hmac = (secret, text) => createHmac("sha256", secret).update(text).digest("hex");
 
-before(() => manual.start("ingress-custom.md"));
+before(() => manual.start("custom-webhooks.md"));
 after(() => manual.host.stop());
 
 /** Returns the messages as [type, session, body], and requires that no two requests or events share an id. */

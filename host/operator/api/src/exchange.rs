@@ -1,4 +1,4 @@
-//! An event's message in a file: the shape of `sprag export`, which `sprag import` reads. `docs/exchange.md` describes it.
+//! An event's message in a file: the shape of `sprag export`, which `sprag import` reads. `docs/export.md` describes it.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 

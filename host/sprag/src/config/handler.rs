@@ -24,7 +24,7 @@ pub(super) struct HandlerSection {
     #[schemars(example = json!({ "currency": "EUR" }))]
     config: Option<BTreeMap<String, Value>>,
     /// Capabilities in addition to context, outgoing, log, clocks and random: state, config, sql:NAME (the endpoint's
-    /// store), http:HOST (docs/http.md).
+    /// store), http:HOST (docs/outgoing-http.md).
     #[schemars(example = ["state"])]
     grant: Vec<String>,
     /// PEM files with additional CA certificates for the handler's HTTPS requests.

@@ -43,11 +43,11 @@ pub(super) struct File {
     endpoint: Vec<endpoint::EndpointSection>,
     /// Optional settings for the handler with this file name.
     handler: BTreeMap<String, handler::HandlerSection>,
-    /// Receive signed webhooks at POST /ingress/NAME (docs/ingress.md).
+    /// Receive signed webhooks at POST /ingress/NAME (docs/incoming-webhooks.md).
     ingress: Vec<ingress::IngressSection>,
     /// Send a message at recurring times (docs/schedules.md).
     schedule: Vec<schedule::ScheduleSection>,
-    /// Send notifications to a URL, queue or topic (docs/webhooks.md).
+    /// Send notifications to a URL, queue or topic (docs/notifications.md).
     webhook: Vec<webhook::WebhookSection>,
     /// OTLP export of traces and metrics. Off unless a collector is set here or in OTEL_* variables
     /// (docs/telemetry.md).
