@@ -10,52 +10,121 @@ export type Property = { name: string; value: PropertyValue };
 export type PlainValue = null | boolean | number | bigint | string | Uint8Array | Date;
 export type BodyKind = { tag: 'none' } | { tag: 'data' } | { tag: 'value' } | { tag: 'sections'; val: BigUint64Array };
 
-/** A JSON number with all its digits, which it keeps when it is written as JSON. Arithmetic uses the nearest double. */
+/**
+ * A JSON number with all its digits. `new JsonNumber("19.90")` is written as a number with exactly those digits.
+ *
+ * It is a `Number` object. Arithmetic, `toFixed`, `structuredClone` and `"" + value` use the nearest double; `text`,
+ * `String(value)` and JSON have all digits. Copy a document with `parseJson(stringifyJson(value))`.
+ *
+ * Its `typeof` is `"object"`, so give a schema validator `Number(value)` or `value.text`. It is a decimal as a SQL
+ * parameter, and text as a property.
+ */
 export class JsonNumber extends Number {
   constructor(value: string | number | bigint);
   readonly text: string;
 }
-/** Reads JSON like `message.json()`: an integer beyond 2^53 is a `bigint`, and a longer decimal a `JsonNumber`. */
+/**
+ * Reads JSON without rounding, as messages, state, typed SQL and the `http` module do.
+ *
+ * An integer from 2^53, of up to 1,000 digits, becomes a `bigint`. Any other number that a double would change becomes
+ * a `JsonNumber`. A double printed with 17 digits, such as `0.10000000000000001`, is read as that double if it needs at
+ * most 12.
+ *
+ * A document that has a number of 16 or more digits is read much more slowly than by `JSON.parse`. If a large one holds
+ * only doubles, such as coordinates, use `JSON.parse(message.text())`.
+ */
 export function parseJson<T = any>(json: string | Uint8Array): T;
-/** Writes JSON like `publish`, and throws a `TypeError` for a value that would be lost. */
+/**
+ * Writes JSON as `publish`, `reply`, timers, state, typed SQL and the `http` module do.
+ *
+ * | Value | Is written as |
+ * |---|---|
+ * | `JsonNumber` | A number with exactly its digits |
+ * | `bigint` | A number. From 2^53, a string, unless the run has read that value as a JSON number |
+ * | A `number` from 2^53 | Its shortest digits. In state it has an exponent, so that it is read back as a `number` |
+ * | `-0` | `0`, or `-0` if the run has read it |
+ * | `Map`, `Set` | An object, an array |
+ * | `Error` | An object with its `name`, `message`, `cause` and own properties |
+ * | A property that is `undefined` or a function | Nothing |
+ * | `undefined` in an array | `null` |
+ *
+ * A value that would be lost throws a `TypeError`:
+ *
+ * - `NaN`, the infinities, an invalid `Date`, a symbol and a `Promise`.
+ * - A function in an array, and `undefined` or a function as the whole value.
+ * - Bytes, except a `Buffer`, which has its own `toJSON`.
+ * - A `Map` whose keys are not strings or integers, or collide, such as `1` and `"1"`.
+ * - An instance that would become `{}` although it has methods or getters, such as a `RegExp`, `Headers` or a class
+ *   with getters for its private fields. Give your class a `toJSON` method.
+ *
+ * An unpaired surrogate is escaped. Outside JSON, in a text body, a key or an id, it throws a `TypeError`.
+ */
 export function stringifyJson(value: unknown): string;
 
+/** A received message. `context.metadata()` has its less common fields. */
 export class Message {
   messageId?: string;
+  /** Stays the same through retries and resubmissions. */
   eventId: string;
+  /** The type that the handler claimed; for `*`, the producer's. */
   eventType: string;
   sessionId?: string;
   correlationId?: string;
   contentType?: string;
   subject?: string;
   replyTo?: string;
+  /** When the broker accepted this message. A retry can have a later time than the first attempt. */
   enqueuedAt: Date;
+  /** The application properties, each with its AMQP type. `property(name)` is simpler. */
   properties: Property[];
+  /** The raw body, including any envelope. An AMQP value is written as JSON. */
   body: Uint8Array;
   bodyKind: BodyKind;
+  /** The payload, without its envelope. */
   payload(): Uint8Array;
+  /** The payload as UTF-8 text. */
   text(): string;
+  /**
+   * The payload as JSON, from UTF-8 or UTF-16, with or without a byte order mark. Keys keep their case, and `parseJson`
+   * describes numbers. Invalid JSON dead-letters the message as `bad-body`.
+   */
   json<T = any>(): T;
+  /**
+   * An application property. .NET's `DateTimeOffset` arrives as a `Date`; decimals, `Uri` and `TimeSpan` arrive as
+   * text.
+   */
   property(name: string): PlainValue | undefined;
 }
 
 declare const ended: unique symbol;
 export type Success = { readonly [ended]: unknown };
+/** What a handler throws to fail. Any other exception fails with the kind `exception`, unless `fetch` caused it. */
 export class Failure extends Error {}
 
+/**
+ * Builds the component's exports from one function per event type. `'*'` matches types that no other handler claims.
+ */
 export function handler(functions: Record<string, (message: Message) => Success | void | Promise<Success | void>>): {
   describe(): { eventTypes: string[] };
   handle(raw: unknown): unknown;
 };
 
+/** Return it to skip the message. Its outcome is `skipped`, and the run's effects are dropped. */
 export function discard(reason: string): Success;
+/**
+ * Return it if an external system continues the work and settles it later; the session waits until then. At
+ * `expectedBy`, a time, an unsettled handoff fails as `handoff-expired`.
+ */
 export function handoff(reason: string, options?: { externalId?: string; expectedBy?: Date | number }): Success;
+/** Throw it for a temporary failure: the message is redelivered after at least `retryAfter` milliseconds. */
 export function transient(text: string, options?: { retryAfter?: number }): Failure;
+/** Throw it to fail the event and block its session. `kind` is a short, stable name that retry rules can match. */
 export function failed(kind: string, text?: string, options?: { retryAfter?: number }): Failure;
+/** Throw it to move the message to the dead-letter queue without a retry. */
 export function deadLetter(reason: string, text?: string): Failure;
 /**
  * Rethrows an HTTP library's error: as a transient failure that honours `Retry-After` if its status is 408, 425, 429 or
- * 5xx, and otherwise unchanged. Use it as `await call().catch(rethrowHttpError)`.
+ * 5xx, and otherwise unchanged. Use it as `await call().catch(rethrowHttpError)`. It also accepts a `Response`.
  */
 export function rethrowHttpError(error: unknown): never;
 
@@ -71,7 +140,13 @@ export interface OutgoingMessage {
   body?: string | Uint8Array;
 }
 
+/**
+ * Publishes the message when the run commits. It inherits the handled message's session and correlation id, and gets an
+ * id that stays the same when the run is repeated. Returns that id; a `publish_format` that requires GUIDs sends one
+ * derived from it.
+ */
 export function publish(message: OutgoingMessage): string;
+/** Like `publish`, but delivered at a `Date`, or at milliseconds since 1970. */
 export function schedule(message: OutgoingMessage, at: Date | number): string;
 
 /** A reply or a timer's message. The host addresses it. */
@@ -82,11 +157,15 @@ export type Content = Omit<OutgoingMessage, 'entity' | 'messageId' | 'sessionId'
  * id defaults to the request's, or to the request's message id if it has none.
  */
 export function reply(content: Content): string;
-/** Delivers a message to this endpoint and session after `delay` milliseconds. Replaces the timer of the same name. */
+/**
+ * Delivers a message to this endpoint and session after `delay` milliseconds, at most 3,650 days. Replaces the
+ * session's timer of the same name.
+ */
 export function setTimer(name: string, delay: number, content: Content): void;
 /** Cancels the session's timer of this name, if there is one. */
 export function cancelTimer(name: string): void;
 
+/** The message's format, envelope attributes, system properties and annotations. */
 export interface Metadata {
   format: string;
   eventTypes: string[];
@@ -98,15 +177,25 @@ export interface Metadata {
   footer: Record<string, PlainValue>;
 }
 
+/** Information about the current run. */
 export const context: {
   metadata(): Metadata;
+  /** The endpoint's configured name. */
   endpoint(): string;
+  /** The handler's configured name. */
   handler(): string;
+  /**
+   * The event's attempt number, counted from 1. It rises with each retry or resubmission of a failed event. It does not
+   * rise when the message is redelivered after a transient result or a crash, or rerun after a conflict.
+   */
   attempt(): number;
+  /** The milliseconds left before the run fails as `timeout`. */
   remaining(): number;
+  /** The message's W3C trace context, if it has one. */
   trace(): { traceparent: string; tracestate?: string } | undefined;
 };
 
+/** Writes to the host's log, which adds the message's ids. */
 export const log: Record<'debug' | 'info' | 'warn' | 'error', (...values: unknown[]) => void>;
 
 export function answered<T>(what: string, call: () => T): T;

@@ -25,7 +25,7 @@ export function database(name: string): Database;
 /** Sends an array or a scalar as JSON. */
 export function json(value: unknown): object;
 
-/** A parameter of the untyped `query` and `execute`. */
+/** A parameter of the untyped `query` and `execute`, which take no arrays. */
 export type Value =
   | null
   | undefined
@@ -36,6 +36,10 @@ export type Value =
   | Uint8Array
   | Date
   | { tag: 'decimal' | 'uuid' | 'json'; val: string };
-/** Untyped: values depend on the engine, integers are BigInts, and JSON is a string. Prefer `database`. */
+/**
+ * Untyped: the statement reaches the engine unchanged, and values depend on the engine. Integers are BigInts, and dates
+ * and JSON are strings. Prefer `database`.
+ */
 export function query(database: string, statement: string, parameters?: Value[]): Record<string, any>[];
+/** Untyped, like `query`. Returns the number of affected rows. */
 export function execute(database: string, statement: string, parameters?: Value[]): number;

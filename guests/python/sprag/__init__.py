@@ -13,6 +13,19 @@ The component exports `WitWorld`, so the handler's module must import it.
 
 Published messages, timers, state writes and SQL take effect only if the run succeeds, in one commit with the
 record that the message was processed. A failed run has nothing to undo, and the same message may be run again.
+
+Messages, replies, timers, state, typed SQL and `sprag.http` read and write JSON by these rules:
+
+- Integers are exact. A number that a float would change is read as a `JsonNumber`, a float that keeps its digits in
+  `text` and is written back with them. `json.dumps`, the libraries that call it, and `Decimal(value)` use the nearest
+  float, so write `Decimal(value.text)`. A `JsonNumber` is a decimal as a SQL parameter, and text as a property.
+- Dataclasses, enums and sets can be written. `Decimal`, `UUID`, dates and times become strings. To write a decimal as
+  a number, use `JsonNumber(Decimal("19.90"))`.
+- Keys that are numbers, booleans or None become strings. Keys that then collide, such as `1` and `"1"`, raise
+  `ValueError`.
+- `nan` and the infinities raise `ValueError`, except in `state.set_json`, from which Python reads them back.
+
+Where a function takes a time, a naive `datetime` is UTC.
 """
 
 import traceback
@@ -98,7 +111,9 @@ class Message:
     def __init__(self, raw: types.Message, payload: Optional[bytes] = None):
         self._payload = payload
         self.message_id = raw.message_id
+        #: Stays the same through retries and resubmissions.
         self.event_id = raw.event_id
+        #: The type that the handler claimed; for `*`, the producer's.
         self.event_type = raw.event_type
         self.session_id = raw.session_id
         self.correlation_id = raw.correlation_id
@@ -121,14 +136,19 @@ class Message:
         return self.payload().decode().removeprefix("\ufeff")
 
     def json(self, **options: Any) -> Any:
-        """The payload, read by `json.loads` with these options. Invalid JSON is dead-lettered as `bad-body`."""
+        """The payload, read by `json.loads` with these options. Invalid JSON is dead-lettered as `bad-body`.
+
+        It may be UTF-8 or UTF-16, with or without a byte order mark. `parse_float=Decimal` reads amounts as
+        decimals."""
         try:
             return _json.loads(_text.decode(self.payload()), **options)
         except ValueError as error:
             raise dead_letter("bad-body", f"{self.event_type}: {error}") from error
 
     def property(self, name: str, default: Any = None) -> Any:
-        """The application property of this name, as the nearest Python value."""
+        """The application property of this name, as the nearest Python value.
+
+        .NET's `DateTimeOffset` arrives as a `datetime`; decimals, `Uri` and `TimeSpan` arrive as text."""
         for property in self.properties:
             if property.name == name:
                 return _plain_value(property.value)

@@ -1,4 +1,11 @@
-"""Information about the current run."""
+"""Information about the current run.
+
+`attempt()` is the event's attempt number, counted from 1. It rises with each retry or resubmission of a failed event.
+It does not rise when the message is redelivered after a transient result or a crash, or rerun after a conflict.
+
+`endpoint()` and `handler()` are the configured names. `remaining()` is the milliseconds left before the run fails as
+`timeout`, and `trace()` is the message's W3C trace context, if it has one.
+"""
 
 from dataclasses import dataclass
 from typing import Any

@@ -6,8 +6,8 @@
         "https://api.example.com/charges", json={"cents": 500}, headers={"Idempotency-Key": message.event_id}
     ).success()
 
-A request is sent immediately and cannot be rolled back, so a repeated run sends it again. Use an idempotency
-key that stays the same across retries, such as the event id.
+A request is sent immediately and cannot be rolled back, so a repeated run sends it again. Send one request with an
+effect per message, with an idempotency key that stays the same across retries, such as the event id.
 """
 
 from collections.abc import Mapping
@@ -51,7 +51,7 @@ class Answer:
     body: bytes
 
     def header(self, name: str) -> Optional[str]:
-        """The first header of this name."""
+        """The first value of a header, read as ISO-8859-1 as `http.client` does. Names are case-insensitive."""
         return next(iter(self.header_values(name)), None)
 
     def header_values(self, name: str) -> list[str]:
@@ -59,7 +59,7 @@ class Answer:
         return [value.decode("latin-1") for other, value in self.headers if other.lower() == name.lower()]
 
     def text(self) -> str:
-        """The body in the charset of its `Content-Type`, by default UTF-8."""
+        """The body in the charset of its `Content-Type`, which can be any standard codec; by default UTF-8."""
         return _http_fields.decode_text(self.body, self._charset())
 
     def _charset(self) -> str:

@@ -58,7 +58,9 @@ def _answered():
 
 
 class Database:
-    """A granted store. A list or a tuple is sent as a SQL array, and a dict as JSON."""
+    """A granted store. A list or a tuple is sent as a SQL array, and a dict as JSON.
+
+    To send a list or a scalar as JSON, wrap it in `Json(value)`."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -87,14 +89,16 @@ def database(name: str) -> Database:
 
 
 def query(database: str, statement: str, parameters: list[Any] = []) -> list[dict[str, Any]]:
-    """A dictionary for each row of one statement."""
+    """Untyped: a dictionary for each row. The statement reaches the engine unchanged, and values depend on the engine.
+
+    There are no arrays, and dates and JSON are returned as text. Prefer `database`."""
     with _answered():
         found = sql.query(*_to_arguments(database, statement, parameters, _to_value))
     return [dict(zip(found.columns, map(_from_value, row))) for row in found.rows]
 
 
 def execute(database: str, statement: str, parameters: list[Any] = []) -> int:
-    """Executes a statement and returns the number of affected rows."""
+    """Untyped, like `query`. Returns the number of affected rows."""
     with _answered():
         return sql.execute(*_to_arguments(database, statement, parameters, _to_value))
 

@@ -2,7 +2,7 @@
 `grant = ["state"]` in `sprag.toml`.
 
 A run sees its own writes. If another run changes a key that this run has read, nothing commits and the run is
-repeated. Values are bytes; a str is stored as UTF-8.
+repeated. Values are bytes; a str is stored as UTF-8. Keys have up to 1,024 bytes and values up to 1 MiB.
 """
 
 from datetime import timedelta
