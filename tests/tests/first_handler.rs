@@ -1,5 +1,4 @@
-//! What somebody does first: "A first handler" of the README, as it is written there, and what it says about breaking and mending it. And `dev --build`,
-//! which does the building by itself.
+//! A new user's first steps: creating, breaking and repairing a handler, and `sprag dev`'s builds.
 
 use std::{
     env, fs,
@@ -39,15 +38,6 @@ fn typed(folder: &Path, script: &str) -> Ended {
     Ended { code: output.status.code(), stdout: text(output.stdout), stderr: text(output.stderr) }.done()
 }
 
-/// The commands of the README's section, without their comments.
-fn readme() -> Vec<String> {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../README.md");
-    let text = fs::read_to_string(file).expect("the README");
-    let section = text.split("## A first handler\n").nth(1).expect("the section");
-    let block = section.split("```sh\n").nth(1).and_then(|rest| rest.split("```").next()).expect("its commands");
-    block.lines().map(|line| line.split("  #").next().unwrap_or_default().trim().to_owned()).collect()
-}
-
 /// Replaces the default address, because the test's host listens on a free port.
 fn at_host(script: &str, host: &Host) -> String {
     script.replace("http://127.0.0.1:8080", host.address())
@@ -58,12 +48,12 @@ fn digest(host: &Host) -> Value {
 }
 
 #[test]
-fn the_first_handler_of_the_readme() {
+fn a_rust_handler_is_built_called_and_repaired() {
     let dir = tempfile::tempdir().expect("a folder");
-    let commands = readme();
-    let at = commands.iter().position(|line| line == "sprag dev").expect("`sprag dev`");
-    assert!(commands[0].starts_with("export PATH="), "{commands:?}");
-    typed(dir.path(), &commands[1..at].join("\n"));
+    typed(
+        dir.path(),
+        "mkdir -p hello/handlers; cd hello; sprag new greet --lang rust; sprag build greet --out handlers",
+    );
 
     // Somebody else has the port; that is no reason not to run handlers, and A81 wants it seen.
     let _taken = TcpListener::bind("127.0.0.1:5672");
@@ -76,7 +66,13 @@ fn the_first_handler_of_the_readme() {
     let amqp = amqp.unwrap_or_else(|| panic!("{health}"));
     assert_eq!((&amqp["ok"], &amqp["needed"]), (&Value::Bool(false), &Value::Bool(false)), "{amqp}");
 
-    let output = typed(place.path(), &at_host(&commands[at + 1..].join("\n"), &host)).stdout;
+    let greet = r#"
+        sprag send hello --type Greeting --session anna --body '{"name":"Anna"}'
+        TOKEN=$(sprag token create web --role app --entity hello)
+        curl -H "Authorization: Bearer $TOKEN" --json '{"name":"Anna"}' \
+          'http://127.0.0.1:8080/api/call/hello?type=Greeting&session=anna'
+    "#;
+    let output = typed(place.path(), &at_host(greet, &host)).stdout;
     assert!(output.ends_with(r#"{"greeted":"Anna"}"#), "{output}");
     until("she is greeted", PATIENCE, || {
         (host.items("/api/events?outcome=completed").first()?["session"] == "anna").then_some(())

@@ -1,9 +1,9 @@
-//! Runs the code and the commands of the two tutorials, and checks the balances that they predict.
+//! Runs the code and the commands of the README and the two tutorials, and checks the balances that they predict.
 
 use std::{fs, path::Path};
 
 use sprag_testkit::databases::{Server, Setup};
-use sprag_tests::host::{PATIENCE, Place, until};
+use sprag_tests::host::{Host, PATIENCE, Place, until};
 
 use super::{BUILD, PORTS, at_host, tools, typed};
 
@@ -27,7 +27,6 @@ fn balances(text: &str, session: &str) -> Vec<u64> {
 fn the_tutorial_works_as_written() {
     let page = read_page("docs/getting-started.md");
     let handler = code_blocks(&page, "typescript");
-    assert_eq!(handler, code_blocks(&read_page("README.md"), "typescript"), "the README shows the same handler");
     let [create, start, send_twice, fail, inspect, repair, call] = code_blocks(&page, "sh")[..] else {
         panic!("the tutorial's steps have changed; update this test");
     };
@@ -48,7 +47,8 @@ fn the_tutorial_works_as_written() {
     until("the handler is built and loaded", BUILD, || host.log().contains("; try: ").then_some(()));
     host.ready();
 
-    typed(project.path(), send_twice);
+    let output = typed(project.path(), send_twice).stdout;
+    assert!(output.contains(code_blocks(&page, "text")[0]), "{output}");
     typed(project.path(), fail);
     host.outcome("d2", "failed");
     host.outcome("d3", "deferred");
@@ -63,9 +63,32 @@ fn the_tutorial_works_as_written() {
         assert_eq!(balances(&host.log(), session), balances(&page, session), "{}", host.log());
     }
     assert_eq!(typed(project.path(), &at_host(call, &host)).stdout, code_blocks(&page, "json")[0].trim());
+    run_the_readme(project.path(), &host, handler[0], &format!("{create}{start}"));
     assert_eq!(host.stop(), Some(0));
 
     run_on_two_hosts(project.path());
+}
+
+/// The README has the tutorial's handler and set-up with other customers, so it can use the tutorial's host.
+fn run_the_readme(project: &Path, host: &Host, handler: &str, set_up: &str) {
+    let page = read_page("README.md");
+    assert_eq!(code_blocks(&page, "typescript"), [handler]);
+    let [_demo_and_test, _install, start, fail, repair_and_call] = code_blocks(&page, "sh")[..] else {
+        panic!("the README's steps have changed; update this test");
+    };
+    assert_eq!(start, set_up);
+
+    for example in code_blocks(&page, "console")[0].split("$ ").skip(1) {
+        let (command, expected) = example.split_once('\n').expect("a command and its output");
+        let ended = typed(project, command);
+        assert_eq!(format!("{}\n{}", ended.stdout.trim(), ended.stderr).trim(), expected.trim());
+    }
+
+    typed(project, fail);
+    host.outcome("a2", "failed");
+    host.outcome("a3", "deferred");
+    host.outcome("b1", "completed");
+    assert_eq!(typed(project, &at_host(repair_and_call, host)).stdout, code_blocks(&page, "json")[0].trim());
 }
 
 fn run_on_two_hosts(project: &Path) {
