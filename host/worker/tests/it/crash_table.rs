@@ -1,4 +1,4 @@
-//! The crash table of `docs/inbox.md`: what happens at each point at which the process can die, measured and compared with the page.
+//! The crash table of `docs/internals/crash-points.md`: what happens at each point at which the process can die, measured and compared with the page.
 //!
 //! `SPRAG_WRITE_DOCS=1` writes the page's table anew.
 
@@ -212,16 +212,16 @@ fn the_page_tells_what_happens() {
         table += &tables[0];
     }
     table.push('\n');
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/inbox.md");
-    let text = std::fs::read_to_string(&page).expect("docs/inbox.md can be read");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/internals/crash-points.md");
+    let text = std::fs::read_to_string(&page).expect("the page can be read");
     let (before, rest) = text.split_once(BEGIN).expect("the page has the table's beginning");
     let (now, after) = rest.split_once(END).expect("the page has the table's end");
     if std::env::var_os("SPRAG_WRITE_DOCS").is_some() {
-        std::fs::write(&page, format!("{before}{BEGIN}{table}{END}{after}")).expect("docs/inbox.md can be written");
+        std::fs::write(&page, format!("{before}{BEGIN}{table}{END}{after}")).expect("the page can be written");
     } else {
         assert_eq!(
             now, table,
-            "docs/inbox.md is not what happens: SPRAG_WRITE_DOCS=1 cargo nextest run the_page_tells_what_happens"
+            "docs/internals/crash-points.md is not what happens: SPRAG_WRITE_DOCS=1 cargo nextest run the_page_tells_what_happens"
         );
     }
 }
