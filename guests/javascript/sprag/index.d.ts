@@ -91,7 +91,7 @@ export class Message {
   json<T = any>(): T;
   /**
    * An application property. .NET's `DateTimeOffset` arrives as a `Date`; decimals, `Uri` and `TimeSpan` arrive as
-   * text.
+   * text. Sprag overwrites `RetryCount` on retries, and hides it there.
    */
   property(name: string): PlainValue | undefined;
 }

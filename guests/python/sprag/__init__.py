@@ -148,7 +148,8 @@ class Message:
     def property(self, name: str, default: Any = None) -> Any:
         """The application property of this name, as the nearest Python value.
 
-        .NET's `DateTimeOffset` arrives as a `datetime`; decimals, `Uri` and `TimeSpan` arrive as text."""
+        .NET's `DateTimeOffset` arrives as a `datetime`; decimals, `Uri` and `TimeSpan` arrive as text. Sprag
+        overwrites `RetryCount` on retries, and hides it there."""
         for property in self.properties:
             if property.name == name:
                 return _plain_value(property.value)
