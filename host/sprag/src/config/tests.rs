@@ -370,8 +370,8 @@ fn read_doc(name: &str) -> String {
 /// What the documentation shows of entities can be used as it is.
 #[test]
 fn the_entities_in_docs_are_right() {
-    let text = read_doc("azure-sdk.md");
-    let block = text.split("```toml\n").nth(1).and_then(|rest| rest.split("```").next()).expect("a block of TOML");
+    let text = read_doc("queues.md");
+    let block = text.split("```toml\n").nth(2).and_then(|rest| rest.split("```").next()).expect("a block of TOML");
     let config = right(block);
     assert_eq!(config.topics[0].subscriptions[0].rules.len(), 2);
     assert_eq!(config.topics[0].subscriptions[1].forward_to, Some("letters".into()));
