@@ -1,0 +1,1 @@
+//! Has no code. Its manifest selects features of dependencies.
