@@ -1,4 +1,4 @@
-# Prometheus alert rules. See docs/telemetry.md for the metrics and docs/failures.md for troubleshooting.
+# Prometheus alert rules. See docs/reference/metrics.md for the metrics and docs/failures.md for troubleshooting.
 groups:
   - name: sprag
     rules:
@@ -22,7 +22,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "Work of the endpoint {{ $labels.endpoint }} is waiting without progress"
-          description: "sprag doctor and the console name the session and the cause."
+          description: "`sprag doctor` and the console name the session and the cause."
       - alert: SpragRoutingStalled
         expr: sprag_health_check{check="routing"} == 0
         for: 2m
@@ -35,7 +35,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Signals for the webhook {{ $labels.webhook }} were dropped"
-          description: "The receiver is failing or too slow. Check sprag events and sprag sessions --blocked for missed failures."
+          description: "The receiver is failing or too slow. Check `sprag events` and `sprag sessions --blocked` for missed failures."
       - alert: SpragEngineClosed
         expr: sprag_engine_closed == 1
         labels: { severity: critical }
@@ -48,52 +48,52 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The engine of {{ $labels.instance }} uses at least 80% of max_size"
-          description: "Resubmit or skip failures, then run sprag purge-events; or raise max_size."
+          description: "Resubmit or skip failures, then run `sprag purge-events`; or raise max_size."
       - alert: SpragEngineFull
         expr: sprag_engine_full == 1 or increase(sprag_engine_refused_sends_total[5m]) > 0
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} refuses sends for lack of space"
-          description: "sprag doctor names the limit and how to free space."
+          description: "`sprag doctor` names the limit and how to free space."
       - alert: SpragUnsupportedEvents
         expr: sum by (endpoint) (increase(sprag_messages_processed_total{outcome="unsupported"}[15m])) > 0
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.endpoint }} receives events that have no handler"
-          description: "They are stored until they are resubmitted or skipped. sprag events groups lists them."
+          description: "They are stored until they are resubmitted or skipped. `sprag events groups` lists them."
       - alert: SpragMessagesFail
         expr: sum by (endpoint) (rate(sprag_messages_processed_total{outcome="failed"}[5m])) > 0.1 * sum by (endpoint) (rate(sprag_messages_processed_total[5m]))
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "More than 10% of messages fail on {{ $labels.endpoint }}"
-          description: "sprag events groups shows how they fail."
+          description: "`sprag events groups` shows how they fail."
       - alert: SpragDeadLettersRise
         expr: delta(sprag_queue_messages{place="dead-letters"}[15m]) > 0
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.endpoint }} has new dead letters"
-          description: "sprag dead-letters shows their reasons."
+          description: "`sprag dead-letters` shows their reasons."
       - alert: SpragMessagesParked
         expr: sprag_queue_messages{place="parked"} > 0
         for: 30m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.endpoint }} has had parked messages for half an hour"
-          description: "A session is blocked. sprag sessions --blocked shows the blocking event."
+          description: "A session is blocked. `sprag sessions --blocked` shows the blocking event."
       - alert: SpragSessionsBlocked
         expr: max by (endpoint) (sprag_sessions_blocked) > 10
         for: 10m
         labels: { severity: critical }
         annotations:
           summary: "More than 10 sessions are blocked on {{ $labels.endpoint }}"
-          description: "Look for a common cause with sprag events groups, fix it, then run sprag resubmit --group."
+          description: "Look for a common cause with `sprag events groups`, fix it, then run `sprag resubmit --group`."
       - alert: SpragSessionWaits
         expr: sprag_parked_oldest_age_seconds > 14400
         labels: { severity: critical }
         annotations:
           summary: "A message of {{ $labels.endpoint }} has been parked for more than four hours"
-          description: "Resubmit or skip the blocking event, which sprag sessions --blocked shows."
+          description: "Resubmit or skip the blocking event, which `sprag sessions --blocked` shows."
       - alert: SpragMessagesAreLate
         expr: histogram_quantile(0.95, sum by (le, endpoint) (rate(sprag_critical_time_seconds_bucket[10m]))) > 300
         for: 10m
@@ -112,7 +112,7 @@ groups:
         labels: { severity: info }
         annotations:
           summary: "More than 5% of deliveries to {{ $labels.endpoint }} are duplicates"
-          description: "Check for lost locks (sprag_locks_lost_total) and for a producer that resends messages or reuses ids. sprag tail --signals shows the events."
+          description: "Check for lost locks (sprag_locks_lost_total) and for a producer that resends messages or reuses ids. `sprag tail --signals` shows the events."
       - alert: SpragInboxNotPurged
         expr: sprag_inbox_purge_lag_seconds > 86400
         labels: { severity: warning }
@@ -149,19 +149,19 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.endpoint }} cannot send its outbox messages"
-          description: "sprag outbox lists the pending messages."
+          description: "`sprag outbox` lists the pending messages."
       - alert: SpragOutboxPoison
         expr: max by (endpoint) (sprag_outbox_messages{kind="poison"}) > 0
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.endpoint }} has poison outbox messages"
-          description: "Each blocks later outbox messages of its session. Inspect them with sprag outbox --poison, then run sprag outbox retry or drop."
+          description: "Each blocks later outbox messages of its session. Inspect them with `sprag outbox --poison`, then run `sprag outbox retry` or `sprag outbox drop`."
       - alert: SpragHandlerRefused
         expr: increase(sprag_handler_changes_total{change="refused"}[15m]) > 0
         labels: { severity: warning }
         annotations:
           summary: "A handler's new version was refused on {{ $labels.instance }}"
-          description: "The previous version keeps running. sprag handlers shows the reason."
+          description: "The previous version keeps running. `sprag handlers` shows the reason."
       - alert: SpragTracesLost
         expr: rate(sprag_telemetry_spans_dropped_total[10m]) > 0
         for: 15m

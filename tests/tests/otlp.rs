@@ -432,7 +432,7 @@ fn pushed(receiver: &Receiver, runs: f64) -> Vec<Metric> {
     })
 }
 
-/// The metrics are those of `/metrics` under the names that docs/telemetry.md gives them, and no more series for more messages.
+/// The metrics are those of `/metrics` under the names that docs/reference/metrics.md gives them, and no more series for more messages.
 #[test]
 fn metrics_have_their_names_and_no_ids() {
     let receiver = Receiver::start();
@@ -462,10 +462,10 @@ fn metrics_have_their_names_and_no_ids() {
     let of_work = points(consumed).into_iter().find(|(attributes, _)| attributes["sprag.endpoint"] == "work");
     assert!(of_work.is_some_and(|(it, _)| it["messaging.destination.name"] == "work"), "{consumed:?}");
 
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/telemetry.md");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/metrics.md");
     let page = fs::read_to_string(page).expect("the page is there");
     let rows = page.lines().map(|line| line.split('|').map(str::trim).collect::<Vec<_>>());
-    let metrics = rows.filter(|row| row.len() == 8 && row[1].starts_with('`'));
+    let metrics = rows.filter(|row| row.len() == 7 && row[1].starts_with('`'));
     // One without any series has nothing to push.
     let scraped = host.scrape().text;
     let has_series = |name: &str| {
@@ -475,7 +475,7 @@ fn metrics_have_their_names_and_no_ids() {
     let metrics = metrics.filter(|row| has_series(row[1].trim_matches('`')));
     let listed: BTreeSet<String> = metrics.map(|row| row[2].trim_matches('`').to_owned()).collect();
     let names: BTreeSet<String> = many.iter().map(|metric| metric.name.clone()).collect();
-    assert_eq!(listed, names, "docs/telemetry.md lists what is pushed");
+    assert_eq!(listed, names, "docs/reference/metrics.md lists what is pushed");
     assert!(many.iter().all(|metric| !metric.unit.is_empty()), "{many:#?}");
     assert_eq!(host.stop(), Some(0));
 }

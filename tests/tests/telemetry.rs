@@ -400,7 +400,7 @@ fn alerts() -> Vec<String> {
         .collect()
 }
 
-/// The dashboard and the rules use only what a host exposes, and docs/telemetry.md lists exactly that, with its type.
+/// The dashboard and the rules use only what a host exposes, and the reference lists exactly that, with its type.
 #[test]
 fn documents_name_the_metrics_that_there_are() {
     let place = Place::new(CONFIG, &[("test-ledger", "ledger")]);
@@ -426,13 +426,13 @@ fn documents_name_the_metrics_that_there_are() {
             assert!(samples.contains(&name), "no host exposes {name}, which is used in {expression}");
         }
     }
-    let page = document("telemetry.md");
-    // Name, name of OpenTelemetry, type, unit, labels, meaning; and what is before the first bar and after the last.
+    let page = document("reference/metrics.md");
+    // Name, name of OpenTelemetry, type, labels, meaning; and what is before the first bar and after the last.
     let rows = page.lines().map(|line| line.split('|').map(str::trim).collect::<Vec<_>>());
     let listed: BTreeMap<&str, &str> = rows
-        .filter(|row| row.len() == 8 && row[1].starts_with('`'))
+        .filter(|row| row.len() == 7 && row[1].starts_with('`'))
         .map(|row| (row[1].trim_matches('`'), row[3]))
         .collect();
-    assert_eq!(listed, types, "docs/telemetry.md lists what is exposed");
+    assert_eq!(listed, types, "docs/reference/metrics.md lists what is exposed");
     assert_eq!(host.stop(), Some(0));
 }
