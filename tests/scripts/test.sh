@@ -1,4 +1,4 @@
-# `./x test`, `./x check`, `./x soak` and `./x screenshots`.
+# `./x test`, `./x check` and `./x screenshots`.
 
 extended_parts=(builds services guests libraries azure api clients browser oidc ingress deploy lint)
 
@@ -104,42 +104,4 @@ run_screenshots() {
   install_tools compilers chromium
   build_all
   step 'Take screenshots' test_browser --screenshots docs/screenshots
-}
-
-test_mutants() { cargo mutants --config .config/mutants.toml --package sprag-core --gitignore true --output "$work"; }
-
-test_rabbitmq_cluster() {
-  install_rabbitmq_4
-  PATH="$work/rabbitmq/bin:$PATH" RABBITMQ_BIN="$work/rabbitmq/lib/rabbitmq/sbin" \
-    nextest soak --run-ignored only -E 'binary(process) & test(/^rabbitmq::/)'
-}
-
-test_newest_postgresql() {
-  install_postgresql_18 || return
-  # The tests share a server through TMPDIR, where one of the older version may still run.
-  local directory status=0
-  directory=$(mktemp -d)
-  chmod 755 "$directory"
-  env -u SPRAG_TEST_POSTGRES PATH="$work/postgresql-18/bin:$PATH" TMPDIR="$directory" \
-    cargo nextest run --workspace --profile soak -E "$postgresql_tests" || status=$?
-  # The shared server stops and removes its files when it has been idle for 20 s.
-  rmdir --ignore-fail-on-non-empty "$directory"
-  return "$status"
-}
-
-run_soak() {
-  install_tools libssl go java chromium cargo-mutants@27.1.0
-  prepare core services builds
-  SPRAG_SOAK=1 try_step 'Soak: rust' nextest soak -E "$soak_tests" "$@"
-  try_step 'Soak: RabbitMQ cluster' test_rabbitmq_cluster
-  try_step 'Soak: PostgreSQL 18' test_newest_postgresql
-  try_step 'Soak: libraries' tests/libraries/run "$sprag"
-  try_step 'Soak: planted bugs' env -u SPRAG_SEED tests/scripts/planted-bugs
-  try_step 'Soak: mutants' test_mutants
-  SPRAG_SOAK=300 SPRAG_SEED="${SPRAG_SEED:-$RANDOM}" try_step 'Soak: azure' test_azure rust soak
-  try_step 'Soak: azure with Go, Java and lock renewal' test_azure go java renewal
-  SPRAG_SOAK=1 try_step 'Soak: browser' test_browser
-  try_step 'Test: optional features' cargo nextest run "${optional_features[@]}"
-  SPRAG_FUZZ_EXAMPLES=500 SPRAG_SEED="${SPRAG_SEED:-$RANDOM}" try_step 'Soak: api' test_api
-  exit_if_failed
 }

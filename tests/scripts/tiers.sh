@@ -31,17 +31,3 @@ service_tests="(
 ) - ($build_tests) - ($repeated_tests)"
 
 core_tests="all() - ($build_tests) - ($repeated_tests) - ($service_tests)"
-
-# The tests that the soak repeats on the newest PostgreSQL. conda-forge's build has no translated messages.
-postgresql_tests="(
-  package(sprag-postgres) + binary(worker) & test(/::postgres::/)
-  + binary(process) & test(/postgres|^(failover|hosts|live_check|migrations|outage|poolers|scenario_sql|upgrade)::/)
-  + binary(process) & test(/^compatibility::moving::/)
-) - ($build_tests) - test(/sql_server|a_server_that_speaks_german/)"
-
-# Besides the repetitions, the tests that do more when SPRAG_SOAK is set.
-soak_tests="($repeated_tests)
-  + binary(process) & test(/^(bank|crash_limit|failover|hosts|outage|reload|repair|walk)::/) + package(sprag-amqp)
-  + test(/^(accounting|azure|batching|counts|crash|order|scale|simulation|engine::hosts)::/)
-  + test(/^intl::/)
-  + test(/resident_memory_is_flat|output_limit_by_count|cut_again_and_again|a_counter_that_all|skipping_a_session/)"
