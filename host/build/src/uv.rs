@@ -192,8 +192,9 @@ impl Lock {
         let wheels = package.get("wheels").and_then(Value::as_array).into_iter().flatten();
         let wheels: Vec<String> = wheels.filter_map(url).collect();
         let is_native = |url: &&String| {
-            ["-cp314-manylinux", "-abi3-manylinux"].iter().any(|tag| url.contains(tag))
-                && url.contains(std::env::consts::ARCH)
+            let mut tags = url.rsplit('-');
+            tags.next().is_some_and(sprag_platform::is_native_wheel_platform)
+                && matches!(tags.next(), Some("cp314" | "abi3"))
         };
         let tagged = |tag: &str| wheels.iter().find(|url| url.rsplit('-').next().is_some_and(|it| it.contains(tag)));
         let wheel = tagged("wasi").or(tagged("any.whl")).or(wheels.iter().find(is_native));

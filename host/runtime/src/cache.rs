@@ -7,10 +7,7 @@ use std::{
     fs::File,
     hash::{Hash as _, Hasher as _},
     io::{self, Read as _, Write as _},
-    os::{
-        fd::{AsRawFd as _, OwnedFd},
-        unix::fs::DirBuilderExt as _,
-    },
+    os::{fd::OwnedFd, unix::fs::DirBuilderExt as _},
     path::{Path, PathBuf},
 };
 
@@ -83,7 +80,7 @@ impl Cache {
             Err(error) => return self.distrust(&name, &format!("its checksum cannot be read: {error}")),
         }
         // By descriptor: the very file that was looked at, whatever has become of its name.
-        let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+        let path = sprag_platform::current().descriptor_path(&file);
         #[expect(unsafe_code, reason = "compiled code is loaded from the host's own folder only; the argument follows")]
         // SAFETY: `deserialize_file` runs what the file says as native code and needs it to come from `Component::serialize` of a
         // compatible engine, unchanged. Only `store` below writes into this folder, by rename of a file it has written whole; the

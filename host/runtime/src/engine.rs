@@ -17,10 +17,7 @@ use crate::{
     cache::{self, Cache},
     config::{PoolMode, RuntimeConfig},
     instances::RestoredQueue,
-    snapshot::{
-        memory::{self, ImageMemories},
-        pagemap,
-    },
+    snapshot::memory::{self, ImageMemories},
 };
 
 /// How often a guest that only computes gives way to others, and how exactly `limits.time` is kept for it.
@@ -185,9 +182,11 @@ fn tick(stopped: &mpsc::Receiver<()>, inner: &Weak<Inner>) {
 }
 
 fn make_engine(config: &RuntimeConfig, stack: usize) -> Result<(Engine, Mode), Error> {
-    let why = match config.pool {
-        PoolMode::Off => "the pool is switched off".to_owned(),
-        PoolMode::Auto | PoolMode::Required => {
+    let why = match (config.pool, sprag_platform::check_pool()) {
+        (PoolMode::Off, _) => "the pool is switched off".to_owned(),
+        (PoolMode::Auto, Err(error)) => format!("the pool could not erase a used memory: {error}"),
+        (PoolMode::Required, Err(error)) => return Err(Error::Pool(error.to_string())),
+        (PoolMode::Auto | PoolMode::Required, Ok(())) => {
             let instances = config.max_instances.saturating_add(config.max_kept).max(1);
             let memories = instances.saturating_mul(2);
             let address_space = u64::from(memories) * MEMORY_SLOT as u64;
@@ -260,6 +259,6 @@ fn pool(instances: u32, memories: u32) -> PoolingAllocationConfig {
         .max_memory_size(MEMORY_SLOT)
         .linear_memory_keep_resident(KEEP_RESIDENT)
         .table_keep_resident(KEEP_RESIDENT)
-        .pagemap_scan(if pagemap::reports_written_pages() { Enabled::Auto } else { Enabled::No });
+        .pagemap_scan(if sprag_platform::current().reports_written_pages() { Enabled::Auto } else { Enabled::No });
     pool
 }

@@ -45,8 +45,8 @@ use crate::{
     recording::Redactor,
     run_state::{MAX_HANDLES, RunState, Wasi},
     snapshot::{
+        faults::{PageFaults, watch_faults},
         memory::Image,
-        pagemap::{PageFaults, watch_faults},
     },
 };
 

@@ -48,7 +48,7 @@ pub use self::{
         http_after_write_warning,
     },
     registry::{Registry, Resolution},
-    snapshot::{pagemap::reports_written_pages, replace_snapshot},
+    snapshot::replace_snapshot,
     sql::EMBEDDED,
     watch::ControlError,
 };

@@ -3,9 +3,9 @@
 //! Owning the memory lets the host restore a used instance, which is much cheaper than creating a new one. Editing a
 //! JavaScript or Python handler changes only the snapshot of its interpreter, so all versions share one cache entry.
 
+pub(crate) mod faults;
 pub(crate) mod handles;
 pub(crate) mod memory;
-pub(crate) mod pagemap;
 mod reset;
 #[cfg(test)]
 mod tests;

@@ -134,11 +134,8 @@ impl Key {
 /// has the host's tag between slashes, so that an engine can find the leases of a dead host.
 fn new_owner(host: HostId) -> LeaseOwner {
     static NEXT: AtomicU64 = AtomicU64::new(1);
-    static PROCESS: LazyLock<String> = LazyLock::new(|| {
-        let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-        let host = Some(host.trim()).filter(|name| !name.is_empty()).unwrap_or("host");
-        format!("{host}/{}", std::process::id())
-    });
+    static PROCESS: LazyLock<String> =
+        LazyLock::new(|| format!("{}/{}", sprag_platform::host_name(), std::process::id()));
     LeaseOwner::from(format!("{}/{}/{}", *PROCESS, host.tag(), NEXT.fetch_add(1, Ordering::Relaxed)))
 }
 

@@ -39,6 +39,32 @@ fn only_the_clock_crate_reads_a_clock() {
 }
 
 #[test]
+fn only_the_platform_crate_depends_on_the_operating_system() {
+    const MARKS: [&str; 11] = [
+        "\"/proc",
+        "'/proc",
+        "\"/sys",
+        "'/sys",
+        "target_os",
+        "target_vendor",
+        "consts::OS",
+        "os::linux",
+        "memfd_create",
+        "Advice::Linux",
+        "manylinux",
+    ];
+    let manifests = files("host").into_iter().filter(|path| path.ends_with("Cargo.toml"));
+    let product = product_files(&root().join("host")).into_iter().chain(manifests).chain(files("host/build/tools"));
+    let mut problems = Vec::new();
+    for path in product.filter(|path| !named(path).starts_with("host/platform/")) {
+        let bytes = fs::read(&path).expect("readable");
+        let text = String::from_utf8_lossy(&bytes);
+        problems.extend(MARKS.iter().filter(|it| text.contains(*it)).map(|it| format!("{}: {it}", named(&path))));
+    }
+    assert_none(&problems, "move it to host/platform, with a portable fallback");
+}
+
+#[test]
 fn the_files_of_the_core_crates_form_no_import_cycle() {
     let storage = fs::read_dir(root().join("host/storage")).expect("readable").map(|it| it.expect("readable").path());
     // The filter language of `entities` is recursive.

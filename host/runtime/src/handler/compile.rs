@@ -10,7 +10,7 @@ use crate::{
     component::LoadError,
     config::{HandlerConfig, Isolation},
     engine::{Mode, Runtime},
-    snapshot::{Split, memory::Image, pagemap},
+    snapshot::{Split, memory::Image},
 };
 
 pub(super) struct Compiled {
@@ -88,5 +88,7 @@ impl Runtime {
 
 /// Whether the handler's instances would be restored after each run, without discarding their pages.
 fn restores_quickly(config: &HandlerConfig) -> bool {
-    config.isolation == Isolation::Message && config.folders.is_empty() && pagemap::is_supported()
+    config.isolation == Isolation::Message
+        && config.folders.is_empty()
+        && sprag_platform::current().finds_modified_pages()
 }

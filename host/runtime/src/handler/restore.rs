@@ -20,7 +20,7 @@ use crate::{
     instances::Live,
     log::Sink,
     run_state::RunState,
-    snapshot::{Data, RESET, RESET_WASI, START, handles::HandleRange, memory::GuestMemory, pagemap::PageFaults},
+    snapshot::{Data, RESET, RESET_WASI, START, faults::PageFaults, handles::HandleRange, memory::GuestMemory},
 };
 
 const CANCEL_POLL: Duration = Duration::from_millis(100);

@@ -15,17 +15,11 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use rustix::{
-    fs::{MemfdFlags, memfd_create},
-    mm::{self, Advice, MapFlags, MprotectFlags, ProtFlags},
-};
+use rustix::mm::{self, MapFlags, MprotectFlags, ProtFlags};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use wasmtime::{LinearMemory, MemoryCreator, MemoryType};
 
-use super::{
-    Split,
-    pagemap::{self, PageFaults},
-};
+use super::{Split, faults::PageFaults};
 
 /// All that a 32-bit guest can address. With the guard after it, compiled code needs no bounds checks.
 pub(crate) const RESERVATION: usize = 4 << 30;
@@ -92,7 +86,7 @@ pub(crate) struct Image {
 impl Image {
     pub(crate) fn new(split: &Split<'_>) -> io::Result<Arc<Self>> {
         let size = split.data.size;
-        let file = File::from(memfd_create("sprag-snapshot", MemfdFlags::CLOEXEC)?);
+        let file = sprag_platform::current().anonymous_file()?;
         file.set_len(size as u64)?;
         for (offset, bytes) in &split.data.segments {
             file.write_all_at(bytes, *offset as u64)?;
@@ -161,9 +155,10 @@ impl GuestMemory {
     /// As for [`Self::restore`].
     unsafe fn undo_writes(&self, faults: PageFaults) -> io::Result<()> {
         let (mapping, image) = (self.mapping(), &self.image);
+        let platform = sprag_platform::current();
         let known = self.modified.lock().take().filter(|_| faults == PageFaults::None);
         if !mapping.restores.fetch_add(1, Relaxed).is_multiple_of(DISCARD_INTERVAL)
-            && let Some(ranges) = known.or_else(|| pagemap::modified_ranges(mapping.base, image.size))
+            && let Some(ranges) = known.or_else(|| platform.modified_ranges(mapping.base, image.size))
             && ranges.iter().map(ExactSizeIterator::len).sum::<usize>() <= MAX_RESIDENT
         {
             for range in &ranges {
@@ -175,8 +170,8 @@ impl GuestMemory {
             *self.modified.lock() = Some(ranges);
             return Ok(());
         }
-        // SAFETY: the range stays mapped, and reads as the file again.
-        Ok(unsafe { mm::madvise(mapping.at(0), image.size, Advice::LinuxDontNeed) }?)
+        // SAFETY: the range is a private, writable mapping of the image, and is not in use.
+        unsafe { platform.discard_writes(mapping.at(0), image.size, &image.file) }
     }
 
     /// Makes the memory beyond the image's size zero and inaccessible.
@@ -190,7 +185,7 @@ impl GuestMemory {
             return Ok(());
         }
         let mut resident = grown.min(MAX_RESIDENT_GROWTH);
-        match pagemap::modified_ranges(mapping.base + start, resident) {
+        match sprag_platform::current().modified_ranges(mapping.base + start, resident) {
             // SAFETY: the ranges lie within the growth, which is writable and not in use.
             Some(ranges) => unsafe {
                 for range in ranges {

@@ -70,7 +70,7 @@ impl Guest {
 
     fn restore(&mut self) {
         // SAFETY: no call is in progress, and the reset function follows.
-        unsafe { self.memory.restore(pagemap::PageFaults::Possible) }.unwrap();
+        unsafe { self.memory.restore(faults::PageFaults::Possible) }.unwrap();
         let reset = self.instance.get_typed_func::<(HandleRange,), (HandleRange,)>(&mut self.store, RESET).unwrap();
         reset.call(&mut self.store, (HandleRange(0),)).unwrap();
     }
@@ -112,7 +112,7 @@ async fn every_write_is_undone() {
     // Few ranges, the same pages again, more ranges than one scan returns, and more bytes than stay resident.
     for stride in [original.len() - 1, 50_000, 50_000, 12_288, 4_096, 70_000] {
         let write = async { (0..original.len()).step_by(stride).try_for_each(|address| guest.run(address).map(drop)) };
-        let (written, faults) = pagemap::watch_faults(write).await;
+        let (written, faults) = faults::watch_faults(write).await;
         written.unwrap();
         // SAFETY: the calls have returned.
         unsafe {

@@ -110,9 +110,7 @@ enum Fallback {
 
 /// Each waiting call holds a socket. With the common soft limit of 1,024 files they would leave none for the store.
 fn raise_file_limit() {
-    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-    let limit = getrlimit(Resource::Nofile);
-    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
+    if let Err(error) = sprag_platform::raise_file_limit() {
         tracing::warn!(%error, "cannot raise the limit on open files; many waiting calls can exhaust it");
     }
 }

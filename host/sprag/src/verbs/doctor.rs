@@ -140,7 +140,9 @@ fn stores(config: &Config) -> Vec<Finding> {
 
 fn kernel() -> Finding {
     let uname = rustix::system::uname();
-    finding("kernel", true, format!("{} {}", uname.sysname().to_string_lossy(), uname.release().to_string_lossy()))
+    let system = [uname.sysname(), uname.release(), uname.machine()].map(|part| part.to_string_lossy()).join(" ");
+    let fallback = if sprag_platform::current().is_portable() { ", portable fallback" } else { "" };
+    finding("kernel", true, format!("{system}{fallback}"))
 }
 
 /// What a host would get here, by asking for it.
@@ -149,8 +151,10 @@ fn pool() -> Finding {
         Ok(runtime) => runtime.mode().clone(),
         Err(error) => return finding("instance pool", false, error.to_string()),
     };
+    let platform = sprag_platform::current();
     match mode {
-        Mode::Pool { .. } if !sprag_runtime::reports_written_pages() => {
+        // A newer kernel would not help the portable fallback.
+        Mode::Pool { .. } if !platform.is_portable() && !platform.reports_written_pages() => {
             let text = format!(
                 "{mode}; the kernel does not report written pages (PAGEMAP_SCAN, from Linux 6.7), so a fresh instance \
                  costs about three times as much"

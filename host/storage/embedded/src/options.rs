@@ -65,8 +65,15 @@ impl Options {
         !self.simulated && !self.inline
     }
 
+    /// Sets how a connection syncs its commits and checkpoints.
+    pub(crate) fn set_durability(&self, connection: &rusqlite::Connection) -> rusqlite::Result<()> {
+        // On macOS, `fsync` leaves the data in the drive's cache. Other systems ignore this setting.
+        connection.pragma_update(None, "fullfsync", true)?;
+        connection.pragma_update(None, "synchronous", self.synchronous())
+    }
+
     /// The value of SQLite's `synchronous` pragma.
-    pub(crate) fn synchronous(&self) -> &'static str {
+    fn synchronous(&self) -> &'static str {
         if self.is_durable() { "FULL" } else { "OFF" }
     }
 }

@@ -34,7 +34,7 @@ pub struct Stats {
     pub closed: Option<String>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct Counters {
     commits: AtomicU64,
     provisional_commits: AtomicU64,
@@ -44,8 +44,7 @@ pub(crate) struct Counters {
     last_commit: AtomicU64,
     checkpoints: AtomicU64,
     longest_checkpoint: AtomicU64,
-    /// Where the system tells how much time the writer's thread has used.
-    schedstat: OnceLock<std::path::PathBuf>,
+    writer_clock: OnceLock<sprag_platform::ThreadClock>,
 }
 
 fn nanos(duration: Duration) -> u64 {
@@ -55,9 +54,9 @@ fn nanos(duration: Duration) -> u64 {
 impl Counters {
     /// Called by the writer's thread.
     pub(crate) fn name_writer(&self) {
-        if let Ok(thread) = std::fs::read_link("/proc/thread-self") {
+        if let Some(clock) = sprag_platform::current().thread_clock() {
             // The writer is the only one to set it.
-            let _ = self.schedstat.set(std::path::Path::new("/proc").join(thread).join("schedstat"));
+            let _ = self.writer_clock.set(clock);
         }
     }
 
@@ -81,10 +80,7 @@ impl Counters {
 
     pub(crate) fn look(&self) -> Stats {
         let duration = |n: &AtomicU64| Duration::from_nanos(n.load(Relaxed));
-        let cpu = self.schedstat.get().and_then(|path| {
-            let text = std::fs::read_to_string(path).ok()?;
-            text.split_whitespace().next()?.parse().ok().map(Duration::from_nanos)
-        });
+        let cpu = self.writer_clock.get().and_then(|clock| clock());
         Stats {
             commits: self.commits.load(Relaxed),
             provisional_commits: self.provisional_commits.load(Relaxed),

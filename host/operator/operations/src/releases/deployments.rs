@@ -127,11 +127,10 @@ impl Deployments {
     pub async fn open(config: DeploymentsConfig) -> Result<Arc<Self>> {
         let record = storage::read(&config.state).await?;
         config.registry.set_deployed(overrides(&record, |_| None));
-        let machine = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_else(|_| "host".to_owned());
         let registered = Registered(Arc::clone(&config.registry));
         Ok(Arc::new(Self {
             statuses: config.membership.topic(config.state.clone(), HOSTS),
-            host: format!("{}/{}", machine.trim(), std::process::id()),
+            host: format!("{}/{}", sprag_platform::host_name(), std::process::id()),
             router: Arc::new(Router {
                 registered,
                 deployed: Default::default(),

@@ -86,7 +86,7 @@ fn connect(file: &Path, options: &Options) -> rusqlite::Result<Connection> {
     connection.set_prepared_statement_cache_capacity(128);
     connection.busy_timeout(options.busy_timeout)?;
     connection.pragma_update(None, "journal_mode", "WAL")?;
-    connection.pragma_update(None, "synchronous", options.synchronous())?;
+    options.set_durability(&connection)?;
     connection.pragma_update(None, "wal_autocheckpoint", 0)?;
     connection.pragma_update(None, "cache_size", -i64::try_from(options.page_cache / 1_024).unwrap_or(i64::MAX))?;
     connection.pragma_update(None, "mmap_size", 0)?;
@@ -139,4 +139,17 @@ fn load_index(connection: &Connection, topology: &Arc<Topology>) -> rusqlite::Re
         index.apply(Change::Insert { entity, session, slot, place });
     }
     Ok(index)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commits_ask_macos_to_flush_the_drive() {
+        let directory = tempfile::tempdir().unwrap();
+        let connection = connect(&directory.path().join(FILE), &Options::new(directory.path())).unwrap();
+        let read = |name| connection.pragma_query_value(None, name, |row| row.get::<_, i64>(0)).unwrap();
+        assert_eq!(["fullfsync", "synchronous"].map(read), [1, 2]);
+    }
 }

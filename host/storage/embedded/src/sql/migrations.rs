@@ -120,7 +120,7 @@ fn connect(shared: &Shared, authorizer: Arc<Mutex<Authorizer>>) -> rusqlite::Res
     let mut connection = Connection::open(&shared.file)?;
     connection.busy_timeout(shared.options.busy_timeout)?;
     connection.pragma_update(None, "foreign_keys", false)?;
-    connection.pragma_update(None, "synchronous", shared.options.synchronous())?;
+    shared.options.set_durability(&connection)?;
     connection.authorizer(Some(move |context: AuthContext<'_>| authorizer.lock().check(&context.action)))?;
     Ok(connection)
 }

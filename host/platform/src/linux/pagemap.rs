@@ -2,11 +2,11 @@
 //!
 //! Wasmtime's pool uses the same call to reset a slot, but does not expose it for an instance that stays alive.
 
-mod probe;
-
-use std::{fs::File, future::poll_fn, mem::MaybeUninit, ops::Range, pin::pin, sync::LazyLock};
+use std::{fs::File, ops::Range, sync::LazyLock};
 
 use rustix::ioctl::{Opcode, Updater, ioctl, opcode};
+
+use super::probe;
 
 const PAGEMAP_SCAN: Opcode = opcode::read_write::<ScanArguments>(b'f', 16);
 const PAGE_IS_WRITTEN: u64 = 1 << 1;
@@ -40,14 +40,12 @@ struct ScanArguments {
 }
 
 /// Whether the kernel's scan finds modified pages. Without it, every restore would discard the memory's pages.
-pub(crate) fn is_supported() -> bool {
+pub(super) fn is_supported() -> bool {
     *IS_SUPPORTED
 }
 
-/// Whether the kernel reports written pages to the query with which Wasmtime's pool resets a slot.
-///
-/// Wasmtime only checks that the call exists. A page that the kernel left out would keep its data for the next instance.
-pub fn reports_written_pages() -> bool {
+/// Whether the scan also finds written pages with the query of Wasmtime's pool.
+pub(super) fn is_supported_for_pool() -> bool {
     *IS_SUPPORTED_FOR_POOL
 }
 
@@ -89,36 +87,4 @@ fn scan(address: usize, size: usize, required: u64, excluded: u64) -> Option<Vec
     let filled = regions.iter().take_while(|[_, end, _]| *end != 0);
     (arguments.walk_end == arguments.end)
         .then(|| filled.map(|[start, end, _]| *start as usize - address..*end as usize - address).collect())
-}
-
-/// Whether a call may have modified pages that were unmodified before it.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum PageFaults {
-    /// The first write to a page of a private mapping always faults, so the previous scan is still complete.
-    None,
-    Possible,
-}
-
-/// Awaits `call`, and counts the page faults of whichever thread polls it. That costs far less than a scan.
-pub(crate) async fn watch_faults<T>(call: impl Future<Output = T>) -> (T, PageFaults) {
-    let (mut call, mut faults) = (pin!(call), PageFaults::None);
-    poll_fn(|context| {
-        let before = thread_faults();
-        let poll = call.as_mut().poll(context);
-        if before.is_none() || before != thread_faults() {
-            faults = PageFaults::Possible;
-        }
-        poll.map(|output| (output, faults))
-    })
-    .await
-}
-
-/// None if the kernel does not count them, as in some sandboxes.
-fn thread_faults() -> Option<libc::c_long> {
-    let mut usage = MaybeUninit::uninit();
-    #[expect(unsafe_code, reason = "rustix has no wrapper for getrusage")]
-    // SAFETY: a successful call fills `usage`.
-    let usage =
-        unsafe { (libc::getrusage(libc::RUSAGE_THREAD, usage.as_mut_ptr()) == 0).then(|| usage.assume_init()) }?;
-    Some(usage.ru_minflt + usage.ru_majflt).filter(|count| *count > 0)
 }

@@ -1,8 +1,8 @@
-//! Tests a page scan against writes at known places.
+//! Tests the kernel's scanning and discarding of pages against writes at known places.
 
 #![expect(unsafe_code, reason = "the test needs mappings of the kinds that guests have")]
 
-use std::{fs::File, io, ops::Range, ptr};
+use std::{ffi::c_void, fs::File, io, ops::Range, ptr};
 
 use rustix::{
     fs::{MemfdFlags, memfd_create},
@@ -43,12 +43,30 @@ impl Drop for Mapping {
     }
 }
 
-/// `scan` takes an address and a size, and returns the offsets of the written pages.
-pub(super) fn run(scan: impl Fn(usize, usize) -> Option<Vec<Range<usize>>>) -> io::Result<Verdict> {
+/// A memory is a private copy of its image, followed by anonymous pages. Both mappings read as zeros.
+fn guest_mappings() -> io::Result<[Mapping; 2]> {
     let image = File::from(memfd_create("sprag-probe", MemfdFlags::CLOEXEC)?);
     image.set_len(SIZE as u64)?;
-    // A memory is a private copy of its image, followed by anonymous pages.
-    for mapping in [Mapping::new(Some(&image))?, Mapping::new(None)?] {
+    Ok([Mapping::new(Some(&image))?, Mapping::new(None)?])
+}
+
+/// Fails unless `discard`, which takes an address and a size, undoes a write.
+pub(super) fn check_discard(discard: impl Fn(*mut c_void, usize) -> io::Result<()>) -> io::Result<()> {
+    for mapping in guest_mappings()? {
+        // SAFETY: the mapping is writable, and nothing else uses it.
+        unsafe { mapping.0.write_volatile(1) };
+        discard(mapping.0.cast(), SIZE)?;
+        // SAFETY: the mapping is still readable.
+        if unsafe { mapping.0.read_volatile() } != 0 {
+            return Err(io::Error::other("MADV_DONTNEED has no effect, as in some emulators"));
+        }
+    }
+    Ok(())
+}
+
+/// `scan` takes an address and a size, and returns the offsets of the written pages.
+pub(super) fn run(scan: impl Fn(usize, usize) -> Option<Vec<Range<usize>>>) -> io::Result<Verdict> {
+    for mapping in guest_mappings()? {
         // SAFETY: the offset lies within the mapping. A page that is read first is copied by its write.
         unsafe { mapping.0.add(2 * BLOCK).read_volatile() };
         // A pool's slot is scanned again and again while its pages stay resident.
@@ -71,6 +89,17 @@ mod tests {
     use std::cell::Cell;
 
     use super::*;
+
+    #[test]
+    fn a_discard_without_effect_is_detected() {
+        let fake_discard = |address: *mut c_void, size| {
+            // SAFETY: the probe passes its own writable mapping.
+            unsafe { address.cast::<u8>().write_bytes(0, size) };
+            Ok(())
+        };
+        check_discard(fake_discard).unwrap();
+        check_discard(|_, _| Ok(())).unwrap_err();
+    }
 
     #[test]
     fn a_scan_that_omits_a_written_page_once_is_not_trusted() {
