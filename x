@@ -54,6 +54,7 @@ source tests/scripts/install.sh
 source tests/scripts/build.sh
 source tests/scripts/tiers.sh
 source tests/scripts/test.sh
+source tests/scripts/cross.sh
 source tests/scripts/soak.sh
 source tests/scripts/bench.sh
 source tests/scripts/demo.sh

@@ -46,6 +46,16 @@ find_missing() {
       have libdeflate-gzip || packages+=(libdeflate-tools)
       ;;
     clippy) { cargo clippy --version && rustfmt --version; } >/dev/null 2>&1 || components+=(clippy rustfmt) ;;
+    aarch64-apple-darwin | aarch64-unknown-linux-gnu) have_rust_target "$1" || targets+=("$1") ;;
+    arm-gcc)
+      { have aarch64-linux-gnu-gcc && [ -e /usr/aarch64-linux-gnu/lib/libc.so ]; } ||
+        packages+=(gcc-aarch64-linux-gnu libc6-dev-arm64-cross)
+      ;;
+    qemu) [ -x "$work/qemu/bin/qemu-execve-aarch64" ] || programs+=(qemu) ;;
+    zig)
+      python3 -c 'import ensurepip, venv' 2>/dev/null || packages+=(python3 python3-venv)
+      [ -x "$work/zig/ziglang/zig" ] || programs+=(zig)
+      ;;
     cargo-*) have "${1%@*}" || programs+=("$1") ;;
     collector) [ -n "${SPRAG_COLLECTOR:-}" ] || [ -x "$work/collector/rotel/rotel-agent" ] || programs+=(collector) ;;
     # Without a NuGet source, only this SDK can build for .NET 8.
@@ -76,6 +86,8 @@ install_missing() {
       collector) install_collector ;;
       dotnet) install_dotnet ;;
       go) install_go ;;
+      qemu) install_qemu ;;
+      zig) install_zig ;;
       *) install_cargo_tool "$name" ;;
     esac
   done
@@ -133,6 +145,19 @@ install_go() {
   micromamba create --quiet --yes --prefix "$work/go" --override-channels --channel conda-forge 'go-nocgo>=1.25' >&2
   mkdir -p "$work/bin"
   ln -sf "$work/go/bin/go" "$work/bin/go"
+}
+
+# Debian 12's QEMU 7.2 keeps a record for each reserved page, and would need 60 GB for the instance pool.
+install_qemu() {
+  have micromamba || die "QEMU 10 is installed from conda-forge: install micromamba and run the command again"
+  micromamba create --quiet --yes --prefix "$work/qemu" --override-channels --channel conda-forge \
+    qemu-execve-aarch64=10 >&2
+}
+
+install_zig() {
+  python3 -m venv "$work/zig/venv"
+  "$work/zig/venv/bin/python" -m pip install --quiet --disable-pip-version-check --no-deps --upgrade \
+    --target "$work/zig" ziglang==0.17.1
 }
 
 install_dotnet() {
