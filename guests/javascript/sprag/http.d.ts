@@ -55,8 +55,13 @@ export interface Options {
 
 /** Sends a request and waits for the complete response, whatever its status. Redirects are not followed. */
 export function request(method: string, url: string, options?: Options): Answer;
+/** Sends a GET request; see {@link request}. */
 export function get(url: string, options?: Options): Answer;
+/** Sends a POST request; see {@link request}. */
 export function post(url: string, options?: Options): Answer;
+/** Sends a PUT request; see {@link request}. */
 export function put(url: string, options?: Options): Answer;
+/** Sends a PATCH request; see {@link request}. */
 export function patch(url: string, options?: Options): Answer;
+/** Sends a DELETE request; see {@link request}. */
 export function remove(url: string, options?: Options): Answer;

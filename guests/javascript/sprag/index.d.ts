@@ -1,3 +1,12 @@
+/**
+ * Messages, results, publishing, timers and JSON. Import these from `./sprag/index.js`.
+ *
+ * Published messages, timers, state writes and SQL take effect only if the run succeeds, in one commit with the record
+ * that the message was processed. A failed run has nothing to undo, and the same message may be run again.
+ *
+ * @module
+ */
+
 export type PropertyValue =
   | { tag: 'null' }
   | { tag: 'boolean'; val: boolean }
@@ -20,6 +29,7 @@ export type BodyKind = { tag: 'none' } | { tag: 'data' } | { tag: 'value' } | { 
  * parameter, and text as a property.
  */
 export class JsonNumber extends Number {
+  /** Throws if the value is not a JSON number. */
   constructor(value: string | number | bigint);
   readonly text: string;
 }
@@ -96,7 +106,9 @@ export class Message {
   property(name: string): PlainValue | undefined;
 }
 
+/** @internal */
 declare const ended: unique symbol;
+/** The result of `discard` or `handoff`. */
 export type Success = { readonly [ended]: unknown };
 /** What a handler throws to fail. Any other exception fails with the kind `exception`, unless `fetch` caused it. */
 export class Failure extends Error {}
@@ -105,7 +117,9 @@ export class Failure extends Error {}
  * Builds the component's exports from one function per event type. `'*'` matches types that no other handler claims.
  */
 export function handler(functions: Record<string, (message: Message) => Success | void | Promise<Success | void>>): {
+  /** Returns the event types. The host calls it. */
   describe(): { eventTypes: string[] };
+  /** Runs the function for the message's event type. The host calls it. */
   handle(raw: unknown): unknown;
 };
 
@@ -128,6 +142,7 @@ export function deadLetter(reason: string, text?: string): Failure;
  */
 export function rethrowHttpError(error: unknown): never;
 
+/** A message for `publish` or `schedule`. Its body is `json` or `body`. */
 export interface OutgoingMessage {
   entity: string;
   eventType: string;
@@ -179,6 +194,7 @@ export interface Metadata {
 
 /** Information about the current run. */
 export const context: {
+  /** The message's less common fields. */
   metadata(): Metadata;
   /** The endpoint's configured name. */
   endpoint(): string;
@@ -198,4 +214,5 @@ export const context: {
 /** Writes to the host's log, which adds the message's ids. */
 export const log: Record<'debug' | 'info' | 'warn' | 'error', (...values: unknown[]) => void>;
 
+/** @internal Runs a host call for the SDK's other modules, and turns its error into a `Failure`. */
 export function answered<T>(what: string, call: () => T): T;

@@ -1,3 +1,10 @@
+/**
+ * SQL in a transaction that commits with the run. Needs `grant = ["sql:NAME"]` in `sprag.toml`. Parameters are written
+ * `$1`, `$2`.
+ *
+ * @module
+ */
+
 import { JsonNumber } from './index.js';
 
 /**
@@ -11,6 +18,7 @@ export type Parameter = null | undefined | boolean | number | bigint | string | 
 
 /** `R` is your description of a row; it is not checked. A statement that fails throws an error with its `code`. */
 export interface Database {
+  /** All rows. */
   query<R = Row>(statement: string, parameters?: readonly Parameter[]): R[];
   /** The first row, if there is one. */
   one<R = Row>(statement: string, parameters?: readonly Parameter[]): R | undefined;

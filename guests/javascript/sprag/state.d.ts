@@ -10,13 +10,16 @@
 
 /** The value's bytes, or undefined. */
 export function get(key: string): Uint8Array | undefined;
+/** The value as UTF-8 text, or undefined. */
 export function getText(key: string): string | undefined;
+/** The value read by `parseJson`, or undefined. */
 export function getJson<T = any>(key: string): T | undefined;
 /**
  * A string is stored as UTF-8. With `ttl`, the key expires that many milliseconds after the commit, at most 3,650 days.
  * Without it, the key is permanent, even if it had a time to live.
  */
 export function set(key: string, value: string | Uint8Array, options?: { ttl?: number }): void;
+/** Like {@link set}, with the value written by `stringifyJson`. */
 export function setJson(key: string, value: unknown, options?: { ttl?: number }): void;
 /** Removing a missing key is not an error. */
 export function remove(key: string): void;

@@ -14,4 +14,5 @@ def get(key: str, default: Optional[str] = None) -> Optional[str]:
 
 
 def all() -> dict[str, str]:
+    """Every key with its value."""
     return dict(config.all())

@@ -20,6 +20,8 @@ __all__ = ["Metadata", "TraceContext", "attempt", "endpoint", "handler", "metada
 
 @dataclass
 class Metadata:
+    """The message's less common fields."""
+
     format: str
     event_types: list[str]
     deduplication_id: str | None

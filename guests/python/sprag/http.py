@@ -43,11 +43,11 @@ class HttpFailed(Failure):
 class Answer:
     """A complete HTTP response."""
 
-    #: Errors name only the host, because they are stored and the rest of a URL may be secret.
     host: str
+    """Errors name only the host, because they are stored and the rest of a URL may be secret."""
     status: int
-    #: Names are in lower case.
     headers: list[tuple[str, bytes]]
+    """Names are in lower case."""
     body: bytes
 
     def header(self, name: str) -> Optional[str]:
@@ -66,6 +66,7 @@ class Answer:
         return _http_fields.charset_of(self.header("content-type") or "") or "utf-8"
 
     def json(self) -> Any:
+        """The body as JSON. Invalid JSON fails the run as `http-answer`."""
         try:
             # JSON's own first bytes tell UTF-8 from UTF-16 more reliably than the header does.
             is_unicode = self._charset().startswith("utf")
@@ -85,22 +86,27 @@ class Answer:
 
 
 def get(url: str, **options: Any) -> Answer:
+    """Sends a GET request, with the options of `request`."""
     return request("GET", url, **options)
 
 
 def post(url: str, **options: Any) -> Answer:
+    """Sends a POST request, with the options of `request`."""
     return request("POST", url, **options)
 
 
 def put(url: str, **options: Any) -> Answer:
+    """Sends a PUT request, with the options of `request`."""
     return request("PUT", url, **options)
 
 
 def patch(url: str, **options: Any) -> Answer:
+    """Sends a PATCH request, with the options of `request`."""
     return request("PATCH", url, **options)
 
 
 def delete(url: str, **options: Any) -> Answer:
+    """Sends a DELETE request, with the options of `request`."""
     return request("DELETE", url, **options)
 
 

@@ -1,4 +1,7 @@
-"""Writes to the host's log, which adds the message's ids."""
+"""Writes to the host's log, which adds the message's ids.
+
+Arguments are formatted as by `logging` if they fit the placeholders, and otherwise as by `print`.
+"""
 
 from wit_world.imports.log import Level, write
 
@@ -6,18 +9,22 @@ from . import _arguments as _check
 
 
 def debug(text: object, *args: object) -> None:
+    """Logs at the debug level."""
     write(Level.DEBUG, _format(text, args))
 
 
 def info(text: object, *args: object) -> None:
+    """Logs at the info level."""
     write(Level.INFO, _format(text, args))
 
 
 def warn(text: object, *args: object) -> None:
+    """Logs at the warning level."""
     write(Level.WARN, _format(text, args))
 
 
 def error(text: object, *args: object) -> None:
+    """Logs at the error level."""
     write(Level.ERROR, _format(text, args))
 
 

@@ -40,11 +40,13 @@ class _answered:
 
 
 def get(key: str) -> Optional[bytes]:
+    """The value's bytes, or None if the key is absent."""
     with _answered():
         return state.get(_check.to_text("key", key))
 
 
 def get_json(key: str, default: Any = None) -> Any:
+    """The value read as JSON, or `default` if the key is absent."""
     value = get(key)
     return default if value is None else _json.loads(_text.decode(value))
 
@@ -60,6 +62,7 @@ def set(key: str, value: Union[str, bytes], *, ttl: timedelta | None = None) -> 
 
 
 def set_json(key: str, value: Any, *, ttl: timedelta | None = None) -> None:
+    """Like `set`, with the value written as JSON."""
     set(key, _check.to_json("value", value, allow_nan=True), ttl=ttl)
 
 

@@ -18,6 +18,7 @@ pub fn json<T: DeserializeOwned>(key: &str) -> Result<Option<T>, Failure> {
         .map_err(|error| Failure::failed("configuration", format!("config.{key} = {text:?}: {error}")))
 }
 
+/// Every key with its value.
 pub fn all() -> Vec<(String, String)> {
     config::all()
 }

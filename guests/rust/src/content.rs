@@ -24,6 +24,7 @@ use crate::{Failure, Property, PropertyValue, PublishError};
 pub struct Content(outgoing::Content);
 
 impl Content {
+    /// Creates a message of this event type, with an empty body.
     pub fn new(event_type: impl Into<String>) -> Self {
         Self(outgoing::Content {
             event_type: event_type.into(),
@@ -39,6 +40,7 @@ impl Content {
         Ok(self.body(crate::json::to_vec(body)?, "application/json"))
     }
 
+    /// Sets a body and its content type.
     pub fn body(mut self, body: impl Into<Vec<u8>>, content_type: impl Into<String>) -> Self {
         self.0.content_type = Some(content_type.into());
         self.bytes(body)
@@ -50,11 +52,13 @@ impl Content {
         self
     }
 
+    /// Overrides the correlation id.
     pub fn correlation(mut self, id: impl Into<String>) -> Self {
         self.0.correlation_id = Some(id.into());
         self
     }
 
+    /// Adds an application property.
     pub fn property(mut self, name: impl Into<String>, value: impl Into<PropertyValue>) -> Self {
         self.0.properties.push(Property::new(name, value));
         self

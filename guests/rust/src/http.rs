@@ -36,22 +36,27 @@ use crate::errors::ToFailure;
 /// Bytes asked for at a time.
 const PIECE: u64 = 64 << 10;
 
+/// Creates a GET request.
 pub fn get(url: impl Into<String>) -> Request {
     Request::new("GET", url)
 }
 
+/// Creates a POST request.
 pub fn post(url: impl Into<String>) -> Request {
     Request::new("POST", url)
 }
 
+/// Creates a PUT request.
 pub fn put(url: impl Into<String>) -> Request {
     Request::new("PUT", url)
 }
 
+/// Creates a PATCH request.
 pub fn patch(url: impl Into<String>) -> Request {
     Request::new("PATCH", url)
 }
 
+/// Creates a DELETE request.
 pub fn delete(url: impl Into<String>) -> Request {
     Request::new("DELETE", url)
 }
@@ -88,6 +93,7 @@ impl Request {
         self
     }
 
+    /// Sets the body, without a content type.
     pub fn body(mut self, body: impl Into<Vec<u8>>) -> Self {
         self.body = Some(body.into());
         self
@@ -289,6 +295,7 @@ impl Answer {
         }
     }
 
+    /// The body as JSON. Invalid JSON fails the run as `http-answer`.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, Failure> {
         // JSON's own first bytes tell UTF-8 from UTF-16 more reliably than the header does.
         let is_unicode = self.charset().is_none_or(|charset| charset.starts_with("utf"));

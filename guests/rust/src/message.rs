@@ -120,6 +120,7 @@ impl Message {
 }
 
 impl Property {
+    /// Creates an application property.
     pub fn new(name: impl Into<String>, value: impl Into<PropertyValue>) -> Property {
         Property { name: name.into(), value: value.into() }
     }

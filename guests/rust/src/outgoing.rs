@@ -44,6 +44,7 @@ impl Outgoing {
         Ok(self)
     }
 
+    /// Sets a body and its content type.
     pub fn body(mut self, body: impl Into<Vec<u8>>, content_type: impl Into<String>) -> Outgoing {
         self.0.content_type = Some(content_type.into());
         self.bytes(body)
@@ -55,21 +56,25 @@ impl Outgoing {
         self
     }
 
+    /// Overrides the generated message id.
     pub fn message_id(mut self, id: impl Into<String>) -> Outgoing {
         self.0.message_id = Some(id.into());
         self
     }
 
+    /// Overrides the session id.
     pub fn session(mut self, id: impl Into<String>) -> Outgoing {
         self.0.session_id = Some(id.into());
         self
     }
 
+    /// Overrides the correlation id.
     pub fn correlation(mut self, id: impl Into<String>) -> Outgoing {
         self.0.correlation_id = Some(id.into());
         self
     }
 
+    /// Adds an application property.
     pub fn property(mut self, name: impl Into<String>, value: impl Into<PropertyValue>) -> Outgoing {
         self.0.properties.push(Property::new(name, value));
         self

@@ -33,6 +33,7 @@ pub struct Database<'n> {
 }
 
 impl<'n> Database<'n> {
+    /// The granted store of this name. Its values depend on the engine, so prefer [`database`].
     pub const fn new(name: &'n str) -> Self {
         Self { name }
     }
@@ -54,6 +55,7 @@ impl<'n> Database<'n> {
 }
 
 impl Value {
+    /// The value, if it is an integer.
     pub fn as_i64(&self) -> Option<i64> {
         match self {
             Self::Integer(it) => Some(*it),
@@ -61,6 +63,7 @@ impl Value {
         }
     }
 
+    /// The text of a text, decimal, UUID or JSON value.
     pub fn as_str(&self) -> Option<&str> {
         match self {
             Self::Text(text) | Self::Decimal(text) | Self::Uuid(text) | Self::Json(text) => Some(text),

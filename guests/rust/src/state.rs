@@ -17,6 +17,7 @@ pub use crate::bindings::sprag::handler::state::{Entry, StateError};
 /// How many entries [`scan`] asks for at a time: the most that the host gives.
 const PAGE: u32 = 1_000;
 
+/// The value's bytes, or `None` if the key is absent.
 pub fn get(key: &str) -> Result<Option<Vec<u8>>, StateError> {
     state::get(key)
 }
@@ -29,10 +30,12 @@ pub fn get_json<T: DeserializeOwned>(key: &str) -> Result<Option<T>, Failure> {
         .map_err(|error| Failure::failed("state-value", format!("state {key:?}: {error}")))
 }
 
+/// Sets a key. It becomes permanent, even if it had a time to live.
 pub fn set(key: &str, value: &[u8]) -> Result<(), StateError> {
     state::set(key, value)
 }
 
+/// Like [`set`], with the value written as JSON.
 pub fn set_json(key: &str, value: &impl Serialize) -> Result<(), Failure> {
     Ok(state::set(key, &crate::json::to_vec(value)?)?)
 }
@@ -42,6 +45,7 @@ pub fn set_with_ttl(key: &str, value: &[u8], ttl: Duration) -> Result<(), StateE
     state::set_with_ttl(key, value, crate::outcome::millis(ttl))
 }
 
+/// Like [`set_with_ttl`], with the value written as JSON.
 pub fn set_json_with_ttl(key: &str, value: &impl Serialize, ttl: Duration) -> Result<(), Failure> {
     Ok(set_with_ttl(key, &crate::json::to_vec(value)?, ttl)?)
 }

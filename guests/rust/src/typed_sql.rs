@@ -33,6 +33,7 @@ impl Database<'_> {
         sql::query_typed(self.name, statement, parameters)
     }
 
+    /// Returns all rows.
     pub fn query(&self, statement: &str, parameters: &[Value]) -> Result<Vec<Row>, SqlError> {
         let result = self.run(statement, parameters)?;
         let columns: Rc<[String]> = result.columns.into();
@@ -50,6 +51,7 @@ impl Database<'_> {
     }
 }
 
+/// A row of a result.
 #[derive(Debug, Clone)]
 pub struct Row {
     columns: Rc<[String]>,

@@ -78,6 +78,7 @@ export class JsonNumber extends Number {
   readonly text: string;
 }
 
+/** A client that sends to, calls and queries the handlers of a host. */
 export class Sprag {
   constructor(options: SpragOptions);
 
@@ -89,14 +90,17 @@ export class Sprag {
 
   /** Stores a message, waits for its commit, and returns the handler's JSON reply, or undefined without a reply. */
   call<Reply = unknown>(entity: string, call: Call & RequestOptions): Promise<Reply | undefined>;
+  /** Like `call`, but returns the reply without parsing it. */
   callRaw(entity: string, call: Call & RequestOptions): Promise<RawReply | undefined>;
 
   /** Waits for the answer to an earlier call, also while it is parked or awaits a retry. */
   wait<Reply = unknown>(call: CallReference, options?: RequestOptions): Promise<Reply | undefined>;
+  /** Like `wait`, but returns the reply without parsing it. */
   waitRaw(call: CallReference, options?: RequestOptions): Promise<RawReply | undefined>;
 
   /** Runs a read-only handler on committed state and returns its JSON reply, or undefined without a reply. */
   query<Reply = unknown>(endpoint: string, query: Query & RequestOptions): Promise<Reply | undefined>;
+  /** Like `query`, but returns the reply without parsing it. */
   queryRaw(endpoint: string, query: Query & RequestOptions): Promise<RawReply | undefined>;
 }
 

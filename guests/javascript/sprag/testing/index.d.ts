@@ -1,3 +1,9 @@
+/**
+ * A fake host for unit tests. Start with {@link TestHost}.
+ *
+ * @module
+ */
+
 import type { Metadata, PlainValue, PropertyValue, handler } from "../index.js";
 import type { Parameter } from "../sql.js";
 
@@ -5,6 +11,7 @@ export type Handler = ReturnType<typeof handler>;
 
 /** A fake host that runs a handler in the test's process. Its options are also properties that a test can change. */
 export class TestHost {
+  /** Pass the module of the handler. */
   constructor(handler: Handler, options?: HostOptions);
   /** Committed state. */
   readonly state: State;
@@ -32,9 +39,13 @@ export interface HostOptions {
 }
 
 export interface State extends Map<string, Uint8Array> {
+  /** Sets a key. A string is stored as UTF-8. */
   set(key: string, value: string | Uint8Array): this;
+  /** Sets a key to a value written as JSON. */
   setJson(key: string, value: unknown): this;
+  /** The value as UTF-8 text, or undefined. */
   getText(key: string): string | undefined;
+  /** The value read as JSON, or undefined. */
   getJson<T = any>(key: string): T | undefined;
 }
 
@@ -74,7 +85,9 @@ export interface RunResult {
 
 export interface Content {
   body: Uint8Array;
+  /** The body as UTF-8 text. */
   text(): string;
+  /** The body as JSON. */
   json<T = any>(): T;
 }
 

@@ -10,15 +10,21 @@ from .._text import decode
 
 
 class State(dict[str, bytes]):
+    """Committed state: a dict from keys to bytes."""
+
     def get_json(self, key: str, default: Any = None) -> Any:
+        """The value read as JSON, or `default` if the key is absent."""
         return loads(decode(self[key])) if key in self else default
 
     def set_json(self, key: str, value: object) -> None:
+        """Sets a key to a value written as JSON."""
         self[key] = to_json("value", value, allow_nan=True)
 
 
 @dataclass
 class Limits:
+    """The limits of one run, named as in `sprag.toml`. Sizes are in bytes."""
+
     body: int = 1 << 20
     outgoing: int = 1000
     outgoing_bytes: int = 16 << 20
@@ -31,14 +37,18 @@ class _Content:
     body: bytes
 
     def text(self) -> str:
+        """The body as UTF-8 text."""
         return self.body.decode()
 
     def json(self) -> Any:
+        """The body as JSON."""
         return loads(decode(self.body))
 
 
 @dataclass
 class Published(_Content):
+    """A message that the handler published, or set a timer for."""
+
     entity: str
     event_type: str
     message_id: str
@@ -46,33 +56,41 @@ class Published(_Content):
     correlation_id: str | None
     content_type: str | None
     properties: dict[str, Any]
-    #: The scheduled time.
     at: datetime | None
+    """The scheduled time."""
 
 
 class Timer(NamedTuple):
+    """A pending timer."""
+
     name: str
     message: Published
 
 
 @dataclass
 class Request(_Content):
+    """An HTTP request that the handler sent."""
+
     method: str
     url: str
-    #: Names are in lower case.
     headers: dict[str, str]
+    """Names are in lower case."""
 
 
 @dataclass
 class Response:
+    """The response that an HTTP stub returns."""
+
     status: int = 200
-    #: A list repeats its header.
     headers: dict[str, str | list[str]] = field(default_factory=dict)
+    """A list repeats its header."""
     json: Any = None
     body: str | bytes | None = None
 
 
 class Statement(NamedTuple):
+    """A SQL statement that the handler ran."""
+
     database: str
     text: str
     parameters: list[Any]
@@ -80,29 +98,35 @@ class Statement(NamedTuple):
 
 @dataclass
 class SqlError:
+    """The database's error, for a SQL stub to return."""
+
     code: str
     text: str
     constraint: str | None = None
 
 
 class LogLine(NamedTuple):
+    """A line that the handler logged."""
+
     level: str
     text: str
 
 
 @dataclass
 class RunResult:
-    #: `done`, `discard`, `handoff`, `transient`, `failed` or `dead-letter`.
+    """The result and the effects of one run."""
+
     result: str
+    """`done`, `discard`, `handoff`, `transient`, `failed` or `dead-letter`."""
     kind: str | None = None
     reason: str | None = None
     text: str | None = None
     retry_after: timedelta | None = None
     external_id: str | None = None
     expected_by: datetime | None = None
-    #: Empty unless the run committed.
     published: list[Published] = field(default_factory=list)
-    #: Empty unless the run committed.
+    """Empty unless the run committed."""
     statements: list[Statement] = field(default_factory=list)
+    """Empty unless the run committed."""
     requests: list[Request] = field(default_factory=list)
     logs: list[LogLine] = field(default_factory=list)

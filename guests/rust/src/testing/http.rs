@@ -19,6 +19,7 @@ const FORBIDDEN_HEADERS: &[&str] = &[
 
 pub(super) type Stub = Rc<RefCell<dyn FnMut(&Request) -> Result<Response, HttpError>>>;
 
+/// An HTTP request that the handler sent.
 #[derive(Debug, Clone)]
 pub struct Request {
     pub method: String,
@@ -36,6 +37,7 @@ impl Request {
     }
 }
 
+/// The response that an HTTP stub returns.
 #[derive(Debug, Clone)]
 #[must_use]
 pub struct Response {
@@ -45,6 +47,7 @@ pub struct Response {
 }
 
 impl Response {
+    /// Creates a response with this status and an empty body.
     pub fn new(status: u16) -> Self {
         Self { status, headers: Vec::new(), body: Vec::new() }
     }
@@ -60,10 +63,12 @@ impl Response {
         self
     }
 
+    /// Sets the body.
     pub fn body(self, body: impl Into<Vec<u8>>) -> Self {
         Self { body: body.into(), ..self }
     }
 
+    /// Sets a JSON body and its content type. Panics if JSON cannot hold the value.
     pub fn json(self, value: &impl serde::Serialize) -> Self {
         let body = crate::json::to_vec(value).expect("the value must serialize as JSON");
         self.header("content-type", "application/json").body(body)

@@ -75,6 +75,7 @@ pub struct TestHost {
 }
 
 impl TestHost {
+    /// Creates a host for the handler `H`, with empty state and the real host's default limits.
     pub fn new<H: Handler>() -> Self {
         Self {
             state: State::default(),
@@ -162,6 +163,7 @@ impl TestHost {
     }
 }
 
+/// A pending timer.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Timer {
@@ -169,6 +171,7 @@ pub struct Timer {
     pub message: Published,
 }
 
+/// The limits of one run, named as in `sprag.toml`. Sizes are in bytes.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Limits {
@@ -179,6 +182,7 @@ pub struct Limits {
     pub http_bytes: usize,
 }
 
+/// The result and the effects of one run.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct RunResult {
@@ -193,6 +197,7 @@ pub struct RunResult {
     pub logs: Vec<LogLine>,
 }
 
+/// A line that the handler logged.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogLine {
     pub level: Level,
@@ -204,11 +209,13 @@ pub struct LogLine {
 pub struct State(BTreeMap<String, Vec<u8>>);
 
 impl State {
+    /// The value of this key, read as JSON.
     #[track_caller]
     pub fn get_json<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
         Some(parse_json(self.get(key)?))
     }
 
+    /// Sets a key to a value written as JSON.
     pub fn set_json(&mut self, key: &str, value: &impl Serialize) {
         self.insert(key.to_owned(), crate::json::to_vec(value).expect("the value must serialize as JSON"));
     }

@@ -37,6 +37,7 @@ const CONTROL_TYPES: &[&str] = &[
     "ProcessDeferredRequest",
 ];
 
+/// A message that the handler published, or set a timer for.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Published {

@@ -10,6 +10,7 @@ use crate::{
 
 pub(super) type Stub = Rc<RefCell<dyn FnMut(&Statement) -> SqlResult>>;
 
+/// A SQL statement that the handler ran.
 #[derive(Debug, Clone)]
 pub struct Statement {
     pub database: String,
@@ -19,6 +20,7 @@ pub struct Statement {
     pub typed_parameters: Vec<typed_sql::Value>,
 }
 
+/// The result that a SQL stub returns.
 #[derive(Debug, Clone)]
 pub enum SqlResult {
     Rows(Rows),

@@ -15,6 +15,8 @@ T = TypeVar("T")
 
 
 class Options(TypedDict, total=False):
+    """The keyword arguments that every operation takes."""
+
     timeout: float | None
     """Deadline of this operation with all its retries, in seconds."""
     traceparent: str | None
@@ -56,6 +58,7 @@ class Sprag:
         return self._run(Operation(self._connection, **options).query(endpoint, message))
 
     def close(self) -> None:
+        """Closes the connections, unless the caller passed `http`."""
         if self._owns_http:
             self._http.close()
 
@@ -116,6 +119,7 @@ class AsyncSprag:
         return await self._run(Operation(self._connection, **options).query(endpoint, message))
 
     async def aclose(self) -> None:
+        """Closes the connections, unless the caller passed `http`."""
         if self._owns_http:
             await self._http.aclose()
 

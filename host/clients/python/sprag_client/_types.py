@@ -40,6 +40,7 @@ class Reply:
 
     @property
     def text(self) -> str:
+        """The body as UTF-8 text."""
         return self.body.decode()
 
     def json(self, **options: Any) -> Any:
