@@ -9,8 +9,8 @@ FROM rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
-    cargo build --release --locked --workspace --bin sprag \
-    && install -D target/release/sprag /out/sprag \
+    cargo build --profile dist --locked --workspace --bin sprag \
+    && install -D target/dist/sprag /out/sprag \
     && mkdir /out/data
 
 FROM gcr.io/distroless/cc-debian12:nonroot

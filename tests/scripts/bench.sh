@@ -17,19 +17,20 @@ run_bench() {
   fi
   if [ "$part" = clients ]; then
     install_tools libssl
-    step 'Benchmark: Service Bus clients' cargo bench "${optional_features[@]}" --bench clients -- "${options[@]}"
+    step 'Benchmark: Service Bus clients' cargo bench --profile dist "${optional_features[@]}" --bench clients \
+      -- "${options[@]}"
     return
   fi
-  sprag="$target/release/sprag"
+  sprag="$target/dist/sprag"
   local amqp='ready|send|batches|receive|crowd' inbox='coalescing|purge|hosts' languages='reload|restate|calls'
   local shapes='servicebus|backlog|recording|shadow|outgoing|job-queues|rabbitmq|scale-out|million|steady|refusals'
   shapes+='|large|flow|limits|maintenance'
-  local bench=(cargo bench --workspace --bench) tools=(compilers)
+  local bench=(cargo bench --profile dist --workspace --bench) tools=(compilers)
   [[ ! $part =~ ^(|inbox-cost|$inbox|$shapes)$ ]] || tools+=(postgresql)
   [[ ! $part =~ ^(|rabbitmq|steady)$ ]] || tools+=(rabbitmq)
   [[ ! $part =~ ^(|restate|calls)$ ]] || tools+=(wrk)
   install_tools "${tools[@]}"
-  build_all --release --bin rabbitmq-peer
+  build_all --profile dist --bin rabbitmq-peer
   # The first benchmark creates the JSON file and the others add to it.
   [[ $part =~ ^($amqp|$inbox|$languages|$shapes)$ ]] || step 'Benchmark: host' "${bench[@]}" speed -- "${options[@]}"
   [[ ! $part =~ ^(|$amqp)$ ]] || step 'Benchmark: AMQP broker' "${bench[@]}" amqp -- "${options[@]}"
