@@ -32,7 +32,7 @@ def urls() -> Iterator[dict[str, str]]:
             "refused": f"http://127.0.0.1:{not_listening.getsockname()[1]}",
         }
         config = Path("sprag.toml").read_text().partition("limits = ")[0]
-        grants = ["state", "config", "sql:embedded", *(f"http:{url.partition('://')[2]}" for url in urls.values())]
+        grants = ["state", "config", *(f"http:{url.partition('://')[2]}" for url in urls.values())]
         config += 'limits = { time = "1h", http_requests = 200, http_bytes = "1KiB" }\n'
         config += f"grant = {json.dumps(grants)}\nca_files = [{json.dumps(str(CERTIFICATES / 'root.pem'))}]\n"
         Path("sprag.toml").write_text(config)
