@@ -14,9 +14,13 @@ have_rust_for_wasm() {
 find_missing() {
   local wasm
   case $1 in
-    compilers)
+    rust)
       have cargo || die "Rust is missing: install it from https://rustup.rs"
       have cc || packages+=(gcc libc6-dev)
+      [[ ${RUSTC_WORKSPACE_WRAPPER:-} != */clippy-wrapper ]] || find_missing clippy
+      ;;
+    compilers)
+      find_missing rust
       { have node && have npm; } || packages+=(nodejs npm)
       python3 -c 'import ensurepip, venv' 2>/dev/null || packages+=(python3 python3-venv)
       for wasm in wasm32-wasip2 wasm32-unknown-unknown; do have_rust_target "$wasm" || targets+=("$wasm"); done
