@@ -11,7 +11,7 @@ usage() {
 ./x test                      Run the core tests: units, both engines, kills, handler languages and compatibility
 ./x test extended             Run the rest of what CI runs, which is these parts:
       builds                  `sprag new`, `sprag build`, `sprag dev` and the tutorial, with the real compilers
-      services                Rust tests with RabbitMQ, the Service Bus client, the database fakes and the samples
+      services                Rust tests with RabbitMQ, Service Bus, several hosts, the database fakes and the samples
       guests                  tests of the handler SDKs, the templates and the shop sample
       libraries               a few npm and PyPI packages in handlers, compared with Node.js and CPython
       azure                   the Azure Service Bus SDKs against the embedded broker
@@ -20,15 +20,23 @@ usage() {
       browser                 the web console in Chromium
       oidc                    tokens from an OpenID Connect provider
       ingress                 incoming webhooks, signed by the providers' libraries
-      deploy                  the systemd unit and the Kubernetes manifests
+      deploy                  the systemd unit, the Kubernetes manifests, the wheel and the npm package
       lint                    formatting, linters, type checks, and the licences and sources of dependencies
 ./x test PART...              Run only those parts; `rust` is `core builds services`
-./x test FILTER...            Run matching Rust tests of any tier; the arguments go to cargo nextest
+./x test FILTER...            Run the Rust tests whose names match, of any tier; options go to cargo nextest
 ./x check                     The same as ./x test lint
-./x soak                      Run long forms, further back ends, all libraries, long fuzzing and mutation testing
+./x soak                      Run the checks that are too long for CI, which are these parts of at most 20 minutes:
+TEXT
+  list_soak_parts
+  cat <<'TEXT'
+./x soak PART... [FILTER...]  Run only those parts; a filter or option goes to cargo nextest
+./x soak FILTER...            Run the matching long forms of Rust tests
+./x soak --list               List the parts
 ./x bench [--quick] [--json FILE] [--only PART [--language rust|javascript|python]]
                               Run the benchmarks of docs/performance.md
-./x package [--profile NAME]  Write the tarball, the .deb, the SDKs and the clients to dist/ (default profile: release)
+./x package [--profile NAME]  Write the wheel, the npm package, the tarball, the .deb, the SDKs, the clients and their
+                              references to dist/ (default profile: dist)
+./x docs                      Write the references of the SDKs and the clients to target/references
 ./x screenshots               Regenerate docs/screenshots
 ./x setup                     Build sprag and the handlers that the tests use
 
@@ -54,19 +62,21 @@ source tests/scripts/install.sh
 source tests/scripts/build.sh
 source tests/scripts/tiers.sh
 source tests/scripts/test.sh
+source tests/scripts/filter.sh
 source tests/scripts/cross.sh
 source tests/scripts/soak.sh
 source tests/scripts/bench.sh
+source tests/scripts/package.sh
 source tests/scripts/demo.sh
 
-command=${1:-help}
+subcommand=${1:-help}
 [ $# -eq 0 ] || shift
-case $command in
+case $subcommand in
   demo) run_demo "$@" ;;
-  setup | test | check | bench | soak | package | screenshots)
-    trap 'show_times; [ -z "$background" ] || kill -- "-$background"' EXIT
-    "run_$command" "$@"
+  setup | test | check | bench | soak | package | docs | screenshots)
+    trap 'stop_steps; show_times' EXIT
+    "run_$subcommand" "$@"
     ;;
   help | -h | --help) usage ;;
-  *) usage >&2; die "unknown command: $command" ;;
+  *) usage >&2; die "unknown command: $subcommand" ;;
 esac

@@ -21,8 +21,7 @@ build_test_handlers() {
 }
 
 build_sample_handlers() {
-  local sample
-  for sample in samples/*/; do "$sprag" build "${sample}src" --out "${sample}handlers"; done
+  printf '%s\0' samples/*/ | xargs -0 -P "$(nproc)" -I SAMPLE "$sprag" build SAMPLEsrc --out SAMPLEhandlers
 }
 
 build_all() {
@@ -35,14 +34,4 @@ build_all() {
 run_setup() {
   install_tools compilers
   build_all
-}
-
-run_package() {
-  [ $# -eq 0 ] || [[ $# -eq 2 && $1 == --profile ]] || die "usage: ./x package [--profile NAME]"
-  local profile=${2:-release}
-  [ "$profile" = dev ] || sprag="$target/$profile/sprag"
-  install_tools compilers packaging dotnet
-  step 'Compile sprag' cargo build --locked --profile "$profile" --package sprag --bin sprag
-  rm -rf dist
-  step 'Write packages to dist/' host/sprag/package/build "$sprag" dist
 }

@@ -1,12 +1,16 @@
 # `./x test`, `./x check` and `./x screenshots`.
 
-extended_parts=(builds services guests libraries azure api clients browser oidc ingress deploy lint)
+# These parts run their tests in parallel and have deadlines, so each runs alone.
+parallel_parts=(builds services azure)
+# These run one test at a time, so several run at once. The longest start first.
+serial_parts=(browser guests clients libraries api ingress deploy oidc)
+extended_parts=("${parallel_parts[@]}" "${serial_parts[@]}" lint)
 
 # What each part needs besides the compilers; see `find_missing`.
 nextest=cargo-nextest@0.9.132
 declare -A tools_of=(
-  [core]="$nextest postgresql util-linux libfaketime curl"
-  [services]="$nextest postgresql util-linux rabbitmq pgbouncer tinyproxy collector groff systemd-analyze"
+  [core]="$nextest postgresql util-linux curl"
+  [services]="$nextest postgresql util-linux curl libfaketime rabbitmq pgbouncer tinyproxy collector groff systemd-analyze"
   [builds]="$nextest postgresql util-linux curl"
   [guests]='make'
   [libraries]=''
@@ -17,15 +21,22 @@ declare -A tools_of=(
   [oidc]=''
   [ingress]='curl openssl'
   [deploy]='systemd-analyze'
-  [lint]='clippy shellcheck dotnet libssl cargo-deny@0.19.0'
+  [lint]='clippy shellcheck dotnet cargo-deny@0.19.0'
 )
 
 # nextest PROFILE ARGUMENT...
 nextest() { cargo nextest run --workspace --profile "$@"; }
 
-test_core() { nextest default -E "$core_tests"; }
-test_services() { nextest services -E "$service_tests"; }
+test_core() { nextest default "${service_crates[@]/#/--exclude=}" -E "$core_tests"; }
 test_builds() { nextest builds -E "$build_tests"; }
+
+test_services() {
+  local status=0
+  nextest services -E "$service_tests" || status=$?
+  # All test binaries are compiled now.
+  cargo nextest list --workspace --cargo-quiet --message-format json | tests/scripts/find-targets --check
+  return "$status"
+}
 
 # Separate Cargo workspaces.
 test_guests() {
@@ -39,11 +50,15 @@ test_guests() {
 test_libraries() { tests/libraries/run "$sprag" --ci; }
 test_azure() { SPRAG_TOOLS="$work/azure" tests/sdk/run "$target/debug/examples" "$@"; }
 test_api() { SPRAG_TOOLS="$work/fuzz" tests/fuzz/run "$sprag" guests/out/test-ledger.wasm; }
-test_clients() { SPRAG_TOOLS="$work/clients" tests/clients/run "$sprag" guests/out/test-replier.wasm; }
 test_browser() { SPRAG_TOOLS="$work/browser" tests/browser/run "$sprag" "$@"; }
 test_oidc() { SPRAG_TOOLS="$work/oidc" tests/oidc/run "$sprag"; }
 test_ingress() { SPRAG_TOOLS="$work/ingress" tests/ingress/run "$sprag"; }
-test_deploy() { SPRAG_TOOLS="$work/deploy" tests/deploy/run "$sprag"; }
+test_deploy() { SPRAG_TOOLS="$work/deploy" tests/deploy/run "$sprag"; test_packages; }
+
+test_clients() {
+  # The lint builds the same .NET projects, possibly at the same time.
+  ArtifactsPath="$work/clients/build" SPRAG_TOOLS="$work/clients" tests/clients/run "$sprag" guests/out/test-replier.wasm
+}
 
 test_lint() {
   local status=0
@@ -52,25 +67,65 @@ test_lint() {
   return "$status"
 }
 
+compile_tests() { cargo test --workspace --no-run --quiet "$@"; }
+
 # prepare PART...: installs and builds what the parts need.
 prepare() {
-  local part tools=(compilers) wanted=" $* "
+  local part tools=() wanted=" $* "
   for part; do read -ra tools <<<"${tools[*]} ${tools_of[$part]}"; done
-  install_tools "${tools[@]}"
-  [ "$*" != lint ] || return 0
+  if [ "$*" = lint ]; then
+    install_tools compilers "${tools[@]}"
+    return
+  fi
+  install_tools compilers
   announce_compilers
   compile_sprag
-  # Building handlers mostly uses one core, or waits for downloads.
-  [[ ! $wanted =~ \ (core|services|builds)\  ]] || start_background cargo test --workspace --no-run --quiet
+  # Installing tools and building handlers mostly use one core, or wait for downloads.
+  if [[ $wanted =~ \ (services|builds)\  ]]; then
+    start_step --idle 'Compile the tests' compile_tests
+  elif [[ $wanted == *' core '* ]]; then
+    start_step --idle 'Compile the tests' compile_tests "${service_crates[@]/#/--exclude=}"
+  fi
+  [[ ! $wanted =~ \ (services|builds|azure|browser)\  ]] || start_step 'Build the sample handlers' build_sample_handlers
+  install_tools "${tools[@]}"
   try_step 'Build the test handlers' build_test_handlers
-  [[ ! $wanted =~ \ (services|builds|azure|browser)\  ]] || try_step 'Build the sample handlers' build_sample_handlers
-  [ -z "$background" ] || finish_background 'Compile the tests'
+  finish_steps
   exit_if_failed
 }
 
-# The parts run one after another, so that none competes with another's tests. A failure does not stop the later parts.
+# Many tests sync a database after each message, which takes milliseconds on a disk. The soak uses the disk.
+keep_temporary_files_in_memory() {
+  local memory=/dev/shm free_kib options
+  [[ -z ${TMPDIR:-} && -w $memory ]] || return 0
+  free_kib=$(df -Pk "$memory" | awk 'NR == 2 { print $4 }')
+  options=$(awk -v path="$memory" '$2 == path { print $4 }' /proc/mounts)
+  # Tests run programs and map native code from their temporary directories.
+  [[ $free_kib -lt $((4 << 20)) || $options == *noexec* ]] || export TMPDIR=$memory
+}
+
+# run_parts PART...: a failure does not stop the other parts.
+run_parts() {
+  local part wanted=" $* "
+  if [ $# -eq 1 ]; then
+    try_step "Test: $1" "test_$1"
+    return
+  fi
+  [[ $wanted != *' core '* ]] || try_step 'Test: core' test_core
+  [[ $wanted != *' lint '* ]] || start_step --idle 'Test: lint' test_lint
+  for part in "${parallel_parts[@]}"; do
+    [[ $wanted != *" $part "* ]] || try_step "Test: $part" "test_$part"
+  done
+  for part in "${serial_parts[@]}"; do
+    [[ $wanted == *" $part "* ]] || continue
+    # One more part than cores, because each also waits.
+    limit_steps "$(nproc)"
+    start_step "Test: $part" "test_$part"
+  done
+  finish_steps
+}
+
 run_test() {
-  local parts=() part
+  local parts=()
   while [ $# -gt 0 ]; do
     case $1 in
       extended) parts+=("${extended_parts[@]}") ;;
@@ -81,20 +136,13 @@ run_test() {
   done
   if [ $# -gt 0 ]; then
     [[ ${parts[*]} =~ ^(|core builds services)$ ]] || die "test: unknown part '$1'; see ./x help"
-    prepare core services builds
-    step 'Test: rust' nextest default "$@"
+    run_filtered_tests "$@"
     return
   fi
   [ "${#parts[@]}" -gt 0 ] || parts=(core)
   prepare "${parts[@]}"
-  for part in "${parts[@]}"; do
-    # The parts from `libraries` on leave a core idle and need no lock on the target directory. Clippy fills its cache
-    # meanwhile, at the lowest priority.
-    [[ $part != libraries || ${parts[*]} != *'libraries azure '*' lint' ]] ||
-      start_background cargo clippy --workspace --all-targets --all-features --quiet
-    [[ $part != lint || -z $background ]] || finish_background 'Run Clippy'
-    try_step "Test: $part" "test_$part"
-  done
+  keep_temporary_files_in_memory
+  run_parts "${parts[@]}"
   exit_if_failed
 }
 

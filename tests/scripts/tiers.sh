@@ -7,27 +7,54 @@ build_tests='
   + binary(process) & test(/^(demo|first_handler)::|^dev_loop::first_steps|^scenarios::the_shop_and_the_bank/)
   + binary(process) & test(/^repositories::/) - test(/^repositories::slow::/)'
 
+# The store's conformance rules that CI also checks on SQL Server: at least one for each table and kind of conflict.
+sql_server_rules='
+  test(/a_batch_is_written|all_parts_of_a_write|a_changed_event_refuses|a_taken_event_id|a_read_that_changed/)
+  + test(/a_decision_comes_back|a_lapsed_lease_is_taken|thirty_two_concurrent|concurrent_batches_and_fences/)
+  + test(/survives_.*whole|rows_leave_in_order|a_failed_row_backs_off|a_handoff_is_kept|history_keeps/)
+  + test(/values_versions|scans_are_in_byte_order|case_and_trailing_space|only_expired_keys|old_outcomes_go/)
+  + test(/are_filtered|audit_is_filtered|failure_groups|one_open_action_per|a_pause_is_kept|rows_are_erased/)'
+
 # Only in the soak: scenarios and conformance suites that CI runs on another back end, or through another interface.
 # Also the test that compiles Python extensions, which takes minutes.
-repeated_tests='
-  binary(worker) & test(/::sql_server::/) - test(/^databases::/)
+repeated_tests="
+  binary(worker) & test(/::(postgres|sql_server)::/) - test(/^databases::|without_its_audit_line/)
+  + binary(worker) & test(/::threaded_service_bus::/) - test(/^(order|stopping|scale)::/)
+  + binary(sqlserver) & test(/^conformance::/) - ($sql_server_rules)
   + binary(guests) & test(/^conformance::python::extensions/)
   + binary(servicebus) & test(/^scans::a_dead_letter_beyond_the_limit/)
   + binary(process) & test(/^repositories::slow::/)
   + binary(process) & test(/^bank::on_sql_server|bulk_repair_on_the_sql_server/)
-  + (binary(embedded) + binary(sqlserver)) & test(/as_an_inbox::|transport_conformance::inbox_beside::/)'
+  + (binary(embedded) + binary(sqlserver)) & test(/as_an_inbox::|transport_conformance::inbox_beside::/)"
 
-# Tests that need a remote broker, another server than PostgreSQL, a fake database, a sample or root, and long ones.
+# Only in the soak, which runs their long forms. CI has a test of each of these faults, and the two atomic engines' scale.
+long_tests='
+  binary(process) & test(/^failover::three_hosts_apply/)
+  + binary(worker) & test(/^scale::(memory|service_bus|threaded_service_bus)::/)'
+
+# All tests of these crates are service tests, so `./x test` does not compile them.
+service_crates=(sprag-gateway sprag-servicebus sprag-sqlserver sprag-cosmos)
+
+# Tests that need a remote broker, another server than PostgreSQL, a fake database, a sample or root. Also long tests, and
+# process tests of several hosts or of PostgreSQL, except those of compatibility.
 service_tests="(
-  binary(gateway) + binary(servicebus) + binary(sqlserver) + binary(cosmos)
+  $(printf 'package(%s) + ' "${service_crates[@]}") binary(postgres) & test(/^privileges::/)
   + binary(worker) & test(/::(service_bus|threaded_service_bus|postgres|sql_server)::|^crash_table::|a_slow_store/)
   + binary(embedded) & test(/_conformance::threaded::/)
   + binary(cli) & test(/^manual::/)
   + binary(process) & test(/^(azure|bank|deploy|deploys|entra|failover|hosts|interop|live_check|nimbus|otlp)::/)
   + binary(process) & test(/^(outage|payment_inbox|poolers|rabbitmq|repair|scenarios|strange_state|topology)::/)
   + binary(process) & test(/^(crash_limit|outbox|webhooks)::|^stalls::on_remote|sql_server|slow_link/)
-  + binary(process) & test(/^versions::cluster::|^versions::canaries::.*postgres/)
+  + binary(process) & test(/^(clock_skew|cluster|proxies|versions)::|postgres/) - test(/^compatibility::/)
   + test(/a_full_disk|a_folder_that_cannot_be_|resident_memory_is_flat|^sqlserver::purge::/)
-) - ($build_tests) - ($repeated_tests)"
+) - ($build_tests) - ($repeated_tests) - ($long_tests)"
 
-core_tests="all() - ($build_tests) - ($repeated_tests) - ($service_tests)"
+core_tests="all() - ($build_tests) - ($repeated_tests) - ($long_tests) - ($service_tests)"
+
+# What `./x test FILTER` prepares when it matches one of these tests. `handlers` includes the `sprag` binary.
+declare -A needed_by=(
+  [postgresql]='rdeps(sprag-testkit) & kind(test) + package(sprag-testkit) + package(sprag-postgres)'
+  [handlers]='binary(process) + binary(cli) + binary(guests) + binary(runtime) + test(/^simulation::/)'
+  [samples]="binary(process) & (test(/^(bank|interop|payment_inbox|scenarios)::/) + ($build_tests))"
+  [services]="(binary(process) + binary(cli)) - ($core_tests) - ($build_tests) + binary(servicebus) & test(websockets)"
+)
