@@ -32,6 +32,7 @@ prepare_needs() {
   [[ $wanted != *' handlers '* ]] || read -ra tools <<<"${tools[*]} compilers ${tools_of[core]}"
   [[ $wanted != *' services '* ]] || read -ra tools <<<"${tools[*]} ${tools_of[services]}"
   install_tools "${tools[@]}"
+  [[ $wanted != *' example '* ]] || step 'Compile the load example' cargo build --workspace --example load
   [[ $wanted == *' handlers '* ]] || return 0
   announce_compilers
   compile_sprag

@@ -55,6 +55,7 @@ core_tests="all() - ($build_tests) - ($repeated_tests) - ($long_tests) - ($servi
 declare -A needed_by=(
   [postgresql]='rdeps(sprag-testkit) & kind(test) + package(sprag-testkit) + package(sprag-postgres)'
   [handlers]='binary(process) + binary(cli) + binary(guests) + binary(runtime) + test(/^simulation::/)'
+  [example]='binary(embedded) & test(/^crash::/)'
   [samples]="binary(process) & (test(/^(bank|interop|payment_inbox|scenarios)::/) + ($build_tests))"
   [services]="(binary(process) + binary(cli)) - ($core_tests) - ($build_tests) + binary(servicebus) & test(websockets)"
 )
