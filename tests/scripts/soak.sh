@@ -1,53 +1,231 @@
-# `./x soak`.
+# `./x soak`: the checks that are too long for CI, in parts of at most 20 minutes on two cores.
 
-# The tests that the soak repeats on the newest PostgreSQL. conda-forge's build has no translated messages.
+# The part NAME is the function soak_NAME. `planted-bugs` is last, because the next build has to undo its edits.
+soak_descriptions='
+simulation    thousands of seeds of the fault simulation
+engines       long forms of the tests of the worker, the engines, the runtime and the AMQP codec
+kills         hundreds of kills, reloads and database outages of the real process
+cluster       several hosts under hundreds of faults, and idle hosts on Service Bus
+back-ends     scenarios and conformance suites that CI runs on another back end
+compilers     Intl in many locales, Python extensions, and pnpm, Cargo and uv workspaces
+rabbitmq      a RabbitMQ 4.2 cluster that loses a node
+postgresql    the PostgreSQL tests on version 18
+libraries     all npm and PyPI packages of docs/libraries.md
+azure-faults  the Python, JavaScript and Rust SDKs for Service Bus under random faults
+azure-sdks    the Go and Java SDKs for Service Bus, and lock renewal
+features      the optional azservicebus client, and Clippy with all features
+console       50,000 events in the web console, and long fuzzing of the HTTP API
+mutants-1     mutation testing of the state machine, first half
+mutants-2     mutation testing of the state machine, second half
+packages      the demo from the wheel and the npm package
+references    the generated SDK references
+macos         a compile check for macOS on Arm
+arm-build     a cross-build for Linux on Arm
+arm           that build under QEMU
+planted-bugs  bugs that the simulation must find'
+
+# SPRAG_SOAK multiplies the numbers of seeds, kills and faults. Only the commands that have a long form get it.
+soak_factor=${SPRAG_SOAK:-1}
+
+# The Rust parts, as nextest filters. Each excludes the earlier ones, so that no test runs twice.
+soak_tests='none()'
+declare -A soak_filters=()
+add_soak_filter() {
+  soak_filters[$1]="($2) - ($soak_tests)"
+  soak_tests+=" + ($2)"
+}
+
+add_soak_filter simulation 'binary(worker) & test(/^simulation::[a-z_]+$/)'
+add_soak_filter engines '
+  binary(worker) & test(/^(accounting|scale)::|::sessions_run_side_by_side|::batches_read_and_write/)
+  + binary(worker) & test(/::a_conflict_repeats_the_batch|::a_counter_that_all|::skipping_a_session_skips/)
+  + binary(worker) & test(/::a_small_tenant_does_not_wait_for_(busy|a_backlog)/)
+  + binary(embedded) & test(/^counts::what_is_counted|^crash::killed_under/)
+  + binary(postgres) & test(/^engine::hosts::three_hosts_that_send/)
+  + binary(runtime) & test(/::resident_memory_is_flat|::output_limit_by_count/)
+  + binary(servicebus) & test(/^azure::a_retry_and_the_start_of_a_drain|::cut_again_and_again/)
+  + package(sprag-amqp) & test(/^fuzzing::random::/)'
+add_soak_filter kills '
+  binary(process) & test(/^bank::on_|^crash::whatever_is_killed|^crash_limit::on_service_bus_without_sessions/)
+  + binary(process) & test(/^outage::(a_server_that_goes_and_comes|a_password_that_is_wrong)|^reload::under_load/)
+  + binary(process) & test(/^repair::races_and_bulk_repair|^walk::a_kill_in_the_middle_of_a_group/)
+  + binary(process) & test(/^schedules::two_hosts_send_each_time_once|^azure::monitoring_and_listings/)'
+# These have leases of seconds, so only tests that mostly wait run beside them.
+add_soak_filter cluster '
+  binary(process) & test(/^failover::three_hosts|^hosts::(two_hosts_share_sessions|a_broker_that_is_silent)/)
+  + binary(process) & test(/^azure::an_idle_endpoint/)'
+add_soak_filter compilers "
+  binary(guests) & test(/^intl::(results_equal|the_sort_order)/)
+  + ($repeated_tests) & (binary(guests) + binary(process) & test(/^(demo|dev_loop|first_handler|repositories)::/))"
+add_soak_filter back-ends "($repeated_tests) + ($long_tests)"
+
+# conda-forge's build has no translated messages.
 postgresql_tests="(
   package(sprag-postgres) + binary(worker) & test(/::postgres::/)
   + binary(process) & test(/postgres|^(failover|hosts|live_check|migrations|outage|poolers|scenario_sql|upgrade)::/)
   + binary(process) & test(/^compatibility::moving::/)
 ) - ($build_tests) - test(/sql_server|a_server_that_speaks_german/)"
 
-# Besides the repetitions, the tests that do more when SPRAG_SOAK is set.
-soak_tests="($repeated_tests)
-  + binary(process) & test(/^(bank|crash_limit|failover|hosts|outage|reload|repair|walk)::/) + package(sprag-amqp)
-  + test(/^(accounting|azure|batching|counts|crash|order|scale|simulation|engine::hosts)::/)
-  + test(/^intl::/)
-  + test(/resident_memory_is_flat|output_limit_by_count|cut_again_and_again|a_counter_that_all|skipping_a_session/)"
-
-test_mutants() { cargo mutants --config .config/mutants.toml --package sprag-core --gitignore true --output "$work"; }
-
-test_rabbitmq_cluster() {
-  install_rabbitmq_4
-  PATH="$work/rabbitmq/bin:$PATH" RABBITMQ_BIN="$work/rabbitmq/lib/rabbitmq/sbin" \
-    nextest soak --run-ignored only -E 'binary(process) & test(/^rabbitmq::/)'
+# Part of `./x test`: every long form belongs to a part, and the planted bugs still fit the source.
+check_soak() {
+  cargo nextest list --workspace --cargo-quiet --message-format json -E "$soak_tests" | tests/scripts/find-long-forms
+  tests/scripts/planted-bugs --check
 }
 
-test_newest_postgresql() {
-  install_postgresql_18 || return
+# run_long_forms FILTER [NEXTEST ARGUMENT...]
+run_long_forms() { SPRAG_SOAK=$soak_factor nextest soak -E "$@"; }
+
+soak_simulation() {
+  prepare_needs handlers
+  run_long_forms "${soak_filters[simulation]}" --test worker "$@"
+}
+
+soak_engines() {
+  prepare_needs postgresql handlers
+  run_long_forms "${soak_filters[engines]}" "$@"
+}
+
+soak_kills() {
+  prepare_needs postgresql handlers samples
+  run_long_forms "${soak_filters[kills]}" --test process "$@"
+}
+
+soak_cluster() {
+  install_tools rabbitmq
+  prepare_needs postgresql handlers
+  run_long_forms "${soak_filters[cluster]}" --test process "$@"
+}
+
+soak_back_ends() {
+  prepare_needs postgresql handlers samples services
+  run_long_forms "${soak_filters[back-ends]}" "$@"
+}
+
+soak_compilers() {
+  prepare_needs handlers
+  NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-num-cpus} run_long_forms "${soak_filters[compilers]}" "$@"
+}
+
+soak_rabbitmq() {
+  install_tools rabbitmq
+  install_rabbitmq_4
+  prepare_needs postgresql handlers
+  PATH="$work/rabbitmq/bin:$PATH" RABBITMQ_BIN="$work/rabbitmq/lib/rabbitmq/sbin" \
+    nextest soak --test process --run-ignored only -E 'test(/^rabbitmq::/)' "$@"
+}
+
+soak_postgresql() {
+  install_postgresql_18
+  prepare_needs postgresql handlers samples services
   # The tests share a server through TMPDIR, where one of the older version may still run.
   local directory status=0
   directory=$(mktemp -d)
   chmod 755 "$directory"
-  env -u SPRAG_TEST_POSTGRES PATH="$work/postgresql-18/bin:$PATH" TMPDIR="$directory" \
-    cargo nextest run --workspace --profile soak -E "$postgresql_tests" || status=$?
+  unset SPRAG_TEST_POSTGRES
+  PATH="$work/postgresql-18/bin:$PATH" TMPDIR="$directory" nextest soak -E "$postgresql_tests" "$@" || status=$?
   # The shared server stops and removes its files when it has been idle for 20 s.
   rmdir --ignore-fail-on-non-empty "$directory"
   return "$status"
 }
 
+soak_libraries() {
+  install_tools compilers
+  announce_compilers
+  compile_sprag
+  start_step 'npm packages' tests/libraries/run "$sprag" npm
+  try_step 'PyPI packages' tests/libraries/run "$sprag" pypi
+  finish_steps
+}
+
+soak_azure_faults() {
+  install_tools compilers libssl
+  compile_sprag
+  # Here the variable is the duration of the faults, in seconds.
+  SPRAG_SOAK=$((120 * soak_factor)) SPRAG_SEED="${SPRAG_SEED:-$RANDOM}" test_azure rust soak
+}
+
+soak_azure_sdks() {
+  install_tools compilers go java
+  compile_sprag
+  test_azure go java renewal
+}
+
+soak_features() {
+  install_tools compilers clippy libssl "$nextest"
+  try_step 'Test the azservicebus client' cargo nextest run "${optional_features[@]}" --test azservicebus
+  try_step 'Run Clippy with all features' tests/lint/run --only rust --all-features
+}
+
+soak_console() {
+  install_tools chromium
+  prepare_needs handlers samples
+  SPRAG_SOAK=1 try_step 'List 50,000 events' test_browser --only 'events in the list'
+  SPRAG_FUZZ_EXAMPLES=${SPRAG_FUZZ_EXAMPLES:-$((100 * soak_factor))} SPRAG_SEED="${SPRAG_SEED:-$RANDOM}" \
+    try_step 'Fuzz the API' test_api
+}
+
+# test_mutants SHARD: each job has a copy of the tree, in which a mutant costs one incremental build of sprag-core.
+test_mutants() {
+  install_tools rust cargo-mutants@27.1.0
+  unset CARGO_TARGET_DIR RUSTC_WORKSPACE_WRAPPER SPRAG_BLESS
+  mkdir -p "$work/mutants-$1"
+  CARGO_INCREMENTAL=1 cargo mutants --config .config/mutants.toml --package sprag-core --gitignore true \
+    --jobs 2 --shard "$(($1 - 1))/2" --output "$work/mutants-$1"
+}
+
+soak_mutants_1() { test_mutants 1; }
+soak_mutants_2() { test_mutants 2; }
+
+soak_planted_bugs() {
+  install_tools rust python3
+  tests/scripts/planted-bugs
+}
+
+# Without a part, nextest arguments select from the tests of all Rust parts.
+run_matching_long_forms() {
+  prepare_needs postgresql handlers samples services
+  run_long_forms "$soak_tests" "$@"
+}
+
+# run_soak_part FUNCTION ARGUMENT...: runs in the subshell of a step, and fails if a step of its own has failed.
+run_soak_part() {
+  failed=()
+  trap stop_steps EXIT
+  "$@"
+  exit_if_failed
+}
+
+list_soak_parts() {
+  awk 'NF { name = $1; sub(/^[^ ]+ +/, ""); printf "      %-24s%s\n", name, $0 }' <<<"$soak_descriptions"
+}
+
+# A failure does not stop the later parts.
 run_soak() {
-  install_tools libssl go java chromium cargo-mutants@27.1.0
-  prepare core services builds
-  SPRAG_SOAK=1 try_step 'Soak: rust' nextest soak -E "$soak_tests" "$@"
-  try_step 'Soak: RabbitMQ cluster' test_rabbitmq_cluster
-  try_step 'Soak: PostgreSQL 18' test_newest_postgresql
-  try_step 'Soak: libraries' tests/libraries/run "$sprag"
-  try_step 'Soak: planted bugs' env -u SPRAG_SEED tests/scripts/planted-bugs
-  try_step 'Soak: mutants' test_mutants
-  SPRAG_SOAK=300 SPRAG_SEED="${SPRAG_SEED:-$RANDOM}" try_step 'Soak: azure' test_azure rust soak
-  try_step 'Soak: azure with Go, Java and lock renewal' test_azure go java renewal
-  SPRAG_SOAK=1 try_step 'Soak: browser' test_browser
-  try_step 'Test: optional features' cargo nextest run "${optional_features[@]}"
-  SPRAG_FUZZ_EXAMPLES=500 SPRAG_SEED="${SPRAG_SEED:-$RANDOM}" try_step 'Soak: api' test_api
+  local all_parts parts=() part failures
+  if [ "$*" = --list ]; then
+    list_soak_parts
+    return
+  fi
+  [[ $soak_factor =~ ^[1-9][0-9]*$ ]] || die "soak: SPRAG_SOAK must be a positive number, not '$soak_factor'"
+  unset SPRAG_SOAK
+  mapfile -t all_parts < <(awk 'NF { print $1 }' <<<"$soak_descriptions")
+  while [ $# -gt 0 ] && [[ " ${all_parts[*]} " == *" $1 "* ]]; do
+    parts+=("$1")
+    shift
+  done
+  if [ $# -gt 0 ] && [ "${#parts[@]}" -eq 0 ]; then
+    step "Soak: $*" run_soak_part run_matching_long_forms "$@"
+    return
+  fi
+  for part in "${parts[@]}"; do
+    [[ $# -eq 0 || " ${!soak_filters[*]} rabbitmq postgresql " == *" $part "* ]] ||
+      die "soak: '$1' is not a part, and '$part' takes no nextest arguments; see ./x soak --list"
+  done
+  [ "${#parts[@]}" -gt 0 ] || parts=("${all_parts[@]}")
+  for part in "${parts[@]}"; do
+    failures=${#failed[@]}
+    try_step "Soak: $part" run_soak_part "soak_${part//-/_}" "$@"
+    if [ "${#failed[@]}" -eq "$failures" ]; then times[-1]+=': passed'; else times[-1]+=': FAILED'; fi
+  done
   exit_if_failed
 }
