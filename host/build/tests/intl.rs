@@ -18,6 +18,9 @@ use sprag_runtime::{Destinations, Handler, HandlerConfig, Limits, RunInput, Runt
 const SOURCES: [(&str, &str); 2] =
     [("handler.js", include_str!("intl/handler.js")), ("cases.js", include_str!("intl/cases.js"))];
 const SOAK_LOCALES: &str = "en en-GB de-CH fr-FR es ja pl ar-EG hi-IN da cs tr zh-Hant-TW";
+/// Languages with a sort order of their own.
+const SOAK_COLLATIONS: &str =
+    "nb sv fi is fo mt hr sk sl pl lt lv et ro tr az es vi sq cy uz ha ru uk el he ar ja ko zh";
 
 fn create_project(parent: &Path) -> PathBuf {
     // The imports of the conformance handler, whose engine is prepared already.
@@ -112,6 +115,18 @@ async fn results_equal_those_of_node_and_a_missing_locale_fails_the_run() {
     assert_eq!(deliver(&handler, "Amount", &json!("de-DE")).await.unwrap(), "1.234,5");
     let failure = deliver(&handler, "Amount", &json!("sv-SE")).await.unwrap_err();
     assert!(failure.contains(r#""sprag": { "locales": ["sv-SE"] }"#), "{failure}");
+}
+
+#[test]
+fn the_sort_order_equals_that_of_node() {
+    let mut node = Command::new("node");
+    // Danish has upper case first and the letter "aa", and Czech has the letter "ch".
+    node.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/intl/collation.mjs")).args(["da", "cs"]);
+    if env::var_os("SPRAG_SOAK").is_some() {
+        node.args(["en", "de-u-co-phonebk"]).args(SOAK_COLLATIONS.split(' '));
+    }
+    let output = node.output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
 #[test]

@@ -25,6 +25,8 @@ const RANGES = [
 ];
 const LOWER = [..."abcdefghijklmnopqrstuvwxyz"];
 const LETTERS = [...LOWER, "ž"].flatMap((letter) => [letter, letter.toUpperCase()]);
+/** Parts of letters in some languages: "l·" in Catalan, "oʻ" in Uzbek and "'y" in Hausa. */
+const LETTER_MARKS = [..."·'‘’ʻʼ"];
 /** Sorts after every other character. */
 const LAST = "\uffff";
 /** The distance between the weights of single letters, which leaves room for ligatures. */
@@ -65,18 +67,67 @@ function groupUnits(units, base) {
   return { letters, expansions };
 }
 
+/**
+ * Finds the pairs that sort as one letter, such as "ch" in Czech. A combining grapheme joiner breaks such a pair.
+ * @type {(characters: string[], variant: Compare) => string[]}
+ */
+function findContractions(characters, variant) {
+  /** @type {(pair: { first: string, second: string }) => boolean} */
+  const isContraction = ({ first, second }) => variant(first + second, `${first}\u034f${second}`) !== 0;
+  const parts = [...LETTERS, ...LETTER_MARKS];
+  const plain = combinations({ first: parts, second: parts }).filter(isContraction);
+  // ICU matches decomposed text, so the Danish "aä" is the letter "aa" with an accent.
+  const accents = characters.map((character) => ({ character, decomposed: character.normalize("NFD") }));
+  const accented = plain.flatMap(({ first, second }) =>
+    accents
+      .filter(({ decomposed }) => decomposed.startsWith(second.normalize("NFD")))
+      .map(({ character }) => ({ first, second: character })),
+  );
+  return [...new Set(accented.filter(isContraction).map(({ first, second }) => first + second))];
+}
+
+/**
+ * The case weights of units, as a digit for each first-level weight; absent if all are zero. They cannot be derived
+ * from `toLowerCase`: Danish sorts upper case first, "Ch" is between "ch" and "CH", and small kana count as lower case.
+ * @type {(letters: string[][], expansions: Map<string, string[]>, byCase: Compare) => Record<string, string>}
+ */
+function readCases(letters, expansions, byCase) {
+  /** For each letter, one unit of each case, in order. */
+  const samples = letters.map((group) =>
+    [...group].sort(byCase).filter((unit, index, all) => index === 0 || byCase(all[index - 1], unit) !== 0),
+  );
+  const cases = /** @type {Record<string, string>} */ ({});
+  /** @type {(unit: string, primary: number[]) => void} */
+  const read = (unit, primary) => {
+    const spelled = primary.map((index) => samples[index][0]);
+    const ranks = primary.map((index, position) => {
+      const isReached = (/** @type {string} */ sample) => {
+        const parts = spelled.map((part, at) => (at === position ? sample : part));
+        return byCase(parts.join("\u034f"), unit) <= 0;
+      };
+      const rank = samples[index].slice(1).filter(isReached).length;
+      spelled[position] = samples[index][rank];
+      return rank;
+    });
+    if (ranks.some((rank) => rank > 0)) cases[unit] = ranks.join("");
+  };
+  letters.forEach((group, index) => group.forEach((unit) => read(unit, [index])));
+  for (const [key, group] of expansions) for (const unit of group) read(unit, primaryWeights(key));
+  return cases;
+}
+
+/** @type {(key: string) => number[]} */
+const primaryWeights = (key) => key.split("").map((character) => character.charCodeAt(0));
+
 /** @type {(locale: string) => object} */
 export function readCollation(locale) {
-  const [base, accent, variant] = /** @type {const} */ (["base", "accent", "variant"]).map(
+  const [base, accent, byCase, variant] = /** @type {const} */ (["base", "accent", "case", "variant"]).map(
     (sensitivity) => new Intl.Collator(locale, { sensitivity, numeric: false }).compare,
   );
   const characters = RANGES.flatMap(([first, last]) =>
     Array.from({ length: last - first + 1 }, (_, index) => String.fromCodePoint(first + index)),
   ).filter((character) => /\P{Cn}/u.test(character) && character === character.normalize());
-  // Pairs that sort as one letter, such as "ch" in Czech.
-  const contractions = combinations({ first: LETTERS, second: LETTERS })
-    .filter(({ first, second }) => variant(first + second, `${first}\u034f${second}`) !== 0)
-    .map(({ first, second }) => first + second);
+  const contractions = findContractions(characters, variant);
   // Japanese sorts the long vowel mark as the vowel before it, which the tables cannot express.
   const excluded = base("アー", "アア") === 0 ? "ー" : "";
   const units = [...characters, ...contractions]
@@ -99,11 +150,22 @@ export function readCollation(locale) {
     });
   };
   letters.forEach((group, index) => rank(group, [index], GAP, new Map()));
+  /** The second-level weight of a ligature's last letter, if that has an accent, as in "ǆ". */
+  const lastAccents = /** @type {Record<string, number>} */ ({});
   for (const [key, group] of expansions) {
-    const primary = [...key].map((character) => character.charCodeAt(0));
+    const primary = primaryWeights(key);
     const rest = primary.slice(1).map((index) => letters[index][0]);
-    const spelled = new Map(letters[primary[0]].map((first) => [first + rest.join(""), weights[first]]));
-    rank([...new Set([...spelled.keys(), ...group])].sort(variant), primary, 1, spelled);
+    const endingOf = (/** @type {string} */ unit) => {
+      const last = unit.normalize("NFKC").toLowerCase().slice(-1);
+      const isAccented = weights[last]?.[0] > 0 && accent(unit, letters[primary[0]][0] + last) === 0;
+      return isAccented ? last : rest.join("");
+    };
+    for (const ending of new Set(group.map(endingOf))) {
+      const spelled = new Map(letters[primary[0]].map((first) => [first + ending, weights[first]]));
+      const ligatures = group.filter((unit) => endingOf(unit) === ending);
+      if (ending !== rest.join("")) for (const unit of ligatures) lastAccents[unit] = weights[ending][0];
+      rank([...new Set([...spelled.keys(), ...ligatures])].sort(variant), primary, 1, spelled);
+    }
   }
 
   // Most characters are alone with their weight, and are stored at that position of a string.
@@ -111,11 +173,12 @@ export function readCollation(locale) {
   const singles = letters.map((group, index) => (isAlone[index] ? group[0] : "\0")).join("");
   for (const character of singles) if (character !== "\0") delete weights[character];
 
+  const table = { weights, singles, lastAccents, cases: readCases(letters, expansions, byCase) };
   const resolved = new Intl.Collator(locale).resolvedOptions();
   // The tables cannot express longer contractions (Hungarian) or accents that count from the end (Canadian French).
-  const compare = createComparer({ weights, singles }, false, "variant", () => NaN);
+  const compare = createComparer(table, false, "variant", () => NaN);
   const triples = combinations({ a: LOWER, b: LOWER, c: LOWER }).map(({ a, b, c }) => a + b + c);
   const words = [...triples, "côte", "coté", "a b", "a-c"].sort(variant);
   const isExact = words.slice(1).every((word, index) => compare(words[index], word) === variant(words[index], word));
-  return isExact ? { locale: resolved.locale, resolved, weights, singles } : { locale };
+  return isExact ? { locale: resolved.locale, resolved, ...table } : { locale };
 }

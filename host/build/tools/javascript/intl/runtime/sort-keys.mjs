@@ -4,8 +4,10 @@ import { memoize } from "./define.mjs";
 
 /**
  * `weights` has the accent, variant and letter weights of a unit. A character in `singles` has only a letter weight,
- * which is its position.
- * @typedef {{ weights: Record<string, number[]>, singles: string }} Table
+ * which is its position. `cases` has a digit for each letter weight of a unit, unless all are zero. `lastAccents` has
+ * the accent weight of a ligature's second letter, unless it is zero.
+ * @typedef {{ weights: Record<string, number[]>, singles: string, cases: Record<string, string>,
+ *   lastAccents: Record<string, number> }} Table
  */
 /** @typedef {{ letters: string, accents: string, variants: string, cases: string, unknown?: string }} SortKey */
 
@@ -22,7 +24,7 @@ function numberKey(digits, zero) {
 }
 
 /** @type {(text: string, table: Table, isNumeric: boolean) => SortKey} */
-function sortKey(text, { weights, singles }, isNumeric) {
+function sortKey(text, { weights, singles, cases, lastAccents }, isNumeric) {
   const key = { letters: "", accents: "", variants: "", cases: "" };
   const units =
     text
@@ -40,9 +42,9 @@ function sortKey(text, { weights, singles }, isNumeric) {
     if (weight[2] < 0) return { ...key, unknown: unit };
     for (let position = 2; position < weight.length; position++) {
       key.letters += String.fromCharCode(2 * weight[position] + 1);
-      key.accents += String.fromCharCode(position === 2 ? weight[0] : 0);
+      key.accents += String.fromCharCode(position === 2 ? weight[0] : (lastAccents[unit] ?? 0));
       key.variants += String.fromCharCode(position === 2 ? weight[1] : 0);
-      key.cases += unit === unit.toLowerCase() ? "0" : "1";
+      key.cases += cases[unit]?.[position - 2] ?? "0";
     }
   }
   return key;
