@@ -20,7 +20,7 @@ const SOURCES: [(&str, &str); 2] =
 const SOAK_LOCALES: &str = "en en-GB de-CH fr-FR es ja pl ar-EG hi-IN da cs tr zh-Hant-TW";
 /// Languages with a sort order of their own.
 const SOAK_COLLATIONS: &str =
-    "nb sv fi is fo mt hr sk sl pl lt lv et ro tr az es vi sq cy uz ha ru uk el he ar ja ko zh";
+    "nb sv fi is fo mt hr sk sl pl lt lv et ro tr az es vi sq cy br uz ha ru uk el he ar ja ko zh";
 
 fn create_project(parent: &Path) -> PathBuf {
     // The imports of the conformance handler, whose engine is prepared already.

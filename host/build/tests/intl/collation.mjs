@@ -9,7 +9,7 @@ import { createComparer } from "../../tools/javascript/intl/runtime/sort-keys.mj
 
 const DIFFICULT = [
   ..."aAäÄåÅáæÆcChHdDzZžŽǆǅeEélLsSßtTþÞiİıoøü'ʻ· -01ийあぁア한\u00ad",
-  ...["aa", "Aa", "ch", "dž", "ss", "e\u0301", "a\u030a"],
+  ...["aa", "Aa", "ch", "c'h", "dž", "ss", "e\u0301", "a\u030a"],
 ];
 
 /** @type {(table: { weights: Record<string, number[]> }) => string[]} */

@@ -68,14 +68,16 @@ function groupUnits(units, base) {
 }
 
 /**
- * Finds the pairs that sort as one letter, such as "ch" in Czech. A combining grapheme joiner breaks such a pair.
+ * Finds the sequences that sort as one letter, such as "ch" in Czech. A combining grapheme joiner breaks them up.
  * @type {(characters: string[], variant: Compare) => string[]}
  */
 function findContractions(characters, variant) {
   /** @type {(pair: { first: string, second: string }) => boolean} */
   const isContraction = ({ first, second }) => variant(first + second, `${first}\u034f${second}`) !== 0;
   const parts = [...LETTERS, ...LETTER_MARKS];
-  const plain = combinations({ first: parts, second: parts }).filter(isContraction);
+  // The Breton "c'h" has three characters.
+  const firsts = [...parts, ...LETTER_MARKS.flatMap((mark) => [`c${mark}`, `C${mark}`])];
+  const plain = combinations({ first: firsts, second: parts }).filter(isContraction);
   // ICU matches decomposed text, so the Danish "aä" is the letter "aa" with an accent.
   const accents = characters.map((character) => ({ character, decomposed: character.normalize("NFD") }));
   const accented = plain.flatMap(({ first, second }) =>
@@ -150,20 +152,26 @@ export function readCollation(locale) {
     });
   };
   letters.forEach((group, index) => rank(group, [index], GAP, new Map()));
-  /** The second-level weight of a ligature's last letter, if that has an accent, as in "ǆ". */
-  const lastAccents = /** @type {Record<string, number>} */ ({});
+  /**
+   * The second-level weights of a ligature's later letters, unless all are zero. "ǆ" ends with an accent, and Chinese
+   * sorts vowels with tone marks before plain ones.
+   */
+  const laterAccents = /** @type {Record<string, number[]>} */ ({});
   for (const [key, group] of expansions) {
     const primary = primaryWeights(key);
-    const rest = primary.slice(1).map((index) => letters[index][0]);
-    const endingOf = (/** @type {string} */ unit) => {
-      const last = unit.normalize("NFKC").toLowerCase().slice(-1);
-      const isAccented = weights[last]?.[0] > 0 && accent(unit, letters[primary[0]][0] + last) === 0;
-      return isAccented ? last : rest.join("");
-    };
-    for (const ending of new Set(group.map(endingOf))) {
+    const lowest = primary.slice(1).map((index) => letters[index][0]);
+    /** @type {Map<string, string[]>} */
+    const byEnding = new Map();
+    for (const unit of group) {
+      const parts = [...unit.normalize("NFKC").toLowerCase()];
+      const accents = parts.slice(1).map((part) => weights[part]?.[0] ?? 0);
+      const isSpelling = parts.length === primary.length && accent(unit, parts.join("")) === 0;
+      if (isSpelling && accents.some((weight) => weight > 0)) laterAccents[unit] = accents;
+      const ending = (laterAccents[unit] ? parts.slice(1) : lowest).join("");
+      byEnding.set(ending, [...(byEnding.get(ending) ?? []), unit]);
+    }
+    for (const [ending, ligatures] of byEnding) {
       const spelled = new Map(letters[primary[0]].map((first) => [first + ending, weights[first]]));
-      const ligatures = group.filter((unit) => endingOf(unit) === ending);
-      if (ending !== rest.join("")) for (const unit of ligatures) lastAccents[unit] = weights[ending][0];
       rank([...new Set([...spelled.keys(), ...ligatures])].sort(variant), primary, 1, spelled);
     }
   }
@@ -173,7 +181,13 @@ export function readCollation(locale) {
   const singles = letters.map((group, index) => (isAlone[index] ? group[0] : "\0")).join("");
   for (const character of singles) if (character !== "\0") delete weights[character];
 
-  const table = { weights, singles, lastAccents, cases: readCases(letters, expansions, byCase) };
+  const table = {
+    weights,
+    singles,
+    laterAccents,
+    cases: readCases(letters, expansions, byCase),
+    contractions: contractions.filter((unit) => weights[unit]).sort((a, b) => b.length - a.length),
+  };
   const resolved = new Intl.Collator(locale).resolvedOptions();
   // The tables cannot express longer contractions (Hungarian) or accents that count from the end (Canadian French).
   const compare = createComparer(table, false, "variant", () => NaN);

@@ -4,10 +4,11 @@ import { memoize } from "./define.mjs";
 
 /**
  * `weights` has the accent, variant and letter weights of a unit. A character in `singles` has only a letter weight,
- * which is its position. `cases` has a digit for each letter weight of a unit, unless all are zero. `lastAccents` has
- * the accent weight of a ligature's second letter, unless it is zero.
+ * which is its position. `cases` has a digit for each letter weight of a unit, unless all are zero. `laterAccents` has
+ * the accent weights after a ligature's first letter, unless all are zero. `contractions` are the units of several
+ * characters, longest first.
  * @typedef {{ weights: Record<string, number[]>, singles: string, cases: Record<string, string>,
- *   lastAccents: Record<string, number> }} Table
+ *   laterAccents: Record<string, number[]>, contractions: string[] }} Table
  */
 /** @typedef {{ letters: string, accents: string, variants: string, cases: string, unknown?: string }} SortKey */
 
@@ -23,26 +24,24 @@ function numberKey(digits, zero) {
   return String.fromCharCode(2 * zero, significant.length) + significant;
 }
 
-/** @type {(text: string, table: Table, isNumeric: boolean) => SortKey} */
-function sortKey(text, { weights, singles, cases, lastAccents }, isNumeric) {
+/** @type {(text: string, table: Table, unitPattern: RegExp, isNumeric: boolean) => SortKey} */
+function sortKey(text, { weights, singles, cases, laterAccents }, unitPattern, isNumeric) {
   const key = { letters: "", accents: "", variants: "", cases: "" };
   const units =
     text
       .normalize()
       .replace(/[\uac00-\ud7a3]/g, (syllable) => syllable.normalize("NFD"))
-      .match(isNumeric ? /\d+|[^]/gu : /[^]/gu) ?? [];
-  for (let index = 0; index < units.length; index++) {
-    let unit = units[index];
+      .match(unitPattern) ?? [];
+  for (const unit of units) {
     if (isNumeric && unit >= "0" && unit < ":") {
       key.letters += numberKey(unit, weights[0][2]);
       continue;
     }
-    if (index + 1 < units.length && weights[unit + units[index + 1]]) unit += units[++index];
     const weight = weights[unit] ?? [0, 0, singles.indexOf(unit)];
     if (weight[2] < 0) return { ...key, unknown: unit };
     for (let position = 2; position < weight.length; position++) {
       key.letters += String.fromCharCode(2 * weight[position] + 1);
-      key.accents += String.fromCharCode(position === 2 ? weight[0] : (lastAccents[unit] ?? 0));
+      key.accents += String.fromCharCode(position === 2 ? weight[0] : (laterAccents[unit]?.[position - 3] ?? 0));
       key.variants += String.fromCharCode(position === 2 ? weight[1] : 0);
       key.cases += cases[unit]?.[position - 2] ?? "0";
     }
@@ -56,7 +55,10 @@ function sortKey(text, { weights, singles, cases, lastAccents }, isNumeric) {
  *   onUnknown: (character: string) => number) => (a: string, b: string) => number}
  */
 export function createComparer(table, isNumeric, sensitivity, onUnknown) {
-  const keyOf = memoize((text) => sortKey(text, table, isNumeric));
+  // With the flag u, the build would add the Unicode property tables to every handler that sorts.
+  const units = [...table.contractions, ...(isNumeric ? ["\\d+"] : []), "[\\ud800-\\udbff][\\udc00-\\udfff]", "[^]"];
+  const unitPattern = new RegExp(units.join("|"), "g");
+  const keyOf = memoize((text) => sortKey(text, table, unitPattern, isNumeric));
   return (first, second) => {
     if (first === second) return 0;
     const a = keyOf(first);
