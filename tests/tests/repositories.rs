@@ -36,12 +36,15 @@ impl Repository {
         paste(&self.place, &format!("{setup}{script}"), code)
     }
 
-    /// Expects `orders` to reply with this event type, which each test takes from the shared package.
+    /// Expects `orders` to reply with this event type, and to fail on an empty name. The tests take both from a shared
+    /// package, and the failure has its kind only if that package and the handler use one instance of the SDK.
     fn expect_reply(&self, event_type: &str) {
         let send =
             r#"send = { to = "orders", type = "Greeting", session = "s", reply_to = "out", body = { name = "a" } }"#;
         let expect = format!(r#"expect.published = [{{ to = "out", type = "{event_type}" }}]"#);
-        self.write("scenarios/reply.toml", &format!("[[step]]\n{send}\n{expect}\n"));
+        let empty = r#"send = { to = "orders", type = "Greeting", session = "t", body = { name = "" } }"#;
+        let failure = r#"expect.events = [{ outcome = "failed", error = "no-name" }]"#;
+        self.write("scenarios/reply.toml", &format!("[[step]]\n{send}\n{expect}\n[[step]]\n{empty}\n{failure}\n"));
     }
 }
 
@@ -49,13 +52,34 @@ const CONFIGURATION: (&str, &str) = ("sprag.toml", "[[queue]]\nname = 'out'\n");
 const TEST: &str = "sprag test --no-faults";
 const SHARED: &str = "packages/messages/index.ts";
 
+/// The source of the shared package. The word `describe` does not make it a handler.
+fn messages(reply: &str) -> String {
+    format!(
+        "import {{ failed }} from 'sprag-handler';
+        export const REPLY: string = '{reply}';
+        export const describeFailure = () => failed('no-name', 'name must not be empty');"
+    )
+}
+
+/// Gives `apps/orders` its own copy of the SDK, as the handlers of earlier releases have.
+const OWN_COPY: &str = r#"
+    outside=$(mktemp -d); sprag new own --lang typescript --dir "$outside"; mv "$outside/own/sprag" apps/orders
+    rm -r "$outside"
+    sed -i "s|'sprag-handler'|'./sprag/index.js'|; s|'sprag-handler/|'./sprag/|" apps/orders/*.ts
+    sed -i 's|../../sprag-sdk/javascript|./sprag|' apps/orders/package.json
+"#;
+
 /// Two handlers and a web application. Only `orders` imports the shared package.
 fn javascript(workspace: &[(&str, &str)], range: &str) -> Repository {
     let repository = Repository::new(workspace);
+    let manifest = format!(
+        r#"{{"name": "@shop/messages", "type": "module", "exports": "./index.ts",
+            "dependencies": {{"sprag-handler": "{range}"}}}}"#
+    );
     for (path, text) in [
         CONFIGURATION,
-        ("packages/messages/package.json", r#"{"name": "@shop/messages", "type": "module", "exports": "./index.ts"}"#),
-        (SHARED, "export const REPLY: string = 'First';"),
+        ("packages/messages/package.json", &manifest),
+        (SHARED, &messages("First")),
         ("apps/web/package.json", r#"{"name": "web"}"#),
         ("apps/web/index.js", "require('node:http');"),
     ] {
@@ -66,8 +90,9 @@ fn javascript(workspace: &[(&str, &str)], range: &str) -> Repository {
         r#"sprag new @shop/orders --lang typescript --with state,config --dir apps
         sprag new audit --lang javascript --with state,config --dir services
         cd apps/orders
-        sed -i 's|"private"|"dependencies": {{"@shop/messages": "{range}"}}, &|' package.json
-        sed -i "s/'Greeted'/REPLY/; 1i import {{ REPLY }} from '@shop/messages';" handler.ts"#
+        sed -i 's|"sprag-handler"|"@shop/messages": "{range}", &|' package.json
+        sed -i "s/'Greeted'/REPLY/; s/failed('no-name'.*)/describeFailure()/" handler.ts
+        sed -i "1i import {{ REPLY, describeFailure }} from '@shop/messages';" handler.ts"#
     );
     repository.run(&script, 0);
     repository
@@ -81,13 +106,14 @@ fn an_npm_workspace_is_tested_and_reloaded_from_its_root() {
     let file = repository.place.path().join(SHARED);
     until("both handlers", BUILD, || (log().matches("; try: ").count() == 2).then_some(()));
     save(&host, &file, "export const = ;", "orders.wasm is out of date");
-    save(&host, &file, "export const REPLY: string = 'Second';", "reloaded      orders");
+    save(&host, &file, &messages("Second"), "reloaded      orders");
     assert_eq!(log().matches("audit: compiling").count(), 1, "{}", log());
     assert_eq!(host.stop(), Some(0));
 
-    repository.write(SHARED, "export const REPLY: string = 'First';");
+    repository.write(SHARED, &messages("First"));
     let skipped = repository.run(&format!("{TEST} --no-build"), 1).stderr;
     assert!(skipped.contains("orders.wasm is out of date") && !skipped.contains("audit"), "{skipped}");
+    repository.run(OWN_COPY, 0);
     let moved = repository.run(&format!("mv services .services; {TEST}; mv .services services"), 0).stderr;
     assert!(moved.contains("services/audit, which no longer holds a handler"), "{moved}");
     assert_eq!(repository.run("npm test", 0).stdout.matches("pass 2").count(), 2);
@@ -120,24 +146,26 @@ const PYTHON_PACKAGE: &str = r#"
     version = "1"
     description = "Message types"
     requires-python = ">=3.11,<3.14"
-    dependencies = ["six==1.16.0; sys_platform == 'wasi' and python_version == '3.14'"]
+    dependencies = ["sprag-handler", "six==1.16.0; sys_platform == 'wasi' and python_version == '3.14'"]
     [build-system]
     requires = ["flit_core==3.12.0"]
     build-backend = "flit_core.buildapi"
 "#;
+
+const PYTHON_FAILURE: &str = "from sprag import failed\ndef no_name(): return failed('no-name', 'empty')\n";
+const USE_PYTHON_PACKAGE: &str =
+    r#"sed -i 's/"Greeted"/messages.REPLY/; s/failed("no-name".*/messages.no_name()/; 2i import messages'"#;
 
 #[test]
 fn an_editable_python_package_is_bundled() {
     let repository = Repository::new(&[
         CONFIGURATION,
         ("shared/pyproject.toml", PYTHON_PACKAGE),
-        ("shared/messages.py", "import six\nREPLY = six.__version__"),
+        ("shared/messages.py", &format!("{PYTHON_FAILURE}import six\nREPLY = six.__version__")),
     ]);
     repository.expect_reply("1.16.0");
-    let script = r#"sprag new orders --lang python --with config
-        echo '-e ../shared' >orders/requirements.txt
-        sed -i 's/"Greeted"/messages.REPLY/; 2i import messages' orders/handler.py"#;
-    repository.run(&format!("{script}\n{TEST}"), 0);
+    let script = "sprag new orders --lang python --with config; echo '-e ../shared' >>orders/requirements.txt";
+    repository.run(&format!("{script}\n{USE_PYTHON_PACKAGE} orders/handler.py\n{TEST}"), 0);
     repository.write("shared/added.py", "");
     assert!(repository.run(&format!("{TEST} --no-build"), 0).stderr.contains("orders.wasm is out of date"));
 }
@@ -152,7 +180,8 @@ mod slow {
         let workspace = [("package.json", root), ("pnpm-workspace.yaml", "packages:\n  - packages/*\n  - apps/*\n")];
         let repository = javascript(&workspace, "workspace:*");
         let compiled = r#"{"name": "@shop/messages", "type": "module", "main": "dist/index.js",
-            "scripts": {"build": "tsc --outDir dist --module esnext index.ts"}}"#;
+            "dependencies": {"sprag-handler": "workspace:*"},
+            "scripts": {"build": "tsc --outDir dist --declaration --module preserve --target es2023 index.ts"}}"#;
         repository.write("packages/messages/package.json", compiled);
         repository.run(r#"pinned pnpm-10.34.10 'npm install --prefix "$tool" pnpm@10.34.10'"#, 0);
         repository.run(
@@ -160,30 +189,53 @@ mod slow {
             0,
         );
         assert_eq!(repository.run("pnpm -r test", 0).stdout.matches("pass 2").count(), 2);
-        repository.write(SHARED, "export const REPLY: string = 'Second';");
+        repository.run("pnpm exec tsc --project apps/orders", 0);
+        repository.write(SHARED, &messages("Second"));
         assert!(repository.run(TEST, 1).stdout.contains("Second"));
     }
 
     #[test]
-    fn cargo_members_each_have_an_sdk_and_checkouts_do_not_mix() {
+    fn cargo_members_share_the_sdk_and_checkouts_do_not_mix() {
         let root =
             "[workspace]\nresolver = '3'\nmembers = ['crates/*']\ndependencies.messages.path = 'crates/messages'";
+        let manifest = "[package]\nname = 'messages'\nedition = '2024'\n[dependencies]\nsprag-handler.workspace = true";
+        let source = r#"use sprag_handler::Failure;
+            pub const REPLY: &str = "First";
+            pub fn no_name() -> Failure { Failure::failed("no-name", "empty") }"#;
         let repository = Repository::new(&[
             CONFIGURATION,
             ("Cargo.toml", root),
-            ("crates/messages/Cargo.toml", "[package]\nname = 'messages'\nedition = '2024'"),
-            ("crates/messages/src/lib.rs", r#"pub const REPLY: &str = "First";"#),
+            ("crates/messages/Cargo.toml", manifest),
+            ("crates/messages/src/lib.rs", source),
         ]);
         repository.expect_reply("First");
         let script = r#"sprag new orders --lang rust --dir crates; sprag new audit --lang rust --dir services
             echo messages.workspace = true >>crates/orders/Cargo.toml
             sed -i '0,/"Greeted"/s//messages::REPLY/' crates/orders/src/lib.rs
+            sed -i 's/Failure::failed(.*")/messages::no_name()/' crates/orders/src/lib.rs
             mkdir .other; cp -r ./* .other; sed -i s/First/Second/ .other/crates/messages/src/lib.rs"#;
         repository.run(&format!("{script}\n{TEST}"), 0);
         assert!(repository.run(&format!("cd .other; {TEST}"), 1).stdout.contains("Second"));
-        repository.write("crates/messages/src/lib.rs", r#"pub const REPLY: &str = "Greeted";"#);
+        repository.write("crates/messages/src/lib.rs", &source.replace("First", "Greeted"));
         let tested = repository.run(r#"cargo test --target-dir "$SPRAG_TOOLS/repository-tests""#, 0).stderr;
         assert!(tested.contains("deps/orders-") && tested.contains("deps/audit-"), "{tested}");
+    }
+
+    #[test]
+    fn a_clone_builds_c_handlers_with_an_own_and_a_shared_sdk() {
+        let header = r#"#include "sprag/sprag.h"
+            static inline sprag_end no_name(void) { return sprag_failed("no-name", "empty"); }"#;
+        let repository = Repository::new(&[("shared.h", header)]);
+        let script = r#"sprag new shop --lang c; cd shop; sprag new orders --lang c
+            printf '[[queue]]\nname = "out"\n' >>sprag.toml
+            mkdir common; mv ../shared.h common
+            sed -i 's/sprag_failed(.*)/no_name()/; 2i #include "common/shared.h"' handler.c
+            sed -i 's/sprag_failed(.*)/no_name()/; 2i #include "../common/shared.h"' orders/handler.c
+            git init --quiet; git add --all; git -c user.name=test -c user.email=test@localhost commit --quiet -m test
+            git clone --quiet . ../clone"#;
+        repository.expect_reply("Greeted");
+        repository.run(script, 0);
+        repository.run(&format!("mv scenarios clone; cd clone; {TEST}; make test; make -C orders test"), 0);
     }
 
     #[test]
@@ -196,17 +248,18 @@ mod slow {
             CONFIGURATION,
             ("pyproject.toml", root),
             ("packages/messages/pyproject.toml", &shared),
-            (source, "REPLY = 'First'"),
+            (source, &format!("{PYTHON_FAILURE}REPLY = 'First'")),
+            ("packages/messages/test_messages.py", "import messages\ndef test_failure(): assert messages.no_name()"),
         ]);
         let script = r#"pinned uv-0.13.15 'python3 -m venv --clear "$tool"; "$tool/bin/pip" install uv==0.13.15'
             sprag new orders --lang python --with config --dir services
             sprag new audit --lang python --with config --dir services
-            sed -i 's/"Greeted"/messages.REPLY/; 2i import messages' services/orders/handler.py
             uv add --package orders messages
-            sed -i s/attrs==24.2.0/attrs/ packages/messages/pyproject.toml
-            uv run pytest"#;
-        assert!(repository.run(script, 0).stdout.contains("4 passed"));
-        repository.write(source, "import attrs, six\nREPLY = f'{attrs.__version__}-{six.__version__}'");
+            sed -i s/attrs==24.2.0/attrs/ packages/messages/pyproject.toml"#;
+        repository.run(&format!("{script}\n{USE_PYTHON_PACKAGE} services/orders/handler.py"), 0);
+        assert!(repository.run("uv run pytest", 0).stdout.contains("5 passed"));
+        let reply = "import attrs, six\nREPLY = f'{attrs.__version__}-{six.__version__}'";
+        repository.write(source, &format!("{PYTHON_FAILURE}{reply}"));
         repository.expect_reply("24.2.0-1.16.0");
         let tested = repository.run(TEST, 0).stderr;
         assert!(!tested.contains("warning"), "{tested}");

@@ -28,6 +28,8 @@ Messages, replies, timers, state, typed SQL and `sprag.http` read and write JSON
 Where a function takes a time, a naive `datetime` is UTC.
 """
 
+import os
+import sys
 import traceback
 from collections.abc import Coroutine, Mapping
 from dataclasses import dataclass
@@ -35,6 +37,10 @@ from datetime import datetime, timedelta, timezone
 from decimal import Decimal
 from typing import Any, Callable, Optional, Union
 from uuid import UUID
+
+if sys.platform != "wasi":
+    # Outside a component the fake host supplies the bindings, so that a shared package's tests can import the SDK.
+    sys.path.append(os.path.join(os.path.dirname(__file__), "testing", "bindings"))
 
 import wit_world
 from componentize_py_types import Err
@@ -88,9 +94,11 @@ class WitWorld(wit_world.WitWorld):
                 _success(None)
 
     def describe(self) -> types.HandlerInfo:
+        """Returns the event types that `on` registered. The host calls it."""
         return types.HandlerInfo(list(_functions))
 
     def handle(self, message: types.Message) -> types.Success:
+        """Runs the function registered for the message's event type. The host calls it."""
         try:
             function = _functions.get(message.event_type) or _functions.get("*")
             if function is None:
@@ -111,20 +119,20 @@ class Message:
     def __init__(self, raw: types.Message, payload: Optional[bytes] = None):
         self._payload = payload
         self.message_id = raw.message_id
-        #: Stays the same through retries and resubmissions.
         self.event_id = raw.event_id
-        #: The type that the handler claimed; for `*`, the producer's.
+        """Stays the same through retries and resubmissions."""
         self.event_type = raw.event_type
+        """The type that the handler claimed; for `*`, the producer's."""
         self.session_id = raw.session_id
         self.correlation_id = raw.correlation_id
         self.content_type = raw.content_type
         self.subject = raw.subject
         self.reply_to = raw.reply_to
         self.enqueued_at = _time(raw.enqueued_at)
-        #: Each with its AMQP type. `property(name)` is simpler.
         self.properties = raw.properties
-        #: The raw body, including any envelope.
+        """Each with its AMQP type. `property(name)` is simpler."""
         self.body = raw.body
+        """The raw body, including any envelope."""
         self.body_kind = raw.body_kind
 
     def payload(self) -> bytes:
@@ -161,6 +169,8 @@ class Message:
 
 @dataclass
 class Success:
+    """The result of `discard` or `handoff`."""
+
     success: types.Success
 
 

@@ -4,9 +4,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::project::source_files;
 use crate::pypi::Package;
 use crate::toolbox::{find_program, run};
-use crate::{Compiled, Doing, Error, Progress, Project, Report, Toolbox, component};
+use crate::{Compiled, Doing, Error, Progress, Project, Report, Toolbox, component, sdk_use};
 
 pub(crate) enum Clang {
     /// The one on the `PATH`, with the first line of what it says about itself.
@@ -71,7 +72,13 @@ impl Clang {
             }
         };
         // From the project's folder, so that errors name its files as the user does.
-        command.args(LANGUAGE).args(project.sources("c")?).args(MODULE).arg("-o").arg(&out);
+        command
+            .args(LANGUAGE)
+            .args(project.sources("c")?)
+            .args(sdk_arguments(project)?)
+            .args(MODULE)
+            .arg("-o")
+            .arg(&out);
         command.current_dir(&project.folder);
         run(toolbox, &format!("{name}: compiling"), &mut command, report)?;
         let component = component::wrap(name, fs::read(&out).doing(|| format!("reading {}", out.display()))?)?;
@@ -81,6 +88,22 @@ impl Clang {
         }
         Ok(Compiled { component, files_read })
     }
+}
+
+/// Lets any file include `sprag/sprag.h` from the handler's SDK, and adds the shared SDK's sources.
+fn sdk_arguments(project: &Project) -> Result<Vec<PathBuf>, Error> {
+    // Unlike `-I`, this option lets none of the project's headers hide one of the C library.
+    let Some(shared) = sdk_use::shared(project) else { return Ok(vec!["-idirafter".into(), ".".into()]) };
+    let package = PathBuf::from(shared.package_from(&project.folder));
+    let mut arguments = vec!["-idirafter".into(), package.clone()];
+    for file in source_files(&project.folder.join(&package).join("sprag"))? {
+        if let Ok(relative) = file.strip_prefix(&project.folder)
+            && file.extension().is_some_and(|extension| extension == "c")
+        {
+            arguments.push(relative.to_owned());
+        }
+    }
+    Ok(arguments)
 }
 
 /// Follows every directive with a quoted path that exists, whatever condition it is under.

@@ -1,4 +1,4 @@
-//! Rust handlers that are members of a Cargo workspace.
+//! Rust handlers that are members of a Cargo workspace, or that share an SDK.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -6,10 +6,12 @@ use std::path::{Path, PathBuf};
 
 use crate::component::write;
 use crate::project::{read, toml_at, toml_file};
+use crate::shared_sdk::{PACKAGE as SDK, SharedSdk, VERSION};
 use crate::workspace::{Kind, Workspace};
 use crate::{Error, Language, Project, edit, sdk};
 
-const SDK: &str = "sprag-handler";
+/// How the template depends on the project's own copy.
+const OWN_PATH: &str = "path = \"sprag-handler\"";
 const TEMPLATE: &str = include_str!("../templates/rust/Cargo.toml.in");
 
 /// The workspace above a package that is not a workspace root itself.
@@ -66,17 +68,83 @@ pub(crate) fn profile_arguments(directory: &Path) -> Result<Vec<String>, Error> 
 }
 
 /// Turns a new standalone project into a workspace member.
-pub(crate) fn convert_to_member(directory: &Path, name: &str) -> Result<(), Error> {
+pub(crate) fn convert_to_member(directory: &Path) -> Result<(), Error> {
     let file = directory.join("Cargo.toml");
     let text = read(&file)?;
-    let text = text.split("\n[profile.release]").next().unwrap_or(&text);
-    write(&file, text)?;
-    crate::repository::remove(&directory.join("Cargo.lock"))?;
-    if inherited_path(directory, SDK)?.is_none() {
-        return rename_sdk(directory, name);
-    }
-    write(&file, &text.replace("path = \"sprag-handler\"", "workspace = true"))?;
+    write(&file, text.split("\n[profile.release]").next().unwrap_or(&text))?;
+    crate::repository::remove(&directory.join("Cargo.lock"))
+}
+
+/// Makes a new member use the SDK that its workspace already lists.
+pub(crate) fn inherit_sdk(directory: &Path) -> Result<(), Error> {
+    let file = directory.join("Cargo.toml");
+    write(&file, &read(&file)?.replace(OWN_PATH, "workspace = true"))?;
     crate::repository::remove(&directory.join(SDK))
+}
+
+/// The manifest of the shared SDK. Its version differs from that of handlers' copies, so one lock file can list both.
+pub(crate) fn shared_manifest(manifest: &str) -> String {
+    let manifest = &manifest[manifest.find("[package]").unwrap_or(0)..];
+    without_workspace(manifest).replacen("version = \"0.1.0\"", &format!("version = {VERSION:?}"), 1)
+}
+
+/// Whether the package's dependency on the SDK leads to the shared one, or to the place of an own copy.
+pub(crate) fn expects_shared_sdk(directory: &Path) -> Result<bool, Error> {
+    let manifest = toml_file(&directory.join("Cargo.toml"))?;
+    let Some(dependency) = toml_at(&manifest, &["dependencies", SDK]) else { return Ok(false) };
+    let path = match dependency.get("path").and_then(toml::Value::as_str) {
+        Some(SDK) => return Ok(true),
+        Some(path) => Some(PathBuf::from(path)),
+        None if dependency.get("workspace").is_some() => inherited_path(directory, SDK)?,
+        None => None,
+    };
+    Ok(path.is_some_and(|path| path.ends_with(SharedSdk::package_path(Language::Rust))))
+}
+
+/// Replaces the dependency on an own copy with one on the shared SDK, which is at `path`.
+pub(crate) fn link_shared_sdk(directory: &Path, path: &str, is_member: bool) -> Result<(), Error> {
+    let file = directory.join("Cargo.toml");
+    let manifest = toml_file(&file)?;
+    let setting = |key: &str| toml_at(&manifest, &["dependencies", SDK, key]);
+    if setting("path").and_then(toml::Value::as_str) != Some(SDK) {
+        return Ok(());
+    }
+    // A member cannot turn off the default features of an inherited dependency.
+    let can_inherit = is_member && setting("default-features").is_none();
+    let source = if can_inherit { "workspace = true".to_owned() } else { format!("path = {path:?}") };
+    let mut text = read(&file)?.replace(OWN_PATH, &source).replace("exclude = [\"sprag-handler\"]\n", "");
+    if let Some(package) = setting("package").and_then(toml::Value::as_str) {
+        text = text.replace(&format!(" package = {package:?},"), "").replace(&format!("package = {package:?}\n"), "");
+    }
+    let is_linked = text.parse::<toml::Table>().is_ok_and(|edited| {
+        let setting = |key: &str| toml_at(&edited, &["dependencies", SDK, key]).and_then(toml::Value::as_str);
+        setting("package").is_none() && setting("path") != Some(SDK)
+    });
+    if !is_linked {
+        return Err(Error::Unsupported(format!(
+            "cannot edit {}; in its {SDK} dependency, replace `path` and `package` with `{source}`",
+            file.display()
+        )));
+    }
+    write(&file, &text)
+}
+
+/// Cargo would link both crates, each with its own types and test host, and cannot substitute one for the other.
+pub(crate) fn reject_second_sdk(project: &Project) -> Result<(), Error> {
+    let packages = path_dependencies(&project.folder)?;
+    let is_shared = |package: &&PathBuf| package.ends_with(SharedSdk::package_path(Language::Rust));
+    let is_copy = |package: &&PathBuf| package.ends_with(SDK) && package.join("wit/handler.wit").is_file();
+    if let Some(shared) = packages.iter().find(is_shared)
+        && let Some(copy) = packages.iter().find(is_copy)
+    {
+        return Err(Error::Unsupported(format!(
+            "{} depends on two copies of the SDK, {} and {}; delete the second, and run `sprag build --update-sdk`",
+            project.name,
+            shared.display(),
+            copy.display()
+        )));
+    }
+    Ok(())
 }
 
 /// A workspace cannot contain two packages with one name, so each member's copy of the SDK is named after the member.
@@ -102,7 +170,11 @@ fn rename_sdk(directory: &Path, handler: &str) -> Result<(), Error> {
 fn fit_sdk(sdk: &Path, package: &str) -> Result<(), Error> {
     let file = sdk.join("Cargo.toml");
     let text = read(&file)?.replacen(&format!("name = {SDK:?}"), &format!("name = {package:?}"), 1);
-    write(&file, &text.replace("\n[workspace]", "\n[lib]\ntest = false\ndoctest = false"))
+    write(&file, &without_workspace(&text))
+}
+
+fn without_workspace(manifest: &str) -> String {
+    manifest.replace("\n[workspace]", "\n[lib]\ntest = false\ndoctest = false")
 }
 
 pub(crate) fn update_sdk(project: &Project) -> Result<(), Error> {

@@ -5,7 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::project::{json_file, subdirectories, toml_at, toml_file};
-use crate::{Doing, Error, Found, Language, Project};
+use crate::shared_sdk::SharedSdk;
+use crate::{Doing, Error, Found, Language, Project, sdk_use};
 
 const JAVASCRIPT_ENTRIES: [&str; 9] = [
     "handler.js",
@@ -74,6 +75,9 @@ struct Search {
 impl Search {
     /// `is_near`: a place for [`Discovery::without_sdk`].
     fn visit(&mut self, path: &Path, is_near: bool, in_handler: bool) -> Result<(), Error> {
+        if SharedSdk::is_directory(path) {
+            return Ok(());
+        }
         let is_link = path.is_symlink();
         let real =
             if is_link { fs::canonicalize(path).doing(|| format!("reading {}", path.display()))? } else { path.into() };
@@ -155,12 +159,14 @@ pub(crate) fn inspect(path: &Path) -> Option<Candidate> {
         return Some(candidates.swap_remove(index));
     }
     let has = |file: &str| path.join(file).is_file();
-    let reason = if has("sprag/__init__.py") {
+    let declares = |file: &str| ["sprag-handler", "sprag-sdk/"].iter().any(|it| mentions(&path.join(file), it));
+    let is_python = has("sprag/__init__.py") || ["requirements.txt", "pyproject.toml"].into_iter().any(declares);
+    let reason = if is_python {
         "there is no handler.py"
     } else {
         "package.json names no `main` that exists, and there is no handler.js or handler.ts"
     };
-    if has_world(path) && (has("sprag/__init__.py") || has("sprag/index.js")) {
+    if has_world(path) && (is_python || has("sprag/index.js") || declares("package.json")) {
         let error = Error::NotAHandler { handler: path.display().to_string(), reason: reason.to_owned() };
         return Some(Candidate { project: Err(error), uses_sdk: true });
     }
@@ -169,11 +175,13 @@ pub(crate) fn inspect(path: &Path) -> Option<Candidate> {
 
 /// Whether a directory is a handler even inside another handler, whose modules also import the SDK.
 pub(crate) fn is_self_contained(directory: &Path) -> bool {
-    ["wit/world.wit", "sprag/sprag.h", "Cargo.toml"].iter().any(|marker| directory.join(marker).is_file())
+    let has = |file: &str| directory.join(file).is_file();
+    let has_marker = ["wit/world.wit", "sprag/sprag.h", "Cargo.toml"].into_iter().any(has);
+    (has_marker || (has("handler.c") && sdk_use::declares_shared_c(directory)))
         && inspect(directory).is_some_and(|candidate| candidate.uses_sdk)
 }
 
-fn mentions(file: &Path, text: &str) -> bool {
+pub(crate) fn mentions(file: &Path, text: &str) -> bool {
     fs::read(file).is_ok_and(|content| String::from_utf8_lossy(&content).contains(text))
 }
 
@@ -207,6 +215,10 @@ fn rust(directory: &Path) -> Option<Candidate> {
     Some(Candidate { project, uses_sdk })
 }
 
+fn is_python_handler(directory: &Path) -> bool {
+    directory.join("sprag/__init__.py").is_file() || mentions(&directory.join("handler.py"), "WitWorld")
+}
+
 fn javascript(directory: &Path) -> Option<Candidate> {
     let exists = |entry: &PathBuf| directory.join(entry).is_file();
     let file = directory.join("package.json");
@@ -222,12 +234,11 @@ fn javascript(directory: &Path) -> Option<Candidate> {
             let has_copy = directory.join("sprag/index.js").is_file();
             let is_named_handler = entry.file_stem().is_some_and(|stem| stem == "handler");
             // An application that calls Sprag mentions it too, but does not export `describe`.
-            let imports_sdk = ["sprag/index", "sprag:handler", "sprag-handler"].iter().any(|it| mentions(&source, it));
+            let imports_sdk = ["sprag/index", "sprag:handler"].iter().any(|it| mentions(&source, it))
+                || (mentions(&source, "sprag-handler") && exports_handler(&source));
             let exports =
                 mentions(&source, "describe") && (imports_sdk || (is_named_handler && mentions(&source, "sprag")));
-            (has_world(directory) && !directory.join("sprag/__init__.py").is_file())
-                || (has_copy && is_named_handler)
-                || exports
+            (has_world(directory) && !is_python_handler(directory)) || (has_copy && is_named_handler) || exports
         }
         None => false,
     };
@@ -239,6 +250,14 @@ fn javascript(directory: &Path) -> Option<Candidate> {
         _ => Ok(found?),
     };
     Some(Candidate { project, uses_sdk })
+}
+
+/// Whether a module exports `describe` and `handle`. A shared package imports the SDK too, and may use both words.
+fn exports_handler(module: &Path) -> bool {
+    let source = fs::read_to_string(module).unwrap_or_default();
+    let declarations = source.split("export").skip(1).filter_map(|rest| rest.split(['=', ';', '(', '}']).next());
+    let names: Vec<&str> = declarations.flat_map(|it| it.split(|c: char| !c.is_alphanumeric() && c != '_')).collect();
+    names.contains(&"describe") && names.contains(&"handle")
 }
 
 fn python(directory: &Path) -> Option<Candidate> {

@@ -8,7 +8,7 @@ use std::process::Command;
 
 use crate::project::{digest, read};
 use crate::toolbox::{find_program, run};
-use crate::{Compiled, Doing, Error, Progress, Project, Report, Toolbox, component, embedded, sdk};
+use crate::{Compiled, Doing, Error, Progress, Project, Report, Toolbox, component, embedded, sdk, sdk_use};
 
 /// Every script and package list in `tools/javascript`, by relative path.
 const FILES: &[embedded::File] = include!(concat!(env!("OUT_DIR"), "/javascript_files.rs"));
@@ -118,6 +118,9 @@ impl Componentizer {
         let entry = project.entry.as_ref().expect("a JavaScript project has an entry");
         let mut node = Command::new("node");
         node.arg(scripts.join("driver.mjs")).arg(project.folder.join(entry)).arg(&engine);
+        node.arg(
+            sdk_use::sources(project).or_else(|| sdk_use::installed_npm_package(&project.folder)).unwrap_or_default(),
+        );
         node.args(sdk::is_current(project).then_some("prelude")).current_dir(scratch.path());
         run(toolbox, &step, &mut node, &mut |progress| match progress {
             Progress::Detail(line) if line.starts_with("warning: ") => report(Progress::Step(line)),

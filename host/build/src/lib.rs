@@ -26,6 +26,9 @@ mod requirements;
 mod rust;
 mod scaffold;
 mod sdk;
+mod sdk_link;
+mod sdk_use;
+mod shared_sdk;
 mod stamp;
 mod toolbox;
 mod uv;
@@ -139,7 +142,10 @@ pub fn build_project(
     let file = output_file(project, out);
     let compiler = Compiler::find(project.language, &project.folder, sdk::is_current(project), toolbox)?;
     match &compiler {
-        Compiler::Rust(toolchain) => toolchain.lock_versions(project, toolbox, report)?,
+        Compiler::Rust(toolchain) => {
+            cargo::reject_second_sdk(project)?;
+            toolchain.lock_versions(project, toolbox, report)?;
+        }
         Compiler::JavaScript(_) => npm::prepare(project, toolbox, report)?,
         Compiler::Python(_) | Compiler::C(_) => {}
     }
@@ -203,8 +209,11 @@ pub fn watch_digest(project: &Project, out: Option<&Path>, toolbox: &Toolbox) ->
     Ok(project.sources_digest()? + &stamp.and_then(|stamp| stamp.external.changes()).unwrap_or_default())
 }
 
-/// Overwrites the project's copy of the SDK with the current one, and fits it to the surrounding repository.
+/// Overwrites the project's SDK with the current one. In a repository, a project without a copy gets the shared SDK.
 pub fn update_sdk(project: &Project) -> Result<(), Error> {
+    if repository::update_shared_sdk(project)? {
+        return Ok(());
+    }
     match project.language {
         Language::Rust => cargo::update_sdk(project),
         Language::Python => sdk::update_sdk(project).and_then(|()| scaffold::add_conftest(&project.folder)),

@@ -8,11 +8,13 @@ use std::process::Command;
 use serde_json::Value;
 
 use crate::component::write;
+use crate::discover::mentions;
 use crate::inputs::version;
 use crate::project::{content_digest, digest, json_file, source_files};
+use crate::shared_sdk::{PACKAGE, SharedSdk};
 use crate::toolbox::{find_program, run};
 use crate::workspace::{Kind, Workspace};
-use crate::{Doing, Error, Progress, Project, Report, Toolbox, sdk};
+use crate::{Doing, Error, Language, Progress, Project, Report, Toolbox, sdk, sdk_use};
 
 /// Each lock file and its package manager.
 const LOCK_FILES: [(&str, &str); 6] = [
@@ -23,7 +25,7 @@ const LOCK_FILES: [(&str, &str); 6] = [
     ("package-lock.json", "npm"),
     ("npm-shrinkwrap.json", "npm"),
 ];
-const SCRIPTS: [&str; 8] = ["js", "mjs", "cjs", "jsx", "ts", "mts", "cts", "tsx"];
+pub(crate) const SCRIPTS: [&str; 8] = ["js", "mjs", "cjs", "jsx", "ts", "mts", "cts", "tsx"];
 const RUNTIME_DEPENDENCIES: [&str; 3] = ["dependencies", "optionalDependencies", "peerDependencies"];
 
 /// Where and how a handler's packages are installed.
@@ -207,7 +209,12 @@ pub(crate) fn inputs(handler: &Path) -> Result<BTreeSet<PathBuf>, Error> {
 pub(crate) fn prepare(project: &Project, toolbox: &Toolbox, report: Report<'_>) -> Result<(), Error> {
     let installation = Installation::find(&project.folder)?;
     let Installation { root, manager, .. } = &installation;
-    let has_dependencies = dependencies(&manifest(&project.folder)?, true).next().is_some()
+    reject_missing_sdk(project, root)?;
+    // The build does not need the shared SDK to be installed. Editors do, and it is installed for them once.
+    let is_sdk_linked = sdk_use::shared(project).is_some()
+        && (!installation.includes_handler || sdk_use::installed_npm_package(&project.folder).is_some());
+    let is_needed = |(name, _): (&str, &str)| name != PACKAGE || !is_sdk_linked;
+    let has_dependencies = dependencies(&manifest(&project.folder)?, true).any(is_needed)
         || dependencies(&manifest(root)?, false).next().is_some();
     if !sdk::is_current(project) {
         return Ok(());
@@ -232,6 +239,22 @@ pub(crate) fn prepare(project: &Project, toolbox: &Toolbox, report: Report<'_>) 
     let mut has_compiled = false;
     for package in installation.local.iter().chain(is_output.then_some(&project.folder)) {
         has_compiled |= compile(package, has_compiled, project, toolbox, report)?;
+    }
+    Ok(())
+}
+
+/// Without the workspace's SDK, npm would install whichever package of that name the registry has.
+fn reject_missing_sdk(project: &Project, root: &Path) -> Result<(), Error> {
+    let package = SharedSdk::package_path(Language::JavaScript);
+    let manifests = [root.join("package.json"), root.join("pnpm-workspace.yaml")];
+    if sdk_use::sources(project).is_none()
+        && sdk_use::expects_shared(project)
+        && manifests.iter().any(|manifest| mentions(manifest, &package))
+    {
+        return Err(Error::Unsupported(format!(
+            "{} needs the shared SDK, but {package} is missing; run `sprag build --update-sdk`, and commit it",
+            project.name
+        )));
     }
     Ok(())
 }

@@ -10,7 +10,8 @@ use std::str::FromStr;
 use sha2::{Digest, Sha256};
 
 use crate::requirements::Declared;
-use crate::{Doing, Error, cargo, discover, npm};
+use crate::shared_sdk::SharedSdk;
+use crate::{Doing, Error, cargo, discover, npm, sdk_use};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Language {
@@ -124,7 +125,7 @@ impl Project {
         Ok(files.map(|file| below(&self.folder, &file)).collect())
     }
 
-    /// Changes with the project's sources, the local packages that it depends on, and its workspace's lock file.
+    /// Changes with the project's sources, its SDK, the local packages that it depends on, and its workspace's lock file.
     pub(crate) fn sources_digest(&self) -> Result<String, Error> {
         let mut paths = match self.language {
             Language::Rust => cargo::path_dependencies(&self.folder)?,
@@ -133,6 +134,7 @@ impl Project {
             Language::C => BTreeSet::new(),
         };
         paths.insert(self.folder.clone());
+        paths.extend(sdk_use::shared(self).map(|shared| shared.package()));
         content_digest(&paths)
     }
 }
@@ -230,6 +232,7 @@ fn is_test_code(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let is_python_test = name.ends_with(".py") && name.starts_with("test_");
     path.ends_with("sprag/testing")
+        || path.ends_with("sprag-sdk/javascript/testing")
         || name == "conftest.py"
         || [".test.js", ".test.mjs", ".test.ts"].iter().any(|suffix| name.ends_with(suffix))
         || (is_python_test && path.parent().is_some_and(|parent| parent.ends_with("tests")))
@@ -271,7 +274,7 @@ fn collect_files(
             continue;
         }
         if path.is_dir() {
-            if !discover::is_self_contained(&path) {
+            if !SharedSdk::is_directory(&path) && !discover::is_self_contained(&path) {
                 collect_files(&path, above, files)?;
             }
         } else if path.is_file() && path.extension().is_none_or(|extension| extension != "wasm") {

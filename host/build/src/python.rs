@@ -16,12 +16,13 @@ use serde_json::json;
 use sprag_runtime::{Folder, HandlerConfig, Limits, Runtime, RuntimeConfig};
 
 use self::extensions::{Extensions, NativeModule};
-use self::packages::{Requirements, site_packages};
+use self::packages::Requirements;
+pub(crate) use self::packages::site_packages;
 use crate::component::{Wit, read_binary};
 use crate::project::{copy_sources, digest};
 use crate::pypi::Package;
 use crate::toolbox::run;
-use crate::{Compiled, Doing, Error, Progress, Project, Report, Toolbox, component, embedded, sdk};
+use crate::{Compiled, Doing, Error, Progress, Project, Report, Toolbox, component, embedded, sdk, sdk_use};
 
 const TIME_ZONES: &str = "tzdata==2026.6";
 const IMPORT_TIME: Duration = Duration::from_secs(300);
@@ -67,6 +68,10 @@ impl Componentizer {
         // The module runs in a sandbox that follows no link out of its folders.
         let [sources, empty, build] = ["sources", "empty", "build"].map(|it| scratch.path().join(it));
         copy_sources(&project.folder, &sources)?;
+        // The project's directory is first on the module path, so its `sprag` is the only one that is ever imported.
+        if let Some(shared) = sdk_use::shared(project) {
+            copy_sources(&shared.sources(), &sources.join("sprag"))?;
+        }
         // The project's own packages, if it has some; never those that happen to be installed on this machine.
         let own_packages = project.folder.join(".venv");
         let installed = site_packages(&own_packages);

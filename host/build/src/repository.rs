@@ -1,5 +1,7 @@
 //! Adds a new handler to the repository around it: to its `sprag.toml`, and to its workspaces.
 
+mod sdk;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Component, Path, PathBuf};
@@ -7,8 +9,11 @@ use std::path::{Component, Path, PathBuf};
 use crate::component::write;
 use crate::project::{json_file, not_readable, read, toml_at, toml_file, toml_strings};
 use crate::scaffold::{SPRAG_TOML, TSX, check_name, fill};
+use crate::shared_sdk::python_range;
 use crate::workspace::{Kind, Workspace};
-use crate::{Doing, Error, Import, Language, cargo, discover, edit, embedded, git, new, new_typescript};
+use crate::{Doing, Error, Import, Language, cargo, discover, edit, embedded, git, new, new_typescript, sdk_link};
+
+pub(crate) use self::sdk::update_shared_sdk;
 
 const HOST_FILES: &str = "/handlers/*.wasm\n/.sprag\n";
 
@@ -18,7 +23,7 @@ pub struct Added {
     pub folder: PathBuf,
     /// The repository's `sprag.toml`. None: the project is standalone and has its own.
     pub configuration: Option<PathBuf>,
-    /// The files outside the project that were changed or created.
+    /// The files outside the project that were changed or created, and the shared SDK if it is new.
     pub changed: Vec<PathBuf>,
     /// What the author still has to do.
     pub notes: Vec<String>,
@@ -64,6 +69,15 @@ pub fn add_handler(
     for (workspace, is_member) in &workspaces {
         if *is_member { edits.join(workspace, &directory, name)? } else { edits.exclude(workspace, &directory)? }
     }
+    let joined = workspaces.iter().find(|(_, is_member)| *is_member).map(|(workspace, _)| workspace);
+    let mut shared = None;
+    if let Some(root) = configuration.as_deref().and_then(Path::parent) {
+        shared = sdk::choose(&directory, language, root, joined)?;
+        if let Some(shared) = &shared {
+            edits.register_sdk(shared, joined)?;
+            edits.explain_sdk(shared, root, joined.is_some())?;
+        }
+    }
 
     let folder = if is_typescript { new_typescript(parent, name, with) } else { new(parent, name, language, with) }?;
     if scoped.is_some() {
@@ -78,13 +92,24 @@ pub fn add_handler(
         remove(&directory.join("handlers"))?;
         replace_text(&directory.join(".gitignore"), HOST_FILES, "")?;
     }
-    if let Some((workspace, _)) = workspaces.iter().find(|(_, is_member)| *is_member) {
+    if let Some(workspace) = joined {
         convert_to_member(workspace, &directory, name)?;
+    }
+    let mut changed: Vec<PathBuf> = edits.files.keys().cloned().collect();
+    if let Some(shared) = &shared {
+        remove(&directory.join(crate::sdk::own_directory(language)))?;
+        sdk_link::link(&directory, shared, joined.map(|workspace| workspace.kind))?;
+        if !shared.exists() {
+            shared.install()?;
+            changed.push(shared.package());
+        }
+    } else if joined.is_some_and(|workspace| workspace.kind == Kind::Cargo) {
+        cargo::inherit_sdk(&directory)?;
     }
     for (file, text) in &edits.files {
         write(file, text)?;
     }
-    Ok(Added { folder, configuration, changed: edits.files.into_keys().collect(), notes: edits.notes })
+    Ok(Added { folder, configuration, changed, notes: edits.notes })
 }
 
 /// The real path of a directory that may not exist yet.
@@ -112,15 +137,13 @@ fn replace_text(file: &Path, from: &str, to: &str) -> Result<(), Error> {
 
 fn convert_to_member(workspace: &Workspace, directory: &Path, name: &str) -> Result<(), Error> {
     match workspace.kind {
-        Kind::Cargo => cargo::convert_to_member(directory, name),
+        Kind::Cargo => cargo::convert_to_member(directory),
         // A JavaScript handler's tests may import a shared package's TypeScript sources.
         Kind::Npm | Kind::Pnpm => replace_text(&directory.join("package.json"), "node --import", TSX),
         Kind::Uv => {
-            // uv intersects the members' ranges, so another one would change the workspace's lock file.
-            let root = toml_file(&workspace.manifest())?;
-            let range = toml_at(&root, &["project", "requires-python"]).and_then(toml::Value::as_str);
+            let range = python_range(&workspace.root)?;
             let manifest = fill(include_str!("../templates/python/pyproject.toml.in"), name, &[]);
-            write(&directory.join("pyproject.toml"), &manifest.replace("{{python}}", range.unwrap_or(">=3.11")))
+            write(&directory.join("pyproject.toml"), &manifest.replace("{{python}}", &range))
         }
     }
 }
@@ -151,7 +174,7 @@ impl Edits {
         if let Some((path, _)) = projects.iter().find(|(_, it)| it.as_ref().is_ok_and(|it| it.name == name)) {
             return Err(taken(format!("the handler in {}", path.display())));
         }
-        let template = fill(SPRAG_TOML, name, with);
+        let template = with_own_handler(&fill(SPRAG_TOML, name, with), name);
         // Declaring a first endpoint would remove the default one, which runs the existing handlers.
         let section = &template[template.find("[handler.").unwrap_or(0)..];
         if !file.exists() {
@@ -169,12 +192,18 @@ impl Edits {
         }
         for endpoint in entries("endpoint").iter().filter(|endpoint| endpoint.get("handlers").is_none()) {
             let endpoint = name_of(endpoint);
-            self.notes.push(format!("the endpoint {endpoint:?} has no `handlers` list, so it also runs {name}"));
+            // The endpoint of a standalone project keeps its one handler.
+            let is_standalone = matches!(&projects[..], [(_, Ok(project))] if project.name == endpoint);
+            if is_standalone && with_own_handler(&read(file)?, &endpoint) != read(file)? {
+                self.edit(file, "a `handlers` list", |text| Some(with_own_handler(text, &endpoint)))?;
+            } else {
+                self.notes.push(format!("the endpoint {endpoint:?} has no `handlers` list, so it also runs {name}"));
+            }
         }
         let has_handlers = existing.contains_key("handler") || !projects.is_empty();
         let uses_default_endpoint = has_handlers && entries("endpoint").is_empty();
         let addition =
-            if uses_default_endpoint { section } else { &template[template.find("[[queue]]").unwrap_or(0)..] };
+            if uses_default_endpoint { section } else { &template[template.find("[[endpoint]]").unwrap_or(0)..] };
         self.edit(file, &format!("the handler {name}"), |text| {
             Some(edit::append(text, addition)).filter(|text| text.parse::<toml::Table>().is_ok())
         })
@@ -189,11 +218,10 @@ impl Edits {
         Ok(())
     }
 
-    fn join(&mut self, workspace: &Workspace, directory: &Path, name: &str) -> Result<(), Error> {
-        let (file, member) = (workspace.manifest(), workspace.relative(directory).to_string_lossy());
-        reject_package_name(workspace, name)?;
+    fn add_member(&mut self, workspace: &Workspace, directory: &Path) -> Result<(), Error> {
+        let member = workspace.relative(directory).to_string_lossy();
         if !workspace.has_member(directory) {
-            self.edit(&file, &format!("the member {member}"), |text| match workspace.kind {
+            self.edit(&workspace.manifest(), &format!("the member {member}"), |text| match workspace.kind {
                 Kind::Npm => {
                     let item = serde_json::Value::from(&*member).to_string();
                     let nested = edit::json_add(text, &["workspaces", "packages"], &item);
@@ -203,6 +231,19 @@ impl Edits {
                 Kind::Uv | Kind::Cargo => edit::toml_add(text, workspace.kind.table(), "members", &member),
             })?;
         }
+        Ok(())
+    }
+
+    fn join(&mut self, workspace: &Workspace, directory: &Path, name: &str) -> Result<(), Error> {
+        // A package manager refuses two members with one name.
+        if let Some(other) = package_named(workspace, name)? {
+            return Err(Error::Unsupported(format!(
+                "the name {name} is taken by the package in {}; choose another name",
+                other.display()
+            )));
+        }
+        self.add_member(workspace, directory)?;
+        let file = workspace.manifest();
         match workspace.kind {
             Kind::Npm => self.add_test_script(&file)?,
             Kind::Uv => self.add_to_dev_group(&file, name)?,
@@ -257,8 +298,15 @@ impl Edits {
     }
 }
 
-/// A package manager refuses two members with one name.
-fn reject_package_name(workspace: &Workspace, name: &str) -> Result<(), Error> {
+/// Restricts the endpoint `name` to the handler of that name, if it is written as in the template.
+fn with_own_handler(configuration: &str, name: &str) -> String {
+    let newline = if configuration.contains("\r\n") { "\r\n" } else { "\n" };
+    let endpoint = format!("[[endpoint]]{newline}name = {name:?}{newline}");
+    configuration.replace(&endpoint, &format!("{endpoint}handlers = [{name:?}]{newline}"))
+}
+
+/// The directory of the workspace's package with this name.
+fn package_named(workspace: &Workspace, name: &str) -> Result<Option<PathBuf>, Error> {
     for directory in workspace.directories()? {
         let (file, table) = match workspace.kind {
             Kind::Npm | Kind::Pnpm => (directory.join("package.json"), None),
@@ -271,13 +319,10 @@ fn reject_package_name(workspace: &Workspace, name: &str) -> Result<(), Error> {
                 Some(table) => toml_at(&toml_file(&file)?, &[table, "name"]) == Some(&name.into()),
             };
         if is_taken {
-            let by = directory.display();
-            return Err(Error::Unsupported(format!(
-                "the name {name} is taken by the package in {by}; choose another name"
-            )));
+            return Ok(Some(directory));
         }
     }
-    Ok(())
+    Ok(None)
 }
 
 #[cfg(test)]
@@ -310,11 +355,21 @@ mod tests {
         let toml = |file: &str| toml_file(&root.path().join(file)).unwrap();
         assert!(text("sprag.toml").starts_with(configuration));
         assert_eq!(toml("sprag.toml")["endpoint"].as_array().unwrap().len(), 3);
-        assert!(text("package.json").starts_with(r#"{ "workspaces": ["web", "services/a"], "scripts": { "test""#));
+        let members = r#"{ "workspaces": ["web", "services/a", "sprag-sdk/javascript"], "scripts": { "test""#;
+        assert!(text("package.json").starts_with(members));
         assert!(text("pyproject.toml").contains(r#"exclude = ["services/c", "services/a"]"#));
-        assert!(text("Cargo.toml").contains(r#"exclude = ["services/b", "services/a"]"#));
-        let package = &toml("services/c/Cargo.toml")["dependencies"]["sprag-handler"]["package"];
-        assert_eq!(*package, toml("services/c/sprag-handler/Cargo.toml")["package"]["name"]);
+        assert!(text("Cargo.toml").contains(r#"exclude = ["sprag-sdk", "services/b", "services/a"]"#));
+    }
+
+    #[test]
+    fn a_second_handler_does_not_share_the_endpoint_of_a_standalone_project() {
+        let root = folder(&[]);
+        add(root.path(), "apps/a", Language::Python).unwrap();
+        let notes = add(root.path(), "apps/a/b", Language::Python).unwrap().notes;
+        assert!(notes.iter().all(|note| !note.contains("endpoint")), "{notes:?}");
+        let expected = "endpoint = [{ name = 'a', handlers = ['a'] }, { name = 'b', handlers = ['b'] }]";
+        let expected: toml::Table = expected.parse().unwrap();
+        assert_eq!(toml_file(&root.path().join("apps/a/sprag.toml")).unwrap()["endpoint"], expected["endpoint"]);
     }
 
     #[test]

@@ -102,10 +102,15 @@ pub fn new_typescript(parent: &Path, name: &str, with: &[Import]) -> Result<Path
     Ok(folder)
 }
 
-/// Writes the pytest hooks that keep several handlers' modules apart, unless the project has its own `conftest.py`.
+/// Writes the pytest hooks that keep several handlers' modules apart, unless the author wrote or edited `conftest.py`.
 pub(crate) fn add_conftest(folder: &Path) -> Result<(), Error> {
+    /// The digests of the files that earlier releases wrote.
+    const RELEASED: [&str; 1] = ["2b140f6c270e6c26f23103773450851481b039f1e786ece32f928a14a3bd5a7d"];
     let file = folder.join("conftest.py");
-    if file.exists() { Ok(()) } else { component::write(&file, include_str!("../templates/python/conftest.py")) }
+    if file.exists() && !RELEASED.contains(&project::digest(&component::read_binary(&file)?).as_str()) {
+        return Ok(());
+    }
+    component::write(&file, include_str!("../templates/python/conftest.py"))
 }
 
 fn source(language: Language) -> &'static str {
@@ -127,13 +132,15 @@ fn sdk_text(language: Language) -> &'static str {
         Language::JavaScript => {
             "Run the unit tests with `npm test`.\n\n\
              `sprag/` is the SDK, and `wit/world.wit` lists the host interfaces that the handler imports.\n\
-             The build bundles the dependencies in `package.json`. Web APIs work; Node.js modules do not.\n\
+             The build bundles the dependencies in `package.json`. Web APIs work, and so do the Node.js modules\n\
+             that need no operating system.\n\
              `fetch` needs the import `wasi:http/outgoing-handler@0.2.0`."
         }
         Language::Python => {
             "Run the unit tests with `pytest`.\n\n\
              `sprag/` is the SDK, and `wit/world.wit` lists the host interfaces that the handler imports.\n\
-             The build bundles the pure Python packages in `requirements.txt` or `pyproject.toml`."
+             The build bundles the packages in `requirements.txt` or `pyproject.toml`. Those written in Rust, such as\n\
+             pydantic, need Rust; other native code is not supported."
         }
         Language::C => {
             "Run the unit tests with `make test`, which needs a native C compiler.\n\n\
@@ -198,7 +205,7 @@ pub(crate) fn check_name(name: &str) -> Result<(), Error> {
 }
 
 /// Names that Cargo refuses for a package or that hide a module the handler needs.
-const RESERVED: [&str; 62] = [
+const RESERVED: [&str; 63] = [
     "abstract",
     "alloc",
     "as",
@@ -247,6 +254,7 @@ const RESERVED: [&str; 62] = [
     "serde",
     "sprag",
     "sprag-handler",
+    "sprag-sdk",
     "static",
     "std",
     "struct",
@@ -332,8 +340,9 @@ mod tests {
                 assert_eq!(handler.get("config").is_some(), with.contains(&Import::Config));
                 let granted = with.iter().any(|import| *import != Import::Config);
                 assert_eq!(handler.get("grant").is_some(), granted);
-                let mode = configuration["endpoint"][0]["inbox"]["mode"].as_str();
-                assert_eq!(mode == Some("transaction"), with.contains(&Import::Sql));
+                let inbox = if with.contains(&Import::Sql) { "inbox.mode = 'transaction'" } else { "" };
+                let endpoint: toml::Table = toml::from_str(&format!("name = 'orders'\n{inbox}")).unwrap();
+                assert_eq!(configuration["endpoint"][0].as_table(), Some(&endpoint));
             }
         }
     }

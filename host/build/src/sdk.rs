@@ -1,19 +1,29 @@
-//! The copy of the SDK in a project: which version it is, and how it is updated.
+//! The files of each SDK, which version a project has, and how a project's own copy is updated.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::component::write;
 use crate::embedded::{self, CONTRACTS, Contract, FIRST_VERSION, import_line};
 use crate::project::{read, source_files};
-use crate::{Error, Import, Language, Project};
+use crate::{Error, Import, Language, Project, sdk_use};
 
-fn layout(language: Language) -> (&'static str, &'static [embedded::File]) {
+/// The name of the directory in which a standalone project has its copy.
+pub(crate) fn own_directory(language: Language) -> &'static str {
+    if language == Language::Rust { "sprag-handler" } else { "sprag" }
+}
+
+pub(crate) fn own_copy(project: &Project) -> PathBuf {
+    project.folder.join(own_directory(project.language))
+}
+
+/// The file of an SDK that names the version of its contract.
+pub(crate) fn contract_file(language: Language) -> &'static str {
     match language {
-        Language::Rust => ("sprag-handler", embedded::RUST),
-        Language::JavaScript => ("sprag", embedded::JAVASCRIPT),
-        Language::Python => ("sprag", embedded::PYTHON),
-        Language::C => ("sprag", embedded::C),
+        Language::Rust => "wit/handler.wit",
+        Language::JavaScript => "index.js",
+        Language::Python => "__init__.py",
+        Language::C => "bindings.c",
     }
 }
 
@@ -47,17 +57,24 @@ fn test_host(language: Language) -> &'static [embedded::File] {
     }
 }
 
+pub(crate) fn files(language: Language) -> impl Iterator<Item = embedded::File> {
+    let runtime = match language {
+        Language::Rust => embedded::RUST,
+        Language::JavaScript => embedded::JAVASCRIPT,
+        Language::Python => embedded::PYTHON,
+        Language::C => embedded::C,
+    };
+    runtime.iter().chain(test_host(language)).copied()
+}
+
 pub(crate) fn install(project: &Path, language: Language) -> Result<(), Error> {
-    let (directory, files) = layout(language);
-    files
-        .iter()
-        .chain(test_host(language))
-        .try_for_each(|(path, text)| write(&project.join(directory).join(path), text))
+    let directory = project.join(own_directory(language));
+    files(language).try_for_each(|(path, text)| write(&directory.join(path), text))
 }
 
 /// Overwrites the project's copy of the SDK and of the contract with the current ones.
 pub(crate) fn update_sdk(project: &Project) -> Result<(), Error> {
-    let directory = project.folder.join(layout(project.language).0);
+    let directory = own_copy(project);
     if !directory.is_dir() || directory.is_symlink() {
         return Err(Error::Unsupported(format!(
             "cannot update the SDK of {}: {} is missing or a link; update the project that holds the SDK",
@@ -66,6 +83,10 @@ pub(crate) fn update_sdk(project: &Project) -> Result<(), Error> {
         )));
     }
     install(&project.folder, project.language)?;
+    update_world(project)
+}
+
+pub(crate) fn update_world(project: &Project) -> Result<(), Error> {
     let wit = project.folder.join("wit");
     if wit.is_dir() { update_wit(&wit, CONTRACTS[0]) } else { Ok(()) }
 }
@@ -77,14 +98,10 @@ pub(crate) fn is_current(project: &Project) -> bool {
 
 /// The contract that the project's SDK was written for.
 pub(crate) fn contract(project: &Project) -> Contract {
-    let marker = match project.language {
-        Language::Rust => "sprag-handler/wit/handler.wit",
-        Language::JavaScript => "sprag/index.js",
-        Language::Python => "sprag/__init__.py",
-        Language::C => "sprag/bindings.c",
-    };
+    let marker = sdk_use::sources(project).map(|sources| sources.join(contract_file(project.language)));
     // A project that keeps its SDK elsewhere says the version in its world; in Rust it need not have one.
-    let text = [marker, "wit/world.wit"].iter().find_map(|file| fs::read_to_string(project.folder.join(file)).ok());
+    let text =
+        marker.into_iter().chain([project.folder.join("wit/world.wit")]).find_map(|it| fs::read_to_string(it).ok());
     let [newest, .., first] = CONTRACTS;
     match text {
         Some(text) => CONTRACTS.into_iter().find(|(version, _)| text.contains(version)).unwrap_or(first),

@@ -4,3 +4,4 @@ mod conformance;
 mod intl;
 mod new_and_build;
 mod node;
+mod shared_sdk;

@@ -8,7 +8,7 @@ import { dirname, extname, join, resolve } from "node:path";
 import { fileURLToPath, pathToFileURL } from "node:url";
 
 import { loadEsbuild } from "./esbuild.js";
-import { RESOLUTION, resolutionPlugin } from "./resolution.js";
+import { RESOLUTION, parseSdkImport, resolutionPlugin, sdkFile } from "./resolution.js";
 
 /** Starts a specifier that Node.js must resolve, from the file that had it before bundling. */
 export const EXTERNAL = "sprag-external:";
@@ -28,13 +28,25 @@ const isSdk = (/** @type {string} */ path) => path.startsWith(SDK);
 const fileOrTypeScript = (path) => [path, path.replace(/\.(m?)js$/, ".$1ts")].find(isFile);
 
 /**
- * The entry module of the project that contains the file, or else of the project that contains this SDK.
+ * The file of this SDK that an import of any SDK stands for.
+ * @type {(specifier: string, directory: string) => string | undefined}
+ */
+export function resolveSdkImport(specifier, directory) {
+  const imported = parseSdkImport(specifier, directory);
+  return imported && sdkFile(SDK, imported.module);
+}
+
+/** @type {(directory: string) => boolean} */
+const isProject = (directory) => ["sprag/index.js", "wit/world.wit"].some((file) => existsSync(join(directory, file)));
+
+/**
+ * The entry module of the project that contains the file, or else of the project under test.
  * @type {(file: string) => { project: string, entry?: string }}
  */
 function findHandler(file) {
   let project = dirname(file);
-  while (project !== "/" && !existsSync(join(project, "sprag/index.js"))) project = dirname(project);
-  if (project === "/") project = dirname(SDK);
+  while (project !== "/" && !isProject(project)) project = dirname(project);
+  if (project === "/") project = SDK.endsWith("/sprag/") ? dirname(SDK) : process.cwd();
   const manifest = join(project, "package.json");
   const main = existsSync(manifest) && JSON.parse(readFileSync(manifest, "utf8")).main;
   const entries = (main ? [main] : ENTRIES).map((name) => fileOrTypeScript(resolve(project, name)));
@@ -51,6 +63,7 @@ function hasOnlyPlainImports(file, seen = new Set()) {
   const imports = readFileSync(file, "utf8").matchAll(/\b(?:from|import|require)\s*\(?\s*["'`]([^"'`\n]+)["'`]/g);
   return [...imports].every(([, specifier]) => {
     if (HOST_INTERFACE.test(specifier) || specifier.startsWith("node:")) return true;
+    if (resolveSdkImport(specifier, dirname(file))) return true;
     const target = /^\..*\.m?js$/.test(specifier) && fileOrTypeScript(resolve(dirname(file), specifier));
     // Only a TypeScript project runs its tests with a TypeScript loader.
     return target && (/js$/.test(target) || /ts$/.test(file)) && hasOnlyPlainImports(target, seen);
@@ -68,6 +81,8 @@ const externals = (isTool) => ({
       const { path, importer, kind, resolveDir, pluginData } = request;
       if (pluginData || kind === "entry-point") return undefined;
       if (HOST_INTERFACE.test(path) || path.startsWith("node:")) return { path, external: true };
+      const sdkModule = resolveSdkImport(path, resolveDir);
+      if (sdkModule) return { path: sdkModule, external: true };
       if (isPackage(importer) && !isBuiltin(path)) return undefined;
       const resolved = await build.resolve(path, { importer, kind, resolveDir, pluginData: true });
       const target = resolved.errors.length === 0 ? resolved.path : undefined;

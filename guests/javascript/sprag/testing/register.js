@@ -24,6 +24,7 @@ process.setSourceMapsEnabled(true);
 
 Reflect.set(globalThis, Symbol.for("sprag.runtime"), {
   format,
+  resolvesOneSdk: true,
   run: (/** @type {() => unknown} */ run) => run(),
   classifyHttpError: (/** @type {unknown} */ error) => fetchClient(Run.current()).classify(error),
 });

@@ -1,6 +1,9 @@
 // Node.js module hooks. They resolve the host's interfaces to their fakes, and the handler's imports as the build does.
 
-import { EXTERNAL, bundleWithHandler } from "./bundle.js";
+import { dirname } from "node:path";
+import { fileURLToPath, pathToFileURL } from "node:url";
+
+import { EXTERNAL, bundleWithHandler, resolveSdkImport } from "./bundle.js";
 
 /** @type {{ interfaces: Map<string, string>, nodeOptions: string[] }} */
 let settings;
@@ -16,6 +19,9 @@ export const resolve = (specifier, context, next) => {
     const [original, parentURL] = JSON.parse(specifier.slice(EXTERNAL.length));
     return next(original, { ...context, parentURL });
   }
+  const importer = context.parentURL?.startsWith("file:") && fileURLToPath(context.parentURL);
+  const sdkModule = importer && resolveSdkImport(specifier, dirname(importer));
+  if (sdkModule) return next(pathToFileURL(sdkModule).href, context);
   const url = settings.interfaces.get(specifier.split("@")[0]);
   return url ? { url, format: "module", shortCircuit: true } : next(specifier, context);
 };

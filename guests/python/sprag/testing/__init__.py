@@ -1,4 +1,4 @@
-"""A fake host for unit tests. The directory `sprag/testing/bindings` must be on the module search path."""
+"""A fake host for unit tests."""
 
 import logging
 from collections.abc import Callable, Iterator
@@ -43,21 +43,21 @@ class TestHost:
     handler: ModuleType
     _: KW_ONLY
     config: dict[str, Any] = field(default_factory=dict)
-    #: Freezes the clock inside the handler. Needs the package `time-machine`. A naive time is UTC.
     now: datetime | None = None
-    #: Gets the requests of `sprag.http` and of HTTP libraries. Returns a response, a `ConnectionError`, a
-    #: `ConnectionRefusedError`, a `TimeoutError`, or None to deny the request.
+    """Freezes the clock inside the handler. Needs the package `time-machine`. A naive time is UTC."""
     http: Callable[[Request], Response | OSError | None] | None = None
-    #: Returns rows, the number of changed rows, or the database's error.
+    """Gets the requests of `sprag.http` and of HTTP libraries. Returns a response, a `ConnectionError`, a
+    `ConnectionRefusedError`, a `TimeoutError`, or None to deny the request."""
     sql: Callable[[Statement], list[dict[str, Any]] | int | SqlError] | None = None
-    #: The queues and topics that the handler may publish to. Default: any.
+    """Returns rows, the number of changed rows, or the database's error."""
     destinations: list[str] | None = None
+    """The queues and topics that the handler may publish to. Default: any."""
     limits: Limits = field(default_factory=Limits)
     endpoint: str = "test"
-    #: Committed state.
     state: State = field(default_factory=State, init=False)
-    #: Pending timers, earliest first.
+    """Committed state."""
     timers: list[Timer] = field(default_factory=list, init=False)
+    """Pending timers, earliest first."""
     _expiries: dict[str, int] = field(default_factory=dict, init=False)
     _deliveries: int = field(default=0, init=False)
 

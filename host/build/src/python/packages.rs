@@ -8,8 +8,9 @@ use std::process::Command;
 use crate::component::{read_binary, write};
 use crate::project::{content_digest, digest, toml_at, toml_file};
 use crate::requirements::{Declared, Line};
+use crate::shared_sdk::{PACKAGE, SharedSdk, VERSION};
 use crate::toolbox::run;
-use crate::{Doing, Error, Progress, Project, Report, Toolbox, uv};
+use crate::{Doing, Error, Language, Progress, Project, Report, Toolbox, sdk_use, uv};
 
 const INSTALLER: &str = include_str!("../../tools/python/install.py");
 const PIP_OPTIONS: [&str; 2] = ["--disable-pip-version-check", "--no-input"];
@@ -19,13 +20,15 @@ pub(super) struct Requirements {
     declared: Declared,
     /// The manifests, lock files and archives that were read.
     pub(super) files: Vec<PathBuf>,
+    /// Whether packages may depend on the repository's shared SDK, which the build bundles without pip.
+    has_shared_sdk: bool,
 }
 
 impl Requirements {
     /// The database for `zoneinfo`, which otherwise reads the operating system's.
     pub(super) fn time_zones() -> Self {
         let lines = vec![Line::Text(super::TIME_ZONES.to_owned())];
-        Self { declared: Declared { lines, ..Declared::default() }, files: Vec::new() }
+        Self { declared: Declared { lines, ..Declared::default() }, files: Vec::new(), has_shared_sdk: false }
     }
 
     pub(super) fn declared_by(project: &Project) -> Result<Self, Error> {
@@ -39,8 +42,12 @@ impl Requirements {
                 reject_poetry_dependencies(&manifest)?;
             }
         }
-        let declared = Declared::read(&project.folder)?;
-        Ok(Self { files: declared.files.iter().cloned().collect(), declared })
+        let mut declared = Declared::read(&project.folder)?;
+        let shared = SharedSdk::find(&project.folder, Language::Python).filter(|_| sdk_use::sources(project).is_some());
+        if let Some(package) = shared.as_ref().map(SharedSdk::package) {
+            declared.lines.retain(|line| !matches!(line, Line::Local { directory, .. } if *directory == package));
+        }
+        Ok(Self { files: declared.files.iter().cloned().collect(), declared, has_shared_sdk: shared.is_some() })
     }
 
     /// The directory with these packages. Projects with the same requirements share it.
@@ -54,18 +61,20 @@ impl Requirements {
         let Declared { lines, files, lock } = &self.declared;
         // If one requirement has a hash, pip demands one of all.
         let has_hashes = lines.iter().any(|line| matches!(line, Line::Text(text) if text.contains("--hash")));
+        let wheel_line = |wheel: PathBuf, suffix: &str| {
+            let hash =
+                if has_hashes { format!(" --hash=sha256:{}", digest(&read_binary(&wheel)?)) } else { String::new() };
+            Ok::<_, Error>(format!("{}{suffix}{hash}\n", wheel.display()))
+        };
         let mut requirements = String::new();
+        if self.has_shared_sdk && !lines.is_empty() {
+            requirements += &wheel_line(sdk_metadata_wheel(tools, toolbox, report)?, "")?;
+        }
         for line in lines {
             requirements += &match line {
                 Line::Text(text) => format!("{text}\n"),
                 Line::Local { directory, suffix } => {
-                    let wheel = build_wheel(directory, project, tools, toolbox, report)?;
-                    let hash = if has_hashes {
-                        format!(" --hash=sha256:{}", digest(&read_binary(&wheel)?))
-                    } else {
-                        String::new()
-                    };
-                    format!("{}{suffix}{hash}\n", wheel.display())
+                    wheel_line(build_wheel(directory, project, tools, toolbox, report)?, suffix)?
                 }
             };
         }
@@ -100,7 +109,9 @@ impl Requirements {
             result.map(drop)
         })?;
         if let Some(lock) = lock {
-            for (name, version) in installed_versions(&packages)? {
+            let mut installed = installed_versions(&packages)?;
+            installed.retain(|(name, _)| name != PACKAGE || !self.has_shared_sdk);
+            for (name, version) in installed {
                 if !locked.iter().any(|it| it.name == name && it.version.as_ref().is_none_or(|it| *it == version)) {
                     report(Progress::Warning(&format!(
                         "{}: installed {name} {version}, which {} does not pin for Python 3.14; check requires-python \
@@ -126,6 +137,22 @@ fn installed_versions(packages: &Path) -> Result<Vec<(String, String)>, Error> {
     let names = file_names(packages)?;
     let versions = names.iter().filter_map(|name| name.strip_suffix(".dist-info")?.rsplit_once('-'));
     Ok(versions.map(|(name, version)| (uv::normalize(name), version.to_owned())).collect())
+}
+
+/// A wheel of the SDK without modules. It satisfies a package's dependency on the SDK, so pip searches no index for it.
+fn sdk_metadata_wheel(tools: &Path, toolbox: &Toolbox, report: Report<'_>) -> Result<PathBuf, Error> {
+    let name = format!("sprag_handler-{VERSION}");
+    let wheel = format!("{name}-py3-none-any.whl");
+    let directory = toolbox.installed(&format!("python-wheel-{name}"), |out| {
+        let metadata = out.join(format!("{name}.dist-info"));
+        write(&metadata.join("METADATA"), &format!("Metadata-Version: 2.1\nName: {PACKAGE}\nVersion: {VERSION}\n"))?;
+        write(&metadata.join("WHEEL"), "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n")?;
+        write(&metadata.join("RECORD"), "")?;
+        let mut python = Command::new(tools.join("bin/python"));
+        python.args(["-I", "-m", "zipfile", "--create"]).arg(out.join(&wheel)).arg(metadata);
+        run(toolbox, "packaging the SDK's metadata", &mut python, report).map(drop)
+    })?;
+    Ok(directory.join(wheel))
 }
 
 /// Builds a local package with its own build backend, once per state of its sources.
@@ -168,7 +195,7 @@ fn reject_poetry_dependencies(manifest: &toml::Table) -> Result<(), Error> {
 }
 
 /// Where a virtual environment keeps its packages. Installing or removing one changes this directory.
-pub(super) fn site_packages(environment: &Path) -> Option<PathBuf> {
+pub(crate) fn site_packages(environment: &Path) -> Option<PathBuf> {
     let versions = fs::read_dir(environment.join("lib")).ok()?.flatten();
     versions.map(|entry| entry.path().join("site-packages")).find(|path| path.is_dir())
 }

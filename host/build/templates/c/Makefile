@@ -1,6 +1,7 @@
 # Compiles each file in tests/ with the handler and the fake host, and runs it. `sprag build` makes the component.
-SOURCES = $(wildcard *.c) sprag/json.c sprag/testing/host.c
-CFLAGS = -std=gnu17 -Wall -g
+SDK = .
+SOURCES = $(wildcard *.c) $(SDK)/sprag/json.c $(SDK)/sprag/testing/host.c
+CFLAGS = -I$(SDK) -std=gnu17 -Wall -g
 
 .PHONY: test
 test:

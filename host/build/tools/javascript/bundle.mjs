@@ -11,13 +11,15 @@ import { build, formatMessages } from "esbuild";
 import fetchExtension from "./fetch/extension.mjs";
 import { intl } from "./intl/extension.mjs";
 import { node } from "./node/extension.mjs";
-import { RESOLUTION, resolutionPlugin } from "./resolution.mjs";
+import { rejectSecondSdk, sdkPlugin } from "./one-sdk.mjs";
+import { RESOLUTION, SDK_DIRECTORY, resolutionPlugin } from "./resolution.mjs";
 
 const TOOLS = dirname(fileURLToPath(import.meta.url));
 /** Contains the scripts and every package that is installed for them. */
 const TOOLBOX = resolve(TOOLS, "../..");
 /** Matches the name of a module that a plugin generates. */
 const GENERATED = /^sprag-[\w-]+:/;
+const MISSING_SDK_EXPORT = new RegExp(String.raw`^No matching export in "(.*/)?${SDK_DIRECTORY}/\w+\.js"`);
 
 /**
  * An addition to the engine. A directory with a package.json and a lock file gets its own node_modules.
@@ -37,9 +39,10 @@ const EXTENSIONS = [
 
 /**
  * Writes the bundle. Returns its input files, and a function that replaces bundle positions in a text with the author's.
- * @type {(entry: string, outfile: string, withPrelude: boolean) => Promise<[string[], (text: string) => string]>}
+ * @type {(entry: string, outfile: string, sdk: string, withPrelude: boolean) =>
+ *   Promise<[string[], (text: string) => string]>}
  */
-export async function bundle(entry, outfile, withPrelude) {
+export async function bundle(entry, outfile, sdk, withPrelude) {
   const directory = dirname(entry);
   const options = {
     entryPoints: [entry],
@@ -51,6 +54,7 @@ export async function bundle(entry, outfile, withPrelude) {
     mainFields: ["module", "main"],
     target: "es2023",
     external: ["sprag:*", "wasi:*"],
+    plugins: [sdkPlugin(sdk)],
     logLevel: "silent",
     metafile: true,
     sourcemap: "external",
@@ -67,16 +71,17 @@ export async function bundle(entry, outfile, withPrelude) {
   };
   const files = Object.keys(metafile.inputs).filter((input) => !GENERATED.test(input));
   const inputs = files.map((file) => resolve(directory, file));
+  rejectSecondSdk(inputs);
   return [inputs, (text) => text.replace(/[./]*bundle\.js:(\d+)(?::\d+)?/g, locate)];
 }
 
-/** @type {(base: { entryPoints: string[] }) => Promise<any>} */
+/** @type {(base: { entryPoints: string[], plugins: object[] }) => Promise<any>} */
 async function buildWithPrelude({ entryPoints: [entry], ...base }) {
   const util = await readFile(resolve(TOOLS, "../node_modules/node-inspect-extracted/dist/inspect.js"), "utf8");
   const options = {
     ...base,
     ...RESOLUTION,
-    plugins: [...EXTENSIONS.flatMap((extension) => extension.plugins ?? []), resolutionPlugin],
+    plugins: [...base.plugins, ...EXTENSIONS.flatMap((extension) => extension.plugins ?? []), resolutionPlugin],
     banner: { js: `var Promise = globalThis.Promise, SPRAG_UTIL_SOURCE = ${JSON.stringify(util)};` },
   };
   try {
@@ -109,6 +114,9 @@ async function buildWithPolyfills(entry, options) {
 async function explain(failure) {
   if (!failure.errors) throw failure;
   for (const error of failure.errors) {
+    if (MISSING_SDK_EXPORT.test(error.text)) {
+      error.notes.push({ text: "If a newer SDK has this export, run `sprag build --update-sdk`." });
+    }
     const name = /^Could not resolve "([^.].*)"/.exec(error.text)?.[1];
     if (name === undefined) continue;
     // esbuild's own advice names options that `sprag build` does not have.

@@ -1,4 +1,5 @@
-// node driver.mjs ENTRY ENGINE [prelude]: writes snapshot.wasm and inputs.txt for a JavaScript or TypeScript handler.
+// node driver.mjs ENTRY ENGINE SDK [prelude]: writes snapshot.wasm and inputs.txt for a JavaScript or TypeScript handler.
+// SDK is the directory of the handler's SDK, or empty if the build does not know it.
 
 import { writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
@@ -6,11 +7,11 @@ import { join } from 'node:path';
 import { bundle } from './bundle.mjs';
 import { snapshotHandler } from './top-level/evaluate.mjs';
 
-const [entry, engine, ...flags] = process.argv.slice(2);
+const [entry, engine, sdk, ...flags] = process.argv.slice(2);
 const sourcePath = join(process.cwd(), 'bundle.js');
 
 try {
-  const [inputs, withSourceLines] = await bundle(entry, sourcePath, flags.includes('prelude'));
+  const [inputs, withSourceLines] = await bundle(entry, sourcePath, sdk, flags.includes('prelude'));
   await writeFile('inputs.txt', inputs.join('\n'));
   await snapshotHandler(engine, withSourceLines);
 } catch (error) {

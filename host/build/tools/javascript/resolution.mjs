@@ -1,6 +1,6 @@
 // How a handler's imports are resolved. Node's built-in modules are in node/modules-plugin.mjs.
 
-import { existsSync, readFileSync } from "node:fs";
+import { existsSync, readFileSync, realpathSync, statSync } from "node:fs";
 import { createRequire, isBuiltin } from "node:module";
 import { dirname, isAbsolute, join } from "node:path";
 
@@ -74,6 +74,41 @@ function avoidDom({ path }) {
   const original = path.replace(/[.-]browser(?=\.\w+$)/, "");
   const needsDom = existsSync(original) && /\bnew DOMParser\b/.test(readFileSync(path, "utf8"));
   return needsDom ? { contents: readFileSync(original, "utf8") } : undefined;
+}
+
+/** A pattern for the end of an SDK's directory: a handler's own copy, the npm package, or a repository's shared one. */
+export const SDK_DIRECTORY = "(?:sprag|sprag-handler|sprag-sdk/javascript)";
+const SDK_PACKAGE = /^sprag-handler(?:\/(.*))?$/;
+const SDK_PATH = new RegExp(String.raw`^(\.\.?/(?:.*/)?${SDK_DIRECTORY})(?:/(.*))?$`);
+
+const isFile = (/** @type {string} */ path) => statSync(path, { throwIfNoEntry: false })?.isFile();
+
+/** @type {(directory: string) => boolean} */
+export function isSdkDirectory(directory) {
+  const index = join(directory, "index.js");
+  return existsSync(index) && /^import .* from 'sprag:handler\/outgoing@/m.test(readFileSync(index, "utf8"));
+}
+
+/**
+ * Recognises an import of an SDK. `copy` is its directory, unless it is imported by its package name.
+ * @type {(specifier: string, directory: string) => { module: string, copy?: string } | undefined}
+ */
+export function parseSdkImport(specifier, directory) {
+  const byName = SDK_PACKAGE.exec(specifier);
+  if (byName) return { module: byName[1] ?? "" };
+  const byPath = SDK_PATH.exec(specifier);
+  if (!byPath || !isSdkDirectory(join(directory, byPath[1]))) return undefined;
+  return { module: byPath[2] ?? "", copy: realpathSync(join(directory, byPath[1])) };
+}
+
+/**
+ * The file of a module in the handler's SDK. All imports of any SDK lead there, because a second instance would have
+ * its own error classes and state.
+ * @type {(sdk: string, module: string) => string}
+ */
+export function sdkFile(sdk, module) {
+  const path = join(sdk, module);
+  return [path, `${path}.js`, join(path, "index.js")].find(isFile) ?? path;
 }
 
 export const resolutionPlugin = {

@@ -7,6 +7,8 @@ import { existsSync, mkdirSync, readFileSync, renameSync, writeFileSync } from "
 import { basename, dirname, join } from "node:path";
 import { fileURLToPath } from "node:url";
 
+import { SDK_DIRECTORY } from "../resolution.mjs";
+
 const HERE = dirname(fileURLToPath(import.meta.url));
 const CACHE = join(HERE, `cache-${process.versions.node}-${process.versions.icu}-${process.versions.tz}`);
 
@@ -70,7 +72,9 @@ const TAGS_IN_HANDLER = new RegExp(
 function applicationCode(bundle) {
   const scripts = String.raw`${basename(dirname(HERE))}/(intl/|\w+\.mjs)`;
   const packages = String.raw`javascript-\w+/node_modules/(unicode-|make-plural)`;
-  const internal = new RegExp(String.raw`^// (sprag-data:|(.*/)?(${scripts}|${packages}|sprag/[\w-]+\.js\n))`);
+  const internal = new RegExp(
+    String.raw`^// (sprag-data:|(.*/)?(${scripts}|${packages}|${SDK_DIRECTORY}/[\w-]+\.js\n))`,
+  );
   const files = bundle.split(/^(?=\/\/ \S)/m).filter((file) => !internal.test(file));
   return { all: files.join(""), own: files.filter((file) => !/^.*node_modules\//.test(file)).join("") };
 }

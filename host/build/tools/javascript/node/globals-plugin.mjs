@@ -5,6 +5,7 @@ import { readFileSync } from "node:fs";
 import { dirname, join, resolve } from "node:path";
 import { fileURLToPath } from "node:url";
 
+import { SDK_DIRECTORY } from "../resolution.mjs";
 import { isPackageFile } from "./modules-plugin.mjs";
 import { MISSING_GLOBALS } from "./unsupported.mjs";
 
@@ -43,7 +44,7 @@ const POLYFILLS = Object.entries({
 });
 
 /** Starts the code of the prelude or of an SDK file. Both are written for the bare engine. */
-const BARE_FILE = /^\/\/ (.*\/)?(scripts-\w+\/[\w-]+\.mjs|sprag\/[\w-]+\.js)\n/;
+const BARE_FILE = new RegExp(String.raw`^// (.*/)?(scripts-\w+/[\w-]+\.mjs|${SDK_DIRECTORY}/[\w-]+\.js)\n`);
 
 /** @type {(code: string) => string[]} */
 export function neededGlobals(code) {

@@ -2,6 +2,7 @@
 
 import { readFile, writeFile } from "node:fs/promises";
 
+import { SDK_DIRECTORY } from "../resolution.mjs";
 import { checkExports, evaluateBundle } from "../snapshot.mjs";
 import { deferFrom } from "./defer.mjs";
 
@@ -16,7 +17,7 @@ import { deferFrom } from "./defer.mjs";
 
 const PACKAGE = /(^|\/)node_modules\//;
 const PACKAGE_NAME = /.*node_modules\/([^/]+)/;
-const SDK = /(^|\/)sprag\/\w+\.js:/;
+const SDK = new RegExp(String.raw`(^|/)${SDK_DIRECTORY}/\w+\.js:`);
 /** esbuild's helpers that evaluate a module. The frames below one of them only import that module. */
 const MODULE_LOADER = /^__(require|init)\d*@/;
 
