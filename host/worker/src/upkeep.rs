@@ -6,7 +6,9 @@ use std::{
 };
 
 use sprag_clock::random;
+use sprag_core::{ids::SequenceNumber, time::Timestamp};
 use sprag_store::{Retention, Store};
+use sprag_transport::Part;
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
@@ -71,15 +73,7 @@ pub(crate) async fn purge_inbox(endpoint: Arc<Endpoint>, config: InboxConfig, st
     let mut wait = first_pause(config.cleanup_interval);
     while stop.pause(wait).await == Wait::Passed {
         wait = spread(config.cleanup_interval);
-        let batch = || async {
-            let deleted = purge_expired(&endpoint, config.retention).await?;
-            endpoint.counters.purged.fetch_add(deleted.into(), Ordering::Relaxed);
-            if deleted < PURGE_BATCH {
-                endpoint.counters.purged_at.store(sprag_clock::now().0, Ordering::Relaxed);
-            }
-            Ok(deleted)
-        };
-        if let Err(error) = catch_up(&stop, batch).await {
+        if let Err(error) = purge_expired(&endpoint, config.retention, &stop).await {
             Counters::add(&endpoint.counters.purge_errors);
             warn!(endpoint = %endpoint.config.name, %error, "the inbox could not be purged; retrying at the next interval");
         }
@@ -103,11 +97,46 @@ async fn catch_up<F: Future<Output = Result<u32, sprag_store::Error>>>(
     Ok(())
 }
 
-/// One batch, by the clock that has dated the records: this host's may be ahead by more than the retention.
-async fn purge_expired(endpoint: &Endpoint, retention: Duration) -> Result<u32, sprag_store::Error> {
+/// Keeps every record that was unexpired when the oldest waiting message arrived, because that message may be its
+/// duplicate.
+async fn purge_expired(
+    endpoint: &Endpoint,
+    retention: Duration,
+    stop: &Stop,
+) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     let store = &endpoint.config.store;
-    let before = store.now().await?.before(retention);
-    store.purge_inbox(&endpoint.config.name, before, PURGE_BATCH).await
+    // The store's clock has dated the records. This host's may be ahead by more than the retention.
+    let now = store.now().await?;
+    let waiting_since = oldest_arrival(endpoint, Part::Active).await?.unwrap_or(now);
+    let before = now.min(waiting_since).before(retention);
+    let batch = || async {
+        let deleted = store.purge_inbox(&endpoint.config.name, before, PURGE_BATCH).await?;
+        endpoint.counters.purged.fetch_add(deleted.into(), Ordering::Relaxed);
+        if deleted < PURGE_BATCH {
+            endpoint.counters.purged_at.store(sprag_clock::now().0, Ordering::Relaxed);
+        }
+        Ok(deleted)
+    };
+    catch_up(stop, batch).await?;
+    // A message is checked before it is parked, and one forgotten session must not make the inbox grow for ever.
+    if oldest_arrival(endpoint, Part::Parked).await?.is_some_and(|arrival| arrival < before) {
+        warn!(
+            endpoint = %endpoint.config.name,
+            "messages have been parked for longer than inbox.retention, so a duplicate among them may run again; \
+             resolve the blocks that `sprag sessions --blocked` lists, or raise the retention"
+        );
+    }
+    Ok(())
+}
+
+/// `None` if there is no message, and on a remote broker, where a peek may have to scan the whole queue.
+async fn oldest_arrival(endpoint: &Endpoint, part: Part) -> Result<Option<Timestamp>, sprag_transport::Error> {
+    let transport = &endpoint.config.transport;
+    if transport.metered().is_some() {
+        return Ok(None);
+    }
+    let oldest = transport.peek(&endpoint.config.source, part, None, SequenceNumber(0), 1).await?;
+    Ok(oldest.first().map(|message| message.enqueued_at))
 }
 
 /// Keeps about how many ids the inbox has recorded, for whoever watches it grow. Nobody waits for it: however long a look takes, the store has a

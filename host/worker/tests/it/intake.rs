@@ -25,14 +25,14 @@ on_every_bench! {
 }
 
 impl World {
-    async fn pause(&self, reason: &str) -> sprag_api::Result<view::Endpoint> {
+    pub(crate) async fn pause(&self, reason: &str) -> sprag_api::Result<view::Endpoint> {
         let turned =
             self.operations.pause_endpoint(&ENDPOINT.into(), Pause { reason: reason.to_owned() }, &operator()).await?;
         assert_eq!(turned.audit_error, None);
         Ok(turned.endpoint)
     }
 
-    async fn resume(&self) -> view::Endpoint {
+    pub(crate) async fn resume(&self) -> view::Endpoint {
         self.operations
             .resume_endpoint(&ENDPOINT.into(), Reason::default(), &operator())
             .await

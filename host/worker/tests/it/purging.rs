@@ -19,6 +19,7 @@ use crate::world::{Bench, ENDPOINT, Setup, World, fails, simulated, until};
 
 simulated! {
     an_original_comes_after_a_late_resubmission
+    a_duplicate_that_waits_beyond_the_retention_is_detected
     health_shows_a_purge_that_fails
     a_host_that_is_ahead_purges_nothing_young
     a_host_that_does_not_purge
@@ -53,6 +54,27 @@ async fn an_original_comes_after_a_late_resubmission() {
     world.until_began("E", 3).await;
     world.until_idle().await;
     assert_eq!(world.outcome("E").await, Some(Outcome::Completed));
+    world.end().await;
+}
+
+async fn a_duplicate_that_waits_beyond_the_retention_is_detected() {
+    let world = World::start(Bench::Memory, short(), |_, _| End::Done).await;
+    world.send_events("s", &["old"]).await;
+    world.until_outcome("old", Outcome::Completed).await;
+    sleep(9 * MINUTE).await;
+    world.send_events("s", &["E"]).await;
+    world.until_outcome("E", Outcome::Completed).await;
+    world.pause("maintenance").await.expect("it is paused");
+    sleep(5 * MINUTE).await;
+    world.send_events("s", &["E"]).await;
+
+    sleep(60 * MINUTE).await;
+    assert!(!world.is_recorded("m-old").await, "it had expired before the backlog began");
+    world.resume().await;
+    world.until_idle().await;
+    assert_eq!(world.script.runs_of("E"), 1);
+    sleep(2 * MINUTE).await;
+    assert!(!world.is_recorded("m-E").await, "the purge catches up after the backlog");
     world.end().await;
 }
 
