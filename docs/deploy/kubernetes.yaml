@@ -6,14 +6,8 @@ metadata:
   name: sprag
 data:
   sprag.toml: |
-    [[queue]]
-    name = "orders"
-    requires_session = true
-
     [[endpoint]]
     name = "orders"
-    source = { queue = "orders" }
-    inbox = {}
 ---
 apiVersion: v1
 kind: Service

@@ -105,6 +105,11 @@ fn first_steps_and_hints_work_when_pasted() {
     paste(&project, quoted_hint(&failed), 0);
     host.outcome("second", "completed");
     assert_eq!(host.stop(), Some(0));
+
+    assert_eq!(paste(&project, "sprag check", 0).stderr, "");
+    let mut host = start(&project, "sprag run");
+    host.ready();
+    assert!(!host.log().contains("WARN"), "{}", host.log());
 }
 
 #[test]

@@ -83,7 +83,7 @@ fn a_wrong_configuration_is_exit_78_with_line_and_suggestion() {
 #[test]
 fn check_names_missing_handlers_and_short_retention() {
     let folder = folder();
-    let text = "[[queue]]\nname = \"q\"\nttl = \"30d\"\n[[endpoint]]\nname = \"e\"\nsource = { queue = \"q\" }\nhandlers = [\"payment\"]\ninbox = { retention = \"1h\" }\n";
+    let text = "[[queue]]\nname = \"q\"\nmax_delivery_count = 200\n[[endpoint]]\nname = \"e\"\nsource = { queue = \"q\" }\nhandlers = [\"payment\"]\ninbox = { retention = \"1h\" }\n";
     fs::write(folder.path().join("sprag.toml"), text).expect("written");
     let handlers = folder.path().join("handlers");
     fs::create_dir(&handlers).expect("a folder");

@@ -18,7 +18,7 @@ use super::{
     entities::check_entity,
     limits::PerKeySection,
     retry::RetrySection,
-    schema::{duration, name, one_of},
+    schema::{duration, name, one_of, table_or_bool},
     source::{Source, SourceSection},
 };
 
@@ -38,8 +38,9 @@ pub(crate) struct Endpoint {
     #[serde(default)]
     #[schemars(with = "Option<Vec<String>>", length(min = 1), transform = name, example = ["payment"])]
     pub handlers: Vec<HandlerName>,
-    /// Deduplication: record processed messages so that duplicates are skipped. Default: off.
-    #[schemars(example = json!({ "retention": "7d" }))]
+    /// Deduplication: record processed messages so that duplicates are skipped. A table, `true` or `false`. Default:
+    /// true without `source`, and false with it.
+    #[schemars(transform = table_or_bool, example = json!({ "retention": "7d" }))]
     pub inbox: Option<Inbox>,
     /// Store for event history, actions, outbox and handler state: `embedded`, `memory` (see `allow_volatile`) or the
     /// NAME of a [store.NAME]. Default: the host's `engine`.
@@ -88,6 +89,11 @@ pub(crate) struct Endpoint {
     pub retry: Option<RetryPolicy>,
     #[serde(skip)]
     pub has_publish_format: bool,
+    /// False if `inbox` was omitted from an endpoint with a `source`.
+    #[serde(skip)]
+    pub has_inbox_key: bool,
+    #[serde(skip)]
+    pub has_retention_key: bool,
     #[serde(skip)]
     pub formats: FormatConfig,
     #[serde(skip)]
@@ -102,11 +108,12 @@ fn unresolved_source() -> EntityName {
 
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct EndpointSection {
+    /// { queue = NAME } or { topic = NAME, subscription = NAME }. Default: a session queue with the endpoint's name,
+    /// which needs a [[queue]] only to change its settings.
+    #[schemars(with = "Option<SourceSection>", example = json!({ "topic": "shop", "subscription": "billing" }))]
+    source: SourceSection,
     #[serde(flatten)]
     endpoint: Endpoint,
-    /// { queue = NAME } or { topic = NAME, subscription = NAME }.
-    #[schemars(example = json!({ "topic": "shop", "subscription": "billing" }))]
-    source: SourceSection,
     /// Automatic retries of failed events. Default: off.
     #[schemars(example = json!({ "base": "10s", "max": "5m", "attempts": 5 }))]
     retry: Option<RetrySection>,
@@ -148,7 +155,7 @@ pub(crate) struct Inbox {
     /// Mode `lease` only: how long a crashed host's lease delays other hosts. Running handlers renew it.
     #[schemars(transform = duration("1s", "1d"), extend("default" = "30s"))]
     pub lease: Duration,
-    /// How long duplicates are detected.
+    /// How long after a message's success its duplicates may arrive and still be detected.
     #[schemars(transform = duration("1m", "3650d"), extend("default" = "7d"))]
     pub retention: Duration,
     /// How often old records are purged.
@@ -176,6 +183,8 @@ impl EndpointSection {
             store,
             retry: self.retry.map(|retry| retry.resolve(&node.get("retry"))),
             has_publish_format: node.has("publish_format"),
+            has_inbox_key: node.has("inbox"),
+            has_retention_key: node.get("inbox").has("retention"),
             formats: FormatConfig {
                 format: parse(&node.get("format"), Some(self.format).filter(|format| format != "auto")),
                 publish_format: parse(&node.get("publish_format"), Some(self.publish_format)).unwrap_or_default(),

@@ -23,7 +23,8 @@ pub(crate) struct Queue {
     /// Name of the queue, or of the subscription within its topic.
     #[schemars(transform = name, example = &"orders")]
     pub name: EntityName,
-    /// Require a session id on every message. Each session is processed in order. Default: false.
+    /// Require a session id on every message. Each session is processed in order. Default: false, but true for the
+    /// queue of an endpoint without `source`.
     #[schemars(example = true, extend("default" = false))]
     pub requires_session: bool,
     /// How long a message or session stays locked without renewal.

@@ -31,6 +31,12 @@ pub(crate) struct Variable {
     pub value: Option<String>,
 }
 
+impl Variable {
+    pub(super) fn is_for_endpoint(&self) -> bool {
+        self.name.starts_with("SPRAG_ENDPOINT__")
+    }
+}
+
 /// Those of this process. A whole table comes before what is within it.
 pub(crate) fn variables() -> Vec<Variable> {
     let mut all: Vec<Variable> = std::env::vars_os()
@@ -52,9 +58,9 @@ struct Refused(&'static str, String);
 
 type Set = Result<(), Refused>;
 
-/// Puts what the variables say into the tree.
-pub(super) fn overlay<'i>(document: &Document<'i>, root: &mut DeTable<'i>) {
-    for (index, variable) in document.variables.iter().enumerate() {
+/// Writes the values of the selected variables into the tree.
+pub(super) fn overlay<'i>(document: &Document<'i>, root: &mut DeTable<'i>, is_selected: impl Fn(&Variable) -> bool) {
+    for (index, variable) in document.variables.iter().enumerate().filter(|(_, variable)| is_selected(variable)) {
         let span = document.span_of_variable(index);
         let set = match &variable.value {
             None => Err(Refused(BAD_VALUE, "it is not UTF-8".to_owned())),
@@ -123,8 +129,13 @@ impl<'i> Given<'i> {
 
     /// The table that a key has, or a new one. None: the file has something else there, and whoever reads it says so.
     fn table_of<'t>(&self, table: &'t mut DeTable<'i>, key: Key) -> Option<&'t mut DeTable<'i>> {
-        let is_text = table.get(key.name).map(|value| value.get_ref().is_str());
-        if is_text.is_none() || (is_text == Some(true) && key.kind() == Kind::TextOrTable) {
+        let is_replaced = match table.get(key.name).map(Spanned::get_ref) {
+            None => true,
+            Some(DeValue::String(_)) => key.kind() == Kind::TextOrTable,
+            Some(DeValue::Boolean(_)) => key.accepts_bool(),
+            Some(_) => false,
+        };
+        if is_replaced {
             table.insert(self.spanned(key.name.into()), self.spanned(DeValue::Table(DeTable::new())));
         }
         match table.get_mut(key.name).map(Spanned::get_mut) {
@@ -206,6 +217,9 @@ impl<'i> Given<'i> {
                 DeValue::Array(items.map(|item| self.spanned(DeValue::String(item.into()))).collect())
             }
             Kind::List => self.toml("a list")?,
+            Kind::Table if key.accepts_bool() && !text.starts_with('{') => {
+                DeValue::Boolean(text.to_ascii_lowercase().parse().map_err(|_| self.bad(key))?)
+            }
             Kind::Table | Kind::Map => self.toml("a TOML inline table")?,
             Kind::TextOrTable if text.starts_with('{') => self.toml("a TOML inline table")?,
             Kind::Integer | Kind::Ratio => match DeValue::parse(text).map(Spanned::into_inner) {

@@ -22,12 +22,14 @@ mod schedule;
 mod schema;
 mod secrets;
 mod servicebus;
+mod short_form;
 mod source;
 mod store;
 mod telemetry;
 mod tracking;
 mod units;
 mod validate;
+mod warnings;
 mod webhook;
 
 use std::{
@@ -38,10 +40,7 @@ use std::{
     time::Duration,
 };
 
-use sprag_core::{
-    ids::{EntityName, HandlerName},
-    retry::RetryPolicy,
-};
+use sprag_core::ids::{EntityName, HandlerName};
 use sprag_runtime::HandlerConfig;
 use sprag_worker::Keep;
 
@@ -270,85 +269,6 @@ impl Config {
         let locks = users.filter_map(|endpoint| self.source_settings(endpoint)).map(|source| source.lock_duration);
         locks.min().map_or(usual, |lock| usual.min(lock / 3))
     }
-
-    /// What may be meant as it stands and seldom is: retentions that are shorter than the longest bounded way back, and ways that have no bound
-    /// (spec 4, A62).
-    pub(crate) fn warnings(&self) -> Vec<String> {
-        let mut warnings = Vec::new();
-        let mut unbounded = Vec::new();
-        for endpoint in &self.endpoints {
-            if let Some(what) = endpoint.volatile() {
-                let name = endpoint.name.as_str();
-                let refused =
-                    if endpoint.allow_volatile { "" } else { "; `run` refuses that without `allow_volatile = true`" };
-                warnings.push(format!(
-                    "endpoint {name:?} keeps {what} in memory, so the data is lost when the host stops{refused}"
-                ));
-            }
-            let has_window = self.source_of(endpoint).is_some_and(|queue| queue.duplicate_window.is_some());
-            if endpoint.rabbitmq.is_some() && endpoint.inbox.is_none() && !has_window {
-                let risk = "messages that RabbitMQ redelivers run again";
-                warnings.push(format!("endpoint {:?} has no inbox, so {risk}; add `inbox = {{}}`", endpoint.name));
-            }
-            let (Some(inbox), Some(source)) = (&endpoint.inbox, self.source_settings(endpoint)) else { continue };
-            let retries = endpoint.retry.as_ref().map_or(Duration::ZERO, retry_horizon);
-            let redeliveries = source.lock_duration.saturating_mul(source.max_delivery_count);
-            let longest = retries.max(redeliveries.saturating_add(source.ttl.unwrap_or_default()));
-            if inbox.retention < longest {
-                warnings.push(format!(
-                    "endpoint {:?}: inbox records expire after {} but a message can be redelivered after {} (retries {}, \
-             lock × deliveries{} {}); set inbox.retention to at least {}",
-                    endpoint.name.as_str(),
-                    show_duration(inbox.retention),
-                    show_duration(longest),
-                    show_duration(retries),
-                    if source.ttl.is_some() { " + ttl" } else { "" },
-                    show_duration(redeliveries.saturating_add(source.ttl.unwrap_or_default())),
-                    show_duration(longest),
-                ));
-            }
-            if source.ttl.is_none() && endpoint.rabbitmq.is_none() {
-                unbounded.push(format!("{:?} has no ttl", endpoint.source.as_str()));
-            }
-            if source.requires_session {
-                unbounded.push(format!(
-                    "parking in endpoint {:?} lasts until its block is resolved",
-                    endpoint.name.as_str()
-                ));
-            }
-        }
-        if !unbounded.is_empty() {
-            warnings.push(format!(
-                "messages can outlast the inbox retention, after which duplicates are not detected: {}. \
-                 Choose an inbox.retention longer than any backlog or block that you expect",
-                unbounded.join("; ")
-            ));
-        }
-        warnings.extend(self.servicebus.iter().filter_map(|(name, namespace)| namespace.warning(name)));
-        warnings.extend(ingress::warnings(self));
-        for hook in &self.webhooks {
-            if let WebhookTo::Web { address, .. } = &hook.to
-                && address.is_open()
-            {
-                warnings.push(format!(
-                    "webhook {:?}: requests to {address} are signed but not encrypted; use https",
-                    hook.name
-                ));
-            }
-        }
-        warnings
-    }
-}
-
-/// The longest time from the first failure to the last retry.
-fn retry_horizon(policy: &RetryPolicy) -> Duration {
-    std::iter::once(&policy.schedule)
-        .chain(policy.rules.iter().filter_map(|rule| rule.schedule.as_ref()))
-        .map(|schedule| {
-            schedule.max.unwrap_or(schedule.base).max(schedule.base).saturating_mul(schedule.attempts.saturating_sub(1))
-        })
-        .max()
-        .unwrap_or_default()
 }
 
 /// What the file-less endpoint is called.

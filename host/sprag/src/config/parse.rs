@@ -9,9 +9,11 @@ use toml::de::{DeTable, DeValue};
 use super::{
     Config, Finding,
     document::{BAD_VALUE, Document, Node, SYNTAX},
-    endpoint, entities, environment, handler, host, identity, ingress, rabbitmq, schedule,
+    endpoint, entities,
+    environment::{self, Variable},
+    handler, host, identity, ingress, rabbitmq, schedule,
     schema::Key,
-    servicebus, store, telemetry, tracking,
+    servicebus, short_form, store, telemetry, tracking,
     validate::validate,
     webhook,
 };
@@ -39,7 +41,7 @@ pub(super) struct File {
     rabbitmq: BTreeMap<String, rabbitmq::RabbitMq>,
     /// A database. Endpoints select it with `store`.
     store: BTreeMap<String, store::StoreSection>,
-    /// An endpoint receives messages from one source and runs handlers on them.
+    /// An endpoint receives messages from one source and runs handlers on them. Only `name` is required.
     endpoint: Vec<endpoint::EndpointSection>,
     /// Optional settings for the handler with this file name.
     handler: BTreeMap<String, handler::HandlerSection>,
@@ -70,7 +72,10 @@ impl Document<'_> {
     fn read(&self) -> Option<Config> {
         let report = |error: toml::de::Error| self.report(error.span().unwrap_or(0..0).start, SYNTAX, error.message());
         let mut tree = DeTable::parse(self.text).map_err(report).ok()?.into_inner();
-        environment::overlay(self, &mut tree);
+        // A variable can give an endpoint its source, and can override a key of the queue that an endpoint implies.
+        environment::overlay(self, &mut tree, Variable::is_for_endpoint);
+        short_form::expand(self, &mut tree);
+        environment::overlay(self, &mut tree, |variable| !variable.is_for_endpoint());
         let tree = DeValue::Table(tree);
         let root = Node::root(self, &tree);
         match File::deserialize(validate(&root, Key::root())?) {

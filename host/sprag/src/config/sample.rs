@@ -12,7 +12,7 @@ const INTRODUCTION: &str = "\
 ";
 
 /// Optional keys that the sample sets to their examples.
-const ENABLED: [&str; 4] = ["requires_session", "subscriptions", "inbox", "retry"];
+const ENABLED: [&str; 5] = ["requires_session", "subscriptions", "source", "inbox", "retry"];
 
 /// The text of `docs/sprag.toml`.
 pub(crate) fn sample() -> String {

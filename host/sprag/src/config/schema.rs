@@ -101,6 +101,12 @@ pub(super) fn one_or_more(schema: &mut Schema) {
     }
 }
 
+/// Lets an optional table also be `true`, for its defaults, or `false`, for none.
+pub(super) fn table_or_bool(schema: &mut Schema) {
+    schema.insert("type".into(), json!(["object", "boolean", "null"]));
+    schema.insert("x-kind".into(), json!("table-or-bool"));
+}
+
 pub(super) fn duration(min: &'static str, max: &'static str) -> impl FnMut(&mut Schema) {
     move |schema| string_with(schema, &[("x-kind", json!("duration")), ("x-range", json!([min, max]))])
 }
@@ -180,7 +186,7 @@ impl Key {
             Some("integer") => Kind::Integer,
             Some("number") => Kind::Ratio,
             Some("array" | "one-or-more") => Kind::List,
-            Some("object") if has("properties") => Kind::Table,
+            Some("object" | "table-or-bool") if has("properties") => Kind::Table,
             Some("object") => Kind::Map,
             _ if has("properties") => Kind::TextOrTable,
             _ => Kind::Any,
@@ -190,6 +196,11 @@ impl Key {
     /// Whether a single element may stand for this list.
     pub(super) fn accepts_one(self) -> bool {
         self.schema["x-kind"] == "one-or-more"
+    }
+
+    /// Whether `true` or `false` may stand for this table.
+    pub(super) fn accepts_bool(self) -> bool {
+        self.schema["x-kind"] == "table-or-bool"
     }
 
     /// The keys of a table, in declaration order.

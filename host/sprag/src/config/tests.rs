@@ -423,17 +423,16 @@ fn offline_loading_reads_no_secrets() {
     }
 }
 
-/// Case A62: retention against the longest bounded way back, and the unbounded ones by name, once.
+/// Case A62.
 #[test]
 fn a_retention_that_is_too_short_is_warned_about() {
     let text = "[[queue]]\nname = \"q\"\nrequires_session = true\n[[endpoint]]\nname = \"e\"\nsource = { queue = \"q\" }\n\
                 inbox = { retention = \"10m\" }\nretry = { base = \"10m\", max = \"30m\", attempts = 3 }\n";
     let warnings = right(text).warnings();
-    assert_eq!(warnings.len(), 2, "{warnings:?}");
+    assert_eq!(warnings.len(), 1, "{warnings:?}");
     assert!(warnings[0].contains("expire after 10m but a message can be redelivered after 1h"), "{}", warnings[0]);
-    assert!(warnings[1].contains("\"q\" has no ttl; parking in endpoint \"e\""), "{}", warnings[1]);
     let enough = text.replace("retention = \"10m\"", "retention = \"1h\"");
-    assert_eq!(right(&enough).warnings().len(), 1, "only what no retention covers");
+    assert_eq!(right(&enough).warnings(), [""; 0]);
 }
 
 #[test]
@@ -521,7 +520,9 @@ fn a_source_on_service_bus() {
     assert!(!format!("{config:?}").contains("geheim"), "no secret is shown");
     let warnings = config.warnings();
     assert_eq!(warnings.len(), 1, "{warnings:?}");
-    assert!(warnings[0].contains("\"billing\" has no ttl"), "{}", warnings[0]);
+    assert!(warnings[0].contains("waits on Service Bus for more than 7days"), "{}", warnings[0]);
+    let chosen = parse_in(&FAR.replace("inbox = {}", "inbox = { retention = '7d' }"), folder.path()).unwrap();
+    assert_eq!(chosen.warnings(), [""; 0]);
 }
 
 /// P5: a statement of the store ends before the lock does, whoever has the shortest.

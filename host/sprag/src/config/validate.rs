@@ -19,6 +19,9 @@ use super::{
 pub(super) fn validate(node: &Node<'_>, key: Key) -> Option<Value> {
     match (key.kind(), node.value?) {
         (Kind::Table | Kind::TextOrTable, DeValue::Table(_)) => Some(validate_table(node, key)),
+        (Kind::Table, DeValue::Boolean(is_on)) if key.accepts_bool() => {
+            Some(if *is_on { validate_table(node, key) } else { Value::Null })
+        }
         (Kind::List, DeValue::Array(_)) => validate_list(node, key),
         (Kind::List, _) if key.accepts_one() => Some(json!([validate(node, key.element())?])),
         (Kind::Map, DeValue::Table(_)) => {
@@ -126,6 +129,9 @@ fn convert(node: &Node<'_>, value: &DeValue<'_>, key: Key) -> Result<Value, Stri
         (Kind::Ratio, _) => Err(format!("expected a number from 0 to 1, not {found}")),
         (Kind::List, _) if node.depth == 1 => Err(format!("write [[{}]], not {found}", key.name)),
         (Kind::List, _) => Err(format!("expected a list such as {}, not {found}", key.example())),
+        (Kind::Table, _) if key.accepts_bool() => {
+            Err(format!("expected true, false or a table such as {}, not {found}", key.example()))
+        }
         (Kind::Table | Kind::Map, _) if key.schema["examples"].is_null() => {
             Err(format!("expected a table, not {found}"))
         }
