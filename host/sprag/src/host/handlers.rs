@@ -103,9 +103,18 @@ impl Board {
         }
         if self.lines {
             say::handler(event);
+        } else if matches!(event, HandlerEvent::FolderUnreadable { .. }) && self.starts_without_folder() {
+            tracing::info!("{} does not exist, so handlers must come from `sprag deploy`", self.folder.display());
         } else {
             watch::log_event(event);
         }
+    }
+
+    /// A host that only takes deployments needs no directory. A dangling link, or a directory that disappears, is an
+    /// error.
+    fn starts_without_folder(&self) -> bool {
+        let is_absent = self.folder.symlink_metadata().is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound);
+        is_absent && !*self.looked.borrow()
     }
 
     /// What serves from the start on is no reload.
