@@ -26,6 +26,10 @@ use crate::{
 mod help;
 pub(crate) mod id;
 mod listings;
+#[cfg(test)]
+mod reference;
+#[cfg(test)]
+mod suggestions;
 
 pub(crate) use listings::*;
 
@@ -226,11 +230,11 @@ pub(crate) enum Language {
 pub(crate) struct NewArgs {
     /// Name of the handler and its project directory
     pub name: String,
-    /// Language
+    /// Language of the handler
     #[arg(long, value_enum)]
     pub lang: Language,
     /// Additional capabilities, comma-separated: state, sql, config, http
-    #[arg(long, value_delimiter = ',', value_name = "IMPORTS")]
+    #[arg(long, value_delimiter = ',', value_name = "CAPABILITIES")]
     pub with: Vec<String>,
     /// Parent directory of the new project
     #[arg(long, value_name = "DIR", default_value = ".")]
@@ -249,7 +253,7 @@ pub(crate) struct BuildArgs {
     /// Compile even if no input has changed
     #[arg(long)]
     pub force: bool,
-    /// First overwrite each project's copy of the SDK with the current one
+    /// First overwrite each project's SDK, own or shared, with the current one
     #[arg(long)]
     pub update_sdk: bool,
 }
@@ -257,7 +261,7 @@ pub(crate) struct BuildArgs {
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 Saving a source file rebuilds and reloads its handler. Saving sprag.toml applies it.
-Without a sprag.toml, the host has one endpoint and one session queue, both named after the directory.
+Without a sprag.toml, the host has one endpoint with a session queue and an inbox, named after the directory.
 Set SPRAG_LOG=warn,sprag::handler=debug to see handlers' debug logs.
 
 Examples:

@@ -6,7 +6,7 @@ use clap::{Command, Subcommand as _};
 use super::Verb;
 
 /// Each heading with its commands.
-const GROUPS: [(&str, &str); 7] = [
+pub(super) const GROUPS: [(&str, &str); 7] = [
     ("Develop", "demo new build dev invoke test"),
     ("Send", "send call query export import"),
     ("Inspect", "console events flow tail sessions parked peek scheduled state inbox audit"),

@@ -269,7 +269,7 @@ pub(super) async fn refuse_unsafe_topology(config: &Config) -> Result<(), Failur
             let lines: Vec<String> = errors.iter().map(|problem| format!("\n  {problem}")).collect();
             return Err(Failure::new(Exit::Configuration, format!("[servicebus.{name}]:{}", lines.concat()))
                 .code("SPR0503")
-                .help("sprag topology diff shows what is missing, sprag topology apply creates it"));
+                .help("`sprag topology diff` shows what is missing, and `sprag topology apply` creates it"));
         }
     }
     Ok(())

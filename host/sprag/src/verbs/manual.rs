@@ -18,9 +18,9 @@ Examples:
   sprag completions bash > /usr/share/bash-completion/completions/sprag
   sprag completions zsh > /usr/local/share/zsh/site-functions/_sprag
   sprag completions fish > ~/.config/fish/completions/sprag.fish
-  source <(sprag completions bash)     in this shell only")]
+  source <(sprag completions bash)     # in this shell only")]
 pub(crate) struct CompletionsArgs {
-    /// The shell
+    /// Shell that will load the script
     #[arg(value_enum)]
     pub shell: Shell,
 }
@@ -31,7 +31,7 @@ Examples:
   sprag man | man -l -
   sprag man --out /usr/local/share/man/man1")]
 pub(crate) struct ManArgs {
-    /// Write a page for the command and one for each verb into this folder
+    /// Write a page for each command into this directory [default: print the main page]
     #[arg(long, value_name = "DIR")]
     pub out: Option<PathBuf>,
 }

@@ -48,7 +48,7 @@ pub(crate) struct TestArgs {
     /// Run each scenario once, without duplicates and crashes
     #[arg(long)]
     no_faults: bool,
-    /// Use the components as they are
+    /// Do not build handlers; test the existing components
     #[arg(long)]
     no_build: bool,
     /// Configuration file [default: the nearest sprag.toml above each scenario]
