@@ -1,6 +1,7 @@
 //! Single decisions, each as the list of effects it leads to.
 
 mod guards;
+mod ids;
 mod table;
 
 use std::{sync::Arc, time::Duration};
@@ -27,12 +28,12 @@ fn rules(sessions: bool) -> Rules {
     }
 }
 
-fn arrival(origin: Origin, change: impl FnOnce(&mut Message)) -> Arrival {
+fn delivery(origin: Origin, change: impl FnOnce(&mut Message)) -> Delivery {
     let mut message = Message { message_id: Some("m1".into()), session_id: Some("s".into()), ..Default::default() };
     message.set_property(property::EVENT_ID, Value::string("E1"));
     message.set_property(property::EVENT_TYPE_ID, Value::string("T"));
     change(&mut message);
-    let delivery = Delivery {
+    Delivery {
         sequence: SequenceNumber(7),
         origin,
         lock: LockToken(1),
@@ -42,8 +43,11 @@ fn arrival(origin: Origin, change: impl FnOnce(&mut Message)) -> Arrival {
         parked_as: (origin == Origin::Parked).then_some(3),
         id_assigned: false,
         message: Arc::new(message),
-    };
-    Arrival::read(&EntityName::from("q"), &delivery, &Seal::new(b"k"), &Default::default())
+    }
+}
+
+fn arrival(origin: Origin, change: impl FnOnce(&mut Message)) -> Arrival {
+    Arrival::read(&EntityName::from("q"), &delivery(origin, change), &Seal::new(b"k"), &Default::default())
 }
 
 /// One word per effect, with what matters of it.

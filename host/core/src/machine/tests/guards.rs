@@ -45,6 +45,7 @@ fn only_a_crash_in_isolation_or_the_last_delivery_reaches_the_crash_limit() {
         (0, false, Some(5), false, vec![], 2, true),
         (0, false, Some(5), true, vec![], 5, true),
         (0, false, Some(3), false, vec![isolated], 3, true),
+        (0, false, Some(3), false, vec![explained.clone()], 2, true),
         (0, false, Some(1), false, vec![explained], 0, false),
         (0, false, Some(1), false, vec![], 0, false),
         (0, false, Some(1), true, vec![], 1, false),

@@ -84,6 +84,7 @@ impl Situation {
             "id" => message.message_id = Some(value.into()).filter(|_| !value.is_empty()),
             "assigned-id" => self.delivery.id_assigned = true,
             "anonymous-id" => message.message_id = Some(crate::identity::anonymous_copy_id("q#7")),
+            "session" => message.session_id = Some(value.into()),
             "reply-to" => message.reply_to = Some("replies".into()),
             "source" => message.set_property(property::INBOX_MESSAGE_ID, Value::string(value)),
             "copy" => message.set_property(property::DEFERRAL_SEQUENCE, Value::Uint(number())),
@@ -148,6 +149,12 @@ impl Situation {
             "in-other-session" => answer.owner.as_mut().expect(word).session = Some("t".into()),
             "no-owner" => answer.owner = None,
             "record" => self.record = Some(record(value)),
+            "record-session" => self.record.as_mut().expect(word).session = Some(value.into()),
+            "in-queue" => {
+                let record = self.record.as_mut().expect(word);
+                record.queued_since = Some(1);
+                record.sequence = Some(self.delivery.sequence);
+            }
             "other-request" => self.record.as_mut().expect(word).nonce = "other".into(),
             // The handler's result.
             "succeeds" => self.end = Some(End::Done),
@@ -230,6 +237,7 @@ impl Situation {
             outcome: stored.outcome,
             attempts: stored.attempts,
             error: Some(Failure::new("kind", "text")),
+            keep: Some(Box::default()),
             ..arrival.undecided(Timestamp(5))
         });
         Some(if self.has("reserve") {
@@ -370,6 +378,10 @@ fn record(progress: &str) -> Record {
         "failed" => {
             record.progress = Progress::Failed { failure: Failure::new("kind", "text"), outcome: Outcome::Failed }
         }
+        "dead-lettered" => {
+            record.progress = Progress::Failed { failure: Failure::new("kind", "text"), outcome: Outcome::DeadLettered }
+        }
+        "refused" => return record.refused(),
         _ => panic!("{progress}"),
     }
     record
