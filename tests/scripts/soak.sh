@@ -15,8 +15,7 @@ azure-faults  the Python, JavaScript and Rust SDKs for Service Bus under random 
 azure-sdks    the Go and Java SDKs for Service Bus, and lock renewal
 features      the optional azservicebus client, and Clippy with all features
 console       50,000 events in the web console, and long fuzzing of the HTTP API
-mutants-1     mutation testing of the state machine, first half
-mutants-2     mutation testing of the state machine, second half
+mutants       mutation testing of the state machine
 packages      the demo from the wheel and the npm package
 references    the generated SDK references
 macos         a compile check for macOS on Arm
@@ -164,17 +163,10 @@ soak_console() {
     try_step 'Fuzz the API' test_api
 }
 
-# test_mutants SHARD: each job has a copy of the tree, in which a mutant costs one incremental build of sprag-core.
-test_mutants() {
-  install_tools rust cargo-mutants@27.1.0
-  unset CARGO_TARGET_DIR RUSTC_WORKSPACE_WRAPPER SPRAG_BLESS
-  mkdir -p "$work/mutants-$1"
-  CARGO_INCREMENTAL=1 cargo mutants --config .config/mutants.toml --package sprag-core --gitignore true \
-    --jobs 2 --shard "$(($1 - 1))/2" --output "$work/mutants-$1"
+soak_mutants() {
+  install_tools rust python3 cargo-mutants@27.1.0
+  tests/scripts/mutants "$work/mutants"
 }
-
-soak_mutants_1() { test_mutants 1; }
-soak_mutants_2() { test_mutants 2; }
 
 soak_planted_bugs() {
   install_tools rust python3
