@@ -65,7 +65,7 @@ postgresql_tests="(
   + binary(process) & test(/^compatibility::moving::/)
 ) - ($build_tests) - test(/sql_server|a_server_that_speaks_german/)"
 
-# Part of `./x test`: every long form belongs to a part, and the planted bugs still fit the source.
+# Part of `./x test services`: every long form belongs to a part, and the planted bugs still fit the source.
 check_soak() {
   cargo nextest list --workspace --cargo-quiet --message-format json -E "$soak_tests" | tests/scripts/find-long-forms
   tests/scripts/planted-bugs --check
@@ -80,7 +80,7 @@ soak_simulation() {
 }
 
 soak_engines() {
-  prepare_needs postgresql handlers
+  prepare_needs postgresql handlers example
   run_long_forms "${soak_filters[engines]}" "$@"
 }
 
@@ -175,7 +175,7 @@ soak_planted_bugs() {
 
 # Without a part, nextest arguments select from the tests of all Rust parts.
 run_matching_long_forms() {
-  prepare_needs postgresql handlers samples services
+  prepare_needs postgresql example handlers samples services
   run_long_forms "$soak_tests" "$@"
 }
 

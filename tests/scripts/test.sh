@@ -35,6 +35,7 @@ test_services() {
   nextest services -E "$service_tests" || status=$?
   # All test binaries are compiled now.
   cargo nextest list --workspace --cargo-quiet --message-format json | tests/scripts/find-targets --check
+  check_soak
   return "$status"
 }
 
