@@ -45,16 +45,14 @@ emulate() {
 soak_arm() {
   soak_arm_build
   install_tools qemu
-  prepare core
+  prepare_needs handlers
   emulate sprag
   local -x SPRAG_BINARY="$work/arm/sprag" SPRAG_CACHE="$work/arm/compiled"
-  unset SPRAG_SOAK
   # A test would not wait this long for its host.
   "$SPRAG_BINARY" invoke guests/out/conformance-javascript.wasm --config guests/conformance/invoke.toml \
     --type Conformance --body '{}'
   local repair='test(/^walk::a_failing_event_blocks/)'
-  nextest soak --test-threads 1 \
-    -E "binary(process) & (test(/^platforms::|^retried_sends::on_the_embedded_engine/) + $repair)"
+  nextest soak --test process --test-threads 1 -E "test(/^platforms::|^retried_sends::on_the_embedded/) + $repair"
   # Some Arm kernels have 39-bit addresses, which is too few for the instance pool.
-  QEMU_RESERVED_VA=512G nextest soak -E "binary(process) & $repair"
+  QEMU_RESERVED_VA=512G nextest soak --test process -E "$repair"
 }
