@@ -13,10 +13,18 @@ pub(crate) struct Package {
     python: PathBuf,
 }
 
+/// The interpreter of the virtual environment that Sprag's wheel is installed in. `uv tool install` does not put it on
+/// the `PATH`.
+fn python_of_wheel() -> Option<PathBuf> {
+    let executable = std::env::current_exe().and_then(std::fs::canonicalize).ok()?;
+    Some(executable.with_file_name("python3")).filter(|python| python.is_file())
+}
+
 impl Package {
     /// `pinned` as pip takes it, `name==version`.
     pub(crate) fn find(pinned: &'static str, needed_for: &'static str) -> Result<Package, Error> {
-        let python = find_program("python3").or_else(|| find_program("python")).ok_or_else(|| Error::MissingTool {
+        let on_path = find_program("python3").or_else(|| find_program("python"));
+        let python = on_path.or_else(python_of_wheel).ok_or_else(|| Error::MissingTool {
             tool: "Python",
             needed_for,
             get: "Get it from https://python.org (3.10 or newer), or on Debian by `apt-get install python3-venv`."

@@ -10,6 +10,7 @@ use std::{
 };
 
 use clap::Parser as _;
+use sprag_build::{Language as Toolchain, Toolbox, default_tools_folder};
 
 use super::project;
 use crate::{
@@ -26,9 +27,9 @@ Creates the directory sprag-demo-LANGUAGE here, or reuses it, and runs until you
 Example:
   sprag demo --lang rust")]
 pub(crate) struct DemoArgs {
-    /// Language of the sample handler
-    #[arg(long, value_enum, default_value = "python")]
-    pub lang: Language,
+    /// Language of the sample handler. Default: a language whose tools are installed
+    #[arg(long, value_enum)]
+    pub lang: Option<Language>,
 }
 
 const MESSAGES_FILE: &str = "messages.jsonl";
@@ -41,7 +42,8 @@ const MESSAGES: &str = r#"{"id": "a1", "session": "a", "type": "Greeting", "body
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) fn demo(args: &DemoArgs) -> Outcome {
-    let language = format!("{:?}", args.lang).to_lowercase();
+    let lang = args.lang.map_or_else(choose_language, Ok)?;
+    let language = format!("{lang:?}").to_lowercase();
     let name = format!("sprag-demo-{language}");
     let io_failure = |error| Failure::failed(format!("cannot use the directory {name}: {error}"));
     let messages = Path::new(&name).join(MESSAGES_FILE);
@@ -49,7 +51,7 @@ pub(crate) fn demo(args: &DemoArgs) -> Outcome {
         anstream::eprintln!("Reusing {name} and its data. Delete the directory to start again.");
     } else {
         echo(&format!("sprag new {name} --lang {language}"));
-        project::create(Path::new("."), &name, args.lang, &[])?;
+        project::create(Path::new("."), &name, lang, &[])?;
         fs::write(messages, MESSAGES).map_err(io_failure)?;
     }
     echo(&format!("cd {name}"));
@@ -69,6 +71,28 @@ pub(crate) fn demo(args: &DemoArgs) -> Outcome {
     drop(running);
     let sent = sender.join().unwrap_or(Exit::Failed);
     host.map(|exit| if exit == Exit::Done { sent } else { exit })
+}
+
+/// Returns the first language that can be built here. Python comes first, unless npm installed this executable.
+fn choose_language() -> Result<Language, Failure> {
+    let mut candidates = [
+        (Language::Python, Toolchain::Python),
+        (Language::Typescript, Toolchain::JavaScript),
+        (Language::Rust, Toolchain::Rust),
+        (Language::C, Toolchain::C),
+    ];
+    let executable = env::current_exe().and_then(fs::canonicalize);
+    if executable.is_ok_and(|path| path.iter().any(|part| part == "node_modules")) {
+        candidates.swap(0, 1);
+    }
+    let toolbox = Toolbox::new(default_tools_folder()).map_err(|error| Failure::failed(error.to_string()))?;
+    for (language, toolchain) in candidates {
+        if sprag_build::compiler(toolchain, Path::new("."), &toolbox).is_ok() {
+            return Ok(language);
+        }
+    }
+    Err(Failure::failed("the demo builds a handler, and the tools of no handler language are installed")
+        .help("install Node.js with npm, or Python 3 with venv; `sprag doctor` shows what each language lacks"))
 }
 
 /// Waits for the host of this process to start, then sends the sample messages.
