@@ -232,10 +232,10 @@ mod slow {
             sed -i 's/sprag_failed(.*)/no_name()/; 2i #include "common/shared.h"' handler.c
             sed -i 's/sprag_failed(.*)/no_name()/; 2i #include "../common/shared.h"' orders/handler.c
             git init --quiet; git add --all; git -c user.name=test -c user.email=test@localhost commit --quiet -m test
-            git clone --quiet . ../clone"#;
+            git clone --quiet . ../clone/shop"#;
         repository.expect_reply("Greeted");
         repository.run(script, 0);
-        repository.run(&format!("mv scenarios clone; cd clone; {TEST}; make test; make -C orders test"), 0);
+        repository.run(&format!("cd clone/shop; mv ../../scenarios .; {TEST}; make test; make -C orders test"), 0);
     }
 
     #[test]
