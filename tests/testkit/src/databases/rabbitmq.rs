@@ -5,7 +5,7 @@ use std::{
     net::TcpStream,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use parking_lot::Mutex;
@@ -111,9 +111,9 @@ impl RabbitMq {
         let log = || fs::File::options().create(true).append(true).open(&path).expect("open the log");
         let child = process.insert(self.launcher().stdout(log()).stderr(log()).spawn().expect("run the launcher"));
         let accepts = |port: u16| TcpStream::connect(("127.0.0.1", port)).is_ok();
-        let started = Instant::now();
+        let mut progress = Progress::of(child);
         while !(accepts(self.port()) && (!self.tls || accepts(self.tls_port()))) {
-            assert!(is_running(child) && started.elapsed() < HANG_GUARD, "RabbitMQ did not start:\n{}", self.log());
+            assert!(is_running(child) && !progress.is_hung(), "RabbitMQ did not start:\n{}", self.log());
             pause();
         }
     }
@@ -165,10 +165,10 @@ impl RabbitMq {
             && is_running(child)
         {
             kill_process(Pid::from_child(child), signal).expect("signal RabbitMQ");
-            let started = Instant::now();
+            let mut progress = Progress::of(child);
             // The port mapper ends shortly after the server.
             while is_running(child) || !self.ports.are_free() {
-                assert!(started.elapsed() < HANG_GUARD, "RabbitMQ did not stop:\n{}", self.log());
+                assert!(!progress.is_hung(), "RabbitMQ did not stop:\n{}", self.log());
                 pause();
             }
         }
@@ -180,6 +180,41 @@ impl Drop for RabbitMq {
     fn drop(&mut self) {
         self.kill();
     }
+}
+
+/// Tells a slow server from a hung one. Even without data, a start needs several seconds of CPU time, which a busy
+/// machine can spread over minutes.
+struct Progress {
+    process: u32,
+    first_cpu_time: Duration,
+    /// When the server last completed a second of CPU time, and its total at that moment.
+    since: Instant,
+    cpu_time: Duration,
+}
+
+impl Progress {
+    fn of(child: &Child) -> Self {
+        let cpu_time = cpu_time(child.id()).unwrap_or_default();
+        Self { process: child.id(), first_cpu_time: cpu_time, since: Instant::now(), cpu_time }
+    }
+
+    /// Whether the server has been idle for the length of the hang guard, or has computed for that long.
+    fn is_hung(&mut self) -> bool {
+        if let Some(now) = cpu_time(self.process).filter(|now| *now >= self.cpu_time + Duration::from_secs(1)) {
+            self.since = Instant::now();
+            self.cpu_time = now;
+        }
+        self.since.elapsed() > HANG_GUARD || self.cpu_time > self.first_cpu_time + HANG_GUARD
+    }
+}
+
+/// `None` once the process has ended.
+fn cpu_time(process: u32) -> Option<Duration> {
+    let stat = fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
+    // After the name, the 12th and 13th fields are the user and system time in hundredths of a second.
+    let fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(2);
+    let ticks: u64 = fields.map(|field| field.parse::<u64>().expect("a number of ticks")).sum();
+    Some(Duration::from_millis(10 * ticks))
 }
 
 fn is_running(child: &mut Child) -> bool {
