@@ -260,7 +260,12 @@ fn assert_idle_budget(key: &str) {
     host.outcome(&format!("m{}", dead_letters - 1), "dead-lettered");
     // The first poll also opens links. It is over when a later one has found another dead letter.
     fixture.broker.send("work", &[expiring(dead_letters)]);
-    host.outcome(&format!("m{dead_letters}"), "dead-lettered");
+    // Without the Manage permission, only every second poll reads new dead letters.
+    let two_polls = Duration::from_secs(2 * interval);
+    until("a later poll has found it", two_polls + PATIENCE, || {
+        let event = host.api().get(&format!("/api/events/m{dead_letters}")).expect("the host responds");
+        (event.json["outcome"] == "dead-lettered").then_some(())
+    });
     let start = Instant::now();
     let [operations, credits] = fixture.cost(key, || pass(Duration::from_secs(interval * polls)));
     let polls = start.elapsed().as_secs() / interval;
