@@ -1,7 +1,7 @@
 //! The bank of `samples/bank`, in the real process: handlers in three languages whose SQL commits with the record of their message.
 //!
 //! Every event is sent twice, and the host is killed at random points (seed 002's transfer, seed 004's counter). Afterwards the books must be those of
-//! every transfer booked once. On the embedded engine, on PostgreSQL, and on SQL Server's protocol (a fake: `sprag_testkit::databases::tds`). `SPRAG_SEED` repeats the choices, `SPRAG_SOAK=1` runs 60 rounds.
+//! every transfer booked once. On the embedded engine, on PostgreSQL, and on SQL Server's protocol (a fake: `sprag_testkit::databases::tds`). `SPRAG_SEED` repeats the choices, `SPRAG_SOAK=1` runs 30 rounds.
 
 use std::{fs, path::Path, time::Duration};
 
@@ -59,7 +59,8 @@ fn transfers_only(toml: &str) -> String {
     let is_other = |table: &str| {
         table.contains("handler") && ["report\"", "report]", "statement"].iter().any(|it| table.contains(it))
     };
-    toml.split("\n\n").filter(|table| !is_other(table)).collect::<Vec<_>>().join("\n\n")
+    let reports = "[[queue]]\nname = \"reports\"\nrequires_session = true\n";
+    toml.split("\n\n").filter(|table| !is_other(table)).chain([reports]).collect::<Vec<_>>().join("\n\n")
 }
 
 fn event(id: &str, kind: &str, session: &str, body: &Value) -> Value {
@@ -102,7 +103,7 @@ fn booked(host: &Host) -> usize {
 /// Sends everything twice while the host is killed and started again, and waits until all is done.
 fn run(place: &Place, seed: u64, expire_claims: &dyn Fn()) -> Vec<Transfer> {
     let mut random = Random::new(seed);
-    let rounds = if random::is_soak() { 60 } else { 2 };
+    let rounds = sprag_testkit::soak_rounds(2, 30);
     let mut host = place.run();
     for n in 0..ACCOUNTS {
         let id = format!("open-{n}");

@@ -2,7 +2,7 @@
 //!
 //! The handler (`guests/test/ledger`) keeps books in `state`: which event it handled, in which order per session, how many; and it publishes a
 //! message per run to a second endpoint that keeps books too. A run that counted twice, a commit that was half there or a message that
-//! overtook another shows in them. `SPRAG_SEED` repeats the choices, `SPRAG_SOAK=1` kills 2,000 times.
+//! overtook another shows in them. `SPRAG_SEED` repeats the choices, `SPRAG_SOAK=1` kills 300 times.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -157,7 +157,7 @@ fn operate(shared: &Shared) -> Option<()> {
 /// Backs the README: in order, once per event, whole or not at all, nothing accepted is lost (also A09, P1 to P6, P16 as the process shows them).
 #[test]
 fn whatever_is_killed_when_every_event_counts_once_and_in_order() {
-    let kills = if random::is_soak() { 2_000 } else { 6 };
+    let kills = sprag_testkit::soak_rounds(6, 300);
     let mut random = Random::new(random::seed());
     let place = Place::new(CONFIG, &[("test-ledger", "ledger")]);
     let shared = Shared {

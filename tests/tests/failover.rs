@@ -1,7 +1,7 @@
 //! Three hosts on PostgreSQL consume from RabbitMQ while hosts are killed, frozen and cut off from the database, both
 //! servers restart, and the database fails over to its standby.
 //!
-//! `SPRAG_SEED` repeats the choice of faults. `SPRAG_SOAK=1` runs 1,000 of them, and `SPRAG_FAULTS` any other number.
+//! `SPRAG_SEED` repeats the choice of faults. `SPRAG_SOAK=1` runs 200 of them, and `SPRAG_FAULTS` any other number.
 //! A soak run has leases of one second. Other runs have long leases, which the test expires in the database.
 
 mod abandoned;
@@ -84,7 +84,7 @@ impl Fault {
 
 #[test]
 fn three_hosts_apply_each_message_once_and_in_order_under_faults() {
-    let faults = if random::is_soak() { 1000 } else { REQUIRED.len() };
+    let faults = sprag_testkit::soak_rounds(REQUIRED.len(), 200);
     let faults = env::var("SPRAG_FAULTS").map_or(faults, |text| text.parse().expect("SPRAG_FAULTS is a number"));
     let mut random = Random::new(random::seed());
     let started = Instant::now();

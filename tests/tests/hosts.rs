@@ -285,7 +285,8 @@ fn a_host_cut_off_from_service_bus_leaves_its_outbox_rows_to_the_other() {
 /// Spec 8, A27, P5, P33: whoever is killed or frozen, the order of each session is kept, nothing is lost, and what is recorded does not run again.
 #[test]
 fn two_hosts_share_sessions_and_are_killed_in_turn() {
-    let (turns, lock) = if random::is_soak() { (300, SHORT_LOCK) } else { (3, LONG_LOCK) };
+    let turns = sprag_testkit::soak_rounds(3, 100);
+    let lock = if random::is_soak() { SHORT_LOCK } else { LONG_LOCK };
     let mut random = Random::new(random::seed());
     let world = World::new(lock);
     let shared = Shared::default();

@@ -54,7 +54,7 @@ fn a_server_that_goes_and_comes_under_load() {
         let _ending = Ending(&load);
         let (api, sending) = (host.api(), &load);
         scope.spawn(move || sending.run(&api));
-        for round in 0..if is_soak() { 30 } else { 3 } {
+        for round in 0..sprag_testkit::soak_rounds(3, 30) {
             {
                 let client = runtime.block_on(server.client("postgres"));
                 progress(&runtime, &client, 24);

@@ -282,7 +282,7 @@ fn two_hosts_send_each_time_once_under_kills() {
         listed(host, "tick", |it| it["last"]["time"]["at"].as_str() > Some(&now));
     };
     let mut random = Random::new(random::seed());
-    for round in 0..if random::is_soak() { 60 } else { 4 } {
+    for round in 0..sprag_testkit::soak_rounds(4, 60) {
         // The kill comes within a few milliseconds of a time, while the hosts are likely to be sending it.
         pass(Duration::from_millis(1000 - now().0.unsigned_abs() % 1000 + random.below(10)));
         hosts.remove(0).kill();

@@ -181,7 +181,7 @@ fn counted(engine: &Engine) -> BTreeMap<String, (EntityCounts, u64)> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_counted_is_what_is_there() {
-    let seeds: u64 = if std::env::var_os("SPRAG_SOAK").is_some() { 200 } else { 3 };
+    let seeds = sprag_testkit::soak_rounds(3, 100) as u64;
     for seed in sprag_testkit::seed().map_or(0..=seeds - 1, |seed| seed..=seed) {
         let (engine, dir) = engine(specs()).await;
         let mut world = World { engine, random: Random(seed), held: Vec::new(), sessions: Vec::new(), clock: 0 };

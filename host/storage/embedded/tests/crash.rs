@@ -42,7 +42,7 @@ fn lines(child: &mut Killed) -> impl Iterator<Item = String> + use<> {
 }
 
 fn rounds() -> usize {
-    if std::env::var_os("SPRAG_SOAK").is_some() { 20 } else { 2 }
+    sprag_testkit::soak_rounds(2, 20)
 }
 
 /// The highest acknowledged number of each session.

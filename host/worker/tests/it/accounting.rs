@@ -20,11 +20,12 @@ use sprag_core::{
     outcome::Outcome,
     run::{End, StateWrite, UnitOfWork},
 };
+use sprag_testkit::soak_rounds;
 
 use crate::{
     collisions::{message, rows, text},
     waiting::poll,
-    world::{Bench, ENDPOINT, HANG_GUARD, SOURCE, Setup, World, fails, operator, retries, soak_size, until},
+    world::{Bench, ENDPOINT, HANG_GUARD, SOURCE, Setup, World, fails, operator, retries, until},
 };
 
 const SESSIONS: &[&str] = &["s", "t"];
@@ -289,10 +290,10 @@ async fn check_order(world: &World, log: &Log) {
     }
 }
 
-fn holds_on(bench: Bench, cases: u32) {
+fn holds_on(bench: Bench, cases: usize) {
     let seed = std::env::var("SPRAG_SEED").map_or(1, |seed| seed.parse().expect("SPRAG_SEED is a number"));
     let config = Config {
-        cases,
+        cases: cases.try_into().expect("a number of cases"),
         rng_seed: RngSeed::Fixed(seed * 10 + bench as u64),
         failure_persistence: None,
         max_shrink_time: 20_000,
@@ -308,25 +309,25 @@ fn holds_on(bench: Bench, cases: u32) {
 
 #[test]
 fn in_memory() {
-    holds_on(Bench::Memory, soak_size(16, 320));
+    holds_on(Bench::Memory, soak_rounds(16, 320));
 }
 
 #[test]
 fn on_the_embedded_engine() {
-    holds_on(Bench::Embedded, soak_size(8, 320));
+    holds_on(Bench::Embedded, soak_rounds(8, 320));
 }
 
 #[test]
 fn on_postgresql() {
-    holds_on(Bench::Postgres, soak_size(2, 60));
+    holds_on(Bench::Postgres, soak_rounds(2, 60));
 }
 
 #[test]
 fn on_the_postgresql_engine() {
-    holds_on(Bench::PostgresEngine, soak_size(3, 60));
+    holds_on(Bench::PostgresEngine, soak_rounds(3, 60));
 }
 
 #[test]
 fn over_amqp() {
-    holds_on(Bench::ServiceBus, soak_size(2, 30));
+    holds_on(Bench::ServiceBus, soak_rounds(2, 30));
 }

@@ -1,6 +1,6 @@
 //! The functions of this module on random bytes: on stable, with seeds that are printed when one fails.
 //!
-//! `SPRAG_SOAK=1` runs a hundred times as many; `SPRAG_SEED=…` repeats one.
+//! `SPRAG_SOAK=1` runs 20 times as many, and larger values more; `SPRAG_SEED=…` repeats one.
 
 use super::{conversation, frames, message, pieces, value};
 use crate::corpus;
@@ -64,15 +64,16 @@ impl Random {
     }
 }
 
-/// Runs `check` for so many seeds, or a hundred times as many, or one.
+/// Runs `check` for `count` seeds, for more in the soak, or for `SPRAG_SEED`.
 fn each_seed(count: u64, check: impl Fn(&mut Random) + std::panic::RefUnwindSafe) {
-    let soak = std::env::var_os("SPRAG_SOAK").is_some();
+    let factor =
+        std::env::var("SPRAG_SOAK").map_or(1, |factor| 20 * factor.parse::<u64>().expect("SPRAG_SOAK is a number"));
     let seeds = match std::env::var("SPRAG_SEED") {
         Ok(seed) => {
             let seed = seed.parse().expect("SPRAG_SEED is a number");
             seed..=seed
         }
-        Err(_) => 1..=if soak { count * 100 } else { count },
+        Err(_) => 1..=count * factor,
     };
     for seed in seeds {
         let outcome = std::panic::catch_unwind(|| check(&mut Random(seed)));

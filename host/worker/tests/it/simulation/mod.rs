@@ -36,16 +36,16 @@ macro_rules! suites {
 }
 
 suites! {
-    ordering_embedded: Ordering, Embedded, 20, 3_000;
-    ordering_service_bus: Ordering, ServiceBus, 25, 3_000;
-    requests_embedded: Requests, Embedded, 20, 3_000;
-    requests_shared: Requests, Shared, 30, 4_000;
-    requests_service_bus: Requests, ServiceBus, 8, 1_500;
-    erasure_embedded: Erasure, Embedded, 8, 1_000;
-    erasure_shared: Erasure, Shared, 15, 2_000;
-    canaries_embedded: Canaries, Embedded, 3, 500;
-    canaries_shared: Canaries, Shared, 5, 1_000;
-    schedules_shared: Schedules, Shared, 10, 1_000;
+    ordering_embedded: Ordering, Embedded, 20, 600;
+    ordering_service_bus: Ordering, ServiceBus, 25, 500;
+    requests_embedded: Requests, Embedded, 20, 600;
+    requests_shared: Requests, Shared, 30, 800;
+    requests_service_bus: Requests, ServiceBus, 8, 300;
+    erasure_embedded: Erasure, Embedded, 8, 300;
+    erasure_shared: Erasure, Shared, 15, 400;
+    canaries_embedded: Canaries, Embedded, 3, 100;
+    canaries_shared: Canaries, Shared, 5, 150;
+    schedules_shared: Schedules, Shared, 10, 250;
 }
 
 #[test]

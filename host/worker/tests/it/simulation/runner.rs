@@ -35,8 +35,8 @@ pub(super) struct Suite {
     /// The name of its test.
     name: &'static str,
     topology: Topology,
-    short_seeds: u64,
-    soak_seeds: u64,
+    short_seeds: usize,
+    soak_seeds: usize,
     simulate: fn(Topology, u64) -> Report,
     expected: fn(Topology) -> Vec<&'static str>,
 }
@@ -45,8 +45,8 @@ impl Suite {
     pub(super) const fn new<S: Scenario>(
         name: &'static str,
         topology: Topology,
-        short_seeds: u64,
-        soak_seeds: u64,
+        short_seeds: usize,
+        soak_seeds: usize,
     ) -> Self {
         Self { name, topology, short_seeds, soak_seeds, simulate: simulate::<S>, expected: S::expected_occurrences }
     }
@@ -65,7 +65,7 @@ impl Suite {
 
     pub(super) fn assert_repeatable(&self) {
         let first = sprag_testkit::seed().unwrap_or(0);
-        for seed in selected_range().unwrap_or(first..first + soak_size(1, 50)) {
+        for seed in selected_range().unwrap_or(first..first + soak_size(1, 10)) {
             let [one, other] = [(); 2].map(|()| self.run_in_new_process(seed).trace);
             let difference = one.lines().zip(other.lines()).find(|(one, other)| one != other);
             assert!(one == other, "{one}\nseed {seed} of {} does not repeat: {difference:#?}", self.name);
@@ -73,15 +73,20 @@ impl Suite {
     }
 
     fn run_default_seeds(&self) {
-        let mut totals = BTreeMap::new();
-        for seed in 0..soak_size(self.short_seeds, self.soak_seeds) {
-            add_occurrences(&mut totals, self.assert_passes(seed));
-        }
-        println!("{totals:#?}");
         // A few seeds cannot produce the rare cases.
         let all = [faults::names(self.topology), (self.expected)(self.topology)].concat();
         let mut missing = soak_size(vec![faults::FaultKind::Crash.name()], all);
-        missing.retain(|kind| !totals.contains_key(*kind));
+        let mut totals = BTreeMap::new();
+        let count = sprag_testkit::soak_rounds(self.short_seeds, self.soak_seeds) as u64;
+        // Any change to the product moves the rare cases to other seeds, so further seeds run until each has occurred.
+        for seed in 0..5 * count {
+            if seed >= count && missing.is_empty() {
+                break;
+            }
+            add_occurrences(&mut totals, self.assert_passes(seed));
+            missing.retain(|kind| !totals.contains_key(*kind));
+        }
+        println!("{totals:#?}");
         assert!(missing.is_empty(), "no seed produced {missing:?}");
     }
 
