@@ -45,6 +45,7 @@ fn messages_and_deduplication_survive_the_change_to_the_short_form_and_a_move() 
         configure(&place, &format!("{engine}{SHORT}"));
         if engine == POSTGRES {
             sprag(&place, "move").done();
+            fs::remove_dir_all(place.path().join(".sprag")).expect("the old data directory can be removed");
         }
         assert_eq!(sprag(&place, "check").done().stderr, "");
         host = place.run();
