@@ -130,7 +130,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The inbox of {{ $labels.endpoint }} has twice as many rows as a week ago"
-          description: "Traffic has grown, or purging is behind (sprag_inbox_purge_lag_seconds). A shorter retention reduces the size."
+          description: "Traffic has grown, an old message is still waiting (see /readyz), or purging is behind (sprag_inbox_purge_lag_seconds). A shorter retention reduces the size."
       - alert: SpragLocksLost
         expr: increase(sprag_locks_lost_total[15m]) > 5
         labels: { severity: warning }

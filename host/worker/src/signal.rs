@@ -199,6 +199,8 @@ pub struct Counters {
     pub purge_errors: AtomicU64,
     /// When a purge last left no expired row of the inbox, in milliseconds since 1970; the worker's start before the first; 0 without an inbox.
     pub purged_at: AtomicI64,
+    /// When the oldest waiting message arrived, if it has delayed the purge by more than the retention; otherwise 0.
+    pub purge_held_since: AtomicI64,
     /// About how many ids the inbox has recorded, by the last look; below 0 before the first.
     pub inbox_size: AtomicI64,
     /// Messages that have left for their queues, with a commit or by the relay.

@@ -109,6 +109,16 @@ async fn purge_expired(
     let now = store.now().await?;
     let waiting_since = oldest_arrival(endpoint, Part::Active).await?.unwrap_or(now);
     let before = now.min(waiting_since).before(retention);
+    let is_held = waiting_since < now.before(retention);
+    endpoint.counters.purge_held_since.store(if is_held { waiting_since.0 } else { 0 }, Ordering::Relaxed);
+    if is_held {
+        warn!(
+            endpoint = %endpoint.config.name,
+            %waiting_since,
+            "a message has waited for longer than inbox.retention, so the inbox keeps expired records until it is \
+             processed; `sprag doctor` shows pauses and stalled work"
+        );
+    }
     let batch = || async {
         let deleted = store.purge_inbox(&endpoint.config.name, before, PURGE_BATCH).await?;
         endpoint.counters.purged.fetch_add(deleted.into(), Ordering::Relaxed);
@@ -118,15 +128,22 @@ async fn purge_expired(
         Ok(deleted)
     };
     catch_up(stop, batch).await?;
-    // A message is checked before it is parked, and one forgotten session must not make the inbox grow for ever.
-    if oldest_arrival(endpoint, Part::Parked).await?.is_some_and(|arrival| arrival < before) {
-        warn!(
+    warn_about_parked(endpoint, before).await;
+    Ok(())
+}
+
+/// Parked messages do not delay the purge. Each was checked before it was parked, and one forgotten session must not
+/// make the inbox grow for ever.
+async fn warn_about_parked(endpoint: &Endpoint, purged_before: Timestamp) {
+    match oldest_arrival(endpoint, Part::Parked).await {
+        Ok(Some(arrival)) if arrival < purged_before => warn!(
             endpoint = %endpoint.config.name,
             "messages have been parked for longer than inbox.retention, so a duplicate among them may run again; \
              resolve the blocks that `sprag sessions --blocked` lists, or raise the retention"
-        );
+        ),
+        Ok(_) => {}
+        Err(error) => warn!(endpoint = %endpoint.config.name, %error, "cannot read the oldest parked message"),
     }
-    Ok(())
 }
 
 /// `None` if there is no message, and on a remote broker, where a peek may have to scan the whole queue.

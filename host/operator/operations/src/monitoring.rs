@@ -98,10 +98,13 @@ fn purge_check(host: &Host, endpoint: &EndpointConfig) -> Option<view::HealthChe
     let done_at = Some(counters.purged_at.load(Relaxed)).filter(|at| *at != 0).map(Timestamp)?;
     // A purge may take a minute. One that is also a whole interval late has failed or hangs.
     let is_late = sprag_clock::now() > done_at.after(2 * interval + Duration::from_secs(60));
-    let reason = is_late.then(|| {
+    let held_since = Some(counters.purge_held_since.load(Relaxed)).filter(|at| *at != 0).map(Timestamp);
+    let reason = if is_late {
         let failed = counters.purge_errors.load(Relaxed);
-        format!("expired records were last purged at {done_at}; {failed} purges failed, see the log")
-    });
+        Some(format!("expired records were last purged at {done_at}; {failed} purges failed, see the log"))
+    } else {
+        held_since.map(|since| format!("expired records are kept for a message that has waited since {since}"))
+    };
     Some(view::HealthCheck { name: format!("purge {}", endpoint.name), ok: reason.is_none(), needed: false, reason })
 }
 

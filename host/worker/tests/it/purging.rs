@@ -70,11 +70,15 @@ async fn a_duplicate_that_waits_beyond_the_retention_is_detected() {
 
     sleep(60 * MINUTE).await;
     assert!(!world.is_recorded("m-old").await, "it had expired before the backlog began");
+    let checks = world.operations.health().await.checks;
+    let check = checks.iter().find(|check| check.name == "purge billing").expect("there is an inbox");
+    assert!(check.reason.as_ref().is_some_and(|reason| reason.contains("has waited since")), "{check:?}");
     world.resume().await;
     world.until_idle().await;
     assert_eq!(world.script.runs_of("E"), 1);
     sleep(2 * MINUTE).await;
     assert!(!world.is_recorded("m-E").await, "the purge catches up after the backlog");
+    assert!(purge_check(&world).await.expect("there is an inbox").ok);
     world.end().await;
 }
 
