@@ -190,12 +190,16 @@ impl Edits {
         if let Some(kind) = handler.or_else(|| ["endpoint", "queue", "topic"].into_iter().find(has)) {
             return Err(taken(format!("the {kind} {name:?} in {}", file.display())));
         }
-        for endpoint in entries("endpoint").iter().filter(|endpoint| endpoint.get("handlers").is_none()) {
-            let endpoint = name_of(endpoint);
-            // The endpoint of a standalone project keeps its one handler.
-            let is_standalone = matches!(&projects[..], [(_, Ok(project))] if project.name == endpoint);
+        let sections = existing.get("handler").and_then(toml::Value::as_table).cloned().unwrap_or_default();
+        for entry in entries("endpoint").iter().filter(|entry| entry.get("handlers").is_none()) {
+            let endpoint = name_of(entry);
+            // A generated endpoint keeps its one handler. Any other may also run prebuilt or deployed components.
+            let is_standalone = matches!(&projects[..], [(_, Ok(project))] if project.name == endpoint)
+                && entry.get("source").is_none()
+                && sections.keys().all(|handler| *handler == endpoint);
             if is_standalone && with_own_handler(&read(file)?, &endpoint) != read(file)? {
                 self.edit(file, "a `handlers` list", |text| Some(with_own_handler(text, &endpoint)))?;
+                self.notes.push(format!("{endpoint:?} now runs only its own handler; add any other to its `handlers`"));
             } else {
                 self.notes.push(format!("the endpoint {endpoint:?} has no `handlers` list, so it also runs {name}"));
             }
@@ -359,6 +363,20 @@ mod tests {
         assert!(text("package.json").starts_with(members));
         assert!(text("pyproject.toml").contains(r#"exclude = ["services/c", "services/a"]"#));
         assert!(text("Cargo.toml").contains(r#"exclude = ["sprag-sdk", "services/b", "services/a"]"#));
+    }
+
+    #[test]
+    fn an_endpoint_that_may_run_other_components_is_not_restricted() {
+        for more in ["source = { queue = 'q' }\n", "[handler.audit]\n"] {
+            let root = folder(&[]);
+            add(root.path(), "apps/a", Language::Python).unwrap();
+            let file = root.path().join("apps/a/sprag.toml");
+            let configuration = format!("[[endpoint]]\nname = \"a\"\n{more}");
+            write(&file, &configuration).unwrap();
+            let notes = add(root.path(), "apps/a/b", Language::Python).unwrap().notes;
+            assert!(read(&file).unwrap().starts_with(&configuration), "{more}");
+            assert!(notes.iter().any(|note| note.contains("has no `handlers` list")), "{notes:?}");
+        }
     }
 
     #[test]

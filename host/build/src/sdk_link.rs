@@ -145,7 +145,8 @@ fn link_c(handler: &Path, path: &str) -> Result<(), Error> {
     }
     change(&handler.join("Makefile"), |text| {
         let text = text.replace(" sprag/", " $(SDK)/sprag/").replace("\nSDK = .\n", &format!("\nSDK = {path}\n"));
-        if text.contains("SDK = ") || !text.contains("$(SDK)") {
+        let is_defined = text.lines().any(|line| line.split([' ', '\t', '=', ':', '?']).next() == Some("SDK"));
+        if is_defined || !text.contains("$(SDK)") {
             return text;
         }
         // Earlier releases wrote no `SDK` variable.

@@ -123,6 +123,18 @@ fn a_standalone_project_is_not_changed_by_a_handler_inside_it() {
 }
 
 #[test]
+fn an_older_makefile_gets_the_sdk_variable_beside_a_similar_one() {
+    let root = repository(&[]);
+    let handler = add(root.path(), "a", Language::C);
+    let makefile = handler.join("Makefile");
+    write(&makefile, "WASI_SDK = /opt/wasi-sdk\nSOURCES = sprag/json.c\nCFLAGS = -g\n");
+    update_sdk(&project(&handler)).unwrap();
+    let expected =
+        "SDK = ../sprag-sdk/c\nWASI_SDK = /opt/wasi-sdk\nSOURCES = $(SDK)/sprag/json.c\nCFLAGS = -I$(SDK) -g\n";
+    assert_eq!(fs::read_to_string(makefile).unwrap(), expected);
+}
+
+#[test]
 fn an_sdk_from_elsewhere_is_kept() {
     let wheel = ("a/requirements.txt", "sprag_handler-0.3.0-py3-none-any.whl");
     let python = [wheel, ("a/handler.py", "from sprag import WitWorld")];
@@ -139,6 +151,16 @@ fn an_sdk_from_elsewhere_is_kept() {
     let root = repository(&[("Cargo.toml", "[workspace]\ndependencies.sprag-handler.path = 'vendor/sprag-handler'")]);
     let manifest = fs::read_to_string(add(root.path(), "a", Language::Rust).join("Cargo.toml")).unwrap();
     assert!(manifest.contains("sprag-handler = { workspace = true") && !root.path().join("sprag-sdk").exists());
+}
+
+#[test]
+fn an_sdk_above_the_checkout_is_not_used() {
+    let root = repository(&[("inner/sprag.toml", ""), ("inner/.git/HEAD", "ref: refs/heads/main\n")]);
+    add(root.path(), "a", Language::Python);
+    let handler = add(&root.path().join("inner"), "b", Language::Python);
+    assert!(root.path().join("inner/sprag-sdk/python").is_dir());
+    let requirements = fs::read_to_string(handler.join("requirements.txt")).unwrap();
+    assert!(requirements.contains("-e ../sprag-sdk/python"), "{requirements}");
 }
 
 #[test]

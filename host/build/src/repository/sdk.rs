@@ -19,7 +19,9 @@ pub(super) fn choose(
     let shared = match workspace {
         // A workspace's members must be below its root.
         Some(workspace) => SharedSdk { root: workspace.root.clone(), language },
-        None => SharedSdk::find(handler, language).unwrap_or_else(|| SharedSdk { root: repository.into(), language }),
+        None => SharedSdk::find(handler, language)
+            .filter(|shared| !is_outside_checkout(&shared.root, repository))
+            .unwrap_or_else(|| SharedSdk { root: repository.into(), language }),
     };
     if let Some(workspace) = workspace
         && has_other_sdk(workspace, &shared)?
@@ -35,6 +37,12 @@ pub(super) fn choose(
         )));
     }
     Ok(Some(shared))
+}
+
+/// Whether `directory` is above the root of the repository's Git checkout, so that a clone would lack it.
+fn is_outside_checkout(directory: &Path, repository: &Path) -> bool {
+    let mut below = repository.ancestors().take_while(|it| *it != directory && it.starts_with(directory));
+    below.any(|it| it.join(".git").exists())
 }
 
 fn has_other_sdk(workspace: &Workspace, shared: &SharedSdk) -> Result<bool, Error> {

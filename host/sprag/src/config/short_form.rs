@@ -23,6 +23,9 @@ pub(super) fn expand<'i>(document: &Document<'i>, root: &mut DeTable<'i>) {
         if tables_mut(root, "topic").any(|topic| is_named(topic, text)) {
             let fix = format!("rename the endpoint, or add source = {{ topic = {text:?}, subscription = NAME }}");
             document.report(name.span().start, DUPLICATE, format!("{problem}, but a topic has it; {fix}"));
+        } else if let Some(other) = differing_in_case(root, text) {
+            let fix = "use the same spelling for both, or give the endpoint a `source`";
+            document.report(name.span().start, DUPLICATE, format!("{problem}, but {other:?} differs in case; {fix}"));
         } else if text.contains('/') {
             let fix = "rename the endpoint, or add source = { queue = NAME }";
             document.report(name.span().start, MISSING, format!("{problem}, which must not contain `/`; {fix}"));
@@ -48,6 +51,21 @@ fn expand_endpoint<'i>(endpoint: &mut DeTable<'i>) -> Option<Spanned<DeValue<'i>
     set_default(endpoint, "source", DeValue::Table(source), name.span());
     set_default(endpoint, "inbox", DeValue::Boolean(true), name.span());
     Some(name)
+}
+
+/// A queue or topic that senders can reach by this name, because the engines fall back to ignoring case. A new queue
+/// would take those messages from it.
+fn differing_in_case(root: &mut DeTable<'_>, name: &str) -> Option<String> {
+    let mut names = Vec::new();
+    for kind in ["queue", "topic"] {
+        for table in tables_mut(root, kind) {
+            names.extend(table.get("name").and_then(|value| value.get_ref().as_str()).map(str::to_owned));
+        }
+    }
+    if names.iter().any(|other| other == name) {
+        return None;
+    }
+    names.into_iter().find(|other| other.to_lowercase() == name.to_lowercase())
 }
 
 /// A declared queue keeps its settings, but requires sessions unless it says otherwise.
@@ -192,6 +210,8 @@ mod tests {
     fn each_mistake_has_one_error() {
         for (text, expected) in [
             (&*format!("{SHORT}[[topic]]\nname = 'orders'"), "sprag.toml:2:8: endpoint \"orders\" has no `source`"),
+            (&*format!("{SHORT}[[queue]]\nname = 'Orders'"), "but \"Orders\" differs in case"),
+            (&*format!("{SHORT}[[topic]]\nname = 'Orders'"), "but \"Orders\" differs in case"),
             ("[[endpoint]]\nname = 'a/b'", "must not contain `/`; rename the endpoint"),
             ("[[endpoint]]\nname = ' '", "a name must not be blank"),
             ("[[endpoint]]", "needs `name`"),
