@@ -194,6 +194,11 @@ fn check_unusual_events(host: &Host) {
     assert_eq!(processed(host, "fixed"), [envelope]);
 
     assert!(check(r#"{"id": "a\u0000b", "type": "t"}"#, "t", None).starts_with("pay:sha256:"));
+    let in_session = |id: &str, session: &str| json!({ "id": id, "type": "t", "order": session }).to_string();
+    let longest = "s".repeat(128);
+    check(&in_session("longest", &longest), "t", Some(&longest));
+    let digest = "sha256:e31d927ebc008be8d5cb8676e02f5b311fdb37fc1ad8c88d188a55ada7847dcc";
+    check(&in_session("too-long", &"s".repeat(129)), "t", Some(digest));
     check("not JSON", "unknown", None);
     // Stripe's thin twin of an event has another type and session, and is still a duplicate.
     deliver(host, "pay", NEW, r#"{"id": "3", "type": "v1.invoice.paid", "order": "twin"}"#);

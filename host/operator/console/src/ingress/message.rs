@@ -77,6 +77,8 @@ impl Mapping {
         // The prefix keeps the ids of different providers apart. `MAX_ID` is the limit under `[embedded] emulate`.
         let id = format!("{ingress_name}:{}", hash_unless_storable(id, MAX_ID - ingress_name.len() - 1));
         let session = (!self.session_from.is_empty()).then(|| match event.select(&self.session_from) {
+            // The engines count a session id's characters.
+            Some(session) if session.chars().count() > MAX_ID => hash(&session),
             Some(session) => hash_unless_storable(session, MAX_MESSAGE_ID),
             None => {
                 missing.push("`session_from`");
@@ -156,5 +158,9 @@ fn is_storable(text: &str, max_length: usize) -> bool {
 }
 
 fn hash_unless_storable(text: String, max_length: usize) -> String {
-    if is_storable(&text, max_length) { text } else { format!("sha256:{}", Digest::of(text.as_bytes())) }
+    if is_storable(&text, max_length) { text } else { hash(&text) }
+}
+
+fn hash(text: &str) -> String {
+    format!("sha256:{}", Digest::of(text.as_bytes()))
 }
