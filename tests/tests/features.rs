@@ -20,7 +20,7 @@ fn tree(arguments: &[&str]) -> Vec<String> {
 fn features(selection: &str, edges: &str) -> BTreeMap<String, BTreeSet<BTreeSet<String>>> {
     let mut packages: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
     for line in tree(&[selection, "--edges", edges, "--format={p}|{f}"]) {
-        let (package, features) = line.rsplit_once('|').unwrap();
+        let (package, features) = line.rsplit_once('|').expect("the format has a separator");
         packages.entry(package.to_owned()).or_default().insert(features.split(',').map(str::to_owned).collect());
     }
     packages

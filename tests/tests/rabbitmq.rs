@@ -280,6 +280,11 @@ fn the_embedded_engine_consumes_and_publishes_over_tls() {
     round_trip(&server, 0..10);
     server.ctl(&["close_all_connections", "test"]);
     round_trip(&server, 10..20);
+    server.kill();
+    await_health(&host, "connector work", Some(""));
+    server.start_again();
+    await_health(&host, "connector work", None);
+    round_trip(&server, 20..30);
 
     assert!(!host.log().contains(PASSWORD));
     assert_eq!(host.stop(), Some(0));
