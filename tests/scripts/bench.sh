@@ -24,13 +24,16 @@ run_bench() {
   sprag="$target/dist/sprag"
   local amqp='ready|send|batches|receive|crowd' inbox='coalescing|purge|hosts' languages='reload|restate|calls'
   local shapes='servicebus|backlog|recording|shadow|outgoing|job-queues|rabbitmq|scale-out|million|steady|refusals'
-  shapes+='|large|flow|limits|maintenance'
+  shapes+='|large|flow|limits|maintenance|install'
   local bench=(cargo bench --profile dist --workspace --bench) tools=(compilers)
   [[ ! $part =~ ^(|inbox-cost|$inbox|$shapes)$ ]] || tools+=(postgresql)
   [[ ! $part =~ ^(|rabbitmq|steady)$ ]] || tools+=(rabbitmq)
-  [[ ! $part =~ ^(|restate|calls)$ ]] || tools+=(wrk)
+  [[ ! $part =~ ^(|restate|calls|install)$ ]] || tools+=(wrk)
   install_tools "${tools[@]}"
   build_all --profile dist --bin rabbitmq-peer
+  local -x SPRAG_INSTALLED="$target/release/sprag"
+  [[ ! $part =~ ^(|install)$ ]] ||
+    step 'Compile sprag as cargo install does' cargo build --locked --release --package sprag --bin sprag
   # The first benchmark creates the JSON file and the others add to it.
   [[ $part =~ ^($amqp|$inbox|$languages|$shapes)$ ]] || step 'Benchmark: host' "${bench[@]}" speed -- "${options[@]}"
   [[ ! $part =~ ^(|$amqp)$ ]] || step 'Benchmark: AMQP broker' "${bench[@]}" amqp -- "${options[@]}"
