@@ -104,6 +104,15 @@ limit_steps() {
   done
 }
 
+# finish_step PROCESS: waits for the background step that `start_step` left in `$!`.
+finish_step() {
+  collect_steps
+  while [ -n "${background_titles[$1]:-}" ]; do
+    sleep 0.2
+    collect_steps
+  done
+}
+
 # Waits for all background steps.
 finish_steps() {
   collect_steps

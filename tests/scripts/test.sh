@@ -5,6 +5,8 @@ parallel_parts=(builds services azure)
 # These run one test at a time, so several run at once. The longest start first.
 serial_parts=(browser guests clients libraries api ingress deploy oidc)
 extended_parts=("${parallel_parts[@]}" "${serial_parts[@]}" lint)
+# With SPRAG_PREPARE_ONLY, these parts install their packages and compile their programs, but run no test.
+preparable_parts=(azure browser guests clients api ingress deploy oidc)
 
 # What each part needs besides the compilers; see `find_missing`.
 nextest=cargo-nextest@0.9.132
@@ -42,7 +44,7 @@ test_services() {
 # Separate Cargo workspaces.
 test_guests() {
   local cargo_test=(cargo test --release --quiet --config guests/testing/unoptimized.toml)
-  cargo_test+=(--target-dir "$SPRAG_GUEST_TARGET")
+  cargo_test+=(--target-dir "$SPRAG_GUEST_TARGET" ${SPRAG_PREPARE_ONLY:+--no-run})
   "${cargo_test[@]}" --manifest-path guests/rust/Cargo.toml --all-features
   "${cargo_test[@]}" --manifest-path samples/shop/src/orders/Cargo.toml
   guests/testing/run "$sprag"
@@ -54,7 +56,11 @@ test_api() { SPRAG_TOOLS="$work/fuzz" tests/fuzz/run "$sprag" guests/out/test-le
 test_browser() { SPRAG_TOOLS="$work/browser" tests/browser/run "$sprag" "$@"; }
 test_oidc() { SPRAG_TOOLS="$work/oidc" tests/oidc/run "$sprag"; }
 test_ingress() { SPRAG_TOOLS="$work/ingress" tests/ingress/run "$sprag"; }
-test_deploy() { SPRAG_TOOLS="$work/deploy" tests/deploy/run "$sprag"; test_packages; }
+
+test_deploy() {
+  SPRAG_TOOLS="$work/deploy" tests/deploy/run "$sprag"
+  [ -n "${SPRAG_PREPARE_ONLY:-}" ] || test_packages
+}
 
 test_clients() {
   # The lint builds the same .NET projects, possibly at the same time.
@@ -72,7 +78,7 @@ compile_tests() { cargo test --workspace --no-run --quiet "$@"; }
 
 # prepare PART...: installs and builds what the parts need.
 prepare() {
-  local part tools=() wanted=" $* "
+  local part tools=() wanted=" $* " rust_handlers
   for part; do read -ra tools <<<"${tools[*]} ${tools_of[$part]}"; done
   if [ "$*" = lint ]; then
     install_tools compilers "${tools[@]}"
@@ -80,6 +86,9 @@ prepare() {
   fi
   install_tools compilers
   announce_compilers
+  # These handlers do not need `sprag`, whose last crates leave a core unused.
+  start_step --idle 'Compile the Rust test handlers' guests/test/build
+  rust_handlers=$!
   compile_sprag
   # Installing tools and building handlers mostly use one core, or wait for downloads.
   if [[ $wanted =~ \ (services|builds)\  ]]; then
@@ -89,6 +98,7 @@ prepare() {
   fi
   [[ ! $wanted =~ \ (services|builds|azure|browser)\  ]] || start_step 'Build the sample handlers' build_sample_handlers
   install_tools "${tools[@]}"
+  finish_step "$rust_handlers"
   try_step 'Build the test handlers' build_test_handlers
   finish_steps
   exit_if_failed
@@ -104,18 +114,30 @@ keep_temporary_files_in_memory() {
   [[ $free_kib -lt $((4 << 20)) || $options == *noexec* ]] || export TMPDIR=$memory
 }
 
+# prepare_parts PART...
+prepare_parts() {
+  local part
+  for part in "${preparable_parts[@]}"; do
+    [[ " $* " != *" $part "* ]] || SPRAG_PREPARE_ONLY=1 "test_$part"
+  done
+}
+
 # run_parts PART...: a failure does not stop the other parts.
 run_parts() {
-  local part wanted=" $* "
+  local part wanted=" $* " preparation
   if [ $# -eq 1 ]; then
     try_step "Test: $1" "test_$1"
     return
   fi
   [[ $wanted != *' core '* ]] || try_step 'Test: core' test_core
   [[ $wanted != *' lint '* ]] || start_step --idle 'Test: lint' test_lint
-  for part in "${parallel_parts[@]}"; do
-    [[ $wanted != *" $part "* ]] || try_step "Test: $part" "test_$part"
-  done
+  [[ $wanted != *' builds '* ]] || try_step 'Test: builds' test_builds
+  # The service tests often wait, which leaves CPU time for this. The build tests would wait for its Cargo lock.
+  start_step --idle 'Prepare the other parts' prepare_parts "$@"
+  preparation=$!
+  [[ $wanted != *' services '* ]] || try_step 'Test: services' test_services
+  finish_step "$preparation"
+  [[ $wanted != *' azure '* ]] || try_step 'Test: azure' test_azure
   for part in "${serial_parts[@]}"; do
     [[ $wanted == *" $part "* ]] || continue
     # One more part than cores, because each also waits.
