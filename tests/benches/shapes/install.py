@@ -22,6 +22,8 @@ def measure_calls(language: str, sprag: Path) -> Round:
 
 
 def compare(options: Namespace, report: Report) -> None:
+    if "SPRAG_INSTALLED" not in os.environ:
+        raise SystemExit("set SPRAG_INSTALLED to a binary from `cargo install`, or run `./x bench --only install`")
     installed = Path(os.environ["SPRAG_INSTALLED"]).resolve()
     shapes: dict[str, Callable[[Path], Round]] = {
         "backlog": partial(measure_backlog, options),
