@@ -1,4 +1,4 @@
-//! A host's metrics and spans. `docs/telemetry.md` lists them all.
+//! A host's metrics and spans. `docs/reference/metrics.md` lists them all.
 //!
 //! [`Telemetry`] takes a snapshot of all metrics, from which both the Prometheus text and the [`otlp`] request are
 //! written. `meters` counts the worker's signals as they occur, and `collect` reads what other components count.

@@ -1,4 +1,4 @@
-//! Spans of what the worker says; `docs/telemetry.md` lists them, and `span` names and describes one.
+//! Spans of what the worker says; `docs/reference/metrics.md` lists them, and `span` names and describes one.
 //!
 //! A delivery is one span, `process`; below it are one for each message that leaves with its commit, and one for what settles it: the commit, or that it is
 //! given back. It continues the trace of its message. What comes again because somebody or something let it (a drain, an operator's action, a deadline)
