@@ -15,6 +15,7 @@ use sprag_engine::Provenance;
 use crate::{
     calls,
     context::{ClaimContext, Incoming, Live, Step},
+    delayed_duplicates::is_delayed_duplicate,
     endpoint::Endpoint,
     handlers::{self, Resolved},
     identify::{self, Identified},
@@ -102,7 +103,11 @@ async fn query(
     calls::adopt(config, &arrival.message, arrival.sequence).await?;
     // Before the event, so that a commit which finds the record unchanged knows that it saw the matching event.
     let mut call = calls::read_for(config, arrival, state).await?;
-    let identified = identify::identify(config, &endpoint.reservations, arrival.clone(), state.block.as_ref()).await?;
+    let block = state.block.as_ref();
+    let mut identified = identify::identify(config, &endpoint.reservations, arrival.clone(), block).await?;
+    if is_delayed_duplicate(endpoint, &identified.arrival, &identified.answer).await? {
+        identified.answer.own_recorded = true;
+    }
     let Identified { arrival, answer, .. } = &identified;
     if call.is_none()
         && config.transport.call_support().is_some()

@@ -8,6 +8,7 @@ pub mod calls;
 pub mod config;
 mod context;
 pub mod dead_letters;
+mod delayed_duplicates;
 mod delivery;
 mod dispatch;
 mod endpoint;

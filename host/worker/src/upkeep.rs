@@ -132,14 +132,14 @@ async fn purge_expired(
     Ok(())
 }
 
-/// Parked messages do not delay the purge. Each was checked before it was parked, and one forgotten session must not
-/// make the inbox grow for ever.
+/// Parked messages do not delay the purge, because one forgotten session must not make the inbox grow for ever. A
+/// duplicate among them is detected by its event's outcome, until that expires too.
 async fn warn_about_parked(endpoint: &Endpoint, purged_before: Timestamp) {
     match oldest_arrival(endpoint, Part::Parked).await {
         Ok(Some(arrival)) if arrival < purged_before => warn!(
             endpoint = %endpoint.config.name,
-            "messages have been parked for longer than inbox.retention, so a duplicate among them may run again; \
-             resolve the blocks that `sprag sessions --blocked` lists, or raise the retention"
+            "messages have been parked for longer than inbox.retention, so a duplicate among them may run again \
+             once retention.history has passed too; resolve the blocks that `sprag sessions --blocked` lists"
         ),
         Ok(_) => {}
         Err(error) => warn!(endpoint = %endpoint.config.name, %error, "cannot read the oldest parked message"),

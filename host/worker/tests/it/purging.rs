@@ -6,16 +6,21 @@ use sprag_api::{Monitoring as _, view};
 use sprag_clock::VirtualClock;
 use sprag_core::{
     action::{ActionKind, ActionState},
-    effect::{OutcomeWrite, StoreWrite},
+    effect::{HistoryKind, OutcomeWrite, StoreWrite},
+    message::Message,
     outcome::Outcome,
     run::End,
+    time::Timestamp,
 };
 use sprag_store::Error;
 use sprag_testkit::faulty_store::Call;
 use sprag_worker::InboxConfig;
 use tokio::time::sleep;
 
-use crate::world::{Bench, ENDPOINT, Setup, World, fails, simulated, until};
+use crate::{
+    bench::on_bench,
+    world::{Bench, ENDPOINT, Setup, World, event, fails, simulated, until},
+};
 
 simulated! {
     an_original_comes_after_a_late_resubmission
@@ -25,6 +30,18 @@ simulated! {
     a_host_that_does_not_purge
 }
 
+on_bench! { embedded Embedded:
+    two_parked_copies_run_once
+    a_copy_that_was_due_in_time_is_a_duplicate
+    a_message_runs_again_after_an_operator_purges_its_record
+}
+
+on_bench! { service_bus ServiceBus:
+    two_parked_copies_run_once
+    a_duplicate_that_waits_on_a_remote_broker_is_detected
+}
+
+const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// Remembers for ten minutes, and looks each minute for what is older.
@@ -70,6 +87,7 @@ async fn a_duplicate_that_waits_beyond_the_retention_is_detected() {
 
     sleep(60 * MINUTE).await;
     assert!(!world.is_recorded("m-old").await, "it had expired before the backlog began");
+    assert!(world.is_recorded("m-E").await, "the waiting message may be its duplicate");
     let checks = world.operations.health().await.checks;
     let check = checks.iter().find(|check| check.name == "purge billing").expect("there is an inbox");
     assert!(check.reason.as_ref().is_some_and(|reason| reason.contains("has waited since")), "{check:?}");
@@ -79,6 +97,87 @@ async fn a_duplicate_that_waits_beyond_the_retention_is_detected() {
     sleep(2 * MINUTE).await;
     assert!(!world.is_recorded("m-E").await, "the purge catches up after the backlog");
     assert!(purge_check(&world).await.expect("there is an inbox").ok);
+    world.end().await;
+}
+
+/// Records expire within the limit of a wait.
+fn ten_second_retention() -> Setup {
+    let remembers = InboxConfig { retention: 10 * SECOND, cleanup_interval: SECOND, ..InboxConfig::default() };
+    Setup { remembers, ..Setup::default() }
+}
+
+/// Returns once E has completed and its session is released.
+async fn start_and_complete(bench: Bench, setup: Setup) -> World {
+    let world = World::start(bench, setup, |_, _| End::Done).await;
+    world.send_events("s", &["E"]).await;
+    world.until_outcome("E", Outcome::Completed).await;
+    world.until_idle().await;
+    world
+}
+
+async fn until_purged(world: &World) {
+    until("the record of E is purged", async || !world.is_recorded("m-E").await).await;
+}
+
+async fn until_duplicate(world: &World) {
+    until("a copy of E is a duplicate", async || world.history_kinds("E").await.contains(&HistoryKind::Duplicate))
+        .await;
+    assert_eq!(world.script.runs_of("E"), 1);
+}
+
+async fn two_parked_copies_run_once(bench: Bench) {
+    let world = World::start(bench, ten_second_retention(), |input, number| {
+        if number == 1 && input.event_id.as_str() != "E" { fails("no") } else { End::Done }
+    })
+    .await;
+    world.send_events("s", &["first", "E", "second", "E"]).await;
+    world.until_outcome("second", Outcome::Deferred).await;
+    assert!(matches!(world.act_and_wait(ActionKind::Resubmit, "first").await, ActionState::Applied { .. }));
+    world.until_outcome("second", Outcome::Failed).await;
+    assert_eq!(world.outcome("E").await, Some(Outcome::Completed));
+
+    until_purged(&world).await;
+    assert!(matches!(world.act_and_wait(ActionKind::Resubmit, "second").await, ActionState::Applied { .. }));
+    until_duplicate(&world).await;
+    world.end().await;
+}
+
+async fn a_duplicate_that_waits_on_a_remote_broker_is_detected(bench: Bench) {
+    let world = start_and_complete(bench, ten_second_retention()).await;
+    world.pause("maintenance").await.expect("it is paused");
+    world.send_events("s", &["E"]).await;
+    until_purged(&world).await;
+    world.resume().await;
+    until_duplicate(&world).await;
+
+    sleep(SECOND).await;
+    world.send_events("s", &["E"]).await;
+    world.until_began("E", 2).await;
+    world.until_idle().await;
+    world.end().await;
+}
+
+/// A due time in the past stands for a message that was enqueued late because all hosts were down.
+async fn a_copy_that_was_due_in_time_is_a_duplicate(bench: Bench) {
+    let world = start_and_complete(bench, ten_second_retention()).await;
+    let completed_at = world.row("E").await.expect("it has completed").outcome.at;
+    until_purged(&world).await;
+    world.send(vec![Message { scheduled_for: Some(completed_at.after(SECOND)), ..event("s", "E") }]).await;
+    until_duplicate(&world).await;
+
+    world.send(vec![Message { scheduled_for: Some(Timestamp(0)), ..event("s", "E") }]).await;
+    world.until_began("E", 2).await;
+    world.until_idle().await;
+    world.end().await;
+}
+
+async fn a_message_runs_again_after_an_operator_purges_its_record(bench: Bench) {
+    let world = start_and_complete(bench, Setup::default()).await;
+    let before = sprag_clock::now().after(SECOND);
+    assert_eq!(world.store.purge_inbox(&ENDPOINT.into(), before, 10).await.expect("the store answers"), 1);
+    world.send_events("s", &["E"]).await;
+    world.until_began("E", 2).await;
+    world.until_idle().await;
     world.end().await;
 }
 
