@@ -14,14 +14,15 @@ mod logs;
 mod ordering;
 mod random;
 mod requests;
+mod retention;
 mod runner;
 mod schedules;
 mod storage;
 mod trace;
 
 use self::{
-    canaries::Canaries, cluster::Topology, erasure::Erasure, ordering::Ordering, requests::Requests, runner::Suite,
-    schedules::Schedules,
+    canaries::Canaries, cluster::Topology, erasure::Erasure, ordering::Ordering, requests::Requests,
+    retention::Retention, runner::Suite, schedules::Schedules,
 };
 
 /// Each row is a test: its family, its topology, and its number of seeds in `./x test` and in the soak.
@@ -46,6 +47,9 @@ suites! {
     canaries_embedded: Canaries, Embedded, 3, 100;
     canaries_shared: Canaries, Shared, 5, 150;
     schedules_shared: Schedules, Shared, 10, 250;
+    retention_embedded: Retention, Embedded, 3, 50;
+    retention_shared: Retention, Shared, 3, 50;
+    retention_service_bus: Retention, ServiceBus, 4, 100;
 }
 
 #[test]
