@@ -252,10 +252,18 @@ fn javascript(directory: &Path) -> Option<Candidate> {
     Some(Candidate { project, uses_sdk })
 }
 
-/// Whether a module exports `describe` and `handle`. A shared package imports the SDK too, and may use both words.
+/// Whether a module exports `describe` and `handle`. A shared package imports the SDK too, and may use both words in
+/// its comments, strings and types. CommonJS exports do not count, because the build cannot use them.
 fn exports_handler(module: &Path) -> bool {
     let source = fs::read_to_string(module).unwrap_or_default();
-    let declarations = source.split("export").skip(1).filter_map(|rest| rest.split(['=', ';', '(', '}']).next());
+    let statements = source.match_indices("export").filter_map(|(index, keyword)| {
+        let before = source[..index].trim_end_matches([' ', '\t']);
+        let is_statement = before.is_empty() || before.ends_with(['\n', ';', '}']) || before.ends_with("*/");
+        is_statement.then(|| source[index + keyword.len()..].trim_start())
+    });
+    let is_value =
+        |rest: &&str| ["{", "const", "let", "var", "function", "async"].iter().any(|it| rest.starts_with(it));
+    let declarations = statements.filter(is_value).filter_map(|rest| rest.split(['=', ';', '(', '}']).next());
     let names: Vec<&str> = declarations.flat_map(|it| it.split(|c: char| !c.is_alphanumeric() && c != '_')).collect();
     names.contains(&"describe") && names.contains(&"handle")
 }
@@ -318,6 +326,25 @@ mod tests {
         assert_eq!(names(root.path()), ["orders javascript", "stock rust", "tax python"]);
         fs::write(root.path().join("sprag.toml"), "[handler.demo]").unwrap();
         assert!(names(root.path()).contains(&"demo python".to_owned()));
+    }
+
+    #[test]
+    fn a_package_that_imports_the_sdk_is_a_handler_only_if_it_exports_one() {
+        for (code, is_handler) in [
+            ("export const { describe, handle } = handler({});", true),
+            ("/** @type {Handler} */ export const {\r\n  handle,\r\n  describe,\r\n} = handler({})", true),
+            ("const a = handler({});export{ b as describe, c as handle };", true),
+            ("export function describe() {}\nexport async function handle() {}", true),
+            ("// Usage: export const { describe, handle } = audited({})\nexport function audited() {}", false),
+            ("/**\n * export const { describe, handle } = audited({});\n */\nexport const audited = a;", false),
+            ("export const HELP = 'a handler must export const { describe, handle }';", false),
+            ("export interface User { handle: string }\nexport function describe(user: User) {}", false),
+            ("module.exports = { describe, handle };", false),
+        ] {
+            let source = format!("import {{ handler }} from 'sprag-handler';\n{code}");
+            let root = folder(&[("packages/a/package.json", "{}"), ("packages/a/index.ts", &source)]);
+            assert_eq!(discover(root.path()).unwrap().handlers.len(), usize::from(is_handler), "{code}");
+        }
     }
 
     #[test]
