@@ -520,7 +520,7 @@ fn a_source_on_service_bus() {
     assert!(!format!("{config:?}").contains("geheim"), "no secret is shown");
     let warnings = config.warnings();
     assert_eq!(warnings.len(), 1, "{warnings:?}");
-    assert!(warnings[0].contains("waits on Service Bus for more than 7days"), "{}", warnings[0]);
+    assert!(warnings[0].contains("waits on Service Bus for more than 30days"), "{}", warnings[0]);
     let chosen = parse_in(&FAR.replace("inbox = {}", "inbox = { retention = '7d' }"), folder.path()).unwrap();
     assert_eq!(chosen.warnings(), [""; 0]);
 }

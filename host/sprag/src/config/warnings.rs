@@ -13,7 +13,7 @@ impl Config {
             warnings.extend(volatile_store(endpoint));
             warnings.extend(self.omitted_inbox(endpoint));
             warnings.extend(self.short_retention(endpoint));
-            warnings.extend(remote_backlog(endpoint));
+            warnings.extend(remote_backlog(endpoint, self.keep.history));
         }
         warnings.extend(self.servicebus.iter().filter_map(|(name, namespace)| namespace.warning(name)));
         warnings.extend(ingress::warnings(self));
@@ -74,9 +74,10 @@ fn volatile_store(endpoint: &Endpoint) -> Option<String> {
     ))
 }
 
-/// The inbox's purge waits for a backlog in the host's engine, but not for one on Service Bus.
-fn remote_backlog(endpoint: &Endpoint) -> Option<String> {
-    let retention = endpoint.inbox.as_ref()?.retention;
+/// The inbox's purge waits for a backlog in the host's engine, but not for one on Service Bus. There, the event's
+/// history detects a duplicate for as long as it outlasts the inbox record.
+fn remote_backlog(endpoint: &Endpoint, history: Duration) -> Option<String> {
+    let retention = endpoint.inbox.as_ref()?.retention.max(history);
     if endpoint.remote.is_none() || endpoint.has_retention_key {
         return None;
     }
