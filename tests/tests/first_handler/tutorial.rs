@@ -81,7 +81,7 @@ fn run_the_readme(project: &Path, host: &Host, handler: &str, set_up: &str) {
     for example in code_blocks(&page, "console")[0].split("$ ").skip(1) {
         let (command, expected) = example.split_once('\n').expect("a command and its output");
         let ended = typed(project, command);
-        assert_eq!(format!("{}\n{}", ended.stdout.trim(), ended.stderr).trim(), expected.trim());
+        assert_eq!(format!("{}\n{}", ended.stderr.trim(), ended.stdout).trim(), expected.trim());
     }
 
     typed(project, fail);
