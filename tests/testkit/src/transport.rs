@@ -23,7 +23,7 @@ use std::{any::Any, error::Error, pin::pin, sync::Arc, time::Duration};
 
 use crate::{
     store::sample,
-    wait::{HANG_GUARD, guarded},
+    wait::{HANG_GUARD, guarded, until},
 };
 use sprag_core::{
     ids::{EntityName, SequenceNumber, SessionId},
@@ -49,6 +49,8 @@ pub struct Bench {
     /// The broker is not near: it does not tell the numbers of what is sent, since when a message is dead, or of a held session that has
     /// nothing, and takes simple values for properties only. Each rule that this concerns says so.
     pub far: bool,
+    /// Whether a settlement has taken effect when its call returns. The crate `azservicebus` does not wait for that.
+    pub confirms_settlements: bool,
     /// What must live as long as the test: a temporary folder.
     pub keep: Box<dyn Any + Send>,
 }
@@ -316,6 +318,14 @@ impl Bench {
 
     pub(crate) async fn peek(&self, source: &str, part: Part) -> Vec<Peeked> {
         self.transport.peek(&entity(source), part, None, SequenceNumber(0), 1_000).await.expect("peeking works")
+    }
+
+    /// Peeks after a settlement that must leave `count` messages in the part.
+    pub(crate) async fn peek_settled(&self, source: &str, part: Part, count: usize) -> Vec<Peeked> {
+        if !self.confirms_settlements {
+            until("the settlement takes effect", async || self.peek(source, part).await.len() == count).await;
+        }
+        self.peek(source, part).await
     }
 
     pub(crate) async fn lock_duration(&self, source: &str) -> Duration {

@@ -23,6 +23,7 @@ async fn bench(entities: &[conformance::EntitySpec]) -> Bench {
         store,
         now: sprag_clock::now,
         far: true,
+        confirms_settlements: false,
         keep: Box::new((broker, dir)),
     }
 }
@@ -48,23 +49,11 @@ macro_rules! rule {
     (two_receivers_never_get_the_same_message $($test:tt)*) => {
         rule! { @ignored "a first wait of 30 ms is over before the client has connected, so the rule sees an empty queue" two_receivers_never_get_the_same_message $($test)* }
     };
-    (a_state_conflict_drops_all_and_the_lock_stays $($test:tt)*) => {
-        rule! { @ignored "a completion is not answered: a look right after it may still see the message" a_state_conflict_drops_all_and_the_lock_stays $($test)* }
-    };
     (renewing_keeps_a_delivery $($test:tt)*) => {
         rule! { @ignored "on a busy machine its calls, which take turns, outlast a lock of 1 s" renewing_keeps_a_delivery $($test)* }
     };
-    (what_an_earlier_decision_left_is_carried_out $($test:tt)*) => {
-        rule! { @ignored "a settlement is not answered: a look right after it may not see it yet" what_an_earlier_decision_left_is_carried_out $($test)* }
-    };
-    (what_is_replayed_is_as_it_was $($test:tt)*) => {
-        rule! { @ignored "a settlement is not answered: a look right after it may not see it yet" what_is_replayed_is_as_it_was $($test)* }
-    };
     (a_receiver_takes_what_it_asked_for $($test:tt)*) => {
         rule! { @ignored "what does not come within 10 ms of the first message is left for the next receive" a_receiver_takes_what_it_asked_for $($test)* }
-    };
-    (cancelling_what_is_gone_is_no_error $($test:tt)*) => {
-        rule! { @ignored "a settlement is not answered: a look right after it may still see the message" cancelling_what_is_gone_is_no_error $($test)* }
     };
     (a_backlog_is_committed_in_order_and_in_batches $($test:tt)*) => {
         rule! { @ignored "it receives one message of a session at a time" a_backlog_is_committed_in_order_and_in_batches $($test)* }

@@ -34,6 +34,7 @@ fn split_bench(transport: ServiceBus, keep: impl Any + Send) -> Bench {
         store: Arc::new(MemoryStore::new()),
         now: sprag_clock::now,
         far: true,
+        confirms_settlements: true,
         keep: Box::new(keep),
     }
 }

@@ -46,6 +46,7 @@ async fn bench(entities: &[conformance::EntitySpec]) -> Bench {
         store,
         now: sprag_clock::now,
         far: true,
+        confirms_settlements: true,
         keep: Box::new((broker, dir)),
     }
 }

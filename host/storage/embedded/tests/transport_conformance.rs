@@ -23,6 +23,7 @@ async fn bench(entities: &[conformance::EntitySpec]) -> Bench {
         engine: Box::new(move |_, source| engine.endpoint(sprag_testkit::store::sample::endpoint(), source)),
         now: sprag_clock::now,
         far: false,
+        confirms_settlements: true,
         keep: Box::new(dir),
     }
 }

@@ -124,7 +124,7 @@ pub async fn a_failure_schedules_blocks_and_completes(bench: &Bench) {
     assert_eq!((scheduled.len(), &scheduled[0].message), (1, &retry));
     let state = session.state().await.expect("state is read");
     assert_eq!(SessionState::from_bytes(state.as_deref()).expect("it is ours"), blocked_by("m", 0));
-    assert!(bench.peek("sessions", Part::Active).await.is_empty());
+    assert!(bench.peek_settled("sessions", Part::Active, 0).await.is_empty());
     let answer = sample::ask(&bench.store, &endpoint(), "m", None).await;
     assert!(!answer.own_recorded && answer.decision.is_none());
     assert_eq!(
@@ -200,7 +200,7 @@ pub async fn a_dead_letter_carries_its_reason(bench: &Bench) {
     let write = StoreWrite { finals: vec!["m".into()], ..StoreWrite::default() };
     let rest = vec![Effect::DeadLetter { reason: "Invalid".into(), description: "no total".into() }];
     commit_one(&session, &delivery, decided("m", Outcome::DeadLettered, write, rest)).await.expect("it commits");
-    let dead = bench.peek("sessions", Part::DeadLetters).await;
+    let dead = bench.peek_settled("sessions", Part::DeadLetters, 1).await;
     assert_eq!((dead.len(), dead[0].dead_letter_reason.as_deref()), (1, Some("Invalid")));
     assert_eq!(dead[0].dead_letter_description.as_deref(), Some("no total"));
     assert!(sample::ask(&bench.store, &endpoint(), "m", None).await.is_final);
@@ -230,7 +230,7 @@ pub async fn cancelling_what_is_gone_is_no_error(bench: &Bench) {
     commit_one(&session, &delivery, decided("m", Outcome::Completed, sample::record(&["m"]), rest))
         .await
         .expect("it commits");
-    assert!(bench.peek("sessions", Part::Active).await.is_empty());
+    assert!(bench.peek_settled("sessions", Part::Active, 0).await.is_empty());
 }
 
 pub async fn a_plain_delivery_is_completed(bench: &Bench) {
@@ -241,7 +241,7 @@ pub async fn a_plain_delivery_is_completed(bench: &Bench) {
         nothing_next(&*claim).await;
         release(&*claim).await;
     }
-    assert!(bench.peek("plain", Part::Active).await.is_empty());
+    assert!(bench.peek_settled("plain", Part::Active, 0).await.is_empty());
     assert!(
         sample::is_recorded(&bench.store, &endpoint(), "m").await
             && sample::is_recorded(&bench.store, &endpoint(), "n").await
@@ -268,7 +268,7 @@ pub async fn enqueued_and_outgoing_messages_arrive_once(bench: &Bench) {
     assert_eq!(peeked_ids(&arrived), ["out-1", "out-2"]);
     assert_eq!(arrived[0].message, full);
     let expected: &[&str] = if bench.far { &["trigger", "trigger", "out-3"] } else { &["trigger", "out-3"] };
-    assert_eq!(peeked_ids(&bench.peek("sessions", Part::Active).await), expected);
+    assert_eq!(peeked_ids(&bench.peek_settled("sessions", Part::Active, expected.len()).await), expected);
 }
 
 /// P5: without the lock nothing is written, nothing is sent, and the delivery comes again.
@@ -345,7 +345,7 @@ pub async fn a_state_conflict_drops_all_and_the_lock_stays(bench: &Bench) {
     let seen = bench.store.state_get(&endpoint(), "stock").await.expect("state is read").expect("it is there").version;
     assert_eq!(commit_one(&session, &delivery, commit(seen)).await.expect("it commits"), Written::Done);
     assert_eq!(sample::value(&bench.store, "stock").await, sample::text("6"));
-    assert_eq!(peeked_ids(&bench.peek("sessions", Part::Active).await), ["trigger"]);
+    assert_eq!(peeked_ids(&bench.peek_settled("sessions", Part::Active, 1).await), ["trigger"]);
 }
 
 /// Spec 5: a message that no entity takes fails its run before anything is changed.
@@ -378,7 +378,7 @@ pub async fn a_recorded_delivery_is_settled_and_changes_nothing_more(bench: &Ben
     sample::write(&bench.store, sample::record(&["m"])).await;
     assert_eq!(commit_one(&session, &delivery, success("m")).await.expect("it commits"), Written::AlreadyDecided);
     assert_eq!(sample::value(&bench.store, "k").await, None);
-    assert!(bench.peek("sessions", Part::Active).await.is_empty());
+    assert!(bench.peek_settled("sessions", Part::Active, 0).await.is_empty());
     assert_eq!(sample::ask(&bench.store, &endpoint(), "m", None).await.decision, None);
 }
 
@@ -397,7 +397,7 @@ pub async fn what_an_earlier_decision_left_is_carried_out(bench: &Bench) {
     let commit = Commit { endpoint: endpoint(), effects: rest };
     assert_eq!(commit_one(&session, &delivery, commit).await.expect("it commits"), Written::Done);
     assert_eq!(sample::ask(&bench.store, &endpoint(), "m", None).await.decision, None);
-    assert_eq!(peeked_ids(&bench.peek("sessions", Part::Active).await), ["trigger"]);
+    assert_eq!(peeked_ids(&bench.peek_settled("sessions", Part::Active, 1).await), ["trigger"]);
     assert!(session.state().await.expect("state is read").is_some());
 }
 

@@ -22,6 +22,7 @@ async fn bench(entities: &[EntitySpec]) -> Bench {
         store,
         now: sprag_clock::now,
         far: false,
+        confirms_settlements: true,
         keep: Box::new(()),
     }
 }

@@ -18,7 +18,7 @@ pub async fn limits_are_per_entity(bench: &Bench) {
             bench.transport.settle(&entity(name), delivery.lock, Settlement::Abandon).await.expect("it is given back");
         }
         bench.nothing_to_take(name).await;
-        let dead = bench.peek(name, Part::DeadLetters).await;
+        let dead = bench.peek_settled(name, Part::DeadLetters, 1).await;
         assert_eq!(dead.len(), 1, "{name}");
         assert_eq!(dead[0].dead_letter_reason.as_deref(), Some(LIMIT));
         assert_eq!((dead[0].part, dead[0].delivery_count), (Part::DeadLetters, limit), "{name}");
@@ -41,7 +41,7 @@ pub async fn a_session_goes_on_after_a_dead_letter(bench: &Bench) {
     let delivery = next(&*session).await;
     assert_eq!((id_of(&delivery), delivery.delivery_count), ("2", 1));
     complete(&*session, &delivery).await;
-    let dead = bench.peek("sessions-two", Part::DeadLetters).await;
+    let dead = bench.peek_settled("sessions-two", Part::DeadLetters, 1).await;
     assert_eq!((peeked_ids(&dead), dead[0].dead_letter_reason.as_deref()), (vec!["1"], Some(LIMIT)));
 }
 
@@ -58,7 +58,7 @@ pub async fn reason_and_description_are_kept(bench: &Bench) {
     session.settle(delivery.lock, give_up()).await.expect("it is given up");
     nothing_next(&*session).await;
     for name in ["plain", "sessions"] {
-        let dead = bench.peek(name, Part::DeadLetters).await;
+        let dead = bench.peek_settled(name, Part::DeadLetters, 1).await;
         assert_eq!(dead.len(), 1, "{name}");
         assert_eq!(dead[0].dead_letter_reason.as_deref(), Some("PermanentFailure"));
         assert_eq!(dead[0].dead_letter_description.as_ref(), Some(&description));
@@ -75,7 +75,7 @@ pub async fn what_is_replayed_is_as_it_was(bench: &Bench) {
         let give_up = Settlement::DeadLetter { reason: "Why".into(), description: "because".into() };
         bench.transport.settle(&entity("plain-two"), delivery.lock, give_up).await.expect("it is given up");
     }
-    let dead = bench.peek("plain-two", Part::DeadLetters).await;
+    let dead = bench.peek_settled("plain-two", Part::DeadLetters, 2).await;
     assert_eq!(peeked_ids(&dead), ["m", "stays"]);
     let numbers = [dead[0].sequence, sprag_core::ids::SequenceNumber(i64::MAX)];
     assert_eq!(bench.transport.replay_dead_letters(&entity("plain-two"), &numbers).await.expect("an answer"), 1);
@@ -89,7 +89,7 @@ pub async fn what_is_replayed_is_as_it_was(bench: &Bench) {
             .await
             .expect("it is given back");
     }
-    assert_eq!(bench.peek("plain-two", Part::DeadLetters).await.len(), 2, "the limit counts anew");
+    assert_eq!(bench.peek_settled("plain-two", Part::DeadLetters, 2).await.len(), 2, "the limit counts anew");
 
     let dead: Vec<_> = bench.peek("plain-two", Part::DeadLetters).await.iter().map(|letter| letter.sequence).collect();
     let removed = bench.transport.remove_dead_letters(&entity("plain-two"), &[dead[0], numbers[1]]).await;
@@ -106,7 +106,7 @@ pub async fn what_is_replayed_is_as_it_was(bench: &Bench) {
     session.settle(delivery.lock, give_up).await.expect("it is given up");
     session.release(Duration::ZERO).await.expect("the session is released");
     bench.nothing_offered("sessions").await;
-    let dead = bench.peek("sessions", Part::DeadLetters).await;
+    let dead = bench.peek_settled("sessions", Part::DeadLetters, 1).await;
     assert_eq!(
         bench.transport.replay_dead_letters(&entity("sessions"), &[dead[0].sequence]).await.expect("an answer"),
         1

@@ -94,6 +94,7 @@ impl Place {
             store,
             now: sprag_clock::now,
             far: true,
+            confirms_settlements: true,
             keep: Box::new(made),
         }
     }

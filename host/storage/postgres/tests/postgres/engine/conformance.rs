@@ -30,6 +30,7 @@ async fn bench(entities: &[transport::EntitySpec]) -> Bench {
         engine: Box::new(move |_, source| engine.endpoint(shop(), source)),
         now: sprag_clock::now,
         far: false,
+        confirms_settlements: true,
         keep: Box::new(()),
     }
 }
