@@ -10,7 +10,7 @@ use sprag_core::{
 };
 use sprag_store::Error;
 
-use crate::endpoint::Endpoint;
+use crate::{endpoint::Endpoint, inbox_purges};
 
 /// Queries the store only for a message that has completed before and has no inbox record.
 pub(crate) async fn is_delayed_duplicate(
@@ -32,11 +32,14 @@ pub(crate) async fn is_delayed_duplicate(
     let Some(row) = own.filter(|row| row.outcome.outcome == Outcome::Completed) else { return Ok(false) };
     let completed_at = row.outcome.at;
     let expired_at = completed_at.after(inbox.retention);
-    // The record has not expired, so an operator may have purged it to let the message run again.
+    // The record has not expired, so it was purged to let the message run again.
     if endpoint.now() < expired_at {
         return Ok(false);
     }
     // A scheduled message that is due while all hosts are down is enqueued only when one starts.
     let was_due_in_time = arrival.message.scheduled_for.is_some_and(|due| (completed_at..=expired_at).contains(&due));
-    Ok(arrival.enqueued_at <= expired_at || was_due_in_time)
+    if arrival.enqueued_at > expired_at && !was_due_in_time {
+        return Ok(false);
+    }
+    Ok(!inbox_purges::was_purged(config, completed_at).await?)
 }

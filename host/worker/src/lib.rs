@@ -19,6 +19,7 @@ mod fence;
 mod flight;
 pub mod handlers;
 mod identify;
+pub mod inbox_purges;
 pub mod intake;
 mod lease;
 pub mod limits;

@@ -3,11 +3,9 @@
 use async_trait::async_trait;
 use sprag_api::{Caller, InboxFilter, Inboxes, Page, PurgeInbox, Result, view};
 use sprag_store::query;
+use sprag_worker::inbox_purges;
 
 use crate::{Host, convert, listings::across};
-
-/// Records deleted per transaction.
-const BATCH: u32 = 1_000;
 
 #[async_trait]
 impl Inboxes for Host {
@@ -22,16 +20,9 @@ impl Inboxes for Host {
     }
 
     async fn purge_inbox(&self, request: PurgeInbox, caller: &Caller) -> Result<view::Done> {
-        let (endpoint, before) = (&request.endpoint, request.before.0);
-        let store = &self.endpoint(endpoint)?.store;
-        let mut count = 0;
-        loop {
-            let deleted = store.purge_inbox(endpoint, before, BATCH).await?;
-            count += u64::from(deleted);
-            if deleted < BATCH {
-                break;
-            }
-        }
+        let endpoint = &request.endpoint;
+        let before = request.before.0;
+        let count = inbox_purges::purge(self.endpoint(endpoint)?, before).await?;
         Ok(self.audited(Some(endpoint), caller, "purge-inbox", format!("before {before}"), request.reason, count).await)
     }
 }

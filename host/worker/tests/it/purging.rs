@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use sprag_api::{Monitoring as _, view};
+use sprag_api::{Inboxes as _, Monitoring as _, PurgeInbox, time::Time, view};
 use sprag_clock::VirtualClock;
 use sprag_core::{
     action::{ActionKind, ActionState},
@@ -19,7 +19,7 @@ use tokio::time::sleep;
 
 use crate::{
     bench::on_bench,
-    world::{Bench, ENDPOINT, Setup, World, event, fails, simulated, until},
+    world::{Bench, ENDPOINT, Setup, World, event, fails, operator, simulated, until},
 };
 
 simulated! {
@@ -34,11 +34,14 @@ on_bench! { embedded Embedded:
     two_parked_copies_run_once
     a_copy_that_was_due_in_time_is_a_duplicate
     a_message_runs_again_after_an_operator_purges_its_record
+    a_purged_message_runs_again_however_long_its_copy_waits
 }
 
 on_bench! { service_bus ServiceBus:
     two_parked_copies_run_once
     a_duplicate_that_waits_on_a_remote_broker_is_detected
+    a_purged_message_runs_again_however_long_its_copy_waits
+    a_purge_does_not_cover_the_messages_that_complete_after_it
 }
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -178,6 +181,39 @@ async fn a_message_runs_again_after_an_operator_purges_its_record(bench: Bench) 
     world.send_events("s", &["E"]).await;
     world.until_began("E", 2).await;
     world.until_idle().await;
+    world.end().await;
+}
+
+async fn purge_everything(world: &World) -> u64 {
+    let before = Time(sprag_clock::now().after(60 * MINUTE));
+    let request = PurgeInbox { endpoint: ENDPOINT.into(), before, reason: None };
+    world.operations.purge_inbox(request, &operator()).await.expect("the store answers").count
+}
+
+async fn a_purged_message_runs_again_however_long_its_copy_waits(bench: Bench) {
+    let world = start_and_complete(bench, ten_second_retention()).await;
+    world.pause("maintenance").await.expect("it is paused");
+    assert_eq!(purge_everything(&world).await, 1);
+    world.send_events("s", &["E"]).await;
+    sleep(20 * SECOND).await;
+    world.resume().await;
+    world.until_began("E", 2).await;
+    world.until_idle().await;
+    world.end().await;
+}
+
+async fn a_purge_does_not_cover_the_messages_that_complete_after_it(bench: Bench) {
+    let world = World::start(bench, ten_second_retention(), |_, _| End::Done).await;
+    assert_eq!(purge_everything(&world).await, 0);
+    sleep(SECOND).await;
+    world.send_events("s", &["E"]).await;
+    world.until_outcome("E", Outcome::Completed).await;
+    world.until_idle().await;
+    world.pause("maintenance").await.expect("it is paused");
+    world.send_events("s", &["E"]).await;
+    until_purged(&world).await;
+    world.resume().await;
+    until_duplicate(&world).await;
     world.end().await;
 }
 
