@@ -159,9 +159,7 @@ install_qemu() {
 }
 
 install_zig() {
-  python3 -m venv "$work/zig/venv"
-  "$work/zig/venv/bin/python" -m pip install --quiet --disable-pip-version-check --no-deps --upgrade \
-    --target "$work/zig" ziglang==0.17.1
+  tests/scripts/make-venv "$work/zig/venv" --no-deps --upgrade --target "$work/zig" ziglang==0.17.1
 }
 
 install_dotnet() {
@@ -173,8 +171,6 @@ install_dotnet() {
 # An OpenTelemetry collector for tests/tests/otlp.rs. The wheel contains the executable.
 install_collector() {
   rm -rf "$work/collector"
-  python3 -m venv "$work/collector/venv"
-  "$work/collector/venv/bin/python" -m pip install --quiet --disable-pip-version-check --no-deps \
-    --target "$work/collector" rotel==0.0.1a15 ||
+  tests/scripts/make-venv "$work/collector/venv" --no-deps --target "$work/collector" rotel==0.0.1a15 ||
     die "cannot install the OpenTelemetry collector: install rotel from PyPI and set SPRAG_COLLECTOR to its rotel-agent"
 }
