@@ -43,6 +43,8 @@ test_services() {
 
 # Separate Cargo workspaces.
 test_guests() {
+  # This would replace the flags of unoptimized.toml, without which the doctests do not link.
+  unset RUSTFLAGS
   local cargo_test=(cargo test --release --quiet --config guests/testing/unoptimized.toml)
   cargo_test+=(--target-dir "$SPRAG_GUEST_TARGET" ${SPRAG_PREPARE_ONLY:+--no-run})
   "${cargo_test[@]}" --manifest-path guests/rust/Cargo.toml --all-features
