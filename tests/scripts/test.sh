@@ -56,6 +56,7 @@ test_libraries() { tests/libraries/run "$sprag" --ci; }
 test_azure() { SPRAG_TOOLS="$work/azure" tests/sdk/run "$target/debug/examples" "$@"; }
 test_api() { SPRAG_TOOLS="$work/fuzz" tests/fuzz/run "$sprag" guests/out/test-ledger.wasm; }
 test_browser() { SPRAG_TOOLS="$work/browser" tests/browser/run "$sprag" "$@"; }
+test_clients() { SPRAG_TOOLS="$work/clients" tests/clients/run "$sprag" guests/out/test-replier.wasm; }
 test_oidc() { SPRAG_TOOLS="$work/oidc" tests/oidc/run "$sprag"; }
 test_ingress() { SPRAG_TOOLS="$work/ingress" tests/ingress/run "$sprag"; }
 
@@ -64,14 +65,9 @@ test_deploy() {
   [ -n "${SPRAG_PREPARE_ONLY:-}" ] || test_packages
 }
 
-test_clients() {
-  # The lint builds the same .NET projects, possibly at the same time.
-  ArtifactsPath="$work/clients/build" SPRAG_TOOLS="$work/clients" tests/clients/run "$sprag" guests/out/test-replier.wasm
-}
-
 test_lint() {
   local status=0
-  tests/lint/run || status=$?
+  tests/lint/run "$@" || status=$?
   cargo deny --log-level error check licenses bans sources
   return "$status"
 }
@@ -126,13 +122,15 @@ prepare_parts() {
 
 # run_parts PART...: a failure does not stop the other parts.
 run_parts() {
-  local part wanted=" $* " preparation
+  local part wanted=" $* " preparation lint_options=()
   if [ $# -eq 1 ]; then
     try_step "Test: $1" "test_$1"
     return
   fi
   [[ $wanted != *' core '* ]] || try_step 'Test: core' test_core
-  [[ $wanted != *' lint '* ]] || start_step --idle 'Test: lint' test_lint
+  # The clients part builds every .NET project, and fails on the same warnings.
+  [[ $wanted != *' clients '* ]] || lint_options=(--no-dotnet-build)
+  [[ $wanted != *' lint '* ]] || start_step --idle 'Test: lint' test_lint "${lint_options[@]}"
   [[ $wanted != *' builds '* ]] || try_step 'Test: builds' test_builds
   # The service tests often wait, which leaves CPU time for this. The build tests would wait for its Cargo lock.
   start_step --idle 'Prepare the other parts' prepare_parts "$@"
