@@ -13,7 +13,7 @@ usage() {
       builds                  `sprag new`, `sprag build`, `sprag dev` and the tutorial, with the real compilers
       services                Rust tests with RabbitMQ, Service Bus, several hosts, the database fakes and the samples
       guests                  tests of the handler SDKs, the templates and the shop sample
-      libraries               a few npm and PyPI packages in handlers, compared with Node.js and CPython
+      libraries               two npm packages in handlers, compared with Node.js
       azure                   the Azure Service Bus SDKs against the embedded broker
       api                     the HTTP API under a fuzzer
       clients                 the TypeScript, Python and .NET clients, against a host that is killed

@@ -15,21 +15,32 @@ sql_server_rules='
   + test(/values_versions|scans_are_in_byte_order|case_and_trailing_space|only_expired_keys|old_outcomes_go/)
   + test(/are_filtered|audit_is_filtered|failure_groups|one_open_action_per|a_pause_is_kept|rows_are_erased/)'
 
+# Process tests that repeat a scenario of the embedded engine on PostgreSQL. CI has other tests of PostgreSQL's calls,
+# schedules, canaries, repairs, handler SQL and kills.
+repeated_on_postgresql='
+  test(/^(ingress|masked_errors)::on_the_postgresql_engine$|^schedules::on_the_postgres_engine$/)
+  + test(/^calls::waiting_calls_and_bodies_are_limited_on_postgresql$|^repair::races_and_bulk_repair_on_postgres$/)
+  + test(/^versions::canaries::a_withdrawal_keeps_refusals_on_postgres$|^bank::on_postgresql_/)'
+
 # Only in the soak: scenarios and conformance suites that CI runs on another back end, or through another interface.
 # Also the test that compiles Python extensions, which takes minutes.
 repeated_tests="
   binary(worker) & test(/::(postgres|sql_server)::/) - test(/^databases::|without_its_audit_line/)
   + binary(worker) & test(/::threaded_service_bus::/) - test(/^(order|stopping|scale)::/)
   + binary(sqlserver) & test(/^conformance::/) - ($sql_server_rules)
+  + binary(sqlserver) & test(/^sql::by_the_text::sql::/) - test(/hosts_tables|handlers_to_end|with_its_record/)
+  + binary(process) & ($repeated_on_postgresql)
   + binary(guests) & test(/^conformance::python::extensions/)
   + binary(servicebus) & test(/^scans::a_dead_letter_beyond_the_limit/)
   + binary(process) & test(/^repositories::slow::/)
   + binary(process) & test(/^bank::on_sql_server|bulk_repair_on_the_sql_server/)
   + (binary(embedded) + binary(sqlserver)) & test(/as_an_inbox::|transport_conformance::inbox_beside::/)"
 
-# Only in the soak, which runs their long forms. CI has a test of each of these faults, and the two atomic engines' scale.
+# Only in the soak, which runs their long forms. CI has a test of each of these faults, the two atomic engines' scale,
+# and hundreds of sessions on the gateway.
 long_tests='
   binary(process) & test(/^failover::three_hosts_apply/)
+  + binary(gateway) & test(/^crowd::a_thousand_connections/)
   + binary(worker) & test(/^scale::(memory|service_bus|threaded_service_bus)::/)'
 
 # All tests of these crates are service tests, so `./x test` does not compile them.
