@@ -69,7 +69,8 @@ fn the_files_of_the_core_crates_form_no_import_cycle() {
     let storage = fs::read_dir(root().join("host/storage")).expect("readable").map(|it| it.expect("readable").path());
     // The filter language of `entities` is recursive.
     let storage = storage.filter(|folder| !folder.ends_with("entities"));
-    let others = ["azure/gateway", "azure/servicebus", "clock", "operator/telemetry", "worker"];
+    let others =
+        ["azure/gateway", "azure/servicebus", "clock", "endpoints", "operator/telemetry", "releases", "worker"];
     let mut problems = Vec::new();
     for folder in storage.chain(others.map(|name| root().join("host").join(name))) {
         let cycles = imports::cyclic_uses(&imports::graph(&folder.join("src"), product_files(&folder)));

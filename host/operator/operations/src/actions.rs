@@ -42,7 +42,7 @@ pub(super) async fn send_unchecked(
     within: Option<&Trace>,
 ) -> Result<Vec<view::Sent>> {
     let ids: Vec<Option<MessageId>> = messages.iter().map(|message| message.message_id.clone()).collect();
-    let transport = host.transport_of(entity).await?;
+    let transport = host.directory.transport_of(entity).await?;
     let traced = trace_sends(host, transport, entity, &mut messages, within);
     let began = Instant::now();
     let sent = transport.send_with_receipts(entity, messages).await;
@@ -58,8 +58,8 @@ pub(super) fn trace_sends(
     messages: &mut [Message],
     within: Option<&Trace>,
 ) -> Option<trace::Ending> {
-    if let Some(tracer) = host.config.signals.tracer() {
-        let reader = host.config.endpoints.iter().find(|endpoint| Arc::ptr_eq(&endpoint.transport, transport));
+    if let Some(tracer) = host.signals.tracer() {
+        let reader = host.directory.endpoints().iter().find(|endpoint| Arc::ptr_eq(&endpoint.transport, transport));
         return tracer.sends(reader.map(|endpoint| &endpoint.name), entity, messages, within);
     }
     let within = within?;
@@ -112,12 +112,12 @@ impl Actions for Host {
         refuse_other_event(&wish.headers)?;
         let snapshots = Snapshots::take(self, wish.endpoint.as_ref()).await?;
         let (index, row) = listings::find(self, &wish.event, wish.endpoint.as_ref()).await?;
-        let endpoint = self.endpoint(&row.endpoint)?;
+        let endpoint = self.directory.endpoint(&row.endpoint)?;
         // A repeated request is answered like the first, whatever has become of the event since.
         if let Some(key) = idempotency_key(wish.kind, endpoint, row.outcome.event_id.as_str(), caller)
             && let Some(first) = endpoint.store.action_of_key(&key).await?
         {
-            return self.action(ActionId(self.public_id(index, first.0)), Duration::ZERO).await;
+            return self.action(ActionId(self.directory.stores().public_id(index, first.0)), Duration::ZERO).await;
         }
         let guard = snapshots.at(self, endpoint)?;
         guard.check_event(&row).await?;
@@ -131,7 +131,7 @@ impl Actions for Host {
         }
         let new = Draft { guard: &guard, row: &row, request: &wish, caller }.complete(index).await?;
         let target = row.outcome.event_id.to_string();
-        let entry = self.audit_entry(Some(&endpoint.name), caller, wish.kind.name(), target, reason_of(&wish), 1);
+        let entry = self.audit.entry(Some(&endpoint.name), caller, wish.kind.name(), target, reason_of(&wish), 1);
         self.action(guard.accept_one(new, entry).await?, Duration::ZERO).await
     }
 
@@ -148,7 +148,7 @@ impl Actions for Host {
         if kind == ActionKind::Skip {
             needs_reason("skipping a group of failures", request.reason.as_deref())?;
         }
-        let cut_off = request.until.map_or_else(|| self.now(), |until| until.0);
+        let cut_off = request.until.map_or_else(|| self.directory.now(), |until| until.0);
         let snapshots = Snapshots::take(self, None).await?;
         let mut found = Vec::new();
         for key in keys.split(',').collect::<BTreeSet<_>>() {
@@ -180,7 +180,7 @@ impl Actions for Host {
                 "these groups belong to different endpoints; act on one endpoint at a time".into(),
             ));
         }
-        let (store, endpoint) = (*store, self.endpoint(&first.endpoint)?);
+        let (store, endpoint) = (*store, self.directory.endpoint(&first.endpoint)?);
         let guard = snapshots.at(self, endpoint)?;
         let mut actions = Vec::new();
         let (mut events, mut bytes): (Vec<EventId>, _) = (Vec::new(), 0);
@@ -230,28 +230,29 @@ impl Actions for Host {
         caller: &Caller,
     ) -> Result<view::Copied> {
         let (index, row) = listings::find(self, event, endpoint).await?;
-        let target = self.endpoint(to)?;
+        let target = self.directory.endpoint(to)?;
         if row.endpoint == *to {
             return Err(Error::Invalid(format!(
                 "event {event:?} already belongs to endpoint {:?}; resubmit it without --to",
                 to.as_str()
             )));
         }
-        let kept = self.stores[index].kept_message(&row.endpoint, &row.outcome.event_id).await?;
+        let kept = self.directory.stores()[index].kept_message(&row.endpoint, &row.outcome.event_id).await?;
         let mut message = resubmission(kept, &row, &EventAction::new(ActionKind::Resubmit, event, to))?;
         let id = fresh_id()?;
         message.message_id = Some(id.clone());
         message.set_property(property::EVENT_ID, Value::string(row.outcome.event_id.as_str()));
         // The envelope's id would make the copy a duplicate. A signed event is identified by its own message id.
         if format::decode(&message, &target.formats).deduplication_id.is_some() {
-            self.config.seal.sign(&mut message);
+            self.seal.sign(&mut message);
         }
         target.transport.enqueue(&target.source, message.clone()).await?;
         let copy = Published::of([(&target.source, &message)].into_iter());
         exchange::link(self, &row.endpoint, &row.outcome.event_id, format!("a copy was sent to {to}"), copy, caller)
             .await;
         let target = format!("{} to {to}", row.outcome.event_id);
-        let audit_error = self.audited(Some(&row.endpoint), caller, "resubmit-to", target, None, 1).await.audit_error;
+        let audit_error =
+            self.audit.record_done(Some(&row.endpoint), caller, "resubmit-to", target, None, 1).await.audit_error;
         Ok(view::Copied {
             sent: view::Sent { message_id: Some(id), sequence_number: None, unmatched: false },
             audit_error,
@@ -260,7 +261,7 @@ impl Actions for Host {
 
     async fn action(&self, id: ActionId, wait: Duration) -> Result<view::Action> {
         let missing = || Error::NotFound(format!("there is no action {id}"));
-        let (store, inner) = self.private_id(id.0).ok_or_else(missing)?;
+        let (store, inner) = self.directory.stores().private_id(id.0).ok_or_else(missing)?;
         let until = Instant::now() + wait;
         let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
         loop {
@@ -280,7 +281,7 @@ pub(super) fn check_state(host: &Host, kind: ActionKind, row: &query::EventRow, 
     let event = row.outcome.event_id.as_str();
     let now = row.outcome.outcome;
     // A handler's reason can quote a masked value.
-    let reason = row.outcome.reason.as_ref().filter(|_| host.config.masks.is_empty());
+    let reason = row.outcome.reason.as_ref().filter(|_| host.masking.masks().is_empty());
     let since = format!(
         "event {event:?} has been {} since {}{}",
         now.name(),
@@ -363,7 +364,7 @@ impl Draft<'_> {
     /// Reads the event's message from the store with this index, if the action needs it.
     async fn complete(&self, store: usize) -> Result<NewAction> {
         let Self { guard, row, request, .. } = *self;
-        let (store, event_id) = (&guard.host.stores[store], &row.outcome.event_id);
+        let (store, event_id) = (&guard.host.directory.stores()[store], &row.outcome.event_id);
         match request.kind {
             ActionKind::Resubmit if request.original => match store.original_message(&row.endpoint, event_id).await? {
                 None => Err(Error::Conflict(format!(
@@ -407,7 +408,7 @@ impl Draft<'_> {
         if let Some(source) = source.filter(|_| !is_rerun) {
             control.set_property(property::INBOX_MESSAGE_ID, Value::string(source.as_str()));
         }
-        guard.host.config.seal.sign(&mut control);
+        guard.host.seal.sign(&mut control);
         Ok(NewAction {
             kind: request.kind,
             endpoint: endpoint.name.clone(),
@@ -479,7 +480,9 @@ impl RaceGuard<'_> {
     pub(super) async fn accept(&self, actions: Vec<NewAction>, entry: AuditEntry) -> Result<Vec<Result<ActionId>>> {
         let results = self.endpoint.store.create_actions(actions, entry).await?;
         self.endpoint.outbox.send_replace(());
-        let public = |id: ActionId| ActionId(self.host.public_id(self.host.store_index(self.endpoint), id.0));
+        let public = |id: ActionId| {
+            ActionId(self.host.directory.stores().public_id(self.host.directory.stores().index_of(self.endpoint), id.0))
+        };
         let refusal = |refused| match refused {
             ActionRefused::Open { id, kind, by } => {
                 Error::Conflict(format!("action {} ({}) by {by} is already open", public(id), kind.name()))
@@ -516,7 +519,7 @@ async fn group_events(
         ..Default::default()
     };
     let mut found = Vec::new();
-    for (index, store) in host.stores.iter().enumerate() {
+    for (index, store) in host.directory.stores().iter().enumerate() {
         let mut page = query::Page { after: None, limit: 1_000 };
         loop {
             let listing = store.events(&filter, &page).await?;
@@ -554,7 +557,7 @@ async fn accept_group(
 ) -> Result<()> {
     let (verb, target) = (format!("{}-group", result.kind.name()), group_target(&result.group, wish));
     let (name, count) = (Some(&guard.endpoint.name), actions.len() as u64);
-    let entry = guard.host.audit_entry(name, caller, &verb, target, wish.reason.clone(), count);
+    let entry = guard.host.audit.entry(name, caller, &verb, target, wish.reason.clone(), count);
     for (event_id, answer) in events.into_iter().zip(guard.accept(actions, entry).await?) {
         match answer {
             Ok(id) => result.actions.push(id),

@@ -10,13 +10,13 @@ use crate::{Host, convert, listings::across};
 impl AuditLog for Host {
     async fn audit(&self, filter: AuditFilter, page: Page) -> Result<view::Listing<view::AuditLine>> {
         let filter = query::AuditFilter::from(filter);
-        across!(self.stores, page, audit(&filter), |index, row| {
-            let id = self.public_id(index, row.id);
+        across!(self.directory.stores(), page, audit(&filter), |index, row| {
+            let id = self.directory.stores().public_id(index, row.id);
             convert::audit(row, id)
         })
     }
 
     async fn note(&self, verb: &str, target: &str, caller: &Caller) -> Result<()> {
-        self.audit(None, caller, verb, target.to_owned()).await
+        self.audit.record(None, caller, verb, target.to_owned()).await
     }
 }

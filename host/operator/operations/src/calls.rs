@@ -58,7 +58,7 @@ impl Calls for Host {
     }
 
     fn mask_reply(&self, reply: Reply) -> Reply {
-        let view = state::masked(reply.body.clone(), &self.config.masks);
+        let view = state::masked(reply.body.clone(), self.masking.masks());
         match view.body {
             _ if view.masked.is_empty() => reply,
             Some(body) => Reply { body: body.into(), ..reply },

@@ -1,8 +1,6 @@
-//! Rows and failures of stores and transports as what operators see.
+//! Rows of stores and transports as what operators see.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
-
-use sprag_api::{Error, Part, view};
+use sprag_api::{Part, view};
 use sprag_core::{
     action::ActionState,
     message::{Message, MessageType, property},
@@ -10,27 +8,6 @@ use sprag_core::{
 };
 use sprag_store::query;
 use sprag_transport as transport;
-
-/// The error for an unknown entity lists the existing ones.
-pub(super) async fn entity_error(error: transport::Error, transports: &[Arc<dyn transport::Transport>]) -> Error {
-    const MAX_LISTED: usize = 20;
-    if !matches!(error, transport::Error::NoSuchEntity(_)) {
-        return error.into();
-    }
-    let mut names = BTreeSet::new();
-    for transport in transports {
-        // The list is only a hint: a remote broker that is slow or denies listing must not replace the real error.
-        if let Ok(Ok(found)) = tokio::time::timeout(Duration::from_secs(2), transport.names()).await {
-            names.extend(found.iter().map(ToString::to_string));
-        }
-    }
-    let listed = names.iter().take(MAX_LISTED).cloned().collect::<Vec<_>>().join(", ");
-    Error::NotFound(match names.len() {
-        0 => format!("{error}; declare it in sprag.toml"),
-        1..=MAX_LISTED => format!("{error}; existing entities: {listed}"),
-        count => format!("{error}; existing entities: {listed} and {} more", count - MAX_LISTED),
-    })
-}
 
 pub(super) fn event(row: query::EventRow) -> view::Event {
     let query::EventRow { endpoint, outcome, .. } = row;

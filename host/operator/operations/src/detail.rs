@@ -21,7 +21,7 @@ const LOOK: Duration = Duration::from_secs(2);
 
 pub(super) async fn event(host: &Host, id: &str, endpoint: Option<&EndpointName>) -> Result<view::EventDetail> {
     let (index, row) = listings::find(host, id, endpoint).await?;
-    let store = &host.stores[index];
+    let store = &host.directory.stores()[index];
     let event_id = row.outcome.event_id.clone();
     let history = store.history(&row.endpoint, &event_id).await?;
     let kept = store.kept_message(&row.endpoint, &event_id).await?;
@@ -62,14 +62,14 @@ pub(super) async fn event(host: &Host, id: &str, endpoint: Option<&EndpointName>
         source_id: row.outcome.source_id.clone(),
         duplicates: row.duplicates,
         group: FailureGroup::key_of_event(&row.endpoint, &row.outcome),
-        open_action: row.open_action.map(|id| ActionId(host.public_id(index, id.0))),
+        open_action: row.open_action.map(|id| ActionId(host.directory.stores().public_id(index, id.0))),
         trace_id: message.as_ref().and_then(|message| message.trace()?.id().map(str::to_owned)),
         cause,
         elsewhere,
         retry_at: retry_at.map(Into::into),
         history,
-        original: original.as_ref().map(|message| host.view_of(message)),
-        message: message.as_ref().map(|message| host.view_of(message)),
+        original: original.as_ref().map(|message| host.masking.view(message)),
+        message: message.as_ref().map(|message| host.masking.view(message)),
         why_no_message,
         event: convert::event(row),
     })
@@ -77,12 +77,10 @@ pub(super) async fn event(host: &Host, id: &str, endpoint: Option<&EndpointName>
 
 /// A log can be masked only with the message that its attempt processed. After an edit, that is known for the last one.
 fn mask_logs(host: &Host, history: &mut [view::History], message: Option<&Message>, was_edited: bool) {
-    let config = &host.config;
-    if config.masks.is_empty() {
+    if host.masking.masks().is_empty() {
         return;
     }
-    let formats = config.endpoints.iter().map(|endpoint| &endpoint.formats);
-    let mask = message.and_then(|message| config.masks.for_log(message, formats));
+    let mask = message.and_then(|message| host.masking.message_mask(message).0);
     let last_run = history.iter().rposition(|entry| entry.started_at.is_some() && entry.outcome.is_some());
     for (index, entry) in history.iter_mut().enumerate() {
         match mask.as_ref().filter(|_| !was_edited || Some(index) == last_run) {
@@ -115,7 +113,7 @@ pub(super) fn retry_at(row: &EventRow, history: &[HistoryLine]) -> Option<Timest
 pub(super) async fn waiting(host: &Host, row: &EventRow) -> std::result::Result<Message, String> {
     let outcome = row.outcome.outcome;
     if outcome.is_final() {
-        let keeps_bodies = host.endpoint(&row.endpoint).is_ok_and(|endpoint| endpoint.keep_bodies);
+        let keeps_bodies = host.directory.endpoint(&row.endpoint).is_ok_and(|endpoint| endpoint.keep_bodies);
         let why = if outcome == Outcome::Completed && row.outcome.attempts <= 1 && !keeps_bodies {
             "the message is no longer stored: a completed event keeps it only if its endpoint sets `keep_bodies = true`"
         } else {
@@ -147,7 +145,7 @@ impl Relations<'_> {
             return Ok(None);
         }
         self.left -= 1;
-        let found = self.host.find_events(id).await?.into_iter().map(|(_, row)| view::EventRef {
+        let found = self.host.directory.stores().find_events(id).await?.into_iter().map(|(_, row)| view::EventRef {
             event_id: row.outcome.event_id,
             endpoint: row.endpoint,
             outcome: row.outcome.outcome,

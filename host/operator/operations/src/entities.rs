@@ -118,7 +118,7 @@ impl Entities for Host {
     }
 
     async fn check_entity(&self, entity: &EntityName) -> Result<()> {
-        self.transport_of(entity).await.map(drop)
+        self.directory.transport_of(entity).await.map(drop)
     }
 
     async fn delete_entity(&self, request: DeleteEntity, caller: &Caller) -> Result<EntityDeletion> {
@@ -142,7 +142,8 @@ impl Entities for Host {
             self.entity_store()?.delete(name).await?;
             let messages = entities.iter().map(Entity::messages).sum();
             let target = entities[0].entity.to_string();
-            audit_error = self.audited(None, caller, "delete-entity", target, reason, messages).await.audit_error;
+            audit_error =
+                self.audit.record_done(None, caller, "delete-entity", target, reason, messages).await.audit_error;
         }
         Ok(EntityDeletion { entities, dry_run, audit_error })
     }

@@ -26,14 +26,16 @@ use sprag_core::{
     effect::Published,
     ids::{EndpointName, EntityName, EventId, SessionId},
 };
+use sprag_endpoints::recent_erasures::RecentErasure;
 use sprag_engine::{Eraser, Selection};
+use sprag_releases::erase_examples;
 use sprag_store::Store;
 use sprag_worker::{
     config::{Named, once},
     limits,
 };
 
-use crate::{Host, cluster::erase_live_events, needs_reason, recent_erasures::Erased, releases::erase_examples};
+use crate::{Host, cluster::erase_live_events, needs_reason};
 
 /// How long running handlers are awaited, and then readers of the old file.
 pub const PATIENCE: Duration = Duration::from_secs(60);
@@ -78,13 +80,13 @@ impl Erasure for Host {
         if request.confirm {
             let reason = needs_reason("erasing a session", request.reason.as_deref())?;
             room?;
-            if self.config.endpoints.is_empty() {
+            if self.directory.endpoints().is_empty() {
                 return Err(Error::Conflict("this host has no endpoint, and therefore no audit log".into()));
             }
             // First, so that an interrupted erasure is audited too.
             for session in &job.selection.sessions {
                 let (target, reason) = (session.to_string(), Some(reason.to_owned()));
-                self.write_audit(self.audit_entry(None, caller, "forget", target, reason, 1)).await?;
+                self.audit.write(self.audit.entry(None, caller, "forget", target, reason, 1)).await?;
             }
             job.erase().await.map_err(incomplete)?;
         } else {
@@ -124,12 +126,12 @@ impl<'a> Job<'a> {
             return Err(Error::Invalid("name at least one session; a session id cannot be empty".into()));
         }
         let sessions = BTreeSet::from_iter(request.sessions.iter().cloned());
-        let sources = host.config.endpoints.iter().map(|endpoint| endpoint.source.clone()).collect();
+        let sources = host.directory.endpoints().iter().map(|endpoint| endpoint.source.clone()).collect();
         Ok(Self {
             host,
             config,
             erases: request.confirm,
-            stores: once(host.stores.iter().chain([&config.store])),
+            stores: once(host.directory.stores().iter().chain([&config.store])),
             shared: SharedState::new(Arc::clone(&config.store.it)),
             prefixes: check_prefixes(&request.state_prefixes)?,
             related: BTreeMap::new(),
@@ -163,13 +165,13 @@ impl<'a> Job<'a> {
 
     /// Everything that is not in a queue or the outbox.
     async fn visit_records(&mut self) -> Result<()> {
-        let erased = Erased::new(&self.selection.sessions, &self.prefixes, sprag_clock::now());
+        let erased = RecentErasure::new(&self.selection.sessions, &self.prefixes, sprag_clock::now());
         if self.erases {
             erased.announce(&self.shared).await?;
         }
         self.report.counts.shadow_examples += erase_examples(&self.shared, &erased, self.erases).await?;
         for store in self.stores.clone() {
-            let configured = self.host.config.endpoints.iter().filter(|it| it.records.name == store.name);
+            let configured = self.host.directory.endpoints().iter().filter(|it| it.records.name == store.name);
             let served = BTreeSet::from_iter(configured.map(|it| it.name.clone()));
             let mut endpoints = served.clone();
             for endpoint in &endpoints {
@@ -202,7 +204,7 @@ impl<'a> Job<'a> {
 
     /// Follows the queues, so that no erased message joins a limit's line again.
     async fn erase_limit_keys(&self) -> Result<()> {
-        for limiter in self.host.config.endpoints.iter().filter_map(|endpoint| endpoint.limiter.as_ref()) {
+        for limiter in self.host.directory.endpoints().iter().filter_map(|endpoint| endpoint.limiter.as_ref()) {
             limiter.remove_sessions(&self.selection.sessions);
         }
         for store in &self.stores {

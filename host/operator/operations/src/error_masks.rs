@@ -3,15 +3,11 @@
 use async_trait::async_trait;
 use sprag_api::{
     Result,
-    mask::{
-        errors::{ErrorMask, ErrorMasks},
-        log::LogMask,
-    },
+    mask::errors::{ErrorMask, ErrorMasks},
     view::{Event, EventDetail, Group},
 };
 use sprag_core::{
     ids::{EndpointName, EventId, MessageId},
-    message::Message,
     outcome::Outcome,
 };
 use sprag_store::query::{EventFilter, FailureGroup, Page};
@@ -19,29 +15,14 @@ use sprag_store::query::{EventFilter, FailureGroup, Page};
 use crate::{Host, detail, listings};
 
 impl Host {
-    /// The mask for texts about this message.
-    pub(crate) fn message_mask(&self, message: &Message) -> ErrorMask {
-        if self.config.masks.is_empty() {
-            return ErrorMask(Some(LogMask::default()));
-        }
-        ErrorMask(self.config.masks.for_log(message, self.config.endpoints.iter().map(|endpoint| &endpoint.formats)))
-    }
-
-    /// Masks the description of a dead letter. Owners get it masked too, like the message that it comes with.
-    pub(crate) fn mask_description(&self, message: &Message, description: &mut String) {
-        if self.has_masks() {
-            self.message_mask(message).apply(description);
-        }
-    }
-
     /// `None`: the event's message is not stored.
     async fn stored_mask(&self, endpoint: &EndpointName, event: &EventId) -> Result<Option<ErrorMask>> {
         // Events outlive the configuration of their endpoint, so every store is asked.
-        for store in &self.stores {
+        for store in self.directory.stores().iter() {
             let Some(kept) = store.kept_message(endpoint, event).await? else { continue };
-            let mut words = self.message_mask(&kept).0;
+            let mut words = self.masking.message_mask(&kept).0;
             if let Some(original) = store.original_message(endpoint, event).await? {
-                words = words.zip(self.message_mask(&original).0).map(|(kept, original)| kept.union(original));
+                words = words.zip(self.masking.message_mask(&original).0).map(|(kept, original)| kept.union(original));
             }
             return Ok(Some(ErrorMask(words)));
         }
@@ -52,7 +33,7 @@ impl Host {
 #[async_trait]
 impl ErrorMasks for Host {
     fn has_masks(&self) -> bool {
-        !self.config.masks.is_empty()
+        !self.masking.masks().is_empty()
     }
 
     async fn event_mask(&self, endpoint: &EndpointName, event: &EventId) -> Result<ErrorMask> {
@@ -60,7 +41,7 @@ impl ErrorMasks for Host {
     }
 
     async fn call_mask(&self, endpoint: &EndpointName, call: &MessageId) -> Result<ErrorMask> {
-        let mut events = self.find_events(call.as_str()).await?.into_iter().map(|(_, row)| row);
+        let mut events = self.directory.stores().find_events(call.as_str()).await?.into_iter().map(|(_, row)| row);
         match events.find(|row| row.endpoint == *endpoint && row.outcome.source_id.as_ref() == Some(call)) {
             Some(row) => self.event_mask(endpoint, &row.outcome.event_id).await,
             None => Ok(ErrorMask(None)),
@@ -81,7 +62,7 @@ impl ErrorMasks for Host {
             // After a transient result, the message is still in its queue.
             None if !event.outcome.is_final() && history.iter().any(|entry| entry.started_at.is_some()) => {
                 let (_, row) = listings::find(self, event.event_id.as_str(), Some(&event.endpoint)).await?;
-                detail::waiting(self, &row).await.map_or(ErrorMask(None), |message| self.message_mask(&message))
+                detail::waiting(self, &row).await.map_or(ErrorMask(None), |message| self.masking.message_mask(&message))
             }
             None => ErrorMask(None),
         };
@@ -109,7 +90,7 @@ impl ErrorMasks for Host {
             group: Some(group.key.clone()),
             ..EventFilter::default()
         };
-        for store in &self.stores {
+        for store in self.directory.stores().iter() {
             let Some(row) = store.events(&filter, &Page { after: None, limit: 1 }).await?.items.pop() else { continue };
             // The line of an unsupported event is fixed.
             let Some(mut error) = row.outcome.error else { return Ok(group.first_line.clone()) };

@@ -18,7 +18,7 @@ impl Events for Host {
     async fn events(&self, filter: EventFilter, page: Page) -> Result<view::Listing<view::Event>> {
         let filter = query::EventFilter::from(filter);
         if let Some(name) = &filter.endpoint {
-            self.endpoint(name)?;
+            self.directory.endpoint(name)?;
         }
         let Some(id) = filter.id_prefix.as_deref().filter(|id| !id.is_empty()) else {
             return scan(self, &filter, page).await;
@@ -61,7 +61,7 @@ impl Events for Host {
         };
         let after = page.after.as_deref().map(|text| parse(text).ok_or_else(|| invalid_cursor(text))).transpose()?;
         let mut groups = Vec::new();
-        for store in &self.stores {
+        for store in self.directory.stores().iter() {
             groups.extend(store.failure_groups(&filter).await?.into_iter().map(convert::group));
         }
         groups.sort_by(|left, right| right.count.cmp(&left.count).then_with(|| left.key.cmp(&right.key)));
@@ -76,12 +76,12 @@ impl Events for Host {
 }
 
 async fn scan(host: &Host, filter: &query::EventFilter, page: Page) -> Result<view::Listing<view::Event>> {
-    across!(host.stores, page, events(filter), |_index, row| convert::event(row))
+    across!(host.directory.stores(), page, events(filter), |_index, row| convert::event(row))
 }
 
 /// The events with exactly this id that match the filter, most recently changed first.
 async fn exact_matches(host: &Host, filter: &query::EventFilter, id: &str) -> Result<Vec<view::Event>> {
-    let mut found = host.find_events(id).await?;
+    let mut found = host.directory.stores().find_events(id).await?;
     found.retain(|(_, row)| row.outcome.event_id.as_str() == id && filter.takes(row));
     found.sort_by_key(|(_, row)| std::cmp::Reverse(row.outcome.at));
     Ok(found.into_iter().map(|(_, row)| convert::event(row)).collect())

@@ -35,7 +35,7 @@ impl Exchange for Host {
     async fn export(&self, id: &str, request: Export, caller: &Caller) -> Result<ExportedEvent> {
         let Export { endpoint, unmasked } = request;
         let (index, row) = listings::find(self, id, endpoint.as_ref()).await?;
-        let kept = self.stores[index].kept_message(&row.endpoint, &row.outcome.event_id).await;
+        let kept = self.directory.stores()[index].kept_message(&row.endpoint, &row.outcome.event_id).await;
         let kept = match kept? {
             None if !row.outcome.outcome.is_final() => {
                 record::find_message(self, &row, true, &caller.cancellation).await?
@@ -51,17 +51,17 @@ impl Exchange for Host {
         let mut message = ExportedMessage::from(&kept);
         let masked = match unmasked {
             true => Vec::new(),
-            false => self.view_of(&kept).masked,
+            false => self.masking.view(&kept).masked,
         };
         if !masked.is_empty() {
-            (message.body, message.body_base64, message.body_value) = (self.view_of(&kept).body, None, None);
+            (message.body, message.body_base64, message.body_value) = (self.masking.view(&kept).body, None, None);
         }
         // Before it is shown: what is shown cannot be taken back.
         let (target, verb) = (row.outcome.event_id.to_string(), if unmasked { "export-unmasked" } else { "export" });
-        self.audit(Some(&row.endpoint), caller, verb, target).await?;
+        self.audit.record(Some(&row.endpoint), caller, verb, target).await?;
         Ok(ExportedEvent {
             sprag_event: VERSION,
-            exported_at: self.now().into(),
+            exported_at: self.directory.now().into(),
             event: ExportedFrom {
                 event_id: row.outcome.event_id,
                 endpoint: row.endpoint,
@@ -89,7 +89,7 @@ impl Exchange for Host {
             )));
         }
         check_event_text("event_id", file.event.event_id.as_str())?;
-        let endpoint = self.endpoint(to.as_ref().unwrap_or(&file.event.endpoint))?;
+        let endpoint = self.directory.endpoint(to.as_ref().unwrap_or(&file.event.endpoint))?;
         let mut message = read_message(file.message, endpoint)?;
         refuse_reserved(&message)?;
         let original = message.message_id.clone().unwrap_or_else(|| file.event.event_id.as_str().into());
@@ -112,7 +112,7 @@ impl Exchange for Host {
         }
         // A signed message is identified by its new message id. The id in its envelope would make it a duplicate.
         if !keep_id && (decoded.deduplication_id.is_some() || decoded.event_id.is_some()) {
-            self.config.seal.sign(&mut message);
+            self.seal.sign(&mut message);
         }
         let left = Published::of([(&endpoint.source, &message)].into_iter());
         // Without an inbox, nothing else would stop both copies from running.
@@ -124,7 +124,8 @@ impl Exchange for Host {
             link(self, &file.event.endpoint, &file.event.event_id, format!("imported to {to}"), left, caller).await;
         }
         let target = format!("{} to {}", file.event.event_id, endpoint.name);
-        let audit_error = self.audited(Some(&endpoint.name), caller, "import", target, None, 1).await.audit_error;
+        let audit_error =
+            self.audit.record_done(Some(&endpoint.name), caller, "import", target, None, 1).await.audit_error;
         Ok(Imported { endpoint: endpoint.name.clone(), event_id, message_id, audit_error })
     }
 }
@@ -198,9 +199,9 @@ pub(super) async fn link(
         reason: Some(reason.clone()),
         by: Some(caller.name.clone()),
         published: published.clone(),
-        ..HistoryLine::new(event_id.clone(), HistoryKind::Action, host.now())
+        ..HistoryLine::new(event_id.clone(), HistoryKind::Action, host.directory.now())
     };
-    if let Err(error) = history::append(&*host.stores[index], endpoint, event_id, describe).await {
+    if let Err(error) = history::append(&*host.directory.stores()[index], endpoint, event_id, describe).await {
         tracing::warn!(%endpoint, event = %event_id, %error, "sent a copy but could not record it in the event's history");
     }
 }

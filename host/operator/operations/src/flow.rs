@@ -36,7 +36,7 @@ struct Tracked {
 
 impl Tracked {
     async fn load(host: &Host, (store, row): (usize, EventRow)) -> Result<Self> {
-        let history = host.stores[store].history(&row.endpoint, &row.outcome.event_id).await?;
+        let history = host.directory.stores()[store].history(&row.endpoint, &row.outcome.event_id).await?;
         Ok(Self { store, row, history })
     }
 
@@ -192,7 +192,7 @@ impl Builder<'_> {
     /// The visible events with this id, in a stable order.
     async fn find(&self, id: &str) -> Result<Vec<Tracked>> {
         let mut events = Vec::new();
-        for event in self.host.find_events(id).await? {
+        for event in self.host.directory.stores().find_events(id).await? {
             if self.is_visible(&event.1.endpoint) {
                 events.push(Tracked::load(self.host, event).await?);
             }
@@ -236,7 +236,7 @@ impl Builder<'_> {
     /// Adds the first event of a flow, and the events of its message at the topic's other subscriptions.
     async fn add_roots(&mut self, root: Tracked) -> Result<()> {
         let topic_of = |event: &Tracked| {
-            let source = &self.host.endpoint(&event.row.endpoint).ok()?.source;
+            let source = &self.host.directory.endpoint(&event.row.endpoint).ok()?.source;
             Some(source.as_str().rsplit_once('/')?.0.to_owned())
         };
         let mut roots = Vec::new();
@@ -295,7 +295,7 @@ impl Builder<'_> {
     async fn reply_to_caller(&self, event: &Tracked) -> Result<Option<FlowNode>> {
         let (endpoint, outcome) = (&event.row.endpoint, &event.row.outcome);
         let Some(id) = &outcome.source_id else { return Ok(None) };
-        let stored = self.host.stores[event.store].state_get(endpoint, &call::key(id.as_str())).await?;
+        let stored = self.host.directory.stores()[event.store].state_get(endpoint, &call::key(id.as_str())).await?;
         let record = stored.and_then(|stored| Record::decode(&stored.value).ok());
         Ok(record.and_then(|record| record.reply).map(|reply| FlowNode {
             kind: Some(FlowKind::Reply),

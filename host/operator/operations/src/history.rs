@@ -1,32 +1,11 @@
-//! Reads and extends an event's history outside its deliveries.
+//! Extends an event's history outside its deliveries.
 
 use sprag_core::{
     effect::{ExpectedEvent, HistoryLine, OutcomeGuard, OutcomeWrite, StoreWrite},
-    identity::outgoing_id,
-    ids::{EndpointName, EventId, MessageId},
+    ids::{EndpointName, EventId},
     outcome::Outcome,
-    seal::Seal,
 };
-use sprag_store::{Error, Store, query::EventRow};
-
-/// Whether `is_wanted` holds for the default id of a message that a run has published, and that its entry counts but
-/// does not list.
-pub(crate) fn has_unlisted(
-    seal: &Seal,
-    event: &EventRow,
-    run: &HistoryLine,
-    is_wanted: impl Fn(&MessageId) -> bool,
-) -> bool {
-    let (Some(source), Some(handler), Some(published)) = (&event.outcome.source_id, &run.handler, &run.published)
-    else {
-        return false;
-    };
-    // Releases up to 0.3.0 used the source id itself.
-    [seal.id_seed(source.as_str()), source.to_string()].iter().any(|seed| {
-        let mut ordinals = (0..published.count).skip(published.first.len());
-        ordinals.any(|ordinal| is_wanted(&outgoing_id(&event.endpoint, seed, handler.as_str(), ordinal)))
-    })
-}
+use sprag_store::{Error, Store};
 
 /// Appends the entry that `describe` builds from the event's current row. An event that has been erased or purged gets
 /// none, because the store would create a row for it that no session leads to.

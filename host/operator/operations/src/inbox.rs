@@ -13,8 +13,8 @@ impl Inboxes for Host {
         let filter = query::InboxFilter::from(filter);
         // Like its deliveries, an endpoint's listing ignores an inbox that it used before.
         let inboxes = match &filter.endpoint {
-            Some(name) => vec![self.endpoint(name)?.inbox_at.clone()],
-            None => self.inboxes.clone(),
+            Some(name) => vec![self.directory.endpoint(name)?.inbox_at.clone()],
+            None => self.directory.inboxes().to_vec(),
         };
         across!(inboxes, page, list(&filter), |_index, row| convert::inbox(row))
     }
@@ -22,7 +22,10 @@ impl Inboxes for Host {
     async fn purge_inbox(&self, request: PurgeInbox, caller: &Caller) -> Result<view::Done> {
         let endpoint = &request.endpoint;
         let before = request.before.0;
-        let count = inbox_purges::purge(self.endpoint(endpoint)?, before).await?;
-        Ok(self.audited(Some(endpoint), caller, "purge-inbox", format!("before {before}"), request.reason, count).await)
+        let count = inbox_purges::purge(self.directory.endpoint(endpoint)?, before).await?;
+        Ok(self
+            .audit
+            .record_done(Some(endpoint), caller, "purge-inbox", format!("before {before}"), request.reason, count)
+            .await)
     }
 }

@@ -24,15 +24,15 @@ use sprag_worker::{
 #[async_trait]
 impl Endpoints for Host {
     async fn endpoints(&self) -> Result<view::Listing<view::Endpoint>> {
-        let mut items = Vec::with_capacity(self.config.endpoints.len());
-        for endpoint in &self.config.endpoints {
+        let mut items = Vec::with_capacity(self.directory.endpoints().len());
+        for endpoint in self.directory.endpoints() {
             items.push(describe(self, endpoint).await);
         }
         Ok(view::Listing::whole(items))
     }
 
     fn endpoint_source(&self, endpoint: &EndpointName) -> Option<&EntityName> {
-        self.config.endpoints.iter().find(|config| config.name == *endpoint).map(|config| &config.source)
+        self.directory.endpoints().iter().find(|config| config.name == *endpoint).map(|config| &config.source)
     }
 
     async fn pause_endpoint(
@@ -42,8 +42,8 @@ impl Endpoints for Host {
         caller: &Caller,
     ) -> Result<view::EndpointTurned> {
         let reason = needs_reason("pausing an endpoint", Some(&request.reason))?;
-        let endpoint = self.endpoint(name)?;
-        let paused = Paused { by: caller.name.clone(), reason: clip(reason), at: self.now_at(endpoint) };
+        let endpoint = self.directory.endpoint(name)?;
+        let paused = Paused { by: caller.name.clone(), reason: clip(reason), at: self.directory.now_at(endpoint) };
         endpoint.intake.pause(&*endpoint.store, name, paused).await?;
         turned(self, endpoint, caller, "endpoint-pause", Some(clip(reason))).await
     }
@@ -54,7 +54,7 @@ impl Endpoints for Host {
         request: Reason,
         caller: &Caller,
     ) -> Result<view::EndpointTurned> {
-        let endpoint = self.endpoint(name)?;
+        let endpoint = self.directory.endpoint(name)?;
         let why = format!("resumed by {}", caller.name);
         endpoint.intake.resume(&*endpoint.store, name, &why).await?;
         turned(self, endpoint, caller, "endpoint-resume", request.reason.as_deref().map(clip)).await
@@ -79,7 +79,7 @@ async fn describe(host: &Host, endpoint: &EndpointConfig) -> view::Endpoint {
             reasons.push(format!("cannot read what other hosts hold back: {error}"));
             limiter.local_report()
         });
-        limits = Some(describe_limits(limiter.limits(), report, &host.config.masks));
+        limits = Some(describe_limits(limiter.limits(), report, host.masking.masks()));
     }
     view::Endpoint {
         endpoint: endpoint.name.clone(),
@@ -88,7 +88,7 @@ async fn describe(host: &Host, endpoint: &EndpointConfig) -> view::Endpoint {
         reasons,
         requires_session,
         concurrency: u32::try_from(endpoint.concurrency).unwrap_or(u32::MAX),
-        handlers: host.config.listing.of_endpoint(&endpoint.name),
+        handlers: host.listing.of_endpoint(&endpoint.name),
         inbox: endpoint.inbox.as_ref().map(|inbox| mode(endpoint, inbox).to_owned()),
         active: info.map(|info| info.active),
         scheduled: info.map(|info| info.scheduled),
@@ -142,14 +142,14 @@ async fn turned(
     if let Some(cluster) = &host.cluster {
         cluster.announce_intake_change(name);
     }
-    let audit_error = host.audited(Some(name), caller, verb, name.to_string(), reason, 1).await.audit_error;
+    let audit_error = host.audit.record_done(Some(name), caller, verb, name.to_string(), reason, 1).await.audit_error;
     Ok(view::EndpointTurned { endpoint: describe(host, endpoint).await, audit_error })
 }
 
 /// The word for an endpoint's state, and why it is not running.
 fn state(host: &Host, endpoint: &EndpointConfig) -> (&'static str, Vec<String>) {
-    let is_ready = host.config.handlers.is_ready(&endpoint.name);
-    let unready = if is_ready { vec![] } else { host.config.listing.reasons(&endpoint.name) };
+    let is_ready = host.handlers.is_ready(&endpoint.name);
+    let unready = if is_ready { vec![] } else { host.listing.reasons(&endpoint.name) };
     match closed(endpoint) {
         None => (if is_ready { "running" } else { "paused" }, unready),
         Some((state, reason)) => (state, std::iter::once(reason).chain(unready).collect()),

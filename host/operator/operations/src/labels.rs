@@ -34,7 +34,7 @@ impl<'a> Labeller<'a> {
     /// Whether the message has this type under any of its names, such as a .NET type without its assembly.
     pub(super) fn has_type(&self, peeked: &Peeked, wanted: &EventType) -> bool {
         let names = match self.endpoint {
-            Some(endpoint) => dead_letters::read(endpoint, &self.host.config.seal, peeked).decoded.event_types.clone(),
+            Some(endpoint) => dead_letters::read(endpoint, &self.host.seal, peeked).decoded.event_types.clone(),
             None => format::decode(&peeked.message, &FormatConfig::default()).event_types,
         };
         names.contains(wanted) || peeked.message.event_type() == *wanted
@@ -49,7 +49,7 @@ impl<'a> Labeller<'a> {
                 event_type: decoded.event_types.into_iter().next().unwrap_or_else(|| peeked.message.event_type()),
             };
         };
-        let seal = &self.host.config.seal;
+        let seal = &self.host.seal;
         // A delivered message whose event id was taken is tracked under a suffixed id, which only the store knows.
         if matches!(peeked.part, Part::Parked | Part::DeadLetters) && !self.store_failed {
             let error = match tokio::time::timeout(STORE_TIMEOUT, dead_letters::identify(endpoint, seal, peeked)).await

@@ -4,8 +4,6 @@
 //! There a replay is a resubmission, with the event's latest message, and the letter goes once that is accepted: after a crash between the two it
 //! is still there, and the event is done or open. Anything else goes back as it is.
 
-pub(crate) mod list;
-
 use async_trait::async_trait;
 use sprag_api::{
     Caller, Cancellation, DeadLetters, DropDeadLetters, Error, EventAction, Page, PlaceFilter, ReplayDeadLetters,
@@ -19,17 +17,16 @@ use sprag_core::{
     outcome::Outcome,
     session_state::SessionState,
 };
+use sprag_endpoints::dead_letters::{BATCH_SIZE, DROP_VERB, DeadLetterQueue, DeadLetterSelection};
 use sprag_store::{NewAction, Question};
 use sprag_transport::{DeadLetterAction, Peeked, SEARCH_LIMIT, Taken};
 
-use self::list::{BATCH_SIZE, DeadLetterQueue, Listed};
 use super::{
     Host, actions, listings, needs_reason,
     race::{RaceGuard, Snapshots},
 };
 use sprag_worker::{EndpointConfig, calls, dead_letters};
 
-pub(crate) const DROP_VERB: &str = "dead-letters-drop";
 /// What an address of dead letters ends with.
 const DEAD_LETTERS: &str = "/$DeadLetterQueue";
 const TRANSFER: &str = "/$Transfer";
@@ -49,7 +46,10 @@ impl DeadLetters for Host {
     async fn dead_letters(&self, filter: PlaceFilter, page: Page) -> Result<view::Listing<view::DeadLetter>> {
         let part = sprag_api::Part::DeadLetters;
         listings::peek_places(self, &filter, true, part, page, usize::MAX, |entity, endpoint, label, mut peeked| {
-            peeked.dead_letter_description.iter_mut().for_each(|text| self.mask_description(&peeked.message, text));
+            peeked
+                .dead_letter_description
+                .iter_mut()
+                .for_each(|text| self.masking.mask_description(&peeked.message, text));
             Some(view::DeadLetter {
                 entity: entity.clone(),
                 endpoint: endpoint.cloned(),
@@ -73,9 +73,9 @@ impl DeadLetters for Host {
         let (entity, sequences) = (&request.entity, &request.sequence_numbers[..]);
         let caller = &caller.because(request.reason);
         let entity = &owner_of(entity);
-        let transport = &**self.transport_of(entity).await?;
+        let transport = &**self.directory.transport_of(entity).await?;
         let queue = DeadLetterQueue { transport, entity, cancellation: &caller.cancellation };
-        let endpoint = self.reader_of(entity);
+        let endpoint = self.directory.reader_of(entity);
         let mut progress = ReplayProgress::default();
         let result = replay(self, &queue, sequences, caller, &mut progress).await;
         let ReplayProgress { back, resubmitted, stay } = progress;
@@ -100,7 +100,7 @@ impl DeadLetters for Host {
         // Those that are resubmitted have their lines of the audit trail, written with their actions.
         let audit_error = match resubmitted > 0 && back == 0 {
             true => None,
-            false => self.audited(name, caller, VERB, entity.to_string(), None, back).await.audit_error,
+            false => self.audit.record_done(name, caller, VERB, entity.to_string(), None, back).await.audit_error,
         };
         match result {
             Ok(()) => Ok(view::Replayed { count, left, why_left, audit_error }),
@@ -112,7 +112,7 @@ impl DeadLetters for Host {
     async fn drop_dead_letters(&self, request: DropDeadLetters, caller: &Caller) -> Result<view::Done> {
         let (entity, sequences) = (&request.entity, &request.sequence_numbers[..]);
         needs_reason("dropping dead letters", Some(&request.reason))?;
-        let transport = &**self.transport_of(entity).await?;
+        let transport = &**self.directory.transport_of(entity).await?;
         let queue = DeadLetterQueue { transport, entity, cancellation: &caller.cancellation };
         let mut count = 0;
         let result = remove(&queue, sequences, &mut count).await;
@@ -122,12 +122,13 @@ impl DeadLetters for Host {
                 return Err(Error::NotFound(format!("none of these is a dead letter of {:?}", entity.as_str())));
             }
         }
-        let endpoint = self.reader_of(&owner_of(entity)).map(|endpoint| endpoint.name.clone());
+        let endpoint = self.directory.reader_of(&owner_of(entity)).map(|endpoint| endpoint.name.clone());
         let target = match sequences {
             [one] => format!("{entity}#{one}"),
             _ => entity.to_string(),
         };
-        let done = self.audited(endpoint.as_ref(), caller, DROP_VERB, target, Some(request.reason), count).await;
+        let done =
+            self.audit.record_done(endpoint.as_ref(), caller, DROP_VERB, target, Some(request.reason), count).await;
         match result {
             Ok(()) => Ok(done),
             Err(error) => Err(partly_done(error, "dropped", count, done.audit_error)),
@@ -162,7 +163,7 @@ async fn take(
     Ok(taken.into_result().map(drop)?)
 }
 
-fn check_complete(selected: &Listed<SequenceNumber>) -> Result<()> {
+fn check_complete(selected: &DeadLetterSelection<SequenceNumber>) -> Result<()> {
     if selected.is_complete {
         return Ok(());
     }
@@ -202,7 +203,7 @@ async fn replay(
     let ReplayProgress { back, resubmitted, stay } = progress;
     let entity = queue.entity;
     let mut selected = queue.select(requested).await?;
-    let endpoint = host.reader_of(entity);
+    let endpoint = host.directory.reader_of(entity);
     // The address of a transfer dead-letter queue has no settings.
     let needs_session = queue.transport.settings(entity).await.is_ok_and(|it| it.requires_session);
     while let Some(letters) = queue.next(&mut selected.items).await? {
@@ -230,7 +231,7 @@ async fn replay(
         if let Some(guard) = guard.as_ref().filter(|_| !actions.is_empty()) {
             let (replayed, actions): (Vec<_>, Vec<_>) = actions.into_iter().unzip();
             let count = actions.len() as u64;
-            let entry = host.audit_entry(Some(&guard.endpoint.name), caller, VERB, entity.to_string(), None, count);
+            let entry = host.audit.entry(Some(&guard.endpoint.name), caller, VERB, entity.to_string(), None, count);
             let mut accepted = Vec::new();
             for (number, result) in replayed.into_iter().zip(guard.accept(actions, entry).await?) {
                 match result {
@@ -264,14 +265,14 @@ async fn remove(queue: &DeadLetterQueue<'_>, requested: &[SequenceNumber], count
 
 async fn way(host: &Host, guard: &RaceGuard<'_>, letter: Peeked, caller: &Caller) -> Result<Way> {
     let endpoint = guard.endpoint;
-    let arrival = dead_letters::identify(endpoint, &host.config.seal, &letter).await?;
+    let arrival = dead_letters::identify(endpoint, &host.seal, &letter).await?;
     // Without sessions, an expired handoff ends as the dead letter of its deadline, which carries the event's message.
     let is_deadline = arrival.kind == MessageType::HandoffExpired;
     if !dead_letters::is_of_event(&arrival) && !is_deadline {
         return Ok(Way::Back);
     }
     // What the watcher would note in a moment, it would note of a message that is back at work.
-    dead_letters::note(endpoint, &host.config.seal, &host.config.signals, host.now(), letter.clone(), false).await?;
+    dead_letters::note(endpoint, &host.seal, &host.signals, host.directory.now(), letter.clone(), false).await?;
     // The event under the call's id is another caller's. On its queue, the message is recognised as a repeat.
     let call = calls::read_for(endpoint, &arrival, &SessionState::default()).await?;
     if arrival.kind == MessageType::Event && call.is_some_and(|call| machine::is_other_request(&arrival, &call)) {

@@ -71,9 +71,9 @@ pub(super) async fn find_all(
     endpoint: Option<&EndpointName>,
 ) -> Result<Vec<(usize, query::EventRow)>> {
     if let Some(name) = endpoint {
-        host.endpoint(name)?;
+        host.directory.endpoint(name)?;
     }
-    let mut found = host.find_events(id).await?;
+    let mut found = host.directory.stores().find_events(id).await?;
     found.retain(|(_, row)| endpoint.is_none_or(|name| row.endpoint == *name));
     if found.iter().any(|(_, row)| row.outcome.event_id.as_str() == id) {
         found.retain(|(_, row)| row.outcome.event_id.as_str() == id);
@@ -103,7 +103,7 @@ async fn find_by_prefix(
     if !(SHORTEST_PREFIX..SHORTEST_ID).contains(&prefix.len()) || !is_hex(prefix) {
         return Ok(found);
     }
-    for (index, store) in host.stores.iter().enumerate() {
+    for (index, store) in host.directory.stores().iter().enumerate() {
         for outcome in Outcome::ALL {
             let (endpoint, id_prefix) = (endpoint.cloned(), Some(prefix.to_owned()));
             let filter = query::EventFilter { endpoint, id_prefix, outcomes: vec![outcome], ..Default::default() };
@@ -160,22 +160,24 @@ pub(super) async fn places<'h>(
     all: bool,
 ) -> Result<Vec<Place<'h>>> {
     if let Some(name) = endpoint {
-        let endpoint = host.endpoint(name)?;
+        let endpoint = host.directory.endpoint(name)?;
         if entity.is_some_and(|entity| *entity != endpoint.source) {
             return Ok(Vec::new());
         }
         return Ok(vec![Place::of(endpoint)]);
     }
     if let Some(entity) = entity {
-        let place = match host.reader_of(entity) {
+        let place = match host.directory.reader_of(entity) {
             Some(endpoint) => Place::of(endpoint),
-            None => Place { transport: host.transport_of(entity).await?, entity: entity.clone(), endpoint: None },
+            None => {
+                Place { transport: host.directory.transport_of(entity).await?, entity: entity.clone(), endpoint: None }
+            }
         };
         return Ok(vec![place]);
     }
-    let mut places: Vec<Place<'h>> = host.config.endpoints.iter().map(Place::of).collect();
+    let mut places: Vec<Place<'h>> = host.directory.endpoints().iter().map(Place::of).collect();
     if all {
-        for transport in &host.config.transports {
+        for transport in host.directory.transports() {
             for entity in transport.names().await? {
                 let is_there = |place: &Place<'_>| place.entity == entity && Arc::ptr_eq(place.transport, transport);
                 if !places.iter().any(is_there) {
@@ -290,7 +292,7 @@ impl Queues for Host {
                 enqueued_at: peeked.enqueued_at.into(),
                 due_at: peeked.message.scheduled_for.map(Into::into),
                 delivery_count: peeked.delivery_count,
-                message: self.view_of(&peeked.message),
+                message: self.masking.view(&peeked.message),
             })
         })
         .await

@@ -14,7 +14,7 @@ impl Outbox for Host {
     /// Filters by scanning, because a healthy outbox is nearly empty.
     async fn outbox(&self, filter: OutboxFilter, page: Page) -> Result<view::Listing<view::OutboxLine>> {
         if let Some(name) = &filter.endpoint {
-            self.endpoint(name)?;
+            self.directory.endpoint(name)?;
         }
         let matches = |row: &query::OutboxListRow| {
             filter.endpoint.as_ref().is_none_or(|endpoint| *endpoint == row.endpoint)
@@ -25,7 +25,7 @@ impl Outbox for Host {
         };
         let Cursor { place, mut within } = cursor(&page)?;
         let mut items = Vec::new();
-        for (index, store) in self.stores.iter().enumerate().skip(place) {
+        for (index, store) in self.directory.stores().iter().enumerate().skip(place) {
             let mut after = within.take();
             loop {
                 let part = query::Page { after: after.clone(), limit: Page::MAX };
@@ -39,7 +39,7 @@ impl Outbox for Host {
                     }
                     after = Some(row.id.to_string());
                     if matches(&row) {
-                        let id = self.public_id(index, row.id);
+                        let id = self.directory.stores().public_id(index, row.id);
                         items.push(convert::outbox(row, id));
                     }
                 }
@@ -54,7 +54,7 @@ impl Outbox for Host {
     async fn resolve_outbox(&self, id: i64, resolution: OutboxResolution, caller: &Caller) -> Result<view::Done> {
         let drop = resolution == OutboxResolution::Drop;
         let missing = || Error::NotFound(format!("the outbox has no row {id}"));
-        let (store, row) = self.private_id(id).ok_or_else(missing)?;
+        let (store, row) = self.directory.stores().private_id(id).ok_or_else(missing)?;
         let from = query::Page { after: Some(row.saturating_sub(1).to_string()), limit: 1 };
         let found = store.outbox(&from).await?.items.pop();
         let found = found.filter(|found| found.id == row).ok_or_else(missing)?;
@@ -63,7 +63,7 @@ impl Outbox for Host {
         }
         let verb = if drop { "outbox-drop" } else { "outbox-retry" };
         // A store may be shared with hosts of other endpoints.
-        let endpoint = Some(&found.endpoint).filter(|name| self.endpoint(name).is_ok());
-        Ok(self.audited(endpoint, caller, verb, id.to_string(), None, 1).await)
+        let endpoint = Some(&found.endpoint).filter(|name| self.directory.endpoint(name).is_ok());
+        Ok(self.audit.record_done(endpoint, caller, verb, id.to_string(), None, 1).await)
     }
 }

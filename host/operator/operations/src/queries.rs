@@ -17,17 +17,18 @@ use crate::Host;
 #[async_trait]
 impl Queries for Host {
     fn max_query_size(&self, endpoint: &EndpointName) -> Result<usize> {
-        Ok(self.endpoint(endpoint)?.max_body)
+        Ok(self.directory.endpoint(endpoint)?.max_body)
     }
 
     async fn query(&self, name: &EndpointName, mut message: Message, trace: Option<Trace>) -> Result<Answer> {
-        let endpoint = self.endpoint(name)?;
+        let endpoint = self.directory.endpoint(name)?;
         mark_unverified(&mut message);
         let id = getrandom::u64().map_err(|error| Error::Unavailable(format!("cannot create an id: {error}")))?;
         let event_id = format!("query-{id:016x}").into();
-        let request = Query { message, event_id, received_at: self.now_at(endpoint), trace, environment: None };
-        let result = query::run(endpoint, &*self.config.handlers, request).await;
-        let counters = self.config.rates.counters(name);
+        let request =
+            Query { message, event_id, received_at: self.directory.now_at(endpoint), trace, environment: None };
+        let result = query::run(endpoint, &*self.handlers, request).await;
+        let counters = self.rates.counters(name);
         match &result {
             Ok(Answer::Completed(_)) => Counters::add(&counters.queries_completed),
             Ok(Answer::Failed { .. }) | Err(QueryError::Unavailable(_)) => Counters::add(&counters.queries_failed),

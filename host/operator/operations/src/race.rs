@@ -9,7 +9,7 @@ use sprag_api::{Error, Result, view};
 use sprag_core::{
     action::{Action, ActionKind, ActionState},
     effect::HistoryLine,
-    ids::{ActionId, EndpointName, EventId, SessionId},
+    ids::{ActionId, EndpointName, SessionId},
     outcome::Outcome,
     time::Timestamp,
 };
@@ -19,6 +19,7 @@ use sprag_store::{
 };
 
 use super::Host;
+use sprag_endpoints::events::find_row;
 use sprag_worker::config::EndpointConfig;
 
 /// How long actions on a session and on its events exclude each other. Without a bound, one action whose control
@@ -36,10 +37,13 @@ pub(super) struct Snapshots {
 
 impl Snapshots {
     pub(super) async fn take(host: &Host, endpoint: Option<&EndpointName>) -> Result<Self> {
-        let started = host.now();
-        let only = endpoint.map(|name| host.endpoint(name)).transpose()?.map(|endpoint| host.store_index(endpoint));
-        let mut snapshots = vec![None; host.stores.len()];
-        for (index, store) in host.stores.iter().enumerate() {
+        let started = host.directory.now();
+        let only = endpoint
+            .map(|name| host.directory.endpoint(name))
+            .transpose()?
+            .map(|endpoint| host.directory.stores().index_of(endpoint));
+        let mut snapshots = vec![None; host.directory.stores().len()];
+        for (index, store) in host.directory.stores().iter().enumerate() {
             if only.is_none_or(|only| only == index) {
                 // An unavailable store fails only the requests that turn out to need it.
                 snapshots[index] = Some(store.action_snapshot().await.map_err(Error::from));
@@ -49,7 +53,7 @@ impl Snapshots {
     }
 
     pub(super) fn at<'h>(mut self, host: &'h Host, endpoint: &'h EndpointConfig) -> Result<RaceGuard<'h>> {
-        let snapshot = self.snapshots.swap_remove(host.store_index(endpoint));
+        let snapshot = self.snapshots.swap_remove(host.directory.stores().index_of(endpoint));
         Ok(RaceGuard {
             host,
             endpoint,
@@ -115,7 +119,7 @@ impl RaceGuard<'_> {
     /// With a remote broker, an action's outcome is stored before the session is unblocked. Refuses a second action
     /// in between, when the session only appears to be stuck.
     pub(super) async fn check_unblocking(&self, row: &EventRow) -> Result<()> {
-        if self.host.now().since(row.outcome.at) >= RACE_WINDOW {
+        if self.host.directory.now().since(row.outcome.at) >= RACE_WINDOW {
             return Ok(());
         }
         self.refuse_if_changed_by_action(row).await
@@ -124,7 +128,7 @@ impl RaceGuard<'_> {
     /// A whole action can run while a request waits for a connection to take its snapshot. The upper bound keeps a host
     /// whose clock is ahead from causing refusals.
     async fn check_unchanged(&self, row: &EventRow) -> Result<()> {
-        if row.outcome.at <= self.started || row.outcome.at > self.host.now() {
+        if row.outcome.at <= self.started || row.outcome.at > self.host.directory.now() {
             return Ok(());
         }
         self.refuse_if_changed_by_action(row).await
@@ -177,7 +181,7 @@ impl RaceGuard<'_> {
     }
 
     fn is_recent(&self, action: &Action) -> bool {
-        self.host.now().since(action.at) < RACE_WINDOW
+        self.host.directory.now().since(action.at) < RACE_WINDOW
     }
 
     fn already_open(&self, row: &EventRow, winner: &Action) -> Error {
@@ -189,7 +193,7 @@ impl RaceGuard<'_> {
 /// The end of a refusal that names the last action in a session. Empty if there was none lately.
 pub(super) async fn last_in_session(host: &Host, only: Option<&EndpointName>, session: &SessionId) -> Result<String> {
     let mut winners = Vec::new();
-    for endpoint in host.selected(only)? {
+    for endpoint in host.directory.selected(only)? {
         let last =
             effective(recent_audit(host, endpoint).await?).find(|action| action.session.as_ref() == Some(session));
         winners.extend(last.map(|action| (action.at, came_first(host, endpoint, &action))));
@@ -200,7 +204,7 @@ pub(super) async fn last_in_session(host: &Host, only: Option<&EndpointName>, se
 /// The end of a refusal that names the action that has just emptied a group. Empty if there is none.
 pub(super) async fn last_in_group(host: &Host, group: &str, session: Option<&SessionId>) -> Result<String> {
     let in_scope = |action: &Action| session.is_none() || session == action.session.as_ref();
-    for endpoint in &host.config.endpoints {
+    for endpoint in host.directory.endpoints() {
         for entry in recent_audit(host, endpoint).await? {
             // The actions of one entry come from one request, so the first stands for all.
             let Some(action) = effective(vec![entry]).find(in_scope) else { continue };
@@ -240,14 +244,9 @@ async fn was_in_group(endpoint: &EndpointConfig, row: EventRow, group: &str) -> 
     }))
 }
 
-pub(super) async fn find_row(endpoint: &EndpointConfig, event: &EventId) -> Result<Option<EventRow>> {
-    let rows = endpoint.store.find_events(event.as_str()).await?;
-    Ok(rows.into_iter().find(|row| row.endpoint == endpoint.name && row.outcome.event_id == *event))
-}
-
 /// Newest first.
 async fn recent_audit(host: &Host, endpoint: &EndpointConfig) -> Result<Vec<AuditRow>> {
-    let since = Some(host.now().before(AUDIT_AGE));
+    let since = Some(host.directory.now().before(AUDIT_AGE));
     let filter = AuditFilter { endpoint: Some(endpoint.name.clone()), since, ..AuditFilter::default() };
     let page = Page { after: None, limit: AUDIT_ENTRIES };
     Ok(endpoint.store.audit(&filter, &page).await?.items)
@@ -259,7 +258,7 @@ fn effective(entries: Vec<AuditRow>) -> impl Iterator<Item = Action> {
 }
 
 fn name(host: &Host, endpoint: &EndpointConfig, action: &Action) -> String {
-    let id = host.public_id(host.store_index(endpoint), action.id.0);
+    let id = host.directory.stores().public_id(host.directory.stores().index_of(endpoint), action.id.0);
     format!("action {id} ({}) by {}", action.kind.name(), action.by)
 }
 

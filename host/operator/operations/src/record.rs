@@ -23,7 +23,8 @@ use sprag_store::query::EventRow;
 use sprag_transport::{Part, Peeked, Place, Scan};
 use tokio::time::{Instant, timeout_at};
 
-use super::{Host, convert, listings, needs_reason, scan::ScanBudget};
+use super::{Host, convert, listings, needs_reason};
+use sprag_endpoints::ScanBudget;
 use sprag_worker::{calls, config::EndpointConfig, dead_letters};
 
 /// Messages that are looked at with one request: they are in memory with their bodies.
@@ -41,7 +42,7 @@ impl Records for Host {
         let (index, row) = listings::find(self, id, request.endpoint.as_ref()).await?;
         let seen = row.outcome.clone();
         let name = row.endpoint.clone();
-        let endpoint = self.endpoint(&name)?;
+        let endpoint = self.directory.endpoint(&name)?;
         let call = match &seen.source_id {
             Some(id) if endpoint.transport.call_support().is_some() => Some(calls::read(endpoint, id.as_str()).await?),
             _ => None,
@@ -58,7 +59,7 @@ impl Records for Host {
             attempt: seen.attempts,
             reason: Some(clip(&format!("tracking record only: {reason}"))),
             by: Some(caller.name.clone()),
-            ..HistoryLine::new(seen.event_id.clone(), HistoryKind::Action, self.now())
+            ..HistoryLine::new(seen.event_id.clone(), HistoryKind::Action, self.directory.now())
         };
         let (at, said) = (line.at, line.reason.clone());
         if !skip(endpoint, &seen, call.as_ref(), line).await? {
@@ -68,7 +69,8 @@ impl Records for Host {
             )));
         }
         let (verb, target) = ("skip-record", seen.event_id.to_string());
-        let audit_error = self.audited(Some(&name), caller, verb, target, Some(clip(reason)), 1).await.audit_error;
+        let audit_error =
+            self.audit.record_done(Some(&name), caller, verb, target, Some(clip(reason)), 1).await.audit_error;
         let event = view::Event {
             outcome: Outcome::Skipped,
             reason: said,
@@ -100,9 +102,9 @@ async fn skip(
 }
 
 async fn inspect(host: &Host, index: usize, row: EventRow, cancellation: &Cancellation) -> Result<RecordCheck> {
-    let endpoint = host.endpoint(&row.endpoint)?;
-    let now = host.now_at(endpoint);
-    let history = host.stores[index].history(&row.endpoint, &row.outcome.event_id).await?;
+    let endpoint = host.directory.endpoint(&row.endpoint)?;
+    let now = host.directory.now_at(endpoint);
+    let history = host.directory.stores()[index].history(&row.endpoint, &row.outcome.event_id).await?;
     let (wanted, until) = (Wanted::of(host, endpoint, &row), Instant::now() + LOOK_BUDGET);
     let mut places = Vec::new();
     for place in endpoint.transport.places(&endpoint.source) {
@@ -154,7 +156,7 @@ fn why_not(host: &Host, index: usize, row: &EventRow, message: Presence, now: Ti
         return Some(format!("the event is {}, not deferred", row.outcome.outcome.name()));
     }
     if let Some(action) = row.open_action {
-        return Some(format!("action {} on it is open", host.public_id(index, action.0)));
+        return Some(format!("action {} on it is open", host.directory.stores().public_id(index, action.0)));
     }
     match message {
         Presence::Found => return Some("its message exists and will run when its session is unblocked".to_owned()),
@@ -178,7 +180,7 @@ pub(super) async fn find_message(
     cancellation: &Cancellation,
 ) -> Result<Option<Message>> {
     let mut incomplete = None;
-    let endpoint = host.endpoint(&row.endpoint)?;
+    let endpoint = host.directory.endpoint(&row.endpoint)?;
     let until = Instant::now() + LOOK_BUDGET;
     let wanted = Wanted::of(host, endpoint, row);
     for place in endpoint.transport.places(&endpoint.source) {
@@ -192,7 +194,7 @@ pub(super) async fn find_message(
         };
         incomplete = incomplete.or(result.unknown);
         if let Some(peeked) = found? {
-            let arrival = dead_letters::read(endpoint, &host.config.seal, &peeked);
+            let arrival = dead_letters::read(endpoint, &host.seal, &peeked);
             return Ok(Some(without_host_properties(Message::clone(&arrival.message))));
         }
     }
@@ -243,7 +245,7 @@ struct Wanted<'a> {
 
 impl<'a> Wanted<'a> {
     fn of(host: &'a Host, endpoint: &'a EndpointConfig, row: &'a EventRow) -> Self {
-        Self { endpoint, seal: &host.config.seal, event: &row.outcome }
+        Self { endpoint, seal: &host.seal, event: &row.outcome }
     }
 
     fn is(&self, peeked: &Peeked) -> bool {

@@ -1,48 +1,44 @@
-//! Handler versions: deployments, rollbacks, shadow trials and canaries.
-//!
-//! `commands` and `folder` change one `record` in the engine's state. On every host, the `loader` polls it and switches
-//! the registry and the `router`, and the `supervisor` reports to the other hosts and watches canaries.
+//! Passes requests about handler versions to the host's [`ReleaseService`].
 
-mod checks;
-mod commands;
-mod counts;
-mod deployments;
-mod file_notices;
-mod folder;
-mod history;
-mod kept_calls;
-mod loader;
-mod record;
-mod resubmission;
-mod router;
-mod shadow;
-mod storage;
-mod stranded;
-mod supervisor;
-mod waiting;
+use async_trait::async_trait;
+use sprag_api::{
+    Caller, Error, Result,
+    releases::{Component, Deploy, HandlerHistory, Promote, Released, Releases, Rollback, ShadowReport},
+};
+use sprag_core::ids::HandlerName;
+use sprag_releases::ReleaseService;
 
-use std::{sync::Arc, time::Duration};
-
-pub use self::deployments::{Deployments, DeploymentsConfig, Migrations};
-pub(crate) use self::shadow::erase::{erase_event_examples, erase_examples};
-use self::{loader::Loader, supervisor::Supervisor};
 use crate::Host;
 
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+impl Host {
+    pub fn with_releases(self, releases: ReleaseService) -> Self {
+        Self { releases: Some(releases), ..self }
+    }
 
-impl Deployments {
-    /// Follows the record until `stop`, which should come after the worker's last run.
-    pub async fn run(self: Arc<Self>, host: Arc<Host>, stop: impl Future) {
-        let mut supervisor = Supervisor::new(Arc::clone(&host), Arc::clone(&self));
-        tokio::select! {
-            () = Loader::run(Arc::clone(&host), Arc::clone(&self)) => {}
-            () = resubmission::run(&host, &self) => {}
-            () = stranded::run(&host, &self) => {}
-            () = supervisor.run() => {}
-            _ = stop => {}
-        }
-        if let Err(error) = supervisor.leave().await {
-            tracing::warn!(%error, "cannot save this host's last run counts");
-        }
+    fn releases(&self) -> Result<&ReleaseService> {
+        self.releases.as_ref().ok_or_else(|| Error::Unavailable("this host does not store handler versions".to_owned()))
+    }
+}
+
+#[async_trait]
+impl Releases for Host {
+    async fn deploy(&self, components: Vec<Component>, request: Deploy, caller: &Caller) -> Result<Released> {
+        self.releases()?.deploy(components, request, caller).await
+    }
+
+    async fn rollback(&self, name: &HandlerName, request: Rollback, caller: &Caller) -> Result<Released> {
+        self.releases()?.rollback(name, request, caller).await
+    }
+
+    async fn promote(&self, name: &HandlerName, request: Promote, caller: &Caller) -> Result<Released> {
+        self.releases()?.promote(name, request, caller).await
+    }
+
+    async fn handler_history(&self, name: &HandlerName) -> Result<HandlerHistory> {
+        self.releases()?.handler_history(name).await
+    }
+
+    async fn shadow_report(&self, name: &HandlerName) -> Result<ShadowReport> {
+        self.releases()?.shadow_report(name).await
     }
 }

@@ -2,7 +2,6 @@
 
 mod parked;
 mod rehearsal;
-pub(crate) mod view;
 
 use std::{
     collections::{HashMap, hash_map::Entry},
@@ -22,6 +21,7 @@ use sprag_core::{
     ids::{Digest, EndpointName, EventId, HandlerName},
     outcome::Outcome,
 };
+use sprag_endpoints::ReportMask;
 use sprag_replay::{Recording, Replay, RunContext, Sandbox, stub::Stubs};
 use sprag_runtime::{Handler, LoadError};
 use sprag_worker::{EndpointConfig, state::StoreState};
@@ -105,9 +105,9 @@ async fn audit(
 ) -> Result<()> {
     match component {
         Some(bytes) => {
-            host.audit(endpoint, caller, "replay-component", format!("{scope} on {}", Digest::of(bytes))).await
+            host.audit.record(endpoint, caller, "replay-component", format!("{scope} on {}", Digest::of(bytes))).await
         }
-        None if has_stubs => host.audit(endpoint, caller, "replay-stubs", scope.to_owned()).await,
+        None if has_stubs => host.audit.record(endpoint, caller, "replay-stubs", scope.to_owned()).await,
         None => Ok(()),
     }
 }
@@ -125,9 +125,7 @@ async fn recording(endpoint: &EndpointConfig, id: &EventId, attempts: u32) -> Re
 fn deployed(host: &Host, name: &HandlerName, context: &RunContext) -> Result<Arc<Handler>> {
     let missing = || Error::NotFound(format!("handler {name} is not loaded; see `sprag handlers`"));
     let key = context.session.as_ref().map_or(context.event_id.as_str(), |session| session.as_str());
-    let canary =
-        host.deployments.as_ref().and_then(|deployments| deployments.canary_for(name, key, &context.event_type));
-    canary.or_else(|| host.config.listing.deployed(name)).ok_or_else(missing)
+    host.listing.version_for(name, key, &context.event_type).ok_or_else(missing)
 }
 
 async fn select(host: &Host, request: &ReplayRequest, after: Option<String>, limit: u32) -> Result<Listing<Event>> {
@@ -138,7 +136,7 @@ async fn select(host: &Host, request: &ReplayRequest, after: Option<String>, lim
         return Ok(Listing::whole(vec![convert::event(row)]));
     }
     filter.outcome = vec![Outcome::Failed, Outcome::DeadLettered];
-    if host.selected(filter.endpoint.as_ref())?.iter().any(|endpoint| endpoint.keep_bodies) {
+    if host.directory.selected(filter.endpoint.as_ref())?.iter().any(|endpoint| endpoint.keep_bodies) {
         filter.outcome.extend([Outcome::Completed, Outcome::Skipped, Outcome::Handoff]);
     }
     host.events(filter, Page { after, limit: limit.min(STEP) }).await
@@ -160,7 +158,7 @@ struct Replayer<'a> {
 impl Replayer<'_> {
     /// `Conflict` and `NotFound` concern only this event.
     async fn run(&mut self, event: &Event) -> Result<ReplayReport> {
-        let endpoint = self.host.endpoint(&event.endpoint)?;
+        let endpoint = self.host.directory.endpoint(&event.endpoint)?;
         let (store, name, id) = (&endpoint.records, &endpoint.name, &event.event_id);
         let recorded = recording(endpoint, id, event.attempts).await?;
         let (Some(recording), Some(message)) = (recorded, store.kept_message(name, id).await?) else {
@@ -191,7 +189,7 @@ impl Replayer<'_> {
         };
         let replayed = sandbox.replay_with_stubs(replay, self.stubs.fork()).await;
         let (report, _) = replayed.map_err(|error| Error::Conflict(error.to_string()))?;
-        let mask = view::ReportMask::new(&self.host.config.masks, &endpoint.formats, &message, &report);
+        let mask = ReportMask::new(self.host.masking.masks(), &endpoint.formats, &message, &report);
         Ok(mask.apply(&report, recorded_digest, sandbox.digest()))
     }
 }

@@ -12,7 +12,8 @@ use sprag_core::{
 };
 use sprag_transport::Part;
 
-use super::{Host, convert, history, listings::peek_places, race};
+use super::{Host, convert, history, listings::peek_places};
+use sprag_endpoints::events::find_row;
 use sprag_worker::{calls, config::EndpointConfig, dead_letters};
 
 #[async_trait]
@@ -39,8 +40,8 @@ impl ScheduledMessages for Host {
 
     async fn cancel_scheduled(&self, request: CancelScheduled, caller: &Caller) -> Result<view::Done> {
         let (entity, sequence, caller) = (&request.entity, request.sequence_number, &caller.because(request.reason));
-        let transport = self.transport_of(entity).await?;
-        let endpoint = self.reader_of(entity);
+        let transport = self.directory.transport_of(entity).await?;
+        let endpoint = self.directory.reader_of(entity);
         // Once it is gone, nothing tells what it was.
         let mut unrecorded = None;
         let mut has_answered_call = false;
@@ -48,7 +49,7 @@ impl ScheduledMessages for Host {
             && let scan = transport.peek_bounded(entity, Part::Scheduled, None, sequence, 1).await?
             && let Some(peeked) = scan.messages.iter().find(|peeked| peeked.sequence == sequence)
         {
-            let arrival = dead_letters::read(endpoint, &self.config.seal, peeked);
+            let arrival = dead_letters::read(endpoint, &self.seal, peeked);
             if arrival.kind == MessageType::DrainTrigger {
                 let text = "this message resumes a session that is backing off; skip the waiting event instead";
                 return Err(Error::Conflict(text.to_owned()));
@@ -56,11 +57,13 @@ impl ScheduledMessages for Host {
             // Closed first: a message without its action is ignored, but an action without its message stays open.
             if let Some(id) = arrival.action {
                 let result = ActionResult::Conflict { text: format!("cancelled by {}", caller.name) };
-                let write =
-                    StoreWrite { action: Some(ActionWrite { id, result, at: self.now() }), ..StoreWrite::default() };
+                let write = StoreWrite {
+                    action: Some(ActionWrite { id, result, at: self.directory.now() }),
+                    ..StoreWrite::default()
+                };
                 endpoint.store.write(&endpoint.name, write).await?;
             }
-            let line = describe_cancellation(&arrival, peeked.message.scheduled_for, caller, self.now());
+            let line = describe_cancellation(&arrival, peeked.message.scheduled_for, caller, self.directory.now());
             if let Some(line) = line {
                 has_answered_call = answer_call(endpoint, &arrival, &line).await?;
                 unrecorded = (!has_answered_call).then_some((endpoint, line));
@@ -85,7 +88,7 @@ impl ScheduledMessages for Host {
             }
         }
         let target = format!("{entity}#{sequence}");
-        Ok(self.audited(endpoint.map(|it| &it.name), caller, "scheduled-cancel", target, None, 1).await)
+        Ok(self.audit.record_done(endpoint.map(|it| &it.name), caller, "scheduled-cancel", target, None, 1).await)
     }
 }
 
@@ -94,7 +97,7 @@ impl ScheduledMessages for Host {
 async fn answer_call(endpoint: &EndpointConfig, retry: &Arrival, line: &HistoryLine) -> Result<bool> {
     loop {
         let Some(call) = calls::read_for(endpoint, retry, &SessionState::default()).await? else { return Ok(false) };
-        let Some(row) = race::find_row(endpoint, &retry.event_id).await? else { return Ok(false) };
+        let Some(row) = find_row(endpoint, &retry.event_id).await? else { return Ok(false) };
         let line = HistoryLine { outcome: Some(row.outcome.outcome), ..line.clone() };
         let Some(write) = machine::cancel_call_retry(retry, &call, &row.outcome, line) else { return Ok(false) };
         match endpoint.store.write(&endpoint.name, write).await {

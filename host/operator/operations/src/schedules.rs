@@ -53,10 +53,6 @@ impl Host {
         Self { scheduler: Some(scheduler), ..self }
     }
 
-    pub(crate) fn configured_schedules(&self) -> &[Schedule] {
-        self.scheduler.as_deref().map(|scheduler| scheduler.schedules.as_slice()).unwrap_or_default()
-    }
-
     fn schedule(&self, name: &str) -> Result<(&Scheduler, &Schedule)> {
         let found = self.scheduler.as_deref().and_then(|scheduler| {
             Some((scheduler, scheduler.schedules.iter().find(|schedule| schedule.name == name)?))
@@ -103,7 +99,7 @@ impl Host {
         only: Option<&EndpointName>,
     ) -> Result<Option<ScheduleRun>> {
         let Some(Sent { time, message_id }) = sent else { return Ok(None) };
-        let found = self.find_events(message_id.as_str()).await?;
+        let found = self.directory.stores().find_events(message_id.as_str()).await?;
         let mut events = Vec::from_iter(found.into_iter().map(|(_, row)| convert::event(row)));
         events.retain(|event| only.is_none_or(|only| event.endpoint == *only));
         events.sort_by(|one, other| one.endpoint.cmp(&other.endpoint));
@@ -113,7 +109,7 @@ impl Host {
     async fn schedule_blocks(&self, schedule: &Schedule, only: Option<&EndpointName>) -> Result<Vec<ScheduleBlock>> {
         let mut blocks = Vec::new();
         let Some(session) = &schedule.session else { return Ok(blocks) };
-        for endpoint in self.selected(only)?.iter().filter(|endpoint| reads(endpoint, schedule)) {
+        for endpoint in self.directory.selected(only)?.iter().filter(|endpoint| reads(endpoint, schedule)) {
             if !endpoint.transport.settings(&endpoint.source).await?.requires_session {
                 continue;
             }
@@ -132,7 +128,7 @@ impl Host {
 #[async_trait]
 impl Schedules for Host {
     async fn schedules(&self, endpoint: Option<&EndpointName>) -> Result<Listing<view::Schedule>> {
-        let reader = endpoint.map(|name| self.endpoint(name)).transpose()?;
+        let reader = endpoint.map(|name| self.directory.endpoint(name)).transpose()?;
         let mut items = Vec::new();
         if let Some(scheduler) = &self.scheduler {
             for schedule in scheduler.schedules.iter().filter(|it| reader.is_none_or(|reader| reads(reader, it))) {
@@ -148,7 +144,7 @@ impl Schedules for Host {
 
     async fn trigger_schedule(&self, name: &str, request: TriggerSchedule, caller: &Caller) -> Result<ScheduleTrigger> {
         let (scheduler, schedule) = self.schedule(name)?;
-        let time = request.time.map_or_else(|| self.now(), |time| time.0);
+        let time = request.time.map_or_else(|| self.directory.now(), |time| time.0);
         // Outside these years, the zone's offset can give a time that RFC 3339 cannot express.
         if !(0..LAST_TIME).contains(&time.0) {
             return Err(Error::Invalid("`time` must be in the years 1970 to 9998".to_owned()));
@@ -164,9 +160,9 @@ impl Schedules for Host {
                 break;
             }
         }
-        let endpoint = self.reader_of(&schedule.entity).map(|endpoint| &endpoint.name);
+        let endpoint = self.directory.reader_of(&schedule.entity).map(|endpoint| &endpoint.name);
         let target = sent.message_id.to_string();
-        let done = self.audited(endpoint, caller, "trigger-schedule", target, request.reason, 1).await;
+        let done = self.audit.record_done(endpoint, caller, "trigger-schedule", target, request.reason, 1).await;
         Ok(ScheduleTrigger {
             entity: schedule.entity.clone(),
             message_id: sent.message_id,

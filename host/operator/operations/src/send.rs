@@ -58,7 +58,7 @@ impl Sending for Host {
         caller: &Caller,
         request: Digest,
     ) -> Result<Option<view::AllSent>> {
-        let transport = self.transport_of(entity).await?;
+        let transport = self.directory.transport_of(entity).await?;
         // A remote broker has no transaction that could include the record.
         let engine = self.send_engine.as_ref().filter(|_| transport.call_support().is_some());
         let Some((engine, key)) = engine.zip(record_key(caller)) else {
@@ -92,7 +92,7 @@ impl Sending for Host {
     }
 
     async fn max_message_size(&self, entity: &EntityName) -> Result<Option<u64>> {
-        Ok(self.transport_of(entity).await?.max_message_size(entity))
+        Ok(self.directory.transport_of(entity).await?.max_message_size(entity))
     }
 
     async fn route_call(
@@ -102,11 +102,11 @@ impl Sending for Host {
         is_allowed: &EndpointFilter<'_>,
         message: &Message,
     ) -> Result<Option<EndpointName>> {
-        if self.transport_of(entity).await?.call_support().is_none() {
+        if self.directory.transport_of(entity).await?.call_support().is_none() {
             return Ok(None);
         }
         let endpoint = match endpoint {
-            Some(name) => self.endpoint(name)?,
+            Some(name) => self.directory.endpoint(name)?,
             None => {
                 // The router needs an id, and the call gets its own later.
                 let message_id = message.message_id.clone().or_else(|| Some("call".into()));
@@ -125,12 +125,12 @@ impl Sending for Host {
     }
 
     async fn clock_skew(&self, entity: &EntityName) -> Skew {
-        let skew = self.engine_skew();
-        if self.config.transports.iter().all(|transport| transport.clock_skew() == skew) {
+        let skew = self.directory.clock().skew();
+        if self.directory.transports().iter().all(|transport| transport.clock_skew() == skew) {
             return skew;
         }
         // The send that follows reports an unknown entity.
-        self.transport_of(entity).await.map_or(skew, |transport| transport.clock_skew())
+        self.directory.transport_of(entity).await.map_or(skew, |transport| transport.clock_skew())
     }
 }
 
@@ -176,9 +176,9 @@ impl Host {
     /// Writes the audit entry in the background, because a queue accepts messages while the store is unavailable. A
     /// failure is logged, and also returned if it happens within [`AUDIT_WAIT`].
     async fn audit_send(&self, entity: &EntityName, count: u64, caller: &Caller) -> Option<String> {
-        let reader = self.reader_of(entity);
-        let store = reader.map(|endpoint| &endpoint.records).or(self.stores.first())?.clone();
-        let entry = self.audit_entry(reader.map(|it| &it.name), caller, "send", entity.to_string(), None, count);
+        let reader = self.directory.reader_of(entity);
+        let store = reader.map(|endpoint| &endpoint.records).or(self.directory.stores().first())?.clone();
+        let entry = self.audit.entry(reader.map(|it| &it.name), caller, "send", entity.to_string(), None, count);
         let written = tokio::spawn(async move {
             let (by, target) = (entry.by.clone(), entry.target.clone());
             let error = Error::from(store.add_audit(entry).await.err()?);

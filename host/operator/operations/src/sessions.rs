@@ -85,18 +85,18 @@ impl Sessions for Host {
     }
 
     async fn blocked_sessions(&self) -> Vec<(EndpointName, Option<u64>)> {
-        let mut stores = Vec::with_capacity(self.stores.len());
-        for store in &self.stores {
+        let mut stores = Vec::with_capacity(self.directory.stores().len());
+        for store in self.directory.stores().iter() {
             stores.push(store.blocked_sessions().await.ok());
         }
-        let mut found = Vec::with_capacity(self.config.endpoints.len());
-        for endpoint in &self.config.endpoints {
+        let mut found = Vec::with_capacity(self.directory.endpoints().len());
+        for endpoint in self.directory.endpoints() {
             let settings = endpoint.transport.settings(&endpoint.source).await;
             // Without sessions, a failed event blocks nothing.
             if settings.as_ref().is_ok_and(|settings| !settings.requires_session) {
                 continue;
             }
-            let blocked = stores[self.store_index(endpoint)].as_ref().filter(|_| settings.is_ok());
+            let blocked = stores[self.directory.stores().index_of(endpoint)].as_ref().filter(|_| settings.is_ok());
             let unreadable = match &self.cluster {
                 Some(cluster) => cluster.count_unreadable(endpoint).await.ok(),
                 None => Some(endpoint.unreadable.count()),
@@ -150,7 +150,7 @@ impl Sessions for Host {
             endpoint: endpoint.name.clone(),
             session: session.clone(),
             dry_run: request.dry_run,
-            cut_off: self.now_at(endpoint).into(),
+            cut_off: self.directory.now_at(endpoint).into(),
             blocked_by: line.blocked_by.as_ref().and_then(|block| block.event_id.clone()),
             parked: line.parked,
             queued,
@@ -163,7 +163,8 @@ impl Sessions for Host {
         if let Some(key) = idempotency_key(ActionKind::SkipSession, endpoint, session.as_str(), caller)
             && let Some(first) = endpoint.store.action_of_key(&key).await?
         {
-            result.action = Some(ActionId(self.public_id(self.store_index(endpoint), first.0)));
+            result.action =
+                Some(ActionId(self.directory.stores().public_id(self.directory.stores().index_of(endpoint), first.0)));
             return Ok(result);
         }
         let guard = snapshots.at(self, endpoint)?;
@@ -245,7 +246,7 @@ pub(crate) async fn everywhere<'h>(
     endpoint: Option<&EndpointName>,
 ) -> Result<Vec<(&'h EndpointConfig, view::SessionLine, u64)>> {
     let mut found = Vec::new();
-    for endpoint in host.selected(endpoint)? {
+    for endpoint in host.directory.selected(endpoint)? {
         if endpoint.engine.settings().await?.requires_session
             && let Some(info) = endpoint.transport.session(&endpoint.source, session).await?
         {
@@ -274,7 +275,7 @@ async fn accept(
     let mut control =
         Message { message_id: Some(fresh_id()?), session_id: Some(session.clone()), ..Message::default() };
     control.set_property(property::MESSAGE_TYPE, Value::string(kind.message_type().name()));
-    host.config.seal.sign(&mut control);
+    host.seal.sign(&mut control);
     let new = NewAction {
         kind,
         endpoint: endpoint.name.clone(),
@@ -289,6 +290,6 @@ async fn accept(
         source: endpoint.source.clone(),
     };
     let (target, reason) = (session.to_string(), new.reason.clone());
-    let entry = host.audit_entry(Some(&endpoint.name), caller, kind.name(), target, reason, count);
+    let entry = host.audit.entry(Some(&endpoint.name), caller, kind.name(), target, reason, count);
     guard.accept_one(new, entry).await
 }

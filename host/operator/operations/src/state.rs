@@ -45,7 +45,7 @@ impl HandlerState for Host {
         let prefix = filter.prefix.unwrap_or_default();
         let hides_timers = !prefix.starts_with("$sprag");
         let mut items = Vec::new();
-        for (index, endpoint) in self.selected(filter.endpoint.as_ref())?.iter().enumerate().skip(place) {
+        for (index, endpoint) in self.directory.selected(filter.endpoint.as_ref())?.iter().enumerate().skip(place) {
             loop {
                 let rows = endpoint.records.state_scan(&endpoint.name, &prefix, after.as_deref(), SCAN_STEP).await?;
                 let is_last = rows.len() < SCAN_STEP as usize;
@@ -58,7 +58,7 @@ impl HandlerState for Host {
                     } else if items.len() == page.limit as usize {
                         return Ok(Listing { items, next: Some(format!("{index}:{}", after.unwrap_or_default())) });
                     } else {
-                        items.push(view(endpoint, &key, stored, &self.config.masks).entry);
+                        items.push(view(endpoint, &key, stored, self.masking.masks()).entry);
                         after = Some(key);
                     }
                 }
@@ -75,18 +75,18 @@ impl HandlerState for Host {
         let (name, key) = (request.endpoint.as_ref(), &request.key);
         let (endpoint, stored) = find(self, name, key).await?.ok_or_else(|| missing(name, key))?;
         if !request.unmasked {
-            return Ok(view(endpoint, key, stored, &self.config.masks));
+            return Ok(view(endpoint, key, stored, self.masking.masks()));
         }
-        self.audit(Some(&endpoint.name), caller, "state-get-unmasked", key.clone()).await?;
+        self.audit.record(Some(&endpoint.name), caller, "state-get-unmasked", key.clone()).await?;
         Ok(view(endpoint, key, stored, &Masks::default()))
     }
 
     async fn update_state(&self, update: StateUpdate, caller: &Caller) -> Result<Done> {
-        validate(&update, &self.config.masks).map_err(Error::Invalid)?;
+        validate(&update, self.masking.masks()).map_err(Error::Invalid)?;
         let StateUpdate { endpoint: name, ref key, version, value, expiry } = update;
         let name = name.as_ref();
         let conflict = |cause: &str| Err(Error::Conflict(format!("key {key:?} {cause}; nothing was changed")));
-        let (endpoint, expires_at) = match (find(self, name, key).await?, self.selected(name)?) {
+        let (endpoint, expires_at) = match (find(self, name, key).await?, self.directory.selected(name)?) {
             (Some((endpoint, stored)), _) if stored.version.0 == version => (endpoint, stored.expires_at),
             (Some((_, stored)), _) if version == 0 => {
                 return conflict(&format!("exists with version {}", stored.version.0));
@@ -113,7 +113,7 @@ impl HandlerState for Host {
             ..UnitOfWork::default()
         };
         match endpoint.records.write(&endpoint.name, StoreWrite { unit, ..StoreWrite::default() }).await {
-            Ok(_) => Ok(self.audited(Some(&endpoint.name), caller, action, key.clone(), None, 1).await),
+            Ok(_) => Ok(self.audit.record_done(Some(&endpoint.name), caller, action, key.clone(), None, 1).await),
             Err(sprag_store::Error::StateConflict) => conflict("was written concurrently"),
             Err(error) => Err(error.into()),
         }
@@ -152,7 +152,7 @@ async fn find<'h>(
         return Err(Error::Invalid(format!("keys that start with {} hold the answers of calls", call::KEY_PREFIX)));
     }
     let mut found = Vec::new();
-    for endpoint in host.selected(name)? {
+    for endpoint in host.directory.selected(name)? {
         found.extend(endpoint.records.state_get(&endpoint.name, key).await?.map(|stored| (endpoint, stored)));
     }
     if found.len() > 1 {

@@ -15,9 +15,9 @@ const BATCH: u32 = 1_000;
 #[async_trait]
 impl Storage for Host {
     async fn purge_events(&self, request: PurgeEvents, caller: &Caller) -> Result<view::Done> {
-        let endpoints = self.selected(request.endpoint.as_ref())?;
+        let endpoints = self.directory.selected(request.endpoint.as_ref())?;
         // With a cut-off in the future, the purge of a busy endpoint would not end.
-        let now = self.now().after(Duration::from_millis(1));
+        let now = self.directory.now().after(Duration::from_millis(1));
         let before = request.before.map_or(now, |before| before.0.min(now));
         let mut selections = vec![(Outcome::Completed, request.history), (Outcome::Skipped, request.history)];
         let mut target = format!("{} before {before}", if request.history { "events" } else { "messages" });
@@ -38,7 +38,10 @@ impl Storage for Host {
         }
         .await;
         // A purge that failed half-way has still deleted data, so it is audited too.
-        let done = self.audited(request.endpoint.as_ref(), caller, "purge-events", target, request.reason, count).await;
+        let done = self
+            .audit
+            .record_done(request.endpoint.as_ref(), caller, "purge-events", target, request.reason, count)
+            .await;
         result.map(|()| done)
     }
 
@@ -47,15 +50,15 @@ impl Storage for Host {
         if !path.is_absolute() {
             return Err(Error::Invalid(format!("{file:?} is not an absolute path on the host's machine")));
         }
-        let bytes = self.config.backup.backup(path).await?;
-        let audit_error = self.audited(None, caller, "backup", file.to_owned(), None, 1).await.audit_error;
+        let bytes = self.backup.backup(path).await?;
+        let audit_error = self.audit.record_done(None, caller, "backup", file.to_owned(), None, 1).await.audit_error;
         Ok(view::BackupDone { file: file.to_owned(), bytes, audit_error })
     }
 
     async fn take_backup(&self, caller: &Caller) -> Result<TakenBackup> {
-        let file = self.config.backup.take().await?;
+        let file = self.backup.take().await?;
         let target = "download".to_owned();
-        let audit_error = self.audited(None, caller, "backup", target, None, 1).await.audit_error;
+        let audit_error = self.audit.record_done(None, caller, "backup", target, None, 1).await.audit_error;
         Ok(TakenBackup { file, audit_error })
     }
 }

@@ -52,9 +52,9 @@ pub struct Watchdog {
 impl Watchdog {
     pub fn new(host: Arc<Host>, running: Running, stall_after: Duration) -> Self {
         Self {
-            endpoints: host.config.endpoints.iter().map(|_| EndpointWatch::new(stall_after)).collect(),
-            outboxes: host.stores.iter().map(|_| FirstSeen::default()).collect(),
-            clocks: vec![None; host.stores.len()],
+            endpoints: host.directory.endpoints().iter().map(|_| EndpointWatch::new(stall_after)).collect(),
+            outboxes: host.directory.stores().iter().map(|_| FirstSeen::default()).collect(),
+            clocks: vec![None; host.directory.stores().len()],
             routing: FirstSeen::default(),
             host,
             running,
@@ -79,12 +79,12 @@ impl Watchdog {
 
     async fn sample(&mut self) -> Report {
         let (host, mut report, mut unsent) = (Arc::clone(&self.host), Report::default(), Vec::new());
-        for (index, store) in host.stores.iter().enumerate() {
+        for (index, store) in host.directory.stores().iter().enumerate() {
             report.checks.extend(self.compare_clock(index, store).await);
             unsent.extend(self.sample_outbox(index, store).await);
         }
-        for (endpoint, watch) in host.config.endpoints.iter().zip(&mut self.endpoints) {
-            let counters = host.config.rates.counters(&endpoint.name);
+        for (endpoint, watch) in host.directory.endpoints().iter().zip(&mut self.endpoints) {
+            let counters = host.rates.counters(&endpoint.name);
             counters.clock_skew.store(endpoint.transport.clock_skew().0, Relaxed);
             let mut stalls = watch.sample(&host, endpoint, &self.running).await;
             stalls.extend(unsent.extract_if(.., |stall| stall.endpoint.as_ref() == Some(&endpoint.name)));
@@ -139,7 +139,7 @@ impl Watchdog {
 
     /// `None` if the host's engine has no background routing, or does not respond.
     async fn sample_routing(&mut self) -> Option<Vec<Stall>> {
-        let upkeep = query(self.host.config.transports.first()?.upkeep()).await??;
+        let upkeep = query(self.host.directory.transports().first()?.upkeep()).await??;
         let pending = [
             ("messages from `sprag_send` are not being routed", upkeep.staged),
             ("scheduled messages are due but not being activated", upkeep.overdue),

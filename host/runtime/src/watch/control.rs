@@ -10,8 +10,6 @@ use super::{Configs, Folder, HandlerEvent, RosterChanges, RosterEntries, Signal,
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ControlError {
     #[error("{0}")]
-    NotFound(String),
-    #[error("{0}")]
     Conflict(String),
     #[error("{0}")]
     Unavailable(String),
@@ -22,13 +20,14 @@ pub enum ControlError {
 pub struct Control(pub(super) mpsc::Sender<Signal>);
 
 impl Control {
-    /// Stops serving a handler and waiting for it. Runs in progress finish.
-    pub fn retire(&self, name: HandlerName) -> Result<(), ControlError> {
+    /// Stops serving a handler and waiting for it. Runs in progress finish. Returns false if it has no file, and none
+    /// is expected.
+    pub fn retire(&self, name: HandlerName) -> Result<bool, ControlError> {
         self.execute(move |folder| folder.retire(name))?
     }
 
-    /// Loads a retired handler again. Its endpoints wait until it is loaded.
-    pub fn restore(&self, name: HandlerName) -> Result<(), ControlError> {
+    /// Loads a retired handler again. Its endpoints wait until it is loaded. Returns false if it has no retired file.
+    pub fn restore(&self, name: HandlerName) -> Result<bool, ControlError> {
         self.execute(move |folder| folder.restore(&name))?
     }
 
@@ -58,7 +57,7 @@ impl Control {
 }
 
 impl Folder {
-    fn retire(&mut self, name: HandlerName) -> Result<(), ControlError> {
+    fn retire(&mut self, name: HandlerName) -> Result<bool, ControlError> {
         if let Some(endpoint) = self.registry.listed_by(&name) {
             return Err(ControlError::Conflict(format!(
                 "endpoint {endpoint} lists {name} in `handlers`; remove it from that list and restart the host"
@@ -66,10 +65,7 @@ impl Folder {
         }
         // This check also keeps a caller's text out of the path below.
         if !self.files.contains_key(&name) && !self.config.roster.entries.contains_key(&name) {
-            return Err(ControlError::NotFound(format!(
-                "there is no handler {:?}; see `sprag handlers`",
-                name.as_str()
-            )));
+            return Ok(false);
         }
         let path = self.config.folder.join(format!("{name}.wasm"));
         let digest = match fs::read(&path) {
@@ -93,23 +89,19 @@ impl Folder {
         self.hold_for_conflicts();
         self.claims_changed();
         self.update_expected();
-        Ok(())
+        Ok(true)
     }
 
-    fn restore(&mut self, name: &HandlerName) -> Result<(), ControlError> {
+    fn restore(&mut self, name: &HandlerName) -> Result<bool, ControlError> {
         if self.config.roster.retired_digest(name).is_none() || !self.files.contains_key(name) {
-            return Err(ControlError::Conflict(format!(
-                "there is no retired file of handler {:?}; to add a handler, copy its file into {}",
-                name.as_str(),
-                self.config.folder.display()
-            )));
+            return Ok(false);
         }
         self.commit_entry(name, Some(Entry::Active { event_types: Vec::new() }))?;
         if let Some(file) = self.files.get_mut(name) {
             file.dealt_with = None;
         }
         self.update_expected();
-        Ok(())
+        Ok(true)
     }
 
     fn adopt(&mut self, name: HandlerName, entry: Option<Entry>) {

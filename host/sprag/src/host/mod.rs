@@ -1,7 +1,7 @@
 //! A host, from start to stop: what `dev` and `run` have in common.
 //!
-//! Start reading at [`serve`]. `parts` opens the engine and puts the endpoints together, `network` lets Service Bus clients in, `handlers` keeps the
-//! handlers and what is known of them, `hooks` tells others what happens, `say` writes what `dev` shows.
+//! Start reading at [`serve`]. `parts` opens the engine and puts the endpoints together, `network` lets Service Bus clients in, `handlers` starts the
+//! handler watcher and versions, `hooks` tells others what happens, `say` writes what `dev` shows.
 //!
 //! Order at start: the data folder first, because whoever holds it decides whether anything else may happen; then the port; then handlers and
 //! endpoints; last the file that tells the other verbs where the host is. At the end the same backwards.
@@ -43,8 +43,10 @@ use sprag_api::{Operations, view::HealthCheck};
 use sprag_console::{Console, Handover, ingress::Ingresses, oidc::Provider};
 use sprag_core::seal::Seal;
 use sprag_embedded::Engine;
+use sprag_endpoints::{EndpointDirectory, MessageMasking};
 use sprag_hooks::Hooks;
 use sprag_operations::{Cluster, Host as Operating, HostConfig, Rates, Watchdog};
+use sprag_releases::{FileStates, FolderControl, ReleaseContext};
 use sprag_runtime::{Registry, Runtime, watch::Watcher};
 use sprag_worker::{
     Left, Running, Stop, Worker, WorkerConfig,
@@ -58,7 +60,6 @@ use tokio::{
 
 use dev::{DevLoop, HostSettings};
 use engine::HostEngine;
-use handlers::Board;
 pub(crate) use handlers::{endpoints_for, load_all, roster, unused_settings};
 use parts::Parts;
 
@@ -304,19 +305,20 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
     let address = console.address();
     let network = network::Network::bind(&plan.config.embedded, plan.show.is_some(), engine.embedded()).await?;
 
-    let board = Board::new(plan.config.host.handlers.clone(), plan.show.is_some());
+    let files = Arc::new(FileStates::new(plan.config.host.handlers.clone()));
+    let file_changes = Arc::new(sprag_telemetry::Changes::default());
     let wasm = match &persistent.wasm {
         Some(wasm) => wasm.clone(),
         None => persistent.wasm.insert(parts::runtime(&plan.config).await?).clone(),
     };
     let registry = Registry::new(if plan.has_default_endpoint { Vec::new() } else { parts::handlers_of(&plan.config) });
     let roster = shared::roster(&plan.config, state.as_ref()).await?;
-    let deployments = handlers::deployments(&wasm, &registry, &plan.config, &engine, &membership, &board).await?;
-    let watched = handlers::start(&wasm, &registry, plan, roster.clone(), &board)?;
-    let roster_sync = state.clone().map(|state| shared::RosterSync::start(state, watched.control(), roster.entries));
+    let versions = handlers::open_versions(&wasm, &registry, &plan.config, &engine, &membership, &files).await?;
+    let watched = handlers::start(&wasm, &registry, plan, roster.clone(), files.clone(), file_changes.clone())?;
+    let folder_control = FolderControl::start(watched.control(), state.clone(), roster.entries);
     if plan.has_default_endpoint {
         // Which endpoints there are follows from what the handlers claim (P28), so the first look comes before.
-        board.first_pass().await;
+        files.wait_for_scan().await;
         plan.config = handlers::endpoints_for(&plan.folder, plan.config.clone(), &registry);
         registry.set_endpoints(parts::handlers_of(&plan.config));
     }
@@ -330,21 +332,20 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
     }
     let migration_status = migrations::Status::watch(&plan.config, stopped.clone()).await;
     let endpoints = Vec::from_iter(plan.config.endpoints.iter().map(|endpoint| parts.endpoint(endpoint, &plan.config)));
-    let served_by = deployments.handlers();
+    let served_by = versions.router();
     let lifecycle = Signals::default();
     let following = say::follow(&lifecycle, plan.show);
     let counters = Arc::new(CountersByEndpoint::default());
     let rates = Arc::new(Rates::new(Arc::clone(&counters), sprag_clock::now()));
     mark_minutes(Arc::clone(&rates), stopped.clone());
     let hooks = hooks::start(&plan.config, &parts, &lifecycle)?;
-    // The board is told once, and this is it.
-    let _ = board.tells.set(lifecycle.clone());
+    files.signal_reloads(&lifecycle);
     let ingresses = Ingresses::new(&plan.config.ingresses);
     let telemetry = telemetry::start(
         &plan.config,
         &lifecycle,
         &counters,
-        &board.changes,
+        &file_changes,
         &parts,
         hooks.view(),
         Arc::clone(&ingresses),
@@ -373,8 +374,7 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
         config: plan.config.clone(),
         folder: plan.folder.clone(),
         listeners: network.credentials(),
-        handlers: watched.control(),
-        deployments: Arc::clone(&deployments),
+        handlers: versions.reloader(watched.control()),
         ingresses: Arc::clone(&ingresses),
         webhooks: hooks.reloader(),
         telemetry: telemetry.reloader(),
@@ -383,17 +383,21 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
     };
     let reloaded = reloader.status.clone();
     let scheduler = schedules::scheduler(&plan.config, &engine);
-    let loaded = Arc::clone(&board);
+    let directory = EndpointDirectory::new(endpoints.clone(), parts.transports());
+    let catalog =
+        versions.catalog(files.clone(), folder_control, directory.clock().clone(), crate::config::show_limits);
+    let (release_service, release_tasks) = versions.into_service(ReleaseContext {
+        masking: MessageMasking::new(plan.config.host.masks.clone(), directory.clone()),
+        directory,
+        seal: seal.clone(),
+        signals: lifecycle.clone(),
+        schedules: plan.config.schedules.clone(),
+    });
     let operations = HostConfig {
         endpoints,
         transports: parts.transports(),
         handlers: served_by,
-        listing: Arc::new(handlers::Listing {
-            registry: Arc::clone(&registry),
-            board,
-            control: watched.control(),
-            roster_sync,
-        }),
+        listing: Arc::new(catalog),
         seal,
         masks: plan.config.host.masks.clone(),
         backup: Arc::new(backup::Folder { engine: engine.embedded().cloned(), data: plan.config.host.data.clone() }),
@@ -408,7 +412,7 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
                     engine.embedded().map_or_else(Vec::new, |engine| vec![writes(engine), storage::check(engine)]),
                     clients.clone(),
                     brokers.checks(),
-                    loaded.checks(),
+                    files.checks(),
                     hooks.checks(),
                     scheduler.checks(),
                     reloaded.checks(),
@@ -427,10 +431,9 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
     let operations = Operating::new(operations).with_cluster(cluster.clone()).with_entities(entities);
     let operations = operations.with_send_engine(Arc::new(engine.clone()));
     let operations = operations.with_erasure(erasure::config(&engine, &plan.config));
-    let operations =
-        Arc::new(operations.with_scheduler(Arc::clone(&scheduler)).with_deployments(Arc::clone(&deployments)));
+    let operations = Arc::new(operations.with_scheduler(Arc::clone(&scheduler)).with_releases(release_service));
     let (stop_releases, releases_stopped) = oneshot::channel();
-    let releases = (stop_releases, tokio::spawn(deployments.run(Arc::clone(&operations), releases_stopped)));
+    let releases = (stop_releases, tokio::spawn(release_tasks.run(operations.clone(), releases_stopped)));
     let watchdog = Watchdog::new(Arc::clone(&operations), worker.running(), plan.config.host.stall_after);
     let stopping = stopped.clone();
     tokio::spawn(watchdog.run(async move { stopping.wait().await }));

@@ -116,7 +116,7 @@ fn shared_values(
     let tokens = sprag_console::shared_tokens(&directory.join("tokens.json"));
     let mut values = Vec::from_iter(tokens.map_err(|error| unreadable("tokens.json", &error))?);
     let roster = Roster::open(&directory.join("handlers.json")).map_err(|error| unreadable("handlers.json", &error))?;
-    values.push((shared::ROSTER, json!(roster.entries)));
+    values.push((sprag_releases::ROSTER_KEY, json!(roster.entries)));
 
     let key = match fs::read(directory.join("control.key")) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,

@@ -4,7 +4,7 @@ use std::{path::PathBuf, sync::Arc};
 
 use parking_lot::Mutex;
 use sprag_api::view::HealthCheck;
-use sprag_runtime::watch::Control;
+use sprag_releases::HandlerReloader;
 use sprag_telemetry::otlp;
 use tokio::sync::Notify;
 
@@ -34,8 +34,7 @@ pub(super) struct Reloader {
     pub config: Config,
     pub folder: PathBuf,
     pub listeners: Credentials,
-    pub handlers: Control,
-    pub deployments: Arc<sprag_operations::releases::Deployments>,
+    pub handlers: HandlerReloader,
     pub ingresses: Arc<sprag_console::ingress::Ingresses>,
     pub webhooks: sprag_hooks::Reloader,
     pub telemetry: Option<otlp::Reloader>,
@@ -85,7 +84,6 @@ impl Reloader {
         let config = &self.config;
         errors.extend(self.listeners.reload(&config.embedded).err().map(|error| format!("[embedded.tls]: {error}")));
         errors.extend(self.handlers.reconfigure(handlers::configs(config)));
-        self.deployments.reconfigure(handlers::configs(config));
         self.ingresses.reload(&config.ingresses);
         for hook in &config.webhooks {
             if let WebhookTo::Web { address, secrets, timeout, authorities } = &hook.to

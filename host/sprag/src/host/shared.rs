@@ -1,9 +1,9 @@
 //! The signing key and the handler roster of hosts on the PostgreSQL engine. The first host to start imports its files.
 
-use std::{fmt::Display, path::PathBuf, sync::Arc, time::Duration};
+use std::{fmt::Display, path::PathBuf};
 
-use sprag_api::{Error, shared::SharedState};
-use sprag_runtime::watch::{Control, Roster, RosterChanges, RosterEntries};
+use sprag_api::shared::SharedState;
+use sprag_runtime::watch::Roster;
 
 use super::parts;
 use crate::{
@@ -12,9 +12,7 @@ use crate::{
     hostfile::random_hex,
 };
 
-pub(super) const ROSTER: &str = "handlers";
 pub(super) const SIGNING_KEY: &str = "signing-key";
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) fn unavailable(error: impl Display) -> Failure {
     Failure::new(Exit::TryAgain, format!("[host] engine: {error}")).code("SPR0504")
@@ -38,71 +36,8 @@ pub(super) async fn flight_file(config: &Config, state: Option<&SharedState>) ->
 /// The local file remains as a copy for `sprag check`.
 pub(super) async fn roster(config: &Config, state: Option<&SharedState>) -> Result<Roster, Failure> {
     let mut roster = super::roster(config)?;
-    if let Some(state) = state
-        && let Some(stored) = state.insert(ROSTER, &roster.entries, None).await.map_err(unavailable)?
-    {
-        roster.entries = stored;
+    if let Some(state) = state {
+        sprag_releases::import_roster(state, &mut roster).await.map_err(unavailable)?;
     }
     Ok(roster)
-}
-
-/// Exchanges changes rather than whole rosters, because hosts have different files during a rolling deployment.
-pub(super) struct RosterSync {
-    state: SharedState,
-    control: Control,
-    last: tokio::sync::Mutex<Baseline>,
-}
-
-/// Both sides after the previous exchange.
-struct Baseline {
-    local: RosterEntries,
-    stored: RosterEntries,
-}
-
-impl RosterSync {
-    /// Polls for as long as the result is in use.
-    pub(super) fn start(state: SharedState, control: Control, entries: RosterEntries) -> Arc<Self> {
-        let sync = Arc::new(Self { state, control, last: Baseline { local: entries.clone(), stored: entries }.into() });
-        let weak = Arc::downgrade(&sync);
-        tokio::spawn(async move {
-            loop {
-                tokio::time::sleep(POLL_INTERVAL).await;
-                let Some(sync) = weak.upgrade() else { return };
-                if let Err(error) = sync.exchange().await {
-                    tracing::debug!(%error, "cannot synchronise the handler roster; retrying");
-                }
-            }
-        });
-        sync
-    }
-
-    pub(super) async fn exchange(&self) -> Result<(), Error> {
-        let mut last = self.last.lock().await;
-        loop {
-            let (stored, version) = self.state.get::<RosterEntries>(ROSTER).await?;
-            let mut stored = stored.unwrap_or_default();
-            let (control, incoming) = (self.control.clone(), difference(&last.stored, &stored));
-            let adopted = tokio::task::spawn_blocking(move || control.adopt(incoming)).await;
-            let adopted = adopted.map_err(|error| Error::Unavailable(error.to_string()))?;
-            let (before, local) = adopted.map_err(|error| Error::Unavailable(error.to_string()))?;
-            // Adopted changes must not be sent back.
-            apply(&mut last.local, difference(&before, &local));
-            last.stored = stored.clone();
-            apply(&mut stored, difference(&last.local, &local));
-            if stored == last.stored || self.state.compare_and_set(ROSTER, version, &stored, None).await? {
-                *last = Baseline { local, stored };
-                return Ok(());
-            }
-        }
-    }
-}
-
-fn difference(old: &RosterEntries, new: &RosterEntries) -> RosterChanges {
-    let changed = old.keys().chain(new.keys()).filter(|name| old.get(*name) != new.get(*name));
-    changed.map(|name| (name.clone(), new.get(name).cloned())).collect()
-}
-
-fn apply(entries: &mut RosterEntries, changes: RosterChanges) {
-    entries.retain(|name, _| !changes.contains_key(name));
-    entries.extend(changes.into_iter().filter_map(|(name, entry)| Some((name, entry?))));
 }

@@ -7,11 +7,10 @@ use sprag_core::{
     effect::HistoryKind,
     ids::SequenceNumber,
 };
+use sprag_endpoints::events::find_row;
 use sprag_transport::Part;
 use sprag_worker::{EndpointConfig, calls};
 use tokio::sync::Mutex;
-
-use crate::race;
 
 /// In the order in which messages move, so that one that moves during the search is found in its next place.
 const PARTS: [Part; 3] = [Part::Active, Part::Parked, Part::DeadLetters];
@@ -50,7 +49,7 @@ pub(super) async fn answer_by_operator(endpoint: &EndpointConfig, record: &Recor
     if !waits || record.body_digest.is_some() {
         return Ok(None);
     }
-    let Some(row) = race::find_row(endpoint, &record.event_id).await? else { return Ok(None) };
+    let Some(row) = find_row(endpoint, &record.event_id).await? else { return Ok(None) };
     let history = endpoint.store.history(&endpoint.name, &record.event_id).await?;
     let Some(line) = history.iter().rfind(|line| line.kind != HistoryKind::Duplicate) else { return Ok(None) };
     let is_by_operator = line.kind == HistoryKind::Action && line.outcome == Some(row.outcome.outcome);

@@ -27,14 +27,14 @@ impl Host {
         is_allowed: &EndpointFilter<'_>,
         message: Option<&Message>,
     ) -> Result<Target<'h>> {
-        let named = endpoint.map(|name| self.endpoint(name)).transpose()?;
-        let support = self.transport_of(entity).await?.call_support().ok_or_else(|| {
+        let named = endpoint.map(|name| self.directory.endpoint(name)).transpose()?;
+        let support = self.directory.transport_of(entity).await?.call_support().ok_or_else(|| {
             Error::Invalid(format!(
                 "{entity} is on a remote broker, and calls need the embedded or the PostgreSQL engine; send a message \
                  with a reply-to queue instead"
             ))
         })?;
-        let candidates = named.map_or(&self.config.endpoints[..], std::slice::from_ref);
+        let candidates = named.map_or(self.directory.endpoints(), std::slice::from_ref);
         let readers = |destinations: &[Destination]| -> Vec<&'h EndpointConfig> {
             let queued = || destinations.iter().filter(|destination| destination.rejection.is_none());
             let reads = |endpoint: &&EndpointConfig| {

@@ -11,11 +11,12 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sprag_api::{Result, shared::SharedState, view::LiveEvent};
 use sprag_core::{ids::SessionId, time::Timestamp};
+use sprag_endpoints::recent_erasures::RecentErasure;
 use sprag_worker::signal::{Attention, Observer, Signal, Signals};
 use tokio::sync::broadcast;
 
 use super::Peers;
-use crate::{live, recent_erasures::Erased};
+use crate::live;
 
 /// Limits the database load that an open console causes.
 const MAX_BATCH: usize = 1_000;
@@ -143,7 +144,7 @@ async fn remove_erased(state: &SharedState, signals: &mut VecDeque<(Signal, Time
     if count == 0 {
         return Ok(false);
     }
-    for erased in Erased::list(state).await? {
+    for erased in RecentErasure::list(state).await? {
         let until = erased.at().after(MAX_SKEW);
         signals.retain(|(signal, at)| *at > until || !erased.has_session(signal.session.as_ref()));
     }
@@ -184,7 +185,7 @@ mod tests {
         for session in ["ada", "bob"] {
             signals.send(|| Signal { session: Some(session.into()), ..Signal::aside(SignalKind::DuplicateDetected) });
         }
-        Erased::new(&["ada".into()].into(), &[], sprag_clock::now()).announce(&state).await.unwrap();
+        RecentErasure::new(&["ada".into()].into(), &[], sprag_clock::now()).announce(&state).await.unwrap();
         feed.publish(&state, "a", true).await.unwrap();
         for (session, stored) in [("ada", 0), ("bob", 1)] {
             assert_eq!(erase_live_events(&state, &[session.into()].into(), false).await.unwrap(), stored);

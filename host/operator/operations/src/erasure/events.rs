@@ -12,13 +12,13 @@ use sprag_core::{
     ids::{EndpointName, EventId, MessageId, SessionId},
 };
 use sprag_engine::{Caused, Selection};
+use sprag_releases::erase_event_examples;
 use sprag_store::{
     Question, Store,
     query::{EventFilter, EventRow, Page},
 };
 
 use super::{Job, state::delete_keys};
-use crate::releases::erase_event_examples;
 
 impl Job<'_> {
     /// `visited` has the endpoints whose state is done. Events can also lead to one that this host does not serve.
@@ -104,16 +104,17 @@ impl Job<'_> {
     ) -> Result<()> {
         let Some(published) = &line.published else { return Ok(()) };
         self.unlisted += u64::from(published.count).saturating_sub(published.first.len() as u64);
-        let engine = self.host.config.transports.first();
+        let engine = self.host.directory.transports().first();
         let is_remote = self
             .host
+            .directory
             .endpoint(endpoint)
             .is_ok_and(|it| engine.is_none_or(|engine| !Arc::ptr_eq(engine, &it.transport)));
         for message in published.first.iter().filter(|it| !self.selection.has_session(it.session.as_ref())) {
             let mut is_kept = is_remote || self.selection.reaches_endpoint(&message.entity);
             if !is_kept && let Some(id) = &message.message_id {
                 // It may have been forwarded to an endpoint, or read by one that only other hosts serve.
-                let events = self.host.find_events(id.as_str()).await?;
+                let events = self.host.directory.stores().find_events(id.as_str()).await?;
                 is_kept = events.iter().any(|(_, row)| row.outcome.session == message.session);
             }
             if is_kept {

@@ -2,9 +2,9 @@
 
 use sprag_api::Result;
 use sprag_core::{ids::MessageId, seal::Seal};
+use sprag_endpoints::events::has_unlisted;
 
 use super::{Builder, Tracked};
-use crate::history::has_unlisted;
 
 /// A recurring timer makes a chain without end.
 const MAX_ANCESTORS: usize = 100;
@@ -28,7 +28,7 @@ impl Builder<'_> {
             // Leaving out the path ends a cycle of reused ids.
             candidates.retain(|candidate| path.iter().all(|known| known.key() != candidate.key()));
             let is_ambiguous = candidates.len() > 1;
-            if let Some(parent) = choose_sender(&self.host.config.seal, candidates, child, cause) {
+            if let Some(parent) = choose_sender(&self.host.seal, candidates, child, cause) {
                 path.push(parent);
                 continue;
             }

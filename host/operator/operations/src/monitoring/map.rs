@@ -28,7 +28,7 @@ pub(super) async fn build(host: &Host, only: Option<&EndpointName>) -> Result<Me
     };
     let specs = Specs(specs.into_iter().map(|spec| (spec.name.as_str().to_lowercase(), spec)).collect());
     let mut endpoints = Vec::new();
-    for endpoint in host.selected(only)? {
+    for endpoint in host.directory.selected(only)? {
         endpoints.push(sample(endpoint, &specs).await?);
     }
     let mut names = BTreeSet::new();

@@ -4,10 +4,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use sprag_api::{Cancellation, Error, Result};
 use sprag_core::ids::{SequenceNumber, SessionId};
+use sprag_endpoints::ScanBudget;
 use sprag_transport::{Part, Peeked, Scan};
 use sprag_worker::EndpointConfig;
-
-use crate::scan::ScanBudget;
 
 /// More than fit into a page, so that its size ends it. Only such a page has the lowest sequence numbers.
 const PEEK_COUNT: usize = 100_000;

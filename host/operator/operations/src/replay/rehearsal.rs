@@ -20,6 +20,7 @@ use sprag_core::{
     session_state::BlockKind,
     timer::{self, Timer},
 };
+use sprag_endpoints::ReportMask;
 use sprag_replay::{NotHandled, Recording, Replay, Report, RunContext, Sandbox, StateChange, Status, stub::Stubs};
 use sprag_runtime::StateReader as _;
 use sprag_store::Question;
@@ -30,7 +31,7 @@ use sprag_worker::{
     state::{Overlay, StoreState},
 };
 
-use super::{audit, cannot_load, deployed, parked::ParkedMessages, parse_stubs, recording, view::ReportMask};
+use super::{audit, cannot_load, deployed, parked::ParkedMessages, parse_stubs, recording};
 use crate::{Host, listings, sessions};
 
 /// Bounds the reports and state writes of one rehearsal, which are all in memory.
@@ -165,7 +166,7 @@ impl Rehearser<'_> {
             producer_id: machine::without_suffix(id.as_str()).unwrap_or(id.as_str()).into(),
             stands_for: event.source_id,
             session: event.session,
-            ..dead_letters::read(endpoint, &self.host.config.seal, &kept)
+            ..dead_letters::read(endpoint, &self.host.seal, &kept)
         };
         let Some(handler) = self.route(&arrival)? else {
             self.pass_over(&arrival, "no handler takes its type".to_owned());
@@ -177,7 +178,7 @@ impl Rehearser<'_> {
 
     async fn run_parked(&mut self, peeked: &Peeked) -> Result<Option<RehearsalEnd>> {
         let endpoint = self.endpoint;
-        let arrival = dead_letters::identify(endpoint, &self.host.config.seal, peeked).await?;
+        let arrival = dead_letters::identify(endpoint, &self.host.seal, peeked).await?;
         let question = Question {
             endpoint: &endpoint.name,
             message_id: arrival.message_id.as_ref(),
@@ -205,7 +206,7 @@ impl Rehearser<'_> {
 
     fn route(&self, arrival: &Arrival) -> Result<Option<HandlerName>> {
         let EndpointConfig { name, formats, .. } = self.endpoint;
-        match handlers::route(&*self.host.config.handlers, name, formats, arrival) {
+        match handlers::route(&*self.host.handlers, name, formats, arrival) {
             Resolved::Handler(handler) => Ok(Some(handler.name().clone())),
             Resolved::Nobody if arrival.decoded.malformed.is_some() => Ok(None),
             Resolved::Nobody => Ok(self.versions.adding(&arrival.event_type)),
@@ -258,7 +259,7 @@ impl Rehearser<'_> {
             self.finished.extend(arrival.source_id().cloned());
         }
 
-        let mask = ReportMask::new(&host.config.masks, &endpoint.formats, &arrival.message, &report);
+        let mask = ReportMask::new(host.masking.masks(), &endpoint.formats, &arrival.message, &report);
         let mask = mask.after(self.mask.take());
         let mut shown = mask.apply(&report, recording.digest, digest);
         self.mask = Some(mask);
@@ -293,14 +294,14 @@ impl Rehearser<'_> {
             endpoint: endpoint.name.clone(),
             source_entity: endpoint.source.clone(),
             source: arrival.source_text().to_owned(),
-            id_seed: Some(self.host.config.seal.id_seed(arrival.source_text())),
+            id_seed: Some(self.host.seal.id_seed(arrival.source_text())),
             message_id: identity::usable(arrival.wire_id.as_ref()).ok().cloned(),
             event_id: arrival.producer_id.clone(),
             event_type: arrival.event_type.clone(),
             session: arrival.session.clone(),
             attempt: attempts.saturating_add(1),
             enqueued_at: arrival.enqueued_at,
-            finished_at: self.host.now_at(endpoint),
+            finished_at: self.host.directory.now_at(endpoint),
             max_body: endpoint.max_body,
             database: endpoint.sql.as_deref().map(str::to_owned),
             trace: arrival.decoded.trace.clone().map(|trace| (trace.traceparent, trace.tracestate)),
@@ -380,7 +381,7 @@ impl Versions {
             self.refusal.get_or_insert(cannot_load(name, error));
         }
         // An upload that claims `*` must not take the messages of the endpoint's other handlers.
-        let is_alone = host.config.listing.of_endpoint(&context.endpoint).len() == 1;
+        let is_alone = host.listing.of_endpoint(&context.endpoint).len() == 1;
         let upload = upload.ok().filter(|upload| is_alone || upload.is_new_version());
         if upload.is_none() {
             self.refusal.get_or_insert(format!("it shares no event type with handler {name}"));

@@ -84,7 +84,7 @@ impl EndpointWatch {
     }
 
     pub(super) async fn sample(&mut self, host: &Host, endpoint: &EndpointConfig, running: &Running) -> Vec<Stall> {
-        let (counters, stall_after) = (host.config.rates.counters(&endpoint.name), self.stall_after);
+        let (counters, stall_after) = (host.rates.counters(&endpoint.name), self.stall_after);
         let is_complete = self.sample_source(endpoint, counters.progress.commits()).await;
         let releases = counters.progress.releases(stall_after);
         let outage = counters.progress.recent_error(stall_after);
@@ -232,7 +232,7 @@ fn explain_idle(
 ) -> (String, Option<String>) {
     let cause = if let Some((_, reason)) = intake::closed(endpoint) {
         reason
-    } else if !host.config.handlers.is_ready(&endpoint.name) {
+    } else if !host.handlers.is_ready(&endpoint.name) {
         "its handlers are not loaded".to_owned()
     } else if outage.is_some() {
         return ("its source or store is failing".to_owned(), outage);

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use async_trait::async_trait;
 use base64::{Engine as _, engine::general_purpose::URL_SAFE};
 use sprag_core::ids::{Digest, EndpointName};
-use sprag_operations::releases::Migrations;
+use sprag_releases::MigrationCheck;
 use sprag_store::migrations::{self, Dialect, History, Migration};
 
 use super::{Target, failure, server_dialect, status::describe, store_names, targets};
@@ -102,7 +102,7 @@ fn select<'a>(entries: &[Entry<'a>], store: &str, dialect: Dialect) -> BTreeSet<
 pub(crate) struct DeployCheck(pub Config);
 
 #[async_trait]
-impl Migrations for DeployCheck {
+impl MigrationCheck for DeployCheck {
     async fn pending(&self, endpoints: &[EndpointName], needed: Option<&str>) -> Vec<String> {
         let config = &self.0;
         let Some(entries) = parse(needed.unwrap_or_default()) else {

@@ -20,10 +20,9 @@ use sprag_core::{
     run::End,
     time::Timestamp,
 };
-use sprag_operations::{
-    Host,
-    releases::{Deployments, DeploymentsConfig, Migrations},
-};
+use sprag_endpoints::{EndpointDirectory, MessageMasking};
+use sprag_operations::Host;
+use sprag_releases::{HandlerVersions, MigrationCheck, ReleaseContext, VersionsConfig};
 use sprag_runtime::{
     HandlerConfig, PoolMode, Registry, RunInput, RunOutput, Runtime, RuntimeConfig, registry::EndpointHandlers,
 };
@@ -42,7 +41,10 @@ use super::{
     storage::Storage,
     trace::Trace,
 };
-use crate::world::{ENDPOINT, Scripts, operator};
+use crate::{
+    assembly::seal,
+    world::{ENDPOINT, Scripts, operator},
+};
 
 const HANDLER: &str = "h";
 /// Both components claim this type.
@@ -67,16 +69,25 @@ pub(super) struct Canaries {
 #[async_trait]
 impl Application for Canaries {
     async fn start(self: Arc<Self>, parts: &HostParts) -> Services {
-        let deployments = self.open_deployments(parts).await;
+        let versions = self.open_versions(parts).await;
+        let router = versions.router();
+        let directory = EndpointDirectory::new(vec![parts.endpoint.clone()], vec![parts.endpoint.transport.clone()]);
+        let (service, tasks) = versions.into_service(ReleaseContext {
+            masking: MessageMasking::new(parts.setup.masks.clone(), directory.clone()),
+            directory,
+            seal: seal(),
+            signals: Default::default(),
+            schedules: Vec::new(),
+        });
         let script = self.requests.script(parts, Version::Live);
-        let operations = Arc::new(parts.operations(&script).with_deployments(Arc::clone(&deployments)));
+        let operations = Arc::new(parts.operations(&script).with_releases(service));
         let handlers = Arc::new(SimulatedVersions {
-            router: deployments.handlers(),
+            router,
             candidate_digest: Digest::of(&self.candidate),
             live: Scripts(script),
             candidate: Scripts(self.requests.script(parts, Version::Candidate)),
         });
-        let background = Box::pin(deployments.run(Arc::clone(&operations), pending::<()>()));
+        let background = Box::pin(tasks.run(operations.clone(), pending::<()>()));
         Services { handlers, operations, background }
     }
 }
@@ -196,9 +207,9 @@ impl Canaries {
         Ok(())
     }
 
-    async fn open_deployments(&self, parts: &HostParts) -> Arc<Deployments> {
+    async fn open_versions(&self, parts: &HostParts) -> HandlerVersions {
         loop {
-            let config = DeploymentsConfig {
+            let config = VersionsConfig {
                 membership: Membership::generate(),
                 state: SharedState::new(Arc::clone(&parts.endpoint.store)),
                 is_shared: parts.setup.shares_limits,
@@ -210,8 +221,8 @@ impl Canaries {
                 data_folder: parts.data_folder.clone(),
                 has_scanned: watch::channel(true).1,
             };
-            match Deployments::open(config).await {
-                Ok(deployments) => return deployments,
+            match HandlerVersions::open(config).await {
+                Ok(versions) => return versions,
                 Err(error) => self.requests.trace.log(&parts.process.name, format_args!("cannot start: {error}")),
             };
             sleep(POLL).await;
@@ -257,7 +268,7 @@ fn component(types: &str) -> Bytes {
 struct NoMigrations;
 
 #[async_trait]
-impl Migrations for NoMigrations {
+impl MigrationCheck for NoMigrations {
     async fn pending(&self, _: &[EndpointName], _: Option<&str>) -> Vec<String> {
         Vec::new()
     }

@@ -1,0 +1,29 @@
+//! Looks up an endpoint's stored events, and the messages that their runs published.
+
+use sprag_api::Result;
+use sprag_core::{
+    effect::HistoryLine,
+    identity::outgoing_id,
+    ids::{EventId, MessageId},
+    seal::Seal,
+};
+use sprag_store::query::EventRow;
+use sprag_worker::EndpointConfig;
+
+pub async fn find_row(endpoint: &EndpointConfig, event: &EventId) -> Result<Option<EventRow>> {
+    let rows = endpoint.store.find_events(event.as_str()).await?;
+    Ok(rows.into_iter().find(|row| row.endpoint == endpoint.name && row.outcome.event_id == *event))
+}
+
+/// Whether `is_wanted` holds for the default id of a message that a run has published, and that its entry counts but
+/// does not list.
+pub fn has_unlisted(seal: &Seal, event: &EventRow, run: &HistoryLine, is_wanted: impl Fn(&MessageId) -> bool) -> bool {
+    let Some(source) = &event.outcome.source_id else { return false };
+    let Some(handler) = &run.handler else { return false };
+    let Some(published) = &run.published else { return false };
+    // Releases up to 0.3.0 used the source id itself.
+    [seal.id_seed(source.as_str()), source.to_string()].iter().any(|seed| {
+        let mut ordinals = (0..published.count).skip(published.first.len());
+        ordinals.any(|ordinal| is_wanted(&outgoing_id(&event.endpoint, seed, handler.as_str(), ordinal)))
+    })
+}

@@ -1,0 +1,20 @@
+//! A host's endpoints as releases, applications and operators use them. Start at [`EndpointDirectory`].
+//!
+//! The directory, the [`AuditWriter`] and the [`MessageMasking`] are immutable and cheap to clone, so each service
+//! holds the ones that it needs.
+
+mod audit;
+mod clock;
+pub mod dead_letters;
+mod directory;
+pub mod events;
+mod masking;
+pub mod recent_erasures;
+mod report_mask;
+mod scan;
+mod stores;
+
+pub use self::{
+    audit::AuditWriter, clock::EngineClock, directory::EndpointDirectory, masking::MessageMasking,
+    report_mask::ReportMask, scan::ScanBudget, stores::RecordStores,
+};

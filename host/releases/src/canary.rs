@@ -1,0 +1,8 @@
+//! The evidence against a canary, and the repairs after its withdrawal.
+
+pub(crate) mod backlog;
+pub(crate) mod counts;
+pub(crate) mod failures;
+pub(crate) mod kept_calls;
+pub(crate) mod resubmission;
+pub(crate) mod stranded;
