@@ -1,7 +1,9 @@
 //! What keeps the repository readable, as far as a program can tell.
 
+mod cycles;
 mod imports;
 mod structure;
+mod tokens;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

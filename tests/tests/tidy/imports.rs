@@ -1,167 +1,317 @@
-//! Finds which source files of a crate use each other's items.
+//! Finds which source files of a library or binary use each other's items.
+//!
+//! Files are found as the compiler finds them, through `mod` and `#[path]`, except for `#[cfg(test)]` modules. A
+//! re-export is not a use: whoever names the item uses the file that defines it. Method calls are not followed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs,
     path::{Path, PathBuf},
 };
+
+use super::tokens::tokens;
 
 /// A path below the crate's root, such as `["index", "session"]`.
 type ItemPath = Vec<String>;
 
-/// The files that each file uses.
-pub(super) type Graph = BTreeMap<ItemPath, BTreeSet<ItemPath>>;
+/// The name of a crate's root in a [`Graph`].
+pub(super) const ROOT: &str = "crate";
 
-/// Words, `::` and single symbols, without comments, literals and the trailing test module.
-pub(super) fn tokens(source: &str) -> Vec<&str> {
-    let is_word = |c: char| c.is_alphanumeric() || c == '_';
-    let mut rest = source.split("#[cfg(test)]\nmod tests {").next().unwrap_or(source).trim_start();
-    let mut found = Vec::new();
-    while let Some(first) = rest.chars().next() {
-        let length = skipped_length(rest).unwrap_or_else(|| {
-            let length = match first {
-                ':' if rest.starts_with("::") => 2,
-                _ if is_word(first) => rest.find(|c| !is_word(c)).unwrap_or(rest.len()),
-                _ => first.len_utf8(),
-            };
-            found.push(&rest[..length]);
-            length
-        });
-        rest = rest[length..].trim_start();
-    }
-    found
-}
+/// The files that each file uses, by module name, such as `index::session`.
+pub(super) type Graph = BTreeMap<String, BTreeSet<String>>;
 
-/// The length of the comment or literal that `text` starts with.
-fn skipped_length(text: &str) -> Option<usize> {
-    let through = |start: usize, end: &str| text[start..].find(end).map(|at| start + at + end.len());
-    if text.starts_with("//") {
-        return through(0, "\n");
-    }
-    if let Some(raw) = text.strip_prefix("br").or_else(|| text.strip_prefix('r'))
-        && let Some(content) = raw.trim_start_matches('#').strip_prefix('"')
-    {
-        return through(text.len() - content.len(), &format!("\"{}", &raw[..raw.len() - content.len() - 1]));
-    }
-    let mut characters = text.char_indices();
-    let (_, quote) = characters.next()?;
-    let is_character = quote == '\'' && (text[1..].starts_with('\\') || text.chars().nth(2) == Some('\''));
-    if quote != '"' && !is_character {
-        return None;
-    }
-    loop {
-        match characters.next()? {
-            (at, c) if c == quote => return Some(at + 1),
-            (_, '\\') => drop(characters.next()),
-            _ => {}
-        }
-    }
-}
-
-/// Reads a path or a `use` tree from the front of `tokens`, and adds each path that it names.
-fn read_tree(tokens: &mut &[&str], mut path: ItemPath, paths: &mut Vec<ItemPath>) {
-    while let [first, rest @ ..] = *tokens {
-        *tokens = rest;
-        if *first == "{" {
-            while tokens[0] != "}" {
-                read_tree(tokens, path.clone(), paths);
-                *tokens = &tokens[tokens.iter().position(|token| [",", "}"].contains(token)).expect("a closed tree")..];
-                *tokens = tokens.strip_prefix(&[","]).unwrap_or(tokens);
-            }
-            *tokens = &tokens[1..];
-            return;
-        }
-        match *first {
-            "crate" => path.clear(),
-            "super" => drop(path.pop()),
-            "self" => {}
-            name => path.push(name.to_owned()),
-        }
-        match tokens.strip_prefix(&["::"]) {
-            Some(rest) => *tokens = rest,
-            None => break,
-        }
-    }
-    paths.push(path);
-}
-
-pub(super) fn graph(src: &Path, files: Vec<PathBuf>) -> Graph {
-    let mut sources = BTreeMap::new();
-    for file in files {
-        let relative = file.strip_prefix(src).expect("below src").with_extension("");
-        let names = relative.iter().map(|name| name.to_string_lossy().into_owned());
-        let module: ItemPath = names.filter(|name| !["lib", "main", "mod"].contains(&name.as_str())).collect();
-        sources.insert(module, fs::read_to_string(&file).expect("readable"));
-    }
-    graph_of(&sources)
-}
-
-fn graph_of(sources: &BTreeMap<ItemPath, String>) -> Graph {
-    // A re-export is not a use: whoever imports the item uses the file that defines it.
-    let (mut uses, mut reexports) = (Vec::new(), BTreeMap::new());
-    for (module, source) in sources {
-        let child = |name: &str| [module.clone(), vec![name.to_owned()]].concat();
-        let all = tokens(source);
-        let mut rest = all.as_slice();
-        while let [first, second, ..] = rest {
-            let before = &all[..all.len() - rest.len()];
-            let is_local = ["crate", "super", "self"].contains(first) || sources.contains_key(&child(first));
-            if !is_local || *second != "::" || before.ends_with(&["::"]) || before.ends_with(&["."]) {
-                rest = &rest[1..];
-                continue;
-            }
-            let mut paths = Vec::new();
-            read_tree(&mut rest, module.clone(), &mut paths);
-            for path in paths {
-                match (before, path.last()) {
-                    ([.., "pub" | ")", "use"], Some(name)) => drop(reexports.insert(child(name), path)),
-                    _ => uses.push((module, path)),
-                }
-            }
-        }
+/// `read` returns the text of a file, or `None` if it does not exist.
+pub(super) fn graph(root: &Path, read: &dyn Fn(&Path) -> Option<String>) -> Graph {
+    let mut names = Names::default();
+    let root_folder = root.parent().expect("a file has a folder").to_owned();
+    let mut pending = vec![SourceFile { module: Vec::new(), path: root.to_owned(), children: root_folder }];
+    while let Some(file) = pending.pop() {
+        let source = read(&file.path).unwrap_or_else(|| panic!("cannot read {}", file.path.display()));
+        pending.extend(names.scan(&file, &tokens(&source), read));
     }
     let mut graph = Graph::new();
-    for (module, mut path) in uses {
-        while !sources.contains_key(&path) {
-            match reexports.get(&path).filter(|target| **target != path) {
-                Some(target) => path.clone_from(target),
-                None => drop(path.pop()),
-            }
-        }
-        if path != *module {
-            graph.entry(module.clone()).or_default().insert(path);
+    for mention in &names.mentions {
+        let user = &names.files[&mention.scope];
+        if let Some(used) = names.file_of(mention).filter(|used| *used != user) {
+            graph.entry(module_name(user)).or_default().insert(module_name(used));
         }
     }
     graph
 }
 
-/// Each use that is part of a cycle, as `a -> b`.
-pub(super) fn cyclic_uses(graph: &Graph) -> Vec<String> {
-    let reaches = |from: &ItemPath, goal: &ItemPath| {
-        let (mut seen, mut pending) = (BTreeSet::new(), vec![from]);
-        while let Some(module) = pending.pop() {
-            pending.extend(graph.get(module).into_iter().flatten().filter(|used| seen.insert(*used)));
+fn module_name(module: &[String]) -> String {
+    if module.is_empty() { ROOT.to_owned() } else { module.join("::") }
+}
+
+fn child(module: &[String], name: &str) -> ItemPath {
+    [module, &[name.to_owned()]].concat()
+}
+
+struct SourceFile {
+    module: ItemPath,
+    path: PathBuf,
+    /// The folder of its child modules.
+    children: PathBuf,
+}
+
+impl SourceFile {
+    /// The file of `mod name;` in `scope`, which is this file's module or an inline module in it.
+    fn declared(
+        &self,
+        scope: &[String],
+        name: &str,
+        path_attribute: Option<&str>,
+        read: &dyn Fn(&Path) -> Option<String>,
+    ) -> Self {
+        let module = child(scope, name);
+        let mut folder = self.children.clone();
+        folder.extend(&scope[self.module.len()..]);
+        if let Some(relative) = path_attribute {
+            let path = if scope == self.module { self.path.with_file_name(relative) } else { folder.join(relative) };
+            let children = path.parent().expect("a file has a folder").to_owned();
+            return Self { module, path, children };
         }
-        seen.contains(goal)
-    };
-    let name = |module: &ItemPath| if module.is_empty() { "crate".to_owned() } else { module.join("::") };
-    let uses = graph.iter().flat_map(|(user, used)| used.iter().map(move |used| (user, used)));
-    uses.filter(|(user, used)| reaches(used, user)).map(|(a, b)| format!("{} -> {}", name(a), name(b))).collect()
+        let children = folder.join(name);
+        let beside = children.with_extension("rs");
+        let path = if read(&beside).is_some() { beside } else { children.join("mod.rs") };
+        Self { module, path, children }
+    }
+}
+
+/// A path as it is written in the module `scope`.
+#[derive(Clone)]
+struct Mention {
+    scope: ItemPath,
+    segments: Vec<String>,
+}
+
+#[derive(Default)]
+struct Names {
+    /// Every module, and the module of the file that contains it. The two differ for an inline module.
+    files: BTreeMap<ItemPath, ItemPath>,
+    /// The target of each name that a `use` declares.
+    imports: BTreeMap<ItemPath, Mention>,
+    mentions: Vec<Mention>,
+}
+
+impl Names {
+    /// Records the file's modules, imports and mentions, and returns the files that it declares.
+    fn scan(&mut self, file: &SourceFile, all: &[&str], read: &dyn Fn(&Path) -> Option<String>) -> Vec<SourceFile> {
+        self.files.insert(file.module.clone(), file.module.clone());
+        let mut declared = Vec::new();
+        let mut scope = file.module.clone();
+        // For each open inline module, the number of tokens that follow it.
+        let mut inline_ends = Vec::new();
+        let mut rest = all;
+        while !rest.is_empty() {
+            if inline_ends.pop_if(|end| *end >= rest.len()).is_some() {
+                scope.pop();
+            }
+            let before = &all[..all.len() - rest.len()];
+            match rest {
+                ["mod", name, ";", after @ ..] => {
+                    let attributes = item_prefix(before);
+                    if !is_test_only(attributes) {
+                        declared.push(file.declared(&scope, name, path_attribute(attributes), read));
+                    }
+                    rest = after;
+                }
+                ["mod", _, "{", body @ ..] if is_test_only(item_prefix(before)) => rest = after_block(body),
+                ["mod", name, "{", body @ ..] => {
+                    scope = child(&scope, name);
+                    self.files.insert(scope.clone(), file.module.clone());
+                    inline_ends.push(after_block(body).len());
+                    rest = body;
+                }
+                ["pub", "(", "crate" | "super" | "self" | "in", ..] => {
+                    rest = &rest[rest.iter().position(|token| *token == ")").expect("a closed visibility")..];
+                }
+                ["use", next, ..] if *next != "<" => {
+                    let is_reexport = item_prefix(before).contains(&"pub");
+                    rest = self.read_use(&rest[1..], &scope, Vec::new(), is_reexport);
+                }
+                // A field, a method or a parameter.
+                ["." | "fn", name, after @ ..] if is_name(name) && after.first() != Some(&"::") => rest = after,
+                [name, ":", after @ ..] if is_name(name) => rest = after,
+                [name, ..] if is_name(name) && !before.ends_with(&["::"]) => {
+                    let mut segments = Vec::new();
+                    rest = read_path(rest, &mut segments);
+                    self.mentions.push(Mention { scope: scope.clone(), segments });
+                }
+                _ => rest = &rest[1..],
+            }
+        }
+        declared
+    }
+
+    /// Reads a `use` tree that follows `segments`, and returns the tokens after it.
+    fn read_use<'a>(
+        &mut self,
+        tree: &'a [&'a str],
+        scope: &[String],
+        mut segments: Vec<String>,
+        is_reexport: bool,
+    ) -> &'a [&'a str] {
+        let mut rest = read_path(tree, &mut segments);
+        if let ["::", after @ ..] = rest {
+            rest = after;
+        }
+        if let ["{", branches @ ..] = rest {
+            rest = branches;
+            while rest[0] != "}" {
+                rest = self.read_use(rest, scope, segments.clone(), is_reexport);
+                rest = rest.strip_prefix(&[","]).unwrap_or(rest);
+            }
+            return &rest[1..];
+        }
+        segments.pop_if(|last| last == "self");
+        let mut name = segments.last().cloned().unwrap_or_default();
+        if let ["as", alias, after @ ..] = rest {
+            name = (*alias).to_owned();
+            rest = after;
+        }
+        if let ["*", after @ ..] = rest {
+            // The names are not known, so this counts as a use of the whole module, even in a re-export.
+            segments.push("*".to_owned());
+            self.mentions.push(Mention { scope: scope.to_vec(), segments });
+            return after;
+        }
+        let target = Mention { scope: scope.to_vec(), segments };
+        if !is_reexport {
+            // A trait is used without being named again.
+            self.mentions.push(target.clone());
+        }
+        self.imports.insert(child(scope, &name), target);
+        rest
+    }
+
+    /// The file that defines a mentioned item. `None` for a module itself, and for another crate's item.
+    fn file_of(&self, mention: &Mention) -> Option<&ItemPath> {
+        match self.resolve(&mention.scope, &mention.segments, &[])? {
+            Resolved::Module(_) => None,
+            Resolved::ItemOf(module) => self.files.get(&module),
+        }
+    }
+
+    /// `following` are the imports that led to this path.
+    fn resolve(&self, scope: &[String], segments: &[String], following: &[ItemPath]) -> Option<Resolved> {
+        let mut module = scope.to_vec();
+        for (index, segment) in segments.iter().enumerate() {
+            let path = child(&module, segment);
+            // After `mod load; pub use load::load;`, the name means the function only at the end of a path.
+            let is_last = index + 1 == segments.len();
+            let import = self.imports.get(&path).filter(|_| is_last || !self.files.contains_key(&path));
+            match (segment.as_str(), import) {
+                ("crate", _) => module.clear(),
+                ("super", _) => drop(module.pop()),
+                ("self", _) => {}
+                // Only an import such as `use anyhow::anyhow` leads back to itself, and it names another crate.
+                (_, Some(_)) if following.contains(&path) && !self.files.contains_key(&path) => return None,
+                (_, Some(import)) if !following.contains(&path) => {
+                    match self.resolve(&import.scope, &import.segments, &[following, &[path]].concat())? {
+                        Resolved::Module(target) => module = target,
+                        item => return Some(item),
+                    }
+                }
+                _ if self.files.contains_key(&path) => module = path,
+                _ if index == 0 => return None,
+                _ => return Some(Resolved::ItemOf(module)),
+            }
+        }
+        Some(Resolved::Module(module))
+    }
+}
+
+enum Resolved {
+    Module(ItemPath),
+    ItemOf(ItemPath),
+}
+
+fn is_name(token: &str) -> bool {
+    token.starts_with(|c: char| c.is_alphabetic() || c == '_')
+}
+
+/// Adds the names of `a::b::c` to `segments`, and returns the tokens after the last name.
+fn read_path<'a>(mut rest: &'a [&'a str], segments: &mut Vec<String>) -> &'a [&'a str] {
+    while let [name, after @ ..] = rest
+        && is_name(name)
+    {
+        segments.push((*name).to_owned());
+        match after {
+            ["::", next, ..] if is_name(next) => rest = &after[1..],
+            _ => return after,
+        }
+    }
+    rest
+}
+
+/// The attributes and visibility of the item whose keyword follows `before`.
+fn item_prefix<'a>(before: &'a [&'a str]) -> &'a [&'a str] {
+    before.rsplit(|token| [";", "{", "}"].contains(token)).next().unwrap_or_default()
+}
+
+fn is_test_only(attributes: &[&str]) -> bool {
+    attributes.windows(4).any(|window| window == ["cfg", "(", "test", ")"])
+}
+
+fn path_attribute<'a>(attributes: &[&'a str]) -> Option<&'a str> {
+    let attribute = attributes.windows(4).find(|window| window.starts_with(&["[", "path", "="]))?;
+    Some(attribute[3].trim_matches('"'))
+}
+
+/// The tokens after the `}` that closes `body`.
+fn after_block<'a>(body: &'a [&'a str]) -> &'a [&'a str] {
+    let mut depth = 0;
+    for (index, token) in body.iter().enumerate() {
+        match *token {
+            "}" if depth == 0 => return &body[index + 1..],
+            "}" => depth -= 1,
+            "{" => depth += 1,
+            _ => {}
+        }
+    }
+    panic!("a module's block is not closed");
+}
+
+/// The uses among `files`, as `a -> b`. The first file is the root.
+fn uses_among(files: &[(&str, &str)]) -> Vec<String> {
+    let read = |path: &Path| files.iter().find(|(name, _)| path == Path::new(name)).map(|(_, text)| (*text).to_owned());
+    let graph = graph(Path::new(files[0].0), &read);
+    graph.iter().flat_map(|(user, used)| used.iter().map(move |used| format!("{user} -> {used}"))).collect()
 }
 
 #[test]
-fn finds_a_cycle_through_a_reexport_and_ignores_text() {
-    let cycles = |c: &str| {
-        let sources = [
-            ("", "mod a; mod c; pub use a::{A, b::B};"),
-            ("a", "pub mod b; fn f() { b::g() }"),
-            ("a/b", "use crate::{c::{self, C as D}, unknown};"),
-            ("c", c),
-        ];
-        let module = |path: &str| path.split_terminator('/').map(str::to_owned).collect();
-        cyclic_uses(&graph_of(&sources.map(|(path, source)| (module(path), source.to_owned())).into()))
+fn a_mention_leads_to_the_file_that_defines_the_item() {
+    let uses = |c: &str| {
+        uses_among(&[
+            ("src/lib.rs", "mod a; mod c; pub use a::{A, b::B as Renamed}; pub mod inline { pub use super::a::A; }"),
+            ("src/a.rs", "pub mod b; pub use b::B; pub struct A;"),
+            ("src/a/b.rs", "pub struct B;"),
+            ("src/c/mod.rs", c),
+        ])
     };
-    assert_eq!(cycles("fn f<'a>() { '\"'; super::A::new() }"), ["a -> a::b", "a::b -> c", "c -> a"]);
-    assert_eq!(cycles("use crate::B;"), ["a::b -> c", "c -> a::b"]);
-    assert_eq!(cycles("// crate::A\nconst T: &str = r#\"\" crate::A\"#; const U: &str = \"\\\" crate::A\";"), [""; 0]);
+    assert_eq!(uses("fn f<'a>() { '\"'; super::A::new() }"), ["c -> a"]);
+    assert_eq!(uses("use crate::inline::A;"), ["c -> a"]);
+    assert_eq!(uses("use crate::{Renamed as _, Other};"), ["c -> a::b", "c -> crate"]);
+    assert_eq!(uses("use crate::a::{self}; fn f(a: u8) { a::B::new() }"), ["c -> a::b"]);
+    assert_eq!(uses("pub use crate::a::*;"), ["c -> a"]);
+    assert_eq!(uses("pub(crate) use crate::A; fn f() -> A {}"), ["c -> a"]);
+    for no_use in [
+        "pub(crate) use crate::A;",
+        "use anyhow::anyhow; pub(in crate::a) fn f() { anyhow!() }",
+        "// crate::A\nconst T: &str = r#\"\" crate::A\"#; /* crate::A */ const U: &str = \"\\\" crate::A\";",
+        "mod inline { use super::C; } #[cfg(test)] pub mod fixtures { use crate::A; } #[cfg(test)] mod tests;",
+    ] {
+        assert_eq!(uses(no_use), [""; 0], "{no_use}");
+    }
+}
+
+#[test]
+fn files_are_found_from_a_binary_and_through_path_attributes() {
+    let uses = uses_among(&[
+        ("src/bin/tool.rs", "mod main; fn run() { main::start() }"),
+        ("src/bin/main.rs", "#[path = \"other/file.rs\"] pub mod moved; fn start() { moved::f() }"),
+        ("src/bin/other/file.rs", "mod beside; fn f() { super::start() }"),
+        ("src/bin/other/beside.rs", "use crate::run;"),
+    ]);
+    assert_eq!(uses, ["crate -> main", "main -> main::moved", "main::moved -> main", "main::moved::beside -> crate"]);
 }

@@ -1,11 +1,29 @@
 //! The design rules of `ARCHITECTURE.md` that a program can check: one clock, no import cycles, small interfaces.
 
 use std::{
+    collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
 };
 
-use super::{files, imports, named, root};
+use super::{
+    cycles::{
+        self,
+        Exception::{self, Grammar, WithChildren},
+    },
+    files, imports, named, root,
+    tokens::tokens,
+};
+
+/// The permitted import cycles: a crate's folder, the modules, and the reason.
+const CYCLES: &[(&str, Exception, &str)] = &[
+    (
+        "host/storage/embedded",
+        WithChildren("sql::typed"),
+        "one translator for SQL, whose expressions contain queries and whose queries contain expressions",
+    ),
+    ("host/storage/entities", Grammar(&["filter::eval", "filter::special"]), "a function's arguments are expressions"),
+];
 
 /// The Rust files below `folder` that are compiled into the product.
 fn product_files(folder: &Path) -> Vec<PathBuf> {
@@ -26,7 +44,7 @@ fn only_the_clock_crate_reads_a_clock() {
     const WALL_CLOCKS: [&str; 4] = ["SystemTime::now", "UNIX_EPOCH.elapsed", "Timestamp::now", "Zoned::now"];
     let mut problems = Vec::new();
     for path in product_files(&root().join("host")).iter().filter(|path| !named(path).starts_with("host/clock/")) {
-        let code = imports::tokens(&fs::read_to_string(path).expect("readable")).concat();
+        let code = tokens(&fs::read_to_string(path).expect("readable")).concat();
         let imports_std = |statement: &str| statement.starts_with("usestd::") && statement.contains("Instant");
         let mut forbidden = [&WALL_CLOCKS[..], &["std::time::Instant::now", "n()->Timestamp,"]].concat();
         if code.split(';').any(imports_std) {
@@ -64,18 +82,43 @@ fn only_the_platform_crate_depends_on_the_operating_system() {
     assert_none(&problems, "move it to host/platform, with a portable fallback");
 }
 
+/// The root files of a package's library and binaries: those that Cargo discovers, and those that the manifest names.
+fn crate_roots(folder: &Path, manifest: &str) -> BTreeSet<PathBuf> {
+    let mut roots = BTreeSet::from([folder.join("src/lib.rs"), folder.join("src/main.rs")]);
+    for entry in fs::read_dir(folder.join("src/bin")).into_iter().flatten() {
+        let path = entry.expect("readable").path();
+        roots.insert(if path.is_dir() { path.join("main.rs") } else { path });
+    }
+    let mut section = "";
+    for line in manifest.lines() {
+        if line.starts_with('[') {
+            section = line;
+        } else if let ("[lib]" | "[[bin]]", Some(path)) = (section, line.strip_prefix("path = ")) {
+            roots.insert(folder.join(path.trim_matches('"')));
+        }
+    }
+    roots.retain(|path| path.is_file());
+    roots
+}
+
 #[test]
-fn the_files_of_the_core_crates_form_no_import_cycle() {
-    let storage = fs::read_dir(root().join("host/storage")).expect("readable").map(|it| it.expect("readable").path());
-    // The filter language of `entities` is recursive.
-    let storage = storage.filter(|folder| !folder.ends_with("entities"));
-    let others = ["azure/gateway", "azure/servicebus", "clock", "operator/telemetry", "worker"];
+fn the_files_of_a_crate_form_no_import_cycle() {
+    let read = |path: &Path| fs::read_to_string(path).ok();
     let mut problems = Vec::new();
-    for folder in storage.chain(others.map(|name| root().join("host").join(name))) {
-        let cycles = imports::cyclic_uses(&imports::graph(&folder.join("src"), product_files(&folder)));
-        // The SQL translator follows a recursive grammar: expressions contain queries, and queries expressions.
-        let cycles = cycles.iter().filter(|edge| edge.matches("sql::typed").count() < 2);
-        problems.extend(cycles.map(|edge| format!("{}: {edge}", named(&folder))));
+    let mut checked = BTreeSet::new();
+    for path in files("host").into_iter().chain(files("tests/testkit")).filter(|path| path.ends_with("Cargo.toml")) {
+        let folder = path.parent().expect("a file has a folder");
+        let name = named(folder);
+        let roots = crate_roots(folder, &read(&path).expect("readable"));
+        assert!(!roots.is_empty(), "{name} has no library or binary");
+        let graphs: Vec<_> = roots.iter().map(|root| imports::graph(root, &read)).collect();
+        let exceptions: Vec<_> = CYCLES.iter().filter(|row| row.0 == name).map(|row| row.1).collect();
+        problems.extend(cycles::problems(&graphs, &exceptions).iter().map(|problem| format!("{name}: {problem}")));
+        checked.insert(name);
+    }
+    for (folder, exception, reason) in CYCLES {
+        assert!(checked.contains(*folder), "{exception:?} is for {folder}, which is not a crate");
+        assert!(!reason.is_empty(), "{exception:?} of {folder} needs a reason");
     }
     assert_none(&problems, "move what both files need into a file that uses neither");
 }
@@ -85,7 +128,7 @@ fn a_storage_trait_has_at_most_twelve_methods() {
     let (mut problems, mut traits) = (Vec::new(), 0);
     for path in product_files(&root().join("host/storage")) {
         let source = fs::read_to_string(&path).expect("readable");
-        for item in imports::tokens(&source).split(|token| *token == "trait").skip(1) {
+        for item in tokens(&source).split(|token| *token == "trait").skip(1) {
             let (mut depth, mut methods) = (0, 0);
             for token in item {
                 match (*token, depth) {
