@@ -90,6 +90,10 @@ struct Names {
     files: BTreeMap<ItemPath, ItemPath>,
     /// The target of each name that a `use` declares.
     imports: BTreeMap<ItemPath, Mention>,
+    /// The modules that each module re-exports with `*`.
+    globs: BTreeMap<ItemPath, Vec<Mention>>,
+    /// The items that are not private, by module and name.
+    items: BTreeSet<ItemPath>,
     mentions: Vec<Mention>,
 }
 
@@ -129,8 +133,16 @@ impl Names {
                     let is_reexport = item_prefix(before).contains(&"pub");
                     rest = self.read_use(&rest[1..], &scope, Vec::new(), is_reexport);
                 }
+                ["const" | "enum" | "fn" | "static" | "struct" | "trait" | "type", name, after @ ..]
+                    if is_name(name) && *name != "fn" && !before.ends_with(&["'"]) =>
+                {
+                    if item_prefix(before).contains(&"pub") {
+                        self.items.insert(child(&scope, name));
+                    }
+                    rest = after;
+                }
                 // A field, a method or a parameter.
-                ["." | "fn", name, after @ ..] if is_name(name) && after.first() != Some(&"::") => rest = after,
+                [".", name, after @ ..] if is_name(name) && after.first() != Some(&"::") => rest = after,
                 [name, ":", after @ ..] if is_name(name) => rest = after,
                 [name, ..] if is_name(name) && !before.ends_with(&["::"]) => {
                     let mut segments = Vec::new();
@@ -170,9 +182,12 @@ impl Names {
             rest = after;
         }
         if let ["*", after @ ..] = rest {
-            // The names are not known, so this counts as a use of the whole module, even in a re-export.
-            segments.push("*".to_owned());
-            self.mentions.push(Mention { scope: scope.to_vec(), segments });
+            if is_reexport {
+                self.globs.entry(scope.to_vec()).or_default().push(Mention { scope: scope.to_vec(), segments });
+            } else {
+                segments.push("*".to_owned());
+                self.mentions.push(Mention { scope: scope.to_vec(), segments });
+            }
             return after;
         }
         let target = Mention { scope: scope.to_vec(), segments };
@@ -213,11 +228,25 @@ impl Names {
                     }
                 }
                 _ if self.files.contains_key(&path) => module = path,
-                _ if index == 0 => return None,
-                _ => return Some(Resolved::ItemOf(module)),
+                _ if self.items.contains(&path) => return Some(Resolved::ItemOf(module)),
+                _ => {
+                    // An unknown first name is a local variable, a private item or another crate.
+                    let private = (index > 0).then(|| Resolved::ItemOf(module.clone()));
+                    return self.resolve_in_globs(&module, segment, following).or(private);
+                }
             }
         }
         Some(Resolved::Module(module))
+    }
+
+    fn resolve_in_globs(&self, module: &[String], name: &str, following: &[ItemPath]) -> Option<Resolved> {
+        let all = child(module, "*");
+        let globs = self.globs.get(module).filter(|_| !following.contains(&all))?;
+        let following = [following, &[all]].concat();
+        globs.iter().find_map(|glob| match self.resolve(&glob.scope, &glob.segments, &following)? {
+            Resolved::Module(target) => self.resolve(&target, &[name.to_owned()], &following),
+            Resolved::ItemOf(_) => None,
+        })
     }
 }
 
@@ -283,7 +312,7 @@ fn uses_among(files: &[(&str, &str)]) -> Vec<String> {
 fn a_mention_leads_to_the_file_that_defines_the_item() {
     let uses = |c: &str| {
         uses_among(&[
-            ("src/lib.rs", "mod a; mod c; pub use a::{A, b::B as Renamed}; pub mod inline { pub use super::a::A; }"),
+            ("src/lib.rs", "mod a; mod c; pub use a::{*, b::B as Renamed}; pub mod inline { pub use crate::A; }"),
             ("src/a.rs", "pub mod b; pub use b::B; pub struct A;"),
             ("src/a/b.rs", "pub struct B;"),
             ("src/c/mod.rs", c),
@@ -293,7 +322,8 @@ fn a_mention_leads_to_the_file_that_defines_the_item() {
     assert_eq!(uses("use crate::inline::A;"), ["c -> a"]);
     assert_eq!(uses("use crate::{Renamed as _, Other};"), ["c -> a::b", "c -> crate"]);
     assert_eq!(uses("use crate::a::{self}; fn f(a: u8) { a::B::new() }"), ["c -> a::b"]);
-    assert_eq!(uses("pub use crate::a::*;"), ["c -> a"]);
+    assert_eq!(uses("use crate::a::*;"), ["c -> a"]);
+    assert_eq!(uses("use crate::B;"), ["c -> a::b"]);
     assert_eq!(uses("pub(crate) use crate::A; fn f() -> A {}"), ["c -> a"]);
     for no_use in [
         "pub(crate) use crate::A;",
