@@ -11,7 +11,6 @@ use lapin::{
     uri::{AMQPScheme, AMQPUri},
 };
 use parking_lot::Mutex;
-use sprag_clock::Backoff;
 use sprag_http::connect::Wire;
 use tokio::{
     net::{TcpStream, lookup_host},
@@ -26,7 +25,6 @@ use crate::{
     socket::{Socket, SocketControl, SocketReactor},
 };
 
-pub(crate) const RECONNECT: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(3));
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// For the whole handshake with one of several addresses, unless the URL has `connection_timeout`.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(5);

@@ -40,12 +40,3 @@ impl From<lapin::Error> for Error {
         }
     }
 }
-
-impl From<sprag_engine::Error> for Error {
-    fn from(error: sprag_engine::Error) -> Self {
-        Self::Unavailable(match error {
-            sprag_engine::Error::LockLost => "the connector's lease expired".to_owned(),
-            error => format!("cannot store messages: {error}"),
-        })
-    }
-}

@@ -1,62 +1,64 @@
 //! Makes this host the only consumer of an ordered queue.
 //!
 //! The engine's lease selects the consuming host and fences its predecessor's writes. That alone does not preserve
-//! order, because a frozen predecessor still holds the oldest messages. The successor therefore waits until RabbitMQ has
-//! disconnected the predecessor and requeued them. A lock queue excludes a predecessor that froze just before it
+//! order, because a frozen predecessor still holds the oldest messages. The successor therefore waits until RabbitMQ
+//! has disconnected the predecessor and requeued them. A lock queue excludes a predecessor that froze just before it
 //! subscribed, which the consumer count cannot reveal.
 //!
 //! A cluster keeps the lock and the consumer of a dead node until that node returns. A dead lock does not respond, so
 //! it is skipped. A dead consumer is only a number, so it is ignored once its messages must have been requeued.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
+use sprag_clock::Backoff;
+use sprag_connector::ConnectorStatus;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
 use crate::{
-    Error, Source,
+    Broker, Error,
     connection::Connection,
-    source::POLL,
     topology::{self, Client, Locks, QueueCounts},
 };
 
+/// Polling for the predecessor's departure.
+const POLL: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
 /// A cluster notices a silent node within 75 s by default. RabbitMQ 4.3 requeues 60 s after it has lost a node.
 const REQUEUE_TIME: Duration = Duration::from_secs(90);
 
-pub(crate) struct Exclusion<'a> {
-    source: &'a Source,
-    connection: &'a Connection,
+pub(crate) struct Exclusion {
+    broker: Broker,
+    connection: Arc<Connection>,
+    queue: String,
+    status: ConnectorStatus,
     consumers: OtherConsumers,
 }
 
-impl<'a> Exclusion<'a> {
-    pub(crate) async fn acquire(source: &'a Source, connection: &'a Connection) -> Result<Self, Error> {
+impl Exclusion {
+    pub(crate) fn new(broker: Broker, connection: Arc<Connection>, queue: String, status: ConnectorStatus) -> Self {
         // Without the lock, only the heartbeat removes a frozen predecessor.
-        let patience = REQUEUE_TIME.max(source.broker.heartbeat() * 4);
-        let mut this = Self { source, connection, consumers: OtherConsumers::new(patience) };
-        if source.options.session_from.is_some() {
-            this.lock().await?;
-        }
-        Ok(this)
+        let patience = REQUEUE_TIME.max(broker.heartbeat() * 4);
+        Self { broker, connection, queue, status, consumers: OtherConsumers::new(patience) }
     }
 
-    async fn lock(&mut self) -> Result<(), Error> {
-        let (queue, mut backoff) = (&self.source.options.queue, POLL);
+    /// Waits for the predecessor to leave, and takes a lock that lasts as long as the connection.
+    pub(crate) async fn lock(&mut self) -> Result<(), Error> {
+        let mut backoff = POLL;
         loop {
             let Locks { dead, free, .. } = self.wait_for_live_locks().await?;
             if dead > 0 {
-                warn!(queue, "the previous consumer's RabbitMQ node is down; ignoring its lock");
+                warn!(queue = self.queue, "the previous consumer's RabbitMQ node is down; ignoring its lock");
             }
             self.consumers.dead_locks = dead;
             self.wait_for_other_consumers().await?;
             let locked = match free {
-                Some(name) => topology::lock(self.connection, &name).await,
+                Some(name) => topology::lock(&self.connection, &name).await,
                 None => Err(Error::Refused("all lock queues are on nodes that are down".to_owned())),
             };
             match locked {
                 Err(Error::Locked(_)) => self.report_other_consumer(),
                 Err(Error::Refused(error)) => {
-                    warn!(queue, error, "cannot create the lock queue; see `sprag explain SPR0506`");
+                    warn!(queue = self.queue, error, "cannot create the lock queue; see `sprag explain SPR0506`");
                     return Ok(());
                 }
                 result => return result,
@@ -67,9 +69,10 @@ impl<'a> Exclusion<'a> {
 
     /// Uses its own connection, because a request for a dead lock occupies its channel for a minute.
     async fn wait_for_live_locks(&self) -> Result<Locks, Error> {
-        let (client, mut backoff) = (Client::connect(&self.source.broker).await?, POLL);
+        let client = Client::connect(&self.broker).await?;
+        let mut backoff = POLL;
         loop {
-            let locks = client.locks(&self.source.options.queue).await?;
+            let locks = client.locks(&self.queue).await?;
             if !locks.is_held {
                 client.close().await;
                 return Ok(locks);
@@ -81,9 +84,11 @@ impl<'a> Exclusion<'a> {
     }
 
     pub(crate) async fn wait_for_other_consumers(&mut self) -> Result<(), Error> {
-        let (queue, began, mut backoff) = (&self.source.options.queue, Instant::now(), POLL);
-        while self.source.options.session_from.is_some() {
-            let counts = topology::inspect_queue(self.connection, queue).await?;
+        let queue = &self.queue;
+        let began = Instant::now();
+        let mut backoff = POLL;
+        loop {
+            let counts = topology::inspect_queue(&self.connection, queue).await?;
             match self.consumers.observe(counts, Instant::now()) {
                 Verdict::Gone => break,
                 Verdict::Dead => {
@@ -103,8 +108,8 @@ impl<'a> Exclusion<'a> {
     }
 
     fn report_other_consumer(&self) {
-        let queue = &self.source.options.queue;
-        self.source.status.set_problem(format!(
+        let queue = &self.queue;
+        self.status.set_problem(format!(
             "queue {queue:?} has another consumer; to preserve order, waiting until it disconnects"
         ));
     }
@@ -136,7 +141,8 @@ impl OtherConsumers {
     fn observe(&mut self, counts: QueueCounts, now: Instant) -> Verdict {
         let previous = self.previous.take();
         if counts.consumers <= self.ignored {
-            (self.ignored, self.dead_locks) = (counts.consumers, counts.consumers);
+            self.ignored = counts.consumers;
+            self.dead_locks = counts.consumers;
             return Verdict::Gone;
         }
         // RabbitMQ 3 deletes a dead node's lock. The only evidence is then that nothing takes the waiting messages.
@@ -160,7 +166,8 @@ mod tests {
 
     /// Observes (ready messages, consumers) once a minute.
     fn verdicts(dead_locks: u32, counts: &[(u32, u32)]) -> Vec<Verdict> {
-        let (mut others, start) = (OtherConsumers { dead_locks, ..OtherConsumers::new(REQUEUE_TIME) }, Instant::now());
+        let mut others = OtherConsumers { dead_locks, ..OtherConsumers::new(REQUEUE_TIME) };
+        let start = Instant::now();
         let observe = |(minute, &(messages, consumers)): (u64, &(u32, u32))| {
             others.observe(QueueCounts { messages, consumers }, start + Duration::from_secs(60 * minute))
         };

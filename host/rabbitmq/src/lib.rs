@@ -1,9 +1,11 @@
 //! RabbitMQ as a source and a destination.
 //!
-//! A [`Source`] moves the messages of one queue into an engine. A [`Publisher`] sends outbox rows to exchanges. Each
-//! has its own connection, because RabbitMQ stops reading from a publishing connection during a resource alarm.
+//! A [`QueueSource`] lets a connector read one queue. A [`Publisher`] sends outbox rows to exchanges. Each has its own
+//! connection, because RabbitMQ stops reading from a publishing connection during a resource alarm.
 
 mod connection;
+mod consumer;
+mod converter;
 mod error;
 mod exclusion;
 mod frames;
@@ -14,7 +16,6 @@ mod publisher;
 mod socket;
 mod source;
 mod starvation;
-mod status;
 mod subscription;
 pub mod topology;
 
@@ -22,5 +23,4 @@ pub use connection::Broker;
 pub use error::Error;
 pub use options::{BrokerOptions, DestinationOptions, SourceOptions, Url};
 pub use publisher::{Destination, Publisher};
-pub use source::Source;
-pub use status::Status;
+pub use source::QueueSource;

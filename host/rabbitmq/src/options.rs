@@ -3,10 +3,7 @@
 use std::{fmt, path::PathBuf, time::Duration};
 
 use lapin::uri::AMQPUri;
-use sprag_core::{
-    format::{FormatConfig, Selector},
-    ids::EntityName,
-};
+use sprag_core::format::{FormatConfig, Selector};
 
 use crate::mapping::RoutingKey;
 
@@ -89,12 +86,10 @@ pub struct DestinationOptions {
 pub struct SourceOptions {
     /// The queue on RabbitMQ.
     pub queue: String,
-    /// The queue of the engine.
-    pub target: EntityName,
     /// The most unacknowledged messages.
     pub prefetch: u16,
-    /// Consuming pauses while `target` has this many active messages.
-    pub max_backlog: u64,
+    /// How long the source may receive nothing from a queue that has messages.
+    pub stall_after: Duration,
     /// Of the body and the properties together. Larger messages move to a side queue.
     pub max_message_size: u64,
     /// The type with which the side queue is created.

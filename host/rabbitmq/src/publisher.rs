@@ -11,6 +11,7 @@ use lapin::{
     protocol::basic::gen_properties,
 };
 use parking_lot::Mutex;
+use sprag_connector::{ConnectorStatus, RECONNECT};
 use sprag_core::message::Message;
 use sprag_transport::Error as SendError;
 use tokio::{
@@ -19,8 +20,8 @@ use tokio::{
 };
 
 use crate::{
-    Broker, DestinationOptions, Error, Status,
-    connection::{Connection, RECONNECT, request, short},
+    Broker, DestinationOptions, Error,
+    connection::{Connection, request, short},
     mapping::{self, Outbound},
 };
 
@@ -56,12 +57,12 @@ type ConnectionState = Option<Result<Arc<ChannelPool>, Error>>;
 /// The publishing connection to one broker.
 pub struct Publisher {
     broker: Broker,
-    status: Status,
+    status: ConnectorStatus,
     state: watch::Sender<ConnectionState>,
 }
 
 impl Publisher {
-    pub fn new(broker: Broker, status: Status) -> Self {
+    pub fn new(broker: Broker, status: ConnectorStatus) -> Self {
         Self { broker, status, state: watch::Sender::new(None) }
     }
 

@@ -2,31 +2,36 @@
 
 use std::{
     convert::Infallible,
-    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
 };
 
+use sprag_connector::ConnectorStatus;
 use tokio::time::sleep;
 use tracing::debug;
 
-use crate::{Status, connection::Connection, topology};
+use crate::{SourceOptions, connection::Connection, topology};
 
 /// Samples in a row, within `stall_after`, that find waiting messages and no delivery.
 const SAMPLES: u32 = 4;
 
-/// Reports to `status` while nothing sets `has_received`. The usual cause is another consumer that is the queue's single
-/// active one. Consumers that keep the queue empty are no problem.
+/// Reports to `status` while nothing sets `has_received`. The usual cause is another consumer that is the queue's
+/// single active one. Consumers that keep the queue empty are no problem.
 ///
 /// The caller must keep taking deliveries meanwhile, because the replies arrive behind them.
 pub(crate) async fn watch(
-    connection: &Connection,
-    queue: &str,
-    status: &Status,
-    has_received: &AtomicBool,
+    connection: Arc<Connection>,
+    options: Arc<SourceOptions>,
+    status: ConnectorStatus,
+    has_received: Arc<AtomicBool>,
 ) -> Infallible {
+    let queue = &options.queue;
     let mut samples = 0_u32;
     loop {
-        sleep(status.stall_after / SAMPLES).await;
-        let is_waiting = !has_received.swap(false, Relaxed) && has_messages(connection, queue).await;
+        sleep(options.stall_after / SAMPLES).await;
+        let is_waiting = !has_received.swap(false, Relaxed) && has_messages(&connection, queue).await;
         if is_waiting {
             samples = samples.saturating_add(1);
         } else if std::mem::take(&mut samples) >= SAMPLES {

@@ -1,170 +1,181 @@
-//! A consumer that never causes RabbitMQ to reorder its queue.
+//! Gives a consumer's deliveries to the connector, and withholds oversized ones while they move to the side queue.
 //!
-//! Closing a channel returns its unacknowledged messages to the head of the queue, in order. Quorum queues have two
-//! exceptions that shape this module:
-//!
-//! - Without a delivery limit, messages that are rejected, or in transit during a cancel, can go to the tail. So
-//!   nothing is rejected, and the consumer is cancelled only when RabbitMQ has no credit to send more.
-//! - Returned messages line up behind those returned earlier. So the prefetch count never shrinks, and the socket
-//!   limits memory instead.
+//! At most one message moves at a time, while the messages after it are stored. It stays unacknowledged until its dead
+//! letter is stored.
 
-use std::{collections::VecDeque, time::Duration};
-
-use futures_util::{FutureExt as _, StreamExt as _};
-use lapin::{
-    Channel, Consumer,
-    message::Delivery,
-    options::{BasicAckOptions, BasicCancelOptions, BasicConsumeOptions, BasicQosOptions},
-    protocol::constants::REPLY_SUCCESS,
-    types::FieldTable,
+use std::{
+    collections::VecDeque,
+    convert::Infallible,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
 };
+
+use futures_util::future::BoxFuture;
+use sprag_connector::{BrokerSubscription, ConnectorStatus, SourceBatch};
+use sprag_engine::Inbound;
+use tokio::task::{JoinError, JoinSet};
+use tracing::warn;
 
 use crate::{
-    Error,
-    connection::{Connection, request, short},
-    socket::SocketControl,
+    Broker, Error, SourceOptions,
+    connection::Connection,
+    consumer::{OrderedConsumer, Received},
+    converter::DeliveryConverter,
+    oversized, starvation,
 };
 
-/// How much the socket reads while earlier deliveries are being stored. Each limit can be exceeded by one message.
-const READ_AHEAD_BYTES: u64 = 4 << 20;
-const BATCH_BYTES: u64 = 4 << 20;
-/// After this much silence, the queue is probably empty.
-const IDLE: Duration = Duration::from_millis(200);
+/// An oversized message, and the result of copying it to the side queue.
+type Moved = (Received, Result<(), Error>);
 
-pub(crate) struct Received {
-    pub(crate) delivery: Delivery,
-    /// Of the properties and the body.
-    pub(crate) size: u64,
+type QueueBatch = SourceBatch<QueueReceipt>;
+
+/// What remains to be done once a batch is stored. The consumer tracks the delivery tags itself.
+pub struct QueueReceipt {
+    /// The batch is the dead letter of the delivery that the consumer holds.
+    ends_hold: bool,
+    /// Messages that have yet to start moving.
+    oversized: VecDeque<Received>,
 }
 
-pub(crate) struct Subscription<'a> {
-    socket: &'a SocketControl,
-    channel: Channel,
-    consumer: Consumer,
-    prefetch: u16,
-    ready: VecDeque<Delivery>,
-    /// Delivery tags, which count from 1 on each channel.
-    last_taken: u64,
-    last_acknowledged: u64,
-    /// A delivery that acknowledgements skip.
-    held: Option<u64>,
+pub struct QueueSubscription {
+    /// Polled only while the connector waits for a batch.
+    starvation: BoxFuture<'static, Infallible>,
+    has_received: Arc<AtomicBool>,
+    consumer: OrderedConsumer,
+    /// Has at most one task, which is aborted with the subscription.
+    moving: JoinSet<Moved>,
+    broker: Broker,
+    options: Arc<SourceOptions>,
+    converter: Arc<DeliveryConverter>,
 }
 
-impl<'a> Subscription<'a> {
-    pub(crate) async fn open(connection: &'a Connection, queue: &str, prefetch: u16) -> Result<Self, Error> {
-        let channel = connection.channel().await?;
-        request(channel.basic_qos(prefetch, BasicQosOptions::default())).await?;
-        let socket = connection.socket();
-        socket.limit_read_ahead(Some(READ_AHEAD_BYTES));
-        let options = BasicConsumeOptions::default();
-        let consumer = request(channel.basic_consume(short(queue)?, "".into(), options, FieldTable::default())).await?;
+impl QueueSubscription {
+    pub(crate) async fn open(
+        broker: &Broker,
+        connection: &Arc<Connection>,
+        options: &Arc<SourceOptions>,
+        converter: &Arc<DeliveryConverter>,
+        status: &ConnectorStatus,
+    ) -> Result<Self, Error> {
+        let consumer = OrderedConsumer::open(Arc::clone(connection), &options.queue, options.prefetch).await?;
+        let has_received = Arc::new(AtomicBool::new(false));
+        let starvation =
+            starvation::watch(Arc::clone(connection), Arc::clone(options), status.clone(), Arc::clone(&has_received));
         Ok(Self {
-            socket,
-            channel,
+            starvation: Box::pin(starvation),
+            has_received,
             consumer,
-            prefetch,
-            ready: VecDeque::new(),
-            last_taken: 0,
-            last_acknowledged: 0,
-            held: None,
+            moving: JoinSet::new(),
+            broker: broker.clone(),
+            options: Arc::clone(options),
+            converter: Arc::clone(converter),
         })
     }
 
-    /// Waits for one delivery and adds those that have arrived. Cancelling the call loses nothing.
-    pub(crate) async fn next_batch(&mut self) -> Result<Vec<Received>, Error> {
-        if self.ready.is_empty() {
-            let mut next = Some(self.consumer.next().await);
-            while let Some(delivery) = next {
-                let cancelled = "RabbitMQ cancelled the consumer: the queue was deleted or is unavailable";
-                self.ready.push_back(delivery.ok_or_else(|| Error::Unavailable(cancelled.to_owned()))??);
-                next = self.consumer.next().now_or_never();
+    /// Converts the deliveries that are within the size limit, and leaves the others in the receipt.
+    fn batch(&self, deliveries: Vec<Received>) -> QueueBatch {
+        let received = deliveries.len() as u64;
+        let mut messages = Vec::with_capacity(deliveries.len());
+        let mut oversized = VecDeque::new();
+        for message in deliveries {
+            if message.size <= self.options.max_message_size {
+                messages.push(self.converter.convert(message.delivery));
+            } else {
+                oversized.push_back(message);
             }
         }
-        // At most half of the credit, so that RabbitMQ refills one half while the other is being stored.
-        let (mut batch, mut bytes) = (Vec::new(), 0);
-        while bytes < BATCH_BYTES
-            && batch.len() < usize::from(self.prefetch.div_ceil(2))
-            && let Some(delivery) = self.ready.pop_front()
-        {
-            let size = self.socket.take_message().expect("the socket has counted every delivery");
-            bytes += size;
-            self.last_taken = delivery.delivery_tag;
-            batch.push(Received { delivery, size });
-        }
-        Ok(batch)
+        SourceBatch { messages, received, receipt: QueueReceipt { ends_hold: false, oversized } }
     }
 
-    /// The next batch, or `None` if no more deliveries are expected without an acknowledgement.
-    pub(crate) async fn remaining_batch(&mut self) -> Result<Option<Vec<Received>>, Error> {
-        while self.has_credit() {
-            let before = self.socket.bytes_read();
-            match tokio::time::timeout(IDLE, self.next_batch()).await {
-                Ok(batch) => return batch.map(Some),
-                Err(_) if self.socket.bytes_read() == before => break,
-                Err(_) => {}
+    fn start_move(&mut self, message: Received) {
+        self.consumer.hold(message.delivery.delivery_tag);
+        let broker = self.broker.clone();
+        let options = Arc::clone(&self.options);
+        self.moving.spawn(async move {
+            let result = oversized::copy(&broker, &options, &message.delivery).await;
+            (message, result)
+        });
+    }
+
+    /// The dead letter for an oversized message. If the message could not be moved, that is the whole message.
+    fn dead_letter(&self, moved: Result<Moved, JoinError>) -> Result<QueueBatch, Error> {
+        let (Received { delivery, size }, result) =
+            moved.map_err(|error| Error::Unavailable(format!("cannot move an oversized message: {error}")))?;
+        let side_queue = oversized::side_queue(&self.options);
+        let outcome = match &result {
+            Ok(()) => format!("it was moved to the RabbitMQ queue {side_queue:?}"),
+            Err(error) => format!("it is stored here because it could not be moved to {side_queue:?}: {error}"),
+        };
+        let rejection = oversized::rejection(size, &self.options, &outcome);
+        warn!(queue = self.options.queue, "{}", rejection.description);
+        let dead_letter = match result {
+            Ok(()) => oversized::notice(delivery, rejection),
+            Err(_) => Inbound { rejection: Some(rejection), ..self.converter.convert(delivery) },
+        };
+        let receipt = QueueReceipt { ends_hold: true, oversized: VecDeque::new() };
+        Ok(SourceBatch { messages: vec![dead_letter], received: 0, receipt })
+    }
+}
+
+impl BrokerSubscription for QueueSubscription {
+    type Error = Error;
+    type Receipt = QueueReceipt;
+
+    /// Stays below one minute, the shortest `consumer_timeout` that RabbitMQ supports.
+    const DRAIN_LIMIT: Duration = Duration::from_secs(30);
+
+    async fn next_batch(&mut self) -> Result<QueueBatch, Error> {
+        tokio::select! {
+            biased;
+            Some(moved) = self.moving.join_next() => self.dead_letter(moved),
+            never = &mut self.starvation => match never {},
+            deliveries = self.consumer.next_batch() => {
+                let deliveries = deliveries?;
+                self.has_received.store(true, Relaxed);
+                Ok(self.batch(deliveries))
             }
+        }
+    }
+
+    async fn mark_stored(&mut self, receipt: QueueReceipt) -> Result<Option<QueueBatch>, Error> {
+        let QueueReceipt { ends_hold, mut oversized } = receipt;
+        if ends_hold {
+            self.consumer.end_hold().await?;
+        }
+        while let Some(message) = oversized.pop_front() {
+            // The previous move's dead letter is stored first. Its receipt brings the waiting messages back here.
+            if let Some(mut dead_letter) = self.withheld_batch().await? {
+                oversized.push_front(message);
+                dead_letter.receipt.oversized = oversized;
+                return Ok(Some(dead_letter));
+            }
+            self.start_move(message);
         }
         Ok(None)
     }
 
-    fn has_credit(&self) -> bool {
-        self.last_taken - self.last_acknowledged < u64::from(self.prefetch)
+    async fn acknowledge(&mut self) -> Result<(), Error> {
+        self.consumer.acknowledge().await
     }
 
-    /// Acknowledges all batches taken so far, except a held delivery.
-    pub(crate) async fn acknowledge(&mut self) -> Result<(), Error> {
-        if let Some(held) = self.held {
-            for tag in (self.last_acknowledged + 1..=self.last_taken).filter(|tag| *tag != held) {
-                request(self.channel.basic_ack(tag, BasicAckOptions::default())).await?;
-            }
-        } else if self.last_acknowledged < self.last_taken {
-            request(self.channel.basic_ack(self.last_taken, BasicAckOptions { multiple: true })).await?;
-        }
-        self.last_acknowledged = self.last_taken;
-        Ok(())
-    }
-
-    /// Keeps one delivery unacknowledged until [`Self::end_hold`].
-    pub(crate) fn hold(&mut self, tag: u64) {
-        self.held = Some(tag);
-    }
-
-    /// Acknowledges the held delivery if it was skipped. Otherwise the next acknowledgement covers it.
-    pub(crate) async fn end_hold(&mut self) -> Result<(), Error> {
-        match self.held.take().filter(|tag| *tag <= self.last_acknowledged) {
-            Some(tag) => request(self.channel.basic_ack(tag, BasicAckOptions::default())).await,
-            None => Ok(()),
+    async fn withheld_batch(&mut self) -> Result<Option<QueueBatch>, Error> {
+        match self.moving.join_next().await {
+            Some(moved) => self.dead_letter(moved).map(Some),
+            None => Ok(None),
         }
     }
 
-    /// Acknowledges all batches taken so far and returns other deliveries to the queue.
-    pub(crate) async fn close(mut self) -> Result<(), Error> {
-        // The replies follow the deliveries in transit, which are discarded so that they do not pile up.
-        let (socket, mut consumer) = (self.socket, self.consumer.clone());
-        let discard = async {
-            while let Some(Ok(_)) = consumer.next().await {}
-            std::future::pending().await
-        };
-        socket.limit_read_ahead(None);
-        let close = async {
-            if !self.has_credit() {
-                request(self.channel.basic_cancel(self.consumer.tag(), BasicCancelOptions::default())).await?;
-            }
-            self.acknowledge().await?;
-            request(self.channel.close(REPLY_SUCCESS, "OK".into())).await
-        };
-        tokio::select! {
-            result = close => result,
-            never = discard => never,
-        }
+    /// Holding prefetched messages during a pause would trip `consumer_timeout`, and requeueing them would count
+    /// against a quorum queue's delivery limit.
+    async fn remaining_batch(&mut self) -> Result<Option<QueueBatch>, Error> {
+        let deliveries = self.consumer.remaining_batch().await?;
+        Ok(deliveries.map(|deliveries| self.batch(deliveries)))
     }
-}
 
-impl Drop for Subscription<'_> {
-    fn drop(&mut self) {
-        // lapin cancels a consumer that is dropped. That request must not reach the broker.
-        if self.channel.status().connected() {
-            self.socket.abort();
-        }
+    async fn pause(self) -> Result<(), Error> {
+        self.consumer.close().await
     }
 }

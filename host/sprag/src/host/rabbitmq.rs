@@ -4,10 +4,11 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use sprag_api::view::HealthCheck;
+use sprag_connector::{Connector, ConnectorOptions, ConnectorStatus};
 use sprag_core::message::Message;
 use sprag_engine::Ingress;
 use sprag_rabbitmq::{
-    Broker, BrokerOptions, Destination, DestinationOptions, Publisher, Source, SourceOptions, Status, Url,
+    Broker, BrokerOptions, Destination, DestinationOptions, Publisher, QueueSource, SourceOptions, Url,
 };
 use sprag_worker::{Sink, Sinks, Stop};
 use tokio::{sync::watch, task::JoinSet};
@@ -53,20 +54,20 @@ impl Sink for ExchangeSink {
 }
 
 #[derive(Clone, Default)]
-pub(super) struct Health(Vec<Status>);
+pub(super) struct Health(Vec<ConnectorStatus>);
 
 impl Health {
     /// Readiness does not depend on them: without RabbitMQ a host still processes stored messages and serves operators.
     pub(super) fn checks(&self) -> Vec<HealthCheck> {
-        let check = |status: &Status| {
+        let check = |status: &ConnectorStatus| {
             let reason = status.problem();
             HealthCheck { name: status.name().to_owned(), ok: reason.is_none(), needed: false, reason }
         };
         self.0.iter().map(check).collect()
     }
 
-    fn add(&mut self, name: &str) -> Status {
-        let status = Status::new(name);
+    fn add(&mut self, name: &str) -> ConnectorStatus {
+        let status = ConnectorStatus::new(name, "RabbitMQ");
         self.0.push(status.clone());
         status
     }
@@ -74,7 +75,7 @@ impl Health {
 
 #[derive(Default)]
 pub(super) struct Connectors {
-    sources: Vec<Source>,
+    sources: Vec<Connector<QueueSource>>,
     publishers: Vec<Publisher>,
     pub sinks: Sinks,
     pub health: Health,
@@ -92,17 +93,17 @@ impl Connectors {
             for (endpoint, source) in sources(config, name) {
                 let options = SourceOptions {
                     queue: source.queue.clone(),
-                    target: endpoint.source.clone(),
                     prefetch: section.prefetch,
-                    max_backlog: source.max_backlog,
+                    stall_after: config.host.stall_after,
                     max_message_size: source.max_message_size,
                     queue_type: source.queue_type.clone(),
                     session_from: source.session_from.clone(),
                     formats: endpoint.formats.clone(),
                 };
-                let mut status = this.health.add(&format!("connector {}", endpoint.name));
-                status.stall_after = config.host.stall_after;
-                this.sources.push(Source::new(broker.clone(), options, status));
+                let queue = QueueSource::new(broker.clone(), options);
+                let options = ConnectorOptions { target: endpoint.source.clone(), max_backlog: source.max_backlog };
+                let status = this.health.add(&format!("connector {}", endpoint.name));
+                this.sources.push(Connector::new(queue, options, status));
             }
             if section.exchanges.is_empty() {
                 continue;

@@ -1,0 +1,19 @@
+//! Moves a remote broker's messages into a queue of an engine.
+//!
+//! A [`Connector`] holds the lease, stores messages before it acknowledges them, pauses at the backlog limit and
+//! reports its health. Each broker's crate implements [`BrokerSource`] for its protocol. Start at `broker.rs`.
+
+mod broker;
+mod connector;
+mod error;
+mod intake;
+mod lease;
+mod queue;
+mod shutdown;
+mod status;
+#[cfg(test)]
+mod tests;
+
+pub use broker::{BrokerConnection, BrokerSource, BrokerSubscription, SourceBatch};
+pub use connector::{Connector, ConnectorOptions, RECONNECT};
+pub use status::ConnectorStatus;
