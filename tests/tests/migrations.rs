@@ -6,7 +6,7 @@ mod postgres;
 use std::{fs, thread};
 
 use serde_json::{Value, json};
-use sprag_store::migrations::Dialect;
+use sprag_migrations::Dialect;
 use sprag_testkit::databases::{Database, fresh_database, tds::Fake};
 use sprag_tests::host::{Host, PATIENCE, Place, until};
 use tokio::runtime::Runtime;
@@ -216,7 +216,7 @@ fn splits_at_go_and_rejects_transaction_statements() {
     let directory = tempfile::tempdir().unwrap();
     let batches = |sql: &str| {
         fs::write(directory.path().join("1.sql"), sql).unwrap();
-        let loaded = sprag_store::migrations::load(directory.path(), Dialect::SqlServer, &[]).unwrap();
+        let loaded = sprag_migrations::load(directory.path(), Dialect::SqlServer, &[]).unwrap();
         let script = loaded.migrations[0].script().map_err(|error| error.to_string())?;
         Ok::<Vec<_>, String>(script.steps.iter().map(|step| (step.line, step.sql.clone())).collect())
     };

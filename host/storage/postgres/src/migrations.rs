@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use history::HistoryTable;
 use sprag_clock::Instant;
+use sprag_migrations::{History, LOCK_TIMEOUT, Migration, MigrationError, Script, Step, StepKind, pending};
 use sprag_sql::{MIGRATION_TIMEOUT, pool::Lender as _};
-use sprag_store::migrations::{History, LOCK_TIMEOUT, Migration, MigrationError, Script, Step, StepKind, pending};
 use tokio_postgres::error::{DbError, ErrorPosition, SqlState};
 
 use crate::{

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use sprag_store::migrations::{History, LOCK_TIMEOUT, Migration, MigrationError, Step, StepKind, pending};
+use sprag_migrations::{History, LOCK_TIMEOUT, Migration, MigrationError, Step, StepKind, pending};
 
 use crate::{
     connections::Connection,

@@ -18,7 +18,6 @@ mod inbox_records;
 pub mod lease;
 pub mod membership;
 pub mod memory;
-pub mod migrations;
 mod outbox;
 mod paging;
 mod pauses;
@@ -29,7 +28,6 @@ pub mod rules;
 pub mod shared;
 pub mod snapshot;
 pub mod sql;
-pub mod sql_text;
 mod state;
 pub mod wrapper;
 

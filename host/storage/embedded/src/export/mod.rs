@@ -23,7 +23,7 @@ use sprag_entities::{
         Table, Value, ValueChange, ValueChanges,
     },
 };
-use sprag_store::migrations::History;
+use sprag_migrations::History;
 
 use self::queries::Queries;
 use crate::{FILE, OpenError, admin::entities, engine::lock, messages, schema, sql};

@@ -8,10 +8,8 @@ use rusqlite::{
     fallible_iterator::FallibleIterator as _,
     hooks::{AuthAction, AuthContext, Authorization},
 };
-use sprag_store::{
-    Sql,
-    migrations::{History, Migration, MigrationError, pending},
-};
+use sprag_migrations::{History, Migration, MigrationError, pending};
+use sprag_store::Sql;
 
 use super::{guard::why_not, migration_hint::migration_hint};
 use crate::{Engine, FILE, shared::Shared};

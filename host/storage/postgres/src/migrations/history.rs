@@ -4,7 +4,7 @@
 //! The table is therefore looked up in the whole database. Its comment tells whether it belongs to the user's default
 //! path or to a path in the URL, because several applications may share a database and a user.
 
-use sprag_store::migrations::{History, Migration, MigrationError};
+use sprag_migrations::{History, Migration, MigrationError};
 
 use crate::{
     connections::Connection,

@@ -7,6 +7,7 @@ use std::{sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use sprag_clock::Instant;
 use sprag_core::sql::{Rows, Statement, StatementError};
+use sprag_migrations::{Migration, Reach, Scope};
 use sprag_sql::{
     common::fault::Fault,
     sql_store::{
@@ -14,11 +15,7 @@ use sprag_sql::{
         transactions::{HandlerRole, OpenTransaction, SnapshotSource as _, is_over},
     },
 };
-use sprag_store::{
-    Error,
-    migrations::{Migration, Reach, Scope},
-    snapshot::Snapshot,
-};
+use sprag_store::{Error, snapshot::Snapshot};
 
 use super::reservation::{EmptyScratch, ScratchError};
 use crate::{

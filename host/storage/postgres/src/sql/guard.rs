@@ -4,7 +4,7 @@
 //! It is read with `standard_conforming_strings` on, as every connection has it. Who the statement acts as is decided by the server. But a session that has taken a role may always give it back, in more ways than `RESET ROLE`: so
 //! statements begin with one of a few words, and functions that set parameters or carry out text are refused by name, as is nearly all that is the server's own.
 
-use sprag_store::sql_text::{comment_length, quoted_length};
+use sprag_core::sql_text::{comment_length, quoted_length};
 
 /// How a statement may begin.
 const BEGINNINGS: [&str; 8] = ["select", "insert", "update", "delete", "merge", "with", "values", "table"];

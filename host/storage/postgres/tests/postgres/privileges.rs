@@ -1,7 +1,7 @@
 //! Who has access to Sprag's objects. Roles belong to the whole server, so each test has its own.
 
+use sprag_migrations::{self as migrations, Dialect};
 use sprag_postgres::{OpenError, Options, PostgresStore, schema_sql};
-use sprag_store::migrations::{self, Dialect};
 use sprag_testkit::databases::{Client, PASSWORD, Server, Setup};
 
 use crate::{engine, support::options};

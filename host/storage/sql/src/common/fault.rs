@@ -2,7 +2,8 @@
 
 use std::any::Any;
 
-use sprag_store::{Error, codec, migrations::MigrationError};
+use sprag_migrations::MigrationError;
+use sprag_store::{Error, codec};
 
 /// Attempts at a statement or transaction that keeps losing to other transactions.
 pub const TRIES: u32 = 5;

@@ -1,6 +1,6 @@
 //! Splits a T-SQL statement into tokens, and refuses text that servers might read differently.
 
-use sprag_store::sql_text::{comment_length, quoted_length};
+use sprag_core::sql_text::{comment_length, quoted_length};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Token {

@@ -5,11 +5,9 @@ use std::{fs, path::Path};
 use serde_json::Value as Json;
 use sprag_core::sql::{Rows, Statement, StatementError, TransactionId, Value};
 use sprag_embedded::Engine;
+use sprag_migrations::{self as migrations, Dialect};
 use sprag_postgres::{Options, PostgresStore};
-use sprag_store::{
-    Records as _, Sql,
-    migrations::{self, Dialect},
-};
+use sprag_store::{Records as _, Sql};
 use sprag_testkit::{databases::migrated_database, store::sample};
 
 use crate::support::{HANG_GUARD, options};

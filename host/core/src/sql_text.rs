@@ -1,6 +1,7 @@
 //! Finds the end of a comment or quoted token in SQL, for the migration lexer and the guards of handlers' statements.
 //!
-//! Each function takes text that starts with the token and returns its length in bytes, or `None` if it is unterminated.
+//! Each function takes text that starts with the token and returns its length in bytes, or `None` if it is
+//! unterminated.
 
 /// The opening character has one byte. A doubled closing character stands for itself.
 pub fn quoted_length(text: &str, closing: u8, backslash_escapes: bool) -> Option<usize> {

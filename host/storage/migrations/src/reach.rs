@@ -2,7 +2,7 @@
 //!
 //! It reads only the text, so it prevents accidents but not SQL that is assembled to get past it.
 
-use super::{
+use crate::{
     Dialect,
     lexer::{self, Kind},
 };

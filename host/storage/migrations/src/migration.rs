@@ -1,13 +1,4 @@
-//! Migrations of handlers' tables: reading the SQL files and comparing them with a database's history.
-//!
-//! Each store with SQL has a `migrate_next` function. Under a lock, it reads the history, calls [`pending`], applies
-//! the first of those and returns them all.
-
-mod directives;
-mod files;
-mod lexer;
-mod reach;
-mod script;
+//! A loaded migration, and its comparison with a database's history.
 
 use std::{
     collections::BTreeMap,
@@ -19,9 +10,7 @@ use std::{
 
 use sprag_core::{ids::Digest, outcome::clip};
 
-pub use files::{Directory, load};
-pub use reach::{Reach, Scope};
-pub use script::{Script, Step, StepKind};
+use crate::{MigrationError, Script, error::location, source::SourceFile};
 
 /// How long a migration waits for a lock, while other sessions queue behind it. Longer than PostgreSQL's default
 /// `deadlock_timeout`, after which autovacuum releases the table.
@@ -33,13 +22,6 @@ const PARTIAL: &str = "partial:";
 /// The rows of `sprag_migration`: names and checksums.
 pub type History = BTreeMap<String, String>;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Dialect {
-    Sqlite,
-    Postgres,
-    SqlServer,
-}
-
 #[derive(Debug, Clone)]
 pub struct Migration {
     /// The key in the history: the file name without extensions, or the name of the migration's own directory.
@@ -47,32 +29,31 @@ pub struct Migration {
     pub file: PathBuf,
     /// The directory that was loaded. Each has its own order.
     directory: PathBuf,
-    dialect: Dialect,
-    /// The whole file. Line ends are normalised, so that a checkout on Windows has the same checksum.
-    text: String,
-    /// The `key = value` lines of Flyway's `.conf` or Diesel's `metadata.toml`.
-    settings: BTreeMap<String, String>,
-    /// Where the settings are, or would be.
-    settings_file: PathBuf,
-    /// Runs again whenever it changes.
-    is_repeatable: bool,
+    source: SourceFile,
     script: OnceLock<Result<Script, MigrationError>>,
 }
 
 impl PartialEq for Migration {
     fn eq(&self, other: &Self) -> bool {
-        (&self.name, &self.file, &self.text, &self.settings) == (&other.name, &other.file, &other.text, &other.settings)
+        self.name == other.name
+            && self.file == other.file
+            && self.source.text == other.source.text
+            && self.source.settings == other.source.settings
     }
 }
 
 impl Migration {
+    pub(crate) fn new(name: String, directory: &Path, source: SourceFile) -> Self {
+        Self { name, file: source.file.clone(), directory: directory.to_owned(), source, script: OnceLock::new() }
+    }
+
     pub fn checksum(&self) -> String {
-        Digest::of(self.text.trim_end().as_bytes()).to_string()
+        Digest::of(self.source.text.trim_end().as_bytes()).to_string()
     }
 
     /// Parses the file on first use. Applied files are never parsed, so a stricter rule cannot invalidate a history.
     pub fn script(&self) -> Result<&Script, MigrationError> {
-        self.script.get_or_init(|| Script::parse(self)).as_ref().map_err(Clone::clone)
+        self.script.get_or_init(|| Script::parse(&self.source)).as_ref().map_err(Clone::clone)
     }
 
     /// The history's value once the first `steps` of a file without a transaction have run.
@@ -101,28 +82,24 @@ impl Migration {
         }
     }
 
-    fn location(&self, line: Option<usize>) -> String {
-        format!("{}{}", self.file.display(), line.map(|line| format!(":{line}")).unwrap_or_default())
-    }
-
     pub fn invalid(&self, line: Option<usize>, cause: impl Display) -> MigrationError {
-        MigrationError::Invalid { location: self.location(line), cause: clip(&cause.to_string()) }
+        self.source.invalid(line, cause)
     }
 
     /// The file failed and was rolled back.
     pub fn failed(&self, line: Option<usize>, cause: impl Display) -> MigrationError {
-        MigrationError::Failed { location: self.location(line), cause: clip(&cause.to_string()) }
+        MigrationError::Failed { location: location(&self.file, line), cause: clip(&cause.to_string()) }
     }
 
     /// A step of a file without a transaction failed. `leftovers` describes what needs cleaning up.
     pub fn incomplete(&self, line: Option<usize>, cause: impl Display, leftovers: &str) -> MigrationError {
         let cause = format!("{}{leftovers}", clip(&cause.to_string()));
-        MigrationError::Incomplete { location: self.location(line), cause }
+        MigrationError::Incomplete { location: location(&self.file, line), cause }
     }
 
     pub fn blocked(&self, line: Option<usize>, blocker: Option<String>) -> MigrationError {
         let blocker = blocker.unwrap_or_else(|| "another session".to_owned());
-        MigrationError::Blocked { location: self.location(line), blocker: clip(&blocker) }
+        MigrationError::Blocked { location: location(&self.file, line), blocker: clip(&blocker) }
     }
 
     /// An unqualified name would mean one table to this file and another to handlers.
@@ -137,37 +114,6 @@ impl Migration {
     }
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum MigrationError {
-    #[error("{location}: {cause}")]
-    Invalid { location: String, cause: String },
-    #[error("{0} was changed after it was applied; restore it and put the change in a new file")]
-    Changed(PathBuf),
-    #[error("migration {0} was applied, but its file is missing; restore the file or its name")]
-    Missing(String),
-    #[error("{file} is numbered before {applied}, which is already applied; give it a higher number")]
-    OutOfOrder { file: PathBuf, applied: String },
-    #[error("{location}: {cause}; this migration changed nothing")]
-    Failed { location: String, cause: String },
-    #[error(
-        "{location}: {cause}; this file runs without a transaction, so its earlier statements stay applied and the \
-         next `sprag migrate` continues after them"
-    )]
-    Incomplete { location: String, cause: String },
-    /// The attempt released its locks and can be repeated.
-    #[error("{location} needs a lock that is held by {blocker}")]
-    Blocked { location: String, blocker: String },
-    /// The history cannot be identified, read or written.
-    #[error("{0}")]
-    History(String),
-    #[error("cannot migrate: {0}")]
-    Unavailable(String),
-}
-
-fn invalid(file: &Path, cause: impl Display) -> MigrationError {
-    MigrationError::Invalid { location: file.display().to_string(), cause: cause.to_string() }
-}
-
 /// The indexes of the migrations to apply. Fails if any of them is invalid, before the first one runs.
 pub fn pending(migrations: &[Migration], history: &History) -> Result<Vec<usize>, MigrationError> {
     if let Some(name) = history.keys().find(|name| !migrations.iter().any(|migration| migration.name == **name)) {
@@ -177,13 +123,16 @@ pub fn pending(migrations: &[Migration], history: &History) -> Result<Vec<usize>
     for (index, migration) in migrations.iter().enumerate() {
         let recorded = history.get(&migration.name);
         let skipped = pending.iter().find(|earlier| migrations[**earlier].directory == migration.directory);
-        if let (Some(_), Some(earlier), false) = (recorded, skipped, migration.is_repeatable) {
+        if let Some(earlier) = skipped
+            && recorded.is_some()
+            && !migration.source.is_repeatable
+        {
             let file = migrations[*earlier].file.clone();
             return Err(MigrationError::OutOfOrder { file, applied: migration.name.clone() });
         }
         match recorded {
             Some(checksum) if *checksum == migration.checksum() => {}
-            Some(checksum) if !migration.is_repeatable && !checksum.starts_with(PARTIAL) => {
+            Some(checksum) if !migration.source.is_repeatable && !checksum.starts_with(PARTIAL) => {
                 return Err(MigrationError::Changed(migration.file.clone()));
             }
             _ => {

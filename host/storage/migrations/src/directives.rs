@@ -2,10 +2,11 @@
 
 use std::{collections::BTreeSet, ops::Range};
 
-use super::{
-    Dialect, Migration, MigrationError,
-    files::file_name,
+use crate::{
+    Dialect, MigrationError,
+    file_names::file_name,
     lexer::{self, Kind, Token},
+    source::SourceFile,
 };
 
 /// Words that may accompany a direction in a heading, as in `-- DOWN (rollback script)`.
@@ -14,7 +15,7 @@ const HEADING_WORDS: [&str; 10] =
 const REVERSAL_WORDS: [&str; 5] = ["rollback", "undo", "revert", "reverse", "downgrade"];
 
 /// The setting that says that none of a file's comments is a down heading.
-pub(super) const RUN_WHOLE_FILE: &str = "runWholeFile";
+pub(crate) const RUN_WHOLE_FILE: &str = "runWholeFile";
 
 /// Only exact markers start or end a down section. The other kinds can at most get the file refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,23 +49,24 @@ impl Marker {
 }
 
 #[derive(Default)]
-pub(super) struct Directives {
+pub(crate) struct Directives {
     /// The bytes that must not be executed.
     pub removed: Vec<Range<usize>>,
     pub no_transaction: bool,
 }
 
 /// Whether the file is a Play evolution, which has comments that start with `#`.
-pub(super) fn is_play(text: &str) -> bool {
+pub(crate) fn is_play(text: &str) -> bool {
     text.lines().any(|line| (line.starts_with('#') || line.starts_with("--")) && line.contains("!Ups"))
 }
 
-pub(super) fn read(migration: &Migration) -> Result<Directives, MigrationError> {
-    let (text, dialect) = (&migration.text, migration.dialect);
+pub(crate) fn read(source: &SourceFile) -> Result<Directives, MigrationError> {
+    let text = &source.text;
+    let dialect = source.dialect;
     let tokens = lexer::tokenize(text, dialect, is_play(text));
     let mut markers = markers(&tokens, dialect);
-    if migration.settings.get(RUN_WHOLE_FILE).is_some_and(|value| value == "true") {
-        reject_tool_down(migration, &tokens, &markers)?;
+    if source.settings.get(RUN_WHOLE_FILE).is_some_and(|value| value == "true") {
+        reject_tool_down(source, &tokens, &markers)?;
         markers.fill(None);
     }
     let has_tool_up = markers.contains(&Some(Marker::ToolUp));
@@ -73,7 +75,9 @@ pub(super) fn read(migration: &Migration) -> Result<Directives, MigrationError> 
     let header = &markers[..tokens.iter().take_while(|token| !token.is_code()).count()];
     let starts_with_up_section = !has_up || header.iter().flatten().any(|marker| marker.is_up());
     let mut directives = Directives::default();
-    let (mut down_start, mut has_seen_up, mut has_seen_code) = (None, false, false);
+    let mut down_start = None;
+    let mut has_seen_up = false;
+    let mut has_seen_code = false;
     for (index, (token, marker)) in tokens.iter().zip(&markers).enumerate() {
         let precedes_code = || tokens[index..].iter().any(Token::is_code);
         match marker {
@@ -89,13 +93,13 @@ pub(super) fn read(migration: &Migration) -> Result<Directives, MigrationError> 
             Some(Marker::PlainUp | Marker::PossibleUp) if down_start.is_none() => has_seen_up = true,
             Some(Marker::PlainUp | Marker::PossibleUp) if has_tool_up && tool_words(&content(token)).is_none() => {}
             Some(Marker::PlainUp | Marker::PossibleUp) if precedes_code() => {
-                return Err(unclear_heading(migration, token, "end"));
+                return Err(unclear_heading(source, token, "end"));
             }
             // A remark at the top, or a heading over statements that are commented out.
             Some(Marker::PossibleDown) if !has_seen_code && starts_with_up_section => {}
             Some(Marker::PossibleDown) if !has_plain_up && starts_with_commented_sql(&tokens[index..]) => {}
             Some(_) if down_start.is_none() && precedes_code() => {
-                return Err(unclear_heading(migration, token, "start"));
+                return Err(unclear_heading(source, token, "start"));
             }
             _ => {}
         }
@@ -109,7 +113,7 @@ pub(super) fn read(migration: &Migration) -> Result<Directives, MigrationError> 
             comment == "+goose no transaction" || down_start.is_none() && disables_transaction(&comment);
         if comment == "+goose envsub on" && down_start.is_none() {
             let cause = "Sprag does not substitute environment variables; write the values into the file";
-            return Err(migration.invalid(Some(token.line), cause));
+            return Err(source.invalid(Some(token.line), cause));
         }
         if token.text.starts_with('#') {
             directives.removed.push(token.start..token.end());
@@ -119,18 +123,18 @@ pub(super) fn read(migration: &Migration) -> Result<Directives, MigrationError> 
     Ok(directives)
 }
 
-fn unclear_heading(migration: &Migration, comment: &Token<'_>, verb: &str) -> MigrationError {
+fn unclear_heading(source: &SourceFile, comment: &Token<'_>, verb: &str) -> MigrationError {
     let cause = format!(
         "this comment seems to {verb} a down section; remove the section, or mark the file's parts with \
          `-- migrate:up` and `-- migrate:down`; if every statement should run, put {RUN_WHOLE_FILE}=true in {}",
-        file_name(&migration.settings_file)
+        file_name(&source.settings_file)
     );
-    migration.invalid(Some(comment.line), cause)
+    source.invalid(Some(comment.line), cause)
 }
 
 /// No setting makes a tool's down section run. `-- Down migration` is exempt, because it can also be a remark.
 fn reject_tool_down(
-    migration: &Migration,
+    source: &SourceFile,
     tokens: &[Token<'_>],
     markers: &[Option<Marker>],
 ) -> Result<(), MigrationError> {
@@ -140,7 +144,7 @@ fn reject_tool_down(
         {
             let cause =
                 format!("this marker starts a down section; remove the section or the setting {RUN_WHOLE_FILE}");
-            return Err(migration.invalid(Some(token.line), cause));
+            return Err(source.invalid(Some(token.line), cause));
         }
     }
     Ok(())

@@ -2,17 +2,17 @@
 
 use std::{collections::BTreeSet, ops::Range};
 
-use super::{
-    Dialect, Migration, MigrationError, directives,
-    files::is_flyway,
+use crate::{
+    Dialect, MigrationError, directives,
+    file_names::is_flyway,
     lexer::{self, Kind, Token},
+    source::SourceFile,
 };
 
 /// Prisma puts these around each migration for SQL Server.
-const PRISMA_WRAPPER: [&str; 2] = [
-    "BEGIN TRY BEGIN TRAN ;",
-    "COMMIT TRAN ; END TRY BEGIN CATCH IF @@TRANCOUNT > 0 BEGIN ROLLBACK TRAN ; END ; THROW END CATCH",
-];
+const PRISMA_HEAD: &str = "BEGIN TRY BEGIN TRAN ;";
+const PRISMA_TAIL: &str =
+    "COMMIT TRAN ; END TRY BEGIN CATCH IF @@TRANCOUNT > 0 BEGIN ROLLBACK TRAN ; END ; THROW END CATCH";
 
 /// What Prisma writes when the schema has not changed.
 const PRISMA_EMPTY: &str = "-- This is an empty migration.";
@@ -53,12 +53,12 @@ impl Script {
         self.unqualified_names.contains(&name.to_lowercase())
     }
 
-    pub(super) fn parse(migration: &Migration) -> Result<Self, MigrationError> {
-        let dialect = migration.dialect;
-        let directives = directives::read(migration)?;
+    pub(crate) fn parse(source: &SourceFile) -> Result<Self, MigrationError> {
+        let dialect = source.dialect;
+        let directives = directives::read(source)?;
         // SQLite has no statement that a migration may run and that needs to be outside a transaction.
-        let in_transaction = allows_transaction(migration)? && !directives.no_transaction || dialect == Dialect::Sqlite;
-        let up = blank(&migration.text, &directives.removed);
+        let in_transaction = allows_transaction(source)? && !directives.no_transaction || dialect == Dialect::Sqlite;
+        let up = blank(&source.text, &directives.removed);
         let tokens = lexer::tokenize(&up, dialect, false);
         let mut code: Vec<Token<'_>> = tokens.iter().copied().filter(Token::is_code).collect();
         let mut removed = Vec::new();
@@ -66,17 +66,17 @@ impl Script {
             remove_prisma_wrapper(&mut code, &mut removed);
         }
         let mut statements = lexer::statements(&code, dialect);
-        reject_client_features(migration, &tokens, &statements)?;
+        reject_client_features(source, &tokens, &statements)?;
         let commands = tokens.iter().filter(|token| token.kind == Kind::PsqlCommand);
         removed.extend(commands.map(|command| command.start..command.end()));
-        if migration.text.contains("-- PostgreSQL database dump") {
+        if source.text.contains("-- PostgreSQL database dump") {
             // pg_dump would switch off the migration's lock timeout.
             let settings = statements.extract_if(.., |statement| starts_with(statement, "SET lock_timeout = 0"));
             removed.extend(settings.map(span));
         }
 
         let mut steps = Vec::new();
-        for group in transaction_groups(migration, &statements, in_transaction)? {
+        for group in transaction_groups(source, &statements, in_transaction)? {
             match group {
                 [begin, inner @ .., commit] if in_transaction => {
                     removed.extend([span(begin), span(commit)]);
@@ -97,7 +97,7 @@ impl Script {
         }
         if steps.is_empty() && is_unfinished(&up) {
             let cause = "the file has no statements to apply; if that is intended, write /* empty */ in it";
-            return Err(migration.invalid(None, cause));
+            return Err(source.invalid(None, cause));
         }
         let sql = blank(&up, &removed);
         let steps =
@@ -114,16 +114,16 @@ fn is_unfinished(up: &str) -> bool {
 }
 
 /// Reads the settings of Flyway and Diesel, and refuses unknown ones.
-fn allows_transaction(migration: &Migration) -> Result<bool, MigrationError> {
+fn allows_transaction(source: &SourceFile) -> Result<bool, MigrationError> {
     let mut is_allowed = true;
-    for (key, value) in &migration.settings {
+    for (key, value) in &source.settings {
         match (key.as_str(), value.as_str()) {
             ("executeInTransaction" | "run_in_transaction", "true" | "false") => is_allowed = value == "true",
             ("placeholderReplacement" | directives::RUN_WHOLE_FILE, "true" | "false") => {}
             ("encoding", "utf-8") | ("shouldExecute", "true") => {}
             _ => {
                 let cause = format!("its .conf or metadata.toml sets {key} to a value that Sprag does not support");
-                return Err(migration.invalid(None, cause));
+                return Err(source.invalid(None, cause));
             }
         }
     }
@@ -132,20 +132,20 @@ fn allows_transaction(migration: &Migration) -> Result<bool, MigrationError> {
 
 /// Refuses what psql, Flyway or Play would handle before the database sees it.
 fn reject_client_features(
-    migration: &Migration,
+    source: &SourceFile,
     tokens: &[Token<'_>],
     statements: &[&[Token<'_>]],
 ) -> Result<(), MigrationError> {
-    let reject = |line, cause: &str| Err(migration.invalid(Some(line), cause));
+    let reject = |line, cause: &str| Err(source.invalid(Some(line), cause));
     // First, because the rows that follow are not SQL.
     let reads_stdin = |statement: &[Token<'_>]| statement.windows(2).any(|pair| starts_with(pair, "FROM stdin"));
     if let Some(copy) = statements.iter().find(|statement| statement[0].is("copy") && reads_stdin(statement)) {
         return reject(copy[0].line, "COPY FROM stdin needs psql; run pg_dump with --inserts or --schema-only");
     }
-    let name = migration.file.file_name().unwrap_or_default().to_string_lossy();
-    let has_placeholders = (is_flyway(&name, 'V') || migration.is_repeatable)
-        && migration.settings.get("placeholderReplacement").is_none_or(|value| value == "true");
-    let is_play = directives::is_play(&migration.text);
+    let name = source.file.file_name().unwrap_or_default().to_string_lossy();
+    let has_placeholders = (is_flyway(&name, 'V') || source.is_repeatable)
+        && source.settings.get("placeholderReplacement").is_none_or(|value| value == "true");
+    let is_play = directives::is_play(&source.text);
     for token in tokens.iter().filter(|token| token.kind != Kind::Comment) {
         let command = token.text.split_whitespace().next().filter(|_| token.kind == Kind::PsqlCommand);
         // pg_dump's pair only restricts psql.
@@ -155,7 +155,7 @@ fn reject_client_features(
         // A sequence may continue in the next token.
         let contains = |pair: &str| {
             token.text.contains(pair)
-                || token.text.ends_with(&pair[..1]) && migration.text[token.end()..].starts_with(&pair[1..])
+                || token.text.ends_with(&pair[..1]) && source.text[token.end()..].starts_with(&pair[1..])
         };
         // In `$${"a": 1}$$`, the first dollar signs are a quote.
         let is_placeholder =
@@ -180,7 +180,7 @@ fn reject_client_features(
 
 /// Groups the statements from each `BEGIN` to its `COMMIT`. Every other statement is a group of one.
 fn transaction_groups<'s, 't, 'a>(
-    migration: &Migration,
+    source: &SourceFile,
     statements: &'s [&'t [Token<'a>]],
     in_transaction: bool,
 ) -> Result<Vec<&'s [&'t [Token<'a>]]>, MigrationError> {
@@ -189,15 +189,16 @@ fn transaction_groups<'s, 't, 'a>(
             true => "remove the transaction statement: each file already runs in a transaction",
             false => "a transaction in this file must start with a plain BEGIN and end with COMMIT",
         };
-        Err(migration.invalid(Some(token.line), cause))
+        Err(source.invalid(Some(token.line), cause))
     };
-    if migration.dialect == Dialect::SqlServer {
+    if source.dialect == Dialect::SqlServer {
         let scripts = statements.iter().filter(|batch| in_transaction && !lexer::is_routine(batch));
         let control =
             scripts.copied().flatten().find(|token| token.is_any(&["commit", "rollback", "tran", "transaction"]));
         return control.map_or_else(|| Ok(statements.chunks(1).collect()), reject);
     }
-    let (mut groups, mut begin) = (Vec::new(), None);
+    let mut groups = Vec::new();
+    let mut begin = None;
     for (index, statement) in statements.iter().enumerate() {
         let first = &statement[0];
         let is_plain =
@@ -217,9 +218,10 @@ fn transaction_groups<'s, 't, 'a>(
 }
 
 fn remove_prisma_wrapper(code: &mut Vec<Token<'_>>, removed: &mut Vec<Range<usize>>) {
-    let [head, tail] = PRISMA_WRAPPER.map(|words| words.split(' ').count());
+    let head = PRISMA_HEAD.split(' ').count();
+    let tail = PRISMA_TAIL.split(' ').count();
     let Some(end) = code.len().checked_sub(tail).filter(|end| *end >= head) else { return };
-    if starts_with(code, PRISMA_WRAPPER[0]) && starts_with(&code[end..], PRISMA_WRAPPER[1]) {
+    if starts_with(code, PRISMA_HEAD) && starts_with(&code[end..], PRISMA_TAIL) {
         removed.extend([span(&code[..head]), span(&code[end..])]);
         *code = code[head..end].to_vec();
     }
@@ -261,7 +263,11 @@ fn span(tokens: &[Token<'_>]) -> Range<usize> {
 fn blank(text: &str, ranges: &[Range<usize>]) -> String {
     let mut bytes = text.as_bytes().to_vec();
     for range in ranges {
-        bytes[range.clone()].iter_mut().filter(|byte| **byte != b'\n').for_each(|byte| *byte = b' ');
+        for byte in &mut bytes[range.clone()] {
+            if *byte != b'\n' {
+                *byte = b' ';
+            }
+        }
     }
     String::from_utf8(bytes).expect("ranges consist of whole characters")
 }

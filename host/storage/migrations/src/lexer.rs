@@ -1,10 +1,11 @@
 //! Splits a migration into tokens and statements, just far enough to tell code from comments and literals.
 
-use super::Dialect;
-use crate::sql_text::{comment_length, quoted_length};
+use sprag_core::sql_text::{comment_length, quoted_length};
+
+use crate::Dialect;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     Word,
     QuotedName,
     Literal,
@@ -15,7 +16,7 @@ pub(super) enum Kind {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Token<'a> {
+pub(crate) struct Token<'a> {
     pub kind: Kind,
     pub text: &'a str,
     /// The byte offset in the file.
@@ -25,31 +26,34 @@ pub(super) struct Token<'a> {
 }
 
 impl Token<'_> {
-    pub(super) fn end(&self) -> usize {
+    pub(crate) fn end(&self) -> usize {
         self.start + self.text.len()
     }
 
     /// Compares a word or symbol, ignoring case.
-    pub(super) fn is(&self, text: &str) -> bool {
+    pub(crate) fn is(&self, text: &str) -> bool {
         self.text.eq_ignore_ascii_case(text)
     }
 
-    pub(super) fn is_any(&self, texts: &[&str]) -> bool {
+    pub(crate) fn is_any(&self, texts: &[&str]) -> bool {
         texts.iter().any(|text| self.is(text))
     }
 
-    pub(super) fn is_code(&self) -> bool {
+    pub(crate) fn is_code(&self) -> bool {
         !matches!(self.kind, Kind::Comment | Kind::PsqlCommand)
     }
 }
 
 /// An unterminated literal or comment extends to the end; the database reports it. With `hash_comments`, a line that
 /// starts with `#` is a comment.
-pub(super) fn tokenize(sql: &str, dialect: Dialect, hash_comments: bool) -> Vec<Token<'_>> {
+pub(crate) fn tokenize(sql: &str, dialect: Dialect, hash_comments: bool) -> Vec<Token<'_>> {
     let is_postgres = dialect == Dialect::Postgres;
     let is_word =
         |c: char| c.is_alphanumeric() || "_$".contains(c) || dialect == Dialect::SqlServer && "@#".contains(c);
-    let (mut tokens, mut start, mut line, mut starts_line) = (Vec::new(), 0, 1, true);
+    let mut tokens = Vec::new();
+    let mut start = 0;
+    let mut line = 1;
+    let mut starts_line = true;
     while let Some(first) = sql[start..].chars().next() {
         let rest = &sql[start..];
         if first.is_whitespace() {
@@ -81,7 +85,8 @@ pub(super) fn tokenize(sql: &str, dialect: Dialect, hash_comments: bool) -> Vec<
         let text = &rest[..length];
         tokens.push(Token { kind, text, start, line, starts_line });
         line += text.matches('\n').count();
-        (start, starts_line) = (start + length, false);
+        start += length;
+        starts_line = false;
     }
     tokens
 }
@@ -96,10 +101,12 @@ fn dollar_quoted_length(text: &str) -> Option<usize> {
 }
 
 /// Splits code tokens at semicolons, or on SQL Server at `GO` lines. No part is empty or includes its separator.
-pub(super) fn statements<'t, 'a>(code: &'t [Token<'a>], dialect: Dialect) -> Vec<&'t [Token<'a>]> {
-    let (mut statements, mut start) = (Vec::new(), 0);
+pub(crate) fn statements<'t, 'a>(code: &'t [Token<'a>], dialect: Dialect) -> Vec<&'t [Token<'a>]> {
+    let mut statements = Vec::new();
+    let mut start = 0;
     // Rules have semicolons in parentheses; SQL function bodies and SQLite's triggers have them in blocks.
-    let (mut parentheses, mut blocks) = (0_usize, 0_usize);
+    let mut parentheses = 0_usize;
+    let mut blocks = 0_usize;
     for (index, token) in code.iter().enumerate() {
         let next = code.get(index + 1);
         let opens_body = || match dialect {
@@ -130,7 +137,7 @@ pub(super) fn statements<'t, 'a>(code: &'t [Token<'a>], dialect: Dialect) -> Vec
 }
 
 /// Whether a SQL Server batch defines a routine, whose body is the rest of the batch.
-pub(super) fn is_routine(batch: &[Token<'_>]) -> bool {
+pub(crate) fn is_routine(batch: &[Token<'_>]) -> bool {
     let kind = batch.iter().find(|token| !token.is_any(&["create", "or", "alter"]));
     kind.is_some_and(|kind| kind.is_any(&["proc", "procedure", "trigger", "function"]))
 }

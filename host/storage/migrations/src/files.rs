@@ -4,19 +4,19 @@ use std::{
     collections::BTreeMap,
     fs,
     path::{Path, PathBuf},
-    sync::OnceLock,
 };
 
 use sprag_core::input::text;
 
-use super::{Dialect, Migration, MigrationError, invalid};
+use crate::{
+    Dialect, Migration, MigrationError,
+    error::{invalid, unreadable},
+    file_names::{DOWN_NAMES, directory_version, extension, file_name, is_flyway, split_suffixes, stem, version},
+    source::SourceFile,
+};
 
-/// `001_name.DIALECT.sql` replaces `001_name.sql` on that database.
-const DIALECTS: [(&str, Dialect); 3] =
-    [("sqlite", Dialect::Sqlite), ("postgres", Dialect::Postgres), ("sqlserver", Dialect::SqlServer)];
 /// The file in a migration's own directory: Prisma's and Diesel's.
 const DIRECTORY_FILES: [&str; 2] = ["migration", "up"];
-const DOWN_NAMES: [&str; 3] = ["down", "undo", "rollback"];
 /// Other tools run numbered files of these types, so skipping one leaves a gap unless an SQL file has its version.
 const OTHER_FORMATS: [&str; 19] = [
     "go", "java", "kt", "js", "cjs", "mjs", "ts", "py", "rb", "rs", "cs", "sh", "ps1", "xml", "yaml", "yml", "psql",
@@ -85,17 +85,15 @@ pub fn load(directory: &Path, dialect: Dialect, stores: &[&str]) -> Result<Direc
     let mut migrations = Vec::new();
     for (position, candidates) in found {
         if let Some(Candidate { name, file, settings, .. }) = choose(candidates, dialect)? {
-            migrations.push(Migration {
-                name,
-                directory: directory.to_owned(),
+            let source = SourceFile {
                 dialect,
                 text: read(&file)?,
                 settings: read_settings(&settings)?,
                 settings_file: settings,
                 is_repeatable: matches!(position, Position::Repeatable(_)),
-                script: OnceLock::new(),
                 file,
-            });
+            };
+            migrations.push(Migration::new(name, directory, source));
         }
     }
     Ok(Directory { migrations, skipped })
@@ -104,77 +102,10 @@ pub fn load(directory: &Path, dialect: Dialect, stores: &[&str]) -> Result<Direc
 /// The sorted entries that are not hidden.
 fn entries(directory: &Path) -> Result<Vec<PathBuf>, MigrationError> {
     let entries = fs::read_dir(directory).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
-    let mut paths: Vec<PathBuf> = entries.map_err(|error| invalid(directory, error))?;
+    let mut paths: Vec<PathBuf> = entries.map_err(|error| unreadable(directory, error))?;
     paths.retain(|path| !file_name(path).starts_with('.'));
     paths.sort();
     Ok(paths)
-}
-
-pub(super) fn file_name(path: &Path) -> String {
-    path.file_name().unwrap_or_default().to_string_lossy().into_owned()
-}
-
-fn extension(path: &Path) -> String {
-    path.extension().unwrap_or_default().to_string_lossy().to_ascii_lowercase()
-}
-
-fn stem(path: &Path) -> String {
-    path.file_stem().unwrap_or_default().to_string_lossy().into_owned()
-}
-
-/// Reads `001`, `1.10`, `V1_10__` or `2026-01-05` from the start of a name. In `002_2024_report`, the version is 2.
-fn version(name: &str) -> Option<Vec<u128>> {
-    let rest = name.trim_start_matches(['V', 'v']);
-    let numbers = |text: &str| text.split(['.', '_', '-']).map_while(|part| part.parse().ok()).collect::<Vec<u128>>();
-    let mut version = numbers(rest);
-    if !(is_flyway(name, 'V') || is_flyway(name, 'v') || starts_with_date(&version)) {
-        version = numbers(rest.split(|c: char| !c.is_ascii_digit() && c != '.').next()?);
-    }
-    if version.is_empty() {
-        return None;
-    }
-    // As in Flyway, 1.0 is 1.
-    while version.last() == Some(&0) {
-        version.pop();
-    }
-    Some(version)
-}
-
-/// `2026-01-05` or `20260105`. A time or a sequence number may follow.
-fn starts_with_date(numbers: &[u128]) -> bool {
-    let (year, month, day) = match *numbers {
-        [date, ..] if date >= 10_000_000 => (date / 10_000, date / 100 % 100, date % 100),
-        [year, month, day, ..] => (year, month, day),
-        _ => return false,
-    };
-    (1970..2200).contains(&year) && (1..=12).contains(&month) && (1..=31).contains(&day)
-}
-
-/// Whether a name has Flyway's form with this prefix, such as `U1.2__name`.
-pub(super) fn is_flyway(name: &str, prefix: char) -> bool {
-    let number = name.strip_prefix(prefix).and_then(|rest| rest.split_once("__"));
-    number.is_some_and(|(number, _)| number.chars().all(|c| c.is_ascii_digit() || ".-_".contains(c)))
-}
-
-/// Splits `001_name.up.postgres.sql` into its name and dialect. `None` for a down migration.
-fn split_suffixes(file: &Path) -> Result<Option<(String, Option<Dialect>)>, MigrationError> {
-    let stem = stem(file);
-    let mut parts = stem.split('.');
-    let (mut name, mut dialect) = (parts.next().unwrap_or_default().to_owned(), None);
-    if parts.clone().any(|part| DOWN_NAMES.iter().any(|down| part.eq_ignore_ascii_case(down))) {
-        return Ok(None);
-    }
-    for part in parts.filter(|part| *part != "up") {
-        match DIALECTS.iter().find(|(suffix, _)| *suffix == part) {
-            Some((_, known)) if dialect.is_none() => dialect = Some(*known),
-            _ if part.starts_with(|c: char| c.is_ascii_digit()) => name = format!("{name}.{part}"),
-            _ => {
-                let known = DIALECTS.map(|(suffix, _)| suffix).join(", ");
-                return Err(invalid(file, format!("unknown dialect {part:?}; use {known}, or remove the dot")));
-            }
-        }
-    }
-    Ok(Some((name, dialect)))
 }
 
 fn candidate_file(file: &Path) -> Result<Option<(Position, Candidate)>, MigrationError> {
@@ -198,7 +129,8 @@ fn candidate_file(file: &Path) -> Result<Option<(Position, Candidate)>, Migratio
 }
 
 fn read_subdirectory(directory: &Path) -> Result<Subdirectory, MigrationError> {
-    let (name, files) = (file_name(directory), sql_files(directory)?);
+    let name = file_name(directory);
+    let files = sql_files(directory)?;
     if files.is_empty() {
         return Ok(Subdirectory::Migration(Vec::new()));
     }
@@ -230,13 +162,6 @@ fn read_subdirectory(directory: &Path) -> Result<Subdirectory, MigrationError> {
         return Ok(Subdirectory::Skipped(Some(stray.unwrap_or_else(missing))));
     }
     stray.map_or(Ok(Subdirectory::Migration(candidates)), Err)
-}
-
-/// Diesel has written both `20260105120000` and `2026-01-05-120000`, and compares them without the dashes. A fourth
-/// dash introduces a sequence number.
-fn directory_version(name: &str) -> Option<Vec<u128>> {
-    let is_diesel = name.split(['-', '_']).take(4).map(str::len).eq([4, 2, 2, 6]);
-    if is_diesel { version(&name.replacen('-', "", 3).replacen('-', ".", 1)) } else { version(name) }
 }
 
 /// The SQL files at any depth.
@@ -273,8 +198,9 @@ fn choose(mut candidates: Vec<Candidate>, dialect: Dialect) -> Result<Option<Can
 }
 
 fn read(file: &Path) -> Result<String, MigrationError> {
-    let bytes = fs::read(file).map_err(|error| invalid(file, error))?;
-    let text = text::decode(&bytes).map_err(|error| invalid(file, error))?.replace("\r\n", "\n").replace('\r', "\n");
+    let bytes = fs::read(file).map_err(|error| unreadable(file, error))?;
+    let text = text::decode(&bytes).map_err(|source| MigrationError::Encoding { path: file.to_owned(), source })?;
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
     if text.contains('\0') {
         return Err(invalid(file, "the file contains a NUL character; save it as UTF-8"));
     }

@@ -1,0 +1,22 @@
+//! Migrations of handlers' tables: reading the SQL files and comparing them with a database's history.
+//!
+//! Each store with SQL has a `migrate_next` function. Under a lock, it reads the history, calls [`pending`], applies
+//! the first of those and returns them all.
+
+mod dialect;
+mod directives;
+mod error;
+mod file_names;
+mod files;
+mod lexer;
+mod migration;
+mod reach;
+mod script;
+mod source;
+
+pub use dialect::Dialect;
+pub use error::MigrationError;
+pub use files::{Directory, load};
+pub use migration::{History, LOCK_TIMEOUT, Migration, pending};
+pub use reach::{Reach, Scope};
+pub use script::{Script, Step, StepKind};
