@@ -1,7 +1,7 @@
 //! Messages in queues and their subqueues: active, parked, scheduled and dead-lettered.
 
 use async_trait::async_trait;
-use clap::{Args, ValueEnum};
+use clap::Args;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sprag_core::{
@@ -11,7 +11,7 @@ use sprag_core::{
 };
 
 use crate::{
-    Caller, Page, Result,
+    Caller, Page, Part, Result,
     args::{ago, parse_id, sequence_number},
     call::EndpointFilter,
     time::Time,
@@ -74,17 +74,6 @@ pub trait DeadLetters {
     /// Returns a conflict if none of the selected dead letters can be replayed.
     async fn replay_dead_letters(&self, request: ReplayDeadLetters, caller: &Caller) -> Result<Replayed>;
     async fn drop_dead_letters(&self, request: DropDeadLetters, caller: &Caller) -> Result<Done>;
-}
-
-/// A subqueue of an entity.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize, JsonSchema, ValueEnum)]
-#[serde(rename_all = "kebab-case")]
-pub enum Part {
-    #[default]
-    Active,
-    Scheduled,
-    Parked,
-    DeadLetters,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema, Args)]

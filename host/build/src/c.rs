@@ -4,10 +4,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::project::source_files;
+use crate::component::{self, Compiled};
+use crate::error::Doing;
 use crate::pypi::Package;
+use crate::sources::source_files;
 use crate::toolbox::{find_program, run};
-use crate::{Compiled, Doing, Error, Progress, Project, Report, Toolbox, component, sdk_use};
+use crate::{Error, Progress, Project, Report, Toolbox, sdk_use};
 
 pub(crate) enum Clang {
     /// The one on the `PATH`, with the first line of what it says about itself.

@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::component::write;
-use crate::project::{read, toml_at, toml_file};
-use crate::shared_sdk::{PACKAGE as SDK, SharedSdk, VERSION};
+use crate::files::{read, remove, toml_at, toml_file, write};
+use crate::shared_sdk::{PACKAGE as SDK, SharedSdk, without_workspace};
 use crate::workspace::{Kind, Workspace};
 use crate::{Error, Language, Project, edit, sdk};
 
@@ -72,20 +71,14 @@ pub(crate) fn convert_to_member(directory: &Path) -> Result<(), Error> {
     let file = directory.join("Cargo.toml");
     let text = read(&file)?;
     write(&file, text.split("\n[profile.release]").next().unwrap_or(&text))?;
-    crate::repository::remove(&directory.join("Cargo.lock"))
+    remove(&directory.join("Cargo.lock"))
 }
 
 /// Makes a new member use the SDK that its workspace already lists.
 pub(crate) fn inherit_sdk(directory: &Path) -> Result<(), Error> {
     let file = directory.join("Cargo.toml");
     write(&file, &read(&file)?.replace(OWN_PATH, "workspace = true"))?;
-    crate::repository::remove(&directory.join(SDK))
-}
-
-/// The manifest of the shared SDK. Its version differs from that of handlers' copies, so one lock file can list both.
-pub(crate) fn shared_manifest(manifest: &str) -> String {
-    let manifest = &manifest[manifest.find("[package]").unwrap_or(0)..];
-    without_workspace(manifest).replacen("version = \"0.1.0\"", &format!("version = {VERSION:?}"), 1)
+    remove(&directory.join(SDK))
 }
 
 /// Whether the package's dependency on the SDK leads to the shared one, or to the place of an own copy.
@@ -171,10 +164,6 @@ fn fit_sdk(sdk: &Path, package: &str) -> Result<(), Error> {
     let file = sdk.join("Cargo.toml");
     let text = read(&file)?.replacen(&format!("name = {SDK:?}"), &format!("name = {package:?}"), 1);
     write(&file, &without_workspace(&text))
-}
-
-fn without_workspace(manifest: &str) -> String {
-    manifest.replace("\n[workspace]", "\n[lib]\ntest = false\ndoctest = false")
 }
 
 pub(crate) fn update_sdk(project: &Project) -> Result<(), Error> {

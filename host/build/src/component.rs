@@ -9,7 +9,14 @@ use wasi_preview1_component_adapter_provider::{
 use wit_component::{ComponentEncoder, DecodedWasm, WitPrinter};
 use wit_parser::{Resolve, World, WorldItem, WorldKey};
 
-use crate::{Doing, Error, Project, embedded, sdk};
+use crate::error::Doing;
+use crate::files::write;
+use crate::{Error, Project, embedded, sdk, sdk_use};
+
+pub(crate) struct Compiled {
+    pub(crate) component: Vec<u8>,
+    pub(crate) files_read: Vec<PathBuf>,
+}
 
 /// A WIT folder that is complete, and the world in it.
 pub(crate) struct Wit {
@@ -33,8 +40,8 @@ pub(crate) fn prepare_wit(project: &Project, scratch: &Path) -> Result<Wit, Erro
         write(&folder.join("world.wit"), &world.replace(embedded::VERSION, embedded::FIRST_VERSION))?;
     }
     // The SDK decides the version: it imports the contract's interfaces by their versioned names.
-    if sdk::is_current(project) {
-        sdk::update_wit(&folder, sdk::contract(project))?;
+    if sdk_use::is_current(project) {
+        sdk::update_wit(&folder, sdk_use::contract(project))?;
     }
     let texts = texts(&folder)?;
     if texts.contains("wasi:http/") && !texts.contains("package wasi:http") {
@@ -46,7 +53,8 @@ pub(crate) fn prepare_wit(project: &Project, scratch: &Path) -> Result<Wit, Erro
     if parsed.is_err() {
         let is_included =
             |(version, _): &embedded::Contract| texts.contains(&format!("sprag:handler/handler{version}"));
-        let (_, contract) = embedded::CONTRACTS.into_iter().find(is_included).unwrap_or_else(|| sdk::contract(project));
+        let (_, contract) =
+            embedded::CONTRACTS.into_iter().find(is_included).unwrap_or_else(|| sdk_use::contract(project));
         write(&folder.join(embedded::CONTRACT_FILE), contract)?;
         resolve = Resolve::default();
         parsed = resolve.push_dir(&folder);
@@ -136,14 +144,4 @@ fn copy_folder(from: &Path, to: &Path) -> Result<(), Error> {
         }
     }
     Ok(())
-}
-
-pub(crate) fn read_binary(file: &Path) -> Result<Vec<u8>, Error> {
-    fs::read(file).doing(|| format!("reading {}", file.display()))
-}
-
-pub(crate) fn write(file: &Path, text: &str) -> Result<(), Error> {
-    let doing = || format!("writing {}", file.display());
-    fs::create_dir_all(file.parent().expect("the file lies in a folder")).doing(doing)?;
-    fs::write(file, text).doing(doing)
 }

@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::project::{json_file, subdirectories, toml_at, toml_file};
-use crate::shared_sdk::SharedSdk;
-use crate::{Doing, Error, Found, Language, Project, sdk_use};
+use crate::error::Doing;
+use crate::files::{json_file, mentions, toml_at, toml_file};
+use crate::project::subdirectories;
+use crate::shared_sdk::{SharedSdk, declares_shared_c};
+use crate::{Error, Found, Language, Project};
 
 const JAVASCRIPT_ENTRIES: [&str; 9] = [
     "handler.js",
@@ -177,12 +179,8 @@ pub(crate) fn inspect(path: &Path) -> Option<Candidate> {
 pub(crate) fn is_self_contained(directory: &Path) -> bool {
     let has = |file: &str| directory.join(file).is_file();
     let has_marker = ["wit/world.wit", "sprag/sprag.h", "Cargo.toml"].into_iter().any(has);
-    (has_marker || (has("handler.c") && sdk_use::declares_shared_c(directory)))
+    (has_marker || (has("handler.c") && declares_shared_c(directory)))
         && inspect(directory).is_some_and(|candidate| candidate.uses_sdk)
-}
-
-pub(crate) fn mentions(file: &Path, text: &str) -> bool {
-    fs::read(file).is_ok_and(|content| String::from_utf8_lossy(&content).contains(text))
 }
 
 fn has_world(directory: &Path) -> bool {

@@ -10,7 +10,7 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 use yaml_rust2::YamlLoader;
 
-use crate::project::toml_at;
+use crate::files::toml_at;
 
 fn insert(text: &str, at: usize, addition: &str) -> String {
     let addition = if text.contains("\r\n") { addition.replace('\n', "\r\n") } else { addition.to_owned() };

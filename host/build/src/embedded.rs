@@ -1,5 +1,7 @@
 //! The contract and the SDKs, carried in the binary: nothing is published anywhere, so what a new project needs comes from here.
 
+use crate::Language;
+
 /// `wit/handler.wit`.
 pub(crate) const CONTRACT: &str = include_str!("../../../wit/handler.wit");
 /// How [`CONTRACT`] and the SDKs that need it spell its version.
@@ -62,6 +64,56 @@ pub(crate) const C: &[File] = files!("c/sprag":
     "sprag.h", "sprag.c", "json.h", "json.c", "sql.h", "sql.c", "internal.h", "bindings.h", "bindings.c",
 );
 
+/// The file of an SDK that names the version of its contract.
+pub(crate) fn contract_file(language: Language) -> &'static str {
+    match language {
+        Language::Rust => "wit/handler.wit",
+        Language::JavaScript => "index.js",
+        Language::Python => "__init__.py",
+        Language::C => "bindings.c",
+    }
+}
+
+macro_rules! test_host {
+    ($sdk:literal, $directory:literal: $($name:literal,)*) => {
+        &[$((
+            concat!($directory, "/", $name),
+            include_str!(concat!("../../../guests/", $sdk, "/", $directory, "/", $name)),
+        )),*]
+    };
+}
+
+/// The part of an SDK that only unit tests use.
+fn test_host(language: Language) -> &'static [File] {
+    match language {
+        Language::Rust => test_host!("rust", "src/testing":
+            "http.rs", "imports.rs", "mod.rs", "outgoing.rs", "run.rs", "sql.rs", "state.rs",
+        ),
+        Language::JavaScript => test_host!("javascript/sprag", "testing":
+            "http.js", "imports.js", "index.d.ts", "index.js", "outgoing.js", "register.js", "resolve.js", "run.js",
+            "sql.js", "state.js", "values.js", "content-coding.js", "bundle.js", "esbuild.js", "fetch.js", "network.js",
+            "resolution.js",
+        ),
+        Language::Python => test_host!("python/sprag", "testing":
+            "__init__.py", "_context.py", "_http.py", "_outgoing.py", "_run.py", "_sql.py", "_state.py", "_values.py",
+            "_isolation.py",
+            "bindings/componentize_py_async_support.py", "bindings/componentize_py_types.py", "bindings/wit_world.py",
+            "_content_coding.py",
+        ),
+        Language::C => test_host!("c/sprag", "testing": "host.c", "testing.h",),
+    }
+}
+
+pub(crate) fn sdk_files(language: Language) -> impl Iterator<Item = File> {
+    let runtime = match language {
+        Language::Rust => RUST,
+        Language::JavaScript => JAVASCRIPT,
+        Language::Python => PYTHON,
+        Language::C => C,
+    };
+    runtime.iter().chain(test_host(language)).copied()
+}
+
 pub(crate) fn import_line(import: crate::Import, version: &str) -> String {
     match import {
         crate::Import::Http => "import wasi:http/outgoing-handler@0.2.0;".to_owned(),
@@ -107,7 +159,7 @@ mod tests {
             ("c/sprag", "", C),
         ] {
             let root = guests.join(root);
-            let files = crate::project::source_files(&root.join(folder)).unwrap();
+            let files = crate::sources::source_files(&root.join(folder)).unwrap();
             let there: BTreeSet<&Path> = files
                 .iter()
                 .map(|file| file.strip_prefix(&root).unwrap())

@@ -10,7 +10,8 @@ use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 
-use crate::project::{digest, source_files};
+use crate::project::digest;
+use crate::sources::source_files;
 use crate::{Error, Project, Toolbox};
 
 /// None: the file does not exist.

@@ -6,9 +6,12 @@ use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::project::{digest, read};
+use crate::component::{self, Compiled};
+use crate::error::Doing;
+use crate::files::{self, read};
+use crate::project::digest;
 use crate::toolbox::{find_program, run};
-use crate::{Compiled, Doing, Error, Progress, Project, Report, Toolbox, component, embedded, sdk, sdk_use};
+use crate::{Error, Progress, Project, Report, Toolbox, embedded, sdk_use};
 
 /// Every script and package list in `tools/javascript`, by relative path.
 const FILES: &[embedded::File] = include!(concat!(env!("OUT_DIR"), "/javascript_files.rs"));
@@ -35,7 +38,7 @@ impl PackageList {
     fn install(&self, toolbox: &Toolbox, step: &str, report: Report<'_>) -> Result<PathBuf, Error> {
         toolbox.installed(&self.name(), |folder| {
             report(Progress::Step(step));
-            self.0.iter().try_for_each(|(name, text)| component::write(&folder.join(name), text))?;
+            self.0.iter().try_for_each(|(name, text)| files::write(&folder.join(name), text))?;
             let mut npm = Command::new("npm");
             // Their packages carry what they need; no script of theirs has to run.
             npm.args(["ci", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel", "http"]).current_dir(folder);
@@ -82,7 +85,7 @@ impl Componentizer {
         PackageList::of("").install(toolbox, step, report)?;
         let scripts = toolbox.installed(&format!("{}/scripts-{}", self.tools(), &self.version()[..12]), |folder| {
             for (path, text) in FILES {
-                component::write(&folder.join(path), text)?;
+                files::write(&folder.join(path), text)?;
                 if let Some(directory) = path.strip_suffix("/package-lock.json") {
                     // Relative, so that the toolbox can be moved or mounted elsewhere.
                     let toolbox_root = "../".repeat(path.split('/').count() + 1);
@@ -121,13 +124,13 @@ impl Componentizer {
         node.arg(
             sdk_use::sources(project).or_else(|| sdk_use::installed_npm_package(&project.folder)).unwrap_or_default(),
         );
-        node.args(sdk::is_current(project).then_some("prelude")).current_dir(scratch.path());
+        node.args(sdk_use::is_current(project).then_some("prelude")).current_dir(scratch.path());
         run(toolbox, &step, &mut node, &mut |progress| match progress {
             Progress::Detail(line) if line.starts_with("warning: ") => report(Progress::Step(line)),
             other => report(other),
         })?;
-        let template = component::read_binary(&engine.join("component.wasm"))?;
-        let snapshot = component::read_binary(&scratch.path().join("snapshot.wasm"))?;
+        let template = files::read_binary(&engine.join("component.wasm"))?;
+        let snapshot = files::read_binary(&scratch.path().join("snapshot.wasm"))?;
         let component =
             sprag_runtime::replace_snapshot(&template, &snapshot).map_err(|output| Error::Step { step, output })?;
         let files_read = read(&scratch.path().join("inputs.txt"))?.lines().map(Into::into).collect();

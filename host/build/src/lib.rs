@@ -14,10 +14,13 @@ mod component;
 mod discover;
 mod edit;
 mod embedded;
+mod error;
+mod files;
 pub mod git;
 mod inputs;
 mod javascript;
 mod npm;
+mod progress;
 mod project;
 mod pypi;
 mod python;
@@ -29,75 +32,30 @@ mod sdk;
 mod sdk_link;
 mod sdk_use;
 mod shared_sdk;
+mod sources;
 mod stamp;
 mod toolbox;
 mod uv;
 mod workspace;
 
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use std::{fs, io};
 
+use crate::component::Compiled;
+use crate::error::Doing;
+use crate::files::replace;
 use crate::inputs::ExternalInputs;
 use crate::stamp::Stamp;
 
 pub use discover::{Discovery, discover};
+pub use error::Error;
+pub use progress::{Progress, Report};
 pub use project::{Found, Import, Language, Project};
 pub use repository::{Added, add_handler};
 pub use scaffold::{new, new_typescript};
 pub use stamp::Components;
 pub use toolbox::{Toolbox, default_tools_folder};
-
-/// Why there is no component, or no project.
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    #[error(
-        "there is no handler in {0}: expected a directory with Cargo.toml, package.json, handler.js, handler.py or handler.c, or a .js or .py file"
-    )]
-    NoProject(PathBuf),
-    /// The whole text a user needs: what is missing, what for, how to get it.
-    #[error("{tool} is missing, which {needed_for} need. {get}")]
-    MissingTool { tool: &'static str, needed_for: &'static str, get: String },
-    #[error("{step} failed\n{output}")]
-    Step { step: String, output: String },
-    #[error("{handler} is not a valid handler: {reason}")]
-    NotAHandler { handler: String, reason: String },
-    #[error("cannot read {file}: {reason}")]
-    Manifest { file: PathBuf, reason: String },
-    #[error("{0}")]
-    Unsupported(String),
-    #[error("{name:?} cannot be a handler's name: {reason}")]
-    Name { name: String, reason: &'static str },
-    #[error("{0} exists and is not empty")]
-    NotEmpty(PathBuf),
-    #[error("{doing}: {source}")]
-    Io { doing: String, source: io::Error },
-}
-
-/// Adds what was being done to an I/O error.
-pub(crate) trait Doing<T> {
-    fn doing(self, what: impl FnOnce() -> String) -> Result<T, Error>;
-}
-
-impl<T> Doing<T> for io::Result<T> {
-    fn doing(self, what: impl FnOnce() -> String) -> Result<T, Error> {
-        self.map_err(|source| Error::Io { doing: what(), source })
-    }
-}
-
-/// What a build says while it runs.
-#[derive(Debug, Clone, Copy)]
-pub enum Progress<'a> {
-    /// A step begins: worth a line of its own.
-    Step(&'a str),
-    /// A tool said something meanwhile: worth showing while it is the newest.
-    Detail(&'a str),
-    /// The build continues, but the handler may not do what its author expects. Must stay visible.
-    Warning(&'a str),
-}
-
-/// Where to report progress to.
-pub type Report<'a> = &'a mut dyn FnMut(Progress<'_>);
 
 /// A component that is up to date.
 #[derive(Debug, Clone)]
@@ -140,7 +98,7 @@ pub fn build_project(
 ) -> Result<Built, Error> {
     let started = sprag_clock::real::instant();
     let file = output_file(project, out);
-    let compiler = Compiler::find(project.language, &project.folder, sdk::is_current(project), toolbox)?;
+    let compiler = Compiler::find(project.language, &project.folder, sdk_use::is_current(project), toolbox)?;
     match &compiler {
         Compiler::Rust(toolchain) => {
             cargo::reject_second_sdk(project)?;
@@ -173,7 +131,7 @@ pub fn build_project(
 
     let compile_started = sprag_clock::real::system_time();
     let Compiled { component, files_read } =
-        compiler.compile(project, toolbox, report).map_err(|error| sdk::explain_missing_import(project, error))?;
+        compiler.compile(project, toolbox, report).map_err(|error| sdk_use::explain_missing_import(project, error))?;
     let external = ExternalInputs::record(files_read, project, toolbox, compile_started)?;
     let imports = component::check(&project.name, &component)?;
     let out = file.parent().expect("the file was joined to a directory");
@@ -231,11 +189,6 @@ pub fn compiler(language: Language, folder: &Path, toolbox: &Toolbox) -> Result<
     }
 }
 
-struct Compiled {
-    component: Vec<u8>,
-    files_read: Vec<PathBuf>,
-}
-
 enum Compiler {
     Rust(rust::Toolchain),
     JavaScript(javascript::Componentizer),
@@ -271,9 +224,4 @@ impl Compiler {
             Compiler::C(clang) => clang.compile(project, toolbox, report),
         }
     }
-}
-
-fn replace(file: &Path, content: &[u8]) -> Result<(), Error> {
-    let written = sprag_files::replace(file, content, sprag_files::Readers::All);
-    written.doing(|| format!("writing {}", file.display()))
 }

@@ -7,14 +7,15 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::component::write;
-use crate::discover::mentions;
+use crate::error::Doing;
+use crate::files::{json_file, mentions, write};
 use crate::inputs::version;
-use crate::project::{content_digest, digest, json_file, source_files};
+use crate::project::digest;
 use crate::shared_sdk::{PACKAGE, SharedSdk};
+use crate::sources::{content_digest, source_files};
 use crate::toolbox::{find_program, run};
 use crate::workspace::{Kind, Workspace};
-use crate::{Doing, Error, Language, Progress, Project, Report, Toolbox, sdk, sdk_use};
+use crate::{Error, Language, Progress, Project, Report, Toolbox, sdk_use};
 
 /// Each lock file and its package manager.
 const LOCK_FILES: [(&str, &str); 6] = [
@@ -216,7 +217,7 @@ pub(crate) fn prepare(project: &Project, toolbox: &Toolbox, report: Report<'_>) 
     let is_needed = |(name, _): (&str, &str)| name != PACKAGE || !is_sdk_linked;
     let has_dependencies = dependencies(&manifest(&project.folder)?, true).any(is_needed)
         || dependencies(&manifest(root)?, false).next().is_some();
-    if !sdk::is_current(project) {
+    if !sdk_use::is_current(project) {
         return Ok(());
     }
     if has_dependencies {

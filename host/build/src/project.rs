@@ -1,6 +1,5 @@
 //! What a folder holds: which language, under which name, made from which files.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display, Formatter, Write as _};
 use std::fs;
 use std::io::ErrorKind;
@@ -9,9 +8,8 @@ use std::str::FromStr;
 
 use sha2::{Digest, Sha256};
 
-use crate::requirements::Declared;
-use crate::shared_sdk::SharedSdk;
-use crate::{Doing, Error, cargo, discover, npm, sdk_use};
+use crate::Error;
+use crate::error::Doing;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Language {
@@ -117,70 +115,6 @@ impl Project {
             .find(|folder| folder.join("sprag.toml").is_file())
             .map_or_else(|| self.folder.clone(), |folder| folder.join("handlers"))
     }
-
-    /// Its files with this extension, relative to the folder, in order.
-    pub(crate) fn sources(&self, extension: &str) -> Result<Vec<PathBuf>, Error> {
-        let files =
-            source_files(&self.folder)?.into_iter().filter(|file| file.extension().is_some_and(|it| it == extension));
-        Ok(files.map(|file| below(&self.folder, &file)).collect())
-    }
-
-    /// Changes with the project's sources, its SDK, the local packages that it depends on, and its workspace's lock file.
-    pub(crate) fn sources_digest(&self) -> Result<String, Error> {
-        let mut paths = match self.language {
-            Language::Rust => cargo::path_dependencies(&self.folder)?,
-            Language::JavaScript => npm::inputs(&self.folder)?,
-            Language::Python => Declared::read(&self.folder)?.inputs(),
-            Language::C => BTreeSet::new(),
-        };
-        paths.insert(self.folder.clone());
-        paths.extend(sdk_use::shared(self).map(|shared| shared.package()));
-        content_digest(&paths)
-    }
-}
-
-/// A digest of the names and contents of these files, and of the source files below these directories.
-pub(crate) fn content_digest(paths: impl IntoIterator<Item = impl AsRef<Path>>) -> Result<String, Error> {
-    let mut files = BTreeMap::new();
-    for path in paths {
-        let path = path.as_ref();
-        if path.is_dir() {
-            collect_files(path, &mut BTreeSet::new(), &mut files)?;
-        } else if path.is_file() {
-            let content = fs::read(path).doing(|| format!("reading {}", path.display()))?;
-            files.insert(path.to_owned(), Sha256::digest(&content).to_vec());
-        }
-    }
-    let mut hash = Sha256::new();
-    for (path, file_digest) in files {
-        hash.update(path.as_os_str().as_encoded_bytes());
-        hash.update([0]);
-        hash.update(file_digest);
-    }
-    Ok(hex(&hash.finalize()))
-}
-
-/// The source files below a directory, in order.
-pub(crate) fn source_files(directory: &Path) -> Result<Vec<PathBuf>, Error> {
-    let mut files = BTreeMap::new();
-    collect_files(directory, &mut BTreeSet::new(), &mut files)?;
-    Ok(files.into_keys().collect())
-}
-
-/// Copies a project's sources, links resolved: into a sandbox that a compiler sees nothing outside of.
-pub(crate) fn copy_sources(from: &Path, to: &Path) -> Result<(), Error> {
-    for file in &source_files(from)? {
-        let target = to.join(below(from, file));
-        let doing = || format!("copying {}", file.display());
-        fs::create_dir_all(target.parent().expect("a file lies in a folder")).doing(doing)?;
-        fs::copy(file, target).doing(doing)?;
-    }
-    Ok(())
-}
-
-/// The path of a collected file in its folder.
-fn below(folder: &Path, file: &Path) -> PathBuf {
-    file.strip_prefix(folder).expect("files are collected below the folder").to_owned()
 }
 
 /// Hexadecimal SHA-256.
@@ -188,7 +122,7 @@ pub(crate) fn digest(bytes: &[u8]) -> String {
     hex(&Sha256::digest(bytes))
 }
 
-fn hex(bytes: &[u8]) -> String {
+pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut text, byte| {
         write!(text, "{byte:02x}").expect("a String takes every write");
         text
@@ -217,7 +151,7 @@ pub(crate) fn subdirectories(path: &Path) -> Result<Vec<PathBuf>, Error> {
     Ok(directories)
 }
 
-fn is_source(path: &Path) -> bool {
+pub(crate) fn is_source(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     !name.starts_with('.')
         && !NOT_SOURCE.contains(&&*name)
@@ -256,62 +190,6 @@ fn is_working_file(path: &Path) -> bool {
         || (name.ends_with(".log") && path.with_file_name("sprag.toml").exists())
         || ["engine.db", "engine.lock"].iter().all(|file| path.join(file).exists())
         || rustix::fs::stat(path).is_ok_and(|file| outputs.iter().flatten().any(|it| identity(*it) == identity(file)))
-}
-
-/// Links are followed: samples link to the SDK. `above` holds the folders on the way here, so that a link upwards ends.
-fn collect_files(
-    folder: &Path,
-    above: &mut BTreeSet<PathBuf>,
-    files: &mut BTreeMap<PathBuf, Vec<u8>>,
-) -> Result<(), Error> {
-    let real = fs::canonicalize(folder).doing(|| format!("reading {}", folder.display()))?;
-    if !above.insert(real.clone()) {
-        return Ok(());
-    }
-    for entry in fs::read_dir(folder).doing(|| format!("reading {}", folder.display()))? {
-        let path = entry.doing(|| format!("reading {}", folder.display()))?.path();
-        if !is_source(&path) {
-            continue;
-        }
-        if path.is_dir() {
-            if !SharedSdk::is_directory(&path) && !discover::is_self_contained(&path) {
-                collect_files(&path, above, files)?;
-            }
-        } else if path.is_file() && path.extension().is_none_or(|extension| extension != "wasm") {
-            let content = fs::read(&path).doing(|| format!("reading {}", path.display()))?;
-            files.insert(path, Sha256::digest(&content).to_vec());
-        }
-    }
-    above.remove(&real);
-    Ok(())
-}
-
-pub(crate) fn json_file(file: &Path) -> Result<serde_json::Value, Error> {
-    serde_json::from_str(read(file)?.trim_start_matches('\u{feff}')).map_err(|error| not_readable(file, &error))
-}
-
-/// The value at a path of keys.
-pub(crate) fn toml_at<'a>(table: &'a toml::Table, keys: &[&str]) -> Option<&'a toml::Value> {
-    let (first, rest) = keys.split_first()?;
-    rest.iter().try_fold(table.get(*first)?, |value, key| value.get(*key))
-}
-
-/// The strings in the array at a path of keys.
-pub(crate) fn toml_strings(table: &toml::Table, keys: &[&str]) -> Vec<String> {
-    let items = toml_at(table, keys).and_then(toml::Value::as_array).into_iter().flatten();
-    items.filter_map(|item| item.as_str().map(str::to_owned)).collect()
-}
-
-pub(crate) fn toml_file(file: &Path) -> Result<toml::Table, Error> {
-    read(file).and_then(|text| toml::from_str(&text).map_err(|error| not_readable(file, &error)))
-}
-
-pub(crate) fn read(file: &Path) -> Result<String, Error> {
-    fs::read_to_string(file).doing(|| format!("reading {}", file.display()))
-}
-
-pub(crate) fn not_readable(file: &Path, error: &dyn std::error::Error) -> Error {
-    Error::Manifest { file: file.to_owned(), reason: error.to_string() }
 }
 
 #[cfg(test)]

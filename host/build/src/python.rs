@@ -16,15 +16,17 @@ use serde_json::json;
 use sprag_runtime::{Folder, HandlerConfig, Limits, Runtime, RuntimeConfig};
 
 use self::extensions::{Extensions, NativeModule};
-use self::packages::Requirements;
-pub(crate) use self::packages::site_packages;
-use crate::component::{Wit, read_binary};
-use crate::project::{copy_sources, digest};
+use self::packages::{Requirements, TIME_ZONES};
+use crate::component::{self, Compiled, Wit};
+use crate::error::Doing;
+use crate::files::{self, read_binary};
+use crate::project::digest;
 use crate::pypi::Package;
+use crate::requirements::site_packages;
+use crate::sources::copy_sources;
 use crate::toolbox::run;
-use crate::{Compiled, Doing, Error, Progress, Project, Report, Toolbox, component, embedded, sdk, sdk_use};
+use crate::{Error, Progress, Project, Report, Toolbox, embedded, sdk_use};
 
-const TIME_ZONES: &str = "tzdata==2026.6";
 const IMPORT_TIME: Duration = Duration::from_secs(300);
 const BUNDLER: [embedded::File; 11] = [
     // The file overlay comes first, because some standard modules keep their own reference to `open`.
@@ -76,7 +78,7 @@ impl Componentizer {
         let own_packages = project.folder.join(".venv");
         let installed = site_packages(&own_packages);
         let mut files_read = vec![installed.clone().unwrap_or_else(|| own_packages.clone())];
-        if !sdk::is_current(project) {
+        if !sdk_use::is_current(project) {
             report(Progress::Step(&format!("{step} (`sprag build --update-sdk` makes rebuilds much faster)")));
             let mut command = componentize(&tools, &wit, &[&sources], &module, scratch.path());
             command.env("VIRTUAL_ENV", if own_packages.is_dir() { own_packages } else { tools });
@@ -97,7 +99,7 @@ impl Componentizer {
                 let once = "once per set of imports and extensions";
                 report(Progress::Step(&format!("{name}: preparing the Python interpreter ({once})")));
                 let bundler = scratch.path().join(&key);
-                BUNDLER.iter().try_for_each(|(name, text)| component::write(&bundler.join(name), text))?;
+                BUNDLER.iter().try_for_each(|(name, text)| files::write(&bundler.join(name), text))?;
                 extensions.write_into(&bundler)?;
                 // The bundler relies on this order. The empty directories reserve the paths that a build mounts.
                 let path = [&empty, &empty, &empty, &time_zones, &bundler];
@@ -108,8 +110,8 @@ impl Componentizer {
 
             report(Progress::Step(&step));
             let request = json!({ "entry": module, "native_generators": extensions.with_generators() });
-            component::write(&build.join("request.json"), &request.to_string())?;
-            component::write(&build.join("report.json"), "{}")?;
+            files::write(&build.join("request.json"), &request.to_string())?;
+            files::write(&build.join("report.json"), "{}")?;
             let mounts = [("/0", &sources), ("/1", &packages), ("/2", &installed), ("/build", &build)];
             let mount = |(guest, path): (&str, &PathBuf)| Folder {
                 path: path.clone(),

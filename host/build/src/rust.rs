@@ -7,9 +7,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::project::{digest, read, source_files, toml_at, toml_file};
+use crate::component::{self, Compiled};
+use crate::error::Doing;
+use crate::files::{self, read, toml_at, toml_file};
+use crate::project::digest;
+use crate::sources::source_files;
 use crate::toolbox::{find_program, run};
-use crate::{Compiled, Doing, Error, Progress, Project, Report, Toolbox, cargo, component, embedded};
+use crate::{Error, Progress, Project, Report, Toolbox, cargo, embedded, sdk_use};
 
 /// A Rust toolchain that can compile for WebAssembly.
 pub(crate) struct Toolchain {
@@ -100,7 +104,7 @@ impl Toolchain {
             }
             let mut content = String::new();
             for file in source_files(&directory)? {
-                content += &digest(&component::read_binary(&file)?);
+                content += &digest(&files::read_binary(&file)?);
             }
             let (content, location) = (digest(content.as_bytes()), directory.display().to_string());
             let record = toolbox.rust_target().join(self.target).join("local-packages").join(name);
@@ -112,7 +116,7 @@ impl Toolchain {
                 clean.args(["clean", "--release", "--target", self.target, "--package", name, "--target-dir"]);
                 run(toolbox, &format!("{}: cargo clean", project.name), clean.arg(toolbox.rust_target()), report)?;
             }
-            component::write(&record, &format!("{content} {location}"))?;
+            files::write(&record, &format!("{content} {location}"))?;
         }
         Ok(())
     }
@@ -134,7 +138,7 @@ impl Toolchain {
         let first = self.build_std.is_some() && !target_folder.join(self.target).is_dir();
         let hint = if first { " (the first build includes the standard library: a few minutes)" } else { "" };
         report(Progress::Step(&format!("{name}: compiling Rust for {}{hint}", self.target)));
-        if self.target == BARE && crate::sdk::is_current(project) {
+        if self.target == BARE && sdk_use::is_current(project) {
             let missing = "this target has no clock, random numbers, output or files";
             report(Progress::Step(&format!("{name}: {missing}; run `rustup target add {WASI}` to get them")));
         }

@@ -5,7 +5,8 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use crate::{Doing, Error, Import, Language, component, embedded, project, sdk};
+use crate::error::Doing;
+use crate::{Error, Import, Language, embedded, files, project, sdk};
 
 const README: &str = include_str!("../templates/README.md");
 pub(crate) const SPRAG_TOML: &str = include_str!("../templates/sprag.toml");
@@ -96,9 +97,9 @@ pub fn new_typescript(parent: &Path, name: &str, with: &[Import]) -> Result<Path
         ("README.md", "handler.js", "handler.ts"),
     ] {
         let file = folder.join(file);
-        component::write(&file, &project::read(&file)?.replace(javascript, typescript))?;
+        files::write(&file, &files::read(&file)?.replace(javascript, typescript))?;
     }
-    component::write(&folder.join("tsconfig.json"), include_str!("../templates/typescript/tsconfig.json"))?;
+    files::write(&folder.join("tsconfig.json"), include_str!("../templates/typescript/tsconfig.json"))?;
     Ok(folder)
 }
 
@@ -107,10 +108,10 @@ pub(crate) fn add_conftest(folder: &Path) -> Result<(), Error> {
     /// The digests of the files that earlier releases wrote.
     const RELEASED: [&str; 1] = ["2b140f6c270e6c26f23103773450851481b039f1e786ece32f928a14a3bd5a7d"];
     let file = folder.join("conftest.py");
-    if file.exists() && !RELEASED.contains(&project::digest(&component::read_binary(&file)?).as_str()) {
+    if file.exists() && !RELEASED.contains(&project::digest(&files::read_binary(&file)?).as_str()) {
         return Ok(());
     }
-    component::write(&file, include_str!("../templates/python/conftest.py"))
+    files::write(&file, include_str!("../templates/python/conftest.py"))
 }
 
 fn source(language: Language) -> &'static str {

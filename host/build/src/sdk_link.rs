@@ -5,13 +5,13 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::component::{read_binary, write};
 use crate::discover::is_self_contained;
-use crate::project::{json_file, read, subdirectories, toml_file, toml_strings};
-use crate::repository::remove;
-use crate::shared_sdk::{DIRECTORY, PACKAGE, SharedSdk};
+use crate::error::Doing;
+use crate::files::{json_file, read, read_binary, remove, toml_file, toml_strings, write};
+use crate::project::subdirectories;
+use crate::shared_sdk::{DIRECTORY, PACKAGE, SharedSdk, rewrite_imports};
 use crate::workspace::Kind;
-use crate::{Doing, Error, Language, cargo, edit, embedded, npm, scaffold, sdk};
+use crate::{Error, Language, cargo, edit, embedded, npm, scaffold, sdk};
 
 /// `workspace` is the kind of workspace that has both the handler and the SDK.
 pub(crate) fn link(handler: &Path, shared: &SharedSdk, workspace: Option<Kind>) -> Result<(), Error> {
@@ -75,17 +75,6 @@ fn files(handler: &Path, extensions: &[&str]) -> Result<Vec<(PathBuf, usize)>, E
 
 fn add_by_hand(entry: &str, file: &Path) -> Error {
     Error::Unsupported(format!("cannot edit {}; add {entry} to its dependencies", file.display()))
-}
-
-/// Replaces the imports of `./sprag/` in a module at this depth below the handler.
-pub(crate) fn rewrite_imports(source: &str, depth: usize) -> String {
-    let own = if depth == 0 { "./sprag/".to_owned() } else { "../".repeat(depth) + "sprag/" };
-    let mut source = source.to_owned();
-    for quote in ['\'', '"'] {
-        source = source.replace(&format!("{quote}{own}index.js{quote}"), &format!("{quote}{PACKAGE}{quote}"));
-        source = source.replace(&format!("{quote}{own}"), &format!("{quote}{PACKAGE}/"));
-    }
-    source
 }
 
 fn link_javascript(handler: &Path, path: &str, workspace: Option<Kind>) -> Result<(), Error> {

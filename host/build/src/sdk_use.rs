@@ -1,14 +1,14 @@
-//! Decides which SDK a handler uses: its own copy, the repository's shared one, or one from elsewhere.
+//! Decides which SDK a handler uses: its own copy, the repository's shared one, or one from elsewhere. Also
+//! finds the version of its contract.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::discover::mentions;
-use crate::project::json_file;
-use crate::python::site_packages;
-use crate::requirements::{Declared, Line};
-use crate::shared_sdk::{PACKAGE, SharedSdk};
-use crate::{Language, Project, cargo, sdk, sdk_link};
+use crate::embedded::{CONTRACTS, Contract, FIRST_VERSION, contract_file, import_line};
+use crate::files::{json_file, mentions};
+use crate::requirements::{Declared, Line, site_packages};
+use crate::shared_sdk::{PACKAGE, SharedSdk, declares_shared_c, rewrite_imports};
+use crate::{Error, Import, Language, Project, cargo, sdk};
 
 /// The shared SDK, if the handler uses it.
 pub(crate) fn shared(project: &Project) -> Option<SharedSdk> {
@@ -18,10 +18,47 @@ pub(crate) fn shared(project: &Project) -> Option<SharedSdk> {
 /// The directory with the files of the handler's own or shared SDK.
 pub(crate) fn sources(project: &Project) -> Option<PathBuf> {
     let own = sdk::own_copy(project);
-    if own.join(sdk::contract_file(project.language)).is_file() {
+    if own.join(contract_file(project.language)).is_file() {
         return Some(own);
     }
     shared(project).map(|shared| shared.sources())
+}
+
+/// Whether the project's SDK is newer than the first one, which expects a different build.
+pub(crate) fn is_current(project: &Project) -> bool {
+    contract(project).0 != FIRST_VERSION
+}
+
+/// The contract that the project's SDK was written for.
+pub(crate) fn contract(project: &Project) -> Contract {
+    let marker = sources(project).map(|directory| directory.join(contract_file(project.language)));
+    // A project that keeps its SDK elsewhere says the version in its world; in Rust it need not have one.
+    let text =
+        marker.into_iter().chain([project.folder.join("wit/world.wit")]).find_map(|it| fs::read_to_string(it).ok());
+    let [newest, .., first] = CONTRACTS;
+    match text {
+        Some(text) => CONTRACTS.into_iter().find(|(version, _)| text.contains(version)).unwrap_or(first),
+        None if project.language == Language::Rust => newest,
+        None => first,
+    }
+}
+
+/// Adds the fix to a JavaScript or Python build error about an interface that the project's world does not import.
+pub(crate) fn explain_missing_import(project: &Project, mut error: Error) -> Error {
+    let Error::Step { output, .. } = &mut error else { return error };
+    let is_missing = |import: &Import| {
+        let (javascript, python) = match import {
+            Import::Http => ("wasi:http/".to_owned(), "outgoing_handler".to_owned()),
+            own => (format!("sprag:handler/{own}@"), own.to_string()),
+        };
+        output.contains(&format!("Error loading module \"{javascript}"))
+            || output.contains(&format!("cannot import name '{python}' from 'wit_world.imports'"))
+    };
+    if let Some(import) = Import::ALL.into_iter().find(is_missing) {
+        let line = import_line(import, contract(project).0);
+        output.push_str(&format!("\nTo use {import}, add `{line}` to the world in wit/world.wit."));
+    }
+    error
 }
 
 /// The `sprag-handler` that Node.js would load from this directory.
@@ -34,7 +71,7 @@ pub(crate) fn installed_npm_package(directory: &Path) -> Option<PathBuf> {
 /// An unreadable manifest counts as no declaration here. The build reports it.
 pub(crate) fn expects_shared(project: &Project) -> bool {
     let own = sdk::own_copy(project);
-    if own.is_symlink() || own.join(sdk::contract_file(project.language)).is_file() {
+    if own.is_symlink() || own.join(contract_file(project.language)).is_file() {
         return false;
     }
     match project.language {
@@ -65,7 +102,7 @@ fn javascript_expects_shared(project: &Project) -> bool {
         return range.contains(&package) || range.starts_with("workspace:") || !range.contains([':', '/']);
     }
     let depth = project.entry.as_ref().map_or(0, |entry| entry.iter().filter(|part| *part != ".").count() - 1);
-    sdk_link::rewrite_imports(&entry_text(project), depth).contains(PACKAGE)
+    rewrite_imports(&entry_text(project), depth).contains(PACKAGE)
 }
 
 fn python_expects_shared(project: &Project) -> bool {
@@ -96,10 +133,4 @@ fn c_expects_shared(project: &Project) -> bool {
     let has_copy = project.sources("c").unwrap_or_default().iter().any(|file| file.ends_with("sprag.c"));
     let entry = project.folder.join("handler.c");
     !has_copy && (declares_shared_c(&project.folder) || mentions(&entry, "\"sprag/") || mentions(&entry, "<sprag/"))
-}
-
-/// C has no manifest, so the files for `make` and for editors serve as one.
-pub(crate) fn declares_shared_c(directory: &Path) -> bool {
-    let package = SharedSdk::package_path(Language::C);
-    ["Makefile", "compile_flags.txt"].iter().any(|file| mentions(&directory.join(file), &package))
 }

@@ -3,9 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::component::write;
-use crate::project::{toml_at, toml_file};
-use crate::{Error, Language, cargo, sdk};
+use crate::files::{mentions, toml_at, toml_file, write};
+use crate::{Error, Language, embedded};
 
 pub(crate) const DIRECTORY: &str = "sprag-sdk";
 /// The SDK's name for npm, pip and Cargo.
@@ -61,7 +60,7 @@ impl SharedSdk {
     }
 
     pub(crate) fn exists(&self) -> bool {
-        self.sources().join(sdk::contract_file(self.language)).is_file()
+        self.sources().join(embedded::contract_file(self.language)).is_file()
     }
 
     pub(crate) fn is_up_to_date(&self) -> Result<bool, Error> {
@@ -84,8 +83,8 @@ impl SharedSdk {
 
     fn outdated_files(&self) -> Result<Vec<(PathBuf, String)>, Error> {
         let mut files = Vec::new();
-        for (path, text) in sdk::files(self.language) {
-            let text = if path == "Cargo.toml" { cargo::shared_manifest(text) } else { text.to_owned() };
+        for (path, text) in embedded::sdk_files(self.language) {
+            let text = if path == "Cargo.toml" { shared_manifest(text) } else { text.to_owned() };
             files.push((self.sources().join(path), text));
         }
         match self.language {
@@ -117,4 +116,31 @@ pub(crate) fn python_range(root: &Path) -> Result<String, Error> {
     let manifest = if file.is_file() { toml_file(&file)? } else { toml::Table::new() };
     let range = toml_at(&manifest, &["project", "requires-python"]).and_then(toml::Value::as_str);
     Ok(range.unwrap_or(">=3.11").to_owned())
+}
+
+/// C has no manifest, so the files for `make` and for editors serve as one.
+pub(crate) fn declares_shared_c(directory: &Path) -> bool {
+    let package = SharedSdk::package_path(Language::C);
+    ["Makefile", "compile_flags.txt"].iter().any(|file| mentions(&directory.join(file), &package))
+}
+
+/// The manifest of the shared SDK. Its version differs from that of handlers' copies, so one lock file can list both.
+fn shared_manifest(manifest: &str) -> String {
+    let manifest = &manifest[manifest.find("[package]").unwrap_or(0)..];
+    without_workspace(manifest).replacen("version = \"0.1.0\"", &format!("version = {VERSION:?}"), 1)
+}
+
+pub(crate) fn without_workspace(manifest: &str) -> String {
+    manifest.replace("\n[workspace]", "\n[lib]\ntest = false\ndoctest = false")
+}
+
+/// Replaces the imports of `./sprag/` in a module at this depth below the handler.
+pub(crate) fn rewrite_imports(source: &str, depth: usize) -> String {
+    let own = if depth == 0 { "./sprag/".to_owned() } else { "../".repeat(depth) + "sprag/" };
+    let mut source = source.to_owned();
+    for quote in ['\'', '"'] {
+        source = source.replace(&format!("{quote}{own}index.js{quote}"), &format!("{quote}{PACKAGE}{quote}"));
+        source = source.replace(&format!("{quote}{own}"), &format!("{quote}{PACKAGE}/"));
+    }
+    source
 }

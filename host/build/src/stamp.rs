@@ -1,17 +1,35 @@
 //! Records of what each component was built from, and the check for stale components.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::component::read_binary;
 use crate::discover::inspect;
+use crate::error::Doing;
+use crate::files::{read_binary, replace};
 use crate::inputs::{ExternalInputs, FileVersion, version};
 use crate::project::digest;
-use crate::{Discovery, Doing, Error, Found, Project, Toolbox, replace};
+use crate::requirements::Declared;
+use crate::sources::content_digest;
+use crate::{Discovery, Error, Found, Language, Project, Toolbox, cargo, npm, sdk_use};
+
+impl Project {
+    /// Changes with the project's sources, its SDK, its local dependencies, and its workspace's lock file.
+    pub(crate) fn sources_digest(&self) -> Result<String, Error> {
+        let mut paths = match self.language {
+            Language::Rust => cargo::path_dependencies(&self.folder)?,
+            Language::JavaScript => npm::inputs(&self.folder)?,
+            Language::Python => Declared::read(&self.folder)?.inputs(),
+            Language::C => BTreeSet::new(),
+        };
+        paths.insert(self.folder.clone());
+        paths.extend(sdk_use::shared(self).map(|shared| shared.package()));
+        content_digest(&paths)
+    }
+}
 
 /// What a component was built from. Kept in the toolbox, so that `handlers/` holds handlers only.
 #[derive(Serialize, Deserialize)]

@@ -11,7 +11,9 @@ use std::{env, thread};
 use parking_lot::{Mutex, MutexGuard};
 use rustix::process::{Pid, Signal, kill_process_group};
 
-use crate::{Doing, Error, Progress, Report, project, replace};
+use crate::error::Doing;
+use crate::files::replace;
+use crate::{Error, Progress, Report, project};
 
 /// The folder for pinned tools, shared build results and stamps. Safe to delete at any time, and to share between processes.
 #[derive(Debug, Clone)]

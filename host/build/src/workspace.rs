@@ -6,7 +6,8 @@ use glob::{MatchOptions, Pattern};
 use yaml_rust2::YamlLoader;
 
 use crate::Error;
-use crate::project::{json_file, not_readable, read, subdirectories, toml_at, toml_file, toml_strings};
+use crate::files::{json_file, not_readable, read, toml_at, toml_file, toml_strings};
+use crate::project::subdirectories;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {

@@ -2,7 +2,10 @@
 
 use sha2::{Digest as _, Sha256};
 
-use crate::ids::{Digest, EndpointName, MessageId};
+use crate::{
+    hex::hex,
+    ids::{Digest, EndpointName, MessageId},
+};
 
 /// Longest message id the inbox takes, in UTF-16 units (spec 3, step 1).
 pub const MAX_MESSAGE_ID: usize = 512;
@@ -94,11 +97,6 @@ pub(crate) fn derived(parts: &[&str]) -> MessageId {
         hash.update(part);
     }
     MessageId::from(hex(&hash.finalize()))
-}
-
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    let digit = |value: u8| char::from(b"0123456789abcdef"[usize::from(value)]);
-    bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect()
 }
 
 #[cfg(test)]

@@ -116,7 +116,7 @@ pub struct Digest(pub [u8; 32]);
 
 impl fmt::Display for Digest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&crate::identity::hex(&self.0))
+        f.write_str(&crate::hex::hex(&self.0))
     }
 }
 

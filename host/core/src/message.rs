@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use bytes::Bytes;
 
 use crate::{
-    identity::hex,
+    hex::hex,
     ids::{EntityName, EventId, EventType, MessageId, SequenceNumber, SessionId},
     named_enum::named_enum,
     time::Timestamp,
@@ -329,11 +329,6 @@ impl Message {
 
     pub fn text_property(&self, name: &str) -> Option<&str> {
         self.property(name).and_then(Value::as_str).filter(|text| !text.is_empty())
-    }
-
-    /// Whether this is a timer's message, which goes directly to the endpoint's source, even if that is a subscription.
-    pub fn is_timer(&self) -> bool {
-        crate::timer::Timer::of(self).is_some()
     }
 
     /// The rare parts, to be written to.

@@ -54,6 +54,13 @@ impl<'a> Timer<'a> {
     }
 }
 
+impl Message {
+    /// Whether this is a timer's message, which goes directly to the endpoint's source, even to a subscription.
+    pub fn is_timer(&self) -> bool {
+        Timer::of(self).is_some()
+    }
+}
+
 /// The part of a discarded run that still commits: deleting the key of the timer that fired.
 pub fn cleanup(unit: &UnitOfWork) -> UnitOfWork {
     let is_timer_read = |read: &&StateRead| matches!(read, StateRead::Key { key, .. } if is_key(key));

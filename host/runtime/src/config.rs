@@ -171,3 +171,13 @@ impl HandlerConfig {
         format!("grant = [{}]", all.map(|grant| format!("{grant:?}")).collect::<Vec<_>>().join(", "))
     }
 }
+
+/// `64.0 MiB`, `17 bytes`.
+pub(crate) fn size(bytes: usize) -> String {
+    #[expect(clippy::cast_precision_loss, reason = "for a screen")]
+    match bytes {
+        0..1_024 => format!("{bytes} bytes"),
+        1_024..1_048_576 => format!("{:.1} KiB", bytes as f64 / 1_024.0),
+        _ => format!("{:.1} MiB", bytes as f64 / 1_048_576.0),
+    }
+}

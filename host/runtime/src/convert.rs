@@ -299,7 +299,7 @@ mod tests {
                 ..Decoded::default()
             }),
             event_type: "Shop.Order".into(),
-            ..crate::handler::nothing()
+            ..crate::input::nothing()
         };
         for (reads_envelopes, claims, event_type, body) in [
             (false, "subject", "subject", "raw"),

@@ -19,6 +19,9 @@ use crate::{
     run_state::{MAX_HANDLES, RunState},
 };
 
+/// The failure kind of a query that tried to write.
+pub const READ_ONLY: &str = "read-only";
+
 /// Why the host itself stops a run.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Stop {
@@ -126,7 +129,7 @@ fn broke(error: &wasmtime::Error, state: &RunState, denied: Option<&str>, limit:
             Stop::Timeout => timeout(denied, limit),
             Stop::Output(text) => End::failed(kind::OUTPUT_LIMIT, text.clone()),
             Stop::Memory(text) => End::failed(kind::MEMORY_LIMIT, text.clone()),
-            Stop::ReadOnly(text) => End::failed(crate::query::READ_ONLY, text.clone()),
+            Stop::ReadOnly(text) => End::failed(READ_ONLY, text.clone()),
             Stop::Capability(text) => End::failed(kind::HOST_CAPABILITY, text.clone()),
         };
     }
@@ -150,7 +153,7 @@ fn broke(error: &wasmtime::Error, state: &RunState, denied: Option<&str>, limit:
         return End::failed(kind::MEMORY_LIMIT, format!("more than {MAX_HANDLES} resources were opened at a time"));
     }
     if says("fuel allocated for hostcalls") {
-        let limit = crate::run_state::size(state.shared.hostcall_bytes());
+        let limit = crate::config::size(state.shared.hostcall_bytes());
         return End::failed(
             kind::OUTPUT_LIMIT,
             format!("more than {limit} were passed to the host in one call (limits.body)"),
@@ -161,7 +164,7 @@ fn broke(error: &wasmtime::Error, state: &RunState, denied: Option<&str>, limit:
     }
     match error.downcast_ref::<Trap>() {
         Some(Trap::StackOverflow) => {
-            let limit = crate::run_state::size(state.shared.config.limits.stack);
+            let limit = crate::config::size(state.shared.config.limits.stack);
             End::failed(kind::STACK_OVERFLOW, format!("the stack grew over {limit} (limits.stack)"))
         }
         // A guest keeps part of its stack in its own memory, and runs off that end first.

@@ -15,10 +15,8 @@ use std::{
 };
 
 use sprag_core::{
-    ids::{Digest, EndpointName, EventId, EventType, HandlerName},
-    message::Message,
+    ids::{Digest, EventType, HandlerName},
     run::{End, UnitOfWork},
-    time::Timestamp,
 };
 use wasmtime::{
     Engine, Store, UpdateDeadline,
@@ -30,7 +28,6 @@ use wasmtime_wasi::{
 };
 
 use self::compile::Compiled;
-pub(crate) use self::restore::SnapshotInstance;
 use crate::{
     bindings::{EverythingPre, sprag::handler as wit},
     component::{self, LoadError, Outside},
@@ -39,11 +36,12 @@ use crate::{
     ends::{self, Came, Stop},
     engine::Runtime,
     http::{Http, Outbound},
-    input::{Destinations, NoState, RunInput, RunOutput},
+    input::{RunInput, RunOutput, nothing},
     instances::{Kept, Key, Live, Restored},
     log::{Pipe, Sink, Stdio},
     recording::Redactor,
     run_state::{MAX_HANDLES, RunState, Wasi},
+    shared::Shared,
     snapshot::{
         faults::{PageFaults, watch_faults},
         memory::Image,
@@ -52,8 +50,6 @@ use crate::{
 
 /// Time that `describe` has, and instantiation before it: a big component starts slowly on a busy machine.
 const DESCRIBE_TIME: Duration = Duration::from_secs(10);
-/// What a guest may hand over in one call beside a body: properties, ids, a state value (1 MiB).
-const CALL_EXTRA: usize = 2 << 20;
 
 /// How loading goes on, for progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -104,23 +100,6 @@ impl<'a> Running<'a> {
 impl Drop for Running<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
-/// What every run of a handler looks at.
-pub(crate) struct Shared {
-    pub(crate) name: HandlerName,
-    pub(crate) config: HandlerConfig,
-    imports_wasi: bool,
-    pub(crate) inherits_correlation: bool,
-    /// Only where the component imports `wasi:http`.
-    pub(crate) http: Option<Outbound>,
-    pub(crate) redactor: Redactor,
-}
-
-impl Shared {
-    pub(crate) fn hostcall_bytes(&self) -> usize {
-        self.config.limits.body.saturating_add(CALL_EXTRA)
     }
 }
 
@@ -431,7 +410,7 @@ impl Handler {
         let store_failed = state.faults.store_failed();
         let needs_recording = state.needs_recording(&end);
         if needs_recording {
-            state.recorder.reads(&mut state.work);
+            state.recorder.reads(&mut state.work.seen);
         }
         let work = std::mem::take(&mut state.work);
         let mut unit = match &end {
@@ -531,40 +510,5 @@ impl Handler {
     /// Whether a run may share its instance with others.
     pub fn isolation(&self) -> Isolation {
         self.shared.config.isolation
-    }
-}
-
-/// The input of `describe`: there is no message and nothing may be sent.
-pub(crate) fn nothing() -> RunInput {
-    struct Nowhere;
-    impl Destinations for Nowhere {
-        fn check(&self, _: &sprag_core::ids::EntityName) -> Result<(), String> {
-            Err("`describe` cannot send".into())
-        }
-    }
-    RunInput {
-        endpoint: EndpointName::from(""),
-        decoded: Arc::default(),
-        message: Arc::new(Message::default()),
-        message_id: None,
-        event_id: EventId::from(""),
-        event_type: EventType::from(""),
-        session: None,
-        enqueued_at: Timestamp::default(),
-        attempt: 0,
-        source: String::new(),
-        id_seed: None,
-        destinations: Arc::new(Nowhere),
-        state: Arc::new(NoState),
-        sql: None,
-        max_body: 0,
-        trace: None,
-        source_entity: "".into(),
-        speculative: false,
-        is_query: false,
-        request_gate: None,
-        record_success: false,
-        clock_skew: Default::default(),
-        environment: None,
     }
 }

@@ -22,12 +22,13 @@ use crate::{
         outgoing::{self, Content, OutgoingMessage, PublishError},
         types,
     },
+    config::size,
     convert::{from_guest, is_set_by_producer, refuse_property},
     input::Trace,
     keyvalue::MAX_DURATION,
     log::Level,
     reply,
-    run_state::{RunState, size},
+    run_state::RunState,
 };
 
 /// A message may come through this many handlers before the host takes it for a loop (spec 9).

@@ -6,17 +6,19 @@
 //! Start reading at [`Calls::send_request`]. [`grant`] says what is allowed.
 
 mod capture;
+mod client;
 mod coding;
 mod connection;
 mod decompress;
 mod gate;
 mod grant;
 mod length;
+mod linker;
+mod outbound;
 mod pool;
 mod stub;
 
 use std::{
-    collections::HashSet,
     fmt,
     pin::Pin,
     sync::{Arc, OnceLock},
@@ -32,36 +34,30 @@ use hyper::{
     header::{HOST, HeaderName, HeaderValue, USER_AGENT},
     http::uri::Scheme,
 };
-use parking_lot::Mutex;
-use sprag_core::{ids::EventType, run::End};
-use sprag_http::connect::{Connector, Fault, Place, Wire};
+use sprag_core::run::End;
+use sprag_http::connect::{Fault, Place, Wire};
 use tokio::{
     sync::watch,
     time::{Sleep, timeout_at},
 };
-use wasmtime::component::{Linker, Resource};
-use wasmtime_wasi_http::{
-    Error, RequestOptions, WasiBody, WasiHttpCtx, WasiHttpCtxView, WasiHttpHooks, WasiHttpView,
-    p2::bindings::http::{outgoing_handler::Host as _, types},
-};
+use wasmtime_wasi_http::{Error, RequestOptions, WasiBody, WasiHttpCtx, WasiHttpHooks};
 
 use self::{
     capture::Traffic,
+    client::Client,
     connection::Connection,
-    decompress::Client,
-    grant::{Allowed, Wanted},
-    pool::{Lease, Origin, Pool},
+    grant::Wanted,
+    pool::{Lease, Origin},
 };
 pub use self::{gate::RequestGate, grant::HttpGrant};
+pub(crate) use self::{linker::add_to_linker, outbound::Outbound};
 use crate::{
-    component::LoadError,
-    config::HandlerConfig,
+    config::size,
     environment::Environment,
-    handler::Shared,
-    input::{RunInput, Trace, http_after_write_warning},
+    input::{RunInput, Trace},
     log::{Level, Sink},
     recording::{HttpCall, recorder::Budget},
-    run_state::{RunState, size},
+    shared::Shared,
 };
 
 /// What the host holds for one resource of a guest's, which may have thousands (A67): the fields of a header, ...
@@ -71,62 +67,6 @@ const PIECE: usize = 16 << 10;
 
 /// Some servers, such as GitHub's API, refuse requests without a user agent.
 const DEFAULT_USER_AGENT: &str = concat!("sprag/", env!("CARGO_PKG_VERSION"));
-
-/// Links `wasi:http`. Its hooks cannot trap, so `handle` is wrapped to abort speculative runs.
-pub(crate) fn add_to_linker(linker: &mut Linker<RunState>) -> wasmtime::Result<()> {
-    type Arguments = (Resource<types::OutgoingRequest>, Option<Resource<types::RequestOptions>>);
-    wasmtime_wasi_http::p2::add_only_http_to_linker_async(linker)?;
-    // Must be the version that `wasmtime-wasi-http` links.
-    let mut instance = linker.allow_shadowing(true).instance("wasi:http/outgoing-handler@0.2.12")?;
-    instance.func_wrap("handle", |mut store, (request, options): Arguments| {
-        store.data_mut().begin_external_call()?;
-        if !only_reads(&store.data_mut().http().table.get(&request)?.method) {
-            store.data().forbid_in_query("send an HTTP request other than GET or HEAD")?;
-        }
-        store.data().warn_if_store_is_held();
-        match store.data_mut().http().handle(request, options) {
-            Ok(response) => Ok((Ok(response),)),
-            Err(error) => Ok((Err(error.downcast()?),)),
-        }
-    })
-}
-
-impl RunState {
-    /// Warns once per event type, until the handler is reloaded.
-    fn warn_if_store_is_held(&self) {
-        let RunInput { sql: Some(sql), event_type, .. } = &*self.input else { return };
-        let is_first = |http: &Outbound| http.warned_types.lock().insert(event_type.clone());
-        if sql.note_http_request() && self.shared.http.as_ref().is_some_and(is_first) {
-            self.sink.line(Level::Warn, &http_after_write_warning(&self.shared.name, event_type));
-        }
-    }
-}
-
-/// The Rust SDK passes every method by its name.
-fn only_reads(method: &types::Method) -> bool {
-    use types::Method::{Get, Head, Other};
-    matches!(method, Get | Head) || matches!(method, Other(name) if name == "GET" || name == "HEAD")
-}
-
-/// What a handler's requests need: made once, when it is loaded.
-pub(crate) struct Outbound {
-    allowed: Allowed,
-    connector: Connector,
-    /// Holds only connections that `connector` opened to addresses that `allowed` accepted for their origin. Neither
-    /// field ever changes, so that check, the proxy and the CA certificates hold for every request on a connection.
-    /// New settings get a new `Outbound`, and must not inherit the pool.
-    pool: Pool,
-    warned_types: Mutex<HashSet<EventType>>,
-}
-
-impl Outbound {
-    pub(crate) fn of(config: &HandlerConfig) -> Result<Self, LoadError> {
-        let allowed = Allowed::of(config).map_err(LoadError::Http)?;
-        let connector = Connector::new(&config.authorities)
-            .map_err(|error| LoadError::Http(format!("the handler's ca_files: {error}")))?;
-        Ok(Self { allowed, connector, pool: Pool::default(), warned_types: Mutex::default() })
-    }
-}
 
 /// The side of one instance.
 pub(crate) struct Http {
@@ -202,14 +142,6 @@ impl ProxyFailure {
             End::Done | End::Discard { .. } | End::Handoff { .. } => return,
         };
         *text = format!("{} ({})", text.trim_end(), self.0);
-    }
-}
-
-impl WasiHttpView for RunState {
-    fn http(&mut self) -> WasiHttpCtxView<'_> {
-        let wasi = self.wasi.as_mut().expect("`wasi:http` needs the rest of WASI");
-        let http = wasi.http.as_mut().expect("it is linked only for components that import it, and those get this");
-        WasiHttpCtxView { hooks: &mut http.calls, table: &mut wasi.table, ctx: &mut http.ctx }
     }
 }
 

@@ -66,7 +66,42 @@ pub struct RunInput {
 impl Default for RunInput {
     /// An empty message, without state or destinations.
     fn default() -> Self {
-        crate::handler::nothing()
+        nothing()
+    }
+}
+
+/// The input of `describe`: there is no message and nothing may be sent.
+pub(crate) fn nothing() -> RunInput {
+    struct Nowhere;
+    impl Destinations for Nowhere {
+        fn check(&self, _: &EntityName) -> Result<(), String> {
+            Err("`describe` cannot send".into())
+        }
+    }
+    RunInput {
+        endpoint: EndpointName::from(""),
+        decoded: Arc::default(),
+        message: Arc::new(Message::default()),
+        message_id: None,
+        event_id: EventId::from(""),
+        event_type: EventType::from(""),
+        session: None,
+        enqueued_at: Timestamp::default(),
+        attempt: 0,
+        source: String::new(),
+        id_seed: None,
+        destinations: Arc::new(Nowhere),
+        state: Arc::new(NoState),
+        sql: None,
+        max_body: 0,
+        trace: None,
+        source_entity: "".into(),
+        speculative: false,
+        is_query: false,
+        request_gate: None,
+        record_success: false,
+        clock_skew: Default::default(),
+        environment: None,
     }
 }
 

@@ -14,8 +14,9 @@ use sprag_core::{
 
 use crate::{
     bindings::sprag::handler::state::{Entry, Host, StateError},
+    config::size,
     ends::Stop,
-    run_state::{RunState, size},
+    run_state::RunState,
 };
 
 /// As `wit/handler.wit` says.

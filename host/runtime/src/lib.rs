@@ -31,6 +31,7 @@ pub mod recording;
 pub mod registry;
 mod reply;
 mod run_state;
+mod shared;
 mod snapshot;
 mod sql;
 pub mod watch;

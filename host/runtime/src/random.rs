@@ -2,46 +2,20 @@
 //!
 //! Recordings store only the seed, so the derivation is part of their format.
 
-use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
+mod generator;
+
 use wasmtime::{Result, ensure};
 use wasmtime_wasi::{
     WasiView as _,
     p2::bindings::random::{insecure, insecure_seed, random},
 };
 
+pub(crate) use self::generator::Generator;
+use self::generator::Stream;
 use crate::run_state::RunState;
 
 /// Bytes per call. The host generates them before it knows whether the guest has room for them.
 const MAX_BYTES: u64 = 1 << 20;
-
-/// Each interface has its own stream, so a version that adds a hash map still draws the same UUIDs in a replay.
-#[derive(Clone, Copy)]
-enum Stream {
-    Secure,
-    Insecure,
-    HashSeed,
-}
-
-pub(crate) struct Generator {
-    pub(crate) seed: [u8; 32],
-    calls: [u64; 3],
-}
-
-impl Generator {
-    fn bytes(&mut self, stream: Stream, len: usize) -> Vec<u8> {
-        let calls = &mut self.calls[stream as usize];
-        let mut nonce = [stream as u8; 12];
-        nonce[4..].copy_from_slice(&calls.to_le_bytes());
-        *calls += 1;
-        // `ring` exposes the cipher only as an AEAD. Encrypting zeros yields its keystream.
-        let key = LessSafeKey::new(UnboundKey::new(&CHACHA20_POLY1305, &self.seed).expect("the key has 256 bits"));
-        let mut bytes = vec![0; len];
-        let _tag = key
-            .seal_in_place_separate_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut bytes)
-            .expect("the length is within the cipher's limit");
-        bytes
-    }
-}
 
 impl RunState {
     fn new_seed(&mut self) -> Result<[u8; 32]> {
@@ -57,7 +31,7 @@ impl RunState {
         ensure!(len <= MAX_BYTES, "{len} random bytes were requested; the limit is {MAX_BYTES} per call");
         let generator = match self.generator.take() {
             Some(generator) => generator,
-            None => Generator { seed: self.new_seed()?, calls: [0; 3] },
+            None => Generator::new(self.new_seed()?),
         };
         Ok(self.generator.insert(generator).bytes(stream, len as usize))
     }
@@ -90,22 +64,5 @@ impl insecure::Host for RunState {
 impl insecure_seed::Host for RunState {
     fn insecure_seed(&mut self) -> Result<(u64, u64)> {
         Ok((self.random_u64(Stream::HashSeed)?, self.random_u64(Stream::HashSeed)?))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-
-    use super::*;
-
-    #[test]
-    fn the_output_is_the_chacha20_keystream_and_never_repeats() {
-        let mut generator = Generator { seed: [0; 32], calls: [0; 3] };
-        let streams = [Stream::Secure, Stream::Insecure, Stream::HashSeed].repeat(100);
-        let draws: Vec<_> = streams.into_iter().map(|stream| generator.bytes(stream, 16)).collect();
-        // RFC 8439, appendix A.1, test vector 2.
-        assert_eq!(draws[0], 0x9f07_e7be_5551_387a_98ba_977c_732d_080d_u128.to_be_bytes());
-        assert_eq!(draws.iter().collect::<BTreeSet<_>>().len(), 300);
     }
 }

@@ -1,6 +1,7 @@
 //! The inputs and effects of one run, and their stored form: versioned JSON without secrets.
 
 mod effects;
+mod finish;
 mod inputs;
 pub(crate) mod recorder;
 mod redact;

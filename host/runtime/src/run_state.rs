@@ -11,17 +11,21 @@ use sprag_core::{
     run::{Outgoing, StateRead, StateWrite, UnitOfWork, Version},
     sql::StatementError,
 };
-use wasmtime::{ResourceLimiter, component::ResourceTable};
+use wasmtime::{
+    ResourceLimiter,
+    component::{Instance, ResourceTable, TypedFunc},
+};
 use wasmtime_wasi::{WasiCtx, WasiCtxView, WasiView};
 
 use crate::{
-    config::Limits,
-    handler::{Shared, SnapshotInstance},
+    config::{Limits, size},
     http::Http,
     input::RunInput,
     log::Sink,
     random::Generator,
     recording::recorder::Recorder,
+    shared::Shared,
+    snapshot::{handles::HandleRange, memory::GuestMemory},
 };
 
 /// Resources (streams, descriptors, pollables) one instance may hold at a time. Host memory that linear memory does not see (A67).
@@ -52,6 +56,14 @@ pub(crate) struct Wasi {
     pub(crate) table: ResourceTable,
     /// Only where the component imports `wasi:http`.
     pub(crate) http: Option<Http>,
+}
+
+/// The parts of an instance that a restore needs. It lives in the instance's store.
+pub(crate) struct SnapshotInstance {
+    pub(crate) instance: Instance,
+    pub(crate) memory: Arc<GuestMemory>,
+    pub(crate) reset: TypedFunc<(HandleRange,), (HandleRange,)>,
+    pub(crate) start: Option<TypedFunc<(), ()>>,
 }
 
 /// What went wrong in a host call. It decides the run's end whatever the guest makes of it.
@@ -275,15 +287,5 @@ impl ResourceLimiter for Limiter {
     fn table_grow_failed(&mut self, error: wasmtime::Error) -> wasmtime::Result<()> {
         self.denied = Some(format!("cannot allocate table elements: {error}"));
         Ok(())
-    }
-}
-
-/// `64.0 MiB`, `17 bytes`.
-pub(crate) fn size(bytes: usize) -> String {
-    #[expect(clippy::cast_precision_loss, reason = "for a screen")]
-    match bytes {
-        0..1_024 => format!("{bytes} bytes"),
-        1_024..1_048_576 => format!("{:.1} KiB", bytes as f64 / 1_024.0),
-        _ => format!("{:.1} MiB", bytes as f64 / 1_048_576.0),
     }
 }

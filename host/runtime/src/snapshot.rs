@@ -3,6 +3,7 @@
 //! Owning the memory lets the host restore a used instance, which is much cheaper than creating a new one. Editing a
 //! JavaScript or Python handler changes only the snapshot of its interpreter, so all versions share one cache entry.
 
+mod binary;
 pub(crate) mod faults;
 pub(crate) mod handles;
 pub(crate) mod memory;
@@ -19,11 +20,12 @@ use wasmparser::{
 };
 use wasmtime::{Result, bail, ensure};
 
-use self::reset::CoreModule;
 pub(crate) use self::reset::{RESET, RESET_WASI, START};
+use self::{
+    binary::{WASM_PAGE, constant, memory_type, sections},
+    reset::CoreModule,
+};
 
-const WASM_PAGE: usize = 64 << 10;
-const HEADER: usize = 8;
 /// Wasmtime's pool instantiates a component with less data faster than a snapshot engine does.
 const MIN_DATA: usize = 1 << 20;
 /// With these features, running code can change memory and globals but not tables, segments or task state.
@@ -99,11 +101,6 @@ impl<'a> Data<'a> {
             Ok(output.finish().into())
         })
     }
-}
-
-fn memory_type(size: usize) -> wasm_encoder::MemoryType {
-    let minimum = (size / WASM_PAGE) as u64;
-    wasm_encoder::MemoryType { minimum, maximum: None, memory64: false, shared: false, page_size_log2: None }
 }
 
 /// Returns `component` with the memory of `module`, which must be another snapshot of the same interpreter.
@@ -203,18 +200,6 @@ fn inspect(component: &[u8]) -> Result<(wasmparser::types::Types, usize)> {
     bail!("the component is truncated")
 }
 
-/// The id and contents of each top-level section of a module or component.
-fn sections(binary: &[u8]) -> Result<Vec<(u8, &[u8])>> {
-    let mut reader = BinaryReader::new(binary, 0);
-    reader.read_bytes(HEADER)?;
-    let mut sections = Vec::new();
-    while !reader.eof() {
-        let (id, size) = (reader.read_u8()?, reader.read_var_u32()?);
-        sections.push((id, reader.read_bytes(size as usize)?));
-    }
-    Ok(sections)
-}
-
 fn map_modules(component: &[u8], map: impl Fn(&[u8]) -> Result<Cow<'_, [u8]>>) -> Result<Vec<u8>> {
     let mut output = wasm_encoder::Component::new();
     for (id, section) in sections(component)? {
@@ -222,12 +207,4 @@ fn map_modules(component: &[u8], map: impl Fn(&[u8]) -> Result<Cow<'_, [u8]>>) -
         output.section(&wasm_encoder::RawSection { id, data: &data });
     }
     Ok(output.finish())
-}
-
-/// The only operator of a constant expression.
-fn constant<'a>(expression: &wasmparser::ConstExpr<'a>) -> Result<Operator<'a>> {
-    let mut reader = expression.get_operators_reader();
-    let operator = reader.read()?;
-    ensure!(matches!(reader.read()?, Operator::End), "computed constant");
-    Ok(operator)
 }

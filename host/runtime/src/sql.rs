@@ -7,8 +7,9 @@ use sprag_core::sql::{Rows, Statement, StatementError, Value};
 
 use crate::{
     bindings::sprag::handler::sql::{self, Host, Scalar, SqlError, TypedValue},
+    config::size,
     ends::Stop,
-    run_state::{RunState, size},
+    run_state::RunState,
 };
 
 /// Longest statement.

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use sprag_core::{
-    call::{self, Answer, CallState, CallStatus, Record, Ticket},
+    call::{self, CallStatus, Record, Ticket},
     ids::MessageId,
     message::Message,
     run::Outgoing,
@@ -12,38 +12,10 @@ use toml::Spanned;
 
 use crate::{
     Problem, effects,
-    expect::{matches, mismatch, normalize},
-    file::{Json, Scenario, Step},
+    file::{Json, Scenario},
+    matching::{matches, mismatch, normalize},
     simulator::Simulator,
 };
-
-const FIELDS: &[&str] = &["id", "endpoint", "status", "type", "content_type", "body", "error", "text"];
-const STATUSES: &[&str] = &["completed", "failed", "pending", "parked", "retrying", "handed-off"];
-
-/// Turns each `call` into a `send` that is marked as a call, and validates `expect.reply`.
-pub(crate) fn prepare(scenario: &mut Scenario) -> Result<(), Problem> {
-    for step in &scenario.steps {
-        let Step { send, call, expect, .. } = step.get_ref();
-        if call.is_some() && send.is_some() {
-            return Err(scenario.error(step, "a step has either `send` or `call`"));
-        }
-        if call.as_ref().is_some_and(|input| input.has_reply_address()) {
-            return Err(scenario.error(step, "a `call` has no `reply_to`; check its reply with `expect.reply`"));
-        }
-        let Some(pattern) = &expect.reply else { continue };
-        scenario.validate_pattern(pattern, FIELDS)?;
-        if let Some(status) = pattern.get_ref().0.get("status") {
-            scenario.check_name("status", &Spanned::new(pattern.span(), Json(status.clone()).text()), STATUSES)?;
-        }
-    }
-    for step in scenario.steps.iter_mut().map(Spanned::get_mut) {
-        if let Some(mut input) = step.call.take() {
-            input.is_call = true;
-            step.send = Some(input);
-        }
-    }
-    Ok(())
-}
 
 /// A call's duplicate is a new request with the same id, as a client sends after a timeout.
 pub(crate) fn duplicate(mut outgoing: Outgoing) -> Outgoing {
@@ -51,27 +23,6 @@ pub(crate) fn duplicate(mut outgoing: Outgoing) -> Outgoing {
         Ticket::attach(&mut outgoing.message, &id, "duplicate");
     }
     outgoing
-}
-
-/// A stored record as `expect.reply` sees it.
-pub(crate) fn describe(record: Record) -> Value {
-    describe_state(record.into_state())
-}
-
-pub(crate) fn describe_state(state: CallState) -> Value {
-    match state {
-        CallState::Waiting(status) => json!({ "status": status }),
-        CallState::Answered(Answer::Completed(None)) => json!({ "status": "completed" }),
-        CallState::Answered(Answer::Completed(Some(reply))) => json!({
-            "status": "completed",
-            "type": reply.event_type,
-            "content_type": reply.content_type,
-            "body": effects::decode(&reply.body),
-        }),
-        CallState::Answered(Answer::Failed { failure, .. }) => {
-            json!({ "status": "failed", "error": failure.kind, "text": failure.text })
-        }
-    }
 }
 
 /// Checks `expect.reply`. If it names a status or an error, returns a pattern for the call's event, which may then be
@@ -102,7 +53,9 @@ pub(crate) async fn check(
         return Err(scenario.error(pattern, format!("`expect.reply` needs `endpoint`, one of: {names}")));
     }
     let (event, actual) = match records.pop() {
-        Some((name, record)) => (Some(json!({ "endpoint": name, "id": record.event_id })), describe(record)),
+        Some((name, record)) => {
+            (Some(json!({ "endpoint": name, "id": record.event_id })), effects::call_record(record))
+        }
         None => (None, json!({ "status": CallStatus::Pending })),
     };
     let names_status = expected.get("status").or(expected.get("error")).is_some();

@@ -13,6 +13,9 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::{effects, journal::Probe, schedule::Schedule};
 
+/// Handlers that keep each other busy fail the scenario instead of hanging it.
+pub(crate) const MAX_MESSAGES: usize = 10_000;
+
 pub(crate) struct GatedEngine {
     pub inner: Arc<dyn Engine>,
     pub offers: tokio::sync::Mutex<mpsc::UnboundedReceiver<Arc<dyn Claim>>>,
@@ -120,7 +123,7 @@ impl Claim for ProbedClaim {
 
     /// One at a time, so that there is a crash point between any two messages.
     async fn fetch(&self, _: usize) -> Result<Vec<Delivery>, Error> {
-        if self.probe.journal.lock().commits > crate::simulator::MAX_MESSAGES {
+        if self.probe.journal.lock().commits > MAX_MESSAGES {
             return Ok(Vec::new());
         }
         self.inner.fetch(1).await

@@ -1,77 +1,21 @@
-//! Reads what an execution has changed, as JSON that expectations match and as lines that schedules compare.
+//! Reads what an execution has changed, as JSON that expectations match.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use serde_json::{Value, json};
 use sprag_core::{
-    call,
+    call::{self, Answer, CallState},
     format::{self, FormatConfig},
     ids::{EndpointName, EventType},
     message::{self, Body, Message, property},
     run::Outgoing,
     sql::{self, Statement},
-    timer,
 };
 use sprag_embedded::Engine;
 use sprag_runtime::recording::HttpRequest;
 use sprag_store::{Sql as _, prelude::*, query::EventRow};
 
-use crate::{Problem, calls, numbers, simulator::Simulator};
-
-/// Everything that an execution leaves behind.
-pub(crate) struct Effects {
-    lines: Vec<String>,
-    rows: Vec<String>,
-    statements: Vec<String>,
-}
-
-impl Effects {
-    pub(crate) async fn collect(simulator: &Simulator<'_>, host_tables: &[String]) -> Result<Self, Problem> {
-        let (mut lines, mut rows) = (Vec::new(), Vec::new());
-        for name in simulator.endpoints.iter().map(|endpoint| &endpoint.name) {
-            for (key, value) in state(&simulator.broker, name).await? {
-                lines.push(match key.strip_prefix(timer::KEY_PREFIX) {
-                    Some(timer) => format!("timer of {name}: {timer}"),
-                    None if call::is_key(&key) => format!("answer of {name}: {value}"),
-                    None => format!("state of {name}: {key} = {value}"),
-                });
-            }
-        }
-        for table in tables(&simulator.broker).await?.iter().filter(|table| !host_tables.contains(table)) {
-            let found = query(&simulator.broker, &format!("SELECT * FROM \"{}\"", table.replace('"', "\"\""))).await?;
-            rows.extend(found.iter().map(|row| format!("row of {table}: {row}")));
-        }
-        if let Some(postgres) = &simulator.probe.postgres {
-            let found = postgres.tables.rows().await.map_err(Problem::error)?;
-            rows.extend(found.iter().map(|(table, row)| format!("row of {table}: {row}")));
-        }
-        let journal = simulator.probe.journal.lock();
-        lines.extend(journal.http.effects.iter().map(|effect| format!("HTTP {effect}")));
-        lines.extend(journal.published.iter().map(|message| format!("published {message}")));
-        for ((endpoint, id), event) in &journal.events {
-            lines.push(format!("event {id} of {endpoint}: {} is {}", event["type"], event["outcome"]));
-        }
-        Ok(Self { lines, rows, statements: journal.committed_sql.clone() })
-    }
-
-    pub(crate) fn differences(&self, actual: &Self) -> Vec<String> {
-        // After equal statements, rows differ only by the database's own clock and random numbers.
-        let compare_rows = self.statements != actual.statements;
-        let mut counts: BTreeMap<&str, [usize; 2]> = BTreeMap::new();
-        for (side, effects) in [self, actual].into_iter().enumerate() {
-            for line in effects.lines.iter().chain(effects.rows.iter().filter(|_| compare_rows)) {
-                counts.entry(line).or_default()[side] += 1;
-            }
-        }
-        let describe = |(line, counts): (&str, [usize; 2])| match counts {
-            [expected, actual] if expected == actual => None,
-            [_, 0] => Some(format!("missing: {line}")),
-            [0, _] => Some(format!("extra:   {line}")),
-            [expected, actual] => Some(format!("{actual} times instead of {expected}: {line}")),
-        };
-        counts.into_iter().filter_map(describe).collect()
-    }
-}
+use crate::{Problem, numbers};
 
 /// JSON if the bytes are JSON, and otherwise a string.
 pub(crate) fn decode(bytes: &[u8]) -> Value {
@@ -82,7 +26,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Value {
 pub(crate) async fn state(broker: &Engine, endpoint: &EndpointName) -> Result<BTreeMap<String, Value>, Problem> {
     let entries = broker.state_scan(endpoint, "", None, u32::MAX).await.map_err(Problem::error)?;
     let read = |key: &str, value: bytes::Bytes| match call::is_key(key) {
-        true => call::Record::decode(&value).map(calls::describe).map_err(Problem::error),
+        true => call::Record::decode(&value).map(call_record).map_err(Problem::error),
         false => Ok(decode(&value)),
     };
     entries.into_iter().map(|(key, entry)| read(&key, entry.value).map(|value| (key, value))).collect()
@@ -204,4 +148,25 @@ pub(crate) fn event(EventRow { endpoint, outcome, .. }: &EventRow) -> Value {
         "reason": outcome.reason,
         "attempts": outcome.attempts,
     }))
+}
+
+/// A stored record as `expect.reply` sees it.
+pub(crate) fn call_record(record: call::Record) -> Value {
+    call_state(record.into_state())
+}
+
+pub(crate) fn call_state(state: CallState) -> Value {
+    match state {
+        CallState::Waiting(status) => json!({ "status": status }),
+        CallState::Answered(Answer::Completed(None)) => json!({ "status": "completed" }),
+        CallState::Answered(Answer::Completed(Some(reply))) => json!({
+            "status": "completed",
+            "type": reply.event_type,
+            "content_type": reply.content_type,
+            "body": decode(&reply.body),
+        }),
+        CallState::Answered(Answer::Failed { failure, .. }) => {
+            json!({ "status": "failed", "error": failure.kind, "text": failure.text })
+        }
+    }
 }

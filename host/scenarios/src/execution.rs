@@ -14,7 +14,8 @@ use sprag_transport::{EntityMonitor as _, MessageSender as _};
 
 use crate::{
     Problem, Project, Warnings,
-    effects::{self, Effects},
+    comparison::Effects,
+    effects,
     expect::{self, Mark},
     file::{Input, Scenario, Step},
     http::FakeServer,

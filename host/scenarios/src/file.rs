@@ -27,6 +27,8 @@ const MAX_DELAY: Duration = Duration::from_secs(36_525 * 86_400);
 const EVENT_FIELDS: &[&str] = &["endpoint", "id", "type", "session", "outcome", "error", "reason", "attempts"];
 const MESSAGE_FIELDS: &[&str] = &["to", "type", "id", "session", "body", "headers", "correlation_id", "delay"];
 const REQUEST_FIELDS: &[&str] = &["method", "url", "headers", "body"];
+const REPLY_FIELDS: &[&str] = &["id", "endpoint", "status", "type", "content_type", "body", "error", "text"];
+const CALL_STATUSES: &[&str] = &["completed", "failed", "pending", "parked", "retrying", "handed-off"];
 
 /// A table whose keys are names from `sprag.toml`.
 type ByName<T> = BTreeMap<Spanned<String>, T>;
@@ -181,9 +183,9 @@ impl Scenario {
             return Err(Problem::error(cause).at(line_at(&text, offset)));
         }
         let mut scenario = Self { text, ..parsed };
-        crate::calls::prepare(&mut scenario)?;
+        prepare_calls(&mut scenario)?;
         scenario.validate()?;
-        crate::queries::prepare(&mut scenario)?;
+        prepare_queries(&mut scenario)?;
         Ok(scenario)
     }
 
@@ -231,7 +233,7 @@ impl Scenario {
         Ok(())
     }
 
-    pub(crate) fn validate_pattern(&self, pattern: &Spanned<Json>, fields: &[&str]) -> Result<(), Problem> {
+    fn validate_pattern(&self, pattern: &Spanned<Json>, fields: &[&str]) -> Result<(), Problem> {
         let table = pattern.get_ref().0.as_object().ok_or_else(|| self.error(pattern, "expected a table"))?;
         for (field, value) in table {
             let (located, value) = (|text| Spanned::new(pattern.span(), text), Json(value.clone()));
@@ -247,7 +249,7 @@ impl Scenario {
 }
 
 impl Input {
-    pub(crate) fn has_reply_address(&self) -> bool {
+    fn has_reply_address(&self) -> bool {
         self.reply_to.is_some() || self.reply_to_session.is_some()
     }
 
@@ -284,4 +286,46 @@ impl Input {
         }
         message
     }
+}
+
+/// Turns each `call` into a `send` that is marked as a call, and validates `expect.reply`.
+fn prepare_calls(scenario: &mut Scenario) -> Result<(), Problem> {
+    for step in &scenario.steps {
+        let Step { send, call, expect, .. } = step.get_ref();
+        if call.is_some() && send.is_some() {
+            return Err(scenario.error(step, "a step has either `send` or `call`"));
+        }
+        if call.as_ref().is_some_and(|input| input.has_reply_address()) {
+            return Err(scenario.error(step, "a `call` has no `reply_to`; check its reply with `expect.reply`"));
+        }
+        let Some(pattern) = &expect.reply else { continue };
+        scenario.validate_pattern(pattern, REPLY_FIELDS)?;
+        if let Some(status) = pattern.get_ref().0.get("status") {
+            scenario.check_name("status", &Spanned::new(pattern.span(), Json(status.clone()).text()), CALL_STATUSES)?;
+        }
+    }
+    for step in scenario.steps.iter_mut().map(Spanned::get_mut) {
+        if let Some(mut input) = step.call.take() {
+            input.is_call = true;
+            step.send = Some(input);
+        }
+    }
+    Ok(())
+}
+
+/// Validates each `query`, and gives it its step's `expect.reply`. It follows [`prepare_calls`].
+fn prepare_queries(scenario: &mut Scenario) -> Result<(), Problem> {
+    for step in &scenario.steps {
+        let Step { query: Some(input), send, .. } = step.get_ref() else { continue };
+        if send.is_some() {
+            return Err(scenario.error(step, "a step with `query` has no `send` or `call`"));
+        }
+        if input.has_reply_address() {
+            return Err(scenario.error(step, "a `query` has no `reply_to`; check its reply with `expect.reply`"));
+        }
+    }
+    for step in scenario.steps.iter_mut().map(Spanned::get_mut).filter(|step| step.query.is_some()) {
+        step.query_reply = step.expect.reply.take();
+    }
+    Ok(())
 }

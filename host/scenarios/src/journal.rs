@@ -1,6 +1,9 @@
 //! The record of one execution, shared by the wrappers around claims and handlers.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -11,7 +14,10 @@ use sprag_core::{
 };
 use tokio::sync::Notify;
 
-use crate::{Warnings, http::FakeServer, postgres::Postgres, schedule::Schedule};
+use crate::{effects, file::Fault, http::FakeServer, postgres::Postgres, schedule::Schedule};
+
+/// Warnings about the embedded engine, each with the endpoint whose run caused it.
+pub type Warnings = BTreeSet<(EndpointName, String)>;
 
 pub(crate) type EventKey = (EndpointName, EventId);
 
@@ -47,6 +53,27 @@ impl Journal {
 
     pub(crate) fn add_crash_point(&mut self, schedule: Schedule, when: &str) {
         self.crash_points.push((schedule, format!("a crash in step {}, {when}", self.step)));
+    }
+
+    /// Every schedule that this baseline execution offers, with its description.
+    pub(crate) fn schedules(&self, faults: &[Fault]) -> Vec<(Schedule, String)> {
+        let mut schedules = Vec::new();
+        if faults.contains(&Fault::Duplicates) {
+            for (step, sent) in &self.sent {
+                let description = format!("a duplicate of {} after step {step}", effects::label(sent));
+                schedules.push((Schedule::Duplicate { step: *step, messages: vec![sent.clone()] }, description));
+            }
+            if self.step > 1 {
+                // In the original order, later duplicates would repair what earlier ones overwrite.
+                let messages = self.sent.iter().rev().map(|(_, sent)| sent.clone()).collect();
+                let description = "duplicates of all messages after the last step, newest first".to_owned();
+                schedules.push((Schedule::Duplicate { step: self.step, messages }, description));
+            }
+        }
+        if faults.contains(&Fault::Crashes) {
+            schedules.extend(self.crash_points.iter().cloned());
+        }
+        schedules
     }
 }
 

@@ -5,6 +5,7 @@
 
 mod calls;
 mod claims;
+mod comparison;
 mod effects;
 mod execution;
 mod expect;
@@ -13,82 +14,23 @@ mod handlers;
 mod http;
 mod journal;
 pub mod junit;
+mod matching;
 mod numbers;
 mod postgres;
+mod problem;
+mod project;
 mod queries;
 mod recurring;
 mod schedule;
 mod simulator;
 
 use std::{
-    collections::BTreeSet,
     path::{Path, PathBuf},
-    sync::Arc,
     time::Duration,
 };
 
-use async_trait::async_trait;
-use sprag_core::ids::EndpointName;
-use sprag_embedded::{Engine, Tier};
-use sprag_postgres::scratch::ScratchTables;
-use sprag_runtime::Registry;
-use sprag_worker::EndpointConfig;
-
 use crate::{file::Scenario, schedule::Schedule};
-
-/// The application under test.
-#[async_trait]
-pub trait Project: Sync {
-    fn registry(&self) -> &Arc<Registry>;
-
-    fn tier(&self) -> Option<Tier>;
-
-    fn schedules(&self) -> &[sprag_schedules::Schedule];
-
-    /// Creates the queues, topics and tables on an empty engine.
-    async fn prepare(&self, engine: &Engine) -> Result<(), String>;
-
-    /// The endpoints, all on `engine`. Called again after each simulated crash.
-    async fn endpoints(&self, engine: &Engine) -> Result<Vec<EndpointConfig>, String>;
-
-    /// Newly migrated tables for one execution, if handlers' SQL does not run on the embedded engine.
-    async fn postgres(&self) -> Result<Option<ScratchTables>, String> {
-        Ok(None)
-    }
-}
-
-/// Why a scenario did not pass.
-#[derive(Debug)]
-pub struct Problem {
-    /// The scenario ran and its effects were wrong. Otherwise it could not be run.
-    pub is_failure: bool,
-    pub line: Option<usize>,
-    pub text: String,
-    /// The runs and handler logs of the execution that failed.
-    pub trace: Vec<String>,
-}
-
-impl Problem {
-    fn error(cause: impl ToString) -> Self {
-        Self { is_failure: false, line: None, text: cause.to_string(), trace: Vec::new() }
-    }
-
-    fn failure(cause: impl ToString) -> Self {
-        Self { is_failure: true, ..Self::error(cause) }
-    }
-
-    fn at(self, line: usize) -> Self {
-        Self { line: self.line.or(Some(line)), ..self }
-    }
-
-    pub fn describe(&self, file: &Path) -> String {
-        let line = self.line.map(|line| format!(":{line}")).unwrap_or_default();
-        format!("{}{line}: {}", file.display(), self.text)
-    }
-}
-
-/// Warnings about the embedded engine, each with the endpoint whose run caused it.
-pub type Warnings = BTreeSet<(EndpointName, String)>;
+pub use crate::{journal::Warnings, problem::Problem, project::Project};
 
 pub struct Report {
     pub file: PathBuf,
@@ -110,7 +52,7 @@ pub fn run(project: &dyn Project, file: &Path, with_faults: bool) -> Report {
             execution::execute(project, &registry, &scenario, schedule, &mut warnings)
         };
         let (expected, baseline) = execute(Schedule::Baseline)?;
-        for (schedule, description) in Schedule::all(if with_faults { &scenario.faults } else { &[] }, &baseline) {
+        for (schedule, description) in baseline.schedules(if with_faults { &scenario.faults } else { &[] }) {
             let (actual, journal) = execute(schedule)
                 .map_err(|problem| Problem { text: format!("with {description}: {}", problem.text), ..problem })?;
             let differences = expected.differences(&actual);

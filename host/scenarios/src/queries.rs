@@ -8,33 +8,15 @@ use sprag_core::{
     message::Message,
 };
 use sprag_worker::query::{self, Query, QueryError};
-use toml::Spanned;
 
 use crate::{
-    Problem, calls,
-    expect::{matches, mismatch, normalize},
+    Problem, effects,
     file::{Input, Scenario, Step},
     handlers::{ProbedHandlers, query_environment},
+    matching::{matches, mismatch, normalize},
     schedule::Schedule,
     simulator::{Endpoint, Simulator},
 };
-
-/// Validates each `query`, and gives it its step's `expect.reply`. It follows [`calls::prepare`].
-pub(crate) fn prepare(scenario: &mut Scenario) -> Result<(), Problem> {
-    for step in &scenario.steps {
-        let Step { query: Some(input), send, .. } = step.get_ref() else { continue };
-        if send.is_some() {
-            return Err(scenario.error(step, "a step with `query` has no `send` or `call`"));
-        }
-        if input.has_reply_address() {
-            return Err(scenario.error(step, "a `query` has no `reply_to`; check its reply with `expect.reply`"));
-        }
-    }
-    for step in scenario.steps.iter_mut().map(Spanned::get_mut).filter(|step| step.query.is_some()) {
-        step.query_reply = step.expect.reply.take();
-    }
-    Ok(())
-}
 
 /// Runs the step's query, if it has one. Every schedule runs it, so that all use the HTTP stubs alike.
 pub(crate) async fn run(
@@ -56,7 +38,7 @@ pub(crate) async fn run(
     };
     let handlers = ProbedHandlers::new(simulator.registry, Arc::clone(&simulator.probe));
     let actual = match query::run(&endpoint.config, &handlers, query).await {
-        Ok(answer) => calls::describe_state(CallState::Answered(answer)),
+        Ok(answer) => effects::call_state(CallState::Answered(answer)),
         Err(QueryError::Unavailable(text)) => json!({ "status": "failed", "error": "transient", "text": text }),
         Err(error) => return Err(Problem::error(error)),
     };

@@ -19,7 +19,7 @@ use tokio::{
 
 use crate::{
     Problem, Project,
-    claims::{GatedEngine, ProbedClaim, Release},
+    claims::{GatedEngine, MAX_MESSAGES, ProbedClaim, Release},
     effects,
     handlers::ProbedHandlers,
     journal::Probe,
@@ -27,8 +27,6 @@ use crate::{
     schedule::Schedule,
 };
 
-/// Handlers that keep each other busy fail the scenario instead of hanging it.
-pub(crate) const MAX_MESSAGES: usize = 10_000;
 /// In real time. The worker retries forever if, for example, the temporary directory is full.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(300);
 

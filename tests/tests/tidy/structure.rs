@@ -17,12 +17,29 @@ use super::{
 
 /// The permitted import cycles: a crate's folder, the modules, and the reason.
 const CYCLES: &[(&str, Exception, &str)] = &[
+    ("host/runtime", WithChildren("handler"), "the children implement `Handler`: compiling, files, queries, restoring"),
+    ("host/runtime", WithChildren("watch"), "the children implement the watcher's `Folder` and the commands it takes"),
     (
         "host/storage/embedded",
-        WithChildren("sql::typed"),
-        "one translator for SQL, whose expressions contain queries and whose queries contain expressions",
+        Grammar(&[
+            "sql::typed",
+            "sql::typed::defaults",
+            "sql::typed::expression",
+            "sql::typed::query",
+            "sql::typed::rows",
+            "sql::typed::scope",
+            "sql::typed::translator",
+            "sql::typed::write",
+        ]),
+        "expressions contain queries, queries contain expressions, and a name can be a view, which is a statement",
     ),
-    ("host/storage/entities", Grammar(&["filter::eval", "filter::special"]), "a function's arguments are expressions"),
+    (
+        "host/storage/embedded",
+        Grammar(&["sql::typed::convert", "sql::typed::json"]),
+        "JSON can hold SQL values, and a SQL value can be JSON or an array that is stored as JSON",
+    ),
+    ("tests/testkit", WithChildren("databases::tds"), "the children implement one fake SQL Server"),
+    ("tests/testkit", WithChildren("memory_transport"), "the children are the entities and sessions of one fake"),
 ];
 
 /// The Rust files below `folder` that are compiled into the product.

@@ -14,9 +14,10 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use self::source::Distribution;
-use crate::component::read_binary;
+use crate::error::Doing;
+use crate::files::{read_binary, replace};
 use crate::project::digest;
-use crate::{Doing, Error, Progress, Project, Report, Toolbox, replace};
+use crate::{Error, Progress, Project, Report, Toolbox};
 
 const SUFFIX: &str = ".cpython-314-wasm32-wasi.so";
 /// Symbols of the generators that seed themselves once and then live in the module's memory.
@@ -157,7 +158,7 @@ impl<'a> Extensions<'a> {
         if self.compiled.is_empty() && !file.exists() {
             return Ok(());
         }
-        crate::component::write(&file, &serde_json::to_string(&self.compiled).expect("the list is plain data"))
+        crate::files::write(&file, &serde_json::to_string(&self.compiled).expect("the list is plain data"))
     }
 
     fn add(&mut self, native: NativeModule, binary: Vec<u8>) {

@@ -5,13 +5,16 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::component::{read_binary, write};
-use crate::project::{content_digest, digest, toml_at, toml_file};
-use crate::requirements::{Declared, Line};
+use crate::error::Doing;
+use crate::files::{read_binary, toml_at, toml_file, write};
+use crate::project::digest;
+use crate::requirements::{Declared, Line, site_packages};
 use crate::shared_sdk::{PACKAGE, SharedSdk, VERSION};
+use crate::sources::content_digest;
 use crate::toolbox::run;
-use crate::{Doing, Error, Language, Progress, Project, Report, Toolbox, sdk_use, uv};
+use crate::{Error, Language, Progress, Project, Report, Toolbox, sdk_use, uv};
 
+pub(super) const TIME_ZONES: &str = "tzdata==2026.6";
 const INSTALLER: &str = include_str!("../../tools/python/install.py");
 const PIP_OPTIONS: [&str; 2] = ["--disable-pip-version-check", "--no-input"];
 
@@ -27,7 +30,7 @@ pub(super) struct Requirements {
 impl Requirements {
     /// The database for `zoneinfo`, which otherwise reads the operating system's.
     pub(super) fn time_zones() -> Self {
-        let lines = vec![Line::Text(super::TIME_ZONES.to_owned())];
+        let lines = vec![Line::Text(TIME_ZONES.to_owned())];
         Self { declared: Declared { lines, ..Declared::default() }, files: Vec::new(), has_shared_sdk: false }
     }
 
@@ -192,10 +195,4 @@ fn reject_poetry_dependencies(manifest: &toml::Table) -> Result<(), Error> {
          dependencies or requirements.txt, or install them into .venv: python3 -m venv .venv && poetry install --no-root",
         names.join(", ")
     )))
-}
-
-/// Where a virtual environment keeps its packages. Installing or removing one changes this directory.
-pub(crate) fn site_packages(environment: &Path) -> Option<PathBuf> {
-    let versions = fs::read_dir(environment.join("lib")).ok()?.flatten();
-    versions.map(|entry| entry.path().join("site-packages")).find(|path| path.is_dir())
 }

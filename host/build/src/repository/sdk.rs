@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use super::{Edits, package_named};
-use crate::component::write;
-use crate::project::{source_files, toml_at, toml_file};
+use super::edits::{Edits, package_named};
+use crate::files::{toml_at, toml_file, write};
 use crate::shared_sdk::{DIRECTORY, PACKAGE, SharedSdk};
+use crate::sources::source_files;
 use crate::workspace::{Kind, Workspace};
 use crate::{Error, Language, Project, cargo, edit, sdk, sdk_link, sdk_use};
 

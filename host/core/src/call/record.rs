@@ -6,12 +6,12 @@ use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Answer, Reply, Ticket, kind, request::body_digest};
+use super::{Answer, Reply, Ticket, kind};
 use crate::{
     effect::{HistoryKind, HistoryLine, OutcomeWrite, StoreWrite},
     identity,
-    ids::{EndpointName, EventId, SequenceNumber, SessionId},
-    message::Message,
+    ids::{Digest, EndpointName, EventId, SequenceNumber, SessionId},
+    message::{Body, Message},
     outcome::{self, Failure, Outcome},
     run::{StateRead, StateWrite, Version},
     time::Timestamp,
@@ -224,6 +224,12 @@ impl StoredCall {
         let position = unit.writes.partition_point(|other| other.key < self.key);
         unit.writes.insert(position, change);
     }
+}
+
+pub(super) fn body_digest(message: &Message) -> String {
+    // A call's body is one data section, or is empty.
+    let bytes = if let Body::Data(bytes) = &message.body { &bytes[..] } else { &[] };
+    Digest::of(bytes).to_string()[..16].to_owned()
 }
 
 #[cfg(test)]

@@ -2,11 +2,8 @@
 
 use std::{fmt, str::FromStr};
 
-use super::{Record, Ticket};
-use crate::{
-    ids::Digest,
-    message::{Body, Message},
-};
+use super::{Record, Ticket, record::body_digest};
+use crate::message::Message;
 
 /// One request of a caller. Its text form lets the caller keep waiting for exactly this request.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,12 +41,6 @@ impl Request {
         let body_differs = record.body_digest.as_ref().map(|digest| *digest != self.body_digest);
         (record.nonce != self.nonce).then_some(Repeat { body_differs })
     }
-}
-
-pub(super) fn body_digest(message: &Message) -> String {
-    // A call's body is one data section, or is empty.
-    let bytes = if let Body::Data(bytes) = &message.body { &bytes[..] } else { &[] };
-    Digest::of(bytes).to_string()[..16].to_owned()
 }
 
 impl fmt::Display for Request {

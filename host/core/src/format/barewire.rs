@@ -1,11 +1,16 @@
 //! BareWire, according to its `AzureServiceBusHeaderMapper` and `BareWireEnvelopeSerializer`.
 
-use super::{Decoded, dotnet, ids::guid, input::Input, masstransit, publish::Output};
+use super::{
+    Decoded, dotnet,
+    ids::guid,
+    input::Input,
+    masstransit,
+    publish::{BAREWIRE_CONVERSATION_ID, Output},
+};
 
 /// The optional envelope. By default the body is the payload.
 pub(super) const CONTENT_TYPE: &str = "application/vnd.barewire+json";
 pub(super) const MESSAGE_TYPE: &str = "BW-MessageType";
-pub(super) const CONVERSATION_ID: &str = "conversation-id";
 const MESSAGE_ID: &str = "message-id";
 const CORRELATION_ID: &str = "correlation-id";
 
@@ -30,7 +35,7 @@ pub(super) fn write(output: &mut Output<'_>) -> Result<(), String> {
     output.set(MESSAGE_TYPE, dotnet::class_name(&full_name).unwrap_or(&full_name));
     output.set(MESSAGE_ID, id);
     output.set("content-type", content_type);
-    output.set_default(CONVERSATION_ID, guid(&output.conversation_id()));
+    output.set_default(BAREWIRE_CONVERSATION_ID, guid(&output.conversation_id()));
     if let Some(correlation_id) = output.message.correlation_id.clone() {
         output.set_default(CORRELATION_ID, guid(&correlation_id));
     }

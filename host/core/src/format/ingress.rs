@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use percent_encoding::percent_decode;
 
-use super::{Decoded, is_from_handler, json};
+use super::{Decoded, input::is_from_handler, json};
 use crate::message::{Body, Message};
 
 /// The application property that holds the name of the ingress.

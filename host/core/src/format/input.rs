@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::{Format, datacontract, dotnet_value, json};
 use crate::{
     input::text::{self, Encoding},
-    message::{Body, Message, Trace, Value, uuid_text},
+    message::{Body, Message, Trace, Value, property, uuid_text},
 };
 
 pub(super) struct Input<'a> {
@@ -97,4 +97,10 @@ pub(super) fn w3c_trace(traceparent: Option<String>, tracestate: Option<String>)
         text.split('-').map(str::len).eq([2, 32, 16, 2]) && text.bytes().all(|b| b == b'-' || b.is_ascii_hexdigit())
     })?;
     Some(Trace { traceparent, tracestate: tracestate.filter(|text| !text.contains(char::is_control)) })
+}
+
+/// A handler may copy the headers or envelope that it received to many new messages. Those then describe the cause,
+/// and must neither route the new messages back to the handler nor make them duplicates of each other.
+pub(super) fn is_from_handler(message: &Message) -> bool {
+    message.property(property::HOP_COUNT).is_some()
 }

@@ -7,6 +7,7 @@ mod barewire;
 mod cloudevents;
 mod config;
 mod datacontract;
+mod decoded;
 mod dotnet;
 mod eventgrid;
 mod ids;
@@ -14,6 +15,7 @@ pub mod ingress;
 mod input;
 mod json;
 mod masstransit;
+mod names;
 pub mod nimbus;
 mod nservicebus;
 mod publish;
@@ -23,46 +25,24 @@ mod selector;
 mod tests;
 mod wolverine;
 
-use std::sync::Arc;
-
-use bytes::Bytes;
-
-use self::input::Input;
 pub use self::{
-    config::{Format, FormatConfig, PublishFormat},
+    config::FormatConfig,
+    decoded::Decoded,
     dotnet::dotnet_value,
     input::scalar_text,
-    publish::{PublishContext, encode},
+    names::{Format, PublishFormat},
+    publish::PublishContext,
     selector::Selector,
 };
-use crate::{
-    ids::{EventId, EventType, MessageId},
-    message::{Message, Properties, Trace, Value, property, uuid_text},
+use self::{
+    decoded::check_type,
+    input::{Input, is_from_handler},
+    publish::Output,
 };
-
-/// Event types are stored, indexed and copied into properties, so an envelope cannot supply one of any size.
-const MAX_TYPE_BYTES: usize = 4096;
-
-/// What a format makes of a message. A field that is `None` is as the wire message has it.
-#[derive(Debug, Clone, PartialEq, Default)]
-pub struct Decoded {
-    pub format: Format,
-    /// The names under which a handler may claim the message, most specific first. Empty: it has no type.
-    pub event_types: Vec<EventType>,
-    /// The id that operators and handlers see. Different messages may share it.
-    pub event_id: Option<EventId>,
-    /// The id that all copies of the message share, where that is not the transport's message id.
-    pub deduplication_id: Option<MessageId>,
-    pub correlation_id: Option<Arc<str>>,
-    pub trace: Option<Trace>,
-    /// The business payload, without its envelope.
-    pub payload: Option<Bytes>,
-    pub payload_content_type: Option<Arc<str>>,
-    /// The envelope's other members.
-    pub attributes: Properties,
-    /// Why the envelope cannot be read.
-    pub malformed: Option<String>,
-}
+use crate::{
+    ids::EventType,
+    message::{Message, Value, property, uuid_text},
+};
 
 /// Reads a wire message.
 pub fn decode(message: &Message, config: &FormatConfig) -> Decoded {
@@ -93,13 +73,48 @@ pub fn decode(message: &Message, config: &FormatConfig) -> Decoded {
     }
     merge_wire_types(&mut decoded, message);
     merge_wire_ids(&mut decoded, message);
-    if let Err(reason) = selector::apply(config, &input, &mut decoded) {
+    if let Err(reason) = selector::apply(config.type_from.as_ref(), config.id_from.as_ref(), &input, &mut decoded) {
         decoded.malformed.get_or_insert(reason);
     }
     decoded.deduplication_id.take_if(|id| Some(&*id) == message.message_id.as_ref());
     decoded.correlation_id.take_if(|_| message.correlation_id.is_some());
     decoded.trace.take_if(|_| message.trace().is_some());
     decoded
+}
+
+/// Rewrites a published message, which the runtime builds in the plain format. Formats that need a GUID change its id.
+/// The subject and `EventTypeId` stay, so subscription filters work with every format.
+pub fn encode(message: &mut Message, format: PublishFormat, context: &PublishContext<'_>) -> Result<(), String> {
+    let write = match format {
+        PublishFormat::Plain => return Ok(()),
+        PublishFormat::CloudEvents => cloudevents::write_structured,
+        PublishFormat::CloudEventsBinary => cloudevents::write_binary,
+        PublishFormat::NimBus => nimbus::write,
+        PublishFormat::BareWire => barewire::write,
+        PublishFormat::MassTransit => masstransit::write,
+        PublishFormat::NServiceBus => nservicebus::write,
+    };
+    Output::new(message, context)
+        .and_then(|mut output| write(&mut output))
+        .map_err(|reason| format!("cannot publish with publish_format = \"{}\": {reason}", format.name()))
+}
+
+impl Selector {
+    /// Returns the selected value, or the reason why there is none. Decodes the envelope only if necessary.
+    pub fn find(&self, message: &Message, config: &FormatConfig) -> Result<String, String> {
+        let input = Input::new(message, false);
+        if let Some(value) = self.select(&input, &Decoded::default())? {
+            return Ok(value);
+        }
+        let decoded = decode(message, config);
+        if let Some(value) = self.select(&input, &decoded)? {
+            return Ok(value);
+        }
+        if self.is_json_path() {
+            json::validate(input.text()?.as_bytes())?;
+        }
+        Err(decoded.malformed.unwrap_or_else(|| "the value is missing, blank, or not a string or number".into()))
+    }
 }
 
 /// Content type and properties decide before the body does: a framework's payload may itself look like an envelope.
@@ -164,19 +179,6 @@ fn read(format: Format, input: &Input<'_>) -> Result<Decoded, String> {
     };
     decoded.event_types.iter().try_for_each(|name| check_type(name.as_str()))?;
     Ok(Decoded { format, ..decoded })
-}
-
-fn check_type(name: &str) -> Result<(), String> {
-    if name.len() > MAX_TYPE_BYTES || name.contains(char::is_control) {
-        return Err(format!("the event type has control characters or more than {MAX_TYPE_BYTES} bytes"));
-    }
-    Ok(())
-}
-
-/// A handler may copy the headers or envelope that it received to many new messages. Those then describe the cause,
-/// and must neither route the new messages back to the handler nor make them duplicates of each other.
-fn is_from_handler(message: &Message) -> bool {
-    message.property(property::HOP_COUNT).is_some()
 }
 
 /// Adds the subject as an alias. An `EventTypeId` that the format does not explain was set on purpose and comes first.

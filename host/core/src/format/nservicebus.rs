@@ -1,12 +1,15 @@
 //! NServiceBus, according to its `Headers` and the Azure Service Bus transport's `OutgoingMessageExtensions`.
 
-use super::{Decoded, dotnet, input::Input, publish::Output};
+use super::{
+    Decoded, dotnet,
+    input::Input,
+    publish::{NSERVICEBUS_CONVERSATION_ID, Output},
+};
 
 /// The concrete type, then its base types and interfaces, separated by semicolons.
 pub(super) const MESSAGE_TYPES: &str = "NServiceBus.EnclosedMessageTypes";
 /// The stable id. The transport's id is new at every dispatch.
 pub(super) const MESSAGE_ID: &str = "NServiceBus.MessageId";
-pub(super) const CONVERSATION_ID: &str = "NServiceBus.ConversationId";
 const CORRELATION_ID: &str = "NServiceBus.CorrelationId";
 const CONTENT_TYPE: &str = "NServiceBus.ContentType";
 
@@ -35,7 +38,7 @@ pub(super) fn write(output: &mut Output<'_>) -> Result<(), String> {
         output.set(name, value);
     }
     output.set_default("NServiceBus.MessageIntent", "Publish");
-    output.set_default(CONVERSATION_ID, output.conversation_id());
+    output.set_default(NSERVICEBUS_CONVERSATION_ID, output.conversation_id());
     if let Some(cause) = output.cause_id().map(str::to_owned) {
         output.set("NServiceBus.RelatedTo", cause);
     }

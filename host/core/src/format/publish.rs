@@ -1,17 +1,16 @@
-//! Writes a published message in the endpoint's `publish_format`.
+//! A published message, prepared for the format writers.
 
 use bytes::Bytes;
 
-use super::{
-    Decoded, PublishFormat, barewire, cloudevents, ids::guid, input::scalar_text, json, masstransit, nimbus,
-    nservicebus,
-};
+use super::{Decoded, ids::guid, input::scalar_text, json};
 use crate::{
     ids::{EndpointName, EntityName, EventType, MessageId},
     message::{Body, Message, Value, property},
     time::Timestamp,
 };
 
+pub(super) const BAREWIRE_CONVERSATION_ID: &str = "conversation-id";
+pub(super) const NSERVICEBUS_CONVERSATION_ID: &str = "NServiceBus.ConversationId";
 /// An envelope can hold a correlation id of any length; an AMQP header should not.
 const MAX_CORRELATION_BYTES: usize = 128;
 
@@ -26,23 +25,6 @@ pub struct PublishContext<'a> {
     pub decoded_cause: &'a Decoded,
 }
 
-/// Rewrites a published message, which the runtime builds in the plain format. Formats that need a GUID change its id.
-/// The subject and `EventTypeId` stay, so subscription filters work with every format.
-pub fn encode(message: &mut Message, format: PublishFormat, context: &PublishContext<'_>) -> Result<(), String> {
-    let write = match format {
-        PublishFormat::Plain => return Ok(()),
-        PublishFormat::CloudEvents => cloudevents::write_structured,
-        PublishFormat::CloudEventsBinary => cloudevents::write_binary,
-        PublishFormat::NimBus => nimbus::write,
-        PublishFormat::BareWire => barewire::write,
-        PublishFormat::MassTransit => masstransit::write,
-        PublishFormat::NServiceBus => nservicebus::write,
-    };
-    Output::new(message, context)
-        .and_then(|mut output| write(&mut output))
-        .map_err(|reason| format!("cannot publish with publish_format = \"{}\": {reason}", format.name()))
-}
-
 /// A message being rewritten, with the id, type and payload that the handler gave it.
 pub(super) struct Output<'a> {
     pub(super) message: &'a mut Message,
@@ -53,7 +35,7 @@ pub(super) struct Output<'a> {
 }
 
 impl<'a> Output<'a> {
-    fn new(message: &'a mut Message, context: &'a PublishContext<'a>) -> Result<Self, String> {
+    pub(super) fn new(message: &'a mut Message, context: &'a PublishContext<'a>) -> Result<Self, String> {
         let id = message.message_id.clone().ok_or("the message has no id")?;
         let event_type = message.event_type();
         if event_type.as_str().trim().is_empty() {
@@ -125,7 +107,7 @@ impl<'a> Output<'a> {
     /// Continues the handled message's conversation in any framework, or starts one.
     pub(super) fn conversation_id(&self) -> String {
         let PublishContext { cause, decoded_cause, .. } = self.context;
-        [nservicebus::CONVERSATION_ID, barewire::CONVERSATION_ID, "conversationId", "ConversationId"]
+        [NSERVICEBUS_CONVERSATION_ID, BAREWIRE_CONVERSATION_ID, "conversationId", "ConversationId"]
             .into_iter()
             .find_map(|name| scalar_text(decoded_cause.attributes.get(name).or(cause.property(name))?))
             .unwrap_or_else(|| guid(self.cause_id().unwrap_or(self.id.as_str())))

@@ -5,7 +5,9 @@ use std::{fmt, str::FromStr};
 use serde_json::value::RawValue;
 
 use super::{
-    Decoded, FormatConfig, check_type, decode, dotnet,
+    Decoded,
+    decoded::check_type,
+    dotnet,
     input::{Input, scalar_text},
     json,
 };
@@ -88,15 +90,20 @@ fn parse_path(mut path: &str) -> Option<Vec<Step>> {
 }
 
 /// Overrides the type and id with the values that the endpoint's selectors find.
-pub(super) fn apply(config: &FormatConfig, input: &Input<'_>, decoded: &mut Decoded) -> Result<(), String> {
-    if let Some(selector) = &config.type_from {
+pub(super) fn apply(
+    type_from: Option<&Selector>,
+    id_from: Option<&Selector>,
+    input: &Input<'_>,
+    decoded: &mut Decoded,
+) -> Result<(), String> {
+    if let Some(selector) = type_from {
         let explain = |reason| format!("cannot read `type_from` ({selector}): {reason}");
         if let Some(name) = selector.select(input, decoded).map_err(explain)? {
             check_type(&name).map_err(explain)?;
             decoded.event_types = dotnet::with_aliases(name.into());
         }
     }
-    if let Some(selector) = &config.id_from {
+    if let Some(selector) = id_from {
         let explain = |reason| format!("cannot read `id_from` ({selector}): {reason}");
         if selector.location == Location::MessageId {
             (decoded.event_id, decoded.deduplication_id) = (None, None);
@@ -109,24 +116,12 @@ pub(super) fn apply(config: &FormatConfig, input: &Input<'_>, decoded: &mut Deco
 }
 
 impl Selector {
-    /// Returns the selected value, or the reason why there is none. Decodes the envelope only if necessary.
-    pub fn find(&self, message: &Message, config: &FormatConfig) -> Result<String, String> {
-        let input = Input::new(message, false);
-        if let Some(value) = self.select(&input, &Decoded::default())? {
-            return Ok(value);
-        }
-        let decoded = decode(message, config);
-        if let Some(value) = self.select(&input, &decoded)? {
-            return Ok(value);
-        }
-        if matches!(self.location, Location::Json(_)) {
-            json::validate(input.text()?.as_bytes())?;
-        }
-        Err(decoded.malformed.unwrap_or_else(|| "the value is missing, blank, or not a string or number".into()))
+    pub(super) fn is_json_path(&self) -> bool {
+        matches!(self.location, Location::Json(_))
     }
 
     /// Fails if the body is over a limit: it may well hold the value, so a fallback could miss a duplicate.
-    fn select(&self, input: &Input<'_>, decoded: &Decoded) -> Result<Option<String>, String> {
+    pub(super) fn select(&self, input: &Input<'_>, decoded: &Decoded) -> Result<Option<String>, String> {
         let message = input.message;
         let value = match &self.location {
             Location::Property => find_property(&self.text, message, decoded),

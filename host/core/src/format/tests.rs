@@ -4,8 +4,14 @@ mod detection;
 mod publishing;
 mod reading;
 
+use bytes::Bytes;
+
 use super::*;
-use crate::{identity, message::Body};
+use crate::{
+    identity,
+    ids::{EventId, MessageId},
+    message::Body,
+};
 
 /// Parsing and serializing this again would change its digits, order and spacing.
 const ORDER: &str = r#"{"total": 1234567890.123456789012,  "orderId": "A-1001"}"#;

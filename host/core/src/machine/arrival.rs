@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::ownership;
+use super::without_suffix;
 use crate::{
     action::ActionKind,
     call::Ticket,
@@ -94,7 +94,7 @@ impl Arrival {
         let believed = sealed && (kind != MessageType::Event || copied_as.is_some());
         let signed_source = message.text_property(property::INBOX_MESSAGE_ID).filter(|_| sealed).map(MessageId::from);
         let signed_id = message.text_property(property::EVENT_ID).filter(|_| sealed);
-        let unsuffixed = signed_id.and_then(ownership::without_suffix);
+        let unsuffixed = signed_id.and_then(without_suffix);
         let mut as_sent = Arc::clone(message);
         if let Some(id) = unsuffixed {
             Arc::make_mut(&mut as_sent).set_property(property::EVENT_ID, Value::string(id));

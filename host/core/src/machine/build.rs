@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Arrival, Ended, Known, Rules, StoredOutcome, open_action, set_kind};
+use super::{Arrival, Ended, Known, Rules, StoredOutcome, facts::open_action, set_kind};
 use crate::{
     call,
     effect::{

@@ -1,6 +1,9 @@
 //! The path of an event: its first delivery, a redelivery, a second copy, or a parked copy (spec 3).
 
-use super::{Arrival, Claim, Known, Lease, Next, Rules, build, is_backing_off, is_drainable};
+use super::{
+    Arrival, Claim, Known, Lease, Next, Rules, build,
+    facts::{is_backing_off, is_drainable},
+};
 use crate::{
     effect::{Commit, Effect, HistoryKind, HistoryLine, OutcomeGuard, OutcomeWrite, StoreWrite},
     format,

@@ -3,7 +3,7 @@
 //! The loop asks [`decide`] with all it knows; the answer is a commit, a wish to drain first, or a run. After the run it asks
 //! [`conclude`]. Nothing else decides anything, and nothing here has a clock, does I/O or waits. `docs/internals/protocol.md` holds the rules named P1 to P38.
 //!
-//! Read on in [`arrival`] (what a delivery is), `event`, `stand_in`, `operator` (the paths by kind of message), `end` (after a run), `lease`
+//! Read on in [`arrival`] (what a delivery is), `facts` (inputs and results), `event`, `stand_in`, `operator` (the paths by kind of message), `end` (after a run), `lease`
 //! (what a decision does to the lease it was made under), `calls` (to a call's record), `unlocked` (decisions without a
 //! delivery) and `build` (the effects, in their order).
 
@@ -13,200 +13,38 @@ mod build;
 mod calls;
 mod end;
 mod event;
+mod facts;
 mod guards;
 mod lease;
 mod operator;
 mod ownership;
 mod stand_in;
+mod suffix;
 #[cfg(test)]
 mod tests;
 mod transient;
 mod unlocked;
 
-use std::time::Duration;
-
 use crate::{
-    action::{Action, ActionState},
-    call::{Reply, StoredCall},
-    effect::{Commit, Decision, Effect, ExpectedEvent, OutcomeGuard, StoreWrite},
-    ids::{Digest, EndpointName, EventType, HandlerName, LeaseOwner, MessageId, SessionId},
+    call::Reply,
+    effect::{Commit, Decision, Effect, OutcomeGuard, StoreWrite},
     message::{MessageType, Origin},
     outcome::Outcome,
-    retry::RetryPolicy,
-    run::{End, Outgoing, UnitOfWork},
-    seal::Seal,
-    session_state::{Backoff, SessionState},
-    time::Timestamp,
+    run::{Outgoing, UnitOfWork},
+    session_state::SessionState,
 };
 pub use arrival::{Arrival, set_kind};
 pub use batch::{may_run_ahead, may_share_commit};
 pub use build::{DUPLICATE, without_delivery_fields};
 pub use calls::{call_id, holds_event, is_other_request, reserve_call, rival_call_id};
 pub use end::keeps_completed;
+pub use facts::{Answer, Claim, Concluded, Ended, EventOwner, Known, Lease, Next, Rules, StoredOutcome};
 pub use guards::{CrashEvidence, Crashes, after_conflict, isolation_note, next_hop, uncommitted_note};
-pub(crate) use ownership::with_suffix;
-pub use ownership::{Ownership, without_suffix};
+pub use ownership::Ownership;
+pub(crate) use suffix::with_suffix;
+pub use suffix::without_suffix;
 pub use transient::{backoff_delay, pause_drain};
 pub use unlocked::{BrokerDeadLetter, cancel_call_retry, record_dead_letter, skip_lost_call};
-
-/// What an endpoint's configuration says about its deliveries.
-#[derive(Debug, Clone)]
-pub struct Rules {
-    pub endpoint: EndpointName,
-    /// The source has sessions.
-    pub sessions: bool,
-    /// The inbox is on.
-    pub inbox: bool,
-    pub retry: Option<RetryPolicy>,
-    /// The delay after a first transient result. It doubles with each further one.
-    pub backoff: Duration,
-    /// The source's delivery limit, which also bounds the transient results that the host counts itself.
-    pub max_deliveries: u32,
-    /// Runs that may end with the process before the event fails as `host-ended` (P23).
-    pub host_ended_limit: u32,
-    /// Messages of completed events are kept, too (P38).
-    pub keep_bodies: bool,
-    pub seal: Seal,
-}
-
-/// What the store knows about a delivery.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub struct Answer {
-    /// The delivery's own id is recorded in the inbox.
-    pub own_recorded: bool,
-    /// The source id is recorded in the inbox.
-    pub source_recorded: bool,
-    /// The delivery's own id or its source id is final (P2).
-    pub is_final: bool,
-    /// A decision on this delivery that may not have been carried out to its end (P1).
-    pub decision: Option<Decision>,
-    /// Only when asked for.
-    pub outcome: Option<StoredOutcome>,
-    /// The message that the event's row describes, also while the event is pending. Filled when the outcome is asked for.
-    pub owner: Option<EventOwner>,
-}
-
-impl Answer {
-    /// The inbox has the message.
-    fn is_recorded(&self) -> bool {
-        self.own_recorded || self.source_recorded
-    }
-
-    /// The event was skipped, settled or dead-lettered, and no resubmission has reopened it. Its ids stay final either
-    /// way, so that a late copy of its first message does not run.
-    fn has_ended(&self) -> bool {
-        self.is_final && self.outcome.as_ref().is_none_or(|stored| stored.outcome.is_final())
-    }
-
-    /// The condition of a write that was decided on this answer.
-    fn expected(&self) -> ExpectedEvent {
-        match self.outcome {
-            Some(StoredOutcome { outcome, attempts }) => ExpectedEvent::Decided { outcome, attempts },
-            None => ExpectedEvent::Undecided,
-        }
-    }
-}
-
-/// The message that an event id belongs to. Producers choose event ids, so different messages can claim the same one.
-#[derive(Debug, Clone, PartialEq)]
-pub struct EventOwner {
-    pub source_id: Option<MessageId>,
-    pub session: Option<SessionId>,
-    pub event_type: EventType,
-}
-
-#[derive(Debug, Clone, PartialEq)]
-pub struct StoredOutcome {
-    pub outcome: Outcome,
-    pub attempts: u32,
-}
-
-/// Whether somebody would handle the event's type.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Claim {
-    Handler,
-    /// No configured handler claims the type (P27).
-    Nobody,
-    /// A handler that the endpoint needs is not loaded: nothing runs, nothing is decided.
-    NotReady,
-}
-
-/// All that is known about a delivery before it runs.
-#[derive(Debug, Clone)]
-pub struct Known<'a> {
-    pub now: Timestamp,
-    pub state: &'a SessionState,
-    /// The state differs from what the transport holds: the next commit writes it.
-    pub state_changed: bool,
-    pub answer: &'a Answer,
-    /// The operator's action that the delivery carries.
-    pub action: Option<&'a Action>,
-    /// What is stored under the delivery's [`call_id`], read before `answer`. `None` if it has no such id.
-    pub call: Option<&'a StoredCall>,
-    pub claim: Claim,
-    /// Runs of this delivery that ended with the process.
-    pub host_ended: u32,
-    pub lease: Lease,
-    /// Why the source took no copy of this message when it was sent one: it may be parked by copying, or retried, no more (A42).
-    pub too_large: Option<&'a str>,
-}
-
-/// How a delivery stands to the lease on its event.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub enum Lease {
-    /// The endpoint has none, or the delivery has no id that one could be on.
-    #[default]
-    Off,
-    /// It needs none, since it leads to no run: a settlement, a deadline, a skip.
-    NotTaken,
-    Held(LeaseOwner),
-    /// The event was handed off and is not settled: nobody may run it again (P26).
-    HandedOff,
-}
-
-/// What to do next with a delivery.
-#[derive(Debug, Clone, PartialEq)]
-pub enum Next {
-    Commit(Commit),
-    /// Handle what is parked first, then ask again with the state as it is then.
-    Drain,
-    /// Run the handler; this is its attempt.
-    Run {
-        attempt: u32,
-    },
-    /// Give the delivery back undecided: the endpoint is not ready.
-    PutBack,
-}
-
-/// A run that ended.
-#[derive(Debug, Clone)]
-pub struct Ended<'a> {
-    pub end: End,
-    pub unit: UnitOfWork,
-    /// The reply to the caller, which is not among the unit's outgoing messages.
-    pub reply: Option<Reply>,
-    pub attempt: u32,
-    pub handler: &'a HandlerName,
-    pub digest: Digest,
-    pub started_at: Timestamp,
-    pub took: Duration,
-    /// Uniform in 0..1, for the retry policy's jitter.
-    pub random: f64,
-}
-
-/// What a run's end leads to.
-#[derive(Debug, Clone, PartialEq)]
-pub enum Concluded {
-    Commit(Commit),
-    /// Nothing is decided; the delivery comes again. `note` tells the operator of the attempt and is written best effort.
-    PutBack {
-        delay: Duration,
-        note: Box<StoreWrite>,
-        /// Lets the message wait outside its session's queue. None: the delivery is abandoned. A parked copy is
-        /// released either way.
-        postpone: Option<Commit>,
-    },
-}
 
 /// Decides what to do with a delivery that has arrived, before any run.
 pub fn decide(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next {
@@ -306,22 +144,6 @@ fn finish(mut commit: Commit, arrival: &Arrival, known: &Known<'_>, reply: Optio
         }
     }
     lease::ended_by(commit, arrival, known)
-}
-
-/// Nothing blocks the session and something is parked: the drain comes before anything else (A04).
-fn is_drainable(arrival: &Arrival, known: &Known<'_>) -> bool {
-    known.state.block.is_none() && known.state.parked > 0 && !is_backing_off(arrival, known)
-}
-
-/// The first parked message waits for its next try, and this delivery does not end the wait.
-fn is_backing_off(arrival: &Arrival, known: &Known<'_>) -> bool {
-    let waits = |backoff: &Backoff| known.now < backoff.until && arrival.message_id.as_ref() != Some(&backoff.ended_by);
-    arrival.origin == Origin::Main && known.state.backoff.as_deref().is_some_and(waits)
-}
-
-/// Whether the action that a control message carries is still to be carried out.
-fn open_action<'a>(known: &Known<'a>) -> Option<&'a Action> {
-    known.action.filter(|action| action.state == ActionState::Open)
 }
 
 /// What is left of a decision that an earlier delivery of this message wrote (P1).

@@ -1,6 +1,10 @@
 //! Operators' actions, each applied by the loop that holds the session (P13 to P15).
 
-use super::{Arrival, Known, Next, Rules, build, event, is_backing_off, is_drainable, open_action, stand_in};
+use super::{
+    Arrival, Known, Next, Rules, build, event,
+    facts::{is_backing_off, is_drainable, open_action},
+    stand_in,
+};
 use crate::{
     action::Action,
     effect::{Commit, Effect, HistoryKind, HistoryLine, OutcomeGuard, OutcomeWrite, StoreWrite},

@@ -3,16 +3,13 @@
 //! Producers choose event ids, and two different messages can carry the same one. The first message keeps the id. Each
 //! later one is tracked as `<id>~<16 hex digits>`, so that it has its own outcome, history and kept body.
 
-use super::{Answer, Arrival};
+use super::{Answer, Arrival, suffix::with_suffix};
 use crate::{
     format::Format,
-    identity,
     ids::EventId,
     message::{Origin, uuid_of},
     session_state::Block,
 };
-
-const SUFFIX_DIGITS: usize = 16;
 
 /// Whose row the store has under a delivery's event id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,15 +62,4 @@ impl Arrival {
         let event_id = with_suffix(self.producer_id.as_str(), &["event", self.event_id.as_str(), source, session]);
         Self { event_id: EventId::from(event_id), ..self.clone() }
     }
-}
-
-/// Appends a hash of `parts`, which [`without_suffix`] removes.
-pub(crate) fn with_suffix(id: &str, parts: &[&str]) -> String {
-    format!("{id}~{}", &identity::derived(parts).as_str()[..SUFFIX_DIGITS])
-}
-
-/// The producer's id within one that [`Arrival::renamed`] gave.
-pub fn without_suffix(event_id: &str) -> Option<&str> {
-    let (id, suffix) = event_id.rsplit_once('~')?;
-    (suffix.len() == SUFFIX_DIGITS && suffix.bytes().all(|digit| digit.is_ascii_hexdigit())).then_some(id)
 }

@@ -1,6 +1,6 @@
 //! Messages that the host sends to itself: a retry, a handoff's deadline, a drain trigger.
 
-use super::{Arrival, Known, Next, Rules, build, calls, event, is_drainable};
+use super::{Arrival, Known, Next, Rules, build, calls, event, facts::is_drainable};
 use crate::{
     effect::{Effect, HistoryKind},
     outcome::{Failure, Outcome, kind},

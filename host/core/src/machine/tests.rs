@@ -8,10 +8,16 @@ use std::{sync::Arc, time::Duration};
 
 use super::*;
 use crate::{
+    action::{Action, ActionState},
+    call::StoredCall,
     effect::{LeaseEnd, LeaseEnding, OutcomeWrite},
-    ids::{EntityName, EventId, MessageId, SequenceNumber},
+    ids::{Digest, EntityName, EventId, HandlerName, LeaseOwner, MessageId, SequenceNumber},
     message::{Delivery, LockToken, Message, Value, property},
-    session_state::{Block, BlockKind, SkipParked},
+    retry::RetryPolicy,
+    run::End,
+    seal::Seal,
+    session_state::{Backoff, Block, BlockKind, SkipParked},
+    time::Timestamp,
 };
 
 fn rules(sessions: bool) -> Rules {

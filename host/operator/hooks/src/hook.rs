@@ -22,7 +22,7 @@ use tokio::sync::{mpsc, watch};
 use tracing::{info, warn};
 
 use crate::{
-    Config, Error, Figures, To,
+    Config, Error, To,
     post::{Fault, Post},
     told::Told,
 };
@@ -272,6 +272,18 @@ async fn tell(hook: &Hook, way: &Way, told: Arc<[Told]>, closing: &mut watch::Re
         }
     }
     false
+}
+
+/// What became of a hook's signals since the start.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Figures {
+    pub name: String,
+    pub told: u64,
+    /// Given up, or not taken because too many waited.
+    pub dropped: u64,
+    /// Tries that failed.
+    pub failures: u64,
+    pub waiting: u64,
 }
 
 #[cfg(test)]

@@ -9,79 +9,24 @@
 //! *Invariant:* a message never waits for a hook. No payload leaves, and no secret is written anywhere. A message that was sent because of a signal causes
 //! no further message.
 
+mod config;
 mod hook;
 mod post;
 mod signature;
 mod told;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    path::PathBuf,
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use sprag_api::view;
-use sprag_core::ids::{EndpointName, EntityName};
-use sprag_transport::Transport;
 use sprag_worker::signal::{Attention, Lifecycle, Signals};
 use tokio::{sync::watch, task::JoinSet, time::Instant};
 
 use hook::{Hook, SharedPost, Sorter, Way};
 
-pub use post::Address;
+pub use config::{Config, To};
+pub use hook::Figures;
+pub use post::{Address, Error};
 pub use signature::Secret;
-
-/// One hook.
-pub struct Config {
-    pub name: String,
-    pub signals: BTreeSet<Lifecycle>,
-    /// None: all. What is about no endpoint is told all the same.
-    pub endpoints: Option<BTreeSet<EndpointName>>,
-    /// Whether texts that handlers wrote (errors, reasons) are told.
-    pub texts: bool,
-    /// Signals that wait at most.
-    pub capacity: usize,
-    /// Tries for each before it is given up.
-    pub attempts: u32,
-    pub to: To,
-}
-
-/// Who is told.
-pub enum To {
-    Web {
-        address: Address,
-        /// One, or two while one takes the other's place.
-        secrets: Vec<Secret>,
-        timeout: Duration,
-        /// Files (PEM) with authorities to trust beside the machine's own.
-        authorities: Vec<PathBuf>,
-    },
-    Entity {
-        transport: Arc<dyn Transport>,
-        entity: EntityName,
-        /// The endpoints that read it: nothing is told about them, or their circuits would fill it with themselves.
-        readers: BTreeSet<EndpointName>,
-    },
-}
-
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    #[error("cannot load `ca_files`: {0}")]
-    Authorities(#[from] sprag_http::Error),
-}
-
-/// What became of a hook's signals since the start.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Figures {
-    pub name: String,
-    pub told: u64,
-    /// Given up, or not taken because too many waited.
-    pub dropped: u64,
-    /// Tries that failed.
-    pub failures: u64,
-    pub waiting: u64,
-}
 
 /// All hooks of a host.
 pub struct Hooks {

@@ -8,10 +8,16 @@ use ureq::{
     http::{Uri, header},
 };
 
-use crate::{Error, signature::Secret, told::Told};
+use crate::{signature::Secret, told::Told};
 
 /// What an answer says is not read; so much of it is taken so that its connection can be used again.
 const MOST_BYTES: u64 = 64 << 10;
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("cannot load `ca_files`: {0}")]
+    Authorities(#[from] sprag_http::Error),
+}
 
 /// Where a webhook goes. Shown without its path, which may hold what only its owner should know.
 #[derive(Clone)]

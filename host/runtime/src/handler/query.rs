@@ -3,15 +3,13 @@
 use std::sync::Arc;
 
 use super::Handler;
+pub use crate::ends::READ_ONLY;
 use crate::{
     component::LoadError,
     config::{HandlerConfig, Isolation},
     ends::Stop,
     run_state::RunState,
 };
-
-/// The failure kind of a query that tried to write.
-pub const READ_ONLY: &str = "read-only";
 
 /// The failure text for a query that tried to do `action`.
 pub fn forbidden(action: &str) -> String {

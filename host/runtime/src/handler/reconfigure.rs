@@ -5,13 +5,14 @@ use std::{
     sync::{Arc, atomic::AtomicUsize},
 };
 
-use super::{Handler, Shared};
+use super::Handler;
 use crate::{
     component::LoadError,
     config::HandlerConfig,
     http::Outbound,
     instances::{Kept, Restored},
     recording::Redactor,
+    shared::Shared,
 };
 
 impl Handler {

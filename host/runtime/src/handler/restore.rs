@@ -5,22 +5,18 @@ use std::{
     time::Duration,
 };
 
-use wasmtime::{
-    ResourceLimiter as _, Result, Store, bail,
-    component::{Instance, ResourceTable, TypedFunc},
-    ensure,
-};
+use wasmtime::{ResourceLimiter as _, Result, Store, bail, component::ResourceTable, ensure};
 
-use super::{Handler, nothing};
+use super::Handler;
 use crate::{
     bindings::Everything,
     config::HandlerConfig,
     engine::Runtime,
-    input::RunInput,
+    input::{RunInput, nothing},
     instances::Live,
     log::Sink,
-    run_state::RunState,
-    snapshot::{Data, RESET, RESET_WASI, START, faults::PageFaults, handles::HandleRange, memory::GuestMemory},
+    run_state::{RunState, SnapshotInstance},
+    snapshot::{Data, RESET, RESET_WASI, START, faults::PageFaults, handles::HandleRange},
 };
 
 const CANCEL_POLL: Duration = Duration::from_millis(100);
@@ -29,14 +25,6 @@ const MAX_RESOURCES: u32 = 1_000;
 
 /// The input of an idle instance.
 static NO_INPUT: LazyLock<Arc<RunInput>> = LazyLock::new(|| Arc::new(nothing()));
-
-/// The parts of an instance that a restore needs. It lives in the instance's store.
-pub(crate) struct SnapshotInstance {
-    instance: Instance,
-    memory: Arc<GuestMemory>,
-    reset: TypedFunc<(HandleRange,), (HandleRange,)>,
-    start: Option<TypedFunc<(), ()>>,
-}
 
 impl Handler {
     pub(super) async fn instantiate(&self, store: &mut Store<RunState>) -> Result<Everything> {

@@ -8,7 +8,7 @@ use hyper::{
     header::{CONTENT_ENCODING, TRANSFER_ENCODING},
 };
 
-use crate::run_state::size;
+use crate::config::size;
 
 /// The limit of curl and Node.js. Each coding may expand to the size limit.
 const MAX_CODINGS: usize = 5;

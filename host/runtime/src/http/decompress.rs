@@ -1,7 +1,7 @@
 //! Decompresses responses for requests that opt in.
 //!
 //! Plain `wasi:http` delivers the server's bytes, because clients such as Python's `requests` decode them on their own.
-//! The SDKs have no decoders, and send [`OPT_IN`] instead.
+//! The SDKs have no decoders, and send the header `sprag-decompress` instead.
 
 use std::{
     pin::Pin,
@@ -11,42 +11,13 @@ use std::{
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
 use hyper::{
-    HeaderMap, Method, Request, Response, StatusCode,
+    Response, StatusCode,
     body::{Body, Frame},
-    header::{ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, HeaderValue, RANGE, TRANSFER_ENCODING},
+    header::{CONTENT_ENCODING, CONTENT_LENGTH, TRANSFER_ENCODING},
 };
 use wasmtime_wasi_http::{Error, WasiBody};
 
-use super::{Call, coding};
-
-/// `true` or `false`. It is addressed to the host, so servers, stubs and recordings never see it.
-const OPT_IN: &str = "sprag-decompress";
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Client {
-    /// Negotiates and decodes by itself.
-    Raw,
-    Sdk {
-        decompress: bool,
-    },
-}
-
-impl Client {
-    pub(super) fn take_from(request: &mut Request<WasiBody>) -> Self {
-        let has_content = request.method() != Method::HEAD;
-        let value = request.headers_mut().remove(OPT_IN);
-        value.map_or(Self::Raw, |value| Self::Sdk { decompress: has_content && value == "true" })
-    }
-
-    pub(super) fn add_default_headers(self, headers: &mut HeaderMap) {
-        let Self::Sdk { decompress } = self else { return };
-        headers.entry(ACCEPT).or_insert(HeaderValue::from_static("*/*"));
-        // A range of compressed data cannot be decoded.
-        if decompress && !headers.contains_key(RANGE) {
-            headers.entry(ACCEPT_ENCODING).or_insert(HeaderValue::from_static("gzip, deflate, br"));
-        }
-    }
-}
+use super::{Call, client::Client, coding};
 
 impl Call {
     /// Errors are reported when the body is read, because only a stream's error reaches the handler with its text.

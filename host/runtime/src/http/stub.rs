@@ -15,9 +15,9 @@ use super::{
     coding,
 };
 use crate::{
+    config::size,
     environment::Environment,
     recording::{Data, HttpError, HttpRequest, HttpResponse},
-    run_state::size,
 };
 
 impl Call {

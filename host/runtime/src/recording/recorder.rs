@@ -1,22 +1,16 @@
-//! Collects a run's inputs. Most recordings are never stored, so conversion, redaction and encoding wait for the result.
+//! Collects a run's inputs. Most recordings are never stored, so `finish` converts, redacts and encodes them only once
+//! the result is known.
 
-use std::{collections::BTreeMap, mem::take, time::Duration};
+use std::{collections::HashMap, time::Duration};
 
 use bytes::Bytes;
 use sprag_core::{
-    ids::Digest,
-    run::{End, UnitOfWork, Version},
+    run::Version,
     sql::{Rows, Statement, StatementError, Value},
-    time::Timestamp,
 };
 
-use super::{Data, Recording, RunContext, Scan, SqlCall, VERSION};
-use crate::{
-    clock::system_time,
-    config::Limits,
-    input::RunInput,
-    run_state::{RunState, Work},
-};
+use super::{Data, Scan};
+use crate::{config::Limits, input::RunInput};
 
 /// Readings per clock, so that a polling loop does not displace the other inputs.
 const MAX_READINGS: usize = 1_024;
@@ -46,12 +40,12 @@ impl Budget {
 
 #[derive(Default)]
 pub(crate) struct Recorder {
-    budget: Budget,
-    wall_clock: Vec<u64>,
-    monotonic_clock: Vec<u64>,
-    reads: Vec<(String, Option<Data>)>,
-    scans: Vec<Scan>,
-    sql: Vec<(Statement, Result<Rows, StatementError>)>,
+    pub(super) budget: Budget,
+    pub(super) wall_clock: Vec<u64>,
+    pub(super) monotonic_clock: Vec<u64>,
+    pub(super) reads: Vec<(String, Option<Data>)>,
+    pub(super) scans: Vec<Scan>,
+    pub(super) sql: Vec<(Statement, Result<Rows, StatementError>)>,
 }
 
 impl Recorder {
@@ -106,75 +100,9 @@ impl Recorder {
     }
 
     /// Takes the key reads from the run's cache, so they cost nothing while it runs.
-    pub(crate) fn reads(&mut self, work: &mut Work) {
-        self.reads.extend(work.seen.drain().map(|(key, (value, _))| (key, value.map(Data))));
+    pub(crate) fn reads(&mut self, seen: &mut HashMap<String, (Option<Bytes>, Version)>) {
+        self.reads.extend(seen.drain().map(|(key, (value, _))| (key, value.map(Data))));
         self.reads.sort_unstable();
         self.reads.retain(|(key, value)| self.budget.charge(key.len() + value.as_ref().map_or(0, |data| data.0.len())));
-    }
-}
-
-impl RunState {
-    pub(crate) fn needs_recording(&self, end: &End) -> bool {
-        self.stores_recording(end) || self.input.environment.is_some()
-    }
-
-    fn stores_recording(&self, end: &End) -> bool {
-        let failed = matches!(end, End::Failed { .. } | End::DeadLetter { .. } | End::Transient { .. });
-        (failed || self.input.record_success) && self.shared.config.limits.recording > 0
-    }
-
-    /// Passes the recording to the environment, and returns its encoding if it is to be stored.
-    pub(crate) fn finish_recording(&mut self, digest: Digest, end: &End, unit: &UnitOfWork) -> Option<Bytes> {
-        let Recorder { mut budget, wall_clock, monotonic_clock, reads, scans, sql } = take(&mut self.recorder);
-        let http = self.wasi.as_mut().and_then(|wasi| wasi.http.as_mut());
-        let (http, http_truncated) = http.map(|http| http.take_calls()).unwrap_or_default();
-        let writes = unit.writes.iter().filter(|write| budget.charge(write.value.as_ref().map_or(0, Bytes::len)));
-        let writes = writes.map(Into::into).collect();
-        let published = unit.outgoing.iter().filter(|outgoing| budget.charge(outgoing.message.body.len()));
-        let published = published.map(Into::into).collect();
-        let mut recording = Recording {
-            version: VERSION,
-            handler: self.shared.name.clone(),
-            digest: digest.to_string(),
-            context: context(&self.input),
-            result: end.into(),
-            truncated: budget.was_exceeded || http_truncated,
-            seed: self.generator.as_ref().map(|generator| generator.seed),
-            wall_clock,
-            monotonic_clock,
-            reads,
-            scans,
-            sql: sql.into_iter().map(|(statement, result)| SqlCall::new((&statement).into(), result)).collect(),
-            http,
-            writes,
-            published,
-            fingerprints: BTreeMap::new(),
-        };
-        if let Some(environment) = &self.input.environment {
-            environment.finish(&recording);
-        }
-        self.stores_recording(end).then(|| {
-            self.shared.redactor.redact(&mut recording, &mut []);
-            recording.encode(self.shared.config.limits.recording)
-        })
-    }
-}
-
-fn context(input: &RunInput) -> RunContext {
-    RunContext {
-        endpoint: input.endpoint.clone(),
-        source_entity: input.source_entity.clone(),
-        source: input.source.clone(),
-        id_seed: input.id_seed.clone(),
-        message_id: input.message_id.clone(),
-        event_id: input.event_id.clone(),
-        event_type: input.event_type.clone(),
-        session: input.session.clone(),
-        attempt: input.attempt,
-        enqueued_at: input.enqueued_at,
-        finished_at: Timestamp(0).after(system_time(input.clock_skew)),
-        max_body: input.max_body,
-        database: input.sql.as_ref().map(|sql| sql.database().to_owned()),
-        trace: input.trace.clone().map(|trace| (trace.traceparent, trace.tracestate)),
     }
 }

@@ -11,7 +11,7 @@ use wasm_encoder::{
 use wasmparser::{BinaryReader, Operator, Parser, Payload, TypeRef, types::TypesRef};
 use wasmtime::{Result, bail};
 
-use super::{constant, memory_type, sections};
+use super::binary::{constant, memory_type, sections};
 
 /// Sets every mutable global to its initial value, and makes Wasmtime read the memory's size again. Returns its
 /// argument, whose conversions empty the handle table (see `HandleRange`).

@@ -7,7 +7,9 @@
 
 mod calls;
 mod cancellation;
+mod error;
 mod head;
+mod receipt;
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,42 +17,14 @@ use async_trait::async_trait;
 use bytes::Bytes;
 pub use calls::{CallSupport, Callers, Destination, Subscription};
 pub use cancellation::{CancelOnDrop, Cancellation};
+pub use error::Error;
 pub use head::{Head, HeadState, Upkeep};
+pub use receipt::Receipt;
 use sprag_core::{
     ids::{EntityName, MessageId, SequenceNumber, SessionId},
     message::{Delivery, LockToken, Message, Origin},
     time::{Skew, Timestamp},
 };
-
-#[derive(Debug, Clone, thiserror::Error)]
-pub enum Error {
-    /// The lock has lapsed or was taken away; what it held will be delivered again.
-    #[error("the lock is lost")]
-    LockLost,
-    #[error("session {0} is held by another receiver")]
-    SessionHeld(SessionId),
-    #[error("there is no entity {0:?}")]
-    NoSuchEntity(EntityName),
-    /// The entity does not take this message: no session id on a session entity, a bad id.
-    #[error("{0}")]
-    Refused(String),
-    /// The entity takes no message of this size.
-    #[error("{0}")]
-    TooLarge(String),
-    /// The entity or the store is full, or takes no writes until it is opened again. Nothing was accepted.
-    #[error("{0}")]
-    Full(String),
-    /// It may work again later.
-    #[error("the transport is not available: {0}")]
-    Unavailable(String),
-    #[error("there is no scheduled message {0} in {1:?}")]
-    NoSuchScheduled(SequenceNumber, EntityName),
-    /// A scan of a remote queue has reached its bound. The text says which, and what to do.
-    #[error("{0}")]
-    ScanLimit(String),
-    #[error("the request was cancelled")]
-    Cancelled,
-}
 
 /// What to do with a delivery whose lock is held.
 #[derive(Debug, Clone, PartialEq)]
@@ -119,16 +93,6 @@ pub struct Peeked {
     /// The sender gave no message id, and the broker made one up.
     pub id_assigned: bool,
     pub message: Message,
-}
-
-/// The confirmation of one sent message.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Receipt {
-    pub sequence: SequenceNumber,
-    /// The message was discarded, because it matched no subscription.
-    pub is_unmatched: bool,
-    /// Duplicate detection has dropped the message, or one of its copies.
-    pub is_duplicate: bool,
 }
 
 /// Settings and counts of an entity.

@@ -10,9 +10,9 @@ use std::{
 };
 
 use sprag_postgres::{Options, PostgresStore, schema_sql};
-use tokio_postgres::{Client, NoTls};
+use tokio_postgres::Client;
 
-use super::server::{Shared, url};
+use super::server::{Shared, connect, url};
 use crate::wait::{HANG_GUARD, until};
 
 const PREFIX: &str = "sprag_test_";
@@ -171,17 +171,6 @@ impl Drop for Database {
             Err(_) => eprintln!("database {} is left", self.name),
         }
     }
-}
-
-/// Connects without TLS; the task of the connection ends with the client.
-pub async fn connect(url: &str) -> Client {
-    let plain = url.replace("sslmode=prefer", "sslmode=disable");
-    let (client, connection) = tokio_postgres::connect(&plain, NoTls).await.expect("the test server lets us in");
-    tokio::spawn(async move {
-        // Its error is the client's next one too.
-        let _ = connection.await;
-    });
-    client
 }
 
 async fn remove(admin: &Client, name: &str) -> Result<(), tokio_postgres::Error> {

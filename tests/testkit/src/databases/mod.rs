@@ -25,9 +25,9 @@ pub mod suite;
 pub mod tds;
 
 pub use cosmos::{Cosmos, KEY as COSMOS_KEY, cosmos};
-pub use database::{Database, connect, fresh_database, migrated_database, until_blocking};
+pub use database::{Database, fresh_database, migrated_database, until_blocking};
 pub use pgbouncer::PgBouncer;
-pub use server::{Server, Setup, processor_time};
+pub use server::{Server, Setup, connect, processor_time};
 pub use tokio_postgres::Client;
 
 /// The user of servers that tests start.

@@ -35,7 +35,7 @@ impl PgBouncer {
 
     /// Changes `pool_mode` without closing any connection.
     pub async fn set_mode(&self, mode: &str) {
-        let console = super::database::connect(&self.url().replace("/pooled", "/pgbouncer")).await;
+        let console = super::connect(&self.url().replace("/pooled", "/pgbouncer")).await;
         console.batch_execute(&format!("SET pool_mode = '{mode}'")).await.expect("the console accepts the mode");
     }
 

@@ -14,6 +14,7 @@ use std::{
 };
 
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
+use tokio_postgres::{Client, NoTls};
 
 use super::{PASSWORD, USER, folder, ports::Ports, programs};
 use crate::wait::HANG_GUARD;
@@ -132,8 +133,8 @@ impl Server {
     }
 
     /// A plain connection to a database on it, without TLS.
-    pub async fn client(&self, database: &str) -> tokio_postgres::Client {
-        super::database::connect(&self.url(database)).await
+    pub async fn client(&self, database: &str) -> Client {
+        connect(&self.url(database)).await
     }
 
     /// Starts it again on the same port.
@@ -392,4 +393,15 @@ fn postmaster(folder: &Path) -> Option<Postmaster> {
 #[expect(clippy::disallowed_methods, reason = "another program's file is looked at again and again, within a bound")]
 pub(super) fn pause() {
     std::thread::sleep(Duration::from_millis(5));
+}
+
+/// Connects without TLS; the task of the connection ends with the client.
+pub async fn connect(url: &str) -> Client {
+    let plain = url.replace("sslmode=prefer", "sslmode=disable");
+    let (client, connection) = tokio_postgres::connect(&plain, NoTls).await.expect("the test server lets us in");
+    tokio::spawn(async move {
+        // Its error is the client's next one too.
+        let _ = connection.await;
+    });
+    client
 }

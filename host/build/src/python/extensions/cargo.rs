@@ -7,10 +7,10 @@ use wasm_encoder::{Module, RawSection};
 use wasmparser::{Parser, Payload};
 
 use super::source::Distribution;
-use crate::component::{read_binary, write};
-use crate::project::{digest, toml_file};
+use crate::files::{read_binary, replace, toml_file, write};
+use crate::project::digest;
 use crate::toolbox::run;
-use crate::{Error, Report, Toolbox, replace};
+use crate::{Error, Report, Toolbox};
 
 const TARGET: &str = "wasm32-wasip2";
 const BUILD_DIRECTORY: &str = "python-extension-build";

@@ -6,10 +6,12 @@ use std::{fmt, fs};
 
 use percent_encoding::percent_decode_str;
 
-use crate::project::{digest, read, toml_at, toml_file};
+use crate::error::Doing;
+use crate::files::{self, read, toml_at, toml_file};
+use crate::project::digest;
 use crate::requirements::{Declared, Line};
 use crate::toolbox::run;
-use crate::{Doing, Error, Project, Report, Toolbox, component, uv};
+use crate::{Error, Project, Report, Toolbox, uv};
 
 /// The options of a requirements file that say where packages come from.
 const INDEX_OPTIONS: [&str; 7] =
@@ -118,7 +120,7 @@ impl Distribution {
         // In a file, because an index's address may contain a password.
         let options: Vec<_> = options.collect();
         let (requirements, downloads) = (scratch.join("requirements.txt"), scratch.join("downloads"));
-        component::write(&requirements, &format!("{}\n{}=={}\n", options.join("\n"), self.name, self.version))?;
+        files::write(&requirements, &format!("{}\n{}=={}\n", options.join("\n"), self.name, self.version))?;
 
         let mut pip = Command::new(tools.join("bin/python"));
         pip.args(["-I", "-m", "pip", "download", "--disable-pip-version-check", "--no-input", "--no-deps"]);

@@ -1,6 +1,6 @@
 //! Answers an expression for a message, in the logic of three values: what is not known is neither true nor false. Carries out actions.
 
-use std::{borrow::Cow, cmp::Ordering, sync::Arc};
+use std::{cmp::Ordering, sync::Arc};
 
 use sprag_core::{
     message::{Message, Value, uuid_text},
@@ -10,18 +10,8 @@ use sprag_core::{
 use super::{
     FilterValue, special,
     sql::{Calculate, Compare, Expression, Name, Pattern, Piece, Statement, System, escape_of, pieces},
+    value::Operand,
 };
-
-/// Times are whole numbers: milliseconds since 1970, or long.
-#[derive(Debug, Clone, PartialEq)]
-pub(super) enum Operand<'a> {
-    Unknown,
-    Bool(bool),
-    Int(i64),
-    Double(f64),
-    Text(Cow<'a, str>),
-    Uuid([u8; 16]),
-}
 
 pub(super) fn is_true(expression: &Expression, message: &Message) -> bool {
     eval(expression, message) == Operand::Bool(true)

@@ -4,22 +4,23 @@
 //! message that silently goes nowhere later. [`sql`] reads an expression, [`eval`] answers it for a message; [`rule`] puts filters and
 //! actions together.
 
+mod error;
 mod eval;
 mod rule;
 mod special;
 mod sql;
 mod tokens;
+mod value;
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use sprag_core::{
-    message::{Message, Value, uuid_text},
-    time::Timestamp,
-};
+use sprag_core::message::{Message, Value, uuid_text};
 
+pub use error::FilterError;
 pub(crate) use rule::copies;
 pub use rule::{DEFAULT_RULE, Rule, RuleSpec};
+pub use value::FilterValue;
 
 /// A subscription's filter, as it is declared.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
@@ -52,34 +53,6 @@ impl<T: Into<String>> From<T> for SqlText {
     }
 }
 
-/// A value that a filter compares with.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(untagged)]
-pub enum FilterValue {
-    Null,
-    Bool(bool),
-    Int(i64),
-    Double(f64),
-    /// A field, so that it is written as `{"time": …}` and not as a number.
-    Time {
-        time: Timestamp,
-        /// The date was given without a time zone. It is compared as UTC and returned without a zone.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        naive: bool,
-    },
-    /// A length of time; it may be negative.
-    Span {
-        millis: i64,
-    },
-    Text(String),
-}
-
-impl<T: Into<String>> From<T> for FilterValue {
-    fn from(text: T) -> Self {
-        Self::Text(text.into())
-    }
-}
-
 /// All that is given must be equal, byte by byte.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -94,15 +67,6 @@ pub struct Correlation {
     pub reply_to_session_id: Option<String>,
     /// Application properties. A text also equals what is written like it: a whole number in decimal, a UUID with hyphens, `true`.
     pub properties: BTreeMap<String, FilterValue>,
-}
-
-/// Where an expression is wrong and how.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("filter, at character {position}: {problem}")]
-pub struct FilterError {
-    /// Counted from 1.
-    pub position: usize,
-    pub problem: String,
 }
 
 /// A filter, compiled.
@@ -192,6 +156,8 @@ impl FilterValue {
 
 #[cfg(test)]
 mod tests {
+    use sprag_core::time::Timestamp;
+
     use super::*;
 
     fn message() -> Message {

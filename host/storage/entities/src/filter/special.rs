@@ -2,7 +2,7 @@
 
 use sprag_core::message::Value;
 
-use super::eval::Operand;
+use super::value::Operand;
 
 /// .NET's unit of time: tenths of a microsecond.
 const TICKS: i64 = 10_000;

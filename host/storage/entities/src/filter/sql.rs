@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 
 use super::{
     FilterError, FilterValue,
+    error::error,
     tokens::{Kind, Token, tokens},
 };
 
@@ -139,10 +140,6 @@ pub(crate) fn parse_action(text: &str, parameters: &Parameters) -> Result<Vec<St
         statements.push(parser.statement()?);
     }
     Ok(statements)
-}
-
-pub(super) fn error(position: usize, problem: impl Into<String>) -> FilterError {
-    FilterError { position, problem: problem.into() }
 }
 
 struct Parser<'a> {

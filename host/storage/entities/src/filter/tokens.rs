@@ -1,6 +1,6 @@
 //! An expression, cut into words, texts, numbers and marks.
 
-use super::{FilterError, sql::error};
+use super::{FilterError, error::error};
 
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Kind {

@@ -4,7 +4,7 @@
 use tokio_postgres::types::{ToSql, Type};
 
 use super::{
-    super::database::connect,
+    super::connect,
     session::{Refusal, Session},
     translate::Statement,
 };

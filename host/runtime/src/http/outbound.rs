@@ -1,0 +1,30 @@
+//! A handler's grants, connector and idle connections.
+
+use std::collections::HashSet;
+
+use parking_lot::Mutex;
+use sprag_core::ids::EventType;
+use sprag_http::connect::Connector;
+
+use super::{grant::Allowed, pool::Pool};
+use crate::{component::LoadError, config::HandlerConfig};
+
+/// Created when the handler is loaded.
+pub(crate) struct Outbound {
+    pub(super) allowed: Allowed,
+    pub(super) connector: Connector,
+    /// Holds only connections that `connector` opened to addresses that `allowed` accepted for their origin. Neither
+    /// field ever changes, so that check, the proxy and the CA certificates hold for every request on a connection.
+    /// New settings get a new `Outbound`, and must not inherit the pool.
+    pub(super) pool: Pool,
+    pub(super) warned_types: Mutex<HashSet<EventType>>,
+}
+
+impl Outbound {
+    pub(crate) fn of(config: &HandlerConfig) -> Result<Self, LoadError> {
+        let allowed = Allowed::of(config).map_err(LoadError::Http)?;
+        let connector = Connector::new(&config.authorities)
+            .map_err(|error| LoadError::Http(format!("the handler's ca_files: {error}")))?;
+        Ok(Self { allowed, connector, pool: Pool::default(), warned_types: Mutex::default() })
+    }
+}

@@ -1,0 +1,24 @@
+//! The settings of a loaded handler, which all its runs share.
+
+use sprag_core::ids::HandlerName;
+
+use crate::{config::HandlerConfig, http::Outbound, recording::Redactor};
+
+/// The bytes that a guest may pass in one call in addition to a body: properties, ids, or a state value of 1 MiB.
+const CALL_EXTRA: usize = 2 << 20;
+
+pub(crate) struct Shared {
+    pub(crate) name: HandlerName,
+    pub(crate) config: HandlerConfig,
+    pub(crate) imports_wasi: bool,
+    pub(crate) inherits_correlation: bool,
+    /// Set only if the component imports `wasi:http`.
+    pub(crate) http: Option<Outbound>,
+    pub(crate) redactor: Redactor,
+}
+
+impl Shared {
+    pub(crate) fn hostcall_bytes(&self) -> usize {
+        self.config.limits.body.saturating_add(CALL_EXTRA)
+    }
+}

@@ -1,0 +1,33 @@
+//! Parts of WebAssembly's binary format.
+
+use wasmparser::{BinaryReader, Operator};
+use wasmtime::{Result, ensure};
+
+pub(super) const WASM_PAGE: usize = 64 << 10;
+const HEADER: usize = 8;
+
+pub(super) fn memory_type(size: usize) -> wasm_encoder::MemoryType {
+    let minimum = (size / WASM_PAGE) as u64;
+    wasm_encoder::MemoryType { minimum, maximum: None, memory64: false, shared: false, page_size_log2: None }
+}
+
+/// The id and contents of each top-level section of a module or component.
+pub(super) fn sections(binary: &[u8]) -> Result<Vec<(u8, &[u8])>> {
+    let mut reader = BinaryReader::new(binary, 0);
+    reader.read_bytes(HEADER)?;
+    let mut sections = Vec::new();
+    while !reader.eof() {
+        let id = reader.read_u8()?;
+        let size = reader.read_var_u32()?;
+        sections.push((id, reader.read_bytes(size as usize)?));
+    }
+    Ok(sections)
+}
+
+/// The only operator of a constant expression.
+pub(super) fn constant<'a>(expression: &wasmparser::ConstExpr<'a>) -> Result<Operator<'a>> {
+    let mut reader = expression.get_operators_reader();
+    let operator = reader.read()?;
+    ensure!(matches!(reader.read()?, Operator::End), "computed constant");
+    Ok(operator)
+}

@@ -1,0 +1,30 @@
+//! The application under test.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use sprag_embedded::{Engine, Tier};
+use sprag_postgres::scratch::ScratchTables;
+use sprag_runtime::Registry;
+use sprag_worker::EndpointConfig;
+
+/// Supplies the handlers, entities and endpoints of each execution.
+#[async_trait]
+pub trait Project: Sync {
+    fn registry(&self) -> &Arc<Registry>;
+
+    fn tier(&self) -> Option<Tier>;
+
+    fn schedules(&self) -> &[sprag_schedules::Schedule];
+
+    /// Creates the queues, topics and tables on an empty engine.
+    async fn prepare(&self, engine: &Engine) -> Result<(), String>;
+
+    /// The endpoints, all on `engine`. Called again after each simulated crash.
+    async fn endpoints(&self, engine: &Engine) -> Result<Vec<EndpointConfig>, String>;
+
+    /// Newly migrated tables for one execution, if handlers' SQL does not run on the embedded engine.
+    async fn postgres(&self) -> Result<Option<ScratchTables>, String> {
+        Ok(None)
+    }
+}
