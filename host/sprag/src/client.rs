@@ -1,6 +1,7 @@
 //! Speaks to a running host over its API.
 
 pub(crate) mod answer;
+mod problem;
 
 use std::{
     collections::BTreeMap,
@@ -221,7 +222,7 @@ impl Client {
 
     fn refused(&self, status: ureq::http::StatusCode, text: &str) -> Failure {
         match serde_json::from_str::<Problem>(text) {
-            Ok(problem) => problem.into(),
+            Ok(problem) => problem::to_failure(problem),
             Err(_) => {
                 Failure::failed(format!("the server at {} is not a Sprag host ({status}); check --host", self.base))
                     .code("SPR0303")
@@ -299,22 +300,22 @@ mod tests {
     use clap::Parser as _;
 
     use super::*;
-    use crate::cli::{Cli, Verb};
+    use crate::cli::{Cli, Command};
 
-    fn parse(line: &str) -> Verb {
-        Cli::try_parse_from(line.split(' ')).unwrap().verb
+    fn parse(line: &str) -> Command {
+        Cli::try_parse_from(line.split(' ')).unwrap().command
     }
 
     #[test]
     fn only_the_given_arguments_are_sent() {
-        let Verb::Events(events) = parse("sprag events --type false --outcome failed,handoff --id a&b") else {
+        let Command::Events(events) = parse("sprag events --type false --outcome failed,handoff --id a&b") else {
             panic!()
         };
         assert_eq!(
             with_query("events", &events.default.query),
             "events?id=a%26b&limit=100&outcome=failed%2Chandoff&type=false"
         );
-        let Verb::Resubmit(resubmit) = parse("sprag resubmit e1 --again") else { panic!() };
+        let Command::Resubmit(resubmit) = parse("sprag resubmit e1 --again") else { panic!() };
         assert_eq!(serde_json::to_string(&set_fields(&resubmit.request)).unwrap(), r#"{"again":true}"#);
     }
 }

@@ -1,30 +1,30 @@
-//! How a verb ends.
+//! The error with which a host or a command ends, and the exit codes.
 
-use sprag_console::problem::Problem;
+use sprag_config::ConfigError;
 
-use crate::{config, output};
+use crate::terminal;
 
-/// Exit codes, as spec 9 has them.
+/// Exit codes. Scripts depend on their numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Exit {
     Done = 0,
-    /// Findings of `check`, an action that was refused, an unclean stop.
+    /// `check` found errors, an action was refused, or a host did not stop cleanly.
     Failed = 1,
     Usage = 2,
-    /// Another process holds the data folder.
+    /// Another process holds the data directory.
     DataHeld = 73,
-    /// The host cannot be reached, or it is not done yet: try again.
+    /// The host is unreachable, or has not finished yet.
     TryAgain = 75,
     Configuration = 78,
 }
 
-/// Why a verb could not do what it was asked.
+/// An error as the user sees it.
 #[derive(Debug, Clone)]
 pub(crate) struct Failure {
     pub exit: Exit,
     pub text: String,
     pub code: Option<String>,
-    /// What to do about it.
+    /// How to fix it.
     pub help: Option<String>,
 }
 
@@ -53,36 +53,20 @@ impl Failure {
         self
     }
 
-    /// One message on stderr.
+    /// Prints the error and its help on stderr.
     pub(crate) fn report(&self) {
-        let error = output::ERROR;
+        let error = terminal::ERROR;
         let code = self.code.as_ref().map(|code| format!(" [{code}]")).unwrap_or_default();
-        anstream::eprintln!("{error}error:{error:#} {}{code}", output::error_text(&self.text));
+        anstream::eprintln!("{error}error:{error:#} {}{code}", terminal::error_text(&self.text));
         if let Some(help) = &self.help {
-            anstream::eprintln!("  {}", output::safe(help));
+            anstream::eprintln!("  {}", terminal::safe(help));
         }
     }
 }
 
-impl From<config::Wrong> for Failure {
-    fn from(wrong: config::Wrong) -> Self {
-        let code = wrong.findings.first().map_or("SPR0101", |finding| finding.code);
-        Self::new(Exit::Configuration, wrong.to_string()).help(format!("sprag explain {code}"))
-    }
-}
-
-impl From<Problem> for Failure {
-    fn from(problem: Problem) -> Self {
-        let exit = match problem.status {
-            300 | 400 | 422 => Exit::Usage,
-            503 => Exit::TryAgain,
-            _ => Exit::Failed,
-        };
-        let help = match problem.status {
-            300 => Some(format!("add --endpoint with one of: {}", problem.choices.join(", "))),
-            401 => Some("the token comes from .sprag/host.json, --token or SPRAG_TOKEN".to_owned()),
-            _ => None,
-        };
-        Self { exit, text: problem.detail, code: Some(problem.code), help }
+impl From<ConfigError> for Failure {
+    fn from(error: ConfigError) -> Self {
+        let code = error.findings.first().map_or("SPR0101", |finding| finding.code);
+        Self::new(Exit::Configuration, error.to_string()).help(format!("sprag explain {code}"))
     }
 }

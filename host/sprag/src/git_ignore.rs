@@ -8,8 +8,9 @@ use std::{
 };
 
 use sprag_build::git;
+use sprag_config as config;
 
-use crate::{config, hostfile, output};
+use crate::{data_directory::is_data_directory, terminal};
 
 /// Everything that Sprag writes in a data directory. A configured directory may also hold the user's files, now or
 /// later, so only `.sprag` is ignored as a whole.
@@ -68,7 +69,7 @@ fn ignore_data(directory: &Path) -> io::Result<()> {
     if directory.ends_with(".sprag") && !is_project {
         return git::ignore(directory, &["*"], true);
     }
-    let has_data = directory.join(hostfile::LOCK).exists();
+    let has_data = is_data_directory(directory);
     let is_empty = fs::read_dir(directory)?.next().is_none();
     git::ignore(directory, DATA_FILES, !is_project && (has_data || is_empty))
 }
@@ -92,6 +93,6 @@ fn warn(text: &str) {
     if tracing::enabled!(tracing::Level::WARN) {
         tracing::warn!("{text}");
     } else {
-        output::warn(text);
+        terminal::warn(text);
     }
 }

@@ -12,12 +12,10 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::git_ignore;
+use crate::{data_directory::is_data_directory, git_ignore};
 
 const FOLDER: &str = ".sprag";
 const FILE: &str = "host.json";
-/// What tells a data folder from any other.
-pub(crate) const LOCK: &str = "engine.lock";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HostFile {
@@ -77,7 +75,7 @@ impl HostFile {
     /// The file of the nearest folder upwards that has one.
     pub(crate) fn find(from: &Path) -> io::Result<Option<(PathBuf, Self)>> {
         let from = from.canonicalize()?;
-        let data = from.join(LOCK).exists().then(|| from.join(FILE));
+        let data = is_data_directory(&from).then(|| from.join(FILE));
         for path in data.into_iter().chain(from.ancestors().map(|folder| folder.join(FOLDER).join(FILE))) {
             match fs::read_to_string(&path) {
                 Ok(text) => {

@@ -1,12 +1,14 @@
-//! The `sprag` command: everything that a person or a script does with Sprag.
+//! The `sprag` command.
 //!
-//! Start reading at [`cli`]: the verbs and their arguments. [`verbs`] has a module for each family of them; [`client`] speaks to a running
-//! host; [`config`] is `sprag.toml`. Results go to stdout and everything else to stderr; how a verb ended is its exit code
-//! ([`failure::Exit`]).
+//! Start reading at [`cli`], which lists the commands. [`dispatch`] calls their implementations in [`verbs`], which use
+//! [`client`] to reach a running host, and [`host`] to start one. Results go to stdout and everything else to stderr.
+//! [`failure::Exit`] lists the exit codes.
 
+mod args;
 mod cli;
 mod client;
-mod config;
+mod data_directory;
+mod dispatch;
 mod failure;
 mod git_ignore;
 mod host;
@@ -14,19 +16,20 @@ mod hostfile;
 mod live_check;
 mod namespaces;
 mod output;
+mod terminal;
 mod verbs;
 
 use std::process::ExitCode;
 
 use clap::Parser as _;
 
-/// Messages are made by one thread and dropped by another: glibc's allocator pays for that with locks and fragments (a sixth of the throughput of
-/// `./x bench`).
+/// One thread allocates a message and another frees it. With glibc's allocator, the resulting locks and fragmentation
+/// cost a sixth of the throughput of `./x bench`.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    let exit = verbs::run(cli::Cli::parse()).unwrap_or_else(|failure| {
+    let exit = dispatch::run(cli::Cli::parse()).unwrap_or_else(|failure| {
         failure.report();
         failure.exit
     });

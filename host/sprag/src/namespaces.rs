@@ -9,12 +9,10 @@ use sprag_servicebus::{
     topology::{self, Problem, Wanted},
 };
 
+use sprag_config::{self as config, Config};
 use sprag_transport::ReceivingTransport;
 
-use crate::{
-    config::{self, Config},
-    failure::{Exit, Failure},
-};
+use crate::failure::{Exit, Failure};
 
 fn refused(name: &str, error: &impl std::fmt::Display) -> Failure {
     Failure::new(Exit::Configuration, format!("[servicebus.{name}]: {error}")).code("SPR0104")
@@ -34,7 +32,10 @@ pub(crate) fn transport(
     });
     let options = sprag_servicebus::Config {
         tokens: tokens(name, namespace)?,
-        connection_source: namespace.connection_file.clone().map(|file| Arc::new(move || file.read()) as _),
+        connection_source: namespace
+            .connection_file
+            .clone()
+            .map(|file| Arc::new(move || file.read().map_err(|error| error.to_string())) as _),
         entities: entities.collect(),
         nimbus: endpoints(config, name)
             .filter(|(_, remote)| remote.topology == config::Topology::Nimbus)
@@ -157,4 +158,26 @@ pub(crate) async fn problems(
     let wanted = wanted(config, name);
     let current = topology::current(&administration, &wanted).await;
     Ok(current.map(|current| topology::check(&wanted, &current)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// P21: NimBus's topic and subscription have the endpoint's name.
+    #[test]
+    fn an_endpoint_on_nimbus_needs_topics_and_no_queue() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join(config::FILE);
+        let text = "[servicebus.prod]\n[[endpoint]]\nname = 'billing'\nsingle_host = true\n\
+                    source = { topology = 'nimbus', transport = 'prod' }";
+        std::fs::write(&file, text).unwrap();
+        let wanted = wanted(&Config::load_offline(&file).unwrap(), "prod");
+        let names: Vec<_> = wanted.iter().map(|wanted| wanted.path.to_string()).collect();
+        for path in ["topic billing", "subscription billing/billing", "subscription billing/Deferred", "topic Resolver"]
+        {
+            assert!(names.iter().any(|name| name == path), "{names:?}");
+        }
+        assert!(names.iter().all(|name| !name.starts_with("queue")), "{names:?}");
+    }
 }

@@ -1,50 +1,24 @@
-//! Tables and colours. Colour follows meaning and never stands alone; it is off when piped or when NO_COLOR is set.
+//! The results of commands: tables, JSON and lines on stdout.
 
 use std::io::{self, Write as _};
 
-use anstyle::{AnsiColor, Style};
+use anstyle::Style;
 use serde::Serialize;
-pub(crate) use sprag_api::args::is_control;
 use sprag_api::{time::Time, view::Listing};
-use sprag_core::{
-    excerpt::{MAX_ERROR_BYTES, excerpt},
-    outcome::Outcome,
-};
 
 use crate::{
-    cli::id::quote,
     failure::{Exit, Failure},
+    terminal::{FAINT, PLAIN, WIDEST, escape_json, id, is_control, one_line, quote, warn},
 };
 
-pub(crate) const ERROR: Style = AnsiColor::Red.on_default().bold();
-pub(crate) const GOOD: Style = AnsiColor::Green.on_default();
-pub(crate) const BAD: Style = AnsiColor::Red.on_default();
-pub(crate) const WAITING: Style = AnsiColor::Yellow.on_default();
-pub(crate) const FAINT: Style = Style::new().dimmed();
-pub(crate) const PLAIN: Style = Style::new();
-
-pub(crate) fn of_outcome(outcome: Outcome) -> Style {
-    match outcome {
-        Outcome::Completed => GOOD,
-        Outcome::Failed | Outcome::DeadLettered => BAD,
-        Outcome::Pending | Outcome::Deferred | Outcome::Handoff => WAITING,
-        Outcome::Skipped | Outcome::Unsupported => FAINT,
+/// Warns if the host could not write an action to the audit log.
+pub(crate) fn unaudited(error: Option<&str>) {
+    if let Some(error) = error {
+        warn(&format!("the action succeeded but is not in the audit log: {error}"));
     }
 }
 
-/// Prints a warning on stderr.
-pub(crate) fn warn(text: &str) {
-    anstream::eprintln!("{WAITING}warning:{WAITING:#} {}", safe(text));
-}
-
-/// Says that something was done and is not in the audit trail.
-pub(crate) fn unaudited(why: Option<&str>) {
-    if let Some(why) = why {
-        warn(&format!("the action succeeded but is not in the audit log: {why}"));
-    }
-}
-
-/// One cell: its text and what it means.
+/// A table cell's text and style.
 pub(crate) struct Cell(pub String, pub Style);
 
 impl<T: ToString> From<Option<T>> for Cell {
@@ -61,19 +35,6 @@ pub(crate) fn cell(value: impl ToString) -> Cell {
     Cell(one_line(&value.to_string()), PLAIN)
 }
 
-/// The longest id or state key that Sprag accepts has this many characters.
-const LONGEST_ID: usize = 1_024;
-
-/// An id as one shell word. Only a text that is too long to be a valid id, as in a dead letter, is shortened.
-pub(crate) fn id(text: &str) -> String {
-    if text.chars().nth(LONGEST_ID).is_some() { quote(&excerpt(text, WIDEST + 16)) } else { quote(text) }
-}
-
-/// An error's text, with control characters replaced and very long lines shortened.
-pub(crate) fn error_text(text: &str) -> String {
-    safe(&text.split('\n').map(|line| excerpt(line, MAX_ERROR_BYTES)).collect::<Vec<_>>().join("\n"))
-}
-
 /// A value that commands accept as an argument.
 pub(crate) fn id_cell(value: impl AsRef<str>) -> Cell {
     Cell(id(value.as_ref()), PLAIN)
@@ -85,16 +46,13 @@ pub(crate) fn optional_id_cell(value: Option<impl AsRef<str>>) -> Cell {
 
 pub(crate) fn time(at: impl Into<Option<Time>>) -> Cell {
     let Some(at): Option<Time> = at.into() else { return empty_cell() };
-    // To the second: the rest is in --json.
+    // Only --json shows fractions of a second.
     let text = at.to_string();
     Cell(format!("{} {}", &text[..10.min(text.len())], text.get(11..19).unwrap_or_default()), FAINT)
 }
 
 /// A column's heading, and how to get its cell from a row.
 pub(crate) type Column<T> = (&'static str, fn(&T) -> Cell);
-
-/// A cell is cut beyond this; `--json` has all of it.
-const WIDEST: usize = 64;
 
 /// Aligns rows of cells under their headings.
 pub(crate) fn format_table(headings: &[&str], mut rows: Vec<Vec<Cell>>) -> String {
@@ -123,33 +81,6 @@ pub(crate) fn table<T>(items: &[T], columns: &[Column<T>]) -> Result<(), Failure
     line(&format_table(&headings, rows.collect()))
 }
 
-/// A text that cannot move the cursor, colour the screen or fill it.
-pub(crate) fn one_line(text: &str) -> String {
-    let clean = text.replace(is_control, " ");
-    if clean.chars().count() <= WIDEST {
-        return clean;
-    }
-    clean.chars().take(WIDEST - 1).chain(['…']).collect()
-}
-
-/// The same for text of several lines: line breaks stay.
-pub(crate) fn safe(text: &str) -> String {
-    text.replace("\r\n", "\n").replace(|c| is_control(c) && c != '\n' && c != '\t', "\u{fffd}")
-}
-
-/// Escapes the control characters that JSON allows unescaped. The value stays the same.
-pub(crate) fn escape_json(json: &str) -> String {
-    let mut escaped = String::with_capacity(json.len());
-    for c in json.chars() {
-        if c > ' ' && is_control(c) {
-            escaped += &format!("\\u{:04x}", u32::from(c));
-        } else {
-            escaped.push(c);
-        }
-    }
-    escaped
-}
-
 pub(crate) fn json(value: &impl Serialize) -> Result<(), Failure> {
     let text = serde_json::to_string_pretty(value).map_err(|error| Failure::failed(error.to_string()))?;
     line(&escape_json(&text))
@@ -160,7 +91,7 @@ pub(crate) fn json_line(value: &impl Serialize) -> Result<(), Failure> {
     line(&escape_json(&serde_json::to_string(value).map_err(|error| Failure::failed(error.to_string()))?))
 }
 
-/// A line on stdout. A reader that has gone away ends the verb quietly, as with any filter.
+/// Writes a line to stdout. A closed pipe ends the command without an error.
 pub(crate) fn line(text: &str) -> Result<(), Failure> {
     match writeln!(anstream::stdout().lock(), "{text}") {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => std::process::exit(0),
@@ -193,18 +124,18 @@ pub(crate) fn confirm(as_json: bool, value: &impl Serialize, text: &str) -> Resu
     Ok(Exit::Done)
 }
 
-/// A listing as JSON or as a table, and how to get what follows.
+/// Prints a listing as JSON, or as a table with the cursor of the next page.
 pub(crate) fn listing<T: Serialize>(
     listing: &Listing<T>,
     as_json: bool,
-    nothing: &str,
+    if_empty: &str,
     columns: &[Column<T>],
 ) -> Result<(), Failure> {
     if as_json {
         return json(listing);
     }
     if listing.items.is_empty() {
-        anstream::eprintln!("{nothing}");
+        anstream::eprintln!("{if_empty}");
         return Ok(());
     }
     table(&listing.items, columns)?;
@@ -219,19 +150,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cell_cannot_move_the_cursor() {
-        assert_eq!(one_line("a\u{1b}[31mb\nc"), "a [31mb c");
-        assert_eq!(one_line(&"x".repeat(100)).chars().count(), WIDEST);
-    }
-
-    #[test]
-    fn only_impossible_ids_and_long_error_lines_are_shortened() {
-        assert_eq!(id(&"é".repeat(LONGEST_ID)), "é".repeat(LONGEST_ID));
+    fn a_cell_shortens_an_impossible_id() {
         let ends = "s".repeat(20);
         assert_eq!(id_cell("s".repeat(100_000)).0, format!("'{ends}…(99960 bytes cut)…{ends}'"));
-        let lines = "a finding\n".repeat(1_000);
-        assert_eq!(error_text(&lines), lines);
-        assert!(error_text(&"x".repeat(100_000)).len() <= MAX_ERROR_BYTES);
     }
 
     #[test]

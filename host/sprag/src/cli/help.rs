@@ -1,9 +1,7 @@
 //! The top-level help, with commands grouped by task.
 
 use anstyle::Style;
-use clap::{Command, Subcommand as _};
-
-use super::Verb;
+use clap::{Command, Subcommand};
 
 /// Each heading with its commands.
 pub(super) const GROUPS: [(&str, &str); 7] = [
@@ -17,10 +15,11 @@ pub(super) const GROUPS: [(&str, &str); 7] = [
 ];
 
 /// clap lists subcommands under a single heading, so the list is written into its template.
-pub(super) fn template() -> String {
-    let commands = Verb::augment_subcommands(Command::new("sprag"));
+pub(super) fn template<C: Subcommand>() -> String {
+    let commands = C::augment_subcommands(Command::new("sprag"));
     let width = commands.get_subcommands().map(|command| command.get_name().len()).max().unwrap_or_default();
-    let (bold, heading) = (Style::new().bold(), Style::new().bold().underline());
+    let bold = Style::new().bold();
+    let heading = bold.underline();
     let mut text = "{about}\n\n{usage-heading} {usage}\n".to_owned();
     for (title, names) in GROUPS {
         text += &format!("\n{heading}{title}:{heading:#}\n");

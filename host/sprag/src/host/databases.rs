@@ -4,16 +4,14 @@ mod entra;
 
 use std::sync::Arc;
 
+use sprag_config::{Config, Database, StoreKind};
 use sprag_cosmos::{self as cosmos, Account, CosmosInbox};
 use sprag_postgres::{self as postgres, PostgresEngine, PostgresStore};
 use sprag_sql::{SchemaSteps, TokenError, Tokens, UrlSource};
 use sprag_sqlserver::{self as sqlserver, SqlServerStore};
 use sprag_store::{Store, inbox::Inbox};
 
-use crate::{
-    config::{Config, Database, StoreKind},
-    failure::{Exit, Failure},
-};
+use crate::failure::{Exit, Failure};
 
 /// What a section `[store.NAME]` gives.
 pub(super) enum Opened {
@@ -261,7 +259,7 @@ pub(super) fn target(config: &Config, name: &str) -> Option<String> {
 }
 
 fn url_source(database: &Database) -> Option<UrlSource> {
-    database.url_file.clone().map(|file| UrlSource(Arc::new(move || file.read())))
+    database.url_file.clone().map(|file| UrlSource(Arc::new(move || file.read().map_err(|error| error.to_string()))))
 }
 
 fn tokens(database: &Database) -> Option<Arc<dyn Tokens>> {

@@ -1,5 +1,6 @@
 //! The configuration of `sprag dev`, and its changes while the host runs.
 
+mod options;
 mod rebuild;
 
 use std::{
@@ -8,16 +9,17 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use sprag_config::{self as config, Config};
+
+pub(crate) use self::options::DevOptions;
 use self::rebuild::Builder;
 use super::{
     databases::{self, Problem},
     network::Reached,
 };
 use crate::{
-    cli::{AddressOrOff, DevArgs},
-    config::{self, Config, Listen},
     failure::Failure,
-    output::{BAD, GOOD, WAITING},
+    terminal::{self, BAD, GOOD, WAITING},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -33,52 +35,47 @@ pub(crate) struct HostSettings {
 }
 
 pub(crate) struct DevLoop {
-    args: DevArgs,
+    options: DevOptions,
     loaded: FileVersion,
     listeners: Reached,
     builder: Option<Builder>,
 }
 
-/// Points the arguments at the directory of the nearest `sprag.toml`, as `build` and `test` do. A directory that
+/// Points the options at the directory of the nearest `sprag.toml`, as `build` and `test` do. A directory that
 /// already has a host's data keeps it.
-pub(crate) fn with_project_root(args: &DevArgs) -> DevArgs {
-    let real = fs::canonicalize(&args.dir).unwrap_or_else(|_| args.dir.clone());
+pub(crate) fn with_project_root(options: &DevOptions) -> DevOptions {
+    let real = fs::canonicalize(&options.dir).unwrap_or_else(|_| options.dir.clone());
     match real.ancestors().find(|directory| directory.join(config::FILE).is_file()) {
         Some(root) if root != real && !real.join(".sprag").is_dir() => {
-            anstream::eprintln!("using {}", crate::output::safe(&root.join(config::FILE).display().to_string()));
-            DevArgs { dir: root.to_owned(), ..args.clone() }
+            anstream::eprintln!("using {}", terminal::safe(&root.join(config::FILE).display().to_string()));
+            DevOptions { dir: root.to_owned(), ..options.clone() }
         }
-        _ => args.clone(),
+        _ => options.clone(),
     }
 }
 
 impl DevLoop {
-    pub(crate) fn new(args: &DevArgs) -> Result<(Self, HostSettings), Failure> {
-        let file = args.dir.join(config::FILE);
-        let dev = Self { args: args.clone(), loaded: version(&file), listeners: Reached::default(), builder: None };
-        let config = if file.exists() { Config::load(&file) } else { Config::for_folder(&args.dir) }?;
+    pub(crate) fn new(options: &DevOptions) -> Result<(Self, HostSettings), Failure> {
+        let file = options.dir.join(config::FILE);
+        let dev =
+            Self { options: options.clone(), loaded: version(&file), listeners: Reached::default(), builder: None };
+        let config = if file.exists() { Config::load(&file) } else { Config::for_folder(&options.dir) }?;
         let settings = dev.settings(config);
         Ok((dev, settings))
     }
 
     fn settings(&self, mut config: Config) -> HostSettings {
         // Creating a sprag.toml only to grant a handler something must not remove the endpoint that runs it.
-        let name = config::folder_name(&self.args.dir);
+        let name = config::folder_name(&self.options.dir);
         let needs_endpoint = config.endpoints.is_empty()
             && !config.handlers.is_empty()
             && config.entities().all(|entity| entity.as_str() != name);
         if needs_endpoint {
-            config = config.with_folder(&self.args.dir);
+            config = config.with_folder(&self.options.dir);
         }
-        config.host.console = self.args.console.unwrap_or(config.host.console);
-        for (given, configured) in [
-            (self.args.amqp, &mut config.embedded.listen),
-            (self.args.administration, &mut config.embedded.administration),
-        ] {
-            if let Some(AddressOrOff(address)) = given {
-                *configured = Listen { address, is_asked_for: true };
-            }
-        }
+        config.host.console = self.options.console.unwrap_or(config.host.console);
+        config.embedded.listen = self.options.amqp.unwrap_or(config.embedded.listen);
+        config.embedded.administration = self.options.administration.unwrap_or(config.embedded.administration);
         HostSettings { has_default_endpoint: needs_endpoint || config.file.is_none(), config }
     }
 
@@ -102,13 +99,13 @@ impl DevLoop {
         self.listeners = listeners.clone();
         let out = &serving.host.handlers;
         if self.builder.as_ref().is_none_or(|builder| builder.out != *out) {
-            self.builder = Builder::start(&self.args, out).inspect_err(Failure::report).ok();
+            self.builder = Builder::start(&self.options, out).inspect_err(Failure::report).ok();
         }
         self.next_settings(Some(serving)).await
     }
 
     pub(super) async fn next_settings(&mut self, serving: Option<&Config>) -> HostSettings {
-        let file = self.args.dir.join(config::FILE);
+        let file = self.options.dir.join(config::FILE);
         let values = |config: &Config| config.text.parse::<toml::Table>().map_err(|_| config.text.clone());
         loop {
             self.wait_for_save(&file).await;
@@ -124,7 +121,7 @@ impl DevLoop {
                         return self.settings(config);
                     }
                 },
-                Err(wrong) => wrong.into(),
+                Err(error) => error.into(),
             };
             if serving.is_some() { report_rejected(&failure) } else { failure.report() }
         }

@@ -9,6 +9,7 @@ use std::{
 };
 
 use sprag_api::shared::SharedState;
+use sprag_config::{Config, Endpoint};
 use sprag_core::ids::EntityName;
 use sprag_embedded::{DeclareError, Engine};
 use sprag_engine::Ingress;
@@ -18,9 +19,9 @@ use sprag_transport::ReceivingTransport;
 
 use super::{databases, entities, parts};
 use crate::{
-    config::{Config, Endpoint},
+    data_directory::LOCK,
     failure::{Exit, Failure},
-    git_ignore, hostfile,
+    git_ignore,
 };
 
 #[derive(Clone)]
@@ -141,8 +142,7 @@ fn lock_directory(data: &Path) -> Result<File, Failure> {
         Failure::failed(format!("cannot use the data directory {}: {error}", data.display())).code("SPR0403")
     };
     git_ignore::prepare_data(data).map_err(failed)?;
-    let mut file =
-        File::options().read(true).append(true).create(true).open(data.join(hostfile::LOCK)).map_err(failed)?;
+    let mut file = File::options().read(true).append(true).create(true).open(data.join(LOCK)).map_err(failed)?;
     match file.try_lock() {
         Ok(()) => file.set_len(0).and_then(|()| writeln!(file, "process {}", std::process::id())).map_err(failed)?,
         Err(TryLockError::Error(error)) => return Err(failed(error)),

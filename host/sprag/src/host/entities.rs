@@ -2,10 +2,10 @@
 //!
 //! The engine keeps them. What the file says is declared at every start; what it does not name stays as an administrator has left it.
 
+use sprag_config::{Config, Queue};
 use sprag_embedded::{EntityKind, EntitySpec, FilterSpec};
 
 use super::reserved_ids;
-use crate::config::{Config, Queue};
 
 pub(super) fn specs(config: &Config) -> Vec<EntitySpec> {
     let queues = config.queues.iter().map(|queue| spec(queue, EntityKind::Queue, queue.max_message_size));
@@ -96,7 +96,7 @@ subscriptions = [
 
     async fn declared(folder: &Path, text: &str) -> Engine {
         let engine = Engine::open(Options::new(folder)).expect("an engine");
-        engine.declare(specs(&crate::config::tests::right(text))).await.expect("it is declared");
+        engine.declare(specs(&Config::parse(text, folder).unwrap())).await.expect("it is declared");
         engine
     }
 

@@ -5,13 +5,13 @@ use std::{collections::BTreeSet, fs, io, path::PathBuf, sync::Arc};
 use async_trait::async_trait;
 use bytesize::ByteSize;
 use sprag_api::{Error, Result, erasure::NotReached};
+use sprag_config::{Config, StoreKind, StoreRef};
 use sprag_embedded::Engine;
 use sprag_engine::Eraser;
 use sprag_operations::erasure::{ErasureConfig, PATIENCE, Remnants};
 use sprag_worker::Named;
 
 use super::engine::HostEngine;
-use crate::config::{Config, StoreKind, StoreRef};
 
 pub(super) fn config(engine: &HostEngine, config: &Config) -> ErasureConfig {
     let queues: Arc<dyn Eraser> = match engine {

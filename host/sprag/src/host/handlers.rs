@@ -8,6 +8,7 @@ use std::{
 
 use parking_lot::Mutex;
 use sprag_api::{shared::SharedState, view};
+use sprag_config::{self as config, Config};
 use sprag_core::{
     ids::{EndpointName, HandlerName},
     time::Timestamp,
@@ -25,10 +26,7 @@ use sprag_worker::signal::Signals;
 use tokio::sync::watch as notice;
 
 use super::{Plan, engine::HostEngine, migrations::DeployCheck, parts, say, shared::RosterSync, telemetry};
-use crate::{
-    config::{self, Config},
-    failure::Failure,
-};
+use crate::failure::Failure;
 
 /// What is known of each file beside what serves.
 #[derive(Debug, Clone, Default)]

@@ -2,15 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use sprag_config::{Config, WebhookTo};
 use sprag_core::ids::{EndpointName, EntityName};
 use sprag_hooks::{Hooks, To};
 use sprag_worker::signal::Signals;
 
 use super::parts::Parts;
-use crate::{
-    config::{Config, WebhookTo},
-    failure::{Exit, Failure},
-};
+use crate::failure::{Exit, Failure};
 
 /// Tells from now on.
 pub(super) fn start(config: &Config, parts: &Parts, signals: &Signals) -> Result<Hooks, Failure> {
@@ -50,7 +48,7 @@ fn readers(config: &Config, transport: Option<&str>, entity: &EntityName) -> BTr
             pending.extend(config.sources().filter(|queue| queue.name == *name).flat_map(|queue| &queue.forward_to));
         }
     }
-    let reads = |endpoint: &&crate::config::Endpoint| match &endpoint.remote {
+    let reads = |endpoint: &&sprag_config::Endpoint| match &endpoint.remote {
         None => transport.is_none() && reached.contains(&endpoint.source),
         Some(remote) => {
             transport == Some(remote.transport.as_str())
@@ -93,7 +91,7 @@ source = { queue = "box" }
 name = "orders"
 source = { queue = "orders" }
 "#;
-        let config = crate::config::tests::right(text);
+        let config = Config::parse(text, ".".as_ref()).unwrap();
         let found = |entity: &str| {
             readers(&config, None, &entity.into()).iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
         };

@@ -7,13 +7,14 @@ use sprag_api::{
     Error,
     entities::{Entity, EntityOrigin},
 };
+use sprag_config::Config;
 use sprag_core::ids::EntityName;
 use sprag_embedded::{DeclareError, StoredEntity};
 use sprag_operations::entities::{Declared, EntityStore};
 use sprag_postgres::PostgresEngine;
 
 use super::{databases, engine::HostEngine, entities, shared};
-use crate::{cli::id, config::Config, failure::Failure};
+use crate::{failure::Failure, terminal};
 
 pub(super) struct Inventory {
     engine: HostEngine,
@@ -98,7 +99,7 @@ fn warnings(declared: &Declared, stored: &[StoredEntity]) -> Vec<String> {
 }
 
 fn advice(entity: &Entity) -> String {
-    let (kind, name) = (&entity.kind, id::quote(entity.entity.as_str()));
+    let (kind, name) = (&entity.kind, terminal::quote(entity.entity.as_str()));
     format!(
         "{kind} {name} is not in the configuration, but still exists with {} and accepts more; declare it again, or \
          run `sprag entities delete {name}`",

@@ -5,19 +5,19 @@ mod status;
 
 use std::{path::PathBuf, time::Duration};
 
+use sprag_config::{Config, StoreKind, StoreRef};
 use sprag_embedded::Engine;
+use sprag_migrations::{self as migrations, Dialect, History, Migration, MigrationError};
 use sprag_postgres::PostgresStore;
 use sprag_sqlserver::SqlServerStore;
-use sprag_store::migrations::{self, Dialect, History, Migration, MigrationError};
 
 pub(crate) use deploy::{DeployCheck, needed};
 pub(crate) use status::{Status, warnings};
 
 use super::databases::{not_opened, postgres_options, sqlserver_options};
 use crate::{
-    config::{Config, StoreKind, StoreRef},
     failure::{Exit, Failure},
-    output::{self, GOOD, WAITING},
+    terminal::{self, GOOD, WAITING},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -89,7 +89,7 @@ pub(super) fn failure(error: MigrationError) -> Failure {
 }
 
 fn print_wait(text: &str) {
-    anstream::eprintln!("{WAITING}waiting{WAITING:#}       {}", output::safe(text));
+    anstream::eprintln!("{WAITING}waiting{WAITING:#}       {}", terminal::safe(text));
 }
 
 impl Target {
@@ -128,7 +128,7 @@ impl Target {
     }
 
     fn print(&self, status: &str, migration: &Migration) {
-        let file = output::safe(&migration.file.display().to_string());
+        let file = terminal::safe(&migration.file.display().to_string());
         anstream::println!("{status}       {file} on {}", self.store.name());
     }
 

@@ -40,6 +40,7 @@ use std::{
 };
 
 use sprag_api::{Operations, view::HealthCheck};
+use sprag_config::Config;
 use sprag_console::{Console, Handover, ingress::Ingresses, oidc::Provider};
 use sprag_core::seal::Seal;
 use sprag_embedded::Engine;
@@ -63,10 +64,9 @@ pub(crate) use handlers::{endpoints_for, load_all, roster, unused_settings};
 use parts::Parts;
 
 use crate::{
-    config::Config,
     failure::{Exit, Failure, Outcome},
     hostfile::{self, HostFile},
-    output,
+    terminal,
 };
 
 /// What differs between `dev` and `run`.
@@ -543,11 +543,11 @@ fn unclean(why: &str, left: &[Left]) -> Failure {
         let session = run
             .session
             .as_ref()
-            .map(|session| format!(" of session {}", output::id(session.as_str())))
+            .map(|session| format!(" of session {}", terminal::id(session.as_str())))
             .unwrap_or_default();
         text.push_str(&format!(
             "\n  left: event {}{session} at endpoint {}, running for {:.1} s",
-            output::id(run.event_id.as_str()),
+            terminal::id(run.event_id.as_str()),
             run.endpoint,
             run.running_for.as_secs_f64()
         ));

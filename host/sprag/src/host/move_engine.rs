@@ -3,16 +3,14 @@
 use std::{collections::BTreeSet, fs, io, path::Path, time::Duration};
 
 use serde_json::{Value, json};
+use sprag_config::Config;
 use sprag_embedded::{OpenError, StoppedEngine, transfer::Source as _};
+use sprag_migrations::{self as migrations, Dialect};
 use sprag_postgres::{Accepted, Import, ImportPlan, ImportProgress, ImportReport};
 use sprag_runtime::watch::Roster;
-use sprag_store::migrations::{self, Dialect};
 
 use super::{databases, entities, migrations as project_migrations, shared};
-use crate::{
-    config::Config,
-    failure::{Exit, Failure},
-};
+use crate::failure::{Exit, Failure};
 
 const LOCK_WAIT: Duration = Duration::from_secs(60);
 

@@ -3,6 +3,7 @@
 use std::{net::SocketAddr, time::Duration};
 
 use sprag_api::view::HealthCheck;
+use sprag_config::{Embedded, Listen};
 use sprag_embedded::Engine;
 use sprag_gateway::{
     Certificate, TlsError,
@@ -13,10 +14,7 @@ use sprag_gateway::{
 use sprag_worker::Stop;
 use tokio::task::JoinHandle;
 
-use crate::{
-    config::{Embedded, Listen},
-    failure::{Exit, Failure},
-};
+use crate::failure::{Exit, Failure};
 
 /// Ports that are taken and not served yet.
 pub(super) struct Network {
@@ -216,7 +214,7 @@ fn administration(config: &Embedded, listen: SocketAddr) -> ServerConfig {
     ServerConfig { listen, tls, names: config.administration_names.clone() }
 }
 
-fn key(key: &crate::config::SharedKey) -> Key {
+fn key(key: &sprag_config::SharedKey) -> Key {
     let made = Key::new(&key.name, &key.key, key.rights.iter().copied().collect());
     let made = match &key.secondary {
         Some(secondary) => made.with_secondary(secondary),

@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use sprag_config::{self as config, Config, StoreRef};
 use sprag_core::{
     format::FormatConfig,
     format::{PublishFormat, nimbus},
@@ -35,7 +36,6 @@ use super::{
     engine::HostEngine,
 };
 use crate::{
-    config::{self, Config, StoreRef},
     failure::{Exit, Failure},
     git_ignore, namespaces,
 };

@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use sprag_api::view::HealthCheck;
+use sprag_config::{Config, RabbitMq, RabbitSource};
 use sprag_connector::{Connector, ConnectorOptions, ConnectorStatus};
 use sprag_core::message::Message;
 use sprag_engine::Ingress;
@@ -14,17 +15,14 @@ use sprag_worker::{Sink, Sinks, Stop};
 use tokio::{sync::watch, task::JoinSet};
 use tracing::warn;
 
-use crate::{
-    config::{Config, RabbitMq, RabbitSource},
-    failure::{Exit, Failure},
-};
+use crate::failure::{Exit, Failure};
 
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) fn broker(name: &str, section: &RabbitMq) -> Result<Broker, Failure> {
     let RabbitMq { url, url_file, ca_files, heartbeat, .. } = section.clone();
     let url = Box::new(move || match &url_file {
-        Some(file) => Url::parse(&file.read()?),
+        Some(file) => Url::parse(&file.read().map_err(|error| error.to_string())?),
         None => Url::parse(&url),
     });
     Broker::new(BrokerOptions { url, ca_files, heartbeat })
@@ -35,7 +33,7 @@ pub(crate) fn broker(name: &str, section: &RabbitMq) -> Result<Broker, Failure> 
 pub(crate) fn sources<'a>(
     config: &'a Config,
     name: &'a str,
-) -> impl Iterator<Item = (&'a crate::config::Endpoint, &'a RabbitSource)> {
+) -> impl Iterator<Item = (&'a sprag_config::Endpoint, &'a RabbitSource)> {
     let all = config.endpoints.iter().filter_map(|endpoint| Some((endpoint, endpoint.rabbitmq.as_ref()?)));
     all.filter(move |(_, source)| source.transport == name)
 }

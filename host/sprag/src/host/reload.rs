@@ -4,15 +4,13 @@ use std::{path::PathBuf, sync::Arc};
 
 use parking_lot::Mutex;
 use sprag_api::view::HealthCheck;
+use sprag_config::{Config, WebhookTo};
 use sprag_runtime::watch::Control;
 use sprag_telemetry::otlp;
 use tokio::sync::Notify;
 
 use super::{databases, handlers, network::Credentials};
-use crate::{
-    config::{Config, WebhookTo},
-    namespaces,
-};
+use crate::namespaces;
 
 /// The errors of the most recent reload.
 #[derive(Clone, Default)]
@@ -80,7 +78,7 @@ impl Reloader {
         match self.config.reread_secrets(&self.folder) {
             Ok(config) => self.config = config,
             // Certificates are independent of secrets, so they are still reloaded below.
-            Err(error) => errors.push(error),
+            Err(error) => errors.push(error.to_string()),
         }
         let config = &self.config;
         errors.extend(self.listeners.reload(&config.embedded).err().map(|error| format!("[embedded.tls]: {error}")));

@@ -1,11 +1,10 @@
 //! Finds the entities at which the ids of each webhook and schedule are reserved.
 
+use sprag_config::Config;
 use sprag_core::{
     ids::EntityName,
     reserved_ids::{ReservedIds, ingress_prefix, schedule_prefix},
 };
-
-use crate::config::Config;
 
 /// Each prefix with the entity to which its messages are sent.
 pub(super) fn prefixes(config: &Config) -> impl Iterator<Item = (String, &EntityName)> {

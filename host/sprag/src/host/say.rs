@@ -2,6 +2,7 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
+use sprag_config::{Endpoint, show_duration};
 use sprag_core::{circuit::State, outcome::Outcome};
 use sprag_gateway::access::Access;
 use sprag_runtime::{Mode, Registry, watch::HandlerEvent};
@@ -9,10 +10,7 @@ use sprag_worker::signal::{Attention, Signal, SignalKind, Signals};
 use tokio::{sync::broadcast::error::RecvError, task::JoinHandle};
 
 use super::{Plan, network::Reached};
-use crate::{
-    config::{Endpoint, show_duration},
-    output::{self, BAD, FAINT, GOOD, WAITING, one_line},
-};
+use crate::terminal::{self, BAD, FAINT, GOOD, WAITING, one_line};
 
 /// What `dev` shows.
 #[derive(Debug, Clone, Copy)]
@@ -61,7 +59,7 @@ pub(super) fn follow(signals: &Signals, show: Option<Show>) -> Option<Following>
 fn line(signal: &Signal) -> Option<String> {
     let took = signal.took.map(|took| format!(" {FAINT}{}{FAINT:#}", short(took))).unwrap_or_default();
     let session =
-        signal.session.as_ref().map_or_else(String::new, |session| format!(" {}", output::id(session.as_str())));
+        signal.session.as_ref().map_or_else(String::new, |session| format!(" {}", terminal::id(session.as_str())));
     let handler = signal.handler.as_ref().map_or_else(String::new, |handler| format!(" {FAINT}by{FAINT:#} {handler}"));
     let run = if signal.attempt > 1 { format!(" run {}", signal.attempt) } else { String::new() };
     let (word, style, rest) = match &signal.kind {
@@ -69,7 +67,7 @@ fn line(signal: &Signal) -> Option<String> {
             let why = match (error, reason) {
                 // Not shortened: the cause of a panic comes after its location.
                 (Some(error), _) => {
-                    format!(" {}: {}", one_line(&error.kind), error.summary().replace(output::is_control, " "))
+                    format!(" {}: {}", one_line(&error.kind), error.summary().replace(terminal::is_control, " "))
                 }
                 (None, Some(reason)) => format!(" {}", one_line(reason)),
                 (None, None) => String::new(),
@@ -77,7 +75,7 @@ fn line(signal: &Signal) -> Option<String> {
             let next =
                 retry_in.map(|delay| format!(" {WAITING}retry in {}{WAITING:#}", short(delay))).unwrap_or_default();
             let word = if *outcome == Outcome::Deferred { "parked" } else { outcome.name() };
-            (word, output::of_outcome(*outcome), format!("{why}{next}"))
+            (word, terminal::of_outcome(*outcome), format!("{why}{next}"))
         }
         SignalKind::DuplicateDetected => ("duplicate", FAINT, String::new()),
         SignalKind::PutBack { text, pause } => {
@@ -91,7 +89,7 @@ fn line(signal: &Signal) -> Option<String> {
         // What became of the message says these; a handler's file has a line by itself.
         SignalKind::Received | SignalKind::SessionBlocked { .. } | SignalKind::HandlerReloaded { .. } => return None,
     };
-    let event = output::id(signal.event_id.as_str());
+    let event = terminal::id(signal.event_id.as_str());
     let event_type = one_line(signal.event_type.as_str());
     Some(format!(
         "{style}{word:<13}{style:#} {}{session} {event} {FAINT}{event_type}{FAINT:#}{handler}{run}{took}{rest}",
@@ -173,7 +171,7 @@ pub(super) fn handler(event: &HandlerEvent) {
             let rest = if *serving { "; the previous version keeps serving" } else { "" };
             anstream::println!(
                 "{BAD}refused{BAD:#}       {name}.wasm: {}{rest} [SPR0405]",
-                output::safe(&error.to_string())
+                terminal::safe(&error.to_string())
             );
         }
         HandlerEvent::Removed { name } => {
@@ -266,12 +264,12 @@ fn send_command(plan: &Plan, endpoint: &Endpoint, registry: &Registry) -> String
     let event_type = types.find(|name| *name != "*").unwrap_or("Greeting");
     // Only the body that the project templates expect is known.
     let body = if event_type == "Greeting" { r#"{"name": "world"}"# } else { "{}" };
-    let entity = output::id(endpoint.source.as_str().split('/').next().unwrap_or_default());
+    let entity = terminal::id(endpoint.source.as_str().split('/').next().unwrap_or_default());
     let session = if plan.config.has_sessions(endpoint) { " --session test" } else { "" };
-    let command = format!("sprag send {entity}{session} --type {} --body '{body}' --wait", output::id(event_type));
+    let command = format!("sprag send {entity}{session} --type {} --body '{body}' --wait", terminal::id(event_type));
     match &*plan.folder.to_string_lossy() {
         "." => command,
-        directory => format!("{command} --dir {}", output::id(directory)),
+        directory => format!("{command} --dir {}", terminal::id(directory)),
     }
 }
 

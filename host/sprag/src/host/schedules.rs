@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use sprag_api::shared::{NAMESPACE, SharedState};
+use sprag_config::Config;
 use sprag_core::{ids::EntityName, message::Message, run::Version};
 use sprag_operations::schedules::{ScheduleEngine, Scheduler};
 
 use super::engine::HostEngine;
-use crate::config::Config;
 
 pub(super) fn scheduler(config: &Config, engine: &HostEngine) -> Arc<Scheduler> {
     Arc::new(Scheduler::new(

@@ -3,11 +3,11 @@
 use std::{fmt::Display, path::PathBuf, sync::Arc, time::Duration};
 
 use sprag_api::{Error, shared::SharedState};
+use sprag_config::Config;
 use sprag_runtime::watch::{Control, Roster, RosterChanges, RosterEntries};
 
 use super::parts;
 use crate::{
-    config::Config,
     failure::{Exit, Failure},
     hostfile::random_hex,
 };

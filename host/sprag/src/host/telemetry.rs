@@ -3,6 +3,7 @@
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use sprag_api::Operations;
+use sprag_config::{Config, Endpoint};
 use sprag_console::{Metrics, ingress::Ingresses};
 use sprag_embedded::{Engine, OperationCount};
 use sprag_hooks::View;
@@ -14,10 +15,7 @@ use sprag_telemetry::{
 use sprag_worker::signal::{CountersByEndpoint, Signals};
 
 use super::parts::{Parts, is_atomic};
-use crate::{
-    config::{Config, Endpoint},
-    failure::{Exit, Failure},
-};
+use crate::failure::{Exit, Failure};
 
 /// What counts, and what pushes it where there is a collector.
 pub(super) struct Telling {

@@ -3,34 +3,19 @@
 //! Each distinct combination of source and stores gets a [`Sandbox`] with a random name. A real worker serves it, with
 //! a built-in handler in place of the user's components.
 
+mod interrupts;
 mod probe;
+mod report;
 mod sandbox;
 mod scenario;
 
-use std::io::{self, Write as _};
+use std::io;
 
-use tokio::{
-    signal::unix::{SignalKind, signal},
-    sync::watch,
-};
+use sprag_config::{Config, Endpoint};
 
-use self::{sandbox::Sandbox, scenario::Scenario};
-use crate::{
-    config::{Config, Endpoint},
-    failure::Failure,
-    host::log,
-    output::{self, BAD, GOOD, WAITING},
-};
-
-type StepError = Box<dyn std::error::Error + Send + Sync>;
-
-/// The result of one step for one endpoint.
-pub(crate) struct StepResult {
-    /// `ok`, `skipped` or `error`.
-    pub level: &'static str,
-    pub step: &'static str,
-    pub text: String,
-}
+pub(crate) use self::report::StepResult;
+use self::{interrupts::Interrupts, report::Report, sandbox::Sandbox, scenario::Scenario};
+use crate::{failure::Failure, host::log, terminal};
 
 /// Returns every step's result. With `print`, each is also printed as soon as it is known.
 pub(crate) fn run(config: &Config, print: bool) -> Result<Vec<StepResult>, Failure> {
@@ -54,13 +39,13 @@ async fn check_endpoints(config: &Config, print: bool) -> io::Result<Vec<StepRes
         let names: Vec<_> = group.iter().map(|endpoint| endpoint.name.as_str()).collect();
         let mut report = Report { subject: format!("endpoint {}", names.join(", ")), print, results: &mut results };
         if interrupts.has_any() {
-            report.print(&format!("{}: not checked", output::safe(&report.subject)));
+            report.print(&format!("{}: not checked", terminal::safe(&report.subject)));
             report.add("error", "setup", "interrupted");
             continue;
         }
         let mut sandbox = Sandbox::new(config, group[0])?;
         let name = sandbox.endpoint().name.clone();
-        report.print(&format!("{}: live check as {name}", output::safe(&report.subject)));
+        report.print(&format!("{}: live check as {name}", terminal::safe(&report.subject)));
         tokio::select! {
             () = check(&mut sandbox, &mut report, &interrupts) => {}
             () = interrupts.wait_for(2) => {
@@ -83,7 +68,11 @@ async fn check(sandbox: &mut Sandbox, report: &mut Report<'_>, interrupts: &Inte
     }
     match sandbox.remove().await.as_slice() {
         [] => report.add("ok", "cleanup", "nothing was left behind"),
-        leftovers => leftovers.iter().for_each(|leftover| report.add("error", "cleanup", leftover)),
+        leftovers => {
+            for leftover in leftovers {
+                report.add("error", "cleanup", leftover);
+            }
+        }
     }
 }
 
@@ -104,59 +93,4 @@ fn group_by_services(endpoints: &[Endpoint]) -> Vec<Vec<&Endpoint>> {
         }
     }
     groups
-}
-
-struct Report<'a> {
-    subject: String,
-    print: bool,
-    results: &'a mut Vec<StepResult>,
-}
-
-impl Report<'_> {
-    fn add(&mut self, level: &'static str, step: &'static str, text: &str) {
-        let style = match level {
-            "ok" => GOOD,
-            "error" => BAD,
-            _ => WAITING,
-        };
-        self.print(&format!("  {style}{level:7}{style:#} {step:9} {}", output::safe(text)));
-        self.results.push(StepResult { level, step, text: format!("{}: {text}", self.subject) });
-    }
-
-    fn print(&self, line: &str) {
-        if self.print {
-            // A closed pipe or terminal must not prevent the cleanup.
-            _ = writeln!(anstream::stdout(), "{line}");
-        }
-    }
-}
-
-/// Counts requests to stop. The first starts the cleanup and the second abandons it.
-struct Interrupts(watch::Sender<u32>);
-
-impl Interrupts {
-    fn listen() -> io::Result<Self> {
-        let count = watch::Sender::new(0);
-        for kind in [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()] {
-            let (mut signals, count) = (signal(kind)?, count.clone());
-            tokio::spawn(async move {
-                while signals.recv().await.is_some() {
-                    count.send_modify(|count| *count += 1);
-                    // A closing terminal and `timeout` signal both the process and its group, so only Ctrl-C repeats.
-                    if kind != SignalKind::interrupt() {
-                        break;
-                    }
-                }
-            });
-        }
-        Ok(Self(count))
-    }
-
-    fn has_any(&self) -> bool {
-        *self.0.borrow() > 0
-    }
-
-    async fn wait_for(&self, count: u32) {
-        self.0.subscribe().wait_for(|seen| *seen >= count).await.expect("this value holds the sender");
-    }
 }

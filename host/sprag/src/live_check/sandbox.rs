@@ -2,6 +2,7 @@
 
 use std::{fmt, io, path::Path as FilePath, time::Duration};
 
+use sprag_config::{Config, Endpoint, Queue, StoreKind, StoreRef, Subscription, Topology};
 use sprag_core::{format::nimbus, ids::EntityName};
 use sprag_servicebus::{
     administration::{Administration, Path},
@@ -11,9 +12,8 @@ use sprag_store::inbox::Inbox;
 use sprag_worker::{EndpointConfig, Named};
 use tempfile::TempDir;
 
-use super::StepError;
+use super::report::StepError;
 use crate::{
-    config::{Config, Endpoint, Queue, StoreKind, StoreRef, Subscription, Topology},
     host::{databases, engine::HostEngine, parts::Parts},
     hostfile, namespaces,
 };

@@ -21,8 +21,9 @@ use tokio::{
 };
 
 use super::{
-    Interrupts, Report, StepError,
+    interrupts::Interrupts,
     probe::{Absent, FAILED_ATTEMPTS, FAILING, Probe},
+    report::{Report, StepError},
     sandbox::Sandbox,
 };
 use crate::hostfile;

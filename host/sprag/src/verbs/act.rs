@@ -10,11 +10,13 @@ use sprag_api::{
 use sprag_core::ids::ActionId;
 
 use crate::{
-    cli::{FollowArgs, HandoffVerb, PlainArgs, PurgeInboxArgs, ResubmitArgs, SessionArgs, SkipArgs},
+    args::{
+        FollowArgs, HandoffCommand, PlainArgs, PurgeInboxArgs, ResubmitArgs, SessionArgs, SkipArgs, headers, read_body,
+    },
     client::{Client, encode},
     failure::{Exit, Failure, Outcome},
-    output::{self, BAD, GOOD, WAITING},
-    verbs::send::{headers, read_body},
+    output,
+    terminal::{self, BAD, GOOD, WAITING},
 };
 
 pub(crate) fn resubmit(args: ResubmitArgs) -> Outcome {
@@ -45,10 +47,10 @@ pub(crate) fn skip(args: SkipArgs) -> Outcome {
     on_event(&client, event, "skip", &request, &args.follow)
 }
 
-pub(crate) fn handoff(command: HandoffVerb) -> Outcome {
+pub(crate) fn handoff(command: HandoffCommand) -> Outcome {
     let (verb, args) = match command {
-        HandoffVerb::Complete(args) => ("handoff/complete", args),
-        HandoffVerb::Fail(args) => ("handoff/fail", args),
+        HandoffCommand::Complete(args) => ("handoff/complete", args),
+        HandoffCommand::Fail(args) => ("handoff/fail", args),
     };
     let client = Client::connect(&args.follow.plain.host)?;
     let request = EventActionRequest { endpoint: args.scope.endpoint, reason: args.reason, ..Default::default() };
@@ -60,10 +62,10 @@ pub(crate) fn skip_session(args: SessionArgs<SkipSession>) -> Outcome {
     let skip: SessionSkip = client.submit(&format!("sessions/{}/skip", encode(&args.session)), &args.request)?;
     let blocker = skip.blocked_by.as_ref().map_or_else(
         || "no blocking event".to_owned(),
-        |event| format!("the blocking event {}", output::id(event.as_str())),
+        |event| format!("the blocking event {}", terminal::id(event.as_str())),
     );
     let takes = format!("{blocker}, {} parked and {} queued until {}", skip.parked, skip.queued, skip.cut_off);
-    let session = output::id(skip.session.as_str());
+    let session = terminal::id(skip.session.as_str());
     let Some(id) = skip.action else {
         let text = format!("would skip in session {session} of {}: {takes}", skip.endpoint);
         return output::result(args.follow.plain.json, &skip, &text);
@@ -89,7 +91,7 @@ pub(crate) fn change_intake(name: &str, verb: &str, request: &impl Serialize, pl
     let turned: EndpointTurned = client.submit(&format!("endpoints/{}/{verb}", encode(name)), request)?;
     let endpoint = &turned.endpoint;
     let why = endpoint.reasons.join("; ");
-    let why = if why.is_empty() { String::new() } else { format!(" ({})", output::one_line(&why)) };
+    let why = if why.is_empty() { String::new() } else { format!(" ({})", terminal::one_line(&why)) };
     output::result(plain.json, &turned, &format!("{} is {}{why}", endpoint.endpoint, endpoint.state))
 }
 
@@ -128,7 +130,7 @@ fn told(action: &Action, as_json: bool) -> Outcome {
     if as_json {
         output::json(action)?;
     }
-    let text = action.text.as_deref().map(output::safe).unwrap_or_default();
+    let text = action.text.as_deref().map(terminal::safe).unwrap_or_default();
     match action.state.as_str() {
         "applied" => {
             anstream::eprintln!("{GOOD}applied:{GOOD:#} {text}");
@@ -179,7 +181,7 @@ fn on_group(
             output::json(&result)?;
         } else {
             for event in &result.events {
-                output::line(&output::id(event.as_str()))?;
+                output::line(&terminal::id(event.as_str()))?;
             }
             anstream::eprintln!("would {verb} {} failures until {}", result.count, result.cut_off);
             tell_refused(&result);
@@ -213,6 +215,6 @@ fn on_group(
 
 fn tell_refused(result: &GroupResult) {
     for refused in &result.refused {
-        anstream::eprintln!("  {}: {}", output::id(refused.event_id.as_str()), output::safe(&refused.text));
+        anstream::eprintln!("  {}: {}", terminal::id(refused.event_id.as_str()), terminal::safe(&refused.text));
     }
 }

@@ -10,12 +10,12 @@ use std::{
 
 use clap::Args;
 use sprag_api::view::BackupDone;
+use sprag_config::Config;
 use sprag_embedded::{Present, RestoreError};
 
 use self::revocations::{Replaced, Tokens};
 use crate::{
     client::{Client, HostArgs},
-    config::Config,
     failure::{Exit, Failure, Outcome},
     host::backup::{BESIDE, write_beside},
     output,

@@ -11,19 +11,15 @@ use sprag_api::{
     call::{Answer, AnswerRequest, CallRequest, CallState, CallStatus, DEFAULT_TIMEOUT, Repeat, Reply},
     query::QueryRequest,
 };
-use sprag_console::wire::NewMessage;
+use sprag_config as config;
 use sprag_core::outcome;
 
-use super::send::{headers, read_body};
 use crate::{
-    client::{
-        self, Client, HostArgs,
-        answer::{CallResponse, Payload},
-    },
-    config,
+    args::MessageArgs,
+    client::{self, Client, HostArgs, answer::CallResponse},
     failure::{Exit, Failure, Outcome},
-    hostfile,
-    output::{self, WAITING},
+    hostfile, output,
+    terminal::{self, WAITING},
 };
 
 #[derive(Debug, Args)]
@@ -80,48 +76,6 @@ pub(crate) struct QueryArgs {
     host: HostArgs,
 }
 
-#[derive(Debug, Args)]
-pub(crate) struct MessageArgs {
-    /// Body: literal text, @FILE, or - for standard input
-    #[arg(long, value_name = "TEXT|@FILE|-", allow_hyphen_values = true)]
-    body: Option<String>,
-    /// Send the bytes of --body unchanged, whatever their encoding
-    #[arg(long)]
-    binary: bool,
-    /// Content type of the body
-    #[arg(long, value_name = "TYPE")]
-    content_type: Option<String>,
-    /// Application property; can be repeated
-    #[arg(long, value_name = "K=V")]
-    header: Vec<String>,
-}
-
-impl MessageArgs {
-    /// A message with this body, content type and headers.
-    pub(super) fn to_message(&self) -> Result<NewMessage, Failure> {
-        let (content_type, headers) = (self.content_type.clone(), headers(&self.header)?);
-        let mut message = NewMessage { content_type, headers, ..NewMessage::default() };
-        if let Some(body) = &self.body {
-            message.set_body(read_body(body, self.binary)?);
-        }
-        Ok(message)
-    }
-
-    fn payload(&self) -> Result<Payload, Failure> {
-        let bytes = self.body.as_deref().map(|body| read_body(body, self.binary)).transpose()?.unwrap_or_default();
-        if self.content_type.as_ref().is_some_and(|text| !text.is_ascii() || text.contains(char::is_control)) {
-            return Err(Failure::usage("--content-type must be printable ASCII"));
-        }
-        Ok(Payload { content_type: self.content_type.clone(), bytes })
-    }
-
-    /// The value of the `headers` parameter.
-    fn headers(&self) -> Result<Option<String>, Failure> {
-        let headers = headers(&self.header)?;
-        Ok((!headers.is_empty()).then(|| json!(headers).to_string()))
-    }
-}
-
 /// Accepts an id in the form in which Sprag prints it.
 fn read_id(argument: &str) -> String {
     let Ok(id) = parse_id::<String>(argument);
@@ -141,9 +95,11 @@ pub(crate) fn call(args: CallArgs) -> Outcome {
         ..args.request
     };
     let payload = args.message.payload()?;
-    let (client, path) = (Client::connect(&args.host)?, format!("call/{}", client::encode(&args.entity)));
+    let client = Client::connect(&args.host)?;
+    let path = format!("call/{}", client::encode(&args.entity));
     let response = if args.resume {
-        let (endpoint, timeout) = (request.endpoint.clone(), request.timeout.clone());
+        let endpoint = request.endpoint.clone();
+        let timeout = request.timeout.clone();
         client.request_answer(
             &path,
             &AnswerRequest { id: id.as_str().into(), request: args.request_key, endpoint, timeout },
@@ -158,10 +114,11 @@ pub(crate) fn call(args: CallArgs) -> Outcome {
     }
     let exit = report(&response, Some(&id), args.json)?;
     if let CallState::Waiting(status) = response.state {
-        let endpoint = response.endpoint.map(|name| format!(" --endpoint {}", output::id(&name)));
-        let (entity, id, endpoint) = (output::id(&args.entity), output::id(&id), endpoint.unwrap_or_default());
+        let endpoint = response.endpoint.map(|name| format!(" --endpoint {}", terminal::id(&name))).unwrap_or_default();
+        let entity = terminal::id(&args.entity);
+        let id = terminal::id(&id);
         anstream::eprintln!("{WAITING}no answer yet:{WAITING:#} {}", describe(status));
-        let request = response.request.map(|key| format!(" --request {}", output::id(&key))).unwrap_or_default();
+        let request = response.request.map(|key| format!(" --request {}", terminal::id(&key))).unwrap_or_default();
         anstream::eprintln!("  to keep waiting: sprag call {entity} --id {id}{endpoint} --resume{request}");
     }
     Ok(exit)
@@ -173,14 +130,15 @@ pub(crate) fn query(args: &QueryArgs) -> Outcome {
         session: args.request.session.as_deref().map(read_id),
         headers: args.message.headers()?,
     };
-    let (payload, path) = (args.message.payload()?, format!("query/{}", client::encode(&args.endpoint)));
+    let payload = args.message.payload()?;
+    let path = format!("query/{}", client::encode(&args.endpoint));
     report(&Client::connect(&args.host)?.request_answer(&path, &request, Some(&payload), None)?, None, args.json)
 }
 
 fn add_help(failure: Failure, id: &str) -> Failure {
     if failure.exit == Exit::TryAgain {
         let earlier = failure.help.as_ref().map(|help| format!("{help}\n  ")).unwrap_or_default();
-        failure.help(format!("{earlier}repeat the command with --id {}, so that it runs only once", output::id(id)))
+        failure.help(format!("{earlier}repeat the command with --id {}, so that it runs only once", terminal::id(id)))
     } else if failure.text.contains("has no session id") {
         failure.help("add --session ID")
     } else {
@@ -268,7 +226,7 @@ fn report(response: &CallResponse, message_id: Option<&str>, as_json: bool) -> O
         CallState::Waiting(_) => return Ok(Exit::TryAgain),
         CallState::Answered(Answer::Failed { failure, .. }) => {
             let failure = Failure::failed(format!("{}: {}", failure.kind, failure.text)).code("SPR0230");
-            let help = message_id.map(|id| format!("see `sprag events show {}`", output::id(id)));
+            let help = message_id.map(|id| format!("see `sprag events show {}`", terminal::id(id)));
             return Err(Failure { help, ..failure });
         }
         CallState::Answered(Answer::Completed(_)) if as_json => {}
@@ -284,7 +242,7 @@ fn print_reply(Reply { body, .. }: &Reply) -> Result<(), Failure> {
             anstream::eprintln!("the reply has {} bytes and is not text; redirect it to a file", body.len());
             return Ok(());
         };
-        return output::line(output::safe(text).trim_end_matches('\n'));
+        return output::line(terminal::safe(text).trim_end_matches('\n'));
     }
     output::raw(body)
 }

@@ -6,12 +6,12 @@ use serde::Serialize;
 use sprag_api::view::Listing;
 use sprag_runtime::{Registry, Resolution, watch::Roster};
 
+use sprag_config::{Config, ConfigError, Finding, StoreKind, json_schema, sample};
 use sprag_servicebus::topology::Severity;
 
 use super::check_schedules::SchedulePreview;
 use crate::{
-    cli::CheckArgs,
-    config::{Config, Finding, StoreKind, json_schema, sample},
+    args::CheckArgs,
     failure::{Exit, Failure, Outcome},
     host::{
         self,
@@ -19,8 +19,8 @@ use crate::{
         parts,
     },
     live_check::{self, StepResult},
-    namespaces,
-    output::{self, BAD, GOOD, WAITING},
+    namespaces, output,
+    terminal::{self, BAD, GOOD, WAITING},
 };
 
 /// Something that `check` found.
@@ -82,7 +82,7 @@ pub(crate) fn check(args: &CheckArgs) -> Outcome {
                 for one in &found {
                     let style = if one.level == "error" { BAD } else { WAITING };
                     let code = one.code.map(|code| format!(" [{code}]")).unwrap_or_default();
-                    anstream::eprintln!("{style}{}:{style:#} {}{code}", one.level, output::safe(&one.text));
+                    anstream::eprintln!("{style}{}:{style:#} {}{code}", one.level, terminal::safe(&one.text));
                 }
             }
             schedules.extend(config.schedules.iter().map(SchedulePreview::of));
@@ -108,12 +108,12 @@ pub(crate) fn check(args: &CheckArgs) -> Outcome {
 }
 
 /// Loads the configuration and checks the proxy variables, whose warnings it also returns.
-fn load(file: &std::path::Path) -> Result<(Config, Vec<String>), crate::config::Wrong> {
+fn load(file: &std::path::Path) -> Result<(Config, Vec<String>), ConfigError> {
     let config = Config::load(file)?;
     let warnings = host::proxy::check().map_err(|invalid| {
         let text = format!("invalid proxy URL: {}", invalid.problem);
         let finding = Finding { at: None, variable: Some(invalid.variable.into()), code: host::proxy::INVALID, text };
-        crate::config::Wrong { file: file.to_owned(), findings: vec![finding] }
+        ConfigError { file: file.to_owned(), findings: vec![finding] }
     })?;
     Ok((config, warnings))
 }

@@ -9,15 +9,14 @@ use std::{
     time::Duration,
 };
 
-use clap::Parser as _;
 use sprag_build::{Language as Toolchain, Toolbox, default_tools_folder};
 
 use super::project;
 use crate::{
-    cli::{Cli, Language},
+    args::Language,
     failure::{Exit, Failure, Outcome},
     hostfile::HostFile,
-    output::FAINT,
+    terminal::FAINT,
 };
 
 #[derive(Debug, clap::Args)]
@@ -41,7 +40,10 @@ const MESSAGES: &str = r#"{"id": "a1", "session": "a", "type": "Greeting", "body
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-pub(crate) fn demo(args: &DemoArgs) -> Outcome {
+/// Parses and runs a command line inside this process.
+type Dispatch = fn(&[&str]) -> Outcome;
+
+pub(crate) fn demo(args: &DemoArgs, dispatch: Dispatch) -> Outcome {
     let lang = args.lang.map_or_else(choose_language, Ok)?;
     let language = format!("{lang:?}").to_lowercase();
     let name = format!("sprag-demo-{language}");
@@ -56,18 +58,18 @@ pub(crate) fn demo(args: &DemoArgs) -> Outcome {
     }
     echo(&format!("cd {name}"));
     env::set_current_dir(&name).map_err(io_failure)?;
-    run(&["build"], &[])
+    run(dispatch, &["build"], &[])
         .map_err(|failure| failure.help("fix this and run `sprag demo` again, or try another --lang"))?;
 
     let (running, stopped) = mpsc::channel();
     let sender = thread::spawn(move || {
-        send_messages(&name, &stopped).unwrap_or_else(|failure| {
+        send_messages(dispatch, &name, &stopped).unwrap_or_else(|failure| {
             failure.report();
             failure.exit
         })
     });
     // No fixed ports, so that the demo starts whatever else runs on this machine.
-    let host = run(&["dev"], &["--console=127.0.0.1:0", "--amqp=off", "--administration=off"]);
+    let host = run(dispatch, &["dev"], &["--console=127.0.0.1:0", "--amqp=off", "--administration=off"]);
     drop(running);
     let sent = sender.join().unwrap_or(Exit::Failed);
     host.map(|exit| if exit == Exit::Done { sent } else { exit })
@@ -96,7 +98,7 @@ fn choose_language() -> Result<Language, Failure> {
 }
 
 /// Waits for the host of this process to start, then sends the sample messages.
-fn send_messages(name: &str, stopped: &Receiver<()>) -> Outcome {
+fn send_messages(dispatch: Dispatch, name: &str, stopped: &Receiver<()>) -> Outcome {
     let host = loop {
         if stopped.recv_timeout(POLL_INTERVAL) != Err(RecvTimeoutError::Timeout) {
             return Ok(Exit::Done);
@@ -122,14 +124,14 @@ Edit the handler to rebuild and reload it. Press Ctrl-C to stop.
 "#
     );
     // These override SPRAG_HOST and SPRAG_TOKEN, which may name another host.
-    run(&["send", name, "--lines", MESSAGES_FILE], &["--host", &host.address, &format!("--token={}", host.token)])
+    let hidden = ["--host", &host.address, &format!("--token={}", host.token)];
+    run(dispatch, &["send", name, "--lines", MESSAGES_FILE], &hidden)
 }
 
-/// Runs a command inside this process. `hidden` arguments are not printed.
-fn run(shown: &[&str], hidden: &[&str]) -> Outcome {
+/// Prints a command and runs it. `hidden` arguments are not printed.
+fn run(dispatch: Dispatch, shown: &[&str], hidden: &[&str]) -> Outcome {
     echo(&format!("sprag {}", shown.join(" ")));
-    let cli = Cli::try_parse_from([&["sprag"], shown, hidden].concat());
-    super::run(cli.map_err(|error| Failure::usage(error.to_string()))?)
+    dispatch(&[&["sprag"], shown, hidden].concat())
 }
 
 fn echo(command: &str) {

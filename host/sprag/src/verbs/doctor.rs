@@ -10,13 +10,13 @@ use std::{
 use serde::Serialize;
 use sprag_api::view::{Handler, Health, Listing};
 use sprag_build::{Language, Toolbox, default_tools_folder};
+use sprag_config::{self as config, Config, StoreKind};
 use sprag_operations::describe_skew;
 use sprag_runtime::{Mode, Runtime, RuntimeConfig};
 
 use crate::{
-    cli::DoctorArgs,
+    args::DoctorArgs,
     client::{Client, HostArgs},
-    config::{self, Config, StoreKind},
     failure::{Exit, Failure, Outcome},
     host::{
         databases::{self, Problem},
@@ -24,7 +24,8 @@ use crate::{
         parts,
     },
     hostfile::HostFile,
-    output::{self, GOOD, WAITING},
+    output,
+    terminal::{self, GOOD, WAITING},
 };
 
 #[derive(Debug, Serialize)]
@@ -52,7 +53,7 @@ pub(crate) fn doctor(args: &DoctorArgs) -> Outcome {
     let width = findings.iter().map(|finding| finding.name.chars().count()).max().unwrap_or_default();
     for Finding { name, ok, text } in &findings {
         let (mark, style) = if *ok { ("ok  ", GOOD) } else { ("note", WAITING) };
-        output::line(&format!("{style}{mark}{style:#}  {name:width$}  {}", output::safe(text)))?;
+        output::line(&format!("{style}{mark}{style:#}  {name:width$}  {}", terminal::safe(text)))?;
     }
     Ok(Exit::Done)
 }

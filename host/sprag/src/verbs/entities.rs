@@ -4,10 +4,11 @@ use clap::{Args, Subcommand};
 use sprag_api::entities::{DeleteEntity, Entity, EntityDeletion};
 
 use crate::{
-    cli::PlainArgs,
+    args::PlainArgs,
     client::Client,
     failure::{Exit, Failure, Outcome},
     output::{self, Column, cell, id_cell},
+    terminal,
 };
 
 #[derive(Debug, Subcommand)]
@@ -61,7 +62,7 @@ fn delete(args: &DeleteArgs) -> Outcome {
     } else {
         let action = if deletion.dry_run { "would delete" } else { "deleted" };
         for it in &deletion.entities {
-            output::line(&format!("{action} {} {} with {}", it.kind, output::id(it.entity.as_str()), it.contents()))?;
+            output::line(&format!("{action} {} {} with {}", it.kind, terminal::id(it.entity.as_str()), it.contents()))?;
         }
     }
     if deletion.dry_run {

@@ -17,14 +17,15 @@ use sprag_api::{
 use sprag_core::{ids::EndpointName, input};
 
 use crate::{
-    cli::{ListArgs, PlainArgs},
+    args::{ListArgs, PlainArgs},
     client::{Client, HostArgs, encode},
     failure::{Exit, Failure, Outcome},
-    output::{self, Cell, FAINT, GOOD, WAITING, cell},
+    output::{self, Cell, cell},
+    terminal::{self, FAINT, GOOD, WAITING},
 };
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum ParkedVerb {
+pub(crate) enum ParkedCommand {
     /// List parked messages
     List(ListArgs<PlaceFilter>),
     /// Check whether the broker still has a deferred event's message
@@ -87,8 +88,8 @@ pub(crate) fn check_record(args: &RecordArgs<Scope>) -> Outcome {
     let event = &check.event;
     output::line(&format!(
         "{} of {} is {} since {}",
-        output::id(event.event_id.as_str()),
-        output::id(event.endpoint.as_str()),
+        terminal::id(event.event_id.as_str()),
+        terminal::id(event.endpoint.as_str()),
         event.outcome.name(),
         event.updated_at
     ))?;
@@ -116,10 +117,10 @@ pub(crate) fn check_record(args: &RecordArgs<Scope>) -> Outcome {
     }
     output::line(&output::format_table(&["ENTITY", "SUBQUEUE", "SCANNED", "FOUND", "UNKNOWN"], rows))?;
     match &check.why_not {
-        Some(why) => anstream::eprintln!("its record cannot be skipped: {}", output::safe(why)),
+        Some(why) => anstream::eprintln!("its record cannot be skipped: {}", terminal::safe(why)),
         None => anstream::eprintln!(
             "its record can be skipped: sprag parked skip-record {} --reason R",
-            output::id(&args.event)
+            terminal::id(&args.event)
         ),
     }
     Ok(Exit::Done)
@@ -128,7 +129,7 @@ pub(crate) fn check_record(args: &RecordArgs<Scope>) -> Outcome {
 pub(crate) fn skip_record(args: &RecordArgs<SkipRecord>) -> Outcome {
     let path = format!("parked/{}/skip-record", encode(&args.event));
     let skipped: RecordSkipped = Client::connect(&args.plain.host)?.submit(&path, &args.request)?;
-    let text = format!("marked {} as skipped", output::id(skipped.event.event_id.as_str()));
+    let text = format!("marked {} as skipped", terminal::id(skipped.event.event_id.as_str()));
     output::confirm(args.plain.json, &skipped, &text)
 }
 
@@ -170,6 +171,6 @@ pub(crate) fn import(args: &ImportArgs) -> Outcome {
     })?;
     let request = Import { file, to: args.to.clone(), keep_id: args.keep_id, only: None };
     let imported: Imported = Client::connect(&args.plain.host)?.submit("import", &request)?;
-    let text = format!("sent to {} as event {}", imported.endpoint, output::id(imported.event_id.as_str()));
+    let text = format!("sent to {} as event {}", imported.endpoint, terminal::id(imported.event_id.as_str()));
     output::confirm(args.plain.json, &imported, &text)
 }

@@ -1,8 +1,9 @@
 //! What an error code means: the pages of `docs/errors`, compiled in.
 
+use sprag_config::nearest;
+
 use crate::{
-    cli::ExplainArgs,
-    config::nearest,
+    args::ExplainArgs,
     failure::{Exit, Failure, Outcome},
     output,
 };

@@ -9,10 +9,11 @@ use sprag_api::{
 
 use super::list::{fetch_event, outcome_cell, why};
 use crate::{
-    cli::PlainArgs,
+    args::PlainArgs,
     client::Client,
     failure::{Exit, Outcome},
-    output::{self, Cell, FAINT, GOOD, PLAIN, WAITING, cell, empty_cell, id_cell, optional_id_cell, time},
+    output::{self, Cell, cell, empty_cell, id_cell, optional_id_cell, time},
+    terminal::{self, FAINT, GOOD, PLAIN, WAITING},
 };
 
 /// Deeper levels are not indented further, so that a long chain of timers stays readable.
@@ -32,7 +33,7 @@ pub(crate) struct FlowArgs {
     plain: PlainArgs,
 }
 
-pub(super) fn run(args: &FlowArgs) -> Outcome {
+pub(crate) fn run(args: &FlowArgs) -> Outcome {
     let client = Client::connect(&args.plain.host)?;
     let flow: Flow = fetch_event(&client, &args.id, "/flow", &args.scope, &args.plain)?;
     if args.plain.json {
@@ -45,7 +46,7 @@ pub(super) fn run(args: &FlowArgs) -> Outcome {
         output::line(line)?;
     }
     for note in &flow.notes {
-        anstream::eprintln!("{WAITING}note:{WAITING:#} {}", output::safe(note));
+        anstream::eprintln!("{WAITING}note:{WAITING:#} {}", terminal::safe(note));
     }
     Ok(Exit::Done)
 }
@@ -115,7 +116,7 @@ fn detail(node: &FlowNode) -> Cell {
         }
         None => {
             let entity = node.entity.as_ref().filter(|_| node.endpoint.is_none());
-            parts.extend(entity.map(|entity| format!("sent to {}", output::one_line(entity.as_str()))));
+            parts.extend(entity.map(|entity| format!("sent to {}", terminal::one_line(entity.as_str()))));
             parts.extend(node.due_at.map(|at| format!("due {}", time(at).0)));
         }
     }

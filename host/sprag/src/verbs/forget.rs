@@ -4,10 +4,11 @@ use clap::Args;
 use sprag_api::erasure::{ErasureCounts, Forget, ForgetReport};
 
 use crate::{
-    cli::PlainArgs,
+    args::PlainArgs,
     client::Client,
     failure::{Exit, Failure, Outcome},
     output::{self, cell, id_cell, optional_id_cell},
+    terminal,
 };
 
 #[derive(Debug, Args)]
@@ -36,7 +37,7 @@ pub(crate) fn forget(args: &ForgetArgs) -> Outcome {
     print(&report)?;
     for prefix in &args.request.state_prefixes {
         if !report.state.iter().any(|found| prefix.starts_with(&found.prefix)) {
-            output::warn(&format!("no state key starts with {prefix:?}"));
+            terminal::warn(&format!("no state key starts with {prefix:?}"));
         }
     }
     if !report.erased {
@@ -46,7 +47,7 @@ pub(crate) fn forget(args: &ForgetArgs) -> Outcome {
 }
 
 fn print(report: &ForgetReport) -> Result<(), Failure> {
-    let sessions = Vec::from_iter(report.sessions.iter().map(|session| output::id(session.as_str()))).join(", ");
+    let sessions = Vec::from_iter(report.sessions.iter().map(|session| terminal::id(session.as_str()))).join(", ");
     let found = Vec::from_iter(kinds(&report.counts).into_iter().filter(|(_, count)| *count > 0));
     output::line(&match (found.is_empty(), report.erased) {
         (true, _) => format!("Found no data of {sessions}."),
@@ -81,7 +82,7 @@ fn print(report: &ForgetReport) -> Result<(), Failure> {
         )?;
     }
     output::line("\nNot reached:")?;
-    report.not_reached.iter().try_for_each(|place| output::line(&format!("  - {}", output::safe(&place.text))))
+    report.not_reached.iter().try_for_each(|place| output::line(&format!("  - {}", terminal::safe(&place.text))))
 }
 
 fn kinds(counts: &ErasureCounts) -> [(&'static str, u64); 22] {

@@ -16,6 +16,7 @@ use std::{
 use clap::Args;
 use serde::Serialize;
 use sprag_api::args::parse_id;
+use sprag_config::{self as config, Config, Endpoint};
 use sprag_console::wire::NewMessage;
 use sprag_core::{format, ids::HandlerName, message::Message};
 use sprag_replay::{
@@ -23,12 +24,12 @@ use sprag_replay::{
 };
 use sprag_runtime::{Compile, Environment, HandlerConfig, LoadError, RunInput, Runtime, RuntimeConfig};
 
-use super::call::MessageArgs;
 use crate::{
-    config::{self, Config, Endpoint},
+    args::MessageArgs,
     failure::{Exit, Failure, Outcome},
     host::parts,
-    output::{self, BAD, FAINT, GOOD, PLAIN, WAITING},
+    output,
+    terminal::{self, BAD, FAINT, GOOD, PLAIN, WAITING},
 };
 
 #[derive(Debug, Args)]
@@ -110,7 +111,7 @@ pub(crate) fn invoke(args: &InvokeArgs) -> Outcome {
     let invocation = Invocation { effects: recording.effects(), logs, truncated: recording.truncated };
     if args.json { output::json(&invocation) } else { invocation.print() }?;
     if environment.blocked_http.load(Relaxed) {
-        output::warn("HTTP requests were not sent; add --allow-http to send them");
+        terminal::warn("HTTP requests were not sent; add --allow-http to send them");
     }
     Ok(if recording.result.status.is_failure() { Exit::Failed } else { Exit::Done })
 }
@@ -122,7 +123,7 @@ fn load_config(file: Option<&Path>) -> Result<Config, Failure> {
     // A developer's machine rarely has the secrets of production stores and brokers, and they are not needed here.
     let config = Config::load(file).or_else(|cause| {
         Config::load_offline(file).inspect(|_| {
-            output::warn(&format!("`env:` and `file:` values stay unresolved: {cause}"));
+            terminal::warn(&format!("`env:` and `file:` values stay unresolved: {cause}"));
         })
     })?;
     Ok(if config.endpoints.is_empty() { config.with_folder(Path::new(".")) } else { config })
@@ -209,7 +210,7 @@ fn load(file: &Path, bytes: &[u8], settings: HandlerConfig, config: &Config) -> 
         .map_err(|error| Failure::failed(error.to_string()).code("SPR0406"))?;
     let announce = |step| {
         if let Compile::Started { .. } = step {
-            anstream::eprintln!("compiling {}", output::safe(&file.to_string_lossy()));
+            anstream::eprintln!("compiling {}", terminal::safe(&file.to_string_lossy()));
         }
     };
     runtime.load(bytes, settings, announce).and_then(|handler| Sandbox::new(&handler)).map_err(|error| {
@@ -264,7 +265,7 @@ impl Invocation {
     fn print(&self) -> Result<(), Failure> {
         // Continuation lines are indented, so that a handler's text cannot pass for a row.
         let row = |style: anstyle::Style, label: &str, text: &str| {
-            output::line(&format!("{style}{label:<10}{style:#}{}", output::safe(text).replace('\n', "\n          ")))
+            output::line(&format!("{style}{label:<10}{style:#}{}", terminal::safe(text).replace('\n', "\n          ")))
         };
         self.logs.iter().try_for_each(|line| row(FAINT, line.level, &line.text))?;
         let result = &self.effects.result;

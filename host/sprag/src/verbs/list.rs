@@ -20,13 +20,14 @@ use sprag_api::{
 use sprag_core::{excerpt::excerpt, ids::EndpointName, input::text, outcome::Outcome as EventOutcome};
 
 use crate::{
-    cli::{
-        DeadLettersVerb, EventsVerb, HandlersArgs, ListArgs, OutboxVerb, PlainArgs, RequestArgs, ScheduledVerb,
-        TailArgs,
+    args::{
+        DeadLettersCommand, EventsCommand, HandlersArgs, ListArgs, OutboxCommand, PlainArgs, RequestArgs,
+        ScheduledCommand, TailArgs,
     },
     client::{Client, encode, with_query},
     failure::{Exit, Failure, Outcome},
-    output::{self, Cell, Column, FAINT, WAITING, cell, empty_cell, id_cell, optional_id_cell, time},
+    output::{self, Cell, Column, cell, empty_cell, id_cell, optional_id_cell, time},
+    terminal::{self, FAINT, WAITING},
 };
 
 /// Prints a listing that has no pages.
@@ -59,14 +60,14 @@ pub(super) fn list_page<F: Args + Serialize + Clone, T: Serialize + DeserializeO
 }
 
 pub(super) fn outcome_cell(outcome: EventOutcome) -> Cell {
-    Cell(outcome.name().to_owned(), output::of_outcome(outcome))
+    Cell(outcome.name().to_owned(), terminal::of_outcome(outcome))
 }
 
 /// The state of a handler or endpoint.
 fn state_cell(state: &str) -> Cell {
     let style = match state {
-        "serving" | "running" => output::GOOD,
-        "refused" => output::BAD,
+        "serving" | "running" => terminal::GOOD,
+        "refused" => terminal::BAD,
         _ => WAITING,
     };
     Cell(state.to_owned(), style)
@@ -79,11 +80,11 @@ pub(super) fn why(event: &Event) -> Cell {
     }
 }
 
-pub(crate) fn events(command: EventsVerb) -> Outcome {
+pub(crate) fn events(command: EventsCommand) -> Outcome {
     match command {
-        EventsVerb::List(args) => list_events(&args),
-        EventsVerb::Groups(args) => list_groups(&args),
-        EventsVerb::Show { id, scope, plain } => show(&id, &scope, &plain),
+        EventsCommand::List(args) => list_events(&args),
+        EventsCommand::Groups(args) => list_groups(&args),
+        EventsCommand::Show { id, scope, plain } => show(&id, &scope, &plain),
     }
 }
 
@@ -97,7 +98,7 @@ fn list_groups(args: &ListArgs<EventFilter>) -> Outcome {
         ("ERROR", |group| cell(&group.first_line)),
         ("NEWEST", |group| time(group.newest_at)),
         ("VERSIONS", |group| {
-            Cell(Vec::from_iter(group.digests.iter().map(|it| short(Some(it)))).join(" "), output::PLAIN)
+            Cell(Vec::from_iter(group.digests.iter().map(|it| short(Some(it)))).join(" "), terminal::PLAIN)
         }),
     ];
     list_page(args, "groups", "no failures", columns)
@@ -125,12 +126,12 @@ fn complete_id(client: &Client, prefix: &str, scope: &Scope, missing: Failure) -
         ids.extend(page?.items.into_iter().map(|event| event.event_id.to_string()));
         if ids.len() > 1 {
             return Err(
-                missing.help(format!("several ids start with it; see `sprag events --id {}`", output::id(prefix)))
+                missing.help(format!("several ids start with it; see `sprag events --id {}`", terminal::id(prefix)))
             );
         }
     }
     let id = ids.pop_first().ok_or(missing)?;
-    anstream::eprintln!("showing the only event whose id starts with {}", output::id(prefix));
+    anstream::eprintln!("showing the only event whose id starts with {}", terminal::id(prefix));
     Ok(id)
 }
 
@@ -159,15 +160,15 @@ fn show(id: &str, scope: &Scope, plain: &PlainArgs) -> Outcome {
         return Ok(Exit::Done);
     }
     let event = &detail.event;
-    let style = output::of_outcome(event.outcome);
+    let style = terminal::of_outcome(event.outcome);
     let or_none = |text: Option<String>| {
-        text.map_or_else(|| "-".to_owned(), |text| output::safe(&text).replace('\n', "\n             "))
+        text.map_or_else(|| "-".to_owned(), |text| terminal::safe(&text).replace('\n', "\n             "))
     };
     for (name, value) in [
-        ("event", output::id(event.event_id.as_str())),
-        ("endpoint", output::id(event.endpoint.as_str())),
+        ("event", terminal::id(event.event_id.as_str())),
+        ("endpoint", terminal::id(event.endpoint.as_str())),
         ("session", optional_id_cell(event.session.as_ref()).0),
-        ("type", output::id(event.event_type.as_str())),
+        ("type", terminal::id(event.event_type.as_str())),
         ("correlation", optional_id_cell(event.correlation_id.as_ref()).0),
         ("outcome", format!("{style}{}{style:#}", event.outcome.name())),
         ("reason", or_none(event.reason.clone())),
@@ -219,7 +220,7 @@ fn show(id: &str, scope: &Scope, plain: &PlainArgs) -> Outcome {
         }
         show_message(message)?;
     } else {
-        let why = detail.why_no_message.as_deref().map_or_else(|| "it was not stored".into(), output::safe);
+        let why = detail.why_no_message.as_deref().map_or_else(|| "it was not stored".into(), terminal::safe);
         anstream::eprintln!("no message to show: {why}");
     }
     if let Some(original) = &detail.original {
@@ -233,19 +234,19 @@ fn show(id: &str, scope: &Scope, plain: &PlainArgs) -> Outcome {
 pub(super) fn show_log(entry: &History) -> Result<(), Failure> {
     let heading = format!("{FAINT}log of attempt {}{FAINT:#}", entry.attempt);
     match (&entry.log, &entry.why_no_log) {
-        (Some(log), _) => output::line(&format!("{heading}:\n  {}", output::safe(log).replace('\n', "\n  "))),
-        (None, Some(why)) => output::line(&format!("{heading} is hidden: {}", output::safe(why))),
+        (Some(log), _) => output::line(&format!("{heading}:\n  {}", terminal::safe(log).replace('\n', "\n  "))),
+        (None, Some(why)) => output::line(&format!("{heading} is hidden: {}", terminal::safe(why))),
         (None, None) => Ok(()),
     }
 }
 
 fn show_message(message: &MessageView) -> Result<(), Failure> {
     for (name, value) in &message.headers {
-        let (name, value) = (excerpt(name, 300), output::escape_json(&excerpt(&value.to_string(), 4_096)));
+        let (name, value) = (excerpt(name, 300), terminal::escape_json(&excerpt(&value.to_string(), 4_096)));
         output::line(&format!("{FAINT}{}:{FAINT:#} {value}", name.escape_debug()))?;
     }
     match (body_text(message), &message.body_base64) {
-        (Some(body), _) => output::line(&output::safe(&body)),
+        (Some(body), _) => output::line(&terminal::safe(&body)),
         (None, Some(_)) => output::line(&format!("({} bytes of binary data; see --json)", message.body_bytes)),
         (None, None) if message.body_bytes > 0 => output::line("(hidden)"),
         (None, None) => output::line("(no body)"),
@@ -319,7 +320,7 @@ pub(crate) fn sessions(args: &ListArgs<SessionFilter>) -> Outcome {
         ("ENDPOINT", |session| id_cell(&session.endpoint)),
         ("BLOCKED BY", |session| {
             let event = session.blocked_by.as_ref().and_then(|block| block.event_id.as_ref());
-            event.map_or_else(empty_cell, |event| Cell(output::id(event.as_str()), WAITING))
+            event.map_or_else(empty_cell, |event| Cell(terminal::id(event.as_str()), WAITING))
         }),
         ("KIND", |session| {
             let kind = session.blocked_by.as_ref().map(|block| &*block.kind);
@@ -351,10 +352,10 @@ pub(crate) fn parked(args: &ListArgs<PlaceFilter>) -> Outcome {
     list_page(args, "parked", "nothing is parked", columns)
 }
 
-pub(crate) fn scheduled(command: ScheduledVerb) -> Outcome {
+pub(crate) fn scheduled(command: ScheduledCommand) -> Outcome {
     let args = match command {
-        ScheduledVerb::List(list) => list,
-        ScheduledVerb::Cancel(RequestArgs { request, host }) => {
+        ScheduledCommand::List(list) => list,
+        ScheduledCommand::Cancel(RequestArgs { request, host }) => {
             Client::connect(&host)?.submit::<Done>("scheduled/cancel", &request)?;
             anstream::eprintln!("cancelled");
             return Ok(Exit::Done);
@@ -374,19 +375,19 @@ pub(crate) fn scheduled(command: ScheduledVerb) -> Outcome {
     list_page(&args, "scheduled", "nothing is scheduled", columns)
 }
 
-pub(crate) fn dead_letters(command: DeadLettersVerb) -> Outcome {
+pub(crate) fn dead_letters(command: DeadLettersCommand) -> Outcome {
     let args = match command {
-        DeadLettersVerb::List(list) => list,
-        DeadLettersVerb::Drop(RequestArgs { request, host }) => {
+        DeadLettersCommand::List(list) => list,
+        DeadLettersCommand::Drop(RequestArgs { request, host }) => {
             let done: Done = Client::connect(&host)?.without_timeout().submit("dead-letters/drop", &request)?;
             anstream::eprintln!("dropped: {}", done.count);
             return Ok(Exit::Done);
         }
-        DeadLettersVerb::Replay(RequestArgs { request, host }) => {
+        DeadLettersCommand::Replay(RequestArgs { request, host }) => {
             let done: Replayed = Client::connect(&host)?.without_timeout().submit("dead-letters/replay", &request)?;
             anstream::eprintln!("replayed: {}", done.count);
             let Some(why) = done.why_left else { return Ok(Exit::Done) };
-            anstream::eprintln!("not replayed: {}; {}", done.left, output::safe(&why));
+            anstream::eprintln!("not replayed: {}; {}", done.left, terminal::safe(&why));
             return Ok(Exit::Failed);
         }
     };
@@ -421,7 +422,7 @@ pub(crate) fn handlers(args: &HandlersArgs) -> Outcome {
         ("STATE", |handler| state_cell(&handler.state)),
         ("VERSION", |handler| Cell::from(handler.version)),
         ("DIGEST", |handler| Cell::from(handler.digest.as_deref().map(|digest| short(Some(digest))))),
-        ("TRIAL", |handler| Cell::from(handler.trial.map(super::releases::state_name))),
+        ("TRIAL", |handler| Cell::from(handler.trial.map(super::releases::format::state_name))),
         ("TYPES", |handler| cell(handler.event_types.join(" "))),
         ("ENDPOINTS", |handler| cell(handler.endpoints.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "))),
         ("GRANTS", |handler| cell(handler.grants.join(", "))),
@@ -435,7 +436,7 @@ pub(crate) fn handlers(args: &HandlersArgs) -> Outcome {
     let none = "no handlers; build one with `sprag build PROJECT --out handlers`, or upload one with `sprag deploy`";
     output::listing(&listing, args.plain.json, none, columns)?;
     if !args.plain.json {
-        listing.items.iter().filter_map(|handler| handler.file_notice.as_deref()).for_each(output::warn);
+        listing.items.iter().filter_map(|handler| handler.file_notice.as_deref()).for_each(terminal::warn);
     }
     Ok(Exit::Done)
 }
@@ -492,19 +493,19 @@ fn retry_all_poison(client: &Client, endpoint: Option<EndpointName>, reason: &Re
     Ok(Exit::Done)
 }
 
-pub(crate) fn outbox(command: OutboxVerb) -> Outcome {
+pub(crate) fn outbox(command: OutboxCommand) -> Outcome {
     let resolve = |id: i64, verb: &str, args: RequestArgs<Reason>| {
         Client::connect(&args.host)?.submit::<Done>(&format!("outbox/{id}/{verb}"), &args.request)?;
         anstream::eprintln!("done");
         Ok(Exit::Done)
     };
     let args = match command {
-        OutboxVerb::List(list) => list,
-        OutboxVerb::Retry { id: Some(id), args, .. } => return resolve(id, "retry", args),
-        OutboxVerb::Retry { endpoint, args, .. } => {
+        OutboxCommand::List(list) => list,
+        OutboxCommand::Retry { id: Some(id), args, .. } => return resolve(id, "retry", args),
+        OutboxCommand::Retry { endpoint, args, .. } => {
             return retry_all_poison(&Client::connect(&args.host)?, endpoint, &args.request);
         }
-        OutboxVerb::Drop { id, args } => return resolve(id, "drop", args),
+        OutboxCommand::Drop { id, args } => return resolve(id, "drop", args),
     };
     let columns: &[Column<OutboxLine>] = &[
         ("ID", |row| cell(row.id)),
@@ -514,7 +515,7 @@ pub(crate) fn outbox(command: OutboxVerb) -> Outcome {
         ("EVENT", |row| optional_id_cell(row.event_id.as_ref())),
         ("CREATED", |row| time(row.created_at)),
         ("TRIES", |row| cell(row.tries)),
-        ("STATE", |row| if row.poison { Cell("poison".to_owned(), output::BAD) } else { cell("waiting") }),
+        ("STATE", |row| if row.poison { Cell("poison".to_owned(), terminal::BAD) } else { cell("waiting") }),
         ("ERROR", |row| Cell::from(row.error.as_ref())),
     ];
     list_page(&args, "outbox", "the outbox is empty", columns)
@@ -572,14 +573,14 @@ pub(crate) fn tail(args: &TailArgs) -> Outcome {
 }
 
 fn event_line(event: &Event) -> String {
-    let style = output::of_outcome(event.outcome);
+    let style = terminal::of_outcome(event.outcome);
     format!(
         "{FAINT}{}{FAINT:#} {style}{:<13}{style:#} {} {} {} {}",
         event.updated_at,
         event.outcome.name(),
-        output::id(event.endpoint.as_str()),
-        event.session.as_ref().map_or_else(|| "-".to_owned(), |session| output::id(session.as_str())),
-        output::id(event.event_id.as_str()),
-        output::one_line(&why(event).0),
+        terminal::id(event.endpoint.as_str()),
+        event.session.as_ref().map_or_else(|| "-".to_owned(), |session| terminal::id(session.as_str())),
+        terminal::id(event.event_id.as_str()),
+        terminal::one_line(&why(event).0),
     )
 }

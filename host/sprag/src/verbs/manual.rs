@@ -1,13 +1,12 @@
-//! What shells and `man` know of this command: made of its own arguments, so it cannot say anything else.
+//! `sprag completions` and `sprag man`, which are generated from the parser's definition.
 
 use std::{fs, io, path::PathBuf};
 
-use clap::CommandFactory as _;
+use clap::Command;
 use clap_complete::Shell;
 use clap_mangen::Man;
 
 use crate::{
-    cli::Cli,
     failure::{Exit, Failure, Outcome},
     output,
 };
@@ -36,15 +35,15 @@ pub(crate) struct ManArgs {
     pub out: Option<PathBuf>,
 }
 
-pub(crate) fn completions(args: &CompletionsArgs) -> Outcome {
+pub(crate) fn completions(args: &CompletionsArgs, mut definition: Command) -> Outcome {
     let mut text = Vec::new();
-    clap_complete::generate(args.shell, &mut Cli::command(), "sprag", &mut text);
+    clap_complete::generate(args.shell, &mut definition, "sprag", &mut text);
     output::raw(&text).map(|()| Exit::Done)
 }
 
-pub(crate) fn man(args: &ManArgs) -> Outcome {
-    // The help of a verb is its page.
-    let command = Cli::command().disable_help_subcommand(true);
+pub(crate) fn man(args: &ManArgs, definition: Command) -> Outcome {
+    // `help` needs no page, because each command has its own.
+    let command = definition.disable_help_subcommand(true);
     let Some(folder) = &args.out else {
         let mut text = Vec::new();
         Man::new(command).render(&mut text).map_err(|error| Failure::failed(error.to_string()))?;

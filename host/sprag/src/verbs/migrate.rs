@@ -3,12 +3,12 @@
 use std::{path::PathBuf, time::Duration};
 
 use clap::Args;
+use sprag_config::{Config, StoreRef};
 
 use crate::{
-    config::{Config, StoreRef},
     failure::{Exit, Failure, Outcome},
     host::{migrations, parts},
-    output,
+    output, terminal,
 };
 
 #[derive(Debug, Args)]
@@ -27,7 +27,7 @@ pub(crate) struct MigrateArgs {
     #[arg(long, value_name = "NAME")]
     store: Option<String>,
     /// How long to retry a file that cannot get its locks. Each attempt waits for 2 s
-    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = crate::config::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = sprag_config::parse_duration)]
     lock_wait: Duration,
     /// Configuration file
     #[arg(long, env = "SPRAG_CONFIG", value_name = "FILE", default_value = "sprag.toml")]
@@ -54,7 +54,7 @@ pub(crate) fn migrate(args: &MigrateArgs) -> Outcome {
             false => None,
         };
         for target in &targets {
-            target.skipped().for_each(|text| output::warn(&text));
+            target.skipped().for_each(|text| terminal::warn(&text));
             let count = match args.dry_run {
                 true => target.print_pending(&config).await?,
                 false => target.apply(&config, engine.as_ref(), args.lock_wait).await?,

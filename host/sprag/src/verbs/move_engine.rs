@@ -7,13 +7,14 @@ use std::{
 
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
+use sprag_config::Config;
 use sprag_postgres::ImportProgress;
 
 use crate::{
-    config::Config,
     failure::{Exit, Failure, Outcome},
     host::move_engine::{self, Moved, Request},
-    output::{self, GOOD},
+    output,
+    terminal::{self, GOOD},
 };
 
 /// Without a terminal, a line replaces the bar at this interval.
@@ -79,7 +80,7 @@ pub(crate) fn run(args: &MoveArgs) -> Outcome {
         Moved::Before(report) => format!("already moved to [store.{store}] at {}: {} rows", report.at, report.rows),
     })?;
     if config.host.data.join(sprag_embedded::FILE).exists() {
-        let data = output::safe(&config.host.data.display().to_string());
+        let data = terminal::safe(&config.host.data.display().to_string());
         let tokens = if config.host.data.join("tokens.json").exists() { " and tokens.json" } else { "" };
         output::line(&format!("next: take engine.db*{tokens} out of {data}, then start the hosts"))?;
     }
@@ -105,7 +106,7 @@ impl Progress {
 impl ImportProgress for Progress {
     fn begin(&mut self, step: &str, rows: u64) {
         self.bar.finish_and_clear();
-        (self.step, self.done, self.total) = (output::one_line(step), 0, rows);
+        (self.step, self.done, self.total) = (terminal::one_line(step), 0, rows);
         let template = if rows == 0 { "{msg}" } else { "{bar:30} {pos}/{len} {msg} {eta}" };
         let style = ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar());
         self.bar = ProgressBar::new(rows).with_style(style).with_message(self.step.clone());
@@ -124,11 +125,11 @@ impl ImportProgress for Progress {
     fn verified(&mut self, step: &str, rows: u64) {
         self.bar.finish_and_clear();
         if rows > 0 {
-            anstream::eprintln!("{GOOD}verified{GOOD:#} {}: {rows}", output::one_line(step));
+            anstream::eprintln!("{GOOD}verified{GOOD:#} {}: {rows}", terminal::one_line(step));
         }
     }
 
     fn warn(&mut self, text: &str) {
-        self.bar.suspend(|| output::warn(text));
+        self.bar.suspend(|| terminal::warn(text));
     }
 }

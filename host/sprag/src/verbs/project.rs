@@ -8,12 +8,13 @@ use std::{
 
 use indicatif::{ProgressBar, ProgressStyle};
 use sprag_build::{Import, Progress, Toolbox, default_tools_folder};
+use sprag_config as config;
 
 use crate::{
-    cli::{BuildArgs, Language, NewArgs},
-    config,
+    args::{BuildArgs, Language, NewArgs},
     failure::{Exit, Failure, Outcome},
-    output::{self, FAINT, GOOD},
+    output,
+    terminal::{self, FAINT, GOOD},
 };
 
 fn build_language(language: Language) -> sprag_build::Language {
@@ -41,17 +42,17 @@ pub(crate) fn new(args: &NewArgs) -> Outcome {
         .map_err(refused)?;
     output::line(&added.folder.display().to_string())?;
     for file in &added.changed {
-        anstream::eprintln!("updated {}", output::safe(&short_path(file)));
+        anstream::eprintln!("updated {}", terminal::safe(&short_path(file)));
     }
     for note in &added.notes {
-        anstream::eprintln!("note: {}", output::safe(note));
+        anstream::eprintln!("note: {}", terminal::safe(note));
     }
     let current = std::env::current_dir().ok();
     match added.configuration.as_deref().and_then(Path::parent) {
         Some(root) if current.is_some_and(|current| current.starts_with(root)) => {
             anstream::eprintln!("next:\n  sprag dev");
         }
-        _ => anstream::eprintln!("next:\n  cd {}\n  sprag dev", output::id(&added.folder.to_string_lossy())),
+        _ => anstream::eprintln!("next:\n  cd {}\n  sprag dev", terminal::id(&added.folder.to_string_lossy())),
     }
     Ok(Exit::Done)
 }
@@ -68,7 +69,7 @@ pub(crate) fn build(args: &BuildArgs) -> Outcome {
     for path in &args.paths {
         let discovery = sprag_build::discover(path).map_err(refused)?;
         for (ignored, _) in discovery.without_sdk.iter().filter(|_| !discovery.handlers.is_empty()) {
-            anstream::eprintln!("{FAINT}ignored {}: no Sprag SDK found{FAINT:#}", output::safe(&short_path(ignored)));
+            anstream::eprintln!("{FAINT}ignored {}: no Sprag SDK found{FAINT:#}", terminal::safe(&short_path(ignored)));
         }
         projects.extend(discovery.into_buildable(path).map_err(refused)?);
     }
@@ -85,7 +86,7 @@ pub(crate) fn build(args: &BuildArgs) -> Outcome {
             && project.folder.join(config::FILE).is_file()
             && let Some(outer) = configurations.nth(1)
         {
-            output::warn(&format!(
+            terminal::warn(&format!(
                 "{} has its own sprag.toml, so it is not built for {}; delete the inner file, or pass --out",
                 project.name,
                 outer.display()
@@ -134,12 +135,12 @@ fn refused(error: sprag_build::Error) -> Failure {
 fn show_progress(spinner: &ProgressBar, progress: Progress<'_>) {
     match progress {
         Progress::Step(step) if std::io::stderr().is_terminal() => {
-            spinner.set_prefix(output::one_line(step));
+            spinner.set_prefix(terminal::one_line(step));
             spinner.set_message("");
             spinner.enable_steady_tick(Duration::from_millis(120));
         }
-        Progress::Step(step) => anstream::eprintln!("{}", output::safe(step)),
-        Progress::Warning(warning) => spinner.suspend(|| output::warn(warning)),
-        Progress::Detail(detail) => spinner.set_message(output::one_line(detail)),
+        Progress::Step(step) => anstream::eprintln!("{}", terminal::safe(step)),
+        Progress::Warning(warning) => spinner.suspend(|| terminal::warn(warning)),
+        Progress::Detail(detail) => spinner.set_message(terminal::one_line(detail)),
     }
 }

@@ -7,7 +7,7 @@ use sprag_api::{
 };
 
 use crate::{
-    cli::PlainArgs,
+    args::PlainArgs,
     client::Client,
     failure::{Exit, Failure, Outcome},
     output,

@@ -1,6 +1,7 @@
 //! `sprag deploy`, `sprag rollback` and `sprag promote`.
 
 mod bundle;
+pub(super) mod format;
 pub(super) mod history;
 mod rollout;
 pub(super) mod shadow;
@@ -11,16 +12,19 @@ use clap::{Args, builder::NonEmptyStringValueParser};
 use serde::Serialize;
 use serde_json::json;
 use sprag_api::releases::{Deploy, Promote, Released, ReleasedHandler, Rollback, VersionState};
+use sprag_config::{self as config, Config};
 
-use self::bundle::Bundle;
+use self::{
+    bundle::Bundle,
+    format::{inline, state_name},
+};
 use super::list::short;
 use crate::{
-    cli::PlainArgs,
+    args::PlainArgs,
     client::{Client, encode, set_fields, with_query},
-    config::{self, Config},
     failure::{Exit, Failure, Outcome},
     host::migrations,
-    output,
+    output, terminal,
 };
 
 #[derive(Debug, Args)]
@@ -69,15 +73,6 @@ struct WaitArgs {
     /// How long to wait for all hosts to compile and switch
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = config::parse_duration)]
     timeout: Duration,
-    #[command(flatten)]
-    plain: PlainArgs,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct ReportArgs {
-    /// The handler's name, as `sprag handlers` lists it
-    #[arg(value_parser = NonEmptyStringValueParser::new())]
-    name: String,
     #[command(flatten)]
     plain: PlainArgs,
 }
@@ -141,7 +136,9 @@ fn switch<R: Args + Serialize>(args: &SwitchArgs<R>, action: &str, suggest: Sugg
 /// Prints a saved change and waits for the hosts to apply it.
 fn finish(client: &Client, released: &Released, args: &WaitArgs, suggest: Suggest) -> Outcome {
     output::unaudited(released.audit_error.as_deref());
-    released.warnings.iter().for_each(|warning| output::warn(warning));
+    for warning in &released.warnings {
+        terminal::warn(warning);
+    }
     let changes = Vec::from_iter(released.handlers.iter().map(describe_change));
     output::result(args.plain.json, released, &changes.join("\n"))?;
     if !args.no_wait {
@@ -163,11 +160,11 @@ fn describe_change(handler: &ReleasedHandler) -> String {
         (_, None) => format!("is on trial as a {}", state_name(*state)),
     };
     let ended = withdrawn.map(|number| format!("; version {number} is withdrawn")).unwrap_or_default();
-    format!("{}: version {version} ({}) {change}{ended}", output::id(name.as_str()), short(Some(digest)))
+    format!("{}: version {version} ({}) {change}{ended}", terminal::id(name.as_str()), short(Some(digest)))
 }
 
 fn suggest_next(handler: &ReleasedHandler) -> Option<String> {
-    let name = output::id(handler.name.as_str());
+    let name = terminal::id(handler.name.as_str());
     // Without `--to`, a rollback after an automatic withdrawal would replace the live version.
     let to = handler.before.map(|live| format!(" --to {live}")).unwrap_or_default();
     let decide = format!("then `sprag promote {name}` or `sprag rollback {name}{to}`");
@@ -178,28 +175,5 @@ fn suggest_next(handler: &ReleasedHandler) -> Option<String> {
             .before
             .filter(|before| *before != handler.version)
             .map(|_| format!("to undo: `sprag rollback {name}`")),
-    }
-}
-
-pub(super) fn state_name(state: VersionState) -> &'static str {
-    match state {
-        VersionState::Live => "live",
-        VersionState::Shadow => "shadow",
-        VersionState::Canary => "canary",
-        VersionState::Withdrawn => "withdrawn",
-        VersionState::Inactive => "inactive",
-    }
-}
-
-/// Users' text on one line, at full length.
-fn inline(text: &str) -> String {
-    text.replace(output::is_control, " ")
-}
-
-/// A count with thousands separators.
-fn grouped(count: u64) -> String {
-    match count {
-        0..1_000 => count.to_string(),
-        _ => format!("{},{:03}", grouped(count / 1_000), count % 1_000),
     }
 }

@@ -21,10 +21,11 @@ use sprag_core::{ids::SessionId, input::text};
 use sprag_replay::stub::Stubs;
 
 use crate::{
-    cli::PlainArgs,
+    args::PlainArgs,
     client::{Client, set_fields, with_query},
     failure::{Exit, Failure, Outcome},
-    output::{self, BAD, FAINT, GOOD, PLAIN, WAITING},
+    output,
+    terminal::{self, BAD, FAINT, GOOD, PLAIN, WAITING},
 };
 
 #[derive(Debug, Args)]
@@ -130,7 +131,7 @@ fn print_rehearsal(rehearsal: &Rehearsal, args: &ReplayArgs) -> Outcome {
         output::json(rehearsal)?;
     } else {
         rehearsal.items.iter().try_for_each(|replay| print(replay, args.logs))?;
-        output::line(&output::safe(&rehearsal.summary))?;
+        output::line(&terminal::safe(&rehearsal.summary))?;
     }
     let exit = summarize(&rehearsal.items)?;
     Ok(if rehearsal.end == RehearsalEnd::Drained { exit } else { Exit::Failed })
@@ -164,7 +165,7 @@ fn verdict(report: Option<&ReplayReport>) -> String {
 
 fn print(replay: &EventReplay, with_log: bool) -> Result<(), Failure> {
     let indented = |style: anstyle::Style, prefix: &str, text: &str| {
-        output::safe(text).split('\n').try_for_each(|line| output::line(&format!("  {style}{prefix}{line}{style:#}")))
+        terminal::safe(text).split('\n').try_for_each(|line| output::line(&format!("  {style}{prefix}{line}{style:#}")))
     };
     let difference = |title: &str, before: Option<&String>, after: Option<&String>| {
         indented(PLAIN, "", title)?;
@@ -177,7 +178,7 @@ fn print(replay: &EventReplay, with_log: bool) -> Result<(), Failure> {
         (None, true) => BAD,
         (None, false) => GOOD,
     });
-    let event = output::id(replay.event_id.as_str());
+    let event = terminal::id(replay.event_id.as_str());
     output::line(&format!("{event} at {}: {style}{}{style:#}", replay.endpoint, verdict(report)))?;
     let Some(report) = report else { return indented(PLAIN, "", replay.why_not.as_deref().unwrap_or_default()) };
     if let Some(request) = &report.stopped_at {

@@ -7,10 +7,11 @@ use sprag_api::{
 };
 
 use crate::{
-    cli::PlainArgs,
+    args::PlainArgs,
     client::{Client, encode},
     failure::{Exit, Outcome},
     output::{self, Cell, Column, cell, id_cell},
+    terminal,
 };
 
 #[derive(Debug, Subcommand)]
@@ -54,7 +55,7 @@ fn list(args: &PlainArgs) -> Outcome {
     output::listing(&listing, args.json, "no schedules; add a [[schedule]] to sprag.toml", columns)?;
     for schedule in listing.items.iter().filter(|_| !args.json) {
         for note in notes(schedule) {
-            output::line(&output::safe(&format!("{}: {note}", schedule.name)))?;
+            output::line(&terminal::safe(&format!("{}: {note}", schedule.name)))?;
         }
     }
     Ok(Exit::Done)
@@ -62,8 +63,8 @@ fn list(args: &PlainArgs) -> Outcome {
 
 fn outcome(run: &ScheduleRun) -> Cell {
     match &run.events[..] {
-        [] => Cell("sent".to_owned(), output::WAITING),
-        [event] => Cell(event.outcome.name().to_owned(), output::of_outcome(event.outcome)),
+        [] => Cell("sent".to_owned(), terminal::WAITING),
+        [event] => Cell(event.outcome.name().to_owned(), terminal::of_outcome(event.outcome)),
         events => {
             cell(Vec::from_iter(events.iter().map(|it| format!("{} {}", it.endpoint, it.outcome.name()))).join(", "))
         }
@@ -73,7 +74,8 @@ fn outcome(run: &ScheduleRun) -> Cell {
 fn notes(schedule: &Schedule) -> Vec<String> {
     let error = schedule.error.iter().map(|error| format!("cannot send: {error}"));
     let blocks = schedule.blocked.iter().map(|block| {
-        let cause = block.event_id.as_ref().map_or_else(|| "unreadable state".to_owned(), |id| output::id(id.as_str()));
+        let cause =
+            block.event_id.as_ref().map_or_else(|| "unreadable state".to_owned(), |id| terminal::id(id.as_str()));
         format!("its session at {} is blocked by {cause}, with {} parked", block.endpoint, block.parked)
     });
     let skipped =
@@ -86,6 +88,6 @@ fn notes(schedule: &Schedule) -> Vec<String> {
 fn trigger(args: &TriggerArgs) -> Outcome {
     let path = format!("schedules/{}/trigger", encode(&args.name));
     let sent: ScheduleTrigger = Client::connect(&args.plain.host)?.submit(&path, &args.request)?;
-    let text = format!("sent {} to {}", output::id(sent.message_id.as_str()), output::id(sent.entity.as_str()));
+    let text = format!("sent {} to {}", terminal::id(sent.message_id.as_str()), terminal::id(sent.entity.as_str()));
     output::result(args.plain.json, &sent, &text)
 }

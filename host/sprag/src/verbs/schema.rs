@@ -2,9 +2,10 @@
 
 use std::io::{self, Write as _};
 
+use sprag_config::{self as config, Config};
+
 use crate::{
-    cli::SchemaArgs,
-    config::{self, Config},
+    args::SchemaArgs,
     failure::{Exit, Failure, Outcome},
     host::{databases, parts},
 };

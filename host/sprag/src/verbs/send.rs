@@ -1,9 +1,8 @@
-//! Sending: one message from arguments, or many from lines.
+//! `sprag send`: one message from arguments, or many from a file.
 
 mod wait;
 
 use std::{
-    collections::BTreeMap,
     fs::File,
     io::{self, IsTerminal as _, Read},
     path::Path,
@@ -11,29 +10,26 @@ use std::{
 };
 
 use indicatif::{ProgressBar, ProgressStyle};
-use serde::{Serialize, de::IgnoredAny};
-use serde_json::Value;
+use serde::Serialize;
 use sprag_api::{
+    args::Moment,
     time::Time,
     view::{AllSent, Sent},
 };
 use sprag_console::wire::{
-    self, NewMessage,
+    NewMessage,
     reader::{MessageReader, Position, Record},
 };
-use sprag_core::input::text;
 
-use self::wait::{Tracked, Waiter};
+use self::wait::{Tracked, UNMATCHED_HELP, Waiter};
 use crate::{
-    cli::{Moment, SendArgs},
+    args::SendArgs,
     client::Client,
     failure::{Exit, Failure, Outcome},
-    hostfile, output,
+    hostfile, output, terminal,
 };
 
-/// Largest body that the API takes; an entity may take less.
-const LARGEST_BODY: u64 = 16 << 20;
-/// A batch goes out when it has this many messages or bytes.
+/// A batch is sent when it has this many messages or bytes.
 const BATCH: usize = 500;
 const BATCH_BYTES: usize = 4 << 20;
 
@@ -47,11 +43,11 @@ struct SendRequest<'a> {
 
 pub(crate) fn send(args: SendArgs) -> Outcome {
     if let Some(file) = &args.lines {
-        return lines(&args, file);
+        return send_file(&args, file);
     }
     let mut message = NewMessage {
         event_type: args.event_type.clone(),
-        // With an id of its own a message that is sent twice by accident runs once.
+        // The id lets the inbox detect a message that is sent twice by accident.
         id: Some(args.id.clone().unwrap_or_else(|| hostfile::random_hex(16))),
         session: args.session.clone(),
         correlation_id: args.correlation_id.clone(),
@@ -88,8 +84,8 @@ pub(crate) fn send(args: SendArgs) -> Outcome {
         output::json(sent)?;
     } else {
         let number = sent.sequence_number.map(|number| format!(" (sequence number {number})")).unwrap_or_default();
-        let id = sent.message_id.as_ref().map(|id| output::id(id.as_str())).unwrap_or_default();
-        anstream::eprintln!("sent {id} to {}{number}", output::id(&args.entity));
+        let id = sent.message_id.as_ref().map(|id| terminal::id(id.as_str())).unwrap_or_default();
+        anstream::eprintln!("sent {id} to {}{number}", terminal::id(&args.entity));
     }
     if sent.unmatched && !args.wait {
         warn_unmatched("the message matched no subscription and was discarded");
@@ -97,65 +93,11 @@ pub(crate) fn send(args: SendArgs) -> Outcome {
     waiter.zip(tracked).map_or(Ok(Exit::Done), |(waiter, tracked)| waiter.wait(&[(tracked, sent.clone())]))
 }
 
-const UNMATCHED_HELP: &str = "check the filters of the topic's subscriptions";
-
 fn warn_unmatched(text: &str) {
-    output::warn(&format!("{text}; {UNMATCHED_HELP}"));
+    terminal::warn(&format!("{text}; {UNMATCHED_HELP}"));
 }
 
-/// Those of `--header K=V`.
-pub(crate) fn headers(arguments: &[String]) -> Result<BTreeMap<String, Value>, Failure> {
-    let header = |argument: &String| {
-        let Some((name, value)) = argument.split_once('=') else {
-            return Err(Failure::usage(format!("--header {argument:?} is not K=V")));
-        };
-        wire::may_be_sent(name, Some(value)).map_err(Failure::usage)?;
-        Ok((name.to_owned(), Value::String(value.to_owned())))
-    };
-    arguments.iter().map(header).collect()
-}
-
-/// The body that a `--body` argument stands for. Without `binary`, it is UTF-8.
-pub(crate) fn read_body(argument: &str, binary: bool) -> Result<Vec<u8>, Failure> {
-    let bytes = match argument {
-        "-" => read_limited(io::stdin().lock(), "standard input")?,
-        file if file.starts_with('@') => {
-            let path = Path::new(&file[1..]);
-            let opened = File::open(path)
-                .map_err(|error| Failure::usage(format!("cannot read the body from {}: {error}", path.display())))?;
-            read_limited(opened, &path.display().to_string())?
-        }
-        text => text.into(),
-    };
-    if binary {
-        return Ok(bytes);
-    }
-    let is_utf8 = str::from_utf8(&bytes).is_ok();
-    match text::decode_body(&bytes) {
-        // JSON parsers reject a byte order mark. Other UTF-8 text, such as CSV for Excel, may need it.
-        Ok(text) if !is_utf8 || serde_json::from_str::<IgnoredAny>(&text).is_ok() => Ok(text.as_bytes().to_vec()),
-        Err(error) if !is_utf8 => {
-            Err(Failure::usage(format!("invalid body: {error}")).help("add --binary to send the bytes unchanged"))
-        }
-        _ => Ok(bytes),
-    }
-}
-
-fn read_limited(from: impl Read, name: &str) -> Result<Vec<u8>, Failure> {
-    let mut bytes = Vec::new();
-    from.take(LARGEST_BODY + 1)
-        .read_to_end(&mut bytes)
-        .map_err(|error| Failure::usage(format!("cannot read the body from {name}: {error}")))?;
-    if bytes.len() as u64 > LARGEST_BODY {
-        return Err(Failure::usage(format!(
-            "the body in {name} is larger than {} MiB, the limit of the HTTP API",
-            LARGEST_BODY >> 20
-        )));
-    }
-    Ok(bytes)
-}
-
-/// A line that waits to be sent.
+/// A message of the file that has not been sent yet.
 struct Pending {
     position: Position,
     message: NewMessage,
@@ -169,13 +111,13 @@ struct Sender<'a> {
     pending: Vec<Pending>,
     pending_bytes: usize,
     sent: u64,
-    bad: u64,
+    invalid: u64,
     /// The number of messages that matched no subscription, and the position of the first.
     unmatched: Option<(u64, Position)>,
     progress: Progress,
 }
 
-fn lines(args: &SendArgs, file: &Path) -> Outcome {
+fn send_file(args: &SendArgs, file: &Path) -> Outcome {
     let unreadable = |error| Failure::usage(format!("cannot read {}: {error}", file.display()));
     let (input, size): (Box<dyn Read>, _) = if file == Path::new("-") {
         (Box::new(io::stdin().lock()), None)
@@ -193,14 +135,15 @@ fn lines(args: &SendArgs, file: &Path) -> Outcome {
         pending: Vec::new(),
         pending_bytes: 0,
         sent: 0,
-        bad: 0,
+        invalid: 0,
         unmatched: None,
         progress: Progress::new(size),
     };
     let reader = MessageReader::new(sender.progress.bar.wrap_read(input)).map_err(unreadable);
-    let ended = reader.and_then(|reader| sender.all(reader));
+    let ended = reader.and_then(|reader| sender.send_all(reader));
     sender.progress.bar.finish_and_clear();
-    let (sent, bad) = (sender.sent, sender.bad);
+    let sent = sender.sent;
+    let invalid = sender.invalid;
     if let Some((count, first)) = sender.unmatched {
         warn_unmatched(&format!("{count} of {sent} matched no subscription and were discarded, the first at {first}"));
     }
@@ -210,15 +153,15 @@ fn lines(args: &SendArgs, file: &Path) -> Outcome {
     }
     anstream::eprintln!(
         "sent {sent} to {}{}",
-        output::id(&args.entity),
-        if bad == 0 { String::new() } else { format!(", skipped {bad} invalid") }
+        terminal::id(&args.entity),
+        if invalid == 0 { String::new() } else { format!(", skipped {invalid} invalid") }
     );
     let exit = sender.waiter.map_or(Ok(Exit::Done), |waiter| waiter.wait(&sender.tracked))?;
-    Ok(if bad == 0 { exit } else { Exit::Failed })
+    Ok(if invalid == 0 { exit } else { Exit::Failed })
 }
 
 impl Sender<'_> {
-    fn all(&mut self, mut reader: MessageReader<'_>) -> Result<(), Failure> {
+    fn send_all(&mut self, mut reader: MessageReader<'_>) -> Result<(), Failure> {
         while let Some(record) = reader.read().transpose() {
             let Record { position, size, message } = match record {
                 Ok(record) => record,
@@ -237,21 +180,21 @@ impl Sender<'_> {
                     }
                 }
                 Err(error) => {
-                    // What came before the bad line goes out, so that the count in the message is true.
+                    // Earlier messages are sent first, so that the count in the error is right.
                     self.flush()?;
-                    self.wrong(position, &error)?;
+                    self.reject(position, &error)?;
                 }
             }
         }
         self.flush()
     }
 
-    fn wrong(&mut self, position: Position, error: &str) -> Result<(), Failure> {
-        let text = format!("{position}: {}", error.replace(output::is_control, " "));
+    fn reject(&mut self, position: Position, error: &str) -> Result<(), Failure> {
+        let text = format!("{position}: {}", error.replace(terminal::is_control, " "));
         if !self.args.keep_going {
             return Err(Failure::usage(text).help("fix the message, or add --keep-going to skip invalid messages"));
         }
-        self.bad += 1;
+        self.invalid += 1;
         self.progress.bar.suspend(|| anstream::eprintln!("{text}"));
         Ok(())
     }
@@ -265,7 +208,7 @@ impl Sender<'_> {
     fn send(&mut self, batch: &[Pending]) -> Result<(), Failure> {
         match self.post(batch) {
             Err(failure) if failure.exit == Exit::Usage => match batch {
-                [only] => self.wrong(only.position, &failure.text),
+                [only] => self.reject(only.position, &failure.text),
                 // A batch is rejected as a whole. Sending its messages singly finds the invalid ones.
                 _ => batch.chunks(1).try_for_each(|one| self.send(one)),
             },
@@ -296,13 +239,13 @@ impl Sender<'_> {
     }
 }
 
-/// A bar on a terminal, a counted line now and then elsewhere.
+/// Shows a bar on a terminal. Elsewhere it prints the count at intervals.
 struct Progress {
     bar: ProgressBar,
-    told: Instant,
+    printed_at: Instant,
 }
 
-const TELL: Duration = Duration::from_secs(5);
+const PRINT_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Progress {
     fn new(size: Option<u64>) -> Self {
@@ -313,13 +256,13 @@ impl Progress {
             ),
             None => ProgressBar::new_spinner(),
         };
-        Self { bar, told: sprag_clock::real::instant() }
+        Self { bar, printed_at: sprag_clock::real::instant() }
     }
 
     fn sent(&mut self, sent: u64) {
         self.bar.set_message(format!("{sent} sent"));
-        if !io::stderr().is_terminal() && self.told.elapsed() >= TELL {
-            self.told = sprag_clock::real::instant();
+        if !io::stderr().is_terminal() && self.printed_at.elapsed() >= PRINT_INTERVAL {
+            self.printed_at = sprag_clock::real::instant();
             anstream::eprintln!("{sent} sent");
         }
     }

@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
+use sprag_config::Config;
 use tracing_subscriber::{EnvFilter, fmt, layer::SubscriberExt as _, util::SubscriberInitExt as _};
 
 use crate::{
-    cli::{DevArgs, LogFormat, RunArgs},
-    config::Config,
+    args::{DevArgs, LogFormat, RunArgs},
     failure::{Exit, Failure, Outcome},
     host::{
         self, Show,
@@ -20,9 +20,9 @@ pub(crate) fn dev(args: &DevArgs) -> Outcome {
     if !args.dir.is_dir() {
         return Err(Failure::usage(format!("{} is not a directory", args.dir.display())));
     }
-    let args = &host::dev::with_project_root(args);
-    let (dev, settings) = DevLoop::new(args)?;
-    host::serve(settings, &args.dir, Some((dev, Show { messages: !args.quiet })))
+    let options = host::dev::with_project_root(&args.to_options());
+    let (dev, settings) = DevLoop::new(&options)?;
+    host::serve(settings, &options.dir, Some((dev, Show { messages: !args.quiet })))
 }
 
 pub(crate) fn run(args: &RunArgs) -> Outcome {

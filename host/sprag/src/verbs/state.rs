@@ -10,12 +10,13 @@ use sprag_api::{
 };
 use sprag_core::{ids::EndpointName, timer};
 
-use super::{list::list_page, send::read_body};
+use super::list::list_page;
 use crate::{
-    cli::{ListArgs, PlainArgs},
+    args::{ListArgs, PlainArgs, read_body},
     client::Client,
     failure::{Exit, Failure, Outcome},
     output::{self, Cell, Column, cell, id_cell},
+    terminal,
 };
 
 const NOT_FOUND: &str = "SPR0201";
@@ -82,11 +83,11 @@ pub(crate) fn run(command: StateCommand) -> Outcome {
         StateCommand::Set { mut request, value, binary, write } => {
             request.value_base64 = Some(base64(&read_body(&value, binary)?));
             request.version = expected_version(&write, &request.key, request.endpoint.clone())?;
-            update(&write.plain, "state/set", &request, &format!("set {}", output::id(&request.key)))
+            update(&write.plain, "state/set", &request, &format!("set {}", terminal::id(&request.key)))
         }
         StateCommand::Delete { mut request, write } => {
             request.version = expected_version(&write, &request.key, request.endpoint.clone())?;
-            update(&write.plain, "state/delete", &request, &format!("deleted {}", output::id(&request.key)))
+            update(&write.plain, "state/delete", &request, &format!("deleted {}", terminal::id(&request.key)))
         }
     }
 }
@@ -127,7 +128,7 @@ fn get(request: &GetState, plain: &PlainArgs) -> Outcome {
         // Exact bytes, so that a saved value can be set again.
         output::raw(&bytes)?;
     } else if let Ok(text) = str::from_utf8(&bytes) {
-        output::line(&output::safe(text))?;
+        output::line(&terminal::safe(text))?;
     } else {
         anstream::eprintln!("binary value, shown in base64; redirect the output to get the bytes");
         output::line(&base64(&bytes))?;

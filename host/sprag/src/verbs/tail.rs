@@ -13,10 +13,11 @@ use sprag_api::{
 use sprag_core::time::{Skew, Timestamp};
 
 use crate::{
-    cli::TailArgs,
+    args::TailArgs,
     client::{Client, with_query},
     failure::{Exit, Failure, Outcome},
-    output::{self, BAD, FAINT, GOOD, PLAIN, WAITING, one_line},
+    output,
+    terminal::{self, BAD, FAINT, GOOD, PLAIN, WAITING, one_line},
 };
 
 /// The commit delay and clock difference between hosts that `tail` tolerates.
@@ -73,11 +74,11 @@ fn line(event: &LiveEvent) -> String {
     };
     let error = event.error.as_ref().map(|error| format!("{}: {}", error.kind, error.summary()));
     let parts = [
-        event.endpoint.as_ref().map(|id| output::id(id.as_str())),
-        event.session.as_ref().map(|id| output::id(id.as_str())),
-        event.event_id.as_ref().map(|id| output::id(id.as_str())),
-        event.event_type.as_ref().map(|id| output::id(id.as_str())),
-        event.handler.as_ref().map(|handler| format!("by {}", output::id(handler.as_str()))),
+        event.endpoint.as_ref().map(|id| terminal::id(id.as_str())),
+        event.session.as_ref().map(|id| terminal::id(id.as_str())),
+        event.event_id.as_ref().map(|id| terminal::id(id.as_str())),
+        event.event_type.as_ref().map(|id| terminal::id(id.as_str())),
+        event.handler.as_ref().map(|handler| format!("by {}", terminal::id(handler.as_str()))),
         error.as_deref().map(one_line),
         event.text.as_deref().map(one_line),
     ];

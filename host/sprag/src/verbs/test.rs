@@ -10,15 +10,16 @@ use std::{
 };
 
 use clap::Args;
+use sprag_config::{self as config, Config, StoreRef};
 use sprag_core::ids::EndpointName;
 use sprag_scenarios::{Project, Report, junit};
 
 use self::{database::Server, sandbox::Sandbox};
 use crate::{
-    cli::LogFormat,
-    config::{self, Config, StoreRef},
+    args::LogFormat,
     failure::{Exit, Failure, Outcome},
-    output::{self, BAD, FAINT, GOOD},
+    output,
+    terminal::{self, BAD, FAINT, GOOD},
 };
 
 const DIRECTORY: &str = "scenarios";
@@ -93,7 +94,7 @@ pub(crate) fn test(args: &TestArgs) -> Outcome {
             cleaned?;
             for (endpoint, warning) in &report.warnings {
                 if uses_embedded_store(production.as_ref(), endpoint) && warned.insert(warning.clone()) {
-                    output::warn(warning);
+                    terminal::warn(warning);
                 }
             }
             reports.push(report);
@@ -162,13 +163,13 @@ fn find_config(scenario: &Path) -> PathBuf {
 
 fn print(Report { file, schedules, took, result, .. }: &Report) -> Result<(), Failure> {
     let Err(problem) = result else {
-        let (file, seconds) = (output::safe(&file.display().to_string()), took.as_secs_f64());
+        let (file, seconds) = (terminal::safe(&file.display().to_string()), took.as_secs_f64());
         let plural = if *schedules == 1 { "" } else { "s" };
         return output::line(&format!(
             "{GOOD}ok{GOOD:#}      {file} {FAINT}({schedules} execution{plural}, {seconds:.1} s){FAINT:#}"
         ));
     };
-    let indent = |text: &str| output::safe(text).replace('\n', "\n        ");
+    let indent = |text: &str| terminal::safe(text).replace('\n', "\n        ");
     let status = if problem.is_failure { "FAILED" } else { "ERROR " };
     output::line(&format!("{BAD}{status}{BAD:#}  {}", indent(&problem.describe(file))))?;
     let omitted = problem.trace.len().saturating_sub(TRACE_LINES);

@@ -9,7 +9,7 @@ use sprag_api::args::parse_id;
 use sprag_console::{NewToken, Revoked, TokenLine};
 
 use crate::{
-    cli::PlainArgs,
+    args::PlainArgs,
     client::{Client, HostArgs, encode},
     failure::{Exit, Outcome},
     output::{self, Cell, Column, cell, time},
@@ -17,7 +17,7 @@ use crate::{
 };
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum TokenVerb {
+pub(crate) enum TokenCommand {
     /// List tokens without their secret values
     List(PlainArgs),
     /// Create a token and print it once
@@ -49,7 +49,7 @@ pub(crate) struct CreateArgs {
     #[arg(long, value_name = "N")]
     pub rate: Option<u32>,
     /// Lifetime, such as 12h or 90d [default: until revoked]
-    #[arg(long, value_name = "TIME", value_parser = crate::config::parse_duration)]
+    #[arg(long, value_name = "TIME", value_parser = sprag_config::parse_duration)]
     pub expires: Option<Duration>,
     #[command(flatten)]
     pub plain: PlainArgs,
@@ -70,11 +70,11 @@ pub(crate) enum RoleArg {
     App,
 }
 
-pub(crate) fn token(verb: TokenVerb) -> Outcome {
+pub(crate) fn token(verb: TokenCommand) -> Outcome {
     match verb {
-        TokenVerb::List(args) => list_tokens(&args),
-        TokenVerb::Create(args) => create(&args),
-        TokenVerb::Revoke { name, host } => {
+        TokenCommand::List(args) => list_tokens(&args),
+        TokenCommand::Create(args) => create(&args),
+        TokenCommand::Revoke { name, host } => {
             let done: Revoked = Client::connect(&host)?.delete(&format!("tokens/{}", encode(&name)))?;
             output::unaudited(done.audit_error.as_deref());
             anstream::eprintln!("revoked: {name}");

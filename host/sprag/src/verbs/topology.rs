@@ -3,22 +3,22 @@
 pub(super) mod rabbitmq;
 
 use serde_json::{Map, Value};
+use sprag_config::Config;
 use sprag_servicebus::{
     administration,
     topology::{self, ApplyError, Progress, view},
 };
 
 use crate::{
-    cli::{TopologyArgs, TopologyVerb},
-    config::Config,
+    args::{TopologyArgs, TopologyCommand},
     failure::{Exit, Failure, Outcome},
     host::parts,
-    namespaces,
-    output::{self, GOOD, WAITING},
+    namespaces, output,
+    terminal::{GOOD, WAITING},
 };
 
-pub(crate) fn topology(verb: &TopologyVerb) -> Outcome {
-    let (TopologyVerb::Show(args) | TopologyVerb::Diff(args) | TopologyVerb::Apply(args)) = verb;
+pub(crate) fn topology(verb: &TopologyCommand) -> Outcome {
+    let (TopologyCommand::Show(args) | TopologyCommand::Diff(args) | TopologyCommand::Apply(args)) = verb;
     let config = Config::load(&args.config)?;
     let chosen = chosen(&config, args)?;
     let runtime = parts::executor()?;
@@ -40,13 +40,13 @@ pub(crate) fn topology(verb: &TopologyVerb) -> Outcome {
             anstream::eprintln!("[servicebus.{name}] at {}", administration.host());
         }
         let one = match verb {
-            TopologyVerb::Show(_) => {
+            TopologyCommand::Show(_) => {
                 let current = runtime.block_on(topology::current(&administration, &wanted)).map_err(unreached)?;
                 let entities = view::show(&wanted, &current);
                 said(args, &view::show_text(&entities))?;
                 serde_json::to_value(entities)
             }
-            TopologyVerb::Diff(_) => {
+            TopologyCommand::Diff(_) => {
                 let current = runtime.block_on(topology::current(&administration, &wanted)).map_err(unreached)?;
                 let steps = view::steps(&topology::diff(&wanted, &current));
                 if !(steps.changes.is_empty() && steps.conflicts.is_empty()) {
@@ -55,7 +55,7 @@ pub(crate) fn topology(verb: &TopologyVerb) -> Outcome {
                 said(args, &view::steps_text(&steps))?;
                 serde_json::to_value(steps)
             }
-            TopologyVerb::Apply(_) => {
+            TopologyCommand::Apply(_) => {
                 let mut progress = |progress: Progress<'_>| {
                     if !args.json {
                         tell(&progress);

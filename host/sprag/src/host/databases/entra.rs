@@ -3,10 +3,9 @@
 use std::sync::OnceLock;
 
 use async_trait::async_trait;
+use sprag_config::Database;
 use sprag_servicebus::Identity;
 use sprag_sql::{TokenError, Tokens};
-
-use crate::config::Database;
 
 pub(super) struct EntraTokens {
     credential: String,

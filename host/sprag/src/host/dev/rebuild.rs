@@ -12,10 +12,10 @@ use std::{
 
 use sprag_build::{Components, Discovery, Error, Progress, Project, Toolbox, default_tools_folder};
 
+use super::options::DevOptions;
 use crate::{
-    cli::DevArgs,
     failure::Failure,
-    output::{self, BAD, FAINT, GOOD, WAITING},
+    terminal::{self, BAD, FAINT, GOOD, WAITING},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -30,14 +30,14 @@ pub(super) struct Builder {
 }
 
 impl Builder {
-    pub(super) fn start(args: &DevArgs, out: &Path) -> Result<Self, Failure> {
+    pub(super) fn start(options: &DevOptions, out: &Path) -> Result<Self, Failure> {
         let failed = |error: &dyn Display| {
             Failure::failed(format!("handlers will not be rebuilt or compared with their sources: {error}"))
                 .help("set SPRAG_TOOLS to a writable directory")
         };
         let toolbox = Toolbox::new(default_tools_folder()).map_err(|error| failed(&error))?.with_end();
         let watcher = SourceWatcher {
-            args: args.clone(),
+            options: options.clone(),
             out: out.to_owned(),
             toolbox: toolbox.clone(),
             components: Components::new(out, &toolbox),
@@ -59,7 +59,7 @@ impl Drop for Builder {
 }
 
 struct SourceWatcher {
-    args: DevArgs,
+    options: DevOptions,
     out: PathBuf,
     toolbox: Toolbox,
     components: Components,
@@ -83,7 +83,7 @@ impl SourceWatcher {
             let started = sprag_clock::real::instant();
             let mut notices = BTreeSet::new();
             let changed = self.poll(&mut notices).unwrap_or_else(|error| {
-                notices.insert(not_built(&self.args.dir.display().to_string(), &error));
+                notices.insert(not_built(&self.options.dir.display().to_string(), &error));
                 Vec::new()
             });
             notices.difference(&self.notices).for_each(|notice| anstream::println!("{notice}"));
@@ -103,15 +103,15 @@ impl SourceWatcher {
 
     /// Returns the projects to build, each with the digest of its sources.
     fn poll(&mut self, notices: &mut BTreeSet<String>) -> Result<Vec<(Project, String)>, Error> {
-        let mut discovery = sprag_build::discover(&self.args.dir)?;
-        if !self.args.no_build {
+        let mut discovery = sprag_build::discover(&self.options.dir)?;
+        if !self.options.no_build {
             self.select_projects(&mut discovery, notices)?;
         }
         let (mut changed, mut current) = (Vec::new(), Vec::new());
         for (path, project) in &discovery.handlers {
             let name = path.display().to_string();
             let project = match project {
-                Ok(_) if self.args.no_build => continue,
+                Ok(_) if self.options.no_build => continue,
                 Ok(project) => project,
                 Err(error) => {
                     notices.insert(not_built(&name, error));
@@ -135,20 +135,20 @@ impl SourceWatcher {
             }
         }
         for message in self.components.stale(&discovery, &current)? {
-            notices.insert(format!("{WAITING}stale{WAITING:#}         {}", output::safe(&message)));
+            notices.insert(format!("{WAITING}stale{WAITING:#}         {}", terminal::safe(&message)));
         }
         Ok(changed)
     }
 
     /// Extends the handlers by the projects that `--build` includes, and by those that were built here before.
     fn select_projects(&mut self, discovery: &mut Discovery, notices: &mut BTreeSet<String>) -> Result<(), Error> {
-        if self.args.build {
+        if self.options.build {
             discovery.handlers.append(&mut discovery.without_sdk);
         }
         let others = self.components.other_projects(&discovery.handlers)?;
         discovery.handlers.extend(others);
-        if self.args.build && discovery.handlers.is_empty() {
-            discovery.handlers.push((self.args.dir.clone(), Err(Error::NoProject(self.args.dir.clone()))));
+        if self.options.build && discovery.handlers.is_empty() {
+            discovery.handlers.push((self.options.dir.clone(), Err(Error::NoProject(self.options.dir.clone()))));
         }
         let without_sdk =
             discovery.without_sdk.iter().map(|(path, _)| (path, "no Sprag SDK found; --build includes it"));
@@ -156,7 +156,7 @@ impl SourceWatcher {
         for (path, reason) in without_sdk.chain(separate) {
             if !discovery.handlers.iter().any(|(handler, _)| handler == path) {
                 let path = path.display().to_string();
-                notices.insert(format!("{FAINT}ignored       {}: {reason}{FAINT:#}", output::safe(&path)));
+                notices.insert(format!("{FAINT}ignored       {}: {reason}{FAINT:#}", terminal::safe(&path)));
             }
         }
         Ok(())
@@ -165,9 +165,9 @@ impl SourceWatcher {
     fn build(&mut self, project: &Project, digest: String) {
         let mut report = |progress: Progress<'_>| {
             if let Progress::Step(step) = progress {
-                anstream::println!("{FAINT}{}{FAINT:#}", output::safe(step));
+                anstream::println!("{FAINT}{}{FAINT:#}", terminal::safe(step));
             } else if let Progress::Warning(warning) = progress {
-                output::warn(warning);
+                terminal::warn(warning);
             }
         };
         let result = sprag_build::build_project(project, Some(&self.out), &self.toolbox, &mut report);
@@ -199,5 +199,5 @@ fn named_files(project: &Project, error: &str) -> Vec<(PathBuf, Option<SystemTim
 }
 
 fn not_built(name: &str, error: &Error) -> String {
-    format!("{BAD}not built{BAD:#}     {}", output::safe(&format!("{name}: {error}")))
+    format!("{BAD}not built{BAD:#}     {}", terminal::safe(&format!("{name}: {error}")))
 }

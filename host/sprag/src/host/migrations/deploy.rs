@@ -8,15 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
 use base64::{Engine as _, engine::general_purpose::URL_SAFE};
+use sprag_config::{Config, StoreRef};
 use sprag_core::ids::{Digest, EndpointName};
+use sprag_migrations::{self as migrations, Dialect, History, Migration};
 use sprag_operations::releases::Migrations;
-use sprag_store::migrations::{self, Dialect, History, Migration};
 
 use super::{Target, failure, server_dialect, status::describe, store_names, targets};
-use crate::{
-    config::{Config, StoreRef},
-    failure::Failure,
-};
+use crate::failure::Failure;
 
 /// The list covers every dialect, because a pipeline's configuration may use another kind of database than the host's.
 const DIALECTS: [(char, Dialect); 3] = [('l', Dialect::Sqlite), ('p', Dialect::Postgres), ('s', Dialect::SqlServer)];

@@ -4,11 +4,11 @@ use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use sprag_api::view::HealthCheck;
-use sprag_store::migrations::MigrationError;
+use sprag_config::Config;
+use sprag_migrations::MigrationError;
 use sprag_worker::{Stop, Wait};
 
 use super::{Target, targets};
-use crate::config::Config;
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 

@@ -10,7 +10,7 @@ use sprag_embedded::Beside;
 
 use crate::{
     host::backup::{KEY_FILE, TOKEN_FILE},
-    output,
+    terminal,
 };
 
 #[derive(Serialize, Deserialize)]
@@ -86,7 +86,7 @@ impl Tokens {
             Self::Compared { revoked } if !revoked.is_empty() => {
                 anstream::eprintln!("these tokens of the backup stay revoked: {}", revoked.join(", "));
             }
-            Self::Unchecked { restored, reason } if !restored.is_empty() => output::warn(&format!(
+            Self::Unchecked { restored, reason } if !restored.is_empty() => terminal::warn(&format!(
                 "cannot tell which tokens were revoked after the backup, because {reason}. These tokens work again: \
                  {}. Start the host and run `sprag token revoke NAME` for each that should not",
                 restored.join(", ")
@@ -102,5 +102,5 @@ fn parse(bytes: &[u8]) -> Result<Vec<Token>, String> {
 }
 
 fn names(tokens: &[Token]) -> Vec<String> {
-    tokens.iter().map(|token| output::id(&token.name)).collect()
+    tokens.iter().map(|token| terminal::id(&token.name)).collect()
 }

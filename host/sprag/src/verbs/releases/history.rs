@@ -2,11 +2,13 @@
 
 use sprag_api::releases::{HandlerHistory, HandlerVersion, HostVersion, RunCounts, Trial, VersionState};
 
-use super::{ReportArgs, grouped, inline, state_name};
+use super::format::{grouped, inline, state_name};
 use crate::{
+    args::ReportArgs,
     client::{Client, encode},
     failure::{Exit, Failure, Outcome},
-    output::{self, BAD, Cell, Column, FAINT, GOOD, WAITING, cell},
+    output::{self, Cell, Column, cell},
+    terminal::{self, BAD, FAINT, GOOD, WAITING},
     verbs::list::short,
 };
 
@@ -98,7 +100,7 @@ fn print_hosts(hosts: &[HostVersion]) -> Result<(), Failure> {
         return output::line("no running host has an endpoint for this handler");
     }
     let columns: &[Column<HostVersion>] = &[
-        ("HOST", |it| Cell(inline(&it.host), output::PLAIN)),
+        ("HOST", |it| Cell(inline(&it.host), terminal::PLAIN)),
         ("VERSION", |it| it.version.into()),
         ("STATUS", |it| match &it.error {
             _ if !it.is_current => Cell("switching".to_owned(), WAITING),

@@ -4,11 +4,14 @@ use std::time::Duration;
 
 use sprag_api::releases::{HandlerHistory, HostVersion, ReleasedHandler, VersionState};
 
-use super::{history, inline, state_name};
+use super::{
+    format::{inline, state_name},
+    history,
+};
 use crate::{
     client::Client,
     failure::{Exit, Failure},
-    output,
+    output, terminal,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -31,7 +34,7 @@ pub(super) fn wait(
     let started = sprag_clock::real::instant();
     let (mut problems, mut commands, mut exit) = (Vec::new(), Vec::new(), Exit::TryAgain);
     for handler in handlers {
-        let name = output::id(handler.name.as_str());
+        let name = terminal::id(handler.name.as_str());
         let progress = loop {
             let history = history::fetch(client, handler.name.as_str()).map_err(|failure| Failure {
                 text: format!("the change is saved, but its progress is unknown: {}", failure.text),

@@ -2,11 +2,13 @@
 
 use sprag_api::releases::{ShadowDifference, ShadowReport, ShadowType};
 
-use super::{ReportArgs, grouped, inline};
+use super::format::{grouped, inline};
 use crate::{
+    args::ReportArgs,
     client::{Client, encode},
     failure::Outcome,
-    output::{self, BAD, GOOD, cell, id_cell},
+    output::{self, cell, id_cell},
+    terminal::{self, BAD, GOOD},
     verbs::list::short,
 };
 
@@ -19,7 +21,7 @@ pub(crate) fn run(args: &ReportArgs) -> Outcome {
 fn format_report(report: &ShadowReport) -> String {
     let mut paragraphs = vec![format!(
         "{}: shadow trial of version {} ({}), started {}",
-        output::id(report.name.as_str()),
+        terminal::id(report.name.as_str()),
         report.version,
         short(Some(&report.digest)),
         output::time(report.started_at).0
@@ -45,13 +47,14 @@ fn format_difference(of_type: &ShadowType, difference: &ShadowDifference) -> Str
     let mut text = format!(
         "of {} {}, {} {}",
         grouped(of_type.compared),
-        output::id(of_type.event_type.as_str()),
+        terminal::id(of_type.event_type.as_str()),
         grouped(difference.count),
         inline(&predicate(difference))
     );
     let value = |value: &Option<String>| value.as_deref().map_or_else(|| "(none)".to_owned(), inline);
     for example in &difference.examples {
-        text += &format!("\n  {} at {}", output::id(example.event_id.as_str()), output::id(example.endpoint.as_str()));
+        text +=
+            &format!("\n  {} at {}", terminal::id(example.event_id.as_str()), terminal::id(example.endpoint.as_str()));
         if example.live.is_some() || example.candidate.is_some() {
             let (live, candidate) = (value(&example.live), value(&example.candidate));
             text += &format!("\n    {BAD}live       {live}{BAD:#}\n    {GOOD}candidate  {candidate}{GOOD:#}");

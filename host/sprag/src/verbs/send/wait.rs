@@ -15,12 +15,15 @@ use sprag_core::{
 };
 
 use crate::{
-    cli::SendArgs,
+    args::SendArgs,
     client::{Client, encode},
     failure::{Exit, Failure},
-    output::{self, FAINT},
+    output,
+    terminal::{self, FAINT},
     verbs::list::show_log,
 };
+
+pub(super) const UNMATCHED_HELP: &str = "check the filters of the topic's subscriptions";
 
 const NOT_FOUND: &str = "SPR0201";
 const RATE_LIMITED: &str = "SPR0218";
@@ -228,32 +231,35 @@ fn exit_code(outcome: Outcome) -> Exit {
 }
 
 fn unmatched(id: &MessageId) -> Failure {
-    Failure::failed(format!("{} matched no subscription and was discarded", output::id(id.as_str())))
-        .help(super::UNMATCHED_HELP)
+    Failure::failed(format!("{} matched no subscription and was discarded", terminal::id(id.as_str())))
+        .help(UNMATCHED_HELP)
 }
 
 fn not_received(id: &MessageId) -> Failure {
-    Failure::failed(format!("{} was sent, but no endpoint of this host recorded it", output::id(id.as_str())))
+    Failure::failed(format!("{} was sent, but no endpoint of this host recorded it", terminal::id(id.as_str())))
         .help("check the entity's readers and filters; if the endpoint sets id_from, pass that value as --id")
 }
 
 fn timed_out(id: &MessageId, endpoints: &[&str]) -> Failure {
     let at = if endpoints.is_empty() { String::new() } else { format!(" at {}", endpoints.join(", ")) };
-    Failure::new(Exit::TryAgain, format!("timed out: {} was sent but has no outcome yet{at}", output::id(id.as_str())))
-        .help("raise --timeout, or look for a paused endpoint or missing handler with `sprag endpoints`")
+    Failure::new(
+        Exit::TryAgain,
+        format!("timed out: {} was sent but has no outcome yet{at}", terminal::id(id.as_str())),
+    )
+    .help("raise --timeout, or look for a paused endpoint or missing handler with `sprag endpoints`")
 }
 
 fn print(EndpointResult { detail, duplicate }: &EndpointResult) -> Result<(), Failure> {
     let event = &detail.event;
-    let (id, endpoint) = (output::id(event.event_id.as_str()), output::id(event.endpoint.as_str()));
-    let (outcome, style) = (event.outcome.name(), output::of_outcome(event.outcome));
+    let (id, endpoint) = (terminal::id(event.event_id.as_str()), terminal::id(event.endpoint.as_str()));
+    let (outcome, style) = (event.outcome.name(), terminal::of_outcome(event.outcome));
     if *duplicate {
         return output::line(&format!("{FAINT}duplicate{FAINT:#} {id} at {endpoint}: already {outcome}"));
     }
     let attempt = detail.history.iter().rfind(|entry| entry.started_at.is_some());
     let error = event.error.as_ref().or_else(|| attempt?.error.as_ref());
     let why = error.map(|error| format!("{}: {}", error.kind, error.text)).or_else(|| event.reason.clone());
-    let why = why.map(|why| format!(": {}", output::safe(&why).replace('\n', "\n  "))).unwrap_or_default();
+    let why = why.map(|why| format!(": {}", terminal::safe(&why).replace('\n', "\n  "))).unwrap_or_default();
     output::line(&format!("{style}{outcome}{style:#} {id} at {endpoint}{why}"))?;
     attempt.into_iter().try_for_each(show_log)?;
     match (event.outcome, detail.retry_at) {

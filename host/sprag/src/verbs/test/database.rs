@@ -3,14 +3,15 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
+use sprag_config::{self as config, Config, StoreKind};
 use sprag_embedded::{Engine, Tier};
+use sprag_migrations::{Dialect, Migration, Reach, Scope};
 use sprag_postgres::{
     Options,
     scratch::{Layout, Scratch, ScratchError, ScratchTables},
 };
 use sprag_runtime::Registry;
 use sprag_scenarios::Project;
-use sprag_store::migrations::{Dialect, Migration, Reach, Scope};
 use sprag_worker::EndpointConfig;
 use tokio::{
     runtime::Runtime,
@@ -20,7 +21,6 @@ use tokio::{
 
 use super::sandbox::Sandbox;
 use crate::{
-    config::{self, Config, StoreKind},
     failure::{Exit, Failure},
     host::{databases::Problem, engine::HostEngine, migrations},
 };
@@ -38,7 +38,7 @@ pub(super) struct Server {
 impl Server {
     /// `url` may be `env:NAME` or `file:PATH`.
     pub(super) fn connect(url: &str, always_use_database: bool) -> Result<Self, Failure> {
-        let url = config::reference(url, Path::new("")).unwrap_or_else(|| Ok(url.to_owned()));
+        let url = config::read_reference(url, Path::new("")).unwrap_or_else(|| Ok(url.to_owned()));
         let url = url.map_err(|cause| Failure::usage(format!("--database: {cause}")))?;
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime = runtime.map_err(|error| Failure::failed(format!("cannot start threads: {error}")))?;
@@ -86,7 +86,7 @@ impl Server {
             role: store.and_then(|store| store.sql_role.clone()),
         };
         if let Some(role) = layout.role.take_if(|role| !scratch.can_use_role(role)) {
-            crate::output::warn(&format!(
+            crate::terminal::warn(&format!(
                 "the role {role:?} (sql_role) does not exist or is not granted to the user of --database; handlers' SQL \
                  runs as that user, so privileges and row security are not tested"
             ));

@@ -4,6 +4,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use sprag_build::{Components, Progress, Toolbox, default_tools_folder};
+use sprag_config::{self as config, Config, Mode, Queue, Remote, StoreRef};
 use sprag_core::{ids::EntityName, retry::Jitter};
 use sprag_embedded::{Engine, FilterSpec, Tier};
 use sprag_runtime::{Registry, watch::Roster};
@@ -11,7 +12,6 @@ use sprag_scenarios::Project;
 use sprag_worker::EndpointConfig;
 
 use crate::{
-    config::{self, Config, Mode, Queue, Remote, StoreRef},
     failure::Failure,
     host::{
         self,
@@ -19,7 +19,7 @@ use crate::{
         migrations::{self, Target},
         parts::{self, Parts},
     },
-    output,
+    terminal,
 };
 
 /// Locks expire in real time, so they get the longest duration that the engine allows.
@@ -66,7 +66,7 @@ fn build(directory: &Path, out: &Path, should_build: bool) -> Result<(), sprag_b
     let toolbox = match Toolbox::new(default_tools_folder()) {
         // Prebuilt components can be tested where the cache directory is read-only.
         Err(error) if !should_build || sprag_build::discover(directory)?.handlers.is_empty() => {
-            output::warn(&format!("cannot check whether the components are up to date: {error}"));
+            terminal::warn(&format!("cannot check whether the components are up to date: {error}"));
             return Ok(());
         }
         toolbox => toolbox?,
@@ -76,9 +76,9 @@ fn build(directory: &Path, out: &Path, should_build: bool) -> Result<(), sprag_b
     let mut built = Vec::new();
     let mut report = |progress: Progress<'_>| {
         if let Progress::Step(step) = progress {
-            anstream::eprintln!("{}", output::safe(step));
+            anstream::eprintln!("{}", terminal::safe(step));
         } else if let Progress::Warning(warning) = progress {
-            output::warn(warning);
+            terminal::warn(warning);
         }
     };
     if should_build {
@@ -88,9 +88,9 @@ fn build(directory: &Path, out: &Path, should_build: bool) -> Result<(), sprag_b
         }
     }
     for error in discovery.handlers.iter().filter_map(|(_, project)| project.as_ref().err()) {
-        output::warn(&error.to_string());
+        terminal::warn(&error.to_string());
     }
-    components.stale(&discovery, &built)?.iter().for_each(|message| output::warn(message));
+    components.stale(&discovery, &built)?.iter().for_each(|message| terminal::warn(message));
     Ok(())
 }
 

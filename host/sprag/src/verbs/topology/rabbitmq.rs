@@ -1,14 +1,14 @@
 //! `sprag topology` and `sprag check` for RabbitMQ. The JSON has the same fields as for Service Bus.
 
 use serde_json::{Value, json};
+use sprag_config::Config;
 use sprag_rabbitmq::{
     Broker, Error,
     topology::{Client, Entity, Locks, QueueCounts, State},
 };
 
 use crate::{
-    cli::TopologyVerb,
-    config::Config,
+    args::TopologyCommand,
     failure::{Exit, Failure},
     host::rabbitmq::{broker, sources},
 };
@@ -50,7 +50,7 @@ async fn inspect(client: &Client, entities: Vec<Entity>) -> Result<Vec<(Entity, 
     Ok(states)
 }
 
-pub(super) async fn run(verb: &TopologyVerb, config: &Config, name: &str, is_json: bool) -> Result<Report, Failure> {
+pub(super) async fn run(verb: &TopologyCommand, config: &Config, name: &str, is_json: bool) -> Result<Report, Failure> {
     let failure = |error: Error| {
         let exit = if matches!(error, Error::Unavailable(_)) { Exit::TryAgain } else { Exit::Failed };
         Failure::new(exit, format!("[rabbitmq.{name}]: {error}")).code("SPR0505").help("sprag explain SPR0505")
@@ -62,9 +62,9 @@ pub(super) async fn run(verb: &TopologyVerb, config: &Config, name: &str, is_jso
     let client = Client::connect(&broker).await.map_err(failure)?;
     let report = match (inspect(&client, required(config, name)).await, verb) {
         (Err(error), _) => Err(error),
-        (Ok(states), TopologyVerb::Show(_)) => Ok(show(&states)),
-        (Ok(states), TopologyVerb::Diff(_)) => Ok(diff(&states)),
-        (Ok(states), TopologyVerb::Apply(_)) => apply(&client, &states).await,
+        (Ok(states), TopologyCommand::Show(_)) => Ok(show(&states)),
+        (Ok(states), TopologyCommand::Diff(_)) => Ok(diff(&states)),
+        (Ok(states), TopologyCommand::Apply(_)) => apply(&client, &states).await,
     };
     client.close().await;
     report.map_err(failure)

@@ -1,0 +1,128 @@
+//! A resolved configuration, and the facts that follow from several of its sections.
+
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
+
+use sprag_core::ids::{EntityName, HandlerName};
+use sprag_runtime::HandlerConfig;
+use sprag_worker::Keep;
+
+use crate::settings::{
+    endpoint::Endpoint,
+    entities::{Queue, Topic},
+    host::{Embedded, HostOptions},
+    rabbitmq::RabbitMq,
+    servicebus::ServiceBus,
+    source::Remote,
+    store::{Database, StoreRef},
+    telemetry::Telemetry,
+    webhook::Webhook,
+};
+
+/// The name of the configuration file.
+pub const FILE: &str = "sprag.toml";
+
+const DEFAULT_POOL: u32 = 16;
+/// Connections that runs with SQL must leave for the host's own work (P36).
+pub(crate) const RESERVED_CONNECTIONS: u32 = 2;
+
+#[derive(Debug, Clone)]
+pub struct Config {
+    /// None when there is no file.
+    pub file: Option<PathBuf>,
+    /// The text that was parsed. It holds references to secrets, never their values.
+    pub text: String,
+    pub host: HostOptions,
+    pub keep: Keep,
+    /// None if the API accepts only the host's own tokens.
+    pub oidc: Option<sprag_console::oidc::Settings>,
+    pub embedded: Embedded,
+    pub queues: Vec<Queue>,
+    pub topics: Vec<Topic>,
+    pub servicebus: BTreeMap<String, ServiceBus>,
+    pub rabbitmq: BTreeMap<String, RabbitMq>,
+    pub stores: BTreeMap<String, Database>,
+    pub endpoints: Vec<Endpoint>,
+    pub handlers: BTreeMap<HandlerName, HandlerConfig>,
+    pub ingresses: Vec<sprag_console::ingress::Settings>,
+    pub webhooks: Vec<Webhook>,
+    pub schedules: Vec<sprag_schedules::Schedule>,
+    pub telemetry: Telemetry,
+}
+
+/// The settings that a source has on any broker.
+pub(crate) struct SourceSettings {
+    pub requires_session: bool,
+    pub lock_duration: Duration,
+    pub max_delivery_count: u32,
+}
+
+impl Config {
+    /// The smallest pool with which no run with SQL waits for another run's connection (P36).
+    pub(crate) fn needed_pool(&self, store: &str) -> u32 {
+        let with_sql = self.endpoints.iter().filter(|endpoint| endpoint.has_sql() && endpoint.store.name() == store);
+        let runs: u32 = with_sql.map(|endpoint| endpoint.concurrency).sum();
+        if runs == 0 { 1 } else { runs + RESERVED_CONNECTIONS }
+    }
+
+    /// The size of a store's connection pool.
+    pub fn pool(&self, store: &str, database: &Database) -> u32 {
+        let with_queries = self.endpoints.iter().filter(|it| !it.queries.is_empty() && it.store.name() == store);
+        let queries: u32 = with_queries.map(|endpoint| endpoint.query_concurrency).sum();
+        let others = self.needed_pool(store).max(DEFAULT_POOL);
+        // Queries never use more than a quarter of the total.
+        database.pool.unwrap_or(others + queries.min(others / 3))
+    }
+
+    /// Every entity that can be sent to.
+    pub fn entities(&self) -> impl Iterator<Item = &EntityName> {
+        self.queues.iter().map(|queue| &queue.name).chain(self.topics.iter().map(|topic| &topic.name))
+    }
+
+    /// The names under which handlers publish to RabbitMQ.
+    pub fn exchanges(&self) -> impl Iterator<Item = &EntityName> {
+        self.rabbitmq.values().flat_map(|broker| &broker.exchanges).map(|exchange| &exchange.name)
+    }
+
+    /// Every name that the handlers of the engine's endpoints can publish to.
+    pub fn destinations(&self) -> impl Iterator<Item = &EntityName> {
+        self.entities().chain(self.exchanges())
+    }
+
+    /// The settings of an endpoint's source, when it is the embedded engine's.
+    pub fn source_of(&self, endpoint: &Endpoint) -> Option<&Queue> {
+        self.sources().find(|queue| endpoint.remote.is_none() && queue.name == endpoint.source)
+    }
+
+    /// Every embedded entity that can be received from.
+    pub fn sources(&self) -> impl Iterator<Item = &Queue> {
+        self.queues.iter().chain(self.topics.iter().flat_map(|topic| &topic.subscriptions))
+    }
+
+    /// Whether an endpoint has sessions.
+    pub fn has_sessions(&self, endpoint: &Endpoint) -> bool {
+        self.source_settings(endpoint).is_some_and(|source| source.requires_session)
+    }
+
+    pub(crate) fn source_settings(&self, endpoint: &Endpoint) -> Option<SourceSettings> {
+        if let Some(&Remote { requires_session, lock_duration, max_delivery_count, .. }) = endpoint.remote.as_ref() {
+            return Some(SourceSettings { requires_session, lock_duration, max_delivery_count });
+        }
+        let &Queue { requires_session, lock_duration, max_delivery_count, .. } = self.source_of(endpoint)?;
+        Some(SourceSettings { requires_session, lock_duration, max_delivery_count })
+    }
+
+    /// The timeout of a statement or another write on a store: `default`, but at most a third of the shortest lock.
+    ///
+    /// A lock is renewed while at least half of it is left, so the write ends before its message's lock does (P5).
+    pub fn time_in_store(&self, store: &str, default: Duration) -> Duration {
+        let is_store = |used: &StoreRef| matches!(used, StoreRef::Named(name) if name == store);
+        let is_engine = self.host.engine.as_deref() == Some(store);
+        let users = self.endpoints.iter().filter(|endpoint| {
+            (is_engine && endpoint.remote.is_none())
+                || is_store(&endpoint.store)
+                || endpoint.inbox_beside().is_some_and(is_store)
+        });
+        let locks = users.filter_map(|endpoint| self.source_settings(endpoint)).map(|source| source.lock_duration);
+        locks.min().map_or(default, |lock| default.min(lock / 3))
+    }
+}

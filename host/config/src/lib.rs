@@ -1,0 +1,48 @@
+//! Reads `sprag.toml` into a [`Config`].
+//!
+//! Start reading at `parse`, which applies environment overrides, validates, deserializes and resolves. `settings` has
+//! the types that a [`Config`] holds. `sections` declares the remaining keys and checks how keys combine. A key is a
+//! struct field in either, and `schema` derives the JSON Schema that validation, overrides and the sample follow.
+
+mod config;
+mod defaults;
+mod document;
+mod environment;
+mod error;
+mod file;
+mod json;
+mod load;
+mod parse;
+mod sample;
+mod schema;
+mod secrets;
+mod sections;
+mod settings;
+mod short_form;
+#[cfg(test)]
+mod tests;
+mod units;
+mod validate;
+mod variables;
+mod warnings;
+
+pub use config::{Config, FILE};
+pub use defaults::{default_topic, folder_name};
+pub use document::nearest;
+pub use error::{ConfigError, Finding};
+pub use file::json_schema;
+pub use load::ReloadError;
+pub use sample::sample;
+pub use secrets::{SecretError, SecretFile, read_reference};
+pub use sections::entities::default_queue;
+pub use settings::{
+    endpoint::{Endpoint, Mode},
+    entities::{Queue, Topic},
+    host::{Embedded, Listen, SharedKey},
+    rabbitmq::{RabbitMq, RabbitSource},
+    servicebus::ServiceBus,
+    source::{Remote, Subscription, Topology},
+    store::{Database, StoreKind, StoreRef},
+    webhook::WebhookTo,
+};
+pub use units::{duration as parse_duration, limits as show_limits, show_duration};

@@ -1,0 +1,102 @@
+//! Loads a configuration from a file, a directory or a text, and re-reads its secrets while the host runs.
+
+use std::{collections::BTreeMap, path::Path};
+
+use crate::{
+    config::{Config, FILE},
+    document::{Document, SYNTAX},
+    error::{ConfigError, Finding},
+    secrets::read_text,
+    variables::{self, Variable},
+};
+
+/// Why a running host keeps its previous secrets.
+#[derive(Debug, thiserror::Error)]
+pub enum ReloadError {
+    #[error(transparent)]
+    Invalid(#[from] ConfigError),
+    #[error("the file for {key} is empty")]
+    EmptySecret { key: String },
+}
+
+impl Config {
+    /// Reads a file. Relative paths start from its directory.
+    pub fn load(file: &Path) -> Result<Self, ConfigError> {
+        Self::read(file, &variables::from_environment(), false)
+    }
+
+    /// Reads a file without secrets or environment overrides. References stay as they are written, and Service Bus
+    /// namespaces and webhooks are left out.
+    pub fn load_offline(file: &Path) -> Result<Self, ConfigError> {
+        Self::read(file, &[], true)
+    }
+
+    /// The configuration of a directory without a file: environment overrides, and [`Self::with_folder`].
+    pub fn for_folder(folder: &Path) -> Result<Self, ConfigError> {
+        let parsed = Document::new("", folder, &variables::from_environment()).parse();
+        let config = parsed.map_err(|findings| ConfigError { file: folder.join(FILE), findings })?;
+        Ok(config.with_folder(folder))
+    }
+
+    /// Parses a text without environment overrides. Relative paths start from `base`.
+    pub fn parse(text: &str, base: &Path) -> Result<Self, ConfigError> {
+        let parsed = Document::new(text, base, &[]).parse();
+        let config = parsed.map_err(|findings| ConfigError { file: base.join(FILE), findings })?;
+        Ok(Self { text: text.to_owned(), ..config })
+    }
+
+    /// Parses the text that the host started with again, so only values from referenced files can differ.
+    pub fn reread_secrets(&self, base: &Path) -> Result<Self, ReloadError> {
+        let file = self.file.clone().unwrap_or_else(|| base.join(FILE));
+        let parsed = Document::new(&self.text, base, &variables::from_environment())
+            .parse()
+            .map_err(|findings| ConfigError { file, findings })?;
+        // A file is empty for a moment while it is being rewritten in place.
+        let previous = self.opaque_secrets();
+        for (key, value) in parsed.opaque_secrets() {
+            if value.trim().is_empty() && previous.get(&key).is_some_and(|old| !old.trim().is_empty()) {
+                return Err(ReloadError::EmptySecret { key });
+            }
+        }
+        Ok(Self { file: self.file.clone(), text: self.text.clone(), ..parsed })
+    }
+
+    fn read(file: &Path, variables: &[Variable], is_offline: bool) -> Result<Self, ConfigError> {
+        let invalid = |findings| ConfigError { file: file.to_owned(), findings };
+        let unreadable = |text| invalid(vec![Finding { at: None, variable: None, code: SYNTAX, text }]);
+        let text = read_text(file).map_err(|error| unreadable(format!("cannot be read: {error}")))?;
+        let base = file.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
+        let config = Document { is_offline, ..Document::new(&text, base, variables) }.parse().map_err(invalid)?;
+        Ok(Self { file: Some(file.to_owned()), text, ..config })
+    }
+
+    /// Values that have no syntax to validate. Secondary keys are left out: emptying one revokes it.
+    fn opaque_secrets(&self) -> BTreeMap<String, &String> {
+        let mut values = BTreeMap::new();
+        for (number, key) in (1..).zip(&self.embedded.keys) {
+            values.insert(format!("[[embedded.keys]] entry {number} ({})", key.name), &key.key);
+        }
+        for (name, value) in &self.telemetry.0.headers {
+            values.insert(format!("telemetry.headers.{name}"), value);
+        }
+        for (handler, config) in &self.handlers {
+            for (name, value) in config.config.iter().flatten() {
+                values.insert(format!("handler.{handler}.config.{name}"), value);
+            }
+        }
+        values
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unset_variable_is_not_reported_as_a_missing_section() {
+        let text = "[servicebus.prod]\nconnection = 'env:UNSET_CONNECTION'\n\
+                    [[endpoint]]\nname = 'a'\nsource = { queue = 'a', transport = 'prod' }";
+        let findings = crate::parse::parse(text, Path::new(".")).unwrap_err();
+        assert!(matches!(&findings[..], [only] if only.text.contains("UNSET_CONNECTION")), "{findings:?}");
+    }
+}

@@ -1,0 +1,229 @@
+//! `[[endpoint]]`, and whether an endpoint's source and stores fit together.
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde_json::json;
+use sprag_core::{
+    format::{Format, FormatConfig, PublishFormat},
+    ids::EntityName,
+};
+use sprag_worker::limits::Limits;
+
+use super::{
+    circuit,
+    entities::check_entity,
+    limits::PerKeySection,
+    retry::RetrySection,
+    source::{Source, SourceSection},
+};
+use crate::{
+    config::Config,
+    document::{BAD_VALUE, DUPLICATE, MISSING, Node},
+    schema::one_of,
+    settings::{
+        endpoint::{Endpoint, Inbox, Mode, unresolved_source},
+        source::{Remote, Topology},
+        store::{StoreKind, StoreRef},
+    },
+};
+
+#[derive(Deserialize, JsonSchema)]
+pub(crate) struct EndpointSection {
+    /// { queue = NAME } or { topic = NAME, subscription = NAME }. Default: a session queue with the endpoint's name,
+    /// which needs a [[queue]] only to change its settings.
+    #[schemars(with = "Option<SourceSection>", example = json!({ "topic": "shop", "subscription": "billing" }))]
+    source: SourceSection,
+    #[serde(flatten)]
+    endpoint: Endpoint,
+    /// Automatic retries of failed events. Default: off.
+    #[schemars(example = json!({ "base": "10s", "max": "5m", "attempts": 5 }))]
+    retry: Option<RetrySection>,
+    /// Format of incoming messages; `auto` detects it for each message (docs/formats.md).
+    #[schemars(transform = one_of(&[&["auto"], Format::NAMES].concat()), extend("default" = "auto"))]
+    format: String,
+    /// Format of published messages. With the NimBus topology, the endpoint's own topic defaults to `nimbus`.
+    #[schemars(transform = one_of(PublishFormat::NAMES), extend("default" = "plain"))]
+    publish_format: String,
+    /// Property name or JSON path that holds the event type. Default: defined by the format.
+    #[schemars(example = &"$.meta.type")]
+    type_from: Option<String>,
+    /// Property name or JSON path that holds the deduplication id. Default: defined by the format.
+    #[schemars(example = &"x-event-id")]
+    id_from: Option<String>,
+    /// Circuit breaker: pause the endpoint while too many runs fail. Default: off.
+    #[schemars(example = json!({ "minimum_runs": 10, "open": "1m" }))]
+    circuit: Option<circuit::CircuitSection>,
+    /// Maximum runs per second (`/s`), minute (`/m`) or hour (`/h`), over all hosts (docs/rate-limits.md). Default: no
+    /// limit.
+    #[schemars(example = &"50/s")]
+    rate: Option<String>,
+    /// Limits for each value of a property or JSON path, such as a tenant, over all hosts. Default: none.
+    #[schemars(example = json!({ "from": "$.tenant", "concurrency": 4 }))]
+    per_key: Option<PerKeySection>,
+}
+
+impl EndpointSection {
+    /// `config` holds the endpoints that precede this one. A RabbitMQ source adds its queue there.
+    pub(crate) fn resolve(self, node: &Node<'_>, root: &Node<'_>, config: &mut Config) -> Endpoint {
+        fn parse<T: std::str::FromStr<Err = String>>(node: &Node<'_>, text: Option<String>) -> Option<T> {
+            node.check(BAD_VALUE, text?.parse())
+        }
+        let store = if node.has("store") { self.endpoint.store.resolve(root) } else { config.host.default_store() };
+        let mut endpoint = Endpoint {
+            inbox: self.endpoint.inbox.map(|inbox| inbox.resolve(&node.get("inbox"), root, &store)),
+            store,
+            retry: self.retry.map(|retry| retry.resolve(&node.get("retry"))),
+            has_publish_format: node.has("publish_format"),
+            has_inbox_key: node.has("inbox"),
+            has_retention_key: node.get("inbox").has("retention"),
+            formats: FormatConfig {
+                format: parse(&node.get("format"), Some(self.format).filter(|format| format != "auto")),
+                publish_format: parse(&node.get("publish_format"), Some(self.publish_format)).unwrap_or_default(),
+                type_from: parse(&node.get("type_from"), self.type_from),
+                id_from: parse(&node.get("id_from"), self.id_from),
+                ..FormatConfig::default()
+            },
+            circuit: self.circuit.map(|circuit| circuit.0),
+            limits: Limits {
+                rate: parse(&node.get("rate"), self.rate),
+                per_key: self.per_key.and_then(|per_key| per_key.resolve(&node.get("per_key"))),
+            },
+            ..self.endpoint
+        };
+        if config.endpoints.iter().any(|other| other.name == endpoint.name) {
+            node.get("name").report(DUPLICATE, format!("there are two endpoints named {:?}", endpoint.name));
+        }
+        endpoint.check_queries(node, config);
+        if let Some((entity, source)) = self.source.resolve(&node.get("source"), root, &endpoint.name, config) {
+            endpoint.source = entity;
+            match source {
+                Source::Engine => {}
+                Source::ServiceBus(remote) => endpoint.remote = Some(remote),
+                Source::RabbitMq(source) => endpoint.rabbitmq = Some(source),
+            }
+            endpoint.check_entities(node, root, config);
+            endpoint.check_requirements(&node.get("name"), root, config);
+        }
+        endpoint
+    }
+}
+
+impl Inbox {
+    fn resolve(self, node: &Node<'_>, root: &Node<'_>, endpoint_store: &StoreRef) -> Self {
+        if node.has("lease") && self.mode != Mode::Lease {
+            node.reject("lease", "`lease` of an inbox requires `mode = \"lease\"`");
+        }
+        let store = if node.has("store") { self.store.resolve(root) } else { endpoint_store.clone() };
+        if store != *endpoint_store && self.mode != Mode::Record {
+            let text = "an inbox of mode \"transaction\" or \"lease\" must use its endpoint's own store, because both \
+                        commit in one transaction; remove `store`";
+            node.reject("store", text);
+        }
+        Self { store, ..self }
+    }
+}
+
+impl Endpoint {
+    fn check_queries(&self, node: &Node<'_>, config: &Config) {
+        if self.queries.iter().any(|name| name.as_str() == "*") {
+            node.reject("queries", "`queries` has no wildcard; list each type");
+        }
+        let store = config.stores.get(self.store.name());
+        if !self.queries.is_empty() && store.is_some_and(|store| store.kind == StoreKind::SqlServer) {
+            let cause = "SQL Server has no read-only transactions";
+            node.reject("queries", format!("`queries` needs an embedded, PostgreSQL or in-memory store; {cause}"));
+        }
+    }
+
+    fn check_entities(&self, node: &Node<'_>, root: &Node<'_>, config: &Config) {
+        let Self { name, source, .. } = self;
+        if config.endpoints.iter().any(|other| other.transport() == self.transport() && other.source == *source) {
+            let advice = "each would get only some of its messages; give each its own queue or subscription";
+            node.get("source").report(DUPLICATE, format!("two endpoints read {source:?}, so {advice}"));
+        }
+        // The file does not list a remote broker's entities.
+        if let Some(transport) = self.transport() {
+            return node.get("source").check_section(root, "servicebus", transport);
+        }
+        check_entity(&node.get("source"), source, config.sources().map(|queue| &queue.name));
+        if config.source_of(self).is_some_and(|queue| queue.forward_to.is_some()) {
+            node.reject(
+                "source",
+                format!("endpoint {name:?} would receive no messages: its source forwards its messages"),
+            );
+        }
+    }
+
+    pub(crate) fn check_destinations(&self, node: &Node<'_>, config: &Config) {
+        if self.remote.is_some() || self.source == unresolved_source() {
+            return;
+        }
+        for (item, entity) in node.get("publish").items().iter().zip(self.publish.iter().flatten()) {
+            if config.rabbitmq.is_empty() {
+                check_entity(item, entity, config.entities());
+            } else {
+                let known: Vec<&str> = config.destinations().map(EntityName::as_str).collect();
+                let fix = "declare a [[queue]] or [[topic]], or add it to `exchanges` in [rabbitmq.NAME]";
+                item.check_reference(entity.as_str(), &known, &format!("there is no destination {entity:?}"), fix);
+            }
+        }
+        if let Some(resolver) = &self.resolver {
+            check_entity(&node.get("resolver"), resolver, config.entities());
+        }
+    }
+
+    /// Checks what the endpoint needs from its stores, its broker and the host.
+    fn check_requirements(&self, node: &Node<'_>, root: &Node<'_>, config: &Config) {
+        let report = |code, text: &str| node.report(code, format!("endpoint {:?} {text}", self.name));
+        let inbox = self.inbox_beside().map(|store| (store, "inbox.store", "inbox"));
+        for (store, key, data) in std::iter::once((&self.store, "store", "records")).chain(inbox) {
+            if let StoreRef::Named(name) = store {
+                node.check_section(root, "store", name);
+            } else if config.host.engine.is_some() && matches!(store, StoreRef::Embedded(_)) {
+                report(BAD_VALUE, &format!("cannot use the embedded store with the PostgreSQL engine; remove `{key}`"));
+            } else if self.remote.is_some() && !self.single_host {
+                let text = format!(
+                    "receives from Service Bus but keeps its {data} in this host only; use a shared database ({key} = \
+                     NAME, with [store.NAME] kind = \"postgres\"), or set `single_host = true` if no other host \
+                     serves it"
+                );
+                report(BAD_VALUE, &text);
+            } else if config.host.engine.is_some() && !self.single_host {
+                let fix = format!("remove `{key}`, or set `single_host = true` if no other host serves it");
+                report(BAD_VALUE, &format!("uses a shared engine but keeps its {data} in this host only; {fix}"));
+            }
+        }
+        const SQL: &str = "has an inbox of mode \"transaction\"";
+        let store = self.store.name();
+        match config.stores.get(store) {
+            Some(database) if database.kind == StoreKind::Cosmos => {
+                let problem = format!("keeps its records in [store.{store}], and Cosmos DB holds inboxes only");
+                report(BAD_VALUE, &format!("{problem}: give it another `store`, and inbox = {{ store = {store:?} }}"));
+            }
+            Some(database) if self.has_sql() && database.sql_role.is_none() && !database.sql_as_store => {
+                let role = "a database role (on SQL Server, a user) for handler SQL, without access to Sprag's tables";
+                report(MISSING, &format!("{SQL}, so [store.{store}] needs `sql_role`: {role}"));
+            }
+            None if self.has_sql() && matches!(self.store, StoreRef::Memory(_)) => {
+                report(BAD_VALUE, &format!("{SQL}, and the store \"memory\" has no SQL"));
+            }
+            _ => {}
+        }
+        if self.inbox.as_ref().is_some_and(|inbox| inbox.mode == Mode::Lease) && config.has_sessions(self) {
+            let text = "has a source with sessions, which already prevent concurrent duplicates; replace \
+                        `mode = \"lease\"` with \"record\"";
+            report(BAD_VALUE, text);
+        }
+        let Some(Remote { topology, transport, .. }) = &self.remote else { return };
+        if *topology == Topology::Nimbus && config.servicebus.get(transport).is_some_and(|it| it.by_azservicebus) {
+            let text = "is on NimBus's topology, which `client = \"azservicebus\"` cannot serve: remove `client`";
+            report(BAD_VALUE, text);
+        }
+        if config.host.engine.is_none() && !root.get("host").has("control_key") && !root.document.is_offline {
+            let text = "receives from Service Bus, so [host] needs `control_key`, for instance control_key = \
+                        \"env:SPRAG_CONTROL_KEY\": it signs the host's own messages, and is the same for all hosts \
+                        that share the endpoint";
+            report(MISSING, text);
+        }
+    }
+}

@@ -1,0 +1,164 @@
+//! The `[handler.NAME]` section.
+
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use sprag_runtime::{Folder, HandlerConfig, HttpGrant, Limits};
+
+use crate::{
+    config::Config,
+    document::{BAD_VALUE, Node, SECRET, UNKNOWN_NAME, suggest},
+    json::to_json,
+    schema::{duration, mirror_enum, size},
+    secrets,
+    validate::check_name,
+};
+
+mirror_enum!(Isolation => sprag_runtime::Isolation: Message, Session, Pooled);
+
+#[derive(Deserialize, JsonSchema)]
+pub(crate) struct HandlerSection {
+    /// Values the handler can read; implies the `config` grant. `env:NAME` and `file:PATH` are resolved.
+    #[schemars(example = json!({ "currency": "EUR" }))]
+    config: Option<BTreeMap<String, Value>>,
+    /// Capabilities in addition to context, outgoing, log, clocks and random: state, config, sql:NAME (the endpoint's
+    /// store), http:HOST (docs/outgoing-http.md).
+    #[schemars(example = ["state"])]
+    grant: Vec<String>,
+    /// PEM files with additional CA certificates for the handler's HTTPS requests.
+    #[schemars(example = ["ca.pem"])]
+    ca_files: Vec<PathBuf>,
+    /// Resource limits per run.
+    #[serde(with = "LimitKeys")]
+    #[schemars(example = json!({ "time": "5s", "memory": "64MiB" }))]
+    limits: Limits,
+    /// `message` creates an instance per message. `session` and `pooled` reuse healthy instances.
+    #[schemars(extend("default" = "message"))]
+    isolation: Isolation,
+    /// Directories the handler may access.
+    #[schemars(example = json!([{ "host": "rates", "guest": "/rates" }]))]
+    folders: Vec<FolderSection>,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(remote = "Limits")]
+struct LimitKeys {
+    /// Wall time, host calls included.
+    #[schemars(transform = duration("1ms", "1h"), extend("default" = "5s"))]
+    time: Duration,
+    /// Linear memory.
+    #[schemars(transform = size("64KiB", "4GiB"), extend("default" = "64MiB"))]
+    memory: usize,
+    /// Stack size.
+    #[schemars(transform = size("64KiB", "8MiB"), extend("default" = "1MiB"))]
+    stack: usize,
+    /// Total WebAssembly table elements.
+    #[schemars(range(min = 1, max = 1_000_000), extend("default" = 100000))]
+    tables: usize,
+    /// Messages published by one run.
+    #[schemars(range(min = 0, max = 100_000), extend("default" = 1000))]
+    outgoing: u32,
+    /// Total size of published messages.
+    #[schemars(transform = size("0B", "1GiB"), extend("default" = "16MiB"))]
+    outgoing_bytes: usize,
+    /// Log output; the excess is truncated.
+    #[schemars(transform = size("0B", "16MiB"), extend("default" = "64KiB"))]
+    log: usize,
+    /// Body size of one published message.
+    #[schemars(transform = size("1KiB", "100MiB"), extend("default" = "1MiB"))]
+    body: usize,
+    /// Time per SQL statement. On the embedded store, also how long a run may block others after its first write.
+    #[schemars(transform = duration("1ms", "10m"), extend("default" = "1s"))]
+    sql_time: Duration,
+    /// Rows of one SQL result.
+    #[schemars(range(min = 1, max = 1_000_000), extend("default" = 10000))]
+    sql_rows: u32,
+    /// Bytes of one SQL result.
+    #[schemars(transform = size("1KiB", "1GiB"), extend("default" = "4MiB"))]
+    sql_bytes: usize,
+    /// Number of HTTP requests.
+    #[schemars(range(min = 0, max = 10_000), extend("default" = 32))]
+    http_requests: u32,
+    /// Size of one HTTP response.
+    #[schemars(transform = size("1KiB", "1GiB"), extend("default" = "4MiB"))]
+    http_bytes: usize,
+    /// Inputs and effects recorded per run for `sprag replay`. "0B" turns recording off.
+    #[schemars(transform = size("0B", "1MiB"), extend("default" = "256KiB"))]
+    recording: usize,
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct FolderSection {
+    /// Path on the host, relative to this file.
+    #[schemars(example = &"rates")]
+    host: PathBuf,
+    /// Path inside the handler.
+    #[schemars(example = &"/rates")]
+    guest: String,
+    /// Allow writing.
+    #[schemars(extend("default" = false))]
+    write: bool,
+}
+
+impl HandlerSection {
+    pub(crate) fn resolve(self, node: &Node<'_>, name: &str, config: &Config) -> HandlerConfig {
+        let Self { mut grant, limits, .. } = self;
+        for (item, grant) in node.get("grant").items().iter().zip(&grant) {
+            check_grant(item, grant, name, config);
+        }
+        let mut folders = Vec::new();
+        for (item, FolderSection { host, guest, write }) in node.get("folders").items().iter().zip(self.folders) {
+            if !guest.starts_with('/') && guest != "." {
+                item.reject("guest", "`guest` of a folder must start with `/`");
+            }
+            folders.push(Folder { path: node.document.base.join(host), guest, write });
+        }
+        let is_secret = |entry: Node<'_>| entry.is_override() || entry.text().is_some_and(secrets::is_reference);
+        let names = node.get("config").names().into_iter();
+        let secret_keys = names.filter(|name| is_secret(node.get("config").entry(name))).map(str::to_owned).collect();
+        // Values come from the TOML tree, which keeps the digits of decimal numbers.
+        let read = |name: String| {
+            let entry = node.get("config").entry(&name);
+            let Some(text) = entry.text() else { return Some((name, to_json(entry.value?))) };
+            Some((name, entry.check(SECRET, node.document.dereference(text))?))
+        };
+        // The presence of the table grants the import; `grant = ["config"]` alone grants an empty table.
+        let table = self.config.or_else(|| grant.iter().any(|grant| grant == "config").then(BTreeMap::new));
+        let config = table.map(|table| table.into_keys().filter_map(read).collect());
+        grant.retain(|grant| grant != "config");
+        let (authorities, isolation) = (node.document.paths(&self.ca_files), self.isolation.into());
+        HandlerConfig { name: None, grant, authorities, config, secret_keys, limits, isolation, folders }
+    }
+}
+
+fn check_grant(node: &Node<'_>, grant: &str, handler: &str, config: &Config) {
+    const GRANTS: [&str; 4] = ["state", "config", "sql:NAME", "http:HOST"];
+    match grant.split_once(':') {
+        None if GRANTS.contains(&grant) => {}
+        Some(("http", host)) => {
+            if let Err(problem) = host.parse::<HttpGrant>() {
+                node.report(BAD_VALUE, format!("the grant {grant:?}: {problem}"));
+            }
+        }
+        Some(("sql", store)) if check_name(store).is_ok() => {
+            let stores: Vec<_> = (config.endpoints.iter())
+                .filter(|it| it.has_sql() && (it.handlers.is_empty() || it.handlers.contains(&handler.into())))
+                .map(|it| it.store.name())
+                .collect();
+            if !stores.contains(&store) {
+                let advice = stores.first().map(|it| format!("; to use its endpoint's store, grant \"sql:{it}\""));
+                let text = format!(
+                    "[handler.{handler}] is granted {grant:?}, and no endpoint that runs it has store = {store:?} \
+                     with inbox = {{ mode = \"transaction\" }}"
+                );
+                node.report(UNKNOWN_NAME, text + &advice.unwrap_or_default());
+            }
+        }
+        _ => {
+            let advice = suggest(grant, &GRANTS).unwrap_or_else(|| format!("valid grants: {}", GRANTS.join(", ")));
+            node.report(BAD_VALUE, format!("unknown grant {grant:?}; {advice}"));
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! Checks that an ingress's destination accepts its messages, and that a redelivered webhook takes effect once.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use sprag_core::ids::EntityName;
+use sprag_embedded::EntityStatus;
+
+use super::presets::Preset;
+use crate::{
+    config::Config,
+    document::{MISSING, Node},
+    sections::entities::check_entity,
+    settings::{endpoint::Endpoint, entities::Queue},
+    units::show_duration,
+};
+
+/// The longest `duplicate_window`.
+const MAX_WINDOW: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// A queue or subscription in which a message ends up.
+struct Target<'a> {
+    queue: &'a Queue,
+    endpoint: Option<&'a Endpoint>,
+    /// How long duplicates are detected, by an entity on the route or by the endpoint's inbox.
+    deduplication: Option<Duration>,
+}
+
+/// Returns the entity's `max_message_size`, or `None` if there is no such entity.
+pub(super) fn check(node: &Node<'_>, entity: &EntityName, has_sessions: bool, config: &Config) -> Option<usize> {
+    let (label, entity_node) = (&node.label, node.get("entity"));
+    let Some((max_message_size, _)) = send_settings(entity, config) else {
+        match entity.as_str().split_once('/') {
+            Some((topic, _)) => node.reject("entity", format!("{label} cannot send to a subscription; use {topic:?}")),
+            None => check_entity(&entity_node, entity, config.entities()),
+        }
+        return None;
+    };
+    // Such an endpoint's transport takes the sends to this name.
+    let remote_reader = config.endpoints.iter().find(|it| it.remote.is_some() && it.source == *entity);
+    if let Some(endpoint) = remote_reader.filter(|_| node.has("split")) {
+        let cause = format!("endpoint {:?} reads {entity:?} from a remote broker", endpoint.name);
+        let fix = "give the queue of the host's engine another name";
+        node.reject("split", format!("{label} cannot store a batch in one transaction, because {cause}; {fix}"));
+    }
+    for Target { queue, endpoint, deduplication } in targets(entity, config) {
+        if queue.requires_session && !has_sessions {
+            let fix = "add `session_from`, for instance session_from = \"json:/customer_id\"";
+            entity_node.report(MISSING, format!("{label} sends to {:?}, which requires sessions; {fix}", queue.name));
+        }
+        if deduplication.is_none() {
+            let fix = match endpoint {
+                Some(endpoint) => format!("add `inbox = {{}}` to endpoint {:?}", endpoint.name),
+                None => format!("add an endpoint with an inbox, or set `duplicate_window = \"7d\"` on {entity:?}"),
+            };
+            let risk = format!("a redelivered webhook would take effect twice in {:?}", queue.name);
+            entity_node.report(MISSING, format!("{label}: {risk}; {fix}"));
+        }
+    }
+    Some(usize::try_from(max_message_size).unwrap_or(usize::MAX))
+}
+
+pub(super) fn requires_sessions(entity: &EntityName, config: &Config) -> bool {
+    targets(entity, config).iter().any(|target| target.queue.requires_session)
+}
+
+/// Where the destination falls short of what the provider needs.
+pub(super) fn warnings(entity: &EntityName, preset: &Preset, config: &Config) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let Some((max_message_size, status)) = send_settings(entity, config) else { return warnings };
+    let provider = preset.provider;
+    if !status.sends() {
+        warnings.push(format!("it refuses every webhook, because {entity:?} is disabled for sending"));
+    }
+    if let Some(megabytes) = preset.max_body_megabytes.filter(|size| max_message_size < *size as u64 * 1_000_000) {
+        warnings.push(format!(
+            "{entity:?} accepts {max_message_size} bytes, but {provider} sends up to {megabytes} MB and does not \
+             retry; set max_message_size = \"{}MiB\" on it",
+            megabytes + 1
+        ));
+    }
+    let needed = preset.redelivery_period;
+    let keys =
+        if needed > MAX_WINDOW { "the endpoint's inbox.retention" } else { "inbox.retention or duplicate_window" };
+    for target in targets(entity, config) {
+        if let Some(period) = target.deduplication.filter(|period| *period < needed) {
+            warnings.push(format!(
+                "{:?} detects duplicates for {}, but {provider} can redeliver an event for {}; raise {keys}",
+                target.queue.name,
+                show_duration(period),
+                show_duration(needed)
+            ));
+        }
+    }
+    warnings
+}
+
+/// The `max_message_size` and status of a queue or topic.
+fn send_settings(entity: &EntityName, config: &Config) -> Option<(u64, EntityStatus)> {
+    let queues = config.queues.iter().map(|queue| (&queue.name, queue.max_message_size, queue.status));
+    let topics = config.topics.iter().map(|topic| (&topic.name, topic.max_message_size, topic.status));
+    queues.chain(topics).find(|(name, ..)| *name == entity).map(|(_, size, status)| (size, status))
+}
+
+/// Follows subscriptions and forwarding. Filters are not evaluated, so every subscription counts.
+fn targets<'a>(entity: &'a EntityName, config: &'a Config) -> Vec<Target<'a>> {
+    // For each entity, the duplicate window of its least protected route. Only a shorter one is followed again.
+    let mut windows: BTreeMap<&EntityName, Option<Duration>> = BTreeMap::new();
+    let mut pending = vec![(entity, None)];
+    while let Some((name, upstream)) = pending.pop() {
+        let topic = config.topics.iter().find(|topic| topic.name == *name);
+        let queue = config.sources().find(|queue| queue.name == *name);
+        let own = topic.map_or_else(|| queue?.duplicate_window, |topic| topic.duplicate_window);
+        let window = own.max(upstream);
+        if windows.get(name).is_some_and(|known| *known <= window) {
+            continue;
+        }
+        windows.insert(name, window);
+        let subscriptions = topic.into_iter().flat_map(|topic| &topic.subscriptions).map(|it| &it.name);
+        pending.extend(subscriptions.chain(queue.and_then(|it| it.forward_to.as_ref())).map(|next| (next, window)));
+    }
+    let target = |queue: &'a Queue| {
+        let window = *windows.get(&queue.name)?;
+        let endpoint = config.endpoints.iter().find(|it| it.remote.is_none() && it.source == queue.name);
+        let retention = endpoint.and_then(|it| it.inbox.as_ref()).map(|inbox| inbox.retention);
+        Some(Target { queue, endpoint, deduplication: window.max(retention) })
+    };
+    config.sources().filter(|queue| queue.forward_to.is_none()).filter_map(target).collect()
+}

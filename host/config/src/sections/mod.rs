@@ -1,0 +1,19 @@
+//! Resolves each section of the file into its settings, and reports keys that do not fit together.
+
+mod circuit;
+pub(crate) mod endpoint;
+pub(crate) mod entities;
+pub(crate) mod handler;
+pub(crate) mod host;
+pub(crate) mod identity;
+pub(crate) mod ingress;
+mod limits;
+pub(crate) mod rabbitmq;
+mod retry;
+pub(crate) mod schedule;
+pub(crate) mod servicebus;
+mod source;
+pub(crate) mod store;
+pub(crate) mod telemetry;
+pub(crate) mod tracking;
+pub(crate) mod webhook;

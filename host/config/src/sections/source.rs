@@ -1,0 +1,164 @@
+//! An endpoint's source.
+//!
+//! The topology is set per source, not per namespace, so that a NimBus namespace can migrate one endpoint at a time.
+
+use std::time::Duration;
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+use sprag_core::ids::{EndpointName, EntityName};
+
+use super::{entities::default_queue, rabbitmq::SOURCE_KEYS};
+use crate::{
+    config::Config,
+    document::{BAD_VALUE, DUPLICATE, MISSING, Node},
+    schema::name,
+    settings::{
+        entities::Queue,
+        rabbitmq::RabbitSource,
+        source::{Remote, Subscription, Topology},
+    },
+};
+
+/// Names that NimBus reserves for topics, subscriptions and addresses.
+const NIMBUS_NAMES: [&str; 6] = ["Resolver", "Deferred", "DeferredProcessor", "Retry", "Continuation", "Manager"];
+
+#[derive(Deserialize, JsonSchema)]
+#[schemars(extend("minProperties" = 1))]
+pub(super) struct SourceSection {
+    /// A queue.
+    #[schemars(transform = name, example = &"orders")]
+    queue: Option<EntityName>,
+    /// A topic, together with `subscription`.
+    #[schemars(transform = name, example = &"shop")]
+    topic: Option<EntityName>,
+    /// A subscription of `topic`.
+    #[schemars(transform = name, example = &"billing")]
+    subscription: Option<String>,
+    /// Service Bus only: the subscription's SQL filter. Default: all messages.
+    #[schemars(example = &"EventTypeId LIKE 'Order%'")]
+    filter: Option<String>,
+    #[serde(flatten)]
+    remote: Remote,
+    #[serde(flatten)]
+    rabbitmq: RabbitSource,
+}
+
+/// Where an endpoint's messages come from.
+pub(super) enum Source {
+    Engine,
+    ServiceBus(Remote),
+    RabbitMq(RabbitSource),
+}
+
+impl SourceSection {
+    /// Returns the entity that the endpoint receives from.
+    pub(super) fn resolve(
+        self,
+        node: &Node<'_>,
+        root: &Node<'_>,
+        endpoint: &EndpointName,
+        config: &mut Config,
+    ) -> Option<(EntityName, Source)> {
+        let transport = &self.remote.transport;
+        // An unknown transport is reported as the kind that the rest of the file suggests.
+        let suggests_rabbitmq = root.has("rabbitmq") || SOURCE_KEYS.iter().any(|key| node.has(key));
+        if config.rabbitmq.contains_key(transport)
+            || (!transport.is_empty() && !root.has("servicebus") && suggests_rabbitmq)
+        {
+            node.check_section(root, "rabbitmq", transport);
+            return self.resolve_rabbitmq(node, endpoint, config);
+        }
+        node.forbid(SOURCE_KEYS, |key| format!("`{key}` of a source is for RabbitMQ only; check its `transport`"));
+        if !transport.is_empty() && self.remote.lock_duration < Duration::from_secs(5) {
+            node.reject("lock_duration", "`lock_duration` of a source on Service Bus must be at least 5s");
+        }
+        let (entity, remote) = self.resolve_entity(node, endpoint)?;
+        Some((entity, remote.map_or(Source::Engine, Source::ServiceBus)))
+    }
+
+    /// Adds the queue that stores the consumed messages. It is named after the endpoint, because the name on RabbitMQ
+    /// may also be that of an exchange, or of a queue on another broker.
+    fn resolve_rabbitmq(
+        self,
+        node: &Node<'_>,
+        endpoint: &EndpointName,
+        config: &mut Config,
+    ) -> Option<(EntityName, Source)> {
+        node.forbid(&["topic", "subscription", "filter", "topology"], |key| {
+            format!("a source on RabbitMQ has no `{key}`; use `queue` and `bindings`")
+        });
+        node.forbid(&["requires_session"], |key| format!("a source on RabbitMQ has no `{key}`; set `session_from`"));
+        let Some(queue) = self.queue else {
+            node.report(MISSING, "a source on RabbitMQ needs `queue`");
+            return None;
+        };
+        let name = format!("{endpoint}.inbound");
+        if name.contains('/') {
+            node.report(BAD_VALUE, format!("the name of endpoint {endpoint:?} must not contain `/` on RabbitMQ"));
+        } else if config.destinations().any(|other| other.as_str() == name) {
+            let text = format!("endpoint {endpoint:?} stores its messages in {name:?}, but that name is taken");
+            node.report(DUPLICATE, text);
+        }
+        let Remote { transport, lock_duration, max_delivery_count, duplicate_window, .. } = self.remote;
+        config.queues.push(Queue {
+            requires_session: node.has("session_from"),
+            lock_duration,
+            max_delivery_count,
+            duplicate_window,
+            max_message_size: self.rabbitmq.max_message_size,
+            ..default_queue(&name)
+        });
+        Some((name.into(), Source::RabbitMq(self.rabbitmq.resolve(node, transport, queue.as_str(), config))))
+    }
+
+    fn resolve_entity(self, node: &Node<'_>, endpoint: &EndpointName) -> Option<(EntityName, Option<Remote>)> {
+        let Self { mut remote, filter, .. } = self;
+        let is_remote = !remote.transport.is_empty();
+        if remote.topology == Topology::Nimbus {
+            check_nimbus(node, &remote, endpoint.as_str());
+            return is_remote.then(|| (sprag_servicebus::topology::nimbus_source_of(endpoint), Some(remote)));
+        }
+        let source = match (self.queue, self.topic, self.subscription) {
+            (Some(queue), None, None) => {
+                node.forbid(&["filter"], |key| format!("`{key}` of a source requires a subscription"));
+                queue
+            }
+            // The subscription forwards to a queue, so the endpoint's messages to itself reach no other subscriber.
+            (None, Some(topic), Some(name)) if is_remote => {
+                remote.subscription = Some(Subscription { topic, name, filter });
+                endpoint.as_str().into()
+            }
+            (None, Some(topic), Some(name)) => format!("{topic}/{name}").into(),
+            _ => {
+                node.report(BAD_VALUE, "a source must be { queue = NAME } or { topic = NAME, subscription = NAME }");
+                return None;
+            }
+        };
+        if !is_remote {
+            let fix = "without `transport`, configure the queue or subscription";
+            node.forbid(
+                &["filter", "topology", "requires_session", "lock_duration", "max_delivery_count", "duplicate_window"],
+                |key| format!("`{key}` of a source is for Service Bus or another remote broker; {fix}"),
+            );
+        }
+        Some((source, is_remote.then_some(remote)))
+    }
+}
+
+fn check_nimbus(node: &Node<'_>, remote: &Remote, endpoint: &str) {
+    const NIMBUS: &str = "`topology = \"nimbus\"`";
+    node.forbid(&["queue", "topic", "subscription", "filter"], |key| {
+        format!("with {NIMBUS} topic and subscription are named after the endpoint: remove `{key}`")
+    });
+    node.forbid(&["duplicate_window"], |_| format!("{NIMBUS} does not support duplicate detection"));
+    if !remote.requires_session {
+        node.reject("requires_session", format!("{NIMBUS} requires sessions"));
+    }
+    if NIMBUS_NAMES.iter().any(|name| name.eq_ignore_ascii_case(endpoint)) || endpoint.contains('/') {
+        node.reject("topology", format!("NimBus cannot have an endpoint named {endpoint:?}"));
+    }
+    if remote.transport.is_empty() {
+        node.reject("topology", "`topology` of a source is for Service Bus: set `transport`");
+    }
+}

@@ -1,0 +1,156 @@
+//! An endpoint and its inbox.
+
+use std::time::Duration;
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde_json::json;
+use sprag_core::{
+    circuit,
+    format::FormatConfig,
+    ids::{EndpointName, EntityName, EventType, HandlerName},
+    retry::RetryPolicy,
+};
+use sprag_worker::limits::Limits;
+
+use super::{rabbitmq::RabbitSource, source::Remote, store::StoreRef};
+use crate::schema::{duration, name, table_or_bool};
+
+/// Skipped fields are resolved from the other keys of `[[endpoint]]`.
+#[derive(Debug, Clone, Deserialize, JsonSchema)]
+pub struct Endpoint {
+    /// Endpoint name. Do not change it: deduplication records are stored under it.
+    #[schemars(transform = name, example = &"billing")]
+    pub name: EndpointName,
+    /// Maximum concurrent sessions, or concurrent messages if the source has no sessions.
+    #[schemars(range(min = 1, max = 4_096), extend("default" = 64))]
+    pub concurrency: u32,
+    /// Maximum messages of one session that are fetched and committed together. 1 turns batching off.
+    #[schemars(range(min = 1, max = 1_000), extend("default" = 64))]
+    pub max_batch: u32,
+    /// Handlers to use. Default: any handler that declares the event type.
+    #[serde(default)]
+    #[schemars(with = "Option<Vec<String>>", length(min = 1), transform = name, example = ["payment"])]
+    pub handlers: Vec<HandlerName>,
+    /// Deduplication: record processed messages so that duplicates are skipped. A table, `true` or `false`. Default:
+    /// true without `source`, and false with it.
+    #[schemars(transform = table_or_bool, example = json!({ "retention": "7d" }))]
+    pub inbox: Option<Inbox>,
+    /// Store for event history, actions, outbox and handler state: `embedded`, `memory` (see `allow_volatile`) or the
+    /// NAME of a [store.NAME]. Default: the host's `engine`.
+    #[serde(default)]
+    #[schemars(with = "Option<String>", transform = name, example = &"embedded")]
+    pub store: StoreRef,
+    /// Confirm that no other host will serve this endpoint. Required for a shared source with a store in this host.
+    #[schemars(extend("default" = false))]
+    pub single_host: bool,
+    /// Let `sprag run` use an in-memory store or inbox, whose data is lost when the host stops.
+    #[schemars(extend("default" = false))]
+    pub allow_volatile: bool,
+    /// Queues, topics and exchanges that handlers may publish to. Default: all.
+    #[schemars(transform = name, example = ["invoices"])]
+    pub publish: Option<Vec<EntityName>>,
+    /// Message types that clients may run as read-only queries (docs/api.md). Default: none.
+    #[serde(default)]
+    #[schemars(with = "Option<Vec<String>>", transform = name, example = ["InvoiceStatus"])]
+    pub queries: Vec<EventType>,
+    /// Maximum concurrent queries on each host. Others wait up to 2 s and are then rejected.
+    #[schemars(range(min = 1, max = 64), extend("default" = 16))]
+    pub query_concurrency: u32,
+    /// Queue or topic on the same broker that receives each outcome in the NimBus Resolver format. Default: `Resolver`
+    /// with the NimBus topology, otherwise none.
+    #[schemars(transform = name, example = &"Resolver")]
+    pub resolver: Option<EntityName>,
+    /// Obey the NimBus Manager's resubmit, skip and handoff commands. They are unsigned, so anyone who can send to the
+    /// source can issue them. When off, they are logged and ignored.
+    #[schemars(extend("default" = false))]
+    pub nimbus_commands: bool,
+    /// Number of runs interrupted by a host crash before the event fails as `host-ended`.
+    #[schemars(range(min = 1, max = 100), extend("default" = 3))]
+    pub host_ended_limit: u32,
+    /// Also store completed events' messages for `retention.bodies`, so that they can be viewed, exported and run
+    /// again.
+    #[schemars(extend("default" = false))]
+    pub keep_bodies: bool,
+    /// The queue or subscription to receive from.
+    #[serde(skip, default = "unresolved_source")]
+    pub source: EntityName,
+    #[serde(skip)]
+    pub remote: Option<Remote>,
+    #[serde(skip)]
+    pub rabbitmq: Option<RabbitSource>,
+    #[serde(skip)]
+    pub retry: Option<RetryPolicy>,
+    #[serde(skip)]
+    pub has_publish_format: bool,
+    /// False if `inbox` was omitted from an endpoint with a `source`.
+    #[serde(skip)]
+    pub has_inbox_key: bool,
+    #[serde(skip)]
+    pub has_retention_key: bool,
+    #[serde(skip)]
+    pub formats: FormatConfig,
+    #[serde(skip)]
+    pub circuit: Option<circuit::Settings>,
+    #[serde(skip)]
+    pub limits: Limits,
+}
+
+pub(crate) fn unresolved_source() -> EntityName {
+    "".into()
+}
+
+#[derive(Debug, Clone, Deserialize, JsonSchema)]
+pub struct Inbox {
+    /// Default: the endpoint's `store`, so that records commit atomically with state. A separate store requires mode
+    /// `record`.
+    #[serde(default)]
+    #[schemars(with = "Option<String>", transform = name, example = &"embedded")]
+    pub store: StoreRef,
+    /// `record` checks before a run and records after success. `transaction` also commits the handler's SQL with the
+    /// record. `lease` also prevents concurrent runs of duplicates on sources without sessions.
+    #[schemars(extend("default" = "record"))]
+    pub mode: Mode,
+    /// Mode `lease` only: how long a crashed host's lease delays other hosts. Running handlers renew it.
+    #[schemars(transform = duration("1s", "1d"), extend("default" = "30s"))]
+    pub lease: Duration,
+    /// How long after a message's success its duplicates may arrive and still be detected.
+    #[schemars(transform = duration("1m", "3650d"), extend("default" = "7d"))]
+    pub retention: Duration,
+    /// How often old records are purged.
+    #[schemars(transform = duration("1s", "30d"), extend("default" = "1h"))]
+    pub cleanup_interval: Duration,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Mode {
+    Record,
+    Transaction,
+    Lease,
+}
+
+impl Endpoint {
+    /// The inbox's store, if it differs from the endpoint's.
+    pub fn inbox_beside(&self) -> Option<&StoreRef> {
+        self.inbox.as_ref().map(|inbox| &inbox.store).filter(|store| **store != self.store)
+    }
+
+    /// Describes the data that is held only in memory.
+    pub fn volatile(&self) -> Option<&'static str> {
+        let in_memory = |store: &StoreRef| matches!(store, StoreRef::Memory(_));
+        match (in_memory(&self.store), self.inbox.as_ref().is_some_and(|inbox| in_memory(&inbox.store))) {
+            (true, _) => Some("its records, its outbox and its handlers' state"),
+            (false, true) => Some("its inbox"),
+            (false, false) => None,
+        }
+    }
+
+    pub fn has_sql(&self) -> bool {
+        self.inbox.as_ref().is_some_and(|inbox| inbox.mode == Mode::Transaction)
+    }
+
+    pub fn transport(&self) -> Option<&str> {
+        self.remote.as_ref().map(|remote| remote.transport.as_str())
+    }
+}

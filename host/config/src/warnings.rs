@@ -1,0 +1,106 @@
+//! Settings that are valid, but can lose data, repeat messages or expose them.
+
+use std::time::Duration;
+
+use sprag_core::retry::RetryPolicy;
+
+use crate::{
+    config::Config,
+    sections::ingress,
+    settings::{endpoint::Endpoint, webhook::WebhookTo},
+    units::show_duration,
+};
+
+impl Config {
+    pub fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for endpoint in &self.endpoints {
+            warnings.extend(volatile_store(endpoint));
+            warnings.extend(self.omitted_inbox(endpoint));
+            warnings.extend(self.short_retention(endpoint));
+            warnings.extend(remote_backlog(endpoint, self.keep.history));
+        }
+        warnings.extend(self.servicebus.iter().filter_map(|(name, namespace)| namespace.warning(name)));
+        warnings.extend(ingress::warnings(self));
+        for hook in &self.webhooks {
+            if let WebhookTo::Web { address, .. } = &hook.to
+                && address.is_open()
+            {
+                warnings.push(format!(
+                    "webhook {:?}: requests to {address} are signed but not encrypted; use https",
+                    hook.name
+                ));
+            }
+        }
+        warnings
+    }
+
+    /// Adding a `source` to the short form turns its inbox off, which must not go unnoticed.
+    fn omitted_inbox(&self, endpoint: &Endpoint) -> Option<String> {
+        // On RabbitMQ, the window is the documented alternative to an inbox.
+        let has_window = self.source_of(endpoint).is_some_and(|queue| queue.duplicate_window.is_some());
+        if endpoint.has_inbox_key || (endpoint.rabbitmq.is_some() && has_window) {
+            return None;
+        }
+        Some(format!(
+            "endpoint {:?} has no inbox, so duplicate messages run again; an endpoint with a `source` needs \
+             `inbox = true`, or `inbox = false` to accept this",
+            endpoint.name
+        ))
+    }
+
+    fn short_retention(&self, endpoint: &Endpoint) -> Option<String> {
+        let retention = endpoint.inbox.as_ref()?.retention;
+        let source = self.source_settings(endpoint)?;
+        let retries = endpoint.retry.as_ref().map_or(Duration::ZERO, retry_horizon);
+        let redeliveries = source.lock_duration.saturating_mul(source.max_delivery_count);
+        let longest = retries.max(redeliveries);
+        if retention >= longest {
+            return None;
+        }
+        Some(format!(
+            "endpoint {:?}: inbox records expire after {} but a message can be redelivered after {longest} (retries {}, \
+             lock × deliveries {}); set inbox.retention to at least {longest}",
+            endpoint.name,
+            show_duration(retention),
+            show_duration(retries),
+            show_duration(redeliveries),
+            longest = show_duration(longest),
+        ))
+    }
+}
+
+fn volatile_store(endpoint: &Endpoint) -> Option<String> {
+    let data = endpoint.volatile()?;
+    let refused = if endpoint.allow_volatile { "" } else { "; `run` refuses that without `allow_volatile = true`" };
+    Some(format!(
+        "endpoint {:?} keeps {data} in memory, so the data is lost when the host stops{refused}",
+        endpoint.name
+    ))
+}
+
+/// The inbox's purge waits for a backlog in the host's engine, but not for one on Service Bus. There, the event's
+/// history detects a duplicate for as long as it outlasts the inbox record.
+fn remote_backlog(endpoint: &Endpoint, history: Duration) -> Option<String> {
+    let retention = endpoint.inbox.as_ref()?.retention.max(history);
+    if endpoint.remote.is_none() || endpoint.has_retention_key {
+        return None;
+    }
+    Some(format!(
+        "endpoint {:?}: a duplicate that waits on Service Bus for more than {} runs again; set inbox.retention to the \
+         longest backlog or outage that you expect",
+        endpoint.name,
+        show_duration(retention)
+    ))
+}
+
+/// The longest time from the first failure to the last retry.
+fn retry_horizon(policy: &RetryPolicy) -> Duration {
+    std::iter::once(&policy.schedule)
+        .chain(policy.rules.iter().filter_map(|rule| rule.schedule.as_ref()))
+        .map(|schedule| {
+            schedule.max.unwrap_or(schedule.base).max(schedule.base).saturating_mul(schedule.attempts.saturating_sub(1))
+        })
+        .max()
+        .unwrap_or_default()
+}
