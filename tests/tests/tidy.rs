@@ -1,7 +1,9 @@
 //! What keeps the repository readable, as far as a program can tell.
 
+mod cycles;
 mod imports;
 mod structure;
+mod tokens;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -66,17 +68,19 @@ fn crates_know_only_what_the_architecture_says() {
         ("files", ""),
         ("http", ""),
         ("platform", ""),
+        ("migrations", "core"),
         ("store", "core"),
         ("transport", "core"),
         ("engine", "core store transport"),
         ("split", "core engine store transport"),
         ("entities", "core store transport"),
-        ("rabbitmq", "core engine http transport"),
-        ("sql", "core store"),
-        ("postgres", "core engine entities http sql store transport"),
-        ("sqlserver", "core http sql store"),
+        ("connector", "core engine"),
+        ("rabbitmq", "connector core engine http transport"),
+        ("sql", "core migrations store"),
+        ("postgres", "core engine entities http migrations sql store transport"),
+        ("sqlserver", "core http migrations sql store"),
         ("cosmos", "core http sql store"),
-        ("embedded", "core engine entities platform store transport"),
+        ("embedded", "core engine entities migrations platform store transport"),
         ("messages", "amqp core"),
         ("gateway", "amqp core embedded http messages"),
         ("servicebus", "amqp core http messages transport"),
@@ -93,6 +97,7 @@ fn crates_know_only_what_the_architecture_says() {
         ("telemetry", "api core http worker"),
         ("hooks", "api core http operations transport worker"),
         ("build", "files platform runtime"),
+        ("config", "api console core embedded gateway hooks rabbitmq runtime schedules servicebus telemetry worker"),
         ("sprag", "*"),
     ]);
     let architecture = fs::read_to_string(root().join("ARCHITECTURE.md")).expect("readable");

@@ -3,6 +3,7 @@
 use std::{path::Path, sync::Arc};
 
 use sprag_api::shared::SharedState;
+use sprag_config::{self as config, Config};
 use sprag_core::ids::HandlerName;
 use sprag_releases::{FileStates, HandlerVersions, VersionsConfig};
 use sprag_runtime::{
@@ -12,10 +13,7 @@ use sprag_runtime::{
 use sprag_telemetry::Changes;
 
 use super::{Plan, engine::HostEngine, migrations::DeployCheck, parts, say, telemetry};
-use crate::{
-    config::{self, Config},
-    failure::Failure,
-};
+use crate::failure::Failure;
 
 /// Warnings about a configuration that is valid but would not run the handlers that its author expects.
 pub(crate) fn unused_settings(config: &Config, components: &[HandlerName]) -> Vec<String> {

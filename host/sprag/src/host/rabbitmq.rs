@@ -4,26 +4,25 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use sprag_api::view::HealthCheck;
+use sprag_config::{Config, RabbitMq, RabbitSource};
+use sprag_connector::{Connector, ConnectorOptions, ConnectorStatus};
 use sprag_core::message::Message;
 use sprag_engine::Ingress;
 use sprag_rabbitmq::{
-    Broker, BrokerOptions, Destination, DestinationOptions, Publisher, Source, SourceOptions, Status, Url,
+    Broker, BrokerOptions, Destination, DestinationOptions, Publisher, QueueSource, SourceOptions, Url,
 };
 use sprag_worker::{Sink, Sinks, Stop};
 use tokio::{sync::watch, task::JoinSet};
 use tracing::warn;
 
-use crate::{
-    config::{Config, RabbitMq, RabbitSource},
-    failure::{Exit, Failure},
-};
+use crate::failure::{Exit, Failure};
 
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) fn broker(name: &str, section: &RabbitMq) -> Result<Broker, Failure> {
     let RabbitMq { url, url_file, ca_files, heartbeat, .. } = section.clone();
     let url = Box::new(move || match &url_file {
-        Some(file) => Url::parse(&file.read()?),
+        Some(file) => Url::parse(&file.read().map_err(|error| error.to_string())?),
         None => Url::parse(&url),
     });
     Broker::new(BrokerOptions { url, ca_files, heartbeat })
@@ -34,7 +33,7 @@ pub(crate) fn broker(name: &str, section: &RabbitMq) -> Result<Broker, Failure> 
 pub(crate) fn sources<'a>(
     config: &'a Config,
     name: &'a str,
-) -> impl Iterator<Item = (&'a crate::config::Endpoint, &'a RabbitSource)> {
+) -> impl Iterator<Item = (&'a sprag_config::Endpoint, &'a RabbitSource)> {
     let all = config.endpoints.iter().filter_map(|endpoint| Some((endpoint, endpoint.rabbitmq.as_ref()?)));
     all.filter(move |(_, source)| source.transport == name)
 }
@@ -53,20 +52,20 @@ impl Sink for ExchangeSink {
 }
 
 #[derive(Clone, Default)]
-pub(super) struct Health(Vec<Status>);
+pub(super) struct Health(Vec<ConnectorStatus>);
 
 impl Health {
     /// Readiness does not depend on them: without RabbitMQ a host still processes stored messages and serves operators.
     pub(super) fn checks(&self) -> Vec<HealthCheck> {
-        let check = |status: &Status| {
+        let check = |status: &ConnectorStatus| {
             let reason = status.problem();
             HealthCheck { name: status.name().to_owned(), ok: reason.is_none(), needed: false, reason }
         };
         self.0.iter().map(check).collect()
     }
 
-    fn add(&mut self, name: &str) -> Status {
-        let status = Status::new(name);
+    fn add(&mut self, name: &str) -> ConnectorStatus {
+        let status = ConnectorStatus::new(name, "RabbitMQ");
         self.0.push(status.clone());
         status
     }
@@ -74,7 +73,7 @@ impl Health {
 
 #[derive(Default)]
 pub(super) struct Connectors {
-    sources: Vec<Source>,
+    sources: Vec<Connector<QueueSource>>,
     publishers: Vec<Publisher>,
     pub sinks: Sinks,
     pub health: Health,
@@ -92,17 +91,17 @@ impl Connectors {
             for (endpoint, source) in sources(config, name) {
                 let options = SourceOptions {
                     queue: source.queue.clone(),
-                    target: endpoint.source.clone(),
                     prefetch: section.prefetch,
-                    max_backlog: source.max_backlog,
+                    stall_after: config.host.stall_after,
                     max_message_size: source.max_message_size,
                     queue_type: source.queue_type.clone(),
                     session_from: source.session_from.clone(),
                     formats: endpoint.formats.clone(),
                 };
-                let mut status = this.health.add(&format!("connector {}", endpoint.name));
-                status.stall_after = config.host.stall_after;
-                this.sources.push(Source::new(broker.clone(), options, status));
+                let queue = QueueSource::new(broker.clone(), options);
+                let options = ConnectorOptions { target: endpoint.source.clone(), max_backlog: source.max_backlog };
+                let status = this.health.add(&format!("connector {}", endpoint.name));
+                this.sources.push(Connector::new(queue, options, status));
             }
             if section.exchanges.is_empty() {
                 continue;

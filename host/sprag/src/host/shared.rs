@@ -3,11 +3,11 @@
 use std::{fmt::Display, path::PathBuf};
 
 use sprag_api::shared::SharedState;
+use sprag_config::Config;
 use sprag_runtime::watch::Roster;
 
 use super::parts;
 use crate::{
-    config::Config,
     failure::{Exit, Failure},
     hostfile::random_hex,
 };
