@@ -2,6 +2,7 @@
 
 use std::{
     path::PathBuf,
+    pin::Pin,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -158,7 +159,15 @@ impl Worker {
     }
 
     /// Serves until told to stop; then takes nothing new, finishes what runs, and answers with what was not over within the grace period.
-    pub async fn run(self, grace: Duration) -> Vec<Left> {
+    ///
+    /// The future is boxed so that the processing path is compiled once, at this crate's optimisation level. The body
+    /// of an `async fn` is compiled in the crate that awaits it, and `cargo install` barely optimises those.
+    #[inline(never)]
+    pub fn run(self, grace: Duration) -> Pin<Box<dyn Future<Output = Vec<Left>> + Send>> {
+        Box::pin(self.serve(grace))
+    }
+
+    async fn serve(self, grace: Duration) -> Vec<Left> {
         let mut loops = JoinSet::new();
         let mut upkeep = JoinSet::new();
         if let Some(endpoint) = self.endpoints.first() {
