@@ -92,12 +92,17 @@ fn crates_know_only_what_the_architecture_says() {
         ("api", "core store transport"),
         ("endpoints", "api core replay store transport worker"),
         ("releases", "api core endpoints files platform replay runtime schedules store transport worker"),
-        ("operations", "api core endpoints engine entities releases replay runtime schedules store transport worker"),
-        ("console", "api core files http"),
+        ("server", "api core files http store"),
+        ("applications", "api core endpoints schedules server store transport worker"),
+        ("operations", "api core endpoints engine entities releases replay runtime store transport worker"),
+        ("console", "api core server"),
         ("telemetry", "api core http worker"),
         ("hooks", "api core http operations transport worker"),
         ("build", "files platform runtime"),
-        ("config", "api console core embedded gateway hooks rabbitmq runtime schedules servicebus telemetry worker"),
+        (
+            "config",
+            "api applications core embedded gateway hooks rabbitmq runtime schedules server servicebus telemetry worker",
+        ),
         ("sprag", "*"),
     ]);
     let architecture = fs::read_to_string(root().join("ARCHITECTURE.md")).expect("readable");

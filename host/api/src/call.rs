@@ -6,10 +6,7 @@ use async_trait::async_trait;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 pub use sprag_core::call::{Answer, CALLER, CallState, CallStatus, Repeat, Reply, Request};
-use sprag_core::{
-    ids::{EndpointName, EntityName, MessageId},
-    message::{Message, Trace},
-};
+use sprag_core::ids::{EndpointName, MessageId};
 
 use crate::Result;
 
@@ -90,33 +87,4 @@ pub trait OpenCall: Send + Sync {
     async fn changed(&mut self);
     /// Makes the call durable. This must succeed before a caller without an answer is told that it is stored.
     async fn sync(&self) -> Result<()>;
-}
-
-/// Whether the caller may read the answers of an endpoint. Forwarding can take a call to one that it may not.
-pub type EndpointFilter<'a> = dyn Fn(&EndpointName) -> bool + Sync + 'a;
-
-#[async_trait]
-pub trait Calls: Send + Sync + 'static {
-    /// Sends the message as a call, unless a call with its id is already recorded.
-    async fn call(
-        &self,
-        entity: &EntityName,
-        endpoint: Option<&EndpointName>,
-        is_allowed: &EndpointFilter<'_>,
-        message: Message,
-        trace: Option<&Trace>,
-    ) -> Result<Box<dyn OpenCall>>;
-
-    /// A reply as operators may see it.
-    fn mask_reply(&self, reply: Reply) -> Reply;
-
-    /// Opens an earlier call without sending anything.
-    async fn open_call(
-        &self,
-        entity: &EntityName,
-        endpoint: Option<&EndpointName>,
-        is_allowed: &EndpointFilter<'_>,
-        id: MessageId,
-        request: Option<Request>,
-    ) -> Result<Box<dyn OpenCall>>;
 }

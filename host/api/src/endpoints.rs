@@ -15,12 +15,16 @@ use crate::{
 #[async_trait]
 pub trait Endpoints {
     async fn endpoints(&self) -> Result<Listing<Endpoint>>;
-    /// The queue or subscription that an endpoint reads. This does no I/O, so it can run for every request.
-    fn endpoint_source(&self, endpoint: &EndpointName) -> Option<&EntityName>;
     /// Stops receiving until the endpoint is resumed, even across restarts. Pausing again replaces the reason.
     async fn pause_endpoint(&self, name: &EndpointName, request: Pause, caller: &Caller) -> Result<EndpointTurned>;
     /// Ends a pause and closes the circuit breaker. Also succeeds if the endpoint is running.
     async fn resume_endpoint(&self, name: &EndpointName, request: Reason, caller: &Caller) -> Result<EndpointTurned>;
+}
+
+/// Decides whether an entity is within a token's restriction to an endpoint.
+pub trait EndpointSources {
+    /// The queue or subscription that an endpoint reads. This does no I/O, so it can run for every request.
+    fn endpoint_source(&self, endpoint: &EndpointName) -> Option<&EntityName>;
 }
 
 #[async_trait]

@@ -10,7 +10,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 use sprag_core::{
     identity::stored_correlation_id,
     ids::{EndpointName, EventType, SessionId},
-    outcome::Outcome,
+    outcome::{Failure, Outcome},
+    time::Timestamp,
 };
 use sprag_store::query;
 
@@ -114,4 +115,28 @@ fn join_outcomes<S: Serializer>(outcomes: &[Outcome], output: S) -> std::result:
 fn split_outcomes<'de, D: Deserializer<'de>>(input: D) -> std::result::Result<Vec<Outcome>, D::Error> {
     let names = Option::<String>::deserialize(input)?;
     names.iter().flat_map(|names| names.split(',')).map(|name| parse_outcome(name).map_err(D::Error::custom)).collect()
+}
+
+impl From<query::EventRow> for Event {
+    fn from(query::EventRow { endpoint, outcome, .. }: query::EventRow) -> Self {
+        // After a host crash only the event's id is known, so the time of that record stands in.
+        let enqueued_at = if outcome.enqueued_at == Timestamp::default() { outcome.at } else { outcome.enqueued_at };
+        Self {
+            event_id: outcome.event_id,
+            message_id: outcome.message_id,
+            endpoint,
+            session: outcome.session,
+            event_type: outcome.event_type,
+            correlation_id: outcome.correlation_id,
+            outcome: outcome.outcome,
+            reason: outcome.reason,
+            error_summary: outcome.error.as_ref().map(Failure::summary),
+            error: outcome.error,
+            attempts: outcome.attempts,
+            handler: outcome.handler,
+            digest: outcome.digest.map(|digest| digest.to_string()),
+            enqueued_at: enqueued_at.into(),
+            updated_at: outcome.at.into(),
+        }
+    }
 }

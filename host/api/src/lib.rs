@@ -1,9 +1,9 @@
-//! The operator interface, shared by the HTTP API, the command line and the web console.
+//! The requests and responses that the HTTP API, the command line and the web console share.
 //!
-//! Each resource has a trait, with its requests in the same module; [`Operations`] is their sum. A request is defined
-//! once: the command line parses and serialises it, a route deserialises it, and the OpenAPI document shows its schema.
-//! A field's comment is both its help text and its description there. Optional fields default to null, false or empty,
-//! and the command line omits such values.
+//! Each resource that operators use has a trait, with its requests in the same module. A request is defined once: the
+//! command line parses and serialises it, a route deserialises it, and the OpenAPI document shows its schema. A field's
+//! comment is both its help text and its description there. Optional fields default to null, false or empty, and the
+//! command line omits such values.
 //!
 //! Field names, flags and schema names are released, as are the results in [`view`], so they stay compatible.
 
@@ -36,7 +36,6 @@ mod storage;
 pub mod time;
 pub mod view;
 
-/// For the console, which has no other access to a store.
 pub use sprag_store::{membership, shared};
 pub use sprag_transport::Cancellation;
 
@@ -63,7 +62,7 @@ pub use self::{
 /// Declares [`Operations`] and its blanket implementation from one list of traits.
 macro_rules! operations {
     ($($resource:path,)*) => {
-        /// Everything an operator can see and do.
+        /// Everything an operator can see and do, except for schedules.
         pub trait Operations: $($resource +)* Send + Sync + 'static {}
 
         impl<T: $($resource +)* Send + Sync + 'static> Operations for T {}
@@ -73,9 +72,9 @@ macro_rules! operations {
 operations! {
     Actions,
     AuditLog,
-    call::Calls,
     DeadLetters,
     Endpoints,
+    EndpointSources,
     Entities,
     erasure::Erasure,
     Events,
@@ -86,14 +85,11 @@ operations! {
     mask::errors::ErrorMasks,
     Monitoring,
     Outbox,
-    query::Queries,
     Queues,
     Records,
     releases::Releases,
     Replays,
     ScheduledMessages,
-    schedules::Schedules,
-    Sending,
     Sessions,
     Storage,
 }

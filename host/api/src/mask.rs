@@ -5,13 +5,14 @@ pub mod log;
 
 use std::{ops::Range, sync::Arc};
 
+use bytes::Bytes;
 use serde_json::value::RawValue;
 
 use super::view::{MessageView, base64_decode};
 use sprag_core::{
     format::{self, FormatConfig},
     input::{json, text},
-    message::Message,
+    message::{Body, Message},
 };
 
 /// What stands in place of a hidden value.
@@ -95,6 +96,11 @@ impl Masks {
             _ => hide_body(&mut view),
         }
         view
+    }
+
+    /// A state value or a reply as operators see it.
+    pub fn view_value(&self, value: Bytes) -> MessageView {
+        self.view(&Message { body: Body::Data(value), ..Message::default() }, [&FormatConfig::default()])
     }
 
     /// Hides what the paths name, and notes which did. A payload that is no JSON has no paths, so it is hidden as a whole: what cannot be looked into is

@@ -4,55 +4,14 @@ use async_trait::async_trait;
 use clap::Args;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use sprag_core::{
-    ids::{Digest, EndpointName, EntityName, EventType, SequenceNumber, SessionId},
-    message::{Message, Trace},
-    time::Skew,
-};
+use sprag_core::ids::{EndpointName, EntityName, EventType, SequenceNumber, SessionId};
 
 use crate::{
     Caller, Page, Part, Result,
     args::{ago, parse_id, sequence_number},
-    call::EndpointFilter,
     time::Time,
-    view::{AllSent, DeadLetter, Done, Listing, ParkedMessage, PeekedMessage, Replayed, ScheduledMessage, Sent},
+    view::{DeadLetter, Done, Listing, ParkedMessage, PeekedMessage, Replayed, ScheduledMessage},
 };
-
-#[async_trait]
-pub trait Sending {
-    /// Accepts all of the messages or none. `within` is the sender's trace context, for messages that carry none.
-    async fn send(
-        &self,
-        entity: &EntityName,
-        messages: Vec<Message>,
-        within: Option<&Trace>,
-        caller: &Caller,
-    ) -> Result<AllSent>;
-    /// Like [`Self::send`], but stores the caller's idempotency key in the messages' transaction, and stores nothing
-    /// if the key is known. `request` identifies the request. Returns `None` if the key was used for another one.
-    async fn send_once(
-        &self,
-        entity: &EntityName,
-        messages: Vec<Message>,
-        within: Option<&Trace>,
-        caller: &Caller,
-        request: Digest,
-    ) -> Result<Option<AllSent>>;
-    /// Stores the events of a verified webhook in order, all or none. Only such a message can have the id of one.
-    async fn send_webhook(&self, entity: &EntityName, messages: Vec<Message>) -> Result<Vec<Sent>>;
-    /// `None` on a remote broker.
-    async fn max_message_size(&self, entity: &EntityName) -> Result<Option<u64>>;
-    /// The endpoint that would answer a call, without sending it. `None` on a remote broker.
-    async fn route_call(
-        &self,
-        entity: &EntityName,
-        endpoint: Option<&EndpointName>,
-        is_allowed: &EndpointFilter<'_>,
-        message: &Message,
-    ) -> Result<Option<EndpointName>>;
-    /// The skew of the clock that decides when the entity's scheduled messages are due.
-    async fn clock_skew(&self, entity: &EntityName) -> Skew;
-}
 
 #[async_trait]
 pub trait Queues {

@@ -34,7 +34,7 @@ pub struct Config {
     pub host: HostOptions,
     pub keep: Keep,
     /// None if the API accepts only the host's own tokens.
-    pub oidc: Option<sprag_console::oidc::Settings>,
+    pub oidc: Option<sprag_server::oidc::Settings>,
     pub embedded: Embedded,
     pub queues: Vec<Queue>,
     pub topics: Vec<Topic>,
@@ -43,7 +43,7 @@ pub struct Config {
     pub stores: BTreeMap<String, Database>,
     pub endpoints: Vec<Endpoint>,
     pub handlers: BTreeMap<HandlerName, HandlerConfig>,
-    pub ingresses: Vec<sprag_console::ingress::Settings>,
+    pub ingresses: Vec<sprag_applications::ingress::Settings>,
     pub webhooks: Vec<Webhook>,
     pub schedules: Vec<sprag_schedules::Schedule>,
     pub telemetry: Telemetry,

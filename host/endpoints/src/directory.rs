@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use sprag_api::{Error, Result};
+use sprag_api::{EndpointSources, Error, Result};
 use sprag_core::{
     ids::{EndpointName, EntityName},
     time::Timestamp,
@@ -126,5 +126,11 @@ impl EndpointDirectory {
             1..=MAX_LISTED => format!("{error}; existing entities: {listed}"),
             count => format!("{error}; existing entities: {listed} and {} more", count - MAX_LISTED),
         })
+    }
+}
+
+impl EndpointSources for EndpointDirectory {
+    fn endpoint_source(&self, endpoint: &EndpointName) -> Option<&EntityName> {
+        self.endpoints().iter().find(|config| config.name == *endpoint).map(|config| &config.source)
     }
 }

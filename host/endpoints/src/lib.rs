@@ -9,6 +9,7 @@ pub mod dead_letters;
 mod directory;
 pub mod events;
 mod masking;
+pub mod messages;
 pub mod recent_erasures;
 mod report_mask;
 mod scan;

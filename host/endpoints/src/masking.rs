@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use sprag_api::{
+    Result,
     mask::{Masks, errors::ErrorMask, log::LogMask},
     view::MessageView,
 };
 use sprag_core::{
     format::FormatConfig,
+    ids::{EndpointName, EventId, MessageId},
     message::{Message, property},
 };
 
@@ -45,6 +47,30 @@ impl MessageMasking {
             return ErrorMask(Some(LogMask::default()));
         }
         ErrorMask(self.masks.for_log(message, self.formats()))
+    }
+
+    /// The mask for texts about an event. `None` if its message is not stored.
+    pub async fn stored_mask(&self, endpoint: &EndpointName, event: &EventId) -> Result<Option<ErrorMask>> {
+        // Events outlive the configuration of their endpoint, so every store is asked.
+        for store in self.directory.stores().iter() {
+            let Some(kept) = store.kept_message(endpoint, event).await? else { continue };
+            let mut words = self.message_mask(&kept).0;
+            if let Some(original) = store.original_message(endpoint, event).await? {
+                words = words.zip(self.message_mask(&original).0).map(|(kept, original)| kept.union(original));
+            }
+            return Ok(Some(ErrorMask(words)));
+        }
+        Ok(None)
+    }
+
+    /// The mask for the failure of a call. It hides the whole text if the call's message is not stored.
+    pub async fn call_mask(&self, endpoint: &EndpointName, call: &MessageId) -> Result<ErrorMask> {
+        let mut events = self.directory.stores().find_events(call.as_str()).await?.into_iter().map(|(_, row)| row);
+        let mask = match events.find(|row| row.endpoint == *endpoint && row.outcome.source_id.as_ref() == Some(call)) {
+            Some(row) => self.stored_mask(endpoint, &row.outcome.event_id).await?,
+            None => None,
+        };
+        Ok(mask.unwrap_or(ErrorMask(None)))
     }
 
     /// Masks the description of a dead letter. Owners get it masked too, like the message that it comes with.

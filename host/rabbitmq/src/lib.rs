@@ -23,4 +23,4 @@ pub use connection::Broker;
 pub use error::Error;
 pub use options::{BrokerOptions, DestinationOptions, SourceOptions, Url};
 pub use publisher::{Destination, Publisher};
-pub use source::QueueSource;
+pub use source::{QueueSource, run_connector};

@@ -5,6 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::future::BoxFuture;
 use lapin::{
     Channel, Confirmation,
     options::{BasicPublishOptions, BasicQosOptions, ConfirmSelectOptions},
@@ -72,7 +73,12 @@ impl Publisher {
     }
 
     /// Stays connected until `shutdown` completes.
-    pub async fn run(self, shutdown: impl Future<Output = ()>) {
+    #[inline(never)]
+    pub fn run(self, shutdown: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
+        Box::pin(self.run_until(shutdown))
+    }
+
+    async fn run_until(self, shutdown: BoxFuture<'static, ()>) {
         tokio::select! {
             () = self.stay_connected() => {}
             () = shutdown => {}
@@ -119,7 +125,12 @@ pub struct Destination {
 
 impl Destination {
     /// Returns once RabbitMQ has confirmed the message. After `Unavailable`, the message may have arrived anyway.
-    pub async fn send(&self, message: &Message) -> Result<(), SendError> {
+    #[inline(never)]
+    pub fn send<'a>(&'a self, message: &'a Message) -> BoxFuture<'a, Result<(), SendError>> {
+        Box::pin(self.send_and_confirm(message))
+    }
+
+    async fn send_and_confirm(&self, message: &Message) -> Result<(), SendError> {
         if message.scheduled_for.is_some() {
             return Err(SendError::Refused("RabbitMQ does not support scheduled messages".to_owned()));
         }

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use sprag_connector::{BrokerConnection, BrokerSource, ConnectorStatus};
+use futures_util::future::BoxFuture;
+use sprag_connector::{BrokerConnection, BrokerSource, Connector, ConnectorStatus};
+use sprag_engine::Ingress;
 
 use crate::{
     Broker, Error, SourceOptions, connection::Connection, converter::DeliveryConverter, exclusion::Exclusion,
@@ -21,6 +23,16 @@ impl QueueSource {
         let converter = Arc::new(DeliveryConverter::new(Arc::clone(&options)));
         Self { broker, options, converter }
     }
+}
+
+/// [`Connector::run`], compiled at this crate's optimisation level instead of the caller's.
+#[inline(never)]
+pub fn run_connector(
+    connector: Connector<QueueSource>,
+    ingress: Arc<dyn Ingress>,
+    shutdown: BoxFuture<'static, ()>,
+) -> BoxFuture<'static, ()> {
+    Box::pin(connector.run(ingress, shutdown))
 }
 
 impl BrokerSource for QueueSource {

@@ -14,8 +14,9 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::value::RawValue;
 use sprag_api::{Paged, view::Listing};
-use sprag_console::{AUDIT_ERROR, problem::Problem};
+use sprag_console::AUDIT_ERROR;
 use sprag_http::proxy::{InvalidVariable, ProxyError};
+use sprag_server::problem::Problem;
 use ureq::{Body, RequestBuilder, http::Response};
 
 use crate::{

@@ -9,7 +9,7 @@ use sprag_core::{
 };
 use sprag_engine::Engine;
 use sprag_runtime::Destinations;
-use sprag_store::{Store, inbox::Inbox};
+use sprag_store::{Store, calls::CallRecords, inbox::Inbox};
 use sprag_transport::Transport;
 use tokio::sync::{Semaphore, watch};
 
@@ -105,6 +105,14 @@ pub struct EndpointConfig {
     pub unreadable: Arc<Unreadable>,
     /// Told when something is left in an outbox. One for all endpoints of a host, and for its operators.
     pub outbox: watch::Sender<()>,
+}
+
+impl EndpointConfig {
+    /// Answers are kept as long as the inbox's records.
+    pub fn call_records(&self) -> CallRecords<'_> {
+        let retention = self.inbox.as_ref().map_or(InboxConfig::default().retention, |inbox| inbox.retention);
+        CallRecords { store: &*self.store, endpoint: &self.name, retention }
+    }
 }
 
 /// How many of an endpoint's queries may wait for a slot.

@@ -113,7 +113,7 @@ async fn query(
         && config.transport.call_support().is_some()
         && let Some(id) = machine::rival_call_id(&endpoint.rules, arrival, answer)
     {
-        call = Some(calls::read(config, id).await?).filter(|call| machine::holds_event(call, arrival));
+        call = Some(config.call_records().read(id).await?).filter(|call| machine::holds_event(call, arrival));
     }
     let call = call.map(Box::new);
     let action = match arrival.action {

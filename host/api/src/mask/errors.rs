@@ -1,7 +1,7 @@
 //! Applies masks to error texts and reasons, in which a handler can quote its message.
 
 use async_trait::async_trait;
-use sprag_core::ids::{EndpointName, EventId, MessageId};
+use sprag_core::ids::{EndpointName, EventId};
 
 use super::{HIDDEN, log::LogMask};
 use crate::{
@@ -28,7 +28,6 @@ impl ErrorMask {
 pub trait ErrorMasks {
     fn has_masks(&self) -> bool;
     async fn event_mask(&self, endpoint: &EndpointName, event: &EventId) -> Result<ErrorMask>;
-    async fn call_mask(&self, endpoint: &EndpointName, call: &MessageId) -> Result<ErrorMask>;
     async fn mask_event(&self, event: &mut Event) -> Result<()>;
     async fn mask_detail(&self, detail: &mut EventDetail) -> Result<()>;
     /// Returns the masked error text of one of the group's events.

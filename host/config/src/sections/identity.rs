@@ -5,11 +5,11 @@ use std::{net::IpAddr, num::NonZeroU32, path::PathBuf, time::Duration};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::json;
-use sprag_console::{
-    Role,
+use sprag_core::ids::EntityName;
+use sprag_server::{
+    access::Role,
     oidc::{Application, Settings},
 };
-use sprag_core::ids::EntityName;
 
 use crate::{
     document::{MISSING, Node},

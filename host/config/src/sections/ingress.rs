@@ -13,7 +13,7 @@ use std::{collections::BTreeMap, str::FromStr, time::Duration};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::json;
-use sprag_console::ingress::{Condition, Mapping, Selector, Settings, Split, header_name};
+use sprag_applications::ingress::{Condition, Mapping, Selector, Settings, Split, header_name};
 use sprag_core::ids::EntityName;
 
 use self::{

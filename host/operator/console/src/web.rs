@@ -3,8 +3,6 @@
 //! The pages hold nothing of anybody; what they show they ask of the API with the operator's token. So they are served without one, under a
 //! policy of their own: scripts and styles from here only, nothing inline, no frames, no forms that a browser could be made to send.
 
-use std::sync::Arc;
-
 use axum::{
     Router,
     extract::Path,
@@ -12,11 +10,9 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
-
-use crate::{
-    gate,
+use sprag_server::{
+    headers::etag,
     problem::{NO_SUCH_PLACE, Problem},
-    routes::Shared,
 };
 
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self' data:; \
@@ -77,8 +73,8 @@ const FILES: &[File] = files! {
     "icon.svg" "image/svg+xml",
 };
 
-/// `/` and `/app/…`. [`gate::protect`] adds the security headers that a page does not set itself.
-pub(crate) fn pages() -> Router<Arc<Shared>> {
+/// `/` and `/app/…`. The server adds the security headers that a page does not set itself.
+pub(crate) fn pages() -> Router {
     Router::new()
         .route("/", get(|headers: HeaderMap| async move { serve(&INDEX, &headers) }))
         .route("/app/{*name}", get(file))
@@ -93,7 +89,7 @@ async fn file(Path(name): Path<String>, headers: HeaderMap) -> Response {
 
 /// Asked for each time, and answered with 304 while the host is the same.
 fn serve(file: &File, headers: &HeaderMap) -> Response {
-    let (tag, known) = gate::etag(file.bytes, headers.get(header::IF_NONE_MATCH));
+    let (tag, known) = etag(file.bytes, headers.get(header::IF_NONE_MATCH));
     let mut response = if known {
         StatusCode::NOT_MODIFIED.into_response()
     } else {

@@ -3,7 +3,6 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     mem::take,
-    sync::Arc,
     time::Duration,
 };
 
@@ -14,68 +13,25 @@ use sprag_core::{
     action::ActionKind,
     effect::Published,
     format,
-    ids::{ActionId, EndpointName, EntityName, EventId, MessageId},
+    ids::{ActionId, EndpointName, EventId},
     machine,
-    message::{Message, MessageType, Trace, Value, property},
+    message::{Message, Value, property},
     outcome::{Outcome, kind},
     session_state::SessionState,
     time::Timestamp,
 };
+use sprag_endpoints::messages::fresh_id;
 use sprag_store::{
     ActionRefused, NewAction,
     query::{self, AuditEntry},
 };
-use sprag_transport::Transport;
 use tokio::time::Instant;
 
 use super::{
     Host, exchange, listings, needs_reason,
     race::{self, RaceGuard, Snapshots},
 };
-use sprag_worker::{config::EndpointConfig, trace};
-
-/// Sends messages that may have reserved properties.
-pub(super) async fn send_unchecked(
-    host: &Host,
-    entity: &EntityName,
-    mut messages: Vec<Message>,
-    within: Option<&Trace>,
-) -> Result<Vec<view::Sent>> {
-    let ids: Vec<Option<MessageId>> = messages.iter().map(|message| message.message_id.clone()).collect();
-    let transport = host.directory.transport_of(entity).await?;
-    let traced = trace_sends(host, transport, entity, &mut messages, within);
-    let began = Instant::now();
-    let sent = transport.send_with_receipts(entity, messages).await;
-    trace::tell(traced, began.elapsed(), sent.as_ref().err());
-    Ok(crate::send::confirm(ids, sent?))
-}
-
-/// A message without a trace context gets a span of its own or, if tracing is off, its sender's context.
-pub(super) fn trace_sends(
-    host: &Host,
-    transport: &Arc<dyn Transport>,
-    entity: &EntityName,
-    messages: &mut [Message],
-    within: Option<&Trace>,
-) -> Option<trace::Ending> {
-    if let Some(tracer) = host.signals.tracer() {
-        let reader = host.directory.endpoints().iter().find(|endpoint| Arc::ptr_eq(&endpoint.transport, transport));
-        return tracer.sends(reader.map(|endpoint| &endpoint.name), entity, messages, within);
-    }
-    let within = within?;
-    messages.iter_mut().filter(|message| message.trace().is_none()).for_each(|message| message.set_trace(within));
-    None
-}
-
-/// Only the host may write these (P31).
-pub(super) fn refuse_reserved(message: &Message) -> Result<()> {
-    let reserved = property::RESERVED.into_iter().find(|name| message.property(name).is_some());
-    let disguised = (message.message_type() != MessageType::Event).then_some(property::MESSAGE_TYPE);
-    match reserved.or(disguised) {
-        Some(name) => Err(Error::Invalid(format!("property {name:?} is reserved for the host"))),
-        None => Ok(()),
-    }
-}
+use sprag_worker::config::EndpointConfig;
 
 /// A resubmission stays the event that it was: what says which one is no header to change.
 fn refuse_other_event(headers: &BTreeMap<String, Value>) -> Result<()> {
@@ -467,12 +423,6 @@ fn resubmission(kept: Option<Message>, row: &query::EventRow, wish: &EventAction
     message.scheduled_for = None;
     message.clear_expiry();
     Ok(message)
-}
-
-pub(super) fn fresh_id() -> Result<MessageId> {
-    let mut bytes = [0_u8; 16];
-    getrandom::fill(&mut bytes).map_err(|error| Error::Unavailable(format!("cannot generate a random id: {error}")))?;
-    Ok(format!("{:032x}", u128::from_be_bytes(bytes)).into())
 }
 
 impl RaceGuard<'_> {

@@ -4,32 +4,9 @@ use sprag_api::{Part, view};
 use sprag_core::{
     action::ActionState,
     message::{Message, MessageType, property},
-    time::Timestamp,
 };
 use sprag_store::query;
 use sprag_transport as transport;
-
-pub(super) fn event(row: query::EventRow) -> view::Event {
-    let query::EventRow { endpoint, outcome, .. } = row;
-    view::Event {
-        event_id: outcome.event_id,
-        message_id: outcome.message_id,
-        endpoint,
-        session: outcome.session,
-        event_type: outcome.event_type,
-        correlation_id: outcome.correlation_id,
-        outcome: outcome.outcome,
-        reason: outcome.reason,
-        error_summary: outcome.error.as_ref().map(sprag_core::outcome::Failure::summary),
-        error: outcome.error,
-        attempts: outcome.attempts,
-        handler: outcome.handler,
-        digest: outcome.digest.map(|digest| digest.to_string()),
-        // Of a run that ended with its host only the event's id is known: it was there when that was noted.
-        enqueued_at: Some(outcome.enqueued_at).filter(|at| *at != Timestamp::default()).unwrap_or(outcome.at).into(),
-        updated_at: outcome.at.into(),
-    }
-}
 
 pub(super) fn group(group: query::FailureGroup) -> view::Group {
     view::Group {

@@ -12,7 +12,7 @@ use sprag_core::{
 };
 use sprag_store::query::{EventRow, FailureGroup};
 
-use super::{Host, convert, listings, record};
+use super::{Host, listings, record};
 
 /// Messages whose events are looked up for one answer; those of the others are null there.
 const MOST_LOOKED_UP: usize = 200;
@@ -71,7 +71,7 @@ pub(super) async fn event(host: &Host, id: &str, endpoint: Option<&EndpointName>
         original: original.as_ref().map(|message| host.masking.view(message)),
         message: message.as_ref().map(|message| host.masking.view(message)),
         why_no_message,
-        event: convert::event(row),
+        event: row.into(),
     })
 }
 

@@ -7,28 +7,12 @@ use sprag_api::{
     view::{Event, EventDetail, Group},
 };
 use sprag_core::{
-    ids::{EndpointName, EventId, MessageId},
+    ids::{EndpointName, EventId},
     outcome::Outcome,
 };
 use sprag_store::query::{EventFilter, FailureGroup, Page};
 
 use crate::{Host, detail, listings};
-
-impl Host {
-    /// `None`: the event's message is not stored.
-    async fn stored_mask(&self, endpoint: &EndpointName, event: &EventId) -> Result<Option<ErrorMask>> {
-        // Events outlive the configuration of their endpoint, so every store is asked.
-        for store in self.directory.stores().iter() {
-            let Some(kept) = store.kept_message(endpoint, event).await? else { continue };
-            let mut words = self.masking.message_mask(&kept).0;
-            if let Some(original) = store.original_message(endpoint, event).await? {
-                words = words.zip(self.masking.message_mask(&original).0).map(|(kept, original)| kept.union(original));
-            }
-            return Ok(Some(ErrorMask(words)));
-        }
-        Ok(None)
-    }
-}
 
 #[async_trait]
 impl ErrorMasks for Host {
@@ -37,15 +21,7 @@ impl ErrorMasks for Host {
     }
 
     async fn event_mask(&self, endpoint: &EndpointName, event: &EventId) -> Result<ErrorMask> {
-        Ok(self.stored_mask(endpoint, event).await?.unwrap_or(ErrorMask(None)))
-    }
-
-    async fn call_mask(&self, endpoint: &EndpointName, call: &MessageId) -> Result<ErrorMask> {
-        let mut events = self.directory.stores().find_events(call.as_str()).await?.into_iter().map(|(_, row)| row);
-        match events.find(|row| row.endpoint == *endpoint && row.outcome.source_id.as_ref() == Some(call)) {
-            Some(row) => self.event_mask(endpoint, &row.outcome.event_id).await,
-            None => Ok(ErrorMask(None)),
-        }
+        Ok(self.masking.stored_mask(endpoint, event).await?.unwrap_or(ErrorMask(None)))
     }
 
     async fn mask_event(&self, event: &mut Event) -> Result<()> {
@@ -57,7 +33,7 @@ impl ErrorMasks for Host {
 
     async fn mask_detail(&self, detail: &mut EventDetail) -> Result<()> {
         let EventDetail { event, history, .. } = detail;
-        let mask = match self.stored_mask(&event.endpoint, &event.event_id).await? {
+        let mask = match self.masking.stored_mask(&event.endpoint, &event.event_id).await? {
             Some(mask) => mask,
             // After a transient result, the message is still in its queue.
             None if !event.outcome.is_final() && history.iter().any(|entry| entry.started_at.is_some()) => {

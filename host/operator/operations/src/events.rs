@@ -76,7 +76,7 @@ impl Events for Host {
 }
 
 async fn scan(host: &Host, filter: &query::EventFilter, page: Page) -> Result<view::Listing<view::Event>> {
-    across!(host.directory.stores(), page, events(filter), |_index, row| convert::event(row))
+    across!(host.directory.stores(), page, events(filter), |_index, row| view::Event::from(row))
 }
 
 /// The events with exactly this id that match the filter, most recently changed first.
@@ -84,5 +84,5 @@ async fn exact_matches(host: &Host, filter: &query::EventFilter, id: &str) -> Re
     let mut found = host.directory.stores().find_events(id).await?;
     found.retain(|(_, row)| row.outcome.event_id.as_str() == id && filter.takes(row));
     found.sort_by_key(|(_, row)| std::cmp::Reverse(row.outcome.at));
-    Ok(found.into_iter().map(|(_, row)| convert::event(row)).collect())
+    Ok(found.into_iter().map(|(_, row)| view::Event::from(row)).collect())
 }

@@ -13,14 +13,11 @@ use sprag_core::{
     message::{Message, Value, property},
     outcome::Outcome,
 };
+use sprag_endpoints::messages::{fresh_id, refuse_reserved};
 use sprag_store::codec;
 use sprag_worker::config::EndpointConfig;
 
-use super::{
-    Host,
-    actions::{fresh_id, refuse_reserved},
-    history, listings, record,
-};
+use super::{Host, history, listings, record};
 
 /// The longest event id or type that an import copies into a header, in bytes.
 const MAX_EVENT_TEXT: usize = 16 << 10;

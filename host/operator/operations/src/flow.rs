@@ -21,7 +21,7 @@ use sprag_core::{
 use sprag_store::query::EventRow;
 
 use self::queues::{Queues, Route};
-use crate::{Host, convert, detail, listings};
+use crate::{Host, detail, listings};
 
 const MAX_NODES: usize = 500;
 
@@ -74,7 +74,7 @@ impl Tracked {
 
     /// `link` says how the event's message was sent.
     fn node(&self, link: FlowNode) -> FlowNode {
-        let event = convert::event(self.row.clone());
+        let event = sprag_api::view::Event::from(self.row.clone());
         let took = self.history.iter().rev().find_map(|line| line.took);
         FlowNode {
             state: FlowState::Event,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use sprag_api::{
-    Caller, Endpoints, Pause, Reason, Result,
+    Caller, EndpointSources, Endpoints, Pause, Reason, Result,
     mask::{HIDDEN, Masks},
     view,
 };
@@ -21,6 +21,12 @@ use sprag_worker::{
     limits::{LimitKind, Limits, Report},
 };
 
+impl EndpointSources for Host {
+    fn endpoint_source(&self, endpoint: &EndpointName) -> Option<&EntityName> {
+        self.directory.endpoint_source(endpoint)
+    }
+}
+
 #[async_trait]
 impl Endpoints for Host {
     async fn endpoints(&self) -> Result<view::Listing<view::Endpoint>> {
@@ -29,10 +35,6 @@ impl Endpoints for Host {
             items.push(describe(self, endpoint).await);
         }
         Ok(view::Listing::whole(items))
-    }
-
-    fn endpoint_source(&self, endpoint: &EndpointName) -> Option<&EntityName> {
-        self.directory.endpoints().iter().find(|config| config.name == *endpoint).map(|config| &config.source)
     }
 
     async fn pause_endpoint(

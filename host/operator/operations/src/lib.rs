@@ -6,7 +6,6 @@
 
 mod actions;
 mod audit;
-mod calls;
 mod cluster;
 mod convert;
 mod detail;
@@ -26,25 +25,22 @@ mod listings;
 mod live;
 mod monitoring;
 mod outbox;
-mod queries;
 mod race;
 mod rates;
 mod record;
 mod releases;
 mod replay;
 mod scheduled;
-pub mod schedules;
-mod send;
 mod sessions;
 mod state;
 mod storage;
 mod watchdog;
 
-use std::{collections::HashMap, fs::File, path::Path, sync::Arc};
+use std::{fs::File, path::Path, sync::Arc};
 
 use async_trait::async_trait;
 use sprag_api::{Error, Result, mask::Masks, view};
-use sprag_core::{ids::EndpointName, seal::Seal};
+use sprag_core::seal::Seal;
 use sprag_endpoints::{AuditWriter, EndpointDirectory, MessageMasking};
 use sprag_releases::ReleaseService;
 use sprag_transport::Transport;
@@ -53,7 +49,6 @@ pub use cluster::Cluster;
 pub use handlers::HandlerListing;
 pub use live::{event as live_event, missed as missed_event};
 pub use rates::Rates;
-pub use send::SendEngine;
 pub use watchdog::{Watchdog, describe_skew, measure_skew};
 
 use sprag_worker::{config::EndpointConfig, handlers::Handlers, signal::Signals};
@@ -61,7 +56,7 @@ use sprag_worker::{config::EndpointConfig, handlers::Handlers, signal::Signals};
 /// What operations are built from.
 pub struct HostConfig {
     pub endpoints: Vec<EndpointConfig>,
-    /// Where sends, peeks and replays go, beside the endpoints' own. An entity that several know is the first one's.
+    /// Where peeks and replays go, beside the endpoints' own. An entity that several know is the first one's.
     pub transports: Vec<Arc<dyn Transport>>,
     /// Whether endpoints are ready.
     pub handlers: Arc<dyn Handlers>,
@@ -112,11 +107,8 @@ pub struct Host {
     /// Empty unless a [`Watchdog`] runs.
     report: parking_lot::Mutex<watchdog::Report>,
     entities: Option<Arc<dyn entities::EntityStore>>,
-    send_engine: Option<Arc<dyn SendEngine>>,
-    scheduler: Option<Arc<schedules::Scheduler>>,
     releases: Option<ReleaseService>,
     erasure: Option<erasure::ErasureConfig>,
-    call_searches: parking_lot::Mutex<HashMap<EndpointName, Arc<calls::QueueSearch>>>,
 }
 
 impl Host {
@@ -136,11 +128,8 @@ impl Host {
             cluster: None,
             report: Default::default(),
             entities: None,
-            send_engine: None,
-            scheduler: None,
             releases: None,
             erasure: None,
-            call_searches: Default::default(),
         }
     }
 

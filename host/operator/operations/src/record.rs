@@ -44,7 +44,9 @@ impl Records for Host {
         let name = row.endpoint.clone();
         let endpoint = self.directory.endpoint(&name)?;
         let call = match &seen.source_id {
-            Some(id) if endpoint.transport.call_support().is_some() => Some(calls::read(endpoint, id.as_str()).await?),
+            Some(id) if endpoint.transport.call_support().is_some() => {
+                Some(endpoint.call_records().read(id.as_str()).await?)
+            }
             _ => None,
         };
         let checked = inspect(self, index, row, &caller.cancellation).await?;
@@ -132,7 +134,7 @@ async fn inspect(host: &Host, index: usize, row: EventRow, cancellation: &Cancel
         places,
         can_skip: why_not.is_none(),
         why_not,
-        event: convert::event(row),
+        event: row.into(),
     })
 }
 

@@ -27,7 +27,7 @@ use sprag_runtime::{Handler, LoadError};
 use sprag_worker::{EndpointConfig, state::StoreState};
 use tokio::time::Instant;
 
-use crate::{Host, convert, listings};
+use crate::{Host, listings};
 
 /// A page ends early once it has taken this long or grown this large. Both are checked every `STEP` events.
 const PAGE_TIME: Duration = Duration::from_secs(20);
@@ -133,7 +133,7 @@ async fn select(host: &Host, request: &ReplayRequest, after: Option<String>, lim
     let mut filter = EventFilter { endpoint, group, event_type, ..EventFilter::default() };
     if let Some(id) = &request.event {
         let (_, row) = listings::find(host, id, filter.endpoint.as_ref()).await?;
-        return Ok(Listing::whole(vec![convert::event(row)]));
+        return Ok(Listing::whole(vec![row.into()]));
     }
     filter.outcome = vec![Outcome::Failed, Outcome::DeadLettered];
     if host.directory.selected(filter.endpoint.as_ref())?.iter().any(|endpoint| endpoint.keep_bodies) {

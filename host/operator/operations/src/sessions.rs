@@ -10,12 +10,13 @@ use sprag_core::{
     message::{Message, Value, property},
     session_state::{Block, SessionState},
 };
+use sprag_endpoints::messages::fresh_id;
 use sprag_store::NewAction;
 use sprag_transport::SessionInfo;
 
 use super::{
     Host,
-    actions::{fresh_id, idempotency_key},
+    actions::idempotency_key,
     listings::{self, Cursor},
     needs_reason,
     race::{self, RaceGuard, Snapshots},

@@ -6,18 +6,16 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
-use bytes::Bytes;
 use sprag_api::{
     Caller, Error, HandlerState, Page, Result,
     mask::{HIDDEN, Masks},
     state::{Expiry, GetState, StateEntry, StateFilter, StateUpdate, StateValue},
-    view::{Done, Listing, MessageView},
+    view::{Done, Listing},
 };
 use sprag_core::{
     call,
     effect::StoreWrite,
     ids::EndpointName,
-    message::{Body, Message},
     run::{StateRead, StateWrite, UnitOfWork, Version},
     timer,
 };
@@ -136,7 +134,7 @@ fn validate(update: &StateUpdate, masks: &Masks) -> std::result::Result<(), Stri
     }
     // Saving a value that was read through the mask would destroy its hidden fields.
     let has_placeholder = String::from_utf8_lossy(value).contains(&format!("\"{HIDDEN}\""));
-    if has_placeholder && !masked(value.clone(), masks).masked.is_empty() {
+    if has_placeholder && !masks.view_value(value.clone()).masked.is_empty() {
         return Err(format!("the value contains the mask placeholder \"{HIDDEN}\"; replace it with the real value"));
     }
     Ok(())
@@ -168,12 +166,8 @@ fn missing(name: Option<&EndpointName>, key: &str) -> Error {
 }
 
 /// Masks apply to a value as they do to a message body.
-pub(crate) fn masked(value: Bytes, masks: &Masks) -> MessageView {
-    masks.view(&Message { body: Body::Data(value), ..Message::default() }, [&Default::default()])
-}
-
 fn view(endpoint: &EndpointConfig, key: &str, stored: Versioned, masks: &Masks) -> StateValue {
-    let shown = masked(stored.value, masks);
+    let shown = masks.view_value(stored.value);
     let entry = StateEntry {
         endpoint: endpoint.name.clone(),
         key: key.to_owned(),

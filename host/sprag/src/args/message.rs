@@ -10,8 +10,8 @@ use std::{
 use clap::Args;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
-use sprag_console::wire::{self, NewMessage};
 use sprag_core::input::text;
+use sprag_server::wire::{self, NewMessage};
 
 use crate::{client::answer::Payload, failure::Failure};
 

@@ -7,7 +7,7 @@ use serde::Serialize;
 use sprag_api::call::{
     Answer, BODY_DIFFERS_HEADER, CallAccepted, CallState, REPEATED_HEADER, REPLY_TYPE_HEADER, Repeat, Reply,
 };
-use sprag_console::answer::FailureProblem;
+use sprag_applications::FailureProblem;
 use sprag_core::outcome::Failure as HandlerFailure;
 use ureq::http::{Response, StatusCode};
 

@@ -1,6 +1,6 @@
 //! Turns an error response of the API into a command's failure.
 
-use sprag_console::problem::Problem;
+use sprag_server::problem::Problem;
 
 use crate::failure::{Exit, Failure};
 

@@ -40,8 +40,10 @@ use std::{
 };
 
 use sprag_api::{Operations, view::HealthCheck};
+use sprag_applications::{
+    ApplicationServices, CallService, QueryService, ScheduleService, SendService, ingress::Ingresses,
+};
 use sprag_config::Config;
-use sprag_console::{Console, Handover, ingress::Ingresses, oidc::Provider};
 use sprag_core::seal::Seal;
 use sprag_embedded::Engine;
 use sprag_endpoints::{EndpointDirectory, MessageMasking};
@@ -49,6 +51,7 @@ use sprag_hooks::Hooks;
 use sprag_operations::{Cluster, Host as Operating, HostConfig, Rates, Watchdog};
 use sprag_releases::{FileStates, FolderControl, ReleaseContext};
 use sprag_runtime::{Registry, Runtime, watch::Watcher};
+use sprag_server::{Binding, HealthSource, Server, ServerConfig, ServerError, SharedDatabase, oidc::Provider};
 use sprag_worker::{
     Left, Running, Stop, Worker, WorkerConfig,
     signal::{CountersByEndpoint, Signals},
@@ -93,7 +96,7 @@ const TELLING: Duration = Duration::from_secs(5);
 #[derive(Default)]
 struct Persistent {
     token: String,
-    console: Option<Handover>,
+    console: Option<Binding>,
     host_file: Option<hostfile::Written>,
     wasm: Option<Runtime>,
     memory: Option<Arc<dyn sprag_store::Store>>,
@@ -258,7 +261,7 @@ struct Started {
     stop: watch::Sender<bool>,
     in_flight: Running,
     running: JoinHandle<Vec<Left>>,
-    served: JoinHandle<Result<(), sprag_console::Error>>,
+    served: JoinHandle<Result<(), ServerError>>,
     network: network::Serving,
     reached: network::Reached,
     watched: Watcher,
@@ -291,18 +294,18 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
     persistent.engine = plan.show.map(|_| engine.clone());
     let token = persistent.token.clone();
     persistent.console.take_if(|previous| previous.obstructs(plan.config.host.console, plan.config.host.applications));
-    let mut console = bind(&plan.config, token.clone(), persistent.console.as_ref()).await?;
-    if let Some(provider) = identities(&plan.config)? {
-        console = console.with_identities(provider);
-    }
+    let binding = bind(&plan.config, token.clone(), persistent.console.as_ref()).await?;
+    let provider = identities(&plan.config)?;
     let membership = engine.join().await;
     let state = engine.shared_state();
-    if let Some(state) = state.clone() {
-        let tokens = plan.config.host.data.join("tokens.json");
-        let sharing = console.with_shared_state(membership.clone(), state, &tokens).await;
-        console = sharing.map_err(|error| Failure::failed(error.to_string()).code("SPR0403"))?;
-    }
-    let address = console.address();
+    let database = state.clone().map(|state| SharedDatabase {
+        membership: membership.clone(),
+        state,
+        token_file: plan.config.host.data.join("tokens.json"),
+    });
+    let server = Server::new(binding, provider, database).await;
+    let server = server.map_err(|error| Failure::failed(error.to_string()).code("SPR0403"))?;
+    let address = server.address();
     let network = network::Network::bind(&plan.config.embedded, plan.show.is_some(), engine.embedded()).await?;
 
     let files = Arc::new(FileStates::new(plan.config.host.handlers.clone()));
@@ -364,7 +367,7 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
         keep: plan.config.keep,
         purges: plan.config.host.purge,
         signals: lifecycle.clone(),
-        counters,
+        counters: Arc::clone(&counters),
     };
     let worker = Worker::build(worker, stopped.clone())
         .await
@@ -386,8 +389,18 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
     let directory = EndpointDirectory::new(endpoints.clone(), parts.transports());
     let catalog =
         versions.catalog(files.clone(), folder_control, directory.clock().clone(), crate::config::show_limits);
+    let masking = MessageMasking::new(plan.config.host.masks.clone(), directory.clone());
+    let applications = ApplicationServices {
+        sends: SendService::new(directory.clone(), lifecycle.clone(), Some(Arc::new(engine.clone()))),
+        calls: CallService::new(directory.clone(), lifecycle.clone()),
+        queries: QueryService::new(directory.clone(), served_by.clone(), counters),
+        ingresses,
+        masking: masking.clone(),
+        reserved_id_prefixes: reserved_ids::prefixes(&plan.config).map(|(prefix, _)| prefix).collect(),
+    };
+    let schedules = Arc::new(ScheduleService::new(directory.clone(), Arc::clone(&scheduler)));
     let (release_service, release_tasks) = versions.into_service(ReleaseContext {
-        masking: MessageMasking::new(plan.config.host.masks.clone(), directory.clone()),
+        masking,
         directory,
         seal: seal.clone(),
         signals: lifecycle.clone(),
@@ -429,9 +442,8 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
         None => None,
     };
     let operations = Operating::new(operations).with_cluster(cluster.clone()).with_entities(entities);
-    let operations = operations.with_send_engine(Arc::new(engine.clone()));
     let operations = operations.with_erasure(erasure::config(&engine, &plan.config));
-    let operations = Arc::new(operations.with_scheduler(Arc::clone(&scheduler)).with_releases(release_service));
+    let operations = Arc::new(operations.with_releases(release_service));
     let (stop_releases, releases_stopped) = oneshot::channel();
     let releases = (stop_releases, tokio::spawn(release_tasks.run(operations.clone(), releases_stopped)));
     let watchdog = Watchdog::new(Arc::clone(&operations), worker.running(), plan.config.host.stall_after);
@@ -442,15 +454,20 @@ async fn start(plan: &mut Plan, persistent: &mut Persistent) -> Result<Started, 
         let (stop, stopped) = oneshot::channel();
         (stop, tokio::spawn(cluster.run(stopped)))
     });
-    persistent.console = Some(console.handover().map_err(|error| Failure::failed(error.to_string()))?);
-    let link = console.link();
+    persistent.console = Some(server.handover().map_err(|error| Failure::failed(error.to_string()))?);
+    let link = sprag_console::owner_link(&server);
     let (metrics, pushing) = telemetry.tell(&operations);
-    let console = console.with_metrics(metrics).with_ingress(ingresses.router(Arc::clone(&operations)));
-    let reached = network::Reached { applications: console.applications_address(), ..network.reached() };
+    let routes = sprag_console::routes(&server, Arc::clone(&operations), schedules)
+        .merge(sprag_applications::routes(applications, server.shutdown().clone()));
+    let health: HealthSource = Box::new(move || {
+        let operations = Arc::clone(&operations);
+        Box::pin(async move { operations.health().await })
+    });
+    let reached = network::Reached { applications: server.applications_address(), ..network.reached() };
     let network = network.serve(engine.embedded(), &stopped);
     connectors.start(engine.ingress(), &stopped);
     scheduler.start(&stopped);
-    let served = tokio::spawn(console.serve(operations, Box::pin(async move { stopped.wait().await })));
+    let served = tokio::spawn(server.serve(routes, health, metrics, Box::pin(async move { stopped.wait().await })));
     let in_flight = worker.running();
     let running = tokio::spawn(worker.run(plan.config.host.shutdown_grace));
     let file = HostFile {
@@ -512,25 +529,24 @@ fn mark_minutes(rates: Arc<Rates>, stopped: Stop) {
     });
 }
 
-async fn bind(config: &Config, token: String, previous: Option<&Handover>) -> Result<Console, Failure> {
-    let console = sprag_console::Config {
-        reserved_id_prefixes: reserved_ids::prefixes(config).map(|(prefix, _)| prefix).collect(),
+async fn bind(config: &Config, token: String, previous: Option<&Binding>) -> Result<Binding, Failure> {
+    let settings = ServerConfig {
         listen: config.host.console,
         names: config.host.console_names.clone(),
         token,
         operator: operator(),
         tokens: config.host.engine.is_none().then(|| config.host.data.join("tokens.json")),
     };
-    let failure = |error: sprag_console::Error| {
-        let code = if matches!(error, sprag_console::Error::PortTaken(_)) { "SPR0402" } else { "SPR0104" };
+    let failure = |error: ServerError| {
+        let code = if matches!(error, ServerError::PortTaken(_)) { "SPR0402" } else { "SPR0104" };
         Failure::failed(error.to_string()).code(code)
     };
-    let console = Console::rebind(console, previous).await.map_err(|error| {
+    let binding = Binding::open(settings, previous).await.map_err(|error| {
         failure(error).help("choose another address with [host] console or --console 127.0.0.1:0; a non-loopback address also needs [host] console_names")
     })?;
-    let Some(listen) = config.host.applications else { return Ok(console) };
-    let console = console.with_applications(listen, previous).await;
-    console.map_err(|error| failure(error).help("choose another address with [host] applications"))
+    let Some(listen) = config.host.applications else { return Ok(binding) };
+    let binding = binding.with_applications(listen, previous).await;
+    binding.map_err(|error| failure(error).help("choose another address with [host] applications"))
 }
 
 /// The provider is not asked before the first of its tokens comes: whether it answers is no reason to handle no messages.

@@ -111,7 +111,7 @@ fn shared_values(
     let unreadable = |name: &str, error: &dyn std::fmt::Display| {
         Failure::failed(format!("cannot read {}: {error}", directory.join(name).display())).code("SPR0403")
     };
-    let tokens = sprag_console::shared_tokens(&directory.join("tokens.json"));
+    let tokens = sprag_server::tokens::shared_tokens(&directory.join("tokens.json"));
     let mut values = Vec::from_iter(tokens.map_err(|error| unreadable("tokens.json", &error))?);
     let roster = Roster::open(&directory.join("handlers.json")).map_err(|error| unreadable("handlers.json", &error))?;
     values.push((sprag_releases::ROSTER_KEY, json!(roster.entries)));

@@ -33,7 +33,7 @@ pub(super) struct Reloader {
     pub folder: PathBuf,
     pub listeners: Credentials,
     pub handlers: HandlerReloader,
-    pub ingresses: Arc<sprag_console::ingress::Ingresses>,
+    pub ingresses: Arc<sprag_applications::ingress::Ingresses>,
     pub webhooks: sprag_hooks::Reloader,
     pub telemetry: Option<otlp::Reloader>,
     pub status: ReloadStatus,

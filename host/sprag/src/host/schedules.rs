@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use sprag_api::shared::{NAMESPACE, SharedState};
+use sprag_applications::{ScheduleEngine, Scheduler};
 use sprag_config::Config;
 use sprag_core::{ids::EntityName, message::Message, run::Version};
-use sprag_operations::schedules::{ScheduleEngine, Scheduler};
 
 use super::engine::HostEngine;
 

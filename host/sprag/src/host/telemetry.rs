@@ -3,11 +3,12 @@
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use sprag_api::Operations;
+use sprag_applications::ingress::Ingresses;
 use sprag_config::{Config, Endpoint};
-use sprag_console::{Metrics, ingress::Ingresses};
 use sprag_embedded::{Engine, OperationCount};
 use sprag_hooks::View;
 use sprag_runtime::watch::HandlerEvent;
+use sprag_server::Metrics;
 use sprag_telemetry::{
     CONTENT_TYPE, Changes, IngressCount, Sources, Telemetry,
     otlp::{Exports, Otlp, Pushing, Reloader, Server, Settings},

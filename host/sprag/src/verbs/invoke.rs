@@ -17,12 +17,12 @@ use clap::Args;
 use serde::Serialize;
 use sprag_api::args::parse_id;
 use sprag_config::{self as config, Config, Endpoint};
-use sprag_console::wire::NewMessage;
 use sprag_core::{format, ids::HandlerName, message::Message};
 use sprag_replay::{
     Difference, Effects, HttpError, HttpRequest, HttpResponse, LogLine, NotHandled, Redactor, Run, Sandbox, diff,
 };
 use sprag_runtime::{Compile, Environment, HandlerConfig, LoadError, RunInput, Runtime, RuntimeConfig};
+use sprag_server::wire::NewMessage;
 
 use crate::{
     args::MessageArgs,

@@ -16,7 +16,7 @@ use sprag_api::{
     time::Time,
     view::{AllSent, Sent},
 };
-use sprag_console::wire::{
+use sprag_server::wire::{
     NewMessage,
     reader::{MessageReader, Position, Record},
 };

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
 use serde_json::{Value, json};
 use sprag_api::args::parse_id;
-use sprag_console::{NewToken, Revoked, TokenLine};
+use sprag_server::tokens::{NewToken, Revoked, TokenLine};
 
 use crate::{
     args::PlainArgs,

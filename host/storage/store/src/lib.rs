@@ -6,6 +6,7 @@
 //! *Invariant:* this crate knows no transport, no runtime and no loop.
 
 mod actions;
+pub mod calls;
 pub mod codec;
 pub mod decision;
 mod erase;

@@ -8,7 +8,6 @@ use sprag_engine::{CommitError, Note, commit_error};
 
 use super::context::DeliveryContext;
 use crate::{
-    calls,
     context::Step,
     endpoint::Endpoint,
     handlers::{Handler, Resolved},
@@ -45,7 +44,7 @@ pub(super) async fn decide<'m>(context: &mut DeliveryContext<'_, 'm>) -> Result<
         };
         Box::pin(context.observer.fence.note(Note::CallReservation(reservation))).await.map_err(commit_error)?;
         // The record has a new version, so the decision is made again.
-        let reserved = Box::pin(calls::reread(config, call)).await.map_err(commit_error)?;
+        let reserved = Box::pin(config.call_records().reread(call)).await.map_err(commit_error)?;
         context.reserved = Some(Box::new(reserved));
     }
 }

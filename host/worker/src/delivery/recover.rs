@@ -8,7 +8,7 @@ use sprag_engine::CommitError;
 use tracing::debug;
 
 use super::{context::DeliveryContext, run::Run, store_errors};
-use crate::{calls, context::Step};
+use crate::context::Step;
 
 pub(super) enum Recovery {
     TryAgain,
@@ -66,7 +66,8 @@ async fn is_outdated(context: &DeliveryContext<'_, '_>, error: &CommitError) -> 
         (CommitError::EventChanged, _) => true,
         // After an error, gathering the facts again waits for the store.
         (CommitError::StateConflict, Some(call)) => {
-            !calls::reread(&context.claim.endpoint.config, call).await.is_ok_and(|now| now.version == call.version)
+            let records = context.claim.endpoint.config.call_records();
+            !records.reread(call).await.is_ok_and(|now| now.version == call.version)
         }
         _ => false,
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use sprag_api::{
     Actions as _, AuditFilter, AuditLog as _, Caller, CancelScheduled, DeadLetters as _, DropDeadLetters, Error,
     EventAction, EventFilter, Events as _, GroupAction, Outbox as _, OutboxFilter, OutboxResolution, Page, PlaceFilter,
-    Queues as _, ScheduledMessages as _, Sending as _,
+    Queues as _, ScheduledMessages as _,
 };
 use sprag_core::{
     action::ActionKind,
@@ -51,11 +51,7 @@ async fn the_audit_knows_who_did_what_and_why(bench: Bench) {
     let source = SOURCE.into();
     let later =
         Message { scheduled_for: Some(sprag_clock::now().after(Duration::from_secs(3_600))), ..event("s", "E2") };
-    world
-        .operations
-        .send(&source, vec![event("s", "E1"), later], None, &because("a try"))
-        .await
-        .expect("they are sent");
+    world.sends.send(&source, vec![event("s", "E1"), later], None, &because("a try")).await.expect("they are sent");
     // A send does not wait for a slow audit write.
     let audit = async || world.operations.audit(AuditFilter::default(), Page::default()).await.expect("a listing");
     until("the send is audited", async || !audit().await.items.is_empty()).await;
@@ -131,7 +127,7 @@ async fn a_send_reports_a_failed_audit_write() {
     let world =
         World::build(Bench::Memory, Setup::default(), |_, _| async { (End::Done, UnitOfWork::default()) }).await;
     world.memory().store.faults().fail(Call::Actions, 1, sprag_store::Error::Unavailable("down".into()));
-    let sent = world.operations.send(&SOURCE.into(), vec![event("s", "E1")], None, &because("a try")).await;
+    let sent = world.sends.send(&SOURCE.into(), vec![event("s", "E1")], None, &because("a try")).await;
     assert!(sent.expect("it is sent all the same").audit_error.is_some_and(|why| !why.is_empty()));
     assert_eq!(world.peek(SOURCE, Part::Active).await.len(), 1);
 }

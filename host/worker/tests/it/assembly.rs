@@ -7,8 +7,10 @@ use std::{
     time::Duration,
 };
 
+use sprag_applications::{CallService, SendService};
 use sprag_core::seal::Seal;
 use sprag_embedded::{Engine, EntitySpec, FilterSpec, Options, Tier};
+use sprag_endpoints::EndpointDirectory;
 use sprag_gateway::{
     access::Access,
     amqp::{self, Server},
@@ -166,6 +168,18 @@ pub(crate) fn endpoint(
         unreadable: Arc::default(),
         outbox: watch::Sender::default(),
     }
+}
+
+pub(crate) fn directory(endpoint: &EndpointConfig) -> EndpointDirectory {
+    EndpointDirectory::new(vec![endpoint.clone()], vec![Arc::clone(&endpoint.transport)])
+}
+
+pub(crate) fn sends(endpoint: &EndpointConfig) -> SendService {
+    SendService::new(directory(endpoint), Signals::default(), None)
+}
+
+pub(crate) fn calls(endpoint: &EndpointConfig) -> CallService {
+    CallService::new(directory(endpoint), Signals::default())
 }
 
 pub(crate) fn operations(

@@ -12,6 +12,7 @@ use sprag_api::{
     Actions as _, Caller, DeadLetters as _, EventAction, Events as _, ReplayDeadLetters, Sessions as _, SkipSession,
     mask::Masks, view,
 };
+use sprag_applications::{CallService, SendService};
 use sprag_core::{
     action::{ActionKind, ActionState},
     circuit,
@@ -171,6 +172,8 @@ pub(crate) struct World {
     gateway: Option<Served>,
     behind: Option<Behind>,
     pub(crate) operations: Host,
+    pub(crate) sends: SendService,
+    pub(crate) calls: CallService,
     pub(crate) endpoint: EndpointConfig,
     /// How long the next host waits for running handlers when it stops.
     pub(crate) grace: Duration,
@@ -257,6 +260,8 @@ impl World {
             gateway,
             behind,
             operations,
+            sends: assembly::sends(&endpoint),
+            calls: assembly::calls(&endpoint),
             endpoint,
             flight: dir.path().join("flight"),
             running: Mutex::default(),

@@ -3,7 +3,7 @@
 //! With a certificate the port speaks TLS, which Azure's clients insist on; on loopback it goes on speaking plain HTTP beside it, to those who
 //! begin with that.
 
-use std::{convert::Infallible, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
+use std::{convert::Infallible, net::SocketAddr, path::PathBuf, pin::Pin, sync::Arc, time::Duration};
 
 use axum::{
     extract::{Request, State},
@@ -101,12 +101,22 @@ impl Server {
 
     /// Serves until `stop` is there and the requests that have begun are answered. Meanwhile entities go that nobody uses and that were made to
     /// go then.
-    pub async fn run(
+    pub fn run(
         self,
         engine: Engine,
         access: Access,
         stop: impl Future<Output = ()> + Send + 'static,
-    ) -> std::io::Result<()> {
+    ) -> BoxFuture<std::io::Result<()>> {
+        self.run_boxed(engine, access, Box::pin(stop))
+    }
+
+    /// Not generic, so that the server is compiled at this crate's optimisation level.
+    #[inline(never)]
+    fn run_boxed(self, engine: Engine, access: Access, stop: BoxFuture<()>) -> BoxFuture<std::io::Result<()>> {
+        Box::pin(self.serve(engine, access, stop))
+    }
+
+    async fn serve(self, engine: Engine, access: Access, stop: BoxFuture<()>) -> std::io::Result<()> {
         let named = middleware::from_fn_with_state(self.names, only_by_its_names);
         let router = router(engine.clone(), access).layer(named);
         let serving = axum::serve(self.door, router).with_graceful_shutdown(stop);
@@ -116,6 +126,8 @@ impl Server {
         }
     }
 }
+
+type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 async fn remove_idle(engine: Engine) -> Infallible {
     loop {

@@ -1,6 +1,6 @@
 //! Who listens: ports, connections, and their end.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{net::SocketAddr, pin::Pin, sync::Arc};
 
 use sprag_embedded::Engine;
 use tokio::{
@@ -18,6 +18,8 @@ use super::{
     websocket,
 };
 use crate::listening::{self, Certificate, TLS_HANDSHAKE};
+
+type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// Connections above the limit that are heard, so that they can be told why they are closed.
 const MAX_TURNED_AWAY: usize = 100;
@@ -120,12 +122,21 @@ impl Gateway {
     }
 
     /// Serves until `stop` is there, and then until every connection has ended its writes and is closed, or the grace is over.
-    pub async fn run(self, stop: impl Future<Output = ()>) {
+    pub fn run(self, stop: impl Future<Output = ()> + Send + 'static) -> BoxFuture<()> {
+        self.run_boxed(Box::pin(stop))
+    }
+
+    /// Not generic, so that connections are compiled at this crate's optimisation level.
+    #[inline(never)]
+    fn run_boxed(self, stop: BoxFuture<()>) -> BoxFuture<()> {
+        Box::pin(self.accept_until(stop))
+    }
+
+    async fn accept_until(self, mut stop: BoxFuture<()>) {
         let Self { plain, tls, context } = self;
         let max_connections = context.config.max_connections;
         let (stopping, stopped) = watch::channel(false);
         let mut connections = JoinSet::new();
-        tokio::pin!(stop);
         loop {
             let (stream, acceptor) = tokio::select! {
                 () = &mut stop => break,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::json;
-use sprag_console::ingress::{Guard, Handshake, Key, Method, Proof, Reply, TokenSource, header_name};
+use sprag_applications::ingress::{Guard, Handshake, Key, Method, Proof, Reply, TokenSource, header_name};
 
 use super::{
     presets::{Preset, PresetHandshake},

@@ -1,6 +1,6 @@
 //! Checks the selectors of an ingress together: what they would store, and what they would miss.
 
-use sprag_console::ingress::{Mapping, Selector, Split};
+use sprag_applications::ingress::{Mapping, Selector, Split};
 
 use crate::document::Node;
 

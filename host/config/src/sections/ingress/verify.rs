@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::Deserialize;
-use sprag_console::ingress::{
+use sprag_applications::ingress::{
     Algorithm, Encoding, Key, Proof, Scheme, Selector, SignedContent, TimestampSource, TokenSource, Verifier,
     header_name,
 };

@@ -19,21 +19,21 @@ use sprag_core::{
     action::ActionKind,
     ids::{ActionId, EndpointName, SequenceNumber},
 };
-
-use super::{Answer, Asked, Context, Input, Named, Shared, finish};
-use crate::{
+use sprag_server::{
     access::Role,
-    api::{Route, route},
-    idempotency::Unkept,
-    listener::wait_for_stop,
+    extract::{JsonBody, PathParams, QueryParams},
+    idempotency::NotSaved,
     problem::{BAD_REQUEST, Problem},
+    route,
     wire::NewMessage,
 };
+
+use crate::context::{ConsoleRoute, ConsoleState, Context, JsonResult, finish};
 
 /// Longest that a request waits for an action.
 const LONGEST_WAIT: Duration = Duration::from_secs(60);
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<ConsoleRoute> {
     vec![
         on_event("/events/{id}/resubmit", ActionKind::Resubmit)
             .doc("resubmitEvent", "Resubmit an event, optionally edited or to another endpoint")
@@ -73,19 +73,22 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-fn on_event(path: &'static str, kind: ActionKind) -> Route {
-    let handler =
-        move |context, Named(event), Asked(wait), Input(input): Input<_>| act(context, kind, event, input, wait);
+fn on_event(path: &'static str, kind: ActionKind) -> ConsoleRoute {
+    let handler = move |context, PathParams(event), QueryParams(wait), JsonBody(input): JsonBody<_>| {
+        act(context, kind, event, input, wait)
+    };
     route(Method::POST, path, Role::Operator, handler).returns::<Action>()
 }
 
-fn on_group(path: &'static str, kind: ActionKind) -> Route {
-    let handler = move |context, Named(keys), Input(input): Input<_>| act_on_group(context, kind, keys, input);
+fn on_group(path: &'static str, kind: ActionKind) -> ConsoleRoute {
+    let handler =
+        move |context, PathParams(keys), JsonBody(input): JsonBody<_>| act_on_group(context, kind, keys, input);
     route(Method::POST, path, Role::Operator, handler).returns::<GroupResult>()
 }
 
-fn on_outbox(path: &'static str, resolution: OutboxResolution) -> Route {
-    let handler = move |context, Named(id), Input(why): Input<_>| resolve_outbox(context, id, resolution, why);
+fn on_outbox(path: &'static str, resolution: OutboxResolution) -> ConsoleRoute {
+    let handler =
+        move |context, PathParams(id), JsonBody(why): JsonBody<_>| resolve_outbox(context, id, resolution, why);
     route(Method::POST, path, Role::Operator, handler)
 }
 
@@ -118,7 +121,7 @@ async fn act(
     wait: Wait,
 ) -> Result<Response, Problem> {
     let wait = waiting(wait)?;
-    let endpoint = context.access.only(input.endpoint)?;
+    let endpoint = context.access.scope_endpoint(input.endpoint)?;
     let has_body = input.body.is_some() || input.body_base64.is_some();
     let is_other = has_body || !input.headers.is_empty() || input.original;
     if kind != ActionKind::Resubmit && (is_other || input.again || input.to.is_some()) {
@@ -133,7 +136,7 @@ async fn act(
             let detail = "`to` cannot be combined with `body`, `headers`, `original` or `again`";
             return Err(Problem::new(BAD_REQUEST, detail));
         }
-        context.access.only(Some(to.clone()))?;
+        context.access.scope_endpoint(Some(to.clone()))?;
         let caller = context.caller.because(input.reason);
         return Ok(Json(context.operations.copy_to(&event, endpoint.as_ref(), &to, &caller).await?).into_response());
     }
@@ -161,25 +164,25 @@ async fn followed(context: &Context, action: Action, wait: Duration) -> Result<R
 }
 
 /// How the action stands when it has ended, `wait` has passed or the host stops.
-async fn ended(shared: &Shared, id: ActionId, wait: Duration) -> Result<Action, Problem> {
+async fn ended(console: &ConsoleState, id: ActionId, wait: Duration) -> Result<Action, Problem> {
     tokio::select! {
-        action = shared.operations.action(id, wait) => return Ok(action?),
-        () = wait_for_stop(shared.stopped.clone()) => {}
+        action = console.operations.action(id, wait) => return Ok(action?),
+        () = console.shutdown.wait() => {}
     }
-    Ok(shared.operations.action(id, Duration::ZERO).await?)
+    Ok(console.operations.action(id, Duration::ZERO).await?)
 }
 
 /// A number of seconds, or a duration.
 fn waiting(wait: Wait) -> Result<Duration, Problem> {
     let Some(text) = wait.wait else { return Ok(Duration::ZERO) };
-    let wait = text.parse().map(Duration::from_secs).or_else(|_| crate::duration::parse(&text));
+    let wait = text.parse().map(Duration::from_secs).or_else(|_| sprag_api::duration::parse(&text));
     Ok(wait.map_err(|error| Problem::new(BAD_REQUEST, format!("`wait`: {error}")))?.min(LONGEST_WAIT))
 }
 
 /// A dry run is over with its answer; what was accepted is not.
 fn begun(is_dry_run: bool, result: impl Serialize) -> Response {
     match is_dry_run {
-        true => (Extension(Unkept), Json(result)).into_response(),
+        true => (Extension(NotSaved), Json(result)).into_response(),
         false => (StatusCode::ACCEPTED, Json(result)).into_response(),
     }
 }
@@ -201,7 +204,7 @@ async fn act_on_group(
             let filter =
                 EventFilter { endpoint: Some(only.clone()), group: Some(key.to_owned()), ..EventFilter::default() };
             if !context.operations.groups(filter, Page::default()).await?.items.iter().any(|own| own.key == key) {
-                return Err(context.access.limited(only, "groups of other endpoints"));
+                return Err(context.access.endpoint_refusal(only, "groups of other endpoints"));
             }
         }
     }
@@ -211,35 +214,39 @@ async fn act_on_group(
 
 async fn skip_session(
     context: Context,
-    Named(session): Named<String>,
-    Input(mut input): Input<SkipSession>,
+    PathParams(session): PathParams<String>,
+    JsonBody(mut input): JsonBody<SkipSession>,
 ) -> Result<Response, Problem> {
-    input.endpoint = context.access.only(input.endpoint)?;
+    input.endpoint = context.access.scope_endpoint(input.endpoint)?;
     let result = context.operations.skip_session(&session.into(), input, &context.caller).await?;
     Ok(begun(result.dry_run, result))
 }
 
 async fn repair_session(
     context: Context,
-    Named(session): Named<String>,
-    Asked(wait): Asked<Wait>,
-    Input(mut input): Input<RepairSession>,
+    PathParams(session): PathParams<String>,
+    QueryParams(wait): QueryParams<Wait>,
+    JsonBody(mut input): JsonBody<RepairSession>,
 ) -> Result<Response, Problem> {
     let wait = waiting(wait)?;
-    input.endpoint = context.access.only(input.endpoint)?;
+    input.endpoint = context.access.scope_endpoint(input.endpoint)?;
     let action = context.operations.repair_session(&session.into(), input, &context.caller).await?;
     followed(&context, action, wait).await
 }
 
-async fn action(context: Context, Named(id): Named<i64>, Asked(wait): Asked<Wait>) -> Answer<Action> {
+async fn action(
+    context: Context,
+    PathParams(id): PathParams<i64>,
+    QueryParams(wait): QueryParams<Wait>,
+) -> JsonResult<Action> {
     let wait = waiting(wait)?;
     let action = ended(&context, ActionId(id), wait).await?;
-    context.access.only(Some(action.endpoint.clone()))?;
+    context.access.scope_endpoint(Some(action.endpoint.clone()))?;
     Ok(Json(context.mask_action(action).await))
 }
 
-async fn cancel_scheduled(context: Context, Input(input): Input<CancelScheduled>) -> Answer<Done> {
-    context.entity_of(&input.entity)?;
+async fn cancel_scheduled(context: Context, JsonBody(input): JsonBody<CancelScheduled>) -> JsonResult<Done> {
+    context.access.authorize_source(&*context.operations, &input.entity)?;
     Ok(Json(context.operations.cancel_scheduled(input, &context.caller).await?))
 }
 
@@ -251,42 +258,42 @@ fn either(sequence_numbers: &[SequenceNumber], all: bool) -> Result<(), Problem>
     Err(Problem::new(BAD_REQUEST, "give either `sequence_numbers` or `all`"))
 }
 
-async fn replay(context: Context, Input(input): Input<ReplayDeadLetters>) -> Answer<Replayed> {
+async fn replay(context: Context, JsonBody(input): JsonBody<ReplayDeadLetters>) -> JsonResult<Replayed> {
     either(&input.sequence_numbers, input.all)?;
-    context.entity_of(&input.entity)?;
+    context.access.authorize_source(&*context.operations, &input.entity)?;
     finish(async move { context.operations.replay_dead_letters(input, &context.caller).await }).await
 }
 
-async fn drop_letters(context: Context, Input(input): Input<DropDeadLetters>) -> Answer<Done> {
+async fn drop_letters(context: Context, JsonBody(input): JsonBody<DropDeadLetters>) -> JsonResult<Done> {
     either(&input.sequence_numbers, input.all)?;
-    context.entity_of(&input.entity)?;
+    context.access.authorize_source(&*context.operations, &input.entity)?;
     finish(async move { context.operations.drop_dead_letters(input, &context.caller).await }).await
 }
 
-async fn purge_inbox(context: Context, Input(input): Input<PurgeInbox>) -> Answer<Done> {
-    context.access.only(Some(input.endpoint.clone()))?;
+async fn purge_inbox(context: Context, JsonBody(input): JsonBody<PurgeInbox>) -> JsonResult<Done> {
+    context.access.scope_endpoint(Some(input.endpoint.clone()))?;
     Ok(Json(context.operations.purge_inbox(input, &context.caller).await?))
 }
 
-async fn resolve_outbox(context: Context, id: i64, resolution: OutboxResolution, why: Reason) -> Answer<Done> {
-    context.access.unlimited("outbox messages by id")?;
+async fn resolve_outbox(context: Context, id: i64, resolution: OutboxResolution, why: Reason) -> JsonResult<Done> {
+    context.access.require_unrestricted("outbox messages by id")?;
     Ok(Json(context.operations.resolve_outbox(id, resolution, &context.caller.because(why.reason)).await?))
 }
 
 async fn pause_endpoint(
     context: Context,
-    Named(name): Named<EndpointName>,
-    Input(input): Input<Pause>,
-) -> Answer<EndpointTurned> {
-    context.access.only(Some(name.clone()))?;
+    PathParams(name): PathParams<EndpointName>,
+    JsonBody(input): JsonBody<Pause>,
+) -> JsonResult<EndpointTurned> {
+    context.access.scope_endpoint(Some(name.clone()))?;
     Ok(Json(context.operations.pause_endpoint(&name, input, &context.caller).await?))
 }
 
 async fn resume_endpoint(
     context: Context,
-    Named(name): Named<EndpointName>,
-    Input(input): Input<Reason>,
-) -> Answer<EndpointTurned> {
-    context.access.only(Some(name.clone()))?;
+    PathParams(name): PathParams<EndpointName>,
+    JsonBody(input): JsonBody<Reason>,
+) -> JsonResult<EndpointTurned> {
+    context.access.scope_endpoint(Some(name.clone()))?;
     Ok(Json(context.operations.resume_endpoint(&name, input, &context.caller).await?))
 }

@@ -9,21 +9,18 @@ use axum::{
 };
 use serde_json::json;
 use sprag_api::TakenBackup;
+use sprag_server::{access::Role, problem::Problem, route, success};
 use tokio::{io::AsyncReadExt as _, sync::mpsc, time::timeout};
 
-use super::Context;
-use crate::{
-    AUDIT_ERROR,
-    access::Role,
-    api::{Route, route, success},
-    problem::Problem,
-};
+use crate::context::{ConsoleRoute, Context};
 
+/// The response header that says why a backup is not in the audit log.
+pub const AUDIT_ERROR: &str = "sprag-audit-error";
 /// So long nothing may be taken of a backup, which needs room on the host's disk until it has left.
 const PATIENCE: Duration = Duration::from_secs(60);
 const PART: usize = 256 << 10;
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<ConsoleRoute> {
     vec![
         route(Method::GET, "/backup", Role::Owner, take)
             .doc("takeBackup", "Download a backup of the embedded database")
@@ -32,7 +29,7 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 async fn take(context: Context) -> Result<Response, Problem> {
-    context.access.unlimited("backups")?;
+    context.access.require_unrestricted("backups")?;
     let TakenBackup { file, audit_error } = context.operations.take_backup(&context.caller).await?;
     let length = file.metadata().map_err(|error| sprag_api::Error::Unavailable(error.to_string()))?.len();
     // The length is what tells a whole backup from one that was cut off.

@@ -5,16 +5,13 @@ use sprag_api::{
     entities::{DeleteEntity, Entity, EntityDeletion},
     view::Listing,
 };
+use sprag_server::{access::Role, extract::JsonBody, route};
 
-use super::{Answer, Context, Input};
-use crate::{
-    access::Role,
-    api::{Route, route},
-};
+use crate::context::{ConsoleRoute, Context, JsonResult};
 
 const SCOPE: &str = "the engine's entities";
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<ConsoleRoute> {
     vec![
         route(Method::GET, "/entities", Role::Reader, list).doc("entities", "List queues, topics and subscriptions"),
         route(Method::POST, "/entities/delete", Role::Owner, delete).doc(
@@ -24,12 +21,12 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-async fn list(context: Context) -> Answer<Listing<Entity>> {
-    context.access.unlimited(SCOPE)?;
+async fn list(context: Context) -> JsonResult<Listing<Entity>> {
+    context.access.require_unrestricted(SCOPE)?;
     Ok(Json(context.operations.entities().await?))
 }
 
-async fn delete(context: Context, Input(input): Input<DeleteEntity>) -> Answer<EntityDeletion> {
-    context.access.unlimited(SCOPE)?;
+async fn delete(context: Context, JsonBody(input): JsonBody<DeleteEntity>) -> JsonResult<EntityDeletion> {
+    context.access.require_unrestricted(SCOPE)?;
     Ok(Json(context.operations.delete_entity(input, &context.caller).await?))
 }

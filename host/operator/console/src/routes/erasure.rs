@@ -2,16 +2,11 @@
 
 use axum::{Extension, Json, http::Method};
 use sprag_api::erasure::{Forget, ForgetReport};
+use sprag_server::{access::Role, extract::JsonBody, idempotency::NotSaved, problem::Problem, route};
 
-use super::{Context, Input};
-use crate::{
-    access::Role,
-    api::{Route, route},
-    idempotency::{self, Unkept},
-    problem::Problem,
-};
+use crate::context::{ConsoleRoute, Context};
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<ConsoleRoute> {
     vec![
         route(Method::POST, "/forget", Role::Owner, forget)
             .doc("forgetSessions", "Erase the data of sessions, or list what would be erased"),
@@ -21,10 +16,10 @@ pub(super) fn routes() -> Vec<Route> {
 /// The report names the sessions, so it is not saved. Repeating the request is harmless.
 async fn forget(
     context: Context,
-    Input(request): Input<Forget>,
-) -> Result<(Extension<Unkept>, Json<ForgetReport>), Problem> {
-    context.access.unlimited("the erasure of sessions")?;
+    JsonBody(request): JsonBody<Forget>,
+) -> Result<(Extension<NotSaved>, Json<ForgetReport>), Problem> {
+    context.access.require_unrestricted("the erasure of sessions")?;
     let mut report = context.operations.forget(request, &context.caller).await?;
-    report.counts.saved_responses = idempotency::erase_responses(&context, &report.sessions, report.erased).await?;
-    Ok((Extension(Unkept), Json(report)))
+    report.counts.saved_responses = context.saved_responses.erase(&report.sessions, report.erased).await?;
+    Ok((Extension(NotSaved), Json(report)))
 }

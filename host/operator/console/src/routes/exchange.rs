@@ -6,16 +6,17 @@ use sprag_api::{
     exchange::{Export, ExportedEvent, Import, Imported},
     record::{RecordCheck, RecordSkipped, SkipRecord},
 };
-
-use super::{Answer, Asked, Context, Input, Named};
-use crate::{
+use sprag_server::{
     access::Role,
-    api::{Route, route},
-    idempotency::Unkept,
+    extract::{JsonBody, PathParams, QueryParams},
+    idempotency::NotSaved,
     problem::Problem,
+    route,
 };
 
-pub(super) fn routes() -> Vec<Route> {
+use crate::context::{ConsoleRoute, Context, JsonResult};
+
+pub(super) fn routes() -> Vec<ConsoleRoute> {
     vec![
         route(Method::GET, "/parked/{id}/check", Role::Reader, check)
             .doc("checkParked", "Check whether the broker still has a deferred event's message"),
@@ -27,8 +28,12 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-async fn check(context: Context, Named(id): Named<String>, Asked(which): Asked<Scope>) -> Answer<RecordCheck> {
-    let endpoint = context.access.only(which.endpoint)?;
+async fn check(
+    context: Context,
+    PathParams(id): PathParams<String>,
+    QueryParams(which): QueryParams<Scope>,
+) -> JsonResult<RecordCheck> {
+    let endpoint = context.access.scope_endpoint(which.endpoint)?;
     let mut check = context.operations.check_record(&id, endpoint.as_ref()).await?;
     context.mask_events(vec![&mut check.event]).await?;
     Ok(Json(check))
@@ -36,29 +41,29 @@ async fn check(context: Context, Named(id): Named<String>, Asked(which): Asked<S
 
 async fn skip_record(
     context: Context,
-    Named(id): Named<String>,
-    Input(mut input): Input<SkipRecord>,
-) -> Answer<RecordSkipped> {
-    input.endpoint = context.access.only(input.endpoint)?;
+    PathParams(id): PathParams<String>,
+    JsonBody(mut input): JsonBody<SkipRecord>,
+) -> JsonResult<RecordSkipped> {
+    input.endpoint = context.access.scope_endpoint(input.endpoint)?;
     Ok(Json(context.operations.skip_record(&id, input, &context.caller).await?))
 }
 
 async fn export(
     context: Context,
-    Named(id): Named<String>,
-    Input(mut input): Input<Export>,
-) -> Result<(Extension<Unkept>, Json<ExportedEvent>), Problem> {
+    PathParams(id): PathParams<String>,
+    JsonBody(mut input): JsonBody<Export>,
+) -> Result<(Extension<NotSaved>, Json<ExportedEvent>), Problem> {
     if input.unmasked {
-        context.access.needs(Role::Owner)?;
+        context.access.require_role(Role::Owner)?;
     }
-    input.endpoint = context.access.only(input.endpoint)?;
+    input.endpoint = context.access.scope_endpoint(input.endpoint)?;
     let exported = context.operations.export(&id, input, &context.caller).await?;
-    Ok((Extension(Unkept), Json(exported)))
+    Ok((Extension(NotSaved), Json(exported)))
 }
 
-async fn import(context: Context, Input(mut input): Input<Import>) -> Answer<Imported> {
-    context.access.only(Some(input.to.as_ref().unwrap_or(&input.file.event.endpoint).clone()))?;
-    context.authorize_reply_to(input.file.message.reply_to.as_deref())?;
+async fn import(context: Context, JsonBody(mut input): JsonBody<Import>) -> JsonResult<Imported> {
+    context.access.scope_endpoint(Some(input.to.as_ref().unwrap_or(&input.file.event.endpoint).clone()))?;
+    context.access.authorize_reply_to(&*context.operations, input.file.message.reply_to.as_deref())?;
     input.only.clone_from(&context.access.endpoint);
     Ok(Json(context.operations.import(input, &context.caller).await?))
 }

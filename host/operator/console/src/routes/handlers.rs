@@ -3,14 +3,15 @@
 use axum::{Json, http::Method};
 use sprag_api::{Reason, view::Done};
 use sprag_core::ids::HandlerName;
-
-use super::{Answer, Context, Input, Named};
-use crate::{
+use sprag_server::{
     access::Role,
-    api::{Route, route},
+    extract::{JsonBody, PathParams},
+    route,
 };
 
-pub(super) fn routes() -> Vec<Route> {
+use crate::context::{ConsoleRoute, Context, JsonResult};
+
+pub(super) fn routes() -> Vec<ConsoleRoute> {
     vec![
         route(Method::POST, "/handlers/{name}/retire", Role::Operator, set_retired::<true>)
             .doc("retireHandler", "Stop serving a handler and waiting for its file"),
@@ -21,9 +22,9 @@ pub(super) fn routes() -> Vec<Route> {
 
 async fn set_retired<const RETIRED: bool>(
     context: Context,
-    Named(name): Named<HandlerName>,
-    Input(input): Input<Reason>,
-) -> Answer<Done> {
-    context.access.unlimited("a handler, which can serve several endpoints")?;
+    PathParams(name): PathParams<HandlerName>,
+    JsonBody(input): JsonBody<Reason>,
+) -> JsonResult<Done> {
+    context.access.require_unrestricted("a handler, which can serve several endpoints")?;
     Ok(Json(context.operations.set_handler_retired(&name, RETIRED, &context.caller.because(input.reason)).await?))
 }

@@ -9,14 +9,16 @@ use sprag_api::{
         Listing, OutboxLine, Overview, ParkedMessage, PeekedMessage, ScheduledMessage, SessionLine,
     },
 };
-
-use super::{Answer, Asked, Context, Named, paging::ListQuery};
-use crate::{
+use sprag_server::{
     access::{Access, Role},
-    api::{Route, route},
+    extract::{PathParams, QueryParams},
+    route,
 };
 
-pub(super) fn routes() -> Vec<Route> {
+use super::paging::ListQuery;
+use crate::context::{ConsoleRoute, Context, JsonResult};
+
+pub(super) fn routes() -> Vec<ConsoleRoute> {
     vec![
         route(Method::GET, "/events", Role::Reader, events)
             .doc("listEvents", "List events, most recently changed first"),
@@ -55,8 +57,8 @@ pub(super) fn routes() -> Vec<Route> {
 /// Defines the route that passes a filter, restricted to the token's endpoint, to the operation of the same name.
 macro_rules! listing {
     ($name:ident, $query:ty, $item:ty) => {
-        async fn $name(context: Context, mut query: $query) -> Answer<Listing<$item>> {
-            query.filter.endpoint = context.access.only(query.filter.endpoint)?;
+        async fn $name(context: Context, mut query: $query) -> JsonResult<Listing<$item>> {
+            query.filter.endpoint = context.access.scope_endpoint(query.filter.endpoint)?;
             Ok(Json(context.operations.$name(query.filter, query.page).await?))
         }
     };
@@ -69,76 +71,87 @@ listing!(inbox, ListQuery<InboxFilter>, InboxLine);
 listing!(outbox, ListQuery<OutboxFilter>, OutboxLine);
 listing!(audit, ListQuery<AuditFilter>, AuditLine);
 
-async fn events(context: Context, mut query: ListQuery<EventFilter>) -> Answer<Listing<Event>> {
-    query.filter.endpoint = context.access.only(query.filter.endpoint)?;
+async fn events(context: Context, mut query: ListQuery<EventFilter>) -> JsonResult<Listing<Event>> {
+    query.filter.endpoint = context.access.scope_endpoint(query.filter.endpoint)?;
     Ok(Json(context.masked_events(query.filter, query.page).await?))
 }
 
 /// Groups are few, and a caller that counts them needs them all.
-async fn groups(context: Context, mut query: ListQuery<EventFilter, { Page::MAX }>) -> Answer<Listing<Group>> {
-    query.filter.endpoint = context.access.only(query.filter.endpoint)?;
+async fn groups(context: Context, mut query: ListQuery<EventFilter, { Page::MAX }>) -> JsonResult<Listing<Group>> {
+    query.filter.endpoint = context.access.scope_endpoint(query.filter.endpoint)?;
     Ok(Json(context.masked_groups(query.filter, query.page).await?))
 }
 
-async fn event(context: Context, Named(id): Named<String>, Asked(which): Asked<Scope>) -> Answer<EventDetail> {
-    let endpoint = context.access.only(which.endpoint)?;
+async fn event(
+    context: Context,
+    PathParams(id): PathParams<String>,
+    QueryParams(which): QueryParams<Scope>,
+) -> JsonResult<EventDetail> {
+    let endpoint = context.access.scope_endpoint(which.endpoint)?;
     let mut event = context.operations.event(&id, endpoint.as_ref()).await?;
     if context.masks_errors() {
         context.operations.mask_detail(&mut event).await?;
     }
     // A handler can log its state and secrets, which `mask` knows nothing about.
-    if context.access.needs(Role::Operator).is_err() {
+    if context.access.require_role(Role::Operator).is_err() {
         event.history.iter_mut().for_each(|entry| entry.withhold_log("it requires the operator role"));
     }
     let related = event.cause.iter_mut().map(|cause| &mut cause.events);
     let published = event.history.iter_mut().flat_map(|line| &mut line.published).map(|sending| &mut sending.events);
     for events in related.chain(published).flatten().chain([&mut event.elsewhere]) {
-        events.retain(|other| context.access.sees(Some(&other.endpoint)));
+        events.retain(|other| context.access.can_see(Some(&other.endpoint)));
     }
     Ok(Json(event))
 }
 
-async fn flow(context: Context, Named(id): Named<String>, Asked(which): Asked<Scope>) -> Answer<Flow> {
-    let endpoint = context.access.only(which.endpoint)?;
+async fn flow(
+    context: Context,
+    PathParams(id): PathParams<String>,
+    QueryParams(which): QueryParams<Scope>,
+) -> JsonResult<Flow> {
+    let endpoint = context.access.scope_endpoint(which.endpoint)?;
     let mut flow = context.operations.flow(&id, endpoint.as_ref(), context.access.endpoint.as_ref()).await?;
     let events = flow.nodes.iter_mut().filter_map(|node| node.event.as_mut()).collect();
     context.mask_events(events).await?;
     Ok(Json(flow))
 }
 
-async fn blocked_sessions(context: Context) -> Answer<Listing<BlockedSessions>> {
+async fn blocked_sessions(context: Context) -> JsonResult<Listing<BlockedSessions>> {
     let all = context.operations.blocked_sessions().await.into_iter();
-    let seen = all.filter(|(endpoint, _)| context.access.sees(Some(endpoint)));
+    let seen = all.filter(|(endpoint, _)| context.access.can_see(Some(endpoint)));
     Ok(Json(Listing::whole(seen.map(|(endpoint, count)| BlockedSessions { endpoint, count }).collect())))
 }
 
-async fn handlers(context: Context, Asked(mut filter): Asked<HandlerFilter>) -> Answer<Listing<Handler>> {
-    filter.endpoint = context.access.only(filter.endpoint)?;
+async fn handlers(
+    context: Context,
+    QueryParams(mut filter): QueryParams<HandlerFilter>,
+) -> JsonResult<Listing<Handler>> {
+    filter.endpoint = context.access.scope_endpoint(filter.endpoint)?;
     Ok(Json(context.operations.handlers(filter).await?))
 }
 
-async fn endpoints(context: Context) -> Answer<Listing<Endpoint>> {
+async fn endpoints(context: Context) -> JsonResult<Listing<Endpoint>> {
     let mut endpoints = context.operations.endpoints().await?;
-    endpoints.items.retain(|line| context.access.sees(Some(&line.endpoint)));
+    endpoints.items.retain(|line| context.access.can_see(Some(&line.endpoint)));
     Ok(Json(endpoints))
 }
 
-async fn peek(context: Context, query: ListQuery<PeekFilter>) -> Answer<Listing<PeekedMessage>> {
-    context.entity_of(&query.filter.entity)?;
+async fn peek(context: Context, query: ListQuery<PeekFilter>) -> JsonResult<Listing<PeekedMessage>> {
+    context.access.authorize_source(&*context.operations, &query.filter.entity)?;
     Ok(Json(context.operations.peek(query.filter, query.page).await?))
 }
 
-async fn overview(context: Context, Asked(asked): Asked<Scope>) -> Answer<Overview> {
-    let endpoint = context.access.only(asked.endpoint)?;
+async fn overview(context: Context, QueryParams(asked): QueryParams<Scope>) -> JsonResult<Overview> {
+    let endpoint = context.access.scope_endpoint(asked.endpoint)?;
     Ok(Json(context.operations.overview(endpoint.as_ref()).await?))
 }
 
-async fn message_map(context: Context, Asked(asked): Asked<Scope>) -> Answer<sprag_api::MessageMap> {
-    let endpoint = context.access.only(asked.endpoint)?;
+async fn message_map(context: Context, QueryParams(asked): QueryParams<Scope>) -> JsonResult<sprag_api::MessageMap> {
+    let endpoint = context.access.scope_endpoint(asked.endpoint)?;
     Ok(Json(context.operations.message_map(endpoint.as_ref()).await?))
 }
 
-async fn health(context: Context) -> Answer<Health> {
+async fn health(context: Context) -> JsonResult<Health> {
     let mut health = context.operations.health().await;
     health.stalls.retain(|stall| context.access.endpoint.is_none() || context.access.endpoint == stall.endpoint);
     health.stalls.iter_mut().for_each(|stall| context.mask_stall(stall));

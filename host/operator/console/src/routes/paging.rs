@@ -1,7 +1,5 @@
 //! Reads a listing's query as a filter and a page.
 
-use std::sync::Arc;
-
 use axum::{
     extract::{FromRequestParts, Query},
     http::{Uri, request::Parts},
@@ -9,10 +7,8 @@ use axum::{
 use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use sprag_api::Page;
-
-use super::Shared;
-use crate::{
-    api::{Documented, Route},
+use sprag_server::{
+    Documented, Route,
     problem::{BAD_REQUEST, Problem},
 };
 
@@ -28,10 +24,10 @@ pub(super) struct ListQuery<F, const LIMIT: u32 = { Page::DEFAULT }> {
     pub page: Page,
 }
 
-impl<F: DeserializeOwned, const LIMIT: u32> FromRequestParts<Arc<Shared>> for ListQuery<F, LIMIT> {
+impl<S: Sync, F: DeserializeOwned, const LIMIT: u32> FromRequestParts<S> for ListQuery<F, LIMIT> {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, _: &Arc<Shared>) -> Result<Self, Problem> {
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
         Self::parse(parts.uri.query().unwrap_or_default())
     }
 }
@@ -69,7 +65,7 @@ pub(super) fn check_limit(limit: u32) -> Result<(), Problem> {
 }
 
 impl<F: JsonSchema, const LIMIT: u32> Documented for ListQuery<F, LIMIT> {
-    fn document(route: Route) -> Route {
+    fn document<S>(route: Route<S>) -> Route<S> {
         route.query::<Self>()
     }
 }

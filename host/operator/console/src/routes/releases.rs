@@ -12,23 +12,27 @@ use schemars::JsonSchema;
 use serde::{Deserialize, de::DeserializeOwned};
 use sprag_api::releases::{Component, Deploy, HandlerHistory, Promote, Released, Rollback, ShadowReport};
 use sprag_core::ids::HandlerName;
-
-use super::{Answer, Context, Input, Named, finish};
-use crate::{
-    MAX_COMPONENT, MAX_DEPLOYMENT,
+use sprag_server::{
     access::Role,
-    api::{Route, route},
     body,
+    extract::{JsonBody, PathParams},
     problem::{BAD_REQUEST, Problem, TOO_LARGE},
+    route,
+};
+
+use crate::{
+    context::{ConsoleRoute, Context, JsonResult, finish},
+    limits::{MAX_COMPONENT, MAX_DEPLOYMENT},
 };
 
 /// A file name has at most 255 bytes, including `.wasm`.
 const MAX_NAME: usize = 250;
 const SHARED: &str = "the versions of a handler, which can serve several endpoints";
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<ConsoleRoute> {
     vec![
         route(Method::POST, "/deployments", Role::Deployer, deploy)
+            .max_body(MAX_DEPLOYMENT)
             .doc("deploy", "Deploy the concatenated components in the body, or start a trial of them")
             .query::<DeploymentQuery>()
             .binary_body(),
@@ -139,7 +143,7 @@ impl Layout {
 
 /// Everything that can be checked before the body is read.
 fn admit(context: &Context, upload: &Request) -> Result<(Layout, usize, Deploy), Problem> {
-    context.access.unlimited(SHARED)?;
+    context.access.require_unrestricted(SHARED)?;
     let DeploymentQuery { manifest, request } = DeploymentQuery::parse(upload.uri().query().unwrap_or_default())?;
     let layout = Layout::new(&manifest)?;
     let declared = upload.body().size_hint().exact().map(|length| usize::try_from(length).unwrap_or(usize::MAX));
@@ -147,7 +151,7 @@ fn admit(context: &Context, upload: &Request) -> Result<(Layout, usize, Deploy),
     Ok((layout, limit, request))
 }
 
-async fn deploy(context: Context, upload: Request) -> Answer<Released> {
+async fn deploy(context: Context, upload: Request) -> JsonResult<Released> {
     let admitted = admit(&context, &upload);
     let (parts, content) = upload.into_parts();
     let (layout, limit, request) = match admitted {
@@ -168,26 +172,30 @@ async fn deploy(context: Context, upload: Request) -> Answer<Released> {
 
 async fn rollback(
     context: Context,
-    Named(name): Named<HandlerName>,
-    Input(input): Input<Rollback>,
-) -> Answer<Released> {
-    context.access.unlimited(SHARED)?;
+    PathParams(name): PathParams<HandlerName>,
+    JsonBody(input): JsonBody<Rollback>,
+) -> JsonResult<Released> {
+    context.access.require_unrestricted(SHARED)?;
     let (operations, caller) = (Arc::clone(&context.operations), context.caller.clone());
     finish(async move { operations.rollback(&name, input, &caller).await }).await
 }
 
-async fn promote(context: Context, Named(name): Named<HandlerName>, Input(input): Input<Promote>) -> Answer<Released> {
-    context.access.unlimited(SHARED)?;
+async fn promote(
+    context: Context,
+    PathParams(name): PathParams<HandlerName>,
+    JsonBody(input): JsonBody<Promote>,
+) -> JsonResult<Released> {
+    context.access.require_unrestricted(SHARED)?;
     let (operations, caller) = (Arc::clone(&context.operations), context.caller.clone());
     finish(async move { operations.promote(&name, input, &caller).await }).await
 }
 
-async fn history(context: Context, Named(name): Named<HandlerName>) -> Answer<HandlerHistory> {
-    context.access.unlimited(SHARED)?;
+async fn history(context: Context, PathParams(name): PathParams<HandlerName>) -> JsonResult<HandlerHistory> {
+    context.access.require_unrestricted(SHARED)?;
     Ok(Json(context.operations.handler_history(&name).await?))
 }
 
-async fn shadow_report(context: Context, Named(name): Named<HandlerName>) -> Answer<ShadowReport> {
-    context.access.unlimited(SHARED)?;
+async fn shadow_report(context: Context, PathParams(name): PathParams<HandlerName>) -> JsonResult<ShadowReport> {
+    context.access.require_unrestricted(SHARED)?;
     Ok(Json(context.operations.shadow_report(&name).await?))
 }

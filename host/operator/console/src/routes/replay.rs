@@ -6,20 +6,25 @@ use sprag_api::{
     replay::{EventReplay, MAX_STUBS, Rehearsal, RehearsalRequest, ReplayRequest},
     view::Listing,
 };
-
-use super::{Asked, Context, Input, paging::check_limit};
-use crate::{
-    MAX_COMPONENT,
+use sprag_server::{
     access::{Access, Role},
-    api::{Route, route},
-    idempotency::Unkept,
+    body,
+    extract::{JsonBody, QueryParams},
+    idempotency::NotSaved,
     problem::{BAD_REQUEST, Problem},
+    route,
 };
 
-type Replays = Result<(Extension<Unkept>, Json<Listing<EventReplay>>), Problem>;
-type Rehearsed = Result<(Extension<Unkept>, Json<Rehearsal>), Problem>;
+use super::paging::check_limit;
+use crate::{
+    context::{ConsoleRoute, Context},
+    limits::MAX_COMPONENT,
+};
 
-pub(super) fn routes() -> Vec<Route> {
+type Replays = Result<(Extension<NotSaved>, Json<Listing<EventReplay>>), Problem>;
+type Rehearsed = Result<(Extension<NotSaved>, Json<Rehearsal>), Problem>;
+
+pub(super) fn routes() -> Vec<ConsoleRoute> {
     vec![
         route(Method::POST, "/replay", Role::Operator, deployed)
             .doc("replayEvents", "Replay recorded attempts on the deployed version, committing nothing"),
@@ -40,7 +45,7 @@ fn admit_stubs(stubs: Option<&str>, stubs_size: Option<usize>, access: &Access) 
     if stubs_size.is_some() {
         return Err(Problem::new(BAD_REQUEST, "`stubs_size` applies only to an upload; use `stubs`"));
     }
-    stubs.map_or(Ok(()), |_| access.needs(Role::Owner))
+    stubs.map_or(Ok(()), |_| access.require_role(Role::Owner))
 }
 
 /// Returns the component, and moves the `stubs_size` bytes that follow it to `stubs`.
@@ -48,7 +53,7 @@ async fn read_upload(upload: Request, stubs: &mut Option<String>, stubs_size: Op
     let invalid = |detail: &str| Problem::new(BAD_REQUEST, detail.to_owned());
     let (parts, content) = upload.into_parts();
     let limit = MAX_COMPONENT + stubs_size.unwrap_or(0).min(MAX_STUBS);
-    let mut body = crate::body::read(&parts.headers, content, limit).await?;
+    let mut body = body::read(&parts.headers, content, limit).await?;
     let Some(size) = stubs_size else { return Ok(body) };
     let start = body.len().checked_sub(size).ok_or_else(|| invalid("`stubs_size` exceeds the size of the body"))?;
     let text = String::from_utf8(body.split_off(start).into()).map_err(|_| invalid("the stubs are not UTF-8"))?;
@@ -64,36 +69,36 @@ fn admit(request: ReplayRequest, access: &Access) -> Result<ReplayRequest, Probl
     if event.is_some() && (group.is_some() || event_type.is_some() || after.is_some()) {
         return Err(Problem::new(BAD_REQUEST, "`event` cannot be combined with `group`, `type` or `after`"));
     }
-    let endpoint = access.only(request.endpoint)?;
+    let endpoint = access.scope_endpoint(request.endpoint)?;
     request.limit.map_or(Ok(()), check_limit)?;
     Ok(ReplayRequest { endpoint, ..request })
 }
 
-async fn deployed(context: Context, Input(request): Input<ReplayRequest>) -> Replays {
+async fn deployed(context: Context, JsonBody(request): JsonBody<ReplayRequest>) -> Replays {
     admit_stubs(request.stubs.as_deref(), request.stubs_size, &context.access)?;
     let request = admit(request, &context.access)?;
-    Ok((Extension(Unkept), Json(context.operations.replay(request, None, &context.caller).await?)))
+    Ok((Extension(NotSaved), Json(context.operations.replay(request, None, &context.caller).await?)))
 }
 
-async fn uploaded(context: Context, Asked(request): Asked<ReplayRequest>, upload: Request) -> Replays {
-    context.access.unlimited("component uploads")?;
+async fn uploaded(context: Context, QueryParams(request): QueryParams<ReplayRequest>, upload: Request) -> Replays {
+    context.access.require_unrestricted("component uploads")?;
     let mut request = admit(request, &context.access)?;
     let component = read_upload(upload, &mut request.stubs, request.stubs_size).await?;
-    Ok((Extension(Unkept), Json(context.operations.replay(request, Some(component), &context.caller).await?)))
+    Ok((Extension(NotSaved), Json(context.operations.replay(request, Some(component), &context.caller).await?)))
 }
 
-async fn rehearse_deployed(context: Context, Input(mut request): Input<RehearsalRequest>) -> Rehearsed {
+async fn rehearse_deployed(context: Context, JsonBody(mut request): JsonBody<RehearsalRequest>) -> Rehearsed {
     admit_stubs(request.stubs.as_deref(), request.stubs_size, &context.access)?;
-    request.endpoint = context.access.only(request.endpoint)?;
-    Ok((Extension(Unkept), Json(context.operations.rehearse(request, None, &context.caller).await?)))
+    request.endpoint = context.access.scope_endpoint(request.endpoint)?;
+    Ok((Extension(NotSaved), Json(context.operations.rehearse(request, None, &context.caller).await?)))
 }
 
 async fn rehearse_uploaded(
     context: Context,
-    Asked(mut request): Asked<RehearsalRequest>,
+    QueryParams(mut request): QueryParams<RehearsalRequest>,
     upload: Request,
 ) -> Rehearsed {
-    context.access.unlimited("component uploads")?;
+    context.access.require_unrestricted("component uploads")?;
     let component = read_upload(upload, &mut request.stubs, request.stubs_size).await?;
-    Ok((Extension(Unkept), Json(context.operations.rehearse(request, Some(component), &context.caller).await?)))
+    Ok((Extension(NotSaved), Json(context.operations.rehearse(request, Some(component), &context.caller).await?)))
 }

@@ -5,14 +5,15 @@ use sprag_api::{
     schedules::{Schedule, ScheduleTrigger, TriggerSchedule},
     view::Listing,
 };
-
-use super::{Answer, Context, Input, Named};
-use crate::{
+use sprag_server::{
     access::Role,
-    api::{Route, route},
+    extract::{JsonBody, PathParams},
+    route,
 };
 
-pub(super) fn routes() -> Vec<Route> {
+use crate::context::{ConsoleRoute, Context, JsonResult};
+
+pub(super) fn routes() -> Vec<ConsoleRoute> {
     vec![
         route(Method::GET, "/schedules", Role::Reader, list)
             .doc("schedules", "List recurring schedules with their last and next times"),
@@ -21,8 +22,8 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-async fn list(context: Context) -> Answer<Listing<Schedule>> {
-    let mut schedules = context.operations.schedules(context.access.only(None)?.as_ref()).await?;
+async fn list(context: Context) -> JsonResult<Listing<Schedule>> {
+    let mut schedules = context.schedules.schedules(context.access.scope_endpoint(None)?.as_ref()).await?;
     let mut events = Vec::new();
     for schedule in &mut schedules.items {
         events.extend(schedule.last.iter_mut().chain(&mut schedule.last_trigger).flat_map(|run| &mut run.events));
@@ -33,9 +34,9 @@ async fn list(context: Context) -> Answer<Listing<Schedule>> {
 
 async fn trigger(
     context: Context,
-    Named(name): Named<String>,
-    Input(request): Input<TriggerSchedule>,
-) -> Answer<ScheduleTrigger> {
-    context.entity_of(&context.operations.schedule_entity(&name)?)?;
-    Ok(Json(context.operations.trigger_schedule(&name, request, &context.caller).await?))
+    PathParams(name): PathParams<String>,
+    JsonBody(request): JsonBody<TriggerSchedule>,
+) -> JsonResult<ScheduleTrigger> {
+    context.access.authorize_source(&*context.operations, &context.schedules.schedule_entity(&name)?)?;
+    Ok(Json(context.schedules.trigger_schedule(&name, request, &context.caller).await?))
 }

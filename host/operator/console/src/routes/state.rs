@@ -2,18 +2,20 @@
 
 use axum::{Json, http::Method};
 use sprag_api::{
+    duration,
     state::{DeleteState, Expiry, GetState, SetState, StateEntry, StateFilter, StateUpdate, StateValue},
     view::{Done, Listing, base64_decode},
 };
-
-use super::{Answer, Asked, Context, Input, invalid_body, paging::ListQuery};
-use crate::{
+use sprag_server::{
     access::Role,
-    api::{Route, route},
-    duration,
+    extract::{JsonBody, QueryParams, invalid_body},
+    route,
 };
 
-pub(super) fn routes() -> Vec<Route> {
+use super::paging::ListQuery;
+use crate::context::{ConsoleRoute, Context, JsonResult};
+
+pub(super) fn routes() -> Vec<ConsoleRoute> {
     vec![
         route(Method::GET, "/state", Role::Reader, list).doc("listState", "List state keys in byte order"),
         // Like logs, values can hold credentials and copies of masked fields, so readers see only the keys.
@@ -23,8 +25,8 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-async fn list(context: Context, mut query: ListQuery<StateFilter>) -> Answer<Listing<StateEntry>> {
-    query.filter.endpoint = context.access.only(query.filter.endpoint)?;
+async fn list(context: Context, mut query: ListQuery<StateFilter>) -> JsonResult<Listing<StateEntry>> {
+    query.filter.endpoint = context.access.scope_endpoint(query.filter.endpoint)?;
     let mut listing = context.operations.list_state(query.filter, query.page).await?;
     if !context.access.role.includes(Role::Operator) {
         listing.items.iter_mut().for_each(|entry| entry.preview = None);
@@ -32,16 +34,16 @@ async fn list(context: Context, mut query: ListQuery<StateFilter>) -> Answer<Lis
     Ok(Json(listing))
 }
 
-async fn get(context: Context, Asked(mut query): Asked<GetState>) -> Answer<StateValue> {
+async fn get(context: Context, QueryParams(mut query): QueryParams<GetState>) -> JsonResult<StateValue> {
     if query.unmasked {
-        context.access.needs(Role::Owner)?;
+        context.access.require_role(Role::Owner)?;
     }
-    query.endpoint = context.access.only(query.endpoint)?;
+    query.endpoint = context.access.scope_endpoint(query.endpoint)?;
     Ok(Json(context.operations.get_state(query, &context.caller).await?))
 }
 
-async fn set(context: Context, Input(input): Input<SetState>) -> Answer<Done> {
-    let (endpoint, key) = (context.access.only(input.endpoint)?, input.key);
+async fn set(context: Context, JsonBody(input): JsonBody<SetState>) -> JsonResult<Done> {
+    let (endpoint, key) = (context.access.scope_endpoint(input.endpoint)?, input.key);
     let value = match (input.value, input.value_base64) {
         (Some(text), None) => text.into_bytes(),
         (None, Some(text)) => base64_decode(&text).ok_or_else(|| invalid_body("`value_base64` is not base64"))?,
@@ -56,8 +58,8 @@ async fn set(context: Context, Input(input): Input<SetState>) -> Answer<Done> {
     Ok(Json(context.operations.update_state(update, &context.caller.because(input.reason)).await?))
 }
 
-async fn delete(context: Context, Input(input): Input<DeleteState>) -> Answer<Done> {
-    let (endpoint, key) = (context.access.only(input.endpoint)?, input.key);
+async fn delete(context: Context, JsonBody(input): JsonBody<DeleteState>) -> JsonResult<Done> {
+    let (endpoint, key) = (context.access.scope_endpoint(input.endpoint)?, input.key);
     let update = StateUpdate { endpoint, key, version: input.version, value: None, expiry: Expiry::Never };
     Ok(Json(context.operations.update_state(update, &context.caller.because(input.reason)).await?))
 }

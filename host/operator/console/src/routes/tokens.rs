@@ -1,6 +1,6 @@
 //! What only owners do: tokens and one-time links, made, listed and revoked; backups.
 
-use std::{num::NonZeroU32, time::Duration};
+use std::{num::NonZeroU32, sync::Arc, time::Duration};
 
 use axum::{
     Extension, Json,
@@ -10,23 +10,30 @@ use axum::{
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use sprag_api::view::{BackupDone, Listing};
+use sprag_api::{
+    Caller,
+    view::{BackupDone, Listing},
+};
 use sprag_core::ids::{EndpointName, EntityName};
-
-use super::{Answer, Context, Input, Named, Ops, Shared};
-use crate::{
-    access::{self, Grant, NewToken, Revoked, Role, TokenLine, Tokens},
-    api::{Route, route},
-    gate::too_many,
-    idempotency::Unkept,
+use sprag_server::{
+    access::Role,
+    extract::{JsonBody, PathParams},
+    idempotency::{KeyPolicy, NotSaved},
     limit::MAX_RATE,
-    problem::{BAD_REQUEST, NO_SUCH_PLACE, Problem, TAKEN, UNAUTHORIZED},
+    problem::{BAD_REQUEST, NO_SUCH_PLACE, Problem, TAKEN, UNAUTHORIZED, too_many},
+    route,
+    tokens::{Grant, NewToken, Revoked, TokenError, TokenLine, Tokens},
+};
+
+use crate::{
+    context::{ConsoleRoute, ConsoleState, Context, JsonResult},
+    link::sign_in_url,
 };
 
 /// Longest life that can be asked for: a hundred years.
 const LONGEST: u64 = 100 * 366 * 24 * 60 * 60;
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<ConsoleRoute> {
     vec![
         // A reader does not learn who else has a key.
         route(Method::GET, "/tokens", Role::Owner, list).doc("listTokens", "List tokens without their secret values"),
@@ -34,6 +41,8 @@ pub(super) fn routes() -> Vec<Route> {
             .doc("createToken", "Create a token; its value is returned only once"),
         route(Method::DELETE, "/tokens/{name}", Role::Owner, revoke).doc("revokeToken", "Revoke a token immediately"),
         route(Method::POST, "/links", Role::Owner, link)
+            // Sign-in links must work during a database outage.
+            .key_policy(KeyPolicy::SaveLocally)
             .doc("createLink", "Create a one-time console sign-in link for the caller"),
         route(Method::POST, "/backup", Role::Owner, backup)
             .doc("backup", "Back up the embedded database to a file on the host"),
@@ -47,15 +56,15 @@ struct BackupInput {
     file: String,
 }
 
-async fn backup(context: Context, Input(input): Input<BackupInput>) -> Answer<BackupDone> {
-    context.access.unlimited("backups")?;
+async fn backup(context: Context, JsonBody(input): JsonBody<BackupInput>) -> JsonResult<BackupDone> {
+    context.access.require_unrestricted("backups")?;
     Ok(Json(context.operations.backup(&input.file, &context.caller).await?))
 }
 
-async fn list(context: Context) -> Answer<Listing<TokenLine>> {
-    context.access.unlimited("tokens")?;
-    context.token_store.refresh().await?;
-    Ok(Json(Listing::whole(context.tokens.list())))
+async fn list(context: Context) -> JsonResult<Listing<TokenLine>> {
+    context.access.require_unrestricted("tokens")?;
+    context.tokens.refresh().await?;
+    Ok(Json(Listing::whole(context.tokens.local().list())))
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -75,7 +84,7 @@ struct TokenInput {
 }
 
 /// Validates the requested permissions.
-async fn grant(shared: &Shared, input: &TokenInput) -> Result<Grant, Problem> {
+async fn grant(console: &ConsoleState, input: &TokenInput) -> Result<Grant, Problem> {
     let invalid = |detail: &str| Problem::new(BAD_REQUEST, detail);
     let mut entities = input.entities.clone().unwrap_or_default();
     entities.sort();
@@ -97,7 +106,7 @@ async fn grant(shared: &Shared, input: &TokenInput) -> Result<Grant, Problem> {
         return Err(invalid(&format!("`rate` must be 1 to {MAX_RATE} requests per second, not {rate}")));
     }
     for entity in &entities {
-        shared.operations.check_entity(entity).await.map_err(|error| match error {
+        console.operations.check_entity(entity).await.map_err(|error| match error {
             sprag_api::Error::NotFound(detail) => invalid(&detail),
             error => error.into(),
         })?;
@@ -112,9 +121,9 @@ async fn grant(shared: &Shared, input: &TokenInput) -> Result<Grant, Problem> {
 
 async fn create(
     context: Context,
-    Input(input): Input<TokenInput>,
-) -> Result<(Extension<Unkept>, Json<NewToken>), Problem> {
-    context.access.only(input.endpoint.clone())?;
+    JsonBody(input): JsonBody<TokenInput>,
+) -> Result<(Extension<NotSaved>, Json<NewToken>), Problem> {
+    context.access.scope_endpoint(input.endpoint.clone())?;
     let lasts = match input.expires_in_s {
         Some(seconds) if !(1..=LONGEST).contains(&seconds) => {
             return Err(Problem::new(BAD_REQUEST, format!("`expires_in_s` must be 1 to {LONGEST}, not {seconds}")));
@@ -126,32 +135,32 @@ async fn create(
     {
         return Err(Problem::new(BAD_REQUEST, format!("there is no endpoint {endpoint:?}")));
     }
-    context.access.unlimited("tokens")?;
+    context.access.require_unrestricted("tokens")?;
     let grant = grant(&context, &input).await?;
     let create = |tokens: &Tokens| tokens.create(&input.name, grant.clone(), lasts, &context.caller.name);
-    let (token, line) = context.token_store.update(create).await?.map_err(|error| match error {
-        access::Error::Exists(_) => Problem::new(TAKEN, error.to_string()),
-        access::Error::Name(_) | access::Error::Full => Problem::new(BAD_REQUEST, error.to_string()),
-        access::Error::Write(..) => unwritten(&error),
+    let (token, line) = context.tokens.update(create).await?.map_err(|error| match error {
+        TokenError::Exists(_) => Problem::new(TAKEN, error.to_string()),
+        TokenError::Name(_) | TokenError::Full => Problem::new(BAD_REQUEST, error.to_string()),
+        TokenError::Write(..) => unwritten(&error),
     })?;
     let audit_error = noted(&context, "token-create", &line.name).await;
-    Ok((Extension(Unkept), Json(NewToken { token, line, audit_error })))
+    Ok((Extension(NotSaved), Json(NewToken { token, line, audit_error })))
 }
 
-async fn revoke(context: Context, Named(name): Named<String>) -> Answer<Revoked> {
-    context.access.unlimited("tokens")?;
-    let revoked = context.token_store.update(|tokens| tokens.revoke(&name)).await?;
+async fn revoke(context: Context, PathParams(name): PathParams<String>) -> JsonResult<Revoked> {
+    context.access.require_unrestricted("tokens")?;
+    let revoked = context.tokens.update(|tokens| tokens.revoke(&name)).await?;
     let Some(made) = revoked.map_err(|error| unwritten(&error))? else {
         return Err(Problem::new(NO_SUCH_PLACE, format!("there is no token {name:?}")));
     };
     // Application tokens are authenticated from this host's copy.
-    if let Err(error) = context.token_store.refresh().await {
+    if let Err(error) = context.tokens.refresh().await {
         tracing::warn!(%error, name, "this host may accept the revoked token until it can read the database again");
     }
     Ok(Json(Revoked { count: 1, made, audit_error: noted(&context, "token-revoke", &name).await }))
 }
 
-fn unwritten(error: &access::Error) -> Problem {
+fn unwritten(error: &TokenError) -> Problem {
     tracing::error!(%error, "cannot save tokens; the change was not applied");
     sprag_api::Error::Unavailable(error.to_string()).into()
 }
@@ -180,11 +189,11 @@ struct Link {
     audit_error: Option<String>,
 }
 
-async fn link(context: Context) -> (Extension<Unkept>, Json<Link>) {
-    let (ticket, name) = context.token_store.ticket(&context.access).await;
-    let url = crate::link(context.address, &ticket);
+async fn link(context: Context) -> (Extension<NotSaved>, Json<Link>) {
+    let (ticket, name) = context.tokens.ticket(&context.access).await;
+    let url = sign_in_url(context.address, &ticket);
     let audit_error = noted_meanwhile(context, "link-create", name).await;
-    (Extension(Unkept), Json(Link { url, audit_error }))
+    (Extension(NotSaved), Json(Link { url, audit_error }))
 }
 
 #[derive(Deserialize)]
@@ -200,16 +209,20 @@ struct SignedIn {
 }
 
 /// Exchanges what a one-time link carried for a token. The caller has no token yet, so all attempts share one limit.
-pub(super) async fn exchange(State(shared): Ops, Input(input): Input<Ticket, 4_096>) -> Result<Response, Problem> {
-    if let Err(wait) = shared.limits.sign_in() {
+pub(super) async fn exchange(
+    State(console): State<Arc<ConsoleState>>,
+    JsonBody(input): JsonBody<Ticket, 4_096>,
+) -> Result<Response, Problem> {
+    if let Err(wait) = console.sign_ins.check() {
         return Ok(too_many(wait, "too many failed authentication attempts"));
     }
-    let Some((token, access)) = shared.token_store.exchange(&input.ticket).await? else {
+    let Some((token, access)) = console.tokens.exchange(&input.ticket).await? else {
         let detail =
             "the link is used or expired, or its token is no longer valid; create a new link with `sprag console`";
         return Err(Problem::new(UNAUTHORIZED, detail));
     };
     let name = access.link.clone().unwrap_or_default();
-    let audit_error = noted_meanwhile(Context::new(shared, access, None), "link-use", name).await;
+    let caller = Caller { name: access.name.clone(), ..Caller::default() };
+    let audit_error = noted_meanwhile(Context { state: console, access, caller }, "link-use", name).await;
     Ok(Json(SignedIn { token, audit_error }).into_response())
 }

@@ -77,7 +77,7 @@ impl<'a> Waiter<'a> {
     }
 
     /// Call this before sending the message, which must have an id.
-    pub(super) fn track(&self, message: &sprag_console::wire::NewMessage) -> Result<Tracked, Failure> {
+    pub(super) fn track(&self, message: &sprag_server::wire::NewMessage) -> Result<Tracked, Failure> {
         let message = message.clone().sent_at(sprag_clock::now()).into_message().map_err(Failure::usage)?;
         let envelope_id = format::decode(&message, &FormatConfig::default()).event_id;
         let envelope_id = envelope_id.or_else(|| message.text_property(property::EVENT_ID).map(EventId::from));

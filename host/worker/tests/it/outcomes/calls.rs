@@ -2,7 +2,7 @@
 
 use std::future::ready;
 
-use sprag_api::{CancelScheduled, ScheduledMessages as _, call::Calls as _};
+use sprag_api::{CancelScheduled, ScheduledMessages as _};
 use sprag_core::{
     action::ActionKind,
     call::Ticket,
@@ -58,7 +58,7 @@ async fn the_loser_of_an_id_gets_a_conflict(bench: Bench) {
     world.script.set_ready(true);
     world.until_idle().await;
     let source = SOURCE.into();
-    let open = |request| world.operations.open_call(&source, None, &|_| true, "order-17".into(), request);
+    let open = |request| world.calls.open_call(&source, None, &|_| true, "order-17".into(), request);
     let mut winners = 0;
     for (session, request) in ["ann", "bob"].into_iter().zip(requests) {
         let has_run = !effects(&world, session).await.is_empty();
@@ -94,7 +94,7 @@ async fn an_id_that_two_calls_of_an_earlier_release_share_answers_neither(bench:
     })
     .await;
     let source = SOURCE.into();
-    let open = |id: &str| world.operations.open_call(&source, None, &|_| true, id.into(), None);
+    let open = |id: &str| world.calls.open_call(&source, None, &|_| true, id.into(), None);
 
     // The rival has been dropped.
     let calls = [("ann", "A1", "done"), ("bob", "B1", "done"), ("ann", "A2", "alone"), ("ann", "A3", "alone")];
@@ -161,7 +161,7 @@ async fn a_skipped_lost_call_does_not_run_if_it_is_found(bench: Bench) {
     assert_eq!(answer(&mut *call).await, "Parked");
 
     // What `skip-record` writes if its search misses the parked message.
-    let stored = sprag_worker::calls::read(&world.endpoint, call.message_id().as_str()).await.expect("it is read");
+    let stored = world.endpoint.call_records().read(call.message_id().as_str()).await.expect("it is read");
     let row = world.row("E2").await.expect("it is parked").outcome;
     let line = HistoryLine::new("E2".into(), HistoryKind::Action, sprag_clock::now());
     let write = machine::skip_lost_call(&stored, &row, line).expect("the call waits");

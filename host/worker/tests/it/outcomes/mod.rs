@@ -8,7 +8,7 @@ mod rival_sends;
 
 use std::time::Duration;
 
-use sprag_api::call::{Answer, CallState, Calls as _, OpenCall};
+use sprag_api::call::{Answer, CallState, OpenCall};
 use sprag_core::{
     call::CALLER,
     message::{Body, Message},
@@ -57,7 +57,7 @@ fn message(setup: &Setup, event_id: &str) -> Message {
 }
 
 async fn try_call(world: &World, message: Message) -> sprag_api::Result<Box<dyn OpenCall>> {
-    world.operations.call(&SOURCE.into(), None, &|_| true, message, None).await
+    world.calls.call(&SOURCE.into(), None, &|_| true, message, None).await
 }
 
 /// Sends the message as a call if the back end has calls, and otherwise as an ordinary message.

@@ -12,6 +12,7 @@ use std::{
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use sprag_applications::CallService;
 use sprag_engine::EntitySettings;
 use sprag_gateway::amqp::Server;
 use sprag_servicebus::ServiceBus;
@@ -114,6 +115,7 @@ impl Services {
 pub(super) struct Host {
     pub(super) process: Arc<Process>,
     pub(super) operations: Arc<sprag_operations::Host>,
+    pub(super) calls: CallService,
     pub(super) storage: Storage,
 }
 
@@ -262,7 +264,8 @@ impl Cluster {
         let Services { handlers, operations, background } = Arc::clone(&self.application).start(parts).await;
         let config = assembly::worker_config(parts.endpoint.clone(), handlers, flight, Arc::clone(&parts.counters));
         let worker = Worker::build(config, parts.stop.clone()).await.expect("the worker starts");
-        let host = Host { process: Arc::clone(process), operations, storage: parts.storage.clone() };
+        let calls = assembly::calls(&parts.endpoint);
+        let host = Host { process: Arc::clone(process), operations, calls, storage: parts.storage.clone() };
         self.hosts.lock().push(Arc::new(host));
         let left = tokio::select! {
             left = worker.run(GRACE) => left,

@@ -16,6 +16,7 @@ use sprag_api::{
     schedules::Schedules as _,
     shared::{NAMESPACE, SharedState},
 };
+use sprag_applications::{ScheduleEngine, ScheduleService, Scheduler};
 use sprag_core::{
     ids::EntityName,
     message::Message,
@@ -23,10 +24,6 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_embedded::Engine;
-use sprag_operations::{
-    Host,
-    schedules::{ScheduleEngine, Scheduler},
-};
 use sprag_schedules::{Expression, MISSED_AFTER, Missed, Schedule, Timetable, Zone};
 use sprag_testkit::faulty_store::{Call, Interceptor};
 use sprag_transport::Part;
@@ -110,10 +107,10 @@ impl Application for Schedules {
         ));
         scheduler.start(&parts.stop);
         let script = Script::new(&parts.setup, |_, _| ready((End::Done, UnitOfWork::default())));
-        let operations = parts.operations(&script).with_scheduler(scheduler);
+        let operations = parts.operations(&script);
         let services = Services::new(script, operations);
-        let operations = Arc::clone(&services.operations);
-        let background = Box::pin(async move { self.watch_listing(&operations, version).await });
+        let schedules = ScheduleService::new(crate::assembly::directory(&parts.endpoint), scheduler);
+        let background = Box::pin(async move { self.watch_listing(&schedules, version).await });
         Services { background, ..services }
     }
 }
@@ -205,10 +202,10 @@ impl Scenario for Schedules {
 
 impl Schedules {
     /// Reads the listing as an operator would. Only the last skipped range is listed, so it reads often.
-    async fn watch_listing(&self, operations: &Host, version: usize) {
+    async fn watch_listing(&self, schedules: &ScheduleService, version: usize) {
         loop {
             // The host's faults also reach this request.
-            if let Ok(listing) = operations.schedules(None).await {
+            if let Ok(listing) = schedules.schedules(None).await {
                 let listed = &listing.items[0];
                 let mut record = self.record.lock();
                 record.announced[version].extend(listed.next.as_ref().map(|next| next.at.0));

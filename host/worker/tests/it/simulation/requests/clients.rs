@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use sprag_api::{
     Error, Result,
-    call::{Answer, CallState, CallStatus, Calls as _, OpenCall},
+    call::{Answer, CallState, CallStatus, OpenCall},
 };
+use sprag_applications::CallService;
 use sprag_core::message::{Body, Message, Value, property};
-use sprag_operations::Host;
 use sprag_transport::MessageSender as _;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -33,7 +33,7 @@ pub(super) async fn submit(scenario: &Requests, cluster: &Cluster, request: &Req
         let text = format_args!("{verb} {name} ({event_type} in session {session}) through {}", host.process.name);
         let began = scenario.trace.log("client", text);
         if request.is_call {
-            let response = host.process.run(post(&host.operations, request)).await;
+            let response = host.process.run(post(&host.calls, request)).await;
             if let Some((response, location)) = response.ok().and_then(read_status) {
                 scenario.record.update(&request.id, |it| it.locations.extend(location.map(|it| (name.clone(), it))));
                 return record_reading(scenario, request, began, response);
@@ -73,7 +73,7 @@ async fn read_answer(scenario: &Requests, cluster: &Cluster, request: &Request) 
     let Some(location) = location else { return true };
     let host = cluster.any_host().await;
     let began = scenario.trace.step();
-    let response = host.process.run(get(&host.operations, &location)).await;
+    let response = host.process.run(get(&host.calls, &location)).await;
     let Some((response, _)) = response.ok().and_then(|it| read_status(it.map(|it| (it, None)))) else { return false };
     record_reading(scenario, request, began, response);
     true
@@ -114,9 +114,9 @@ fn message(request: &Request) -> Message {
 }
 
 /// `POST /api/call/ENTITY`. The location is returned with an answer too, so that the caller can read it again.
-async fn post(host: &Host, request: &Request) -> Result<(Response, Option<Location>)> {
+async fn post(calls: &CallService, request: &Request) -> Result<(Response, Option<Location>)> {
     let deadline = Instant::now() + request.timeout;
-    let mut call = host.call(&SOURCE.into(), None, &|_| true, message(request), None).await?;
+    let mut call = calls.call(&SOURCE.into(), None, &|_| true, message(request), None).await?;
     let mut state = call.state().await?;
     while state == CallState::Waiting(CallStatus::Pending) && timeout_at(deadline, call.changed()).await.is_ok() {
         state = call.state().await?;
@@ -128,9 +128,9 @@ async fn post(host: &Host, request: &Request) -> Result<(Response, Option<Locati
 }
 
 /// `GET` of a call's `Location`, without waiting.
-async fn get(host: &Host, location: &Location) -> Result<Response> {
+async fn get(calls: &CallService, location: &Location) -> Result<Response> {
     let mut call =
-        host.open_call(&SOURCE.into(), None, &|_| true, location.id.clone(), location.request.clone()).await?;
+        calls.open_call(&SOURCE.into(), None, &|_| true, location.id.clone(), location.request.clone()).await?;
     Ok(response(call.state().await?))
 }
 

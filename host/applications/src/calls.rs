@@ -1,0 +1,150 @@
+//! Sends calls and reads their answers. The machine writes the answers: see [`sprag_core::call`].
+
+mod legacy;
+mod subscriber;
+mod target;
+
+use std::{collections::HashMap, slice::from_mut, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use sprag_api::{
+    Error, Result,
+    call::{OpenCall, Request},
+};
+use sprag_core::{
+    call::{Ticket, acceptance},
+    format,
+    ids::{EndpointName, EntityName, MessageId},
+    message::{Message, Trace},
+};
+use sprag_endpoints::{
+    EndpointDirectory,
+    messages::{fresh_id, refuse_reserved},
+};
+use sprag_worker::{EndpointConfig, signal::Signals};
+
+pub use self::target::EndpointFilter;
+use self::{legacy::QueueSearch, subscriber::Subscriber, target::Target};
+use crate::sender::TracedSender;
+
+pub struct CallService {
+    pub(crate) directory: EndpointDirectory,
+    sender: TracedSender,
+    searches: Mutex<HashMap<EndpointName, Arc<QueueSearch>>>,
+}
+
+impl CallService {
+    pub fn new(directory: EndpointDirectory, signals: Signals) -> Self {
+        Self { sender: TracedSender::new(directory.clone(), signals), directory, searches: Mutex::default() }
+    }
+
+    /// Sends the message as a call, unless a call with its id is already recorded.
+    pub async fn call(
+        &self,
+        entity: &EntityName,
+        endpoint: Option<&EndpointName>,
+        is_allowed: &EndpointFilter<'_>,
+        mut message: Message,
+        trace: Option<&Trace>,
+    ) -> Result<Box<dyn OpenCall>> {
+        refuse_reserved(&message)?;
+        let random_id = fresh_id()?;
+        let nonce = acceptance::nonce(&random_id);
+        let given_id = message.message_id.clone();
+        let id = given_id.clone().unwrap_or(random_id);
+        Ticket::attach(&mut message, &id, &nonce);
+        let Target { endpoint, ttl } =
+            target::select(&self.directory, entity, endpoint, is_allowed, Some(&message)).await?;
+        check_id(endpoint, &message)?;
+        let mut call = Subscriber::new(endpoint, id, Request::of(&message))?;
+        // No other call can have an id that the host has just created.
+        if given_id.is_some() && call.find_earlier(ttl).await? {
+            return Ok(Box::new(call));
+        }
+        let span = self.sender.begin(&endpoint.transport, entity, from_mut(&mut message), trace);
+        let sent = send(&call, entity, message, ttl).await;
+        span.end(sent.as_ref().err());
+        sent?;
+        call.mark_sent(given_id.is_some());
+        Ok(Box::new(call))
+    }
+
+    /// Opens an earlier call without sending anything.
+    pub async fn open_call(
+        &self,
+        entity: &EntityName,
+        endpoint: Option<&EndpointName>,
+        is_allowed: &EndpointFilter<'_>,
+        id: MessageId,
+        request: Option<Request>,
+    ) -> Result<Box<dyn OpenCall>> {
+        let target = target::select(&self.directory, entity, endpoint, is_allowed, None).await?;
+        let mut call = Subscriber::new(target.endpoint, id, request)?;
+        let search = Arc::clone(self.searches.lock().entry(target.endpoint.name.clone()).or_default());
+        call.prefetch(search).await?;
+        Ok(Box::new(call))
+    }
+
+    /// `None` on a remote broker.
+    pub(crate) async fn max_message_size(&self, entity: &EntityName) -> Result<Option<u64>> {
+        Ok(self.directory.transport_of(entity).await?.max_message_size(entity))
+    }
+
+    /// The endpoint that would answer a call, without sending it. `None` on a remote broker.
+    pub(crate) async fn route(
+        &self,
+        entity: &EntityName,
+        endpoint: Option<&EndpointName>,
+        is_allowed: &EndpointFilter<'_>,
+        message: &Message,
+    ) -> Result<Option<EndpointName>> {
+        if self.directory.transport_of(entity).await?.call_support().is_none() {
+            return Ok(None);
+        }
+        let endpoint = match endpoint {
+            Some(name) => self.directory.endpoint(name)?,
+            None => {
+                // The router needs an id, and the call gets its own later.
+                let message_id = message.message_id.clone().or_else(|| Some("call".into()));
+                let message = Message { message_id, ..message.clone() };
+                target::select(&self.directory, entity, None, is_allowed, Some(&message)).await?.endpoint
+            }
+        };
+        // The endpoint would know the message by a substitute, under which no caller waits.
+        let id = message.message_id.as_ref().map_or("", MessageId::as_str);
+        if let Some(prefix) = endpoint.formats.reserved_ids.foreign_prefix(&Message::default(), id) {
+            return Err(Error::Invalid(format!(
+                "an id that starts with {prefix:?} is reserved for webhooks and schedules; use another id for the call"
+            )));
+        }
+        Ok(Some(endpoint.name.clone()))
+    }
+}
+
+/// The inbox records a call under the call's id. Under another id, a send of the same message would also run.
+fn check_id(endpoint: &EndpointConfig, message: &Message) -> Result<()> {
+    let EndpointConfig { name, inbox, formats, .. } = endpoint;
+    match inbox.as_ref().and_then(|_| format::decode(message, formats).deduplication_id) {
+        Some(id) => Err(Error::Invalid(format!(
+            "by its envelope or `id_from`, endpoint {name} knows this message as {:?}; use that as the call's `id`",
+            id.as_str()
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// A duplicate window drops a repeat even if the first message has expired or was erased. The repeat then goes to the
+/// answering endpoint alone, where the call's record keeps it from running twice.
+async fn send(
+    call: &Subscriber,
+    entity: &EntityName,
+    message: Message,
+    ttl: Option<Duration>,
+) -> std::result::Result<(), sprag_transport::Error> {
+    let EndpointConfig { name, source, transport, .. } = call.config();
+    let receipt = call.support().send_call(entity, name, message.clone()).await?;
+    if receipt.is_duplicate {
+        transport.enqueue(source, Message { time_to_live: ttl, ..message }).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,19 @@
+//! How messages enter a host without a broker's protocol: sends, calls, queries, incoming webhooks and schedules.
+//!
+//! Each has a small service, and [`routes()`] gives the HTTP server their routes. Start at [`CallService`].
+
+mod calls;
+pub mod ingress;
+mod queries;
+mod routes;
+mod schedules;
+mod sender;
+mod sends;
+
+pub use self::{
+    calls::{CallService, EndpointFilter},
+    queries::QueryService,
+    routes::{ApplicationServices, FailureProblem, routes},
+    schedules::{ScheduleEngine, ScheduleService, Scheduler},
+    sends::{SendEngine, SendService},
+};

@@ -1,0 +1,52 @@
+//! The HTTP routes for applications. Both listeners serve them.
+
+mod answer;
+mod call;
+mod origin;
+mod query;
+mod send;
+mod strict;
+mod waiting;
+
+use std::sync::Arc;
+
+use sprag_endpoints::MessageMasking;
+use sprag_server::{RouteSet, Shutdown};
+
+pub use self::answer::FailureProblem;
+use self::{call::CallRoutes, origin::ReservedOrigins, query::QueryRoutes, send::SendRoutes, waiting::Slots};
+use crate::{calls::CallService, ingress::Ingresses, queries::QueryService, sends::SendService};
+
+/// The services behind the routes.
+pub struct ApplicationServices {
+    pub sends: SendService,
+    pub calls: CallService,
+    pub queries: QueryService,
+    pub ingresses: Arc<Ingresses>,
+    /// Applies to the replies and failures that an operator gets.
+    pub masking: MessageMasking,
+    /// How the message ids of webhooks and schedules begin.
+    pub reserved_id_prefixes: Vec<String>,
+}
+
+/// A waiting call gets its 202 response when the `shutdown` begins.
+pub fn routes(services: ApplicationServices, shutdown: Shutdown) -> RouteSet {
+    let ApplicationServices { sends, calls, queries, ingresses, masking, reserved_id_prefixes } = services;
+    let origins = ReservedOrigins::new(reserved_id_prefixes);
+    let webhooks = ingresses.router(sends.sender.clone());
+    let sends = SendRoutes { sends, origins: origins.clone() };
+    let calls = CallRoutes {
+        calls,
+        origins: origins.clone(),
+        masking: masking.clone(),
+        post_slots: Slots::default(),
+        get_slots: Slots::default(),
+        shutdown,
+    };
+    let queries = QueryRoutes { queries, origins, masking };
+    RouteSet::default()
+        .with_routes(Arc::new(sends), send::routes())
+        .with_routes(Arc::new(calls), call::routes())
+        .with_routes(Arc::new(queries), query::routes())
+        .with_webhooks(webhooks)
+}

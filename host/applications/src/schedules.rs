@@ -1,0 +1,172 @@
+//! Lists and triggers recurring schedules.
+
+mod cursor;
+mod scheduler;
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+pub use scheduler::{ScheduleEngine, Scheduler};
+use serde::{Deserialize, Serialize};
+use sprag_api::{
+    Caller, Error, Result,
+    schedules::{self as view, ScheduleBlock, ScheduleRun, ScheduleTime, ScheduleTrigger, Schedules, TriggerSchedule},
+    time::Time,
+    view::{Event, Listing},
+};
+use sprag_core::{
+    ids::{EndpointName, EntityName, MessageId},
+    session_state::SessionState,
+    time::Timestamp,
+};
+use sprag_endpoints::{AuditWriter, EndpointDirectory};
+use sprag_schedules::Schedule;
+use sprag_worker::EndpointConfig;
+
+/// 9999-01-01T00:00:00Z.
+const LAST_TIME: i64 = 253_370_764_800_000;
+
+/// A message that a schedule sent. The last triggered one is stored apart from the cursor.
+#[derive(Serialize, Deserialize)]
+struct SentTime {
+    time: Time,
+    message_id: MessageId,
+}
+
+fn trigger_key(schedule: &Schedule) -> String {
+    format!("schedule-trigger/{}", schedule.name)
+}
+
+fn time_view(schedule: &Schedule, time: Timestamp) -> ScheduleTime {
+    ScheduleTime { at: time.into(), local: schedule.timetable.zone.format(time) }
+}
+
+/// Whether the endpoint reads the schedule's queue, or a subscription of its topic.
+fn reads(endpoint: &EndpointConfig, schedule: &Schedule) -> bool {
+    let rest = endpoint.source.as_str().strip_prefix(schedule.entity.as_str());
+    rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+/// What operators see of the [`Scheduler`], and do with it.
+pub struct ScheduleService {
+    directory: EndpointDirectory,
+    audit: AuditWriter,
+    scheduler: Arc<Scheduler>,
+}
+
+impl ScheduleService {
+    pub fn new(directory: EndpointDirectory, scheduler: Arc<Scheduler>) -> Self {
+        Self { audit: AuditWriter::new(directory.clone()), directory, scheduler }
+    }
+
+    fn schedule(&self, name: &str) -> Result<&Schedule> {
+        let found = self.scheduler.schedules.iter().find(|schedule| schedule.name == name);
+        found.ok_or_else(|| Error::NotFound(format!("there is no schedule {name:?}; `sprag schedules` lists them")))
+    }
+
+    async fn schedule_view(&self, schedule: &Schedule, only: Option<&EndpointName>) -> Result<view::Schedule> {
+        let scheduler = &self.scheduler;
+        let (cursor, _) = scheduler.cursor(schedule).await?;
+        let (trigger, _) = scheduler.state.get(&trigger_key(schedule)).await?;
+        let status = scheduler.status(schedule);
+        let position = status.started_at.and(cursor.as_ref()).and_then(|cursor| cursor.position(schedule));
+        let (last_sent, skipped) = cursor.map(|cursor| (cursor.last_sent, cursor.skipped)).unwrap_or_default();
+        let last = last_sent.and_then(|time| Some(SentTime { time, message_id: schedule.message(time.0).message_id? }));
+        Ok(view::Schedule {
+            name: schedule.name.clone(),
+            cron: schedule.timetable.expression.as_str().to_owned(),
+            timezone: schedule.timetable.zone.name().to_owned(),
+            entity: schedule.entity.clone(),
+            event_type: schedule.event_type.clone(),
+            session: schedule.session.clone(),
+            missed: schedule.missed.name().to_owned(),
+            next: position.and_then(|after| schedule.timetable.next_after(after)).map(|time| time_view(schedule, time)),
+            last: self.run_view(schedule, last, only).await?,
+            last_trigger: self.run_view(schedule, trigger, only).await?,
+            skipped: skipped.map(|(first, last)| view::SkippedTimes {
+                first: time_view(schedule, first.0),
+                last: time_view(schedule, last.0),
+            }),
+            blocked: self.schedule_blocks(schedule, only).await?,
+            error: status.error,
+        })
+    }
+
+    async fn run_view(
+        &self,
+        schedule: &Schedule,
+        sent: Option<SentTime>,
+        only: Option<&EndpointName>,
+    ) -> Result<Option<ScheduleRun>> {
+        let Some(SentTime { time, message_id }) = sent else { return Ok(None) };
+        let found = self.directory.stores().find_events(message_id.as_str()).await?;
+        let mut events = Vec::from_iter(found.into_iter().map(|(_, row)| Event::from(row)));
+        events.retain(|event| only.is_none_or(|only| event.endpoint == *only));
+        events.sort_by(|one, other| one.endpoint.cmp(&other.endpoint));
+        Ok(Some(ScheduleRun { time: time_view(schedule, time.0), message_id, events }))
+    }
+
+    async fn schedule_blocks(&self, schedule: &Schedule, only: Option<&EndpointName>) -> Result<Vec<ScheduleBlock>> {
+        let mut blocks = Vec::new();
+        let Some(session) = &schedule.session else { return Ok(blocks) };
+        for endpoint in self.directory.selected(only)?.iter().filter(|endpoint| reads(endpoint, schedule)) {
+            if !endpoint.transport.settings(&endpoint.source).await?.requires_session {
+                continue;
+            }
+            let Some(info) = endpoint.transport.session(&endpoint.source, session).await? else { continue };
+            let event_id = match SessionState::from_bytes(info.state.as_deref()).map(|state| state.block) {
+                Ok(None) => continue,
+                Ok(Some(block)) => Some(block.event_id),
+                Err(_) => None,
+            };
+            blocks.push(ScheduleBlock { endpoint: endpoint.name.clone(), event_id, parked: info.parked });
+        }
+        Ok(blocks)
+    }
+}
+
+#[async_trait]
+impl Schedules for ScheduleService {
+    async fn schedules(&self, endpoint: Option<&EndpointName>) -> Result<Listing<view::Schedule>> {
+        let reader = endpoint.map(|name| self.directory.endpoint(name)).transpose()?;
+        let mut items = Vec::new();
+        for schedule in self.scheduler.schedules.iter().filter(|it| reader.is_none_or(|reader| reads(reader, it))) {
+            items.push(self.schedule_view(schedule, endpoint).await?);
+        }
+        Ok(Listing::whole(items))
+    }
+
+    fn schedule_entity(&self, name: &str) -> Result<EntityName> {
+        Ok(self.schedule(name)?.entity.clone())
+    }
+
+    async fn trigger_schedule(&self, name: &str, request: TriggerSchedule, caller: &Caller) -> Result<ScheduleTrigger> {
+        let schedule = self.schedule(name)?;
+        let time = request.time.map_or_else(|| self.directory.now(), |time| time.0);
+        // Outside these years, the zone's offset can give a time that RFC 3339 cannot express.
+        if !(0..LAST_TIME).contains(&time.0) {
+            return Err(Error::Invalid("`time` must be in the years 1970 to 9998".to_owned()));
+        }
+        let time = Timestamp(time.0 - time.0 % 1000);
+        let nonce = getrandom::u64().map_err(|error| Error::Unavailable(format!("cannot create an id: {error}")))?;
+        let message = schedule.triggered_message(time, nonce);
+        let message_id = message.message_id.clone().expect("a schedule's messages have ids");
+        let key = trigger_key(schedule);
+        let sent = SentTime { time: time.into(), message_id };
+        loop {
+            let (_, version) = self.scheduler.state.get::<SentTime>(&key).await?;
+            if self.scheduler.commit(schedule, vec![message.clone()], (&key, version), &sent).await? {
+                break;
+            }
+        }
+        let endpoint = self.directory.reader_of(&schedule.entity).map(|endpoint| &endpoint.name);
+        let target = sent.message_id.to_string();
+        let done = self.audit.record_done(endpoint, caller, "trigger-schedule", target, request.reason, 1).await;
+        Ok(ScheduleTrigger {
+            entity: schedule.entity.clone(),
+            message_id: sent.message_id,
+            time: time_view(schedule, time),
+            audit_error: done.audit_error,
+        })
+    }
+}

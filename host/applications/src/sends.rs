@@ -1,0 +1,157 @@
+//! Sends messages for applications and operators.
+
+use std::{sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use sprag_api::{Caller, Error, Result, view};
+use sprag_core::{
+    ids::{Digest, EntityName},
+    message::{Message, Trace},
+    reserved_ids::mark_unverified,
+    run::StateWrite,
+    time::Skew,
+};
+use sprag_endpoints::{AuditWriter, EndpointDirectory, messages::refuse_reserved};
+use sprag_store::shared::SharedState;
+use sprag_transport::Receipt;
+use sprag_worker::signal::Signals;
+
+use crate::sender::{TracedSender, confirm};
+
+/// How long a send waits for its audit entry.
+const AUDIT_WAIT: Duration = Duration::from_secs(1);
+/// How long the engine remembers the idempotency key of a send.
+const KEY_RETENTION: Duration = Duration::from_secs(3_600);
+
+/// An engine that can store messages and the record of their send in one transaction.
+#[async_trait]
+pub trait SendEngine: Send + Sync + 'static {
+    /// Returns `None`, and changes nothing, if the record's key exists in the shared state.
+    async fn send_if_new(
+        &self,
+        entity: &EntityName,
+        messages: Vec<Message>,
+        record: StateWrite,
+    ) -> std::result::Result<Option<Vec<Receipt>>, sprag_transport::Error>;
+
+    fn state(&self) -> SharedState;
+}
+
+pub struct SendService {
+    pub(crate) directory: EndpointDirectory,
+    pub(crate) sender: TracedSender,
+    audit: AuditWriter,
+    engine: Option<Arc<dyn SendEngine>>,
+}
+
+impl SendService {
+    /// Without an `engine`, idempotency keys are not committed with the messages.
+    pub fn new(directory: EndpointDirectory, signals: Signals, engine: Option<Arc<dyn SendEngine>>) -> Self {
+        Self {
+            sender: TracedSender::new(directory.clone(), signals),
+            audit: AuditWriter::new(directory.clone()),
+            directory,
+            engine,
+        }
+    }
+
+    /// Accepts all of the messages or none. `parent` is the sender's trace context, for messages that carry none.
+    pub async fn send(
+        &self,
+        entity: &EntityName,
+        mut messages: Vec<Message>,
+        parent: Option<&Trace>,
+        caller: &Caller,
+    ) -> Result<view::AllSent> {
+        admit(&mut messages)?;
+        let sent = self.sender.send(entity, messages, parent).await?;
+        Ok(self.finish_send(entity, sent, caller).await)
+    }
+
+    /// Like [`Self::send`], but stores the caller's idempotency key in the messages' transaction, and stores nothing
+    /// if the key is known. `request` identifies the request. Returns `None` if the key was used for another one.
+    pub(crate) async fn send_once(
+        &self,
+        entity: &EntityName,
+        mut messages: Vec<Message>,
+        parent: Option<&Trace>,
+        caller: &Caller,
+        request: Digest,
+    ) -> Result<Option<view::AllSent>> {
+        let transport = self.directory.transport_of(entity).await?;
+        // A remote broker has no transaction that could include the record.
+        let engine = self.engine.as_ref().filter(|_| transport.call_support().is_some());
+        let Some((engine, key)) = engine.zip(record_key(caller)) else {
+            return self.send(entity, messages, parent, caller).await.map(Some);
+        };
+        admit(&mut messages)?;
+        let ids = Vec::from_iter(messages.iter().map(|message| message.message_id.clone()));
+        let request = request.to_string();
+        let value = serde_json::Value::from(request.as_str()).to_string();
+        let record = StateWrite { key: key.clone(), value: Some(value.into()), ttl: Some(KEY_RETENTION) };
+        let span = self.sender.begin(transport, entity, &mut messages, parent);
+        let result = engine.send_if_new(entity, messages, record).await;
+        span.end(result.as_ref().err());
+        let refusal = match result {
+            Ok(Some(receipts)) => return Ok(Some(self.finish_send(entity, confirm(ids, receipts), caller).await)),
+            Ok(None) => Error::Unavailable("the idempotency key expired during the send; try again".to_owned()),
+            Err(error @ sprag_transport::Error::Unavailable(_)) => return Err(error.into()),
+            // The first attempt may be the one that has filled the queue.
+            Err(error) => error.into(),
+        };
+        let (recorded, _) = engine.state().get::<String>(&key).await?;
+        if recorded.ok_or(refusal)? != request {
+            return Ok(None);
+        }
+        Ok(Some(view::AllSent { messages: view::Listing::whole(confirm(ids, Vec::new())), audit_error: None }))
+    }
+
+    /// The skew of the clock that decides when the entity's scheduled messages are due.
+    pub(crate) async fn clock_skew(&self, entity: &EntityName) -> Skew {
+        let skew = self.directory.clock().skew();
+        if self.directory.transports().iter().all(|transport| transport.clock_skew() == skew) {
+            return skew;
+        }
+        // The send that follows reports an unknown entity.
+        self.directory.transport_of(entity).await.map_or(skew, |transport| transport.clock_skew())
+    }
+
+    async fn finish_send(&self, entity: &EntityName, sent: Vec<view::Sent>, caller: &Caller) -> view::AllSent {
+        // A send without a reason is ordinary traffic, which would flood the audit log.
+        let audit_error = match caller.reason {
+            Some(_) => self.audit_send(entity, sent.len() as u64, caller).await,
+            None => None,
+        };
+        view::AllSent { messages: view::Listing::whole(sent), audit_error }
+    }
+
+    /// Writes the audit entry in the background, because a queue accepts messages while the store is unavailable. A
+    /// failure is logged, and also returned if it happens within [`AUDIT_WAIT`].
+    async fn audit_send(&self, entity: &EntityName, count: u64, caller: &Caller) -> Option<String> {
+        let reader = self.directory.reader_of(entity);
+        let store = reader.map(|endpoint| &endpoint.records).or(self.directory.stores().first())?.clone();
+        let entry = self.audit.entry(reader.map(|it| &it.name), caller, "send", entity.to_string(), None, count);
+        let written = tokio::spawn(async move {
+            let by = entry.by.clone();
+            let target = entry.target.clone();
+            let error = Error::from(store.add_audit(entry).await.err()?);
+            tracing::error!(%by, %target, %error, "messages were sent, but the audit entry could not be written");
+            Some(error.to_string())
+        });
+        tokio::time::timeout(AUDIT_WAIT, written).await.ok()?.ok()?
+    }
+}
+
+fn admit(messages: &mut [Message]) -> Result<()> {
+    for message in messages {
+        refuse_reserved(message)?;
+        mark_unverified(message);
+    }
+    Ok(())
+}
+
+/// A key belongs to its caller. It is hashed because it may contain personal data.
+fn record_key(caller: &Caller) -> Option<String> {
+    let key = format!("{}:{}{}", caller.name.len(), caller.name, caller.idempotency_key.as_ref()?);
+    Some(format!("sent/{}", Digest::of(key.as_bytes())))
+}

@@ -1,0 +1,126 @@
+//! Hides masked values in error texts from every caller who is not an owner.
+
+use sprag_api::{
+    EventFilter, Operations, Page,
+    mask::errors::ErrorMask,
+    view::{Action, Event, Group, Listing, LiveEvent, Stall, StallKind},
+};
+use sprag_core::{action::FAILED_AGAIN, outcome::Outcome};
+use sprag_server::{access::Role, problem::Problem};
+
+use crate::context::Context;
+
+impl Context {
+    pub(crate) fn masks_errors(&self) -> bool {
+        self.access.role != Role::Owner && self.operations.has_masks()
+    }
+
+    pub(crate) async fn mask_events(&self, events: Vec<&mut Event>) -> Result<(), Problem> {
+        if self.masks_errors() {
+            for event in events {
+                self.operations.mask_event(event).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Lists masked events. A match in the hidden part is dropped, because it would confirm a guessed value.
+    pub(crate) async fn masked_events(&self, filter: EventFilter, page: Page) -> Result<Listing<Event>, Problem> {
+        let list = |page| self.operations.events(filter.clone(), page);
+        if !self.masks_errors() {
+            return Ok(list(page).await?);
+        }
+        let search = filter.error.as_deref();
+        let mask = |mut event: Event| async move {
+            self.operations.mask_event(&mut event).await?;
+            Ok(matches(event.error.as_ref().map_or("", |error| &error.text), search).then_some(event))
+        };
+        Ok(fill_page(page, search.is_some(), list, mask).await?)
+    }
+
+    /// Like [`Self::masked_events`].
+    pub(crate) async fn masked_groups(&self, filter: EventFilter, page: Page) -> Result<Listing<Group>, Problem> {
+        let list = |page| self.operations.groups(filter.clone(), page);
+        if !self.masks_errors() {
+            return Ok(list(page).await?);
+        }
+        let search = filter.error.as_deref();
+        let mask = |mut group: Group| async move {
+            let text = self.operations.mask_group(&mut group).await?;
+            Ok(matches(&text, search).then_some(group))
+        };
+        Ok(fill_page(page, search.is_some(), list, mask).await?)
+    }
+
+    /// The result of a resubmission quotes the error of its run.
+    pub(crate) async fn mask_action(&self, mut action: Action) -> Action {
+        let error = action.text.as_deref().and_then(|text| text.strip_prefix(FAILED_AGAIN)?.split_once(": "));
+        if let (Some((kind, error)), Some(event)) = (error, &action.event_id)
+            && self.masks_errors()
+        {
+            let mut error = error.to_owned();
+            or_hide_all(self.operations.event_mask(&action.endpoint, event).await).apply(&mut error);
+            action.text = Some(format!("{FAILED_AGAIN}{kind}: {error}"));
+        }
+        action
+    }
+
+    /// The error of a stalled session or message can be a handler's, and its message is not at hand.
+    pub(crate) fn mask_stall(&self, stall: &mut Stall) {
+        if self.masks_errors() && matches!(stall.kind, StallKind::Session | StallKind::Message) {
+            stall.error.iter_mut().for_each(|error| ErrorMask(None).apply(error));
+        }
+    }
+}
+
+/// Reads on until the page is full, because a short page with a cursor would show that `mask` has dropped a match.
+async fn fill_page<T, Listed, Masked>(
+    mut page: Page,
+    is_search: bool,
+    list: impl Fn(Page) -> Listed,
+    mask: impl Fn(T) -> Masked,
+) -> sprag_api::Result<Listing<T>>
+where
+    Listed: Future<Output = sprag_api::Result<Listing<T>>>,
+    Masked: Future<Output = sprag_api::Result<Option<T>>>,
+{
+    let mut items = Vec::new();
+    loop {
+        let mut listing = list(page.clone()).await?;
+        for item in std::mem::take(&mut listing.items) {
+            if let Some(masked) = mask(item).await? {
+                items.push(masked);
+                page.limit = page.limit.saturating_sub(1);
+            }
+        }
+        if !is_search || page.limit == 0 || listing.next.is_none() {
+            return Ok(Listing { items, ..listing });
+        }
+        page.after = listing.next;
+    }
+}
+
+pub(crate) async fn mask_live_event(operations: &dyn Operations, event: &mut LiveEvent) {
+    let Some((endpoint, id)) = event.endpoint.as_ref().zip(event.event_id.as_ref()) else { return };
+    // The text of the other kinds is the host's own.
+    let outcomes = [Outcome::Failed, Outcome::Skipped, Outcome::DeadLettered, Outcome::Handoff];
+    let is_of_run =
+        event.kind == "put_back" || outcomes.iter().any(|outcome| outcome.name().replace('-', "_") == event.kind);
+    let text = event.text.as_mut().filter(|text| is_of_run || text.starts_with("transient failure"));
+    if text.is_some() || event.error.is_some() {
+        let mask = or_hide_all(operations.event_mask(endpoint, id).await);
+        let error = event.error.as_mut().map(|error| &mut error.text);
+        [text, error, event.error_summary.as_mut()].into_iter().flatten().for_each(|text| mask.apply(text));
+    }
+}
+
+fn or_hide_all(mask: sprag_api::Result<ErrorMask>) -> ErrorMask {
+    mask.unwrap_or_else(|error| {
+        tracing::debug!(%error, "cannot read a message to mask its error; the whole text is hidden");
+        ErrorMask(None)
+    })
+}
+
+fn matches(text: &str, search: Option<&str>) -> bool {
+    search.is_none_or(|search| text.to_lowercase().contains(&search.to_lowercase()))
+}

@@ -1,0 +1,52 @@
+//! The roles of tokens.
+
+use std::num::NonZeroU32;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::limit::DEFAULT_RATE;
+
+/// A token's permissions. An owner has all of them. Operators and deployers have those of a reader.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Role {
+    /// Views everything except tokens, handler logs and masked data.
+    Reader,
+    /// Sends messages, acts on events and endpoints, and views handler logs.
+    Operator,
+    /// Deploys, rolls back and promotes handlers, and views shadow reports.
+    Deployer,
+    /// Manages tokens, purges data, takes backups and views masked data.
+    Owner,
+    /// Sends to, calls and queries the token's entities and their endpoints, and nothing else.
+    App,
+}
+
+impl Role {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Reader => "reader",
+            Self::Operator => "operator",
+            Self::Deployer => "deployer",
+            Self::Owner => "owner",
+            Self::App => "app",
+        }
+    }
+
+    /// Whether this role has all permissions of `other`.
+    pub fn includes(self, other: Self) -> bool {
+        match self {
+            Self::Owner => true,
+            // Deployed code gets a handler's secrets and unmasked data, which operators cannot see.
+            Self::Operator => matches!(other, Self::Reader | Self::Operator | Self::App),
+            Self::Deployer => matches!(other, Self::Reader | Self::Deployer),
+            Self::Reader | Self::App => other == self,
+        }
+    }
+
+    /// Requests per second of a token that has no rate of its own. `None` is unlimited.
+    pub fn default_rate(self) -> Option<NonZeroU32> {
+        (self != Self::App).then_some(DEFAULT_RATE)
+    }
+}

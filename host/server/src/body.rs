@@ -1,0 +1,117 @@
+//! Reads a request body into one buffer, so that it is in memory only once.
+
+use std::{fmt::Display, time::Duration};
+
+use axum::{
+    body::{Body, BodyDataStream, HttpBody as _, to_bytes},
+    http::{HeaderMap, header},
+    response::{IntoResponse as _, Response},
+};
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+
+use crate::{
+    listener::READ_TIMEOUT,
+    problem::{BAD_REQUEST, INTERNAL, Problem, TIMED_OUT, TOO_LARGE},
+};
+
+/// The largest request that is read: a body of 16 MiB in base64, with room to spare.
+pub const MAX_REQUEST: usize = 32 << 20;
+/// How long the rest of a refused body is discarded. Many clients read the response only after they have sent all of it.
+const LINGER: Duration = Duration::from_secs(10);
+/// A body of unknown length that outgrows this gets a buffer of the maximum size, which is resident only where used.
+const SMALL_BODY: usize = 256 << 10;
+
+/// Refuses a body that announces more than `limit` bytes without reading it.
+pub async fn read(headers: &HeaderMap, body: Body, limit: usize) -> Result<Bytes, Problem> {
+    read_metered(headers, body, limit, |_| {}).await
+}
+
+/// Reads a body that becomes a message, and buffers no more than `limit` bytes. `owner` names the source of that limit.
+pub async fn read_message(
+    headers: &HeaderMap,
+    body: Body,
+    limit: Result<Option<u64>, sprag_api::Error>,
+    owner: impl Display,
+) -> Result<Bytes, Problem> {
+    let limit = match limit {
+        Ok(limit) => limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(MAX_REQUEST),
+        Err(error) => {
+            discard(headers, body);
+            return Err(error.into());
+        }
+    };
+    if limit >= MAX_REQUEST || body.size_hint().lower() > MAX_REQUEST as u64 {
+        return read(headers, body, MAX_REQUEST).await;
+    }
+    match read(headers, body, limit).await {
+        // The engine refuses a message with this error too, if only its headers take it over the limit.
+        Err(problem) if problem.status == TOO_LARGE.0.as_u16() => {
+            let text = format!("the body is too large; {owner} accepts at most {limit} bytes");
+            Err(sprag_api::Error::Invalid(text).into())
+        }
+        result => result,
+    }
+}
+
+/// Like [`read`]. `count` gets the size of each chunk.
+pub async fn read_metered(
+    headers: &HeaderMap,
+    body: Body,
+    limit: usize,
+    mut count: impl FnMut(usize),
+) -> Result<Bytes, Problem> {
+    let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
+    let mut chunks = body.into_data_stream();
+    if announced <= limit {
+        let mut buffer = Vec::new();
+        loop {
+            let stalled = |_| Problem::new(TIMED_OUT, format!("the request body stalled for {READ_TIMEOUT:?}"));
+            let next = tokio::time::timeout(READ_TIMEOUT, chunks.next()).await.map_err(stalled)?;
+            let Some(chunk) = next else { return Ok(buffer.into()) };
+            let chunk =
+                chunk.map_err(|error| Problem::new(BAD_REQUEST, format!("cannot read the request: {error}")))?;
+            let length = buffer.len() + chunk.len();
+            if length > limit {
+                break;
+            }
+            count(chunk.len());
+            if chunk.len() == announced {
+                return Ok(chunk);
+            }
+            if announced > 0 || length > SMALL_BODY {
+                buffer.reserve_exact(if announced > 0 { announced } else { limit }.saturating_sub(buffer.len()));
+            }
+            buffer.extend_from_slice(&chunk);
+        }
+    }
+    // Reading would tell a client that waits for `100 Continue` to send the body.
+    if announced <= limit || !headers.contains_key(header::EXPECT) {
+        drain(chunks);
+    }
+    let limit = if limit >> 20 > 0 { format!("{} MiB", limit >> 20) } else { format!("{limit} bytes") };
+    Err(Problem::new(TOO_LARGE, format!("the request exceeds the limit of {limit}")))
+}
+
+/// Disposes of the unread body of a refused request, so that its client gets the response and not a broken pipe.
+pub fn discard(headers: &HeaderMap, body: Body) {
+    if !body.is_end_stream() && !headers.contains_key(header::EXPECT) {
+        drain(body.into_data_stream());
+    }
+}
+
+fn drain(mut chunks: BodyDataStream) {
+    tokio::spawn(tokio::time::timeout(LINGER, async move { while let Some(Ok(_)) = chunks.next().await {} }));
+}
+
+/// Copies a response's body, if it is already in memory and has at most `limit` bytes. A stream has no known length.
+pub(crate) async fn copy(response: Response, limit: usize) -> (Response, Option<Bytes>) {
+    if response.body().size_hint().exact().is_none_or(|length| length > limit as u64) {
+        return (response, None);
+    }
+    let (parts, body) = response.into_parts();
+    match to_bytes(body, limit).await {
+        Ok(body) => (Response::from_parts(parts, Body::from(body.clone())), Some(body)),
+        Err(error) => (Problem::new(INTERNAL, format!("cannot read the response body: {error}")).into_response(), None),
+    }
+}

@@ -1,0 +1,116 @@
+//! Serves HTTP/1 with a time limit for request headers, which `axum::serve` does not have.
+
+use std::{pin::pin, time::Duration};
+
+use axum::{Router, serve::Listener};
+use hyper::server::conn::http1;
+use hyper_util::{
+    rt::{TokioIo, TokioTimer},
+    service::TowerToHyperService,
+};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::{TcpListener, TcpStream},
+    task::JoinSet,
+};
+
+use crate::shutdown::Shutdown;
+
+/// How long a client may take to send a request's headers, or pause in its body. This also closes idle connections, so
+/// it exceeds the 60 s for which load balancers commonly reuse them.
+pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(75);
+
+/// Accepts connections until the shutdown, then finishes the requests in progress.
+pub(crate) async fn serve(mut listener: TcpListener, router: Router, shutdown: Shutdown) {
+    let mut connections = JoinSet::new();
+    let mut stop = pin!(shutdown.wait());
+    loop {
+        tokio::select! {
+            // Unlike the inherent method, this backs off and retries when the process has no file descriptors left.
+            (mut stream, _) = Listener::accept(&mut listener) => {
+                set_nodelay(&mut stream);
+                connections.spawn(serve_connection(stream, router.clone(), shutdown.clone()));
+            }
+            Some(_) = connections.join_next() => {}
+            () = &mut stop => break,
+        }
+    }
+    drop(listener);
+    while connections.join_next().await.is_some() {}
+}
+
+/// Otherwise the end of a response that takes several writes can wait for the client's delayed ACK.
+pub(crate) fn set_nodelay(stream: &mut TcpStream) {
+    if let Err(error) = stream.set_nodelay(true) {
+        tracing::debug!(%error, "cannot set TCP_NODELAY on a connection");
+    }
+}
+
+async fn serve_connection(stream: impl AsyncRead + AsyncWrite + Unpin, router: Router, shutdown: Shutdown) {
+    let mut builder = http1::Builder::new();
+    builder.timer(TokioTimer::new()).header_read_timeout(READ_TIMEOUT);
+    let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), TowerToHyperService::new(router)));
+    let result = tokio::select! {
+        result = &mut connection => result,
+        () = shutdown.wait() => {
+            connection.as_mut().graceful_shutdown();
+            connection.await
+        }
+    };
+    if let Err(error) = result {
+        tracing::debug!(%error, "closed a connection of the application listener");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::{body::Body, http::HeaderMap, routing::post};
+    use tokio::{
+        io::{AsyncReadExt as _, AsyncWriteExt as _},
+        time::{Instant, timeout},
+    };
+
+    use super::*;
+
+    async fn echo(headers: HeaderMap, body: Body) -> Result<bytes::Bytes, crate::problem::Problem> {
+        crate::body::read(&headers, body, 100).await
+    }
+
+    #[tokio::test]
+    async fn a_stop_lets_a_request_finish() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = tokio::net::TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (stop, shutdown) = Shutdown::channel();
+        let server = tokio::spawn(serve(listener, Router::new().route("/", post(echo)), shutdown));
+        let head = "POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 4\r\n\r\n";
+        client.write_all(head.as_bytes()).await.unwrap();
+        // The interim response shows that the handler is running.
+        client.read_u8().await.unwrap();
+        stop.send(true).unwrap();
+        tokio::task::yield_now().await;
+        client.write_all(b"late").await.unwrap();
+        let mut response = String::new();
+        client.read_to_string(&mut response).await.unwrap();
+        assert!(response.contains("200 OK") && response.ends_with("late"), "{response}");
+        server.await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_unfinished_request_loses_its_connection() {
+        for (sent, status) in [
+            ("", None),
+            ("POST / HTTP/1.1\r\nHost: a\r\nContent-", None),
+            ("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\nhalf", Some("408")),
+            ("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nwhole", Some("200")),
+        ] {
+            let (mut client, server) = tokio::io::duplex(4_096);
+            let (_running, shutdown) = Shutdown::channel();
+            tokio::spawn(serve_connection(server, Router::new().route("/", post(echo)), shutdown));
+            let (started, mut response) = (Instant::now(), String::new());
+            client.write_all(sent.as_bytes()).await.unwrap();
+            timeout(READ_TIMEOUT * 3, client.read_to_string(&mut response)).await.expect(sent).unwrap();
+            assert_eq!(response.split(' ').nth(1), status, "{sent}");
+            assert!(started.elapsed() >= READ_TIMEOUT, "{sent}");
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! Connects the parts of this crate, and serves the registered routes until the host stops.
+
+use std::{net::SocketAddr, path::PathBuf, sync::Arc};
+
+use axum::serve::ListenerExt as _;
+use futures_util::future::BoxFuture;
+use sprag_store::{membership::Membership, shared::SharedState};
+use tokio::sync::watch;
+
+use crate::{
+    authentication::Authenticator,
+    binding::{Binding, Socket},
+    error::ServerError,
+    gate::GateState,
+    host_names::HostNames,
+    idempotency::SavedResponses,
+    listener,
+    metrics::Metrics,
+    oidc::Provider,
+    probes::{HealthSource, Probes},
+    route_set::RouteSet,
+    router,
+    shutdown::Shutdown,
+    tokens::{self, TokenStore},
+};
+
+/// Where several hosts share their tokens, sign-ins and idempotency keys.
+pub struct SharedDatabase {
+    pub membership: Membership,
+    pub state: SharedState,
+    /// A database without tokens imports those of this file.
+    pub token_file: PathBuf,
+}
+
+/// A bound server that does not serve yet. Its accessors give route sets the parts that they need.
+pub struct Server {
+    binding: Binding,
+    tokens: Arc<TokenStore>,
+    state: Arc<GateState>,
+    begin_shutdown: watch::Sender<bool>,
+    shutdown: Shutdown,
+}
+
+impl Server {
+    /// With a `provider`, its tokens are accepted too.
+    pub async fn new(
+        binding: Binding,
+        provider: Option<Provider>,
+        database: Option<SharedDatabase>,
+    ) -> Result<Self, ServerError> {
+        if let Some(SharedDatabase { state, token_file, .. }) = &database {
+            tokens::import(state, token_file).await.map_err(|error| ServerError::Tokens(token_file.clone(), error))?;
+        }
+        let shared_state = database.as_ref().map(|database| database.state.clone());
+        let tokens = Arc::new(TokenStore::new(Arc::clone(&binding.tokens), shared_state));
+        let responses = match database {
+            Some(database) => SavedResponses::shared(database.state, database.membership),
+            None => SavedResponses::local(),
+        };
+        let state = Arc::new(GateState {
+            hosts: HostNames::new(binding.main.address, binding.config.names.clone()),
+            authenticator: Authenticator::new(Arc::clone(&tokens), provider),
+            responses: Arc::new(responses),
+        });
+        let (begin_shutdown, shutdown) = Shutdown::channel();
+        Ok(Self { binding, tokens, state, begin_shutdown, shutdown })
+    }
+
+    pub fn address(&self) -> SocketAddr {
+        self.binding.main.address
+    }
+
+    pub fn applications_address(&self) -> Option<SocketAddr> {
+        self.binding.applications.as_ref().map(|socket| socket.address)
+    }
+
+    pub fn tokens(&self) -> &Arc<TokenStore> {
+        &self.tokens
+    }
+
+    pub fn saved_responses(&self) -> &Arc<SavedResponses> {
+        &self.state.responses
+    }
+
+    pub fn shutdown(&self) -> &Shutdown {
+        &self.shutdown
+    }
+
+    /// Keeps the sockets open for the server that replaces this one.
+    pub fn handover(&self) -> Result<Binding, ServerError> {
+        self.binding.try_clone()
+    }
+
+    /// Serves until `stop`, and then finishes the requests in progress.
+    ///
+    /// The futures are boxed so that the HTTP server is compiled in this crate, and not in a less optimised one.
+    pub fn serve(
+        self,
+        routes: RouteSet,
+        health: HealthSource,
+        metrics: Metrics,
+        stop: BoxFuture<'static, ()>,
+    ) -> BoxFuture<'static, Result<(), ServerError>> {
+        Box::pin(self.run(routes, health, metrics, stop))
+    }
+
+    async fn run(
+        self,
+        routes: RouteSet,
+        health: HealthSource,
+        metrics: Metrics,
+        stop: BoxFuture<'static, ()>,
+    ) -> Result<(), ServerError> {
+        let Self { binding, tokens, state, begin_shutdown, shutdown } = self;
+        let application_listener = binding.applications.map(Socket::into_listener).transpose()?;
+        let probes = Arc::new(Probes::new(health, state.hosts.is_loopback_only()));
+        let main_router = router::main(&routes, &state, &probes, metrics);
+        let application_router = router::applications(&routes, &state, &probes);
+        let stop = async move {
+            stop.await;
+            begin_shutdown.send_replace(true);
+        };
+        let main_listener = binding.main.into_listener()?.tap_io(listener::set_nodelay);
+        // Served directly, the router would copy all routes and the OpenAPI document for each connection.
+        let main = axum::serve(main_listener, main_router.into_make_service()).with_graceful_shutdown(stop);
+        let applications = async {
+            if let Some(socket) = application_listener {
+                listener::serve(socket, application_router, shutdown).await;
+            }
+        };
+        tokio::select! {
+            (result, ()) = async { tokio::join!(main, applications) } => result.map_err(ServerError::Serve),
+            never = tokens.poll() => match never {},
+        }
+    }
+}

@@ -1,0 +1,241 @@
+//! Splits a message file into messages: JSON Lines, JSON arrays, or objects that span several lines.
+//!
+//! Only one message is in memory at a time. This module finds the boundaries; `serde_json` checks the syntax.
+
+use std::{
+    fmt,
+    io::{self, BufRead as _, BufReader, Read},
+    ops::Range,
+};
+
+use serde::de::IgnoredAny;
+use sprag_core::input::json;
+
+use super::{NewMessage, utf8};
+
+/// Leaves room for a 16 MiB body in base64.
+const MAX_RECORD: usize = 24 << 20;
+
+/// Where a message starts, counted from 1.
+#[derive(Debug, Clone, Copy)]
+pub struct Position {
+    line: usize,
+    /// Its index in an array.
+    item: Option<usize>,
+}
+
+impl fmt::Display for Position {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "line {}", self.line)?;
+        self.item.map_or(Ok(()), |item| write!(f, ", item {item}"))
+    }
+}
+
+/// One entry of the file. The entries after an invalid one can still be read.
+pub struct Record {
+    pub position: Position,
+    pub size: usize,
+    pub message: Result<NewMessage, String>,
+}
+
+pub struct MessageReader<'a> {
+    input: BufReader<Box<dyn Read + 'a>>,
+    /// The current line and, inside an array, the number of items started.
+    position: Position,
+    previous: u8,
+    /// The bytes consumed since the current record began.
+    range: Range<usize>,
+    /// The whole input, if it is in memory. Otherwise the current record is copied to `buffer`.
+    text: Option<&'a [u8]>,
+    buffer: Vec<u8>,
+}
+
+impl<'a> MessageReader<'a> {
+    pub fn new(input: impl Read + 'a) -> io::Result<Self> {
+        Ok(Self::over(utf8::reader(input)?, None))
+    }
+
+    /// Reads decoded text without copying its records.
+    pub fn in_memory(text: &'a str) -> Self {
+        Self::over(Box::new(text.as_bytes()), Some(text.as_bytes()))
+    }
+
+    fn over(input: Box<dyn Read + 'a>, text: Option<&'a [u8]>) -> Self {
+        let (input, position) = (BufReader::with_capacity(64 << 10, input), Position { line: 1, item: None });
+        Self { input, position, previous: 0, range: 0..0, text, buffer: Vec::new() }
+    }
+
+    fn record(&self) -> &[u8] {
+        self.text.map_or(&self.buffer, |text| &text[self.range.clone()])
+    }
+
+    /// The next entry, or None at the end. An error means that the rest of the file cannot be split reliably.
+    pub fn read(&mut self) -> Result<Option<Record>, String> {
+        if !self.find_record()? {
+            return Ok(None);
+        }
+        self.position.item = self.position.item.map(|item| item + 1);
+        let position = self.position;
+        self.scan_record()?;
+        let record = self.record().trim_ascii_end();
+        let record = record.strip_suffix(b",").unwrap_or(record);
+        let message = match str::from_utf8(record).map(serde_json::from_str) {
+            Err(error) => Err(format!("not UTF-8 (byte {}); save the file as UTF-8", error.valid_up_to() + 1)),
+            Ok(Ok(raw)) => NewMessage::from_json(raw),
+            // Reading on could mistake a nested object for the next message.
+            Ok(Err(error)) if position.item.is_some() || record.iter().copied().any(is_newline) => {
+                let position = Position { line: position.line + error.line().saturating_sub(1), ..position };
+                return Err(format!("{position}: not JSON: {}", json::cause(&error)));
+            }
+            Ok(Err(error)) => Err(format!("not JSON: {} at column {}", json::cause(&error), error.column())),
+        };
+        Ok(Some(Record { position, size: record.len(), message }))
+    }
+
+    /// Skips separators and array brackets. Returns false at the end of the input.
+    fn find_record(&mut self) -> Result<bool, String> {
+        loop {
+            self.buffer.clear();
+            self.range.start = self.range.end;
+            let in_array = self.position.item.is_some();
+            let Some(byte) = self.peek()? else {
+                let unclosed = format!("line {}: the array is not closed; is the file truncated?", self.position.line);
+                return if in_array { Err(unclosed) } else { Ok(false) };
+            };
+            match byte {
+                b'[' if !in_array => self.position.item = Some(0),
+                b']' if in_array => self.position.item = None,
+                b',' if in_array => {}
+                // Concatenated files have a byte order mark at each join, and may end with the DOS end-of-file mark.
+                0xef | 0xbb | 0xbf | 0x1a => {}
+                _ if byte.is_ascii_whitespace() => {}
+                _ => return Ok(true),
+            }
+            self.take(byte)?;
+        }
+    }
+
+    /// Reads up to the end of an array item, or to the end of the line on which a top-level object closes.
+    fn scan_record(&mut self) -> Result<(), String> {
+        let Position { line: first_line, item } = self.position;
+        let (mut depth, mut in_string, mut escaped) = (0_usize, false, false);
+        while let Some(byte) = self.peek()? {
+            let is_outside = depth == 0 && !in_string;
+            if is_newline(byte) && (in_string || (is_outside && item.is_none())) {
+                break;
+            }
+            if is_outside && item.is_some() && matches!(byte, b',' | b']') {
+                break;
+            }
+            if is_newline(byte) && item.is_none() && self.position.line == first_line {
+                if self.continues_on_next_line()? {
+                    continue;
+                }
+                break;
+            }
+            match byte {
+                _ if escaped => escaped = false,
+                b'\\' if in_string => escaped = true,
+                b'"' => in_string = !in_string,
+                b'{' | b'[' if !in_string && depth == json::MAX_VALUES => {
+                    return Err(format!("{}: values are nested more than {depth} deep", self.position));
+                }
+                b'{' | b'[' if !in_string => depth += 1,
+                b'}' | b']' if !in_string => depth = depth.saturating_sub(1),
+                _ => {}
+            }
+            self.take(byte)?;
+        }
+        Ok(())
+    }
+
+    /// Tells the first line of an indented object from a broken line of JSON Lines.
+    fn continues_on_next_line(&mut self) -> Result<bool, String> {
+        let is_valid_so_far = serde_json::from_slice::<IgnoredAny>(self.record()).is_err_and(|error| error.is_eof());
+        while let Some(byte) = self.peek()?.filter(|byte| is_newline(*byte)) {
+            self.take(byte)?;
+        }
+        Ok(is_valid_so_far && self.peek()? != Some(b'{'))
+    }
+
+    fn peek(&mut self) -> Result<Option<u8>, String> {
+        let buffer = self.input.fill_buf().map_err(|error| format!("{}: {error}", self.position))?;
+        Ok(buffer.first().copied())
+    }
+
+    /// Moves the byte that was peeked into the record.
+    fn take(&mut self, byte: u8) -> Result<(), String> {
+        if self.range.len() >= MAX_RECORD {
+            return Err(format!("{}: the message is longer than {} MiB", self.position, MAX_RECORD >> 20));
+        }
+        self.position.line += usize::from(is_newline(byte) && (self.previous, byte) != (b'\r', b'\n'));
+        self.previous = byte;
+        self.range.end += 1;
+        if self.text.is_none() {
+            self.buffer.push(byte);
+        }
+        self.input.consume(1);
+        Ok(())
+    }
+}
+
+fn is_newline(byte: u8) -> bool {
+    matches!(byte, b'\n' | b'\r')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each entry's id, or the position of its error.
+    fn read_all(bytes: &[u8]) -> Vec<String> {
+        let mut reader = MessageReader::new(bytes).unwrap();
+        let mut entries = Vec::new();
+        loop {
+            match reader.read() {
+                Ok(Some(Record { message: Ok(message), .. })) => entries.extend(message.id),
+                Ok(Some(Record { position, .. })) => entries.push(position.to_string()),
+                Ok(None) => return entries,
+                Err(error) => return [entries, vec![error]].concat(),
+            }
+        }
+    }
+
+    #[test]
+    fn layouts_give_the_same_messages() {
+        for layout in
+            ["A\nB", "\r\nA\r\n\r\nB\r\n\x1a", "A\rB", "A,\nB,\n", "[A,B]", "[\n A ,\n B\n]\n", "[A]\n\u{feff}[][B]"]
+        {
+            for first in [r#"{"id":1,"body":"}],\"\\"}"#, "{\r\n\"id\": 1, \"body\": [\r\n{}\r\n]\r\n}"] {
+                let text = layout.replace('A', first).replace('B', r#"{"id":2}"#);
+                assert_eq!(read_all(text.as_bytes()), ["1", "2"], "{text}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_broken_line_does_not_affect_its_neighbours() {
+        for broken in [r#"{"id":9"#, r#"{"id":"9"#, r#"{"body":"#, r#"{"id":9},"body":{}}"#, "{oops", "}", "7"] {
+            let text = format!("{{\"id\":1}}\r\n{broken}\r\n\r\n{{\"id\":2}}");
+            assert_eq!(read_all(text.as_bytes()), ["1", "line 2", "2"], "{text}");
+        }
+        assert_eq!(read_all(br#"[{"id":1},null,{"id":2}]"#), ["1", "line 1, item 2", "2"]);
+    }
+
+    #[test]
+    fn broken_structure_stops_the_reader() {
+        assert_eq!(read_all(b"[{\"id\":1},\n"), ["1", "line 2: the array is not closed; is the file truncated?"]);
+        assert_eq!(read_all(b"[\n{\n\"id\" 1},\n{\"id\":2}]"), ["line 3, item 1: not JSON: expected `:`"]);
+        assert_eq!(read_all(b"{\n\"body\n{\"id\":2}\n}"), ["line 2: not JSON: EOF while parsing a string"]);
+    }
+
+    #[test]
+    fn utf16_characters_may_span_chunks() {
+        for padding in ["", " "] {
+            let id = "𝄞".repeat(20_000);
+            let text = format!("\u{feff}{padding}{{\"id\":\"{id}\"}}\n");
+            let bytes: Vec<u8> = text.encode_utf16().flat_map(u16::to_be_bytes).chain([0]).collect();
+            assert_eq!(read_all(&bytes), [&id, "line 2: not valid UTF-16; save the file as UTF-8"]);
+        }
+    }
+}
