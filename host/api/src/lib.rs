@@ -22,6 +22,7 @@ pub mod headers;
 mod inbox;
 pub mod mask;
 mod monitoring;
+mod operations;
 mod outbox;
 pub mod query;
 mod queues;
@@ -49,6 +50,7 @@ pub use self::{
     exchange::Exchange,
     inbox::*,
     monitoring::*,
+    operations::Operations,
     outbox::*,
     queues::*,
     record::Records,
@@ -58,38 +60,3 @@ pub use self::{
     state::HandlerState,
     storage::*,
 };
-
-/// Declares [`Operations`] and its blanket implementation from one list of traits.
-macro_rules! operations {
-    ($($resource:path,)*) => {
-        /// Everything an operator can see and do, except for schedules.
-        pub trait Operations: $($resource +)* Send + Sync + 'static {}
-
-        impl<T: $($resource +)* Send + Sync + 'static> Operations for T {}
-    };
-}
-
-operations! {
-    Actions,
-    AuditLog,
-    DeadLetters,
-    Endpoints,
-    EndpointSources,
-    Entities,
-    erasure::Erasure,
-    Events,
-    Exchange,
-    HandlerState,
-    Handlers,
-    Inboxes,
-    mask::errors::ErrorMasks,
-    Monitoring,
-    Outbox,
-    Queues,
-    Records,
-    releases::Releases,
-    Replays,
-    ScheduledMessages,
-    Sessions,
-    Storage,
-}

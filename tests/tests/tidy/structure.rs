@@ -17,6 +17,8 @@ use super::{
 
 /// The permitted import cycles: a crate's folder, the modules, and the reason.
 const CYCLES: &[(&str, Exception, &str)] = &[
+    ("host/operator/operations", WithChildren("erasure"), "the children are the steps of one erasure `Job`"),
+    ("host/operator/operations", WithChildren("replay"), "the child implements `ReplayService`'s rehearsals"),
     ("host/runtime", WithChildren("handler"), "the children implement `Handler`: compiling, files, queries, restoring"),
     ("host/runtime", WithChildren("watch"), "the children implement the watcher's `Folder` and the commands it takes"),
     (

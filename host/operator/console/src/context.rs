@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, ops::Deref, sync::Arc};
 
 use axum::{Json, extract::FromRequestParts, http::request::Parts};
-use sprag_api::{Caller, Operations, schedules::Schedules};
+use sprag_api::{Caller, Operations, releases::Releases, schedules::Schedules};
 use sprag_server::{
     Documented, Route, Shutdown, access::Access, extract::Authenticated, idempotency::SavedResponses,
     limit::SignInLimit, problem::Problem, tokens::TokenStore,
@@ -13,7 +13,8 @@ pub(crate) type ConsoleRoute = Route<Arc<ConsoleState>>;
 pub(crate) type JsonResult<T> = Result<Json<T>, Problem>;
 
 pub(crate) struct ConsoleState {
-    pub operations: Arc<dyn Operations>,
+    pub operations: Operations,
+    pub releases: Arc<dyn Releases + Send + Sync>,
     pub schedules: Arc<dyn Schedules>,
     pub tokens: Arc<TokenStore>,
     pub sign_ins: SignInLimit,

@@ -1,8 +1,8 @@
 //! Hides masked values in error texts from every caller who is not an owner.
 
 use sprag_api::{
-    EventFilter, Operations, Page,
-    mask::errors::ErrorMask,
+    EventFilter, Page,
+    mask::errors::{ErrorMask, ErrorMasks},
     view::{Action, Event, Group, Listing, LiveEvent, Stall, StallKind},
 };
 use sprag_core::{action::FAILED_AGAIN, outcome::Outcome};
@@ -12,13 +12,13 @@ use crate::context::Context;
 
 impl Context {
     pub(crate) fn masks_errors(&self) -> bool {
-        self.access.role != Role::Owner && self.operations.has_masks()
+        self.access.role != Role::Owner && self.operations.error_masks.has_masks()
     }
 
     pub(crate) async fn mask_events(&self, events: Vec<&mut Event>) -> Result<(), Problem> {
         if self.masks_errors() {
             for event in events {
-                self.operations.mask_event(event).await?;
+                self.operations.error_masks.mask_event(event).await?;
             }
         }
         Ok(())
@@ -26,13 +26,13 @@ impl Context {
 
     /// Lists masked events. A match in the hidden part is dropped, because it would confirm a guessed value.
     pub(crate) async fn masked_events(&self, filter: EventFilter, page: Page) -> Result<Listing<Event>, Problem> {
-        let list = |page| self.operations.events(filter.clone(), page);
+        let list = |page| self.operations.events.events(filter.clone(), page);
         if !self.masks_errors() {
             return Ok(list(page).await?);
         }
         let search = filter.error.as_deref();
         let mask = |mut event: Event| async move {
-            self.operations.mask_event(&mut event).await?;
+            self.operations.error_masks.mask_event(&mut event).await?;
             Ok(matches(event.error.as_ref().map_or("", |error| &error.text), search).then_some(event))
         };
         Ok(fill_page(page, search.is_some(), list, mask).await?)
@@ -40,13 +40,13 @@ impl Context {
 
     /// Like [`Self::masked_events`].
     pub(crate) async fn masked_groups(&self, filter: EventFilter, page: Page) -> Result<Listing<Group>, Problem> {
-        let list = |page| self.operations.groups(filter.clone(), page);
+        let list = |page| self.operations.events.groups(filter.clone(), page);
         if !self.masks_errors() {
             return Ok(list(page).await?);
         }
         let search = filter.error.as_deref();
         let mask = |mut group: Group| async move {
-            let text = self.operations.mask_group(&mut group).await?;
+            let text = self.operations.error_masks.mask_group(&mut group).await?;
             Ok(matches(&text, search).then_some(group))
         };
         Ok(fill_page(page, search.is_some(), list, mask).await?)
@@ -59,7 +59,7 @@ impl Context {
             && self.masks_errors()
         {
             let mut error = error.to_owned();
-            or_hide_all(self.operations.event_mask(&action.endpoint, event).await).apply(&mut error);
+            or_hide_all(self.operations.error_masks.event_mask(&action.endpoint, event).await).apply(&mut error);
             action.text = Some(format!("{FAILED_AGAIN}{kind}: {error}"));
         }
         action
@@ -100,7 +100,7 @@ where
     }
 }
 
-pub(crate) async fn mask_live_event(operations: &dyn Operations, event: &mut LiveEvent) {
+pub(crate) async fn mask_live_event(masks: &(dyn ErrorMasks + Send + Sync), event: &mut LiveEvent) {
     let Some((endpoint, id)) = event.endpoint.as_ref().zip(event.event_id.as_ref()) else { return };
     // The text of the other kinds is the host's own.
     let outcomes = [Outcome::Failed, Outcome::Skipped, Outcome::DeadLettered, Outcome::Handoff];
@@ -108,7 +108,7 @@ pub(crate) async fn mask_live_event(operations: &dyn Operations, event: &mut Liv
         event.kind == "put_back" || outcomes.iter().any(|outcome| outcome.name().replace('-', "_") == event.kind);
     let text = event.text.as_mut().filter(|text| is_of_run || text.starts_with("transient failure"));
     if text.is_some() || event.error.is_some() {
-        let mask = or_hide_all(operations.event_mask(endpoint, id).await);
+        let mask = or_hide_all(masks.event_mask(endpoint, id).await);
         let error = event.error.as_mut().map(|error| &mut error.text);
         [text, error, event.error_summary.as_mut()].into_iter().flatten().for_each(|text| mask.apply(text));
     }

@@ -19,16 +19,22 @@ mod tokens;
 use std::sync::Arc;
 
 use axum::{Router, routing::post};
-use sprag_api::{Operations, schedules::Schedules};
+use sprag_api::{Operations, releases::Releases, schedules::Schedules};
 use sprag_server::{RouteSet, Server, limit::SignInLimit, problem::wrong_method};
 
 pub use self::backup::AUDIT_ERROR;
 use crate::{context::ConsoleState, web};
 
 /// The operator's routes and the pages of the web console, for `server`.
-pub fn routes(server: &Server, operations: Arc<dyn Operations>, schedules: Arc<dyn Schedules>) -> RouteSet {
+pub fn routes(
+    server: &Server,
+    operations: Operations,
+    releases: Arc<dyn Releases + Send + Sync>,
+    schedules: Arc<dyn Schedules>,
+) -> RouteSet {
     let console = Arc::new(ConsoleState {
         operations,
+        releases,
         schedules,
         tokens: Arc::clone(server.tokens()),
         sign_ins: SignInLimit::default(),

@@ -2,12 +2,18 @@
 
 use async_trait::async_trait;
 use sprag_api::{AuditFilter, AuditLog, Caller, Page, Result, view};
+use sprag_endpoints::{AuditWriter, EndpointDirectory};
 use sprag_store::query;
 
-use crate::{Host, convert, listings::across};
+use crate::{convert, listings::across};
+
+pub(crate) struct AuditService {
+    pub(crate) directory: EndpointDirectory,
+    pub(crate) audit: AuditWriter,
+}
 
 #[async_trait]
-impl AuditLog for Host {
+impl AuditLog for AuditService {
     async fn audit(&self, filter: AuditFilter, page: Page) -> Result<view::Listing<view::AuditLine>> {
         let filter = query::AuditFilter::from(filter);
         across!(self.directory.stores(), page, audit(&filter), |index, row| {

@@ -4,6 +4,7 @@
 //! so a frozen host blocks none. Message processing does not depend on any of this.
 
 mod feed;
+mod status;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,22 +13,24 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use sprag_api::{
     Result,
     shared::SharedState,
     view::{HealthCheck, LiveEvent},
 };
 use sprag_core::{
-    ids::{EndpointName, EntityName, SessionId},
+    ids::{EndpointName, EntityName},
     session_state::SessionState,
 };
+use sprag_endpoints::EndpointDirectory;
 use sprag_store::membership::{Membership, Topic};
-use sprag_worker::EndpointConfig;
+use sprag_worker::{EndpointConfig, signal::Signals};
 use tokio::sync::broadcast;
 
-use crate::{HostConfig, Rates, rates::Minutes};
+use crate::rates::{Minutes, Rates};
 use feed::Feed;
+use status::{EndpointStatus, HostStatus, Peers};
+
 pub(crate) use feed::erase_live_events;
 
 const HOSTS: &str = "host/";
@@ -35,35 +38,13 @@ const RATES: &str = "rates/";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const RATES_TTL: Duration = Duration::from_secs(3_600);
 
-#[derive(Default, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-struct HostStatus {
-    /// A client of this host is streaming live events.
-    has_listeners: bool,
-    /// The index of the next live event that this host will publish.
-    next_event: u64,
-    endpoints: BTreeMap<EndpointName, EndpointStatus>,
-    /// The entities in this host's configuration. Release 0.2.0 does not report them.
-    entities: Option<BTreeSet<EntityName>>,
-}
-
-#[derive(Default, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-struct EndpointStatus {
-    /// How often operators have paused or resumed the endpoint through this host.
-    intake_changes: u64,
-    unreadable: BTreeSet<SessionId>,
-}
-
-type Peers = BTreeMap<String, HostStatus>;
-
 /// This host's view of the others.
 pub struct Cluster {
     state: SharedState,
     id: String,
     statuses: Topic<HostStatus>,
     minutes: Topic<Minutes>,
-    endpoints: Vec<EndpointConfig>,
+    directory: EndpointDirectory,
     entities: BTreeSet<EntityName>,
     rates: Arc<Rates>,
     remote_events: broadcast::Sender<LiveEvent>,
@@ -84,18 +65,20 @@ impl Cluster {
     pub async fn join(
         membership: &Membership,
         state: SharedState,
-        config: &HostConfig,
+        directory: EndpointDirectory,
+        signals: &Signals,
+        rates: Arc<Rates>,
         entities: BTreeSet<EntityName>,
     ) -> Result<Arc<Self>> {
-        let published = Published { feed: Feed::new(&config.signals), minutes: Minutes::new() };
+        let published = Published { feed: Feed::new(signals), minutes: Minutes::new() };
         let cluster = Self {
             id: membership.id().to_string(),
             statuses: membership.topic(state.clone(), HOSTS),
             minutes: membership.topic(state.clone(), RATES).with_ttl(RATES_TTL),
             state,
-            endpoints: config.endpoints.clone(),
+            directory,
             entities,
-            rates: Arc::clone(&config.rates),
+            rates,
             remote_events: broadcast::Sender::new(4_096),
             peers: Mutex::default(),
             intake_changes: Mutex::default(),
@@ -124,7 +107,7 @@ impl Cluster {
         let peers: Peers = self.statuses.peers().await?.into_iter().collect();
         let previous = std::mem::replace(&mut *self.peers.lock(), peers.clone());
         let mut endpoints = BTreeMap::new();
-        for endpoint in self.endpoints.iter().filter(|_| is_serving) {
+        for endpoint in self.directory.endpoints().iter().filter(|_| is_serving) {
             self.follow_peers(endpoint, &previous, &peers);
             let intake_changes = self.intake_changes.lock().get(&endpoint.name).copied().unwrap_or(0);
             let status = EndpointStatus { intake_changes, unreadable: endpoint.unreadable.sessions() };

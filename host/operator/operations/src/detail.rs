@@ -1,4 +1,4 @@
-//! One event with everything that is known about it: its history, what it came from and what came of it.
+//! Describes one event with its history, its cause and the messages that it published.
 
 use std::time::Duration;
 
@@ -8,20 +8,28 @@ use sprag_core::{
     ids::{ActionId, EndpointName, MessageId},
     message::{Message, property},
     outcome::Outcome,
+    seal::Seal,
     time::Timestamp,
 };
+use sprag_endpoints::{EndpointDirectory, MessageMasking};
 use sprag_store::query::{EventRow, FailureGroup};
 
-use super::{Host, listings, record};
+use crate::{listings, record};
 
-/// Messages whose events are looked up for one answer; those of the others are null there.
-const MOST_LOOKED_UP: usize = 200;
-/// How long a message that waits is looked for. `sprag parked check` takes more time.
-const LOOK: Duration = Duration::from_secs(2);
+/// The most messages whose events one response looks up. The `events` of the others are null.
+const MAX_LOOKUPS: usize = 200;
+/// Limits the search for a queued message. `sprag parked check` searches for longer.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(super) async fn event(host: &Host, id: &str, endpoint: Option<&EndpointName>) -> Result<view::EventDetail> {
-    let (index, row) = listings::find(host, id, endpoint).await?;
-    let store = &host.directory.stores()[index];
+pub(super) async fn event(
+    directory: &EndpointDirectory,
+    masking: &MessageMasking,
+    seal: &Seal,
+    id: &str,
+    endpoint: Option<&EndpointName>,
+) -> Result<view::EventDetail> {
+    let (index, row) = listings::find(directory, id, endpoint).await?;
+    let store = &directory.stores()[index];
     let event_id = row.outcome.event_id.clone();
     let history = store.history(&row.endpoint, &event_id).await?;
     let kept = store.kept_message(&row.endpoint, &event_id).await?;
@@ -30,7 +38,7 @@ pub(super) async fn event(host: &Host, id: &str, endpoint: Option<&EndpointName>
     let original = original.filter(|original| !kept.as_ref().is_some_and(|kept| is_same(kept, original)));
     let (message, why_no_message) = match kept {
         Some(message) => (Some(message), None),
-        None => match waiting(host, &row).await {
+        None => match waiting(directory, seal, &row).await {
             Ok(message) => (Some(message), None),
             Err(why) => (None, Some(why)),
         },
@@ -40,7 +48,7 @@ pub(super) async fn event(host: &Host, id: &str, endpoint: Option<&EndpointName>
             || [&row.outcome.message_id, &row.outcome.source_id].into_iter().flatten().any(|own| own == id)
     };
     let cause = history.iter().filter_map(|line| line.cause.clone()).find(|id| !own(id));
-    let mut relations = Relations { host, row: &row, left: MOST_LOOKED_UP };
+    let mut relations = Relations { directory, row: &row, left: MAX_LOOKUPS };
     let elsewhere = relations.of(event_id.as_str()).await?.unwrap_or_default();
     let elsewhere = elsewhere.into_iter().filter(|other| other.event_id == event_id).collect();
     let cause = match cause {
@@ -52,7 +60,7 @@ pub(super) async fn event(host: &Host, id: &str, endpoint: Option<&EndpointName>
     };
     let retry_at = retry_at(&row, &history);
     let mut history: Vec<view::History> = history.into_iter().map(Into::into).collect();
-    mask_logs(host, &mut history, message.as_ref(), was_edited);
+    mask_logs(masking, &mut history, message.as_ref(), was_edited);
     for sending in history.iter_mut().flat_map(|line| &mut line.published) {
         if let Some(id) = &sending.message_id {
             sending.events = relations.of(id.as_str()).await?;
@@ -62,25 +70,25 @@ pub(super) async fn event(host: &Host, id: &str, endpoint: Option<&EndpointName>
         source_id: row.outcome.source_id.clone(),
         duplicates: row.duplicates,
         group: FailureGroup::key_of_event(&row.endpoint, &row.outcome),
-        open_action: row.open_action.map(|id| ActionId(host.directory.stores().public_id(index, id.0))),
+        open_action: row.open_action.map(|id| ActionId(directory.stores().public_id(index, id.0))),
         trace_id: message.as_ref().and_then(|message| message.trace()?.id().map(str::to_owned)),
         cause,
         elsewhere,
         retry_at: retry_at.map(Into::into),
         history,
-        original: original.as_ref().map(|message| host.masking.view(message)),
-        message: message.as_ref().map(|message| host.masking.view(message)),
+        original: original.as_ref().map(|message| masking.view(message)),
+        message: message.as_ref().map(|message| masking.view(message)),
         why_no_message,
         event: row.into(),
     })
 }
 
-/// A log can be masked only with the message that its attempt processed. After an edit, that is known for the last one.
-fn mask_logs(host: &Host, history: &mut [view::History], message: Option<&Message>, was_edited: bool) {
-    if host.masking.masks().is_empty() {
+/// Masking a log needs the message that its attempt processed. After an edit, only the last one is known.
+fn mask_logs(masking: &MessageMasking, history: &mut [view::History], message: Option<&Message>, was_edited: bool) {
+    if masking.masks().is_empty() {
         return;
     }
-    let mask = message.and_then(|message| host.masking.message_mask(message).0);
+    let mask = message.and_then(|message| masking.message_mask(message).0);
     let last_run = history.iter().rposition(|entry| entry.started_at.is_some() && entry.outcome.is_some());
     for (index, entry) in history.iter_mut().enumerate() {
         match mask.as_ref().filter(|_| !was_edited || Some(index) == last_run) {
@@ -90,7 +98,8 @@ fn mask_logs(host: &Host, history: &mut [view::History], message: Option<&Messag
     }
 }
 
-/// Whether nothing of a message was changed: the edit was refused, or the original has run since. Each resubmission names the message before it.
+/// Whether the message is unedited: the edit was refused, or the original has run since. The parent id is ignored,
+/// because each resubmission changes it.
 fn is_same(kept: &Message, original: &Message) -> bool {
     let own = |message: &Message| {
         let mut message = message.clone();
@@ -100,7 +109,7 @@ fn is_same(kept: &Message, original: &Message) -> bool {
     own(kept) == own(original)
 }
 
-/// When a failed event runs again by itself: as the last word on its last attempt has it, which may be that the retry was cancelled.
+/// When a failed event is retried. The newest entry for its last attempt decides, since it may cancel the retry.
 pub(super) fn retry_at(row: &EventRow, history: &[HistoryLine]) -> Option<Timestamp> {
     if row.outcome.outcome != Outcome::Failed {
         return None;
@@ -109,11 +118,15 @@ pub(super) fn retry_at(row: &EventRow, history: &[HistoryLine]) -> Option<Timest
     history.iter().rfind(is_last_word)?.retry_at
 }
 
-/// The message of an event that has not run to an end: it is where it waits, and kept nowhere else. Else why it is not to be had.
-pub(super) async fn waiting(host: &Host, row: &EventRow) -> std::result::Result<Message, String> {
+/// Finds an unresolved event's message in its queue, which has the only copy. The error explains its absence.
+pub(super) async fn waiting(
+    directory: &EndpointDirectory,
+    seal: &Seal,
+    row: &EventRow,
+) -> std::result::Result<Message, String> {
     let outcome = row.outcome.outcome;
     if outcome.is_final() {
-        let keeps_bodies = host.directory.endpoint(&row.endpoint).is_ok_and(|endpoint| endpoint.keep_bodies);
+        let keeps_bodies = directory.endpoint(&row.endpoint).is_ok_and(|endpoint| endpoint.keep_bodies);
         let why = if outcome == Outcome::Completed && row.outcome.attempts <= 1 && !keeps_bodies {
             "the message is no longer stored: a completed event keeps it only if its endpoint sets `keep_bodies = true`"
         } else {
@@ -122,30 +135,35 @@ pub(super) async fn waiting(host: &Host, row: &EventRow) -> std::result::Result<
         return Err(why.to_owned());
     }
     let missing = |why: &str| format!("the event is {}, and its message {why}", outcome.name());
-    match tokio::time::timeout(LOOK, record::find_message(host, row, true, &Cancellation::default())).await {
+    match tokio::time::timeout(
+        SEARCH_TIMEOUT,
+        record::find_message(directory, seal, row, true, &Cancellation::default()),
+    )
+    .await
+    {
         Ok(Ok(Some(message))) => Ok(message),
         Ok(Ok(None)) => Err(missing("was not found in the queue")),
         Ok(Err(Error::Conflict(why))) => Err(why),
         Ok(Err(error)) => Err(missing(&format!("cannot be peeked: {error}"))),
-        Err(_) => Err(missing(&format!("was not found within {} s", LOOK.as_secs()))),
+        Err(_) => Err(missing(&format!("was not found within {} s", SEARCH_TIMEOUT.as_secs()))),
     }
 }
 
-/// Looks up the events that messages became.
+/// Looks up the events of related messages.
 struct Relations<'a> {
-    host: &'a Host,
+    directory: &'a EndpointDirectory,
     row: &'a EventRow,
     left: usize,
 }
 
 impl Relations<'_> {
-    /// Every event of this id but the one that is shown. None: enough was looked up.
+    /// The other events with this id, or `None` once the lookups are used up.
     async fn of(&mut self, id: &str) -> Result<Option<Vec<view::EventRef>>> {
         if self.left == 0 {
             return Ok(None);
         }
         self.left -= 1;
-        let found = self.host.directory.stores().find_events(id).await?.into_iter().map(|(_, row)| view::EventRef {
+        let found = self.directory.stores().find_events(id).await?.into_iter().map(|(_, row)| view::EventRef {
             event_id: row.outcome.event_id,
             endpoint: row.endpoint,
             outcome: row.outcome.outcome,

@@ -11,9 +11,10 @@ use sprag_api::{
     view::{HealthCheck, Listing},
 };
 use sprag_core::ids::EntityName;
+use sprag_endpoints::{AuditWriter, EndpointDirectory};
 use sprag_entities::{EntityKind, StoredEntity};
 
-use crate::Host;
+use crate::cluster::Cluster;
 
 /// Other checks report an engine that does not respond.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -78,14 +79,55 @@ struct Inventory {
     has_old_host: bool,
 }
 
-impl Host {
-    /// Enables the listing and deletion of entities.
-    pub fn with_entities(self, entities: Arc<dyn EntityStore>) -> Self {
-        Self { entities: Some(entities), ..self }
+pub(crate) struct EntityService {
+    pub(crate) directory: EndpointDirectory,
+    pub(crate) audit: AuditWriter,
+    pub(crate) store: Option<Arc<dyn EntityStore>>,
+    pub(crate) cluster: Option<Arc<Cluster>>,
+}
+
+impl EntityService {
+    fn entity_store(&self) -> Result<&dyn EntityStore> {
+        self.store.as_deref().ok_or_else(|| Error::Invalid("this host has no engine of its own".to_owned()))
     }
 
-    fn entity_store(&self) -> Result<&dyn EntityStore> {
-        self.entities.as_deref().ok_or_else(|| Error::Invalid("this host has no engine of its own".to_owned()))
+    /// The checks `entities` and `staged`, which appear only while they fail. Neither affects readiness.
+    pub(super) async fn checks(&self) -> Vec<HealthCheck> {
+        let Some(store) = &self.store else { return Vec::new() };
+        let found = tokio::time::timeout(CHECK_TIMEOUT, async {
+            tokio::try_join!(self.inventory(), store.count_failed_staged())
+        });
+        let (inventory, failed) = match found.await.unwrap_or_else(|late| Err(Error::Unavailable(late.to_string()))) {
+            Ok(found) => found,
+            Err(error) => {
+                tracing::debug!(%error, "cannot check for removed entities and failed staged messages");
+                return Vec::new();
+            }
+        };
+        let removed = inventory.entities.iter().filter(|(_, entity)| entity.origin == EntityOrigin::Removed);
+        let removed = Vec::from_iter(removed.map(|(_, entity)| store.advice(entity)));
+        let reasons = [
+            ("entities", (!removed.is_empty()).then(|| removed.join(". Also, "))),
+            (
+                "staged",
+                (failed > 0).then(|| {
+                    format!(
+                        "{failed} of the messages from sprag_send could not be routed; see SELECT id, error FROM \
+                     sprag_staged WHERE error IS NOT NULL"
+                    )
+                }),
+            ),
+        ];
+        let failing = reasons.into_iter().filter(|(_, reason)| reason.is_some());
+        failing.map(|(name, reason)| HealthCheck { name: name.to_owned(), ok: false, needed: false, reason }).collect()
+    }
+
+    /// The entities as the engine stores them. Empty if the host has no engine.
+    pub(crate) async fn stored(&self) -> Result<Vec<StoredEntity>> {
+        match &self.store {
+            Some(store) => store.inventory().await,
+            None => Ok(Vec::new()),
+        }
     }
 
     async fn inventory(&self) -> Result<Inventory> {
@@ -112,7 +154,7 @@ impl Host {
 }
 
 #[async_trait]
-impl Entities for Host {
+impl Entities for EntityService {
     async fn entities(&self) -> Result<Listing<Entity>> {
         Ok(Listing::whole(self.inventory().await?.entities.into_iter().map(|(_, entity)| entity).collect()))
     }
@@ -168,34 +210,4 @@ fn obstacle(entity: &Entity, remaining: &[(StoredEntity, Entity)], has_old_host:
             targets.contains(name).then(|| format!("{:?} forwards to {name:?}; change that first", other.spec.name))
         }),
     }
-}
-
-/// The checks `entities` and `staged`, which appear only while they fail. Neither affects readiness.
-pub(super) async fn checks(host: &Host) -> Vec<HealthCheck> {
-    let Some(store) = &host.entities else { return Vec::new() };
-    let found =
-        tokio::time::timeout(CHECK_TIMEOUT, async { tokio::try_join!(host.inventory(), store.count_failed_staged()) });
-    let (inventory, failed) = match found.await.unwrap_or_else(|late| Err(Error::Unavailable(late.to_string()))) {
-        Ok(found) => found,
-        Err(error) => {
-            tracing::debug!(%error, "cannot check for removed entities and failed staged messages");
-            return Vec::new();
-        }
-    };
-    let removed = inventory.entities.iter().filter(|(_, entity)| entity.origin == EntityOrigin::Removed);
-    let removed = Vec::from_iter(removed.map(|(_, entity)| store.advice(entity)));
-    let reasons = [
-        ("entities", (!removed.is_empty()).then(|| removed.join(". Also, "))),
-        (
-            "staged",
-            (failed > 0).then(|| {
-                format!(
-                    "{failed} of the messages from sprag_send could not be routed; see SELECT id, error FROM \
-                     sprag_staged WHERE error IS NOT NULL"
-                )
-            }),
-        ),
-    ];
-    let failing = reasons.into_iter().filter(|(_, reason)| reason.is_some());
-    failing.map(|(name, reason)| HealthCheck { name: name.to_owned(), ok: false, needed: false, reason }).collect()
 }

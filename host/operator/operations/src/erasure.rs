@@ -26,7 +26,7 @@ use sprag_core::{
     effect::Published,
     ids::{EndpointName, EntityName, EventId, SessionId},
 };
-use sprag_endpoints::recent_erasures::RecentErasure;
+use sprag_endpoints::{AuditWriter, EndpointDirectory, recent_erasures::RecentErasure};
 use sprag_engine::{Eraser, Selection};
 use sprag_releases::erase_examples;
 use sprag_store::Store;
@@ -35,7 +35,7 @@ use sprag_worker::{
     limits,
 };
 
-use crate::{Host, cluster::erase_live_events, needs_reason};
+use crate::{cluster::erase_live_events, reason::needs_reason};
 
 /// How long running handlers are awaited, and then readers of the old file.
 pub const PATIENCE: Duration = Duration::from_secs(60);
@@ -64,17 +64,17 @@ pub trait Remnants: Send + Sync + 'static {
     fn not_reached(&self) -> Result<Vec<NotReached>>;
 }
 
-impl Host {
-    pub fn with_erasure(self, erasure: ErasureConfig) -> Self {
-        Self { erasure: Some(erasure), ..self }
-    }
+pub(crate) struct ErasureService {
+    pub(crate) directory: EndpointDirectory,
+    pub(crate) audit: AuditWriter,
+    pub(crate) config: Option<ErasureConfig>,
 }
 
 #[async_trait]
-impl Erasure for Host {
+impl Erasure for ErasureService {
     async fn forget(&self, request: Forget, caller: &Caller) -> Result<ForgetReport> {
-        let config = self.erasure.as_ref().ok_or_else(|| Error::Conflict("this host cannot erase sessions".into()))?;
-        let mut job = Job::new(self, config, &request)?;
+        let config = self.config.as_ref().ok_or_else(|| Error::Conflict("this host cannot erase sessions".into()))?;
+        let mut job = Job::new(&self.directory, config, &request)?;
         let mut not_reached = config.remnants.not_reached()?;
         let room = config.remnants.check_room();
         if request.confirm {
@@ -85,7 +85,8 @@ impl Erasure for Host {
             }
             // First, so that an interrupted erasure is audited too.
             for session in &job.selection.sessions {
-                let (target, reason) = (session.to_string(), Some(reason.to_owned()));
+                let target = session.to_string();
+                let reason = Some(reason.to_owned());
                 self.audit.write(self.audit.entry(None, caller, "forget", target, reason, 1)).await?;
             }
             job.erase().await.map_err(incomplete)?;
@@ -105,7 +106,7 @@ fn incomplete(error: Error) -> Error {
 
 /// One request. A preview takes the same steps as an erasure, and skips the writes.
 struct Job<'a> {
-    host: &'a Host,
+    directory: &'a EndpointDirectory,
     config: &'a ErasureConfig,
     erases: bool,
     stores: Vec<Named<dyn Store>>,
@@ -121,17 +122,17 @@ struct Job<'a> {
 }
 
 impl<'a> Job<'a> {
-    fn new(host: &'a Host, config: &'a ErasureConfig, request: &Forget) -> Result<Self> {
+    fn new(directory: &'a EndpointDirectory, config: &'a ErasureConfig, request: &Forget) -> Result<Self> {
         if request.sessions.is_empty() || request.sessions.iter().any(|session| session.as_str().is_empty()) {
             return Err(Error::Invalid("name at least one session; a session id cannot be empty".into()));
         }
         let sessions = BTreeSet::from_iter(request.sessions.iter().cloned());
-        let sources = host.directory.endpoints().iter().map(|endpoint| endpoint.source.clone()).collect();
+        let sources = directory.endpoints().iter().map(|endpoint| endpoint.source.clone()).collect();
         Ok(Self {
-            host,
+            directory,
             config,
             erases: request.confirm,
-            stores: once(host.directory.stores().iter().chain([&config.store])),
+            stores: once(directory.stores().iter().chain([&config.store])),
             shared: SharedState::new(Arc::clone(&config.store.it)),
             prefixes: check_prefixes(&request.state_prefixes)?,
             related: BTreeMap::new(),
@@ -171,7 +172,7 @@ impl<'a> Job<'a> {
         }
         self.report.counts.shadow_examples += erase_examples(&self.shared, &erased, self.erases).await?;
         for store in self.stores.clone() {
-            let configured = self.host.directory.endpoints().iter().filter(|it| it.records.name == store.name);
+            let configured = self.directory.endpoints().iter().filter(|it| it.records.name == store.name);
             let served = BTreeSet::from_iter(configured.map(|it| it.name.clone()));
             let mut endpoints = served.clone();
             for endpoint in &endpoints {
@@ -204,7 +205,7 @@ impl<'a> Job<'a> {
 
     /// Follows the queues, so that no erased message joins a limit's line again.
     async fn erase_limit_keys(&self) -> Result<()> {
-        for limiter in self.host.directory.endpoints().iter().filter_map(|endpoint| endpoint.limiter.as_ref()) {
+        for limiter in self.directory.endpoints().iter().filter_map(|endpoint| endpoint.limiter.as_ref()) {
             limiter.remove_sessions(&self.selection.sessions);
         }
         for store in &self.stores {

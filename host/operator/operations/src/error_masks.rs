@@ -9,13 +9,21 @@ use sprag_api::{
 use sprag_core::{
     ids::{EndpointName, EventId},
     outcome::Outcome,
+    seal::Seal,
 };
+use sprag_endpoints::{EndpointDirectory, MessageMasking};
 use sprag_store::query::{EventFilter, FailureGroup, Page};
 
-use crate::{Host, detail, listings};
+use crate::{detail, listings};
+
+pub(crate) struct ErrorMaskService {
+    pub(crate) directory: EndpointDirectory,
+    pub(crate) masking: MessageMasking,
+    pub(crate) seal: Seal,
+}
 
 #[async_trait]
-impl ErrorMasks for Host {
+impl ErrorMasks for ErrorMaskService {
     fn has_masks(&self) -> bool {
         !self.masking.masks().is_empty()
     }
@@ -37,8 +45,10 @@ impl ErrorMasks for Host {
             Some(mask) => mask,
             // After a transient result, the message is still in its queue.
             None if !event.outcome.is_final() && history.iter().any(|entry| entry.started_at.is_some()) => {
-                let (_, row) = listings::find(self, event.event_id.as_str(), Some(&event.endpoint)).await?;
-                detail::waiting(self, &row).await.map_or(ErrorMask(None), |message| self.masking.message_mask(&message))
+                let (_, row) = listings::find(&self.directory, event.event_id.as_str(), Some(&event.endpoint)).await?;
+                detail::waiting(&self.directory, &self.seal, &row)
+                    .await
+                    .map_or(ErrorMask(None), |message| self.masking.message_mask(&message))
             }
             None => ErrorMask(None),
         };

@@ -2,55 +2,63 @@
 
 use async_trait::async_trait;
 use sprag_api::{EventFilter, Events, Page, Result, view};
-use sprag_core::ids::EndpointName;
+use sprag_core::{ids::EndpointName, seal::Seal};
+use sprag_endpoints::{EndpointDirectory, MessageMasking};
 use sprag_store::query;
 
 use crate::{
-    Host, convert, detail, flow,
+    convert, detail, flow,
     listings::{across, invalid_cursor},
 };
 
 /// Starts the cursors of a search whose first page had the exact matches of the id. Later pages omit them.
 const AFTER_EXACT: char = '~';
 
+pub(crate) struct EventService {
+    pub(crate) directory: EndpointDirectory,
+    pub(crate) masking: MessageMasking,
+    pub(crate) seal: Seal,
+}
+
 #[async_trait]
-impl Events for Host {
+impl Events for EventService {
     async fn events(&self, filter: EventFilter, page: Page) -> Result<view::Listing<view::Event>> {
         let filter = query::EventFilter::from(filter);
         if let Some(name) = &filter.endpoint {
             self.directory.endpoint(name)?;
         }
         let Some(id) = filter.id_prefix.as_deref().filter(|id| !id.is_empty()) else {
-            return scan(self, &filter, page).await;
+            return self.scan(&filter, page).await;
         };
-        let (mut page, mut has_exact) = (page, false);
+        let mut page = page;
+        let mut has_exact = false;
         if let Some(after) = page.after.as_deref().and_then(|after| after.strip_prefix(AFTER_EXACT)) {
             (page, has_exact) = (Page { after: Some(after.to_owned()), ..page }, true);
         }
         let mut items = Vec::new();
         // No index is sorted by id. Exact matches come first, so that they need no scan.
         if page.after.is_none() {
-            items = exact_matches(self, &filter, id).await?;
+            items = self.exact_matches(&filter, id).await?;
             has_exact = (1..=page.limit as usize).contains(&items.len());
         }
         if !has_exact {
-            return scan(self, &filter, page).await;
+            return self.scan(&filter, page).await;
         }
         page.limit -= u32::try_from(items.len()).unwrap_or(page.limit);
         if page.limit == 0 {
             return Ok(view::Listing { items, next: Some(format!("{AFTER_EXACT}0:")) });
         }
-        let others = scan(self, &filter, page).await?;
+        let others = self.scan(&filter, page).await?;
         items.extend(others.items.into_iter().filter(|event| event.event_id.as_str() != id));
         Ok(view::Listing { items, next: others.next.map(|next| format!("{AFTER_EXACT}{next}")) })
     }
 
     async fn event(&self, id: &str, endpoint: Option<&EndpointName>) -> Result<view::EventDetail> {
-        detail::event(self, id, endpoint).await
+        detail::event(&self.directory, &self.masking, &self.seal, id, endpoint).await
     }
 
     async fn flow(&self, id: &str, endpoint: Option<&EndpointName>, only: Option<&EndpointName>) -> Result<view::Flow> {
-        flow::build(self, id, endpoint, only).await
+        flow::build(&self.directory, &self.seal, id, endpoint, only).await
     }
 
     /// The cursor is the count and the key of the last group.
@@ -75,14 +83,16 @@ impl Events for Host {
     }
 }
 
-async fn scan(host: &Host, filter: &query::EventFilter, page: Page) -> Result<view::Listing<view::Event>> {
-    across!(host.directory.stores(), page, events(filter), |_index, row| view::Event::from(row))
-}
+impl EventService {
+    async fn scan(&self, filter: &query::EventFilter, page: Page) -> Result<view::Listing<view::Event>> {
+        across!(self.directory.stores(), page, events(filter), |_index, row| view::Event::from(row))
+    }
 
-/// The events with exactly this id that match the filter, most recently changed first.
-async fn exact_matches(host: &Host, filter: &query::EventFilter, id: &str) -> Result<Vec<view::Event>> {
-    let mut found = host.directory.stores().find_events(id).await?;
-    found.retain(|(_, row)| row.outcome.event_id.as_str() == id && filter.takes(row));
-    found.sort_by_key(|(_, row)| std::cmp::Reverse(row.outcome.at));
-    Ok(found.into_iter().map(|(_, row)| view::Event::from(row)).collect())
+    /// The events with exactly this id that match the filter, most recently changed first.
+    async fn exact_matches(&self, filter: &query::EventFilter, id: &str) -> Result<Vec<view::Event>> {
+        let mut found = self.directory.stores().find_events(id).await?;
+        found.retain(|(_, row)| row.outcome.event_id.as_str() == id && filter.takes(row));
+        found.sort_by_key(|(_, row)| std::cmp::Reverse(row.outcome.at));
+        Ok(found.into_iter().map(|(_, row)| view::Event::from(row)).collect())
+    }
 }

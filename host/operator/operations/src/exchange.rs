@@ -1,4 +1,4 @@
-//! An event's message into a file, and from a file to an endpoint.
+//! Exports an event's message to a file, and imports such a file into an endpoint.
 
 use async_trait::async_trait;
 use sprag_api::{
@@ -12,12 +12,16 @@ use sprag_core::{
     ids::{EndpointName, EventId, MessageId},
     message::{Message, Value, property},
     outcome::Outcome,
+    seal::Seal,
 };
-use sprag_endpoints::messages::{fresh_id, refuse_reserved};
+use sprag_endpoints::{
+    AuditWriter, EndpointDirectory, MessageMasking,
+    messages::{fresh_id, refuse_reserved},
+};
 use sprag_store::codec;
 use sprag_worker::config::EndpointConfig;
 
-use super::{Host, history, listings, record};
+use crate::{history, listings, record};
 
 /// The longest event id or type that an import copies into a header, in bytes.
 const MAX_EVENT_TEXT: usize = 16 << 10;
@@ -27,15 +31,22 @@ const IMPORT_ALLOWANCE: usize = 1 << 10;
 /// A stored value takes up to this many times its AMQP encoding: 9 bytes for a `ulong` of zero instead of 1.
 const MAX_STORED_EXPANSION: usize = 9;
 
+pub(crate) struct ExchangeService {
+    pub(crate) directory: EndpointDirectory,
+    pub(crate) audit: AuditWriter,
+    pub(crate) masking: MessageMasking,
+    pub(crate) seal: Seal,
+}
+
 #[async_trait]
-impl Exchange for Host {
+impl Exchange for ExchangeService {
     async fn export(&self, id: &str, request: Export, caller: &Caller) -> Result<ExportedEvent> {
         let Export { endpoint, unmasked } = request;
-        let (index, row) = listings::find(self, id, endpoint.as_ref()).await?;
+        let (index, row) = listings::find(&self.directory, id, endpoint.as_ref()).await?;
         let kept = self.directory.stores()[index].kept_message(&row.endpoint, &row.outcome.event_id).await;
         let kept = match kept? {
             None if !row.outcome.outcome.is_final() => {
-                record::find_message(self, &row, true, &caller.cancellation).await?
+                record::find_message(&self.directory, &self.seal, &row, true, &caller.cancellation).await?
             }
             kept => kept,
         };
@@ -53,8 +64,9 @@ impl Exchange for Host {
         if !masked.is_empty() {
             (message.body, message.body_base64, message.body_value) = (self.masking.view(&kept).body, None, None);
         }
-        // Before it is shown: what is shown cannot be taken back.
-        let (target, verb) = (row.outcome.event_id.to_string(), if unmasked { "export-unmasked" } else { "export" });
+        // Audited first, because a disclosure cannot be undone.
+        let target = row.outcome.event_id.to_string();
+        let verb = if unmasked { "export-unmasked" } else { "export" };
         self.audit.record(Some(&row.endpoint), caller, verb, target).await?;
         Ok(ExportedEvent {
             sprag_event: VERSION,
@@ -113,17 +125,50 @@ impl Exchange for Host {
         }
         let left = Published::of([(&endpoint.source, &message)].into_iter());
         // Without an inbox, nothing else would stop both copies from running.
-        if !keep_id || !is_waiting(self, endpoint, &event_id, &message_id, caller).await? {
+        if !keep_id || !self.is_waiting(endpoint, &event_id, &message_id, caller).await? {
             endpoint.transport.enqueue(&endpoint.source, message).await?;
         }
         if !keep_id && only.is_none_or(|only| only == file.event.endpoint) {
             let to = &endpoint.name;
-            link(self, &file.event.endpoint, &file.event.event_id, format!("imported to {to}"), left, caller).await;
+            link(
+                &self.directory,
+                &file.event.endpoint,
+                &file.event.event_id,
+                format!("imported to {to}"),
+                left,
+                caller,
+            )
+            .await;
         }
         let target = format!("{} to {}", file.event.event_id, endpoint.name);
         let audit_error =
             self.audit.record_done(Some(&endpoint.name), caller, "import", target, None, 1).await.audit_error;
         Ok(Imported { endpoint: endpoint.name.clone(), event_id, message_id, audit_error })
+    }
+}
+
+impl ExchangeService {
+    /// Whether the event's message is still parked or queued at the endpoint.
+    async fn is_waiting(
+        &self,
+        endpoint: &EndpointConfig,
+        event: &EventId,
+        id: &MessageId,
+        caller: &Caller,
+    ) -> Result<bool> {
+        let row = match listings::find(&self.directory, event.as_str(), Some(&endpoint.name)).await {
+            Ok((_, row)) if row.outcome.event_id == *event && !row.outcome.outcome.is_final() => row,
+            Ok(_) | Err(Error::NotFound(_) | Error::Conflict(_)) => return Ok(false),
+            Err(error) => return Err(error),
+        };
+        // A remote broker holds a parked copy under another id.
+        let is_parked = row.outcome.outcome == Outcome::Deferred;
+        let found = match record::find_message(&self.directory, &self.seal, &row, false, &caller.cancellation).await {
+            // The search was incomplete, but the inbox recognises a second copy.
+            Err(Error::Conflict(_)) if endpoint.inbox.is_some() => None,
+            found => found?,
+        };
+        Ok(found.is_some_and(|message| is_parked || message.message_id.as_ref() == Some(id)))
     }
 }
 
@@ -134,8 +179,8 @@ fn check_event_text(name: &str, text: &str) -> Result<()> {
     Ok(())
 }
 
-/// Builds the message if it fits the endpoint's source. The limit on the headers of new messages does not apply, because
-/// earlier releases accepted and exported larger ones.
+/// Builds the message if it fits the endpoint's source. The limit on the headers of new messages does not apply,
+/// because earlier releases accepted and exported larger ones.
 fn read_message(exported: ExportedMessage, endpoint: &EndpointConfig) -> Result<Message> {
     let source = &endpoint.source;
     let (limit, max_stored) = match endpoint.transport.max_message_size(source) {
@@ -157,48 +202,26 @@ fn read_message(exported: ExportedMessage, endpoint: &EndpointConfig) -> Result<
     Ok(message)
 }
 
-/// Whether the event's message is still parked or queued at the endpoint.
-async fn is_waiting(
-    host: &Host,
-    endpoint: &EndpointConfig,
-    event: &EventId,
-    id: &MessageId,
-    caller: &Caller,
-) -> Result<bool> {
-    let row = match listings::find(host, event.as_str(), Some(&endpoint.name)).await {
-        Ok((_, row)) if row.outcome.event_id == *event && !row.outcome.outcome.is_final() => row,
-        Ok(_) | Err(Error::NotFound(_) | Error::Conflict(_)) => return Ok(false),
-        Err(error) => return Err(error),
-    };
-    // A remote broker holds a parked copy under another id.
-    let is_parked = row.outcome.outcome == Outcome::Deferred;
-    let found = match record::find_message(host, &row, false, &caller.cancellation).await {
-        // The search was incomplete, but the inbox recognises a second copy.
-        Err(Error::Conflict(_)) if endpoint.inbox.is_some() => None,
-        found => found?,
-    };
-    Ok(found.is_some_and(|message| is_parked || message.message_id.as_ref() == Some(id)))
-}
-
-/// Notes in an event's history that a copy of its message has left, so that it leads there. Best effort: the copy itself names what it came from.
+/// Adds a link to the copy to the original event's history. A failure is only logged, because the copy also names its
+/// origin.
 pub(super) async fn link(
-    host: &Host,
+    directory: &EndpointDirectory,
     endpoint: &EndpointName,
     event_id: &EventId,
     reason: String,
     published: Option<Box<Published>>,
     caller: &Caller,
 ) {
-    // The original may be of another host.
-    let Ok((index, _)) = listings::find(host, event_id.as_str(), Some(endpoint)).await else { return };
+    // The original may belong to another host.
+    let Ok((index, _)) = listings::find(directory, event_id.as_str(), Some(endpoint)).await else { return };
     let describe = |event: &OutcomeWrite| HistoryLine {
         attempt: event.attempts,
         reason: Some(reason.clone()),
         by: Some(caller.name.clone()),
         published: published.clone(),
-        ..HistoryLine::new(event_id.clone(), HistoryKind::Action, host.directory.now())
+        ..HistoryLine::new(event_id.clone(), HistoryKind::Action, directory.now())
     };
-    if let Err(error) = history::append(&*host.directory.stores()[index], endpoint, event_id, describe).await {
+    if let Err(error) = history::append(&*directory.stores()[index], endpoint, event_id, describe).await {
         tracing::warn!(%endpoint, event = %event_id, %error, "sent a copy but could not record it in the event's history");
     }
 }

@@ -16,12 +16,14 @@ use sprag_core::{
     call::{self, Record},
     effect::{HistoryLine, Published, PublishedMessage},
     ids::{EndpointName, EventId, MessageId},
+    seal::Seal,
     time::Timestamp,
 };
+use sprag_endpoints::EndpointDirectory;
 use sprag_store::query::EventRow;
 
 use self::queues::{Queues, Route};
-use crate::{Host, detail, listings};
+use crate::{detail, listings};
 
 const MAX_NODES: usize = 500;
 
@@ -35,8 +37,8 @@ struct Tracked {
 }
 
 impl Tracked {
-    async fn load(host: &Host, (store, row): (usize, EventRow)) -> Result<Self> {
-        let history = host.directory.stores()[store].history(&row.endpoint, &row.outcome.event_id).await?;
+    async fn load(directory: &EndpointDirectory, (store, row): (usize, EventRow)) -> Result<Self> {
+        let history = directory.stores()[store].history(&row.endpoint, &row.outcome.event_id).await?;
         Ok(Self { store, row, history })
     }
 
@@ -130,7 +132,8 @@ impl Sent {
 const LAST: usize = usize::MAX;
 
 struct Builder<'a> {
-    host: &'a Host,
+    directory: &'a EndpointDirectory,
+    seal: &'a Seal,
     only: Option<&'a EndpointName>,
     queues: Queues<'a>,
     /// In the order in which they were found, each with its position among its siblings.
@@ -143,18 +146,20 @@ struct Builder<'a> {
 }
 
 pub(super) async fn build(
-    host: &Host,
+    directory: &EndpointDirectory,
+    seal: &Seal,
     id: &str,
     endpoint: Option<&EndpointName>,
     only: Option<&EndpointName>,
 ) -> Result<Flow> {
-    let mut found = listings::find_all(host, id, endpoint.or(only)).await?;
+    let mut found = listings::find_all(directory, id, endpoint.or(only)).await?;
     found.sort_by_key(|(_, row)| key_of(row));
     let selected: Vec<EventKey> = found.iter().map(|(_, row)| key_of(row)).collect();
     let mut builder = Builder {
-        host,
+        directory,
+        seal,
         only,
-        queues: Queues::new(host),
+        queues: Queues::new(directory),
         nodes: Vec::new(),
         indexes: HashMap::new(),
         events: HashMap::new(),
@@ -167,7 +172,7 @@ pub(super) async fn build(
     // The paths to the requested events come first, so that a flow that is cut still has them.
     for event in found {
         if !builder.indexes.contains_key(&key_of(&event.1)) {
-            builder.add_path(Tracked::load(host, event).await?).await?;
+            builder.add_path(Tracked::load(directory, event).await?).await?;
         }
     }
     while builder.nodes.len() < MAX_NODES
@@ -192,9 +197,9 @@ impl Builder<'_> {
     /// The visible events with this id, in a stable order.
     async fn find(&self, id: &str) -> Result<Vec<Tracked>> {
         let mut events = Vec::new();
-        for event in self.host.directory.stores().find_events(id).await? {
+        for event in self.directory.stores().find_events(id).await? {
             if self.is_visible(&event.1.endpoint) {
-                events.push(Tracked::load(self.host, event).await?);
+                events.push(Tracked::load(self.directory, event).await?);
             }
         }
         events.sort_by_key(Tracked::key);
@@ -236,7 +241,7 @@ impl Builder<'_> {
     /// Adds the first event of a flow, and the events of its message at the topic's other subscriptions.
     async fn add_roots(&mut self, root: Tracked) -> Result<()> {
         let topic_of = |event: &Tracked| {
-            let source = &self.host.directory.endpoint(&event.row.endpoint).ok()?.source;
+            let source = &self.directory.endpoint(&event.row.endpoint).ok()?.source;
             Some(source.as_str().rsplit_once('/')?.0.to_owned())
         };
         let mut roots = Vec::new();
@@ -293,9 +298,10 @@ impl Builder<'_> {
 
     /// The reply to a call is not published. It is in the call's record for as long as that is kept.
     async fn reply_to_caller(&self, event: &Tracked) -> Result<Option<FlowNode>> {
-        let (endpoint, outcome) = (&event.row.endpoint, &event.row.outcome);
+        let endpoint = &event.row.endpoint;
+        let outcome = &event.row.outcome;
         let Some(id) = &outcome.source_id else { return Ok(None) };
-        let stored = self.host.directory.stores()[event.store].state_get(endpoint, &call::key(id.as_str())).await?;
+        let stored = self.directory.stores()[event.store].state_get(endpoint, &call::key(id.as_str())).await?;
         let record = stored.and_then(|stored| Record::decode(&stored.value).ok());
         Ok(record.and_then(|record| record.reply).map(|reply| FlowNode {
             kind: Some(FlowKind::Reply),

@@ -7,60 +7,20 @@ use sprag_api::{
     Caller, Error, HandlerFilter, Handlers, Result,
     view::{Done, Handler, Listing},
 };
-use sprag_core::ids::{EndpointName, EventType, HandlerName};
+use sprag_core::ids::{EndpointName, HandlerName};
+use sprag_endpoints::AuditWriter;
 use sprag_releases::HandlerCatalog;
 
-use crate::Host;
-
-/// A host's handlers. A host that runs no components has no [`HandlerCatalog`], and implements this itself.
-pub trait HandlerListing: Send + Sync + 'static {
-    fn handlers(&self) -> Vec<Handler>;
-    /// Handlers that the endpoint names or, when it names none, that serve it.
-    fn of_endpoint(&self, endpoint: &EndpointName) -> Vec<HandlerName>;
-    /// The component that would run a message now. `key` is its session, or else its event id.
-    fn version_for(&self, _name: &HandlerName, _key: &str, _type: &EventType) -> Option<Arc<sprag_runtime::Handler>> {
-        None
-    }
-    /// Retires or restores a handler. Blocks until the change is saved.
-    fn set_retired(&self, name: HandlerName, retired: bool) -> Result<()>;
-    /// Why the endpoint takes no messages now. Empty if it does.
-    fn reasons(&self, endpoint: &EndpointName) -> Vec<String>;
-}
-
-impl HandlerListing for HandlerCatalog {
-    fn handlers(&self) -> Vec<Handler> {
-        self.list()
-    }
-
-    fn of_endpoint(&self, endpoint: &EndpointName) -> Vec<HandlerName> {
-        self.handlers_of(endpoint)
-    }
-
-    fn version_for(
-        &self,
-        name: &HandlerName,
-        key: &str,
-        event_type: &EventType,
-    ) -> Option<Arc<sprag_runtime::Handler>> {
-        self.select_version(name, key, event_type)
-    }
-
-    fn set_retired(&self, name: HandlerName, retired: bool) -> Result<()> {
-        let runtime = tokio::runtime::Handle::current();
-        let retirement = self.retirement();
-        if retired { runtime.block_on(retirement.retire(&name)) } else { runtime.block_on(retirement.restore(&name)) }
-    }
-
-    fn reasons(&self, endpoint: &EndpointName) -> Vec<String> {
-        self.reasons_to_wait(endpoint)
-    }
+pub(crate) struct HandlerService {
+    pub(crate) audit: AuditWriter,
+    pub(crate) catalog: Option<Arc<HandlerCatalog>>,
 }
 
 #[async_trait]
-impl Handlers for Host {
+impl Handlers for HandlerService {
     async fn handlers(&self, filter: HandlerFilter) -> Result<Listing<Handler>> {
         let endpoint = filter.endpoint.as_ref();
-        let mut handlers = self.listing.handlers();
+        let mut handlers = self.catalog.as_ref().map(|catalog| catalog.list()).unwrap_or_default();
         let of_type = filter.event_type.map(|event_type| receivers(&handlers, event_type.as_str(), endpoint));
         handlers.retain(|handler| {
             endpoint.is_none_or(|endpoint| handler.endpoints.contains(endpoint))
@@ -70,9 +30,14 @@ impl Handlers for Host {
     }
 
     async fn set_handler_retired(&self, name: &HandlerName, retired: bool, caller: &Caller) -> Result<Done> {
-        let listing = Arc::clone(&self.listing);
         let handler = name.clone();
-        let changed = tokio::task::spawn_blocking(move || listing.set_retired(handler, retired)).await;
+        let catalog = self.catalog.clone().ok_or_else(|| Error::NotFound(format!("there is no handler {name}")))?;
+        // In its own task, so that a client that disconnects cannot stop it between the folder and the record.
+        let changed = tokio::spawn(async move {
+            let retirement = catalog.retirement();
+            if retired { retirement.retire(&handler).await } else { retirement.restore(&handler).await }
+        })
+        .await;
         changed.map_err(|error| Error::Unavailable(error.to_string()))??;
         let action = if retired { "retire-handler" } else { "restore-handler" };
         Ok(self.audit.record_done(None, caller, action, name.to_string(), None, 1).await)

@@ -2,13 +2,19 @@
 
 use async_trait::async_trait;
 use sprag_api::{Caller, InboxFilter, Inboxes, Page, PurgeInbox, Result, view};
+use sprag_endpoints::{AuditWriter, EndpointDirectory};
 use sprag_store::query;
 use sprag_worker::inbox_purges;
 
-use crate::{Host, convert, listings::across};
+use crate::{convert, listings::across};
+
+pub(crate) struct InboxService {
+    pub(crate) directory: EndpointDirectory,
+    pub(crate) audit: AuditWriter,
+}
 
 #[async_trait]
-impl Inboxes for Host {
+impl Inboxes for InboxService {
     async fn inbox(&self, filter: InboxFilter, page: Page) -> Result<view::Listing<view::InboxLine>> {
         let filter = query::InboxFilter::from(filter);
         // Like its deliveries, an endpoint's listing ignores an inbox that it used before.

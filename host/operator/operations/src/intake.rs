@@ -1,38 +1,40 @@
 //! Lists, pauses and resumes endpoints.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use sprag_api::{
-    Caller, EndpointSources, Endpoints, Pause, Reason, Result,
+    Caller, Endpoints, Pause, Reason, Result,
     mask::{HIDDEN, Masks},
     view,
 };
-use sprag_core::{
-    circuit::State,
-    ids::{EndpointName, EntityName},
-    outcome::clip,
-};
-
-use super::{Host, needs_reason};
+use sprag_core::{circuit::State, ids::EndpointName, outcome::clip};
+use sprag_endpoints::{AuditWriter, EndpointDirectory, MessageMasking};
+use sprag_releases::HandlerCatalog;
 use sprag_worker::{
     config::{EndpointConfig, InboxConfig},
+    handlers::Handlers,
     intake::{Paused, Shown},
     limits::{LimitKind, Limits, Report},
 };
 
-impl EndpointSources for Host {
-    fn endpoint_source(&self, endpoint: &EndpointName) -> Option<&EntityName> {
-        self.directory.endpoint_source(endpoint)
-    }
+use crate::{cluster::Cluster, reason::needs_reason};
+
+pub(crate) struct EndpointService {
+    pub(crate) directory: EndpointDirectory,
+    pub(crate) audit: AuditWriter,
+    pub(crate) masking: MessageMasking,
+    pub(crate) handlers: Arc<dyn Handlers>,
+    pub(crate) catalog: Option<Arc<HandlerCatalog>>,
+    pub(crate) cluster: Option<Arc<Cluster>>,
 }
 
 #[async_trait]
-impl Endpoints for Host {
+impl Endpoints for EndpointService {
     async fn endpoints(&self) -> Result<view::Listing<view::Endpoint>> {
         let mut items = Vec::with_capacity(self.directory.endpoints().len());
         for endpoint in self.directory.endpoints() {
-            items.push(describe(self, endpoint).await);
+            items.push(self.describe(endpoint).await);
         }
         Ok(view::Listing::whole(items))
     }
@@ -47,7 +49,7 @@ impl Endpoints for Host {
         let endpoint = self.directory.endpoint(name)?;
         let paused = Paused { by: caller.name.clone(), reason: clip(reason), at: self.directory.now_at(endpoint) };
         endpoint.intake.pause(&*endpoint.store, name, paused).await?;
-        turned(self, endpoint, caller, "endpoint-pause", Some(clip(reason))).await
+        self.finish_change(endpoint, caller, "endpoint-pause", Some(clip(reason))).await
     }
 
     async fn resume_endpoint(
@@ -59,45 +61,76 @@ impl Endpoints for Host {
         let endpoint = self.directory.endpoint(name)?;
         let why = format!("resumed by {}", caller.name);
         endpoint.intake.resume(&*endpoint.store, name, &why).await?;
-        turned(self, endpoint, caller, "endpoint-resume", request.reason.as_deref().map(clip)).await
+        self.finish_change(endpoint, caller, "endpoint-resume", request.reason.as_deref().map(clip)).await
     }
 }
 
-/// Describes an endpoint, even if its source is unreachable.
-async fn describe(host: &Host, endpoint: &EndpointConfig) -> view::Endpoint {
-    let described = endpoint.transport.depth(&endpoint.source).await;
-    let (state, mut reasons) = state(host, endpoint);
-    let depth = described.map_err(|error| reasons.push(format!("cannot count its messages: {error}"))).ok();
-    let depth = depth.as_ref();
-    reasons.extend(depth.and_then(|depth| depth.caveat.clone()));
-    let info = depth.map(|depth| &depth.info);
-    let requires_session = match info {
-        Some(info) => Some(info.requires_session),
-        None => endpoint.engine.settings().await.ok().map(|settings| settings.requires_session),
-    };
-    let mut limits = None;
-    if let Some(limiter) = &endpoint.limiter {
-        let report = limiter.report().await.unwrap_or_else(|error| {
-            reasons.push(format!("cannot read what other hosts hold back: {error}"));
-            limiter.local_report()
-        });
-        limits = Some(describe_limits(limiter.limits(), report, host.masking.masks()));
+impl EndpointService {
+    /// Describes an endpoint, even if its source is unreachable.
+    async fn describe(&self, endpoint: &EndpointConfig) -> view::Endpoint {
+        let described = endpoint.transport.depth(&endpoint.source).await;
+        let (state, mut reasons) = self.state(endpoint);
+        let depth = described.map_err(|error| reasons.push(format!("cannot count its messages: {error}"))).ok();
+        let depth = depth.as_ref();
+        reasons.extend(depth.and_then(|depth| depth.caveat.clone()));
+        let info = depth.map(|depth| &depth.info);
+        let requires_session = match info {
+            Some(info) => Some(info.requires_session),
+            None => endpoint.engine.settings().await.ok().map(|settings| settings.requires_session),
+        };
+        let mut limits = None;
+        if let Some(limiter) = &endpoint.limiter {
+            let report = limiter.report().await.unwrap_or_else(|error| {
+                reasons.push(format!("cannot read what other hosts hold back: {error}"));
+                limiter.local_report()
+            });
+            limits = Some(describe_limits(limiter.limits(), report, self.masking.masks()));
+        }
+        view::Endpoint {
+            endpoint: endpoint.name.clone(),
+            source: endpoint.source.clone(),
+            state: state.to_owned(),
+            reasons,
+            requires_session,
+            concurrency: u32::try_from(endpoint.concurrency).unwrap_or(u32::MAX),
+            handlers: self.catalog.as_ref().map(|catalog| catalog.handlers_of(&endpoint.name)).unwrap_or_default(),
+            inbox: endpoint.inbox.as_ref().map(|inbox| mode(endpoint, inbox).to_owned()),
+            active: info.map(|info| info.active),
+            scheduled: info.map(|info| info.scheduled),
+            parked: info.map(|info| info.parked),
+            dead_letters: info.map(|info| info.dead_letters),
+            oldest_parked_at: depth.and_then(|depth| depth.oldest_parked_at).map(Into::into),
+            limits,
+        }
     }
-    view::Endpoint {
-        endpoint: endpoint.name.clone(),
-        source: endpoint.source.clone(),
-        state: state.to_owned(),
-        reasons,
-        requires_session,
-        concurrency: u32::try_from(endpoint.concurrency).unwrap_or(u32::MAX),
-        handlers: host.listing.of_endpoint(&endpoint.name),
-        inbox: endpoint.inbox.as_ref().map(|inbox| mode(endpoint, inbox).to_owned()),
-        active: info.map(|info| info.active),
-        scheduled: info.map(|info| info.scheduled),
-        parked: info.map(|info| info.parked),
-        dead_letters: info.map(|info| info.dead_letters),
-        oldest_parked_at: depth.and_then(|depth| depth.oldest_parked_at).map(Into::into),
-        limits,
+
+    async fn finish_change(
+        &self,
+        endpoint: &EndpointConfig,
+        caller: &Caller,
+        verb: &str,
+        reason: Option<String>,
+    ) -> Result<view::EndpointTurned> {
+        let name = &endpoint.name;
+        if let Some(cluster) = &self.cluster {
+            cluster.announce_intake_change(name);
+        }
+        let audit_error =
+            self.audit.record_done(Some(name), caller, verb, name.to_string(), reason, 1).await.audit_error;
+        Ok(view::EndpointTurned { endpoint: self.describe(endpoint).await, audit_error })
+    }
+
+    /// The name of an endpoint's state, and the reasons why it is not running.
+    fn state(&self, endpoint: &EndpointConfig) -> (&'static str, Vec<String>) {
+        let is_ready = self.handlers.is_ready(&endpoint.name);
+        let unready = match &self.catalog {
+            Some(catalog) if !is_ready => catalog.reasons_to_wait(&endpoint.name),
+            _ => Vec::new(),
+        };
+        match closed(endpoint) {
+            None => (if is_ready { "running" } else { "paused" }, unready),
+            Some((state, reason)) => (state, std::iter::once(reason).chain(unready).collect()),
+        }
     }
 }
 
@@ -124,7 +157,7 @@ fn describe_limits(Limits { rate, per_key }: &Limits, report: Report, masks: &Ma
     }
 }
 
-/// The mode of an endpoint's inbox, as configuration names it.
+/// The mode of an endpoint's inbox, as the configuration names it.
 fn mode(endpoint: &EndpointConfig, inbox: &InboxConfig) -> &'static str {
     match (inbox.lease, &endpoint.sql) {
         (Some(_), _) => "lease",
@@ -133,32 +166,7 @@ fn mode(endpoint: &EndpointConfig, inbox: &InboxConfig) -> &'static str {
     }
 }
 
-async fn turned(
-    host: &Host,
-    endpoint: &EndpointConfig,
-    caller: &Caller,
-    verb: &str,
-    reason: Option<String>,
-) -> Result<view::EndpointTurned> {
-    let name = &endpoint.name;
-    if let Some(cluster) = &host.cluster {
-        cluster.announce_intake_change(name);
-    }
-    let audit_error = host.audit.record_done(Some(name), caller, verb, name.to_string(), reason, 1).await.audit_error;
-    Ok(view::EndpointTurned { endpoint: describe(host, endpoint).await, audit_error })
-}
-
-/// The word for an endpoint's state, and why it is not running.
-fn state(host: &Host, endpoint: &EndpointConfig) -> (&'static str, Vec<String>) {
-    let is_ready = host.handlers.is_ready(&endpoint.name);
-    let unready = if is_ready { vec![] } else { host.listing.reasons(&endpoint.name) };
-    match closed(endpoint) {
-        None => (if is_ready { "running" } else { "paused" }, unready),
-        Some((state, reason)) => (state, std::iter::once(reason).chain(unready).collect()),
-    }
-}
-
-/// The word for the state of an intake that lets nothing in, and why it does not.
+/// The name of a closed intake's state, and the reason. `None` if the intake is open.
 pub(super) fn closed(endpoint: &EndpointConfig) -> Option<(&'static str, String)> {
     Some(match endpoint.intake.shown() {
         Shown::Open => return None,

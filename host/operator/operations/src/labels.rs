@@ -5,10 +5,9 @@ use std::time::Duration;
 use sprag_core::{
     format::{self, FormatConfig},
     ids::{EntityName, EventId, EventType},
+    seal::Seal,
 };
 use sprag_transport::{Part, Peeked};
-
-use super::Host;
 use sprag_worker::{config::EndpointConfig, dead_letters};
 
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -20,21 +19,21 @@ pub(super) struct Label {
 
 /// Labels the messages of one entity.
 pub(super) struct Labeller<'a> {
-    host: &'a Host,
+    seal: &'a Seal,
     entity: &'a EntityName,
     endpoint: Option<&'a EndpointConfig>,
     store_failed: bool,
 }
 
 impl<'a> Labeller<'a> {
-    pub(super) fn new(host: &'a Host, entity: &'a EntityName, endpoint: Option<&'a EndpointConfig>) -> Self {
-        Self { host, entity, endpoint, store_failed: false }
+    pub(super) fn new(seal: &'a Seal, entity: &'a EntityName, endpoint: Option<&'a EndpointConfig>) -> Self {
+        Self { seal, entity, endpoint, store_failed: false }
     }
 
     /// Whether the message has this type under any of its names, such as a .NET type without its assembly.
     pub(super) fn has_type(&self, peeked: &Peeked, wanted: &EventType) -> bool {
         let names = match self.endpoint {
-            Some(endpoint) => dead_letters::read(endpoint, &self.host.seal, peeked).decoded.event_types.clone(),
+            Some(endpoint) => dead_letters::read(endpoint, self.seal, peeked).decoded.event_types.clone(),
             None => format::decode(&peeked.message, &FormatConfig::default()).event_types,
         };
         names.contains(wanted) || peeked.message.event_type() == *wanted
@@ -49,7 +48,7 @@ impl<'a> Labeller<'a> {
                 event_type: decoded.event_types.into_iter().next().unwrap_or_else(|| peeked.message.event_type()),
             };
         };
-        let seal = &self.host.seal;
+        let seal = self.seal;
         // A delivered message whose event id was taken is tracked under a suffixed id, which only the store knows.
         if matches!(peeked.part, Part::Parked | Part::DeadLetters) && !self.store_failed {
             let error = match tokio::time::timeout(STORE_TIMEOUT, dead_letters::identify(endpoint, seal, peeked)).await

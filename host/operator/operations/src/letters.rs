@@ -1,8 +1,10 @@
-//! Dead letters: back to work, or away.
+//! Lists, replays and drops dead letters.
 //!
-//! The end of an event makes its ids final, so a letter that an endpoint reads once more would be taken for a duplicate and be gone without a run (P2).
-//! There a replay is a resubmission, with the event's latest message, and the letter goes once that is accepted: after a crash between the two it
-//! is still there, and the event is done or open. Anything else goes back as it is.
+//! A dead-lettered event's ids are final, so its endpoint would discard the requeued message as a duplicate (P2). Its
+//! replay is therefore a resubmission of the event's latest message. The dead letter is removed only after the
+//! resubmission is accepted, so a crash in between loses nothing. Other messages are requeued unchanged.
+
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use sprag_api::{
@@ -15,75 +17,98 @@ use sprag_core::{
     machine,
     message::MessageType,
     outcome::Outcome,
+    seal::Seal,
     session_state::SessionState,
 };
-use sprag_endpoints::dead_letters::{BATCH_SIZE, DROP_VERB, DeadLetterQueue, DeadLetterSelection};
+use sprag_endpoints::{
+    AuditWriter, EndpointDirectory, MessageMasking,
+    dead_letters::{BATCH_SIZE, DROP_VERB, DeadLetterQueue, DeadLetterSelection},
+};
 use sprag_store::{NewAction, Question};
 use sprag_transport::{DeadLetterAction, Peeked, SEARCH_LIMIT, Taken};
+use sprag_worker::{EndpointConfig, calls, dead_letters, signal::Signals};
 
-use super::{
-    Host, actions, listings, needs_reason,
+use crate::{
+    actions,
+    draft::Draft,
+    listings,
+    queues::QueueService,
     race::{RaceGuard, Snapshots},
+    reason::needs_reason,
 };
-use sprag_worker::{EndpointConfig, calls, dead_letters};
 
-/// What an address of dead letters ends with.
+/// The suffix of a dead-letter queue's address.
 const DEAD_LETTERS: &str = "/$DeadLetterQueue";
 const TRANSFER: &str = "/$Transfer";
 const VERB: &str = "dead-letters-replay";
 
-/// What becomes of a letter that is to be replayed.
-enum Way {
-    /// Back onto its entity.
-    Back,
-    Resubmitted(Box<NewAction>),
-    /// It stays: its event is in somebody's hands.
-    Stays(String),
+/// How one dead letter is replayed.
+enum ReplayPlan {
+    /// It returns to its entity unchanged.
+    Requeue,
+    Resubmit(Box<NewAction>),
+    /// It remains a dead letter, for this reason.
+    Keep(String),
+}
+
+pub(crate) struct DeadLetterService {
+    pub(crate) directory: EndpointDirectory,
+    pub(crate) audit: AuditWriter,
+    pub(crate) masking: MessageMasking,
+    pub(crate) seal: Seal,
+    pub(crate) signals: Signals,
+    pub(crate) queues: Arc<QueueService>,
 }
 
 #[async_trait]
-impl DeadLetters for Host {
+impl DeadLetters for DeadLetterService {
     async fn dead_letters(&self, filter: PlaceFilter, page: Page) -> Result<view::Listing<view::DeadLetter>> {
         let part = sprag_api::Part::DeadLetters;
-        listings::peek_places(self, &filter, true, part, page, usize::MAX, |entity, endpoint, label, mut peeked| {
-            peeked
-                .dead_letter_description
-                .iter_mut()
-                .for_each(|text| self.masking.mask_description(&peeked.message, text));
-            Some(view::DeadLetter {
-                entity: entity.clone(),
-                endpoint: endpoint.cloned(),
-                sequence_number: peeked.sequence,
-                event_id: label.event_id,
-                message_id: peeked.message.message_id.clone(),
-                event_type: label.event_type,
-                session: peeked.message.session_id.clone(),
-                reason: peeked.dead_letter_reason,
-                description_summary: peeked.dead_letter_description.as_deref().map(sprag_core::error_summary::summary),
-                description: peeked.dead_letter_description,
-                delivery_count: peeked.delivery_count,
-                enqueued_at: peeked.enqueued_at.into(),
-                dead_at: peeked.moved_at.map(Into::into),
+        self.queues
+            .peek_places(&filter, true, part, page, usize::MAX, |entity, endpoint, label, mut peeked| {
+                peeked
+                    .dead_letter_description
+                    .iter_mut()
+                    .for_each(|text| self.masking.mask_description(&peeked.message, text));
+                Some(view::DeadLetter {
+                    entity: entity.clone(),
+                    endpoint: endpoint.cloned(),
+                    sequence_number: peeked.sequence,
+                    event_id: label.event_id,
+                    message_id: peeked.message.message_id.clone(),
+                    event_type: label.event_type,
+                    session: peeked.message.session_id.clone(),
+                    reason: peeked.dead_letter_reason,
+                    description_summary: peeked
+                        .dead_letter_description
+                        .as_deref()
+                        .map(sprag_core::error_summary::summary),
+                    description: peeked.dead_letter_description,
+                    delivery_count: peeked.delivery_count,
+                    enqueued_at: peeked.enqueued_at.into(),
+                    dead_at: peeked.moved_at.map(Into::into),
+                })
             })
-        })
-        .await
+            .await
     }
 
     async fn replay_dead_letters(&self, request: ReplayDeadLetters, caller: &Caller) -> Result<view::Replayed> {
-        let (entity, sequences) = (&request.entity, &request.sequence_numbers[..]);
+        let entity = &request.entity;
+        let sequences = &request.sequence_numbers[..];
         let caller = &caller.because(request.reason);
         let entity = &owner_of(entity);
         let transport = &**self.directory.transport_of(entity).await?;
         let queue = DeadLetterQueue { transport, entity, cancellation: &caller.cancellation };
         let endpoint = self.directory.reader_of(entity);
         let mut progress = ReplayProgress::default();
-        let result = replay(self, &queue, sequences, caller, &mut progress).await;
-        let ReplayProgress { back, resubmitted, stay } = progress;
-        let count = back + resubmitted;
+        let result = self.replay(&queue, sequences, caller, &mut progress).await;
+        let ReplayProgress { requeued, resubmitted, kept_reasons } = progress;
+        let count = requeued + resubmitted;
         if count == 0 {
             result.clone()?;
         }
-        let (left, why_left) = (stay.len() as u64, stay.into_iter().next());
+        let left = kept_reasons.len() as u64;
+        let why_left = kept_reasons.into_iter().next();
         match &why_left {
             Some(why) if count == 0 => {
                 let entity = entity.as_str();
@@ -97,10 +122,10 @@ impl DeadLetters for Host {
             _ => {}
         }
         let name = endpoint.map(|endpoint| &endpoint.name);
-        // Those that are resubmitted have their lines of the audit trail, written with their actions.
-        let audit_error = match resubmitted > 0 && back == 0 {
+        // Resubmissions were audited together with their actions.
+        let audit_error = match resubmitted > 0 && requeued == 0 {
             true => None,
-            false => self.audit.record_done(name, caller, VERB, entity.to_string(), None, back).await.audit_error,
+            false => self.audit.record_done(name, caller, VERB, entity.to_string(), None, requeued).await.audit_error,
         };
         match result {
             Ok(()) => Ok(view::Replayed { count, left, why_left, audit_error }),
@@ -110,7 +135,8 @@ impl DeadLetters for Host {
 
     /// Their events stay dead-lettered, with their history.
     async fn drop_dead_letters(&self, request: DropDeadLetters, caller: &Caller) -> Result<view::Done> {
-        let (entity, sequences) = (&request.entity, &request.sequence_numbers[..]);
+        let entity = &request.entity;
+        let sequences = &request.sequence_numbers[..];
         needs_reason("dropping dead letters", Some(&request.reason))?;
         let transport = &**self.directory.transport_of(entity).await?;
         let queue = DeadLetterQueue { transport, entity, cancellation: &caller.cancellation };
@@ -132,6 +158,143 @@ impl DeadLetters for Host {
         match result {
             Ok(()) => Ok(done),
             Err(error) => Err(partly_done(error, "dropped", count, done.audit_error)),
+        }
+    }
+}
+
+impl DeadLetterService {
+    async fn replay(
+        &self,
+        queue: &DeadLetterQueue<'_>,
+        requested: &[SequenceNumber],
+        caller: &Caller,
+        progress: &mut ReplayProgress,
+    ) -> Result<()> {
+        let ReplayProgress { requeued, resubmitted, kept_reasons } = progress;
+        let entity = queue.entity;
+        let mut selected = queue.select(requested).await?;
+        let endpoint = self.directory.reader_of(entity);
+        // The address of a transfer dead-letter queue has no settings.
+        let needs_session = queue.transport.settings(entity).await.is_ok_and(|it| it.requires_session);
+        while let Some(letters) = queue.next(&mut selected.items).await? {
+            let mut numbers = Vec::new();
+            let mut actions = Vec::new();
+            let guard = match endpoint {
+                Some(endpoint) => {
+                    Some(Snapshots::take(&self.directory, Some(&endpoint.name)).await?.at(&self.directory, endpoint)?)
+                }
+                None => None,
+            };
+            for letter in letters {
+                let number = letter.sequence;
+                let has_session =
+                    letter.message.session_id.as_ref().is_some_and(|id| sprag_entities::check_session(id).is_ok());
+                match &guard {
+                    _ if needs_session && !has_session => {
+                        kept_reasons.push(format!("message {number} has no valid session id; send it again with one"))
+                    }
+                    None => numbers.push(number),
+                    Some(guard) => match self.plan_replay(guard, letter, caller).await? {
+                        ReplayPlan::Requeue => numbers.push(number),
+                        ReplayPlan::Resubmit(action) => actions.push((number, *action)),
+                        ReplayPlan::Keep(why) => kept_reasons.push(why),
+                    },
+                }
+            }
+            if let Some(guard) = guard.as_ref().filter(|_| !actions.is_empty()) {
+                let (replayed, actions): (Vec<_>, Vec<_>) = actions.into_iter().unzip();
+                let count = actions.len() as u64;
+                let entry = self.audit.entry(Some(&guard.endpoint.name), caller, VERB, entity.to_string(), None, count);
+                let mut accepted = Vec::new();
+                for (number, result) in replayed.into_iter().zip(guard.accept(actions, entry).await?) {
+                    match result {
+                        Ok(_) => accepted.push(number),
+                        Err(refusal) => kept_reasons.push(refusal.to_string()),
+                    }
+                }
+                *resubmitted += accepted.len() as u64;
+                // Their events will run, so a cancellation must not leave the dead letters behind. If the removal
+                // fails, a second replay finds the events resolved.
+                let uncancelled = DeadLetterQueue { cancellation: &Cancellation::default(), ..*queue };
+                take(&uncancelled, &accepted, DeadLetterAction::Remove, &mut 0).await?;
+            }
+            if !numbers.is_empty() {
+                take(queue, &numbers, DeadLetterAction::Replay, requeued).await?;
+            }
+        }
+        check_complete(&selected)
+    }
+
+    async fn plan_replay(&self, guard: &RaceGuard<'_>, letter: Peeked, caller: &Caller) -> Result<ReplayPlan> {
+        let endpoint = guard.endpoint;
+        let arrival = dead_letters::identify(endpoint, &self.seal, &letter).await?;
+        // Without sessions, an expired handoff's deadline is dead-lettered, and it carries the event's message.
+        let is_deadline = arrival.kind == MessageType::HandoffExpired;
+        if !dead_letters::is_of_event(&arrival) && !is_deadline {
+            return Ok(ReplayPlan::Requeue);
+        }
+        // Record the dead letter now, or the watcher could record it after the message has been replayed.
+        dead_letters::note(endpoint, &self.seal, &self.signals, self.directory.now(), letter.clone(), false).await?;
+        // The event with the call's id is another caller's. On its queue, the message is seen as a repeat.
+        let call = calls::read_for(endpoint, &arrival, &SessionState::default()).await?;
+        if arrival.kind == MessageType::Event && call.is_some_and(|call| machine::is_other_request(&arrival, &call)) {
+            return Ok(ReplayPlan::Requeue);
+        }
+        let question = Question {
+            endpoint: &endpoint.name,
+            message_id: arrival.message_id.as_ref(),
+            source_id: arrival.stands_for.as_ref(),
+            event_id: &arrival.event_id,
+            inbox: false,
+            outcome: true,
+        };
+        let answer = endpoint.store.check(question).await?;
+        // The event is kept for longer than its final ids.
+        let outcome = answer.outcome.map(|stored| stored.outcome);
+        let event = arrival.event_id.as_str();
+        if let Some(outcome) = outcome.filter(|outcome| *outcome != Outcome::DeadLettered)
+            && !answer.is_final
+            && arrival.kind == MessageType::Event
+            && was_dead_lettered(endpoint, &arrival.event_id).await?
+        {
+            // On its queue, the message would no longer be recognised.
+            let outcome = outcome.name();
+            return Ok(ReplayPlan::Keep(format!(
+                "event {event:?} has been resubmitted and is {outcome}; drop its dead letter"
+            )));
+        }
+        if outcome != Some(Outcome::DeadLettered) && (is_deadline || !answer.is_final) {
+            return Ok(ReplayPlan::Requeue);
+        }
+        let (_, row) = match listings::find(&self.directory, event, Some(&endpoint.name)).await {
+            Err(Error::NotFound(_)) => {
+                return Ok(ReplayPlan::Keep(format!("event {event:?} is resolved and is being purged")));
+            }
+            found => found?,
+        };
+        let carries_action = arrival.kind == MessageType::Resubmission && arrival.action.is_some();
+        if carries_action && row.open_action == arrival.action {
+            return Ok(ReplayPlan::Requeue);
+        }
+        if row.open_action.is_none() && matches!(row.outcome.outcome, Outcome::Completed | Outcome::Skipped) {
+            // The event has been resolved since, so the worker recognises the message as a duplicate.
+            return Ok(ReplayPlan::Requeue);
+        }
+        let request = EventAction::new(ActionKind::Resubmit, event, &endpoint.name);
+        match guard
+            .check_event(&row)
+            .await
+            .and_then(|()| actions::check_state(&self.masking, request.kind, &row, false))
+        {
+            Ok(()) => {
+                // The dead letter can be a copy from another sender, or older than an operator's edit.
+                let kept = endpoint.store.kept_message(&endpoint.name, &arrival.event_id).await?;
+                let draft = Draft { guard, seal: &self.seal, row: &row, request: &request, caller };
+                let action = draft.resubmit(kept.or(Some(letter.message)))?;
+                Ok(ReplayPlan::Resubmit(Box::new(action)))
+            }
+            Err(Error::Conflict(why)) => Ok(ReplayPlan::Keep(why)),
+            Err(error) => Err(error),
         }
     }
 }
@@ -172,7 +335,7 @@ fn check_complete(selected: &DeadLetterSelection<SequenceNumber>) -> Result<()> 
     )))
 }
 
-/// Adds to an error what has been done before it.
+/// Adds the partial progress to an error.
 fn partly_done(error: Error, verb: &str, count: u64, audit_error: Option<String>) -> Error {
     let unaudited = audit_error.map(|cause| format!("; the audit log could not be written: {cause}"));
     let text = format!("{verb} {count} of the dead letters, then stopped: {error}{}", unaudited.unwrap_or_default());
@@ -187,69 +350,10 @@ fn partly_done(error: Error, verb: &str, count: u64, audit_error: Option<String>
 #[derive(Default)]
 struct ReplayProgress {
     /// Messages that were put back onto their entity.
-    back: u64,
+    requeued: u64,
     resubmitted: u64,
     /// Why each of the others remains a dead letter.
-    stay: Vec<String>,
-}
-
-async fn replay(
-    host: &Host,
-    queue: &DeadLetterQueue<'_>,
-    requested: &[SequenceNumber],
-    caller: &Caller,
-    progress: &mut ReplayProgress,
-) -> Result<()> {
-    let ReplayProgress { back, resubmitted, stay } = progress;
-    let entity = queue.entity;
-    let mut selected = queue.select(requested).await?;
-    let endpoint = host.directory.reader_of(entity);
-    // The address of a transfer dead-letter queue has no settings.
-    let needs_session = queue.transport.settings(entity).await.is_ok_and(|it| it.requires_session);
-    while let Some(letters) = queue.next(&mut selected.items).await? {
-        let (mut numbers, mut actions) = (Vec::new(), Vec::new());
-        let guard = match endpoint {
-            Some(endpoint) => Some(Snapshots::take(host, Some(&endpoint.name)).await?.at(host, endpoint)?),
-            None => None,
-        };
-        for letter in letters {
-            let number = letter.sequence;
-            let has_session =
-                letter.message.session_id.as_ref().is_some_and(|id| sprag_entities::check_session(id).is_ok());
-            match &guard {
-                _ if needs_session && !has_session => {
-                    stay.push(format!("message {number} has no valid session id; send it again with one"))
-                }
-                None => numbers.push(number),
-                Some(guard) => match way(host, guard, letter, caller).await? {
-                    Way::Back => numbers.push(number),
-                    Way::Resubmitted(action) => actions.push((number, *action)),
-                    Way::Stays(why) => stay.push(why),
-                },
-            }
-        }
-        if let Some(guard) = guard.as_ref().filter(|_| !actions.is_empty()) {
-            let (replayed, actions): (Vec<_>, Vec<_>) = actions.into_iter().unzip();
-            let count = actions.len() as u64;
-            let entry = host.audit.entry(Some(&guard.endpoint.name), caller, VERB, entity.to_string(), None, count);
-            let mut accepted = Vec::new();
-            for (number, result) in replayed.into_iter().zip(guard.accept(actions, entry).await?) {
-                match result {
-                    Ok(_) => accepted.push(number),
-                    Err(refusal) => stay.push(refusal.to_string()),
-                }
-            }
-            *resubmitted += accepted.len() as u64;
-            // Their events will run, so a cancellation must not leave the dead letters behind. Should the removal fail, a
-            // second replay finds them done.
-            let uncancelled = DeadLetterQueue { cancellation: &Cancellation::default(), ..*queue };
-            take(&uncancelled, &accepted, DeadLetterAction::Remove, &mut 0).await?;
-        }
-        if !numbers.is_empty() {
-            take(queue, &numbers, DeadLetterAction::Replay, back).await?;
-        }
-    }
-    check_complete(&selected)
+    kept_reasons: Vec<String>,
 }
 
 async fn remove(queue: &DeadLetterQueue<'_>, requested: &[SequenceNumber], count: &mut u64) -> Result<()> {
@@ -261,71 +365,6 @@ async fn remove(queue: &DeadLetterQueue<'_>, requested: &[SequenceNumber], count
         take(queue, numbers, DeadLetterAction::Remove, count).await?;
     }
     check_complete(&selected)
-}
-
-async fn way(host: &Host, guard: &RaceGuard<'_>, letter: Peeked, caller: &Caller) -> Result<Way> {
-    let endpoint = guard.endpoint;
-    let arrival = dead_letters::identify(endpoint, &host.seal, &letter).await?;
-    // Without sessions, an expired handoff ends as the dead letter of its deadline, which carries the event's message.
-    let is_deadline = arrival.kind == MessageType::HandoffExpired;
-    if !dead_letters::is_of_event(&arrival) && !is_deadline {
-        return Ok(Way::Back);
-    }
-    // What the watcher would note in a moment, it would note of a message that is back at work.
-    dead_letters::note(endpoint, &host.seal, &host.signals, host.directory.now(), letter.clone(), false).await?;
-    // The event under the call's id is another caller's. On its queue, the message is recognised as a repeat.
-    let call = calls::read_for(endpoint, &arrival, &SessionState::default()).await?;
-    if arrival.kind == MessageType::Event && call.is_some_and(|call| machine::is_other_request(&arrival, &call)) {
-        return Ok(Way::Back);
-    }
-    let question = Question {
-        endpoint: &endpoint.name,
-        message_id: arrival.message_id.as_ref(),
-        source_id: arrival.stands_for.as_ref(),
-        event_id: &arrival.event_id,
-        inbox: false,
-        outcome: true,
-    };
-    let answer = endpoint.store.check(question).await?;
-    // The event is kept for longer than its final ids.
-    let outcome = answer.outcome.map(|stored| stored.outcome);
-    let event = arrival.event_id.as_str();
-    if let Some(outcome) = outcome.filter(|outcome| *outcome != Outcome::DeadLettered)
-        && !answer.is_final
-        && arrival.kind == MessageType::Event
-        && was_dead_lettered(endpoint, &arrival.event_id).await?
-    {
-        // On its queue, the message would no longer be recognised.
-        let outcome = outcome.name();
-        return Ok(Way::Stays(format!("event {event:?} has been resubmitted and is {outcome}; drop its dead letter")));
-    }
-    if outcome != Some(Outcome::DeadLettered) && (is_deadline || !answer.is_final) {
-        return Ok(Way::Back);
-    }
-    let (_, row) = match listings::find(host, event, Some(&endpoint.name)).await {
-        Err(Error::NotFound(_)) => return Ok(Way::Stays(format!("event {event:?} is resolved and is being purged"))),
-        found => found?,
-    };
-    let carries_it = arrival.kind == MessageType::Resubmission && arrival.action.is_some();
-    if carries_it && row.open_action == arrival.action {
-        return Ok(Way::Back);
-    }
-    if row.open_action.is_none() && matches!(row.outcome.outcome, Outcome::Completed | Outcome::Skipped) {
-        // It was done in another way since, and is recognised.
-        return Ok(Way::Back);
-    }
-    let wish = EventAction::new(ActionKind::Resubmit, event, &endpoint.name);
-    match guard.check_event(&row).await.and_then(|()| actions::check_state(host, wish.kind, &row, false)) {
-        Ok(()) => {
-            // The letter can be a copy from another sender, or older than an operator's edit.
-            let kept = endpoint.store.kept_message(&endpoint.name, &arrival.event_id).await?;
-            let draft = actions::Draft { guard, row: &row, request: &wish, caller };
-            let action = draft.resubmit(kept.or(Some(letter.message)))?;
-            Ok(Way::Resubmitted(Box::new(action)))
-        }
-        Err(Error::Conflict(why)) => Ok(Way::Stays(why)),
-        Err(error) => Err(error),
-    }
 }
 
 async fn was_dead_lettered(endpoint: &EndpointConfig, event: &EventId) -> Result<bool> {

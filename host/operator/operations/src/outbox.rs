@@ -2,15 +2,21 @@
 
 use async_trait::async_trait;
 use sprag_api::{Caller, Error, Outbox, OutboxFilter, OutboxResolution, Page, Result, view};
+use sprag_endpoints::{AuditWriter, EndpointDirectory};
 use sprag_store::query;
 
 use crate::{
-    Host, convert,
+    convert,
     listings::{Cursor, cursor},
 };
 
+pub(crate) struct OutboxService {
+    pub(crate) directory: EndpointDirectory,
+    pub(crate) audit: AuditWriter,
+}
+
 #[async_trait]
-impl Outbox for Host {
+impl Outbox for OutboxService {
     /// Filters by scanning, because a healthy outbox is nearly empty.
     async fn outbox(&self, filter: OutboxFilter, page: Page) -> Result<view::Listing<view::OutboxLine>> {
         if let Some(name) = &filter.endpoint {

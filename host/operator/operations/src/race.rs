@@ -13,13 +13,12 @@ use sprag_core::{
     outcome::Outcome,
     time::Timestamp,
 };
+use sprag_endpoints::{EndpointDirectory, events::find_row};
 use sprag_store::{
-    query::{AuditFilter, AuditRow, EventFilter, EventRow, FailureGroup, Page},
+    ActionRefused, NewAction,
+    query::{AuditEntry, AuditFilter, AuditRow, EventFilter, EventRow, FailureGroup, Page},
     race::ActionSnapshot,
 };
-
-use super::Host;
-use sprag_endpoints::events::find_row;
 use sprag_worker::config::EndpointConfig;
 
 /// How long actions on a session and on its events exclude each other. Without a bound, one action whose control
@@ -36,14 +35,14 @@ pub(super) struct Snapshots {
 }
 
 impl Snapshots {
-    pub(super) async fn take(host: &Host, endpoint: Option<&EndpointName>) -> Result<Self> {
-        let started = host.directory.now();
+    pub(super) async fn take(directory: &EndpointDirectory, endpoint: Option<&EndpointName>) -> Result<Self> {
+        let started = directory.now();
         let only = endpoint
-            .map(|name| host.directory.endpoint(name))
+            .map(|name| directory.endpoint(name))
             .transpose()?
-            .map(|endpoint| host.directory.stores().index_of(endpoint));
-        let mut snapshots = vec![None; host.directory.stores().len()];
-        for (index, store) in host.directory.stores().iter().enumerate() {
+            .map(|endpoint| directory.stores().index_of(endpoint));
+        let mut snapshots = vec![None; directory.stores().len()];
+        for (index, store) in directory.stores().iter().enumerate() {
             if only.is_none_or(|only| only == index) {
                 // An unavailable store fails only the requests that turn out to need it.
                 snapshots[index] = Some(store.action_snapshot().await.map_err(Error::from));
@@ -52,10 +51,14 @@ impl Snapshots {
         Ok(Self { started, snapshots })
     }
 
-    pub(super) fn at<'h>(mut self, host: &'h Host, endpoint: &'h EndpointConfig) -> Result<RaceGuard<'h>> {
-        let snapshot = self.snapshots.swap_remove(host.directory.stores().index_of(endpoint));
+    pub(super) fn at<'h>(
+        mut self,
+        directory: &'h EndpointDirectory,
+        endpoint: &'h EndpointConfig,
+    ) -> Result<RaceGuard<'h>> {
+        let snapshot = self.snapshots.swap_remove(directory.stores().index_of(endpoint));
         Ok(RaceGuard {
-            host,
+            directory,
             endpoint,
             started: self.started,
             snapshot: snapshot.expect("a request acts on the endpoint that it names")?,
@@ -65,7 +68,7 @@ impl Snapshots {
 
 /// Checks one request against the earlier actions at its endpoint.
 pub(super) struct RaceGuard<'h> {
-    pub(super) host: &'h Host,
+    directory: &'h EndpointDirectory,
     pub(super) endpoint: &'h EndpointConfig,
     started: Timestamp,
     snapshot: ActionSnapshot,
@@ -101,7 +104,8 @@ impl RaceGuard<'_> {
     /// Refuses to skip a session that another action is already unblocking.
     pub(super) async fn check_session(&self, line: &view::SessionLine) -> Result<()> {
         if let Some(winner) = self.open_skip(&line.session) {
-            let (session, winner) = (line.session.as_str(), name(self.host, self.endpoint, winner));
+            let session = line.session.as_str();
+            let winner = name(self.directory, self.endpoint, winner);
             return Err(Error::Conflict(format!("session {session:?} has an open action already: {winner}")));
         }
         let Some(view::BlockedBy { event_id: Some(event), since: Some(since), .. }) = &line.blocked_by else {
@@ -119,7 +123,7 @@ impl RaceGuard<'_> {
     /// With a remote broker, an action's outcome is stored before the session is unblocked. Refuses a second action
     /// in between, when the session only appears to be stuck.
     pub(super) async fn check_unblocking(&self, row: &EventRow) -> Result<()> {
-        if self.host.directory.now().since(row.outcome.at) >= RACE_WINDOW {
+        if self.directory.now().since(row.outcome.at) >= RACE_WINDOW {
             return Ok(());
         }
         self.refuse_if_changed_by_action(row).await
@@ -128,7 +132,7 @@ impl RaceGuard<'_> {
     /// A whole action can run while a request waits for a connection to take its snapshot. The upper bound keeps a host
     /// whose clock is ahead from causing refusals.
     async fn check_unchanged(&self, row: &EventRow) -> Result<()> {
-        if row.outcome.at <= self.started || row.outcome.at > self.host.directory.now() {
+        if row.outcome.at <= self.started || row.outcome.at > self.directory.now() {
             return Ok(());
         }
         self.refuse_if_changed_by_action(row).await
@@ -155,8 +159,9 @@ impl RaceGuard<'_> {
                 event.outcome == Outcome::Skipped && action.session == event.session && action.reason == event.reason
             }
         };
-        let winner = effective(recent_audit(self.host, self.endpoint).await?).find(applies);
-        Ok(winner.map_or_else(|| format!("; {by} acted on it last"), |it| came_first(self.host, self.endpoint, &it)))
+        let winner = effective(recent_audit(self.directory, self.endpoint).await?).find(applies);
+        Ok(winner
+            .map_or_else(|| format!("; {by} acted on it last"), |it| came_first(self.directory, self.endpoint, &it)))
     }
 
     async fn last_operator_entry(&self, row: &EventRow) -> Result<Option<HistoryLine>> {
@@ -181,36 +186,70 @@ impl RaceGuard<'_> {
     }
 
     fn is_recent(&self, action: &Action) -> bool {
-        self.host.directory.now().since(action.at) < RACE_WINDOW
+        self.directory.now().since(action.at) < RACE_WINDOW
     }
 
     fn already_open(&self, row: &EventRow, winner: &Action) -> Error {
-        let (event, winner) = (row.outcome.event_id.as_str(), name(self.host, self.endpoint, winner));
+        let event = row.outcome.event_id.as_str();
+        let winner = name(self.directory, self.endpoint, winner);
         Error::Conflict(format!("event {event:?} has an open action already: {winner}"))
+    }
+
+    /// Stores actions, whose control messages then go to the endpoint's source. Returns each one's public id or
+    /// refusal.
+    pub(super) async fn accept(&self, actions: Vec<NewAction>, entry: AuditEntry) -> Result<Vec<Result<ActionId>>> {
+        let results = self.endpoint.store.create_actions(actions, entry).await?;
+        self.endpoint.outbox.send_replace(());
+        let public = |id: ActionId| {
+            ActionId(self.directory.stores().public_id(self.directory.stores().index_of(self.endpoint), id.0))
+        };
+        let refusal = |refused| match refused {
+            ActionRefused::Open { id, kind, by } => {
+                Error::Conflict(format!("action {} ({}) by {by} is already open", public(id), kind.name()))
+            }
+            ActionRefused::Superseded { id, kind, by } => {
+                Error::Conflict(format!("action {} ({}) by {by} was accepted first", public(id), kind.name()))
+            }
+            ActionRefused::NoSuchEvent => Error::NotFound("the event no longer exists".to_owned()),
+        };
+        Ok(results.into_iter().map(|result| result.map(public).map_err(refusal)).collect())
+    }
+
+    pub(super) async fn accept_one(&self, action: NewAction, entry: AuditEntry) -> Result<ActionId> {
+        let result = self.accept(vec![action], entry).await?.pop();
+        result.ok_or_else(|| Error::Unavailable("the store returned no result for the action".to_owned()))?
     }
 }
 
 /// The end of a refusal that names the last action in a session. Empty if there was none lately.
-pub(super) async fn last_in_session(host: &Host, only: Option<&EndpointName>, session: &SessionId) -> Result<String> {
+pub(super) async fn last_in_session(
+    directory: &EndpointDirectory,
+    only: Option<&EndpointName>,
+    session: &SessionId,
+) -> Result<String> {
     let mut winners = Vec::new();
-    for endpoint in host.directory.selected(only)? {
+    for endpoint in directory.selected(only)? {
         let last =
-            effective(recent_audit(host, endpoint).await?).find(|action| action.session.as_ref() == Some(session));
-        winners.extend(last.map(|action| (action.at, came_first(host, endpoint, &action))));
+            effective(recent_audit(directory, endpoint).await?).find(|action| action.session.as_ref() == Some(session));
+        winners.extend(last.map(|action| (action.at, came_first(directory, endpoint, &action))));
     }
     Ok(winners.into_iter().max().map(|(_, text)| text).unwrap_or_default())
 }
 
 /// The end of a refusal that names the action that has just emptied a group. Empty if there is none.
-pub(super) async fn last_in_group(host: &Host, group: &str, session: Option<&SessionId>) -> Result<String> {
+pub(super) async fn last_in_group(
+    directory: &EndpointDirectory,
+    group: &str,
+    session: Option<&SessionId>,
+) -> Result<String> {
     let in_scope = |action: &Action| session.is_none() || session == action.session.as_ref();
-    for endpoint in host.directory.endpoints() {
-        for entry in recent_audit(host, endpoint).await? {
+    for endpoint in directory.endpoints() {
+        for entry in recent_audit(directory, endpoint).await? {
             // The actions of one entry come from one request, so the first stands for all.
             let Some(action) = effective(vec![entry]).find(in_scope) else { continue };
             for row in affected_events(endpoint, &action).await? {
                 if was_in_group(endpoint, row, group).await? {
-                    return Ok(came_first(host, endpoint, &action));
+                    return Ok(came_first(directory, endpoint, &action));
                 }
             }
         }
@@ -245,8 +284,8 @@ async fn was_in_group(endpoint: &EndpointConfig, row: EventRow, group: &str) -> 
 }
 
 /// Newest first.
-async fn recent_audit(host: &Host, endpoint: &EndpointConfig) -> Result<Vec<AuditRow>> {
-    let since = Some(host.directory.now().before(AUDIT_AGE));
+async fn recent_audit(directory: &EndpointDirectory, endpoint: &EndpointConfig) -> Result<Vec<AuditRow>> {
+    let since = Some(directory.now().before(AUDIT_AGE));
     let filter = AuditFilter { endpoint: Some(endpoint.name.clone()), since, ..AuditFilter::default() };
     let page = Page { after: None, limit: AUDIT_ENTRIES };
     Ok(endpoint.store.audit(&filter, &page).await?.items)
@@ -257,11 +296,11 @@ fn effective(entries: Vec<AuditRow>) -> impl Iterator<Item = Action> {
     actions.filter(|action| !matches!(action.state, ActionState::Conflict { .. }))
 }
 
-fn name(host: &Host, endpoint: &EndpointConfig, action: &Action) -> String {
-    let id = host.directory.stores().public_id(host.directory.stores().index_of(endpoint), action.id.0);
+fn name(directory: &EndpointDirectory, endpoint: &EndpointConfig, action: &Action) -> String {
+    let id = directory.stores().public_id(directory.stores().index_of(endpoint), action.id.0);
     format!("action {id} ({}) by {}", action.kind.name(), action.by)
 }
 
-fn came_first(host: &Host, endpoint: &EndpointConfig, action: &Action) -> String {
-    format!("; {} was accepted first", name(host, endpoint, action))
+fn came_first(directory: &EndpointDirectory, endpoint: &EndpointConfig, action: &Action) -> String {
+    format!("; {} was accepted first", name(directory, endpoint, action))
 }

@@ -1,4 +1,4 @@
-//! A deferred event whose message may be missing (seed 003): two observations, and the skip of its record.
+//! Searches for the message of a deferred event, and skips the event's record if the message is lost.
 
 use async_trait::async_trait;
 use sprag_api::{
@@ -19,27 +19,33 @@ use sprag_core::{
     seal::Seal,
     time::Timestamp,
 };
+use sprag_endpoints::{AuditWriter, EndpointDirectory, ScanBudget};
 use sprag_store::query::EventRow;
 use sprag_transport::{Part, Peeked, Place, Scan};
+use sprag_worker::{calls, config::EndpointConfig, dead_letters};
 use tokio::time::{Instant, timeout_at};
 
-use super::{Host, convert, listings, needs_reason};
-use sprag_endpoints::ScanBudget;
-use sprag_worker::{calls, config::EndpointConfig, dead_letters};
+use crate::{convert, listings, reason::needs_reason};
 
-/// Messages that are looked at with one request: they are in memory with their bodies.
-const AT_ONCE: usize = 100;
+/// Messages per peek. They are in memory with their bodies.
+const BATCH_SIZE: usize = 100;
+
+pub(crate) struct RecordService {
+    pub(crate) directory: EndpointDirectory,
+    pub(crate) audit: AuditWriter,
+    pub(crate) seal: Seal,
+}
 
 #[async_trait]
-impl Records for Host {
+impl Records for RecordService {
     async fn check_record(&self, id: &str, endpoint: Option<&EndpointName>) -> Result<RecordCheck> {
-        let (index, row) = listings::find(self, id, endpoint).await?;
-        inspect(self, index, row, &Cancellation::default()).await
+        let (index, row) = listings::find(&self.directory, id, endpoint).await?;
+        self.inspect(index, row, &Cancellation::default()).await
     }
 
     async fn skip_record(&self, id: &str, request: SkipRecord, caller: &Caller) -> Result<RecordSkipped> {
         let reason = needs_reason("skipping a record", Some(&request.reason))?;
-        let (index, row) = listings::find(self, id, request.endpoint.as_ref()).await?;
+        let (index, row) = listings::find(&self.directory, id, request.endpoint.as_ref()).await?;
         let seen = row.outcome.clone();
         let name = row.endpoint.clone();
         let endpoint = self.directory.endpoint(&name)?;
@@ -49,7 +55,7 @@ impl Records for Host {
             }
             _ => None,
         };
-        let checked = inspect(self, index, row, &caller.cancellation).await?;
+        let checked = self.inspect(index, row, &caller.cancellation).await?;
         if let Some(why) = checked.why_not {
             return Err(Error::Conflict(format!(
                 "the record of event {:?} is not skipped: {why}",
@@ -63,25 +69,85 @@ impl Records for Host {
             by: Some(caller.name.clone()),
             ..HistoryLine::new(seen.event_id.clone(), HistoryKind::Action, self.directory.now())
         };
-        let (at, said) = (line.at, line.reason.clone());
+        let at = line.at;
+        let recorded_reason = line.reason.clone();
         if !skip(endpoint, &seen, call.as_ref(), line).await? {
             return Err(Error::Conflict(format!(
                 "the record of event {:?} changed during the search for its message; check it again",
                 seen.event_id.as_str()
             )));
         }
-        let (verb, target) = ("skip-record", seen.event_id.to_string());
+        let verb = "skip-record";
+        let target = seen.event_id.to_string();
         let audit_error =
             self.audit.record_done(Some(&name), caller, verb, target, Some(clip(reason)), 1).await.audit_error;
         let event = view::Event {
             outcome: Outcome::Skipped,
-            reason: said,
+            reason: recorded_reason,
             error: None,
             error_summary: None,
             updated_at: at.into(),
             ..checked.event
         };
         Ok(RecordSkipped { event, audit_error })
+    }
+}
+
+impl RecordService {
+    async fn inspect(&self, index: usize, row: EventRow, cancellation: &Cancellation) -> Result<RecordCheck> {
+        let endpoint = self.directory.endpoint(&row.endpoint)?;
+        let now = self.directory.now_at(endpoint);
+        let history = self.directory.stores()[index].history(&row.endpoint, &row.outcome.event_id).await?;
+        let wanted = Wanted::of(&self.seal, endpoint, &row);
+        let until = Instant::now() + LOOK_BUDGET;
+        let mut places = Vec::new();
+        for place in endpoint.transport.places(&endpoint.source) {
+            let mut result = LookedAt::new(place.entity.clone(), convert::view_part(place.part));
+            match timeout_at(until, walk(&place, &wanted, &mut result, cancellation)).await {
+                Ok(Ok(found)) => result.found = found.map(|peeked| peeked.sequence),
+                Ok(Err(error @ sprag_transport::Error::Cancelled)) => return Err(error.into()),
+                Ok(Err(error)) => result.unknown = Some(error.to_string()),
+                Err(_) => result.unknown = Some(format!("the search timed out after {} s", LOOK_BUDGET.as_secs())),
+            }
+            places.push(result);
+        }
+        let message = if places.iter().any(|place| place.found.is_some()) {
+            Presence::Found
+        } else if places.iter().any(|place| place.unknown.is_some()) {
+            Presence::Unknown
+        } else {
+            Presence::NotFound
+        };
+        let why_not = self.why_not(index, &row, message, now);
+        Ok(RecordCheck {
+            checked_at: now.into(),
+            recorded: recorded_end(&history),
+            message,
+            places,
+            can_skip: why_not.is_none(),
+            why_not,
+            event: row.into(),
+        })
+    }
+
+    fn why_not(&self, index: usize, row: &EventRow, message: Presence, now: Timestamp) -> Option<String> {
+        let unchanged = now.since(row.outcome.at);
+        if row.outcome.outcome != Outcome::Deferred {
+            return Some(format!("the event is {}, not deferred", row.outcome.outcome.name()));
+        }
+        if let Some(action) = row.open_action {
+            return Some(format!("action {} on it is open", self.directory.stores().public_id(index, action.0)));
+        }
+        match message {
+            Presence::Found => return Some("its message exists and will run when its session is unblocked".to_owned()),
+            Presence::Unknown => return Some("the search was incomplete, so the message may still exist".to_owned()),
+            Presence::NotFound => {}
+        }
+        let minutes = |time: std::time::Duration| time.as_secs() / 60;
+        (unchanged < UNCHANGED_FOR).then(|| {
+            let needed = minutes(UNCHANGED_FOR);
+            format!("its record changed {} minutes ago; it must have been unchanged for {needed}", minutes(unchanged))
+        })
     }
 }
 
@@ -103,42 +169,7 @@ async fn skip(
     Ok(true)
 }
 
-async fn inspect(host: &Host, index: usize, row: EventRow, cancellation: &Cancellation) -> Result<RecordCheck> {
-    let endpoint = host.directory.endpoint(&row.endpoint)?;
-    let now = host.directory.now_at(endpoint);
-    let history = host.directory.stores()[index].history(&row.endpoint, &row.outcome.event_id).await?;
-    let (wanted, until) = (Wanted::of(host, endpoint, &row), Instant::now() + LOOK_BUDGET);
-    let mut places = Vec::new();
-    for place in endpoint.transport.places(&endpoint.source) {
-        let mut result = LookedAt::new(place.entity.clone(), convert::view_part(place.part));
-        match timeout_at(until, walk(&place, &wanted, &mut result, cancellation)).await {
-            Ok(Ok(found)) => result.found = found.map(|peeked| peeked.sequence),
-            Ok(Err(error @ sprag_transport::Error::Cancelled)) => return Err(error.into()),
-            Ok(Err(error)) => result.unknown = Some(error.to_string()),
-            Err(_) => result.unknown = Some(format!("the search timed out after {} s", LOOK_BUDGET.as_secs())),
-        }
-        places.push(result);
-    }
-    let message = if places.iter().any(|place| place.found.is_some()) {
-        Presence::Found
-    } else if places.iter().any(|place| place.unknown.is_some()) {
-        Presence::Unknown
-    } else {
-        Presence::NotFound
-    };
-    let why_not = why_not(host, index, &row, message, now);
-    Ok(RecordCheck {
-        checked_at: now.into(),
-        recorded: recorded_end(&history),
-        message,
-        places,
-        can_skip: why_not.is_none(),
-        why_not,
-        event: row.into(),
-    })
-}
-
-/// The last line that tells of an end.
+/// The last history entry with a final outcome or a failure.
 fn recorded_end(history: &[HistoryLine]) -> Option<RecordedEnd> {
     let is_end = |line: &HistoryLine| line.outcome.is_some_and(|it| it.is_final() || it == Outcome::Failed);
     let at = history.iter().rposition(is_end)?;
@@ -152,39 +183,20 @@ fn recorded_end(history: &[HistoryLine]) -> Option<RecordedEnd> {
     })
 }
 
-fn why_not(host: &Host, index: usize, row: &EventRow, message: Presence, now: Timestamp) -> Option<String> {
-    let unchanged = now.since(row.outcome.at);
-    if row.outcome.outcome != Outcome::Deferred {
-        return Some(format!("the event is {}, not deferred", row.outcome.outcome.name()));
-    }
-    if let Some(action) = row.open_action {
-        return Some(format!("action {} on it is open", host.directory.stores().public_id(index, action.0)));
-    }
-    match message {
-        Presence::Found => return Some("its message exists and will run when its session is unblocked".to_owned()),
-        Presence::Unknown => return Some("the search was incomplete, so the message may still exist".to_owned()),
-        Presence::NotFound => {}
-    }
-    let minutes = |time: std::time::Duration| time.as_secs() / 60;
-    (unchanged < UNCHANGED_FOR).then(|| {
-        let needed = minutes(UNCHANGED_FOR);
-        format!("its record changed {} minutes ago; it must have been unchanged for {needed}", minutes(unchanged))
-    })
-}
-
-/// A message of the event, wherever it is: for what is kept nowhere else while it waits.
+/// Searches the endpoint's queues for the event's message.
 ///
 /// Fails with [`Error::Conflict`] if the search ends at a limit, because the message may still exist then.
 pub(super) async fn find_message(
-    host: &Host,
+    directory: &EndpointDirectory,
+    seal: &Seal,
     row: &EventRow,
     with_dead_letters: bool,
     cancellation: &Cancellation,
 ) -> Result<Option<Message>> {
     let mut incomplete = None;
-    let endpoint = host.directory.endpoint(&row.endpoint)?;
+    let endpoint = directory.endpoint(&row.endpoint)?;
     let until = Instant::now() + LOOK_BUDGET;
-    let wanted = Wanted::of(host, endpoint, row);
+    let wanted = Wanted::of(seal, endpoint, row);
     for place in endpoint.transport.places(&endpoint.source) {
         if !with_dead_letters && (place.part == Part::DeadLetters || place.entity.as_str().contains('$')) {
             continue;
@@ -196,7 +208,7 @@ pub(super) async fn find_message(
         };
         incomplete = incomplete.or(result.unknown);
         if let Some(peeked) = found? {
-            let arrival = dead_letters::read(endpoint, &host.seal, &peeked);
+            let arrival = dead_letters::read(endpoint, seal, &peeked);
             return Ok(Some(without_host_properties(Message::clone(&arrival.message))));
         }
     }
@@ -213,13 +225,14 @@ async fn walk(
     result: &mut LookedAt,
     cancellation: &Cancellation,
 ) -> std::result::Result<Option<Peeked>, sprag_transport::Error> {
-    // Parked messages of one session come in another order than that of their numbers, and dead letters are not everywhere to be had by session.
+    // A peek by session returns parked messages out of sequence order, and not every transport supports it for dead
+    // letters.
     let by_session = matches!(place.part, Part::Active | Part::Scheduled) && !place.entity.as_str().contains('$');
     let session = wanted.event.session.as_ref().filter(|_| by_session);
     let mut from = SequenceNumber(0);
     let mut budget = ScanBudget::new(cancellation);
     loop {
-        let scan = budget.peek(&*wanted.endpoint.transport, &place.entity, place.part, session, from, AT_ONCE).await;
+        let scan = budget.peek(&*wanted.endpoint.transport, &place.entity, place.part, session, from, BATCH_SIZE).await;
         let Scan { messages: found, resume_at, examined } = match scan {
             Err(sprag_transport::Error::NoSuchEntity(_)) if place.is_optional => return Ok(None),
             scan => scan?,
@@ -238,7 +251,7 @@ async fn walk(
     }
 }
 
-/// By what a message of the event is known, whatever it has become: the event itself, a stand-in, a parked copy.
+/// Recognises an event's message in any form: the original, a retry, a resubmission or a parked copy.
 struct Wanted<'a> {
     endpoint: &'a EndpointConfig,
     seal: &'a Seal,
@@ -246,8 +259,8 @@ struct Wanted<'a> {
 }
 
 impl<'a> Wanted<'a> {
-    fn of(host: &'a Host, endpoint: &'a EndpointConfig, row: &'a EventRow) -> Self {
-        Self { endpoint, seal: &host.seal, event: &row.outcome }
+    fn of(seal: &'a Seal, endpoint: &'a EndpointConfig, row: &'a EventRow) -> Self {
+        Self { endpoint, seal, event: &row.outcome }
     }
 
     fn is(&self, peeked: &Peeked) -> bool {

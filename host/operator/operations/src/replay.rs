@@ -20,35 +20,51 @@ use sprag_core::{
     format,
     ids::{Digest, EndpointName, EventId, HandlerName},
     outcome::Outcome,
+    seal::Seal,
 };
-use sprag_endpoints::ReportMask;
+use sprag_endpoints::{AuditWriter, EndpointDirectory, MessageMasking, ReportMask};
+use sprag_releases::HandlerCatalog;
 use sprag_replay::{Recording, Replay, RunContext, Sandbox, stub::Stubs};
 use sprag_runtime::{Handler, LoadError};
-use sprag_worker::{EndpointConfig, state::StoreState};
+use sprag_worker::{EndpointConfig, handlers::Handlers, state::StoreState};
 use tokio::time::Instant;
 
-use crate::{Host, listings};
+use crate::{events::EventService, listings};
 
 /// A page ends early once it has taken this long or grown this large. Both are checked every `STEP` events.
 const PAGE_TIME: Duration = Duration::from_secs(20);
 const PAGE_BYTES: usize = 16 << 20;
 const STEP: u32 = 20;
 
+pub(crate) struct ReplayService {
+    pub(crate) directory: EndpointDirectory,
+    pub(crate) audit: AuditWriter,
+    pub(crate) masking: MessageMasking,
+    pub(crate) seal: Seal,
+    pub(crate) handlers: Arc<dyn Handlers>,
+    pub(crate) catalog: Option<Arc<HandlerCatalog>>,
+    pub(crate) events: Arc<EventService>,
+}
+
 #[async_trait]
-impl Replays for Host {
+impl Replays for ReplayService {
     async fn replay(
         &self,
         request: ReplayRequest,
         component: Option<Bytes>,
         caller: &Caller,
     ) -> Result<Listing<EventReplay>> {
-        let (request, limit) = (&request, request.limit.unwrap_or(Page::DEFAULT));
+        let request = &request;
+        let limit = request.limit.unwrap_or(Page::DEFAULT);
         let stubs = parse_stubs(request.stubs.as_deref())?;
-        let mut selected = select(self, request, request.after.clone(), limit).await?;
+        let mut selected = self.select(request, request.after.clone(), limit).await?;
         let scope = request.event.as_deref().or(request.group.as_deref()).unwrap_or("recent events");
-        audit(self, request.endpoint.as_ref(), caller, scope, component.as_ref(), request.stubs.is_some()).await?;
-        let mut replayer = Replayer { host: self, request, component, stubs, sandboxes: HashMap::new() };
-        let (mut items, mut bytes, started) = (Vec::new(), 0, Instant::now());
+        self.audit_inputs(request.endpoint.as_ref(), caller, scope, component.as_ref(), request.stubs.is_some())
+            .await?;
+        let mut replayer = Replayer { service: self, request, component, stubs, sandboxes: HashMap::new() };
+        let mut items = Vec::new();
+        let mut bytes = 0;
+        let started = Instant::now();
         loop {
             for event in selected.items {
                 let (report, why_not) = match replayer.run(&event).await {
@@ -64,7 +80,7 @@ impl Replays for Host {
             if selected.next.is_none() || left == 0 || bytes > PAGE_BYTES || started.elapsed() > PAGE_TIME {
                 break;
             }
-            selected = select(self, request, selected.next, left).await?;
+            selected = self.select(request, selected.next, left).await?;
         }
         // A component may lack the grants of one handler and suit another. If it suits none, the request is wrong.
         if request.after.is_none()
@@ -86,6 +102,52 @@ impl Replays for Host {
     }
 }
 
+impl ReplayService {
+    /// A component reads unmasked data, and a stub's pattern can test for it, so neither runs without an audit entry.
+    async fn audit_inputs(
+        &self,
+        endpoint: Option<&EndpointName>,
+        caller: &Caller,
+        scope: &str,
+        component: Option<&Bytes>,
+        has_stubs: bool,
+    ) -> Result<()> {
+        match component {
+            Some(bytes) => {
+                self.audit
+                    .record(endpoint, caller, "replay-component", format!("{scope} on {}", Digest::of(bytes)))
+                    .await
+            }
+            None if has_stubs => self.audit.record(endpoint, caller, "replay-stubs", scope.to_owned()).await,
+            None => Ok(()),
+        }
+    }
+
+    /// The version that would run the event now, which depends on its session during a canary.
+    fn deployed(&self, name: &HandlerName, context: &RunContext) -> Result<Arc<Handler>> {
+        let missing = || Error::NotFound(format!("handler {name} is not loaded; see `sprag handlers`"));
+        let key = context.session.as_ref().map_or(context.event_id.as_str(), |session| session.as_str());
+        self.catalog
+            .as_ref()
+            .and_then(|catalog| catalog.select_version(name, key, &context.event_type))
+            .ok_or_else(missing)
+    }
+
+    async fn select(&self, request: &ReplayRequest, after: Option<String>, limit: u32) -> Result<Listing<Event>> {
+        let ReplayRequest { endpoint, group, event_type, .. } = request.clone();
+        let mut filter = EventFilter { endpoint, group, event_type, ..EventFilter::default() };
+        if let Some(id) = &request.event {
+            let (_, row) = listings::find(&self.directory, id, filter.endpoint.as_ref()).await?;
+            return Ok(Listing::whole(vec![row.into()]));
+        }
+        filter.outcome = vec![Outcome::Failed, Outcome::DeadLettered];
+        if self.directory.selected(filter.endpoint.as_ref())?.iter().any(|endpoint| endpoint.keep_bodies) {
+            filter.outcome.extend([Outcome::Completed, Outcome::Skipped, Outcome::Handoff]);
+        }
+        self.events.events(filter, Page { after, limit: limit.min(STEP) }).await
+    }
+}
+
 fn parse_stubs(text: Option<&str>) -> Result<Stubs> {
     let Some(text) = text else { return Ok(Stubs::default()) };
     if text.len() > MAX_STUBS {
@@ -94,52 +156,14 @@ fn parse_stubs(text: Option<&str>) -> Result<Stubs> {
     Stubs::parse(text).map_err(|cause| Error::Invalid(format!("invalid stubs: {cause}")))
 }
 
-/// A component reads unmasked data, and a stub's pattern can test for it, so neither runs without an audit entry.
-async fn audit(
-    host: &Host,
-    endpoint: Option<&EndpointName>,
-    caller: &Caller,
-    scope: &str,
-    component: Option<&Bytes>,
-    has_stubs: bool,
-) -> Result<()> {
-    match component {
-        Some(bytes) => {
-            host.audit.record(endpoint, caller, "replay-component", format!("{scope} on {}", Digest::of(bytes))).await
-        }
-        None if has_stubs => host.audit.record(endpoint, caller, "replay-stubs", scope.to_owned()).await,
-        None => Ok(()),
-    }
-}
-
 /// The recording of the event's last attempt, if it has one. `attempts` is the number of that attempt.
 async fn recording(endpoint: &EndpointConfig, id: &EventId, attempts: u32) -> Result<Option<Recording>> {
-    let (store, name) = (&endpoint.records, &endpoint.name);
+    let store = &endpoint.records;
+    let name = &endpoint.name;
     let Some(bytes) = store.recording(name, id).await? else { return Ok(None) };
     let recording = Recording::decode(&bytes).map_err(|error| Error::Conflict(error.to_string()))?;
     let is_of_other_body = recording.context.attempt < attempts && store.original_message(name, id).await?.is_some();
     Ok((!is_of_other_body).then_some(recording))
-}
-
-/// The version that would run the event now, which depends on its session during a canary.
-fn deployed(host: &Host, name: &HandlerName, context: &RunContext) -> Result<Arc<Handler>> {
-    let missing = || Error::NotFound(format!("handler {name} is not loaded; see `sprag handlers`"));
-    let key = context.session.as_ref().map_or(context.event_id.as_str(), |session| session.as_str());
-    host.listing.version_for(name, key, &context.event_type).ok_or_else(missing)
-}
-
-async fn select(host: &Host, request: &ReplayRequest, after: Option<String>, limit: u32) -> Result<Listing<Event>> {
-    let ReplayRequest { endpoint, group, event_type, .. } = request.clone();
-    let mut filter = EventFilter { endpoint, group, event_type, ..EventFilter::default() };
-    if let Some(id) = &request.event {
-        let (_, row) = listings::find(host, id, filter.endpoint.as_ref()).await?;
-        return Ok(Listing::whole(vec![row.into()]));
-    }
-    filter.outcome = vec![Outcome::Failed, Outcome::DeadLettered];
-    if host.directory.selected(filter.endpoint.as_ref())?.iter().any(|endpoint| endpoint.keep_bodies) {
-        filter.outcome.extend([Outcome::Completed, Outcome::Skipped, Outcome::Handoff]);
-    }
-    host.events(filter, Page { after, limit: limit.min(STEP) }).await
 }
 
 fn cannot_load(name: &HandlerName, error: &LoadError) -> String {
@@ -147,7 +171,7 @@ fn cannot_load(name: &HandlerName, error: &LoadError) -> String {
 }
 
 struct Replayer<'a> {
-    host: &'a Host,
+    service: &'a ReplayService,
     request: &'a ReplayRequest,
     component: Option<Bytes>,
     stubs: Stubs,
@@ -158,8 +182,10 @@ struct Replayer<'a> {
 impl Replayer<'_> {
     /// `Conflict` and `NotFound` concern only this event.
     async fn run(&mut self, event: &Event) -> Result<ReplayReport> {
-        let endpoint = self.host.directory.endpoint(&event.endpoint)?;
-        let (store, name, id) = (&endpoint.records, &endpoint.name, &event.event_id);
+        let endpoint = self.service.directory.endpoint(&event.endpoint)?;
+        let store = &endpoint.records;
+        let name = &endpoint.name;
+        let id = &event.event_id;
         let recorded = recording(endpoint, id, event.attempts).await?;
         let (Some(recording), Some(message)) = (recorded, store.kept_message(name, id).await?) else {
             let advice = match event.outcome {
@@ -169,8 +195,9 @@ impl Replayer<'_> {
             };
             return Err(Error::NotFound(format!("the event has no recording of its current message; {advice}")));
         };
-        let (handler, recorded_digest) = (&recording.handler, recording.digest.clone());
-        let deployed = deployed(self.host, handler, &recording.context)?;
+        let handler = &recording.handler;
+        let recorded_digest = recording.digest.clone();
+        let deployed = self.service.deployed(handler, &recording.context)?;
         let sandbox = match self.sandboxes.entry((handler.clone(), deployed.digest())) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => entry.insert(match &self.component {
@@ -189,7 +216,7 @@ impl Replayer<'_> {
         };
         let replayed = sandbox.replay_with_stubs(replay, self.stubs.fork()).await;
         let (report, _) = replayed.map_err(|error| Error::Conflict(error.to_string()))?;
-        let mask = ReportMask::new(self.host.masking.masks(), &endpoint.formats, &message, &report);
+        let mask = ReportMask::new(self.service.masking.masks(), &endpoint.formats, &message, &report);
         Ok(mask.apply(&report, recorded_digest, sandbox.digest()))
     }
 }

@@ -1,5 +1,7 @@
 //! Lists and cancels scheduled messages.
 
+use std::sync::Arc;
+
 use async_trait::async_trait;
 use sprag_api::{Caller, CancelScheduled, Error, Page, PlaceFilter, Result, ScheduledMessages, view};
 use sprag_core::{
@@ -7,42 +9,53 @@ use sprag_core::{
     machine::{self, Arrival},
     message::MessageType,
     outcome::clip,
+    seal::Seal,
     session_state::SessionState,
     time::Timestamp,
 };
+use sprag_endpoints::{AuditWriter, EndpointDirectory, events::find_row};
 use sprag_transport::Part;
-
-use super::{Host, convert, history, listings::peek_places};
-use sprag_endpoints::events::find_row;
 use sprag_worker::{calls, config::EndpointConfig, dead_letters};
 
+use crate::{convert, history, queues::QueueService};
+
+pub(crate) struct ScheduledMessageService {
+    pub(crate) directory: EndpointDirectory,
+    pub(crate) audit: AuditWriter,
+    pub(crate) seal: Seal,
+    pub(crate) queues: Arc<QueueService>,
+}
+
 #[async_trait]
-impl ScheduledMessages for Host {
+impl ScheduledMessages for ScheduledMessageService {
     async fn scheduled(&self, filter: PlaceFilter, page: Page) -> Result<view::Listing<view::ScheduledMessage>> {
         let part = sprag_api::Part::Scheduled;
-        peek_places(self, &filter, true, part, page, usize::MAX, |entity, endpoint, label, peeked| {
-            Some(view::ScheduledMessage {
-                entity: entity.clone(),
-                endpoint: endpoint.cloned(),
-                sequence_number: peeked.sequence,
-                kind: convert::scheduled_kind(&peeked.message).to_owned(),
-                event_id: label.event_id,
-                message_id: peeked.message.message_id.clone(),
-                event_type: label.event_type,
-                session: peeked.message.session_id.clone(),
-                attempt: convert::attempt(&peeked.message),
-                due_at: peeked.message.scheduled_for.map(Into::into),
-                enqueued_at: peeked.enqueued_at.into(),
+        self.queues
+            .peek_places(&filter, true, part, page, usize::MAX, |entity, endpoint, label, peeked| {
+                Some(view::ScheduledMessage {
+                    entity: entity.clone(),
+                    endpoint: endpoint.cloned(),
+                    sequence_number: peeked.sequence,
+                    kind: convert::scheduled_kind(&peeked.message).to_owned(),
+                    event_id: label.event_id,
+                    message_id: peeked.message.message_id.clone(),
+                    event_type: label.event_type,
+                    session: peeked.message.session_id.clone(),
+                    attempt: convert::attempt(&peeked.message),
+                    due_at: peeked.message.scheduled_for.map(Into::into),
+                    enqueued_at: peeked.enqueued_at.into(),
+                })
             })
-        })
-        .await
+            .await
     }
 
     async fn cancel_scheduled(&self, request: CancelScheduled, caller: &Caller) -> Result<view::Done> {
-        let (entity, sequence, caller) = (&request.entity, request.sequence_number, &caller.because(request.reason));
+        let entity = &request.entity;
+        let sequence = request.sequence_number;
+        let caller = &caller.because(request.reason);
         let transport = self.directory.transport_of(entity).await?;
         let endpoint = self.directory.reader_of(entity);
-        // Once it is gone, nothing tells what it was.
+        // Peek first, because a cancelled message cannot be identified.
         let mut unrecorded = None;
         let mut has_answered_call = false;
         if let Some(endpoint) = endpoint
@@ -92,8 +105,8 @@ impl ScheduledMessages for Host {
     }
 }
 
-/// Gives the caller who waits for this retry the last failure, and adds `line` to the history in the same write. Returns
-/// false if there is no such caller.
+/// Answers the caller that waits for this retry with the last failure, and adds `line` to the history in the same
+/// write. Returns false if there is no such caller.
 async fn answer_call(endpoint: &EndpointConfig, retry: &Arrival, line: &HistoryLine) -> Result<bool> {
     loop {
         let Some(call) = calls::read_for(endpoint, retry, &SessionState::default()).await? else { return Ok(false) };

@@ -1,6 +1,6 @@
-//! Sessions: what they wait for, and what is done with a whole one.
+//! Lists, skips and repairs sessions.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use sprag_api::{Actions as _, Caller, Error, Page, RepairSession, Result, SessionFilter, Sessions, SkipSession, view};
@@ -8,35 +8,46 @@ use sprag_core::{
     action::ActionKind,
     ids::{ActionId, EndpointName, SessionId},
     message::{Message, Value, property},
+    seal::Seal,
     session_state::{Block, SessionState},
 };
-use sprag_endpoints::messages::fresh_id;
+use sprag_endpoints::{AuditWriter, EndpointDirectory, messages::fresh_id};
 use sprag_store::NewAction;
 use sprag_transport::SessionInfo;
-
-use super::{
-    Host,
-    actions::idempotency_key,
-    listings::{self, Cursor},
-    needs_reason,
-    race::{self, RaceGuard, Snapshots},
-};
 use sprag_worker::{config::EndpointConfig, unreadable};
 
-/// How many sessions are asked for at once when most of them are left out.
-const AT_ONCE: usize = 1_000;
-/// What blocks a session whose state is none of ours.
+use crate::{
+    actions::ActionService,
+    cluster::Cluster,
+    draft::idempotency_key,
+    listings::{self, Cursor},
+    queues,
+    race::{self, RaceGuard, Snapshots},
+    reason::needs_reason,
+};
+
+/// Sessions per query when a filter drops most of them.
+const BATCH_SIZE: usize = 1_000;
+/// The block kind of a session whose state cannot be decoded.
 const UNREADABLE: &str = "unreadable";
 
+pub(crate) struct SessionService {
+    pub(crate) directory: EndpointDirectory,
+    pub(crate) audit: AuditWriter,
+    pub(crate) seal: Seal,
+    pub(crate) cluster: Option<Arc<Cluster>>,
+    pub(crate) actions: Arc<ActionService>,
+}
+
 #[async_trait]
-impl Sessions for Host {
+impl Sessions for SessionService {
     async fn sessions(&self, filter: SessionFilter, page: Page) -> Result<view::Listing<view::SessionLine>> {
         let Cursor { place: first, within } = listings::cursor(&page)?;
         let limit = page.limit as usize;
-        let batch = if filter.blocked { AT_ONCE } else { AT_ONCE.min(limit + 2) };
+        let batch = if filter.blocked { BATCH_SIZE } else { BATCH_SIZE.min(limit + 2) };
         let mut items = Vec::new();
         let mut after = within.map(SessionId::from);
-        let places = listings::places(self, filter.endpoint.as_ref(), filter.entity.as_ref(), false).await?;
+        let places = queues::places(&self.directory, filter.endpoint.as_ref(), filter.entity.as_ref(), false).await?;
         for (place, at) in places.into_iter().enumerate().skip(first) {
             let Some(endpoint) = at.endpoint else { continue };
             // Without sessions there are none to list.
@@ -64,7 +75,7 @@ impl Sessions for Host {
                     Some(session) => endpoint.transport.session(&endpoint.source, session).await?.into_iter().collect(),
                     None => endpoint.transport.sessions(&endpoint.source, after.as_ref(), batch).await?,
                 };
-                let whole = found.len() < batch;
+                let is_last = found.len() < batch;
                 for info in found {
                     if items.len() == limit {
                         let last = after.as_ref().map(ToString::to_string).unwrap_or_default();
@@ -76,7 +87,7 @@ impl Sessions for Host {
                         items.push(line);
                     }
                 }
-                if whole {
+                if is_last {
                     break;
                 }
             }
@@ -118,9 +129,9 @@ impl Sessions for Host {
         caller: &Caller,
     ) -> Result<view::SessionSkip> {
         needs_reason("skipping a session", Some(&request.reason))?;
-        let snapshots = Snapshots::take(self, request.endpoint.as_ref()).await?;
-        let winner = || race::last_in_session(self, request.endpoint.as_ref(), session);
-        let mut found = everywhere(self, session, request.endpoint.as_ref()).await?;
+        let snapshots = Snapshots::take(&self.directory, request.endpoint.as_ref()).await?;
+        let winner = || race::last_in_session(&self.directory, request.endpoint.as_ref(), session);
+        let mut found = find_everywhere(&self.directory, session, request.endpoint.as_ref()).await?;
         found.retain(|(_, line, _)| line.blocked_by.is_some() || line.parked > 0 || request.endpoint.is_some());
         if found.len() > 1 {
             return Err(ambiguous(session, &found));
@@ -168,27 +179,29 @@ impl Sessions for Host {
                 Some(ActionId(self.directory.stores().public_id(self.directory.stores().index_of(endpoint), first.0)));
             return Ok(result);
         }
-        let guard = snapshots.at(self, endpoint)?;
+        let guard = snapshots.at(&self.directory, endpoint)?;
         guard.check_session(&line).await?;
-        // What is queued before the action's message is parked before the loop comes to it: the message is the cut-off.
+        // The control message is the cut-off: the worker parks all earlier messages before it reaches it.
         let count = u64::from(result.blocked_by.is_some()) + result.parked + result.queued;
-        let id = accept(&guard, ActionKind::SkipSession, session, &request.reason, count, caller).await?;
+        let id = self.accept(&guard, ActionKind::SkipSession, session, &request.reason, count, caller).await?;
         result.action = Some(id);
         Ok(result)
     }
 
-    /// The session's holder repairs it before it takes another message. The action ends when its own message is processed.
+    /// The worker that holds the session repairs it before its next message. The action ends when its control message
+    /// is processed.
     async fn repair_session(
         &self,
         session: &SessionId,
         request: RepairSession,
         caller: &Caller,
     ) -> Result<view::Action> {
-        let (endpoint, reason) = (request.endpoint.as_ref(), request.reason.as_str());
+        let endpoint = request.endpoint.as_ref();
+        let reason = request.reason.as_str();
         needs_reason("repairing a session", Some(reason))?;
-        let snapshots = Snapshots::take(self, endpoint).await?;
-        let mut found = everywhere(self, session, endpoint).await?;
-        let is_there = !found.is_empty();
+        let snapshots = Snapshots::take(&self.directory, endpoint).await?;
+        let mut found = find_everywhere(&self.directory, session, endpoint).await?;
+        let exists = !found.is_empty();
         // The state of a session that another receiver has locked can be unknown. If the request names the endpoint,
         // accept it anyway: a repair leaves readable state unchanged.
         found.retain(|(_, line, _)| is_unreadable(line) || line.blocked.is_none() && endpoint.is_some());
@@ -197,16 +210,52 @@ impl Sessions for Host {
         }
         let Some((endpoint, ..)) = found.pop() else {
             let session = session.as_str();
-            return Err(match is_there {
+            return Err(match exists {
                 true => {
                     Error::Conflict(format!("the state of session {session:?} can be read: there is nothing to repair"))
                 }
                 false => Error::NotFound(format!("there is no session {session:?} with messages or a state")),
             });
         };
-        let guard = snapshots.at(self, endpoint)?;
-        let id = accept(&guard, ActionKind::MendSession, session, reason, 1, caller).await?;
-        self.action(id, Duration::ZERO).await
+        let guard = snapshots.at(&self.directory, endpoint)?;
+        let id = self.accept(&guard, ActionKind::MendSession, session, reason, 1, caller).await?;
+        self.actions.action(id, Duration::ZERO).await
+    }
+}
+
+impl SessionService {
+    /// Accepts an action on a whole session.
+    async fn accept(
+        &self,
+        guard: &RaceGuard<'_>,
+        kind: ActionKind,
+        session: &SessionId,
+        reason: &str,
+        count: u64,
+        caller: &Caller,
+    ) -> Result<ActionId> {
+        let endpoint = guard.endpoint;
+        let mut control =
+            Message { message_id: Some(fresh_id()?), session_id: Some(session.clone()), ..Message::default() };
+        control.set_property(property::MESSAGE_TYPE, Value::string(kind.message_type().name()));
+        self.seal.sign(&mut control);
+        let new = NewAction {
+            kind,
+            endpoint: endpoint.name.clone(),
+            event_id: None,
+            session: Some(session.clone()),
+            reason: Some(reason.to_owned()),
+            by: caller.name.clone(),
+            idempotency_key: idempotency_key(kind, endpoint, session.as_str(), caller),
+            is_edit: false,
+            newest_seen: guard.newest_seen(),
+            control,
+            source: endpoint.source.clone(),
+        };
+        let target = session.to_string();
+        let reason = new.reason.clone();
+        let entry = self.audit.entry(Some(&endpoint.name), caller, kind.name(), target, reason, count);
+        guard.accept_one(new, entry).await
     }
 }
 
@@ -240,14 +289,14 @@ pub(crate) fn is_unreadable(line: &view::SessionLine) -> bool {
     line.blocked_by.as_ref().is_some_and(|block| block.kind == UNREADABLE)
 }
 
-/// A session as it is at each endpoint that has it, with how many messages are queued in it.
-pub(crate) async fn everywhere<'h>(
-    host: &'h Host,
+/// The session at each endpoint that has it, with its number of queued messages.
+pub(crate) async fn find_everywhere<'h>(
+    directory: &'h EndpointDirectory,
     session: &SessionId,
     endpoint: Option<&EndpointName>,
 ) -> Result<Vec<(&'h EndpointConfig, view::SessionLine, u64)>> {
     let mut found = Vec::new();
-    for endpoint in host.directory.selected(endpoint)? {
+    for endpoint in directory.selected(endpoint)? {
         if endpoint.engine.settings().await?.requires_session
             && let Some(info) = endpoint.transport.session(&endpoint.source, session).await?
         {
@@ -261,36 +310,4 @@ pub(crate) async fn everywhere<'h>(
 pub(crate) fn ambiguous(session: &SessionId, found: &[(&EndpointConfig, view::SessionLine, u64)]) -> Error {
     let choices = found.iter().map(|(endpoint, ..)| endpoint.name.to_string()).collect();
     Error::Ambiguous { id: session.to_string(), choices }
-}
-
-/// Accepts an action on a whole session.
-async fn accept(
-    guard: &RaceGuard<'_>,
-    kind: ActionKind,
-    session: &SessionId,
-    reason: &str,
-    count: u64,
-    caller: &Caller,
-) -> Result<ActionId> {
-    let (host, endpoint) = (guard.host, guard.endpoint);
-    let mut control =
-        Message { message_id: Some(fresh_id()?), session_id: Some(session.clone()), ..Message::default() };
-    control.set_property(property::MESSAGE_TYPE, Value::string(kind.message_type().name()));
-    host.seal.sign(&mut control);
-    let new = NewAction {
-        kind,
-        endpoint: endpoint.name.clone(),
-        event_id: None,
-        session: Some(session.clone()),
-        reason: Some(reason.to_owned()),
-        by: caller.name.clone(),
-        idempotency_key: idempotency_key(kind, endpoint, session.as_str(), caller),
-        is_edit: false,
-        newest_seen: guard.newest_seen(),
-        control,
-        source: endpoint.source.clone(),
-    };
-    let (target, reason) = (session.to_string(), new.reason.clone());
-    let entry = host.audit.entry(Some(&endpoint.name), caller, kind.name(), target, reason, count);
-    guard.accept_one(new, entry).await
 }

@@ -19,13 +19,11 @@ use sprag_core::{
     run::{StateRead, StateWrite, UnitOfWork, Version},
     timer,
 };
+use sprag_endpoints::{AuditWriter, EndpointDirectory, MessageMasking};
 use sprag_store::Versioned;
 use sprag_worker::EndpointConfig;
 
-use crate::{
-    Host,
-    listings::{self, Cursor},
-};
+use crate::listings::{self, Cursor};
 
 /// The limits that the WIT interface gives handlers.
 const MAX_KEY: usize = 1_024;
@@ -36,8 +34,14 @@ const MAX_TTL: Duration = Duration::from_secs(36_525 * 86_400);
 const SCAN_STEP: u32 = 32;
 const PREVIEW_CHARS: usize = 200;
 
+pub(crate) struct StateService {
+    pub(crate) directory: EndpointDirectory,
+    pub(crate) audit: AuditWriter,
+    pub(crate) masking: MessageMasking,
+}
+
 #[async_trait]
-impl HandlerState for Host {
+impl HandlerState for StateService {
     async fn list_state(&self, filter: StateFilter, page: Page) -> Result<Listing<StateEntry>> {
         let Cursor { place, within: mut after } = listings::cursor(&page)?;
         let prefix = filter.prefix.unwrap_or_default();
@@ -70,8 +74,9 @@ impl HandlerState for Host {
     }
 
     async fn get_state(&self, request: GetState, caller: &Caller) -> Result<StateValue> {
-        let (name, key) = (request.endpoint.as_ref(), &request.key);
-        let (endpoint, stored) = find(self, name, key).await?.ok_or_else(|| missing(name, key))?;
+        let name = request.endpoint.as_ref();
+        let key = &request.key;
+        let (endpoint, stored) = self.find(name, key).await?.ok_or_else(|| missing(name, key))?;
         if !request.unmasked {
             return Ok(view(endpoint, key, stored, self.masking.masks()));
         }
@@ -80,11 +85,11 @@ impl HandlerState for Host {
     }
 
     async fn update_state(&self, update: StateUpdate, caller: &Caller) -> Result<Done> {
-        validate(&update, self.masking.masks()).map_err(Error::Invalid)?;
+        validate(&update, self.masking.masks())?;
         let StateUpdate { endpoint: name, ref key, version, value, expiry } = update;
         let name = name.as_ref();
         let conflict = |cause: &str| Err(Error::Conflict(format!("key {key:?} {cause}; nothing was changed")));
-        let (endpoint, expires_at) = match (find(self, name, key).await?, self.directory.selected(name)?) {
+        let (endpoint, expires_at) = match (self.find(name, key).await?, self.directory.selected(name)?) {
             (Some((endpoint, stored)), _) if stored.version.0 == version => (endpoint, stored.expires_at),
             (Some((_, stored)), _) if version == 0 => {
                 return conflict(&format!("exists with version {}", stored.version.0));
@@ -118,46 +123,53 @@ impl HandlerState for Host {
     }
 }
 
-fn validate(update: &StateUpdate, masks: &Masks) -> std::result::Result<(), String> {
+impl StateService {
+    async fn find<'h>(
+        &'h self,
+        name: Option<&EndpointName>,
+        key: &str,
+    ) -> Result<Option<(&'h EndpointConfig, Versioned)>> {
+        // Masks cannot be applied to these values.
+        if call::is_key(key) {
+            return Err(Error::Invalid(format!("keys that start with {} hold the answers of calls", call::KEY_PREFIX)));
+        }
+        let mut found = Vec::new();
+        for endpoint in self.directory.selected(name)? {
+            found.extend(endpoint.records.state_get(&endpoint.name, key).await?.map(|stored| (endpoint, stored)));
+        }
+        if found.len() > 1 {
+            let choices = found.iter().map(|(endpoint, _)| endpoint.name.to_string()).collect();
+            return Err(Error::Ambiguous { id: key.to_owned(), choices });
+        }
+        Ok(found.pop())
+    }
+}
+
+fn validate(update: &StateUpdate, masks: &Masks) -> Result<()> {
     let (key, Some(value)) = (&update.key, &update.value) else { return Ok(()) };
     if timer::is_key(key) {
-        return Err(format!("keys that start with {} are timers, which can only be deleted", timer::KEY_PREFIX));
+        return Err(Error::Invalid(format!(
+            "keys that start with {} are timers, which can only be deleted",
+            timer::KEY_PREFIX
+        )));
     }
     if !(1..=MAX_KEY).contains(&key.len()) {
-        return Err(format!("a key must have 1 to {MAX_KEY} bytes, not {}", key.len()));
+        return Err(Error::Invalid(format!("a key must have 1 to {MAX_KEY} bytes, not {}", key.len())));
     }
     if value.len() > MAX_VALUE {
-        return Err(format!("the value has {} bytes; the limit is {MAX_VALUE}", value.len()));
+        return Err(Error::Invalid(format!("the value has {} bytes; the limit is {MAX_VALUE}", value.len())));
     }
     if matches!(update.expiry, Expiry::After(ttl) if !(Duration::from_millis(1)..=MAX_TTL).contains(&ttl)) {
-        return Err("the time to live must be between 1 ms and 100 years, or `none`".to_owned());
+        return Err(Error::Invalid("the time to live must be between 1 ms and 100 years, or `none`".to_owned()));
     }
     // Saving a value that was read through the mask would destroy its hidden fields.
     let has_placeholder = String::from_utf8_lossy(value).contains(&format!("\"{HIDDEN}\""));
     if has_placeholder && !masks.view_value(value.clone()).masked.is_empty() {
-        return Err(format!("the value contains the mask placeholder \"{HIDDEN}\"; replace it with the real value"));
+        return Err(Error::Invalid(format!(
+            "the value contains the mask placeholder \"{HIDDEN}\"; replace it with the real value"
+        )));
     }
     Ok(())
-}
-
-async fn find<'h>(
-    host: &'h Host,
-    name: Option<&EndpointName>,
-    key: &str,
-) -> Result<Option<(&'h EndpointConfig, Versioned)>> {
-    // Masks cannot be applied to these values.
-    if call::is_key(key) {
-        return Err(Error::Invalid(format!("keys that start with {} hold the answers of calls", call::KEY_PREFIX)));
-    }
-    let mut found = Vec::new();
-    for endpoint in host.directory.selected(name)? {
-        found.extend(endpoint.records.state_get(&endpoint.name, key).await?.map(|stored| (endpoint, stored)));
-    }
-    if found.len() > 1 {
-        let choices = found.iter().map(|(endpoint, _)| endpoint.name.to_string()).collect();
-        return Err(Error::Ambiguous { id: key.to_owned(), choices });
-    }
-    Ok(found.pop())
 }
 
 fn missing(name: Option<&EndpointName>, key: &str) -> Error {

@@ -1,19 +1,33 @@
 //! Takes backups, and frees storage by purging resolved events ahead of their retention.
 
-use std::{path::Path, time::Duration};
+use std::{fs::File, path::Path, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use sprag_api::{Caller, Error, PurgeEvents, Result, Storage, TakenBackup, view};
 use sprag_core::outcome::Outcome;
+use sprag_endpoints::{AuditWriter, EndpointDirectory};
 use sprag_store::{EventPurge, Store};
-
-use super::Host;
 
 /// Events per transaction, so that message processing continues during a purge.
 const BATCH: u32 = 1_000;
 
+/// Copies the host's data. The engine implements this.
 #[async_trait]
-impl Storage for Host {
+pub trait Backup: Send + Sync + 'static {
+    /// Writes a backup to a new file, and returns its size in bytes.
+    async fn backup(&self, to: &Path) -> Result<u64>;
+    /// Writes a backup to an unnamed file, which is deleted when it is closed.
+    async fn take(&self) -> Result<File>;
+}
+
+pub(crate) struct StorageService {
+    pub(crate) directory: EndpointDirectory,
+    pub(crate) audit: AuditWriter,
+    pub(crate) backup: Option<Arc<dyn Backup>>,
+}
+
+#[async_trait]
+impl Storage for StorageService {
     async fn purge_events(&self, request: PurgeEvents, caller: &Caller) -> Result<view::Done> {
         let endpoints = self.directory.selected(request.endpoint.as_ref())?;
         // With a cut-off in the future, the purge of a busy endpoint would not end.
@@ -50,16 +64,22 @@ impl Storage for Host {
         if !path.is_absolute() {
             return Err(Error::Invalid(format!("{file:?} is not an absolute path on the host's machine")));
         }
-        let bytes = self.backup.backup(path).await?;
+        let bytes = self.backups()?.backup(path).await?;
         let audit_error = self.audit.record_done(None, caller, "backup", file.to_owned(), None, 1).await.audit_error;
         Ok(view::BackupDone { file: file.to_owned(), bytes, audit_error })
     }
 
     async fn take_backup(&self, caller: &Caller) -> Result<TakenBackup> {
-        let file = self.backup.take().await?;
+        let file = self.backups()?.take().await?;
         let target = "download".to_owned();
         let audit_error = self.audit.record_done(None, caller, "backup", target, None, 1).await.audit_error;
         Ok(TakenBackup { file, audit_error })
+    }
+}
+
+impl StorageService {
+    fn backups(&self) -> Result<&dyn Backup> {
+        self.backup.as_deref().ok_or_else(|| Error::Unavailable("this host cannot take backups".to_owned()))
     }
 }
 

@@ -13,13 +13,15 @@ use std::{
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use sprag_api::view::{HealthCheck, Stall, StallKind};
 use sprag_core::time::Skew;
+use sprag_endpoints::EndpointDirectory;
 use sprag_store::{Store, query};
-use sprag_worker::{Named, Running};
+use sprag_worker::{Named, Running, handlers::Handlers};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::Host;
+use crate::rates::Rates;
 use endpoint::EndpointWatch;
 
 /// Samples per `stall_after`.
@@ -38,8 +40,21 @@ pub(crate) struct Report {
     pub(crate) stalls: Vec<Stall>,
 }
 
+/// Shares a watchdog's last result with the health checks. It is empty until the watchdog runs.
+#[derive(Clone, Default)]
+pub struct WatchdogReport(Arc<Mutex<Report>>);
+
+impl WatchdogReport {
+    pub(crate) fn latest(&self) -> Report {
+        self.0.lock().clone()
+    }
+}
+
 pub struct Watchdog {
-    host: Arc<Host>,
+    directory: EndpointDirectory,
+    handlers: Arc<dyn Handlers>,
+    rates: Arc<Rates>,
+    report: WatchdogReport,
     running: Running,
     stall_after: Duration,
     endpoints: Vec<EndpointWatch>,
@@ -50,23 +65,36 @@ pub struct Watchdog {
 }
 
 impl Watchdog {
-    pub fn new(host: Arc<Host>, running: Running, stall_after: Duration) -> Self {
+    pub fn new(
+        directory: EndpointDirectory,
+        handlers: Arc<dyn Handlers>,
+        rates: Arc<Rates>,
+        running: Running,
+        stall_after: Duration,
+    ) -> Self {
         Self {
-            endpoints: host.directory.endpoints().iter().map(|_| EndpointWatch::new(stall_after)).collect(),
-            outboxes: host.directory.stores().iter().map(|_| FirstSeen::default()).collect(),
-            clocks: vec![None; host.directory.stores().len()],
+            endpoints: directory.endpoints().iter().map(|_| EndpointWatch::new(stall_after)).collect(),
+            outboxes: directory.stores().iter().map(|_| FirstSeen::default()).collect(),
+            clocks: vec![None; directory.stores().len()],
             routing: FirstSeen::default(),
-            host,
+            report: WatchdogReport::default(),
+            directory,
+            handlers,
+            rates,
             running,
             stall_after,
         }
+    }
+
+    pub fn report(&self) -> WatchdogReport {
+        self.report.clone()
     }
 
     pub async fn run(mut self, stop: impl Future) {
         let watch = async {
             loop {
                 let report = self.sample().await;
-                let previous = std::mem::replace(&mut *self.host.report.lock(), report.clone());
+                let previous = std::mem::replace(&mut *self.report.0.lock(), report.clone());
                 log_changes(&previous.checks, &report.checks);
                 sleep((self.stall_after / SAMPLES).max(MIN_INTERVAL)).await;
             }
@@ -78,15 +106,17 @@ impl Watchdog {
     }
 
     async fn sample(&mut self) -> Report {
-        let (host, mut report, mut unsent) = (Arc::clone(&self.host), Report::default(), Vec::new());
-        for (index, store) in host.directory.stores().iter().enumerate() {
+        let directory = self.directory.clone();
+        let mut report = Report::default();
+        let mut unsent = Vec::new();
+        for (index, store) in directory.stores().iter().enumerate() {
             report.checks.extend(self.compare_clock(index, store).await);
             unsent.extend(self.sample_outbox(index, store).await);
         }
-        for (endpoint, watch) in host.directory.endpoints().iter().zip(&mut self.endpoints) {
-            let counters = host.rates.counters(&endpoint.name);
+        for (endpoint, watch) in directory.endpoints().iter().zip(&mut self.endpoints) {
+            let counters = self.rates.counters(&endpoint.name);
             counters.clock_skew.store(endpoint.transport.clock_skew().0, Relaxed);
-            let mut stalls = watch.sample(&host, endpoint, &self.running).await;
+            let mut stalls = watch.sample(&*self.handlers, &self.rates, endpoint, &self.running).await;
             stalls.extend(unsent.extract_if(.., |stall| stall.endpoint.as_ref() == Some(&endpoint.name)));
             let longest = stalls.iter().map(|stall| stall.seconds).max().unwrap_or(0);
             counters.stalled_seconds.store(longest, Relaxed);
@@ -139,7 +169,7 @@ impl Watchdog {
 
     /// `None` if the host's engine has no background routing, or does not respond.
     async fn sample_routing(&mut self) -> Option<Vec<Stall>> {
-        let upkeep = query(self.host.directory.transports().first()?.upkeep()).await??;
+        let upkeep = query(self.directory.transports().first()?.upkeep()).await??;
         let pending = [
             ("messages from `sprag_send` are not being routed", upkeep.staged),
             ("scheduled messages are due but not being activated", upkeep.overdue),
@@ -213,7 +243,8 @@ struct FirstSeen<K>(HashMap<K, Instant>);
 impl<K: Eq + Hash> FirstSeen<K> {
     /// Returns the age of each key of a new sample.
     fn update(&mut self, keys: impl Iterator<Item = K>) -> Vec<Duration> {
-        let (now, previous) = (Instant::now(), std::mem::take(&mut self.0));
+        let now = Instant::now();
+        let previous = std::mem::take(&mut self.0);
         let age = |key| {
             let since = previous.get(&key).copied().unwrap_or(now);
             self.0.insert(key, since);

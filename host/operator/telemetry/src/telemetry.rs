@@ -39,7 +39,7 @@ impl Telemetry {
     }
 
     /// All metrics in the Prometheus text format.
-    pub async fn scrape(&self, operations: &dyn Operations) -> String {
+    pub async fn scrape(&self, operations: &Operations) -> String {
         self.snapshot(&self.query(operations).await).into_prometheus_text()
     }
 
@@ -61,11 +61,11 @@ impl Telemetry {
         out
     }
 
-    pub(crate) async fn query(&self, operations: &dyn Operations) -> Status {
+    pub(crate) async fn query(&self, operations: &Operations) -> Status {
         let (endpoints, blocked, health) = tokio::join!(
-            self.in_time("queue depths", operations.endpoints()),
-            self.in_time("blocked sessions", operations.blocked_sessions()),
-            self.in_time("health", operations.health()),
+            self.in_time("queue depths", operations.endpoints.endpoints()),
+            self.in_time("blocked sessions", operations.sessions.blocked_sessions()),
+            self.in_time("health", operations.monitoring.health()),
         );
         let listing = endpoints.and_then(|it| it.inspect_err(|error| self.omit("queue depths", error)).ok());
         let endpoints = listing.map(|listing| listing.items).unwrap_or_default();

@@ -12,7 +12,7 @@ use proptest::{
     sample::{Index, select},
     test_runner::{Config, RngSeed, TestRunner},
 };
-use sprag_api::{Error, Sessions as _, SkipSession};
+use sprag_api::{Error, SkipSession};
 use sprag_core::{
     action::{ActionKind, ActionState},
     effect::{HistoryKind, HistoryLine},
@@ -176,7 +176,7 @@ async fn play(bench: Bench, has_retries: bool, steps: Vec<(Step, bool)>) {
             }
             Step::SkipSession(session) => {
                 let request = SkipSession { endpoint: None, reason: "r".into(), dry_run: false };
-                let skip = world.operations.skip_session(&session.into(), request, &operator()).await;
+                let skip = world.operations.sessions.skip_session(&session.into(), request, &operator()).await;
                 actions.extend(accepted(skip).and_then(|skip| skip.action));
             }
             Step::Deploy(claimed) => (0..serial).for_each(|n| world.script.claim(&log.lock().event_type(n), claimed)),

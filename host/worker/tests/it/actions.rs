@@ -3,10 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
-use sprag_api::{
-    Actions as _, AuditLog as _, Caller, Error, EventAction, EventFilter, Events as _, GroupAction, Page,
-    view::GroupResult,
-};
+use sprag_api::{Caller, Error, EventAction, EventFilter, GroupAction, Page, view::GroupResult};
 use sprag_core::{
     action::{ActionKind, ActionState},
     message::{Message, Value, property},
@@ -48,11 +45,12 @@ async fn failed(bench: Bench) -> (World, Vec<String>) {
 }
 
 async fn act_on_group(world: &World, kind: ActionKind, dry_run: bool) -> GroupResult {
-    let groups = world.operations.groups(EventFilter::default(), Page::default()).await.expect("they are listed").items;
+    let groups =
+        world.operations.events.groups(EventFilter::default(), Page::default()).await.expect("they are listed").items;
     assert_eq!(groups.len(), 1);
     let wish =
         GroupAction { session: None, digest: None, since: None, until: None, reason: Some("a test".into()), dry_run };
-    world.operations.act_on_group(kind, &groups[0].key, wish, &operator()).await.expect("the wish is accepted")
+    world.operations.actions.act_on_group(kind, &groups[0].key, wish, &operator()).await.expect("the wish is accepted")
 }
 
 async fn until_run_twice(world: &World, events: &[String]) {
@@ -60,7 +58,7 @@ async fn until_run_twice(world: &World, events: &[String]) {
         world.until_outcome(id, Outcome::Completed).await;
         assert_eq!(world.script.attempts(id), [1, 2]);
     }
-    for row in world.operations.audit(Default::default(), Page::default()).await.expect("it is listed").items {
+    for row in world.operations.audit.audit(Default::default(), Page::default()).await.expect("it is listed").items {
         assert_eq!(row.actions.open, 0, "{row:?}");
     }
 }
@@ -132,7 +130,8 @@ async fn what_ended_among_the_dead_letters_is_a_group_too(bench: Bench) {
     assert_eq!(act_on_group(&world, ActionKind::Resubmit, true).await.count, 3);
     assert_eq!(act_on_group(&world, ActionKind::Resubmit, false).await.accepted, 3);
     world.until_outcomes(&["E1", "E2", "E3"], Outcome::Completed).await;
-    let groups = world.operations.groups(EventFilter::default(), Page::default()).await.expect("they are listed").items;
+    let groups =
+        world.operations.events.groups(EventFilter::default(), Page::default()).await.expect("they are listed").items;
     assert_eq!(groups, []);
     world.end().await;
 }
@@ -143,9 +142,9 @@ async fn an_action_on_an_earlier_failure_is_refused(bench: Bench) {
     world.until_outcome("E1", Outcome::Failed).await;
     world.act_and_wait(ActionKind::Resubmit, "E1").await;
     let skip = |seen| EventAction { seen_attempts: Some(seen), ..crate::world::wish_for(ActionKind::Skip, "E1", None) };
-    let late = world.operations.act(skip(1), &operator()).await;
+    let late = world.operations.actions.act(skip(1), &operator()).await;
     assert!(matches!(&late, Err(Error::Conflict(text)) if text.contains("(resubmit) by ada")), "{late:?}");
-    world.operations.act(skip(2), &operator()).await.expect("it has seen the second failure");
+    world.operations.actions.act(skip(2), &operator()).await.expect("it has seen the second failure");
     world.until_outcome("E1", Outcome::Skipped).await;
     world.end().await;
 }
@@ -169,9 +168,9 @@ async fn a_key_is_its_senders(bench: Bench) {
         seen_attempts: None,
     };
     let by = |name: &str| Caller { name: name.into(), idempotency_key: Some("k".into()), ..Caller::default() };
-    let other = world.operations.act(wish(), &by("bob")).await;
+    let other = world.operations.actions.act(wish(), &by("bob")).await;
     assert!(matches!(other, Err(Error::Conflict(_))), "{other:?}");
-    let own = world.operations.act(wish(), &by(&operator().name)).await;
+    let own = world.operations.actions.act(wish(), &by(&operator().name)).await;
     assert_eq!(own.expect("it is the same request").id, first.id);
     world.end().await;
 }

@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use sprag_api::{
-    Actions as _, AuditFilter, AuditLog as _, Caller, CancelScheduled, DeadLetters as _, DropDeadLetters, Error,
-    EventAction, EventFilter, Events as _, GroupAction, Outbox as _, OutboxFilter, OutboxResolution, Page, PlaceFilter,
-    Queues as _, ScheduledMessages as _,
+    AuditFilter, Caller, CancelScheduled, DropDeadLetters, Error, EventAction, EventFilter, GroupAction, OutboxFilter,
+    OutboxResolution, Page, PlaceFilter,
 };
 use sprag_core::{
     action::ActionKind,
@@ -53,18 +52,20 @@ async fn the_audit_knows_who_did_what_and_why(bench: Bench) {
         Message { scheduled_for: Some(sprag_clock::now().after(Duration::from_secs(3_600))), ..event("s", "E2") };
     world.sends.send(&source, vec![event("s", "E1"), later], None, &because("a try")).await.expect("they are sent");
     // A send does not wait for a slow audit write.
-    let audit = async || world.operations.audit(AuditFilter::default(), Page::default()).await.expect("a listing");
+    let audit =
+        async || world.operations.audit.audit(AuditFilter::default(), Page::default()).await.expect("a listing");
     until("the send is audited", async || !audit().await.items.is_empty()).await;
     world.until_outcome("E1", Outcome::DeadLettered).await;
     until("it is buried", async || !world.peek(SOURCE, Part::DeadLetters).await.is_empty()).await;
-    let scheduled = world.operations.scheduled(PlaceFilter::default(), Page::default()).await.expect("a listing").items;
+    let scheduled =
+        world.operations.scheduled.scheduled(PlaceFilter::default(), Page::default()).await.expect("a listing").items;
     let number = scheduled[0].sequence_number;
-    world.operations.cancel_scheduled(cancellation(number), &operator()).await.expect("it is cancelled");
+    world.operations.scheduled.cancel_scheduled(cancellation(number), &operator()).await.expect("it is cancelled");
 
     let drop = async |numbers: &[SequenceNumber], reason: &str| {
         let (sequence_numbers, all) = (numbers.to_vec(), numbers.is_empty());
         let request = DropDeadLetters { entity: SOURCE.into(), sequence_numbers, all, reason: reason.to_owned() };
-        world.operations.drop_dead_letters(request, &operator()).await
+        world.operations.dead_letters.drop_dead_letters(request, &operator()).await
     };
     let unsaid = drop(&[], "").await;
     assert!(matches!(unsaid, Err(Error::Invalid(_))), "{unsaid:?}");
@@ -76,7 +77,7 @@ async fn the_audit_knows_who_did_what_and_why(bench: Bench) {
     assert_eq!(world.outcome("E1").await, Some(Outcome::DeadLettered), "its record stays");
 
     let listed = async |filter: AuditFilter| {
-        let lines = world.operations.audit(filter, Page::default()).await.expect("the audit is listed").items;
+        let lines = world.operations.audit.audit(filter, Page::default()).await.expect("the audit is listed").items;
         lines.into_iter().map(|line| format!("{} {}", line.verb, line.reason.unwrap_or_default())).collect::<Vec<_>>()
     };
     let all = ["dead-letters-drop a test's", "scheduled-cancel too late", "send a try"];
@@ -106,7 +107,7 @@ async fn what_was_done_without_its_audit_line_says_so(bench: Bench) {
     let client = world.database().client().await;
     client.batch_execute("ALTER TABLE sprag_audit RENAME TO elsewhere").await.expect("it is renamed");
 
-    let cancelled = world.operations.cancel_scheduled(cancellation(numbers[0]), &operator()).await;
+    let cancelled = world.operations.scheduled.cancel_scheduled(cancellation(numbers[0]), &operator()).await;
     let cancelled = cancelled.expect("it is cancelled all the same");
     assert!(cancelled.count == 1 && cancelled.audit_error.is_some_and(|why| !why.is_empty()));
     assert_eq!(world.peek(SOURCE, Part::Scheduled).await.len(), 1);
@@ -114,10 +115,10 @@ async fn what_was_done_without_its_audit_line_says_so(bench: Bench) {
     assert!(matches!(refused, Err(Error::Unavailable(_))), "{refused:?}");
 
     client.batch_execute("ALTER TABLE elsewhere RENAME TO sprag_audit").await.expect("it is back");
-    let cancelled = world.operations.cancel_scheduled(cancellation(numbers[1]), &operator()).await;
+    let cancelled = world.operations.scheduled.cancel_scheduled(cancellation(numbers[1]), &operator()).await;
     assert_eq!(cancelled.expect("it is cancelled").audit_error, None);
     assert_eq!(world.outcome("E1").await, Some(Outcome::Failed), "nobody skipped it");
-    let lines = world.operations.audit(AuditFilter::default(), Page::default()).await.expect("a listing").items;
+    let lines = world.operations.audit.audit(AuditFilter::default(), Page::default()).await.expect("a listing").items;
     assert_eq!(lines.iter().map(|line| line.verb.as_str()).collect::<Vec<_>>(), ["scheduled-cancel"]);
     world.end().await;
 }
@@ -144,7 +145,7 @@ async fn parked_messages_are_found_by_type_and_time(bench: Bench) {
         let (mut found, mut after) = (Vec::new(), None);
         loop {
             let page = Page { after, limit: 2 };
-            let part = world.operations.parked(filter.clone(), page).await.expect("they are listed");
+            let part = world.operations.queues.parked(filter.clone(), page).await.expect("they are listed");
             found.extend(part.items.into_iter().map(|message| message.event_id.to_string()));
             after = part.next;
             if after.is_none() {
@@ -161,7 +162,7 @@ async fn parked_messages_are_found_by_type_and_time(bench: Bench) {
     ] {
         let filter =
             PlaceFilter { since: since.map(Into::into), until: until.map(Into::into), ..PlaceFilter::default() };
-        let found = world.operations.parked(filter, Page::default()).await.expect("they are listed").items;
+        let found = world.operations.queues.parked(filter, Page::default()).await.expect("they are listed").items;
         assert_eq!(found.len(), count, "{since:?} {until:?}");
     }
     world.end().await;
@@ -174,7 +175,8 @@ async fn a_part_of_a_group_is_acted_on(bench: Bench) {
     for id in ["E1", "E2"] {
         world.until_outcome(id, Outcome::Failed).await;
     }
-    let groups = world.operations.groups(Default::default(), Page::default()).await.expect("they are listed").items;
+    let groups =
+        world.operations.events.groups(Default::default(), Page::default()).await.expect("they are listed").items;
     assert_eq!((groups.len(), groups[0].count, groups[0].first_line.as_str()), (1, 2, "no E#"));
     let wish = |dry_run: bool| GroupAction {
         session: Some("a".into()),
@@ -184,8 +186,9 @@ async fn a_part_of_a_group_is_acted_on(bench: Bench) {
         reason: Some("a is gone".into()),
         dry_run,
     };
-    let skip =
-        async |request| world.operations.act_on_group(ActionKind::Skip, &groups[0].key, request, &operator()).await;
+    let skip = async |request| {
+        world.operations.actions.act_on_group(ActionKind::Skip, &groups[0].key, request, &operator()).await
+    };
     for reason in [None, Some(" ".to_owned())] {
         let unsaid = GroupAction { reason: reason.clone(), ..wish(false) };
         let refused = skip(unsaid).await.expect_err("nobody would know why");
@@ -201,7 +204,7 @@ async fn a_part_of_a_group_is_acted_on(bench: Bench) {
             seen_attempts: None,
             original: false,
         };
-        let refused = world.operations.act(unsaid, &operator()).await.expect_err("nobody would know why");
+        let refused = world.operations.actions.act(unsaid, &operator()).await.expect_err("nobody would know why");
         assert!(matches!(&refused, Error::Invalid(text) if text.contains("`reason`")), "{refused}");
     }
     let dry = skip(wish(true)).await.expect("it is looked at");
@@ -210,7 +213,8 @@ async fn a_part_of_a_group_is_acted_on(bench: Bench) {
     assert_eq!((done.count, done.accepted), (1, 1));
     world.until_outcome("E1", Outcome::Skipped).await;
     assert_eq!(world.outcome("E2").await, Some(Outcome::Failed));
-    let audit = world.operations.audit(AuditFilter::default(), Page::default()).await.expect("the audit is listed");
+    let audit =
+        world.operations.audit.audit(AuditFilter::default(), Page::default()).await.expect("the audit is listed");
     assert_eq!(audit.items[0].target, format!("{} session a", groups[0].key));
     world.end().await;
 }
@@ -223,19 +227,26 @@ async fn the_outbox_is_asked_for_in_parts(bench: Bench) {
     let write = StoreWrite { unit: UnitOfWork { outgoing, ..UnitOfWork::default() }, ..StoreWrite::default() };
     world.store.write(&ENDPOINT.into(), write).await.expect("it is written");
     let of_session = OutboxFilter { session: Some("s1".into()), ..OutboxFilter::default() };
-    let first = world.operations.outbox(of_session.clone(), Page { after: None, limit: 2 }).await.expect("a listing");
+    let first =
+        world.operations.outbox.outbox(of_session.clone(), Page { after: None, limit: 2 }).await.expect("a listing");
     let rest = Page { after: first.next.clone(), limit: 2 };
-    let rest = world.operations.outbox(of_session, rest).await.expect("a listing");
+    let rest = world.operations.outbox.outbox(of_session, rest).await.expect("a listing");
     let ids: Vec<_> = first.items.iter().chain(&rest.items).filter_map(|line| line.message_id.clone()).collect();
     assert_eq!(ids.iter().map(|id| id.as_str()).collect::<Vec<_>>(), ["m-O1", "m-O3", "m-O5"]);
     assert_eq!(rest.next, None);
     let id = first.items[0].id;
     world.store.outbox_failed(&[id], "there is no such entity", 10, None).await.expect("it is noted");
     let poison = OutboxFilter { poison: true, ..OutboxFilter::default() };
-    let found = world.operations.outbox(poison, Page::default()).await.expect("a listing").items;
+    let found = world.operations.outbox.outbox(poison, Page::default()).await.expect("a listing").items;
     assert_eq!(found.iter().map(|line| line.id).collect::<Vec<_>>(), [id]);
-    world.operations.resolve_outbox(id, OutboxResolution::Drop, &because("it is late")).await.expect("it is dropped");
-    let audit = world.operations.audit(AuditFilter::default(), Page::default()).await.expect("the audit is listed");
+    world
+        .operations
+        .outbox
+        .resolve_outbox(id, OutboxResolution::Drop, &because("it is late"))
+        .await
+        .expect("it is dropped");
+    let audit =
+        world.operations.audit.audit(AuditFilter::default(), Page::default()).await.expect("the audit is listed");
     let line = &audit.items[0];
     assert_eq!(
         (line.endpoint.as_ref(), line.reason.as_deref()),
@@ -254,7 +265,7 @@ async fn a_whole_id_comes_before_what_else_begins_so(bench: Bench) {
         let filter = EventFilter { id: Some(id.to_owned()), ..EventFilter::default() };
         let (mut parts, mut page) = (Vec::new(), Page { after: None, limit });
         loop {
-            let part = world.operations.events(filter.clone(), page.clone()).await.expect("a listing");
+            let part = world.operations.events.events(filter.clone(), page.clone()).await.expect("a listing");
             let ids: Vec<String> = part.items.iter().map(|event| event.event_id.to_string()).collect();
             assert!(ids.len() <= limit as usize, "{ids:?}");
             parts.push(ids);

@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use sprag_api::Operations;
 use sprag_applications::{CallService, SendService};
 use sprag_core::seal::Seal;
 use sprag_embedded::{Engine, EntitySpec, FilterSpec, Options, Tier};
@@ -15,7 +16,7 @@ use sprag_gateway::{
     access::Access,
     amqp::{self, Server},
 };
-use sprag_operations::{Host, HostConfig, Rates};
+use sprag_operations::{OperationsConfig, Rates};
 use sprag_runtime::Anywhere;
 use sprag_servicebus::{ConnectionString, Connector, EntitySettings, topology::MOST_DELIVERIES};
 use sprag_store::{Store, inbox::InboxOf, membership::Membership};
@@ -30,7 +31,6 @@ use sprag_worker::{
 use tokio::sync::watch;
 
 use crate::{
-    no_host::NoHost,
     script::{Script, Scripts},
     waiting::is_time_virtual,
     world::{ENDPOINT, OUT, SOURCE, Setup},
@@ -187,19 +187,20 @@ pub(crate) fn operations(
     endpoint: &EndpointConfig,
     script: &Arc<Script>,
     counters: &Arc<CountersByEndpoint>,
-) -> Host {
-    Host::new(HostConfig {
-        endpoints: vec![endpoint.clone()],
-        transports: vec![Arc::clone(&endpoint.transport)],
-        handlers: Arc::new(Scripts(Arc::clone(script))),
-        listing: Arc::new(NoHost),
-        seal: seal(),
-        masks: setup.masks.clone(),
-        backup: Arc::new(NoHost),
-        signals: Signals::default(),
-        rates: Arc::new(Rates::new(Arc::clone(counters), sprag_clock::now())),
-        beside: Arc::new(Vec::new),
-    })
+) -> Operations {
+    sprag_operations::build(operations_config(setup, endpoint, script, counters))
+}
+
+pub(crate) fn operations_config(
+    setup: &Setup,
+    endpoint: &EndpointConfig,
+    script: &Arc<Script>,
+    counters: &Arc<CountersByEndpoint>,
+) -> OperationsConfig {
+    let handlers = Arc::new(Scripts(Arc::clone(script)));
+    let rates = Arc::new(Rates::new(Arc::clone(counters), sprag_clock::now()));
+    let config = OperationsConfig::new(directory(endpoint), handlers, seal(), Signals::default(), rates);
+    OperationsConfig { masks: setup.masks.clone(), ..config }
 }
 
 pub(crate) fn worker_config(

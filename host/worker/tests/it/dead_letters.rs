@@ -1,6 +1,5 @@
 //! Dead letters: those that the transport made are seen (P24), and a replay runs what the endpoint had ended (P2, P13).
 
-use sprag_api::DeadLetters as _;
 use sprag_core::{
     action::ActionKind,
     message::Delivery,
@@ -112,6 +111,7 @@ async fn a_letter_whose_event_is_in_hand_stays(bench: Bench) {
     let action = world.act(ActionKind::Resubmit, "E1").await.expect("it is accepted");
     let some = world
         .operations
+        .dead_letters
         .replay_dead_letters(crate::world::all_dead_letters(), &operator())
         .await
         .expect("E2 goes back");

@@ -13,8 +13,8 @@ use std::{
 
 use async_trait::async_trait;
 use sprag_api::{
-    CancelScheduled, ScheduledMessages as _,
-    erasure::{Erasure as _, Forget, NotReached},
+    CancelScheduled,
+    erasure::{Forget, NotReached},
 };
 use sprag_core::{
     action::ActionKind,
@@ -25,7 +25,10 @@ use sprag_core::{
     run::{End, StateWrite, UnitOfWork},
 };
 use sprag_engine::{Eraser, Selection};
-use sprag_operations::erasure::{ErasureConfig, Remnants};
+use sprag_operations::{
+    OperationsConfig,
+    erasure::{ErasureConfig, Remnants},
+};
 use sprag_store::{
     Store,
     query::{EventFilter, Page},
@@ -195,8 +198,9 @@ impl Fixture {
             reason: Some("requested".into()),
             confirm: true,
         };
-        let host = assembly::operations(&self.setup, &endpoint, script, counters).with_erasure(config);
-        host.forget(request, &operator()).await.unwrap();
+        let base = assembly::operations_config(&self.setup, &endpoint, script, counters);
+        let operations = sprag_operations::build(OperationsConfig { erasure: Some(config), ..base });
+        operations.erasure.forget(request, &operator()).await.unwrap();
     }
 
     /// The embedded broker's locks expire by themselves under [`unrenewed`].
@@ -438,10 +442,11 @@ async fn a_cancellation_that_an_erasure_overtakes_writes_nothing(bench: Bench) {
     world.until_outcome("it-fails", Outcome::Failed).await;
     let sequence_number = world.peek(SOURCE, Part::Scheduled).await[0].sequence;
     let pause = Pause::before(Call::Write, 0);
-    let host = assembly::operations(&fixture.setup, &fixture.paused_endpoint(&pause), &world.script, &world.counters);
+    let operations =
+        assembly::operations(&fixture.setup, &fixture.paused_endpoint(&pause), &world.script, &world.counters);
     let cancel = async {
         let request = CancelScheduled { entity: SOURCE.into(), sequence_number, reason: None };
-        host.cancel_scheduled(request, &operator()).await.unwrap();
+        operations.scheduled.cancel_scheduled(request, &operator()).await.unwrap();
     };
     assert!(pause.run(cancel, fixture.forget(&[])).await);
     assert_eq!(fixture.events().await, [""; 0]);

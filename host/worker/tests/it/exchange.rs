@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use sprag_api::{
-    Actions as _, Error, EventAction, Events as _, Exchange as _,
+    Error, EventAction,
     exchange::{Export, ExportedEvent, Import},
     mask::Masks,
 };
@@ -50,7 +50,7 @@ async fn what_a_run_published_leads_there_and_back(bench: Bench) {
     world.until_outcome(id.as_str(), Outcome::Completed).await;
     world.until_idle().await;
 
-    let detail = world.operations.event("E1", None).await.expect("it is there");
+    let detail = world.operations.events.event("E1", None).await.expect("it is there");
     let runs: Vec<_> = detail.history.iter().filter(|line| line.kind == "run").collect();
     assert_eq!(runs[0].published_count, 0, "what a failed run wanted to send has not left");
     assert_eq!((runs[1].published_count, runs[1].published.len()), (2, 2));
@@ -60,7 +60,7 @@ async fn what_a_run_published_leads_there_and_back(bench: Bench) {
     assert_eq!((became.len(), became[0].event_id.as_str(), became[0].outcome), (1, id.as_str(), Outcome::Completed));
     assert!(runs.iter().all(|line| line.queued_ms.is_some() && line.took_ms.is_some()), "{runs:?}");
 
-    let effect = world.operations.event(id.as_str(), None).await.expect("it is there");
+    let effect = world.operations.events.event(id.as_str(), None).await.expect("it is there");
     // A resubmission runs under an id of its own, which is a stand-in of the event's.
     let cause = effect.cause.expect("it names what it came from").events.expect("it was looked up");
     assert_eq!(cause.iter().map(|event| event.event_id.as_str()).collect::<Vec<_>>(), ["E1"]);
@@ -68,7 +68,12 @@ async fn what_a_run_published_leads_there_and_back(bench: Bench) {
 }
 
 async fn export(world: &World, event: &str, unmasked: bool) -> ExportedEvent {
-    world.operations.export(event, Export { endpoint: None, unmasked }, &operator()).await.expect("it is exported")
+    world
+        .operations
+        .exchange
+        .export(event, Export { endpoint: None, unmasked }, &operator())
+        .await
+        .expect("it is exported")
 }
 
 async fn an_exported_event_is_imported_as_a_new_one(bench: Bench) {
@@ -90,23 +95,23 @@ async fn an_exported_event_is_imported_as_a_new_one(bench: Bench) {
     let mut elsewhere = file.clone();
     elsewhere.message.session = Some("t".into());
     let import = |file: ExportedEvent, keep_id| Import { file, to: None, keep_id, only: None };
-    let imported = world.operations.import(import(elsewhere, false), &operator()).await.expect("it is sent");
+    let imported = world.operations.exchange.import(import(elsewhere, false), &operator()).await.expect("it is sent");
     assert_eq!(imported.audit_error, None);
     world.until_outcome(imported.event_id.as_str(), Outcome::Completed).await;
     let log = world.script.log.lock().clone();
     assert!(log.iter().any(|entry| entry.event == imported.event_id.as_str() && entry.session == "t"), "{log:?}");
 
-    let copy = world.operations.event(imported.event_id.as_str(), None).await.expect("it is there");
+    let copy = world.operations.events.event(imported.event_id.as_str(), None).await.expect("it is there");
     let cause = copy.cause.expect("it names the original");
     assert_eq!((cause.message_id.as_str(), cause.events.expect("looked up")[0].event_id.as_str()), ("m-E1", "E1"));
-    let original = world.operations.event("E1", None).await.expect("it is there");
+    let original = world.operations.events.event("E1", None).await.expect("it is there");
     let line = original.history.last().expect("a line");
     assert_eq!((line.kind.as_str(), &line.published[0].message_id), ("action", &Some(imported.message_id)));
 
     // Who sees another endpoint alone leaves no trace at this one.
     let stranger = Import { only: Some("shipping".into()), ..import(file.clone(), false) };
-    world.operations.import(stranger, &operator()).await.expect("it is sent");
-    let history = world.operations.event("E1", None).await.expect("it is there").history;
+    world.operations.exchange.import(stranger, &operator()).await.expect("it is sent");
+    let history = world.operations.events.event("E1", None).await.expect("it is there").history;
     assert_eq!(history.len(), original.history.len(), "{history:?}");
 
     // P31, and files of another shape.
@@ -115,14 +120,14 @@ async fn an_exported_event_is_imported_as_a_new_one(bench: Bench) {
     let mut newer = file.clone();
     newer.sprag_event += 1;
     for (file, said) in [(forged, "reserved"), (newer, "versions up to 1")] {
-        let refused = world.operations.import(import(file, false), &operator()).await;
+        let refused = world.operations.exchange.import(import(file, false), &operator()).await;
         assert!(matches!(&refused, Err(Error::Invalid(text)) if text.contains(said)), "{refused:?}");
     }
 
     // Under its own ids it is the event itself.
     world.act_and_wait(ActionKind::Skip, "E1").await;
     world.until_idle().await;
-    let again = world.operations.import(import(file, true), &operator()).await.expect("it is sent");
+    let again = world.operations.exchange.import(import(file, true), &operator()).await.expect("it is sent");
     assert_eq!((again.event_id.as_str(), again.message_id.as_str()), ("E1", "m-E1"));
     until("it is a duplicate", async || world.row("E1").await.is_some_and(|row| row.duplicates == 1)).await;
     world.end().await;
@@ -139,7 +144,7 @@ async fn importing_a_parked_event_with_its_id_adds_no_run(bench: Bench) {
     world.until_outcome("E2", Outcome::Deferred).await;
     world.until_idle_but_blocked("s").await;
     let import = Import { file: export(&world, "E2", false).await, to: None, keep_id: true, only: None };
-    world.operations.import(import, &operator()).await.expect("the import succeeds");
+    world.operations.exchange.import(import, &operator()).await.expect("the import succeeds");
     world.send_events("s", &["E3"]).await;
     world.act_and_wait(ActionKind::Skip, "E1").await;
     world.until_outcome("E3", Outcome::Completed).await;
@@ -157,7 +162,7 @@ async fn what_is_masked_is_hidden_until_an_owner_asks(bench: Bench) {
     .await;
     world.send(vec![Message { body: Body::Data(r#"{"card":{"number":"4111"}}"#.into()), ..event("s", "E1") }]).await;
     world.until_outcome("E1", Outcome::Failed).await;
-    let detail = world.operations.event("E1", None).await.expect("it is there");
+    let detail = world.operations.events.event("E1", None).await.expect("it is there");
     assert_eq!(detail.event.error.expect("it failed").text, "declined");
     let message = detail.message.expect("it is kept");
     assert_eq!(
@@ -166,7 +171,8 @@ async fn what_is_masked_is_hidden_until_an_owner_asks(bench: Bench) {
     );
     let file = export(&world, "E1", false).await;
     assert_eq!(file.message.body, message.body);
-    let refused = world.operations.import(Import { file, to: None, keep_id: false, only: None }, &operator()).await;
+    let refused =
+        world.operations.exchange.import(Import { file, to: None, keep_id: false, only: None }, &operator()).await;
     assert!(matches!(&refused, Err(Error::Invalid(text)) if text.contains("--unmasked")), "{refused:?}");
     let whole = export(&world, "E1", true).await;
     assert_eq!((whole.message.body.as_deref(), whole.masked.len()), (Some(r#"{"card":{"number":"4111"}}"#), 0));
@@ -198,12 +204,12 @@ async fn a_resubmission_is_the_same_event(bench: Bench) {
     };
     for name in ["InboxMessageId", "EventId", "MessageType"] {
         let headers = [(name.to_owned(), Value::string("other"))].into();
-        let refused = world.operations.act(EventAction { headers, ..wish.clone() }, &operator()).await;
+        let refused = world.operations.actions.act(EventAction { headers, ..wish.clone() }, &operator()).await;
         assert!(matches!(&refused, Err(Error::Invalid(text)) if text.contains(name)), "{refused:?}");
     }
-    let action = world.operations.act(wish.clone(), &operator()).await.expect("it is accepted");
+    let action = world.operations.actions.act(wish.clone(), &operator()).await.expect("it is accepted");
     world.answered(action.id).await;
-    let detail = world.operations.event("E1", None).await.expect("it is there");
+    let detail = world.operations.events.event("E1", None).await.expect("it is there");
     let runs: Vec<_> = detail.history.iter().filter(|line| line.kind == "run").collect();
     assert_eq!(
         runs.iter().map(|line| line.outcome).collect::<Vec<_>>(),
@@ -214,7 +220,7 @@ async fn a_resubmission_is_the_same_event(bench: Bench) {
     assert_eq!(detail.source_id.expect("it is known").as_str(), "m-E1");
     // Its first message and its last both lead to it.
     for id in ["m-E1", runs[1].message_id.as_ref().expect("it has one").as_str()] {
-        assert_eq!(world.operations.event(id, None).await.expect("it is found").event.event_id.as_str(), "E1");
+        assert_eq!(world.operations.events.event(id, None).await.expect("it is found").event.event_id.as_str(), "E1");
     }
     let audit = world.store.audit(&Default::default(), &query::Page::default()).await.expect("the store answers").items;
     assert_eq!(audit[0].entry.reason.as_deref(), Some("with another body and headers tenant"));
@@ -222,7 +228,7 @@ async fn a_resubmission_is_the_same_event(bench: Bench) {
     assert_eq!(detail.message.expect("it is kept").body.as_deref(), Some("mended"));
     assert_eq!(export(&world, "E1", false).await.message.body.as_deref(), Some("mended"));
     let again = EventAction { body: None, headers: Default::default(), again: true, ..wish };
-    let action = world.operations.act(again, &operator()).await.expect("it is accepted");
+    let action = world.operations.actions.act(again, &operator()).await.expect("it is accepted");
     world.answered(action.id).await;
     assert_eq!((world.script.runs_of("E1"), world.outcome("E1").await), (3, Some(Outcome::Completed)));
     world.end().await;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use sprag_api::{Page, SessionFilter, Sessions as _};
+use sprag_api::{Page, SessionFilter};
 use sprag_clock::VirtualClock;
 use sprag_core::{
     action::ActionKind,
@@ -332,7 +332,7 @@ async fn a_session_in_another_hand_is_listed_with_what_blocks_it() {
     let unknown = world.engine().accept(&SOURCE.into(), &"t".into(), HANG_GUARD).await.expect("free");
     let list = async |session: Option<&str>, blocked| {
         let filter = SessionFilter { session: session.map(Into::into), blocked, ..SessionFilter::default() };
-        world.operations.sessions(filter, Page::default()).await.expect("a listing").items
+        world.operations.sessions.sessions(filter, Page::default()).await.expect("a listing").items
     };
     let all = list(None, true).await;
     let block = all[0].blocked_by.as_ref().expect("the store knows what blocks it");

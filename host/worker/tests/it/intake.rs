@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use sprag_api::{AuditLog as _, Endpoints as _, Page, Pause, Reason, view};
+use sprag_api::{Page, Pause, Reason, view};
 use sprag_core::{
     action::{ActionKind, ActionState},
     circuit::Settings,
@@ -26,14 +26,18 @@ on_every_bench! {
 
 impl World {
     pub(crate) async fn pause(&self, reason: &str) -> sprag_api::Result<view::Endpoint> {
-        let turned =
-            self.operations.pause_endpoint(&ENDPOINT.into(), Pause { reason: reason.to_owned() }, &operator()).await?;
+        let turned = self
+            .operations
+            .endpoints
+            .pause_endpoint(&ENDPOINT.into(), Pause { reason: reason.to_owned() }, &operator())
+            .await?;
         assert_eq!(turned.audit_error, None);
         Ok(turned.endpoint)
     }
 
     pub(crate) async fn resume(&self) -> view::Endpoint {
         self.operations
+            .endpoints
             .resume_endpoint(&ENDPOINT.into(), Reason::default(), &operator())
             .await
             .expect("it is resumed")
@@ -42,13 +46,13 @@ impl World {
 
     /// The word for the endpoint's state, and why.
     async fn endpoint_state(&self) -> (String, String) {
-        let listing = self.operations.endpoints().await.expect("endpoints are listed");
+        let listing = self.operations.endpoints.endpoints().await.expect("endpoints are listed");
         let endpoint = listing.items.into_iter().next().expect("there is one");
         (endpoint.state, endpoint.reasons.join("; "))
     }
 
     async fn audit(&self) -> Vec<view::AuditLine> {
-        self.operations.audit(Default::default(), Page::default()).await.expect("the audit is listed").items
+        self.operations.audit.audit(Default::default(), Page::default()).await.expect("the audit is listed").items
     }
 }
 

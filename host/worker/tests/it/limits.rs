@@ -3,7 +3,7 @@
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use sprag_api::{Endpoints as _, Pause, mask::Masks, view};
+use sprag_api::{Pause, mask::Masks, view};
 use sprag_core::{
     action::ActionKind,
     message::{Body, Message, Value},
@@ -89,7 +89,7 @@ async fn send(world: &World, tenant: &str, sessions: usize, each: usize) {
 }
 
 async fn shown(world: &World) -> view::Limits {
-    let mut endpoints = world.operations.endpoints().await.expect("endpoints are listed");
+    let mut endpoints = world.operations.endpoints.endpoints().await.expect("endpoints are listed");
     endpoints.items.remove(0).limits.expect("it has limits")
 }
 
@@ -444,7 +444,7 @@ async fn a_pause_ends_the_wait() {
     world.go().await;
     until_waiting(&world, 2).await;
     let (pause, paused_at) = (Pause { reason: "maintenance".into() }, Instant::now());
-    world.operations.pause_endpoint(&ENDPOINT.into(), pause, &operator()).await.expect("it pauses");
+    world.operations.endpoints.pause_endpoint(&ENDPOINT.into(), pause, &operator()).await.expect("it pauses");
     until("one session is held", async || world.sessions().await.iter().filter(|it| it.locked).count() == 1).await;
     assert!(paused_at.elapsed() < SECOND);
     gate.open();
@@ -456,8 +456,14 @@ async fn waiting_is_no_stall() {
     let (world, _) = Runs::build(Bench::Embedded, setup.clone(), Duration::ZERO).await;
     send(&world, "a", 3, 1).await;
     world.go().await;
-    let host = Arc::new(assembly::operations(&setup, &world.endpoint, &world.script, &world.counters));
-    let watchdog = sprag_operations::Watchdog::new(host, Default::default(), 20 * SECOND);
+    let config = assembly::operations_config(&setup, &world.endpoint, &world.script, &world.counters);
+    let watchdog = sprag_operations::Watchdog::new(
+        config.directory,
+        config.handlers,
+        config.rates,
+        Default::default(),
+        20 * SECOND,
+    );
     watchdog.run(sleep(90 * SECOND)).await;
     assert_eq!(world.count(|counters| &counters.stalled_seconds), 0);
     assert_eq!(shown(&world).await.waiting, 2);

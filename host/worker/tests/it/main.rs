@@ -31,7 +31,6 @@ mod identity;
 mod intake;
 mod lease;
 mod limits;
-mod no_host;
 mod observed;
 mod order;
 mod outage;

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use sprag_api::{CancelScheduled, ScheduledMessages as _};
+use sprag_api::CancelScheduled;
 use sprag_core::{
     action::ActionKind,
     outcome::{Outcome, kind},
@@ -207,7 +207,7 @@ async fn a_postponed_resubmission_can_be_cancelled(bench: Bench) {
     until("it is postponed", async || !scheduled().await.is_empty()).await;
     let sequence = scheduled().await[0].sequence;
     let request = CancelScheduled { entity: SOURCE.into(), sequence_number: sequence, reason: None };
-    world.operations.cancel_scheduled(request, &operator()).await.expect("it is scheduled");
+    world.operations.scheduled.cancel_scheduled(request, &operator()).await.expect("it is scheduled");
     let reason = world.history("E1").await.pop().and_then(|line| line.reason).expect("the cancellation has an entry");
     assert!(reason.starts_with("its resubmission"), "{reason}");
     world.act_and_wait(ActionKind::Skip, "E1").await;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use sprag_api::{Inboxes as _, Monitoring as _, PurgeInbox, time::Time, view};
+use sprag_api::{PurgeInbox, time::Time, view};
 use sprag_clock::VirtualClock;
 use sprag_core::{
     action::{ActionKind, ActionState},
@@ -91,7 +91,7 @@ async fn a_duplicate_that_waits_beyond_the_retention_is_detected() {
     sleep(60 * MINUTE).await;
     assert!(!world.is_recorded("m-old").await, "it had expired before the backlog began");
     assert!(world.is_recorded("m-E").await, "the waiting message may be its duplicate");
-    let checks = world.operations.health().await.checks;
+    let checks = world.operations.monitoring.health().await.checks;
     let check = checks.iter().find(|check| check.name == "purge billing").expect("there is an inbox");
     assert!(check.reason.as_ref().is_some_and(|reason| reason.contains("has waited since")), "{check:?}");
     world.resume().await;
@@ -187,7 +187,7 @@ async fn a_message_runs_again_after_an_operator_purges_its_record(bench: Bench) 
 async fn purge_everything(world: &World) -> u64 {
     let before = Time(sprag_clock::now().after(60 * MINUTE));
     let request = PurgeInbox { endpoint: ENDPOINT.into(), before, reason: None };
-    world.operations.purge_inbox(request, &operator()).await.expect("the store answers").count
+    world.operations.inboxes.purge_inbox(request, &operator()).await.expect("the store answers").count
 }
 
 async fn a_purged_message_runs_again_however_long_its_copy_waits(bench: Bench) {
@@ -218,7 +218,7 @@ async fn a_purge_does_not_cover_the_messages_that_complete_after_it(bench: Bench
 }
 
 async fn purge_check(world: &World) -> Option<view::HealthCheck> {
-    let health = world.operations.health().await;
+    let health = world.operations.monitoring.health().await;
     assert!(health.ready, "what stays costs room and nothing else: {health:?}");
     health.checks.into_iter().find(|check| check.name == "purge billing")
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use sprag_api::{
-    Error, Records as _,
+    Error,
     record::{MOST_LOOKED_AT, Presence, SkipRecord, UNCHANGED_FOR},
 };
 use sprag_core::{
@@ -68,18 +68,21 @@ async fn a_message_that_waits_is_found(bench: Bench) {
     world.send_events("s", &["E1", "E2", "E3"]).await;
     world.until_outcome("E3", Outcome::Deferred).await;
     world.until_idle_but_blocked("s").await;
-    let check = world.operations.check_record("E3", None).await.expect("it is looked for");
+    let check = world.operations.records.check_record("E3", None).await.expect("it is looked for");
     assert_eq!((check.message, check.can_skip), (Presence::Found, false), "{check:?}");
     assert_eq!(check.places.iter().filter(|place| place.found.is_some()).count(), 1, "{check:?}");
     assert!(check.places.len() >= 4, "{check:?}");
-    let refused =
-        world.operations.skip_record("E3", SkipRecord { endpoint: None, reason: "gone".into() }, &operator()).await;
+    let refused = world
+        .operations
+        .records
+        .skip_record("E3", SkipRecord { endpoint: None, reason: "gone".into() }, &operator())
+        .await;
     assert!(matches!(&refused, Err(Error::Conflict(text)) if text.contains("its message exists")), "{refused:?}");
     assert_eq!(world.outcome("E3").await, Some(Outcome::Deferred));
     let detail = world.detail("E3").await;
     let message = detail.message.expect("what waits can be looked at");
     assert_eq!((message.body.as_deref(), detail.why_no_message), (Some("body of E3"), None));
-    let failed = world.operations.check_record("E1", None).await.expect("it is looked for");
+    let failed = world.operations.records.check_record("E1", None).await.expect("it is looked for");
     assert!(failed.why_not.expect("a reason").contains("is failed, not deferred"));
     world.end().await;
 }
@@ -92,10 +95,11 @@ async fn a_record_without_a_message_is_skipped_alone(bench: Bench) {
     world.until_idle_but_blocked("s").await;
     lost(&world, "old", UNCHANGED_FOR + Duration::from_secs(1)).await;
     lost(&world, "young", UNCHANGED_FOR - Duration::from_secs(60)).await;
-    let young = world.operations.check_record("young", None).await.expect("it is looked for");
+    let young = world.operations.records.check_record("young", None).await.expect("it is looked for");
     assert_eq!((young.message, young.can_skip), (Presence::NotFound, false), "{young:?}");
     assert!(young.why_not.expect("a reason").contains("changed 14 minutes ago"));
-    let old = world.operations.check_record("m-old", None).await.expect("it is looked for, by its message's id, too");
+    let old =
+        world.operations.records.check_record("m-old", None).await.expect("it is looked for, by its message's id, too");
     assert_eq!((old.message, old.can_skip), (Presence::NotFound, true), "{old:?}");
     let detail = world.detail("old").await;
     let why = detail.why_no_message.expect("a reason");
@@ -108,7 +112,9 @@ async fn a_record_without_a_message_is_skipped_alone(bench: Bench) {
 
     let skip = |id: &'static str, reason: &'static str| {
         let operations = &world.operations;
-        async move { operations.skip_record(id, SkipRecord { endpoint: None, reason: reason.into() }, &operator()).await }
+        async move {
+            operations.records.skip_record(id, SkipRecord { endpoint: None, reason: reason.into() }, &operator()).await
+        }
     };
     assert!(matches!(skip("young", "gone").await, Err(Error::Conflict(_))));
     assert!(matches!(skip("old", " ").await, Err(Error::Invalid(_))));
@@ -154,7 +160,7 @@ async fn a_message_that_comes_after_all_is_shown_as_it_ended(bench: Bench) {
 async fn what_was_not_looked_at_to_its_end_is_unknown() {
     let world = World::build(Bench::Memory, Setup::default(), |_, _| async { (End::Done, Default::default()) }).await;
     lost(&world, "old", UNCHANGED_FOR * 2).await;
-    let check = async || world.operations.check_record("old", None).await.expect("it is looked for");
+    let check = async || world.operations.records.check_record("old", None).await.expect("it is looked for");
     assert_eq!(check().await.message, Presence::NotFound);
     let memory = &world.memory().transport;
     memory.faults().fail(Call::Look, 2, sprag_transport::Error::Unavailable("the line is cut".into()));

@@ -1,6 +1,6 @@
 //! Messages that their source takes once, and no copy of: with what a host adds to it, each is too large (A42).
 
-use sprag_api::{Actions as _, EventAction};
+use sprag_api::EventAction;
 use sprag_core::{
     action::{ActionKind, ActionState},
     message::{Body, Message, property},
@@ -76,7 +76,7 @@ async fn what_cannot_be_parked_is_given_up_and_said_so() {
         again: false,
         seen_attempts: None,
     };
-    world.operations.act(wish, &operator()).await.expect("it is accepted");
+    world.operations.actions.act(wish, &operator()).await.expect("it is accepted");
     world.until_outcome(large, Outcome::Completed).await;
     world.end().await;
 }

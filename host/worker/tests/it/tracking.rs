@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use sprag_api::{
-    Actions as _, CancelScheduled, EventAction, EventFilter, Events as _, Page, PlaceFilter, ScheduledMessages as _,
-    view::MessageView,
-};
+use sprag_api::{CancelScheduled, EventAction, EventFilter, Page, PlaceFilter, view::MessageView};
 use sprag_core::{
     action::ActionKind,
     message::Body,
@@ -45,7 +42,7 @@ async fn what_is_given_back_is_pending(bench: Bench) {
     assert_eq!(found.history[0].error.as_ref().expect("it says why").text, "the shop is closed");
     assert_eq!(found.message.expect("it waits in its queue").body.as_deref(), Some("body of E1"));
     let filter = EventFilter { outcome: vec![Outcome::Pending], ..EventFilter::default() };
-    let listed = world.operations.events(filter, Page::default()).await.expect("they are listed").items;
+    let listed = world.operations.events.events(filter, Page::default()).await.expect("they are listed").items;
     assert_eq!(listed.iter().map(|event| event.event_id.as_str()).collect::<Vec<_>>(), ["E1"]);
     gate.open();
     world.until_outcome("E1", Outcome::Completed).await;
@@ -60,7 +57,7 @@ async fn a_retry_is_announced_and_its_cancelling_told(bench: Bench) {
     world.send_events("s", &["E1"]).await;
     world.until_outcome("E1", Outcome::Failed).await;
     let scheduled = async || {
-        let found = world.operations.scheduled(PlaceFilter::default(), Page::default()).await;
+        let found = world.operations.scheduled.scheduled(PlaceFilter::default(), Page::default()).await;
         found.expect("a listing").items
     };
     until("the retry is scheduled", async || scheduled().await.len() == 1).await;
@@ -71,7 +68,7 @@ async fn a_retry_is_announced_and_its_cancelling_told(bench: Bench) {
 
     let reason = Some("the shop is gone".into());
     let request = CancelScheduled { entity: SOURCE.into(), sequence_number: retry.sequence_number, reason };
-    world.operations.cancel_scheduled(request, &operator()).await.expect("it is cancelled");
+    world.operations.scheduled.cancel_scheduled(request, &operator()).await.expect("it is cancelled");
     let found = world.detail("E1").await;
     assert_eq!((found.event.outcome, found.retry_at), (Outcome::Failed, None));
     let told = found.history.last().expect("a line");
@@ -106,7 +103,7 @@ async fn what_an_edit_replaced_runs_again(bench: Bench) {
         seen_attempts: None,
     };
     let act = async |wish: EventAction| {
-        let action = world.operations.act(wish, &operator()).await.expect("it is accepted");
+        let action = world.operations.actions.act(wish, &operator()).await.expect("it is accepted");
         world.answered(action.id).await;
         world.detail("E1").await
     };

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use sprag_api::{Error, Page, RepairSession, SessionFilter, Sessions as _, SkipSession, view};
+use sprag_api::{Error, Page, RepairSession, SessionFilter, SkipSession, view};
 use sprag_core::{
     action::{ActionKind, ActionState},
     ids::SessionId,
@@ -28,7 +28,14 @@ async fn write_strange_state(world: &World, session: &str) {
 
 async fn line(world: &World, session: &str) -> Option<view::SessionLine> {
     let filter = SessionFilter { session: Some(session.into()), ..SessionFilter::default() };
-    world.operations.sessions(filter, Page::default()).await.expect("the others are not hidden by it").items.pop()
+    world
+        .operations
+        .sessions
+        .sessions(filter, Page::default())
+        .await
+        .expect("the others are not hidden by it")
+        .items
+        .pop()
 }
 
 async fn until_unreadable(world: &World, session: &str) {
@@ -41,7 +48,7 @@ async fn until_unreadable(world: &World, session: &str) {
 
 async fn mend(world: &World, session: &str) -> Result<view::Action, Error> {
     let request = RepairSession { endpoint: None, reason: "left by the old consumer".to_owned() };
-    world.operations.repair_session(&session.into(), request, &operator()).await
+    world.operations.sessions.repair_session(&session.into(), request, &operator()).await
 }
 
 async fn a_session_stands_still_until_it_is_mended(bench: Bench) {
@@ -52,13 +59,13 @@ async fn a_session_stands_still_until_it_is_mended(bench: Bench) {
     world.until_outcome("F1", Outcome::Completed).await;
     until_unreadable(&world, "s").await;
     let blocked = SessionFilter { blocked: true, ..SessionFilter::default() };
-    let blocked = world.operations.sessions(blocked, Page::default()).await.expect("a listing").items;
+    let blocked = world.operations.sessions.sessions(blocked, Page::default()).await.expect("a listing").items;
     assert_eq!(blocked.iter().map(|line| line.session.as_str()).collect::<Vec<_>>(), ["s"]);
     assert_eq!(world.raw_state_now("s").await.as_deref(), Some(STRANGE), "nobody has wished for anything");
 
     let session = SessionId::from("s");
     let skip = SkipSession { endpoint: None, reason: "all of it".into(), dry_run: false };
-    let refused = world.operations.skip_session(&session, skip, &operator()).await;
+    let refused = world.operations.sessions.skip_session(&session, skip, &operator()).await;
     assert!(matches!(&refused, Err(Error::Conflict(text)) if text.contains("repair-session")), "{refused:?}");
     assert!(matches!(mend(&world, "nobody").await, Err(Error::NotFound(_))));
     assert_eq!(world.script.began(), ["F1"]);

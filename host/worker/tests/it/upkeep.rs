@@ -2,7 +2,7 @@
 
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
-use sprag_api::{Monitoring as _, Outbox as _, OutboxResolution, Page, view::HealthCheck};
+use sprag_api::{OutboxResolution, Page, view::HealthCheck};
 use sprag_core::{
     effect::StoreWrite,
     message::Message,
@@ -46,7 +46,7 @@ async fn poison_shows_for_as_long_as_it_is_there() {
     let counters = world.counters.of(&ENDPOINT.into());
     let told = || (counters.outbox_waiting.load(Relaxed), counters.outbox_poison.load(Relaxed));
     let check = async || -> HealthCheck {
-        let health = world.operations.health().await;
+        let health = world.operations.monitoring.health().await;
         assert!(health.ready, "{health:?}");
         let named = format!("outbox {ENDPOINT}");
         health.checks.into_iter().find(|check| check.name == named).expect("somebody has looked")
@@ -63,8 +63,9 @@ async fn poison_shows_for_as_long_as_it_is_there() {
     assert_eq!((told(), counters.outbox_failed.load(Relaxed)), ((0, 1), failed));
     let shown = check().await;
     assert!(!shown.ok && !shown.needed && shown.reason.is_some_and(|why| why.contains("sprag outbox")));
-    let row = world.operations.outbox(Default::default(), Page::default()).await.expect("a listing").items.remove(0);
-    world.operations.resolve_outbox(row.id, OutboxResolution::Drop, &operator()).await.expect("it is dropped");
+    let row =
+        world.operations.outbox.outbox(Default::default(), Page::default()).await.expect("a listing").items.remove(0);
+    world.operations.outbox.resolve_outbox(row.id, OutboxResolution::Drop, &operator()).await.expect("it is dropped");
     sleep(Duration::from_secs(60)).await;
     assert_eq!((told(), check().await.ok), ((0, 0), true));
     world.end().await;

@@ -8,10 +8,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use sprag_api::{
-    Actions as _, Caller, DeadLetters as _, EventAction, Events as _, ReplayDeadLetters, Sessions as _, SkipSession,
-    mask::Masks, view,
-};
+use sprag_api::{Caller, EventAction, ReplayDeadLetters, SkipSession, mask::Masks, view};
 use sprag_applications::{CallService, SendService};
 use sprag_core::{
     action::{ActionKind, ActionState},
@@ -26,7 +23,6 @@ use sprag_core::{
     session_state::SessionState,
 };
 use sprag_embedded::Engine;
-use sprag_operations::Host;
 use sprag_runtime::RunInput;
 use sprag_split::SplitEngine;
 use sprag_store::{Store, query};
@@ -171,7 +167,7 @@ pub(crate) struct World {
     engine: Option<Engine>,
     gateway: Option<Served>,
     behind: Option<Behind>,
-    pub(crate) operations: Host,
+    pub(crate) operations: sprag_api::Operations,
     pub(crate) sends: SendService,
     pub(crate) calls: CallService,
     pub(crate) endpoint: EndpointConfig,
@@ -345,7 +341,7 @@ impl World {
 
     /// Puts all dead letters of the source back to work.
     pub(crate) async fn replay(&self) -> sprag_api::Result<u64> {
-        self.operations.replay_dead_letters(all_dead_letters(), &operator()).await.map(|done| done.count)
+        self.operations.dead_letters.replay_dead_letters(all_dead_letters(), &operator()).await.map(|done| done.count)
     }
 
     pub(crate) async fn send(&self, messages: Vec<Message>) {
@@ -394,7 +390,7 @@ impl World {
     pub(crate) async fn detail(&self, event: &str) -> view::EventDetail {
         let mut detail = None;
         until("the search for the message ends", async || {
-            let found = detail.insert(self.operations.event(event, None).await.expect("it is known"));
+            let found = detail.insert(self.operations.events.event(event, None).await.expect("it is known"));
             found.why_no_message.as_ref().is_none_or(|why| !why.contains("not found within"))
         })
         .await;
@@ -502,7 +498,7 @@ impl World {
 
     /// Does not wait for held sessions.
     pub(crate) async fn act_now(&self, kind: ActionKind, event: &str) -> view::Action {
-        self.operations.act(wish_for(kind, event, None), &operator()).await.expect("the action is accepted")
+        self.operations.actions.act(wish_for(kind, event, None), &operator()).await.expect("the action is accepted")
     }
 
     /// As one request, which may be repeated.
@@ -513,12 +509,12 @@ impl World {
         key: &str,
     ) -> sprag_api::Result<view::Action> {
         let caller = Caller { idempotency_key: Some(key.to_owned()), ..operator() };
-        self.operations.act(wish_for(kind, event, None), &caller).await
+        self.operations.actions.act(wish_for(kind, event, None), &caller).await
     }
 
     async fn wish(&self, kind: ActionKind, event: &str, body: Option<Body>) -> sprag_api::Result<view::Action> {
         self.come_to_rest().await;
-        self.operations.act(wish_for(kind, event, body), &operator()).await
+        self.operations.actions.act(wish_for(kind, event, body), &operator()).await
     }
 
     /// Runs a resolved event again, as a new one; its body is not kept any more, so the operator gives it.
@@ -555,8 +551,12 @@ impl World {
     pub(crate) async fn skip_session_soon(&self, session: &str) -> ActionId {
         let reason = "all of it".to_owned();
         let wish = SkipSession { endpoint: None, reason, dry_run: false };
-        let skip =
-            self.operations.skip_session(&session.into(), wish, &operator()).await.expect("the skip is accepted");
+        let skip = self
+            .operations
+            .sessions
+            .skip_session(&session.into(), wish, &operator())
+            .await
+            .expect("the skip is accepted");
         skip.action.expect("it is not a dry run")
     }
 

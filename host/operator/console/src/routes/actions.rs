@@ -138,7 +138,9 @@ async fn act(
         }
         context.access.scope_endpoint(Some(to.clone()))?;
         let caller = context.caller.because(input.reason);
-        return Ok(Json(context.operations.copy_to(&event, endpoint.as_ref(), &to, &caller).await?).into_response());
+        return Ok(
+            Json(context.operations.actions.copy_to(&event, endpoint.as_ref(), &to, &caller).await?).into_response()
+        );
     }
     let action = EventAction {
         kind,
@@ -151,7 +153,7 @@ async fn act(
         again: input.again,
         seen_attempts: input.seen_attempts,
     };
-    let action = context.operations.act(action, &context.caller).await?;
+    let action = context.operations.actions.act(action, &context.caller).await?;
     followed(&context, action, wait).await
 }
 
@@ -166,10 +168,10 @@ async fn followed(context: &Context, action: Action, wait: Duration) -> Result<R
 /// How the action stands when it has ended, `wait` has passed or the host stops.
 async fn ended(console: &ConsoleState, id: ActionId, wait: Duration) -> Result<Action, Problem> {
     tokio::select! {
-        action = console.operations.action(id, wait) => return Ok(action?),
+        action = console.operations.actions.action(id, wait) => return Ok(action?),
         () = console.shutdown.wait() => {}
     }
-    Ok(console.operations.action(id, Duration::ZERO).await?)
+    Ok(console.operations.actions.action(id, Duration::ZERO).await?)
 }
 
 /// A number of seconds, or a duration.
@@ -203,12 +205,13 @@ async fn act_on_group(
         for key in group.split(',') {
             let filter =
                 EventFilter { endpoint: Some(only.clone()), group: Some(key.to_owned()), ..EventFilter::default() };
-            if !context.operations.groups(filter, Page::default()).await?.items.iter().any(|own| own.key == key) {
+            if !context.operations.events.groups(filter, Page::default()).await?.items.iter().any(|own| own.key == key)
+            {
                 return Err(context.access.endpoint_refusal(only, "groups of other endpoints"));
             }
         }
     }
-    let result = context.operations.act_on_group(kind, &group, input, &context.caller).await?;
+    let result = context.operations.actions.act_on_group(kind, &group, input, &context.caller).await?;
     Ok(begun(result.dry_run, result))
 }
 
@@ -218,7 +221,7 @@ async fn skip_session(
     JsonBody(mut input): JsonBody<SkipSession>,
 ) -> Result<Response, Problem> {
     input.endpoint = context.access.scope_endpoint(input.endpoint)?;
-    let result = context.operations.skip_session(&session.into(), input, &context.caller).await?;
+    let result = context.operations.sessions.skip_session(&session.into(), input, &context.caller).await?;
     Ok(begun(result.dry_run, result))
 }
 
@@ -230,7 +233,7 @@ async fn repair_session(
 ) -> Result<Response, Problem> {
     let wait = waiting(wait)?;
     input.endpoint = context.access.scope_endpoint(input.endpoint)?;
-    let action = context.operations.repair_session(&session.into(), input, &context.caller).await?;
+    let action = context.operations.sessions.repair_session(&session.into(), input, &context.caller).await?;
     followed(&context, action, wait).await
 }
 
@@ -246,8 +249,8 @@ async fn action(
 }
 
 async fn cancel_scheduled(context: Context, JsonBody(input): JsonBody<CancelScheduled>) -> JsonResult<Done> {
-    context.access.authorize_source(&*context.operations, &input.entity)?;
-    Ok(Json(context.operations.cancel_scheduled(input, &context.caller).await?))
+    context.access.authorize_source(&*context.operations.sources, &input.entity)?;
+    Ok(Json(context.operations.scheduled.cancel_scheduled(input, &context.caller).await?))
 }
 
 /// None of the numbers means all of them, so that is said twice.
@@ -260,24 +263,24 @@ fn either(sequence_numbers: &[SequenceNumber], all: bool) -> Result<(), Problem>
 
 async fn replay(context: Context, JsonBody(input): JsonBody<ReplayDeadLetters>) -> JsonResult<Replayed> {
     either(&input.sequence_numbers, input.all)?;
-    context.access.authorize_source(&*context.operations, &input.entity)?;
-    finish(async move { context.operations.replay_dead_letters(input, &context.caller).await }).await
+    context.access.authorize_source(&*context.operations.sources, &input.entity)?;
+    finish(async move { context.operations.dead_letters.replay_dead_letters(input, &context.caller).await }).await
 }
 
 async fn drop_letters(context: Context, JsonBody(input): JsonBody<DropDeadLetters>) -> JsonResult<Done> {
     either(&input.sequence_numbers, input.all)?;
-    context.access.authorize_source(&*context.operations, &input.entity)?;
-    finish(async move { context.operations.drop_dead_letters(input, &context.caller).await }).await
+    context.access.authorize_source(&*context.operations.sources, &input.entity)?;
+    finish(async move { context.operations.dead_letters.drop_dead_letters(input, &context.caller).await }).await
 }
 
 async fn purge_inbox(context: Context, JsonBody(input): JsonBody<PurgeInbox>) -> JsonResult<Done> {
     context.access.scope_endpoint(Some(input.endpoint.clone()))?;
-    Ok(Json(context.operations.purge_inbox(input, &context.caller).await?))
+    Ok(Json(context.operations.inboxes.purge_inbox(input, &context.caller).await?))
 }
 
 async fn resolve_outbox(context: Context, id: i64, resolution: OutboxResolution, why: Reason) -> JsonResult<Done> {
     context.access.require_unrestricted("outbox messages by id")?;
-    Ok(Json(context.operations.resolve_outbox(id, resolution, &context.caller.because(why.reason)).await?))
+    Ok(Json(context.operations.outbox.resolve_outbox(id, resolution, &context.caller.because(why.reason)).await?))
 }
 
 async fn pause_endpoint(
@@ -286,7 +289,7 @@ async fn pause_endpoint(
     JsonBody(input): JsonBody<Pause>,
 ) -> JsonResult<EndpointTurned> {
     context.access.scope_endpoint(Some(name.clone()))?;
-    Ok(Json(context.operations.pause_endpoint(&name, input, &context.caller).await?))
+    Ok(Json(context.operations.endpoints.pause_endpoint(&name, input, &context.caller).await?))
 }
 
 async fn resume_endpoint(
@@ -295,5 +298,5 @@ async fn resume_endpoint(
     JsonBody(input): JsonBody<Reason>,
 ) -> JsonResult<EndpointTurned> {
     context.access.scope_endpoint(Some(name.clone()))?;
-    Ok(Json(context.operations.resume_endpoint(&name, input, &context.caller).await?))
+    Ok(Json(context.operations.endpoints.resume_endpoint(&name, input, &context.caller).await?))
 }

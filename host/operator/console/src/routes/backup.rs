@@ -30,7 +30,7 @@ pub(super) fn routes() -> Vec<ConsoleRoute> {
 
 async fn take(context: Context) -> Result<Response, Problem> {
     context.access.require_unrestricted("backups")?;
-    let TakenBackup { file, audit_error } = context.operations.take_backup(&context.caller).await?;
+    let TakenBackup { file, audit_error } = context.operations.storage.take_backup(&context.caller).await?;
     let length = file.metadata().map_err(|error| sprag_api::Error::Unavailable(error.to_string()))?.len();
     // The length is what tells a whole backup from one that was cut off.
     let headers = [

@@ -23,10 +23,10 @@ pub(super) fn routes() -> Vec<ConsoleRoute> {
 
 async fn list(context: Context) -> JsonResult<Listing<Entity>> {
     context.access.require_unrestricted(SCOPE)?;
-    Ok(Json(context.operations.entities().await?))
+    Ok(Json(context.operations.entities.entities().await?))
 }
 
 async fn delete(context: Context, JsonBody(input): JsonBody<DeleteEntity>) -> JsonResult<EntityDeletion> {
     context.access.require_unrestricted(SCOPE)?;
-    Ok(Json(context.operations.delete_entity(input, &context.caller).await?))
+    Ok(Json(context.operations.entities.delete_entity(input, &context.caller).await?))
 }

@@ -19,7 +19,7 @@ async fn forget(
     JsonBody(request): JsonBody<Forget>,
 ) -> Result<(Extension<NotSaved>, Json<ForgetReport>), Problem> {
     context.access.require_unrestricted("the erasure of sessions")?;
-    let mut report = context.operations.forget(request, &context.caller).await?;
+    let mut report = context.operations.erasure.forget(request, &context.caller).await?;
     report.counts.saved_responses = context.saved_responses.erase(&report.sessions, report.erased).await?;
     Ok((Extension(NotSaved), Json(report)))
 }

@@ -34,7 +34,7 @@ async fn check(
     QueryParams(which): QueryParams<Scope>,
 ) -> JsonResult<RecordCheck> {
     let endpoint = context.access.scope_endpoint(which.endpoint)?;
-    let mut check = context.operations.check_record(&id, endpoint.as_ref()).await?;
+    let mut check = context.operations.records.check_record(&id, endpoint.as_ref()).await?;
     context.mask_events(vec![&mut check.event]).await?;
     Ok(Json(check))
 }
@@ -45,7 +45,7 @@ async fn skip_record(
     JsonBody(mut input): JsonBody<SkipRecord>,
 ) -> JsonResult<RecordSkipped> {
     input.endpoint = context.access.scope_endpoint(input.endpoint)?;
-    Ok(Json(context.operations.skip_record(&id, input, &context.caller).await?))
+    Ok(Json(context.operations.records.skip_record(&id, input, &context.caller).await?))
 }
 
 async fn export(
@@ -57,13 +57,13 @@ async fn export(
         context.access.require_role(Role::Owner)?;
     }
     input.endpoint = context.access.scope_endpoint(input.endpoint)?;
-    let exported = context.operations.export(&id, input, &context.caller).await?;
+    let exported = context.operations.exchange.export(&id, input, &context.caller).await?;
     Ok((Extension(NotSaved), Json(exported)))
 }
 
 async fn import(context: Context, JsonBody(mut input): JsonBody<Import>) -> JsonResult<Imported> {
     context.access.scope_endpoint(Some(input.to.as_ref().unwrap_or(&input.file.event.endpoint).clone()))?;
-    context.access.authorize_reply_to(&*context.operations, input.file.message.reply_to.as_deref())?;
+    context.access.authorize_reply_to(&*context.operations.sources, input.file.message.reply_to.as_deref())?;
     input.only.clone_from(&context.access.endpoint);
-    Ok(Json(context.operations.import(input, &context.caller).await?))
+    Ok(Json(context.operations.exchange.import(input, &context.caller).await?))
 }

@@ -26,5 +26,7 @@ async fn set_retired<const RETIRED: bool>(
     JsonBody(input): JsonBody<Reason>,
 ) -> JsonResult<Done> {
     context.access.require_unrestricted("a handler, which can serve several endpoints")?;
-    Ok(Json(context.operations.set_handler_retired(&name, RETIRED, &context.caller.because(input.reason)).await?))
+    Ok(Json(
+        context.operations.handlers.set_handler_retired(&name, RETIRED, &context.caller.because(input.reason)).await?,
+    ))
 }

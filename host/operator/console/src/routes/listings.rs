@@ -54,22 +54,22 @@ pub(super) fn routes() -> Vec<ConsoleRoute> {
     ]
 }
 
-/// Defines the route that passes a filter, restricted to the token's endpoint, to the operation of the same name.
+/// Defines the route that passes a filter, restricted to the token's endpoint, to a service's method.
 macro_rules! listing {
-    ($name:ident, $query:ty, $item:ty) => {
+    ($service:ident.$name:ident, $query:ty, $item:ty) => {
         async fn $name(context: Context, mut query: $query) -> JsonResult<Listing<$item>> {
             query.filter.endpoint = context.access.scope_endpoint(query.filter.endpoint)?;
-            Ok(Json(context.operations.$name(query.filter, query.page).await?))
+            Ok(Json(context.operations.$service.$name(query.filter, query.page).await?))
         }
     };
 }
-listing!(sessions, ListQuery<SessionFilter>, SessionLine);
-listing!(parked, ListQuery<PlaceFilter>, ParkedMessage);
-listing!(scheduled, ListQuery<PlaceFilter>, ScheduledMessage);
-listing!(dead_letters, ListQuery<PlaceFilter>, DeadLetter);
-listing!(inbox, ListQuery<InboxFilter>, InboxLine);
-listing!(outbox, ListQuery<OutboxFilter>, OutboxLine);
-listing!(audit, ListQuery<AuditFilter>, AuditLine);
+listing!(sessions.sessions, ListQuery<SessionFilter>, SessionLine);
+listing!(queues.parked, ListQuery<PlaceFilter>, ParkedMessage);
+listing!(scheduled.scheduled, ListQuery<PlaceFilter>, ScheduledMessage);
+listing!(dead_letters.dead_letters, ListQuery<PlaceFilter>, DeadLetter);
+listing!(inboxes.inbox, ListQuery<InboxFilter>, InboxLine);
+listing!(outbox.outbox, ListQuery<OutboxFilter>, OutboxLine);
+listing!(audit.audit, ListQuery<AuditFilter>, AuditLine);
 
 async fn events(context: Context, mut query: ListQuery<EventFilter>) -> JsonResult<Listing<Event>> {
     query.filter.endpoint = context.access.scope_endpoint(query.filter.endpoint)?;
@@ -88,9 +88,9 @@ async fn event(
     QueryParams(which): QueryParams<Scope>,
 ) -> JsonResult<EventDetail> {
     let endpoint = context.access.scope_endpoint(which.endpoint)?;
-    let mut event = context.operations.event(&id, endpoint.as_ref()).await?;
+    let mut event = context.operations.events.event(&id, endpoint.as_ref()).await?;
     if context.masks_errors() {
-        context.operations.mask_detail(&mut event).await?;
+        context.operations.error_masks.mask_detail(&mut event).await?;
     }
     // A handler can log its state and secrets, which `mask` knows nothing about.
     if context.access.require_role(Role::Operator).is_err() {
@@ -110,14 +110,14 @@ async fn flow(
     QueryParams(which): QueryParams<Scope>,
 ) -> JsonResult<Flow> {
     let endpoint = context.access.scope_endpoint(which.endpoint)?;
-    let mut flow = context.operations.flow(&id, endpoint.as_ref(), context.access.endpoint.as_ref()).await?;
+    let mut flow = context.operations.events.flow(&id, endpoint.as_ref(), context.access.endpoint.as_ref()).await?;
     let events = flow.nodes.iter_mut().filter_map(|node| node.event.as_mut()).collect();
     context.mask_events(events).await?;
     Ok(Json(flow))
 }
 
 async fn blocked_sessions(context: Context) -> JsonResult<Listing<BlockedSessions>> {
-    let all = context.operations.blocked_sessions().await.into_iter();
+    let all = context.operations.sessions.blocked_sessions().await.into_iter();
     let seen = all.filter(|(endpoint, _)| context.access.can_see(Some(endpoint)));
     Ok(Json(Listing::whole(seen.map(|(endpoint, count)| BlockedSessions { endpoint, count }).collect())))
 }
@@ -127,32 +127,32 @@ async fn handlers(
     QueryParams(mut filter): QueryParams<HandlerFilter>,
 ) -> JsonResult<Listing<Handler>> {
     filter.endpoint = context.access.scope_endpoint(filter.endpoint)?;
-    Ok(Json(context.operations.handlers(filter).await?))
+    Ok(Json(context.operations.handlers.handlers(filter).await?))
 }
 
 async fn endpoints(context: Context) -> JsonResult<Listing<Endpoint>> {
-    let mut endpoints = context.operations.endpoints().await?;
+    let mut endpoints = context.operations.endpoints.endpoints().await?;
     endpoints.items.retain(|line| context.access.can_see(Some(&line.endpoint)));
     Ok(Json(endpoints))
 }
 
 async fn peek(context: Context, query: ListQuery<PeekFilter>) -> JsonResult<Listing<PeekedMessage>> {
-    context.access.authorize_source(&*context.operations, &query.filter.entity)?;
-    Ok(Json(context.operations.peek(query.filter, query.page).await?))
+    context.access.authorize_source(&*context.operations.sources, &query.filter.entity)?;
+    Ok(Json(context.operations.queues.peek(query.filter, query.page).await?))
 }
 
 async fn overview(context: Context, QueryParams(asked): QueryParams<Scope>) -> JsonResult<Overview> {
     let endpoint = context.access.scope_endpoint(asked.endpoint)?;
-    Ok(Json(context.operations.overview(endpoint.as_ref()).await?))
+    Ok(Json(context.operations.monitoring.overview(endpoint.as_ref()).await?))
 }
 
 async fn message_map(context: Context, QueryParams(asked): QueryParams<Scope>) -> JsonResult<sprag_api::MessageMap> {
     let endpoint = context.access.scope_endpoint(asked.endpoint)?;
-    Ok(Json(context.operations.message_map(endpoint.as_ref()).await?))
+    Ok(Json(context.operations.monitoring.message_map(endpoint.as_ref()).await?))
 }
 
 async fn health(context: Context) -> JsonResult<Health> {
-    let mut health = context.operations.health().await;
+    let mut health = context.operations.monitoring.health().await;
     health.stalls.retain(|stall| context.access.endpoint.is_none() || context.access.endpoint == stall.endpoint);
     health.stalls.iter_mut().for_each(|stall| context.mask_stall(stall));
     Ok(Json(health))

@@ -14,7 +14,7 @@ use axum::{
     },
 };
 use serde_json::json;
-use sprag_api::{Live, Operations, Scope, view::LiveEvent};
+use sprag_api::{Live, Scope, mask::errors::ErrorMasks, view::LiveEvent};
 use sprag_core::ids::EndpointName;
 use sprag_server::{
     Shutdown,
@@ -46,14 +46,14 @@ pub(crate) fn routes() -> Vec<ConsoleRoute> {
 async fn live(context: Context, QueryParams(asked): QueryParams<Scope>) -> Result<Response, Problem> {
     let only = context.access.scope_endpoint(asked.endpoint)?;
     let tokens = Arc::clone(context.tokens.local());
-    let live = context.operations.live();
+    let live = context.operations.monitoring.live();
     let shutdown = context.shutdown.clone();
-    let masks = context.masks_errors().then(|| Arc::clone(&context.operations));
+    let masks = context.masks_errors().then(|| Arc::clone(&context.operations.error_masks));
     let stream = Stream { live, only, shutdown, tokens, masks, access: context.access };
     let events = futures_util::stream::unfold(stream, |mut stream| async move {
         let mut event = stream.next().await?;
-        if let Some(operations) = stream.masks.clone() {
-            mask_live_event(&*operations, &mut event).await;
+        if let Some(masks) = stream.masks.clone() {
+            mask_live_event(&*masks, &mut event).await;
         }
         Some((Event::default().json_data(&event), stream))
     });
@@ -66,7 +66,7 @@ struct Stream {
     shutdown: Shutdown,
     tokens: Arc<Tokens>,
     /// Set if the caller sees errors masked.
-    masks: Option<Arc<dyn Operations>>,
+    masks: Option<Arc<dyn ErrorMasks + Send + Sync>>,
     access: Access,
 }
 

@@ -166,8 +166,9 @@ async fn deploy(context: Context, upload: Request) -> JsonResult<Released> {
     let sizes = layout.sizes.unwrap_or_else(|| vec![bytes.len()]);
     let components = layout.names.into_iter().zip(sizes);
     let components = Vec::from_iter(components.map(|(name, size)| Component { name, bytes: bytes.split_to(size) }));
-    let (operations, caller) = (Arc::clone(&context.operations), context.caller.clone());
-    finish(async move { operations.deploy(components, request, &caller).await }).await
+    let releases = Arc::clone(&context.releases);
+    let caller = context.caller.clone();
+    finish(async move { releases.deploy(components, request, &caller).await }).await
 }
 
 async fn rollback(
@@ -176,8 +177,9 @@ async fn rollback(
     JsonBody(input): JsonBody<Rollback>,
 ) -> JsonResult<Released> {
     context.access.require_unrestricted(SHARED)?;
-    let (operations, caller) = (Arc::clone(&context.operations), context.caller.clone());
-    finish(async move { operations.rollback(&name, input, &caller).await }).await
+    let releases = Arc::clone(&context.releases);
+    let caller = context.caller.clone();
+    finish(async move { releases.rollback(&name, input, &caller).await }).await
 }
 
 async fn promote(
@@ -186,16 +188,17 @@ async fn promote(
     JsonBody(input): JsonBody<Promote>,
 ) -> JsonResult<Released> {
     context.access.require_unrestricted(SHARED)?;
-    let (operations, caller) = (Arc::clone(&context.operations), context.caller.clone());
-    finish(async move { operations.promote(&name, input, &caller).await }).await
+    let releases = Arc::clone(&context.releases);
+    let caller = context.caller.clone();
+    finish(async move { releases.promote(&name, input, &caller).await }).await
 }
 
 async fn history(context: Context, PathParams(name): PathParams<HandlerName>) -> JsonResult<HandlerHistory> {
     context.access.require_unrestricted(SHARED)?;
-    Ok(Json(context.operations.handler_history(&name).await?))
+    Ok(Json(context.releases.handler_history(&name).await?))
 }
 
 async fn shadow_report(context: Context, PathParams(name): PathParams<HandlerName>) -> JsonResult<ShadowReport> {
     context.access.require_unrestricted(SHARED)?;
-    Ok(Json(context.operations.shadow_report(&name).await?))
+    Ok(Json(context.releases.shadow_report(&name).await?))
 }

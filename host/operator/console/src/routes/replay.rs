@@ -77,20 +77,20 @@ fn admit(request: ReplayRequest, access: &Access) -> Result<ReplayRequest, Probl
 async fn deployed(context: Context, JsonBody(request): JsonBody<ReplayRequest>) -> Replays {
     admit_stubs(request.stubs.as_deref(), request.stubs_size, &context.access)?;
     let request = admit(request, &context.access)?;
-    Ok((Extension(NotSaved), Json(context.operations.replay(request, None, &context.caller).await?)))
+    Ok((Extension(NotSaved), Json(context.operations.replays.replay(request, None, &context.caller).await?)))
 }
 
 async fn uploaded(context: Context, QueryParams(request): QueryParams<ReplayRequest>, upload: Request) -> Replays {
     context.access.require_unrestricted("component uploads")?;
     let mut request = admit(request, &context.access)?;
     let component = read_upload(upload, &mut request.stubs, request.stubs_size).await?;
-    Ok((Extension(NotSaved), Json(context.operations.replay(request, Some(component), &context.caller).await?)))
+    Ok((Extension(NotSaved), Json(context.operations.replays.replay(request, Some(component), &context.caller).await?)))
 }
 
 async fn rehearse_deployed(context: Context, JsonBody(mut request): JsonBody<RehearsalRequest>) -> Rehearsed {
     admit_stubs(request.stubs.as_deref(), request.stubs_size, &context.access)?;
     request.endpoint = context.access.scope_endpoint(request.endpoint)?;
-    Ok((Extension(NotSaved), Json(context.operations.rehearse(request, None, &context.caller).await?)))
+    Ok((Extension(NotSaved), Json(context.operations.replays.rehearse(request, None, &context.caller).await?)))
 }
 
 async fn rehearse_uploaded(
@@ -100,5 +100,8 @@ async fn rehearse_uploaded(
 ) -> Rehearsed {
     context.access.require_unrestricted("component uploads")?;
     let component = read_upload(upload, &mut request.stubs, request.stubs_size).await?;
-    Ok((Extension(NotSaved), Json(context.operations.rehearse(request, Some(component), &context.caller).await?)))
+    Ok((
+        Extension(NotSaved),
+        Json(context.operations.replays.rehearse(request, Some(component), &context.caller).await?),
+    ))
 }

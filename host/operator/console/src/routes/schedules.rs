@@ -37,6 +37,6 @@ async fn trigger(
     PathParams(name): PathParams<String>,
     JsonBody(request): JsonBody<TriggerSchedule>,
 ) -> JsonResult<ScheduleTrigger> {
-    context.access.authorize_source(&*context.operations, &context.schedules.schedule_entity(&name)?)?;
+    context.access.authorize_source(&*context.operations.sources, &context.schedules.schedule_entity(&name)?)?;
     Ok(Json(context.schedules.trigger_schedule(&name, request, &context.caller).await?))
 }

@@ -27,7 +27,7 @@ pub(super) fn routes() -> Vec<ConsoleRoute> {
 
 async fn list(context: Context, mut query: ListQuery<StateFilter>) -> JsonResult<Listing<StateEntry>> {
     query.filter.endpoint = context.access.scope_endpoint(query.filter.endpoint)?;
-    let mut listing = context.operations.list_state(query.filter, query.page).await?;
+    let mut listing = context.operations.state.list_state(query.filter, query.page).await?;
     if !context.access.role.includes(Role::Operator) {
         listing.items.iter_mut().for_each(|entry| entry.preview = None);
     }
@@ -39,7 +39,7 @@ async fn get(context: Context, QueryParams(mut query): QueryParams<GetState>) ->
         context.access.require_role(Role::Owner)?;
     }
     query.endpoint = context.access.scope_endpoint(query.endpoint)?;
-    Ok(Json(context.operations.get_state(query, &context.caller).await?))
+    Ok(Json(context.operations.state.get_state(query, &context.caller).await?))
 }
 
 async fn set(context: Context, JsonBody(input): JsonBody<SetState>) -> JsonResult<Done> {
@@ -55,11 +55,11 @@ async fn set(context: Context, JsonBody(input): JsonBody<SetState>) -> JsonResul
         Some(text) => Expiry::After(duration::parse(text).map_err(sprag_api::Error::Invalid)?),
     };
     let update = StateUpdate { endpoint, key, version: input.version, value: Some(value.into()), expiry };
-    Ok(Json(context.operations.update_state(update, &context.caller.because(input.reason)).await?))
+    Ok(Json(context.operations.state.update_state(update, &context.caller.because(input.reason)).await?))
 }
 
 async fn delete(context: Context, JsonBody(input): JsonBody<DeleteState>) -> JsonResult<Done> {
     let (endpoint, key) = (context.access.scope_endpoint(input.endpoint)?, input.key);
     let update = StateUpdate { endpoint, key, version: input.version, value: None, expiry: Expiry::Never };
-    Ok(Json(context.operations.update_state(update, &context.caller.because(input.reason)).await?))
+    Ok(Json(context.operations.state.update_state(update, &context.caller.because(input.reason)).await?))
 }

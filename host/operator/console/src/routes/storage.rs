@@ -15,5 +15,5 @@ pub(super) fn routes() -> Vec<ConsoleRoute> {
 
 async fn purge_events(context: Context, JsonBody(mut request): JsonBody<PurgeEvents>) -> JsonResult<Done> {
     request.endpoint = context.access.scope_endpoint(request.endpoint)?;
-    Ok(Json(context.operations.purge_events(request, &context.caller).await?))
+    Ok(Json(context.operations.storage.purge_events(request, &context.caller).await?))
 }

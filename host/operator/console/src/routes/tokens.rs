@@ -58,7 +58,7 @@ struct BackupInput {
 
 async fn backup(context: Context, JsonBody(input): JsonBody<BackupInput>) -> JsonResult<BackupDone> {
     context.access.require_unrestricted("backups")?;
-    Ok(Json(context.operations.backup(&input.file, &context.caller).await?))
+    Ok(Json(context.operations.storage.backup(&input.file, &context.caller).await?))
 }
 
 async fn list(context: Context) -> JsonResult<Listing<TokenLine>> {
@@ -106,7 +106,7 @@ async fn grant(console: &ConsoleState, input: &TokenInput) -> Result<Grant, Prob
         return Err(invalid(&format!("`rate` must be 1 to {MAX_RATE} requests per second, not {rate}")));
     }
     for entity in &entities {
-        console.operations.check_entity(entity).await.map_err(|error| match error {
+        console.operations.entities.check_entity(entity).await.map_err(|error| match error {
             sprag_api::Error::NotFound(detail) => invalid(&detail),
             error => error.into(),
         })?;
@@ -131,7 +131,7 @@ async fn create(
         seconds => seconds.map(Duration::from_secs),
     };
     if let Some(endpoint) = &input.endpoint
-        && context.operations.endpoint_source(endpoint).is_none()
+        && context.operations.sources.endpoint_source(endpoint).is_none()
     {
         return Err(Problem::new(BAD_REQUEST, format!("there is no endpoint {endpoint:?}")));
     }
@@ -167,7 +167,7 @@ fn unwritten(error: &TokenError) -> Problem {
 
 /// Why it is not in the audit trail, when it is not.
 async fn noted(context: &Context, verb: &str, name: &str) -> Option<String> {
-    let error = context.operations.note(verb, name, &context.caller).await.err()?;
+    let error = context.operations.audit.note(verb, name, &context.caller).await.err()?;
     tracing::error!(verb, name, by = %context.caller.name, %error, "the action succeeded but its audit entry could not be written");
     Some(error.to_string())
 }

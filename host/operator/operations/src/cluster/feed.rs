@@ -15,7 +15,7 @@ use sprag_endpoints::recent_erasures::RecentErasure;
 use sprag_worker::signal::{Attention, Observer, Signal, Signals};
 use tokio::sync::broadcast;
 
-use super::Peers;
+use super::status::Peers;
 use crate::live;
 
 /// Limits the database load that an open console causes.
@@ -175,7 +175,7 @@ mod tests {
     use sprag_worker::signal::SignalKind;
 
     use super::*;
-    use crate::cluster::HostStatus;
+    use crate::cluster::status::HostStatus;
 
     #[tokio::test]
     async fn an_event_whose_session_was_erased_before_it_was_stored_is_dropped() {

@@ -15,7 +15,7 @@ use super::{
 impl Job<'_> {
     /// Only an endpoint without sessions reserves a record before a run. Events lead to all other records.
     pub(super) async fn erase_reserved_calls(&self, store: &dyn Store, endpoint: &EndpointName) -> Result<()> {
-        let config = self.host.directory.endpoint(endpoint)?;
+        let config = self.directory.endpoint(endpoint)?;
         if config.transport.call_support().is_none() || config.engine.settings().await?.requires_session {
             return Ok(());
         }

@@ -104,9 +104,8 @@ impl Job<'_> {
     ) -> Result<()> {
         let Some(published) = &line.published else { return Ok(()) };
         self.unlisted += u64::from(published.count).saturating_sub(published.first.len() as u64);
-        let engine = self.host.directory.transports().first();
+        let engine = self.directory.transports().first();
         let is_remote = self
-            .host
             .directory
             .endpoint(endpoint)
             .is_ok_and(|it| engine.is_none_or(|engine| !Arc::ptr_eq(engine, &it.transport)));
@@ -114,7 +113,7 @@ impl Job<'_> {
             let mut is_kept = is_remote || self.selection.reaches_endpoint(&message.entity);
             if !is_kept && let Some(id) = &message.message_id {
                 // It may have been forwarded to an endpoint, or read by one that only other hosts serve.
-                let events = self.host.directory.stores().find_events(id.as_str()).await?;
+                let events = self.directory.stores().find_events(id.as_str()).await?;
                 is_kept = events.iter().any(|(_, row)| row.outcome.session == message.session);
             }
             if is_kept {

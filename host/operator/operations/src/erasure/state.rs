@@ -37,8 +37,8 @@ impl Job<'_> {
 
     /// Precedes the search for the endpoint's events and recordings, so that a late write either fails or is found.
     async fn fence_late_writes(&self, store: &dyn Store, endpoint: &EndpointName) -> Result<()> {
-        let config = self.host.directory.endpoint(endpoint).ok();
-        let now = config.map_or_else(|| self.host.directory.now(), |config| self.host.directory.now_at(config));
+        let config = self.directory.endpoint(endpoint).ok();
+        let now = config.map_or_else(|| self.directory.now(), |config| self.directory.now_at(config));
         Marker::Messages.write(store, endpoint, now).await?;
         if !self.prefixes.is_empty() {
             Marker::State.write(store, endpoint, now).await?;

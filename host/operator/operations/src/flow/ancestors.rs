@@ -28,7 +28,7 @@ impl Builder<'_> {
             // Leaving out the path ends a cycle of reused ids.
             candidates.retain(|candidate| path.iter().all(|known| known.key() != candidate.key()));
             let is_ambiguous = candidates.len() > 1;
-            if let Some(parent) = choose_sender(&self.host.seal, candidates, child, cause) {
+            if let Some(parent) = choose_sender(self.seal, candidates, child, cause) {
                 path.push(parent);
                 continue;
             }

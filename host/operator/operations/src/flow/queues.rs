@@ -11,12 +11,11 @@ use sprag_core::{
     ids::{EndpointName, EntityName, MessageId, SequenceNumber, SessionId},
     timer,
 };
+use sprag_endpoints::EndpointDirectory;
 use sprag_store::query::Page;
 use sprag_transport::{Error, Part, SCAN_LIMIT, Transport};
 use sprag_worker::config::EndpointConfig;
 use tokio::time::{Instant, timeout_at};
-
-use crate::Host;
 
 /// For all peeks of one flow. A remote broker that is down must not hold up the rest.
 const PEEK_TIME: Duration = Duration::from_secs(5);
@@ -48,7 +47,7 @@ impl Contents {
 
 /// Reads each route and queue once per flow.
 pub(super) struct Queues<'a> {
-    host: &'a Host,
+    directory: &'a EndpointDirectory,
     peek_time: Duration,
     routes: HashMap<EntityName, Route<'a>>,
     contents: HashMap<(EntityName, Part, Option<SessionId>), Contents>,
@@ -57,9 +56,9 @@ pub(super) struct Queues<'a> {
 }
 
 impl<'a> Queues<'a> {
-    pub(super) fn new(host: &'a Host) -> Self {
+    pub(super) fn new(directory: &'a EndpointDirectory) -> Self {
         Self {
-            host,
+            directory,
             peek_time: PEEK_TIME,
             routes: HashMap::new(),
             contents: HashMap::new(),
@@ -69,15 +68,16 @@ impl<'a> Queues<'a> {
     }
 
     pub(super) async fn route(&mut self, sender: &EndpointName, message: &PublishedMessage) -> Result<Route<'a>> {
-        let (host, entity) = (self.host, &message.entity);
+        let directory = self.directory;
+        let entity = &message.entity;
         if message.timer.is_some() {
-            return Ok(Route { readers: host.directory.endpoint(sender).into_iter().collect(), is_complete: true });
+            return Ok(Route { readers: directory.endpoint(sender).into_iter().collect(), is_complete: true });
         }
         if let Some(route) = self.routes.get(entity) {
             return Ok(route.clone());
         }
         let mut destinations = Vec::new();
-        for engine in host.directory.transports().iter().filter_map(|transport| transport.call_support()) {
+        for engine in directory.transports().iter().filter_map(|transport| transport.call_support()) {
             match engine.destinations(entity, None).await {
                 Ok(found) => destinations.extend(found.into_iter().map(|destination| destination.entity)),
                 Err(Error::NoSuchEntity(_) | Error::Refused(_)) => {}
@@ -91,7 +91,7 @@ impl<'a> Queues<'a> {
                 [Some(source), topic].into_iter().flatten().any(|it| it.eq_ignore_ascii_case(entity.as_str()));
             is_direct || destinations.iter().any(|it| it.as_str().eq_ignore_ascii_case(source))
         };
-        let readers = host.directory.endpoints().iter().filter(reads).collect();
+        let readers = directory.endpoints().iter().filter(reads).collect();
         let route = Route { readers, is_complete: !destinations.is_empty() };
         self.routes.insert(entity.clone(), route.clone());
         Ok(route)
@@ -105,7 +105,7 @@ impl<'a> Queues<'a> {
         message: &PublishedMessage,
     ) -> Result<FlowState> {
         let Some(id) = &message.message_id else { return Ok(FlowState::NoRecord) };
-        let is_early = message.due.is_some_and(|due| due > self.host.directory.now_at(reader).0);
+        let is_early = message.due.is_some_and(|due| due > self.directory.now_at(reader).0);
         let queued = if is_early { FlowState::Scheduled } else { FlowState::Waiting };
         if let Some(name) = &message.timer {
             // A timer is set for as long as its key has its id. A cancelled one stays in the queue until it is due.
@@ -142,7 +142,7 @@ impl<'a> Queues<'a> {
 
     async fn is_in_outbox(&mut self, sender: &EndpointName, id: &MessageId) -> Result<Option<bool>> {
         // A store can have the events of an endpoint that this host no longer has.
-        let Ok(endpoint) = self.host.directory.endpoint(sender) else { return Ok(Some(false)) };
+        let Ok(endpoint) = self.directory.endpoint(sender) else { return Ok(Some(false)) };
         if !self.outboxes.contains_key(sender) {
             let page = endpoint.store.outbox(&Page { after: None, limit: OUTBOX_SIZE }).await?;
             let ids = page.items.into_iter().filter_map(|row| row.message_id).collect();
@@ -190,7 +190,9 @@ async fn read_ids(
     part: Part,
     session: Option<&SessionId>,
 ) -> std::result::Result<Contents, Error> {
-    let (mut contents, mut from, mut examined) = (Contents::default(), SequenceNumber(0), 0);
+    let mut contents = Contents::default();
+    let mut from = SequenceNumber(0);
+    let mut examined = 0;
     while examined < SCAN_LIMIT {
         let scan = transport.peek_bounded(entity, part, session, from, PEEK_SIZE).await?;
         let last = scan.messages.iter().map(|peeked| peeked.sequence).max();

@@ -10,25 +10,27 @@ use sprag_core::{
     ids::{EndpointName, EntityName, EventType},
     outcome::Outcome,
 };
+use sprag_endpoints::EndpointDirectory;
 use sprag_entities::{EntityKind, EntitySpec};
 use sprag_store::query;
 use sprag_worker::config::EndpointConfig;
 
-use crate::Host;
+use crate::entities::EntityService;
 
 /// How many of an endpoint's newest events are read for their types.
 const SAMPLED_EVENTS: u32 = 1_000;
 /// How many of those are read for the messages that they sent. Each costs a query.
 const SAMPLED_HISTORIES: usize = 100;
 
-pub(super) async fn build(host: &Host, only: Option<&EndpointName>) -> Result<MessageMap> {
-    let specs = match &host.entities {
-        Some(store) => Vec::from_iter(store.inventory().await?.into_iter().map(|stored| stored.spec)),
-        None => Vec::new(),
-    };
-    let specs = Specs(specs.into_iter().map(|spec| (spec.name.as_str().to_lowercase(), spec)).collect());
+pub(super) async fn build(
+    directory: &EndpointDirectory,
+    entities: &EntityService,
+    only: Option<&EndpointName>,
+) -> Result<MessageMap> {
+    let specs = entities.stored().await?.into_iter().map(|stored| stored.spec);
+    let specs = Specs(specs.map(|spec| (spec.name.as_str().to_lowercase(), spec)).collect());
     let mut endpoints = Vec::new();
-    for endpoint in host.directory.selected(only)? {
+    for endpoint in directory.selected(only)? {
         endpoints.push(sample(endpoint, &specs).await?);
     }
     let mut names = BTreeSet::new();

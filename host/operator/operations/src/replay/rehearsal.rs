@@ -31,25 +31,25 @@ use sprag_worker::{
     state::{Overlay, StoreState},
 };
 
-use super::{audit, cannot_load, deployed, parked::ParkedMessages, parse_stubs, recording};
-use crate::{Host, listings, sessions};
+use super::{ReplayService, cannot_load, parked::ParkedMessages, parse_stubs, recording};
+use crate::{listings, sessions};
 
 /// Bounds the reports and state writes of one rehearsal, which are all in memory.
 const MAX_BYTES: usize = 64 << 20;
 
 pub(super) async fn rehearse(
-    host: &Host,
+    service: &ReplayService,
     request: RehearsalRequest,
     component: Option<Bytes>,
     caller: &Caller,
 ) -> Result<Rehearsal> {
     let stubs = parse_stubs(request.stubs.as_deref())?;
-    let (endpoint, line, queued) = find_session(host, &request).await?;
+    let (endpoint, line, queued) = find_session(service, &request).await?;
     let scope = format!("session {}", request.session);
-    audit(host, Some(&endpoint.name), caller, &scope, component.as_ref(), request.stubs.is_some()).await?;
+    service.audit_inputs(Some(&endpoint.name), caller, &scope, component.as_ref(), request.stubs.is_some()).await?;
     let mut parked = ParkedMessages::list(endpoint, &request.session, &caller.cancellation).await?;
     let mut rehearser = Rehearser {
-        host,
+        service,
         endpoint,
         stubs,
         versions: Versions { component, ..Versions::default() },
@@ -76,17 +76,18 @@ pub(super) async fn rehearse(
         stop = rehearser.run_parked(&peeked).await?;
     };
     rehearser.versions.check_upload_ran()?;
-    let (items, remaining) = (rehearser.items, parked.remaining());
+    let items = rehearser.items;
+    let remaining = parked.remaining();
     let summary = summarize(&items, end, remaining, queued);
     Ok(Rehearsal { endpoint: line.endpoint, session: line.session, items, end, remaining, queued, summary })
 }
 
 /// The session's endpoint, its status and the number of its queued messages.
 async fn find_session<'h>(
-    host: &'h Host,
+    service: &'h ReplayService,
     request: &RehearsalRequest,
 ) -> Result<(&'h EndpointConfig, SessionLine, u64)> {
-    let mut found = sessions::everywhere(host, &request.session, request.endpoint.as_ref()).await?;
+    let mut found = sessions::find_everywhere(&service.directory, &request.session, request.endpoint.as_ref()).await?;
     found.retain(|(_, line, _)| line.blocked_by.is_some() || line.parked > 0);
     if found.len() > 1 {
         return Err(sessions::ambiguous(&request.session, &found));
@@ -121,7 +122,7 @@ fn summarize(items: &[EventReplay], end: RehearsalEnd, remaining: u64, queued: u
 
 /// Its methods return the end of the rehearsal if the session would not continue after their message.
 struct Rehearser<'a> {
-    host: &'a Host,
+    service: &'a ReplayService,
     endpoint: &'a EndpointConfig,
     stubs: Stubs,
     versions: Versions,
@@ -137,11 +138,13 @@ struct Rehearser<'a> {
 impl Rehearser<'_> {
     async fn run_blocker(&mut self, id: &EventId, is_handoff: bool) -> Result<Option<RehearsalEnd>> {
         let endpoint = self.endpoint;
-        let event = listings::find(self.host, id.as_str(), Some(&endpoint.name)).await?.1.outcome;
+        let event = listings::find(&self.service.directory, id.as_str(), Some(&endpoint.name)).await?.1.outcome;
         if is_handoff {
             self.finished.extend(event.source_id);
             let why_not = Some("it waits for its handoff, which is assumed to complete".to_owned());
-            let (event_id, endpoint, event_type) = (event.event_id, endpoint.name.clone(), event.event_type);
+            let event_id = event.event_id;
+            let endpoint = endpoint.name.clone();
+            let event_type = event.event_type;
             self.items.push(EventReplay { event_id, endpoint, event_type, report: None, why_not });
             return Ok(None);
         }
@@ -166,7 +169,7 @@ impl Rehearser<'_> {
             producer_id: machine::without_suffix(id.as_str()).unwrap_or(id.as_str()).into(),
             stands_for: event.source_id,
             session: event.session,
-            ..dead_letters::read(endpoint, &self.host.seal, &kept)
+            ..dead_letters::read(endpoint, &self.service.seal, &kept)
         };
         let Some(handler) = self.route(&arrival)? else {
             self.pass_over(&arrival, "no handler takes its type".to_owned());
@@ -178,7 +181,7 @@ impl Rehearser<'_> {
 
     async fn run_parked(&mut self, peeked: &Peeked) -> Result<Option<RehearsalEnd>> {
         let endpoint = self.endpoint;
-        let arrival = dead_letters::identify(endpoint, &self.host.seal, peeked).await?;
+        let arrival = dead_letters::identify(endpoint, &self.service.seal, peeked).await?;
         let question = Question {
             endpoint: &endpoint.name,
             message_id: arrival.message_id.as_ref(),
@@ -206,7 +209,7 @@ impl Rehearser<'_> {
 
     fn route(&self, arrival: &Arrival) -> Result<Option<HandlerName>> {
         let EndpointConfig { name, formats, .. } = self.endpoint;
-        match handlers::route(&*self.host.handlers, name, formats, arrival) {
+        match handlers::route(&*self.service.handlers, name, formats, arrival) {
             Resolved::Handler(handler) => Ok(Some(handler.name().clone())),
             Resolved::Nobody if arrival.decoded.malformed.is_some() => Ok(None),
             Resolved::Nobody => Ok(self.versions.adding(&arrival.event_type)),
@@ -225,12 +228,14 @@ impl Rehearser<'_> {
         recorded: Option<Recording>,
         status: &str,
     ) -> Result<Option<RehearsalEnd>> {
-        let (host, endpoint) = (self.host, self.endpoint);
+        let service = self.service;
+        let endpoint = self.endpoint;
         if !self.take_timer(arrival).await? {
             self.pass_over(arrival, "its timer was cancelled or replaced".to_owned());
             return Ok(None);
         }
-        let (is_recorded, context) = (recorded.is_some(), self.context(arrival, attempts));
+        let is_recorded = recorded.is_some();
+        let context = self.context(arrival, attempts);
         let recording = match recorded {
             Some(mut recording) => {
                 // The repair is a new attempt at the present time.
@@ -248,7 +253,7 @@ impl Rehearser<'_> {
             destinations: Arc::clone(&endpoint.destinations),
             current_state: Some(Arc::clone(state) as _),
         };
-        let (report, writes, digest) = self.versions.replay(host, &handler, replay, &self.stubs).await?;
+        let (report, writes, digest) = self.versions.replay(service, &handler, replay, &self.stubs).await?;
         let result = report.after.status;
         if result == Status::Completed {
             self.apply(writes);
@@ -259,7 +264,7 @@ impl Rehearser<'_> {
             self.finished.extend(arrival.source_id().cloned());
         }
 
-        let mask = ReportMask::new(host.masking.masks(), &endpoint.formats, &arrival.message, &report);
+        let mask = ReportMask::new(service.masking.masks(), &endpoint.formats, &arrival.message, &report);
         let mask = mask.after(self.mask.take());
         let mut shown = mask.apply(&report, recording.digest, digest);
         self.mask = Some(mask);
@@ -294,14 +299,14 @@ impl Rehearser<'_> {
             endpoint: endpoint.name.clone(),
             source_entity: endpoint.source.clone(),
             source: arrival.source_text().to_owned(),
-            id_seed: Some(self.host.seal.id_seed(arrival.source_text())),
+            id_seed: Some(self.service.seal.id_seed(arrival.source_text())),
             message_id: identity::usable(arrival.wire_id.as_ref()).ok().cloned(),
             event_id: arrival.producer_id.clone(),
             event_type: arrival.event_type.clone(),
             session: arrival.session.clone(),
             attempt: attempts.saturating_add(1),
             enqueued_at: arrival.enqueued_at,
-            finished_at: self.host.directory.now_at(endpoint),
+            finished_at: self.service.directory.now_at(endpoint),
             max_body: endpoint.max_body,
             database: endpoint.sql.as_deref().map(str::to_owned),
             trace: arrival.decoded.trace.clone().map(|trace| (trace.traceparent, trace.tracestate)),
@@ -320,7 +325,8 @@ impl Rehearser<'_> {
     }
 
     fn add(&mut self, arrival: &Arrival, report: Option<ReplayReport>, why_not: Option<String>) {
-        let (event_id, event_type) = (arrival.event_id.clone(), arrival.event_type.clone());
+        let event_id = arrival.event_id.clone();
+        let event_type = arrival.event_type.clone();
         let item = EventReplay { event_id, endpoint: self.endpoint.name.clone(), event_type, report, why_not };
         self.bytes += serde_json::to_vec(&item).map_or(0, |json| json.len());
         self.items.push(item);
@@ -346,13 +352,13 @@ impl Versions {
     /// Returns the report, the state writes and the version that ran.
     async fn replay(
         &mut self,
-        host: &Host,
+        service: &ReplayService,
         name: &HandlerName,
         replay: impl Fn() -> Replay + Send + Sync,
         stubs: &Stubs,
     ) -> Result<(Report, Vec<StateChange>, Digest)> {
         if !self.sandboxes.contains_key(name) {
-            let sandboxes = self.load(host, name, &replay().recording.context).await?;
+            let sandboxes = self.load(service, name, &replay().recording.context).await?;
             self.sandboxes.insert(name.clone(), sandboxes);
         }
         let Sandboxes { deployed, upload } = &self.sandboxes[name];
@@ -371,8 +377,8 @@ impl Versions {
         Ok((report, writes, deployed.digest()))
     }
 
-    async fn load(&mut self, host: &Host, name: &HandlerName, context: &RunContext) -> Result<Sandboxes> {
-        let handler = deployed(host, name, context)?;
+    async fn load(&mut self, service: &ReplayService, name: &HandlerName, context: &RunContext) -> Result<Sandboxes> {
+        let handler = service.deployed(name, context)?;
         let deployed = Sandbox::new(&handler).map_err(|error| Error::Conflict(cannot_load(name, &error)))?;
         let Some(bytes) = &self.component else { return Ok(Sandboxes { deployed, upload: None }) };
         let upload = Sandbox::load(&handler, bytes.to_vec()).await;
@@ -381,7 +387,8 @@ impl Versions {
             self.refusal.get_or_insert(cannot_load(name, error));
         }
         // An upload that claims `*` must not take the messages of the endpoint's other handlers.
-        let is_alone = host.listing.of_endpoint(&context.endpoint).len() == 1;
+        let is_alone =
+            service.catalog.as_ref().is_some_and(|catalog| catalog.handlers_of(&context.endpoint).len() == 1);
         let upload = upload.ok().filter(|upload| is_alone || upload.is_new_version());
         if upload.is_none() {
             self.refusal.get_or_insert(format!("it shares no event type with handler {name}"));

@@ -10,12 +10,13 @@ use sprag_core::ids::SequenceNumber;
 use sprag_transport::{Head, HeadState, Part};
 use sprag_worker::{
     EndpointConfig, Left, Running,
+    handlers::Handlers,
     progress::{Releases, Subject},
 };
 use tokio::time::Instant;
 
 use super::query;
-use crate::{Host, intake};
+use crate::{intake, rates::Rates};
 
 /// Changes whenever a session concludes a message.
 type Position = (SequenceNumber, Option<SequenceNumber>);
@@ -83,8 +84,15 @@ impl EndpointWatch {
         Self { stall_after, commits: 0, history: History::default(), peeked: (Instant::now(), SequenceNumber(0)) }
     }
 
-    pub(super) async fn sample(&mut self, host: &Host, endpoint: &EndpointConfig, running: &Running) -> Vec<Stall> {
-        let (counters, stall_after) = (host.rates.counters(&endpoint.name), self.stall_after);
+    pub(super) async fn sample(
+        &mut self,
+        handlers: &dyn Handlers,
+        rates: &Rates,
+        endpoint: &EndpointConfig,
+        running: &Running,
+    ) -> Vec<Stall> {
+        let counters = rates.counters(&endpoint.name);
+        let stall_after = self.stall_after;
         let is_complete = self.sample_source(endpoint, counters.progress.commits()).await;
         let releases = counters.progress.releases(stall_after);
         let outage = counters.progress.recent_error(stall_after);
@@ -129,7 +137,7 @@ impl EndpointWatch {
         if let (Some(idle), Some(next)) = (idle, self.history.ready().find(|head| !found.contains_key(&subject(head))))
         {
             let held = self.history.heads.iter().filter(|head| head.state == HeadState::Held).count();
-            let (cause, error) = explain_idle(host, endpoint, outage, held.max(runs.len()));
+            let (cause, error) = explain_idle(handlers, endpoint, outage, held.max(runs.len()));
             stalls.push(Stall { session: next.session.clone(), error, ..new(StallKind::Endpoint, idle, cause) });
         }
         stalls.extend(found.into_iter().map(|(subject, (age, cause, error))| match subject {
@@ -225,14 +233,14 @@ fn describe_releases(releases: &Releases) -> String {
 
 /// Why an endpoint does not take the messages that are ready, and the error if there is one.
 fn explain_idle(
-    host: &Host,
+    handlers: &dyn Handlers,
     endpoint: &EndpointConfig,
     outage: Option<String>,
     held: usize,
 ) -> (String, Option<String>) {
     let cause = if let Some((_, reason)) = intake::closed(endpoint) {
         reason
-    } else if !host.handlers.is_ready(&endpoint.name) {
+    } else if !handlers.is_ready(&endpoint.name) {
         "its handlers are not loaded".to_owned()
     } else if outage.is_some() {
         return ("its source or store is failing".to_owned(), outage);
@@ -256,7 +264,8 @@ mod tests {
 
     /// Takes a sample every 3 s for 90 s. Returns the stuck heads, and whether the whole endpoint has stalled.
     fn watch(sample: impl Fn(i64) -> Vec<Head>) -> (Vec<i64>, bool) {
-        let (mut history, mut now) = (History::default(), Instant::now());
+        let mut history = History::default();
+        let mut now = Instant::now();
         for n in 0..30 {
             now += Duration::from_secs(3);
             history.add(sample(n), false, now, MINUTE);

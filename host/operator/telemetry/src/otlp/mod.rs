@@ -93,17 +93,17 @@ impl Otlp {
     }
 
     /// Pushes metrics from now on, and everything that is left when it is told to end.
-    pub fn push(self, telemetry: Arc<Telemetry>, operations: Arc<dyn Operations>) -> Pushing {
+    pub fn push(self, telemetry: Arc<Telemetry>, operations: Operations) -> Pushing {
         let (end, ended) = oneshot::channel();
         Pushing { end, task: tokio::spawn(self.run(telemetry, operations, ended)) }
     }
 
-    async fn run(self, telemetry: Arc<Telemetry>, operations: Arc<dyn Operations>, mut ended: oneshot::Receiver<()>) {
+    async fn run(self, telemetry: Arc<Telemetry>, operations: Operations, mut ended: oneshot::Receiver<()>) {
         let mut ticks = interval_at(Instant::now() + self.interval, self.interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
-                _ = ticks.tick() => self.push_metrics(&telemetry, &*operations).await,
+                _ = ticks.tick() => self.push_metrics(&telemetry, &operations).await,
                 _ = &mut ended => break,
             }
         }
@@ -112,7 +112,7 @@ impl Otlp {
         let spans = self.spans.clone();
         let left = spawn_blocking(move || spans.is_none_or(|spans| spans.end(LAST)));
         let last = async {
-            self.push_metrics(&telemetry, &*operations).await;
+            self.push_metrics(&telemetry, &operations).await;
             left.await.unwrap_or(false)
         };
         if !timeout(LAST, last).await.unwrap_or(false) {
@@ -120,7 +120,7 @@ impl Otlp {
         }
     }
 
-    async fn push_metrics(&self, telemetry: &Telemetry, operations: &dyn Operations) {
+    async fn push_metrics(&self, telemetry: &Telemetry, operations: &Operations) {
         let Some(target) = &self.metrics else { return };
         let snapshot = telemetry.snapshot(&telemetry.query(operations).await);
         let request = metrics::request(snapshot, &self.resource, telemetry.started_at, &self.settings);

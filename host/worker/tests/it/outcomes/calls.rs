@@ -2,7 +2,7 @@
 
 use std::future::ready;
 
-use sprag_api::{CancelScheduled, ScheduledMessages as _};
+use sprag_api::CancelScheduled;
 use sprag_core::{
     action::ActionKind,
     call::Ticket,
@@ -139,7 +139,7 @@ async fn a_cancelled_retry_does_not_run_if_it_is_delivered(bench: Bench) {
     assert_eq!(answer(&mut *call).await, "Retrying");
     let retry = world.peek(SOURCE, Part::Scheduled).await.remove(0);
     let request = CancelScheduled { entity: SOURCE.into(), sequence_number: retry.sequence, reason: None };
-    world.operations.cancel_scheduled(request, &operator()).await.expect("it is cancelled");
+    world.operations.scheduled.cancel_scheduled(request, &operator()).await.expect("it is cancelled");
     assert_eq!(answer(&mut *call).await, "k");
 
     let due = Message { scheduled_for: None, ..retry.message };

@@ -1,6 +1,5 @@
 //! Without sessions, two messages for one event can run at once. One of them commits.
 
-use sprag_api::Actions as _;
 use sprag_core::{
     action::{ActionKind, ActionState},
     outcome::Outcome,
@@ -84,7 +83,7 @@ async fn a_retry_overtakes_a_running_resubmission(bench: Bench) {
         let mut call = call_or_send(&world, message(&setup, "E1")).await;
         world.until_began("E1", 2).await;
         let request = sprag_api::EventAction { again: true, ..wish_for(ActionKind::Resubmit, "E1", None) };
-        let action = world.operations.act(request, &operator()).await.expect("the action is accepted");
+        let action = world.operations.actions.act(request, &operator()).await.expect("the action is accepted");
         world.until_began("E1", 3).await;
         retry.open();
         world.until_outcome("E1", Outcome::Completed).await;

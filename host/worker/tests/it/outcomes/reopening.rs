@@ -2,7 +2,6 @@
 
 use std::future::ready;
 
-use sprag_api::Actions as _;
 use sprag_core::{action::ActionKind, message::Body, outcome::Outcome, run::End};
 use sprag_transport::Part;
 
@@ -86,7 +85,7 @@ async fn a_replay_keeps_an_operators_edit(bench: Bench) {
     world.send_events("s", &["E1"]).await;
     until_dead_lettered(&world, 1).await;
     let resubmission = wish_for(ActionKind::Resubmit, "E1", Some(edit()));
-    world.operations.act(resubmission, &operator()).await.expect("it is a dead letter");
+    world.operations.actions.act(resubmission, &operator()).await.expect("it is a dead letter");
     until_dead_lettered(&world, 2).await;
     world.replay().await.expect("the older letter is resubmitted");
     world.until_outcome("E1", Outcome::Completed).await;

@@ -21,8 +21,7 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_endpoints::{EndpointDirectory, MessageMasking};
-use sprag_operations::Host;
-use sprag_releases::{HandlerVersions, MigrationCheck, ReleaseContext, VersionsConfig};
+use sprag_releases::{HandlerVersions, MigrationCheck, ReleaseContext, ReleaseService, VersionsConfig};
 use sprag_runtime::{
     HandlerConfig, PoolMode, Registry, RunInput, RunOutput, Runtime, RuntimeConfig, registry::EndpointHandlers,
 };
@@ -31,7 +30,7 @@ use sprag_worker::handlers::{Handler, Handlers, Resolved, Subject};
 use tokio::{sync::watch, time::sleep};
 
 use super::{
-    cluster::{Application, Cluster, Environment, HostParts, Services, Topology},
+    cluster::{Application, Cluster, Environment, Host, HostParts, Services, Topology},
     driver::Scenario,
     random::{between, choose, millis, one_in},
     requests::{
@@ -80,15 +79,15 @@ impl Application for Canaries {
             schedules: Vec::new(),
         });
         let script = self.requests.script(parts, Version::Live);
-        let operations = Arc::new(parts.operations(&script).with_releases(service));
+        let operations = parts.operations(&script);
         let handlers = Arc::new(SimulatedVersions {
             router,
             candidate_digest: Digest::of(&self.candidate),
             live: Scripts(script),
             candidate: Scripts(self.requests.script(parts, Version::Candidate)),
         });
-        let background = Box::pin(tasks.run(operations.clone(), pending::<()>()));
-        Services { handlers, operations, background }
+        let background = Box::pin(tasks.run(Arc::clone(&operations.actions), pending::<()>()));
+        Services { handlers, operations, releases: Some(service), background }
     }
 }
 
@@ -143,7 +142,9 @@ impl Scenario for Canaries {
         let canary = Deploy { canary: Some("40%".parse().expect("a percentage")), ..Deploy::default() };
         for (name, bytes, request) in [("deploy", &self.live, Deploy::default()), ("canary", &self.candidate, canary)] {
             let components = || vec![Component { name: HANDLER.into(), bytes: bytes.clone() }];
-            cluster.insist(name, async |host| host.deploy(components(), request.clone(), &caller).await).await;
+            cluster
+                .insist(name, async |host| releases(host).deploy(components(), request.clone(), &caller).await)
+                .await;
         }
         while !self.is_canary_active(cluster).await {
             sleep(POLL).await;
@@ -231,7 +232,8 @@ impl Canaries {
 
     async fn is_canary_active(&self, cluster: &Cluster) -> bool {
         let asked_at = sprag_clock::now();
-        let history = cluster.insist("history", async |host| host.handler_history(&HANDLER.into()).await).await;
+        let history =
+            cluster.insist("history", async |host| releases(host).handler_history(&HANDLER.into()).await).await;
         let is_active = history.trial.is_some_and(|trial| trial.is_active);
         if is_active {
             *self.last_seen_active.lock() = asked_at;
@@ -242,16 +244,20 @@ impl Canaries {
     /// Can be repeated after a lost response.
     async fn end_canary(&self, host: &Host) -> sprag_api::Result<()> {
         let name = HANDLER.into();
-        if host.handler_history(&name).await?.trial.is_none() {
+        if releases(host).handler_history(&name).await?.trial.is_none() {
             return Ok(());
         }
         if self.is_promoted {
-            host.promote(&name, Promote::default(), &operator()).await?;
+            releases(host).promote(&name, Promote::default(), &operator()).await?;
         } else {
-            host.rollback(&name, Rollback { to: Some(1), ..Rollback::default() }, &operator()).await?;
+            releases(host).rollback(&name, Rollback { to: Some(1), ..Rollback::default() }, &operator()).await?;
         }
         Ok(())
     }
+}
+
+fn releases(host: &Host) -> &ReleaseService {
+    host.releases.as_ref().expect("this scenario's hosts store handler versions")
 }
 
 /// The test guest `orders`, whose data has a padded setting with the types that it claims.

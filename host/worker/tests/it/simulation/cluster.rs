@@ -12,9 +12,12 @@ use std::{
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use sprag_api::Operations;
 use sprag_applications::CallService;
 use sprag_engine::EntitySettings;
 use sprag_gateway::amqp::Server;
+use sprag_operations::OperationsConfig;
+use sprag_releases::ReleaseService;
 use sprag_servicebus::ServiceBus;
 use sprag_split::SplitEngine;
 use sprag_store::{Store, memory::MemoryStore};
@@ -93,28 +96,34 @@ pub(super) struct HostParts {
 }
 
 impl HostParts {
-    pub(super) fn operations(&self, script: &Arc<Script>) -> sprag_operations::Host {
-        assembly::operations(&self.setup, &self.endpoint, script, &self.counters)
+    pub(super) fn operations(&self, script: &Arc<Script>) -> Operations {
+        sprag_operations::build(self.operations_config(script))
+    }
+
+    pub(super) fn operations_config(&self, script: &Arc<Script>) -> OperationsConfig {
+        assembly::operations_config(&self.setup, &self.endpoint, script, &self.counters)
     }
 }
 
 pub(super) struct Services {
     pub(super) handlers: Arc<dyn Handlers>,
-    pub(super) operations: Arc<sprag_operations::Host>,
+    pub(super) operations: Operations,
+    pub(super) releases: Option<ReleaseService>,
     /// Runs for as long as the worker does, and never returns.
     pub(super) background: BoxFuture<'static, ()>,
 }
 
 impl Services {
-    pub(super) fn new(script: Arc<Script>, operations: sprag_operations::Host) -> Self {
-        Self { handlers: Arc::new(Scripts(script)), operations: Arc::new(operations), background: Box::pin(pending()) }
+    pub(super) fn new(script: Arc<Script>, operations: Operations) -> Self {
+        Self { handlers: Arc::new(Scripts(script)), operations, releases: None, background: Box::pin(pending()) }
     }
 }
 
 /// A host that has started.
 pub(super) struct Host {
     pub(super) process: Arc<Process>,
-    pub(super) operations: Arc<sprag_operations::Host>,
+    pub(super) operations: Operations,
+    pub(super) releases: Option<ReleaseService>,
     pub(super) calls: CallService,
     pub(super) storage: Storage,
 }
@@ -199,15 +208,11 @@ impl Cluster {
     }
 
     /// Repeats an operator's request, through any host, until it succeeds.
-    pub(super) async fn insist<T>(
-        &self,
-        name: &str,
-        request: impl AsyncFn(&sprag_operations::Host) -> sprag_api::Result<T>,
-    ) -> T {
+    pub(super) async fn insist<T>(&self, name: &str, request: impl AsyncFn(&Host) -> sprag_api::Result<T>) -> T {
         loop {
             let host = self.any_host().await;
             self.trace.log("operator", format_args!("{name} through {}", host.process.name));
-            match host.process.run(request(&host.operations)).await {
+            match host.process.run(request(&host)).await {
                 Ok(Ok(response)) => {
                     self.trace.log("operator", format_args!("{name} has succeeded"));
                     return response;
@@ -261,11 +266,11 @@ impl Cluster {
     async fn serve(&self, parts: &HostParts, flight: PathBuf) {
         let process = &parts.process;
         self.trace.log(&process.name, "starts");
-        let Services { handlers, operations, background } = Arc::clone(&self.application).start(parts).await;
+        let Services { handlers, operations, releases, background } = Arc::clone(&self.application).start(parts).await;
         let config = assembly::worker_config(parts.endpoint.clone(), handlers, flight, Arc::clone(&parts.counters));
         let worker = Worker::build(config, parts.stop.clone()).await.expect("the worker starts");
         let calls = assembly::calls(&parts.endpoint);
-        let host = Host { process: Arc::clone(process), operations, calls, storage: parts.storage.clone() };
+        let host = Host { process: Arc::clone(process), operations, releases, calls, storage: parts.storage.clone() };
         self.hosts.lock().push(Arc::new(host));
         let left = tokio::select! {
             left = worker.run(GRACE) => left,

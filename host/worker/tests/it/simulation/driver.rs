@@ -3,14 +3,14 @@
 use std::{future::pending, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use sprag_api::{Endpoints as _, Pause, Reason};
+use sprag_api::{Pause, Reason};
 use tokio::{
     sync::mpsc,
     time::{sleep, timeout},
 };
 
 use super::{
-    cluster::{Application, Cluster, Environment, Topology},
+    cluster::{Application, Cluster, Environment, Host, Topology},
     faults::{FaultKind, Schedule, Triggered},
     storage::Storage,
     trace::Trace,
@@ -122,14 +122,14 @@ impl<S: Scenario> Driver<'_, S> {
         let caller = operator();
         let host = self.cluster.any_host().await;
         let request = Pause { reason: "planned".to_owned() };
-        if let Ok(Ok(_)) = host.process.run(host.operations.pause_endpoint(&endpoint, request, &caller)).await {
+        if let Ok(Ok(_)) = host.process.run(host.operations.endpoints.pause_endpoint(&endpoint, request, &caller)).await
+        {
             self.trace.count(FaultKind::Pause.name());
             self.trace.log("operator", "has paused the endpoint");
         }
         sleep(duration).await;
-        let resume = async |operations: &sprag_operations::Host| {
-            operations.resume_endpoint(&endpoint, Reason::default(), &caller).await
-        };
+        let resume =
+            async |host: &Host| host.operations.endpoints.resume_endpoint(&endpoint, Reason::default(), &caller).await;
         self.cluster.insist("resume", resume).await;
     }
 

@@ -4,17 +4,20 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
-use sprag_api::erasure::{Erasure as _, Forget, NotReached};
+use sprag_api::erasure::{Forget, NotReached};
 use sprag_core::call;
 use sprag_embedded::Engine;
 use sprag_engine::{Eraser, QueueCounts, Selection};
-use sprag_operations::erasure::{ErasureConfig, Remnants};
+use sprag_operations::{
+    OperationsConfig,
+    erasure::{ErasureConfig, Remnants},
+};
 use sprag_testkit::faulty_store::{Call, Interceptor};
 use sprag_transport::{EntityMonitor as _, MessageBrowser as _, Part};
 use tokio::time::sleep;
 
 use super::{
-    cluster::{Application, Cluster, Environment, HostParts, LOCK_DURATION, Services, Topology},
+    cluster::{Application, Cluster, Environment, Host, HostParts, LOCK_DURATION, Services, Topology},
     driver::Scenario,
     faults::{Fault, FaultKind},
     random::{between, millis, one_in},
@@ -48,7 +51,8 @@ impl Application for Erasure {
         let engine = parts.storage.broker.clone();
         let queues = Arc::new(ObservedEraser { engine, faults: Arc::clone(&parts.faults), scenario: self });
         let config = ErasureConfig { queues, store: parts.endpoint.records.clone(), remnants: Arc::new(NoRemnants) };
-        let operations = parts.operations(&script).with_erasure(config);
+        let operations =
+            sprag_operations::build(OperationsConfig { erasure: Some(config), ..parts.operations_config(&script) });
         Services::new(script, operations)
     }
 }
@@ -97,14 +101,14 @@ impl Scenario for Erasure {
     async fn workload(&self, cluster: &Cluster) {
         self.requests.workload(cluster).await;
         sleep(self.delay).await;
-        let forget = async |operations: &sprag_operations::Host| {
+        let forget = async |host: &Host| {
             let request = Forget {
                 sessions: vec![SESSION.into()],
                 state_prefixes: vec![format!("{SESSION}/")],
                 reason: Some("planned".to_owned()),
                 confirm: true,
             };
-            operations.forget(request, &operator()).await
+            host.operations.erasure.forget(request, &operator()).await
         };
         cluster.insist("forget", forget).await;
     }

@@ -4,7 +4,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
-use sprag_api::{Actions as _, Endpoints as _, Pause, Reason};
+use sprag_api::{Pause, Reason};
 use sprag_core::{
     action::ActionKind,
     effect::HistoryKind,
@@ -23,7 +23,7 @@ use sprag_worker::InboxConfig;
 use tokio::time::sleep;
 
 use super::{
-    cluster::{Application, Cluster, Environment, HostParts, Services, Topology},
+    cluster::{Application, Cluster, Environment, Host, HostParts, Services, Topology},
     driver::Scenario,
     faults::{Fault, Process},
     random::{between, millis, one_in},
@@ -119,7 +119,7 @@ impl Scenario for Retention {
                 }
                 let host = cluster.any_host().await;
                 let request = wish_for(ActionKind::Resubmit, id, None);
-                let result = match host.process.run(host.operations.act(request, &operator())).await {
+                let result = match host.process.run(host.operations.actions.act(request, &operator())).await {
                     Ok(Ok(_)) => "is accepted".to_owned(),
                     Ok(Err(error)) => format!("fails: {error}"),
                     Err(_) => "gets no response".to_owned(),
@@ -149,8 +149,11 @@ impl Retention {
             sleep(POLL).await;
         }
         if self.pauses {
-            let pause = async |operations: &sprag_operations::Host| {
-                operations.pause_endpoint(&endpoint, Pause { reason: "planned".to_owned() }, &caller).await
+            let pause = async |host: &Host| {
+                host.operations
+                    .endpoints
+                    .pause_endpoint(&endpoint, Pause { reason: "planned".to_owned() }, &caller)
+                    .await
             };
             cluster.insist("pause", pause).await;
         } else {
@@ -164,8 +167,8 @@ impl Retention {
         }
         sleep(DELAY).await;
         if self.pauses {
-            let resume = async |operations: &sprag_operations::Host| {
-                operations.resume_endpoint(&endpoint, Reason::default(), &caller).await
+            let resume = async |host: &Host| {
+                host.operations.endpoints.resume_endpoint(&endpoint, Reason::default(), &caller).await
             };
             cluster.insist("resume", resume).await;
         }

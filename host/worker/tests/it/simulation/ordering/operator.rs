@@ -1,6 +1,5 @@
 //! The operator, who works through the operations of a live host and so shares that host's faults.
 
-use sprag_api::Actions as _;
 use sprag_core::{action::ActionKind, outcome::Outcome};
 use sprag_store::query::{EventFilter, Page};
 use tokio::time::sleep;
@@ -31,7 +30,7 @@ pub(super) async fn resolve_blocks(cluster: &Cluster, Ordering { plan, record, t
             let request = format!("{} {} ({})", kind.name(), event.id, row.outcome.outcome.name());
             let step = trace.log("operator", format_args!("{request} through {}", host.process.name));
             record.update(&event.id, |it| it.requests.push((step, kind)));
-            match host.process.run(host.operations.act(wish_for(kind, &event.id, None), &operator())).await {
+            match host.process.run(host.operations.actions.act(wish_for(kind, &event.id, None), &operator())).await {
                 Ok(Ok(_)) => {}
                 Ok(Err(error)) => drop(trace.log("operator", format_args!("{request} fails: {error}"))),
                 Err(_) => drop(trace.log("operator", format_args!("{request} gets no response"))),

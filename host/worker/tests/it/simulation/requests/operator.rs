@@ -1,10 +1,7 @@
 //! The operator, who works through the operations of a live host and so shares that host's faults.
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use sprag_api::{
-    Actions as _, CancelScheduled, DeadLetters as _, Error, ReplayDeadLetters, ScheduledMessages as _, Sessions as _,
-    SkipSession,
-};
+use sprag_api::{CancelScheduled, Error, ReplayDeadLetters, SkipSession};
 use sprag_core::{
     action::{ActionKind, ActionState},
     effect::HistoryLine,
@@ -187,18 +184,18 @@ async fn request(
         Action::FailHandoff => ActionKind::HandoffFail,
         Action::Replay => {
             let replay = ReplayDeadLetters { entity, sequence_numbers: numbers, all: false, reason: None };
-            return operations.replay_dead_letters(replay, &caller).await.map(|_| None);
+            return operations.dead_letters.replay_dead_letters(replay, &caller).await.map(|_| None);
         }
         Action::Cancel => {
             let cancel = CancelScheduled { entity, sequence_number: numbers[0], reason: None };
-            return operations.cancel_scheduled(cancel, &caller).await.map(|_| None);
+            return operations.scheduled.cancel_scheduled(cancel, &caller).await.map(|_| None);
         }
         Action::SkipSession => {
             let skip = SkipSession { endpoint: None, reason: "planned".to_owned(), dry_run: false };
-            return operations.skip_session(&session.into(), skip, &caller).await.map(|_| None);
+            return operations.sessions.skip_session(&session.into(), skip, &caller).await.map(|_| None);
         }
     };
-    Ok(Some(operations.act(wish_for(kind, event_id, None), &caller).await?.id))
+    Ok(Some(operations.actions.act(wish_for(kind, event_id, None), &caller).await?.id))
 }
 
 fn is_about(Peeked { message, .. }: &Peeked, event: &Event) -> bool {
