@@ -103,6 +103,7 @@ fn crates_know_only_what_the_architecture_says() {
             "config",
             "api applications core embedded gateway hooks rabbitmq runtime schedules server servicebus telemetry worker",
         ),
+        ("assembly", "*"),
         ("sprag", "*"),
     ]);
     let architecture = fs::read_to_string(root().join("ARCHITECTURE.md")).expect("readable");

@@ -14,16 +14,16 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::value::RawValue;
 use sprag_api::{Paged, view::Listing};
+use sprag_assembly::{
+    failure::{Exit, Failure},
+    hostfile::{self, HostFile},
+};
 use sprag_console::AUDIT_ERROR;
 use sprag_http::proxy::{InvalidVariable, ProxyError};
 use sprag_server::problem::Problem;
 use ureq::{Body, RequestBuilder, http::Response};
 
-use crate::{
-    failure::{Exit, Failure},
-    hostfile::{self, HostFile},
-    output,
-};
+use crate::output;
 
 /// Which host to speak to.
 #[derive(Debug, Clone, clap::Args)]

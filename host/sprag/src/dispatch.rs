@@ -1,11 +1,11 @@
 //! Calls the function that implements a parsed command.
 
 use clap::{CommandFactory as _, Parser as _};
+use sprag_assembly::failure::{Failure, Outcome};
 
 use crate::{
     args::{DeadLettersCommand, EndpointsCommand, EventsCommand, OutboxCommand, ScheduledCommand},
     cli::{Cli, Command},
-    failure::{Failure, Outcome},
     verbs::{
         act, backup, call, check, demo, doctor, entities,
         exchange::{self, ParkedCommand},

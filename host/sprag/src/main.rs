@@ -1,22 +1,15 @@
 //! The `sprag` command.
 //!
 //! Start reading at [`cli`], which lists the commands. [`dispatch`] calls their implementations in [`verbs`], which use
-//! [`client`] to reach a running host, and [`host`] to start one. Results go to stdout and everything else to stderr.
-//! [`failure::Exit`] lists the exit codes.
+//! [`client`] to reach a running host, and [`sprag_assembly`] to start one. Results go to stdout and everything else to
+//! stderr. [`sprag_assembly::failure::Exit`] lists the exit codes.
 
 mod args;
 mod cli;
 mod client;
-mod data_directory;
 mod dispatch;
-mod failure;
-mod git_ignore;
-mod host;
-mod hostfile;
 mod live_check;
-mod namespaces;
 mod output;
-mod terminal;
 mod verbs;
 
 use std::process::ExitCode;

@@ -5,8 +5,7 @@ use std::io::{self, Write as _};
 use anstyle::Style;
 use serde::Serialize;
 use sprag_api::{time::Time, view::Listing};
-
-use crate::{
+use sprag_assembly::{
     failure::{Exit, Failure},
     terminal::{FAINT, PLAIN, WIDEST, escape_json, id, is_control, one_line, quote, warn},
 };

@@ -10,10 +10,11 @@ use std::{
 use clap::Args;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
+use sprag_assembly::failure::Failure;
 use sprag_core::input::text;
 use sprag_server::wire::{self, NewMessage};
 
-use crate::{client::answer::Payload, failure::Failure};
+use crate::client::answer::Payload;
 
 /// The limit of the HTTP API. An entity may have a lower one.
 const LARGEST_BODY: u64 = 16 << 20;

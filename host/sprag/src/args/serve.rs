@@ -3,9 +3,8 @@
 use std::{net::SocketAddr, path::PathBuf};
 
 use clap::{Args, ValueEnum};
+use sprag_assembly::dev::DevOptions;
 use sprag_config::Listen;
-
-use crate::host::dev::DevOptions;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\

@@ -8,11 +8,11 @@ use sprag_api::call::{
     Answer, BODY_DIFFERS_HEADER, CallAccepted, CallState, REPEATED_HEADER, REPLY_TYPE_HEADER, Repeat, Reply,
 };
 use sprag_applications::FailureProblem;
+use sprag_assembly::failure::{Exit, Failure};
 use sprag_core::outcome::Failure as HandlerFailure;
 use ureq::http::{Response, StatusCode};
 
 use super::{Client, LARGEST, TIMEOUT, with_query};
-use crate::failure::{Exit, Failure};
 
 /// A larger body waits for `100 Continue`. Otherwise a host that rejects it closes the connection, and its error is lost.
 const SMALL_BODY: usize = 64 << 10;

@@ -1,8 +1,7 @@
 //! Turns an error response of the API into a command's failure.
 
+use sprag_assembly::failure::{Exit, Failure};
 use sprag_server::problem::Problem;
-
-use crate::failure::{Exit, Failure};
 
 pub(super) fn to_failure(problem: Problem) -> Failure {
     let exit = match problem.status {

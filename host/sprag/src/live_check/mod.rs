@@ -11,11 +11,11 @@ mod scenario;
 
 use std::io;
 
+use sprag_assembly::{failure::Failure, log, terminal};
 use sprag_config::{Config, Endpoint};
 
 pub(crate) use self::report::StepResult;
 use self::{interrupts::Interrupts, report::Report, sandbox::Sandbox, scenario::Scenario};
-use crate::{failure::Failure, host::log, terminal};
 
 /// Returns every step's result. With `print`, each is also printed as soon as it is known.
 pub(crate) fn run(config: &Config, print: bool) -> Result<Vec<StepResult>, Failure> {

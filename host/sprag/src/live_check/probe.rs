@@ -1,15 +1,13 @@
 //! The built-in handler of a live check.
 
-use std::{fs::File, path::Path, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
-use sprag_api::{Error, Result, view};
 use sprag_core::{
     ids::{Digest, EndpointName, EventType, HandlerName},
     run::{End, UnitOfWork},
 };
-use sprag_operations::{Backup, HandlerListing};
 use sprag_runtime::{RunInput, RunOutput};
 use sprag_worker::handlers::{Handler, Handlers, Resolved};
 use tokio::sync::watch;
@@ -80,41 +78,5 @@ impl Handlers for Probe {
 
     fn changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
-    }
-}
-
-/// Takes the place of the component list and backups, which the check's host does not have.
-pub(super) struct Absent;
-
-fn absent<T>() -> Result<T> {
-    Err(Error::Invalid("not available in a live check".to_owned()))
-}
-
-impl HandlerListing for Absent {
-    fn handlers(&self) -> Vec<view::Handler> {
-        Vec::new()
-    }
-
-    fn of_endpoint(&self, _: &EndpointName) -> Vec<HandlerName> {
-        Vec::new()
-    }
-
-    fn set_retired(&self, _: HandlerName, _: bool) -> Result<()> {
-        absent()
-    }
-
-    fn reasons(&self, _: &EndpointName) -> Vec<String> {
-        Vec::new()
-    }
-}
-
-#[async_trait]
-impl Backup for Absent {
-    async fn backup(&self, _: &Path) -> Result<u64> {
-        absent()
-    }
-
-    async fn take(&self) -> Result<File> {
-        absent()
     }
 }

@@ -2,7 +2,7 @@
 
 use std::io::Write as _;
 
-use crate::terminal::{self, BAD, GOOD, WAITING};
+use sprag_assembly::terminal::{self, BAD, GOOD, WAITING};
 
 pub(super) type StepError = Box<dyn std::error::Error + Send + Sync>;
 

@@ -2,6 +2,7 @@
 
 use std::{fmt, io, path::Path as FilePath, time::Duration};
 
+use sprag_assembly::{databases, engine::HostEngine, hostfile, namespaces, resources::Resources};
 use sprag_config::{Config, Endpoint, Queue, StoreKind, StoreRef, Subscription, Topology};
 use sprag_core::{format::nimbus, ids::EntityName};
 use sprag_servicebus::{
@@ -13,10 +14,6 @@ use sprag_worker::{EndpointConfig, Named};
 use tempfile::TempDir;
 
 use super::report::StepError;
-use crate::{
-    host::{databases, engine::HostEngine, parts::Parts},
-    hostfile, namespaces,
-};
 
 pub(super) struct Sandbox {
     /// The user's connection settings, with one endpoint and only temporary names.
@@ -117,7 +114,7 @@ impl Sandbox {
         let engine = self.engine.insert(HostEngine::open(config).await.map_err(|failure| failure.text)?);
         engine.declare(config).await.map_err(|failure| failure.text)?;
         let membership = sprag_store::membership::Membership::generate();
-        let parts = Parts::build(engine, membership, config).await.map_err(|failure| failure.text)?;
+        let parts = Resources::build(engine, membership, config).await.map_err(|failure| failure.text)?;
         let endpoint = parts.endpoint(&config.endpoints[0], config);
         if config.stores.values().any(|database| database.kind == StoreKind::Cosmos) {
             self.resources.push(Resource::InboxRecords(endpoint.inbox_at.clone()));

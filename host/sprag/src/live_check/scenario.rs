@@ -2,7 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use sprag_api::{Actions as _, Caller, EventAction};
+use sprag_api::{Caller, EventAction, Operations};
+use sprag_assembly::hostfile;
 use sprag_core::{
     action::ActionKind,
     ids::EntityName,
@@ -11,7 +12,8 @@ use sprag_core::{
     retry::{Jitter, RetryPolicy, Schedule, Strategy},
     seal::Seal,
 };
-use sprag_operations::{Host, HostConfig, Rates};
+use sprag_endpoints::EndpointDirectory;
+use sprag_operations::{OperationsConfig, Rates};
 use sprag_store::query::EventRow;
 use sprag_worker::{EndpointConfig, Keep, Left, Stop, Worker, WorkerConfig};
 use tokio::{
@@ -22,11 +24,10 @@ use tokio::{
 
 use super::{
     interrupts::Interrupts,
-    probe::{Absent, FAILED_ATTEMPTS, FAILING, Probe},
+    probe::{FAILED_ATTEMPTS, FAILING, Probe},
     report::{Report, StepError},
     sandbox::Sandbox,
 };
-use crate::hostfile;
 
 /// Long enough for a broker that activates scheduled messages late.
 const STEP_TIMEOUT: Duration = Duration::from_secs(90);
@@ -63,7 +64,7 @@ pub(super) struct Scenario {
     entry: EntityName,
     has_sessions: bool,
     probe: Arc<Probe>,
-    operations: Host,
+    operations: Operations,
     stop: watch::Sender<bool>,
     worker: JoinHandle<Vec<Left>>,
 }
@@ -91,18 +92,13 @@ impl Scenario {
             signals: Default::default(),
             counters: Arc::default(),
         };
-        let operations = Host::new(HostConfig {
-            endpoints: config.endpoints.clone(),
-            transports: Vec::new(),
-            handlers: probe.clone(),
-            listing: Arc::new(Absent),
-            seal: config.seal.clone(),
-            masks: Default::default(),
-            backup: Arc::new(Absent),
-            signals: config.signals.clone(),
-            rates: Arc::new(Rates::new(Arc::clone(&config.counters), sprag_clock::now())),
-            beside: Arc::new(Vec::new),
-        });
+        let operations = sprag_operations::build(OperationsConfig::new(
+            EndpointDirectory::new(config.endpoints.clone(), Vec::new()),
+            probe.clone(),
+            config.seal.clone(),
+            config.signals.clone(),
+            Arc::new(Rates::new(Arc::clone(&config.counters), sprag_clock::now())),
+        ));
         let (stop, stopped) = Stop::new();
         let worker = tokio::spawn(Worker::build(config, stopped).await?.run(SHUTDOWN_GRACE));
         let (entry, has_sessions) = (sandbox.entry().clone(), sandbox.has_sessions());
@@ -192,7 +188,7 @@ impl Scenario {
     async fn resubmit(&self) -> Result<(), StepError> {
         let action = EventAction::new(ActionKind::Resubmit, FAILING, &self.endpoint.name);
         let caller = Caller { name: "check".to_owned(), ..Caller::default() };
-        self.operations.act(action, &caller).await?;
+        self.operations.actions.act(action, &caller).await?;
         Ok(())
     }
 

@@ -7,6 +7,10 @@ use sprag_api::{
     EventActionRequest, GroupAction, RepairSession, SkipSession, Wait,
     view::{Action, Copied, Done, EndpointTurned, GroupResult, SessionSkip, base64},
 };
+use sprag_assembly::{
+    failure::{Exit, Failure, Outcome},
+    terminal::{self, BAD, GOOD, WAITING},
+};
 use sprag_core::ids::ActionId;
 
 use crate::{
@@ -14,9 +18,7 @@ use crate::{
         FollowArgs, HandoffCommand, PlainArgs, PurgeInboxArgs, ResubmitArgs, SessionArgs, SkipArgs, headers, read_body,
     },
     client::{Client, encode},
-    failure::{Exit, Failure, Outcome},
     output,
-    terminal::{self, BAD, GOOD, WAITING},
 };
 
 pub(crate) fn resubmit(args: ResubmitArgs) -> Outcome {

@@ -10,14 +10,16 @@ use std::{
 
 use clap::Args;
 use sprag_api::view::BackupDone;
+use sprag_assembly::{
+    backup::{BESIDE, write_beside},
+    failure::{Exit, Failure, Outcome},
+};
 use sprag_config::Config;
 use sprag_embedded::{Present, RestoreError};
 
 use self::revocations::{Replaced, Tokens};
 use crate::{
     client::{Client, HostArgs},
-    failure::{Exit, Failure, Outcome},
-    host::backup::{BESIDE, write_beside},
     output,
 };
 
@@ -112,7 +114,7 @@ pub(crate) fn restore(args: &RestoreArgs) -> Outcome {
         }
     };
     fs::create_dir_all(&data).map_err(|error| Failure::failed(format!("cannot create {}: {error}", data.display())))?;
-    crate::git_ignore::protect_data(&data);
+    sprag_assembly::git_ignore::protect_data(&data);
     let present = if args.replace { Present::SetAside(&BESIDE) } else { Present::Kept };
     let credentials = Replaced::read(&data);
     let mut tokens = Tokens::default();

@@ -11,15 +11,18 @@ use sprag_api::{
     call::{Answer, AnswerRequest, CallRequest, CallState, CallStatus, DEFAULT_TIMEOUT, Repeat, Reply},
     query::QueryRequest,
 };
+use sprag_assembly::{
+    failure::{Exit, Failure, Outcome},
+    hostfile,
+    terminal::{self, WAITING},
+};
 use sprag_config as config;
 use sprag_core::outcome;
 
 use crate::{
     args::MessageArgs,
     client::{self, Client, HostArgs, answer::CallResponse},
-    failure::{Exit, Failure, Outcome},
-    hostfile, output,
-    terminal::{self, WAITING},
+    output,
 };
 
 #[derive(Debug, Args)]

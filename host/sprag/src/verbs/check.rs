@@ -6,21 +6,20 @@ use serde::Serialize;
 use sprag_api::view::Listing;
 use sprag_runtime::{Registry, Resolution, watch::Roster};
 
+use sprag_assembly::{
+    databases::{self, Problem},
+    failure::{Exit, Failure, Outcome},
+    namespaces, resources,
+    terminal::{self, BAD, GOOD, WAITING},
+};
 use sprag_config::{Config, ConfigError, Finding, StoreKind, json_schema, sample};
 use sprag_servicebus::topology::Severity;
 
 use super::check_schedules::SchedulePreview;
 use crate::{
     args::CheckArgs,
-    failure::{Exit, Failure, Outcome},
-    host::{
-        self,
-        databases::{self, Problem},
-        parts,
-    },
     live_check::{self, StepResult},
-    namespaces, output,
-    terminal::{self, BAD, GOOD, WAITING},
+    output,
 };
 
 /// Something that `check` found.
@@ -110,9 +109,10 @@ pub(crate) fn check(args: &CheckArgs) -> Outcome {
 /// Loads the configuration and checks the proxy variables, whose warnings it also returns.
 fn load(file: &std::path::Path) -> Result<(Config, Vec<String>), ConfigError> {
     let config = Config::load(file)?;
-    let warnings = host::proxy::check().map_err(|invalid| {
+    let warnings = sprag_assembly::proxy::check().map_err(|invalid| {
         let text = format!("invalid proxy URL: {}", invalid.problem);
-        let finding = Finding { at: None, variable: Some(invalid.variable.into()), code: host::proxy::INVALID, text };
+        let finding =
+            Finding { at: None, variable: Some(invalid.variable.into()), code: sprag_assembly::proxy::INVALID, text };
         ConfigError { file: file.to_owned(), findings: vec![finding] }
     })?;
     Ok((config, warnings))
@@ -120,13 +120,13 @@ fn load(file: &std::path::Path) -> Result<(Config, Vec<String>), ConfigError> {
 
 /// Loads every component as a host would, and says what is refused and which handlers are named but not there.
 fn components(config: &Config, are_deployed: bool) -> Result<Vec<Found>, Failure> {
-    let registry = Registry::new(parts::handlers_of(config));
+    let registry = Registry::new(resources::handlers_of(config));
     // The user who runs `check` may have no access to the host's data.
-    let (roster, unreadable) = match host::roster(config) {
+    let (roster, unreadable) = match sprag_assembly::local_roster(config) {
         Ok(roster) => (roster.read_only(), None),
         Err(failure) => (Roster::default(), Some(failure.text)),
     };
-    let refusals = host::load_all(config, &registry, roster)?;
+    let refusals = sprag_assembly::load_all(config, &registry, roster)?;
     let error = |text| Found::coded("error", "SPR0405", text);
     let mut found = Vec::new();
     let mut names: Vec<_> = registry.handlers().iter().map(|handler| handler.name().clone()).collect();
@@ -138,7 +138,7 @@ fn components(config: &Config, are_deployed: bool) -> Result<Vec<Found>, Failure
     if are_deployed {
         return Ok(found);
     }
-    found.extend(host::unused_settings(config, &names).into_iter().map(Found::warning));
+    found.extend(sprag_assembly::unused_settings(config, &names).into_iter().map(Found::warning));
     for endpoint in &config.endpoints {
         if let Err(why) = registry.ready(&endpoint.name) {
             let folder = config.host.handlers.display();
@@ -167,10 +167,10 @@ fn elsewhere(config: &Config) -> Result<Vec<Found>, Failure> {
     let found = Found::coded;
     started.block_on(async {
         let mut all = Vec::new();
-        if let Err(failure) = host::engine::reject_embedded_data(config) {
+        if let Err(failure) = sprag_assembly::engine::reject_embedded_data(config) {
             all.push(found("error", "SPR0407", failure.text));
         }
-        if let Some(provider) = host::identities(config)?
+        if let Some(provider) = sprag_assembly::identity_provider(config)?
             && let Err(error) = provider.look().await
         {
             all.push(found("warning", "SPR0510", format!("[oidc]: {error}")));
@@ -207,9 +207,14 @@ fn elsewhere(config: &Config) -> Result<Vec<Found>, Failure> {
                 Err(problem) => all.push(found("error", "SPR0504", format!("[store.{name}]: {}", problem.text()))),
             }
         }
-        all.extend(host::migrations::warnings(config).await.into_iter().map(|text| found("warning", "SPR0711", text)));
+        all.extend(
+            sprag_assembly::migrations::warnings(config)
+                .await
+                .into_iter()
+                .map(|text| found("warning", "SPR0711", text)),
+        );
         if is_engine_readable {
-            let warnings = host::inventory::check(config).await.unwrap_or_else(|error| {
+            let warnings = sprag_assembly::inventory::check(config).await.unwrap_or_else(|error| {
                 vec![format!("cannot look for removed queues and subscriptions in the engine: {error}")]
             });
             all.extend(warnings.into_iter().map(Found::warning));
@@ -235,7 +240,9 @@ fn elsewhere(config: &Config) -> Result<Vec<Found>, Failure> {
         }
         for (name, section) in &config.rabbitmq {
             let mut report = |level, code, text| all.push(found(level, code, format!("[rabbitmq.{name}]: {text}")));
-            match super::topology::rabbitmq::problems(&host::rabbitmq::broker(name, section)?, config, name).await {
+            match super::topology::rabbitmq::problems(&sprag_assembly::rabbitmq::broker(name, section)?, config, name)
+                .await
+            {
                 Ok(problems) => problems.into_iter().for_each(|(level, text)| report(level, "SPR0506", text)),
                 Err(error) => report("error", "SPR0505", error.to_string()),
             }

@@ -4,9 +4,10 @@ use std::iter;
 
 use serde::Serialize;
 use sprag_api::schedules::ScheduleTime;
+use sprag_assembly::failure::Failure;
 use sprag_schedules::Schedule;
 
-use crate::{failure::Failure, output};
+use crate::output;
 
 const NEXT_TIMES: usize = 3;
 

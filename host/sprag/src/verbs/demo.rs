@@ -9,15 +9,15 @@ use std::{
     time::Duration,
 };
 
-use sprag_build::{Language as Toolchain, Toolbox, default_tools_folder};
-
-use super::project;
-use crate::{
-    args::Language,
+use sprag_assembly::{
     failure::{Exit, Failure, Outcome},
     hostfile::HostFile,
     terminal::FAINT,
 };
+use sprag_build::{Language as Toolchain, Toolbox, default_tools_folder};
+
+use super::project;
+use crate::args::Language;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\

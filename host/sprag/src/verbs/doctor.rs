@@ -9,6 +9,14 @@ use std::{
 
 use serde::Serialize;
 use sprag_api::view::{Handler, Health, Listing};
+use sprag_assembly::{
+    databases::{self, Problem},
+    engine::reject_embedded_data,
+    failure::{Exit, Failure, Outcome},
+    hostfile::HostFile,
+    resources,
+    terminal::{self, GOOD, WAITING},
+};
 use sprag_build::{Language, Toolbox, default_tools_folder};
 use sprag_config::{self as config, Config, StoreKind};
 use sprag_operations::describe_skew;
@@ -17,15 +25,7 @@ use sprag_runtime::{Mode, Runtime, RuntimeConfig};
 use crate::{
     args::DoctorArgs,
     client::{Client, HostArgs},
-    failure::{Exit, Failure, Outcome},
-    host::{
-        databases::{self, Problem},
-        engine::reject_embedded_data,
-        parts,
-    },
-    hostfile::HostFile,
     output,
-    terminal::{self, GOOD, WAITING},
 };
 
 #[derive(Debug, Serialize)]
@@ -81,7 +81,7 @@ fn here(config: Option<&Path>, args: &HostArgs) -> Vec<Finding> {
 }
 
 fn proxy_variables() -> Vec<Finding> {
-    let problems = crate::host::proxy::check().unwrap_or_else(|invalid| vec![invalid.to_string()]);
+    let problems = sprag_assembly::proxy::check().unwrap_or_else(|invalid| vec![invalid.to_string()]);
     problems.into_iter().map(|text| finding("proxy", false, text)).collect()
 }
 
@@ -93,7 +93,7 @@ fn finding(name: impl Into<String>, ok: bool, text: impl Into<String>) -> Findin
 fn postgres_engine(config: &Config) -> Option<Finding> {
     let name = config.host.engine.as_ref()?;
     let steps = databases::schema_steps(config, name, &config.stores[name], None);
-    let (ok, text) = match reject_embedded_data(config).and_then(|()| parts::executor()?.block_on(steps)) {
+    let (ok, text) = match reject_embedded_data(config).and_then(|()| resources::executor()?.block_on(steps)) {
         Ok(steps) if steps.sql.is_empty() => (true, format!("[store.{name}] is reachable and up to date")),
         Ok(_) => (false, format!("[store.{name}] needs migrations; start a host or see `sprag schema {name}`")),
         Err(failure) => (false, failure.text),
@@ -103,7 +103,7 @@ fn postgres_engine(config: &Config) -> Option<Finding> {
 
 /// Compares each SQL database's clock with this machine's, and reports who has access to a PostgreSQL store.
 fn stores(config: &Config) -> Vec<Finding> {
-    let runtime = match parts::executor() {
+    let runtime = match resources::executor() {
         Ok(runtime) => runtime,
         Err(failure) => return vec![finding("clock", false, failure.text)],
     };

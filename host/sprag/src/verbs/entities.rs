@@ -2,13 +2,15 @@
 
 use clap::{Args, Subcommand};
 use sprag_api::entities::{DeleteEntity, Entity, EntityDeletion};
+use sprag_assembly::{
+    failure::{Exit, Failure, Outcome},
+    terminal,
+};
 
 use crate::{
     args::PlainArgs,
     client::Client,
-    failure::{Exit, Failure, Outcome},
     output::{self, Column, cell, id_cell},
-    terminal,
 };
 
 #[derive(Debug, Subcommand)]

@@ -14,14 +14,16 @@ use sprag_api::{
     exchange::{Export, ExportedEvent, Import, Imported},
     record::{Presence, RecordCheck, RecordSkipped, SkipRecord},
 };
+use sprag_assembly::{
+    failure::{Exit, Failure, Outcome},
+    terminal::{self, FAINT, GOOD, WAITING},
+};
 use sprag_core::{ids::EndpointName, input};
 
 use crate::{
     args::{ListArgs, PlainArgs},
     client::{Client, HostArgs, encode},
-    failure::{Exit, Failure, Outcome},
     output::{self, Cell, cell},
-    terminal::{self, FAINT, GOOD, WAITING},
 };
 
 #[derive(Debug, Subcommand)]

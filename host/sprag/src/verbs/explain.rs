@@ -1,12 +1,9 @@
 //! What an error code means: the pages of `docs/errors`, compiled in.
 
+use sprag_assembly::failure::{Exit, Failure, Outcome};
 use sprag_config::nearest;
 
-use crate::{
-    args::ExplainArgs,
-    failure::{Exit, Failure, Outcome},
-    output,
-};
+use crate::{args::ExplainArgs, output};
 
 macro_rules! pages {
     ($($code:literal),* $(,)?) => {

@@ -6,14 +6,16 @@ use sprag_api::{
     args::parse_id,
     view::{Flow, FlowKind, FlowNode, FlowState},
 };
+use sprag_assembly::{
+    failure::{Exit, Outcome},
+    terminal::{self, FAINT, GOOD, PLAIN, WAITING},
+};
 
 use super::list::{fetch_event, outcome_cell, why};
 use crate::{
     args::PlainArgs,
     client::Client,
-    failure::{Exit, Outcome},
     output::{self, Cell, cell, empty_cell, id_cell, optional_id_cell, time},
-    terminal::{self, FAINT, GOOD, PLAIN, WAITING},
 };
 
 /// Deeper levels are not indented further, so that a long chain of timers stays readable.

@@ -2,13 +2,15 @@
 
 use clap::Args;
 use sprag_api::erasure::{ErasureCounts, Forget, ForgetReport};
+use sprag_assembly::{
+    failure::{Exit, Failure, Outcome},
+    terminal,
+};
 
 use crate::{
     args::PlainArgs,
     client::Client,
-    failure::{Exit, Failure, Outcome},
     output::{self, cell, id_cell, optional_id_cell},
-    terminal,
 };
 
 #[derive(Debug, Args)]

@@ -16,6 +16,11 @@ use std::{
 use clap::Args;
 use serde::Serialize;
 use sprag_api::args::parse_id;
+use sprag_assembly::{
+    failure::{Exit, Failure, Outcome},
+    resources,
+    terminal::{self, BAD, FAINT, GOOD, PLAIN, WAITING},
+};
 use sprag_config::{self as config, Config, Endpoint};
 use sprag_core::{format, ids::HandlerName, message::Message};
 use sprag_replay::{
@@ -24,13 +29,7 @@ use sprag_replay::{
 use sprag_runtime::{Compile, Environment, HandlerConfig, LoadError, RunInput, Runtime, RuntimeConfig};
 use sprag_server::wire::NewMessage;
 
-use crate::{
-    args::MessageArgs,
-    failure::{Exit, Failure, Outcome},
-    host::parts,
-    output,
-    terminal::{self, BAD, FAINT, GOOD, PLAIN, WAITING},
-};
+use crate::{args::MessageArgs, output};
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -96,7 +95,7 @@ pub(crate) fn invoke(args: &InvokeArgs) -> Outcome {
     let sandbox = load(&args.component, &bytes, settings.clone(), &config)?;
     let environment = Arc::new(LocalEnvironment::new(args.allow_http)?);
 
-    let executor = parts::executor()?;
+    let executor = resources::executor()?;
     let Run { mut recording, mut logs, .. } = executor.block_on(async {
         let uses_sql = endpoint.has_sql() && settings.grant.iter().any(|grant| grant.starts_with("sql:"));
         let sql = if uses_sql { Some(database::open(&config, endpoint).await?) } else { None };
@@ -193,9 +192,9 @@ fn run_input(args: &InvokeArgs, endpoint: &Endpoint, config: &Config) -> Result<
         session: message.session_id.clone(),
         enqueued_at: sprag_clock::now(),
         attempt: args.attempt,
-        destinations: Arc::new(parts::PublishList(endpoint.publish.clone())),
+        destinations: Arc::new(resources::PublishList(endpoint.publish.clone())),
         state: Arc::new(args.state.as_deref().map(state_file::read).transpose()?.unwrap_or_default()),
-        max_body: parts::largest_body(endpoint, config),
+        max_body: resources::largest_body(endpoint, config),
         trace: decoded.trace.clone(),
         message: Arc::new(message),
         decoded: Arc::new(decoded),
@@ -205,7 +204,7 @@ fn run_input(args: &InvokeArgs, endpoint: &Endpoint, config: &Config) -> Result<
 
 fn load(file: &Path, bytes: &[u8], settings: HandlerConfig, config: &Config) -> Result<Sandbox, Failure> {
     // A small pool starts quickly and still shares its compiled code with the host.
-    let cache_dir = Some(parts::cache_folder(config));
+    let cache_dir = Some(resources::cache_folder(config));
     let runtime = Runtime::new(RuntimeConfig { cache_dir, max_instances: 4, max_kept: 0, ..RuntimeConfig::default() })
         .map_err(|error| Failure::failed(error.to_string()).code("SPR0406"))?;
     let announce = |step| {

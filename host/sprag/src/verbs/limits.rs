@@ -1,11 +1,9 @@
 //! The table of keys that limits hold back, below `sprag endpoints`.
 
 use sprag_api::view::{Endpoint, LimitKind};
+use sprag_assembly::failure::Failure;
 
-use crate::{
-    failure::Failure,
-    output::{self, cell, empty_cell, id_cell, time},
-};
+use crate::output::{self, cell, empty_cell, id_cell, time};
 
 pub(super) fn print_held(endpoints: &[Endpoint]) -> Result<(), Failure> {
     let mut rows = Vec::new();

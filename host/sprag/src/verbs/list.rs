@@ -17,6 +17,10 @@ use sprag_api::{
         base64_decode,
     },
 };
+use sprag_assembly::{
+    failure::{Exit, Failure, Outcome},
+    terminal::{self, FAINT, WAITING},
+};
 use sprag_core::{excerpt::excerpt, ids::EndpointName, input::text, outcome::Outcome as EventOutcome};
 
 use crate::{
@@ -25,9 +29,7 @@ use crate::{
         ScheduledCommand, TailArgs,
     },
     client::{Client, encode, with_query},
-    failure::{Exit, Failure, Outcome},
     output::{self, Cell, Column, cell, empty_cell, id_cell, optional_id_cell, time},
-    terminal::{self, FAINT, WAITING},
 };
 
 /// Prints a listing that has no pages.

@@ -5,11 +5,9 @@ use std::{fs, io, path::PathBuf};
 use clap::Command;
 use clap_complete::Shell;
 use clap_mangen::Man;
+use sprag_assembly::failure::{Exit, Failure, Outcome};
 
-use crate::{
-    failure::{Exit, Failure, Outcome},
-    output,
-};
+use crate::output;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\

@@ -3,13 +3,13 @@
 use std::{path::PathBuf, time::Duration};
 
 use clap::Args;
+use sprag_assembly::{
+    failure::{Exit, Failure, Outcome},
+    migrations, resources, terminal,
+};
 use sprag_config::{Config, StoreRef};
 
-use crate::{
-    failure::{Exit, Failure, Outcome},
-    host::{migrations, parts},
-    output, terminal,
-};
+use crate::output;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -48,9 +48,9 @@ pub(crate) fn migrate(args: &MigrateArgs) -> Outcome {
         let help = "an endpoint needs inbox = { mode = \"transaction\" } for that";
         return Err(misconfigured(format!("no endpoint runs SQL{store}"), help));
     }
-    parts::executor()?.block_on(async {
+    resources::executor()?.block_on(async {
         let engine = match !args.dry_run && targets.iter().any(|target| matches!(target.store, StoreRef::Embedded(_))) {
-            true => Some(parts::open(&config).await.map_err(explain_lock)?),
+            true => Some(sprag_assembly::engine::open_embedded(&config).await.map_err(explain_lock)?),
             false => None,
         };
         for target in &targets {

@@ -7,15 +7,15 @@ use std::{
 
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
+use sprag_assembly::{
+    failure::{Exit, Failure, Outcome},
+    move_engine::{self, Moved, Request},
+    terminal::{self, GOOD},
+};
 use sprag_config::Config;
 use sprag_postgres::ImportProgress;
 
-use crate::{
-    failure::{Exit, Failure, Outcome},
-    host::move_engine::{self, Moved, Request},
-    output,
-    terminal::{self, GOOD},
-};
+use crate::output;
 
 /// Without a terminal, a line replaces the bar at this interval.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
@@ -64,7 +64,7 @@ pub(crate) fn run(args: &MoveArgs) -> Outcome {
         return Err(Failure::failed(format!("cannot read {}: {error}", file.display()))
             .help("name the embedded engine's data directory with --from"));
     }
-    crate::git_ignore::protect_data(from);
+    sprag_assembly::git_ignore::protect_data(from);
     let request = Request {
         from,
         skipped_tables: &args.skip_table,

@@ -7,14 +7,16 @@ use std::{
 };
 
 use indicatif::{ProgressBar, ProgressStyle};
+use sprag_assembly::{
+    failure::{Exit, Failure, Outcome},
+    terminal::{self, FAINT, GOOD},
+};
 use sprag_build::{Import, Progress, Toolbox, default_tools_folder};
 use sprag_config as config;
 
 use crate::{
     args::{BuildArgs, Language, NewArgs},
-    failure::{Exit, Failure, Outcome},
     output,
-    terminal::{self, FAINT, GOOD},
 };
 
 fn build_language(language: Language) -> sprag_build::Language {

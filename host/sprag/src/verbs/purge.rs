@@ -5,13 +5,9 @@ use sprag_api::{
     PurgeEvents,
     view::{Done, Health},
 };
+use sprag_assembly::failure::{Exit, Failure, Outcome};
 
-use crate::{
-    args::PlainArgs,
-    client::Client,
-    failure::{Exit, Failure, Outcome},
-    output,
-};
+use crate::{args::PlainArgs, client::Client, output};
 
 #[derive(Debug, Args)]
 #[command(after_help = "\

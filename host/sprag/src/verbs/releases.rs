@@ -12,6 +12,10 @@ use clap::{Args, builder::NonEmptyStringValueParser};
 use serde::Serialize;
 use serde_json::json;
 use sprag_api::releases::{Deploy, Promote, Released, ReleasedHandler, Rollback, VersionState};
+use sprag_assembly::{
+    failure::{Exit, Failure, Outcome},
+    migrations, terminal,
+};
 use sprag_config::{self as config, Config};
 
 use self::{
@@ -22,9 +26,7 @@ use super::list::short;
 use crate::{
     args::PlainArgs,
     client::{Client, encode, set_fields, with_query},
-    failure::{Exit, Failure, Outcome},
-    host::migrations,
-    output, terminal,
+    output,
 };
 
 #[derive(Debug, Args)]

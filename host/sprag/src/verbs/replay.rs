@@ -16,6 +16,10 @@ use sprag_api::{
     replay::{EventReplay, MAX_STUBS, Rehearsal, RehearsalEnd, RehearsalRequest, ReplayReport, ReplayRequest},
     view::Listing,
 };
+use sprag_assembly::{
+    failure::{Exit, Failure, Outcome},
+    terminal::{self, BAD, FAINT, GOOD, PLAIN, WAITING},
+};
 use sprag_console::MAX_COMPONENT;
 use sprag_core::{ids::SessionId, input::text};
 use sprag_replay::stub::Stubs;
@@ -23,9 +27,7 @@ use sprag_replay::stub::Stubs;
 use crate::{
     args::PlainArgs,
     client::{Client, set_fields, with_query},
-    failure::{Exit, Failure, Outcome},
     output,
-    terminal::{self, BAD, FAINT, GOOD, PLAIN, WAITING},
 };
 
 #[derive(Debug, Args)]

@@ -1,13 +1,13 @@
 //! The subcommands of `sprag handlers`.
 
 use sprag_api::view::Done;
+use sprag_assembly::{failure::Outcome, terminal};
 
 use super::releases::{history, shadow};
 use crate::{
     args::HandlersCommand,
     client::{Client, encode},
-    failure::Outcome,
-    output, terminal,
+    output,
 };
 
 pub(crate) fn run(command: &HandlersCommand) -> Outcome {

@@ -5,13 +5,15 @@ use sprag_api::{
     schedules::{Schedule, ScheduleRun, ScheduleTrigger, TriggerSchedule},
     view::Listing,
 };
+use sprag_assembly::{
+    failure::{Exit, Outcome},
+    terminal,
+};
 
 use crate::{
     args::PlainArgs,
     client::{Client, encode},
-    failure::{Exit, Outcome},
     output::{self, Cell, Column, cell, id_cell},
-    terminal,
 };
 
 #[derive(Debug, Subcommand)]

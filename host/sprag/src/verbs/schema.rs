@@ -2,13 +2,14 @@
 
 use std::io::{self, Write as _};
 
+use sprag_assembly::{
+    databases,
+    failure::{Exit, Failure, Outcome},
+    resources,
+};
 use sprag_config::{self as config, Config};
 
-use crate::{
-    args::SchemaArgs,
-    failure::{Exit, Failure, Outcome},
-    host::{databases, parts},
-};
+use crate::args::SchemaArgs;
 
 pub(crate) fn schema(args: &SchemaArgs) -> Outcome {
     let config = Config::load(&args.config)?;
@@ -18,7 +19,7 @@ pub(crate) fn schema(args: &SchemaArgs) -> Outcome {
         let near = near.map(|near| format!("; did you mean {near}?")).unwrap_or_default();
         return Err(Failure::usage(format!("no [store.{name}] is a database{near}")));
     };
-    let steps = parts::executor()?.block_on(databases::schema_steps(&config, name, database, args.from))?;
+    let steps = resources::executor()?.block_on(databases::schema_steps(&config, name, database, args.from))?;
     match (steps.sql.is_empty(), steps.found) {
         (true, found) => anstream::eprintln!("[store.{name}] is up to date at schema version {found}"),
         (false, 0) => anstream::eprintln!("[store.{name}] has no tables; this SQL creates them"),

@@ -16,18 +16,17 @@ use sprag_api::{
     time::Time,
     view::{AllSent, Sent},
 };
+use sprag_assembly::{
+    failure::{Exit, Failure, Outcome},
+    hostfile, terminal,
+};
 use sprag_server::wire::{
     NewMessage,
     reader::{MessageReader, Position, Record},
 };
 
 use self::wait::{Tracked, UNMATCHED_HELP, Waiter};
-use crate::{
-    args::SendArgs,
-    client::Client,
-    failure::{Exit, Failure, Outcome},
-    hostfile, output, terminal,
-};
+use crate::{args::SendArgs, client::Client, output};
 
 /// A batch is sent when it has this many messages or bytes.
 const BATCH: usize = 500;

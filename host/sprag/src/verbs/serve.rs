@@ -2,27 +2,25 @@
 
 use std::path::Path;
 
+use sprag_assembly::{
+    Show,
+    dev::{DevLoop, HostSettings},
+    failure::{Exit, Failure, Outcome},
+    log,
+};
 use sprag_config::Config;
 use tracing_subscriber::{EnvFilter, fmt, layer::SubscriberExt as _, util::SubscriberInitExt as _};
 
-use crate::{
-    args::{DevArgs, LogFormat, RunArgs},
-    failure::{Exit, Failure, Outcome},
-    host::{
-        self, Show,
-        dev::{DevLoop, HostSettings},
-        log,
-    },
-};
+use crate::args::{DevArgs, LogFormat, RunArgs};
 
 pub(crate) fn dev(args: &DevArgs) -> Outcome {
     start_log(LogFormat::Human, if args.quiet { "warn" } else { "warn,sprag::handler=info" })?;
     if !args.dir.is_dir() {
         return Err(Failure::usage(format!("{} is not a directory", args.dir.display())));
     }
-    let options = host::dev::with_project_root(&args.to_options());
+    let options = sprag_assembly::dev::with_project_root(&args.to_options());
     let (dev, settings) = DevLoop::new(&options)?;
-    host::serve(settings, &options.dir, Some((dev, Show { messages: !args.quiet })))
+    sprag_assembly::serve(settings, &options.dir, Some((dev, Show { messages: !args.quiet })))
 }
 
 pub(crate) fn run(args: &RunArgs) -> Outcome {
@@ -41,7 +39,7 @@ pub(crate) fn run(args: &RunArgs) -> Outcome {
         tracing::warn!("{warning}");
     }
     let folder = args.config.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new(".")).to_owned();
-    host::serve(HostSettings { config, has_default_endpoint: false }, &folder, None)
+    sprag_assembly::serve(HostSettings { config, has_default_endpoint: false }, &folder, None)
 }
 
 /// To stderr; `SPRAG_LOG` says how much.

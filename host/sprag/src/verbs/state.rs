@@ -8,15 +8,17 @@ use sprag_api::{
     state::{DeleteState, GetState, SetState, StateEntry, StateFilter, StateValue},
     view::{Done, base64, base64_decode},
 };
+use sprag_assembly::{
+    failure::{Exit, Failure, Outcome},
+    terminal,
+};
 use sprag_core::{ids::EndpointName, timer};
 
 use super::list::list_page;
 use crate::{
     args::{ListArgs, PlainArgs, read_body},
     client::Client,
-    failure::{Exit, Failure, Outcome},
     output::{self, Cell, Column, cell, id_cell},
-    terminal,
 };
 
 const NOT_FOUND: &str = "SPR0201";

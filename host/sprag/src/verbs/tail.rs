@@ -10,14 +10,16 @@ use sprag_api::{
     Scope,
     view::{Health, LiveEvent},
 };
+use sprag_assembly::{
+    failure::{Exit, Failure, Outcome},
+    terminal::{self, BAD, FAINT, GOOD, PLAIN, WAITING, one_line},
+};
 use sprag_core::time::{Skew, Timestamp};
 
 use crate::{
     args::TailArgs,
     client::{Client, with_query},
-    failure::{Exit, Failure, Outcome},
     output,
-    terminal::{self, BAD, FAINT, GOOD, PLAIN, WAITING, one_line},
 };
 
 /// The commit delay and clock difference between hosts that `tail` tolerates.

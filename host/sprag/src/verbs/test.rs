@@ -10,17 +10,16 @@ use std::{
 };
 
 use clap::Args;
+use sprag_assembly::{
+    failure::{Exit, Failure, Outcome},
+    terminal::{self, BAD, FAINT, GOOD},
+};
 use sprag_config::{self as config, Config, StoreRef};
 use sprag_core::ids::EndpointName;
 use sprag_scenarios::{Project, Report, junit};
 
 use self::{database::Server, sandbox::Sandbox};
-use crate::{
-    args::LogFormat,
-    failure::{Exit, Failure, Outcome},
-    output,
-    terminal::{self, BAD, FAINT, GOOD},
-};
+use crate::{args::LogFormat, output};
 
 const DIRECTORY: &str = "scenarios";
 /// The JUnit report has the whole trace.

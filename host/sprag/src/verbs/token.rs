@@ -6,12 +6,12 @@ use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
 use serde_json::{Value, json};
 use sprag_api::args::parse_id;
+use sprag_assembly::failure::{Exit, Outcome};
 use sprag_server::tokens::{NewToken, Revoked, TokenLine};
 
 use crate::{
     args::PlainArgs,
     client::{Client, HostArgs, encode},
-    failure::{Exit, Outcome},
     output::{self, Cell, Column, cell, time},
     verbs::list::list,
 };

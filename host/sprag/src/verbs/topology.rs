@@ -3,6 +3,11 @@
 pub(super) mod rabbitmq;
 
 use serde_json::{Map, Value};
+use sprag_assembly::{
+    failure::{Exit, Failure, Outcome},
+    namespaces, resources,
+    terminal::{GOOD, WAITING},
+};
 use sprag_config::Config;
 use sprag_servicebus::{
     administration,
@@ -11,17 +16,14 @@ use sprag_servicebus::{
 
 use crate::{
     args::{TopologyArgs, TopologyCommand},
-    failure::{Exit, Failure, Outcome},
-    host::parts,
-    namespaces, output,
-    terminal::{GOOD, WAITING},
+    output,
 };
 
 pub(crate) fn topology(verb: &TopologyCommand) -> Outcome {
     let (TopologyCommand::Show(args) | TopologyCommand::Diff(args) | TopologyCommand::Apply(args)) = verb;
     let config = Config::load(&args.config)?;
     let chosen = chosen(&config, args)?;
-    let runtime = parts::executor()?;
+    let runtime = resources::executor()?;
     let mut all = Map::new();
     let mut exit = Exit::Done;
     for name in chosen {

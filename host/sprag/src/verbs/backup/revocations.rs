@@ -6,12 +6,11 @@
 use std::{fs, io, path::Path};
 
 use serde::{Deserialize, Serialize};
-use sprag_embedded::Beside;
-
-use crate::{
-    host::backup::{KEY_FILE, TOKEN_FILE},
+use sprag_assembly::{
+    backup::{KEY_FILE, TOKEN_FILE},
     terminal,
 };
+use sprag_embedded::Beside;
 
 #[derive(Serialize, Deserialize)]
 struct Token {

@@ -3,14 +3,13 @@
 use std::{fmt::Display, sync::Arc};
 
 use async_trait::async_trait;
+use sprag_assembly::{failure::Failure, migrations};
 use sprag_config::{Config, Endpoint};
 use sprag_core::sql::{Rows, Statement, StatementError, TransactionId};
 use sprag_embedded::{Engine, Options};
 use sprag_runtime::RunSql;
 use sprag_store::Sql as _;
 use tempfile::TempDir;
-
-use crate::{failure::Failure, host::migrations};
 
 struct TemporaryDatabase {
     name: String,

@@ -3,10 +3,9 @@
 use std::{fs, path::Path};
 
 use serde_json::value::RawValue;
+use sprag_assembly::failure::Failure;
 use sprag_core::input::{json, text};
 use sprag_replay::FixedState;
-
-use crate::failure::Failure;
 
 pub(super) fn read(file: &Path) -> Result<FixedState, Failure> {
     fs::read(file).map_err(|error| error.to_string()).and_then(|bytes| parse(&bytes)).map_err(|cause| {

@@ -5,9 +5,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use sprag_assembly::failure::Failure;
 use sprag_console::MAX_DEPLOYMENT;
 
-use crate::{failure::Failure, verbs::replay::read_component};
+use crate::verbs::replay::read_component;
 
 #[derive(Default)]
 pub(super) struct Bundle {

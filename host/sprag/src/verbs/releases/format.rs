@@ -1,8 +1,7 @@
 //! Formats the values in reports about handler versions.
 
 use sprag_api::releases::VersionState;
-
-use crate::terminal;
+use sprag_assembly::terminal;
 
 pub(crate) fn state_name(state: VersionState) -> &'static str {
     match state {

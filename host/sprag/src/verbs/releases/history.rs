@@ -1,14 +1,16 @@
 //! `sprag handlers history`.
 
 use sprag_api::releases::{HandlerHistory, HandlerVersion, HostVersion, RunCounts, Trial, VersionState};
+use sprag_assembly::{
+    failure::{Exit, Failure, Outcome},
+    terminal::{self, BAD, FAINT, GOOD, WAITING},
+};
 
 use super::format::{grouped, inline, state_name};
 use crate::{
     args::ReportArgs,
     client::{Client, encode},
-    failure::{Exit, Failure, Outcome},
     output::{self, Cell, Column, cell},
-    terminal::{self, BAD, FAINT, GOOD, WAITING},
     verbs::list::short,
 };
 

@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use sprag_api::releases::{HandlerHistory, HostVersion, ReleasedHandler, VersionState};
+use sprag_assembly::{
+    failure::{Exit, Failure},
+    terminal,
+};
 
 use super::{
     format::{inline, state_name},
     history,
 };
-use crate::{
-    client::Client,
-    failure::{Exit, Failure},
-    output, terminal,
-};
+use crate::{client::Client, output};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 

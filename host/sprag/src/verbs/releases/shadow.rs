@@ -1,14 +1,16 @@
 //! `sprag handlers shadow`.
 
 use sprag_api::releases::{ShadowDifference, ShadowReport, ShadowType};
+use sprag_assembly::{
+    failure::Outcome,
+    terminal::{self, BAD, GOOD},
+};
 
 use super::format::{grouped, inline};
 use crate::{
     args::ReportArgs,
     client::{Client, encode},
-    failure::Outcome,
     output::{self, cell, id_cell},
-    terminal::{self, BAD, GOOD},
     verbs::list::short,
 };
 

@@ -5,6 +5,10 @@ use std::time::Duration;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use sprag_api::view::{Endpoint, Event, EventDetail, Listing, PeekedMessage, Sent};
+use sprag_assembly::{
+    failure::{Exit, Failure},
+    terminal::{self, FAINT},
+};
 use sprag_core::{
     format::{self, FormatConfig},
     ids::{EventId, MessageId, SessionId},
@@ -17,9 +21,7 @@ use sprag_core::{
 use crate::{
     args::SendArgs,
     client::{Client, encode},
-    failure::{Exit, Failure},
     output,
-    terminal::{self, FAINT},
     verbs::list::show_log,
 };
 

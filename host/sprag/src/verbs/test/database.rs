@@ -3,6 +3,12 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
+use sprag_assembly::{
+    databases::Problem,
+    engine::HostEngine,
+    failure::{Exit, Failure},
+    migrations,
+};
 use sprag_config::{self as config, Config, StoreKind};
 use sprag_embedded::{Engine, Tier};
 use sprag_migrations::{Dialect, Migration, Reach, Scope};
@@ -20,10 +26,6 @@ use tokio::{
 };
 
 use super::sandbox::Sandbox;
-use crate::{
-    failure::{Exit, Failure},
-    host::{databases::Problem, engine::HostEngine, migrations},
-};
 
 /// Creating and dropping a database wait for checkpoints, which are slow on a busy server.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(300);
@@ -86,7 +88,7 @@ impl Server {
             role: store.and_then(|store| store.sql_role.clone()),
         };
         if let Some(role) = layout.role.take_if(|role| !scratch.can_use_role(role)) {
-            crate::terminal::warn(&format!(
+            sprag_assembly::terminal::warn(&format!(
                 "the role {role:?} (sql_role) does not exist or is not granted to the user of --database; handlers' SQL \
                  runs as that user, so privileges and row security are not tested"
             ));

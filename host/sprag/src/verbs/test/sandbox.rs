@@ -3,6 +3,13 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
+use sprag_assembly::{
+    engine::HostEngine,
+    failure::Failure,
+    migrations::{self, Target},
+    resources::{self, Resources},
+    terminal,
+};
 use sprag_build::{Components, Progress, Toolbox, default_tools_folder};
 use sprag_config::{self as config, Config, Mode, Queue, Remote, StoreRef};
 use sprag_core::{ids::EntityName, retry::Jitter};
@@ -10,17 +17,6 @@ use sprag_embedded::{Engine, FilterSpec, Tier};
 use sprag_runtime::{Registry, watch::Roster};
 use sprag_scenarios::Project;
 use sprag_worker::EndpointConfig;
-
-use crate::{
-    failure::Failure,
-    host::{
-        self,
-        engine::HostEngine,
-        migrations::{self, Target},
-        parts::{self, Parts},
-    },
-    terminal,
-};
 
 /// Locks expire in real time, so they get the longest duration that the engine allows.
 const LOCK_DURATION: Duration = Duration::from_secs(300);
@@ -42,11 +38,11 @@ impl Sandbox {
             config = config.with_folder(directory);
         }
         build(directory, &config.host.handlers, should_build).map_err(|error| Failure::failed(error.to_string()))?;
-        let registry = Registry::new(if has_default_endpoint { Vec::new() } else { parts::handlers_of(&config) });
+        let registry = Registry::new(if has_default_endpoint { Vec::new() } else { resources::handlers_of(&config) });
         load_handlers(&config, &registry)?;
         if has_default_endpoint {
-            config = host::endpoints_for(directory, config, &registry);
-            registry.set_endpoints(parts::handlers_of(&config));
+            config = sprag_assembly::endpoints_for(directory, config, &registry);
+            registry.set_endpoints(resources::handlers_of(&config));
         }
         for endpoint in &config.endpoints {
             registry.ready(&endpoint.name).map_err(|cause| {
@@ -102,7 +98,7 @@ fn load_handlers(config: &Config, registry: &Arc<Registry>) -> Result<(), Failur
         // On a database server this limits one statement, but here it would limit the whole transaction.
         handler.limits.sql_time = handler.limits.sql_time.max(handler.limits.time);
     }
-    match host::load_all(&settings, registry, Roster::default())?.first() {
+    match sprag_assembly::load_all(&settings, registry, Roster::default())?.first() {
         Some((name, cause)) => Err(Failure::failed(format!("{name}.wasm: {cause}")).code("SPR0405")),
         None => Ok(()),
     }
@@ -185,7 +181,7 @@ impl Project for Sandbox {
     }
 
     async fn endpoints(&self, engine: &Engine) -> Result<Vec<EndpointConfig>, String> {
-        let parts = Parts::build(
+        let parts = Resources::build(
             &HostEngine::Embedded(engine.clone()),
             sprag_store::membership::Membership::generate(),
             &self.config,
@@ -198,7 +194,7 @@ impl Project for Sandbox {
             assembled.formats.reserved_ids = Default::default();
             if *is_remote {
                 // A remote broker has entities that the configuration does not declare.
-                assembled.destinations = Arc::new(parts::PublishList(endpoint.publish.clone()));
+                assembled.destinations = Arc::new(resources::PublishList(endpoint.publish.clone()));
             }
             assembled
         });

@@ -1,17 +1,17 @@
 //! `sprag topology` and `sprag check` for RabbitMQ. The JSON has the same fields as for Service Bus.
 
 use serde_json::{Value, json};
+use sprag_assembly::{
+    failure::{Exit, Failure},
+    rabbitmq::{broker, sources},
+};
 use sprag_config::Config;
 use sprag_rabbitmq::{
     Broker, Error,
     topology::{Client, Entity, Locks, QueueCounts, State},
 };
 
-use crate::{
-    args::TopologyCommand,
-    failure::{Exit, Failure},
-    host::rabbitmq::{broker, sources},
-};
+use crate::args::TopologyCommand;
 
 pub(super) struct Report {
     pub(super) lines: Vec<String>,

@@ -1,0 +1,132 @@
+//! Builds the services for applications and operators, and their routes.
+
+use std::sync::Arc;
+
+use sprag_api::Operations;
+use sprag_applications::{ApplicationServices, CallService, QueryService, ScheduleService, Scheduler, SendService};
+use sprag_config::Config;
+use sprag_endpoints::{EndpointDirectory, MessageMasking};
+use sprag_operations::{Cluster, OperationsConfig, Watchdog};
+use sprag_releases::ReleaseContext;
+use sprag_server::{HealthSource, RouteSet};
+use sprag_worker::{Running, handlers::Handlers};
+
+use super::stages::{EndpointStores, Foundation, Observers, ReleaseInputs};
+use crate::{
+    backup, erasure, failure::Failure, inventory::Inventory, lifecycle::PartHealth, parts::supervision::ReleasesPart,
+    reserved_ids, schedules, shared,
+};
+
+/// The stages that the services are built from.
+#[derive(Clone, Copy)]
+pub(super) struct ServiceContext<'a> {
+    pub config: &'a Config,
+    pub foundation: &'a Foundation,
+    pub stores: &'a EndpointStores,
+    pub observers: &'a Observers,
+}
+
+pub(super) struct Services {
+    pub operations: Operations,
+    pub releases: ReleasesPart,
+    pub watchdog: Watchdog,
+    pub cluster: Option<Arc<Cluster>>,
+    pub scheduler: Arc<Scheduler>,
+    pub routes: RouteSet,
+    pub health: HealthSource,
+}
+
+impl Services {
+    pub(super) async fn build(
+        context: ServiceContext<'_>,
+        releases: ReleaseInputs,
+        inventory: Arc<Inventory>,
+        running: Running,
+        part_health: PartHealth,
+    ) -> Result<Self, Failure> {
+        let ServiceContext { config, foundation, stores, observers } = context;
+        let engine = &foundation.engine;
+        let ReleaseInputs { versions, files, folder } = releases;
+        let handlers = versions.router();
+        let scheduler = schedules::scheduler(config, engine);
+        let directory = EndpointDirectory::new(stores.endpoints.clone(), stores.resources.transports());
+        let catalog = versions.catalog(files, folder, directory.clock().clone(), sprag_config::show_limits);
+        let masking = MessageMasking::new(config.host.masks.clone(), directory.clone());
+        let applications = context.applications(&directory, Arc::clone(&handlers), masking.clone());
+        let schedules = Arc::new(ScheduleService::new(directory.clone(), Arc::clone(&scheduler)));
+        let (service, tasks) = versions.into_service(ReleaseContext {
+            masking,
+            directory: directory.clone(),
+            seal: stores.seal.clone(),
+            signals: observers.signals.clone(),
+            schedules: config.schedules.clone(),
+        });
+        let cluster = context.join_cluster(&directory, &inventory).await?;
+        let rates = Arc::clone(&observers.rates);
+        let watchdog =
+            Watchdog::new(directory.clone(), Arc::clone(&handlers), rates.clone(), running, config.host.stall_after);
+        let backup = backup::Folder { engine: engine.embedded().cloned(), data: config.host.data.clone() };
+        let operations = sprag_operations::build(OperationsConfig {
+            directory,
+            handlers,
+            seal: stores.seal.clone(),
+            signals: observers.signals.clone(),
+            rates,
+            masks: config.host.masks.clone(),
+            catalog: Some(Arc::new(catalog)),
+            backup: Some(Arc::new(backup)),
+            cluster: cluster.clone(),
+            entities: Some(inventory),
+            erasure: Some(erasure::config(engine, config)),
+            other_checks: Arc::new(move || part_health.checks()),
+            watchdog: watchdog.report(),
+        });
+        let releases = ReleasesPart { service: Arc::new(service), tasks, actions: Arc::clone(&operations.actions) };
+        let server = &foundation.server;
+        let routes = sprag_console::routes(server, operations.clone(), releases.service.clone(), schedules)
+            .merge(sprag_applications::routes(applications, server.shutdown().clone()));
+        let health = health_source(&operations);
+        Ok(Self { operations, releases, watchdog, cluster, scheduler, routes, health })
+    }
+}
+
+impl ServiceContext<'_> {
+    fn applications(
+        self,
+        directory: &EndpointDirectory,
+        handlers: Arc<dyn Handlers>,
+        masking: MessageMasking,
+    ) -> ApplicationServices {
+        let Observers { signals, counters, ingresses, .. } = self.observers;
+        let engine = Arc::new(self.foundation.engine.clone());
+        ApplicationServices {
+            sends: SendService::new(directory.clone(), signals.clone(), Some(engine)),
+            calls: CallService::new(directory.clone(), signals.clone()),
+            queries: QueryService::new(directory.clone(), handlers, Arc::clone(counters)),
+            ingresses: Arc::clone(ingresses),
+            masking,
+            reserved_id_prefixes: reserved_ids::prefixes(self.config).map(|(prefix, _)| prefix).collect(),
+        }
+    }
+
+    /// None with the embedded engine.
+    async fn join_cluster(
+        self,
+        directory: &EndpointDirectory,
+        inventory: &Inventory,
+    ) -> Result<Option<Arc<Cluster>>, Failure> {
+        let Foundation { membership, shared_state, .. } = self.foundation;
+        let Some(state) = shared_state.clone() else { return Ok(None) };
+        let Observers { signals, rates, .. } = self.observers;
+        let joined = Cluster::join(membership, state, directory.clone(), signals, Arc::clone(rates), inventory.names());
+        joined.await.map(Some).map_err(shared::unavailable)
+    }
+}
+
+fn health_source(operations: &Operations) -> HealthSource {
+    let monitoring = Arc::clone(&operations.monitoring);
+    Box::new(move || {
+        let monitoring = Arc::clone(&monitoring);
+        Box::pin(async move { monitoring.health().await })
+    })
+}

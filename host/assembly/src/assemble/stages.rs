@@ -1,0 +1,183 @@
+//! The stages in which a host is built, up to its worker. Each uses only the stages before it.
+
+use std::sync::Arc;
+
+use sprag_api::shared::SharedState;
+use sprag_applications::ingress::Ingresses;
+use sprag_config::Config;
+use sprag_core::seal::Seal;
+use sprag_hooks::Hooks;
+use sprag_operations::Rates;
+use sprag_releases::{FileStates, FolderControl, HandlerVersions};
+use sprag_runtime::{Registry, Runtime, watch::Watcher};
+use sprag_server::Server;
+use sprag_store::membership::Membership;
+use sprag_telemetry::Changes;
+use sprag_worker::{
+    EndpointConfig, Stop, Worker, WorkerConfig,
+    signal::{CountersByEndpoint, Signals},
+};
+
+use crate::{
+    engine::HostEngine,
+    failure::Failure,
+    handlers, hooks, http, migrations,
+    network::Network,
+    persistent::Persistent,
+    plan::Plan,
+    resources::{self, Resources},
+    say::{self, Following},
+    shared,
+    telemetry::{self, HostTelemetry},
+};
+
+/// The engine and the ports: everything for which a host competes with other processes.
+pub(super) struct Foundation {
+    pub network: Network,
+    pub server: Server,
+    /// None with the embedded engine.
+    pub shared_state: Option<SharedState>,
+    pub membership: Membership,
+    pub engine: HostEngine,
+}
+
+impl Foundation {
+    pub(super) async fn open(plan: &Plan, persistent: &mut Persistent) -> Result<Self, Failure> {
+        let config = &plan.config;
+        let engine = persistent.open_engine(plan).await?;
+        let binding = http::bind(config, persistent.token.clone(), &mut persistent.sockets).await?;
+        let provider = http::identity_provider(config)?;
+        let membership = engine.join().await;
+        let shared_state = engine.shared_state();
+        let server = http::server(config, binding, provider, shared_state.clone(), &membership).await?;
+        let network = Network::bind(&config.embedded, plan.show.is_some(), engine.embedded()).await?;
+        Ok(Self { network, server, shared_state, membership, engine })
+    }
+}
+
+/// The handlers' files and deployed versions. They may still be compiling.
+pub(super) struct LoadedHandlers {
+    pub watcher: Watcher,
+    pub releases: ReleaseInputs,
+    pub registry: Arc<Registry>,
+    pub wasm: Runtime,
+    file_changes: Arc<Changes>,
+}
+
+/// Becomes the release service, once the endpoints exist.
+pub(super) struct ReleaseInputs {
+    pub versions: HandlerVersions,
+    pub files: Arc<FileStates>,
+    pub folder: FolderControl,
+}
+
+impl LoadedHandlers {
+    pub(super) async fn load(
+        plan: &mut Plan,
+        persistent: &mut Persistent,
+        foundation: &Foundation,
+    ) -> Result<Self, Failure> {
+        let Foundation { engine, membership, shared_state, .. } = foundation;
+        let files = Arc::new(FileStates::new(plan.config.host.handlers.clone()));
+        let file_changes = Arc::new(Changes::default());
+        let wasm = persistent.wasm(&plan.config).await?;
+        let endpoints = if plan.has_default_endpoint { Vec::new() } else { resources::handlers_of(&plan.config) };
+        let registry = Registry::new(endpoints);
+        let roster = shared::roster(&plan.config, shared_state.as_ref()).await?;
+        let versions = handlers::open_versions(&wasm, &registry, &plan.config, engine, membership, &files).await?;
+        let watcher = handlers::start(&wasm, &registry, plan, roster.clone(), files.clone(), file_changes.clone())?;
+        let folder = FolderControl::start(watcher.control(), shared_state.clone(), roster.entries);
+        if plan.has_default_endpoint {
+            // The endpoints follow from the types that the handlers claim.
+            files.wait_for_scan().await;
+            plan.config = handlers::endpoints_for(&plan.folder, plan.config.clone(), &registry);
+            registry.set_endpoints(resources::handlers_of(&plan.config));
+        }
+        Ok(Self { watcher, releases: ReleaseInputs { versions, files, folder }, registry, wasm, file_changes })
+    }
+}
+
+/// The endpoints, with their stores and transports.
+pub(super) struct EndpointStores {
+    pub endpoints: Vec<EndpointConfig>,
+    pub migrations: migrations::Status,
+    pub resources: Resources,
+    pub seal: Seal,
+}
+
+impl EndpointStores {
+    pub(super) async fn open(
+        plan: &Plan,
+        persistent: &mut Persistent,
+        foundation: &Foundation,
+        stop: Stop,
+    ) -> Result<Self, Failure> {
+        let config = &plan.config;
+        let seal = Seal::new(&shared::signing_key(config, foundation.shared_state.as_ref()).await?);
+        let resources = Resources::build(&foundation.engine, foundation.membership.clone(), config).await?;
+        let resources = resources.keep_memory(&mut persistent.memory_store);
+        if plan.show.is_some() {
+            migrations::apply_and_watch(config, foundation.engine.embedded()).await?;
+        }
+        let migrations = migrations::Status::watch(config, stop).await;
+        let endpoints = config.endpoints.iter().map(|endpoint| resources.endpoint(endpoint, config)).collect();
+        Ok(Self { endpoints, migrations, resources, seal })
+    }
+}
+
+/// The signals and counters of messages, and their subscribers.
+pub(super) struct Observers {
+    pub telemetry: HostTelemetry,
+    pub ingresses: Arc<Ingresses>,
+    pub hooks: Hooks,
+    pub rates: Arc<Rates>,
+    pub counters: Arc<CountersByEndpoint>,
+    pub message_log: Option<Following>,
+    pub signals: Signals,
+}
+
+impl Observers {
+    pub(super) fn subscribe(plan: &Plan, stores: &EndpointStores, handlers: &LoadedHandlers) -> Result<Self, Failure> {
+        let config = &plan.config;
+        let signals = Signals::default();
+        let message_log = say::follow(&signals, plan.show);
+        let counters = Arc::new(CountersByEndpoint::default());
+        let rates = Arc::new(Rates::new(Arc::clone(&counters), sprag_clock::now()));
+        let hooks = hooks::start(config, &stores.resources, &signals)?;
+        handlers.releases.files.signal_reloads(&signals);
+        let ingresses = Ingresses::new(&config.ingresses);
+        let telemetry = telemetry::start(
+            config,
+            &signals,
+            &counters,
+            &handlers.file_changes,
+            &stores.resources,
+            hooks.view(),
+            Arc::clone(&ingresses),
+        )?;
+        Ok(Self { telemetry, ingresses, hooks, rates, counters, message_log, signals })
+    }
+}
+
+/// The endpoints' entities must exist.
+pub(super) async fn worker(
+    config: &Config,
+    foundation: &Foundation,
+    handlers: &LoadedHandlers,
+    stores: &EndpointStores,
+    observers: &Observers,
+    stop: Stop,
+) -> Result<Worker, Failure> {
+    let worker = WorkerConfig {
+        membership: foundation.membership.clone(),
+        endpoints: stores.endpoints.clone(),
+        handlers: handlers.releases.versions.router(),
+        flight: shared::flight_file(config, foundation.shared_state.as_ref()).await?,
+        seal: stores.seal.clone(),
+        keep: config.keep,
+        purges: config.host.purge,
+        signals: observers.signals.clone(),
+        counters: Arc::clone(&observers.counters),
+    };
+    Worker::build(worker, stop).await.map_err(|error| Failure::failed(error.to_string()).code("SPR0406"))
+}

@@ -1,0 +1,182 @@
+//! The engine that holds a host's queues: the embedded one, or the PostgreSQL store that `[host] engine` names.
+
+use std::{
+    collections::BTreeSet,
+    fs::{self, File, TryLockError},
+    io::{self, Write as _},
+    path::Path,
+    sync::Arc,
+};
+
+use sprag_api::shared::SharedState;
+use sprag_config::{Config, Endpoint};
+use sprag_core::ids::EntityName;
+use sprag_embedded::{DeclareError, Engine, OpenError, Options};
+use sprag_engine::Ingress;
+use sprag_postgres::PostgresEngine;
+use sprag_store::{Store, membership::Membership};
+use sprag_transport::ReceivingTransport;
+
+use crate::{
+    data_directory::LOCK,
+    databases, entities,
+    failure::{Exit, Failure},
+    git_ignore,
+};
+
+#[derive(Clone)]
+pub enum HostEngine {
+    Embedded(Engine),
+    /// With the lock on the data directory, whose flight recorder has room for one process.
+    Postgres(PostgresEngine, Arc<File>),
+}
+
+impl HostEngine {
+    pub async fn open(config: &Config) -> Result<Self, Failure> {
+        let Some(name) = &config.host.engine else { return open_embedded(config).await.map(Self::Embedded) };
+        let lock = lock_directory(&config.host.data)?;
+        reject_embedded_data(config)?;
+        Ok(Self::Postgres(databases::open_engine(config, name).await?, Arc::new(lock)))
+    }
+
+    /// Gives this start of the host its id. On PostgreSQL, other hosts can tell from now on whether it is alive.
+    pub(crate) async fn join(&self) -> Membership {
+        match self {
+            Self::Embedded(_) => Membership::generate(),
+            Self::Postgres(engine, _) => engine.join().await,
+        }
+    }
+
+    pub async fn declare(&self, config: &Config) -> Result<(), Failure> {
+        let declared = match self {
+            Self::Embedded(engine) => engine.declare(entities::specs(config)).await,
+            Self::Postgres(engine, _) => engine.declare(entities::specs(config)).await,
+        };
+        declared.map_err(|error| match (error, self) {
+            (DeclareError::Store(error), Self::Embedded(_)) => Failure::failed(error.to_string()).code("SPR0406"),
+            (DeclareError::Store(error), Self::Postgres(..)) => crate::shared::unavailable(error),
+            (error, _) => {
+                let file = config.file.as_ref().map(|file| format!("{}: ", file.display())).unwrap_or_default();
+                Failure::new(Exit::Configuration, format!("{file}{error}")).code("SPR0104")
+            }
+        })
+    }
+
+    pub async fn close(&self) {
+        match self {
+            Self::Embedded(engine) => engine.close().await,
+            Self::Postgres(_, lock) => {
+                if let Err(error) = lock.unlock() {
+                    tracing::warn!(%error, "cannot unlock the data directory");
+                }
+            }
+        }
+    }
+
+    pub(crate) fn embedded(&self) -> Option<&Engine> {
+        match self {
+            Self::Embedded(engine) => Some(engine),
+            Self::Postgres(..) => None,
+        }
+    }
+
+    pub(crate) fn shared_state(&self) -> Option<SharedState> {
+        self.embedded().is_none().then(|| SharedState::new(self.store()))
+    }
+
+    pub(crate) fn store(&self) -> Arc<dyn Store> {
+        match self {
+            Self::Embedded(engine) => Arc::new(engine.clone()),
+            Self::Postgres(engine, _) => Arc::new(engine.store()),
+        }
+    }
+
+    pub(crate) fn transport(&self) -> Arc<dyn ReceivingTransport> {
+        match self {
+            Self::Embedded(engine) => Arc::new(engine.clone()),
+            Self::Postgres(engine, _) => Arc::new(engine.clone()),
+        }
+    }
+
+    pub(crate) fn ingress(&self) -> Arc<dyn Ingress> {
+        match self {
+            Self::Embedded(engine) => Arc::new(engine.clone()),
+            Self::Postgres(engine, _) => Arc::new(engine.clone()),
+        }
+    }
+
+    pub(crate) fn set_external(&self, destinations: BTreeSet<EntityName>) {
+        match self {
+            Self::Embedded(engine) => engine.set_external(destinations),
+            Self::Postgres(engine, _) => engine.set_external(destinations),
+        }
+    }
+
+    pub(crate) fn endpoint(&self, endpoint: &Endpoint) -> Arc<dyn sprag_engine::Engine> {
+        let (name, source) = (endpoint.name.clone(), endpoint.source.clone());
+        match self {
+            Self::Embedded(engine) => engine.endpoint(name, source),
+            Self::Postgres(engine, _) => engine.endpoint(name, source),
+        }
+    }
+}
+
+pub async fn open_embedded(config: &Config) -> Result<Engine, Failure> {
+    // The engine reports a directory that cannot be created.
+    if fs::create_dir_all(&config.host.data).is_ok() {
+        git_ignore::protect_data(&config.host.data);
+    }
+    let options = Options {
+        emulate: config.embedded.emulate,
+        max_size: Some(config.host.max_size),
+        ..Options::new(&config.host.data)
+    };
+    let opened = tokio::task::spawn_blocking(move || Engine::open(options)).await;
+    opened.map_err(|error| Failure::failed(format!("opening the engine failed: {error}")))?.map_err(|error| {
+        let (exit, code) = match &error {
+            OpenError::Held { .. } => (Exit::DataHeld, "SPR0401"),
+            OpenError::Folder { .. } => (Exit::Failed, "SPR0403"),
+            OpenError::File { .. } | OpenError::Newer { .. } => (Exit::Failed, "SPR0406"),
+        };
+        Failure::new(exit, error.to_string()).code(code).help(format!("sprag explain {code}"))
+    })
+}
+
+/// Even with empty queues the file can hold state, inbox records and handlers' tables, so the operator must decide.
+pub fn reject_embedded_data(config: &Config) -> Result<(), Failure> {
+    let file = config.host.data.join("engine.db");
+    if config.host.engine.is_none() || !file.exists() {
+        return Ok(());
+    }
+    let text = format!(
+        "{} belongs to the embedded engine; with [host] engine, its messages and state would be left behind",
+        file.display()
+    );
+    Err(Failure::new(Exit::Configuration, text).code("SPR0407").help(
+        "copy it to PostgreSQL with `sprag move`, then put engine.db* in another directory; see `sprag explain SPR0407`",
+    ))
+}
+
+/// Uses the embedded engine's lock file, so that hosts of either kind exclude each other.
+fn lock_directory(data: &Path) -> Result<File, Failure> {
+    let failed = |error: io::Error| {
+        Failure::failed(format!("cannot use the data directory {}: {error}", data.display())).code("SPR0403")
+    };
+    git_ignore::prepare_data(data).map_err(failed)?;
+    let mut file = File::options().read(true).append(true).create(true).open(data.join(LOCK)).map_err(failed)?;
+    match file.try_lock() {
+        Ok(()) => file.set_len(0).and_then(|()| writeln!(file, "process {}", std::process::id())).map_err(failed)?,
+        Err(TryLockError::Error(error)) => return Err(failed(error)),
+        Err(TryLockError::WouldBlock) => {
+            let holder = io::read_to_string(&file).map_err(failed)?;
+            let holder = holder.lines().next().unwrap_or("another process");
+            return Err(Failure::new(
+                Exit::DataHeld,
+                format!("the data directory {} is in use by {holder}", data.display()),
+            )
+            .code("SPR0401")
+            .help("hosts share the database, but each needs its own directory and [host] data"));
+        }
+    }
+    Ok(file)
+}

@@ -1,0 +1,50 @@
+//! Assembles a host from its configuration, runs it, and stops it.
+//!
+//! Start reading at [`serve`]. `assemble.rs` builds the parts and lists them, and `lifecycle.rs` starts and stops them.
+//! The public modules open single resources, such as a database, for commands that run without a host.
+
+mod assemble;
+pub mod backup;
+pub mod data_directory;
+pub mod databases;
+pub mod dev;
+pub mod engine;
+mod entities;
+mod erasure;
+pub mod failure;
+pub mod git_ignore;
+mod handlers;
+mod hooks;
+pub mod hostfile;
+mod http;
+pub mod inventory;
+mod lifecycle;
+pub mod log;
+pub mod migrations;
+pub mod move_engine;
+pub mod namespaces;
+mod network;
+mod parts;
+mod persistent;
+mod plan;
+pub mod proxy;
+pub mod rabbitmq;
+mod reload;
+mod reserved_ids;
+pub mod resources;
+mod say;
+mod schedules;
+mod sends;
+mod serve;
+mod service;
+mod shared;
+mod signals;
+mod storage;
+mod telemetry;
+pub mod terminal;
+
+pub use handlers::{endpoints_for, load_all, unused_settings};
+pub use http::identity_provider;
+pub use plan::Show;
+pub use serve::serve;
+pub use shared::local_roster;

@@ -1,0 +1,65 @@
+//! The parts that supervise a host: handler releases, the watchdog, and its membership of a cluster.
+
+use std::{sync::Arc, time::Duration};
+
+use sprag_api::Actions;
+use sprag_operations::{Cluster, Watchdog};
+use sprag_releases::{ReleaseService, ReleaseTasks};
+use sprag_worker::Stop;
+use tokio::{sync::oneshot, task::JoinHandle};
+
+use crate::{
+    failure::Failure,
+    lifecycle::{HealthProbe, Part, StopPhase, StopStep},
+};
+
+const FINAL_STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(crate) struct ReleasesPart {
+    pub service: Arc<ReleaseService>,
+    pub tasks: ReleaseTasks,
+    pub actions: Arc<dyn Actions + Send + Sync>,
+}
+
+impl Part for ReleasesPart {
+    fn health(&self) -> Option<HealthProbe> {
+        let service = Arc::clone(&self.service);
+        Some(Box::new(move || service.health_checks()))
+    }
+
+    fn start(self: Box<Self>, _: &Stop) -> Result<Vec<StopStep>, Failure> {
+        let (stop, stopped) = oneshot::channel();
+        Ok(vec![publish_final_status(stop, tokio::spawn(self.tasks.run(self.actions, stopped)))])
+    }
+}
+
+/// Its health checks are among those of `operations`, which holds its report.
+impl Part for Watchdog {
+    fn start(self: Box<Self>, stop: &Stop) -> Result<Vec<StopStep>, Failure> {
+        let stop = stop.clone();
+        tokio::spawn(self.run(async move { stop.wait().await }));
+        Ok(Vec::new())
+    }
+}
+
+/// None with the embedded engine.
+pub(crate) struct ClusterPart(pub Option<Arc<Cluster>>);
+
+impl Part for ClusterPart {
+    fn start(self: Box<Self>, _: &Stop) -> Result<Vec<StopStep>, Failure> {
+        let Some(cluster) = self.0 else { return Ok(Vec::new()) };
+        let (stop, stopped) = oneshot::channel();
+        Ok(vec![publish_final_status(stop, tokio::spawn(cluster.run(stopped)))])
+    }
+}
+
+/// For a task that publishes its status once more when `stop` is dropped. It outlasts the worker, so that the status
+/// includes the last messages.
+fn publish_final_status(stop: oneshot::Sender<()>, task: JoinHandle<()>) -> StopStep {
+    StopStep::infallible(StopPhase::FinalStatus, async move {
+        drop(stop);
+        if !matches!(tokio::time::timeout(FINAL_STATUS_TIMEOUT, task).await, Ok(Ok(()))) {
+            tracing::warn!("cannot publish this host's final status; the overview may omit its last messages");
+        }
+    })
+}

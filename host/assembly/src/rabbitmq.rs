@@ -1,0 +1,166 @@
+//! Builds the RabbitMQ connectors from the configuration, and starts and stops them.
+
+use std::{sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use futures_util::future::BoxFuture;
+use sprag_api::view::HealthCheck;
+use sprag_config::{Config, RabbitMq, RabbitSource};
+use sprag_connector::{Connector, ConnectorOptions, ConnectorStatus};
+use sprag_core::message::Message;
+use sprag_engine::Ingress;
+use sprag_rabbitmq::{
+    Broker, BrokerOptions, Destination, DestinationOptions, Publisher, QueueSource, SourceOptions, Url, run_connector,
+};
+use sprag_worker::{Sink, Sinks, Stop};
+use tokio::{sync::watch, task::JoinSet};
+use tracing::warn;
+
+use crate::{
+    failure::{Exit, Failure},
+    lifecycle::{HealthProbe, Part, StopPhase, StopStep},
+};
+
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub fn broker(name: &str, section: &RabbitMq) -> Result<Broker, Failure> {
+    let RabbitMq { url, url_file, ca_files, heartbeat, .. } = section.clone();
+    let url = Box::new(move || match &url_file {
+        Some(file) => Url::parse(&file.read().map_err(|error| error.to_string())?),
+        None => Url::parse(&url),
+    });
+    Broker::new(BrokerOptions { url, ca_files, heartbeat })
+        .map_err(|error| Failure::new(Exit::Configuration, format!("[rabbitmq.{name}]: {error}")).code("SPR0104"))
+}
+
+/// The sources that read from `[rabbitmq.NAME]`, with their endpoints.
+pub fn sources<'a>(
+    config: &'a Config,
+    name: &'a str,
+) -> impl Iterator<Item = (&'a sprag_config::Endpoint, &'a RabbitSource)> {
+    let all = config.endpoints.iter().filter_map(|endpoint| Some((endpoint, endpoint.rabbitmq.as_ref()?)));
+    all.filter(move |(_, source)| source.transport == name)
+}
+
+struct ExchangeSink(Destination);
+
+#[async_trait]
+impl Sink for ExchangeSink {
+    /// Returns the destination's boxed future as it is, where `async_trait` would box it a second time.
+    fn send<'sink, 'message, 'future>(
+        &'sink self,
+        message: &'message Message,
+    ) -> BoxFuture<'future, Result<(), sprag_transport::Error>>
+    where
+        'sink: 'future,
+        'message: 'future,
+        Self: 'future,
+    {
+        self.0.send(message)
+    }
+
+    async fn probe(&self) -> Result<(), sprag_transport::Error> {
+        self.0.probe().await
+    }
+}
+
+#[derive(Clone, Default)]
+struct Health(Vec<ConnectorStatus>);
+
+impl Health {
+    /// Readiness does not depend on them: without RabbitMQ a host still processes stored messages and serves operators.
+    fn checks(&self) -> Vec<HealthCheck> {
+        let check = |status: &ConnectorStatus| {
+            let reason = status.problem();
+            HealthCheck { name: status.name().to_owned(), ok: reason.is_none(), needed: false, reason }
+        };
+        self.0.iter().map(check).collect()
+    }
+
+    fn add(&mut self, name: &str) -> ConnectorStatus {
+        let status = ConnectorStatus::new(name, "RabbitMQ");
+        self.0.push(status.clone());
+        status
+    }
+}
+
+pub(crate) struct Connectors {
+    sources: Vec<Connector<QueueSource>>,
+    publishers: Vec<Publisher>,
+    pub sinks: Sinks,
+    health: Health,
+    ingress: Arc<dyn Ingress>,
+}
+
+impl Connectors {
+    /// Does not connect yet.
+    pub(crate) fn new(config: &Config, ingress: Arc<dyn Ingress>) -> Result<Self, Failure> {
+        let mut this = Self {
+            sources: Vec::new(),
+            publishers: Vec::new(),
+            sinks: Sinks::new(),
+            health: Health::default(),
+            ingress,
+        };
+        for (name, section) in &config.rabbitmq {
+            let broker = broker(name, section)?;
+            for (endpoint, source) in sources(config, name) {
+                let options = SourceOptions {
+                    queue: source.queue.clone(),
+                    prefetch: section.prefetch,
+                    stall_after: config.host.stall_after,
+                    max_message_size: source.max_message_size,
+                    queue_type: source.queue_type.clone(),
+                    session_from: source.session_from.clone(),
+                    formats: endpoint.formats.clone(),
+                };
+                let queue = QueueSource::new(broker.clone(), options);
+                let options = ConnectorOptions { target: endpoint.source.clone(), max_backlog: source.max_backlog };
+                let status = this.health.add(&format!("connector {}", endpoint.name));
+                this.sources.push(Connector::new(queue, options, status));
+            }
+            if section.exchanges.is_empty() {
+                continue;
+            }
+            let publisher = Publisher::new(broker, this.health.add(&format!("rabbitmq {name}")));
+            for exchange in &section.exchanges {
+                let destination = publisher.destination(DestinationOptions {
+                    exchange: exchange.exchange.clone(),
+                    routing_key: exchange.routing_key.clone(),
+                    mandatory: exchange.mandatory,
+                });
+                this.sinks.insert(exchange.name.clone(), Arc::new(ExchangeSink(destination)));
+            }
+            this.publishers.push(publisher);
+        }
+        Ok(this)
+    }
+}
+
+impl Part for Connectors {
+    fn health(&self) -> Option<HealthProbe> {
+        let health = self.health.clone();
+        Some(Box::new(move || health.checks()))
+    }
+
+    fn start(self: Box<Self>, stop: &Stop) -> Result<Vec<StopStep>, Failure> {
+        let mut tasks = JoinSet::new();
+        for source in self.sources {
+            let stop = stop.clone();
+            tasks.spawn(run_connector(source, Arc::clone(&self.ingress), Box::pin(async move { stop.wait().await })));
+        }
+        // Dropped to stop the publishers, which must outlast the outbox relay.
+        let publishing = watch::Sender::new(());
+        for publisher in self.publishers {
+            let mut publishing = publishing.subscribe();
+            tasks.spawn(publisher.run(Box::pin(async move { while publishing.changed().await.is_ok() {} })));
+        }
+        Ok(vec![StopStep::infallible(StopPhase::Connectors, async move {
+            drop(publishing);
+            let stopped = async { while tasks.join_next().await.is_some() {} };
+            if tokio::time::timeout(CLOSE_TIMEOUT, stopped).await.is_err() {
+                warn!("the RabbitMQ connectors did not stop in time; unacknowledged messages will be redelivered");
+            }
+        })])
+    }
+}

@@ -1,0 +1,364 @@
+//! The stores, transports and WebAssembly runtime that endpoints are built from.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
+
+use sprag_config::{self as config, Config, StoreRef};
+use sprag_core::{
+    format::FormatConfig,
+    format::{PublishFormat, nimbus},
+    ids::EntityName,
+    limits::{self, Violation},
+    message::Message,
+};
+use sprag_embedded::Tier;
+use sprag_runtime::{Destinations, Runtime, RuntimeConfig, registry::EndpointHandlers};
+use sprag_servicebus::{administration, topology::Severity};
+use sprag_split::SplitEngine;
+use sprag_store::{
+    Store,
+    inbox::{Inbox, InboxBeside, InboxOf},
+    membership::Membership,
+    memory::MemoryStore,
+};
+use sprag_transport::{EntitySettings, ReceivingTransport, Transport};
+use sprag_worker::{EndpointConfig, InboxConfig, Intake, Named, NimbusConfig};
+use tokio::sync::watch;
+use tracing::{info, warn};
+
+use crate::{
+    databases::{self, Opened},
+    engine::HostEngine,
+    failure::{Exit, Failure},
+    git_ignore, namespaces,
+};
+
+/// First pause before a delivery that ended transiently comes again.
+const BACK_OFF: Duration = Duration::from_millis(500);
+
+/// What endpoints are put together from: transports and stores, each once.
+pub struct Resources {
+    pub(crate) engine: HostEngine,
+    membership: Membership,
+    /// The engine's transport. Listings and relays recognise a shared transport by its pointer.
+    local: Arc<dyn ReceivingTransport>,
+    remote: BTreeMap<String, Arc<dyn ReceivingTransport>>,
+    memory: Arc<dyn Store>,
+    databases: BTreeMap<String, Opened>,
+    /// Told by every endpoint and every operator who leaves something in an outbox.
+    outbox: watch::Sender<()>,
+}
+
+impl Resources {
+    /// Opens what endpoints use. A namespace that cannot be reached is no error: it is tried again. A database has to answer once, because
+    /// nothing is known of its tables before.
+    pub async fn build(engine: &HostEngine, membership: Membership, config: &Config) -> Result<Self, Failure> {
+        let mut remote: BTreeMap<String, Arc<dyn ReceivingTransport>> = BTreeMap::new();
+        for (name, namespace) in &config.servicebus {
+            remote.insert(name.clone(), namespaces::transport(config, name, namespace)?);
+        }
+        let mut databases = BTreeMap::new();
+        for (name, database) in &config.stores {
+            let opened = match config.host.engine.as_ref() == Some(name) {
+                true => Opened::Store(engine.store()),
+                false => databases::open(config, name, database).await?,
+            };
+            databases.insert(name.clone(), opened);
+        }
+        Ok(Self {
+            local: engine.transport(),
+            memory: Arc::new(MemoryStore::new()),
+            engine: engine.clone(),
+            membership,
+            remote,
+            databases,
+            outbox: watch::Sender::default(),
+        })
+    }
+
+    /// Reuses the in-memory store of an earlier start, or leaves this one in `kept` for the next.
+    pub(crate) fn keep_memory(mut self, kept: &mut Option<Arc<dyn Store>>) -> Self {
+        self.memory = Arc::clone(kept.get_or_insert(self.memory));
+        self
+    }
+
+    /// The host's engine first: it is asked first where an entity is.
+    pub(crate) fn transports(&self) -> Vec<Arc<dyn Transport>> {
+        std::iter::once(&self.local).chain(self.remote.values()).map(|it| Arc::clone(it) as _).collect()
+    }
+
+    /// By the NAME of a [servicebus.NAME]; none is the host's engine. The reader of the configuration has refused other names.
+    pub(crate) fn transport(&self, name: Option<&str>) -> Arc<dyn ReceivingTransport> {
+        Arc::clone(name.map_or(&self.local, |name| &self.remote[name]))
+    }
+
+    pub fn endpoint(&self, endpoint: &config::Endpoint, config: &Config) -> EndpointConfig {
+        let transport = self.transport(endpoint.transport());
+        let records = Named::new(endpoint.store.place(), self.store(&endpoint.store));
+        let beside = endpoint.inbox_beside();
+        let inbox_at = beside.unwrap_or(&endpoint.store);
+        let inbox_at = Named::new(inbox_at.place(), self.inbox(inbox_at));
+        let store: Arc<dyn Store> = match beside {
+            None => Arc::clone(&records.it),
+            Some(_) => Arc::new(InboxBeside::new(Arc::clone(&records.it), Arc::clone(&inbox_at.it))),
+        };
+        let is_shared = (endpoint.remote.is_some() || config.host.engine.is_some()) && !endpoint.single_host;
+        let engine = match is_atomic(endpoint, config) {
+            true => self.engine.endpoint(endpoint),
+            false => Arc::new(SplitEngine::new(sprag_split::Parts {
+                endpoint: endpoint.name.clone(),
+                source: endpoint.source.clone(),
+                transport: Arc::clone(&transport),
+                store: Arc::clone(&store),
+                expected: endpoint.remote.as_ref().map(|remote| EntitySettings {
+                    requires_session: remote.requires_session,
+                    lock_duration: remote.lock_duration,
+                    max_delivery_count: remote.max_delivery_count,
+                }),
+                is_shared,
+            })),
+        };
+        EndpointConfig {
+            name: endpoint.name.clone(),
+            source: endpoint.source.clone(),
+            limiter: sprag_worker::limits::Limiter::new(
+                &endpoint.name,
+                &endpoint.limits,
+                &records.it,
+                is_shared.then_some(&self.membership),
+            ),
+            engine,
+            transport,
+            store,
+            records,
+            inbox_at,
+            max_batch: endpoint.max_batch as usize,
+            concurrency: endpoint.concurrency as usize,
+            inbox: endpoint.inbox.as_ref().map(|inbox| InboxConfig {
+                retention: inbox.retention,
+                cleanup_interval: inbox.cleanup_interval,
+                lease: (inbox.mode == config::Mode::Lease).then_some(inbox.lease),
+            }),
+            sql: endpoint.has_sql().then(|| endpoint.store.name().into()),
+            retry: endpoint.retry.clone(),
+            formats: FormatConfig {
+                reserved_ids: crate::reserved_ids::at(config, &endpoint.source),
+                ..endpoint.formats.clone()
+            },
+            host_ended_limit: endpoint.host_ended_limit,
+            queries: Arc::new(sprag_worker::query::QueryConfig::new(
+                endpoint.queries.clone(),
+                endpoint.query_concurrency as usize,
+            )),
+            keep_bodies: endpoint.keep_bodies,
+            resolver: resolver(endpoint),
+            nimbus: NimbusConfig {
+                commands: endpoint.nimbus_commands,
+                topic: nimbus_topic(endpoint).filter(|_| {
+                    !endpoint.has_publish_format || endpoint.formats.publish_format != PublishFormat::Plain
+                }),
+            },
+            destinations: self.destinations(endpoint, config),
+            max_body: largest_body(endpoint, config),
+            back_off: BACK_OFF,
+            intake: Intake::new(endpoint.circuit.clone()),
+            unreadable: Arc::default(),
+            outbox: self.outbox.clone(),
+        }
+    }
+
+    /// The reader of the configuration has refused stores that hold inboxes only.
+    fn store(&self, store: &StoreRef) -> Arc<dyn Store> {
+        match store {
+            StoreRef::Embedded(_) => self.engine.store(),
+            StoreRef::Memory(_) => Arc::clone(&self.memory),
+            StoreRef::Named(name) => match &self.databases[name] {
+                Opened::Store(store) => Arc::clone(store),
+                Opened::Inbox(_) => unreachable!("[store.{name}] was refused as a store of records"),
+            },
+        }
+    }
+
+    fn inbox(&self, store: &StoreRef) -> Arc<dyn Inbox> {
+        if let StoreRef::Named(name) = store
+            && let Opened::Inbox(inbox) = &self.databases[name]
+        {
+            return Arc::clone(inbox);
+        }
+        Arc::new(InboxOf::new(self.store(store)))
+    }
+
+    fn destinations(&self, endpoint: &config::Endpoint, config: &Config) -> Arc<dyn Destinations> {
+        let publish = PublishList(endpoint.publish.clone());
+        let exchanges = config.exchanges().cloned().collect();
+        let is_service_bus = endpoint.remote.is_some() || config.embedded.emulate.is_some();
+        let service_bus_limit = is_service_bus.then(|| largest_body(endpoint, config));
+        // Whether a namespace has an entity is found out when the run commits.
+        let here = endpoint.remote.is_none().then(|| (config.destinations().cloned().collect(), self.engine.clone()));
+        Arc::new(Allowed { here, publish, exchanges, service_bus_limit })
+    }
+}
+
+/// Whether the host's engine holds the endpoint's messages, records and inbox, and so commits them together.
+pub(crate) fn is_atomic(endpoint: &config::Endpoint, config: &Config) -> bool {
+    let uses_engine = match &endpoint.store {
+        StoreRef::Embedded(_) => true,
+        StoreRef::Memory(_) => false,
+        StoreRef::Named(name) => config.host.engine.as_ref() == Some(name),
+    };
+    endpoint.remote.is_none() && uses_engine && endpoint.inbox_beside().is_none()
+}
+
+/// How long a start waits for a namespace to say what it has. It starts without that: the namespace may be out of reach for a while.
+const TOPOLOGY_LOOK: Duration = Duration::from_secs(10);
+
+/// A host does not start on entities that would lose or misplace messages (P19, P21, P25). What cannot be looked at is said and left: looking needs
+/// the right Manage, which a host does not need otherwise.
+pub(crate) async fn refuse_unsafe_topology(config: &Config) -> Result<(), Failure> {
+    for (name, namespace) in &config.servicebus {
+        let look = tokio::time::timeout(TOPOLOGY_LOOK, namespaces::problems(config, name, namespace));
+        let Ok(problems) = look.await else {
+            warn!(namespace = name, "cannot check the namespace's entities: no response within {TOPOLOGY_LOOK:?}");
+            continue;
+        };
+        let problems = match problems? {
+            Ok(problems) => problems,
+            Err(error @ administration::Error::Unauthorized { .. }) => {
+                info!(namespace = name, "skipping the startup check of the namespace's entities: {error}");
+                continue;
+            }
+            Err(error) => {
+                warn!(namespace = name, "cannot check the namespace's entities: {error}");
+                continue;
+            }
+        };
+        let (errors, warnings): (Vec<_>, Vec<_>) =
+            problems.into_iter().partition(|problem| problem.severity == Severity::Error);
+        for problem in warnings {
+            warn!(namespace = name, "{problem}");
+        }
+        if !errors.is_empty() {
+            let lines: Vec<String> = errors.iter().map(|problem| format!("\n  {problem}")).collect();
+            return Err(Failure::new(Exit::Configuration, format!("[servicebus.{name}]:{}", lines.concat()))
+                .code("SPR0503")
+                .help("`sprag topology diff` shows what is missing, and `sprag topology apply` creates it"));
+        }
+    }
+    Ok(())
+}
+
+fn nimbus_topic(endpoint: &config::Endpoint) -> Option<EntityName> {
+    (endpoint.remote.as_ref()?.topology == config::Topology::Nimbus).then(|| endpoint.name.as_str().into())
+}
+
+/// On NimBus's topology, responses go through the endpoint's topic like the requests do. Sent straight to the Resolver,
+/// a response could overtake its request, which would then leave the event Pending.
+fn resolver(endpoint: &config::Endpoint) -> Option<EntityName> {
+    let is_default = endpoint.resolver.as_ref().is_none_or(|name| name.as_str().eq_ignore_ascii_case(nimbus::RESOLVER));
+    nimbus_topic(endpoint).filter(|_| is_default).or_else(|| endpoint.resolver.clone())
+}
+
+/// The largest body that a handler of the endpoint may publish.
+pub fn largest_body(endpoint: &config::Endpoint, config: &Config) -> usize {
+    let largest = match &endpoint.remote {
+        Some(remote) => config.servicebus.get(&remote.transport).map(|namespace| namespace.max_message_size),
+        None => {
+            let topics = config.topics.iter().map(|topic| topic.max_message_size);
+            config.queues.iter().map(|queue| queue.max_message_size).chain(topics).max()
+        }
+    };
+    let largest = largest.and_then(|size| usize::try_from(size).ok()).unwrap_or(1 << 20);
+    match (&endpoint.remote, config.embedded.emulate) {
+        (None, Some(Tier::Standard)) => largest.min(limits::STANDARD_MESSAGE_BYTES),
+        _ => largest,
+    }
+}
+
+/// Where an endpoint's handlers may send.
+struct Allowed {
+    /// The entities as configured, and the engine, which knows those that came by the administration. None: they are elsewhere.
+    here: Option<(BTreeSet<EntityName>, HostEngine)>,
+    publish: PublishList,
+    /// RabbitMQ cannot delay a message.
+    exchanges: BTreeSet<EntityName>,
+    /// The largest message, where Service Bus's limits apply.
+    service_bus_limit: Option<usize>,
+}
+
+impl Destinations for Allowed {
+    fn listed(&self) -> &[EntityName] {
+        self.publish.0.as_deref().unwrap_or_default()
+    }
+
+    fn can_schedule(&self, entity: &EntityName) -> bool {
+        !self.exchanges.contains(entity)
+    }
+
+    fn check_message(&self, message: &Message) -> Result<(), Violation> {
+        self.service_bus_limit.map_or(Ok(()), |limit| limits::check_service_bus(message, limit))
+    }
+
+    fn check(&self, entity: &EntityName) -> Result<(), String> {
+        if let Some((known, engine)) = &self.here
+            && !known.contains(entity)
+            && engine.embedded().is_none_or(|engine| engine.target(entity).is_err())
+        {
+            let advice = config::nearest(entity.as_str(), known.iter().map(EntityName::as_str));
+            let advice = advice.map(|near| format!("; did you mean {near:?}?")).unwrap_or_default();
+            return Err(format!("there is no queue or topic {:?}{advice}", entity.as_str()));
+        }
+        self.publish.check(entity)
+    }
+}
+
+/// An endpoint's `publish` setting, without a check that the destination exists.
+pub struct PublishList(pub Option<Vec<EntityName>>);
+
+impl Destinations for PublishList {
+    fn check(&self, entity: &EntityName) -> Result<(), String> {
+        let is_allowed = self.0.as_ref().is_none_or(|allowed| allowed.contains(entity));
+        if is_allowed { Ok(()) } else { Err(format!("{entity:?} is not in the endpoint's `publish`")) }
+    }
+}
+
+pub fn handlers_of(config: &Config) -> Vec<EndpointHandlers> {
+    config
+        .endpoints
+        .iter()
+        .map(|endpoint| EndpointHandlers {
+            endpoint: endpoint.name.clone(),
+            handlers: (!endpoint.handlers.is_empty()).then(|| endpoint.handlers.clone()),
+        })
+        .collect()
+}
+
+/// Compiled code is shared by every host of this user, so that a component is compiled once per machine.
+/// Where the user has no place that can be written to, as in a container, it is kept with the data.
+pub fn cache_folder(config: &Config) -> PathBuf {
+    let folder = sprag_runtime::default_cache_dir().unwrap_or_else(|| config.host.data.join("compiled"));
+    git_ignore::protect_cache(&folder);
+    folder
+}
+
+/// An async runtime for a command that does not run a host.
+pub fn executor() -> Result<tokio::runtime::Runtime, Failure> {
+    let built = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    built.map_err(|error| Failure::failed(format!("cannot start threads: {error}")))
+}
+
+pub async fn runtime(config: &Config) -> Result<Runtime, Failure> {
+    let folder = cache_folder(config);
+    let make = move || Runtime::new(RuntimeConfig { cache_dir: Some(folder), ..RuntimeConfig::default() });
+    let made = tokio::task::spawn_blocking(make)
+        .await
+        .map_err(|error| Failure::failed(format!("the runtime did not start: {error}")))?;
+    made.map_err(|error| {
+        Failure::failed(error.to_string())
+            .code("SPR0406")
+            .help("the directory for compiled code can be set with SPRAG_CACHE")
+    })
+}

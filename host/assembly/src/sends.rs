@@ -1,0 +1,33 @@
+//! Connects idempotent sends to the host's engine.
+
+use async_trait::async_trait;
+use sprag_applications::SendEngine;
+use sprag_core::{
+    ids::EntityName,
+    message::Message,
+    run::{StateWrite, Version},
+};
+use sprag_store::shared::{NAMESPACE, SharedState};
+use sprag_transport::{Error, Receipt};
+
+use crate::engine::HostEngine;
+
+#[async_trait]
+impl SendEngine for HostEngine {
+    async fn send_if_new(
+        &self,
+        entity: &EntityName,
+        messages: Vec<Message>,
+        record: StateWrite,
+    ) -> Result<Option<Vec<Receipt>>, Error> {
+        let absent = Version::default();
+        match self {
+            Self::Embedded(engine) => engine.send_if(entity, messages, NAMESPACE.into(), absent, record).await,
+            Self::Postgres(engine, _) => engine.send_if(entity, messages, NAMESPACE.into(), absent, record).await,
+        }
+    }
+
+    fn state(&self) -> SharedState {
+        SharedState::new(self.store())
+    }
+}
