@@ -492,6 +492,21 @@ fn waiting_calls_and_bodies_are_limited_on_postgresql() {
 }
 
 #[test]
+fn the_response_to_a_head_request_is_not_saved() {
+    let config = "queue = [{ name = 'q' }]\nendpoint = [{ name = 'q', source.queue = 'q' }]\n\
+                  host.console = '127.0.0.1:0'\nembedded = { listen = 'off', administration = 'off' }";
+    let place = Place::new(config, &[("test-noop", "noop")]);
+    let host = place.run();
+    let client = Client::new(&place, &host);
+    // If the first response were saved, the second request would get 422 for reusing the key.
+    for id in ["first", "second"] {
+        let request = client.agent.head(format!("{}/api/call/q?id={id}&timeout=0s", client.address));
+        let request = request.header("authorization", &client.authorization).header("idempotency-key", "key");
+        assert_eq!(request.call().unwrap().status().as_u16(), 202, "{id}");
+    }
+}
+
+#[test]
 fn scenarios_check_replies() {
     let gate = Gate::closed();
     let place = project(&gate, None);

@@ -64,6 +64,8 @@ pub(super) fn routes() -> Vec<Route<Arc<CallRoutes>>> {
             .body(answer::describe_body)
             .responses(answer::describe_call),
         route(Method::GET, "/call/{entity}", Role::App, await_call)
+            // This route also serves HEAD, whose response would otherwise be saved.
+            .key_policy(KeyPolicy::Validate)
             .doc("awaitCall", "Wait for an earlier call")
             .responses(answer::describe_call),
     ]
