@@ -106,7 +106,8 @@ mod tests {
             let (mut client, server) = tokio::io::duplex(4_096);
             let (_running, shutdown) = Shutdown::channel();
             tokio::spawn(serve_connection(server, Router::new().route("/", post(echo)), shutdown));
-            let (started, mut response) = (Instant::now(), String::new());
+            let started = Instant::now();
+            let mut response = String::new();
             client.write_all(sent.as_bytes()).await.unwrap();
             timeout(READ_TIMEOUT * 3, client.read_to_string(&mut response)).await.expect(sent).unwrap();
             assert_eq!(response.split(' ').nth(1), status, "{sent}");

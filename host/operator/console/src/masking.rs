@@ -67,8 +67,11 @@ impl Context {
 
     /// The error of a stalled session or message can be a handler's, and its message is not at hand.
     pub(crate) fn mask_stall(&self, stall: &mut Stall) {
-        if self.masks_errors() && matches!(stall.kind, StallKind::Session | StallKind::Message) {
-            stall.error.iter_mut().for_each(|error| ErrorMask(None).apply(error));
+        if self.masks_errors()
+            && matches!(stall.kind, StallKind::Session | StallKind::Message)
+            && let Some(error) = &mut stall.error
+        {
+            ErrorMask(None).apply(error);
         }
     }
 }
@@ -110,7 +113,9 @@ pub(crate) async fn mask_live_event(masks: &(dyn ErrorMasks + Send + Sync), even
     if text.is_some() || event.error.is_some() {
         let mask = or_hide_all(masks.event_mask(endpoint, id).await);
         let error = event.error.as_mut().map(|error| &mut error.text);
-        [text, error, event.error_summary.as_mut()].into_iter().flatten().for_each(|text| mask.apply(text));
+        for text in [text, error, event.error_summary.as_mut()].into_iter().flatten() {
+            mask.apply(text);
+        }
     }
 }
 

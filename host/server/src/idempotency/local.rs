@@ -24,10 +24,10 @@ const MAX_BYTES: usize = 64 << 20;
 const ENTRY_BYTES: usize = 1_024;
 
 #[derive(Default)]
-pub(super) struct LocalResponses(Mutex<Keys>);
+pub(super) struct LocalResponses(Mutex<KeyTable>);
 
 #[derive(Default)]
-struct Keys {
+struct KeyTable {
     entries: HashMap<String, Entry>,
     /// The keys of finished requests, oldest first. A running request is never evicted.
     finished: BTreeMap<(Instant, String), usize>,
@@ -47,7 +47,8 @@ impl Drop for Reservation<'_> {
 
 impl LocalResponses {
     pub(super) fn erase(&self, sessions: &[SessionId], erases: bool) -> u64 {
-        let (mut keys, mut count) = (self.0.lock(), 0);
+        let mut keys = self.0.lock();
+        let mut count = 0;
         for saved in keys.entries.values_mut().filter_map(|entry| entry.answer.as_mut()) {
             if erase::names_session(&saved.2, sessions) {
                 count += 1;
@@ -88,7 +89,7 @@ impl LocalResponses {
     }
 }
 
-impl Keys {
+impl KeyTable {
     fn evict(&mut self) {
         while self.finished.len() > MIN_KEYS
             && let Some(oldest) = self.finished.first_entry()

@@ -30,7 +30,7 @@ const LEASE: Duration = Duration::from_secs(15);
 const RETENTION: Duration = Duration::from_secs(3_600);
 
 #[derive(Serialize, Deserialize)]
-struct Record {
+struct KeyRecord {
     request: [u8; 32],
     /// `None` while the request is in progress.
     response: Option<EncodedResponse>,
@@ -63,12 +63,17 @@ impl EncodedResponse {
 }
 
 /// Stores `record`, unless the key has a response or another request is in progress. Returns that record then.
-async fn reserve(state: &SharedState, membership: &Membership, key: &str, record: &Record) -> Result<Option<Record>> {
+async fn reserve(
+    state: &SharedState,
+    membership: &Membership,
+    key: &str,
+    record: &KeyRecord,
+) -> Result<Option<KeyRecord>> {
     // Almost every key is new, so it is read only after the write has failed.
     let mut version = Version::default();
     while !state.compare_and_set(key, version, record, Some(LEASE)).await? {
-        let (stored, stored_version) = state.get::<Record>(key).await?;
-        let is_abandoned = |stored: &Record| stored.host.as_ref().is_some_and(|host| membership.is_dead(host));
+        let (stored, stored_version) = state.get::<KeyRecord>(key).await?;
+        let is_abandoned = |stored: &KeyRecord| stored.host.as_ref().is_some_and(|host| membership.is_dead(host));
         if let Some(first) = stored.filter(|stored| !is_abandoned(stored)) {
             return Ok(Some(first));
         }
@@ -85,7 +90,7 @@ pub(super) async fn run_once(
     run: impl Future<Output = Response> + Send + 'static,
 ) -> Result<Response> {
     let key = format!("{PREFIX}{}", hex::encode(&Sha256::digest(key)));
-    let mut record = Record { request: digest, response: None, host: Some(membership.id().to_string()) };
+    let mut record = KeyRecord { request: digest, response: None, host: Some(membership.id().to_string()) };
     if let Some(first) = reserve(state, membership, &key, &record).await? {
         let answer = first.response.map(EncodedResponse::decode).transpose();
         let answer = answer.map_err(|error| Error::Unavailable(format!("the saved response is invalid: {error}")))?;
@@ -115,17 +120,18 @@ pub(super) async fn run_once(
 
 pub(super) async fn erase(state: &SharedState, sessions: &[SessionId], erases: bool) -> Result<u64> {
     let invalid = |key: &str| Error::Unavailable(format!("the saved response {key:?} in sprag_state is invalid"));
-    let (mut after, mut count): (Option<String>, _) = (None, 0);
+    let mut after: Option<String> = None;
+    let mut count = 0;
     loop {
         let mut rows = state.store().state_scan(&NAMESPACE.into(), PREFIX, after.as_deref(), PAGE).await?;
         for (key, row) in &rows {
-            let Record { request, response, .. } = serde_json::from_slice(&row.value).map_err(|_| invalid(key))?;
+            let KeyRecord { request, response, .. } = serde_json::from_slice(&row.value).map_err(|_| invalid(key))?;
             let body = STANDARD.decode(response.map(|it| it.body).unwrap_or_default()).map_err(|_| invalid(key))?;
             if erase::names_session(&body, sessions) {
                 count += 1;
                 if erases {
                     let response = Some(EncodedResponse::encode(erase::replacement()));
-                    state.set(key, &Record { request, response, host: None }, RETENTION).await?;
+                    state.set(key, &KeyRecord { request, response, host: None }, RETENTION).await?;
                 }
             }
         }

@@ -23,7 +23,7 @@ const DEPLOYER_SUFFIX: &str = " sprag-role=deployer";
 const APP_ENDPOINT: &str = "(application token)";
 
 #[derive(Serialize, Deserialize)]
-struct Record {
+struct StoredToken {
     name: String,
     role: Role,
     endpoint: Option<EndpointName>,
@@ -53,11 +53,12 @@ pub(super) fn serialize<S: Serializer>(line: &TokenLine, serializer: S) -> Resul
         Role::Deployer => (Role::Reader, endpoint),
         Role::Reader | Role::Operator | Role::Owner => (role, endpoint),
     };
-    Record { name, role, endpoint, created_at, created_by, expires_at }.serialize(serializer)
+    StoredToken { name, role, endpoint, created_at, created_by, expires_at }.serialize(serializer)
 }
 
 pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<TokenLine, D::Error> {
-    let Record { name, role, endpoint, created_at, created_by, expires_at } = Record::deserialize(deserializer)?;
+    let StoredToken { name, role, endpoint, created_at, created_by, expires_at } =
+        StoredToken::deserialize(deserializer)?;
     let (created_by, Extension { entities, rate }) = match created_by.split_once(SEPARATOR) {
         Some((creator, json)) => (creator.to_owned(), serde_json::from_str(json).map_err(D::Error::custom)?),
         None => (created_by, Extension { entities: Vec::new(), rate: role.default_rate() }),

@@ -34,7 +34,9 @@ impl<S: Sync, F: DeserializeOwned, const LIMIT: u32> FromRequestParts<S> for Lis
 
 impl<F: DeserializeOwned, const LIMIT: u32> ListQuery<F, LIMIT> {
     fn parse(query: &str) -> Result<Self, Problem> {
-        let (mut filter, mut page, mut has_limit) = (Vec::new(), Vec::new(), false);
+        let mut filter = Vec::new();
+        let mut page = Vec::new();
+        let mut has_limit = false;
         let decoded: Vec<(String, String)> = deserialize(query)?;
         for (pair, (name, _)) in query.split('&').filter(|pair| !pair.is_empty()).zip(decoded) {
             has_limit |= name == "limit";
@@ -42,7 +44,8 @@ impl<F: DeserializeOwned, const LIMIT: u32> ListQuery<F, LIMIT> {
         }
         let default = format!("limit={LIMIT}");
         page.extend((!has_limit).then_some(default.as_str()));
-        let (filter, page): (F, Page) = (deserialize(&filter.join("&"))?, deserialize(&page.join("&"))?);
+        let filter: F = deserialize(&filter.join("&"))?;
+        let page: Page = deserialize(&page.join("&"))?;
         check_limit(page.limit)?;
         Ok(Self { filter, page })
     }

@@ -69,7 +69,8 @@ struct DeploymentQuery {
 impl DeploymentQuery {
     /// `serde(flatten)` cannot read numbers and booleans from a query, so the parts are deserialised separately.
     fn parse(query: &str) -> Result<Self, Problem> {
-        let (mut manifest, mut request) = (Vec::new(), Vec::new());
+        let mut manifest = Vec::new();
+        let mut request = Vec::new();
         let decoded: Vec<(String, String)> = deserialize(query)?;
         for (pair, (name, _)) in query.split('&').filter(|pair| !pair.is_empty()).zip(decoded) {
             if name == "handlers" || name == "sizes" { &mut manifest } else { &mut request }.push(pair);
@@ -96,7 +97,8 @@ struct Layout {
 
 impl Layout {
     fn new(manifest: &Manifest) -> Result<Self, Problem> {
-        let (mut names, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut names = Vec::new();
+        let mut seen = BTreeSet::new();
         for name in manifest.handlers.split(',') {
             let is_file_name = !name.starts_with('.') && !name.contains(|c: char| c == '/' || c.is_control());
             if !is_file_name || !(1..=MAX_NAME).contains(&name.len()) {

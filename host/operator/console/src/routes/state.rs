@@ -29,7 +29,9 @@ async fn list(context: Context, mut query: ListQuery<StateFilter>) -> JsonResult
     query.filter.endpoint = context.access.scope_endpoint(query.filter.endpoint)?;
     let mut listing = context.operations.state.list_state(query.filter, query.page).await?;
     if !context.access.role.includes(Role::Operator) {
-        listing.items.iter_mut().for_each(|entry| entry.preview = None);
+        for entry in &mut listing.items {
+            entry.preview = None;
+        }
     }
     Ok(Json(listing))
 }
@@ -43,7 +45,8 @@ async fn get(context: Context, QueryParams(mut query): QueryParams<GetState>) ->
 }
 
 async fn set(context: Context, JsonBody(input): JsonBody<SetState>) -> JsonResult<Done> {
-    let (endpoint, key) = (context.access.scope_endpoint(input.endpoint)?, input.key);
+    let endpoint = context.access.scope_endpoint(input.endpoint)?;
+    let key = input.key;
     let value = match (input.value, input.value_base64) {
         (Some(text), None) => text.into_bytes(),
         (None, Some(text)) => base64_decode(&text).ok_or_else(|| invalid_body("`value_base64` is not base64"))?,
@@ -59,7 +62,8 @@ async fn set(context: Context, JsonBody(input): JsonBody<SetState>) -> JsonResul
 }
 
 async fn delete(context: Context, JsonBody(input): JsonBody<DeleteState>) -> JsonResult<Done> {
-    let (endpoint, key) = (context.access.scope_endpoint(input.endpoint)?, input.key);
+    let endpoint = context.access.scope_endpoint(input.endpoint)?;
+    let key = input.key;
     let update = StateUpdate { endpoint, key, version: input.version, value: None, expiry: Expiry::Never };
     Ok(Json(context.operations.state.update_state(update, &context.caller.because(input.reason)).await?))
 }
