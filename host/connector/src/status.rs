@@ -10,10 +10,10 @@ use tracing::{info, warn};
 pub struct ConnectorStatus {
     name: Arc<str>,
     broker: &'static str,
-    condition: Arc<Mutex<Condition>>,
+    health: Arc<Mutex<ConnectorHealth>>,
 }
 
-enum Condition {
+enum ConnectorHealth {
     Starting,
     Healthy,
     Problem(String),
@@ -22,7 +22,7 @@ enum Condition {
 impl ConnectorStatus {
     /// `name` identifies the health check. Until the first report, its problem is "connecting to `broker`".
     pub fn new(name: &str, broker: &'static str) -> Self {
-        Self { name: name.into(), broker, condition: Arc::new(Mutex::new(Condition::Starting)) }
+        Self { name: name.into(), broker, health: Arc::new(Mutex::new(ConnectorHealth::Starting)) }
     }
 
     pub fn name(&self) -> &str {
@@ -30,29 +30,29 @@ impl ConnectorStatus {
     }
 
     pub fn problem(&self) -> Option<String> {
-        match &*self.condition.lock() {
-            Condition::Starting => Some(format!("connecting to {}", self.broker)),
-            Condition::Healthy => None,
-            Condition::Problem(problem) => Some(problem.clone()),
+        match &*self.health.lock() {
+            ConnectorHealth::Starting => Some(format!("connecting to {}", self.broker)),
+            ConnectorHealth::Healthy => None,
+            ConnectorHealth::Problem(problem) => Some(problem.clone()),
         }
     }
 
     pub fn set_healthy(&self) {
-        let previous = self.replace(Condition::Healthy);
-        if matches!(previous, Condition::Problem(_)) {
+        let previous = self.replace(ConnectorHealth::Healthy);
+        if matches!(previous, ConnectorHealth::Problem(_)) {
             info!("{} has recovered", self.name);
         }
     }
 
     pub fn set_problem(&self, problem: impl Display) {
         let problem = problem.to_string();
-        let previous = self.replace(Condition::Problem(problem.clone()));
-        if !matches!(previous, Condition::Problem(previous) if previous == problem) {
+        let previous = self.replace(ConnectorHealth::Problem(problem.clone()));
+        if !matches!(previous, ConnectorHealth::Problem(previous) if previous == problem) {
             warn!("{}: {problem}", self.name);
         }
     }
 
-    fn replace(&self, condition: Condition) -> Condition {
-        mem::replace(&mut *self.condition.lock(), condition)
+    fn replace(&self, health: ConnectorHealth) -> ConnectorHealth {
+        mem::replace(&mut *self.health.lock(), health)
     }
 }

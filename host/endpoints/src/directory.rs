@@ -19,9 +19,9 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The configured endpoints. Clones share one immutable list.
 #[derive(Clone)]
-pub struct EndpointDirectory(Arc<Contents>);
+pub struct EndpointDirectory(Arc<DirectoryContents>);
 
-struct Contents {
+struct DirectoryContents {
     endpoints: Vec<EndpointConfig>,
     transports: Vec<Arc<dyn Transport>>,
     stores: RecordStores,
@@ -32,7 +32,7 @@ struct Contents {
 impl EndpointDirectory {
     /// `transports` starts with the host's engine. An entity that several of them have belongs to the first.
     pub fn new(endpoints: Vec<EndpointConfig>, transports: Vec<Arc<dyn Transport>>) -> Self {
-        Self(Arc::new(Contents {
+        Self(Arc::new(DirectoryContents {
             stores: RecordStores::of(&endpoints),
             inboxes: once(endpoints.iter().map(|endpoint| &endpoint.inbox_at)),
             clock: EngineClock::new(transports.first().cloned()),

@@ -30,7 +30,7 @@ const BATCH_BYTES: u64 = 4 << 20;
 /// After this much silence, the queue is probably empty.
 const IDLE: Duration = Duration::from_millis(200);
 
-pub(crate) struct Received {
+pub(crate) struct SizedDelivery {
     pub(crate) delivery: Delivery,
     /// Of the properties and the body.
     pub(crate) size: u64,
@@ -69,7 +69,7 @@ impl OrderedConsumer {
     }
 
     /// Waits for one delivery and adds those that have arrived. Cancelling the call loses nothing.
-    pub(crate) async fn next_batch(&mut self) -> Result<Vec<Received>, Error> {
+    pub(crate) async fn next_batch(&mut self) -> Result<Vec<SizedDelivery>, Error> {
         if self.ready.is_empty() {
             let mut next = Some(self.consumer.next().await);
             while let Some(delivery) = next {
@@ -88,13 +88,13 @@ impl OrderedConsumer {
             let size = self.connection.socket().take_message().expect("the socket has counted every delivery");
             bytes += size;
             self.last_taken = delivery.delivery_tag;
-            batch.push(Received { delivery, size });
+            batch.push(SizedDelivery { delivery, size });
         }
         Ok(batch)
     }
 
     /// The next batch, or `None` if no more deliveries are expected without an acknowledgement.
-    pub(crate) async fn remaining_batch(&mut self) -> Result<Option<Vec<Received>>, Error> {
+    pub(crate) async fn remaining_batch(&mut self) -> Result<Option<Vec<SizedDelivery>>, Error> {
         while self.has_credit() {
             let before = self.connection.socket().bytes_read();
             match tokio::time::timeout(IDLE, self.next_batch()).await {

@@ -22,13 +22,13 @@ use tracing::warn;
 use crate::{
     Broker, Error, SourceOptions,
     connection::Connection,
-    consumer::{OrderedConsumer, Received},
+    consumer::{OrderedConsumer, SizedDelivery},
     converter::DeliveryConverter,
     oversized, starvation,
 };
 
 /// An oversized message, and the result of copying it to the side queue.
-type Moved = (Received, Result<(), Error>);
+type Moved = (SizedDelivery, Result<(), Error>);
 
 type QueueBatch = SourceBatch<QueueReceipt>;
 
@@ -37,7 +37,7 @@ pub struct QueueReceipt {
     /// The batch is the dead letter of the delivery that the consumer holds.
     ends_hold: bool,
     /// Messages that have yet to start moving.
-    oversized: VecDeque<Received>,
+    oversized: VecDeque<SizedDelivery>,
 }
 
 pub struct QueueSubscription {
@@ -76,7 +76,7 @@ impl QueueSubscription {
     }
 
     /// Converts the deliveries that are within the size limit, and leaves the others in the receipt.
-    fn batch(&self, deliveries: Vec<Received>) -> QueueBatch {
+    fn batch(&self, deliveries: Vec<SizedDelivery>) -> QueueBatch {
         let received = deliveries.len() as u64;
         let mut messages = Vec::with_capacity(deliveries.len());
         let mut oversized = VecDeque::new();
@@ -90,7 +90,7 @@ impl QueueSubscription {
         SourceBatch { messages, received, receipt: QueueReceipt { ends_hold: false, oversized } }
     }
 
-    fn start_move(&mut self, message: Received) {
+    fn start_move(&mut self, message: SizedDelivery) {
         self.consumer.hold(message.delivery.delivery_tag);
         let broker = self.broker.clone();
         let options = Arc::clone(&self.options);
@@ -102,7 +102,7 @@ impl QueueSubscription {
 
     /// The dead letter for an oversized message. If the message could not be moved, that is the whole message.
     fn dead_letter(&self, moved: Result<Moved, JoinError>) -> Result<QueueBatch, Error> {
-        let (Received { delivery, size }, result) =
+        let (SizedDelivery { delivery, size }, result) =
             moved.map_err(|error| Error::Unavailable(format!("cannot move an oversized message: {error}")))?;
         let side_queue = oversized::side_queue(&self.options);
         let outcome = match &result {

@@ -21,7 +21,7 @@ pub(crate) const STATUS_KEYS: &str = "release-status/";
 /// What a host reports to the others.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct HostStatus {
+pub(crate) struct HostReleases {
     host: String,
     /// The handlers that its endpoints list. `None` if an endpoint takes all.
     listed: Option<BTreeSet<HandlerName>>,
@@ -54,12 +54,12 @@ pub(crate) struct StatusBoard {
     registry: Arc<Registry>,
     router: Arc<VersionRouter>,
     /// `None` if no other host can use the same state.
-    peers: Option<Topic<HostStatus>>,
+    peers: Option<Topic<HostReleases>>,
     applied: Mutex<AppliedRecord>,
     changed: Notify,
 }
 
-impl HostStatus {
+impl HostReleases {
     /// `None` if the host has no endpoint for the handler.
     fn of(&self, name: &HandlerName) -> Option<HandlerStatus> {
         let has_endpoint = self.listed.as_ref().is_none_or(|listed| listed.contains(name));
@@ -75,7 +75,7 @@ impl HandlerStatus {
 }
 
 impl StatusBoard {
-    pub(crate) fn new(registry: Arc<Registry>, router: Arc<VersionRouter>, peers: Option<Topic<HostStatus>>) -> Self {
+    pub(crate) fn new(registry: Arc<Registry>, router: Arc<VersionRouter>, peers: Option<Topic<HostReleases>>) -> Self {
         let host = format!("{}/{}", sprag_platform::host_name(), std::process::id());
         Self { host, registry, router, peers, applied: Mutex::default(), changed: Notify::new() }
     }
@@ -132,13 +132,13 @@ impl StatusBoard {
         Ok(())
     }
 
-    fn own_status(&self) -> HostStatus {
+    fn own_status(&self) -> HostReleases {
         let lists = self.registry.endpoints().into_iter().map(|endpoint| endpoint.handlers);
         let listed = lists.collect::<Option<Vec<_>>>().map(|lists| lists.into_iter().flatten().collect());
         let mut handlers = self.applied.lock().statuses.clone();
         for name in self.router.routes.draining_handlers() {
             handlers.entry(name).or_default().is_draining = true;
         }
-        HostStatus { host: self.host.clone(), listed, handlers }
+        HostReleases { host: self.host.clone(), listed, handlers }
     }
 }
