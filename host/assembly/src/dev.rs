@@ -12,7 +12,7 @@ use std::{
 use sprag_config::{self as config, Config};
 
 pub use self::options::DevOptions;
-use self::rebuild::Builder;
+use self::rebuild::Rebuilder;
 use crate::{
     databases::{self, Problem},
     failure::Failure,
@@ -36,7 +36,7 @@ pub struct DevLoop {
     options: DevOptions,
     loaded: FileVersion,
     listeners: Reached,
-    builder: Option<Builder>,
+    builder: Option<Rebuilder>,
 }
 
 /// Points the options at the directory of the nearest `sprag.toml`, as `build` and `test` do. A directory that
@@ -97,7 +97,7 @@ impl DevLoop {
         self.listeners = listeners.clone();
         let out = &serving.host.handlers;
         if self.builder.as_ref().is_none_or(|builder| builder.out != *out) {
-            self.builder = Builder::start(&self.options, out).inspect_err(Failure::report).ok();
+            self.builder = Rebuilder::start(&self.options, out).inspect_err(Failure::report).ok();
         }
         self.next_settings(Some(serving)).await
     }

@@ -113,7 +113,8 @@ impl HostEngine {
     }
 
     pub(crate) fn endpoint(&self, endpoint: &Endpoint) -> Arc<dyn sprag_engine::Engine> {
-        let (name, source) = (endpoint.name.clone(), endpoint.source.clone());
+        let name = endpoint.name.clone();
+        let source = endpoint.source.clone();
         match self {
             Self::Embedded(engine) => engine.endpoint(name, source),
             Self::Postgres(engine, _) => engine.endpoint(name, source),
@@ -153,7 +154,8 @@ pub fn reject_embedded_data(config: &Config) -> Result<(), Failure> {
         file.display()
     );
     Err(Failure::new(Exit::Configuration, text).code("SPR0407").help(
-        "copy it to PostgreSQL with `sprag move`, then put engine.db* in another directory; see `sprag explain SPR0407`",
+        "copy it to PostgreSQL with `sprag move`, then put engine.db* in another directory; see \
+         `sprag explain SPR0407`",
     ))
 }
 

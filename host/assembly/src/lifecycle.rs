@@ -66,9 +66,9 @@ pub(crate) enum Ending {
     Restart,
 }
 
-type StepResult = Result<(), Failure>;
-type StepWork = Box<dyn FnOnce(Ending) -> LocalBoxFuture<'static, StepResult>>;
-type Interruption = Box<dyn FnOnce() -> StepResult>;
+type StopResult = Result<(), Failure>;
+type StepWork = Box<dyn FnOnce(Ending) -> LocalBoxFuture<'static, StopResult>>;
+type Interruption = Box<dyn FnOnce() -> StopResult>;
 
 /// An error ends the shutdown. The remaining steps are then dropped, with everything that they own.
 pub(crate) struct StopStep {
@@ -78,7 +78,7 @@ pub(crate) struct StopStep {
 }
 
 impl StopStep {
-    pub(crate) fn new(phase: StopPhase, work: impl AsyncFnOnce(Ending) -> StepResult + 'static) -> Self {
+    pub(crate) fn new(phase: StopPhase, work: impl AsyncFnOnce(Ending) -> StopResult + 'static) -> Self {
         let work: StepWork = Box::new(move |ending| Box::pin(async move { work(ending).await }));
         Self { phase, work, on_signal: None }
     }
@@ -92,7 +92,7 @@ impl StopStep {
     }
 
     /// Lets a further signal cancel this step's phase, and any restart. The result of `on_signal` replaces the step's.
-    pub(crate) fn interruptible(self, on_signal: impl FnOnce() -> StepResult + 'static) -> Self {
+    pub(crate) fn interruptible(self, on_signal: impl FnOnce() -> StopResult + 'static) -> Self {
         Self { on_signal: Some(Box::new(on_signal)), ..self }
     }
 }

@@ -65,9 +65,9 @@ impl Sink for ExchangeSink {
 }
 
 #[derive(Clone, Default)]
-struct Health(Vec<ConnectorStatus>);
+struct ConnectorChecks(Vec<ConnectorStatus>);
 
-impl Health {
+impl ConnectorChecks {
     /// Readiness does not depend on them: without RabbitMQ a host still processes stored messages and serves operators.
     fn checks(&self) -> Vec<HealthCheck> {
         let check = |status: &ConnectorStatus| {
@@ -88,7 +88,7 @@ pub(crate) struct Connectors {
     sources: Vec<Connector<QueueSource>>,
     publishers: Vec<Publisher>,
     pub sinks: Sinks,
-    health: Health,
+    health: ConnectorChecks,
     ingress: Arc<dyn Ingress>,
 }
 
@@ -99,7 +99,7 @@ impl Connectors {
             sources: Vec::new(),
             publishers: Vec::new(),
             sinks: Sinks::new(),
-            health: Health::default(),
+            health: ConnectorChecks::default(),
             ingress,
         };
         for (name, section) in &config.rabbitmq {

@@ -19,16 +19,16 @@ use crate::{
 };
 
 /// The error code and message for a variable that cannot be applied.
-struct Rejection(&'static str, String);
+struct OverrideError(&'static str, String);
 
-type Applied = Result<(), Rejection>;
+type Applied = Result<(), OverrideError>;
 
 /// Writes the values of the selected variables into the tree.
 pub(crate) fn overlay<'i>(document: &Document<'i>, root: &mut DeTable<'i>, is_selected: impl Fn(&Variable) -> bool) {
     for (index, variable) in document.variables.iter().enumerate().filter(|(_, variable)| is_selected(variable)) {
         let span = document.span_of_variable(index);
         let applied = match &variable.value {
-            None => Err(Rejection(BAD_VALUE, "it is not UTF-8".to_owned())),
+            None => Err(OverrideError(BAD_VALUE, "it is not UTF-8".to_owned())),
             Some(value) => {
                 // An environment file with Windows line endings leaves a carriage return on each value.
                 let value = value.trim_end_matches('\r');
@@ -36,7 +36,7 @@ pub(crate) fn overlay<'i>(document: &Document<'i>, root: &mut DeTable<'i>, is_se
                 Override { name: &variable.name, value, span: span.clone() }.set(root, root_key(), PREFIX, &path)
             }
         };
-        if let Err(Rejection(code, text)) = applied {
+        if let Err(OverrideError(code, text)) = applied {
             document.report(span.start, code, text);
         }
     }
@@ -72,7 +72,10 @@ impl<'i> Override<'i> {
             (Kind::Map | Kind::List, [name, rest @ ..]) if key.element().kind() == Kind::Table => {
                 if key.kind() == Kind::List && !key.element().keys().any(|key| key.name == "name") {
                     let fix = format!("set the whole list: {}='{}'", prefix.trim_end_matches('_'), key.example());
-                    return Err(Rejection(UNKNOWN_KEY, format!("the entries of `{}` have no names; {fix}", key.name)));
+                    return Err(OverrideError(
+                        UNKNOWN_KEY,
+                        format!("the entries of `{}` have no names; {fix}", key.name),
+                    ));
                 }
                 let (known, mut entries): (Vec<_>, Vec<_>) = match table.get_mut(key.name).map(Spanned::get_mut) {
                     Some(DeValue::Table(map)) => map.iter_mut().map(|(name, it)| (name.to_string(), it)).unzip(),
@@ -89,7 +92,7 @@ impl<'i> Override<'i> {
             (Kind::Map, [name]) => self.set_in_map(table, key, name),
             (_, _) => {
                 let text = format!("`{}` has no nested keys; did you mean {}?", key.name, prefix.trim_end_matches('_'));
-                Err(Rejection(UNKNOWN_KEY, text))
+                Err(OverrideError(UNKNOWN_KEY, text))
             }
         }
     }
@@ -116,11 +119,11 @@ impl<'i> Override<'i> {
         if rest.is_empty() {
             let example = section.keys().find(|key| key.name != "name").map_or("KEY", |key| key.name);
             let text = format!("a key is missing after {name:?}, as in {prefix}{}", variable_part(example));
-            return Err(Rejection(UNKNOWN_KEY, text));
+            return Err(OverrideError(UNKNOWN_KEY, text));
         }
         if rest == ["NAME"] && section.keys().any(|key| key.name == "name") {
             let text = format!("{name:?} cannot be renamed by a variable; change its name in the file");
-            return Err(Rejection(BAD_VALUE, text));
+            return Err(OverrideError(BAD_VALUE, text));
         }
         self.set(table, section, &prefix, rest)
     }
@@ -133,7 +136,7 @@ impl<'i> Override<'i> {
         before: &str,
         name: &str,
         rest: &[&str],
-    ) -> Result<usize, Rejection> {
+    ) -> Result<usize, OverrideError> {
         let matching: Vec<usize> = (0..known.len()).filter(|at| variable_part(&known[*at]) == name).collect();
         match matching[..] {
             [one] => Ok(one),
@@ -144,12 +147,12 @@ impl<'i> Override<'i> {
                     None if known.is_empty() => "declare it in the configuration file first".to_owned(),
                     None => format!("the file has {}", known.join(", ")),
                 };
-                Err(Rejection(UNKNOWN_NAME, format!("no `{}` is called {name}; {advice}", key.name)))
+                Err(OverrideError(UNKNOWN_NAME, format!("no `{}` is called {name}; {advice}", key.name)))
             }
             _ => {
                 let names: Vec<&str> = matching.iter().map(|at| known[*at].as_str()).collect();
                 let text = format!("{name} matches both {}; set the value in the file", names.join(" and "));
-                Err(Rejection(DUPLICATE, text))
+                Err(OverrideError(DUPLICATE, text))
             }
         }
     }
@@ -172,7 +175,7 @@ impl<'i> Override<'i> {
     }
 
     /// Converts the variable's text to the key's TOML type. Validation checks the value later.
-    fn value(&self, key: Key) -> Result<DeValue<'i>, Rejection> {
+    fn value(&self, key: Key) -> Result<DeValue<'i>, OverrideError> {
         let text = self.value.trim();
         let is_list = text.starts_with('[');
         Ok(match key.kind() {
@@ -204,16 +207,16 @@ impl<'i> Override<'i> {
         })
     }
 
-    fn invalid(&self, key: Key) -> Rejection {
+    fn invalid(&self, key: Key) -> OverrideError {
         let text = format!("`{}`: expected a value such as {}, not {:?}", key.name, key.example(), self.value);
-        Rejection(BAD_VALUE, text)
+        OverrideError(BAD_VALUE, text)
     }
 
     /// Parses a list or table. The error does not quote it, because it can contain secrets.
-    fn parse_toml(&self, expected: &str) -> Result<DeValue<'i>, Rejection> {
+    fn parse_toml(&self, expected: &str) -> Result<DeValue<'i>, OverrideError> {
         match DeValue::parse(self.value.trim()) {
             Ok(value) => Ok(self.relocate(value.into_inner())),
-            Err(error) => Err(Rejection(SYNTAX, format!("expected {expected}: {}", error.message()))),
+            Err(error) => Err(OverrideError(SYNTAX, format!("expected {expected}: {}", error.message()))),
         }
     }
 
@@ -247,14 +250,14 @@ fn suffix(rest: &[&str]) -> String {
     rest.iter().map(|part| format!("{SEPARATOR}{}", part.to_uppercase())).collect()
 }
 
-fn unknown_key(section: Key, before: &str, name: &str, rest: &[&str]) -> Rejection {
+fn unknown_key(section: Key, before: &str, name: &str, rest: &[&str]) -> OverrideError {
     if let Some(key) = section.reserved().iter().find(|key| variable_part(key) == name) {
-        return Rejection(RESERVED_KEY, format!("`{key}` is not supported; remove the variable"));
+        return OverrideError(RESERVED_KEY, format!("`{key}` is not supported; remove the variable"));
     }
     let known: Vec<String> = section.keys().map(|key| variable_part(key.name)).collect();
     let advice = match nearest(name, known.iter().map(String::as_str)) {
         Some(near) => format!("did you mean {before}{near}{}?", suffix(rest)),
         None => format!("{before} must be followed by one of {}", known.join(", ")),
     };
-    Rejection(UNKNOWN_KEY, format!("unknown key {name}; {advice}"))
+    OverrideError(UNKNOWN_KEY, format!("unknown key {name}; {advice}"))
 }

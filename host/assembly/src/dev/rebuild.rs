@@ -23,13 +23,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const DEBOUNCE: Duration = Duration::from_millis(20);
 
 /// Dropping it stops the watcher and any running compiler.
-pub(super) struct Builder {
+pub(super) struct Rebuilder {
     pub out: PathBuf,
     _stop: mpsc::Sender<()>,
     toolbox: Toolbox,
 }
 
-impl Builder {
+impl Rebuilder {
     pub(super) fn start(options: &DevOptions, out: &Path) -> Result<Self, Failure> {
         let failed = |error: &dyn Display| {
             Failure::failed(format!("handlers will not be rebuilt or compared with their sources: {error}"))
@@ -51,7 +51,7 @@ impl Builder {
     }
 }
 
-impl Drop for Builder {
+impl Drop for Rebuilder {
     fn drop(&mut self) {
         // The thread is not joined, because it may be waiting for another process's build.
         self.toolbox.end();
@@ -86,7 +86,9 @@ impl SourceWatcher {
                 notices.insert(not_built(&self.options.dir.display().to_string(), &error));
                 Vec::new()
             });
-            notices.difference(&self.notices).for_each(|notice| anstream::println!("{notice}"));
+            for notice in notices.difference(&self.notices) {
+                anstream::println!("{notice}");
+            }
             self.notices = notices;
             // A large tree is polled less often, so that watching it does not occupy a core.
             let idle = (started.elapsed() * 5).clamp(POLL_INTERVAL, Duration::from_secs(2));
@@ -107,7 +109,8 @@ impl SourceWatcher {
         if !self.options.no_build {
             self.select_projects(&mut discovery, notices)?;
         }
-        let (mut changed, mut current) = (Vec::new(), Vec::new());
+        let mut changed = Vec::new();
+        let mut current = Vec::new();
         for (path, project) in &discovery.handlers {
             let name = path.display().to_string();
             let project = match project {

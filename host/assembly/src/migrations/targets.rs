@@ -44,10 +44,13 @@ pub fn targets_in(config: &Config, embedded: Dialect) -> Result<Vec<Target>, Fai
         let dialect = server_dialect(config, store).unwrap_or(embedded);
         let own = Some(shared.join(store.name())).filter(|own| own.is_dir());
         let directory = migrations::load(own.as_ref().unwrap_or(shared), dialect, &stores).map_err(failure)?;
-        let (mut found, skipped) = (directory.migrations, directory.skipped);
+        let mut found = directory.migrations;
+        let skipped = directory.skipped;
         if own.is_some() {
             // Several names can refer to the embedded engine, which has one history.
-            found.iter_mut().for_each(|migration| migration.name = format!("{}/{}", store.name(), migration.name));
+            for migration in &mut found {
+                migration.name = format!("{}/{}", store.name(), migration.name);
+            }
         }
         match targets.iter_mut().find(|target| target.store == *store) {
             Some(target) => {
@@ -90,13 +93,15 @@ impl Target {
     /// Applies and prints the pending migrations, and returns their number. The embedded store needs `engine`. A file
     /// that cannot get its locks is retried for `lock_wait`.
     pub async fn apply(&self, config: &Config, engine: Option<&Engine>, lock_wait: Duration) -> Result<usize, Failure> {
-        let (mut count, mut first_attempt) = (0, sprag_clock::real::instant());
+        let mut count = 0;
+        let mut first_attempt = sprag_clock::real::instant();
         loop {
             match self.apply_next(config, engine).await? {
                 Ok(pending) => {
                     let Some(&index) = pending.first() else { return Ok(count) };
                     self.print(&format!("{GOOD}applied{GOOD:#}"), &self.migrations[index]);
-                    (count, first_attempt) = (count + 1, sprag_clock::real::instant());
+                    count += 1;
+                    first_attempt = sprag_clock::real::instant();
                 }
                 Err(error @ MigrationError::Blocked { .. }) if first_attempt.elapsed() < lock_wait => {
                     print_wait(&format!("{error}; retrying in {} s", RETRY_DELAY.as_secs()));
@@ -145,7 +150,8 @@ impl Target {
 
     /// The outer error means that the store could not be opened.
     pub(super) async fn history(&self, config: &Config) -> Result<Result<History, MigrationError>, Failure> {
-        let (name, migrations) = (self.store.name(), &self.migrations);
+        let name = self.store.name();
+        let migrations = &self.migrations;
         match config.stores.get(name) {
             None => Ok(Engine::migration_history(&config.host.data)),
             Some(database) if database.kind == StoreKind::SqlServer => {
@@ -165,7 +171,8 @@ impl Target {
         config: &Config,
         engine: Option<&Engine>,
     ) -> Result<Result<Vec<usize>, MigrationError>, Failure> {
-        let (name, migrations) = (self.store.name(), &self.migrations);
+        let name = self.store.name();
+        let migrations = &self.migrations;
         match config.stores.get(name) {
             None => Ok(engine.expect("the caller opens the embedded engine").migrate_next(migrations).await),
             Some(database) if database.kind == StoreKind::SqlServer => {
@@ -206,9 +213,11 @@ pub(crate) async fn apply_and_watch(config: &Config, engine: Option<&Engine>) ->
         return Ok(());
     }
     apply_all(initial.clone(), config, engine, false).await?;
-    let (config, engine) = (config.clone(), engine.cloned());
+    let config = config.clone();
+    let engine = engine.cloned();
     tokio::spawn(async move {
-        let (mut previous, mut handled) = (Ok(initial.clone()), Ok(initial));
+        let mut previous = Ok(initial.clone());
+        let mut handled = Ok(initial);
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             let read = targets(&config);

@@ -345,14 +345,11 @@ pub(super) fn check_state(
 /// Whether the event is resolved but still blocks its session (P9). That happens on a remote broker when a host stores
 /// the outcome after losing the session's lock. A skip or a resubmission then only unblocks the session.
 async fn ends_a_stuck_block(endpoint: &EndpointConfig, kind: ActionKind, row: &query::EventRow) -> Result<bool> {
-    let (true, true, None, Some(id)) = (
-        matches!(kind, ActionKind::Skip | ActionKind::Resubmit),
-        row.outcome.outcome.is_final(),
-        row.open_action,
-        &row.outcome.session,
-    ) else {
+    let can_unblock = matches!(kind, ActionKind::Skip | ActionKind::Resubmit);
+    if !can_unblock || !row.outcome.outcome.is_final() || row.open_action.is_some() {
         return Ok(false);
-    };
+    }
+    let Some(id) = &row.outcome.session else { return Ok(false) };
     // A message can have a session id on a source without sessions.
     if !endpoint.engine.settings().await?.requires_session {
         return Ok(false);

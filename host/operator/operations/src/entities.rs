@@ -73,7 +73,7 @@ fn fold(name: &str) -> EntityName {
 }
 
 /// The engine's entities at one moment.
-struct Inventory {
+struct EntitySnapshot {
     entities: Vec<(StoredEntity, Entity)>,
     /// A running host does not report what it declares.
     has_old_host: bool,
@@ -130,7 +130,7 @@ impl EntityService {
         }
     }
 
-    async fn inventory(&self) -> Result<Inventory> {
+    async fn inventory(&self) -> Result<EntitySnapshot> {
         let store = self.entity_store()?;
         let describe = |stored| {
             let entity = store.declared().describe(&stored);
@@ -149,7 +149,7 @@ impl EntityService {
                 entity.origin = EntityOrigin::OtherHost;
             }
         }
-        Ok(Inventory { entities, has_old_host: others.iter().any(Option::is_none) })
+        Ok(EntitySnapshot { entities, has_old_host: others.iter().any(Option::is_none) })
     }
 }
 
@@ -165,7 +165,7 @@ impl Entities for EntityService {
 
     async fn delete_entity(&self, request: DeleteEntity, caller: &Caller) -> Result<EntityDeletion> {
         let DeleteEntity { entity: ref name, dry_run, reason } = request;
-        let Inventory { entities, has_old_host } = self.inventory().await?;
+        let EntitySnapshot { entities, has_old_host } = self.inventory().await?;
         let key = fold(name.as_str());
         let (doomed, remaining): (Vec<_>, Vec<_>) = entities.into_iter().partition(|(StoredEntity { spec, .. }, _)| {
             fold(spec.name.as_str()) == key || spec.topic_name().is_some_and(|topic| fold(topic) == key)

@@ -60,7 +60,9 @@ impl ErrorMasks for ErrorMaskService {
             // Only the first and the latest version of an edited message are stored.
             let is_known = detail.original.is_none() || [first_run, last_run].contains(&Some(index));
             let mask = if is_known { &mask } else { &unknown };
-            entry.error.iter_mut().for_each(|error| mask.apply(&mut error.text));
+            if let Some(error) = &mut entry.error {
+                mask.apply(&mut error.text);
+            }
             let is_run = entry.started_at.is_some() && entry.outcome != Some(Outcome::Completed);
             if let Some(reason) = entry.reason.as_mut().filter(|reason| is_run || quotes_transient_error(reason)) {
                 mask.apply(reason);
@@ -91,11 +93,17 @@ impl ErrorMasks for ErrorMaskService {
 }
 
 fn apply_to_event(mask: &ErrorMask, event: &mut Event) {
-    if has_handler_reason(event) {
-        event.reason.iter_mut().for_each(|reason| mask.apply(reason));
+    if has_handler_reason(event)
+        && let Some(reason) = &mut event.reason
+    {
+        mask.apply(reason);
     }
-    event.error.iter_mut().for_each(|error| mask.apply(&mut error.text));
-    event.error_summary.iter_mut().for_each(|summary| mask.apply(summary));
+    if let Some(error) = &mut event.error {
+        mask.apply(&mut error.text);
+    }
+    if let Some(summary) = &mut event.error_summary {
+        mask.apply(summary);
+    }
 }
 
 /// A handler gives the reason when it discards, hands off or dead-letters a message.

@@ -33,7 +33,8 @@ impl Events for EventService {
         let mut page = page;
         let mut has_exact = false;
         if let Some(after) = page.after.as_deref().and_then(|after| after.strip_prefix(AFTER_EXACT)) {
-            (page, has_exact) = (Page { after: Some(after.to_owned()), ..page }, true);
+            page = Page { after: Some(after.to_owned()), ..page };
+            has_exact = true;
         }
         let mut items = Vec::new();
         // No index is sorted by id. Exact matches come first, so that they need no scan.

@@ -62,7 +62,9 @@ impl Exchange for ExchangeService {
             false => self.masking.view(&kept).masked,
         };
         if !masked.is_empty() {
-            (message.body, message.body_base64, message.body_value) = (self.masking.view(&kept).body, None, None);
+            message.body = self.masking.view(&kept).body;
+            message.body_base64 = None;
+            message.body_value = None;
         }
         // Audited first, because a disclosure cannot be undone.
         let target = row.outcome.event_id.to_string();
@@ -222,6 +224,9 @@ pub(super) async fn link(
         ..HistoryLine::new(event_id.clone(), HistoryKind::Action, directory.now())
     };
     if let Err(error) = history::append(&*directory.stores()[index], endpoint, event_id, describe).await {
-        tracing::warn!(%endpoint, event = %event_id, %error, "sent a copy but could not record it in the event's history");
+        tracing::warn!(
+            %endpoint, event = %event_id, %error,
+            "sent a copy but could not record it in the event's history"
+        );
     }
 }

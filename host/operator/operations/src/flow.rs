@@ -22,7 +22,7 @@ use sprag_core::{
 use sprag_endpoints::EndpointDirectory;
 use sprag_store::query::EventRow;
 
-use self::queues::{Queues, Route};
+use self::queues::{MessageRoute, QueueReader};
 use crate::{detail, listings};
 
 const MAX_NODES: usize = 500;
@@ -30,13 +30,13 @@ const MAX_NODES: usize = 500;
 type EventKey = (EndpointName, EventId);
 
 /// An event with its history.
-struct Tracked {
+struct TrackedEvent {
     store: usize,
     row: EventRow,
     history: Vec<HistoryLine>,
 }
 
-impl Tracked {
+impl TrackedEvent {
     async fn load(directory: &EndpointDirectory, (store, row): (usize, EventRow)) -> Result<Self> {
         let history = directory.stores()[store].history(&row.endpoint, &row.outcome.event_id).await?;
         Ok(Self { store, row, history })
@@ -97,7 +97,7 @@ fn key_of(row: &EventRow) -> EventKey {
 }
 
 /// A published message whose events have not been looked up yet.
-struct Sent {
+struct SentMessage {
     parent: usize,
     /// Its position among the parent's messages.
     position: usize,
@@ -105,7 +105,7 @@ struct Sent {
     message: PublishedMessage,
 }
 
-impl Sent {
+impl SentMessage {
     fn link(&self) -> FlowNode {
         let message = &self.message;
         let kind = match message {
@@ -131,17 +131,17 @@ impl Sent {
 /// The position of a node that its parent's history does not list.
 const LAST: usize = usize::MAX;
 
-struct Builder<'a> {
+struct FlowBuilder<'a> {
     directory: &'a EndpointDirectory,
     seal: &'a Seal,
     only: Option<&'a EndpointName>,
-    queues: Queues<'a>,
+    queues: QueueReader<'a>,
     /// In the order in which they were found, each with its position among its siblings.
     nodes: Vec<(usize, FlowNode)>,
     /// The node that has each event's children.
     indexes: HashMap<EventKey, usize>,
-    events: HashMap<usize, Tracked>,
-    pending: VecDeque<Sent>,
+    events: HashMap<usize, TrackedEvent>,
+    pending: VecDeque<SentMessage>,
     notes: Vec<String>,
 }
 
@@ -155,11 +155,11 @@ pub(super) async fn build(
     let mut found = listings::find_all(directory, id, endpoint.or(only)).await?;
     found.sort_by_key(|(_, row)| key_of(row));
     let selected: Vec<EventKey> = found.iter().map(|(_, row)| key_of(row)).collect();
-    let mut builder = Builder {
+    let mut builder = FlowBuilder {
         directory,
         seal,
         only,
-        queues: Queues::new(directory),
+        queues: QueueReader::new(directory),
         nodes: Vec::new(),
         indexes: HashMap::new(),
         events: HashMap::new(),
@@ -172,7 +172,7 @@ pub(super) async fn build(
     // The paths to the requested events come first, so that a flow that is cut still has them.
     for event in found {
         if !builder.indexes.contains_key(&key_of(&event.1)) {
-            builder.add_path(Tracked::load(directory, event).await?).await?;
+            builder.add_path(TrackedEvent::load(directory, event).await?).await?;
         }
     }
     while builder.nodes.len() < MAX_NODES
@@ -183,7 +183,7 @@ pub(super) async fn build(
     Ok(builder.finish(&selected))
 }
 
-impl Builder<'_> {
+impl FlowBuilder<'_> {
     fn note(&mut self, text: String) {
         if !self.notes.contains(&text) {
             self.notes.push(text);
@@ -195,19 +195,19 @@ impl Builder<'_> {
     }
 
     /// The visible events with this id, in a stable order.
-    async fn find(&self, id: &str) -> Result<Vec<Tracked>> {
+    async fn find(&self, id: &str) -> Result<Vec<TrackedEvent>> {
         let mut events = Vec::new();
         for event in self.directory.stores().find_events(id).await? {
             if self.is_visible(&event.1.endpoint) {
-                events.push(Tracked::load(self.directory, event).await?);
+                events.push(TrackedEvent::load(self.directory, event).await?);
             }
         }
-        events.sort_by_key(Tracked::key);
+        events.sort_by_key(TrackedEvent::key);
         Ok(events)
     }
 
     /// Adds an event with its ancestors.
-    async fn add_path(&mut self, event: Tracked) -> Result<()> {
+    async fn add_path(&mut self, event: TrackedEvent) -> Result<()> {
         let mut parent = None;
         for event in self.ancestors(event).await? {
             let key = event.key();
@@ -222,10 +222,11 @@ impl Builder<'_> {
     }
 
     /// Adds an event of a path, together with the events of the same message at other endpoints.
-    async fn attach(&mut self, parent: Option<usize>, event: Tracked) -> Result<()> {
+    async fn attach(&mut self, parent: Option<usize>, event: TrackedEvent) -> Result<()> {
         let Some(parent) = parent else { return self.add_roots(event).await };
-        let is_its =
-            |sent: &Sent| sent.parent == parent && sent.message.message_id.as_ref().is_some_and(|id| event.has_id(id));
+        let is_its = |sent: &SentMessage| {
+            sent.parent == parent && sent.message.message_id.as_ref().is_some_and(|id| event.has_id(id))
+        };
         while let Some(sent) = self.pending.iter().position(is_its).and_then(|index| self.pending.remove(index)) {
             self.resolve(sent).await?;
         }
@@ -239,8 +240,8 @@ impl Builder<'_> {
     }
 
     /// Adds the first event of a flow, and the events of its message at the topic's other subscriptions.
-    async fn add_roots(&mut self, root: Tracked) -> Result<()> {
-        let topic_of = |event: &Tracked| {
+    async fn add_roots(&mut self, root: TrackedEvent) -> Result<()> {
+        let topic_of = |event: &TrackedEvent| {
             let source = &self.directory.endpoint(&event.row.endpoint).ok()?.source;
             Some(source.as_str().rsplit_once('/')?.0.to_owned())
         };
@@ -254,7 +255,7 @@ impl Builder<'_> {
             });
         }
         roots.push(root);
-        roots.sort_by_key(Tracked::key);
+        roots.sort_by_key(TrackedEvent::key);
         for root in roots {
             if !self.indexes.contains_key(&root.key()) {
                 self.add_event(0, FlowNode::default(), root).await?;
@@ -263,7 +264,7 @@ impl Builder<'_> {
         Ok(())
     }
 
-    async fn add_event(&mut self, position: usize, link: FlowNode, event: Tracked) -> Result<()> {
+    async fn add_event(&mut self, position: usize, link: FlowNode, event: TrackedEvent) -> Result<()> {
         let mut node = event.node(link);
         if let Some(&first) = self.indexes.get(&event.key()) {
             // A handler that forwards its input's properties names its own cause as the cause of what it publishes.
@@ -281,7 +282,7 @@ impl Builder<'_> {
         let is_root = node.parent.is_none();
         self.nodes.push((position, node));
         for (position, (at, message)) in event.listed().enumerate() {
-            self.pending.push_back(Sent { parent, position, at, message: message.clone() });
+            self.pending.push_back(SentMessage { parent, position, at, message: message.clone() });
         }
         // Handlers cannot send calls, so only a root can be one.
         if is_root && let Some(reply) = self.reply_to_caller(&event).await? {
@@ -297,7 +298,7 @@ impl Builder<'_> {
     }
 
     /// The reply to a call is not published. It is in the call's record for as long as that is kept.
-    async fn reply_to_caller(&self, event: &Tracked) -> Result<Option<FlowNode>> {
+    async fn reply_to_caller(&self, event: &TrackedEvent) -> Result<Option<FlowNode>> {
         let endpoint = &event.row.endpoint;
         let outcome = &event.row.outcome;
         let Some(id) = &outcome.source_id else { return Ok(None) };
@@ -314,7 +315,7 @@ impl Builder<'_> {
     }
 
     /// The events of a published message. Handlers may reuse an id, so an equal id alone does not make an event its.
-    async fn events_of(&self, sent: &Sent, route: &Route<'_>) -> Result<Vec<Tracked>> {
+    async fn events_of(&self, sent: &SentMessage, route: &MessageRoute<'_>) -> Result<Vec<TrackedEvent>> {
         let Some(id) = &sent.message.message_id else { return Ok(Vec::new()) };
         let sender = &self.events[&sent.parent];
         let mut events = self.find(id.as_str()).await?;
@@ -326,13 +327,13 @@ impl Builder<'_> {
     }
 
     /// Adds a node for each endpoint that has or will get the message, or else one that says where it is.
-    async fn resolve(&mut self, sent: Sent) -> Result<()> {
+    async fn resolve(&mut self, sent: SentMessage) -> Result<()> {
         let sender = self.events[&sent.parent].row.endpoint.clone();
         let route = self.queues.route(&sender, &sent.message).await?;
         let (visible, hidden): (Vec<_>, Vec<_>) =
             route.readers.iter().copied().partition(|reader| self.is_visible(&reader.name));
         let mut events = self.events_of(&sent, &route).await?;
-        let has_event = |events: &[Tracked], name: &EndpointName| events.iter().any(|it| it.row.endpoint == *name);
+        let has_event = |events: &[TrackedEvent], name: &EndpointName| events.iter().any(|it| it.row.endpoint == *name);
         let mut queued = Vec::new();
         for reader in visible.iter().copied().filter(|reader| !has_event(&events, &reader.name)) {
             queued.push((reader, self.queues.state_at(reader, &sender, &sent.message).await?));
@@ -398,7 +399,8 @@ impl Builder<'_> {
             children.sort_by_key(|index| std::cmp::Reverse((self.nodes[*index].0, *index)));
             children
         };
-        let (mut order, mut new_indexes) = (Vec::new(), vec![0; self.nodes.len()]);
+        let mut order = Vec::new();
+        let mut new_indexes = vec![0; self.nodes.len()];
         let mut stack = last_child_first(None);
         while let Some(index) = stack.pop() {
             new_indexes[index] = order.len();

@@ -66,10 +66,9 @@ impl DeadLetters for DeadLetterService {
         let part = sprag_api::Part::DeadLetters;
         self.queues
             .peek_places(&filter, true, part, page, usize::MAX, |entity, endpoint, label, mut peeked| {
-                peeked
-                    .dead_letter_description
-                    .iter_mut()
-                    .for_each(|text| self.masking.mask_description(&peeked.message, text));
+                if let Some(text) = &mut peeked.dead_letter_description {
+                    self.masking.mask_description(&peeked.message, text);
+                }
                 Some(view::DeadLetter {
                     entity: entity.clone(),
                     endpoint: endpoint.cloned(),

@@ -8,16 +8,19 @@ use sprag_endpoints::EndpointDirectory;
 use sprag_store::query;
 
 /// A position in a listing that spans several stores or entities. Its text is `INDEX:POSITION`.
-pub(super) struct Cursor {
+pub(super) struct ListingCursor {
     pub(super) place: usize,
     pub(super) within: Option<String>,
 }
 
-pub(super) fn cursor(page: &Page) -> Result<Cursor> {
-    let Some(text) = &page.after else { return Ok(Cursor { place: 0, within: None }) };
+pub(super) fn cursor(page: &Page) -> Result<ListingCursor> {
+    let Some(text) = &page.after else { return Ok(ListingCursor { place: 0, within: None }) };
     let wrong = || invalid_cursor(text);
     let (place, within) = text.split_once(':').ok_or_else(wrong)?;
-    Ok(Cursor { place: place.parse().map_err(|_| wrong())?, within: (!within.is_empty()).then(|| within.to_owned()) })
+    Ok(ListingCursor {
+        place: place.parse().map_err(|_| wrong())?,
+        within: (!within.is_empty()).then(|| within.to_owned()),
+    })
 }
 
 pub(super) fn number(within: Option<&str>) -> Result<i64> {

@@ -7,7 +7,7 @@ use sprag_store::query;
 
 use crate::{
     convert,
-    listings::{Cursor, cursor},
+    listings::{ListingCursor, cursor},
 };
 
 pub(crate) struct OutboxService {
@@ -29,7 +29,7 @@ impl Outbox for OutboxService {
                 && filter.until.is_none_or(|until| row.created_at < until.0)
                 && (row.poison || !filter.poison)
         };
-        let Cursor { place, mut within } = cursor(&page)?;
+        let ListingCursor { place, mut within } = cursor(&page)?;
         let mut items = Vec::new();
         for (index, store) in self.directory.stores().iter().enumerate().skip(place) {
             let mut after = within.take();

@@ -278,7 +278,8 @@ async fn affected_events(endpoint: &EndpointConfig, action: &Action) -> Result<V
 async fn was_in_group(endpoint: &EndpointConfig, row: EventRow, group: &str) -> Result<bool> {
     let mut event = row.outcome;
     Ok(endpoint.store.history(&endpoint.name, &event.event_id).await?.into_iter().any(|entry| {
-        (event.outcome, event.error) = (entry.outcome.unwrap_or(Outcome::Pending), entry.error);
+        event.outcome = entry.outcome.unwrap_or(Outcome::Pending);
+        event.error = entry.error;
         FailureGroup::key_of_event(&endpoint.name, &event).is_some_and(|key| key == group)
     }))
 }

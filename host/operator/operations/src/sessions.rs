@@ -20,7 +20,7 @@ use crate::{
     actions::ActionService,
     cluster::Cluster,
     draft::idempotency_key,
-    listings::{self, Cursor},
+    listings::{self, ListingCursor},
     queues,
     race::{self, RaceGuard, Snapshots},
     reason::needs_reason,
@@ -42,7 +42,7 @@ pub(crate) struct SessionService {
 #[async_trait]
 impl Sessions for SessionService {
     async fn sessions(&self, filter: SessionFilter, page: Page) -> Result<view::Listing<view::SessionLine>> {
-        let Cursor { place: first, within } = listings::cursor(&page)?;
+        let ListingCursor { place: first, within } = listings::cursor(&page)?;
         let limit = page.limit as usize;
         let batch = if filter.blocked { BATCH_SIZE } else { BATCH_SIZE.min(limit + 2) };
         let mut items = Vec::new();

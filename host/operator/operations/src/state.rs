@@ -23,7 +23,7 @@ use sprag_endpoints::{AuditWriter, EndpointDirectory, MessageMasking};
 use sprag_store::Versioned;
 use sprag_worker::EndpointConfig;
 
-use crate::listings::{self, Cursor};
+use crate::listings::{self, ListingCursor};
 
 /// The limits that the WIT interface gives handlers.
 const MAX_KEY: usize = 1_024;
@@ -43,7 +43,7 @@ pub(crate) struct StateService {
 #[async_trait]
 impl HandlerState for StateService {
     async fn list_state(&self, filter: StateFilter, page: Page) -> Result<Listing<StateEntry>> {
-        let Cursor { place, within: mut after } = listings::cursor(&page)?;
+        let ListingCursor { place, within: mut after } = listings::cursor(&page)?;
         let prefix = filter.prefix.unwrap_or_default();
         let hides_timers = !prefix.starts_with("$sprag");
         let mut items = Vec::new();
@@ -146,7 +146,8 @@ impl StateService {
 }
 
 fn validate(update: &StateUpdate, masks: &Masks) -> Result<()> {
-    let (key, Some(value)) = (&update.key, &update.value) else { return Ok(()) };
+    let key = &update.key;
+    let Some(value) = &update.value else { return Ok(()) };
     if timer::is_key(key) {
         return Err(Error::Invalid(format!(
             "keys that start with {} are timers, which can only be deleted",

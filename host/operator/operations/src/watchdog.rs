@@ -35,17 +35,17 @@ const MAX_LISTED: usize = 20;
 
 /// The watchdog's last result.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Report {
+pub(crate) struct WatchdogSample {
     pub(crate) checks: Vec<HealthCheck>,
     pub(crate) stalls: Vec<Stall>,
 }
 
 /// Shares a watchdog's last result with the health checks. It is empty until the watchdog runs.
 #[derive(Clone, Default)]
-pub struct WatchdogReport(Arc<Mutex<Report>>);
+pub struct WatchdogReport(Arc<Mutex<WatchdogSample>>);
 
 impl WatchdogReport {
-    pub(crate) fn latest(&self) -> Report {
+    pub(crate) fn latest(&self) -> WatchdogSample {
         self.0.lock().clone()
     }
 }
@@ -105,9 +105,9 @@ impl Watchdog {
         }
     }
 
-    async fn sample(&mut self) -> Report {
+    async fn sample(&mut self) -> WatchdogSample {
         let directory = self.directory.clone();
-        let mut report = Report::default();
+        let mut report = WatchdogSample::default();
         let mut unsent = Vec::new();
         for (index, store) in directory.stores().iter().enumerate() {
             report.checks.extend(self.compare_clock(index, store).await);
@@ -192,7 +192,7 @@ impl Watchdog {
     }
 }
 
-impl Report {
+impl WatchdogSample {
     /// The check's reason is public, so it has neither session ids nor the errors of messages.
     fn add(&mut self, name: String, mut stalls: Vec<Stall>) {
         stalls.sort_by_key(|stall| (stall.kind, std::cmp::Reverse(stall.seconds)));

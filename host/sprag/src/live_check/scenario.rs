@@ -101,7 +101,8 @@ impl Scenario {
         ));
         let (stop, stopped) = Stop::new();
         let worker = tokio::spawn(Worker::build(config, stopped).await?.run(SHUTDOWN_GRACE));
-        let (entry, has_sessions) = (sandbox.entry().clone(), sandbox.has_sessions());
+        let entry = sandbox.entry().clone();
+        let has_sessions = sandbox.has_sessions();
         Ok(Self { endpoint, entry, has_sessions, probe, operations, stop, worker })
     }
 

@@ -35,12 +35,12 @@ struct Batch {
 }
 
 #[derive(Default)]
-struct Pending {
+struct PendingSignals {
     signals: VecDeque<(Signal, Timestamp)>,
     dropped: u64,
 }
 
-struct Recorder(Mutex<Pending>);
+struct Recorder(Mutex<PendingSignals>);
 
 impl Observer for Recorder {
     fn signal(&self, signal: &Signal, _: Option<Timestamp>) {
@@ -86,7 +86,7 @@ impl Feed {
             pending.dropped = 0;
             return Ok(self.next_event);
         }
-        let Pending { mut signals, dropped } = std::mem::take(&mut *self.recorder.0.lock());
+        let PendingSignals { mut signals, dropped } = std::mem::take(&mut *self.recorder.0.lock());
         remove_erased(state, &mut signals).await?;
         if !signals.is_empty() {
             self.next_event += dropped + signals.len() as u64;
@@ -129,8 +129,10 @@ impl Feed {
             for (_, batch) in state.list::<Batch>(&format!("live/{host}/"), Some(batch_key(host, *cursor))).await? {
                 let missed = batch.end.saturating_sub(*cursor + batch.events.len() as u64);
                 let gap = (missed > 0).then(|| live::missed(missed, sprag_clock::now()));
-                // Sending fails only if the last listener has just left.
-                gap.into_iter().chain(batch.events).for_each(|event| _ = listeners.send(event));
+                for event in gap.into_iter().chain(batch.events) {
+                    // Sending fails only if the last listener has just left.
+                    _ = listeners.send(event);
+                }
                 *cursor = batch.end;
             }
         }
@@ -203,7 +205,9 @@ mod tests {
         for (batches, size, missed) in [(2, 3, 0), (1, MAX_BATCH + 7, 7), (KEPT_BATCHES + 2, 2, 4), (1, 0, 0)] {
             let mut status = HostStatus::default();
             for _ in 0..batches {
-                (0..size).for_each(|_| signals.send(|| Signal::aside(SignalKind::DuplicateDetected)));
+                for _ in 0..size {
+                    signals.send(|| Signal::aside(SignalKind::DuplicateDetected));
+                }
                 status.next_event = writer.publish(&state, "a", true).await.unwrap();
             }
             reader.receive(&state, &Peers::from([("a".to_owned(), status)]), &listeners).await.unwrap();

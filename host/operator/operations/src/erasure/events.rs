@@ -51,7 +51,8 @@ impl Job<'_> {
 
     async fn visit_batch(&mut self, store: &dyn Store, endpoint: &EndpointName, rows: &[EventRow]) -> Result<()> {
         let mut replies = Selection { sources: self.selection.sources.clone(), ..Selection::default() };
-        let (mut calls, mut decisions) = (BTreeSet::new(), Vec::new());
+        let mut calls = BTreeSet::new();
+        let mut decisions = Vec::new();
         for EventRow { outcome, has_message, .. } in rows {
             let event = &outcome.event_id;
             let history = store.history(endpoint, event).await?;

@@ -27,10 +27,12 @@ impl Job<'_> {
     /// Erases until a pass finds nothing, and no handler or relay has a selected message. Returns whether there was
     /// anything.
     pub(super) async fn empty_queues(&mut self, selection: &Selection, events: &[EventId]) -> Result<bool> {
-        let (began, mut backoff) = (Instant::now(), Backoff::new(Duration::from_millis(10), Duration::from_secs(1)));
+        let began = Instant::now();
+        let mut backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
         let mut has_found = false;
         loop {
-            let (mut in_outbox, mut claimed) = (0, 0);
+            let mut in_outbox = 0;
+            let mut claimed = 0;
             for store in &self.stores {
                 let ids = find_in_outbox(&**store, selection, events).await?;
                 let erased = if ids.is_empty() { 0 } else { store.erase_outbox(&ids).await? };
@@ -78,7 +80,8 @@ async fn find_in_outbox(store: &dyn Store, selection: &Selection, events: &[Even
             && row.event_id.as_ref().is_some_and(|event| events.contains(event))
             && !selection.reaches_endpoint(&row.entity)
     };
-    let (mut page, mut ids) = (Page { after: None, limit: 1_000 }, Vec::new());
+    let mut page = Page { after: None, limit: 1_000 };
+    let mut ids = Vec::new();
     loop {
         let listing = store.outbox(&page).await?;
         let selected = listing.items.iter().filter(|row| selection.has_session(row.session.as_ref()) || is_caused(row));

@@ -4,14 +4,14 @@ use sprag_api::Result;
 use sprag_core::{ids::MessageId, seal::Seal};
 use sprag_endpoints::events::has_unlisted;
 
-use super::{Builder, Tracked};
+use super::{FlowBuilder, TrackedEvent};
 
 /// A recurring timer makes a chain without end.
 const MAX_ANCESTORS: usize = 100;
 
-impl Builder<'_> {
+impl FlowBuilder<'_> {
     /// The event's ancestors, starting with the root, and then the event.
-    pub(super) async fn ancestors(&mut self, event: Tracked) -> Result<Vec<Tracked>> {
+    pub(super) async fn ancestors(&mut self, event: TrackedEvent) -> Result<Vec<TrackedEvent>> {
         let mut path = vec![event];
         while let Some(child) = path.last()
             && let Some(cause) = child.cause()
@@ -44,9 +44,14 @@ impl Builder<'_> {
 }
 
 /// Which of the cause's events sent the child's message. A message to a topic has an event at each subscription.
-fn choose_sender(seal: &Seal, mut candidates: Vec<Tracked>, child: &Tracked, cause: &MessageId) -> Option<Tracked> {
+fn choose_sender(
+    seal: &Seal,
+    mut candidates: Vec<TrackedEvent>,
+    child: &TrackedEvent,
+    cause: &MessageId,
+) -> Option<TrackedEvent> {
     let lists =
-        |event: &Tracked| event.listed().filter_map(|(_, it)| it.message_id.as_ref()).any(|id| child.has_id(id));
+        |event: &TrackedEvent| event.listed().filter_map(|(_, it)| it.message_id.as_ref()).any(|id| child.has_id(id));
     if let Some(index) = candidates.iter().position(|event| lists(event) || has_generated(seal, event, child)) {
         return Some(candidates.swap_remove(index));
     }
@@ -60,6 +65,6 @@ fn choose_sender(seal: &Seal, mut candidates: Vec<Tracked>, child: &Tracked, cau
 }
 
 /// Whether the child has the default id of a message that the event's history counts but does not list.
-fn has_generated(seal: &Seal, event: &Tracked, child: &Tracked) -> bool {
+fn has_generated(seal: &Seal, event: &TrackedEvent, child: &TrackedEvent) -> bool {
     event.history.iter().any(|line| has_unlisted(seal, &event.row, line, |id| child.has_id(id)))
 }

@@ -25,7 +25,7 @@ const OUTBOX_SIZE: u32 = 1_000;
 
 /// The endpoints that a message to an entity can reach.
 #[derive(Clone)]
-pub(super) struct Route<'a> {
+pub(super) struct MessageRoute<'a> {
     pub(super) readers: Vec<&'a EndpointConfig>,
     /// False for a remote broker, which may forward messages in ways that the host does not know.
     pub(super) is_complete: bool,
@@ -33,12 +33,12 @@ pub(super) struct Route<'a> {
 
 /// The ids of the first messages in a queue.
 #[derive(Default)]
-struct Contents {
+struct QueueContents {
     ids: HashSet<MessageId>,
     is_complete: bool,
 }
 
-impl Contents {
+impl QueueContents {
     /// `None`: the message may be further back.
     fn has(&self, id: &MessageId) -> Option<bool> {
         if self.ids.contains(id) { Some(true) } else { self.is_complete.then_some(false) }
@@ -46,16 +46,16 @@ impl Contents {
 }
 
 /// Reads each route and queue once per flow.
-pub(super) struct Queues<'a> {
+pub(super) struct QueueReader<'a> {
     directory: &'a EndpointDirectory,
     peek_time: Duration,
-    routes: HashMap<EntityName, Route<'a>>,
-    contents: HashMap<(EntityName, Part, Option<SessionId>), Contents>,
-    outboxes: HashMap<EndpointName, Contents>,
+    routes: HashMap<EntityName, MessageRoute<'a>>,
+    contents: HashMap<(EntityName, Part, Option<SessionId>), QueueContents>,
+    outboxes: HashMap<EndpointName, QueueContents>,
     pub(super) notes: Vec<String>,
 }
 
-impl<'a> Queues<'a> {
+impl<'a> QueueReader<'a> {
     pub(super) fn new(directory: &'a EndpointDirectory) -> Self {
         Self {
             directory,
@@ -67,11 +67,15 @@ impl<'a> Queues<'a> {
         }
     }
 
-    pub(super) async fn route(&mut self, sender: &EndpointName, message: &PublishedMessage) -> Result<Route<'a>> {
+    pub(super) async fn route(
+        &mut self,
+        sender: &EndpointName,
+        message: &PublishedMessage,
+    ) -> Result<MessageRoute<'a>> {
         let directory = self.directory;
         let entity = &message.entity;
         if message.timer.is_some() {
-            return Ok(Route { readers: directory.endpoint(sender).into_iter().collect(), is_complete: true });
+            return Ok(MessageRoute { readers: directory.endpoint(sender).into_iter().collect(), is_complete: true });
         }
         if let Some(route) = self.routes.get(entity) {
             return Ok(route.clone());
@@ -92,7 +96,7 @@ impl<'a> Queues<'a> {
             is_direct || destinations.iter().any(|it| it.as_str().eq_ignore_ascii_case(source))
         };
         let readers = directory.endpoints().iter().filter(reads).collect();
-        let route = Route { readers, is_complete: !destinations.is_empty() };
+        let route = MessageRoute { readers, is_complete: !destinations.is_empty() };
         self.routes.insert(entity.clone(), route.clone());
         Ok(route)
     }
@@ -146,7 +150,7 @@ impl<'a> Queues<'a> {
         if !self.outboxes.contains_key(sender) {
             let page = endpoint.store.outbox(&Page { after: None, limit: OUTBOX_SIZE }).await?;
             let ids = page.items.into_iter().filter_map(|row| row.message_id).collect();
-            self.outboxes.insert(sender.clone(), Contents { ids, is_complete: page.next.is_none() });
+            self.outboxes.insert(sender.clone(), QueueContents { ids, is_complete: page.next.is_none() });
         }
         Ok(self.outboxes[sender].has(id))
     }
@@ -157,7 +161,7 @@ impl<'a> Queues<'a> {
         entity: &EntityName,
         part: Part,
         session: Option<&SessionId>,
-    ) -> &Contents {
+    ) -> &QueueContents {
         let key = (entity.clone(), part, session.cloned());
         if !self.contents.contains_key(&key) {
             let started = Instant::now();
@@ -168,14 +172,14 @@ impl<'a> Queues<'a> {
             self.peek_time = self.peek_time.saturating_sub(started.elapsed());
             let contents = match read {
                 Some(Ok(contents)) => contents,
-                Some(Err(Error::NoSuchEntity(_))) => Contents { is_complete: true, ..Contents::default() },
+                Some(Err(Error::NoSuchEntity(_))) => QueueContents { is_complete: true, ..QueueContents::default() },
                 Some(Err(error)) => {
                     self.notes.push(format!("{entity} cannot be peeked: {error}."));
-                    Contents::default()
+                    QueueContents::default()
                 }
                 None => {
                     self.notes.push(format!("The search of queues stopped after {} s.", PEEK_TIME.as_secs()));
-                    Contents::default()
+                    QueueContents::default()
                 }
             };
             self.contents.insert(key.clone(), contents);
@@ -189,8 +193,8 @@ async fn read_ids(
     entity: &EntityName,
     part: Part,
     session: Option<&SessionId>,
-) -> std::result::Result<Contents, Error> {
-    let mut contents = Contents::default();
+) -> std::result::Result<QueueContents, Error> {
+    let mut contents = QueueContents::default();
     let mut from = SequenceNumber(0);
     let mut examined = 0;
     while examined < SCAN_LIMIT {
@@ -200,7 +204,7 @@ async fn read_ids(
         contents.ids.extend(scan.messages.into_iter().filter_map(|peeked| peeked.message.message_id));
         match last {
             Some(last) if scan.resume_at.is_none() => from = SequenceNumber(last.0.saturating_add(1)),
-            _ => return Ok(Contents { is_complete: scan.resume_at.is_none(), ..contents }),
+            _ => return Ok(QueueContents { is_complete: scan.resume_at.is_none(), ..contents }),
         }
     }
     Ok(contents)

@@ -28,7 +28,8 @@ impl<'a> ParkedMessages<'a> {
     ) -> Result<Self> {
         let budget = ScanBudget::new(cancellation);
         let mut parked = Self { endpoint, session, budget, order: VecDeque::new(), page: BTreeMap::new() };
-        let (mut order, mut next) = (Vec::new(), Some(SequenceNumber(0)));
+        let mut order = Vec::new();
+        let mut next = Some(SequenceNumber(0));
         while let Some(from) = next {
             let Scan { messages, resume_at, .. } = parked.peek(from).await?;
             order.extend(messages.iter().map(|message| (message.parked_as, message.sequence)));

@@ -239,7 +239,8 @@ impl Rehearser<'_> {
         let recording = match recorded {
             Some(mut recording) => {
                 // The repair is a new attempt at the present time.
-                (recording.context.attempt, recording.context.finished_at) = (context.attempt, context.finished_at);
+                recording.context.attempt = context.attempt;
+                recording.context.finished_at = context.finished_at;
                 recording.wall_clock.clear();
                 recording
             }

@@ -19,9 +19,9 @@ use super::query;
 use crate::{intake, rates::Rates};
 
 /// Changes whenever a session concludes a message.
-type Position = (SequenceNumber, Option<SequenceNumber>);
+type HeadPosition = (SequenceNumber, Option<SequenceNumber>);
 
-fn position(head: &Head) -> Position {
+fn position(head: &Head) -> HeadPosition {
     (head.sequence, head.parked)
 }
 
@@ -38,14 +38,14 @@ struct Taken {
 
 /// What the source's samples show over time.
 #[derive(Default)]
-struct History {
+struct SourceHistory {
     heads: Vec<Head>,
-    taken: HashMap<Position, Taken>,
+    taken: HashMap<HeadPosition, Taken>,
     /// Since when, and for how long, messages have been ready while no host concluded any.
     idle: Option<(Instant, Duration)>,
 }
 
-impl History {
+impl SourceHistory {
     fn add(&mut self, heads: Vec<Head>, has_committed: bool, now: Instant, stall_after: Duration) {
         let positions: HashSet<_> = heads.iter().map(position).collect();
         let has_progressed = has_committed || self.heads.iter().any(|head| !positions.contains(&position(head)));
@@ -74,14 +74,14 @@ impl History {
 pub(super) struct EndpointWatch {
     stall_after: Duration,
     commits: u64,
-    history: History,
+    history: SourceHistory,
     /// For a remote broker: the last peek or commit, and where the next peek starts.
     peeked: (Instant, SequenceNumber),
 }
 
 impl EndpointWatch {
     pub(super) fn new(stall_after: Duration) -> Self {
-        Self { stall_after, commits: 0, history: History::default(), peeked: (Instant::now(), SequenceNumber(0)) }
+        Self { stall_after, commits: 0, history: SourceHistory::default(), peeked: (Instant::now(), SequenceNumber(0)) }
     }
 
     pub(super) async fn sample(
@@ -165,7 +165,7 @@ impl EndpointWatch {
             // The source cannot tell these from messages that wait for a limit. Each host still reports its own runs
             // and releases.
             let is_readable = |head: &&Head| !head.session.as_ref().is_some_and(|it| endpoint.unreadable.has(it));
-            let History { heads, taken, .. } = &mut self.history;
+            let SourceHistory { heads, taken, .. } = &mut self.history;
             for head in heads.iter().filter(is_readable) {
                 if matches!(head.state, HeadState::Held | HeadState::Delayed) {
                     taken.remove(&position(head));
@@ -264,7 +264,7 @@ mod tests {
 
     /// Takes a sample every 3 s for 90 s. Returns the stuck heads, and whether the whole endpoint has stalled.
     fn watch(sample: impl Fn(i64) -> Vec<Head>) -> (Vec<i64>, bool) {
-        let mut history = History::default();
+        let mut history = SourceHistory::default();
         let mut now = Instant::now();
         for n in 0..30 {
             now += Duration::from_secs(3);
