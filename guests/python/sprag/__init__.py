@@ -35,6 +35,7 @@ from collections.abc import Coroutine, Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone
 from decimal import Decimal
+from functools import cached_property
 from typing import Any, Callable, Optional, Union
 from uuid import UUID
 
@@ -52,12 +53,14 @@ from ._json import JsonNumber as JsonNumber
 from ._net.traffic import Traffic as _Traffic
 
 #: The contract that this SDK needs. `sprag build` looks for it here.
-CONTRACT = "sprag:handler@0.1.3"
+CONTRACT = "sprag:handler@0.1.4"
 
 PropertyValue = types.PropertyValue
 Property = types.Property
 
 _functions: dict[str, Callable[["Message"], Optional["Success"]]] = {}
+# `sprag.workflow` adds its definitions here.
+_workflows: dict[str, Any] = {}
 
 
 def on(*event_types: str):
@@ -66,6 +69,9 @@ def on(*event_types: str):
 
     def register(function):
         for event_type in names:
+            for definition in _workflows.values():
+                if event_type == definition.event_type or event_type in definition.receives:
+                    raise ValueError(f"workflow {definition.event_type} uses {event_type}, so @on cannot register it")
             _functions[event_type] = function
         return function
 
@@ -94,12 +100,19 @@ class WitWorld(wit_world.WitWorld):
                 _success(None)
 
     def describe(self) -> types.HandlerInfo:
-        """Returns the event types that `on` registered. The host calls it."""
-        return types.HandlerInfo(list(_functions))
+        """Returns the event types that `on` and `workflow` registered, and declares the workflows. The host calls it."""
+        event_types = list(_functions)
+        for definition in _workflows.values():
+            definition.declare()
+            event_types += [definition.event_type, *definition.receives]
+        return types.HandlerInfo(list(dict.fromkeys(event_types)))
 
     def handle(self, message: types.Message) -> types.Success:
         """Runs the function registered for the message's event type. The host calls it."""
         try:
+            if _workflows and (definition := _find_workflow(message.event_type)):
+                with _Traffic():
+                    return definition.run(Message(message, envelope.payload()))
             function = _functions.get(message.event_type) or _functions.get("*")
             if function is None:
                 raise failed("no-handler", f"this handler does not claim {message.event_type}")
@@ -111,6 +124,17 @@ class WitWorld(wit_world.WitWorld):
         except BaseException as error:
             log.error(traceback.format_exc())
             raise Err(failed("exception", f"{type(error).__name__}: {error}").failure) from error
+
+
+def _find_workflow(event_type: str) -> Any:
+    """The workflow that this type starts, if any. The host keeps a signal for `receive`, unless it has no sessions."""
+    if event_type in _workflows:
+        return _workflows[event_type]
+    for definition in _workflows.values():
+        if event_type in definition.receives:
+            text = f"{event_type} is a signal of workflow {definition.event_type}, and needs an endpoint with sessions"
+            raise failed("no-handler", text)
+    return None
 
 
 class Message:
@@ -210,6 +234,11 @@ class Failure(Exception):
         super().__init__(text)
         self.failure = failure
 
+    @cached_property
+    def kind(self) -> Optional[str]:
+        """The kind of `failed(...)`, or of a workflow's failed operation. None for other failures."""
+        return getattr(self.failure.value, "kind", None)
+
 
 def transient(text: str, retry_after: Union[timedelta, int, None] = None) -> Failure:
     """A temporary failure, such as an outage: the message is redelivered after at least `retry_after` (ms)."""
@@ -258,17 +287,28 @@ def publish(
     correlation_id: Optional[str] = None,
     content_type: Optional[str] = None,
     properties: Union[dict[str, Any], list[types.Property], None] = None,
+    reply_to: Optional[str] = None,
+    reply_to_session_id: Optional[str] = None,
 ) -> str:
     """Publishes the message when the run commits. Returns its id.
 
     The body is `json`, any value, or `body`, a string or bytes. With `at`, a time, a delay or milliseconds since 1970, it becomes visible then.
-    `properties` is a dict, or a list of `Property` where the AMQP type matters."""
+    `properties` is a dict, or a list of `Property` where the AMQP type matters.
+
+    `reply_to` is the queue or topic for the receiver's reply. Its session, `reply_to_session_id`, defaults to that of
+    the message being handled."""
     message = outgoing.OutgoingMessage(
         entity=_check.to_text("entity", entity),
         message_id=_check.to_optional_text("message_id", message_id),
         session_id=_check.to_optional_text("session_id", session_id),
         **_content(event_type, json, body, correlation_id, content_type, properties),
     )
+    if reply_to is not None:
+        reply_session = _check.to_optional_text("reply_to_session_id", reply_to_session_id)
+        address = outgoing.ReplyAddress(_check.to_text("reply_to", reply_to), reply_session)
+        return _call_outgoing(outgoing.publish_request, message, address, _check.to_time("at", at))
+    if reply_to_session_id is not None:
+        raise TypeError("reply_to_session_id needs reply_to")
     if at is None:
         return _call_outgoing(outgoing.publish, message)
     return _call_outgoing(outgoing.schedule, message, _check.to_time("at", at))

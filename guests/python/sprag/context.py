@@ -2,6 +2,8 @@
 
 `attempt()` is the event's attempt number, counted from 1. It rises with each retry or resubmission of a failed event.
 It does not rise when the message is redelivered after a transient result or a crash, or rerun after a conflict.
+`delivery_count()` is how often the message has been delivered, counted from 1. A transient result raises it, and a
+retry or resubmission starts it again. In a workflow's step, both are the number of the try.
 
 `endpoint()` and `handler()` are the configured names. `remaining()` is the milliseconds left before the run fails as
 `timeout`, and `trace()` is the message's W3C trace context, if it has one.
@@ -11,11 +13,21 @@ from dataclasses import dataclass
 from typing import Any
 
 from wit_world.imports import envelope
-from wit_world.imports.context import TraceContext, attempt, endpoint, handler, remaining, trace
+from wit_world.imports.context import TraceContext, attempt, delivery_count, endpoint, handler, remaining, trace
 
 from . import Property, _plain_value
 
-__all__ = ["Metadata", "TraceContext", "attempt", "endpoint", "handler", "metadata", "remaining", "trace"]
+__all__ = [
+    "Metadata",
+    "TraceContext",
+    "attempt",
+    "delivery_count",
+    "endpoint",
+    "handler",
+    "metadata",
+    "remaining",
+    "trace",
+]
 
 
 @dataclass

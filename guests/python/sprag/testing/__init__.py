@@ -1,4 +1,18 @@
-"""A fake host for unit tests."""
+"""A fake host for unit tests.
+
+Workflows run on virtual time, as far as they can after each message, answer or `advance`:
+
+    host = TestHost(handler, call=lambda call: {"parcel": 7}, crash_in_steps=True)
+    host.deliver("PlaceOrder", session_id="o-1", json=order)
+    assert host.workflow("PlaceOrder", "o-1").waiting_for == ["receive Approved"]
+    host.advance(timedelta(hours=1))
+    assert host.workflow("PlaceOrder", "o-1").output == "refunded"
+
+The function is replayed after every step, and fails as `nondeterministic` if it does not repeat its operations. Outside
+a step, the clocks, `os.urandom` and the functions of `random` repeat their values; a `random.Random()` of your own does
+not. Unlike the host, the test host must unwind a suspended function, so its `finally` blocks run without any effect on
+the host.
+"""
 
 import logging
 from collections.abc import Callable, Iterator
@@ -13,11 +27,29 @@ from wit_world.imports import types
 from .. import _properties, _time
 from .._arguments import since_epoch, to_body, to_bytes, to_millis
 from .._logging import _HostHandler
-from . import _isolation
+from ..workflow import CANCEL_WORKFLOW
+from . import _isolation, _workflow
 from ._run import Run
-from ._values import Limits, LogLine, Published, Request, Response, RunResult, SqlError, State, Statement, Timer
+from ._values import (
+    NO_ANSWER,
+    Call,
+    Limits,
+    LogLine,
+    Published,
+    Request,
+    Response,
+    RunResult,
+    SqlError,
+    State,
+    Statement,
+    StepTry,
+    Timer,
+    WorkflowState,
+)
 
 __all__ = [
+    "NO_ANSWER",
+    "Call",
     "Limits",
     "LogLine",
     "Published",
@@ -26,8 +58,10 @@ __all__ = [
     "RunResult",
     "SqlError",
     "Statement",
+    "StepTry",
     "TestHost",
     "Timer",
+    "WorkflowState",
 ]
 
 _isolation.install()
@@ -44,12 +78,18 @@ class TestHost:
     _: KW_ONLY
     config: dict[str, Any] = field(default_factory=dict)
     now: datetime | None = None
-    """Freezes the clock inside the handler. Needs the package `time-machine`. A naive time is UTC."""
+    """Freezes the clock inside the handler. Needs the package `time-machine`. A naive time is UTC. A workflow's
+    message sets it if it is None."""
     http: Callable[[Request], Response | OSError | None] | None = None
     """Gets the requests of `sprag.http` and of HTTP libraries. Returns a response, a `ConnectionError`, a
     `ConnectionRefusedError`, a `TimeoutError`, or None to deny the request."""
     sql: Callable[[Statement], list[dict[str, Any]] | int | SqlError] | None = None
     """Returns rows, the number of changed rows, or the database's error."""
+    call: Callable[[Call], Any] | None = None
+    """Gets the calls of workflows. Returns the reply as a JSON value or bytes, `sprag.failed(...)`, or `NO_ANSWER`.
+    Without a stub, every call waits for `answer`."""
+    crash_in_steps: bool = False
+    """Crashes once in every step: drops its result and effects, replays, and runs it again with the same key."""
     destinations: list[str] | None = None
     """The queues and topics that the handler may publish to. Default: any."""
     limits: Limits = field(default_factory=Limits)
@@ -60,6 +100,9 @@ class TestHost:
     """Pending timers, earliest first."""
     _expiries: dict[str, int] = field(default_factory=dict, init=False)
     _deliveries: int = field(default=0, init=False)
+
+    def __post_init__(self) -> None:
+        self._workflows = _workflow.Workflows(self)
 
     def deliver(
         self,
@@ -77,64 +120,114 @@ class TestHost:
         reply_to: str | None = None,
         reply_to_session_id: str | None = None,
         attempt: int = 1,
+        delivery_count: int = 1,
         metadata: dict[str, Any] | None = None,
     ) -> RunResult:
-        """Runs one message, and commits its effects if the result is `done` or `handoff`."""
-        # The constructor would replace the logging and asyncio setup of the whole test process.
-        world = object.__new__(self.handler.WitWorld)
-        claimed = world.describe().event_types
-        if event_type not in claimed and "*" not in claimed:
+        """Runs one message, and commits its effects if the result is `done` or `handoff`.
+
+        After a workflow's start, signal or cancellation, the workflow runs until it waits. The result is that of the
+        message, with the effects of those steps added; `workflow` tells how the workflow fared."""
+        claimed = self._workflows.describe(self._world())
+        is_for_workflow = self._workflows.claims(event_type)
+        if not is_for_workflow and event_type not in claimed and "*" not in claimed:
             raise ValueError(f"the handler does not claim {event_type}; it claims {', '.join(claimed)}")
-        self.state.update({key: to_bytes(f"state[{key!r}]", value, "set_json") for key, value in self.state.items()})
+        if is_for_workflow:
+            self.now = _time(self._millis())
         self._deliveries += 1
         message_id = message_id or f"test-{self._deliveries}"
         metadata = {"system_properties": {}, **(metadata or {})}
         if reply_to_session_id:
             metadata["system_properties"] = metadata["system_properties"] | {"reply-to-session-id": reply_to_session_id}
-        self._expire_keys()
-        with _freeze_clock(self.now), _capture_logging():
-            message = types.Message(
-                message_id=message_id,
-                event_id=event_id or message_id,
-                event_type=event_type,
-                session_id=session_id,
-                correlation_id=correlation_id,
-                content_type=content_type or (None if json is None else "application/json"),
-                subject=subject,
-                reply_to=reply_to,
-                enqueued_at=self._millis(),
-                properties=_properties(properties or {}),
-                body=to_body(json, body) or b"",
-                body_kind=types.BodyKind_Data(),
-            )
-            run = Run(self, message, attempt, metadata, list(self.timers), dict(self._expiries))
-            with _isolation.refusing_native_clients():
-                result = run.execute(world)
+        message = types.Message(
+            message_id=message_id,
+            event_id=event_id or message_id,
+            event_type=event_type,
+            session_id=session_id,
+            correlation_id=correlation_id,
+            content_type=content_type or (None if json is None else "application/json"),
+            subject=subject,
+            reply_to=reply_to,
+            enqueued_at=self._millis(),
+            properties=_properties(properties or {}),
+            body=to_body(json, body) or b"",
+            body_kind=types.BodyKind_Data(),
+        )
+        if is_for_workflow:
+            return self._workflows.deliver(message, metadata)
+        with self._begin_run(message, metadata) as (run, _):
+            run.attempt = attempt
+            run.delivery_count = delivery_count
+            result = run.execute(self._world().handle)
         result.requests, result.logs = run.requests, run.logs
         if result.result in ("done", "handoff"):
-            result.published, result.statements = run.published, run.statements
-            self.timers, self._expiries = run.timers, run.expiries
-            for key, value in run.writes.items():
-                if value is None:
-                    self.state.pop(key, None)
-                else:
-                    self.state[key] = value
+            self._commit(run, result)
         return result
 
     def advance(self, duration: timedelta) -> list[RunResult]:
-        """Moves `now` forward, expires keys, fires the timers that become due, and returns their runs."""
+        """Moves `now` forward, expires keys, fires the timers that become due, and returns their runs.
+
+        Workflows continue too. Each time at which they do adds one result, which has the effects of their steps, and
+        the error of a function that failed."""
         self.now = _time(self._millis())
         end = self.now + timedelta(milliseconds=to_millis("duration", duration))
         runs: list[RunResult] = []
-        while self.timers and (due := self.timers[0].message.at) and due <= end:
+        while True:
+            timer = self.timers[0].message.at if self.timers else None
+            wake = self._workflows.next_wake()
+            due = min((time for time in (timer, wake) if time), default=None)
+            if due is None or due > end:
+                break
             if len(runs) == 10_000:
-                raise RuntimeError("10000 timers fired in one call; does one recur without a delay?")
-            fields = vars(self.timers.pop(0).message)
+                raise RuntimeError("10000 timers fired in one call; does one recur without a delay, or a step fail?")
             self.now = max(self.now, due)
-            runs.append(self.deliver(**{name: fields[name] for name in fields.keys() - {"entity", "at"}}))
+            if due == timer:
+                fields = vars(self.timers.pop(0).message)
+                runs.append(self.deliver(**{name: fields[name] for name in fields.keys() - {"entity", "at"}}))
+            else:
+                runs.append(self._workflows.run_due())
         self.now = end
         self._expire_keys()
         return runs
+
+    def workflow(self, event_type: str, session_id: str | None = None) -> WorkflowState | None:
+        """The session's workflow of this type, or None if it has not started."""
+        return self._workflows.inspect(event_type, session_id)
+
+    def cancel(
+        self, session_id: str | None = None, *, workflow: str | None = None, reason: str | None = None
+    ) -> RunResult:
+        """Cancels the session's workflows, or only that of this type."""
+        return self.deliver(CANCEL_WORKFLOW, session_id=session_id, json={"workflow": workflow, "reason": reason})
+
+    def answer(self, call: Call, reply: Any = None) -> RunResult:
+        """Answers an open call with a JSON value, bytes or `sprag.failed(...)`, and continues its workflow."""
+        return self._workflows.answer(call, reply)
+
+    def resubmit(self, event_type: str, session_id: str | None = None) -> RunResult:
+        """Continues a workflow whose function has failed. A step or call whose failure it did not catch runs again."""
+        return self._workflows.resubmit(event_type, session_id)
+
+    def _world(self) -> Any:
+        # The constructor would replace the logging and asyncio setup of the whole test process.
+        return object.__new__(self.handler.WitWorld)
+
+    @contextmanager
+    def _begin_run(self, message: types.Message, metadata: dict[str, Any]) -> Iterator[tuple[Run, Any]]:
+        """Yields a run, and its clock if `now` is set."""
+        self.state.update({key: to_bytes(f"state[{key!r}]", value, "set_json") for key, value in self.state.items()})
+        self._expire_keys()
+        with _freeze_clock(self.now) as clock, _capture_logging(), _isolation.refusing_native_clients():
+            yield Run(self, message, 1, metadata, list(self.timers), dict(self._expiries)), clock
+
+    def _commit(self, run: Run, result: RunResult) -> None:
+        result.published += run.published
+        result.statements += run.statements
+        self.timers, self._expiries = run.timers, run.expiries
+        for key, value in run.writes.items():
+            if value is None:
+                self.state.pop(key, None)
+            else:
+                self.state[key] = value
 
     def _millis(self) -> int:
         return since_epoch(self.now or datetime.now(UTC)) // timedelta(milliseconds=1)
@@ -152,7 +245,9 @@ def _freeze_clock(now: datetime | None) -> AbstractContextManager[object]:
     try:
         import time_machine
     except ImportError as error:
-        raise ImportError("TestHost.now needs the time-machine package: pip install time-machine") from error
+        raise ImportError(
+            "TestHost.now and workflows need the time-machine package: pip install time-machine"
+        ) from error
     return time_machine.travel(now.astimezone(UTC) if now.tzinfo else now.replace(tzinfo=UTC), tick=False)
 
 

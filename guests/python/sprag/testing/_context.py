@@ -31,6 +31,10 @@ def attempt() -> int:
     return current().attempt
 
 
+def delivery_count() -> int:
+    return current().delivery_count
+
+
 def remaining() -> int:
     return 5000
 
@@ -59,7 +63,10 @@ def get_metadata() -> envelope.Metadata:
 
 
 def write(level: log.Level, text: str) -> None:
+    run = active.get()
+    if run and run.is_muted:
+        return
     # pytest shows this output when a test fails.
     print(level.name, text, file=sys.stderr)
-    if run := active.get():
+    if run:
         run.logs.append(LogLine(level.name.lower(), text))

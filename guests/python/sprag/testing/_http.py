@@ -10,7 +10,7 @@ from wit_world.imports import wasi_http_types as types
 
 from .._arguments import to_body, wrong_type
 from ._content_coding import OPT_IN, decompress
-from ._run import current
+from ._run import current, current_for
 from ._values import Request, Response
 
 _TOKEN = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)
@@ -59,6 +59,8 @@ class OutgoingRequest:
 
 
 def handle(request: OutgoingRequest, _options: object) -> object:
+    current_for("send an HTTP request")
+
     # The SDK writes the body after this call, so the request is complete only when it asks for the response.
     def get() -> Ok:
         try:

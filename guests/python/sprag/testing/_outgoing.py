@@ -6,14 +6,14 @@ from componentize_py_types import Err
 from wit_world.imports import outgoing, types
 
 from .. import _plain_value, _time
-from ._run import MAX_MILLIS, Run, current
+from ._run import MAX_MILLIS, Run, current_for
 from ._values import Published, Timer
 
 # Producers also use these reserved names. The host drops them from a forwarded message instead of rejecting it.
 _FORWARDABLE = {"RetryCount", "DeadLetterReason", "DeadLetterErrorDescription"}
 _RESERVED = (
     "(Inbox|BlockedBy)MessageId|OriginalSessionId|DeferralSequence"
-    "|Sprag(ActionId|Place|Hops|Signal|Signature|Timer|Call|RequestId)"
+    "|Sprag(ActionId|Place|Hops|Signal|Signature|Timer|Call|RequestId|Workflow)"
 )
 _CONTROL_TYPE = (
     "(Retry|Resubmission|Skip|Handoff(Completed|Failed)|(Skip|Mend)Session|ProcessDeferred)Request|HandoffExpired"
@@ -26,7 +26,7 @@ _MAX_LENGTHS = {"message_id": 512, "session_id": 128, "correlation_id": 128, "co
 
 
 def publish(message: outgoing.OutgoingMessage, at: int | None = None) -> str:
-    run = current()
+    run = current_for("publish")
     if message.entity == _CALLER:
         _check_caller(run, at)
     elif _is_denied(run, message.entity):
@@ -40,8 +40,21 @@ def publish(message: outgoing.OutgoingMessage, at: int | None = None) -> str:
 schedule = publish
 
 
+def publish_request(message: outgoing.OutgoingMessage, reply_to: outgoing.ReplyAddress, at: int | None) -> str:
+    run = current_for("publish")
+    _check_text("a reply-to address", reply_to.entity, 260)
+    if reply_to.entity.startswith(_CALLER):
+        raise _invalid("a reply-to address cannot be $caller")
+    if reply_to.session_id is not None:
+        _check_text("a reply-to session id", reply_to.session_id, 128)
+    message_id = publish(message, at)
+    run.published[-1].reply_to = reply_to.entity
+    run.published[-1].reply_to_session_id = reply_to.session_id or run.message.session_id
+    return message_id
+
+
 def reply(content: outgoing.Content) -> str:
-    run = current()
+    run = current_for("reply")
     entity = re.sub(r"^[^?]*?://[^/?]*|\?.*", "", (run.message.reply_to or "").strip()).strip("/")
     if entity == _CALLER:
         _check_caller(run, None)
@@ -57,7 +70,7 @@ def reply(content: outgoing.Content) -> str:
 def set_timer(name: str, delay: int, content: outgoing.Content) -> None:
     if delay > MAX_MILLIS or not content.event_type.strip():
         raise _invalid("a timer needs an event type and a delay of at most 3650 days")
-    run = current()
+    run = current_for("set a timer")
     message = _build(run, _addressed_to(run.host.endpoint, content), run.message.enqueued_at + delay)
     cancel_timer(name)
     run.timers = sorted([*run.timers, Timer(name, message)], key=lambda timer: timer.message.at or 0)
@@ -65,7 +78,7 @@ def set_timer(name: str, delay: int, content: outgoing.Content) -> None:
 
 def cancel_timer(name: str) -> None:
     _check_text("a timer name", name, 128)
-    run = current()
+    run = current_for("cancel a timer")
     run.timers = [it for it in run.timers if (it.name, it.message.session_id) != (name, run.message.session_id)]
 
 

@@ -1,7 +1,7 @@
 """One run of a handler: its input and its uncommitted effects."""
 
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from componentize_py_types import Err
 from wit_world.imports import types
 
-from .. import WitWorld, _time
+from .. import _time
 from .._net import traffic
 from ._values import LogLine, Published, Request, RunResult, Statement, Timer
 
@@ -28,6 +28,20 @@ def current() -> "Run":
     if run := active.get():
         return run
     raise RuntimeError("the host was called outside a handler; run this code through TestHost.deliver()")
+
+
+class NeedsStep(BaseException):
+    """Not an `Exception`, because the host stops such a run and its code cannot catch that."""
+
+
+def current_for(action: str) -> "Run":
+    """The run, for an action that a workflow's function may take only inside a step."""
+    run = current()
+    if run.is_outside_step:
+        text = f"a workflow function cannot {action} outside a step; move this code into w.step"
+        run.refusal = run.refusal or text
+        raise NeedsStep(text)
+    return run
 
 
 @contextmanager
@@ -51,6 +65,14 @@ class Run:
     timers: list[Timer]
     #: Expiry times in milliseconds, with this run's changes.
     expiries: dict[str, int]
+    delivery_count: int = 1
+    #: The workflow turn that answers the run's `next` and `end-step`.
+    turn: Any = None
+    is_outside_step: bool = False
+    #: The first action that needed a step. Fails the run, whatever the function does next.
+    refusal: str | None = None
+    #: Drops log lines, during a replay and after the host's `stop`.
+    is_muted: bool = False
     writes: dict[str, bytes | None] = field(default_factory=dict)
     published: list[Published] = field(default_factory=list)
     statements: list[Statement] = field(default_factory=list)
@@ -77,21 +99,27 @@ class Run:
             self.stub_error = self.stub_error or error
             raise
 
-    def execute(self, world: WitWorld) -> RunResult:
+    def execute(self, handle: Callable[[types.Message], types.Success]) -> RunResult:
         token = active.set(self)
         try:
             # As in a component. It also hides the developer's proxies and credentials from libraries.
             home = {os.environ.encodekey("HOME"): os.environ.encodevalue("/nonexistent")}
             with _environment(home) as self.variables:
-                returned = world.handle(self.message)
+                returned = handle(self.message)
         except Err as error:
             if isinstance(error.__cause__, KeyboardInterrupt):
                 raise error.__cause__ from None
             returned = error.value
         finally:
             active.reset(token)
+        return self.conclude(returned)
+
+    def conclude(self, returned: Any) -> RunResult:
+        """The host's verdict on the result of a handler or a step."""
         if self.stub_error:
             raise self.stub_error
+        if self.refusal:
+            return RunResult("failed", kind="needs-step", text=self.refusal)
         if self.exceeded_limit:
             return RunResult("failed", kind="output-limit", text=self.exceeded_limit)
         if self.denied_destination and isinstance(returned, types.Success):

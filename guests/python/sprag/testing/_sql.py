@@ -8,12 +8,12 @@ from wit_world.imports import sql
 from .._arguments import wrong_type
 from .._sql_values import from_typed, to_typed
 from ..sql import _from_value, _to_value
-from ._run import current
+from ._run import current, current_for
 from ._values import SqlError, Statement
 
 
 def _call_stub(database: str, text: str, parameters: list[Any]) -> list[dict[str, Any]] | int:
-    run = current()
+    run = current_for("use SQL")
     if run.host.sql is None:
         raise Err(sql.SqlError_Refused("the test host has no sql stub"))
     statement = Statement(database, text, parameters)

@@ -3,7 +3,7 @@
 from componentize_py_types import Err
 from wit_world.imports.state import Entry, StateError_Invalid
 
-from ._run import MAX_MILLIS, current
+from ._run import MAX_MILLIS, current_for
 
 
 def _check_key(key: str) -> None:
@@ -17,7 +17,7 @@ def _check_key(key: str) -> None:
 
 def get(key: str) -> bytes | None:
     _check_key(key)
-    run = current()
+    run = current_for("use state")
     return run.writes.get(key, run.host.state.get(key))
 
 
@@ -25,7 +25,7 @@ def set(key: str, value: bytes | None) -> None:
     _check_key(key)
     if value and len(value) > 1 << 20:
         raise Err(StateError_Invalid("a value must not exceed 1 MiB"))
-    run = current()
+    run = current_for("use state")
     if key not in run.writes:
         run.output_bytes += len(key.encode()) + 64
     run.output_bytes += len(value or b"") - len(run.writes.get(key) or b"")
@@ -40,7 +40,7 @@ def set_with_ttl(key: str, value: bytes, ttl: int) -> None:
     if not 1 <= ttl <= MAX_MILLIS:
         raise Err(StateError_Invalid("a time to live must be between 1 ms and 3650 days"))
     set(key, value)
-    run = current()
+    run = current_for("use state")
     run.expiries[key] = run.message.enqueued_at + ttl
 
 
@@ -59,7 +59,7 @@ def scan(prefix: str, after: str | None, limit: int) -> list[Entry]:
         raise Err(StateError_Invalid("the limit of a scan must be 1 to 1000"))
     if any(len(bound.encode()) > 1024 for bound in (prefix, after or "")):
         raise Err(StateError_Invalid("a key must not exceed 1024 bytes"))
-    run = current()
+    run = current_for("use state")
     entries = (Entry(key, value) for key, value in sorted({**run.host.state, **run.writes}.items()))
     return [it for it in entries if it.value is not None and it.key.startswith(prefix) and it.key > (after or "")][
         :limit

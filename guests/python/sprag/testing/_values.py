@@ -2,11 +2,14 @@
 
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
+from enum import Enum
 from typing import Any, NamedTuple
 
+from .. import Message
 from .._arguments import to_json
 from .._json import loads
 from .._text import decode
+from ..workflow import Progress
 
 
 class State(dict[str, bytes]):
@@ -58,6 +61,8 @@ class Published(_Content):
     properties: dict[str, Any]
     at: datetime | None
     """The scheduled time."""
+    reply_to: str | None = None
+    reply_to_session_id: str | None = None
 
 
 class Timer(NamedTuple):
@@ -130,3 +135,45 @@ class RunResult:
     """Empty unless the run committed."""
     requests: list[Request] = field(default_factory=list)
     logs: list[LogLine] = field(default_factory=list)
+
+
+@dataclass
+class Call(_Content):
+    """A call that a workflow made."""
+
+    entity: str
+    event_type: str
+    session_id: str | None
+    is_cancelled: bool = False
+    """Whether the workflow has passed a cancellation on to the callee."""
+
+
+class _NoAnswer(Enum):
+    NO_ANSWER = "no answer"
+
+
+NO_ANSWER = _NoAnswer.NO_ANSWER
+"""A call stub returns this to leave the call open, until the test passes it to `TestHost.answer`."""
+
+
+class StepTry(NamedTuple):
+    """One try of a workflow's step."""
+
+    name: str
+    key: str
+    number: int
+    """Counted from 1."""
+    result: str
+    """`done`, `transient`, `failed`, `dead-letter`, or `crashed` if the test host dropped it."""
+    text: str | None
+    at: datetime
+
+
+@dataclass
+class WorkflowState(Progress):
+    """A workflow's progress and history, at the time at which the test asked."""
+
+    tries: list[StepTry]
+    calls: list[Call]
+    dead_letters: list[Message]
+    """The signals that the function refused with `dead_letter`."""

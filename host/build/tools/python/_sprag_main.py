@@ -23,6 +23,9 @@ import _sprag_unavailable
 _host: Any = importlib.import_module("componentize_py_runtime")
 _types = importlib.import_module("wit_world.imports.types")
 
+# The host drops a workflow's instance after every step once it has drawn 32 bytes at once.
+_SEED_BYTES = 24
+
 sys.dont_write_bytecode = True
 _sprag_bundle.prepare()
 _sprag_extensions.install()
@@ -69,7 +72,7 @@ class WitWorld:
         if not self._is_seeded:
             self._is_seeded = True
             for generator in self._unseeded:
-                random.Random.seed(generator, int.from_bytes(os.urandom(32)))
+                random.Random.seed(generator, int.from_bytes(os.urandom(_SEED_BYTES)))
             _sprag_stdlib.process_id = int.from_bytes(os.urandom(4)) // 4 + 2
         return self._handler.handle(message)
 
@@ -90,6 +93,9 @@ class WitWorld:
             _write_report([])
             raise
         WitWorld._handler, WitWorld._unseeded = module.WitWorld(), list(observer.unseeded.values())
+        if workflows := sys.modules.get("sprag._workflow_loop"):
+            # Smaller seeds are safe only because the SDK keeps each of these generators apart from a workflow's steps.
+            workflows.generators.extend(it for it in WitWorld._unseeded if it not in workflows.generators)
         _sprag_packages.installed.cache_clear()
         _sprag_unavailable.unload()
         _sprag_freeze.freeze()

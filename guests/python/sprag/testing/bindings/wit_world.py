@@ -53,7 +53,12 @@ _add_variant(_types, "Success", "Discard Handoff", empty="Done")
 _add_variant(_types, "Failure", "Transient Failed DeadLetter")
 
 _add_interface("config", "_context", "get all")
-_add_interface("context", "_context", "endpoint handler attempt remaining trace", TraceContext="traceparent tracestate")
+_add_interface(
+    "context",
+    "_context",
+    "endpoint handler attempt delivery_count remaining trace",
+    TraceContext="traceparent tracestate",
+)
 Level = Enum("Level", "DEBUG INFO WARN ERROR", start=0)
 _add_interface("log", "_context", "write").Level = Level
 _add_interface(
@@ -66,11 +71,36 @@ _add_interface(
 _outgoing = _add_interface(
     "outgoing",
     "_outgoing",
-    "publish schedule reply set_timer cancel_timer",
+    "publish schedule publish_request reply set_timer cancel_timer",
+    ReplyAddress="entity session_id",
     Content="event_type correlation_id content_type properties body",
     OutgoingMessage="entity event_type message_id session_id correlation_id content_type properties body",
 )
 _add_variant(_outgoing, "PublishError", "NotAllowed Invalid TooMuch")
+
+_workflow = _add_interface(
+    "workflow",
+    "_workflow",
+    "declare next end_step get_progress",
+    Document="content_type body",
+    Step="name give_up_after cancellable",
+    Receive="event_types timeout",
+    Call="entity event_type session_id input",
+    Opening="id operation",
+    Signal="message payload",
+    Problem="kind text",
+    Resumption="id outcome",
+    StepTry="id key",
+    Progress="phase status output problem waiting_for",
+)
+Phase = Enum("Phase", "RUNNING COMPLETED CANCELLED FAILED", start=0)
+_workflow.Phase = Phase
+_add_variant(_workflow, "Operation", "Step Sleep Receive Call")
+_add_variant(_workflow, "Ending", "Returned Discarded Restarted", empty="Cancelled")
+_add_variant(_workflow, "Command", "Open Abandon SetStatus End")
+_add_variant(_workflow, "Outcome", "Returned Received Failed Cancelled", empty="Elapsed")
+_add_variant(_workflow, "Instruction", "Resume RunStep", empty="Stop")
+_add_variant(_workflow, "StepResult", "Returned Failed")
 
 _state = _add_interface("state", "_state", "get set set_with_ttl delete compare_and_set scan", Entry="key value")
 _add_variant(_state, "StateError", "Invalid", empty="Unavailable")

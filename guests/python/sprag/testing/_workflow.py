@@ -1,0 +1,409 @@
+"""The fake of the `workflow` interface. `Workflows` routes messages, and a `Turn` runs a function once.
+
+A turn replays the journal, takes due operations from the agenda, and stops after one step. It needs no thread: `next`
+and `end_step` resume the generator `Turn._instruct`.
+"""
+
+import os
+import random
+import time
+from collections.abc import Generator, Iterator
+from contextlib import ExitStack, contextmanager
+from contextvars import ContextVar
+from dataclasses import replace
+from datetime import datetime, timedelta
+from typing import TYPE_CHECKING, Any
+from unittest.mock import patch
+
+from wit_world.imports import types
+from wit_world.imports import workflow as wit
+
+from .. import Failure, Message, _time
+from .._net import traffic
+from .._workflow_loop import WorkflowLoop, executions, to_document
+from ..workflow import CANCEL_WORKFLOW, _to_progress
+from ._run import Run, current, current_for
+from ._values import NO_ANSWER, Call, RunResult, StepTry, WorkflowState
+from ._workflow_host import Arrival, Due, OpenOperation, Record, derive, name_of, summarize
+
+if TYPE_CHECKING:
+    from . import TestHost
+
+_MAX_TURNS = 25_000
+_REDELIVERY_DELAY = timedelta(seconds=1)
+# A function can catch every cancellation and wait again, so unwinding it may never end.
+_MAX_UNWIND_ROUNDS = 100
+
+_declarations: ContextVar[dict[str, list[str]]] = ContextVar("declarations")
+
+
+def declare(event_type: str, receives: list[str]) -> None:
+    _declarations.get()[event_type] = receives
+
+
+def next(commands: list[Any]) -> Any:
+    return current().turn.respond(commands)
+
+
+end_step = next
+
+
+def get_progress(event_type: str) -> wit.Progress | None:
+    run = current_for("read a workflow's progress")
+    record = run.host._workflows.records.get((event_type, run.message.session_id))
+    return record.progress() if record and record.phase else None
+
+
+class Workflows:
+    """The workflows of one test host."""
+
+    def __init__(self, host: "TestHost") -> None:
+        self.host = host
+        self.records: dict[tuple[str, str | None], Record] = {}
+        self._receives: dict[str, list[str]] = {}
+        self._arrivals = 0
+
+    def describe(self, world: Any) -> list[str]:
+        self._receives = {}
+        token = _declarations.set(self._receives)
+        try:
+            return world.describe().event_types
+        finally:
+            _declarations.reset(token)
+
+    def claims(self, event_type: str) -> bool:
+        if event_type == CANCEL_WORKFLOW:
+            return bool(self._receives)
+        return event_type in self._receives or any(event_type in signals for signals in self._receives.values())
+
+    def deliver(self, message: types.Message, metadata: dict[str, Any]) -> RunResult:
+        record = self.records.get((message.event_type, message.session_id))
+        is_running = record is not None and record.phase == "running"
+        if message.event_type == CANCEL_WORKFLOW:
+            result = self._cancel(message)
+        elif message.event_type not in self._receives:
+            result = self._keep_signal(message)
+        elif not is_running:
+            result = self._start(message, metadata)
+        elif message.event_type in self._receives[message.event_type]:
+            result = self._keep_signal(message)
+        else:
+            result = RunResult("discard", reason=f"workflow {message.event_type} is already running in this session")
+        self._run_turns(result)
+        return result
+
+    def run_due(self) -> RunResult:
+        effects = RunResult("done")
+        failure = self._run_turns(effects)
+        if failure is None:
+            return effects
+        return replace(effects, result=failure.result, kind=failure.kind, reason=failure.reason, text=failure.text)
+
+    def next_wake(self) -> datetime | None:
+        earliest = self._earliest()
+        return None if earliest is None else _time(earliest[0])
+
+    def inspect(self, event_type: str, session_id: str | None) -> WorkflowState | None:
+        record = self.records.get((event_type, session_id))
+        if record is None or record.phase is None:
+            return None
+        return WorkflowState(
+            **vars(_to_progress(record.progress())),
+            tries=list(record.tries),
+            calls=list(record.calls),
+            dead_letters=[Message(message) for message in record.dead_letters],
+        )
+
+    def answer(self, call: Call, reply: Any) -> RunResult:
+        for record in self.records.values():
+            for operation in record.operations.values():
+                if operation.call is call and operation.answer is None:
+                    self._keep_answer(operation, reply)
+                    return self.run_due()
+        raise ValueError(f"no workflow waits for an answer to this call of {call.event_type}")
+
+    def resubmit(self, event_type: str, session_id: str | None) -> RunResult:
+        record = self.records.get((event_type, session_id))
+        if record is None or not record.is_suspended:
+            raise ValueError(f"workflow {event_type} has no failed event in the session {session_id}")
+        record.is_suspended = False
+        record.problem = None
+        due = record.next_due()
+        if due and due.operation.call and isinstance(due.cause.outcome, wit.Outcome_Failed):
+            due.operation.call = replace(due.operation.call)
+            due.operation.answer = None
+            self._send(record, due.operation)
+        return self.run_due()
+
+    def _arrive(self, outcome: Any) -> Arrival:
+        self._arrivals += 1
+        return Arrival(self.host._millis(), self._arrivals, outcome)
+
+    def _start(self, message: types.Message, metadata: dict[str, Any]) -> RunResult:
+        key = (message.event_type, message.session_id)
+        early_signals = self.records[key].signals if key in self.records else []
+        record = Record(*key, metadata=metadata, signals=list(early_signals))
+        record.begin(message, derive(*key, message.event_id, self.host._deliveries), message.enqueued_at)
+        effects = RunResult("done")
+        turn = Turn(self.host, record, effects, takes_operations=False)
+        if failure := turn.execute():
+            return replace(failure, logs=effects.logs)
+        self.records[key] = record
+        for operation in turn.calls:
+            self._send(record, operation)
+        return effects
+
+    def _keep_signal(self, message: types.Message) -> RunResult:
+        for event_type, signals in self._receives.items():
+            if message.event_type in signals:
+                key = (event_type, message.session_id)
+                record = self.records.setdefault(key, Record(*key))
+                record.signals.append(self._arrive(wit.Outcome_Received(wit.Signal(message, None))))
+        return RunResult("done")
+
+    def _cancel(self, message: types.Message) -> RunResult:
+        request = Message(message).json() if message.body else {}
+        result = RunResult("discard", reason="the session has no running workflow that has not been cancelled")
+        for record in self.records.values():
+            is_named = record.session_id == message.session_id and request.get("workflow") in (None, record.event_type)
+            if is_named and record.phase == "running" and record.cancellation is None:
+                record.cancel(
+                    self._arrive(wit.Outcome_Cancelled(request.get("reason") or "the workflow was cancelled"))
+                )
+                result = RunResult("done")
+        return result
+
+    def _send(self, record: Record, operation: OpenOperation) -> None:
+        assert operation.call
+        record.calls.append(operation.call)
+        reply = self.host.call(operation.call) if self.host.call else NO_ANSWER
+        if reply is not NO_ANSWER:
+            self._keep_answer(operation, reply)
+
+    def _keep_answer(self, operation: OpenOperation, reply: Any) -> None:
+        if isinstance(reply, Failure):
+            if reply.kind is None:
+                raise TypeError("a call can fail only with sprag.failed(...); use NO_ANSWER for a callee that retries")
+            outcome = wit.Outcome_Failed(wit.Problem(reply.kind, f"{name_of(operation.operation)}: {reply}"))
+        elif isinstance(reply, bytes):
+            outcome = wit.Outcome_Returned(wit.Document("application/octet-stream", reply))
+        else:
+            outcome = wit.Outcome_Returned(to_document("the reply", reply))
+        operation.answer = self._arrive(outcome)
+
+    def _earliest(self) -> tuple[int, Record] | None:
+        wakes = [(wake, record) for record in self.records.values() if (wake := record.next_wake()) is not None]
+        return min(wakes, key=lambda wake: wake[0], default=None)
+
+    def _run_turns(self, effects: RunResult) -> RunResult | None:
+        """Runs the turns that are due, and adds their effects. Returns the first failure of a function."""
+        first_failure = None
+        for _ in range(_MAX_TURNS):
+            earliest = self._earliest()
+            if earliest is None or earliest[0] > self.host._millis():
+                return first_failure
+            failure = self._wake(earliest[1], effects)
+            first_failure = first_failure or failure
+        raise RuntimeError(f"workflows took {_MAX_TURNS} turns without waiting; does one loop or restart forever?")
+
+    def _wake(self, record: Record, effects: RunResult) -> RunResult | None:
+        turn = Turn(self.host, record, effects, takes_operations=True)
+        failure = turn.execute()
+        if turn.has_finished_step and failure is None:
+            failure = Turn(self.host, record, effects, takes_operations=False).execute()
+        for operation in turn.calls:
+            self._send(record, operation)
+        if failure is None:
+            return None
+        offered = turn.offered.cause if turn.offered else None
+        if failure.result == "dead-letter" and offered and isinstance(offered.outcome, wit.Outcome_Received):
+            record.signals.remove(offered)
+            record.dead_letters.append(offered.outcome.value.message)
+            return None
+        if failure.result == "transient":
+            delay = max(failure.retry_after or _REDELIVERY_DELAY, _REDELIVERY_DELAY)
+            record.redeliver_at = self.host._millis() + delay // timedelta(milliseconds=1)
+        else:
+            record.is_suspended = True
+            record.problem = wit.Problem(failure.kind or failure.reason, failure.text)
+        return failure
+
+
+class Turn:
+    """One call of `handle` for a workflow."""
+
+    def __init__(self, host: "TestHost", record: Record, effects: RunResult, *, takes_operations: bool) -> None:
+        self._host = host
+        self._record = record
+        self._effects = effects
+        self._takes_operations = takes_operations
+        self._now = host._millis()
+        self._clock_millis = self._now
+        self._problem: wit.Problem | None = None
+        #: The operation whose outcome the function has not accepted yet.
+        self.offered: Due | None = None
+        self.has_finished_step = False
+        #: The calls that the function has opened, to be sent after the turn.
+        self.calls: list[OpenOperation] = []
+
+    def execute(self) -> RunResult | None:
+        """Returns the failure, if the function fails."""
+        with self._host._begin_run(self._record.message, self._record.metadata) as (run, clock):
+            self._run = run
+            self._clock = clock
+            run.turn = self
+            run.is_outside_step = True
+            self._instructions = self._instruct()
+            self._instructions.send(None)
+            with _repeatable_sources(run, self._record.seed):
+                result = run.execute(self._handle)
+        self._effects.requests += run.requests
+        self._effects.logs += run.logs
+        if self._problem:
+            return RunResult("failed", kind=self._problem.kind, text=self._problem.text)
+        return None if result.result == "done" else result
+
+    def respond(self, report: Any) -> Any:
+        """Takes the function's commands or a step's result, and returns the next instruction."""
+        if self._run.refusal or self._run.stub_error:
+            return wit.Instruction_Stop()
+        try:
+            return self._instructions.send(report)
+        except StopIteration:
+            return wit.Instruction_Stop()
+
+    def _handle(self, message: types.Message) -> types.Success:
+        try:
+            return self._host._world().handle(message)
+        finally:
+            refusal = self._run.refusal
+            self._run.is_muted = True
+            self._run.is_outside_step = True
+            while executions:
+                with traffic.Traffic():
+                    _unwind(executions.pop().loop)
+            self._run.refusal = refusal
+
+    def _set_clock(self, millis: int) -> None:
+        # `move_to` would change TZ in the environment, which the run has replaced.
+        self._clock.shift(timedelta(milliseconds=millis - self._clock_millis))
+        self._clock_millis = millis
+
+    def _instruct(self) -> Generator[Any, Any, None]:
+        record = self._record
+        journal = record.journal
+        for entry in journal:
+            self._set_clock(entry.time)
+            self._run.is_muted = entry.commands is not None
+            commands = yield entry.resumption and wit.Instruction_Resume(entry.resumption)
+            if entry.commands is None:
+                self._problem = record.check(commands, None)
+            elif summarize(commands) != entry.commands:
+                text = f"a replay gave {summarize(commands)}, but the journal has {entry.commands}"
+                self._problem = wit.Problem("nondeterministic", text)
+            if self._problem:
+                return
+            if entry.commands is None:
+                self.calls += record.apply(commands)
+        self._run.is_muted = False
+        # A restart begins another journal, and calls are answered between turns.
+        while self._takes_operations and record.journal is journal and not self.calls:
+            due = record.next_due()
+            if due is None or due.time > self._now:
+                return
+            if due.cause.outcome is None:
+                yield from self._try_step(due)
+                return
+            yield from self._offer(due, due.cause.outcome, max(record.clock, due.time))
+            if self._problem:
+                return
+
+    def _offer(self, due: Due, outcome: Any, at: int) -> Generator[Any, Any, None]:
+        """Passes an outcome to the function, and records it unless the function fails."""
+        self.offered = due
+        self._set_clock(at)
+        commands = yield wit.Instruction_Resume(wit.Resumption(due.operation.id, outcome))
+        self._problem = self._record.check(commands, due.operation)
+        if self._problem is None:
+            self.offered = None
+            if due.operation.id in self._record.operations:
+                self._record.finish(due, outcome, at)
+            self.calls += self._record.apply(commands)
+
+    def _try_step(self, due: Due) -> Generator[Any, Any, None]:
+        run = self._run
+        step = due.operation
+        name = step.operation.value.name
+        key = derive(self._record.seed, step.id)
+        number = step.failed_tries + 1
+        # The ids of published messages follow from `event_id`, and timers and expiries count from `enqueued_at`.
+        run.message = replace(run.message, event_id=key, enqueued_at=self._now)
+        run.attempt = number
+        run.delivery_count = number
+        self._set_clock(self._now)
+        run.is_outside_step = False
+        tried = yield wit.Instruction_RunStep(wit.StepTry(step.id, key))
+        run.is_outside_step = True
+        result = run.conclude(types.Success_Done() if isinstance(tried, wit.StepResult_Returned) else tried.value)
+        run.exceeded_limit = None
+        run.denied_destination = None
+        if self._host.crash_in_steps and not step.has_crashed:
+            step.has_crashed = True
+            result = RunResult("crashed")
+        self._record.tries.append(StepTry(name, key, number, result.result, result.text, _time(self._now)))
+        if result.result == "done":
+            outcome = wit.Outcome_Returned(tried.value)
+            self._host._commit(run, self._effects)
+            self._record.finish(due, outcome, self._now)
+        elif result.result in ("failed", "dead-letter"):
+            outcome = wit.Outcome_Failed(wit.Problem(result.kind or result.reason, f"step {name}: {result.text}"))
+        elif result.result == "crashed" or self._record.retry(step, tried.value.value.retry_after, self._now):
+            return
+        else:
+            text = f"step {name}: gave up at try {number}: {result.text}"
+            outcome = wit.Outcome_Failed(wit.Problem("gave-up", text))
+        journal = self._record.journal
+        yield from self._offer(due, outcome, self._now)
+        self.has_finished_step = self._record.journal is journal
+
+
+@contextmanager
+def _repeatable_sources(run: Run, seed: str) -> Iterator[None]:
+    """Outside a step, replaces the sources of random bytes and monotonic time. `time-machine` does the wall clock."""
+    stream = random.Random(f"bytes {seed}")
+
+    def sleep(seconds: float) -> None:
+        if seconds > 0:
+            current_for("call time.sleep in place of w.sleep")
+
+    replacements: list[tuple[Any, str, Any]] = [
+        (os, "urandom", stream.randbytes),
+        (random, "_urandom", stream.randbytes),
+        (time, "sleep", sleep),
+        (time, "monotonic", lambda: time.time()),
+        (time, "perf_counter", lambda: time.time()),
+    ]
+    with ExitStack() as stack:
+        stack.callback(random.setstate, random.getstate())
+        random.seed(seed)
+        for module, name, replacement in replacements:
+            stack.enter_context(patch.object(module, name, _outside_step(run, replacement, getattr(module, name))))
+        yield
+
+
+def _outside_step(run: Run, replacement: Any, original: Any) -> Any:
+    # The test's other threads have no traffic, and keep the originals.
+    return lambda *arguments: (replacement if run.is_outside_step and traffic.current() else original)(*arguments)
+
+
+def _unwind(loop: WorkflowLoop) -> None:
+    """Ends a stopped function's tasks now, so that their `finally` blocks cannot run during a later message."""
+    # The host would never have run this code, so its errors do not count.
+    loop.set_exception_handler(lambda _loop, _context: None)
+    for _ in range(_MAX_UNWIND_ROUNDS):
+        if not loop.tasks:
+            break
+        for task in list(loop.tasks):
+            task.cancel()
+        loop.run_until_idle()
+    loop.close()

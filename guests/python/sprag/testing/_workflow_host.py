@@ -1,0 +1,295 @@
+"""The host's rules for one workflow, on virtual time. They run no handler code; `_workflow.py` does that.
+
+Times are milliseconds since 1970.
+"""
+
+import hashlib
+import math
+from dataclasses import dataclass, field, replace
+from typing import Any, NamedTuple
+
+from wit_world.imports import types
+from wit_world.imports import workflow as wit
+
+from ._values import Call, StepTry
+
+_FIRST_BACKOFF = 1_000
+_LONGEST_BACKOFF = 30_000
+_MAX_OPEN = 1_000
+_MAX_OPERATIONS = 20_000
+
+
+class Arrival(NamedTuple):
+    """The cause of an operation's end. Virtual time stands still between messages, so `order` tells which was first."""
+
+    time: int
+    #: A timer or a try counts as later than any message of the same time.
+    order: float = math.inf
+    #: None for a step's try.
+    outcome: Any = None
+
+
+@dataclass
+class OpenOperation:
+    id: int
+    operation: Any
+    opened_at: int
+    #: The cancellation has been raised at this wait, or passed on to this call's callee.
+    is_cancelled: bool = False
+    #: A call stays open when it is abandoned, because its outcome is still delivered.
+    is_abandoned: bool = False
+    call: Call | None = None
+    answer: Arrival | None = None
+    failed_tries: int = 0
+    first_try_at: int | None = None
+    next_try_at: int | None = None
+    has_crashed: bool = False
+
+    @property
+    def is_interruptible(self) -> bool:
+        if isinstance(self.operation, wit.Operation_Step):
+            return self.operation.value.cancellable and self.failed_tries > 0
+        return self.call is None
+
+
+class Due(NamedTuple):
+    """An operation that is ready to end, or a step that is ready for a try."""
+
+    time: int
+    cause: Arrival
+    operation: OpenOperation
+
+
+@dataclass
+class Entry:
+    """An outcome in the journal, or the start."""
+
+    time: int
+    resumption: Any = None
+    #: The function's response. None if it failed after a step, whose result is recorded anyway.
+    commands: list[str] | None = None
+
+
+@dataclass
+class Record:
+    """The workflow of one type in one session. It exists before the start if signals arrive early."""
+
+    event_type: str
+    session_id: str | None
+    #: None until the start.
+    phase: str | None = None
+    message: Any = None
+    metadata: dict[str, Any] = field(default_factory=dict)
+    #: Determines the steps' keys and the function's random numbers.
+    seed: str = ""
+    clock: int = 0
+    journal: list[Entry] = field(default_factory=list)
+    operations: dict[int, OpenOperation] = field(default_factory=dict)
+    signals: list[Arrival] = field(default_factory=list)
+    cancellation: Arrival | None = None
+    is_cancellation_raised: bool = False
+    #: The last wake failed, and the workflow waits for its resubmission.
+    is_suspended: bool = False
+    #: The function returned `transient`, and its wake is redelivered at this time.
+    redeliver_at: int = 0
+    status: Any = None
+    output: Any = None
+    problem: Any = None
+    tries: list[StepTry] = field(default_factory=list)
+    calls: list[Call] = field(default_factory=list)
+    dead_letters: list[Any] = field(default_factory=list)
+
+    @property
+    def awaited(self) -> list[OpenOperation]:
+        return [operation for operation in self.operations.values() if not operation.is_abandoned]
+
+    @property
+    def is_cancellation_pending(self) -> bool:
+        return self.cancellation is not None and not self.is_cancellation_raised
+
+    def begin(self, message: types.Message, seed: str, now: int) -> None:
+        self.phase = "running"
+        self.message = message
+        self.seed = seed
+        self.clock = now
+        self.journal = [Entry(now)]
+        self.operations = {}
+
+    def progress(self) -> wit.Progress:
+        waiting_for = [name_of(operation.operation) for operation in self.awaited]
+        if self.is_suspended:
+            return wit.Progress(wit.Phase.FAILED, self.status, None, self.problem, waiting_for)
+        return wit.Progress(wit.Phase[str(self.phase).upper()], self.status, self.output, self.problem, waiting_for)
+
+    def cancel(self, cancellation: Arrival) -> None:
+        self.cancellation = cancellation
+        self._cancel_calls()
+
+    def _cancel_calls(self) -> None:
+        for operation in self.operations.values():
+            if operation.call and operation.answer is None:
+                operation.is_cancelled = True
+                operation.call.is_cancelled = True
+
+    def next_wake(self) -> int | None:
+        """When the workflow needs its next turn. None if only a message can continue it."""
+        if self.phase != "running" or self.is_suspended:
+            return None
+        if self.journal[-1].commands is None:
+            return max(self.clock, self.redeliver_at)
+        due = self.next_due()
+        return None if due is None else max(due.time, self.redeliver_at)
+
+    def next_due(self) -> Due | None:
+        """The earliest operation on the agenda."""
+        agenda = []
+        for operation in self.operations.values():
+            if causes := self._causes(operation):
+                cause = min(causes, key=lambda cause: (cause.time, cause.order))
+                agenda.append(Due(max(cause.time, operation.opened_at), cause, operation))
+        return min(agenda, key=lambda due: (due.time, due.cause.time, due.cause.order, due.operation.id), default=None)
+
+    def _causes(self, operation: OpenOperation) -> list[Arrival]:
+        causes = []
+        match operation.operation:
+            case wit.Operation_Step():
+                causes.append(Arrival(operation.opened_at if operation.next_try_at is None else operation.next_try_at))
+            case wit.Operation_Sleep(delay):
+                causes.append(Arrival(operation.opened_at + delay, outcome=wit.Outcome_Elapsed()))
+            case wit.Operation_Receive(wit.Receive(event_types, timeout)):
+                causes += [signal for signal in self.signals if signal.outcome.value.message.event_type in event_types]
+                if timeout is not None:
+                    causes.append(Arrival(operation.opened_at + timeout, outcome=wit.Outcome_Elapsed()))
+            case wit.Operation_Call() if operation.answer:
+                answer = operation.answer
+                if self.cancellation and operation.is_cancelled and isinstance(answer.outcome, wit.Outcome_Failed):
+                    answer = answer._replace(outcome=self.cancellation.outcome)
+                causes.append(answer)
+        is_affected = operation.is_cancelled or not self.is_cancellation_raised
+        if self.cancellation and is_affected and operation.is_interruptible:
+            causes.append(self.cancellation)
+        return causes
+
+    def retry(self, step: OpenOperation, retry_after: int | None, now: int) -> bool:
+        """Schedules the next try after a failed one. Returns false if the step's time is over."""
+        first_try_at = now if step.first_try_at is None else step.first_try_at
+        give_up_after = step.operation.value.give_up_after
+        deadline = math.inf if give_up_after is None else first_try_at + give_up_after
+        if now >= deadline:
+            return False
+        backoff = min(_FIRST_BACKOFF * 2**step.failed_tries, _LONGEST_BACKOFF)
+        step.next_try_at = int(min(now + max(backoff, retry_after or 0), deadline))
+        step.first_try_at = first_try_at
+        step.failed_tries += 1
+        return True
+
+    def finish(self, due: Due, outcome: Any, time: int) -> None:
+        """Ends an operation, and adds its outcome to the journal."""
+        del self.operations[due.operation.id]
+        if isinstance(outcome, wit.Outcome_Received):
+            self.signals.remove(due.cause)
+        if isinstance(outcome, wit.Outcome_Cancelled) and self.is_cancellation_pending:
+            self.is_cancellation_raised = not due.operation.is_abandoned
+            for operation in self.operations.values():
+                operation.is_cancelled |= self.is_cancellation_raised and operation.is_interruptible
+        self.clock = time
+        self.journal.append(Entry(time, wit.Resumption(due.operation.id, outcome)))
+
+    def check(self, commands: list[Any], finished: OpenOperation | None) -> wit.Problem | None:
+        """The reason why the host would refuse the response to the end of `finished`, if there is one."""
+        awaited = {operation.id for operation in self.awaited if operation is not finished}
+        for command in commands:
+            match command:
+                case wit.Command_Open(wit.Opening(operation_id, operation)):
+                    if isinstance(operation, wit.Operation_Step) and not operation.value.name.strip():
+                        return wit.Problem("workflow-invalid", "a step needs a name")
+                    if operation_id >= _MAX_OPERATIONS:
+                        return wit.Problem("workflow-limit", f"a journal holds at most {_MAX_OPERATIONS} operations")
+                    awaited.add(operation_id)
+                case wit.Command_Abandon(operation_id):
+                    awaited.discard(operation_id)
+                case wit.Command_End():
+                    return None
+        if not awaited:
+            text = "the function waits for something that is not a step, a sleep, a receive or a call"
+            return wit.Problem("workflow-invalid", text)
+        if len(awaited) > _MAX_OPEN:
+            return wit.Problem("workflow-limit", f"at most {_MAX_OPEN} operations can be open at a time")
+        return None
+
+    def apply(self, commands: list[Any]) -> list[OpenOperation]:
+        """Follows the function's response to the journal's last entry. Returns the calls to send."""
+        self.journal[-1].commands = summarize(commands)
+        calls = []
+        for command in commands:
+            match command:
+                case wit.Command_Open(wit.Opening(operation_id, operation)):
+                    opened = OpenOperation(operation_id, operation, self.clock)
+                    self.operations[operation_id] = opened
+                    if isinstance(operation, wit.Operation_Call) and not self.is_cancellation_pending:
+                        opened.call = _to_call(operation.value, self.session_id)
+                        calls.append(opened)
+                case wit.Command_Abandon(operation_id) if self.operations[operation_id].call:
+                    self.operations[operation_id].is_abandoned = True
+                case wit.Command_Abandon(operation_id):
+                    del self.operations[operation_id]
+                case wit.Command_SetStatus(status):
+                    self.status = status
+                case wit.Command_End(ending):
+                    self._end(ending)
+        return calls
+
+    def _end(self, ending: Any) -> None:
+        match ending:
+            case wit.Ending_Restarted(document):
+                content = document or wit.Document(None, b"")
+                message = replace(self.message, content_type=content.content_type, body=content.body)
+                self.begin(message, derive(self.seed, "restart"), self.clock)
+                return
+            case wit.Ending_Returned(output):
+                self.phase = "completed"
+                self.output = output
+            case wit.Ending_Discarded(reason):
+                self.phase = "failed"
+                self.problem = wit.Problem("discarded", reason)
+            case wit.Ending_Cancelled():
+                self.phase = "cancelled"
+                self.problem = wit.Problem("cancelled", self.cancellation.outcome.value if self.cancellation else "")
+        if self.phase != "completed":
+            self._cancel_calls()
+        self.operations = {}
+        self.signals = []
+
+
+def derive(*parts: object) -> str:
+    return hashlib.sha256(repr(parts).encode()).hexdigest()[:32]
+
+
+def name_of(operation: Any) -> str:
+    match operation:
+        case wit.Operation_Step(step):
+            return f"step {step.name}"
+        case wit.Operation_Receive(receive):
+            return f"receive {' or '.join(receive.event_types)}"
+        case wit.Operation_Call(call):
+            return f"call {call.event_type} at {call.entity}"
+    return "sleep"
+
+
+def summarize(commands: list[Any]) -> list[str]:
+    """The part of the commands that a replay must repeat."""
+    summary = []
+    for command in commands:
+        match command:
+            case wit.Command_Open(opening):
+                summary.append(f"open #{opening.id} {name_of(opening.operation)}")
+            case wit.Command_Abandon(operation_id):
+                summary.append(f"abandon #{operation_id}")
+            case wit.Command_End():
+                summary.append("end")
+    return summary
+
+
+def _to_call(call: wit.Call, session_id: str | None) -> Call:
+    body = call.input.body if call.input else b""
+    return Call(body, call.entity, call.event_type, call.session_id or session_id)

@@ -1,0 +1,226 @@
+"""Workflows: functions that continue across waits, crashes and deployments.
+
+    from datetime import timedelta
+
+    from sprag import WitWorld
+    from sprag.workflow import workflow
+
+    @workflow("PlaceOrder", receives=["Approved"])
+    async def place(w, message):
+        order = message.json()
+        payment = await w.step("pay", lambda key: pay(order, key))
+        if not await w.receive("Approved", timeout=timedelta(hours=1)):
+            return await w.step("refund", lambda key: refund(payment, key))
+        return await w.call("shipping", "Ship", json=order)
+
+The host continues a workflow by running its function again from the start, with the recorded results. Outside a step,
+the clock and `random` therefore give the same values in every replay, and state, SQL, HTTP and publishing fail. A step
+must pass its data on by returning it: a change that it makes to a variable is missing in a replay.
+
+Operations are futures, and work with `asyncio.gather`, `TaskGroup`, `wait` and `as_completed`. The timers of `asyncio`
+work only inside a step. `asyncio.wait` leaves the losers of a race open, so cancel them. Otherwise a forgotten receive
+takes the next signal, and a forgotten step is still tried:
+
+    done, pending = await asyncio.wait([approval, deadline], return_when=asyncio.FIRST_COMPLETED)
+    for loser in pending:
+        loser.cancel()
+
+Results, statuses and inputs are JSON by the rules of `sprag`, and None is no value.
+"""
+
+from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import dataclass
+from datetime import timedelta
+from typing import Any, TypeVar
+
+from wit_world.imports import types
+from wit_world.imports import workflow as _host
+
+from . import Message, _functions, _workflows
+from . import _arguments as _check
+from ._workflow_loop import Cancelled, Execution, Operation, Restart, from_document, to_document
+
+__all__ = [
+    "CANCEL_WORKFLOW",
+    "Cancelled",
+    "Operation",
+    "Problem",
+    "Progress",
+    "Restart",
+    "Workflow",
+    "workflow",
+    "workflow_progress",
+]
+
+CANCEL_WORKFLOW = "sprag.CancelWorkflow"
+"""The type of the message that cancels a session's workflows. Its optional JSON body has `workflow` and `reason`."""
+
+_MAX_STATUS_BYTES = 64 << 10
+
+_Function = TypeVar("_Function", bound=Callable[..., Awaitable[Any]])
+
+
+def workflow(event_type: str, *, receives: str | Iterable[str] = ()) -> Callable[[_Function], _Function]:
+    """Registers `async def function(w, message)` as the workflow that messages of this type start.
+
+    `receives` lists the types of its signals, none of which can also have a function registered with `on`. The function
+    returns its output, `w.restart(...)` or `discard(...)`."""
+    event_type = _check.to_text("the event type in @workflow(...)", event_type)
+    signals = _to_types("receives", receives)
+
+    def register(function: _Function) -> _Function:
+        for name in (event_type, *signals):
+            if name == "*" or not name.strip():
+                raise ValueError(f"a workflow needs the names of its event types; got {name!r}")
+            if name in _functions:
+                raise ValueError(f"{name} has a function registered with @on, so workflow {event_type} cannot use it")
+        _workflows[event_type] = _Definition(event_type, signals, function)
+        return function
+
+    return register
+
+
+class Workflow:
+    """The first argument of a workflow's function. It cannot be used inside a step.
+
+    An operation that fails raises `sprag.Failure`, with its `kind`. One that a cancellation ends raises `Cancelled`."""
+
+    def __init__(self, execution: Execution, receives: list[str]) -> None:
+        self._execution = execution
+        self._receives = receives
+
+    def step(
+        self, name: str, code: Callable[[str], Any], *, give_up_after: timedelta | None = None, cancellable: bool = True
+    ) -> Operation:
+        """Runs `code(key)`, which may be sync or async, until it succeeds. The result is its value, read back as JSON.
+
+        That value commits together with the step's state, SQL and published messages. `key` is an idempotency key: the
+        same for every try of this step, and different for every other step. Names can repeat.
+
+        `failed(...)` and `dead_letter(...)` end the step. Other errors are retried with backoff; a try that fails
+        `give_up_after` after the first ends it with the kind `gave-up`. A cancellation ends the wait between two tries
+        if the step is `cancellable`."""
+        self._execution.check_outside_step()
+        name = _check.to_text("name", name)
+        if not callable(code):
+            raise _check.wrong_type("code", "a function that takes the step's key", code)
+        if not isinstance(cancellable, bool):
+            raise _check.wrong_type("cancellable", "a bool", cancellable)
+        step = _host.Step(name, _to_optional_millis("give_up_after", give_up_after), cancellable)
+        return self._execution.open(_host.Operation_Step(step), code)
+
+    def sleep(self, delay: timedelta) -> Operation:
+        """Waits for this long. The session's other messages run meanwhile."""
+        self._execution.check_outside_step()
+        return self._execution.open(_host.Operation_Sleep(_check.to_millis("delay", delay)))
+
+    def receive(self, event_types: str | Iterable[str], *, timeout: timedelta | None = None) -> Operation:
+        """Waits for a signal of one of these types. The result is its `Message`, or None after `timeout`.
+
+        The types must be among the workflow's `receives`. A signal that arrives early is kept."""
+        self._execution.check_outside_step()
+        names = _to_types("event_types", event_types)
+        if not names:
+            raise ValueError("event_types must not be empty")
+        for name in names:
+            if name not in self._receives:
+                raise ValueError(f"cannot receive {name}: add it to `receives` in @workflow(...)")
+        receive = _host.Receive(names, _to_optional_millis("timeout", timeout))
+        return self._execution.open(_host.Operation_Receive(receive))
+
+    def call(self, entity: str, event_type: str, *, json: Any = None, session_id: str | None = None) -> Operation:
+        """Sends a message to a handler or workflow, by default in this session, and waits for its reply or output.
+
+        `entity` is a queue, a topic that passes the message to one subscription, or `topic/subscription`. The result is
+        the reply's JSON, its bytes if it has another content type, or None if there is no reply or body. Invalid JSON
+        fails as `bad-reply`."""
+        self._execution.check_outside_step()
+        call = _host.Call(
+            _check.to_text("entity", entity),
+            _check.to_text("event_type", event_type),
+            _check.to_optional_text("session_id", session_id),
+            to_document("json", json),
+        )
+        return self._execution.open(_host.Operation_Call(call))
+
+    def set_status(self, status: Any) -> None:
+        """Sets the status that `workflow_progress` returns. It has at most 64 KiB as JSON."""
+        self._execution.check_outside_step()
+        document = to_document("status", status)
+        if document and len(document.body) > _MAX_STATUS_BYTES:
+            raise ValueError(f"status has {len(document.body)} bytes as JSON; the limit is {_MAX_STATUS_BYTES}")
+        self._execution.set_status(document)
+
+    def restart(self, json: Any = None) -> Restart:
+        """Return this to start the function again, with an empty journal and with `json` as its message's body."""
+        self._execution.check_outside_step()
+        return Restart(to_document("json", json))
+
+
+@dataclass
+class Problem:
+    """The reason why a workflow has no output."""
+
+    kind: str
+    text: str
+
+
+@dataclass
+class Progress:
+    """The state of a workflow."""
+
+    phase: str
+    """`running`, `completed`, `cancelled` or `failed`."""
+    status: Any
+    """The last value passed to `Workflow.set_status`."""
+    output: Any
+    """The return value of a completed workflow."""
+    error: Problem | None
+    waiting_for: list[str]
+    """Its open operations, such as `step pay` or `receive Approved`."""
+
+
+def workflow_progress(event_type: str) -> Progress | None:
+    """The workflow of this type in the session of a plain handler's message or query.
+
+    None if it has not started, or has expired."""
+    progress = _host.get_progress(_check.to_text("event_type", event_type))
+    return None if progress is None else _to_progress(progress)
+
+
+def _to_progress(progress: _host.Progress) -> Progress:
+    return Progress(
+        phase=progress.phase.name.lower(),
+        status=from_document(progress.status),
+        output=from_document(progress.output),
+        error=Problem(progress.problem.kind, progress.problem.text) if progress.problem else None,
+        waiting_for=progress.waiting_for,
+    )
+
+
+@dataclass
+class _Definition:
+    """`WitWorld` calls these methods, so that a handler without workflows does not load this module."""
+
+    event_type: str
+    receives: list[str]
+    function: Callable[..., Awaitable[Any]]
+
+    def declare(self) -> None:
+        _host.declare(self.event_type, self.receives)
+
+    def run(self, message: Message) -> types.Success:
+        execution = Execution()
+        return execution.run(lambda: self.function(Workflow(execution, self.receives), message))
+
+
+def _to_types(name: str, value: object) -> list[str]:
+    if isinstance(value, str | bytes) or not isinstance(value, Iterable):
+        return [_check.to_text(name, value)]
+    names = [_check.to_text(f"a type in {name}", item) for item in value]
+    # The journal records the order, and a set's order can differ between builds.
+    return sorted(names) if isinstance(value, set | frozenset) else list(dict.fromkeys(names))
+
+
+def _to_optional_millis(name: str, value: object) -> int | None:
+    return None if value is None else _check.to_millis(name, value)
