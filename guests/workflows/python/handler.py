@@ -1,0 +1,185 @@
+"""The workflow suite's handler in Python. `../README.md` specifies it."""
+
+import asyncio
+import json
+import random
+import time
+from datetime import timedelta
+from typing import Any
+
+import sprag
+from sprag import Failure, Message, WitWorld, context, http, on, sql, state  # noqa: F401 (WitWorld is the export)
+from sprag.workflow import Cancelled, Restart, Workflow, workflow, workflow_progress
+
+Node = dict[str, Any]
+
+
+@workflow("Script", receives=["Go", "Stop", "Item"])
+@workflow("Other", receives=["Item"])
+async def script(w: Workflow, message: Message) -> Any:
+    return await Interpreter(w).evaluate(message.json())
+
+
+@on("Progress")
+def report_progress(_: Message) -> None:
+    progress = workflow_progress("Script")
+    report = None
+    if progress:
+        report = {
+            "phase": progress.phase,
+            "status": progress.status,
+            "output": progress.output,
+            "error": progress.error.kind if progress.error else None,
+            "waitingFor": progress.waiting_for,
+        }
+    reply(report)
+
+
+@on("Plain")
+def plain(message: Message) -> sprag.Success | None:
+    match message.json():
+        case {"fail": kind}:
+            raise sprag.failed(kind, "the script asked for it")
+        case {"discard": reason}:
+            return sprag.discard(reason)
+        case {"deadLetter": reason}:
+            raise sprag.dead_letter(reason, "the script asked for it")
+        case {"transientUntil": count}:
+            if context.delivery_count() < count:
+                raise sprag.transient("not yet")
+            reply(context.delivery_count())
+        case {"ask": queue}:
+            sprag.publish("work", "Plain", json={"value": "pong"}, session_id="asked", reply_to=queue)
+        case request:
+            reply(request.get("value"))
+    return None
+
+
+def reply(value: Any) -> None:
+    # `json=None` would send no body instead of `null`.
+    sprag.reply("Reply", body=json.dumps(value), content_type="application/json")
+
+
+class Interpreter:
+    def __init__(self, w: Workflow) -> None:
+        self.w = w
+        self.began = now_millis()
+
+    async def evaluate(self, node: Node) -> Any:
+        w = self.w
+        match node:
+            case {"step": name}:
+                return await w.step(
+                    name,
+                    lambda key: run_actions(node, key),
+                    give_up_after=to_delay(node.get("giveUpAfter")),
+                    cancellable=node.get("cancellable", True),
+                )
+            case {"sleep": millis}:
+                return await w.sleep(timedelta(milliseconds=millis))
+            case {"receive": event_types}:
+                signal = await w.receive(event_types, timeout=to_delay(node.get("timeout")))
+                return signal.json() if signal and signal.payload() else None
+            case {"call": entity, "type": event_type}:
+                return await w.call(entity, event_type, json=node.get("json"), session_id=node.get("session"))
+            case {"seq": nodes}:
+                values = [await self.evaluate(child) for child in nodes]
+                return values[-1] if values and isinstance(values[-1], sprag.Success | Restart) else values
+            case {"all": nodes}:
+                return await asyncio.gather(*(self.evaluate(child) for child in nodes))
+            case {"race": nodes}:
+                return await self.race(nodes)
+            case {"repeat": count, "do": body}:
+                value = None
+                for _ in range(count):
+                    value = await self.evaluate(body)
+                return value
+            case {"try": body, "catch": fallback}:
+                return await self.attempt(body, fallback)
+            case {"status": status}:
+                w.set_status(status)
+                return None
+            case {"elapsed": True}:
+                return now_millis() - self.began
+            case {"random": True}:
+                return await self.check_random()
+            case {"outside": effect}:
+                use_effect(effect)
+                return None
+            case {"throw": kind}:
+                raise sprag.failed(kind, "the script asked for it")
+            case {"discard": reason}:
+                return sprag.discard(reason)
+            case {"restart": body}:
+                return w.restart(body)
+        raise sprag.dead_letter("bad-body", f"unknown node: {json.dumps(node)}")
+
+    async def race(self, nodes: list[Node]) -> Any:
+        tasks = [asyncio.create_task(self.evaluate(node)) for node in nodes]
+        try:
+            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            for task in tasks:
+                # Waiting for each loser abandons nested operations in the order of the script, as in other languages.
+                if task.cancel():
+                    await asyncio.wait([task])
+        return next(task for task in tasks if task in done).result()
+
+    async def attempt(self, body: Node, fallback: Node) -> Any:
+        kind: str | None
+        try:
+            return await self.evaluate(body)
+        except Cancelled:
+            kind = "cancelled"
+        except Failure as failure:
+            if failure.kind is None:
+                raise
+            kind = failure.kind
+        return {"error": kind, "then": await self.evaluate(fallback)}
+
+    async def check_random(self) -> bool:
+        await self.w.step("draw", lambda _: random.random())
+        values = [random.random(), now_millis()]
+        recorded = await self.w.step("record", lambda _: values)
+        await self.w.sleep(timedelta(seconds=1))
+        return bool(recorded == values)
+
+
+def run_actions(node: Node, key: str) -> Any:
+    if "post" in node:
+        status = http.post(node["post"], headers={"Idempotency-Key": key}, body=b"").status
+        if status != 200:
+            raise sprag.transient(f"the server answered {status}")
+    if "count" in node:
+        state.set_json(node["count"], state.get_json(node["count"], 0) + 1)
+    if "sql" in node:
+        sql.database("embedded").execute(node["sql"])
+    if "publish" in node:
+        sprag.publish("out", node["publish"], body=json.dumps(node.get("value")), content_type="application/json")
+    if context.attempt() <= node.get("errors", 0):
+        raise RuntimeError(f"try {context.attempt()} fails")
+    if "fail" in node:
+        raise sprag.failed(node["fail"], "the script asked for it")
+    return node.get("value")
+
+
+def use_effect(effect: str) -> None:
+    match effect:
+        case "state":
+            state.get("outside")
+        case "sql":
+            sql.database("embedded").execute("SELECT 1")
+        case "http":
+            http.get("http://outside.invalid/")
+        case "publish":
+            sprag.publish("out", "Outside")
+        case _:
+            raise sprag.dead_letter("bad-body", f"unknown effect: {effect}")
+
+
+def to_delay(millis: int | None) -> timedelta | None:
+    return None if millis is None else timedelta(milliseconds=millis)
+
+
+def now_millis() -> int:
+    return time.time_ns() // 1_000_000
