@@ -21,6 +21,12 @@ pub fn attempt() -> u32 {
     context::attempt()
 }
 
+/// How often the message has been delivered, counted from 1. A transient result raises it, but not [`attempt`]. A retry
+/// or a resubmission starts again at 1. In a workflow's step, both are the number of the try.
+pub fn delivery_count() -> u32 {
+    context::delivery_count()
+}
+
 /// The time left before the run fails as `timeout`.
 pub fn remaining() -> Duration {
     Duration::from_millis(context::remaining())

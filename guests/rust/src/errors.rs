@@ -45,6 +45,7 @@ mod any_error {
     use std::{any::Any, error::Error};
 
     use super::known_failure;
+    use crate::workflow::is_in_step;
     use crate::{DeadLetter, Failed, Failure, Transient};
 
     // `Failure` is an error itself, so the conversion below would overlap with `From<T> for T`. It therefore requires
@@ -67,7 +68,11 @@ mod any_error {
         if let Some(failure) = known_failure(error) {
             return failure;
         }
-        let Some(source) = error.source() else { return Failure::failed("error", error.to_string()) };
+        let Some(source) = error.source() else {
+            // A workflow's step is retried unless it fails explicitly.
+            let text = error.to_string();
+            return if is_in_step() { Failure::transient(text) } else { Failure::failed("error", text) };
+        };
         let mut failure = classify(source);
         let (Failure::Transient(Transient { text, .. })
         | Failure::Failed(Failed { text, .. })

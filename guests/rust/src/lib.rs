@@ -28,6 +28,8 @@
 //! Published messages, timers, state writes and SQL take effect only if the run succeeds, in one commit with the record
 //! that the message was processed. A failed run has nothing to undo, and the same message may be run again.
 //!
+//! A process with several steps, waits or calls is a [`workflow`].
+//!
 //! The features `state`, `sql`, `config` and `http` add the modules of those names, and with them the import that `sprag.toml`
 //! must grant. A component only imports what it calls.
 
@@ -43,6 +45,7 @@ mod outgoing;
 
 pub mod context;
 pub mod log;
+pub mod workflow;
 
 #[cfg(feature = "config")]
 pub mod config;
@@ -80,10 +83,10 @@ pub mod bindings {
         inline: "
             package sprag:sdk;
             world guest {
-                include sprag:handler/handler@0.1.3;
-                import sprag:handler/state@0.1.3;
-                import sprag:handler/sql@0.1.3;
-                import sprag:handler/config@0.1.3;
+                include sprag:handler/handler@0.1.4;
+                import sprag:handler/state@0.1.4;
+                import sprag:handler/sql@0.1.4;
+                import sprag:handler/config@0.1.4;
             }
         ",
         world: "sprag:sdk/guest",
@@ -103,10 +106,18 @@ extern crate self as sprag_handler;
 /// A message handler. [`export!`] makes a type that implements it the component's handler.
 pub trait Handler {
     /// The event types it takes; `*` matches types that no other handler of the endpoint claims.
-    const EVENT_TYPES: &[&str];
+    const EVENT_TYPES: &[&str] = &[];
+
+    /// Its workflows. The handler also takes their types and signals, which must not be in `EVENT_TYPES`.
+    const WORKFLOWS: &[workflow::Workflow] = &[];
 
     /// Handles one message. `Err` drops everything this run published or wrote.
-    fn handle(message: Message) -> Result<Success, Failure>;
+    ///
+    /// A handler that has only workflows can omit this function and `EVENT_TYPES`.
+    fn handle(message: Message) -> Result<Success, Failure> {
+        let text = format!("the handler claims {}, but does not implement `Handler::handle`", message.event_type);
+        Err(Failure::failed("no-handler", text))
+    }
 }
 
 /// Exports a [`Handler`] from the component. Use it once, at the crate's top level.
@@ -114,6 +125,11 @@ pub trait Handler {
 macro_rules! export {
     ($handler:ty) => {
         const _: () = {
+            const _: () = $crate::workflow::__validate(
+                <$handler as $crate::Handler>::EVENT_TYPES,
+                <$handler as $crate::Handler>::WORKFLOWS,
+            );
+
             struct Exported;
 
             impl $crate::bindings::Guest for Exported {
@@ -135,14 +151,17 @@ macro_rules! export {
 
 #[doc(hidden)]
 pub fn __describe<H: Handler>() -> bindings::sprag::handler::types::HandlerInfo {
-    bindings::sprag::handler::types::HandlerInfo {
-        event_types: H::EVENT_TYPES.iter().map(|name| name.to_string()).collect(),
+    let mut event_types = H::EVENT_TYPES.iter().map(|name| name.to_string()).collect();
+    // The condition is constant, so that a handler without workflows has neither their code nor their import.
+    if const { !H::WORKFLOWS.is_empty() } {
+        workflow::declare(H::WORKFLOWS, &mut event_types);
     }
+    bindings::sprag::handler::types::HandlerInfo { event_types }
 }
 
 #[doc(hidden)]
 pub fn __handle<H: Handler>(message: bindings::Message) -> Result<Success, Failure> {
     // A panic ends the run as `trap`, which says nothing; its text belongs into the host's log.
     std::panic::set_hook(Box::new(|panic| log::error(panic)));
-    H::handle(Message::receive(message))
+    workflow::dispatch::<H>(Message::receive(message))
 }

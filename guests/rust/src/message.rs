@@ -66,6 +66,10 @@ impl Message {
     }
 
     pub(crate) fn receive(raw: bindings::Message) -> Message {
+        Message::from_raw(raw, envelope::payload())
+    }
+
+    pub(crate) fn from_raw(raw: bindings::Message, unwrapped: Option<Vec<u8>>) -> Message {
         Message {
             message_id: raw.message_id,
             event_id: raw.event_id,
@@ -79,7 +83,7 @@ impl Message {
             properties: raw.properties,
             body: raw.body,
             body_kind: raw.body_kind,
-            unwrapped: envelope::payload(),
+            unwrapped,
         }
     }
 

@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use serde::Serialize;
 
-use crate::imports::outgoing::{self, OutgoingMessage};
+use crate::imports::outgoing::{self, OutgoingMessage, ReplyAddress};
 use crate::outcome::unix_millis;
 use crate::{Failure, Property, PropertyValue, PublishError};
 
@@ -19,13 +19,13 @@ use crate::{Failure, Property, PropertyValue, PublishError};
 /// ```
 #[derive(Debug, Clone)]
 #[must_use = "call `publish` or `schedule` to send the message"]
-pub struct Outgoing(OutgoingMessage);
+pub struct Outgoing(OutgoingMessage, Option<ReplyAddress>);
 
 impl Outgoing {
     /// Creates a message for a queue or topic. It inherits the handled message's session and correlation id, and gets
     /// an id that stays the same when the run is repeated.
     pub fn new(entity: impl Into<String>, event_type: impl Into<String>) -> Outgoing {
-        Outgoing(OutgoingMessage {
+        let message = OutgoingMessage {
             entity: entity.into(),
             event_type: event_type.into(),
             message_id: None,
@@ -34,7 +34,8 @@ impl Outgoing {
             content_type: None,
             properties: Vec::new(),
             body: Vec::new(),
-        })
+        };
+        Outgoing(message, None)
     }
 
     /// Sets a JSON body and its content type.
@@ -80,13 +81,35 @@ impl Outgoing {
         self
     }
 
+    /// Sets the queue or topic to which the receiver replies.
+    pub fn reply_to(mut self, entity: impl Into<String>) -> Outgoing {
+        self.reply_address().entity = entity.into();
+        self
+    }
+
+    /// Sets the session of the reply, which needs [`reply_to`](Self::reply_to). The default is the handled message's.
+    pub fn reply_to_session(mut self, id: impl Into<String>) -> Outgoing {
+        self.reply_address().session_id = Some(id.into());
+        self
+    }
+
     /// Publishes the message when the run commits. Returns its id.
     pub fn publish(self) -> Result<String, PublishError> {
-        outgoing::publish(&self.0)
+        match &self.1 {
+            Some(address) => outgoing::publish_request(&self.0, address, None),
+            None => outgoing::publish(&self.0),
+        }
     }
 
     /// Like `publish`, but delivered at this time.
     pub fn schedule(self, at: SystemTime) -> Result<String, PublishError> {
-        outgoing::schedule(&self.0, unix_millis(at))
+        match &self.1 {
+            Some(address) => outgoing::publish_request(&self.0, address, Some(unix_millis(at))),
+            None => outgoing::schedule(&self.0, unix_millis(at)),
+        }
+    }
+
+    fn reply_address(&mut self) -> &mut ReplyAddress {
+        self.1.get_or_insert(ReplyAddress { entity: String::new(), session_id: None })
     }
 }

@@ -1,6 +1,8 @@
 //! The parts of `TestHost` that the comparison with the runtime cannot cover.
 #![cfg(all(feature = "http", feature = "state"))]
 
+mod workflows;
+
 use std::time::{Duration, UNIX_EPOCH};
 
 use sprag_handler::testing::{Response, TestHost};
@@ -109,4 +111,35 @@ fn typed_sql_passes_arrays_and_checks_column_types() {
         SqlResult::TypedRows(Rows { columns, rows: vec![statement.typed_parameters.clone()], affected: 1 })
     });
     assert_eq!(host.deliver(Message::new("Load", "")).statements.len(), 1);
+}
+
+#[test]
+fn a_request_has_a_checked_reply_address_and_the_delivery_count_is_settable() {
+    struct Requests;
+
+    impl Handler for Requests {
+        const EVENT_TYPES: &[&str] = &["Ask"];
+
+        fn handle(message: Message) -> Result<Success, Failure> {
+            let request = Outgoing::new("out", "Request").json(&context::delivery_count())?;
+            request.clone().publish()?;
+            let request = request.reply_to(message.text().unwrap());
+            request.clone().publish()?;
+            request.reply_to_session("other").schedule(UNIX_EPOCH)?;
+            Ok(Success::Done)
+        }
+    }
+
+    let mut host = TestHost::new::<Requests>();
+    host.delivery_count = 3;
+    let run = host.deliver(Message { session_id: Some("own".into()), ..Message::new("Ask", "replies") });
+    assert_eq!(run.published[0].json::<u32>(), 3);
+    let addresses = run.published.iter().map(|it| (it.reply_to.as_deref(), it.reply_to_session_id.as_deref(), it.at));
+    let expected =
+        [(None, None, None), (Some("replies"), Some("own"), None), (Some("replies"), Some("other"), Some(UNIX_EPOCH))];
+    assert_eq!(Vec::from_iter(addresses), expected);
+    for address in [" ", "a\nb", "$caller/1", &"a".repeat(261)] {
+        let result = host.deliver(Message::new("Ask", address)).result;
+        assert!(matches!(&result, Err(Failure::Failed(it)) if it.text.starts_with("a reply-to address")), "{result:?}");
+    }
 }

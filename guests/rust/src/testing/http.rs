@@ -98,6 +98,7 @@ pub fn send(
     }
     let request = Request { method, url, headers: to_headers(fields)?, body };
     let (stub, max_bytes) = Run::with(|run| {
+        run.require_step("HTTP").map_err(HttpError::Denied)?;
         if run.output.requests.len() >= run.host.limits.http_requests {
             return Err(HttpError::TooMuch(format!("{host}: the run exceeds limits.http_requests")));
         }

@@ -6,6 +6,7 @@ use super::run::Run;
 pub(crate) use super::sql;
 #[cfg(feature = "state")]
 pub(crate) use super::state;
+pub(crate) use super::workflow;
 
 #[cfg(feature = "config")]
 pub(crate) mod config {
@@ -34,6 +35,10 @@ pub(crate) mod context {
 
     pub fn attempt() -> u32 {
         Run::with(|run| run.host.attempt)
+    }
+
+    pub fn delivery_count() -> u32 {
+        Run::with(|run| run.host.delivery_count)
     }
 
     pub fn remaining() -> u64 {
@@ -78,6 +83,9 @@ pub(crate) mod log {
     use crate::testing::LogLine;
 
     pub fn write(level: Level, text: &str) {
+        if Run::try_with(|run| run.replay.as_ref().is_some_and(|replay| !replay.is_live())) == Some(true) {
+            return;
+        }
         // The test harness shows this output when a test fails.
         eprintln!("{level:?} {text}");
         Run::try_with(|run| run.output.logs.push(LogLine { level, text: text.to_owned() }));

@@ -17,6 +17,45 @@
 //! let run = TestHost::new::<Orders>().deliver(Message::new("OrderPlaced", "{}"));
 //! assert_eq!(run.published[0].entity, "invoices");
 //! ```
+//!
+//! # Workflows
+//!
+//! [`TestHost::deliver`] starts, signals or cancels a workflow, and runs it until it waits. The result has the effects
+//! of all steps on the way. Messages without a session count as one session.
+//!
+//! ```
+//! use std::time::Duration;
+//!
+//! use sprag_handler::testing::{CallResult, TestHost};
+//! use sprag_handler::workflow::{Context, Error, Workflow};
+//! use sprag_handler::{Handler, Message};
+//!
+//! async fn ship_later(w: Context, _: Message) -> Result<String, Error> {
+//!     w.sleep(Duration::from_secs(3600)).await?;
+//!     Ok(w.call("shipping", "Ship").await?.json()?)
+//! }
+//!
+//! struct Orders;
+//!
+//! impl Handler for Orders {
+//!     const WORKFLOWS: &[Workflow] = &[Workflow::new("ShipLater", &ship_later)];
+//! }
+//!
+//! let mut host = TestHost::new::<Orders>();
+//! host.call(|_| CallResult::json(&"parcel-1"));
+//! host.deliver(Message::new("ShipLater", ""));
+//! assert_eq!(host.workflow("ShipLater").waiting_for, ["sleep"]);
+//! host.advance(Duration::from_secs(3600));
+//! assert_eq!(host.workflow("ShipLater").output.json::<String>().unwrap(), "parcel-1");
+//! ```
+//!
+//! The function is replayed for every outcome, and fails as `nondeterministic` if it does not repeat its journal. This
+//! differs from the real host in three ways:
+//!
+//! - Only [`context::now`](crate::context::now) follows the workflow's clock. `SystemTime::now`, `Instant` and random
+//!   generators are the machine's, so use them only in steps.
+//! - The function's destructors run after each replay. Their state, SQL, HTTP and publishing calls are refused.
+//! - A failed wake is not retried automatically, and an ended workflow does not expire.
 
 #[cfg(feature = "http")]
 pub(crate) mod http;
@@ -27,6 +66,9 @@ mod run;
 pub(crate) mod sql;
 #[cfg(feature = "state")]
 pub(crate) mod state;
+pub(crate) mod workflow;
+mod workflow_host;
+mod workflow_turn;
 
 use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
@@ -40,7 +82,9 @@ pub use self::outgoing::Published;
 use self::run::Run;
 #[cfg(feature = "sql")]
 pub use self::sql::{SqlResult, Statement};
+pub use self::workflow_host::{Call, CallResult, StepTry};
 pub use crate::bindings::sprag::handler::log::Level;
+use crate::workflow::Workflow;
 use crate::{Failure, Handler, Message, Metadata, Property, Success};
 
 /// The longest time to live or timer delay.
@@ -61,12 +105,25 @@ pub struct TestHost {
     pub limits: Limits,
     pub endpoint: String,
     pub attempt: u32,
+    /// The value of [`context::delivery_count`](crate::context::delivery_count) in plain handlers.
+    pub delivery_count: u32,
+    /// Crashes once in every step of a workflow: runs it, drops its result and its effects, and runs it again with the
+    /// same key. HTTP stubs see both runs.
+    pub crash_in_steps: bool,
+    /// The tries of all workflows' steps, in order.
+    pub tries: Vec<StepTry>,
     /// Default: the metadata of a message without an envelope.
     pub metadata: Option<Metadata>,
     /// The reply-to-session-id of delivered messages.
     pub reply_to_session_id: Option<String>,
     expiries: BTreeMap<String, SystemTime>,
-    event_types: &'static [&'static str],
+    event_types: Vec<String>,
+    workflows: &'static [Workflow],
+    records: Vec<workflow::Record>,
+    /// Counts the starts and restarts of workflows.
+    generation: u32,
+    calls: Vec<Call>,
+    call: Option<workflow_host::Stub>,
     handle: fn(Message) -> Result<Success, Failure>,
     #[cfg(feature = "http")]
     http: Option<http::Stub>,
@@ -77,6 +134,7 @@ pub struct TestHost {
 impl TestHost {
     /// Creates a host for the handler `H`, with empty state and the real host's default limits.
     pub fn new<H: Handler>() -> Self {
+        const { crate::workflow::__validate(H::EVENT_TYPES, H::WORKFLOWS) };
         Self {
             state: State::default(),
             timers: Vec::new(),
@@ -92,11 +150,19 @@ impl TestHost {
             },
             endpoint: "test".to_owned(),
             attempt: 1,
+            delivery_count: 1,
+            crash_in_steps: false,
+            tries: Vec::new(),
             metadata: None,
             reply_to_session_id: None,
             expiries: BTreeMap::new(),
-            event_types: H::EVENT_TYPES,
-            handle: H::handle,
+            event_types: crate::__describe::<H>().event_types,
+            workflows: H::WORKFLOWS,
+            records: Vec::new(),
+            generation: 0,
+            calls: Vec::new(),
+            call: None,
+            handle: crate::workflow::dispatch::<H>,
             #[cfg(feature = "http")]
             http: None,
             #[cfg(feature = "sql")]
@@ -106,18 +172,25 @@ impl TestHost {
 
     /// Runs one message, and commits its effects if the result is `Done` or `Handoff`.
     ///
+    /// A message for a [workflow](self#workflows) freezes the clock, and its result includes the workflow's failure.
+    ///
     /// # Panics
     ///
     /// If the handler does not claim the event type, or a stub panics. A panic in the handler is a failure of kind `trap`.
     #[track_caller]
     pub fn deliver(&mut self, mut message: Message) -> RunResult {
-        let is_claimed = self.event_types.iter().any(|name| *name == "*" || *name == message.event_type);
+        let is_for_workflows = self.is_for_workflows(&message.event_type);
+        let is_claimed =
+            is_for_workflows || self.event_types.iter().any(|name| name == "*" || *name == message.event_type);
         assert!(is_claimed, "the handler does not claim {}; it claims {:?}", message.event_type, self.event_types);
         if message.enqueued_at == 0 {
             message.enqueued_at = crate::outcome::unix_millis(self.time());
         }
         self.expire_keys();
-        let Run { host, mut output, .. } = Run::execute(self.clone(), message);
+        if is_for_workflows {
+            return self.deliver_to_workflows(message);
+        }
+        let Run { host, mut output, .. } = Run::execute(self.clone(), message, None);
         if matches!(output.result, Ok(Success::Done | Success::Handoff(_))) {
             (self.state, self.timers, self.expiries) = (host.state, host.timers, host.expiries);
         } else {
@@ -128,13 +201,26 @@ impl TestHost {
         output
     }
 
-    /// Moves the clock forward and leaves it frozen. Expires keys, fires the timers that become due, and returns their runs.
+    /// Moves the clock forward and leaves it frozen. Expires keys, fires the timers and wakes the workflows that
+    /// become due, and returns their runs.
     #[track_caller]
     pub fn advance(&mut self, duration: Duration) -> Vec<RunResult> {
         let end = *self.now.get_or_insert_with(SystemTime::now) + duration;
         let mut runs = Vec::new();
-        while self.timers.first().is_some_and(|timer| timer.message.at <= Some(end)) {
-            assert!(runs.len() < 10_000, "10000 timers fired in one call of advance; does one recur without a delay?");
+        let mut fired = 0;
+        loop {
+            let timer_at = self.timers.first().and_then(|timer| timer.message.at).filter(|at| *at <= end);
+            if let Some(wake) = self.next_wake().filter(|at| *at <= timer_at.unwrap_or(end)) {
+                self.now = self.now.max(Some(wake));
+                self.expire_keys();
+                runs.push(self.continue_workflows(RunResult::new()));
+                continue;
+            }
+            if timer_at.is_none() {
+                break;
+            }
+            assert!(fired < 10_000, "10000 timers fired in one call of advance; does one recur without a delay?");
+            fired += 1;
             let timer = self.timers.remove(0).message;
             self.now = self.now.max(timer.at);
             runs.push(self.deliver(Message {
@@ -195,6 +281,20 @@ pub struct RunResult {
     #[cfg(feature = "http")]
     pub requests: Vec<Request>,
     pub logs: Vec<LogLine>,
+}
+
+impl RunResult {
+    fn new() -> Self {
+        Self {
+            result: Ok(Success::Done),
+            published: Vec::new(),
+            #[cfg(feature = "sql")]
+            statements: Vec::new(),
+            #[cfg(feature = "http")]
+            requests: Vec::new(),
+            logs: Vec::new(),
+        }
+    }
 }
 
 /// A line that the handler logged.

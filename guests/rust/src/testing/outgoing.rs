@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::{MAX_MILLIS, Timer, run::Run};
-pub use crate::bindings::sprag::handler::outgoing::{Content, OutgoingMessage};
+pub use crate::bindings::sprag::handler::outgoing::{Content, OutgoingMessage, ReplyAddress};
 use crate::{Property, PropertyValue, PublishError};
 
 /// Producers also use these reserved names. The host drops them from a forwarded message instead of rejecting it.
@@ -22,6 +22,7 @@ const RESERVED: &[&str] = &[
     "SpragTimer",
     "SpragCall",
     "SpragRequestId",
+    "SpragWorkflow",
 ];
 /// The reply-to address of a call or a query.
 const CALLER: &str = "$caller";
@@ -51,6 +52,10 @@ pub struct Published {
     pub body: Vec<u8>,
     /// The scheduled time.
     pub at: Option<SystemTime>,
+    /// The queue or topic to which the receiver replies.
+    pub reply_to: Option<String>,
+    /// The session of that reply.
+    pub reply_to_session_id: Option<String>,
 }
 
 impl Published {
@@ -69,8 +74,31 @@ pub fn schedule(message: &OutgoingMessage, at: u64) -> Result<String, PublishErr
     Run::with(|run| add(run, message.clone(), Some(UNIX_EPOCH + Duration::from_millis(at))))
 }
 
+pub fn publish_request(
+    message: &OutgoingMessage,
+    reply_to: &ReplyAddress,
+    at: Option<u64>,
+) -> Result<String, PublishError> {
+    Run::with(|run| {
+        run.require_step("publishing").map_err(PublishError::Invalid)?;
+        check_text(("a reply-to address", &reply_to.entity, 260))?;
+        if reply_to.entity.starts_with(CALLER) {
+            return Err(PublishError::Invalid("a reply-to address cannot be $caller".to_owned()));
+        }
+        if let Some(id) = &reply_to.session_id {
+            check_text(("a reply-to session id", id, 128))?;
+        }
+        let id = add(run, message.clone(), at.map(|at| UNIX_EPOCH + Duration::from_millis(at)))?;
+        let published = run.output.published.last_mut().expect("the message was added above");
+        published.reply_to = Some(reply_to.entity.clone());
+        published.reply_to_session_id = reply_to.session_id.clone().or_else(|| run.message.session_id.clone());
+        Ok(id)
+    })
+}
+
 pub fn reply(content: &Content) -> Result<String, PublishError> {
     Run::with(|run| {
+        run.require_step("replying").map_err(PublishError::Invalid)?;
         let address = run.message.reply_to.as_deref().unwrap_or_default().trim().split('?').next().unwrap_or_default();
         let path = address.split_once("://").map_or(address, |(_, rest)| rest.split_once('/').unwrap_or_default().1);
         let entity = path.trim_matches('/').to_owned();
@@ -91,6 +119,7 @@ pub fn reply(content: &Content) -> Result<String, PublishError> {
 }
 
 pub fn set_timer(name: &str, delay: u64, content: &Content) -> Result<(), PublishError> {
+    Run::with(|run| run.require_step("setting a timer")).map_err(PublishError::Invalid)?;
     if delay > MAX_MILLIS || content.event_type.trim().is_empty() {
         return Err(PublishError::Invalid("a timer needs an event type and a delay of at most 3650 days".to_owned()));
     }
@@ -107,6 +136,7 @@ pub fn set_timer(name: &str, delay: u64, content: &Content) -> Result<(), Publis
 }
 
 pub fn cancel_timer(name: &str) -> Result<(), PublishError> {
+    Run::with(|run| run.require_step("cancelling a timer")).map_err(PublishError::Invalid)?;
     check_text(("a timer name", name, 128))?;
     Run::with(|run| run.host.timers.retain(|it| it.name != name || it.message.session_id != run.message.session_id));
     Ok(())
@@ -132,6 +162,7 @@ fn check_caller(run: &mut Run, entity: &str, at: Option<SystemTime>) -> Result<(
 }
 
 fn add(run: &mut Run, message: OutgoingMessage, at: Option<SystemTime>) -> Result<String, PublishError> {
+    run.require_step("publishing").map_err(PublishError::Invalid)?;
     check_caller(run, &message.entity, at)?;
     if message.entity != CALLER && is_denied(run, &message.entity) {
         check_limits(run, &message)?;
@@ -164,6 +195,8 @@ fn build(run: &mut Run, mut message: OutgoingMessage, at: Option<SystemTime>) ->
         properties: message.properties.into_iter().map(|it| (it.name, it.value)).collect(),
         body: message.body,
         at,
+        reply_to: None,
+        reply_to_session_id: None,
     })
 }
 

@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::panic::{catch_unwind, resume_unwind};
 
+use super::workflow::Replay;
 use super::{RunResult, TestHost};
 use crate::{Failed, Failure, Message, Success};
 
@@ -25,34 +26,33 @@ pub(super) struct Run {
     pub exceeded_limit: Option<String>,
     /// Fails a run that would have succeeded.
     pub denied_destination: Option<String>,
+    /// Set if a workflow's function runs.
+    pub replay: Option<Replay>,
     in_stub: bool,
 }
 
 impl Run {
-    pub fn execute(host: TestHost, message: Message) -> Self {
+    pub fn execute(host: TestHost, message: Message, replay: Option<Replay>) -> Self {
         let handle = host.handle;
         let outer = ACTIVE.replace(Some(Self {
             host,
             message: message.clone(),
-            output: RunResult {
-                result: Ok(Success::Done),
-                published: Vec::new(),
-                #[cfg(feature = "sql")]
-                statements: Vec::new(),
-                #[cfg(feature = "http")]
-                requests: Vec::new(),
-                logs: Vec::new(),
-            },
+            output: RunResult::new(),
             output_bytes: 0,
             messages: 0,
             #[cfg(feature = "state")]
             write_sizes: Default::default(),
             exceeded_limit: None,
             denied_destination: None,
+            replay,
             in_stub: false,
         }));
-        let returned = catch_unwind(|| handle(message));
+        let mut returned = catch_unwind(|| handle(message));
         let mut run = ACTIVE.replace(outer).expect("the run was set above");
+        if run.replay.as_ref().is_some_and(|replay| replay.is_stopped) {
+            // Only destructors have run since the stop. The real host skips them, so their panics do not count.
+            returned = Ok(Ok(Success::Done));
+        }
         run.output.result = match (returned, &run.exceeded_limit, &run.denied_destination) {
             (Err(panic), ..) if run.in_stub => resume_unwind(panic),
             (_, Some(text), _) => Err(Failure::failed("output-limit", text)),
@@ -67,7 +67,24 @@ impl Run {
                 Err(Failure::failed("trap", text.unwrap_or("the handler panicked")))
             }
         };
+        if let Some(replay) = &run.replay {
+            run.output.result = replay.conclude(run.output.result.clone());
+        }
         run
+    }
+
+    /// Refuses an effect of a workflow's function outside a step, and fails its run.
+    pub fn require_step(&mut self, effect: &str) -> Result<(), String> {
+        let Some(replay) = &mut self.replay else { return Ok(()) };
+        if replay.is_stopped {
+            return Err("the workflow has been suspended".to_owned());
+        }
+        if replay.is_in_step {
+            return Ok(());
+        }
+        let text = format!("{effect} is not allowed in a workflow's function; move it into a step");
+        replay.violation.get_or_insert(Failure::failed("needs-step", &text));
+        Err(text)
     }
 
     pub fn try_with<T>(action: impl FnOnce(&mut Self) -> T) -> Option<T> {

@@ -39,6 +39,7 @@ impl TestHost {
 }
 
 fn call_stub(statement: Statement) -> Result<typed_sql::Rows, SqlError> {
+    Run::with(|run| run.require_step("SQL")).map_err(SqlError::Refused)?;
     let stub = Run::with(|run| run.host.sql.clone());
     let stub = stub.ok_or_else(|| SqlError::Refused("the test host has no sql stub".to_owned()))?;
     let result = match Run::call_stub(|| stub.borrow_mut()(&statement)) {

@@ -9,7 +9,12 @@ fn require(condition: bool, text: &str) -> Result<(), StateError> {
     if condition { Ok(()) } else { Err(StateError::Invalid(text.to_owned())) }
 }
 
+fn require_step() -> Result<(), StateError> {
+    Run::with(|run| run.require_step("state")).map_err(StateError::Invalid)
+}
+
 fn check_key(key: &str) -> Result<(), StateError> {
+    require_step()?;
     require(!key.starts_with("$sprag/timer/"), "keys under $sprag/timer/ are reserved")?;
     require(!key.starts_with("$sprag/call/"), "keys under $sprag/call/ are reserved")?;
     require((1..=1024).contains(&key.len()), "a key must have 1 to 1024 bytes")
@@ -63,6 +68,7 @@ pub fn compare_and_set(key: &str, expected: Option<&[u8]>, value: Option<&[u8]>)
 }
 
 pub fn scan(prefix: &str, after: Option<&str>, limit: u32) -> Result<Vec<Entry>, StateError> {
+    require_step()?;
     require((1..=1000).contains(&limit), "the limit of a scan must be 1 to 1000")?;
     let after = after.unwrap_or_default();
     require(prefix.len().max(after.len()) <= 1024, "a key must not exceed 1024 bytes")?;

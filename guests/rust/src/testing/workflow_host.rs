@@ -1,0 +1,260 @@
+//! Workflows in the [`TestHost`]: what a test sees of them, and how messages and answers reach them.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::SystemTime;
+
+use serde::{Deserialize, Serialize};
+
+use super::workflow::{Cancellation, Record};
+use super::{RunResult, TestHost};
+use crate::bindings::sprag::handler::workflow::{self as wit, Operation, Outcome};
+use crate::workflow::{CANCEL_WORKFLOW, Document, Phase, Problem, Progress, to_document};
+use crate::{Failure, Message, Success};
+
+pub(super) type Stub = Rc<RefCell<dyn FnMut(&Call) -> CallResult>>;
+
+/// A call that a workflow has sent.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Call {
+    /// The callee's queue, topic or subscription.
+    pub entity: String,
+    /// The type of the message.
+    pub event_type: String,
+    /// The callee's session.
+    pub session_id: Option<String>,
+    /// The body of the message.
+    pub input: Document,
+    /// Whether a cancellation was passed on to the callee.
+    pub is_cancelled: bool,
+    is_answered: bool,
+    record: usize,
+}
+
+/// The answer to a [`Call`].
+#[derive(Debug, Clone)]
+pub struct CallResult(Option<Outcome>);
+
+impl CallResult {
+    /// A JSON reply, or no reply for `&()`. Panics if JSON cannot hold the value.
+    pub fn json(value: &impl Serialize) -> Self {
+        Self(Some(Outcome::Returned(to_document(value).expect("the value must serialize as JSON"))))
+    }
+
+    /// A reply with this body and content type.
+    pub fn body(body: impl Into<Vec<u8>>, content_type: impl Into<String>) -> Self {
+        let document = wit::Document { content_type: Some(content_type.into()), body: body.into() };
+        Self(Some(Outcome::Returned(Some(document))))
+    }
+
+    /// The callee has failed.
+    pub fn failed(kind: impl Into<String>, text: impl Into<String>) -> Self {
+        Self(Some(Outcome::Failed(Problem { kind: kind.into(), text: text.into() })))
+    }
+
+    /// No answer yet. Give it later with [`TestHost::answer`].
+    pub fn pending() -> Self {
+        Self(None)
+    }
+}
+
+/// One try of a step. A try that [`TestHost::crash_in_steps`] interrupts is not listed.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct StepTry {
+    /// The step's name.
+    pub name: String,
+    /// The step's idempotency key.
+    pub key: String,
+    /// Counted from 1.
+    pub number: u32,
+    /// The time of the try.
+    pub at: SystemTime,
+    /// `None` if the step returned.
+    pub failure: Option<Failure>,
+}
+
+#[derive(Default, Deserialize)]
+struct CancelRequest {
+    workflow: Option<String>,
+    reason: Option<String>,
+}
+
+impl TestHost {
+    /// The workflow of this type that was started last. Panics if there is none.
+    ///
+    /// A workflow whose function has failed has the phase `Failed` until [`resubmit`](Self::resubmit).
+    #[track_caller]
+    pub fn workflow(&self, event_type: &str) -> Progress {
+        let records = self.records.iter().filter(|record| record.event_type == event_type);
+        let progress = records.max_by_key(|record| record.generation).and_then(Record::progress);
+        progress.expect("no workflow of this type has started").into()
+    }
+
+    /// The workflow of this type in a session, if it has started.
+    pub fn workflow_in(&self, session: &str, event_type: &str) -> Option<Progress> {
+        let index = self.find_record(Some(session), event_type)?;
+        self.records[index].progress().map(Progress::from)
+    }
+
+    /// Sets the stub for the calls of workflows. Without one, they wait for [`answer`](Self::answer).
+    pub fn call(&mut self, stub: impl FnMut(&Call) -> CallResult + 'static) {
+        self.call = Some(Rc::new(RefCell::new(stub)));
+    }
+
+    /// The calls that workflows have sent, in order.
+    pub fn calls(&self) -> &[Call] {
+        &self.calls
+    }
+
+    /// Answers the call at this index of [`calls`](Self::calls), and continues its workflow. Panics if the call does
+    /// not exist or has an answer.
+    #[track_caller]
+    pub fn answer(&mut self, index: usize, result: CallResult) -> RunResult {
+        assert!(self.calls.get(index).is_some_and(|call| !call.is_answered), "call {index} is not pending");
+        self.keep_answer(index, result);
+        self.continue_workflows(RunResult::new())
+    }
+
+    /// Delivers a [`CANCEL_WORKFLOW`] message without a session. For a session, use [`deliver`](Self::deliver).
+    pub fn cancel(&mut self, reason: &str) -> RunResult {
+        self.deliver(Message::new(CANCEL_WORKFLOW, serde_json::json!({ "reason": reason }).to_string()))
+    }
+
+    /// Continues each workflow whose function has failed. A failed step or call is repeated.
+    pub fn resubmit(&mut self) -> RunResult {
+        let mut result = RunResult::new();
+        for index in 0..self.records.len() {
+            let record = &mut self.records[index];
+            if !record.is_running() || record.problem.take().is_none() {
+                continue;
+            }
+            if let Some(id) = record.failed_call.take() {
+                self.send_call(index, id);
+            }
+            self.catch_up(index, &mut result);
+        }
+        self.continue_workflows(result)
+    }
+
+    /// Whether the message starts, signals or cancels a workflow.
+    pub(super) fn is_for_workflows(&self, event_type: &str) -> bool {
+        self.workflows.iter().any(|workflow| {
+            [workflow.event_type, CANCEL_WORKFLOW].contains(&event_type) || workflow.receives.contains(&event_type)
+        })
+    }
+
+    pub(super) fn deliver_to_workflows(&mut self, message: Message) -> RunResult {
+        let now = *self.now.get_or_insert_with(SystemTime::now);
+        let mut output = RunResult::new();
+        let event_type = message.event_type.as_str();
+        let started = self.workflows.iter().find(|workflow| workflow.event_type == event_type);
+        let receivers = self.workflows.iter().filter(|workflow| workflow.receives.contains(&event_type));
+        let receivers: Vec<usize> = receivers.map(|it| self.record_for(it.event_type, &message)).collect();
+        let running: Vec<usize> = receivers.iter().copied().filter(|it| self.records[*it].is_running()).collect();
+        if event_type == CANCEL_WORKFLOW {
+            output.result = self.cancel_workflows(&message);
+        } else if let Some(workflow) = started.filter(|_| running.is_empty()) {
+            let index = self.record_for(workflow.event_type, &message);
+            output.result = self.start(index, message, &mut output);
+        } else {
+            for index in if running.is_empty() { receivers } else { running } {
+                self.records[index].signals.push((message.clone(), now));
+            }
+        }
+        self.continue_workflows(output)
+    }
+
+    fn find_record(&self, session: Option<&str>, event_type: &str) -> Option<usize> {
+        self.records.iter().position(|record| record.event_type == event_type && record.session.as_deref() == session)
+    }
+
+    fn record_for(&mut self, event_type: &'static str, message: &Message) -> usize {
+        self.find_record(message.session_id.as_deref(), event_type).unwrap_or_else(|| {
+            self.records.push(Record::new(event_type, message.clone(), self.time()));
+            self.records.len() - 1
+        })
+    }
+
+    fn start(&mut self, index: usize, message: Message, output: &mut RunResult) -> Result<Success, Failure> {
+        let previous = self.records[index].clone();
+        if previous.is_running() {
+            return Ok(Success::discard(format!("workflow {} is already running in this session", message.event_type)));
+        }
+        self.generation += 1;
+        self.records[index] = Record {
+            phase: Some(Phase::Running),
+            generation: self.generation,
+            signals: previous.signals.clone(),
+            ..Record::new(previous.event_type, message, self.time())
+        };
+        if let Err(failure) = self.respond(index, None, output) {
+            self.records[index] = previous;
+            return Err(failure);
+        }
+        self.catch_up(index, output);
+        std::mem::replace(&mut output.result, Ok(Success::Done))
+    }
+
+    fn cancel_workflows(&mut self, message: &Message) -> Result<Success, Failure> {
+        let request: Option<CancelRequest> = if message.payload().is_empty() { None } else { message.json()? };
+        let request = request.unwrap_or_default();
+        let mut result = Success::discard("the session has no workflow to cancel");
+        for index in 0..self.records.len() {
+            let at = self.time();
+            let record = &mut self.records[index];
+            let is_named = request.workflow.as_ref().is_none_or(|name| name == record.event_type);
+            let can_cancel = record.is_running() && record.cancellation.is_none();
+            if is_named && can_cancel && record.session == message.session_id {
+                let reason = request.reason.clone().unwrap_or_default();
+                record.cancellation = Some(Cancellation { at, reason, is_raised: false });
+                self.cancel_calls(index);
+                result = Success::Done;
+            }
+        }
+        Ok(result)
+    }
+
+    pub(super) fn cancel_calls(&mut self, index: usize) {
+        for call in self.calls.iter_mut().filter(|call| call.record == index && !call.is_answered) {
+            call.is_cancelled = true;
+        }
+        for open in self.records[index].open.values_mut() {
+            open.is_cancelled |= open.call.is_some() && open.answer.is_none();
+        }
+    }
+
+    /// Does nothing unless the operation is a call.
+    pub(super) fn send_call(&mut self, index: usize, id: u32) {
+        let record = &mut self.records[index];
+        let Some(open) = record.open.get_mut(&id) else { return };
+        let Operation::Call(call) = open.operation.clone() else { return };
+        let position = self.calls.len();
+        open.call = Some(position);
+        open.answer = None;
+        self.calls.push(Call {
+            entity: call.entity,
+            event_type: call.event_type,
+            session_id: call.session_id.or_else(|| record.session.clone()),
+            input: Document(call.input),
+            is_cancelled: false,
+            is_answered: false,
+            record: index,
+        });
+        if let Some(stub) = self.call.clone() {
+            let result = stub.borrow_mut()(&self.calls[position]);
+            self.keep_answer(position, result);
+        }
+    }
+
+    fn keep_answer(&mut self, position: usize, result: CallResult) {
+        let Some(outcome) = result.0 else { return };
+        let now = self.time();
+        let call = &mut self.calls[position];
+        call.is_answered = true;
+        if let Some(open) = self.records[call.record].open.values_mut().find(|open| open.call == Some(position)) {
+            open.answer = Some((outcome, now));
+        }
+    }
+}

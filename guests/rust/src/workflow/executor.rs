@@ -1,0 +1,265 @@
+//! Polls a workflow's function and exchanges commands and instructions with the host. Start at [`run`].
+//!
+//! A step's closure borrows the function's locals, so only the step's own future can call it. To run a step, the
+//! executor wakes that future and polls the function.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{self, Poll, Wake, Waker};
+
+use serde::Serialize;
+
+use super::wit::{Command, Document, Ending, Instruction, Opening, Operation, Outcome, StepResult, StepTry};
+use super::{Context, Error, Exit, Workflow, to_result};
+use crate::{Failure, Message, Success, imports};
+
+type Output = Result<Option<Document>, Error>;
+type Task = Pin<Box<dyn Future<Output = Output>>>;
+
+thread_local! {
+    static IN_STEP: Cell<bool> = const { Cell::new(false) };
+}
+
+/// A workflow's function, without its types.
+pub(super) trait Function {
+    fn start(&'static self, context: Context, message: Message) -> Task;
+}
+
+impl<F, R, T> Function for F
+where
+    F: Fn(Context, Message) -> R,
+    R: Future<Output = Result<T, Error>> + 'static,
+    T: Serialize,
+{
+    fn start(&'static self, context: Context, message: Message) -> Task {
+        Box::pin(async move { Ok(to_result(&self(context, message).await?)?) })
+    }
+}
+
+/// Runs the function until it fails or the host stops it.
+pub(super) fn run(workflow: &Workflow, message: Message) -> Result<Success, Failure> {
+    let scheduler = Rc::new(Scheduler::default());
+    let context = Context::new(Rc::clone(&scheduler), workflow.receives);
+    let mut executor = Executor {
+        task: workflow.function.start(context, message),
+        output: None,
+        is_woken: Arc::new(WakeFlag(AtomicBool::new(true))),
+        scheduler,
+    };
+    let mut instruction = executor.advance()?;
+    loop {
+        instruction = match instruction {
+            Instruction::Resume(resumption) => {
+                executor.scheduler.resume(resumption.id, resumption.outcome);
+                executor.advance()?
+            }
+            Instruction::RunStep(step) => imports::workflow::end_step(&executor.run_step(step)),
+            Instruction::Stop => break,
+        };
+    }
+    // The function's destructors must not run, and the host restores the instance's memory.
+    #[cfg(target_family = "wasm")]
+    std::mem::forget(executor);
+    Ok(Success::Done)
+}
+
+/// Whether a step's closure is running.
+pub(crate) fn is_in_step() -> bool {
+    IN_STEP.get()
+}
+
+struct Executor {
+    task: Task,
+    output: Option<Output>,
+    is_woken: Arc<WakeFlag>,
+    scheduler: Rc<Scheduler>,
+}
+
+impl Executor {
+    /// Runs the function until it cannot continue, and reports its commands.
+    fn advance(&mut self) -> Result<Instruction, Failure> {
+        self.poll_until_idle();
+        self.suspend_unpolled_steps();
+        let mut commands = self.scheduler.commands.take();
+        if let Some(output) = self.output.clone() {
+            commands.push(Command::End(match output {
+                Ok(document) => Ending::Returned(document),
+                Err(Error::Cancelled(_)) => Ending::Cancelled,
+                Err(Error::Exit(Exit(ending))) => ending,
+                Err(Error::Failure(failure)) => return Err(failure),
+            }));
+        }
+        Ok(imports::workflow::next(&commands))
+    }
+
+    fn poll_until_idle(&mut self) {
+        let waker = Waker::from(Arc::clone(&self.is_woken));
+        while self.output.is_none() && self.is_woken.0.swap(false, Ordering::Relaxed) {
+            if let Poll::Ready(output) = self.task.as_mut().poll(&mut task::Context::from_waker(&waker)) {
+                self.output = Some(output);
+            }
+        }
+    }
+
+    /// The function can hold a step without polling it, as a `FuturesUnordered` does while the loop over it awaits
+    /// something else. Such a step cannot run, so it is abandoned, and its next poll opens it again.
+    ///
+    /// The host takes the oldest step first. Checking only up to the first step that responds keeps a replay linear.
+    fn suspend_unpolled_steps(&mut self) {
+        while let Some(id) = self.scheduler.oldest_step() {
+            self.scheduler.probed.set(Some(id));
+            self.scheduler.wake(id);
+            self.poll_until_idle();
+            if self.scheduler.probed.take().is_none() {
+                return;
+            }
+            self.scheduler.abandon(id);
+        }
+    }
+
+    fn run_step(&mut self, step: StepTry) -> StepResult {
+        let id = step.id;
+        self.scheduler.requested_try.replace(Some(step));
+        self.scheduler.wake(id);
+        self.poll_until_idle();
+        self.scheduler.requested_try.take();
+        self.scheduler.step_result.take().unwrap_or_else(|| {
+            StepResult::Failed(Failure::transient("the workflow is not polling this step; await it or drop it"))
+        })
+    }
+}
+
+struct WakeFlag(AtomicBool);
+
+impl Wake for WakeFlag {
+    fn wake(self: Arc<Self>) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+/// The state that the executor shares with the operations' futures. It is never borrowed while user code runs.
+#[derive(Default)]
+pub(super) struct Scheduler {
+    next_id: Cell<u32>,
+    commands: RefCell<Vec<Command>>,
+    /// The open operations.
+    wakers: RefCell<BTreeMap<u32, Waker>>,
+    open_steps: RefCell<BTreeSet<u32>>,
+    /// Outcomes that their futures have not taken yet.
+    outcomes: RefCell<BTreeMap<u32, Outcome>>,
+    /// Cleared when this operation is polled.
+    probed: Cell<Option<u32>>,
+    requested_try: RefCell<Option<StepTry>>,
+    step_result: RefCell<Option<StepResult>>,
+    has_nested_operation: Cell<bool>,
+}
+
+impl Scheduler {
+    pub fn allocate_id(&self) -> u32 {
+        self.next_id.replace(self.next_id.get() + 1)
+    }
+
+    pub fn push(&self, command: Command) {
+        self.commands.borrow_mut().push(command);
+    }
+
+    /// Returns the operation's outcome, or opens the operation unless it is open.
+    pub fn poll(&self, id: u32, operation: &Operation, waker: &Waker) -> Poll<Outcome> {
+        if let Some(outcome) = self.outcomes.borrow_mut().remove(&id) {
+            return Poll::Ready(outcome);
+        }
+        if self.probed.get() == Some(id) {
+            self.probed.set(None);
+        }
+        let previous = self.wakers.borrow_mut().insert(id, waker.clone());
+        if previous.is_none() {
+            if matches!(operation, Operation::Step(_)) {
+                self.open_steps.borrow_mut().insert(id);
+            }
+            self.push(Command::Open(Opening { id, operation: operation.clone() }));
+        }
+        Poll::Pending
+    }
+
+    /// Forgets an operation, and tells the host if it is still open.
+    pub fn abandon(&self, id: u32) {
+        self.outcomes.borrow_mut().remove(&id);
+        if self.close(id).is_some() {
+            self.push(Command::Abandon(id));
+        }
+    }
+
+    /// Calls `code` with the step's key if the host has asked for a try of this step.
+    pub fn run_requested_try(&self, id: u32, code: &dyn Fn(&str) -> Result<Option<Document>, Failure>) {
+        let Some(step) = self.requested_try.borrow_mut().take_if(|step| step.id == id) else { return };
+        let scope = StepScope::enter();
+        let mut result = code(&step.key);
+        drop(scope);
+        if self.has_nested_operation.take() {
+            result = Err(nested_operation());
+        }
+        self.step_result.replace(Some(match result {
+            Ok(document) => StepResult::Returned(document),
+            Err(failure) => StepResult::Failed(failure),
+        }));
+    }
+
+    /// Inside a step, this also fails the step, whatever its closure returns.
+    pub fn require_outside_step(&self) -> Result<(), Failure> {
+        if is_in_step() {
+            self.has_nested_operation.set(true);
+            return Err(nested_operation());
+        }
+        Ok(())
+    }
+
+    fn resume(&self, id: u32, outcome: Outcome) {
+        if let Some(waker) = self.close(id) {
+            self.outcomes.borrow_mut().insert(id, outcome);
+            waker.wake();
+        }
+    }
+
+    fn close(&self, id: u32) -> Option<Waker> {
+        self.open_steps.borrow_mut().remove(&id);
+        self.wakers.borrow_mut().remove(&id)
+    }
+
+    fn wake(&self, id: u32) {
+        let waker = self.wakers.borrow().get(&id).cloned();
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+    }
+
+    fn oldest_step(&self) -> Option<u32> {
+        self.open_steps.borrow().first().copied()
+    }
+}
+
+fn nested_operation() -> Failure {
+    Failure::failed(
+        "nested-operation",
+        "a step cannot use the workflow's context; return from the step, and use it in the workflow's function",
+    )
+}
+
+/// Clears `IN_STEP` also when a step panics in the test host.
+struct StepScope;
+
+impl StepScope {
+    fn enter() -> Self {
+        IN_STEP.set(true);
+        Self
+    }
+}
+
+impl Drop for StepScope {
+    fn drop(&mut self) {
+        IN_STEP.set(false);
+    }
+}

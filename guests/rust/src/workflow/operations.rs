@@ -1,0 +1,302 @@
+//! The workflow's [`Context`], and a future for each kind of operation.
+
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{self, Poll, ready};
+use std::time::Duration;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::executor::Scheduler;
+use super::wit::{self, Command, Ending, Operation, Outcome};
+use super::{Document, Error, Exit, to_document, to_result};
+use crate::outcome::millis;
+use crate::{Failure, Message};
+
+/// Creates a workflow's operations. Clones refer to the same workflow.
+///
+/// Using it inside a step fails that step as `nested-operation`. An operation with an invalid argument fails as
+/// `workflow-invalid`.
+#[derive(Clone)]
+pub struct Context {
+    scheduler: Rc<Scheduler>,
+    receives: &'static [&'static str],
+}
+
+impl Context {
+    pub(super) fn new(scheduler: Rc<Scheduler>, receives: &'static [&'static str]) -> Self {
+        Self { scheduler, receives }
+    }
+
+    /// Runs `code` until a try succeeds, and never again after that. Its result, state writes, SQL and published
+    /// messages commit together. Its argument is an idempotency key, which is the same in all tries. Names can repeat.
+    ///
+    /// The step's value is the JSON round trip of what `code` returned. Other results have these effects:
+    ///
+    /// | `code` | The step |
+    /// |---|---|
+    /// | Returns [`Failure::transient`], or panics | Is retried after 1 s, doubling up to 30 s |
+    /// | Returns an error that only the `any-error` feature converts | Is retried likewise |
+    /// | Returns [`Failure::failed`] or [`Failure::dead_letter`] | Fails with that kind or reason |
+    /// | Returns a value that JSON cannot hold | Fails as `bad-result` |
+    ///
+    /// A step runs only while the function polls it. If the function holds it and awaits something else, the step
+    /// pauses, and its backoff and [`give_up_after`](Step::give_up_after) start again when it continues.
+    pub fn step<F, T>(&self, name: impl Into<String>, code: F) -> Step<F>
+    where
+        F: Fn(&str) -> Result<T, Failure>,
+        T: Serialize + DeserializeOwned,
+    {
+        let step = wit::Step { name: name.into(), give_up_after: None, cancellable: true };
+        Step { handle: self.create(Operation::Step(step)), code }
+    }
+
+    /// Waits for this long, without holding an instance or the session's lock.
+    pub fn sleep(&self, duration: Duration) -> Sleep {
+        Sleep(self.create(Operation::Sleep(millis(duration))))
+    }
+
+    /// Waits for a signal of this type, which must be in the workflow's [`receives`](super::Workflow::receives). A
+    /// signal that arrived earlier is kept until then.
+    pub fn receive(&self, event_type: impl Into<String>) -> Receive {
+        self.receive_any([event_type])
+    }
+
+    /// Like [`receive`](Self::receive), for the oldest signal of any of these types.
+    pub fn receive_any(&self, event_types: impl IntoIterator<Item = impl Into<String>>) -> Receive {
+        let event_types = event_types.into_iter().map(Into::into).collect();
+        Receive(self.create(Operation::Receive(wit::Receive { event_types, timeout: None })))
+    }
+
+    /// Sends a message, and waits for its handler's reply or its workflow's return value. `entity` is a queue, a topic
+    /// that passes the message to one subscription, or `topic/subscription`.
+    pub fn call(&self, entity: impl Into<String>, event_type: impl Into<String>) -> Call {
+        let call = wit::Call { entity: entity.into(), event_type: event_type.into(), session_id: None, input: None };
+        Call(self.create(Operation::Call(call)))
+    }
+
+    /// Sets the status that [`progress`](super::progress) returns. Its JSON can have at most 64 KiB.
+    pub fn set_status(&self, status: &impl Serialize) -> Result<(), Error> {
+        self.scheduler.require_outside_step()?;
+        self.scheduler.push(Command::SetStatus(to_document(status)?));
+        Ok(())
+    }
+
+    /// `return w.restart(&input)` starts the function again with this input and an empty journal.
+    pub fn restart<T>(&self, input: &impl Serialize) -> Result<T, Error> {
+        self.scheduler.require_outside_step()?;
+        Err(Error::Exit(Exit(Ending::Restarted(to_document(input)?))))
+    }
+
+    /// `return w.discard(reason)` ends the workflow without a result. Callers get a failure of kind `discarded`.
+    pub fn discard<T>(&self, reason: impl Into<String>) -> Result<T, Error> {
+        self.scheduler.require_outside_step()?;
+        Err(Error::Exit(Exit(Ending::Discarded(reason.into()))))
+    }
+
+    fn create(&self, operation: Operation) -> Handle {
+        let failure = self.scheduler.require_outside_step().and_then(|()| self.validate(&operation)).err();
+        Handle { scheduler: Rc::clone(&self.scheduler), operation, id: None, failure, is_finished: false }
+    }
+
+    fn validate(&self, operation: &Operation) -> Result<(), Failure> {
+        let text = match operation {
+            Operation::Step(step) if step.name.trim().is_empty() => "a step needs a name".to_owned(),
+            Operation::Call(call) if call.entity.trim().is_empty() || call.event_type.trim().is_empty() => {
+                "a call needs an entity and an event type".to_owned()
+            }
+            Operation::Receive(receive) if receive.event_types.is_empty() => "a receive needs an event type".to_owned(),
+            Operation::Receive(receive) => {
+                let undeclared = receive.event_types.iter().find(|name| !self.receives.contains(&name.as_str()));
+                let Some(name) = undeclared else { return Ok(()) };
+                format!("cannot receive {name}; add it to the workflow's `receives`")
+            }
+            _ => return Ok(()),
+        };
+        Err(Failure::failed("workflow-invalid", text))
+    }
+}
+
+/// The future of [`Context::step`].
+#[must_use = "a step runs only when it is awaited"]
+pub struct Step<F> {
+    handle: Handle,
+    code: F,
+}
+
+impl<F> Step<F> {
+    /// Limits the retries. A try that fails this long after the first one ends the step with the kind `gave-up`.
+    pub fn give_up_after(mut self, duration: Duration) -> Self {
+        if let Operation::Step(step) = &mut self.handle.operation {
+            step.give_up_after = Some(millis(duration));
+        }
+        self
+    }
+
+    /// Sets whether a cancellation ends the wait between two tries. The default is `true`.
+    pub fn cancellable(mut self, cancellable: bool) -> Self {
+        if let Operation::Step(step) = &mut self.handle.operation {
+            step.cancellable = cancellable;
+        }
+        self
+    }
+}
+
+// The closure is never pinned.
+impl<F> Unpin for Step<F> {}
+
+impl<F, T> Future for Step<F>
+where
+    F: Fn(&str) -> Result<T, Failure>,
+    T: Serialize + DeserializeOwned,
+{
+    type Output = Result<T, Error>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut task::Context<'_>) -> Poll<Self::Output> {
+        if let Some(id) = self.handle.id {
+            self.handle.scheduler.run_requested_try(id, &|key| to_result(&(self.code)(key)?));
+        }
+        Poll::Ready(match ready!(self.handle.poll(context))? {
+            Outcome::Returned(document) => Ok(Document(document).json()?),
+            _ => Err(unexpected_outcome("step")),
+        })
+    }
+}
+
+/// The future of [`Context::sleep`].
+#[must_use = "a sleep starts only when it is awaited"]
+pub struct Sleep(Handle);
+
+impl Future for Sleep {
+    type Output = Result<(), Error>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut task::Context<'_>) -> Poll<Self::Output> {
+        Poll::Ready(match ready!(self.0.poll(context))? {
+            Outcome::Elapsed => Ok(()),
+            _ => Err(unexpected_outcome("sleep")),
+        })
+    }
+}
+
+/// The future of [`Context::receive`].
+#[must_use = "a receive starts only when it is awaited"]
+pub struct Receive(Handle);
+
+impl Receive {
+    /// Waits at most this long, and then returns `None`.
+    pub fn timeout(mut self, duration: Duration) -> ReceiveTimeout {
+        if let Operation::Receive(receive) = &mut self.0.operation {
+            receive.timeout = Some(millis(duration));
+        }
+        ReceiveTimeout(self.0)
+    }
+}
+
+impl Future for Receive {
+    type Output = Result<Message, Error>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut task::Context<'_>) -> Poll<Self::Output> {
+        Poll::Ready(match ready!(self.0.poll(context))? {
+            Outcome::Received(signal) => Ok(Message::from_raw(signal.message, signal.payload)),
+            _ => Err(unexpected_outcome("receive without a timeout")),
+        })
+    }
+}
+
+/// The future of [`Receive::timeout`].
+#[must_use = "a receive starts only when it is awaited"]
+pub struct ReceiveTimeout(Handle);
+
+impl Future for ReceiveTimeout {
+    type Output = Result<Option<Message>, Error>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut task::Context<'_>) -> Poll<Self::Output> {
+        Poll::Ready(match ready!(self.0.poll(context))? {
+            Outcome::Received(signal) => Ok(Some(Message::from_raw(signal.message, signal.payload))),
+            Outcome::Elapsed => Ok(None),
+            _ => Err(unexpected_outcome("receive")),
+        })
+    }
+}
+
+/// The future of [`Context::call`]. Dropping it does not stop a callee that has been called.
+#[must_use = "a call is sent only when it is awaited"]
+pub struct Call(Handle);
+
+impl Call {
+    /// Sets the callee's session. The default is the workflow's.
+    pub fn session(mut self, id: impl Into<String>) -> Self {
+        if let Operation::Call(call) = &mut self.0.operation {
+            call.session_id = Some(id.into());
+        }
+        self
+    }
+
+    /// Sets a JSON body. If JSON cannot hold the value, such as NaN, the call fails as `json` and is not sent.
+    pub fn json(mut self, body: &impl Serialize) -> Self {
+        if let Operation::Call(call) = &mut self.0.operation {
+            match to_document(body) {
+                Ok(input) => call.input = input,
+                Err(error) => self.0.failure = Some(error.into()),
+            }
+        }
+        self
+    }
+}
+
+impl Future for Call {
+    type Output = Result<Document, Error>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut task::Context<'_>) -> Poll<Self::Output> {
+        Poll::Ready(match ready!(self.0.poll(context))? {
+            Outcome::Returned(document) => Ok(Document(document)),
+            _ => Err(unexpected_outcome("call")),
+        })
+    }
+}
+
+/// Opens an operation on its first poll, and abandons it when it is dropped.
+struct Handle {
+    scheduler: Rc<Scheduler>,
+    operation: Operation,
+    id: Option<u32>,
+    /// Returned in place of opening the operation.
+    failure: Option<Failure>,
+    is_finished: bool,
+}
+
+impl Handle {
+    fn poll(&mut self, context: &task::Context<'_>) -> Poll<Result<Outcome, Error>> {
+        assert!(!self.is_finished, "a workflow operation was polled after it finished");
+        self.scheduler.require_outside_step()?;
+        if let Some(failure) = self.failure.take() {
+            self.is_finished = true;
+            return Poll::Ready(Err(Error::Failure(failure)));
+        }
+        let id = *self.id.get_or_insert_with(|| self.scheduler.allocate_id());
+        let outcome = ready!(self.scheduler.poll(id, &self.operation, context.waker()));
+        self.is_finished = true;
+        Poll::Ready(match outcome {
+            Outcome::Failed(problem) => Err(Error::Failure(Failure::failed(problem.kind, problem.text))),
+            Outcome::Cancelled(reason) => Err(Error::Cancelled(reason)),
+            outcome => Ok(outcome),
+        })
+    }
+}
+
+// With the `any-error` feature, `Failure` is not `Unpin`.
+impl Unpin for Handle {}
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        if let Some(id) = self.id {
+            self.scheduler.abandon(id);
+        }
+    }
+}
+
+/// A replay does not compare timeouts, so a new version that removes one can still get its recorded expiry.
+fn unexpected_outcome(operation: &str) -> Error {
+    Error::Failure(Failure::failed("unexpected-outcome", format!("the recorded outcome does not fit a {operation}")))
+}

@@ -1,0 +1,68 @@
+//! Where a cancellation is raised.
+
+use serde_json::json;
+use sprag_handler::testing::CallResult;
+use sprag_handler::workflow::{CANCEL_WORKFLOW, join_all};
+use sprag_handler::{Failure, Success};
+
+use super::*;
+
+fn succeed_at_try(number: u32) -> impl Fn(&str) -> Result<(), Failure> {
+    move |_| if context::attempt() < number { Err(Failure::transient("down")) } else { Ok(()) }
+}
+
+#[test]
+fn an_uncaught_cancellation_ends_the_workflow() {
+    let mut host = host!(async |w: Context, _| w.sleep(seconds(1)).await);
+    start(&mut host);
+    host.deliver(Message::new(CANCEL_WORKFLOW, r#"{"workflow":"Other"}"#));
+    assert_eq!(host.workflow("Flow").phase, Phase::Running);
+    host.cancel("too late");
+    let progress = host.workflow("Flow");
+    assert_eq!(progress.phase, Phase::Cancelled);
+    assert_eq!(progress.error.unwrap().text, "too late");
+}
+
+#[test]
+fn it_is_raised_once_at_all_open_waits() {
+    let mut host = host!(async |w: Context, _| {
+        let branches: [Branch<()>; 4] = [
+            Box::pin(w.sleep(seconds(60))),
+            Box::pin(async { w.receive("Go").await.map(drop) }),
+            Box::pin(w.step("cancellable", succeed_at_try(2))),
+            Box::pin(w.step("protected", succeed_at_try(2)).cancellable(false)),
+        ];
+        let kinds = Vec::from_iter(join_all(branches).await.into_iter().map(kind));
+        w.step("compensate", succeed_at_try(2)).await?;
+        Ok(kinds)
+    });
+    start(&mut host);
+    host.cancel("first");
+    host.advance(seconds(1));
+    assert!(matches!(host.cancel("second").result, Ok(Success::Discard(_))));
+    host.advance(seconds(1));
+    assert_eq!(output(&host), json!(["cancelled", "cancelled", "cancelled", "ok"]));
+}
+
+#[test]
+fn a_sent_call_passes_it_on_and_waits_for_the_callee() {
+    let cases = [
+        (CallResult::failed("any", ""), ["cancelled", "ok", "ok"], 2),
+        (CallResult::json(&()), ["ok", "ok", "cancelled"], 1),
+    ];
+    for (answer, kinds, sent) in cases {
+        let mut host = host!(async |w: Context, _| {
+            let first = kind(w.call("other", "First").await);
+            let step = kind(w.step("untried", |_| Ok(())).await);
+            Ok([first, step, kind(w.call("other", "Second").await)])
+        });
+        start(&mut host);
+        host.deliver(Message::new(CANCEL_WORKFLOW, ""));
+        assert!(host.calls()[0].is_cancelled);
+        assert_eq!(host.workflow("Flow").phase, Phase::Running);
+        host.call(|_| CallResult::json(&()));
+        host.answer(0, answer);
+        assert_eq!(output(&host), json!(kinds));
+        assert_eq!(host.calls().len(), sent);
+    }
+}
