@@ -87,6 +87,23 @@ pub struct StoreWrite {
     pub recording: Option<Bytes>,
 }
 
+/// The decision that gives a call its answer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AnswerCause {
+    pub event_id: EventId,
+    pub attempts: u32,
+    pub at: Timestamp,
+}
+
+impl StoreWrite {
+    /// `None` for a write that has no history entry, and so decides nothing.
+    pub(crate) fn answer_cause(&self) -> Option<AnswerCause> {
+        let line = self.history.as_ref()?;
+        let attempts = self.outcome.as_ref().map_or(line.attempt, |event| event.attempts);
+        Some(AnswerCause { event_id: line.event_id.clone(), attempts, at: line.at })
+    }
+}
+
 /// The state of an event's row that a decision depends on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExpectedEvent {

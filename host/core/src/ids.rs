@@ -132,6 +132,15 @@ impl Digest {
         Self(sha2::Sha256::digest(bytes).into())
     }
 
+    /// Reads what `Display` writes.
+    pub fn parse(text: &str) -> Option<Self> {
+        let mut bytes = [0; 32];
+        for (index, byte) in bytes.iter_mut().enumerate() {
+            *byte = u8::from_str_radix(text.get(2 * index..2 * index + 2)?, 16).ok()?;
+        }
+        (text.len() == 64).then_some(Self(bytes))
+    }
+
     /// The first twelve hex digits: enough to tell versions apart on a screen.
     pub fn short(&self) -> String {
         self.to_string()[..12].to_owned()

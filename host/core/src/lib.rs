@@ -30,3 +30,4 @@ pub mod sql;
 pub mod sql_text;
 pub mod time;
 pub mod timer;
+pub mod workflow;

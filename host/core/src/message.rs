@@ -43,6 +43,8 @@ pub mod property {
     pub const SCHEDULE: &str = "SpragSchedule";
     /// Marks a [call](crate::call::Ticket).
     pub const CALL: &str = "SpragCall";
+    /// Marks the [messages of workflows](crate::workflow::control::Control).
+    pub const WORKFLOW: &str = "SpragWorkflow";
     /// On copies of a request that is deduplicated by another id: its original message id, which the reply refers to.
     pub const REQUEST_ID: &str = "SpragRequestId";
     /// HMAC over what makes a message a stand-in; without it those properties do not count (P31).
@@ -55,7 +57,7 @@ pub mod property {
     pub const DEAD_LETTER_DESCRIPTION: &str = "DeadLetterErrorDescription";
 
     /// Refused from guests and from `send`: only the host may write them (P31).
-    pub const RESERVED: [&str; 15] = [
+    pub const RESERVED: [&str; 16] = [
         INBOX_MESSAGE_ID,
         BLOCKED_BY_MESSAGE_ID,
         ORIGINAL_SESSION_ID,
@@ -67,6 +69,7 @@ pub mod property {
         SIGNAL,
         TIMER,
         CALL,
+        WORKFLOW,
         REQUEST_ID,
         SIGNATURE,
         DEAD_LETTER_REASON,
@@ -74,7 +77,7 @@ pub mod property {
     ];
 
     /// Of those, the ones that belong to the event and not to one copy of it: they stay with its retries and resubmissions.
-    pub const OF_THE_EVENT: [&str; 5] = [HOP_COUNT, SIGNAL, TIMER, CALL, REQUEST_ID];
+    pub const OF_THE_EVENT: [&str; 6] = [HOP_COUNT, SIGNAL, TIMER, CALL, WORKFLOW, REQUEST_ID];
 }
 
 /// A value of an application property or of an AMQP value body, with its AMQP type.

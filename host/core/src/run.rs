@@ -4,7 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::{ids::EntityName, message::Message, outcome::Failure, sql::TransactionId, time::Timestamp};
+use crate::{
+    ids::{EntityName, MessageId},
+    message::Message,
+    outcome::Failure,
+    sql::TransactionId,
+    time::Timestamp,
+};
 
 /// How a run ended.
 #[derive(Debug, Clone, PartialEq)]
@@ -59,6 +65,17 @@ pub struct UnitOfWork {
     pub log_tail: Option<String>,
     /// The inputs of the run, encoded for replay.
     pub recording: Option<Bytes>,
+    /// Set by a workflow's turn. The machine takes it.
+    pub workflow: Option<Box<TurnReport>>,
+}
+
+/// What a workflow's turn adds to its commit, apart from state and messages.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct TurnReport {
+    /// What has happened, for the event's history.
+    pub notes: Vec<String>,
+    /// Scheduled messages that no longer count.
+    pub superseded_wakes: Vec<MessageId>,
 }
 
 impl UnitOfWork {

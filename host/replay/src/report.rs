@@ -104,6 +104,7 @@ impl Sandbox {
             event_type: context.event_type,
             session: context.session,
             attempt: context.attempt,
+            delivery_count: context.delivery_count.unwrap_or(1),
             enqueued_at: context.enqueued_at,
             max_body: context.max_body,
             trace: context.trace.map(|(traceparent, tracestate)| Trace { traceparent, tracestate }),

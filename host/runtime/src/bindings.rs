@@ -2,23 +2,24 @@
 //!
 //! These bindings serve 0.1.0 components too: the linker matches an import with any semver-compatible definition.
 //!
-//! The message goes into the guest borrowed, so that a run copies it once: into the guest's memory. Only `state` and `sql`
-//! are async, because only they wait for something.
+//! The message goes into the guest borrowed, so that a run copies it once: into the guest's memory. Only `state`, `sql`
+//! and `workflow` are async, because only they wait for something.
 
 wasmtime::component::bindgen!({
     inline: "
         package sprag:host;
         world everything {
-            include sprag:handler/handler@0.1.3;
-            import sprag:handler/state@0.1.3;
-            import sprag:handler/sql@0.1.3;
-            import sprag:handler/config@0.1.3;
+            include sprag:handler/handler@0.1.4;
+            import sprag:handler/state@0.1.4;
+            import sprag:handler/sql@0.1.4;
+            import sprag:handler/config@0.1.4;
         }
     ",
     path: "../../wit",
     imports: {
         "sprag:handler/state": async | trappable,
         "sprag:handler/sql": async | trappable,
+        "sprag:handler/workflow": async | trappable,
         default: trappable,
     },
     exports: { default: async },

@@ -30,6 +30,9 @@ impl RunState {
     }
 
     fn read_wall_clock(&mut self) -> Duration {
+        if let Some(function) = self.function() {
+            return function.at.since(Timestamp(0));
+        }
         let supplied = self.input.environment.as_ref().map(|environment| environment.now());
         let now = supplied.unwrap_or_else(|| system_time(self.input.clock_skew));
         self.recorder.wall_clock(now);
@@ -50,6 +53,9 @@ impl wall_clock::Host for RunState {
 
 impl monotonic_clock::Host for RunState {
     fn now(&mut self) -> Result<u64> {
+        if let Some(workflow) = &self.workflow {
+            return Ok(workflow.monotonic());
+        }
         let real = monotonic_clock::Host::now(&mut self.clocks())?;
         if let Some(supplied) = self.input.environment.as_ref().and_then(|environment| environment.monotonic()) {
             self.monotonic_offset = supplied.wrapping_sub(real).cast_signed();
@@ -64,11 +70,17 @@ impl monotonic_clock::Host for RunState {
     }
 
     fn subscribe_instant(&mut self, when: u64) -> Result<Resource<DynPollable>> {
+        if let Some(workflow) = &self.workflow {
+            return monotonic_clock::Host::subscribe_duration(self, when.saturating_sub(workflow.monotonic()));
+        }
         let real = when.saturating_sub_signed(self.monotonic_offset);
         self.clocks().subscribe_instant(real)
     }
 
     fn subscribe_duration(&mut self, duration: u64) -> Result<Resource<DynPollable>> {
+        if duration > 0 {
+            self.refuse_in_function("wait on a clock", "use the workflow's `sleep`")?;
+        }
         self.clocks().subscribe_duration(duration)
     }
 }

@@ -12,7 +12,7 @@ use wit_component::ComponentEncoder;
 use crate::config::HandlerConfig;
 
 /// The contract's versions that this host speaks.
-const CONTRACT: &str = "sprag:handler@0.1.0 to 0.1.3";
+const CONTRACT: &str = "sprag:handler@0.1.0 to 0.1.4";
 
 /// Why a file does not become a handler. Each is one line that names what to do.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -206,7 +206,7 @@ fn check_import(import: &str, name: &HandlerName, config: &HandlerConfig) -> Res
         return unknown("");
     };
     match (package, interface) {
-        ("sprag:handler", "types" | "context" | "envelope" | "log" | "outgoing") => Ok(()),
+        ("sprag:handler", "types" | "context" | "envelope" | "log" | "outgoing" | "workflow") => Ok(()),
         ("sprag:handler", "state") if config.grants("state") => Ok(()),
         ("sprag:handler", "state") => not_granted(config.grant_with("state")),
         ("sprag:handler", "sql") if config.grants_some("sql:") => Ok(()),

@@ -154,11 +154,11 @@ pub(crate) fn to_guest<'a>(
     input: &'a RunInput,
     parts: &'a Parts<'_>,
     properties: &'a [wit::PropertyParam<'a>],
-) -> wit::Message<'a> {
+) -> wit::MessageParam<'a> {
     let message = &*input.message;
     let correlation_id = input.decoded.correlation_id.as_deref().filter(|_| parts.view != View::Undecoded);
     let is_unwrapped = parts.view == View::Payload && input.decoded.payload.is_some();
-    wit::Message {
+    wit::MessageParam {
         message_id: input.message_id.as_ref().map(|id| id.as_str()),
         event_id: input.event_id.as_str(),
         event_type: parts.event_type.as_str(),
@@ -171,11 +171,45 @@ pub(crate) fn to_guest<'a>(
         properties,
         body: &parts.body,
         body_kind: match &message.body {
-            _ if is_unwrapped => wit::BodyKind::Data,
-            Body::None => wit::BodyKind::None,
-            Body::Data(_) => wit::BodyKind::Data,
-            Body::Sections(_) => wit::BodyKind::Sections(&parts.sections),
-            Body::Value(_) | Body::Lists(_) => wit::BodyKind::Value,
+            _ if is_unwrapped => wit::BodyKindParam::Data,
+            Body::None => wit::BodyKindParam::None,
+            Body::Data(_) => wit::BodyKindParam::Data,
+            Body::Sections(_) => wit::BodyKindParam::Sections(&parts.sections),
+            Body::Value(_) | Body::Lists(_) => wit::BodyKindParam::Value,
+        },
+    }
+}
+
+/// The body as a handler receives it.
+pub fn body_bytes(input: &RunInput) -> Vec<u8> {
+    Parts::of(input, &[], true).body.into_owned()
+}
+
+/// A workflow's signal, which an import returns.
+pub(crate) fn owned_message(input: &RunInput) -> wit::MessageResult {
+    let parts = Parts::of(input, std::slice::from_ref(&input.event_type), true);
+    let message = to_guest(input, &parts, &[]);
+    let own = |text: Option<&str>| text.map(str::to_owned);
+    let properties = parts.properties.iter();
+    wit::MessageResult {
+        message_id: own(message.message_id),
+        event_id: message.event_id.to_owned(),
+        event_type: message.event_type.to_owned(),
+        session_id: own(message.session_id),
+        correlation_id: own(message.correlation_id),
+        content_type: own(message.content_type),
+        subject: own(message.subject),
+        reply_to: own(message.reply_to),
+        enqueued_at: message.enqueued_at,
+        properties: properties
+            .map(|(name, value)| wit::PropertyResult { name: (*name).to_owned(), value: value.clone() })
+            .collect(),
+        body: message.body.to_vec(),
+        body_kind: match message.body_kind {
+            wit::BodyKindParam::None => wit::BodyKindResult::None,
+            wit::BodyKindParam::Data => wit::BodyKindResult::Data,
+            wit::BodyKindParam::Sections(lengths) => wit::BodyKindResult::Sections(lengths.to_vec()),
+            wit::BodyKindParam::Value => wit::BodyKindResult::Value,
         },
     }
 }

@@ -35,6 +35,9 @@ pub(crate) enum Stop {
     Capability(String),
     #[error("{0}")]
     ReadOnly(String),
+    /// With the failure's kind.
+    #[error("{1}")]
+    Workflow(&'static str, String),
 }
 
 /// How the call came back.
@@ -130,6 +133,7 @@ fn broke(error: &wasmtime::Error, state: &RunState, denied: Option<&str>, limit:
             Stop::Output(text) => End::failed(kind::OUTPUT_LIMIT, text.clone()),
             Stop::Memory(text) => End::failed(kind::MEMORY_LIMIT, text.clone()),
             Stop::ReadOnly(text) => End::failed(READ_ONLY, text.clone()),
+            Stop::Workflow(kind, text) => End::failed(kind, text.clone()),
             Stop::Capability(text) => End::failed(kind::HOST_CAPABILITY, text.clone()),
         };
     }

@@ -5,6 +5,7 @@ mod file_access;
 pub mod query;
 mod reconfigure;
 mod restore;
+mod workflow;
 
 use std::{
     sync::{
@@ -17,6 +18,7 @@ use std::{
 use sprag_core::{
     ids::{Digest, EventType, HandlerName},
     run::{End, UnitOfWork},
+    workflow::Definition,
 };
 use wasmtime::{
     Engine, Store, UpdateDeadline,
@@ -65,6 +67,8 @@ pub enum Compile {
 pub struct Info {
     /// `*` stands for any type that no other handler names.
     pub event_types: Vec<EventType>,
+    /// Their types and those of their signals are among `event_types`.
+    pub workflows: Vec<Definition>,
 }
 
 /// A loaded handler.
@@ -152,7 +156,7 @@ impl Runtime {
             runtime: self.clone(),
             engine: component.engine().clone(),
             digest: Digest::of(bytes),
-            info: Info { event_types: Vec::new() },
+            info: Info { event_types: Vec::new(), workflows: Vec::new() },
             took: Duration::ZERO,
             cached,
             reads_envelopes: outside.reads_envelopes(),
@@ -211,6 +215,7 @@ fn link(engine: &Engine, component: &Component, outside: &Outside) -> Result<Eve
         wit::envelope::add_to_linker::<_, HasSelf<_>>(&mut linker, |state| state)?;
         wit::log::add_to_linker::<_, HasSelf<_>>(&mut linker, |state| state)?;
         wit::outgoing::add_to_linker::<_, HasSelf<_>>(&mut linker, |state| state)?;
+        wit::workflow::add_to_linker::<_, HasSelf<_>>(&mut linker, |state| state)?;
         // `component::check` has refused what is imported without a grant.
         if outside.imports("state") {
             wit::state::add_to_linker::<_, HasSelf<_>>(&mut linker, |state| state)?;
@@ -470,19 +475,32 @@ impl Handler {
     fn describe(&self) -> Result<Info, LoadError> {
         // A thread of its own, because the caller may be a task, where nothing may block on another runtime.
         let described = std::thread::scope(|scope| scope.spawn(|| self.describe_blocking()).join());
-        let names = described
+        let (mut names, workflows) = described
             .unwrap_or_else(|_| Err("the host's thread for it panicked".into()))
             .map_err(LoadError::Describe)?;
+        for name in workflows.iter().flat_map(|workflow| workflow.receives.iter().chain([&workflow.event_type])) {
+            if name.as_str() == "*" {
+                return Err(LoadError::Describe("a workflow cannot start with or receive `*`; name each type".into()));
+            }
+            if !names.iter().any(|claimed| claimed == name.as_str()) {
+                names.push(name.to_string());
+            }
+        }
+        if !workflows.is_empty() && !self.config().folders.is_empty() {
+            let text = "a handler with workflows cannot have `folders`, because a replay could read other files; move \
+                        the file access into another handler, and call that";
+            return Err(LoadError::Limits(text.into()));
+        }
         if names.is_empty() {
             return Err(LoadError::NoEventTypes);
         }
         if names.iter().any(|name| name.trim().is_empty()) {
             return Err(LoadError::Describe("an event type is blank".into()));
         }
-        Ok(Info { event_types: names.into_iter().map(EventType::from).collect() })
+        Ok(Info { event_types: names.into_iter().map(EventType::from).collect(), workflows })
     }
 
-    fn describe_blocking(&self) -> Result<Vec<String>, String> {
+    fn describe_blocking(&self) -> Result<(Vec<String>, Vec<Definition>), String> {
         let executor =
             tokio::runtime::Builder::new_current_thread().enable_time().build().map_err(|error| error.to_string())?;
         let mut store = self
@@ -496,7 +514,7 @@ impl Handler {
             .await
         });
         let came = match described {
-            Ok(Ok(info)) => return Ok(info.event_types),
+            Ok(Ok(info)) => return Ok((info.event_types, std::mem::take(&mut store.data_mut().definitions))),
             Ok(Err(error)) => Came::Broke(error),
             Err(_) => Came::TimedOut,
         };

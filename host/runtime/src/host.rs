@@ -19,7 +19,7 @@ use sprag_core::{
 use crate::{
     bindings::sprag::handler::{
         config, context, log,
-        outgoing::{self, Content, OutgoingMessage, PublishError},
+        outgoing::{self, Content, OutgoingMessage, PublishError, ReplyAddress},
         types,
     },
     config::size,
@@ -35,6 +35,8 @@ use crate::{
 const MAX_HOPS: i64 = 32;
 /// Longest session, correlation and content type, in UTF-16 units: Service Bus's limit for a session id.
 const MAX_SHORT: usize = 128;
+/// Service Bus's limit for the name of a queue or topic.
+const MAX_ENTITY: usize = 260;
 const MAX_PROPERTIES: usize = 1_000;
 
 impl types::Host for RunState {}
@@ -52,8 +54,16 @@ impl context::Host for RunState {
         Ok(self.input.attempt)
     }
 
+    fn delivery_count(&mut self) -> wasmtime::Result<u32> {
+        Ok(self.input.delivery_count)
+    }
+
     fn remaining(&mut self) -> wasmtime::Result<u64> {
-        let left = self.deadline.saturating_duration_since(sprag_clock::real::instant());
+        let left = match self.function() {
+            // The same in every replay.
+            Some(_) => self.shared.config.limits.time,
+            None => self.deadline.saturating_duration_since(sprag_clock::real::instant()),
+        };
         Ok(u64::try_from(left.as_millis()).unwrap_or(u64::MAX))
     }
 
@@ -99,15 +109,28 @@ impl outgoing::Host for RunState {
         if !call::is_address(&message.entity) {
             self.forbid_in_query("publish a message")?;
         }
-        Ok(self.hold_back(message, Route::Publish { at: None }))
+        self.require_step("publish a message")?;
+        Ok(self.hold_back(message, Route::Publish { at: None, reply_to: None }))
     }
 
     fn schedule(&mut self, message: OutgoingMessage, at: u64) -> wasmtime::Result<Result<String, PublishError>> {
         self.forbid_in_query("schedule a message")?;
-        Ok(self.hold_back(message, Route::Publish { at: Some(Timestamp(i64::try_from(at).unwrap_or(i64::MAX))) }))
+        Ok(self.hold_back(message, Route::Publish { at: Some(timestamp(at)), reply_to: None }))
+    }
+
+    fn publish_request(
+        &mut self,
+        message: OutgoingMessage,
+        reply_to: ReplyAddress,
+        at: Option<u64>,
+    ) -> wasmtime::Result<Result<String, PublishError>> {
+        self.forbid_in_query("publish a message")?;
+        let route = Route::Publish { at: at.map(timestamp), reply_to: Some(&reply_to) };
+        Ok(check_reply_address(&reply_to).and_then(|()| self.hold_back(message, route)))
     }
 
     fn reply(&mut self, content: Content) -> wasmtime::Result<Result<String, PublishError>> {
+        self.require_step("reply")?;
         let entity = reply::destination(&self.input).map_err(PublishError::Invalid);
         Ok(entity.and_then(|entity| self.hold_back(addressed_to(&entity, content), Route::Reply)))
     }
@@ -136,7 +159,7 @@ impl outgoing::Host for RunState {
 /// How an outgoing message is addressed.
 #[derive(Clone, Copy)]
 enum Route<'a> {
-    Publish { at: Option<Timestamp> },
+    Publish { at: Option<Timestamp>, reply_to: Option<&'a ReplyAddress> },
     Reply,
     Timer { name: &'a str, delay: Duration },
 }
@@ -214,12 +237,19 @@ impl RunState {
             ..Message::default()
         };
         match route {
-            Route::Publish { at: Some(_) } if !self.input.destinations.can_schedule(&entity) => {
+            Route::Publish { at: Some(_), .. } if !self.input.destinations.can_schedule(&entity) => {
                 let text =
                     format!("{entity} does not support scheduled messages; set a timer and publish when it fires");
                 return Err(PublishError::Invalid(text));
             }
-            Route::Publish { at } => message.scheduled_for = at,
+            Route::Publish { at, reply_to } => {
+                message.scheduled_for = at;
+                if let Some(ReplyAddress { entity, session_id }) = reply_to {
+                    let own_session = self.input.session.as_ref().map(SessionId::as_str);
+                    message.reply_to = Some(entity.as_str().into());
+                    message.reply_to_session_id = session_id.as_deref().or(own_session).map(Into::into);
+                }
+            }
             Route::Reply => reply::address(&mut message, &self.input),
             Route::Timer { name, delay } => {
                 message.scheduled_for = Some(self.now().after(delay));
@@ -272,11 +302,13 @@ impl RunState {
 
     /// Like [`Self::may_send`]. The caller needs no permission, and its reply reaches no further handler.
     fn may_reply_to_caller(&mut self, address: &str, route: Route<'_>) -> Result<i64, PublishError> {
-        let text = if !call::expects_reply(&self.input.message) {
+        let text = if self.workflow.is_some() {
+            "a workflow cannot reply to $caller: its caller receives the function's return value"
+        } else if !call::expects_reply(&self.input.message) {
             "cannot publish to $caller: the handled message is not a call or a query"
         } else if address != call::CALLER && reply::caller_address(&self.input).as_deref() != Some(address) {
             "cannot publish to the $caller address of another message: only a call's own run can answer it"
-        } else if matches!(route, Route::Publish { at: Some(_) }) {
+        } else if matches!(route, Route::Publish { at: Some(_), .. }) {
             "cannot schedule a reply to $caller: the caller receives it when this run commits"
         } else if self.work.outgoing.iter().any(|earlier| earlier.entity.as_str() == call::CALLER) {
             "cannot reply to $caller twice: a call or a query has one reply"
@@ -360,6 +392,18 @@ fn counted(message: &OutgoingMessage) -> usize {
     let texts = [&message.message_id, &message.session_id, &message.correlation_id, &message.content_type];
     let texts: usize = texts.into_iter().flatten().map(String::len).sum();
     message.body.len() + properties + texts + message.entity.len() + 2 * message.event_type.len() + 64
+}
+
+fn timestamp(millis: u64) -> Timestamp {
+    Timestamp(i64::try_from(millis).unwrap_or(i64::MAX))
+}
+
+fn check_reply_address(address: &ReplyAddress) -> Result<(), PublishError> {
+    check_text("a reply-to address", &address.entity, MAX_ENTITY)?;
+    if call::is_address(&address.entity) {
+        return Err(PublishError::Invalid("a reply-to address cannot be $caller".into()));
+    }
+    address.session_id.as_ref().map_or(Ok(()), |session| check_text("a reply-to session id", session, MAX_SHORT))
 }
 
 fn check_text(what: &str, text: &str, longest: usize) -> Result<(), PublishError> {

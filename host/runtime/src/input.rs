@@ -33,6 +33,8 @@ pub struct RunInput {
     pub enqueued_at: Timestamp,
     /// Which run of this event this is, from 1.
     pub attempt: u32,
+    /// Deliveries of this message in a row, from 1.
+    pub delivery_count: u32,
     /// The id of the event's first message, which its retries and resubmissions share.
     pub source: String,
     /// Replaces `source` in the ids of outgoing messages. `None` where no sender could use such an id first.
@@ -88,6 +90,7 @@ pub(crate) fn nothing() -> RunInput {
         session: None,
         enqueued_at: Timestamp::default(),
         attempt: 0,
+        delivery_count: 1,
         source: String::new(),
         id_seed: None,
         destinations: Arc::new(Nowhere),
@@ -198,6 +201,9 @@ pub trait RunSql: Send + Sync + 'static {
     fn note_http_request(&self) -> bool {
         false
     }
+
+    /// Undoes the statements so far, for a workflow's step that has failed. The run can still commit without them.
+    async fn roll_back(&self) {}
 }
 
 /// The warning for a request for which [`RunSql::note_http_request`] returned true.

@@ -36,6 +36,7 @@ type Answer<T> = wasmtime::Result<Result<T, StateError>>;
 
 impl Host for RunState {
     async fn get(&mut self, key: String) -> Answer<Option<Vec<u8>>> {
+        self.require_step("read state")?;
         if let Err(error) = check_key(&key) {
             return Ok(Err(error));
         }
@@ -79,6 +80,7 @@ impl Host for RunState {
     }
 
     async fn scan(&mut self, prefix: String, after: Option<String>, limit: u32) -> Answer<Vec<Entry>> {
+        self.require_step("read state")?;
         if limit == 0 || limit > MAX_SCAN {
             return Ok(Err(StateError::Invalid(format!("a scan takes a limit of 1 to {MAX_SCAN}, not {limit}"))));
         }
@@ -148,7 +150,7 @@ impl Host for RunState {
 }
 
 impl RunState {
-    async fn read(&mut self, key: &str) -> Answer<Option<Bytes>> {
+    pub(crate) async fn read(&mut self, key: &str) -> Answer<Option<Bytes>> {
         if let Some(own) = self.work.writes.get(key) {
             return Ok(Ok(own.clone()));
         }

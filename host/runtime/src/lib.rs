@@ -35,11 +35,13 @@ mod shared;
 mod snapshot;
 mod sql;
 pub mod watch;
+pub mod workflow;
 
 pub use self::{
     cache::default_cache_dir,
     component::LoadError,
     config::{Folder, HandlerConfig, Isolation, Limits, PoolMode, RuntimeConfig},
+    convert::body_bytes,
     engine::{Error, Mode, Runtime},
     environment::Environment,
     handler::{Compile, Handler, Info, query},

@@ -45,6 +45,8 @@ pub(crate) struct Sink {
 struct Lines {
     input: Arc<RunInput>,
     room: usize,
+    /// A workflow is being replayed.
+    is_muted: bool,
     dropped: u64,
     last_words: String,
     tail: LogTail,
@@ -59,6 +61,7 @@ impl Sink {
         let lines = Lines {
             input,
             room,
+            is_muted: false,
             dropped: 0,
             last_words: String::new(),
             tail: LogTail::default(),
@@ -74,11 +77,17 @@ impl Sink {
         let mut lines = self.lines.lock();
         lines.input = input;
         lines.room = room;
+        lines.is_muted = false;
         lines.dropped = 0;
         lines.last_words.clear();
         lines.tail = LogTail::default();
         lines.stdout.clear();
         lines.stderr.clear();
+    }
+
+    /// Muted lines still count as the last words and the tail of a run that fails.
+    pub(crate) fn set_muted(&self, is_muted: bool) {
+        self.lines.lock().is_muted = is_muted;
     }
 
     pub(crate) fn line(&self, level: Level, text: &str) {
@@ -176,6 +185,9 @@ impl Lines {
             Level::Error => "ERROR ",
         };
         self.tail.push(label, text);
+        if self.is_muted {
+            return;
+        }
         let size = text.len().max(1);
         if size > self.room {
             // The rest of the run is dropped too: a log with holes in the middle misleads.

@@ -29,6 +29,12 @@ impl RunState {
 
     fn random_bytes(&mut self, stream: Stream, len: u64) -> Result<Vec<u8>> {
         ensure!(len <= MAX_BYTES, "{len} random bytes were requested; the limit is {MAX_BYTES} per call");
+        if let Some(workflow) = &mut self.workflow {
+            workflow.note_random(len as usize);
+            if !workflow.is_in_step() {
+                return Ok(workflow.generator.bytes(stream, len as usize));
+            }
+        }
         let generator = match self.generator.take() {
             Some(generator) => generator,
             None => Generator::new(self.new_seed()?),

@@ -67,6 +67,9 @@ pub struct RunContext {
     pub event_type: EventType,
     pub session: Option<SessionId>,
     pub attempt: u32,
+    /// `None` for a first delivery.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub delivery_count: Option<u32>,
     pub enqueued_at: Timestamp,
     pub finished_at: Timestamp,
     pub max_body: usize,

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use sprag_core::{
     run::{Outgoing, StateRead, StateWrite, UnitOfWork, Version},
     sql::StatementError,
+    workflow::Definition,
 };
 use wasmtime::{
     ResourceLimiter,
@@ -26,6 +27,7 @@ use crate::{
     recording::recorder::Recorder,
     shared::Shared,
     snapshot::{handles::HandleRange, memory::GuestMemory},
+    workflow::section::WorkflowState,
 };
 
 /// Resources (streams, descriptors, pollables) one instance may hold at a time. Host memory that linear memory does not see (A67).
@@ -49,6 +51,10 @@ pub(crate) struct RunState {
     /// Only where the component imports WASI: it costs.
     pub(crate) wasi: Option<Box<Wasi>>,
     pub(crate) snapshot: Option<SnapshotInstance>,
+    /// Set while the instance runs a workflow.
+    pub(crate) workflow: Option<Box<WorkflowState>>,
+    /// The workflows that `describe` has declared.
+    pub(crate) definitions: Vec<Definition>,
 }
 
 pub(crate) struct Wasi {
@@ -152,6 +158,7 @@ impl Work {
             transaction: None,
             log_tail: None,
             recording: None,
+            workflow: None,
         }
     }
 }
@@ -179,6 +186,8 @@ impl RunState {
             work: Work::default(),
             wasi,
             snapshot: None,
+            workflow: None,
+            definitions: Vec::new(),
         }
     }
 
@@ -194,6 +203,7 @@ impl RunState {
         self.deadline = deadline;
         self.faults = Faults::default();
         self.work = Work::default();
+        self.workflow = None;
     }
 
     /// Precedes each external call. Traps a speculative run, so that the handler cannot catch the abort.

@@ -50,6 +50,7 @@ impl Host for RunState {
 
 impl RunState {
     async fn carry_out(&mut self, database: String, text: String, parameters: Vec<Value>, typed: bool) -> Answer<Rows> {
+        self.require_step("execute SQL")?;
         self.begin_external_call()?;
         let refuse = |text: String| Ok(Err(SqlError::Refused(text)));
         let Some(sql) = self.input.sql.clone().filter(|sql| sql.database() == database || database == EMBEDDED) else {

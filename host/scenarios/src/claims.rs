@@ -65,7 +65,7 @@ impl Drop for ProbedClaim {
 impl ProbedClaim {
     /// An endpoint on a remote broker may publish to entities that `sprag.toml` does not declare.
     fn is_deliverable(&self, outgoing: &Outgoing) -> bool {
-        outgoing.message.is_timer() || self.broker.target(&outgoing.entity).is_ok()
+        outgoing.message.is_direct() || self.broker.target(&outgoing.entity).is_ok()
     }
 
     /// Returns the crash point that follows this commit.
@@ -86,7 +86,7 @@ impl ProbedClaim {
                     let statements = std::mem::take(&mut journal.open_sql);
                     journal.committed_sql.extend(statements);
                 }
-                for outgoing in write.unit.outgoing.iter().filter(|outgoing| !outgoing.message.is_timer()) {
+                for outgoing in write.unit.outgoing.iter().filter(|outgoing| !outgoing.message.is_direct()) {
                     journal.published.push(effects::published(outgoing));
                     journal.sent.extend(self.is_deliverable(outgoing).then(|| (step, outgoing.clone())));
                 }

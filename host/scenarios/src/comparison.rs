@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use sprag_core::{call, timer};
+use sprag_core::{call, timer, workflow};
 
 use crate::{
     Problem,
@@ -25,6 +25,7 @@ impl Effects {
             for (key, value) in state(&simulator.broker, name).await? {
                 lines.push(match key.strip_prefix(timer::KEY_PREFIX) {
                     Some(timer) => format!("timer of {name}: {timer}"),
+                    None if workflow::keys::is_key(&key) => format!("workflow of {name}: {value}"),
                     None if call::is_key(&key) => format!("answer of {name}: {value}"),
                     None => format!("state of {name}: {key} = {value}"),
                 });

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use serde_json::{Value, json};
 use sprag_core::{
+    workflow::{self, Document, Phase, Workflow},
     call::{self, Answer, CallState},
     format::{self, FormatConfig},
     ids::{EndpointName, EventType},
@@ -26,10 +27,36 @@ pub(crate) fn decode(bytes: &[u8]) -> Value {
 pub(crate) async fn state(broker: &Engine, endpoint: &EndpointName) -> Result<BTreeMap<String, Value>, Problem> {
     let entries = broker.state_scan(endpoint, "", None, u32::MAX).await.map_err(Problem::error)?;
     let read = |key: &str, value: bytes::Bytes| match call::is_key(key) {
+        true if key.starts_with(workflow::keys::RECORDS) => {
+            Workflow::decode(&value).map(workflow_record).map_err(Problem::error)
+        }
+        // A workflow's record stands for its journal and signals.
+        true if workflow::keys::is_key(key) => Ok(Value::Null),
         true => call::Record::decode(&value).map(call_record).map_err(Problem::error),
         false => Ok(decode(&value)),
     };
     entries.into_iter().map(|(key, entry)| read(&key, entry.value).map(|value| (key, value))).collect()
+}
+
+/// What `expect.workflows` matches.
+fn workflow_record(workflow: Workflow) -> Value {
+    let json = |document: Option<&Document>| document.map_or(Value::Null, |document| decode(&document.body.0));
+    let (phase, result, failure) = match (&workflow.phase, &workflow.failure) {
+        (Phase::NotStarted, _) => ("not-started", None, None),
+        (Phase::Running, None) => ("running", None, None),
+        (Phase::Running, Some(failure)) | (Phase::Failed(failure), _) => ("failed", None, Some(failure)),
+        (Phase::Completed(output), _) => ("completed", output.as_ref(), None),
+        (Phase::Cancelled(_), _) => ("cancelled", None, None),
+    };
+    json!({
+        "type": workflow.event_type,
+        "session": workflow.session,
+        "phase": phase,
+        "status": json(workflow.status.as_ref()),
+        "result": json(result),
+        "error": failure,
+        "waiting_for": workflow.waiting_for(),
+    })
 }
 
 pub(crate) fn statement(text: &str) -> Statement {
@@ -126,6 +153,8 @@ pub(crate) fn published(Outgoing { entity, message }: &Outgoing) -> Value {
         "id": message.message_id,
         "session": message.session_id,
         "correlation_id": message.correlation_id,
+        "reply_to": message.reply_to,
+        "reply_to_session": message.reply_to_session_id,
         "delay": message.scheduled_for.map(|due| humantime::format_duration(due.since(sprag_clock::now())).to_string()),
         "headers": (!headers.is_empty()).then_some(headers),
         "body": body,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
-use sprag_core::timer;
+use sprag_core::{timer, workflow};
 use toml::Spanned;
 
 use crate::{
@@ -55,6 +55,7 @@ pub(crate) async fn check(
         )?;
     }
     check_state(simulator, scenario, expect).await?;
+    check_workflows(simulator, scenario, &expect.workflows).await?;
     for Query { query, rows } in &expect.sql {
         let line = scenario.line(query);
         let expected: Vec<Value> = rows.iter().map(|row| row.iter().map(|cell| cell.0.clone()).collect()).collect();
@@ -62,6 +63,34 @@ pub(crate) async fn check(
         let actual = actual.map_err(|problem| problem.at(line))?;
         if !all_match(&expected, &actual) {
             return Err(mismatch("wrong rows", &expected, &actual).at(line));
+        }
+    }
+    Ok(())
+}
+
+/// Each pattern must match a workflow. Other workflows may exist.
+async fn check_workflows(
+    simulator: &Simulator<'_>,
+    scenario: &Scenario,
+    patterns: &[Spanned<Json>],
+) -> Result<(), Problem> {
+    if patterns.is_empty() {
+        return Ok(());
+    }
+    let mut workflows = Vec::new();
+    for name in simulator.endpoints.iter().map(|endpoint| &endpoint.name) {
+        for (key, mut workflow) in effects::state(&simulator.broker, name).await? {
+            if key.starts_with(workflow::keys::RECORDS) {
+                workflow["endpoint"] = json!(name);
+                workflows.push(workflow);
+            }
+        }
+    }
+    for pattern in patterns {
+        let expected = &pattern.get_ref().0;
+        if !workflows.iter().any(|workflow| matches(expected, workflow)) {
+            let problem = mismatch("no workflow matches", std::slice::from_ref(expected), &workflows);
+            return Err(problem.at(scenario.line(pattern)));
         }
     }
     Ok(())

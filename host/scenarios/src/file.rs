@@ -121,6 +121,7 @@ pub(crate) struct Expect {
     pub http: Option<Patterns>,
     pub timers: Option<Spanned<Vec<String>>>,
     pub sql: Vec<Query>,
+    pub workflows: Vec<Spanned<Json>>,
 }
 
 #[derive(Deserialize)]

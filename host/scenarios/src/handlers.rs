@@ -8,10 +8,12 @@ use sprag_core::{
     run::End,
     sql::{Rows, Statement, StatementError},
     time::Timestamp,
+    workflow::Definition,
 };
 use sprag_runtime::{
     Environment, Isolation, Registry, RunInput, RunOutput, RunSql, http_after_write_warning,
     recording::{HttpError, HttpRequest, HttpResponse},
+    workflow::WorkflowFunction,
 };
 use sprag_worker::handlers::{Handler, Handlers, Registered, Resolved};
 use tokio::sync::watch;
@@ -74,6 +76,10 @@ impl Handlers for ProbedHandlers {
     fn changes(&self) -> watch::Receiver<u64> {
         self.inner.changes()
     }
+
+    fn wrap_turn(&self, turn: Arc<dyn Handler>) -> Arc<dyn Handler> {
+        Arc::new(ProbedHandler { inner: turn, probe: Arc::clone(&self.probe) })
+    }
 }
 
 struct ProbedHandler {
@@ -93,6 +99,14 @@ impl Handler for ProbedHandler {
 
     fn reads_envelopes(&self) -> bool {
         self.inner.reads_envelopes()
+    }
+
+    fn workflows(&self) -> &[Definition] {
+        self.inner.workflows()
+    }
+
+    fn workflow_function(&self) -> Option<Box<dyn WorkflowFunction>> {
+        self.inner.workflow_function()
     }
 
     async fn run(&self, mut input: RunInput) -> RunOutput {
@@ -225,6 +239,11 @@ impl RunSql for ProbedSql {
     async fn statement(&self, statement: Statement) -> Result<Rows, StatementError> {
         self.probe.journal.lock().open_sql.push(format!("{} {:?}", statement.text, statement.parameters));
         self.inner.statement(statement).await
+    }
+
+    async fn roll_back(&self) {
+        self.probe.journal.lock().open_sql.clear();
+        self.inner.roll_back().await;
     }
 
     /// Returns false, because the warning belongs in the report and not in the handler's log.

@@ -147,4 +147,9 @@ impl RunSql for RedirectedSql {
             other => other,
         })
     }
+
+    async fn roll_back(&self) {
+        self.postgres.tables.roll_back().await;
+        self.inner.roll_back().await;
+    }
 }

@@ -2,11 +2,13 @@
 
 use sprag_core::{
     call::{self, StoredCall, Ticket, acceptance},
+    effect::Commit,
     ids::SequenceNumber,
     machine::{self, Arrival},
     message::Message,
     run::StateRead,
     session_state::SessionState,
+    workflow::StoredWorkflow,
 };
 use sprag_store::Error;
 
@@ -57,11 +59,23 @@ async fn adopt_ticket(config: &EndpointConfig, ticket: Ticket<'_>, sequence: Seq
 
 /// Wakes the callers, if there is a call. Also after a failed commit, because it may have taken effect.
 pub fn notify(config: &EndpointConfig, call: Option<&StoredCall>) {
-    if let Some(call) = call
-        && let Some(support) = config.transport.call_support()
-    {
-        support.notify_callers(call::notification_key(&config.name, &call.key));
+    if let Some(call) = call {
+        notify_key(config, &call.key);
     }
+}
+
+pub(crate) fn notify_key(config: &EndpointConfig, key: &str) {
+    if let Some(support) = config.transport.call_support() {
+        support.notify_callers(call::notification_key(&config.name, key));
+    }
+}
+
+/// The keys of the calls that started these workflows, and whose records the commit changes.
+pub(crate) fn callers_of_workflows(records: &[StoredWorkflow], commit: &Commit) -> Vec<String> {
+    let Some(write) = commit.write() else { return Vec::new() };
+    let callers = records.iter().filter_map(|stored| stored.workflow.as_ref()?.caller.as_ref());
+    let keys = callers.map(|caller| &caller.key);
+    keys.filter(|key| write.unit.writes.iter().any(|change| change.key == **key)).cloned().collect()
 }
 
 pub(crate) fn is_record_read(read: &StateRead) -> bool {

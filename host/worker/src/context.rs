@@ -1,6 +1,9 @@
 //! What the loop of one claim carries from message to message.
 
-use std::{sync::atomic::AtomicBool, time::Duration};
+use std::{
+    sync::{Arc, OnceLock, atomic::AtomicBool},
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use sprag_core::{
@@ -12,7 +15,7 @@ use sprag_core::{
 use sprag_engine::{Claim, CommitError, Committed, Decided};
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::{endpoint::Endpoint, intake::Pass, limits::Permit, trace::Ending};
+use crate::{endpoint::Endpoint, intake::Pass, limits::Permit, trace::Ending, workflows::WarmInstances};
 
 #[derive(Clone, Copy)]
 pub(crate) struct ClaimContext<'a> {
@@ -22,6 +25,8 @@ pub(crate) struct ClaimContext<'a> {
     pub(crate) slot: &'a Mutex<Option<OwnedSemaphorePermit>>,
     /// What the endpoint's limits last granted to the claim.
     pub(crate) permit: &'a Mutex<Option<Permit>>,
+    /// Created by the claim's first workflow turn.
+    pub(crate) warm: &'a OnceLock<Arc<WarmInstances>>,
 }
 
 impl ClaimContext<'_> {

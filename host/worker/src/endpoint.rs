@@ -36,6 +36,7 @@ use crate::{
     store_faults::StoreFaults,
     suspects::Isolation,
     trace::TracedEndpoint,
+    workflows::WorkflowServices,
 };
 
 const STORE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(5));
@@ -52,6 +53,7 @@ pub(crate) struct Endpoint {
     pub(crate) rules: Rules,
     pub(crate) lock_duration: Duration,
     pub(crate) handlers: Arc<dyn Handlers>,
+    pub(crate) workflows: Arc<WorkflowServices>,
     pub(crate) recorder: Arc<FlightRecorder>,
     pub(crate) renewals: Arc<Renewals>,
     pub(crate) state: Arc<dyn StateReader>,

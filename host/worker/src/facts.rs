@@ -22,6 +22,7 @@ use crate::{
     lease::Lease,
     nimbus,
     signal::Counters,
+    workflows,
 };
 
 pub(crate) struct Facts {
@@ -54,6 +55,7 @@ impl Facts {
             answer: &self.identified.answer,
             action: self.action.as_ref(),
             call: self.call.as_deref(),
+            workflow: None,
             claim: handler.claim(),
             host_ended: self.crashes.count,
             lease: self.lease.status.clone(),
@@ -135,6 +137,12 @@ fn evidence(Endpoint { config, recorder, .. }: &Endpoint, provenance: Provenance
     CrashEvidence { recorded, recorded_alone, deliveries: provenance.counted_deliveries }
 }
 
+fn can_run_ahead(endpoint: &Endpoint, arrival: &Arrival, state: &SessionState) -> bool {
+    let resolved = handlers::route(&*endpoint.handlers, &endpoint.config.name, &endpoint.config.formats, arrival);
+    matches!(&resolved, Resolved::Handler(handler) if handler.can_run_ahead())
+        && !workflows::may_concern(&endpoint.workflows, arrival, state, &resolved)
+}
+
 /// The facts of the leading messages that can form a batch, from one query. Empty if there are none.
 pub(crate) async fn gather_batch(context: ClaimContext<'_>, waiting: &[Incoming], state: &SessionState) -> Vec<Facts> {
     let ClaimContext { endpoint, claim, .. } = context;
@@ -145,10 +153,7 @@ pub(crate) async fn gather_batch(context: ClaimContext<'_>, waiting: &[Incoming]
             && evidence(endpoint, claim.provenance(delivery)).is_empty()
             && !endpoint.store_faults.is_suspect(claim.provenance(delivery).key)
             && nimbus::Request::recognize(config, arrival, state).is_none()
-            && matches!(
-                handlers::route(&*endpoint.handlers, &config.name, &config.formats, arrival),
-                Resolved::Handler(handler) if handler.can_run_ahead()
-            )
+            && can_run_ahead(endpoint, arrival, state)
     };
     let arrivals: Vec<_> = waiting.iter().take_while(is_eligible).map(|incoming| &incoming.arrival).collect();
     if arrivals.len() < 2 {

@@ -9,8 +9,9 @@ use sprag_core::{
     machine::{Arrival, Claim, Concluded},
     outcome::Outcome,
     run::End,
+    workflow::Definition,
 };
-use sprag_runtime::{RunInput, RunOutput};
+use sprag_runtime::{RunInput, RunOutput, workflow::WorkflowFunction};
 use tokio::sync::watch;
 
 /// One version of a handler.
@@ -27,6 +28,24 @@ pub trait Handler: Send + Sync + 'static {
     async fn run(&self, input: RunInput) -> RunOutput;
     /// Receives each result that is about to be committed, including a failure that the host imposed after the run.
     fn note_result(&self, _event: &EventId, _end: &End) {}
+    /// The workflows that it declares. Their messages are not passed to [`Self::run`].
+    fn workflows(&self) -> &[Definition] {
+        &[]
+    }
+    /// A new instance for one of its workflows.
+    fn workflow_function(&self) -> Option<Box<dyn WorkflowFunction>> {
+        None
+    }
+}
+
+/// Why a stored version cannot run.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum VersionError {
+    /// The store that has it is unavailable.
+    #[error("{0}")]
+    Store(String),
+    #[error("{0}")]
+    Unloadable(String),
 }
 
 /// Who takes an event type at an endpoint.
@@ -58,6 +77,7 @@ pub struct Subject<'a> {
     pub types: &'a dyn Fn() -> Vec<EventType>,
 }
 
+#[async_trait]
 pub trait Handlers: Send + Sync + 'static {
     /// The handler of the first name that one claims, else the handler of `*`.
     fn resolve(&self, endpoint: &EndpointName, names: &[EventType]) -> Resolved;
@@ -79,6 +99,26 @@ pub trait Handlers: Send + Sync + 'static {
     /// The claimed types that other hosts should leave to this one, including `*`.
     fn event_types(&self, _endpoint: &EndpointName) -> Vec<EventType> {
         Vec::new()
+    }
+
+    /// The workflows of all stored versions of the endpoint's handlers. `None` if there are none. Every message asks.
+    fn stored_workflows(&self, _endpoint: &EndpointName) -> Option<Arc<[Definition]>> {
+        None
+    }
+
+    /// Whether [`Self::stored_version`] will find this version once another serves.
+    fn is_stored(&self, _name: &HandlerName, _digest: Digest) -> bool {
+        true
+    }
+
+    /// A version that a workflow still needs.
+    async fn stored_version(&self, _name: &HandlerName, _digest: &str) -> Result<Arc<dyn Handler>, VersionError> {
+        Err(VersionError::Unloadable("this host keeps no earlier versions".to_owned()))
+    }
+
+    /// Lets a scenario observe a workflow's turn as it does a run.
+    fn wrap_turn(&self, turn: Arc<dyn Handler>) -> Arc<dyn Handler> {
+        turn
     }
 }
 
@@ -174,6 +214,14 @@ impl Handler for sprag_runtime::Handler {
 
     async fn run(&self, input: RunInput) -> RunOutput {
         sprag_runtime::Handler::run(self, input).await
+    }
+
+    fn workflows(&self) -> &[Definition] {
+        &self.info().workflows
+    }
+
+    fn workflow_function(&self) -> Option<Box<dyn WorkflowFunction>> {
+        Some(sprag_runtime::Handler::workflow_function(self))
     }
 }
 

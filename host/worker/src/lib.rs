@@ -49,6 +49,7 @@ pub mod trace;
 pub mod unreadable;
 mod upkeep;
 mod worker;
+pub mod workflows;
 
 pub use config::{EndpointConfig, InboxConfig, Keep, Named, NimbusConfig};
 pub use intake::Intake;

@@ -114,6 +114,7 @@ pub(crate) async fn handle(context: ClaimContext<'_>, request: Request, delivery
         answer: &Answer::default(),
         action: None,
         call: None,
+        workflow: None,
         claim: Claim::Nobody,
         host_ended: 0,
         lease: machine::Lease::Off,

@@ -20,6 +20,10 @@ pub(crate) fn prepare(endpoint: &Endpoint, arrival: &Arrival, messages: &mut [Ou
         if let Some(hook) = arrival.message.property(property::SIGNAL) {
             outgoing.message.set_property(property::SIGNAL, hook.clone());
         }
+        // A workflow has counted the hops of its own messages, and has checked the size of its calls.
+        if outgoing.message.property(property::WORKFLOW).is_some() {
+            continue;
+        }
         let payload_size = outgoing.message.body.len();
         // A timer returns to this endpoint as it is, and the runtime has counted its hop.
         if !outgoing.message.is_timer() {

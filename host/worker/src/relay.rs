@@ -219,7 +219,7 @@ fn action_of(row: &OutboxRow) -> Option<ActionId> {
 
 /// Actions and timers go to the endpoint's source itself, which may be a subscription.
 fn is_for_source(row: &OutboxRow) -> bool {
-    action_of(row).is_some() || row.message.is_timer()
+    action_of(row).is_some() || row.message.is_direct()
 }
 
 impl Relay {

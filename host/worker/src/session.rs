@@ -1,7 +1,7 @@
 //! The loop of one claim: its messages in order, in batches where possible, and parked ones before anything newer.
 
 use std::{
-    sync::{Arc, atomic::Ordering},
+    sync::{Arc, OnceLock, atomic::Ordering},
     time::Duration,
 };
 
@@ -67,7 +67,9 @@ pub(crate) async fn hold(
 ) {
     let renewed = endpoint.renewals.add(&claim);
     let (slot, permit) = (Some(slot).into(), Default::default());
-    let context = ClaimContext { endpoint: &endpoint, claim: &*claim, pass: &pass, slot: &slot, permit: &permit };
+    let warm = OnceLock::new();
+    let context =
+        ClaimContext { endpoint: &endpoint, claim: &*claim, pass: &pass, slot: &slot, permit: &permit, warm: &warm };
     let (live, memory) = Default::default();
     let mut holder = Holder { context, live, since: Instant::now(), memory, turn: None, held_memory: None };
     let delay = holder.serve(message).await.err().unwrap_or_default();
@@ -277,7 +279,7 @@ impl Holder<'_> {
 
     /// Waits without a slot until the message should be processed again, or returns the delay to release it with.
     async fn wait_for_limit(&mut self, Incoming { delivery, arrival, .. }: &Incoming) -> Flow {
-        let ClaimContext { endpoint, claim, pass, slot, permit } = self.context;
+        let ClaimContext { endpoint, claim, pass, slot, permit, .. } = self.context;
         let Endpoint { config, turns, stop, .. } = endpoint;
         let Some(limiter) = &config.limiter else { return Ok(()) };
         self.yield_turn();

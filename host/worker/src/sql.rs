@@ -97,6 +97,10 @@ impl RunSql for Transaction {
         })
     }
 
+    async fn roll_back(&self) {
+        self.end();
+    }
+
     fn note_http_request(&self) -> bool {
         let blocks = self.id().zip(self.store.sql()).is_some_and(|(id, sql)| sql.blocks_all_writes(id));
         self.blocked_during_http.fetch_or(blocks, Relaxed);

@@ -37,6 +37,7 @@ use crate::{
     stop::Stop,
     trace::TracedEndpoint,
     upkeep,
+    workflows::WorkflowServices,
 };
 
 /// How long a stop waits for outbox sends in progress. Short, because the broker may be unreachable.
@@ -125,6 +126,12 @@ impl Worker {
                 },
                 lock_duration: settings.lock_duration,
                 handlers: Arc::clone(&handlers),
+                workflows: Arc::new(WorkflowServices::new(
+                    &config,
+                    settings.requires_session,
+                    Arc::clone(&handlers),
+                    seal.clone(),
+                )),
                 recorder: Arc::clone(&recorder),
                 renewals: Arc::new(Renewals::counted(Arc::clone(&counted))),
                 state: Arc::new(StoreState(Arc::clone(&config.store))),

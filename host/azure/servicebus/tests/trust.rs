@@ -107,6 +107,7 @@ fn known<'a>(state: &'a SessionState, answer: &'a Answer) -> Known<'a> {
         answer,
         action: None,
         call: None,
+        workflow: None,
         claim: Claim::Handler,
         host_ended: 0,
         lease: machine::Lease::Off,

@@ -8,13 +8,17 @@ use serde::{Deserialize, Serialize};
 
 use super::{Answer, Reply, Ticket, kind};
 use crate::{
-    effect::{HistoryKind, HistoryLine, OutcomeWrite, StoreWrite},
+    effect::{AnswerCause, HistoryKind, HistoryLine, OutcomeWrite, StoreWrite},
     identity,
     ids::{Digest, EndpointName, EventId, SequenceNumber, SessionId},
     message::{Body, Message},
     outcome::{self, Failure, Outcome},
-    run::{StateRead, StateWrite, Version},
+    run::{Outgoing, StateRead, StateWrite, Version},
     time::Timestamp,
+    workflow::{
+        Blob, Document,
+        control::{CallFailure, FailedEvent, ReturnAddress},
+    },
 };
 
 /// Neither handlers nor operators can read or write state keys that start with this.
@@ -121,6 +125,12 @@ pub struct Record {
     /// The call did not run, and the event is another message's. `progress` is a failure, which release 0.3.0 can read.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_refused: bool,
+    /// The call has started a workflow. Its event is completed, and only the workflow changes the record.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_workflow: bool,
+    /// Set if the caller is a workflow, which gets each answer as a message.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub return_to: Option<Box<ReturnAddress>>,
 }
 
 impl Record {
@@ -137,6 +147,8 @@ impl Record {
             queued_since: None,
             sequence: None,
             is_refused: false,
+            is_workflow: false,
+            return_to: None,
         }
     }
 
@@ -162,8 +174,27 @@ impl Record {
         let mut value = serde_json::to_vec(self).expect("a record has only strings and enums");
         value.push(b'\n');
         value.extend_from_slice(self.reply.as_ref().map_or(&[][..], |reply| &reply.body[..]));
-        let expires = !self.is_unresolved() || self.progress == Progress::Waiting(CallStatus::Pending);
+        let may_be_lost = self.progress == Progress::Waiting(CallStatus::Pending) && !self.is_workflow;
+        let expires = !self.is_unresolved() || may_be_lost;
         StateWrite { key, value: Some(value.into()), ttl: expires.then_some(retention) }
+    }
+
+    /// The message that tells a calling workflow the answer. `None` for other callers, and while there is no answer.
+    pub(crate) fn answer_for_workflow(&self, cause: &AnswerCause) -> Option<Outgoing> {
+        let address = self.return_to.as_ref()?;
+        let AnswerCause { event_id, attempts, at } = cause;
+        let result = match &self.progress {
+            Progress::Waiting(_) => return None,
+            Progress::Completed => Ok(self
+                .reply
+                .as_ref()
+                .map(|reply| Document { content_type: reply.content_type.clone(), body: Blob(reply.body.clone()) })),
+            Progress::Failed { failure, outcome } => {
+                let event = FailedEvent { event_id: event_id.clone(), attempts: *attempts };
+                Err(CallFailure { failure: failure.clone(), repairable: (!outcome.is_final()).then_some(event) })
+            }
+        };
+        Some(address.answer(result, &format!("{event_id} {attempts} {} {}", at.0, self.is_unresolved())))
     }
 
     pub fn is_waiting(&self) -> bool {
@@ -215,6 +246,11 @@ impl StoredCall {
             change.ttl = Some(self.retention);
         }
         self.change(write, change);
+        if record.return_to.is_some()
+            && let Some(cause) = write.answer_cause()
+        {
+            write.unit.outgoing.extend(record.answer_for_workflow(&cause));
+        }
     }
 
     fn change(&self, write: &mut StoreWrite, change: StateWrite) {

@@ -14,6 +14,7 @@ use crate::{
     reserved_ids::{self, ReservedIds},
     seal::Seal,
     time::Timestamp,
+    workflow::control::ReturnAddress,
 };
 
 /// Turns a copy of an event into a retry, resubmission or other message of the host's. [`Arrival::read`] restores a
@@ -71,6 +72,8 @@ pub struct Arrival {
     pub reserved_id: Option<MessageId>,
     /// Empty for a retry or a control message, whose ids the host has chosen.
     pub reserved_ids: ReservedIds,
+    /// The workflow that has sent this call.
+    pub return_address: Option<Box<ReturnAddress>>,
 }
 
 impl Arrival {
@@ -155,6 +158,7 @@ impl Arrival {
             has_decoded_ids,
             reserved_id: None,
             reserved_ids: reserved_ids.clone(),
+            return_address: if is_call { ReturnAddress::of(message, seal).map(Box::new) } else { None },
         };
         if !sealed {
             arrival.avoid_reserved_event_id();

@@ -10,6 +10,7 @@ use crate::{
     effect::{Commit, HistoryKind, HistoryLine, OutcomeGuard, StoreWrite},
     message::{MessageType, Origin},
     outcome::Outcome,
+    run::StateRead,
     session_state::SessionState,
 };
 
@@ -21,6 +22,7 @@ pub fn call_id<'a>(arrival: &'a Arrival, state: &'a SessionState) -> Option<&'a 
         (_, Some(ticket)) => return Some(ticket.id),
         // An operator's control message does not tell whether its event is a call.
         (MessageType::SkipSession, None) => state.block.as_ref()?.source_id.as_ref()?,
+        (MessageType::Skip, None) if arrival.message.is_direct() => arrival.stands_for.as_ref()?,
         (_, None) => arrival.action.and(arrival.stands_for.as_ref())?,
     };
     Some(id.as_str())
@@ -56,7 +58,9 @@ pub(super) fn is_repeat(arrival: &Arrival, answer: &Answer, call: &StoredCall) -
     // Parking a call writes its record, which can expire while a backoff keeps the call parked.
     let is_parked = outcome == Some(Outcome::Deferred) && (call.record.is_some() || arrival.origin == Origin::Parked);
     let is_decided = outcome.is_some() && !is_parked;
-    is_decided || is_other_request(arrival, call) || call.record.as_ref().is_some_and(|record| !record.is_waiting())
+    // A workflow can outlast the event that started it.
+    let has_run = |record: &Record| !record.is_waiting() || record.is_workflow;
+    is_decided || is_other_request(arrival, call) || call.record.as_ref().is_some_and(has_run)
 }
 
 /// Completes a repeat without a run. The event's outcome stays that of the first message.
@@ -112,6 +116,10 @@ pub(super) fn record_decision(
     reply: Option<Reply>,
 ) {
     let Some(line) = &write.history else { return };
+    // The run has started a workflow, which has written the record.
+    if write.unit.workflow.is_some() && write.unit.writes.iter().any(|change| change.key == call.key) {
+        return write.unit.reads.push(StateRead::Key { key: call.key.clone(), version: call.version });
+    }
     let Some(record) = record_of(arrival, call).filter(|record| record.event_id == line.event_id) else { return };
     let is_handled_elsewhere = arrival.kind == MessageType::Resubmission && answer.source_recorded;
     let is_duplicate = line.kind == HistoryKind::Duplicate || is_handled_elsewhere;
@@ -153,9 +161,10 @@ pub(super) fn record_transient(write: &mut StoreWrite, arrival: &Arrival, call: 
 }
 
 /// The record that a delivery may change, or the one that it creates.
-fn record_of(arrival: &Arrival, call: &StoredCall) -> Option<Record> {
+pub(super) fn record_of(arrival: &Arrival, call: &StoredCall) -> Option<Record> {
     let Some(record) = call.record.clone() else { return new_record(arrival) };
-    if record.progress == Progress::Completed || record.is_refused || is_rerun(arrival) && !record.is_unresolved() {
+    let is_closed = record.progress == Progress::Completed || record.is_refused || record.is_workflow;
+    if is_closed || is_rerun(arrival) && !record.is_unresolved() {
         return None;
     }
     match Ticket::of(&arrival.message) {
@@ -171,7 +180,8 @@ fn record_of(arrival: &Arrival, call: &StoredCall) -> Option<Record> {
 fn new_record(arrival: &Arrival) -> Option<Record> {
     let ticket = Ticket::of(&arrival.message).filter(|_| !is_rerun(arrival))?;
     let original = (arrival.kind == MessageType::Event).then_some(&*arrival.message);
-    Some(Record::new(ticket, arrival.event_id.clone(), original))
+    let return_to = arrival.return_address.clone().filter(|address| address.call().as_str() == ticket.id);
+    Some(Record { return_to, ..Record::new(ticket, arrival.event_id.clone(), original) })
 }
 
 /// `resubmit --again` runs a call's message under a new source id, by which later actions cannot find the record.

@@ -16,6 +16,7 @@ use crate::{
     seal::Seal,
     session_state::{Backoff, SessionState},
     time::Timestamp,
+    workflow::StoredWorkflow,
 };
 
 /// An endpoint's settings for its deliveries.
@@ -113,6 +114,8 @@ pub struct Known<'a> {
     /// What is stored under the delivery's [`call_id`](super::call_id), read before `answer`.
     /// `None` if it has no such id.
     pub call: Option<&'a StoredCall>,
+    /// What is stored in the delivery's [`workflow_slot`](super::workflow_slot). `None` if it has none.
+    pub workflow: Option<&'a StoredWorkflow>,
     pub claim: Claim,
     /// Runs of this delivery that a host crash interrupted.
     pub host_ended: u32,

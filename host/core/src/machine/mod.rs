@@ -24,6 +24,7 @@ mod suffix;
 mod tests;
 mod transient;
 mod unlocked;
+mod workflows;
 
 use crate::{
     call::Reply,
@@ -43,13 +44,14 @@ pub use guards::{CrashEvidence, Crashes, after_conflict, isolation_note, next_ho
 pub use ownership::Ownership;
 pub(crate) use suffix::with_suffix;
 pub use suffix::without_suffix;
-pub use transient::{backoff_delay, pause_drain};
+pub use transient::{backoff_delay, delivery_count, pause_drain};
 pub use unlocked::{BrokerDeadLetter, cancel_call_retry, record_dead_letter, skip_lost_call};
+pub use workflows::{workflow_caller, workflow_slot};
 
 /// Decides what to do with a delivery that has arrived, before any run.
 pub fn decide(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next {
     match by_kind(rules, arrival, known) {
-        Next::Commit(commit) => Next::Commit(finish(commit, arrival, known, None)),
+        Next::Commit(commit) => Next::Commit(finish(commit, rules, arrival, known, None)),
         other => other,
     }
 }
@@ -110,11 +112,11 @@ pub fn conclude(rules: &Rules, arrival: &Arrival, known: &Known<'_>, mut ended: 
             if let Some(Effect::Store(write)) = commit.effects.first_mut() {
                 write.recording = recording.filter(|_| write.outcome.as_ref().is_some_and(|it| it.keep.is_some()));
             }
-            Concluded::Commit(finish(commit, arrival, known, reply))
+            Concluded::Commit(finish(commit, rules, arrival, known, reply))
         }
         Concluded::PutBack { delay, mut note, postpone } => {
             note.claims_event = claims_event(arrival, known.answer);
-            let mut postpone = postpone.map(|commit| finish(commit, arrival, known, None));
+            let mut postpone = postpone.map(|commit| finish(commit, rules, arrival, known, None));
             if let Some(call) = known.call {
                 match postpone.as_mut().and_then(|commit| commit.effects.first_mut()) {
                     Some(Effect::Store(parking)) => calls::record_transient(parking, arrival, call, true),
@@ -131,8 +133,8 @@ pub fn claims_event(arrival: &Arrival, answer: &Answer) -> bool {
     arrival.kind == MessageType::Event && arrival.ownership(answer) == Ownership::Free
 }
 
-/// Adds the call's record, and the conditions under which the store accepts the commit.
-fn finish(mut commit: Commit, arrival: &Arrival, known: &Known<'_>, reply: Option<Reply>) -> Commit {
+/// Adds the records of the call and the workflow, and the conditions under which the store accepts the commit.
+fn finish(mut commit: Commit, rules: &Rules, arrival: &Arrival, known: &Known<'_>, reply: Option<Reply>) -> Commit {
     if let Some(Effect::Store(write)) = commit.effects.first_mut() {
         write.claims_event = write.outcome.is_some() && claims_event(arrival, known.answer);
         // Skipping a session decides its blocker, which the store was not asked about.
@@ -143,6 +145,7 @@ fn finish(mut commit: Commit, arrival: &Arrival, known: &Known<'_>, reply: Optio
             calls::record_decision(write, arrival, known.answer, call, reply);
         }
     }
+    workflows::record_decision(&mut commit, rules, known);
     lease::ended_by(commit, arrival, known)
 }
 

@@ -1,9 +1,9 @@
 //! Operators' actions, each applied by the loop that holds the session (P13 to P15).
 
 use super::{
-    Arrival, Known, Next, Rules, build, event,
+    Arrival, Known, Next, Rules, StoredOutcome, build, event,
     facts::{is_backing_off, is_drainable, open_action},
-    stand_in,
+    stand_in, workflows,
 };
 use crate::{
     action::Action,
@@ -15,6 +15,9 @@ use crate::{
 };
 
 pub(super) fn decide(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next {
+    if workflows::is_dismissal(arrival) {
+        return Next::Commit(dismiss(rules, arrival, known));
+    }
     let Some(action) = open_action(known).filter(|action| belongs(action, arrival)) else {
         // Carried out before, or nobody's wish: a message alone has no authority.
         return if arrival.kind == MessageType::Resubmission && known.answer.own_recorded {
@@ -124,6 +127,16 @@ fn skip(rules: &Rules, arrival: &Arrival, known: &Known<'_>, action: &Action) ->
         return late(rules, arrival, known);
     }
     resolve(rules, arrival, known, Outcome::Skipped, action.reason.clone(), "skipped")
+}
+
+/// Skips a failed call for the workflow that sent it, unless the event has run again since that failure.
+fn dismiss(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Commit {
+    let seen = StoredOutcome { outcome: Outcome::Failed, attempts: arrival.follows };
+    if known.answer.outcome != Some(seen) {
+        return build::ignore(rules, arrival, known, "the event has changed since its caller saw it fail");
+    }
+    let reason = "the workflow that called it handles the failure".to_owned();
+    resolve(rules, arrival, known, Outcome::Skipped, Some(reason), "dismissed")
 }
 
 /// A late completion is accepted while the event still blocks (P14).

@@ -109,6 +109,7 @@ impl Case {
             answer: &self.answer,
             action: None,
             call: None,
+            workflow: None,
             claim: self.claim,
             host_ended: self.host_ended,
             lease: self.lease.clone(),

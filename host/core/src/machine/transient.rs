@@ -24,8 +24,8 @@ pub fn backoff_delay(rules: &Rules, failures: u32) -> Duration {
     crate::time::doubled(rules.backoff, failures.saturating_sub(1)).min(MAX_BACKOFF)
 }
 
-/// Transient results of this message in a row, the present one included. The broker counts only abandoned deliveries.
-fn failures(arrival: &Arrival, known: &Known<'_>) -> u32 {
+/// Deliveries of this message in a row, the present one included. The broker counts only abandoned deliveries.
+pub fn delivery_count(arrival: &Arrival, known: &Known<'_>) -> u32 {
     // A retry and a resubmission of one event share the count. Apart, each would keep resetting the other's.
     let earlier = known.state.backoff.as_ref().filter(|backoff| backoff.event_id == arrival.event_id);
     let deliveries = if arrival.origin == Origin::Parked { 1 } else { arrival.delivery_count };
@@ -34,7 +34,7 @@ fn failures(arrival: &Arrival, known: &Known<'_>) -> u32 {
 
 pub(super) fn is_exhausted(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> bool {
     let host_counts = arrival.origin == Origin::Parked || known.state.backoff.is_some();
-    arrival.last_delivery || host_counts && failures(arrival, known) >= rules.max_deliveries
+    arrival.last_delivery || host_counts && delivery_count(arrival, known) >= rules.max_deliveries
 }
 
 pub(super) fn conclude(
@@ -45,7 +45,7 @@ pub(super) fn conclude(
     text: &str,
     retry_after: Option<Duration>,
 ) -> Concluded {
-    let failures = failures(arrival, known);
+    let failures = delivery_count(arrival, known);
     let delay = backoff_delay(rules, failures).max(retry_after.unwrap_or_default());
     let until = known.now.after(delay);
     let ended_by = identity::derived(&["backoff", &arrival.place, &failures.to_string(), &until.0.to_string()]);

@@ -20,6 +20,7 @@ pub(crate) fn add_to_linker(linker: &mut Linker<RunState>) -> wasmtime::Result<(
     // Must be the version that `wasmtime-wasi-http` links.
     let mut instance = linker.allow_shadowing(true).instance("wasi:http/outgoing-handler@0.2.12")?;
     instance.func_wrap("handle", |mut store, (request, options): Arguments| {
+        store.data().require_step("send an HTTP request")?;
         store.data_mut().begin_external_call()?;
         if !only_reads(&store.data_mut().http().table.get(&request)?.method) {
             store.data().forbid_in_query("send an HTTP request other than GET or HEAD")?;

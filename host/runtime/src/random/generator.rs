@@ -16,7 +16,7 @@ pub(crate) struct Generator {
 }
 
 impl Generator {
-    pub(super) fn new(seed: [u8; 32]) -> Self {
+    pub(crate) fn new(seed: [u8; 32]) -> Self {
         Self { seed, calls: [0; 3] }
     }
 

@@ -70,6 +70,7 @@ fn context(input: &RunInput) -> RunContext {
         event_type: input.event_type.clone(),
         session: input.session.clone(),
         attempt: input.attempt,
+        delivery_count: Some(input.delivery_count).filter(|count| *count > 1),
         enqueued_at: input.enqueued_at,
         finished_at: Timestamp(0).after(system_time(input.clock_skew)),
         max_body: input.max_body,

@@ -92,6 +92,7 @@ pub(crate) fn input(body: &str) -> RunInput {
         session: Some("s-1".into()),
         enqueued_at: Timestamp(1_796_000_461_007),
         attempt: 3,
+        delivery_count: 1,
         source: "m-0".into(),
         destinations: Arc::new(Anywhere),
         state: Arc::new(NoState),

@@ -219,13 +219,13 @@ pub(crate) fn fence(tx: &mut Tx<'_>, name: &EndpointName, session: &SessionId) -
 /// The queue or topic of this name. A timer returns to its endpoint's source, which may be a subscription.
 fn target(tx: &Tx<'_>, name: &EntityName, message: &Prepared) -> Option<EntityIndex> {
     let at = tx.topology.position(name)?;
-    (message.message.is_timer() || !matches!(tx.topology.entities[at].spec.kind, EntityKind::Subscription(_)))
+    (message.message.is_direct() || !matches!(tx.topology.entities[at].spec.kind, EntityKind::Subscription(_)))
         .then_some(at)
 }
 
 /// A timer stays in the engine even if its source has the name of an external destination.
 fn is_external(tx: &Tx<'_>, name: &EntityName, message: &Prepared) -> bool {
-    tx.shared.external.read().contains(name) && !message.message.is_timer()
+    tx.shared.external.read().contains(name) && !message.message.is_direct()
 }
 
 /// Writes what [`examine`] let through.
@@ -368,7 +368,7 @@ pub(crate) fn leave(
 ) -> Result<bool, Stop> {
     let local = target(tx, entity, message).filter(|_| direct && !is_external(tx, entity, message));
     if let Some(at) = local
-        && message.message.is_timer()
+        && message.message.is_direct()
         && tx.topology.entities[at].spec.accepts(&message.message, 0).is_ok()
     {
         messages::enqueue(tx, at, message)?;

@@ -47,6 +47,11 @@ pub trait Engine: Send + Sync + 'static {
     fn is_shared(&self) -> bool {
         false
     }
+
+    /// Whether a commit changes the store and the source in one transaction.
+    fn is_atomic(&self) -> bool {
+        true
+    }
 }
 
 /// The exclusive right to one session, or to one message of a source without sessions. One lock covers all fetched

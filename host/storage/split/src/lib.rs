@@ -111,6 +111,10 @@ impl Engine for SplitEngine {
         self.parts.is_shared
     }
 
+    fn is_atomic(&self) -> bool {
+        false
+    }
+
     async fn settings(&self) -> Result<EntitySettings, Error> {
         if let Some(settings) = self.settings.get() {
             return Ok(*settings);

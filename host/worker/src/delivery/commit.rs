@@ -62,8 +62,12 @@ pub(super) async fn commit(
         context.claim.prefetch_successor();
     }
     let (ends_lease, began) = (commit.write().is_some_and(|write| write.lease.is_some()), Instant::now());
+    let callers = context.workflow.map(|workflow| calls::callers_of_workflows(&workflow.records, &commit));
     let result = submit(context, commit, answered).await;
     calls::notify(config, context.call());
+    for key in callers.iter().flatten() {
+        calls::notify_key(config, key);
+    }
     let published = context.observer.committed(&result, began.elapsed());
     let committed = result?;
     if ends_lease {

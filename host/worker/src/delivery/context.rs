@@ -17,6 +17,7 @@ use crate::{
     fence::Fence,
     handlers::Resolved,
     observer::DeliveryObserver,
+    workflows::WorkflowFacts,
 };
 
 /// A batch can keep what lives for `'a`. `'m` ends with this message's processing.
@@ -27,6 +28,8 @@ pub(super) struct DeliveryContext<'a, 'm> {
     /// The machine's input, with the session's state before this message.
     pub(super) known: Known<'m>,
     pub(super) handler: &'m Resolved,
+    /// `None` for a message that concerns no workflow.
+    pub(super) workflow: Option<&'m WorkflowFacts>,
     /// Receives the session's state after the commit.
     pub(super) live: &'m mut Live,
     /// `None` from the moment that the message is known to commit alone.
@@ -64,6 +67,7 @@ impl<'a, 'm> DeliveryContext<'a, 'm> {
             facts,
             known,
             handler,
+            workflow: None,
             live,
             batch,
             reserved: None,

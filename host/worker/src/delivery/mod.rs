@@ -17,6 +17,8 @@ mod recover;
 mod run;
 mod store_errors;
 
+use std::{sync::Arc, time::Duration};
+
 use sprag_core::{machine::Concluded, message::Delivery};
 use sprag_engine::CommitError;
 use tokio::time::Instant;
@@ -34,6 +36,7 @@ use crate::{
     context::{ClaimContext, Live, Processed, Step},
     facts::Facts,
     handlers,
+    workflows::{self, WorkflowFacts},
 };
 
 /// Takes a message as far as it can go. With a `batch`, an ordinary success is staged there instead of committed.
@@ -47,10 +50,28 @@ pub(crate) async fn process<'a>(
     too_large: Option<&str>,
 ) -> Processed {
     let (endpoint, before) = (claim.endpoint, live.clone());
-    let handler =
-        handlers::select(&*endpoint.handlers, &endpoint.config.name, &endpoint.config.formats, facts.arrival());
-    let known = facts.known(endpoint.now(), &before, &handler, too_large);
+    let arrival = facts.arrival();
+    let mut handler = handlers::select(&*endpoint.handlers, &endpoint.config.name, &endpoint.config.formats, arrival);
+    let mut workflow = None;
+    if workflows::may_concern(&endpoint.workflows, arrival, &before.state, &handler) {
+        let warm = claim.warm.get_or_init(Arc::default);
+        let call = facts.call.as_deref();
+        match Box::pin(workflows::route(&endpoint.workflows, warm, arrival, &before.state, call, handler)).await {
+            Ok((turn, found)) => {
+                handler = turn;
+                workflow = Some(found);
+            }
+            Err(error) => {
+                endpoint.wait_for_store(&error).await;
+                facts.lease.release().await;
+                return Step::release(Duration::ZERO).into();
+            }
+        }
+    }
+    let mut known = facts.known(endpoint.now(), &before, &handler, too_large);
+    known.workflow = workflow.as_ref().and_then(WorkflowFacts::decided);
     let mut context = DeliveryContext::new(claim, delivery, facts, known, &handler, live, batch);
+    context.workflow = workflow.as_ref();
     let mut last_run = None;
     let step = loop {
         let began = Instant::now();

@@ -8,7 +8,7 @@ use sprag_engine::CommitError;
 use tracing::debug;
 
 use super::{context::DeliveryContext, run::Run, store_errors};
-use crate::context::Step;
+use crate::{context::Step, workflows::WorkflowRecords};
 
 pub(super) enum Recovery {
     TryAgain,
@@ -62,6 +62,9 @@ pub(super) async fn recover(
 
 /// Whether the facts that the message was decided on no longer hold, so that another run with them would be wrong.
 async fn is_outdated(context: &DeliveryContext<'_, '_>, error: &CommitError) -> bool {
+    if matches!(error, CommitError::StateConflict) && has_workflow_changed(context).await {
+        return true;
+    }
     match (error, context.call()) {
         (CommitError::EventChanged, _) => true,
         // After an error, gathering the facts again waits for the store.
@@ -71,6 +74,17 @@ async fn is_outdated(context: &DeliveryContext<'_, '_>, error: &CommitError) -> 
         }
         _ => false,
     }
+}
+
+/// A deployment can move a waiting workflow to its version, and an erasure can delete it.
+async fn has_workflow_changed(context: &DeliveryContext<'_, '_>) -> bool {
+    let records = WorkflowRecords(&context.claim.endpoint.config);
+    for seen in context.workflow.map_or(&[][..], |workflow| &workflow.records) {
+        if !records.read(seen.key.clone()).await.is_ok_and(|now| now.version == seen.version) {
+            return true;
+        }
+    }
+    false
 }
 
 /// Reports the error, and finds out whether the message or an outage is its cause.

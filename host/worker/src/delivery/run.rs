@@ -30,7 +30,8 @@ pub(super) async fn run<'r>(
     attempt: u32,
 ) -> Result<Ran<'r>, CommitError> {
     if context.admission.is_none() {
-        if !context.claim.try_admit(context.facts.arrival()).await {
+        let is_limited = context.workflow.is_none_or(|workflow| !workflow.runs_no_code);
+        if is_limited && !context.claim.try_admit(context.facts.arrival()).await {
             return Ok(Ran::Stop(Step::Limited));
         }
         match admission::admit(context.claim, context.facts, &context.observer).await {
@@ -82,6 +83,7 @@ async fn execute(
             session: arrival.session.clone(),
             enqueued_at: arrival.enqueued_at,
             attempt,
+            delivery_count: machine::delivery_count(arrival, &context.known),
             source: arrival.source_text().to_owned(),
             id_seed: Some(endpoint.rules.seal.id_seed(arrival.source_text())),
             source_entity: config.source.clone(),
@@ -109,7 +111,7 @@ async fn execute(
         }
         None => running.await,
     };
-    if config.limiter.is_some() {
+    if config.limiter.is_some() && context.workflow.is_none_or(|workflow| !workflow.runs_no_code) {
         context.claim.permit.lock().iter_mut().for_each(Permit::count_run);
     }
     context.observer.ran(handler, attempt, output.took);

@@ -26,6 +26,8 @@ use sprag_core::{
     identity::IdentityHash,
     ids::{EndpointName, SessionId},
     machine::Arrival,
+    message::Message,
+    workflow::control::Control,
     run::StateRead,
     time::Timestamp,
 };
@@ -234,9 +236,18 @@ impl Limiter {
         &self.limits
     }
 
+    /// The key for the per-key limits. A workflow's steps count under that of its start message.
+    pub(crate) fn key_of(&self, message: &Message, formats: &FormatConfig) -> Option<String> {
+        let selector = &self.limits.per_key.as_ref()?.from;
+        match Control::of(message) {
+            Some(Control::Wake { limit_key, .. }) => limit_key,
+            _ => selector.find(message, formats).ok(),
+        }
+    }
+
     fn key_quota(&self, arrival: &Arrival, formats: &FormatConfig) -> Option<Arc<Quota>> {
-        let KeyLimits { from, rate, concurrency } = self.limits.per_key.as_ref()?;
-        let key = from.find(&arrival.message, formats).ok();
+        let KeyLimits { rate, concurrency, .. } = self.limits.per_key.as_ref()?;
+        let key = self.key_of(&arrival.message, formats);
         // A selector finds no empty value, so that stands for messages without a key.
         let hash = IdentityHash::of(&self.endpoint, &key.as_deref().unwrap_or_default().into());
         let create = || {

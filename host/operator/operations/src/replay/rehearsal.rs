@@ -297,6 +297,7 @@ impl Rehearser<'_> {
     fn context(&self, arrival: &Arrival, attempts: u32) -> RunContext {
         let endpoint = self.endpoint;
         RunContext {
+            delivery_count: None,
             endpoint: endpoint.name.clone(),
             source_entity: endpoint.source.clone(),
             source: arrival.source_text().to_owned(),

@@ -189,7 +189,7 @@ impl Catalog {
         Outgoing { entity: name, message }: &Outgoing,
     ) -> Result<Option<Routed>, Error> {
         match self.get(name) {
-            Ok(entity) if message.is_timer() => Ok(self.route_own(&entity, message.clone()).ok()),
+            Ok(entity) if message.is_direct() => Ok(self.route_own(&entity, message.clone()).ok()),
             Ok(entity) if entity.spec.topic_name().is_none() => {
                 Ok(self.route_sent(&entity, &[Prepared::new(message.clone())?]).ok().and_then(|mut one| one.pop()))
             }

@@ -85,7 +85,7 @@ impl Queues {
     ) -> Result<(Vec<Routed>, Vec<Outgoing>), Error> {
         let (state, catalog) = (&self.0, self.catalog());
         // A timer stays in the engine even if its source has the name of an external destination.
-        let is_external = |it: &Outgoing| state.external.read().contains(&it.entity) && !it.message.is_timer();
+        let is_external = |it: &Outgoing| state.external.read().contains(&it.entity) && !it.message.is_direct();
         let (mut outbox, local): (Vec<_>, Vec<_>) = outgoing.into_iter().partition(is_external);
         let verify = verify || state.last_outboxed.lock().is_some_and(|at| at.elapsed() < VERIFY_FOR);
         let route_unverified = |it: &Outgoing| {
@@ -120,5 +120,5 @@ impl Queues {
 
 /// The outbox rows that the message must not overtake.
 fn outbox_lane(Outgoing { entity, message }: &Outgoing) -> Option<Key> {
-    message.session_id.as_ref().filter(|_| !message.is_timer()).map(|session| write::lane(entity, session))
+    message.session_id.as_ref().filter(|_| !message.is_direct()).map(|session| write::lane(entity, session))
 }

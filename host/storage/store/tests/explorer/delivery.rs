@@ -49,6 +49,7 @@ impl Search<'_> {
             answer: &answer,
             action: action.as_ref(),
             call: call.as_ref(),
+            workflow: None,
             claim: Claim::Handler,
             host_ended: 0,
             lease,

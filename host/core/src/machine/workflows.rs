@@ -1,0 +1,92 @@
+//! Keeps a workflow in step with the events of its wakes and answers.
+//!
+//! A successful turn has changed its workflow itself. An event can also fail, or be skipped without a run. Each such
+//! decision changes the workflow's record in its own commit, so that no workflow waits for an event that has ended.
+
+use super::{Arrival, Known, Rules, calls};
+use crate::{
+    call::{self, CallStatus, Progress, Record, StoredCall},
+    effect::{AnswerCause, Commit, Effect, HistoryKind, OutcomeGuard, StoreWrite},
+    ids::EventId,
+    message::MessageType,
+    outcome::{Failure, Outcome, clip},
+    session_state::SessionState,
+    workflow::{Caller, StoredWorkflow, Turn, control::Control, keys},
+};
+
+/// The slot of the workflow whose wake or answer a delivery may decide. Pass its record as [`Known::workflow`].
+pub fn workflow_slot<'a>(arrival: &'a Arrival, state: &'a SessionState) -> Option<&'a str> {
+    let event_id: &EventId = match arrival.kind {
+        MessageType::SkipSession => &state.block.as_ref()?.event_id,
+        _ => &arrival.event_id,
+    };
+    keys::slot_in(event_id.as_str())
+}
+
+/// The call that a workflow has to answer if this delivery starts it.
+pub fn workflow_caller(arrival: &Arrival, call: &StoredCall) -> Option<Caller> {
+    call::Ticket::of(&arrival.message)?;
+    let record = Record {
+        progress: Progress::Waiting(CallStatus::Pending),
+        reply: None,
+        queued_since: None,
+        sequence: None,
+        is_workflow: true,
+        ..calls::record_of(arrival, call)?
+    };
+    Some(Caller { key: call.key.clone(), record })
+}
+
+/// Whether this is a caller's request to skip its failed call. The signature covers the event and the attempt.
+pub(super) fn is_dismissal(arrival: &Arrival) -> bool {
+    arrival.kind == MessageType::Skip
+        && arrival.action.is_none()
+        && arrival.follows > 0
+        && Control::of(&arrival.message) == Some(Control::Dismiss)
+}
+
+pub(super) fn record_decision(commit: &mut Commit, rules: &Rules, known: &Known<'_>) {
+    let Some(Effect::Store(write)) = commit.effects.first_mut() else { return };
+    let mut superseded = Vec::new();
+    if let Some(report) = write.unit.workflow.take() {
+        let reason = Some(clip(&report.notes.join("; "))).filter(|reason| !reason.is_empty());
+        if let Some(line) = &mut write.history {
+            line.reason = line.reason.take().or_else(|| reason.clone());
+        }
+        if let Some(event) = &mut write.outcome {
+            event.reason = reason;
+        }
+        superseded = report.superseded_wakes;
+    } else if let Some(stored) = known.workflow {
+        follow_event(write, rules, known, stored);
+        superseded = write.unit.workflow.take().map(|report| report.superseded_wakes).unwrap_or_default();
+    }
+    commit.effects.splice(1..1, superseded.into_iter().map(Effect::CancelScheduled));
+}
+
+fn follow_event(write: &mut StoreWrite, rules: &Rules, known: &Known<'_>, stored: &StoredWorkflow) {
+    let (Some(event), Some(line), Some(workflow)) = (&write.outcome, &write.history, &stored.workflow) else { return };
+    let is_wake = workflow.is_woken_by(event.event_id.as_str());
+    let is_awaited = is_wake || workflow.call_answered_by(event.event_id.as_str()).is_some();
+    if !is_awaited || event.guard == OutcomeGuard::IfAbsent {
+        return;
+    }
+    let Some(mut turn) = Turn::resume(stored, known.now) else { return };
+    let cause = AnswerCause { event_id: event.event_id.clone(), attempts: event.attempts, at: known.now };
+    let own_failure = |kind| {
+        let reason = event.reason.clone().unwrap_or_default();
+        event.error.clone().unwrap_or_else(|| Failure::new(kind, reason))
+    };
+    match event.outcome {
+        Outcome::Failed if is_wake && workflow.is_running() && line.retry_at.is_none() => {
+            turn.suspend(&own_failure(event.outcome.name()), &cause);
+        }
+        Outcome::Skipped if line.kind == HistoryKind::Action => {
+            turn.dismiss_all(&rules.seal);
+            turn.abort(own_failure(call::kind::SKIPPED), &cause);
+        }
+        Outcome::DeadLettered | Outcome::Unsupported => turn.abort(own_failure(event.outcome.name()), &cause),
+        _ => return,
+    }
+    turn.finish(&mut write.unit);
+}

@@ -1,0 +1,117 @@
+//! The order in which a workflow's open operations end. It depends only on stored data, never on the present time.
+
+use std::collections::BTreeMap;
+
+use super::{
+    protocol::OperationId,
+    record::{OpenOperation, Wait, Workflow},
+};
+use crate::{ids::EventType, time::Timestamp};
+
+/// Where an operation's resolution comes from.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Source {
+    FirstTry,
+    Retry,
+    Timer,
+    /// The oldest kept signal of this type.
+    Signal(EventType),
+    Answer,
+    Cancellation,
+}
+
+/// An operation that can end, or a step that can be tried.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Due {
+    pub id: OperationId,
+    /// Never before the operation was opened.
+    pub at: Timestamp,
+    /// When its cause arrived, which can be earlier.
+    arrived_at: Timestamp,
+    pub source: Source,
+}
+
+impl Due {
+    pub fn is_step(&self) -> bool {
+        matches!(self.source, Source::FirstTry | Source::Retry)
+    }
+
+    /// Whether it waits for a time. Everything else is due as soon as it is stored.
+    pub(super) fn is_timed(&self) -> bool {
+        matches!(self.source, Source::Retry | Source::Timer)
+    }
+
+    pub(super) fn has_arrived(&self, horizon: Timestamp) -> bool {
+        !self.is_timed() || self.at <= horizon
+    }
+}
+
+impl Workflow {
+    /// The types that an open receive could take a signal of, each with the key of the oldest.
+    pub fn awaited_signals(&self) -> BTreeMap<EventType, String> {
+        let mut awaited = BTreeMap::new();
+        for operation in self.operations.values() {
+            let Wait::Receive { event_types, .. } = &operation.wait else { continue };
+            for event_type in event_types {
+                if let Some(numbers) = self.signals.get(event_type) {
+                    let key = || self.data_keys().signal(event_type, numbers.start);
+                    awaited.entry(event_type.clone()).or_insert_with(key);
+                }
+            }
+        }
+        awaited
+    }
+
+    /// The next operation, if it is due by `horizon`. `arrival` tells when one of the [`Self::awaited_signals`] arrived.
+    pub fn next_due(&self, horizon: Timestamp, arrival: impl Fn(&EventType) -> Timestamp) -> Option<Due> {
+        let all = self.operations.iter().filter_map(|(id, operation)| self.due(*id, operation, &arrival));
+        all.min_by_key(|due| (due.at, due.arrived_at, due.id)).filter(|due| due.has_arrived(horizon))
+    }
+
+    /// When a running workflow needs its next turn. `None`: only a message can continue it.
+    pub(super) fn next_wake(&self, now: Timestamp) -> Option<Timestamp> {
+        if self.journal.is_behind {
+            return Some(now);
+        }
+        let all = self.operations.iter().filter_map(|(id, operation)| self.due(*id, operation, &|_| now));
+        all.map(|due| if due.is_timed() { due.at.max(now) } else { now }).min()
+    }
+
+    fn due(&self, id: OperationId, operation: &OpenOperation, arrival: &impl Fn(&EventType) -> Timestamp) -> Option<Due> {
+        // The first of equal times wins, so a signal precedes a timeout and a result precedes a cancellation.
+        let mut causes = Vec::new();
+        match &operation.wait {
+            Wait::Step(step) => causes.push(match &step.retry {
+                Some(retry) => (retry.next_try_at, Source::Retry),
+                None => (operation.opened_at, Source::FirstTry),
+            }),
+            Wait::Sleep { until } => causes.push((*until, Source::Timer)),
+            Wait::Receive { event_types, until } => {
+                for event_type in event_types.iter().filter(|event_type| self.signals.contains_key(*event_type)) {
+                    causes.push((arrival(event_type), Source::Signal(event_type.clone())));
+                }
+                causes.extend(until.map(|until| (until, Source::Timer)));
+            }
+            Wait::Call(call) => causes.extend(call.answered_at.map(|at| (at, Source::Answer))),
+        }
+        if let Some(cancellation) = &self.cancellation
+            && (operation.is_cancelled || !cancellation.is_raised)
+            && operation.wait.is_interruptible()
+        {
+            causes.push((cancellation.at, Source::Cancellation));
+        }
+        let (arrived_at, source) = causes.into_iter().min_by_key(|(at, _)| *at)?;
+        Some(Due { id, at: arrived_at.max(operation.opened_at), arrived_at, source })
+    }
+}
+
+impl Wait {
+    /// Whether a cancellation ends the operation without waiting for anything.
+    pub(super) fn is_interruptible(&self) -> bool {
+        match self {
+            Self::Step(step) => step.is_cancellable && step.retry.is_some(),
+            Self::Sleep { .. } | Self::Receive { .. } => true,
+            Self::Call(call) => call.sent.is_none() && call.answered_at.is_none(),
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! A workflow's journal, and the check that a replay repeats it.
+
+use std::collections::VecDeque;
+
+use serde::{Deserialize, Serialize};
+
+use super::protocol::{Command, OperationId, Resolution, StoredMessage};
+use crate::time::Timestamp;
+
+/// A longer tail becomes a part with its own key. Every turn rewrites the tail, and a short workflow has only that.
+const MAX_TAIL: usize = 4 << 10;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Entry {
+    Started { at: Timestamp, message: StoredMessage },
+    Opened { id: OperationId, name: String },
+    Abandoned { id: OperationId },
+    Finished { id: OperationId, at: Timestamp, resolution: Resolution },
+}
+
+impl Entry {
+    /// The entry that records a command, if replays compare it.
+    pub(super) fn of(command: &Command) -> Option<Self> {
+        match command {
+            Command::Open(id, operation) => Some(Self::Opened { id: *id, name: operation.name() }),
+            Command::Abandon(id) => Some(Self::Abandoned { id: *id }),
+            Command::SetStatus(_) | Command::End(_) => None,
+        }
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Journal {
+    /// The earlier entries are in this many keys, each a JSON list.
+    pub parts: u32,
+    pub tail: Vec<Entry>,
+    tail_bytes: usize,
+    /// Of all parts and the tail.
+    pub entries: u64,
+    pub bytes: usize,
+    /// How many operations the function has opened.
+    pub operations: u32,
+    /// The function's response to the last entry is not recorded yet.
+    pub is_behind: bool,
+}
+
+impl Journal {
+    pub(super) fn push(&mut self, entry: Entry) {
+        let bytes = serde_json::to_vec(&entry).expect("an entry has only texts and numbers").len();
+        self.tail_bytes += bytes;
+        self.bytes += bytes;
+        self.entries += 1;
+        match entry {
+            Entry::Started { .. } | Entry::Finished { .. } => self.is_behind = true,
+            Entry::Opened { .. } => self.operations += 1,
+            Entry::Abandoned { .. } => {}
+        }
+        self.tail.push(entry);
+    }
+
+    /// Moves a long tail into a new part. Returns the part's number and entries.
+    pub(super) fn split_tail(&mut self) -> Option<(u32, Vec<Entry>)> {
+        if self.tail_bytes < MAX_TAIL {
+            return None;
+        }
+        self.tail_bytes = 0;
+        self.parts += 1;
+        Some((self.parts - 1, std::mem::take(&mut self.tail)))
+    }
+}
+
+/// The first difference between a journal and its replay.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("after {after}, the journal has {recorded}, but the function has {found}")]
+pub struct Mismatch {
+    pub after: String,
+    pub recorded: String,
+    pub found: String,
+}
+
+/// Compares a function's commands with the journal. Pass every entry to [`Self::entry`]; after a `Started` or
+/// `Finished` one, run the function and pass its commands to [`Self::respond`].
+#[derive(Debug, Default)]
+pub struct ReplayCheck {
+    /// The commands since the last outcome that no entry has matched yet.
+    unmatched: VecDeque<Command>,
+    /// The names of the open operations.
+    names: std::collections::BTreeMap<OperationId, String>,
+    /// The operation that ended last.
+    last: Option<String>,
+}
+
+const NOTHING: &str = "no further operation";
+
+impl ReplayCheck {
+    pub fn entry(&mut self, entry: &Entry) -> Result<(), Mismatch> {
+        match entry {
+            Entry::Started { .. } => return Ok(()),
+            Entry::Finished { id, .. } => {
+                self.finish()?;
+                self.last = self.names.remove(id);
+                return Ok(());
+            }
+            Entry::Opened { .. } | Entry::Abandoned { .. } => {}
+        }
+        let found = self.unmatched.pop_front();
+        if found.as_ref().and_then(Entry::of).as_ref() != Some(entry) {
+            return Err(self.mismatch(Some(entry), found.as_ref()));
+        }
+        if let Entry::Opened { id, name } = entry {
+            self.names.insert(*id, name.clone());
+        }
+        Ok(())
+    }
+
+    pub fn respond(&mut self, commands: Vec<Command>) {
+        self.unmatched = commands.into_iter().filter(|command| !matches!(command, Command::SetStatus(_))).collect();
+    }
+
+    /// Fails if the function has given more commands than the journal has.
+    pub fn finish(&self) -> Result<(), Mismatch> {
+        match self.unmatched.front() {
+            Some(extra) => Err(self.mismatch(None, Some(extra))),
+            None => Ok(()),
+        }
+    }
+
+    /// The mismatch of a function that fails where the journal continues.
+    pub fn failed(&self, error: &str) -> Mismatch {
+        Mismatch { recorded: "no error".to_owned(), found: format!("failed: {error}"), ..self.mismatch(None, None) }
+    }
+
+    fn mismatch(&self, recorded: Option<&Entry>, found: Option<&Command>) -> Mismatch {
+        let after = self.last.as_ref().map_or_else(|| "the start".to_owned(), |name| format!("`{name}`"));
+        let found = match found {
+            Some(Command::End(_)) => "ended".to_owned(),
+            other => self.describe(other.and_then(Entry::of).as_ref()),
+        };
+        Mismatch { after, recorded: self.describe(recorded), found }
+    }
+
+    fn describe(&self, entry: Option<&Entry>) -> String {
+        match entry {
+            Some(Entry::Opened { name, .. }) => format!("`{name}`"),
+            Some(Entry::Abandoned { id }) => {
+                format!("abandoned `{}`", self.names.get(id).map_or("an operation", String::as_str))
+            }
+            _ => NOTHING.to_owned(),
+        }
+    }
+}

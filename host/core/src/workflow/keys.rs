@@ -1,0 +1,79 @@
+//! The state keys of workflows, and the event ids that lead to them.
+//!
+//! The keys lie in the range of calls, which every release has reserved and hides from handlers.
+
+use super::protocol::OperationId;
+use crate::{
+    identity,
+    ids::{EventType, SessionId},
+};
+
+/// The start of every workflow's record.
+pub const RECORDS: &str = "$sprag/call/workflow/";
+const DATA: &str = "$sprag/call/workflow-data/";
+const EVENT_PREFIX: &str = "wf-";
+const SLOT_LENGTH: usize = 16;
+
+/// Stands for a type in keys and ids.
+pub fn slot(event_type: &EventType) -> String {
+    identity::derived(&["workflow", event_type.as_str()]).as_str()[..SLOT_LENGTH].to_owned()
+}
+
+pub fn record(session: &SessionId, slot: &str) -> String {
+    format!("{}{slot}", records_of(session))
+}
+
+/// The prefix of a session's records.
+pub fn records_of(session: &SessionId) -> String {
+    format!("{RECORDS}{}/", escape(session))
+}
+
+/// The prefix of a session's journals, signals and answers.
+pub fn data_of(session: &SessionId) -> String {
+    format!("{DATA}{}/", escape(session))
+}
+
+pub fn is_key(key: &str) -> bool {
+    key.starts_with(RECORDS) || key.starts_with(DATA)
+}
+
+/// The id of a wake or an answer. It names the slot, because an operator's skip carries only the event id.
+pub(super) fn event_id(slot: &str, rest: &str) -> String {
+    format!("{EVENT_PREFIX}{slot}-{rest}")
+}
+
+/// The slot in the id of a wake or an answer. Any sender can use such an id, so only the record tells whether it counts.
+pub fn slot_in(event_id: &str) -> Option<&str> {
+    let (slot, _) = event_id.strip_prefix(EVENT_PREFIX)?.split_once('-')?;
+    (slot.len() == SLOT_LENGTH && slot.bytes().all(|byte| byte.is_ascii_hexdigit())).then_some(slot)
+}
+
+/// The keys of one workflow's data.
+pub(super) struct DataKeys(String);
+
+impl DataKeys {
+    pub(super) fn new(session: &SessionId, event_type: &EventType) -> Self {
+        Self(format!("{}{}/", data_of(session), slot(event_type)))
+    }
+
+    pub(super) fn journal_prefix(&self) -> String {
+        format!("{}journal/", self.0)
+    }
+
+    /// Padded, so that a scan returns the parts in order.
+    pub(super) fn journal(&self, part: u32) -> String {
+        format!("{}{part:06}", self.journal_prefix())
+    }
+
+    pub(super) fn signal(&self, event_type: &EventType, number: u64) -> String {
+        format!("{}signal/{}/{number}", self.0, slot(event_type))
+    }
+
+    pub(super) fn answer(&self, id: OperationId) -> String {
+        format!("{}answer/{id}", self.0)
+    }
+}
+
+fn escape(session: &SessionId) -> String {
+    session.as_str().replace('%', "%25").replace('/', "%2F")
+}

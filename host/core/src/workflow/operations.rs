@@ -1,0 +1,306 @@
+//! Follows a function's commands, and records how its operations end.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use super::{
+    agenda::{Due, Source},
+    calls::CallRoutes,
+    control::Control,
+    journal::Entry,
+    protocol::{Command, Document, Ending, Operation, OperationId, Resolution, StoredMessage, kind},
+    record::{CallWait, OpenOperation, Phase, StepRetry, StepWait, Wait},
+    turn::Turn,
+};
+use crate::{
+    call::{self, Progress, Reply},
+    excerpt::excerpt,
+    identity::derived,
+    ids::EventType,
+    outcome::{Failure, Outcome, clip},
+    time::{Timestamp, doubled},
+};
+
+/// How many operations a journal holds.
+pub const MAX_OPERATIONS: u32 = 20_000;
+pub const MAX_JOURNAL_BYTES: usize = 64 << 20;
+/// How many operations can be open at a time. Every turn rewrites their list.
+pub const MAX_OPEN: usize = 1_000;
+const MAX_STATUS: usize = 64 << 10;
+const MAX_NAME: usize = 500;
+const MAX_DELAY: Duration = Duration::from_secs(3_650 * 86_400);
+const FIRST_RETRY: Duration = Duration::from_secs(1);
+const LONGEST_RETRY: Duration = Duration::from_secs(30);
+
+fn invalid(text: impl Into<String>) -> Failure {
+    Failure::new(kind::INVALID, text)
+}
+
+impl Turn {
+    /// Whether [`Self::apply`] can follow the commands. `ending` is the operation whose resolution they respond to, if
+    /// that is not recorded yet.
+    pub fn check(&self, commands: &[Command], ending: Option<OperationId>) -> Result<(), Failure> {
+        let workflow = &self.workflow;
+        let is_awaited = |operation: &OpenOperation| !matches!(&operation.wait, Wait::Call(call) if call.is_abandoned);
+        let awaited = workflow.operations.iter().filter(|(id, it)| Some(**id) != ending && is_awaited(it));
+        let mut awaited: BTreeSet<OperationId> = awaited.map(|(id, _)| *id).collect();
+        let mut operations = workflow.journal.operations;
+        for (index, command) in commands.iter().enumerate() {
+            match command {
+                Command::Open(id, operation) => {
+                    self.check_operation(operation)?;
+                    operations += 1;
+                    if !awaited.insert(*id) {
+                        return Err(invalid(format!("operation {id} is already open")));
+                    }
+                }
+                Command::Abandon(id) => _ = awaited.remove(id),
+                Command::SetStatus(Some(status)) if status.body.0.len() > MAX_STATUS => {
+                    let text = format!("the status has {} bytes; the limit is {MAX_STATUS}", status.body.0.len());
+                    return Err(Failure::new(kind::LIMIT, text));
+                }
+                Command::SetStatus(_) => {}
+                Command::End(_) if index + 1 == commands.len() => return Ok(()),
+                Command::End(_) => return Err(invalid("the function gave a command after its end")),
+            }
+        }
+        let exceeded = if awaited.is_empty() {
+            return Err(invalid("the function waits for something that is not a step, a sleep, a receive or a call"));
+        } else if awaited.len() > MAX_OPEN {
+            format!("at most {MAX_OPEN} operations can be open at a time; start them in groups")
+        } else if operations > MAX_OPERATIONS {
+            format!("a journal holds at most {MAX_OPERATIONS} operations; restart the workflow before it has that many")
+        } else if workflow.journal.bytes > MAX_JOURNAL_BYTES {
+            format!("a journal holds at most {} MiB; restart the workflow, or return less", MAX_JOURNAL_BYTES >> 20)
+        } else {
+            return Ok(());
+        };
+        Err(Failure::new(kind::LIMIT, exceeded))
+    }
+
+    fn check_operation(&self, operation: &Operation) -> Result<(), Failure> {
+        let name = operation.name();
+        if name.len() > MAX_NAME || name.chars().any(char::is_control) {
+            let name = excerpt(&name, 100);
+            return Err(invalid(format!("the name {name:?} has control characters, or more than {MAX_NAME} bytes")));
+        }
+        let delay = match operation {
+            Operation::Step { name, .. } if name.trim().is_empty() => return Err(invalid("a step needs a name")),
+            Operation::Step { give_up_after, .. } => *give_up_after,
+            Operation::Sleep(delay) => Some(*delay),
+            Operation::Receive { event_types, .. } if event_types.is_empty() => {
+                return Err(invalid("a receive needs a type"));
+            }
+            Operation::Receive { event_types, timeout } => {
+                let receives = self.workflow.version.as_ref().map_or(&[][..], |version| &version.receives);
+                if let Some(other) = event_types.iter().find(|event_type| !receives.contains(event_type)) {
+                    return Err(invalid(format!("cannot receive {other}: add it to the workflow's `receives`")));
+                }
+                *timeout
+            }
+            Operation::Call(call) if call.event_type.as_str().trim().is_empty() => {
+                return Err(invalid("a call needs a type"));
+            }
+            Operation::Call(_) => None,
+        };
+        if delay.is_some_and(|delay| delay > MAX_DELAY) {
+            return Err(invalid(format!("`{name}` cannot wait for more than 3650 days")));
+        }
+        Ok(())
+    }
+
+    /// Follows checked commands. Returns the function's ending, which the caller has to apply.
+    pub fn apply(&mut self, commands: Vec<Command>, routes: &CallRoutes<'_>) -> Option<Ending> {
+        self.workflow.journal.is_behind = false;
+        for command in commands {
+            if let Some(entry) = Entry::of(&command) {
+                self.workflow.journal.push(entry);
+            }
+            match command {
+                Command::Open(id, operation) => self.open(id, operation, routes),
+                Command::Abandon(id) => self.abandon(id),
+                Command::SetStatus(status) => self.workflow.status = status,
+                Command::End(ending) => return Some(ending),
+            }
+        }
+        None
+    }
+
+    fn open(&mut self, id: OperationId, operation: Operation, routes: &CallRoutes<'_>) {
+        if let Some(call) = self.call_mut(id) {
+            call.is_abandoned = false;
+            return;
+        }
+        let name = operation.name();
+        let opened_at = self.workflow.clock;
+        let mut call = None;
+        let wait = match operation {
+            Operation::Step { give_up_after, is_cancellable, .. } => {
+                let give_up_after = give_up_after.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
+                Wait::Step(StepWait { give_up_after, is_cancellable, retry: None })
+            }
+            Operation::Sleep(delay) => Wait::Sleep { until: opened_at.after(delay) },
+            Operation::Receive { event_types, timeout } => {
+                Wait::Receive { event_types, until: timeout.map(|timeout| opened_at.after(timeout)) }
+            }
+            Operation::Call(opened) => {
+                call = Some(opened);
+                Wait::Call(CallWait::default())
+            }
+        };
+        self.workflow.operations.insert(id, OpenOperation { name, opened_at, is_cancelled: false, wait });
+        if let Some(call) = call.filter(|_| self.workflow.pending_cancellation().is_none()) {
+            self.send_call(id, &call, routes);
+        }
+    }
+
+    fn abandon(&mut self, id: OperationId) {
+        match self.call_mut(id) {
+            Some(call) if call.sent.is_some() || call.answered_at.is_some() => call.is_abandoned = true,
+            _ => _ = self.workflow.operations.remove(&id),
+        }
+    }
+
+    /// The time that the function sees when this operation ends.
+    pub fn time_of(&self, due: &Due) -> Timestamp {
+        self.workflow.clock.max(if due.is_step() { self.now } else { due.at })
+    }
+
+    pub fn cancellation_reason(&self) -> String {
+        self.workflow.cancellation.as_ref().map(|cancellation| cancellation.reason.clone()).unwrap_or_default()
+    }
+
+    /// Ends an operation. The function's response follows with [`Self::apply`], in this turn or the next.
+    pub fn record(&mut self, due: &Due, resolution: Resolution) {
+        let at = self.time_of(due);
+        let Some(operation) = self.workflow.operations.remove(&due.id) else { return };
+        match &due.source {
+            Source::Signal(event_type) => self.remove_signal(event_type),
+            Source::Answer => self.delete(self.workflow.data_keys().answer(due.id)),
+            Source::FirstTry | Source::Retry | Source::Timer | Source::Cancellation => {}
+        }
+        let result = match &resolution {
+            Resolution::Returned(_) | Resolution::Received(_) => "done".to_owned(),
+            Resolution::Elapsed if matches!(operation.wait, Wait::Sleep { .. }) => "done".to_owned(),
+            Resolution::Elapsed => "timed out".to_owned(),
+            Resolution::Failed(failure) => format!("failed as {}", failure.kind),
+            Resolution::Cancelled(_) => "cancelled".to_owned(),
+        };
+        self.note(format!("{}: {result}", operation.name));
+        let is_abandoned = matches!(&operation.wait, Wait::Call(call) if call.is_abandoned);
+        if matches!(resolution, Resolution::Cancelled(_)) && !is_abandoned {
+            self.raise_cancellation();
+        }
+        self.workflow.clock = at;
+        self.workflow.journal.push(Entry::Finished { id: due.id, at, resolution });
+    }
+
+    fn raise_cancellation(&mut self) {
+        let Some(cancellation) = self.workflow.cancellation.as_mut().filter(|it| !it.is_raised) else { return };
+        cancellation.is_raised = true;
+        for operation in self.workflow.operations.values_mut() {
+            operation.is_cancelled |= operation.wait.is_interruptible();
+        }
+    }
+
+    fn remove_signal(&mut self, event_type: &EventType) {
+        let keys = self.workflow.data_keys();
+        let Some(numbers) = self.workflow.signals.get_mut(event_type) else { return };
+        let key = keys.signal(event_type, numbers.start);
+        numbers.start += 1;
+        if numbers.is_empty() {
+            self.workflow.signals.remove(event_type);
+        }
+        self.delete(key);
+    }
+
+    /// Takes a signal that the function has refused out of the workflow, and sends its payload to become a dead letter.
+    pub fn reject_signal(&mut self, signal: &StoredMessage, payload: &Document, failure: Failure) {
+        self.remove_signal(&signal.event_type);
+        let id = format!("rejected-{}", self.workflow.next_id()).into();
+        let event_type = signal.event_type.as_str();
+        let message = Control::Rejected(failure).message(id, &self.workflow.session, event_type, Some(payload));
+        self.note(format!("signal {} is refused", signal.event_id));
+        self.send(self.stored.source.clone(), message, 0);
+    }
+
+    /// The failure that the function gets for a step's own.
+    pub fn step_failure(&self, id: OperationId, failure: &Failure) -> Failure {
+        let name = self.workflow.operations.get(&id).map_or("a step", |operation| &operation.name);
+        Failure::new(&failure.kind, clip(&format!("{name}: {}", failure.text)))
+    }
+
+    /// Schedules the next try of a step whose try, begun at `began`, has failed. Returns the step's failure instead if
+    /// its time is over.
+    pub fn retry_step(
+        &mut self,
+        id: OperationId,
+        began: Timestamp,
+        error: &str,
+        retry_after: Option<Duration>,
+    ) -> Result<(), Failure> {
+        let now = self.now;
+        let tries = self.workflow.next_try(id);
+        let Some(OpenOperation { name, wait: Wait::Step(step), .. }) = self.workflow.operations.get_mut(&id) else {
+            return Err(invalid(format!("operation {id} is not an open step")));
+        };
+        let first_try_at = step.retry.as_ref().map_or(began, |retry| retry.first_try_at);
+        let deadline = step.give_up_after.map(|millis| first_try_at.after(Duration::from_millis(millis)));
+        if deadline.is_some_and(|deadline| deadline <= now) {
+            return Err(Failure::new(kind::GAVE_UP, clip(&format!("{name}: gave up at try {tries}: {error}"))));
+        }
+        let backoff = doubled(FIRST_RETRY, tries - 1).min(LONGEST_RETRY);
+        let next_try_at = now.after(backoff.max(retry_after.unwrap_or_default().min(MAX_DELAY)));
+        let next_try_at = deadline.map_or(next_try_at, |deadline| deadline.min(next_try_at));
+        let error = excerpt(error, 1_000).into_owned();
+        let note = format!("{name}: try {tries} failed, and the next is at {next_try_at}: {error}");
+        step.retry = Some(StepRetry { tries, first_try_at, next_try_at, error });
+        self.note(note);
+        Ok(())
+    }
+
+    /// Ends the workflow with the function's return value.
+    pub fn complete(&mut self, output: Option<Document>) {
+        let reply = output.as_ref().map(|output| Reply {
+            event_type: None,
+            content_type: output.content_type.clone(),
+            body: output.body.0.clone(),
+        });
+        self.note("the workflow has completed".to_owned());
+        self.end(Phase::Completed(output));
+        let cause = self.new_cause();
+        self.tell_caller(Progress::Completed, reply, &cause);
+    }
+
+    pub fn discard(&mut self, reason: &str) {
+        let failure = Failure::new(call::kind::DISCARDED, clip(reason));
+        self.end_without_result(Phase::Failed(failure.clone()), failure);
+    }
+
+    /// The function has not caught its cancellation.
+    pub fn end_as_cancelled(&mut self) {
+        let reason = self.cancellation_reason();
+        self.end_without_result(Phase::Cancelled(reason.clone()), Failure::new(kind::CANCELLED, reason));
+    }
+
+    fn end_without_result(&mut self, phase: Phase, failure: Failure) {
+        self.note(format!("the workflow has ended as {}: {}", failure.kind, failure.text));
+        self.end(phase);
+        let cause = self.new_cause();
+        self.tell_caller(Progress::Failed { failure, outcome: Outcome::Skipped }, None, &cause);
+    }
+
+    /// Begins a new journal. The caller, the status, kept signals and a cancellation stay.
+    pub fn restart(&mut self, message: StoredMessage) {
+        self.close_operations(false);
+        self.delete_journal();
+        let workflow = &mut self.workflow;
+        workflow.secret = derived(&["restart", &workflow.secret]).to_string();
+        workflow.clock = workflow.clock.max(self.now);
+        workflow.journal.push(Entry::Started { at: workflow.clock, message });
+        // Every version fits an empty journal.
+        if let Some(version) = &mut workflow.version {
+            version.unfit = None;
+        }
+        self.note("the workflow has restarted".to_owned());
+    }
+}

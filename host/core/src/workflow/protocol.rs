@@ -1,0 +1,169 @@
+//! What a workflow's function and the host tell each other. These mirror the `workflow` interface of the contract.
+
+use std::time::Duration;
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use bytes::Bytes;
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
+
+use crate::{
+    ids::{EventId, EventType, MessageId, SessionId},
+    outcome::Failure,
+    time::Timestamp,
+};
+
+/// The type of the message that cancels a session's workflows.
+pub const CANCEL_TYPE: &str = "sprag.CancelWorkflow";
+
+/// Failure kinds that the host gives to workflows and their operations.
+pub mod kind {
+    /// A step was still failing at the end of its `giveUpAfter`.
+    pub const GAVE_UP: &str = "gave-up";
+    pub const CANCELLED: &str = "cancelled";
+    /// The function used state, SQL, HTTP or another effect outside a step.
+    pub const NEEDS_STEP: &str = "needs-step";
+    /// The function did not repeat what its journal has recorded.
+    pub const NONDETERMINISTIC: &str = "nondeterministic";
+    /// The function gave a command that cannot be followed.
+    pub const INVALID: &str = "workflow-invalid";
+    pub const LIMIT: &str = "workflow-limit";
+    /// A call has no destination, or several.
+    pub const CALL_REFUSED: &str = "call-refused";
+    /// The endpoint cannot run workflows, or the workflow's stored version or data cannot be loaded.
+    pub const UNAVAILABLE: &str = "workflow-unavailable";
+}
+
+/// The function numbers its operations.
+pub type OperationId = u32;
+
+/// A workflow that a handler declares.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Definition {
+    /// The type of the message that starts it.
+    pub event_type: EventType,
+    /// The types of its signals.
+    pub receives: Vec<EventType>,
+}
+
+/// Bytes within JSON: a string if they are UTF-8, and Base64 otherwise.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Blob(pub Bytes);
+
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+enum BlobForm<T> {
+    Text(T),
+    Binary { base64: String },
+}
+
+impl Serialize for Blob {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let form = match std::str::from_utf8(&self.0) {
+            // JSON needs six bytes for a control character.
+            Ok(text) if !text.contains('\0') => BlobForm::Text(text),
+            _ => BlobForm::Binary { base64: STANDARD.encode(&self.0) },
+        };
+        form.serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Blob {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let bytes = match BlobForm::<String>::deserialize(deserializer)? {
+            BlobForm::Text(text) => text.into_bytes(),
+            BlobForm::Binary { base64 } => STANDARD.decode(base64).map_err(D::Error::custom)?,
+        };
+        Ok(Self(bytes.into()))
+    }
+}
+
+/// The content of a result, a status or a call.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Document {
+    pub content_type: Option<String>,
+    pub body: Blob,
+}
+
+/// A start message or a signal. `header` and `body` are in the store's encoding of messages.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredMessage {
+    /// The name under which the workflow takes the message.
+    pub event_type: EventType,
+    pub event_id: EventId,
+    pub message_id: Option<MessageId>,
+    pub enqueued_at: Timestamp,
+    pub header: Blob,
+    pub body: Blob,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Call {
+    pub entity: String,
+    pub event_type: EventType,
+    /// `None`: the workflow's own.
+    pub session: Option<SessionId>,
+    pub input: Option<Document>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Operation {
+    Step { name: String, give_up_after: Option<Duration>, is_cancellable: bool },
+    Sleep(Duration),
+    Receive { event_types: Vec<EventType>, timeout: Option<Duration> },
+    Call(Call),
+}
+
+impl Operation {
+    /// How operators see the operation. Journals store this text and replays compare it: do not reword it.
+    pub fn name(&self) -> String {
+        match self {
+            Self::Step { name, .. } => format!("step {name}"),
+            Self::Sleep(_) => "sleep".to_owned(),
+            Self::Receive { event_types, .. } => {
+                let names: Vec<&str> = event_types.iter().map(EventType::as_str).collect();
+                format!("receive {}", names.join(" or "))
+            }
+            Self::Call(call) => format!("call {} at {}", call.event_type, call.entity),
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Ending {
+    Returned(Option<Document>),
+    Discarded(String),
+    Cancelled,
+    Restarted(Option<Document>),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Command {
+    Open(OperationId, Operation),
+    Abandon(OperationId),
+    SetStatus(Option<Document>),
+    End(Ending),
+}
+
+/// How an operation ended. `M` is the form of a signal.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Resolution<M = StoredMessage> {
+    Returned(Option<Document>),
+    Received(M),
+    Elapsed,
+    Failed(Failure),
+    Cancelled(String),
+}
+
+impl Resolution {
+    /// The same resolution, with its signal in another form.
+    pub fn convert<M, E>(&self, convert: impl FnOnce(&StoredMessage) -> Result<M, E>) -> Result<Resolution<M>, E> {
+        Ok(match self {
+            Self::Returned(value) => Resolution::Returned(value.clone()),
+            Self::Received(signal) => Resolution::Received(convert(signal)?),
+            Self::Elapsed => Resolution::Elapsed,
+            Self::Failed(failure) => Resolution::Failed(failure.clone()),
+            Self::Cancelled(reason) => Resolution::Cancelled(reason.clone()),
+        })
+    }
+}

@@ -1,0 +1,270 @@
+//! What an endpoint stores about one workflow of one session. This is a stored format.
+
+use std::{collections::BTreeMap, ops::Range, time::Duration};
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    control::{self, CallFailure},
+    journal::Journal,
+    keys::DataKeys,
+    protocol::{Document, OperationId},
+};
+use crate::{
+    call,
+    identity::derived,
+    ids::{Digest, EntityName, EventType, HandlerName, MessageId, SessionId},
+    outcome::Failure,
+    run::Version,
+    time::Timestamp,
+};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Phase {
+    /// Signals have arrived before the start message.
+    NotStarted,
+    Running,
+    Completed(Option<Document>),
+    Cancelled(String),
+    /// The function discarded its message, or an operator skipped its event.
+    Failed(Failure),
+}
+
+/// The version that is known to fit the journal.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PinnedVersion {
+    pub handler: HandlerName,
+    pub digest: String,
+    /// The types that are signals in this version.
+    pub receives: Vec<EventType>,
+    /// The digest of the last version that did not fit, which is not tried again.
+    pub unfit: Option<String>,
+}
+
+/// The call that has started the workflow. Its record is the workflow's to change from then on.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Caller {
+    pub key: String,
+    pub record: call::Record,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Wake {
+    pub id: MessageId,
+    pub at: Timestamp,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cancellation {
+    pub at: Timestamp,
+    pub reason: String,
+    /// The function has received it, so later waits are unaffected.
+    pub is_raised: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OpenOperation {
+    pub name: String,
+    pub opened_at: Timestamp,
+    /// The cancellation applies to this operation, even once another has raised it.
+    pub is_cancelled: bool,
+    pub wait: Wait,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Wait {
+    Step(StepWait),
+    Sleep { until: Timestamp },
+    Receive { event_types: Vec<EventType>, until: Option<Timestamp> },
+    Call(CallWait),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StepWait {
+    /// In milliseconds.
+    pub give_up_after: Option<u64>,
+    pub is_cancellable: bool,
+    /// Set once a try has failed.
+    pub retry: Option<StepRetry>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StepRetry {
+    pub tries: u32,
+    pub first_try_at: Timestamp,
+    pub next_try_at: Timestamp,
+    pub error: String,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CallWait {
+    /// `None` if the call was refused, or was opened during a cancellation.
+    pub sent: Option<SentCall>,
+    /// When the answer arrived that is stored for the function.
+    pub answered_at: Option<Timestamp>,
+    /// The callee's last failure.
+    pub failure: Option<CallFailure>,
+    /// The callee's failed event is being dismissed, and `failure` stands for the skip that follows.
+    pub is_dismissing: bool,
+    pub is_abandoned: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SentCall {
+    pub id: MessageId,
+    /// The queue or subscription that it went to.
+    pub entity: EntityName,
+    pub session: SessionId,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Workflow {
+    pub event_type: EventType,
+    pub session: SessionId,
+    /// Differs for each start and restart. Keys, ids and random numbers are hashes of it, and it is never shown.
+    pub(super) secret: String,
+    /// How many ids have been derived from `secret`.
+    pub(super) ids: u64,
+    pub phase: Phase,
+    /// `None` until it starts.
+    pub version: Option<PinnedVersion>,
+    pub started_at: Timestamp,
+    /// The time that the function sees.
+    pub clock: Timestamp,
+    pub operations: BTreeMap<OperationId, OpenOperation>,
+    /// The numbers of the kept signals. No range is empty.
+    pub signals: BTreeMap<EventType, Range<u64>>,
+    pub cancellation: Option<Cancellation>,
+    pub wake: Option<Wake>,
+    pub status: Option<Document>,
+    /// Why its wake has failed and awaits an operator.
+    pub failure: Option<Failure>,
+    pub caller: Option<Caller>,
+    /// Of the start message. Steps add none.
+    pub hops: i64,
+    pub correlation_id: Option<String>,
+    /// What the endpoint's per-key limits found in the start message.
+    pub limit_key: Option<String>,
+    pub journal: Journal,
+}
+
+impl Workflow {
+    pub(super) fn new(event_type: EventType, session: SessionId, secret: String, now: Timestamp) -> Self {
+        Self {
+            event_type,
+            session,
+            secret,
+            ids: 0,
+            phase: Phase::NotStarted,
+            version: None,
+            started_at: now,
+            clock: now,
+            operations: BTreeMap::new(),
+            signals: BTreeMap::new(),
+            cancellation: None,
+            wake: None,
+            status: None,
+            failure: None,
+            caller: None,
+            hops: 0,
+            correlation_id: None,
+            limit_key: None,
+            journal: Journal::default(),
+        }
+    }
+
+    pub fn decode(value: &[u8]) -> Result<Self, serde_json::Error> {
+        serde_json::from_slice(value)
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("a record has only texts and numbers")
+    }
+
+    pub fn is_running(&self) -> bool {
+        self.phase == Phase::Running
+    }
+
+    /// Which of a message's type names is a signal of this running workflow.
+    pub fn signal_in<'a>(&self, names: &'a [EventType]) -> Option<&'a EventType> {
+        let version = self.version.as_ref().filter(|_| self.is_running())?;
+        names.iter().find(|name| version.receives.contains(name))
+    }
+
+    pub fn is_woken_by(&self, event_id: &str) -> bool {
+        self.wake.as_ref().is_some_and(|wake| wake.id.as_str() == event_id)
+    }
+
+    /// The open call that the event answers.
+    pub fn call_answered_by(&self, event_id: &str) -> Option<OperationId> {
+        let hash = event_id.split('-').nth(2)?;
+        let call = control::call_id(hash);
+        let is_answered = |operation: &OpenOperation| match &operation.wait {
+            Wait::Call(CallWait { sent: Some(sent), .. }) => sent.id == call,
+            _ => false,
+        };
+        self.operations.iter().find(|(_, operation)| is_answered(operation)).map(|(id, _)| *id)
+    }
+
+    /// The names of the operations that the function waits for.
+    pub fn waiting_for(&self) -> Vec<String> {
+        let is_awaited = |operation: &&OpenOperation| !matches!(&operation.wait, Wait::Call(call) if call.is_abandoned);
+        self.operations.values().filter(is_awaited).map(|operation| operation.name.clone()).collect()
+    }
+
+    /// The idempotency key of a step.
+    pub fn step_key(&self, id: OperationId) -> String {
+        derived(&["step", &self.secret, &id.to_string()]).as_str()[..32].to_owned()
+    }
+
+    /// Stands for the source id in the ids of the messages that a step publishes. Unlike the key, it is never shown.
+    pub fn step_seed(&self, id: OperationId) -> String {
+        derived(&["publish", &self.secret, &id.to_string()]).to_string()
+    }
+
+    /// The number of a step's next try, from 1.
+    pub fn next_try(&self, id: OperationId) -> u32 {
+        match self.operations.get(&id).map(|operation| &operation.wait) {
+            Some(Wait::Step(StepWait { retry: Some(retry), .. })) => retry.tries.saturating_add(1),
+            _ => 1,
+        }
+    }
+
+    /// Determines the function's random numbers outside steps.
+    pub fn random_seed(&self) -> [u8; 32] {
+        Digest::of(format!("random {}", self.secret).as_bytes()).0
+    }
+
+    /// The prefix of the keys of the journal's parts.
+    pub fn journal_prefix(&self) -> String {
+        self.data_keys().journal_prefix()
+    }
+
+    pub(super) fn data_keys(&self) -> DataKeys {
+        DataKeys::new(&self.session, &self.event_type)
+    }
+
+    /// A new hash that no sender can predict.
+    pub(super) fn next_id(&mut self) -> String {
+        self.ids += 1;
+        derived(&["id", &self.secret, &self.ids.to_string()]).as_str()[..24].to_owned()
+    }
+
+    pub(super) fn pending_cancellation(&self) -> Option<&Cancellation> {
+        self.cancellation.as_ref().filter(|cancellation| !cancellation.is_raised)
+    }
+}
+
+/// A workflow's record as it was read. Every change is conditional on that read.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StoredWorkflow {
+    pub key: String,
+    pub workflow: Option<Workflow>,
+    pub version: Version,
+    /// The queue or subscription that its endpoint reads.
+    pub source: EntityName,
+    /// How long the endpoint keeps ended workflows and answers.
+    pub retention: Duration,
+}

@@ -1,0 +1,228 @@
+//! One delivery's changes to one workflow, and how they become part of the delivery's commit.
+//!
+//! `messages` applies what arrives, `operations` what the function does, and `calls` what concerns other handlers.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::Serialize;
+
+use super::{
+    control::Control,
+    keys,
+    record::{Phase, StoredWorkflow, Wake, Workflow},
+};
+use crate::{
+    call::{CallStatus, Progress, Record, Reply},
+    effect::AnswerCause,
+    ids::{EntityName, MessageId},
+    message::{Message, Value, property},
+    run::{Outgoing, StateRead, StateWrite, UnitOfWork},
+    time::Timestamp,
+};
+
+pub struct Turn {
+    /// Without its workflow, which has moved to the next field.
+    pub(super) stored: StoredWorkflow,
+    pub(super) workflow: Workflow,
+    pub(super) now: Timestamp,
+    /// Of all keys but the record.
+    writes: BTreeMap<String, StateWrite>,
+    outgoing: Vec<Outgoing>,
+    /// Wakes that are scheduled and no longer count.
+    superseded: Vec<MessageId>,
+    /// What has happened, for the event's history.
+    notes: Vec<String>,
+    is_expired: bool,
+}
+
+/// More notes than this are only counted.
+const MAX_NOTES: usize = 8;
+
+impl Turn {
+    /// `None` if no workflow is stored.
+    pub fn resume(stored: &StoredWorkflow, now: Timestamp) -> Option<Self> {
+        let mut stored = stored.clone();
+        let workflow = stored.workflow.take()?;
+        Some(Self::new(stored, workflow, now))
+    }
+
+    pub(super) fn new(stored: StoredWorkflow, workflow: Workflow, now: Timestamp) -> Self {
+        Self {
+            stored,
+            workflow,
+            now,
+            writes: BTreeMap::new(),
+            outgoing: Vec::new(),
+            superseded: Vec::new(),
+            notes: Vec::new(),
+            is_expired: false,
+        }
+    }
+
+    pub fn workflow(&self) -> &Workflow {
+        &self.workflow
+    }
+
+    pub fn now(&self) -> Timestamp {
+        self.now
+    }
+
+    /// A step takes time, and what follows counts from its end.
+    pub fn advance_to(&mut self, now: Timestamp) {
+        self.now = self.now.max(now);
+    }
+
+    /// The value that this turn has written under a key, which the store does not have yet.
+    pub fn written(&self, key: &str) -> Option<&Bytes> {
+        self.writes.get(key)?.value.as_ref()
+    }
+
+    /// Adds the turn to a unit of work, with the wake that continues the workflow. Returns the workflow as it is stored.
+    pub fn finish(mut self, unit: &mut UnitOfWork) -> Workflow {
+        if let Some((part, entries)) = self.workflow.journal.split_tail() {
+            self.put(self.workflow.data_keys().journal(part), &entries);
+        }
+        let has_data = self.workflow.journal.parts > 0 || !self.workflow.signals.is_empty();
+        let mut ttl = None;
+        if self.is_expired {
+            self.clear_wake();
+        } else if self.workflow.is_running() {
+            self.arrange_wake();
+        } else if has_data {
+            // Only a turn can delete the other keys.
+            self.send_wake(self.now.after(self.stored.retention));
+        } else {
+            self.clear_wake();
+            ttl = Some(self.stored.retention);
+        }
+        let key = self.stored.key.clone();
+        let value = (!self.is_expired).then(|| self.workflow.encode().into());
+        unit.reads.push(StateRead::Key { key: key.clone(), version: self.stored.version });
+        unit.writes.push(StateWrite { key, value, ttl });
+        unit.writes.extend(self.writes.into_values());
+        // Stores lock keys in this order.
+        unit.writes.sort_by(|a, b| a.key.cmp(&b.key));
+        unit.outgoing.append(&mut self.outgoing);
+        if self.notes.len() > MAX_NOTES {
+            let skipped = self.notes.drain(MAX_NOTES / 2..self.notes.len() - MAX_NOTES / 2).count();
+            self.notes.insert(MAX_NOTES / 2, format!("{skipped} more"));
+        }
+        if self.workflow.is_running() {
+            self.notes.extend(describe_waits(&self.workflow));
+        }
+        let report = unit.workflow.get_or_insert_default();
+        report.notes.append(&mut self.notes);
+        report.superseded_wakes.append(&mut self.superseded);
+        self.workflow
+    }
+
+    /// Deletes an ended workflow, or the signals of one that never started.
+    pub fn expire(&mut self) {
+        self.note(format!("workflow {} has expired", self.workflow.event_type));
+        self.delete_signals();
+        self.delete_journal();
+        self.is_expired = true;
+    }
+
+    pub(super) fn end(&mut self, phase: Phase) {
+        let is_completed = matches!(phase, Phase::Completed(_));
+        self.close_operations(!is_completed);
+        self.delete_signals();
+        self.workflow.failure = None;
+        self.workflow.phase = phase;
+    }
+
+    pub(super) fn delete_journal(&mut self) {
+        let keys = self.workflow.data_keys();
+        for part in 0..std::mem::take(&mut self.workflow.journal).parts {
+            self.delete(keys.journal(part));
+        }
+    }
+
+    fn delete_signals(&mut self) {
+        let keys = self.workflow.data_keys();
+        for (event_type, numbers) in std::mem::take(&mut self.workflow.signals) {
+            self.note(format!("signals of type {event_type} that it never received: {}", numbers.end - numbers.start));
+            for number in numbers {
+                self.delete(keys.signal(&event_type, number));
+            }
+        }
+    }
+
+    /// A wake that comes early enough stays, so that a stream of signals cannot keep moving it to the end of the queue.
+    fn arrange_wake(&mut self) {
+        let Some(needed) = self.workflow.next_wake(self.now) else { return };
+        if self.workflow.wake.as_ref().is_none_or(|wake| wake.at > needed) {
+            self.send_wake(needed);
+        }
+    }
+
+    pub(super) fn send_wake(&mut self, at: Timestamp) {
+        self.clear_wake();
+        let hash = self.workflow.next_id();
+        let workflow = &self.workflow;
+        let id = MessageId::from(keys::event_id(&keys::slot(&workflow.event_type), &hash));
+        let control = Control::Wake { has_caller: workflow.caller.is_some(), limit_key: workflow.limit_key.clone() };
+        let event_type = format!("{}.continue", workflow.event_type);
+        let mut message = control.message(id.clone(), &workflow.session, &event_type, None);
+        message.scheduled_for = (at > self.now).then_some(at);
+        self.send(self.stored.source.clone(), message, 0);
+        self.workflow.wake = Some(Wake { id, at });
+    }
+
+    pub(super) fn clear_wake(&mut self) {
+        if let Some(wake) = self.workflow.wake.take().filter(|wake| wake.at > self.now) {
+            self.superseded.push(wake.id);
+        }
+    }
+
+    /// `hops` is added to those of the start message.
+    pub(super) fn send(&mut self, entity: EntityName, mut message: Message, hops: i64) {
+        message.set_property(property::HOP_COUNT, Value::Long(self.workflow.hops.saturating_add(hops)));
+        message.correlation_id = self.workflow.correlation_id.as_deref().map(Into::into);
+        self.outgoing.push(Outgoing { entity, message });
+    }
+
+    /// Changes the record of the call that started the workflow, if one did.
+    pub(super) fn tell_caller(&mut self, progress: Progress, reply: Option<Reply>, cause: &AnswerCause) {
+        let Some(caller) = &self.workflow.caller else { return };
+        let record = Record { progress, reply, ..caller.record.clone() };
+        self.outgoing.extend(record.answer_for_workflow(cause));
+        self.writes.insert(caller.key.clone(), record.to_write(caller.key.clone(), self.stored.retention));
+    }
+
+    /// A cause that differs from that of every other answer of this workflow.
+    pub(super) fn new_cause(&mut self) -> AnswerCause {
+        AnswerCause { event_id: self.workflow.next_id().into(), attempts: 0, at: self.now }
+    }
+
+    pub(super) fn keep_caller_waiting(&mut self) {
+        let cause = self.new_cause();
+        self.tell_caller(Progress::Waiting(CallStatus::Pending), None, &cause);
+    }
+
+    pub(super) fn put(&mut self, key: String, value: &impl Serialize) {
+        let value = serde_json::to_vec(value).expect("workflow data has only texts and numbers");
+        self.writes.insert(key.clone(), StateWrite { key, value: Some(value.into()), ttl: None });
+    }
+
+    pub(super) fn delete(&mut self, key: String) {
+        self.writes.insert(key.clone(), StateWrite { key, value: None, ttl: None });
+    }
+
+    pub(super) fn note(&mut self, text: String) {
+        self.notes.push(text);
+    }
+}
+
+fn describe_waits(workflow: &Workflow) -> Option<String> {
+    const SHOWN: usize = 3;
+    let names = workflow.waiting_for();
+    let shown = names.iter().take(SHOWN).map(String::as_str).collect::<Vec<_>>().join(", ");
+    match names.len() {
+        0 => None,
+        count if count <= SHOWN => Some(format!("next: {shown}")),
+        count => Some(format!("next: {shown} and {} more", count - SHOWN)),
+    }
+}

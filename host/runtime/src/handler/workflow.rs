@@ -1,0 +1,242 @@
+//! Runs a workflow's function in an instance that stays suspended between calls.
+
+use std::{pin::Pin, sync::Arc};
+
+use async_trait::async_trait;
+use sprag_core::{
+    outcome::kind,
+    run::End,
+    time::Timestamp,
+    workflow::{self, OperationId, Resolution},
+};
+use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
+use wasmtime::Store;
+
+use super::{Handler, restore};
+use crate::{
+    bindings::Everything,
+    convert::{Parts, properties, to_guest},
+    ends::{self, Came},
+    input::RunInput,
+    instances::Live,
+    random::Generator,
+    run_state::RunState,
+    snapshot::faults::PageFaults,
+    workflow::{
+        FunctionError, Moment, Response, Signal, StepResult, WorkflowFunction,
+        section::{Directive, Report, Section, WorkflowState, Yielded},
+    },
+};
+
+impl Handler {
+    /// A new instance for one of the handler's workflows. It is fresh or restored, whatever the handler's isolation is.
+    pub fn workflow_function(&self) -> Box<dyn WorkflowFunction> {
+        let handler = self.this.upgrade().expect("a loaded handler is in an `Arc`");
+        Box::new(ComponentFunction { handler, guest: None, place: None, has_run_step: false, has_drawn_bulk: false })
+    }
+}
+
+/// An instance counts as running or as kept, and the pool has room for both kinds.
+enum Place {
+    Running { _permit: OwnedSemaphorePermit },
+    Kept { _permit: OwnedSemaphorePermit },
+}
+
+struct ComponentFunction {
+    handler: Arc<Handler>,
+    /// `None` before the start, and once `handle` has ended.
+    guest: Option<Guest>,
+    place: Option<Place>,
+    has_run_step: bool,
+    has_drawn_bulk: bool,
+}
+
+/// A call to `handle`, which advances only while `call` is polled.
+struct Guest {
+    call: Pin<Box<dyn Future<Output = Returned> + Send>>,
+    directives: mpsc::UnboundedSender<Directive>,
+    reports: mpsc::UnboundedReceiver<Report>,
+    /// Ends the call, and keeps its store for the diagnosis.
+    time_out: oneshot::Sender<()>,
+}
+
+struct Returned {
+    came: Came,
+    store: Store<RunState>,
+    /// `None` unless the instance was created.
+    exports: Option<Everything>,
+    runs: u32,
+}
+
+impl ComponentFunction {
+    async fn take_turn(&mut self) {
+        if !matches!(self.place, Some(Place::Running { .. })) {
+            let turns = Arc::clone(&self.handler.runtime.inner.turns);
+            let permit = turns.acquire_owned().await.expect("the semaphore is never closed");
+            self.place = Some(Place::Running { _permit: permit });
+        }
+    }
+
+    /// Runs the guest until it yields or ends. The error is `None` if it had ended before.
+    async fn advance(&mut self, directive: Option<Directive>) -> Result<Yielded, Option<Box<Returned>>> {
+        self.take_turn().await;
+        let mut guest = self.guest.take().ok_or(None)?;
+        if let Some(directive) = directive {
+            guest.directives.send(directive).map_err(|_| None)?;
+        }
+        let report = tokio::select! {
+            biased;
+            returned = &mut guest.call => return Err(Some(Box::new(returned))),
+            Some(report) = guest.reports.recv() => Some(report),
+            () = tokio::time::sleep(self.handler.config().limits.time) => None,
+        };
+        let Some(report) = report else {
+            drop(guest.time_out);
+            return Err(Some(Box::new(guest.call.await)));
+        };
+        self.has_drawn_bulk = report.has_drawn_bulk;
+        self.guest = Some(guest);
+        Ok(report.yielded)
+    }
+
+    async fn run_function(&mut self, directive: Option<Directive>) -> Response {
+        let invalid = |text: &str| End::failed(workflow::kind::INVALID, text);
+        let mut returned = match self.advance(directive).await {
+            Ok(Yielded::Commands(commands)) => return Ok(commands),
+            Ok(Yielded::Step(_)) | Err(None) => {
+                return Err(FunctionError { end: invalid("the function's instance has ended"), log_tail: None });
+            }
+            Err(Some(returned)) => returned,
+        };
+        let is_healthy = matches!(returned.came, Came::Answered(_));
+        let state = returned.store.data_mut();
+        state.sink.end();
+        let came = std::mem::replace(&mut returned.came, Came::TimedOut);
+        let end = match ends::name(came, state, self.handler.config().limits.time) {
+            End::Done | End::Discard { .. } | End::Handoff { .. } => {
+                invalid("`handle` returned without reporting the end of the workflow")
+            }
+            failed => failed,
+        };
+        let log_tail = state.sink.take_tail(self.handler.config());
+        if is_healthy {
+            self.handler.restore_function(*returned).await;
+        }
+        Err(FunctionError { end, log_tail })
+    }
+}
+
+#[async_trait]
+impl WorkflowFunction for ComponentFunction {
+    async fn start(&mut self, moment: Moment, seed: [u8; 32]) -> Response {
+        self.take_turn().await;
+        let handler = Arc::clone(&self.handler);
+        let deadline = sprag_clock::real::instant() + handler.config().limits.time;
+        let (mut store, exports, runs) = match handler.image.as_ref().and_then(|_| handler.restored.take()) {
+            Some(mut live) => {
+                live.store.data_mut().begin(Arc::clone(&moment.input), deadline);
+                live.store.set_epoch_deadline(1);
+                (live.store, Some(live.exports), live.runs)
+            }
+            None => match handler.store(Arc::clone(&moment.input), deadline) {
+                Ok(store) => (store, None, 0),
+                Err(stop) => {
+                    let end = End::failed(kind::HOST_CAPABILITY, stop.to_string());
+                    return Err(FunctionError { end, log_tail: None });
+                }
+            },
+        };
+        let (report_sender, reports) = mpsc::unbounded_channel();
+        let (directives, directive_receiver) = mpsc::unbounded_channel();
+        let (time_out, timed_out) = oneshot::channel();
+        let state = store.data_mut();
+        state.sink.set_muted(moment.is_replay);
+        state.workflow = Some(Box::new(WorkflowState {
+            section: Section::Function,
+            at: moment.at,
+            started_at: moment.at,
+            generator: Generator::new(seed),
+            has_drawn_bulk: false,
+            reports: report_sender,
+            directives: directive_receiver,
+        }));
+        let call = Box::pin(async move {
+            let mut exports = exports;
+            let came = tokio::select! {
+                biased;
+                _ = timed_out => Came::TimedOut,
+                called = handler.call_function(&mut store, &mut exports, &moment.input) => called,
+            };
+            Returned { came, store, exports, runs }
+        });
+        self.guest = Some(Guest { call, directives, reports, time_out });
+        self.run_function(None).await
+    }
+
+    async fn resume(&mut self, moment: Moment, id: OperationId, resolution: Resolution<Signal>) -> Response {
+        self.run_function(Some(Directive::Resume { moment, id, resolution })).await
+    }
+
+    async fn run_step(&mut self, input: RunInput, now: Timestamp, id: OperationId, key: String) -> StepResult {
+        self.has_run_step = true;
+        let error = |text: &str| StepResult::Error { text: text.to_owned(), retry_after: None };
+        match self.advance(Some(Directive::RunStep { input: Arc::new(input), now, id, key })).await {
+            Ok(Yielded::Step(result)) => *result,
+            Ok(Yielded::Commands(_)) | Err(None) => error("the function's instance has ended"),
+            Err(Some(returned)) => {
+                let Returned { came, mut store, .. } = *returned;
+                match came {
+                    Came::Answered(Ok(_)) => error("`handle` returned during a step"),
+                    came => store.data_mut().finish_step(came, None),
+                }
+            }
+        }
+    }
+
+    fn can_continue(&self) -> bool {
+        self.guest.is_some() && !(self.has_run_step && self.has_drawn_bulk)
+    }
+
+    fn park(&mut self) -> bool {
+        if !matches!(self.place, Some(Place::Kept { .. })) {
+            let Ok(permit) = Arc::clone(&self.handler.runtime.inner.kept).try_acquire_owned() else { return false };
+            self.place = Some(Place::Kept { _permit: permit });
+        }
+        true
+    }
+
+    async fn close(mut self: Box<Self>) {
+        if self.guest.is_some()
+            && let Err(Some(returned)) = self.advance(Some(Directive::Stop)).await
+            && matches!(returned.came, Came::Answered(_))
+        {
+            self.handler.restore_function(*returned).await;
+        }
+    }
+}
+
+impl Handler {
+    async fn call_function(&self, store: &mut Store<RunState>, exports: &mut Option<Everything>, input: &RunInput) -> Came {
+        let parts = Parts::of(input, std::slice::from_ref(&input.event_type), true);
+        let properties = properties(&parts);
+        let called = async {
+            let exports = match exports {
+                Some(restored) => {
+                    restore::restart(store).await?;
+                    restored
+                }
+                None => exports.insert(self.instantiate(store).await?),
+            };
+            exports.call_handle(store, to_guest(input, &parts, &properties)).await
+        };
+        called.await.map_or_else(Came::Broke, Came::Answered)
+    }
+
+    async fn restore_function(&self, returned: Returned) {
+        if let Some(exports) = returned.exports {
+            let mut live = Live::new(returned.store, exports);
+            live.runs = returned.runs;
+            self.restore(live, PageFaults::Possible).await;
+        }
+    }
+}

@@ -1,0 +1,13 @@
+//! A workflow's function, suspended inside its component between the host's instructions.
+//!
+//! The component's `handle` stays on its own stack, in a call to `next`. [`WorkflowFunction`] continues it one section
+//! at a time: either the function, which is deterministic, or one step. `handler/workflow.rs` implements the trait.
+
+mod convert;
+mod function;
+mod guard;
+mod host;
+pub(crate) mod section;
+mod steps;
+
+pub use self::function::{FunctionError, Moment, Response, Signal, StepResult, WorkflowFunction};

@@ -1,0 +1,97 @@
+//! Converts between the `workflow` interface and the core's types.
+
+use std::time::Duration;
+
+use sprag_core::{
+    outcome::Failure,
+    workflow::{Blob, Call, Command, Document, Ending, Operation, Phase, Resolution, Workflow},
+};
+
+use super::function::Signal;
+use crate::{bindings::sprag::handler::workflow as wit, convert::owned_message};
+
+pub(super) fn from_document(document: Option<wit::Document>) -> Option<Document> {
+    document.map(|document| Document { content_type: document.content_type, body: Blob(document.body.into()) })
+}
+
+fn to_document(document: Option<Document>) -> Option<wit::Document> {
+    document.map(|document| wit::Document { content_type: document.content_type, body: document.body.0.into() })
+}
+
+fn to_problem(failure: Failure) -> wit::Problem {
+    wit::Problem { kind: failure.kind, text: failure.text }
+}
+
+pub(super) fn from_command(command: wit::Command) -> Command {
+    match command {
+        wit::Command::Open(opening) => Command::Open(opening.id, from_operation(opening.operation)),
+        wit::Command::Abandon(id) => Command::Abandon(id),
+        wit::Command::SetStatus(status) => Command::SetStatus(from_document(status)),
+        wit::Command::End(wit::Ending::Returned(output)) => Command::End(Ending::Returned(from_document(output))),
+        wit::Command::End(wit::Ending::Discarded(reason)) => Command::End(Ending::Discarded(reason)),
+        wit::Command::End(wit::Ending::Cancelled) => Command::End(Ending::Cancelled),
+        wit::Command::End(wit::Ending::Restarted(input)) => Command::End(Ending::Restarted(from_document(input))),
+    }
+}
+
+fn from_operation(operation: wit::Operation) -> Operation {
+    match operation {
+        wit::Operation::Step(step) => Operation::Step {
+            name: step.name,
+            give_up_after: step.give_up_after.map(Duration::from_millis),
+            is_cancellable: step.cancellable,
+        },
+        wit::Operation::Sleep(delay) => Operation::Sleep(Duration::from_millis(delay)),
+        wit::Operation::Receive(receive) => Operation::Receive {
+            event_types: receive.event_types.into_iter().map(Into::into).collect(),
+            timeout: receive.timeout.map(Duration::from_millis),
+        },
+        wit::Operation::Call(call) => Operation::Call(Call {
+            entity: call.entity,
+            event_type: call.event_type.into(),
+            session: call.session_id.map(Into::into),
+            input: from_document(call.input),
+        }),
+    }
+}
+
+pub(super) fn to_outcome(resolution: Resolution<Signal>) -> wit::Outcome {
+    match resolution {
+        Resolution::Returned(value) => wit::Outcome::Returned(to_document(value)),
+        Resolution::Received(signal) => wit::Outcome::Received(wit::Signal {
+            message: owned_message(&signal),
+            payload: signal.decoded.payload.as_deref().map(<[u8]>::to_vec),
+        }),
+        Resolution::Elapsed => wit::Outcome::Elapsed,
+        Resolution::Failed(failure) => wit::Outcome::Failed(to_problem(failure)),
+        Resolution::Cancelled(reason) => wit::Outcome::Cancelled(reason),
+    }
+}
+
+/// `None` for a workflow that has not started.
+pub(super) fn to_progress(workflow: Workflow) -> Option<wit::Progress> {
+    let mut progress = wit::Progress {
+        phase: wit::Phase::Running,
+        waiting_for: workflow.waiting_for(),
+        status: to_document(workflow.status),
+        output: None,
+        problem: None,
+    };
+    match (workflow.phase, workflow.failure) {
+        (Phase::NotStarted, _) => return None,
+        (Phase::Running, None) => {}
+        (Phase::Running, Some(failure)) | (Phase::Failed(failure), _) => {
+            progress.phase = wit::Phase::Failed;
+            progress.problem = Some(to_problem(failure));
+        }
+        (Phase::Completed(output), _) => {
+            progress.phase = wit::Phase::Completed;
+            progress.output = to_document(output);
+        }
+        (Phase::Cancelled(reason), _) => {
+            progress.phase = wit::Phase::Cancelled;
+            progress.problem = Some(to_problem(Failure::new(sprag_core::workflow::kind::CANCELLED, reason)));
+        }
+    }
+    Some(progress)
+}

@@ -1,0 +1,69 @@
+//! The worker's view of a workflow's function.
+
+use std::{sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use sprag_core::{
+    outcome::Failure,
+    run::{End, UnitOfWork},
+    time::Timestamp,
+    workflow::{Command, Document, OperationId, Resolution},
+};
+
+use crate::input::RunInput;
+
+/// A signal. Only its message, ids, type and time are used.
+pub type Signal = Box<RunInput>;
+
+/// The circumstances in which the function runs until it cannot continue.
+#[derive(Clone)]
+pub struct Moment {
+    /// Has the start message.
+    pub input: Arc<RunInput>,
+    /// What its clocks show.
+    pub at: Timestamp,
+    /// It has run here before, so its log lines are not repeated.
+    pub is_replay: bool,
+}
+
+/// The function has failed, trapped or timed out. Its instance cannot be continued.
+#[derive(Debug, Clone)]
+pub struct FunctionError {
+    pub end: End,
+    pub log_tail: Option<String>,
+}
+
+pub type Response = Result<Vec<Command>, FunctionError>;
+
+#[derive(Debug, Clone)]
+pub enum StepResult {
+    /// `unit` lacks the SQL transaction, which belongs to the caller.
+    Returned { value: Option<Document>, unit: UnitOfWork },
+    /// The step has ended, and is not tried again.
+    Failed(Failure),
+    /// The try has failed.
+    Error { text: String, retry_after: Option<Duration> },
+    /// The store has failed or found a conflict, so this does not count as a try.
+    Interrupted { text: String, store_failed: bool },
+}
+
+/// One instance of a workflow's function. Call [`Self::start`] first.
+#[async_trait]
+pub trait WorkflowFunction: Send {
+    /// `seed` determines the random numbers outside steps.
+    async fn start(&mut self, moment: Moment, seed: [u8; 32]) -> Response;
+
+    async fn resume(&mut self, moment: Moment, id: OperationId, resolution: Resolution<Signal>) -> Response;
+
+    /// Tries an open step. The function gets its result only through [`Self::resume`].
+    async fn run_step(&mut self, input: RunInput, now: Timestamp, id: OperationId, key: String) -> StepResult;
+
+    /// Whether the instance is alive, and would continue exactly as a replay would.
+    fn can_continue(&self) -> bool;
+
+    /// Gives up its place among the running instances until its next call. Returns false if there is no room to keep it.
+    fn park(&mut self) -> bool;
+
+    /// Ends the instance, so that its memory can be restored and used again.
+    async fn close(self: Box<Self>);
+}

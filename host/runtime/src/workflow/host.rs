@@ -1,0 +1,132 @@
+//! The `workflow` import.
+
+use std::sync::Arc;
+
+use sprag_core::{
+    ids::EventType,
+    time::Timestamp,
+    workflow::{Command, Definition, Ending, Operation, Workflow, keys, kind},
+};
+use wasmtime::{Error, Result, bail, ensure};
+
+use super::{
+    convert,
+    section::{Directive, Report, Section, Yielded},
+};
+use crate::{
+    bindings::sprag::handler::{types, workflow as wit},
+    config::size,
+    ends::{Came, Stop},
+    input::RunInput,
+    run_state::RunState,
+};
+
+/// Bounds the host's memory during `describe`.
+const MAX_DEFINITIONS: usize = 1_000;
+
+impl wit::Host for RunState {
+    async fn declare(&mut self, event_type: String, receives: Vec<String>) -> Result<()> {
+        ensure!(self.definitions.len() < MAX_DEFINITIONS, "a handler can have at most {MAX_DEFINITIONS} workflows");
+        let receives = receives.into_iter().map(EventType::from).collect();
+        self.definitions.push(Definition { event_type: event_type.into(), receives });
+        Ok(())
+    }
+
+    async fn next(&mut self, commands: Vec<wit::Command>) -> Result<wit::Instruction> {
+        match self.section()? {
+            Section::Function => {}
+            Section::Step { .. } => bail!("`next` was called during a step"),
+            Section::Stopping => return Ok(wit::Instruction::Stop),
+        }
+        let commands: Vec<Command> = commands.into_iter().map(convert::from_command).collect();
+        commands.iter().try_for_each(|command| self.check_size(command))?;
+        self.sink.end();
+        self.exchange(Yielded::Commands(commands)).await
+    }
+
+    async fn end_step(&mut self, tried: wit::StepResult) -> Result<wit::Instruction> {
+        ensure!(matches!(self.section()?, Section::Step { .. }), "`end-step` was called outside a step");
+        let result = match tried {
+            wit::StepResult::Returned(value) => {
+                self.finish_step(Came::Answered(Ok(types::Success::Done)), convert::from_document(value))
+            }
+            wit::StepResult::Failed(failure) => self.finish_step(Came::Answered(Err(failure)), None),
+        };
+        self.exchange(Yielded::Step(Box::new(result))).await
+    }
+
+    async fn get_progress(&mut self, event_type: String) -> Result<Option<wit::Progress>> {
+        self.require_step("read a workflow's progress")?;
+        let Some(session) = &self.input.session else { return Ok(None) };
+        let key = keys::record(session, &keys::slot(&event_type.into()));
+        // If the store has failed, the run ends as transient whatever the guest does.
+        let Ok(Some(value)) = self.read(&key).await? else { return Ok(None) };
+        Ok(convert::to_progress(Workflow::decode(&value)?))
+    }
+}
+
+impl RunState {
+    fn section(&self) -> Result<Section> {
+        let Some(workflow) = &self.workflow else {
+            let text = format!(
+                "{} is a workflow, which a query, `sprag invoke` and `sprag replay` cannot run; send it to a host, or \
+                 use a scenario",
+                self.input.event_type
+            );
+            return Err(Error::new(Stop::Workflow(kind::UNAVAILABLE, text)));
+        };
+        Ok(workflow.section)
+    }
+
+    fn check_size(&self, command: &Command) -> Result<()> {
+        let (subject, document) = match command {
+            Command::Open(_, Operation::Call(call)) => ("the input of a call", &call.input),
+            Command::End(Ending::Returned(output)) => ("the workflow's result", output),
+            Command::End(Ending::Restarted(input)) => ("the input of the restart", input),
+            _ => return Ok(()),
+        };
+        let length = document.as_ref().map_or(0, |document| document.body.0.len());
+        let limit = self.shared.config.limits.body;
+        if length > limit {
+            let text = format!("{subject} has {}; the limit is {} (limits.body)", size(length), size(limit));
+            return Err(Error::new(Stop::Output(text)));
+        }
+        Ok(())
+    }
+
+    /// Suspends the guest until the worker has decided how it continues.
+    async fn exchange(&mut self, yielded: Yielded) -> Result<wit::Instruction> {
+        let Some(workflow) = &mut self.workflow else { bail!("no workflow is running") };
+        let report = Report { yielded, has_drawn_bulk: workflow.has_drawn_bulk };
+        ensure!(workflow.reports.send(report).is_ok(), "the workflow's turn has ended");
+        Ok(match workflow.directives.recv().await.unwrap_or(Directive::Stop) {
+            Directive::Resume { moment, id, resolution } => {
+                self.begin_section(Section::Function, moment.input, moment.at);
+                self.sink.set_muted(moment.is_replay);
+                wit::Instruction::Resume(wit::Resumption { id, outcome: convert::to_outcome(resolution) })
+            }
+            Directive::RunStep { input, now, id, key } => {
+                self.begin_section(Section::Step { began: sprag_clock::real::instant() }, input, now);
+                self.begin_http();
+                wit::Instruction::RunStep(wit::StepTry { id, key })
+            }
+            Directive::Stop => {
+                let at = workflow.at;
+                self.begin_section(Section::Stopping, Arc::clone(&self.input), at);
+                self.sink.set_muted(true);
+                wit::Instruction::Stop
+            }
+        })
+    }
+
+    /// Each section has its own time limit, output limits and log.
+    fn begin_section(&mut self, section: Section, input: Arc<RunInput>, at: Timestamp) {
+        let mut workflow = self.workflow.take();
+        self.begin(input, sprag_clock::real::instant() + self.shared.config.limits.time);
+        if let Some(workflow) = &mut workflow {
+            workflow.section = section;
+            workflow.at = at;
+        }
+        self.workflow = workflow;
+    }
+}

@@ -1,0 +1,71 @@
+//! What an instance holds while it runs a workflow.
+
+use std::{sync::Arc, time::Instant};
+
+use sprag_core::{
+    time::Timestamp,
+    workflow::{Command, OperationId, Resolution},
+};
+use tokio::sync::mpsc;
+
+use super::function::{Moment, Signal, StepResult};
+use crate::{input::RunInput, random::Generator};
+
+/// A request for this many random bytes may seed or fill a generator in the guest's memory.
+const BULK_BYTES: usize = 32;
+
+pub(crate) enum Directive {
+    Resume { moment: Moment, id: OperationId, resolution: Resolution<Signal> },
+    RunStep { input: Arc<RunInput>, now: Timestamp, id: OperationId, key: String },
+    Stop,
+}
+
+pub(crate) enum Yielded {
+    Commands(Vec<Command>),
+    Step(Box<StepResult>),
+}
+
+pub(crate) struct Report {
+    pub(crate) yielded: Yielded,
+    /// A generator in the guest's memory may have a state that a replay would not reach.
+    pub(crate) has_drawn_bulk: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Section {
+    Function,
+    Step { began: Instant },
+    /// The guest has been told to return.
+    Stopping,
+}
+
+pub(crate) struct WorkflowState {
+    pub(crate) section: Section,
+    /// The time at which the section began, which is constant for the function.
+    pub(crate) at: Timestamp,
+    pub(crate) started_at: Timestamp,
+    /// Serves the function. Each step has the run's own generator.
+    pub(crate) generator: Generator,
+    pub(crate) has_drawn_bulk: bool,
+    pub(crate) reports: mpsc::UnboundedSender<Report>,
+    pub(crate) directives: mpsc::UnboundedReceiver<Directive>,
+}
+
+impl WorkflowState {
+    pub(crate) fn is_in_step(&self) -> bool {
+        matches!(self.section, Section::Step { .. })
+    }
+
+    /// Nanoseconds since the workflow's start. They advance in real time only within a step.
+    pub(crate) fn monotonic(&self) -> u64 {
+        let mut time = self.at.since(self.started_at);
+        if let Section::Step { began } = self.section {
+            time += sprag_clock::real::instant().saturating_duration_since(began);
+        }
+        u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
+    }
+
+    pub(crate) fn note_random(&mut self, bytes: usize) {
+        self.has_drawn_bulk |= bytes >= BULK_BYTES;
+    }
+}

@@ -1,0 +1,56 @@
+//! Decides whether a step's try has finished it.
+
+use sprag_core::{
+    outcome::{Failure, kind},
+    run::End,
+    sql::StatementError,
+    workflow::Document,
+};
+
+use super::function::StepResult;
+use crate::{
+    config::size,
+    ends::{self, Came},
+    run_state::RunState,
+};
+
+impl RunState {
+    /// Ends a step. `value` is what it returned, if `came` is a success.
+    pub(crate) fn finish_step(&mut self, came: Came, value: Option<Document>) -> StepResult {
+        let proxy_failure = self.end_http();
+        self.sink.end();
+        if matches!(came, Came::TimedOut) {
+            self.faults.time_is_over();
+        }
+        let is_deliberate = matches!(came, Came::Answered(_)) && self.faults.transaction.is_none();
+        let mut end = ends::name(came, self, self.shared.config.limits.time);
+        if let Some(failure) = proxy_failure {
+            failure.explain(&mut end);
+        }
+        let work = std::mem::take(&mut self.work);
+        let store_failed = self.faults.store_failed();
+        let limit = self.shared.config.limits.body;
+        let length = value.as_ref().map_or(0, |value| value.body.0.len());
+        match end {
+            End::Transient { text, .. } if store_failed || self.faults.transaction == Some(StatementError::Conflict) => {
+                StepResult::Interrupted { text, store_failed }
+            }
+            End::Transient { text, retry_after } => StepResult::Error { text, retry_after },
+            // Another try would repeat the step's requests, and exceed the limit again.
+            End::Failed { failure, .. } if is_deliberate || failure.kind == kind::OUTPUT_LIMIT => {
+                StepResult::Failed(failure)
+            }
+            End::Failed { failure, retry_after } => {
+                StepResult::Error { text: format!("{}: {}", failure.kind, failure.text), retry_after }
+            }
+            End::DeadLetter { reason, text } => StepResult::Failed(Failure::new(reason, text)),
+            _ if length > limit => {
+                let text = format!("its result has {}; the limit is {} (limits.body)", size(length), size(limit));
+                StepResult::Failed(Failure::new(kind::OUTPUT_LIMIT, text))
+            }
+            End::Done | End::Discard { .. } | End::Handoff { .. } => {
+                StepResult::Returned { value, unit: work.into_unit() }
+            }
+        }
+    }
+}

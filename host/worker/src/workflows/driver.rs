@@ -1,0 +1,293 @@
+//! Runs a function through one turn: takes due operations from the agenda, and tries at most one step.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use serde::de::DeserializeOwned;
+use sprag_core::{
+    ids::EventType,
+    outcome::Failure,
+    run::{End, UnitOfWork},
+    time::Timestamp,
+    workflow::{CallAnswer, Command, Due, Ending, Resolution, Source, StoredMessage, Turn},
+};
+use sprag_runtime::{
+    RunInput,
+    workflow::{Moment, StepResult},
+};
+use tracing::warn;
+
+use super::{
+    error::WorkflowError,
+    inputs, records,
+    replay::{Instance, Replayed, calls_in},
+    services::WorkflowServices,
+};
+use crate::handlers::Handler;
+
+/// A turn commits after this many outcomes, so that a busy function does not hold its session.
+const MAX_OUTCOMES: usize = 1_000;
+
+/// What began the turn.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Trigger {
+    Start,
+    Wake,
+    /// An operator has resubmitted a wake.
+    Resubmission,
+}
+
+pub(super) struct Driver<'a> {
+    services: &'a WorkflowServices,
+    handler: &'a dyn Handler,
+    delivery: &'a RunInput,
+    trigger: Trigger,
+    pub(super) turn: Turn,
+    pub(super) instance: Instance,
+    /// The effects of a step that has returned.
+    pub(super) unit: UnitOfWork,
+    /// The error of a try that will be repeated.
+    pub(super) failed_try: Option<String>,
+    /// The turn has recorded a try, which must not be lost if the function fails afterwards.
+    has_tried: bool,
+    /// The instance has seen something that the journal does not have, so the turn ends.
+    pub(super) is_spent: bool,
+    /// The oldest kept signal of each awaited type, with its key.
+    signals: BTreeMap<EventType, (String, StoredMessage)>,
+}
+
+impl<'a> Driver<'a> {
+    pub(super) fn new(
+        services: &'a WorkflowServices,
+        handler: &'a dyn Handler,
+        delivery: &'a RunInput,
+        trigger: Trigger,
+        turn: Turn,
+        instance: Instance,
+    ) -> Self {
+        Self {
+            services,
+            handler,
+            delivery,
+            trigger,
+            turn,
+            instance,
+            unit: UnitOfWork::default(),
+            failed_try: None,
+            has_tried: false,
+            is_spent: false,
+            signals: BTreeMap::new(),
+        }
+    }
+
+    /// After an error, nothing of the turn may commit. Timers count up to `horizon`.
+    pub(super) async fn run(
+        &mut self,
+        unrecorded: Option<Vec<Command>>,
+        horizon: Timestamp,
+    ) -> Result<(), WorkflowError> {
+        let Err(error) = self.advance(unrecorded, horizon).await else { return Ok(()) };
+        self.is_spent = true;
+        // Whatever has failed is still due, so the next wake meets the same error with nothing to lose.
+        if self.has_tried { Ok(()) } else { Err(error) }
+    }
+
+    async fn advance(&mut self, unrecorded: Option<Vec<Command>>, horizon: Timestamp) -> Result<(), WorkflowError> {
+        if let Some(commands) = unrecorded {
+            self.turn.check(&commands, None)?;
+            self.accept(None, commands).await?;
+        }
+        let mut may_try = self.trigger != Trigger::Start;
+        for _ in 0..MAX_OUTCOMES {
+            if self.is_spent || !self.instance.function.can_continue() {
+                break;
+            }
+            self.read_signals().await?;
+            let arrival = |event_type: &EventType| self.signals.get(event_type).map_or(horizon, |(_, it)| it.enqueued_at);
+            let Some(due) = self.turn.workflow().next_due(horizon, arrival) else { break };
+            if !due.is_step() {
+                self.resolve(&due).await?;
+            } else if std::mem::take(&mut may_try) {
+                self.try_step(&due).await?;
+            } else {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn read_signals(&mut self) -> Result<(), WorkflowError> {
+        for (event_type, key) in self.turn.workflow().awaited_signals() {
+            if self.signals.get(&event_type).is_none_or(|(known, _)| *known != key) {
+                let signal = self.read(&key).await?;
+                self.signals.insert(event_type, (key, signal));
+            }
+        }
+        Ok(())
+    }
+
+    async fn read<T: DeserializeOwned>(&mut self, key: &str) -> Result<T, WorkflowError> {
+        match self.turn.written(key) {
+            Some(value) => records::parse(key, value),
+            None => self.services.records().data(key).await,
+        }
+    }
+
+    async fn try_step(&mut self, due: &Due) -> Result<(), WorkflowError> {
+        let workflow = self.turn.workflow();
+        let attempt = workflow.next_try(due.id);
+        let key = workflow.step_key(due.id);
+        let input = RunInput {
+            attempt,
+            delivery_count: attempt,
+            id_seed: Some(workflow.step_seed(due.id)),
+            trace: self.delivery.trace.clone().or_else(|| self.delivery.message.trace()),
+            ..RunInput::clone(&self.instance.input)
+        };
+        self.turn.advance_to(self.services.now(self.delivery));
+        let began = self.turn.now();
+        let result = self.instance.function.run_step(input, began, due.id, key).await;
+        self.turn.advance_to(self.services.now(self.delivery));
+        if !matches!(result, StepResult::Returned { .. })
+            && let Some(sql) = &self.delivery.sql
+        {
+            sql.roll_back().await;
+        }
+        match result {
+            StepResult::Returned { value, unit } => {
+                self.unit = unit;
+                self.has_tried = true;
+                self.turn.record(due, Resolution::Returned(value.clone()));
+                if self.instance.function.can_continue() {
+                    let commands = self.offer(due, &Resolution::Returned(value)).await?;
+                    self.accept(None, commands).await?;
+                }
+                Ok(())
+            }
+            StepResult::Failed(failure) => self.fail_step(due, self.turn.step_failure(due.id, &failure)).await,
+            StepResult::Error { text, retry_after } => match self.turn.retry_step(due.id, began, &text, retry_after) {
+                Ok(()) => {
+                    self.note_failed_try(due, attempt, text);
+                    Ok(())
+                }
+                Err(failure) => self.fail_step(due, failure).await,
+            },
+            StepResult::Interrupted { text, store_failed } => Err(WorkflowError::Interrupted { text, store_failed }),
+        }
+    }
+
+    fn note_failed_try(&mut self, due: &Due, attempt: u32, error: String) {
+        let workflow = self.turn.workflow();
+        let step = workflow.operations.get(&due.id).map(|operation| operation.name.as_str());
+        if self.delivery.environment.is_none() {
+            warn!(
+                endpoint = %self.delivery.endpoint,
+                session = %workflow.session,
+                workflow = %workflow.event_type,
+                operation = step,
+                attempt,
+                error,
+                "a step has failed, and will be tried again"
+            );
+        }
+        self.has_tried = true;
+        self.failed_try = Some(error);
+    }
+
+    /// The failure is recorded only if the function handles it, so that a resubmission tries the step again.
+    async fn fail_step(&mut self, due: &Due, failure: Failure) -> Result<(), WorkflowError> {
+        if !self.instance.function.can_continue() {
+            let Replayed { instance, .. } =
+                self.services.replay_own(self.handler, self.turn.workflow(), self.delivery).await?;
+            std::mem::replace(&mut self.instance, instance).function.close().await;
+        }
+        let resolution = Resolution::Failed(failure);
+        let commands = self.offer(due, &resolution).await?;
+        self.accept(Some((due, resolution)), commands).await?;
+        self.has_tried = true;
+        Ok(())
+    }
+
+    /// Ends an operation that is not a step's try.
+    async fn resolve(&mut self, due: &Due) -> Result<(), WorkflowError> {
+        let resolution = match &due.source {
+            Source::Signal(event_type) => match self.signals.get(event_type) {
+                Some((_, signal)) => Resolution::Received(signal.clone()),
+                None => return Err(WorkflowError::Missing(format!("of the signal {event_type}"))),
+            },
+            Source::Answer => match self.turn.call_resolution(due.id) {
+                Ok(failed) => failed,
+                Err(key) => Resolution::Returned(self.read::<CallAnswer>(&key).await?.reply),
+            },
+            Source::Cancellation => Resolution::Cancelled(self.turn.cancellation_reason()),
+            Source::Timer | Source::FirstTry | Source::Retry => Resolution::Elapsed,
+        };
+        match self.offer(due, &resolution).await {
+            Ok(_) if due.source == Source::Answer && self.turn.is_repairable(due.id) => {
+                self.turn.dismiss(due.id, &self.services.seal);
+                self.is_spent = true;
+                Ok(())
+            }
+            Ok(commands) => self.accept(Some((due, resolution)), commands).await,
+            Err(error) => self.recover(due, &resolution, error).await,
+        }
+    }
+
+    /// Continues without an outcome that the function has failed on, where the workflow can wait for a better one.
+    async fn recover(&mut self, due: &Due, resolution: &Resolution, error: WorkflowError) -> Result<(), WorkflowError> {
+        let WorkflowError::Function(failed) = &error else { return Err(error) };
+        let is_resubmitted = self.trigger == Trigger::Resubmission && !matches!(failed.end, End::Transient { .. });
+        match (resolution, &failed.end) {
+            (Resolution::Received(signal), End::DeadLetter { reason, text }) => {
+                let input = inputs::restore(signal, self.delivery, &self.services.config.formats)?;
+                self.turn.reject_signal(signal, &inputs::payload(&input), Failure::new(reason, text));
+            }
+            (Resolution::Failed(_), _) if is_resubmitted && self.turn.is_repairable(due.id) => {
+                self.turn.await_repair(due.id);
+            }
+            (Resolution::Failed(_), _) if is_resubmitted => {
+                let Some(call) = self.instance.calls.get(&due.id).cloned() else { return Err(error) };
+                let session = self.turn.workflow().session.clone();
+                let routes = self.services.route_calls(&session, &[(due.id, &call)]).await?;
+                self.turn.send_call(due.id, &call, &routes);
+            }
+            _ => return Err(error),
+        }
+        self.is_spent = true;
+        Ok(())
+    }
+
+    /// Passes an outcome to the function, and checks its response. The workflow does not change.
+    async fn offer(&mut self, due: &Due, resolution: &Resolution) -> Result<Vec<Command>, WorkflowError> {
+        let formats = &self.services.config.formats;
+        let resolution = resolution.convert(|signal| inputs::restore(signal, self.delivery, formats).map(Box::new))?;
+        let moment = Moment { input: Arc::clone(&self.instance.input), at: self.turn.time_of(due), is_replay: false };
+        let commands = self.instance.function.resume(moment, due.id, resolution).await?;
+        self.turn.check(&commands, Some(due.id))?;
+        Ok(commands)
+    }
+
+    /// Records an outcome, unless the journal has it already, and follows the function's response. After an error,
+    /// the workflow has not changed.
+    async fn accept(&mut self, outcome: Option<(&Due, Resolution)>, commands: Vec<Command>) -> Result<(), WorkflowError> {
+        let session = self.turn.workflow().session.clone();
+        let routes = self.services.route_calls(&session, &calls_in(&commands)).await?;
+        let restart = match commands.last() {
+            Some(Command::End(Ending::Restarted(input))) => Some(inputs::restarted(&self.instance.input, input.clone())?),
+            _ => None,
+        };
+        if let Some((due, resolution)) = outcome {
+            self.instance.calls.remove(&due.id);
+            self.turn.record(due, resolution);
+        }
+        self.instance.remember_calls(&commands);
+        let Some(ending) = self.turn.apply(commands, &routes) else { return Ok(()) };
+        match (ending, restart) {
+            (_, Some(message)) => self.turn.restart(message),
+            (Ending::Returned(output) | Ending::Restarted(output), None) => self.turn.complete(output),
+            (Ending::Discarded(reason), None) => self.turn.discard(&reason),
+            (Ending::Cancelled, None) => self.turn.end_as_cancelled(),
+        }
+        self.is_spent = true;
+        Ok(())
+    }
+}

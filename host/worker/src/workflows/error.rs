@@ -1,0 +1,66 @@
+//! Why a turn cannot continue.
+
+use sprag_core::{outcome::Failure, run::End, workflow::kind};
+use sprag_runtime::{RunOutput, workflow::FunctionError};
+
+use crate::timers::not_run;
+
+#[derive(Debug, thiserror::Error)]
+pub enum WorkflowError {
+    #[error("cannot read the workflow: {0}")]
+    Store(#[from] sprag_store::Error),
+    #[error("cannot find the destination of a call: {0}")]
+    Transport(#[from] sprag_transport::Error),
+    #[error("the workflow's stored data {key} is unreadable: {source}")]
+    Unreadable { key: String, source: serde_json::Error },
+    #[error("the workflow's stored data {0} is missing")]
+    Missing(String),
+    #[error("the workflow cannot store or read a message: {0}")]
+    Message(#[from] sprag_store::codec::Error),
+    /// The store has failed during a step, or has found a conflict.
+    #[error("{text}")]
+    Interrupted { text: String, store_failed: bool },
+    /// The function has failed, or its commands cannot be followed.
+    #[error("{}", describe(&.0.end))]
+    Function(Box<FunctionError>),
+}
+
+impl From<FunctionError> for WorkflowError {
+    fn from(error: FunctionError) -> Self {
+        Self::Function(Box::new(error))
+    }
+}
+
+impl From<Failure> for WorkflowError {
+    fn from(failure: Failure) -> Self {
+        FunctionError { end: End::Failed { failure, retry_after: None }, log_tail: None }.into()
+    }
+}
+
+impl WorkflowError {
+    /// The result of the delivery, which commits nothing of the turn.
+    pub(super) fn into_output(self) -> RunOutput {
+        let text = self.to_string();
+        match self {
+            Self::Store(_) | Self::Transport(_) => RunOutput { store_failed: true, ..not_run(End::transient(text)) },
+            Self::Interrupted { store_failed, .. } => RunOutput { store_failed, ..not_run(End::transient(text)) },
+            Self::Unreadable { .. } | Self::Missing(_) | Self::Message(_) => {
+                not_run(End::failed(kind::UNAVAILABLE, text))
+            }
+            Self::Function(error) => {
+                let mut output = not_run(error.end);
+                output.unit.log_tail = error.log_tail;
+                output
+            }
+        }
+    }
+}
+
+pub(super) fn describe(end: &End) -> String {
+    match end {
+        End::Failed { failure, .. } => format!("{}: {}", failure.kind, failure.summary()),
+        End::DeadLetter { reason, text } => format!("{reason}: {text}"),
+        End::Transient { text, .. } => text.clone(),
+        End::Done | End::Discard { .. } | End::Handoff { .. } => "the function has ended".to_owned(),
+    }
+}

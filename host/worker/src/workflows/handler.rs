@@ -1,0 +1,218 @@
+//! The handler of a delivery that is a workflow's turn.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use parking_lot::Mutex;
+use sprag_core::{
+    ids::{Digest, EventId, EventType, HandlerName},
+    message::{Value, property},
+    run::{End, UnitOfWork},
+    time::Timestamp,
+    workflow::{Caller, Phase, Start, StoredWorkflow, Turn, control::CallFailure, kind},
+};
+use sprag_runtime::{RunInput, RunOutput};
+
+use super::{
+    driver::{Driver, Trigger},
+    error::WorkflowError,
+    inputs,
+    messages::{Recipient, Stored},
+    replay::Replayed,
+    services::WorkflowServices,
+    versions::{Loaded, version_of},
+    warm::WarmInstances,
+};
+use crate::{handlers::Handler, timers::not_run};
+
+/// What a message is to its workflows.
+pub(super) enum Role {
+    Start(StartRole),
+    /// One recipient for each record.
+    Signal(Vec<Recipient>),
+    Wake { is_resubmission: bool },
+    Answer(Option<CallFailure>),
+    Cancel,
+    /// It changes no workflow, and has this result.
+    Ended(End),
+}
+
+pub(super) struct StartRole {
+    pub(super) handler: Arc<dyn Handler>,
+    pub(super) event_type: EventType,
+    pub(super) caller: Option<Caller>,
+    pub(super) limit_key: Option<String>,
+}
+
+pub(super) struct TurnHandler {
+    pub(super) services: Arc<WorkflowServices>,
+    pub(super) warm: Arc<WarmInstances>,
+    /// A start, a wake and an answer have exactly one.
+    pub(super) records: Arc<[StoredWorkflow]>,
+    pub(super) role: Role,
+    pub(super) name: HandlerName,
+    /// The version for the event's history, unless the turn runs another.
+    pub(super) digest: Digest,
+    pub(super) last_run: Mutex<Option<LastRun>>,
+}
+
+/// The version that has run code in this delivery.
+pub(super) struct LastRun {
+    handler: Arc<dyn Handler>,
+    /// The turn commits, but a canary must count the try as a failure.
+    failed_try: Option<String>,
+}
+
+#[async_trait]
+impl Handler for TurnHandler {
+    fn name(&self) -> &HandlerName {
+        &self.name
+    }
+
+    fn digest(&self) -> Digest {
+        self.last_run.lock().as_ref().map_or(self.digest, |run| run.handler.digest())
+    }
+
+    fn reads_envelopes(&self) -> bool {
+        true
+    }
+
+    async fn run(&self, input: RunInput) -> RunOutput {
+        let began = sprag_clock::real::instant();
+        let mut output = match self.take_turn(&input).await {
+            Ok(Ok(mut unit)) => {
+                link_to_delivery(&mut unit, &input);
+                RunOutput { unit, ..not_run(End::Done) }
+            }
+            Ok(Err(end)) => not_run(end),
+            Err(error) => error.into_output(),
+        };
+        // A dead letter could not be repaired, because its workflow would have ended.
+        if let (Role::Wake { .. }, End::DeadLetter { reason, text }) = (&self.role, &output.end) {
+            output.end = End::failed(reason, text);
+        }
+        // A turn reads past a batch's uncommitted state, so it commits alone.
+        RunOutput { took: began.elapsed(), external: true, ..output }
+    }
+
+    fn note_result(&self, event: &EventId, end: &End) {
+        if let Some(LastRun { handler, failed_try }) = &*self.last_run.lock() {
+            let failed = failed_try.as_ref().filter(|_| *end == End::Done).map(End::transient);
+            handler.note_result(event, failed.as_ref().unwrap_or(end));
+        }
+    }
+}
+
+impl TurnHandler {
+    async fn take_turn(&self, delivery: &RunInput) -> Result<Stored, WorkflowError> {
+        let services = &self.services;
+        match (&self.role, self.records.first()) {
+            (Role::Ended(end), _) => Ok(Err(end.clone())),
+            (Role::Cancel, _) => Ok(services.cancel(&self.records, delivery)),
+            (Role::Signal(recipients), _) => services.keep_signal(&self.records, recipients, delivery),
+            (Role::Answer(failure), Some(stored)) => Ok(services.keep_answer(stored, failure.clone(), delivery)),
+            (Role::Start(start), Some(stored)) => self.start(stored, start, delivery).await,
+            (Role::Wake { is_resubmission }, Some(stored)) => {
+                let trigger = if *is_resubmission { Trigger::Resubmission } else { Trigger::Wake };
+                self.wake(stored, trigger, delivery).await
+            }
+            (_, None) => Ok(Err(End::Discard { reason: "the message belongs to no workflow".to_owned() })),
+        }
+    }
+
+    async fn start(&self, stored: &StoredWorkflow, role: &StartRole, delivery: &RunInput) -> Result<Stored, WorkflowError> {
+        let (Some(session), Some(version)) = (delivery.session.clone(), version_of(&*role.handler, &role.event_type))
+        else {
+            return Ok(Err(End::failed(kind::UNAVAILABLE, "a workflow's start message needs a session")));
+        };
+        let correlation_id = delivery.decoded.correlation_id.as_deref().or(delivery.message.correlation_id.as_deref());
+        let start = Start {
+            session,
+            message: inputs::store(delivery, &role.event_type)?,
+            seed: delivery.id_seed.as_ref().unwrap_or(&delivery.source),
+            version,
+            caller: role.caller.clone(),
+            hops: delivery.message.property(property::HOP_COUNT).and_then(Value::as_i64).unwrap_or(0).max(0),
+            correlation_id: correlation_id.map(str::to_owned),
+            limit_key: role.limit_key.clone(),
+        };
+        let now = self.services.now(delivery);
+        let turn = match Turn::start(stored, start, now) {
+            Ok(turn) => turn,
+            Err(reason) => return Ok(Err(End::Discard { reason })),
+        };
+        // An earlier attempt of this delivery may have left one.
+        self.warm.take(&stored.key, None).await;
+        let replayed = self.services.replay_own(&*role.handler, turn.workflow(), delivery).await;
+        let loaded = Loaded { handler: Some(Arc::clone(&role.handler)), replayed };
+        self.drive(stored, turn, loaded, Trigger::Start, now, delivery).await
+    }
+
+    async fn wake(&self, stored: &StoredWorkflow, trigger: Trigger, delivery: &RunInput) -> Result<Stored, WorkflowError> {
+        let turn = Turn::resume(stored, self.services.now(delivery));
+        let Some(mut turn) = turn.filter(|turn| turn.workflow().is_woken_by(delivery.event_id.as_str())) else {
+            return Ok(Err(End::Discard { reason: "the workflow has continued or ended meanwhile".to_owned() }));
+        };
+        let warm = self.warm.take(&stored.key, Some(turn.workflow())).await;
+        let horizon = turn.wake();
+        if !turn.workflow().is_running() {
+            let mut unit = UnitOfWork::default();
+            turn.expire();
+            turn.finish(&mut unit);
+            return Ok(Ok(unit));
+        }
+        let loaded = self.services.load(&mut turn, warm, delivery).await;
+        self.drive(stored, turn, loaded, trigger, horizon, delivery).await
+    }
+
+    async fn drive(
+        &self,
+        stored: &StoredWorkflow,
+        turn: Turn,
+        loaded: Loaded,
+        trigger: Trigger,
+        horizon: Timestamp,
+        delivery: &RunInput,
+    ) -> Result<Stored, WorkflowError> {
+        *self.last_run.lock() = loaded.handler.clone().map(|handler| LastRun { handler, failed_try: None });
+        let Replayed { instance, unrecorded } = loaded.replayed?;
+        let handler = loaded.handler.ok_or_else(|| WorkflowError::Missing("`version`".to_owned()))?;
+        let mut driver = Driver::new(&self.services, &*handler, delivery, trigger, turn, instance);
+        let result = driver.run(unrecorded, horizon).await;
+        let Driver { turn, mut instance, mut unit, failed_try, is_spent, .. } = driver;
+        if let Some(run) = &mut *self.last_run.lock() {
+            run.failed_try = failed_try;
+        }
+        if let Err(error) = result {
+            instance.function.close().await;
+            return Err(error);
+        }
+        let now = turn.now();
+        let workflow = turn.finish(&mut unit);
+        let continues = workflow.wake.as_ref().is_some_and(|wake| wake.at <= now) && !workflow.journal.is_behind;
+        if continues && !is_spent && instance.function.can_continue() && instance.function.park() {
+            self.warm.keep(&stored.key, &workflow, instance);
+        } else {
+            instance.function.close().await;
+        }
+        // As for a plain handler, a discarded start message leaves nothing behind.
+        match workflow.phase {
+            Phase::Failed(failure) if trigger == Trigger::Start => Ok(Err(End::Discard { reason: failure.text })),
+            _ => Ok(Ok(unit)),
+        }
+    }
+}
+
+/// Makes the turn's messages the children of its delivery, for flows, traces and erasure.
+fn link_to_delivery(unit: &mut UnitOfWork, delivery: &RunInput) {
+    let trace = delivery.trace.clone().or_else(|| delivery.message.trace());
+    for outgoing in &mut unit.outgoing {
+        let message = &mut outgoing.message;
+        if let Some(parent) = &delivery.message_id {
+            message.set_property(property::PARENT_MESSAGE_ID, Value::string(parent.as_str()));
+        }
+        if let Some(trace) = trace.as_ref().filter(|_| message.trace().is_none()) {
+            message.set_trace(trace);
+        }
+    }
+}

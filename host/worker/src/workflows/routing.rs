@@ -1,0 +1,197 @@
+//! Recognises the messages of workflows, and reads the records that they concern.
+
+use std::sync::Arc;
+
+use sprag_core::{
+    call::StoredCall,
+    ids::{Digest, EventType, SessionId},
+    machine::{self, Arrival},
+    message::MessageType,
+    run::End,
+    session_state::SessionState,
+    workflow::{CANCEL_TYPE, Definition, Phase, StoredWorkflow, control::Control, keys, kind},
+};
+use sprag_store::Error;
+
+use super::{
+    handler::{Role, StartRole, TurnHandler},
+    messages::Recipient,
+    services::WorkflowServices,
+    warm::WarmInstances,
+};
+use crate::handlers::{self, Resolved};
+
+/// What a delivery has to do with workflows.
+pub(crate) struct WorkflowFacts {
+    /// As they were read. The commit is conditional on those that it changes.
+    pub(crate) records: Arc<[StoredWorkflow]>,
+    /// The first record is that of the delivery's [`machine::workflow_slot`].
+    has_slot: bool,
+    /// The turn only stores its message, so the endpoint's rate and concurrency limits do not apply.
+    pub(crate) runs_no_code: bool,
+}
+
+impl WorkflowFacts {
+    /// For [`machine::Known::workflow`].
+    pub(crate) fn decided(&self) -> Option<&StoredWorkflow> {
+        self.records.first().filter(|_| self.has_slot)
+    }
+}
+
+/// Whether [`route`] is needed. It does no I/O, and is false at an endpoint that has never had workflows.
+pub(crate) fn may_concern(services: &WorkflowServices, arrival: &Arrival, state: &SessionState, handler: &Resolved) -> bool {
+    if machine::workflow_slot(arrival, state).is_some() || arrival.event_type.as_str() == CANCEL_TYPE {
+        return true;
+    }
+    let own = own_definitions(handler);
+    let stored = services.handlers.stored_workflows(&services.config.name);
+    if own.is_empty() && stored.is_none() {
+        return false;
+    }
+    let names = handlers::names(&services.config.formats, arrival);
+    let takes = |it: &Definition| names.iter().any(|name| *name == it.event_type || it.receives.contains(name));
+    own.iter().chain(stored.iter().flat_map(|stored| stored.iter())).any(takes)
+}
+
+fn own_definitions(handler: &Resolved) -> &[Definition] {
+    match handler {
+        Resolved::Handler(handler) => handler.workflows(),
+        Resolved::Nobody | Resolved::NotReady => &[],
+    }
+}
+
+/// Returns the handler that takes the delivery in place of `selected`, which is the one that claims its type.
+pub(crate) async fn route(
+    services: &Arc<WorkflowServices>,
+    warm: &Arc<WarmInstances>,
+    arrival: &Arrival,
+    state: &SessionState,
+    call: Option<&StoredCall>,
+    selected: Resolved,
+) -> Result<(Resolved, WorkflowFacts), Error> {
+    let control = Control::of(&arrival.message);
+    let may_run = matches!(arrival.kind, MessageType::Event | MessageType::Retry | MessageType::Resubmission);
+    let is_for_slot = !may_run || matches!(control, Some(Control::Wake { .. } | Control::Answer { .. }));
+    let slot = machine::workflow_slot(arrival, state).filter(|_| is_for_slot);
+    let session = arrival.session.as_ref().filter(|_| services.unsupported.is_none());
+    let mut records = Vec::new();
+    if let (Some(session), Some(slot)) = (session, slot) {
+        records.push(services.records().read(keys::record(session, slot)).await?);
+    }
+    let has_slot = !records.is_empty();
+    let role = match (control, session) {
+        _ if !may_run || arrival.decoded.malformed.is_some() => None,
+        (Some(Control::Wake { .. }), _) => Some(Role::Wake { is_resubmission: arrival.kind == MessageType::Resubmission }),
+        (Some(Control::Answer { failure, .. }), _) => Some(Role::Answer(failure)),
+        // Its resubmission, which may have a corrected body, is a signal again.
+        (Some(Control::Rejected(failure)), _) if arrival.kind == MessageType::Event => {
+            Some(Role::Ended(End::DeadLetter { reason: failure.kind, text: failure.text }))
+        }
+        (_, session) if arrival.event_type.as_str() == CANCEL_TYPE => {
+            if let Some(session) = session {
+                records = services.records().of_session(session).await?;
+            }
+            Some(Role::Cancel)
+        }
+        (_, session) => {
+            let message = Ordinary { services, arrival, call, selected: &selected };
+            message.role(session, &mut records).await?
+        }
+    };
+    let runs_no_code = !matches!(role, None | Some(Role::Start(_) | Role::Wake { .. }));
+    let facts = WorkflowFacts { records: records.into(), has_slot, runs_no_code };
+    let Some(role) = role else { return Ok((selected, facts)) };
+    // A workflow must not depend on a component that a deployment could take away.
+    if let Role::Start(StartRole { handler, .. }) = &role
+        && !services.handlers.is_stored(handler.name(), handler.digest())
+    {
+        return Ok((Resolved::NotReady, facts));
+    }
+    let pinned = facts.records.iter().find_map(|stored| stored.workflow.as_ref()?.version.as_ref());
+    let (name, digest) = match (&selected, pinned) {
+        (Resolved::Handler(handler), _) if !has_slot => (handler.name().clone(), handler.digest()),
+        (_, Some(version)) => (version.handler.clone(), Digest::parse(&version.digest).unwrap_or(Digest([0; 32]))),
+        (_, None) => ("workflows".into(), Digest([0; 32])),
+    };
+    let turn = TurnHandler {
+        services: Arc::clone(services),
+        warm: Arc::clone(warm),
+        records: Arc::clone(&facts.records),
+        role,
+        name,
+        digest,
+        last_run: Default::default(),
+    };
+    Ok((Resolved::Handler(services.handlers.wrap_turn(Arc::new(turn))), facts))
+}
+
+/// A message from an application or a handler.
+struct Ordinary<'a> {
+    services: &'a WorkflowServices,
+    arrival: &'a Arrival,
+    call: Option<&'a StoredCall>,
+    selected: &'a Resolved,
+}
+
+impl Ordinary<'_> {
+    /// A running workflow that receives the message comes first, then a start, and then a workflow that may still
+    /// start. `None` leaves the message to its plain handler.
+    async fn role(&self, session: Option<&SessionId>, records: &mut Vec<StoredWorkflow>) -> Result<Option<Role>, Error> {
+        let config = &self.services.config;
+        let names = handlers::names(&config.formats, self.arrival);
+        let own = own_definitions(self.selected);
+        let started = names.iter().find_map(|name| own.iter().find(|definition| definition.event_type == *name));
+        let signal_of = |definition: &Definition| names.iter().find(|name| definition.receives.contains(name));
+        let Some(session) = session else {
+            let is_workflows = started.is_some() || own.iter().any(|definition| signal_of(definition).is_some());
+            let text = self.services.unsupported.unwrap_or("a workflow's messages need a session");
+            return Ok(is_workflows.then(|| Role::Ended(End::failed(kind::UNAVAILABLE, text))));
+        };
+        let stored = self.services.handlers.stored_workflows(&config.name);
+        let known = own.iter().chain(stored.iter().flat_map(|stored| stored.iter()));
+        let mut types: Vec<&EventType> = known.filter(|it| signal_of(it).is_some()).map(|it| &it.event_type).collect();
+        types.sort();
+        types.dedup();
+
+        let mut running = Vec::new();
+        let mut others = Vec::new();
+        for event_type in types {
+            let record = self.read(session, event_type).await?;
+            let own_signal = own.iter().find(|definition| definition.event_type == *event_type).and_then(signal_of);
+            let recipient = |signal: &EventType| Recipient { workflow: event_type.clone(), signal: signal.clone() };
+            match (record.workflow.as_ref().and_then(|workflow| workflow.signal_in(&names)), own_signal) {
+                (Some(signal), _) => running.push((record, recipient(signal))),
+                (None, Some(signal)) => others.push((record, recipient(signal))),
+                (None, None) => {}
+            }
+        }
+        if running.is_empty() {
+            if let (Some(definition), Resolved::Handler(handler)) = (started, self.selected) {
+                records.push(self.read(session, &definition.event_type).await?);
+                return Ok(Some(Role::Start(StartRole {
+                    handler: Arc::clone(handler),
+                    event_type: definition.event_type.clone(),
+                    caller: self.call.and_then(|call| machine::workflow_caller(self.arrival, call)),
+                    limit_key: config.limiter.as_ref().and_then(|it| it.key_of(&self.arrival.message, &config.formats)),
+                })));
+            }
+            let Some((_, first)) = others.first() else { return Ok(None) };
+            let reason = format!("workflow {} has ended in this session", first.workflow);
+            // A signal for an ended workflow must not reach the next one.
+            others.retain(|(record, _)| {
+                record.workflow.as_ref().is_none_or(|it| matches!(it.phase, Phase::NotStarted | Phase::Running))
+            });
+            if others.is_empty() {
+                return Ok(Some(Role::Ended(End::Discard { reason })));
+            }
+            running = others;
+        }
+        let (concerned, recipients): (Vec<_>, Vec<_>) = running.into_iter().unzip();
+        *records = concerned;
+        Ok(Some(Role::Signal(recipients)))
+    }
+
+    async fn read(&self, session: &SessionId, event_type: &EventType) -> Result<StoredWorkflow, Error> {
+        self.services.records().read(keys::record(session, &keys::slot(event_type))).await
+    }
+}
