@@ -19,7 +19,8 @@ pub(crate) fn config(engine: &HostEngine, config: &Config) -> ErasureConfig {
         HostEngine::Postgres(engine, _) => Arc::new(engine.clone()),
     };
     let store = config.host.engine.clone().map_or_else(StoreRef::default, StoreRef::Named);
-    let (data, configured) = (config.host.data.clone(), not_reached(config));
+    let data = config.host.data.clone();
+    let configured = not_reached(config);
     let remnants = Arc::new(DataDirectory { engine: engine.embedded().cloned(), data, configured });
     ErasureConfig { queues, store: Named::new(store.place(), engine.store()), remnants }
 }
@@ -42,7 +43,8 @@ impl Remnants for DataDirectory {
     fn check_room(&self) -> Result<()> {
         let Some(engine) = &self.engine else { return Ok(()) };
         let disk = rustix::fs::statvfs(&self.data).map_err(|error| self.unreadable(error))?;
-        let (free, needed) = (disk.f_bavail.saturating_mul(disk.f_frsize), engine.room_to_compact()?);
+        let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+        let needed = engine.room_to_compact()?;
         if free >= needed {
             return Ok(());
         }

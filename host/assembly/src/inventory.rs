@@ -98,7 +98,8 @@ fn warnings(declared: &Declared, stored: &[StoredEntity]) -> Vec<String> {
 }
 
 fn advice(entity: &Entity) -> String {
-    let (kind, name) = (&entity.kind, terminal::quote(entity.entity.as_str()));
+    let kind = &entity.kind;
+    let name = terminal::quote(entity.entity.as_str());
     format!(
         "{kind} {name} is not in the configuration, but still exists with {} and accepts more; declare it again, or \
          run `sprag entities delete {name}`",

@@ -141,7 +141,8 @@ fn shared_values(
 
 /// What behaves differently after the move.
 fn warnings(config: &Config, source: &StoppedEngine) -> Result<Vec<String>, Failure> {
-    let (declared, administered) = (entities::specs(config), source.administered_entities());
+    let declared = entities::specs(config);
+    let administered = source.administered_entities();
     let mut warnings = Vec::new();
     for name in source.entities().into_iter().map(|spec| spec.name) {
         if !declared.iter().any(|spec| spec.name.as_str().to_lowercase() == name.as_str().to_lowercase()) {

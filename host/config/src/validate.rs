@@ -42,7 +42,8 @@ pub(super) fn read_secret(node: &Node<'_>) -> Option<String> {
 fn validate_table(node: &Node<'_>, table: Key) -> Value {
     let known = table.strings("x-order");
     for (name, _) in node.table().into_iter().flatten() {
-        let (offset, name): (_, &str) = (name.span().start, name.get_ref());
+        let offset = name.span().start;
+        let name: &str = name.get_ref();
         match known.iter().find(|key| spellings(key).any(|spelling| spelling == name)) {
             Some(key) if *key != name && node.names().contains(key) => {
                 node.document.report(offset, DUPLICATE, format!("`{name}` is an alias of `{key}`; remove one"));
@@ -62,7 +63,8 @@ fn validate_table(node: &Node<'_>, table: Key) -> Value {
         }
     }
     let field = |key: Key| {
-        let (name, child) = (key.name, node.get(key.name));
+        let name = key.name;
+        let child = node.get(key.name);
         if key.is_required && child.value.is_none() {
             if node.document.is_offline && key.element().kind() == Kind::Secret {
                 // An environment override may supply it when the host runs.
@@ -161,7 +163,8 @@ fn convert(node: &Node<'_>, value: &DeValue<'_>, key: Key) -> Result<Value, Stri
 }
 
 fn check_text(text: &str, key: Key) -> Result<(), String> {
-    let (choices, length) = (key.strings("enum"), text.chars().count() as u64);
+    let choices = key.strings("enum");
+    let length = text.chars().count() as u64;
     match (key.kind(), key.schema["maxLength"].as_u64()) {
         (Kind::Name, _) => check_name(text),
         (Kind::Choice, _) if !choices.contains(&text) => {

@@ -57,7 +57,8 @@ impl SocketControl {
     pub(crate) fn take_message(&self) -> Option<u64> {
         let mut guard = self.read_ahead.lock();
         let ahead = guard.as_mut()?;
-        let (size, was_full) = (ahead.sizes.pop_front()?, ahead.total >= ahead.limit);
+        let size = ahead.sizes.pop_front()?;
+        let was_full = ahead.total >= ahead.limit;
         ahead.total = ahead.total.saturating_sub(size);
         drop(guard);
         if was_full {

@@ -117,7 +117,8 @@ impl Client {
 
     /// Creating a binding that exists has no effect.
     pub async fn create(&self, entity: &Entity) -> Result<(), Error> {
-        let (channel, mut arguments) = (self.0.channel().await?, FieldTable::default());
+        let channel = self.0.channel().await?;
+        let mut arguments = FieldTable::default();
         match entity {
             Entity::Exchange { name, kind } => {
                 let options = ExchangeDeclareOptions { durable: true, ..Default::default() };
@@ -145,7 +146,8 @@ impl Client {
     pub async fn locks(&self, queue: &str) -> Result<Locks, Error> {
         let mut locks = Locks::default();
         for name in LOCK_SUFFIXES.map(|suffix| format!("{queue}.{suffix}")) {
-            let (channel, passive) = (self.0.channel().await?, QueueDeclareOptions::default().passive());
+            let channel = self.0.channel().await?;
+            let passive = QueueDeclareOptions::default().passive();
             let find = async { Ok(channel.queue_declare(short(&name)?, passive, FieldTable::default()).await?) };
             match timeout(LOCK_TIMEOUT, find).await {
                 Ok(Ok(_) | Err(Error::Locked(_))) => return Ok(Locks { is_held: true, ..locks }),
@@ -160,7 +162,8 @@ impl Client {
 }
 
 pub(crate) async fn inspect_queue(connection: &Connection, name: &str) -> Result<QueueCounts, Error> {
-    let (channel, options) = (connection.channel().await?, QueueDeclareOptions::default().passive());
+    let channel = connection.channel().await?;
+    let options = QueueDeclareOptions::default().passive();
     let queue = request(channel.queue_declare(short(name)?, options, FieldTable::default())).await?;
     Ok(QueueCounts { messages: queue.message_count(), consumers: queue.consumer_count() })
 }
@@ -168,7 +171,8 @@ pub(crate) async fn inspect_queue(connection: &Connection, name: &str) -> Result
 /// Takes a lock that lasts as long as the connection, in the form of an exclusive queue. An exclusive consumer would
 /// not do: quorum queues ignore that flag, and classic queues with a single active consumer refuse it.
 pub(crate) async fn lock(connection: &Connection, name: &str) -> Result<(), Error> {
-    let (channel, mut arguments) = (connection.channel().await?, FieldTable::default());
+    let channel = connection.channel().await?;
+    let mut arguments = FieldTable::default();
     arguments.insert("x-queue-type".into(), AMQPValue::LongString("classic".into()));
     request(channel.queue_declare(short(name)?, QueueDeclareOptions::exclusive(), arguments)).await.map(drop)
 }

@@ -79,7 +79,8 @@ impl Scheduler {
     /// Stopping can interrupt a transaction, which is as safe as a crash.
     pub fn start(self: &Arc<Self>, stop: &Stop) {
         for index in (0..self.schedules.len()).map(Some).chain([None]) {
-            let (scheduler, stop) = (Arc::clone(self), stop.clone());
+            let scheduler = Arc::clone(self);
+            let stop = stop.clone();
             tokio::spawn(async move {
                 let work = async {
                     match index {
@@ -134,7 +135,8 @@ impl Scheduler {
 
     async fn run(&self, schedule: &Schedule) {
         let full_batch = (BATCH_BYTES / schedule.body.len().max(1)).clamp(1, BATCH);
-        let (mut backoff, mut batch) = (BACKOFF, full_batch);
+        let mut backoff = BACKOFF;
+        let mut batch = full_batch;
         loop {
             let result = self.advance(schedule, batch).await;
             self.report(schedule, result.as_ref().err());
@@ -193,7 +195,8 @@ impl Scheduler {
     /// Waits until `delay` has passed on the monotonic clock or on the engine's.
     async fn wait(&self, delay: Duration) {
         let engine_time = || self.transport.clock_skew().apply(sprag_clock::now());
-        let (deadline, due) = (Instant::now() + delay, engine_time().after(delay));
+        let deadline = Instant::now() + delay;
+        let due = engine_time().after(delay);
         while Instant::now() < deadline && engine_time() < due {
             tokio::time::sleep_until(deadline.min(Instant::now() + CLOCK_CHECK)).await;
         }

@@ -119,7 +119,8 @@ impl MigrationCheck for DeployCheck {
                 None => stores.push((store, files)),
             }
         }
-        let (mut problems, mut own) = (Vec::new(), Vec::new());
+        let mut problems = Vec::new();
+        let mut own = Vec::new();
         // A host does not need the files, so it may lack the whole directory.
         if !stores.is_empty() && config.host.migrations.as_ref().is_some_and(|directory| directory.exists()) {
             match targets(config) {

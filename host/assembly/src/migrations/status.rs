@@ -49,10 +49,12 @@ pub(crate) struct Status(Arc<Mutex<Vec<HealthCheck>>>);
 impl Status {
     /// Checks now, and again until the host stops.
     pub(crate) async fn watch(config: &Config, stop: Stop) -> Self {
-        let (status, mut up_to_date) = (Self::default(), Vec::new());
+        let status = Self::default();
+        let mut up_to_date = Vec::new();
         if config.host.migrations.is_some() {
             status.refresh(config, &mut up_to_date).await;
-            let (status, config) = (status.clone(), config.clone());
+            let status = status.clone();
+            let config = config.clone();
             tokio::spawn(async move {
                 while stop.pause(REFRESH_INTERVAL).await == Wait::Passed {
                     status.refresh(&config, &mut up_to_date).await;

@@ -128,7 +128,8 @@ impl HandlerSection {
         let table = self.config.or_else(|| grant.iter().any(|grant| grant == "config").then(BTreeMap::new));
         let config = table.map(|table| table.into_keys().filter_map(read).collect());
         grant.retain(|grant| grant != "config");
-        let (authorities, isolation) = (node.document.paths(&self.ca_files), self.isolation.into());
+        let authorities = node.document.paths(&self.ca_files);
+        let isolation = self.isolation.into();
         HandlerConfig { name: None, grant, authorities, config, secret_keys, limits, isolation, folders }
     }
 }

@@ -72,7 +72,8 @@ struct RetryRule {
 impl RetrySection {
     pub(crate) fn resolve(self, node: &Node<'_>) -> RetryPolicy {
         let Self { base, max, attempts, on, .. } = self;
-        let (strategy, jitter) = (self.strategy.into(), self.jitter.into());
+        let strategy = self.strategy.into();
+        let jitter = self.jitter.into();
         if max < base {
             node.reject("max", "`max` of a retry is shorter than its `base`");
         }

@@ -96,7 +96,10 @@ impl Cluster {
         while is_serving {
             is_serving = tokio::time::timeout(POLL_INTERVAL, &mut stop).await.is_err();
             let error = self.synchronize(is_serving).await.err().map(|error| error.to_string());
-            if let (None, Some(error)) = (std::mem::replace(&mut *self.error.lock(), error.clone()), error) {
+            let previous = std::mem::replace(&mut *self.error.lock(), error.clone());
+            if previous.is_none()
+                && let Some(error) = error
+            {
                 tracing::warn!(%error, "cannot exchange status with the other hosts");
             }
         }

@@ -38,7 +38,8 @@ pub fn inbound(
             rejection = Some(Rejection { reason: "UnreadableHeader".into(), description });
         }
     }
-    let (app_id, user_id) = (non_empty(properties.app_id()), non_empty(properties.user_id()));
+    let app_id = non_empty(properties.app_id());
+    let user_id = non_empty(properties.user_id());
     for (name, value) in
         [("exchange", Some(exchange)), ("routing_key", Some(routing_key)), ("app_id", app_id), ("user_id", user_id)]
     {

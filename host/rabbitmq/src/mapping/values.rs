@@ -51,7 +51,8 @@ pub(super) fn write_time(time: Timestamp) -> Option<u64> {
 }
 
 fn format_decimal(DecimalValue { scale, value }: DecimalValue) -> String {
-    let (value, scale) = (value.cast_signed(), usize::from(scale));
+    let value = value.cast_signed();
+    let scale = usize::from(scale);
     let mut digits = format!("{:0width$}", value.unsigned_abs(), width = scale + 1);
     if scale > 0 {
         digits.insert(digits.len() - scale, '.');

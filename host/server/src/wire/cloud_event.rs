@@ -53,7 +53,9 @@ pub(super) fn read(event: &RawValue) -> Result<NewMessage, String> {
 
 /// Returns the event without its `data`, and the data.
 fn split(event: &RawValue) -> serde_json::Result<(NewMessage, Option<&RawValue>)> {
-    let (mut message, mut data, mut bytes) = (NewMessage::default(), None, 0);
+    let mut message = NewMessage::default();
+    let mut data = None;
+    let mut bytes = 0;
     let known = |key: &str| KNOWN.into_iter().find(|name| name.eq_ignore_ascii_case(key));
     for (name, raw) in json::unique_members(event, known)? {
         let text = || json::from_member::<Option<String>>(&name, raw);

@@ -61,7 +61,8 @@ impl<'a> MessageReader<'a> {
     }
 
     fn over(input: Box<dyn Read + 'a>, text: Option<&'a [u8]>) -> Self {
-        let (input, position) = (BufReader::with_capacity(64 << 10, input), Position { line: 1, item: None });
+        let input = BufReader::with_capacity(64 << 10, input);
+        let position = Position { line: 1, item: None };
         Self { input, position, previous: 0, range: 0..0, text, buffer: Vec::new() }
     }
 
@@ -118,7 +119,9 @@ impl<'a> MessageReader<'a> {
     /// Reads up to the end of an array item, or to the end of the line on which a top-level object closes.
     fn scan_record(&mut self) -> Result<(), String> {
         let Position { line: first_line, item } = self.position;
-        let (mut depth, mut in_string, mut escaped) = (0_usize, false, false);
+        let mut depth = 0_usize;
+        let mut in_string = false;
+        let mut escaped = false;
         while let Some(byte) = self.peek()? {
             let is_outside = depth == 0 && !in_string;
             if is_newline(byte) && (in_string || (is_outside && item.is_none())) {

@@ -72,7 +72,9 @@ impl Sandbox {
             database.auto_create_table = database.kind != StoreKind::Cosmos;
             database.schema = database.auto_create_table.then(|| format!("{name}_{number}"));
             database.inbox_schema.clone_from(&database.schema);
-            (database.sql_role, database.sql_as_store, database.pool) = (None, false, Some(4));
+            database.sql_role = None;
+            database.sql_as_store = false;
+            database.pool = Some(4);
         }
         config.endpoints = vec![endpoint];
         Ok(Self { config, directory, engine: None, resources: Vec::new() })

@@ -54,7 +54,8 @@ pub(crate) fn run(args: &FlowArgs) -> Outcome {
 }
 
 fn row(nodes: &[FlowNode], index: usize) -> Vec<Cell> {
-    let (node, event) = (&nodes[index], nodes[index].event.as_ref());
+    let node = &nodes[index];
+    let event = nodes[index].event.as_ref();
     let (mark, style) = if node.selected { ("> ", PLAIN.bold()) } else { ("  ", PLAIN) };
     let kind = match node.kind {
         Some(FlowKind::Timer) => " (timer)",

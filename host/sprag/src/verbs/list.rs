@@ -244,7 +244,8 @@ pub(super) fn show_log(entry: &History) -> Result<(), Failure> {
 
 fn show_message(message: &MessageView) -> Result<(), Failure> {
     for (name, value) in &message.headers {
-        let (name, value) = (excerpt(name, 300), terminal::escape_json(&excerpt(&value.to_string(), 4_096)));
+        let name = excerpt(name, 300);
+        let value = terminal::escape_json(&excerpt(&value.to_string(), 4_096));
         output::line(&format!("{FAINT}{}:{FAINT:#} {value}", name.escape_debug()))?;
     }
     match (body_text(message), &message.body_base64) {

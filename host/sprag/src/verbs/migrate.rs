@@ -60,7 +60,8 @@ pub(crate) fn migrate(args: &MigrateArgs) -> Outcome {
                 false => target.apply(&config, engine.as_ref(), args.lock_wait).await?,
             };
             if count == 0 {
-                let (store, count) = (target.store.name(), target.migrations.len());
+                let store = target.store.name();
+                let count = target.migrations.len();
                 output::line(&format!("{store} is up to date; migrations so far: {count}"))?;
             }
         }

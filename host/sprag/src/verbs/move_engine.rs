@@ -106,7 +106,9 @@ impl Progress {
 impl ImportProgress for Progress {
     fn begin(&mut self, step: &str, rows: u64) {
         self.bar.finish_and_clear();
-        (self.step, self.done, self.total) = (terminal::one_line(step), 0, rows);
+        self.step = terminal::one_line(step);
+        self.done = 0;
+        self.total = rows;
         let template = if rows == 0 { "{msg}" } else { "{bar:30} {pos}/{len} {msg} {eta}" };
         let style = ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar());
         self.bar = ProgressBar::new(rows).with_style(style).with_message(self.step.clone());

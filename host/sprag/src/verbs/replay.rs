@@ -79,7 +79,8 @@ pub(crate) fn run(args: &ReplayArgs) -> Outcome {
         let request = RehearsalRequest { session, endpoint: args.request.endpoint.clone(), stubs, stubs_size };
         return print_rehearsal(&post(&client, "replay/session", &request, upload.as_deref())?, args);
     }
-    let (mut replays, mut request) = (Vec::new(), ReplayRequest { stubs, stubs_size, ..args.request.clone() });
+    let mut replays = Vec::new();
+    let mut request = ReplayRequest { stubs, stubs_size, ..args.request.clone() };
     let wanted = args.last.map_or(usize::MAX, |last| last as usize);
     while replays.len() < wanted {
         request.limit = Some((wanted - replays.len()).min(Page::MAX as usize) as u32);
@@ -140,7 +141,8 @@ fn print_rehearsal(rehearsal: &Rehearsal, args: &ReplayArgs) -> Outcome {
 }
 
 pub(super) fn read_component(path: &Path) -> Result<Vec<u8>, Failure> {
-    let (mut bytes, name) = (Vec::new(), path.display());
+    let mut bytes = Vec::new();
+    let name = path.display();
     File::open(path)
         .and_then(|file| file.take(MAX_COMPONENT as u64 + 1).read_to_end(&mut bytes))
         .map_err(|error| Failure::usage(format!("cannot read {name}: {error}")))?;

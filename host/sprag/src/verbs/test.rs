@@ -162,7 +162,8 @@ fn find_config(scenario: &Path) -> PathBuf {
 
 fn print(Report { file, schedules, took, result, .. }: &Report) -> Result<(), Failure> {
     let Err(problem) = result else {
-        let (file, seconds) = (terminal::safe(&file.display().to_string()), took.as_secs_f64());
+        let file = terminal::safe(&file.display().to_string());
+        let seconds = took.as_secs_f64();
         let plural = if *schedules == 1 { "" } else { "s" };
         return output::line(&format!(
             "{GOOD}ok{GOOD:#}      {file} {FAINT}({schedules} execution{plural}, {seconds:.1} s){FAINT:#}"

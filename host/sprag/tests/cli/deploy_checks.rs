@@ -208,8 +208,10 @@ const SQL_ENDPOINT: &str = "[[queue]]\nname = 'work'\n[[endpoint]]\nname = 'work
 
 #[test]
 fn pending_migrations_of_the_host_or_the_checkout_refuse_a_deployment() {
-    let (host, checkout) = (project(SQL_ENDPOINT), project(SQL_ENDPOINT));
-    let (view, added) = ("migrations/R__view.sql", "migrations/2_added.sql");
+    let host = project(SQL_ENDPOINT);
+    let checkout = project(SQL_ENDPOINT);
+    let view = "migrations/R__view.sql";
+    let added = "migrations/2_added.sql";
     for directory in [host.path(), checkout.path()] {
         write(directory, "migrations/1_items.sql", "CREATE TABLE item (n int)");
         write(directory, added, "CREATE TABLE added (n int)");

@@ -27,7 +27,8 @@ struct Target<'a> {
 
 /// Returns the entity's `max_message_size`, or `None` if there is no such entity.
 pub(super) fn check(node: &Node<'_>, entity: &EntityName, has_sessions: bool, config: &Config) -> Option<usize> {
-    let (label, entity_node) = (&node.label, node.get("entity"));
+    let label = &node.label;
+    let entity_node = node.get("entity");
     let Some((max_message_size, _)) = send_settings(entity, config) else {
         match entity.as_str().split_once('/') {
             Some((topic, _)) => node.reject("entity", format!("{label} cannot send to a subscription; use {topic:?}")),

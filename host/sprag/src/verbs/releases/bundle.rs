@@ -33,7 +33,8 @@ impl Bundle {
                     .help("a handler's name must be UTF-8 without commas; choose one with --name"));
             };
             if let Some(index) = bundle.names.iter().position(|other| other == name) {
-                let (first, second) = (files[index].display(), file.display());
+                let first = files[index].display();
+                let second = file.display();
                 return Err(Failure::usage(format!("{first} and {second} are both the handler {name}; deploy one")));
             }
             if bundle.bytes.len() + component.len() > MAX_DEPLOYMENT {

@@ -78,7 +78,9 @@ fn failures(RunCounts { runs, failures, .. }: RunCounts) -> String {
 }
 
 fn describe_trial(trial: &Trial) -> String {
-    let (version, percent, since) = (trial.version, trial.percent, output::time(trial.started_at).0);
+    let version = trial.version;
+    let percent = trial.percent;
+    let since = output::time(trial.started_at).0;
     let counts = |counts: RunCounts| {
         let failed = format!("{} of {} runs failed", failures(counts), grouped(counts.runs));
         match counts.stranded {

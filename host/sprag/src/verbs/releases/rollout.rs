@@ -32,7 +32,9 @@ pub(super) fn wait(
     is_quiet: bool,
 ) -> Result<(), Failure> {
     let started = sprag_clock::real::instant();
-    let (mut problems, mut commands, mut exit) = (Vec::new(), Vec::new(), Exit::TryAgain);
+    let mut problems = Vec::new();
+    let mut commands = Vec::new();
+    let mut exit = Exit::TryAgain;
     for handler in handlers {
         let name = terminal::id(handler.name.as_str());
         let progress = loop {
@@ -115,7 +117,8 @@ mod tests {
 
     fn assess_canary(state: &str, is_active: bool, second_host: Value) -> Progress {
         let change = json!({"name": "pay", "version": 2, "digest": "d", "state": "canary", "before": 1});
-        let (at, counts) = ("2027-01-01T00:00:00Z", json!({"runs": 0, "failures": 0}));
+        let at = "2027-01-01T00:00:00Z";
+        let counts = json!({"runs": 0, "failures": 0});
         let history = json!({
             "name": "pay",
             "versions": [{

@@ -58,7 +58,8 @@ fn format_difference(of_type: &ShadowType, difference: &ShadowDifference) -> Str
         text +=
             &format!("\n  {} at {}", terminal::id(example.event_id.as_str()), terminal::id(example.endpoint.as_str()));
         if example.live.is_some() || example.candidate.is_some() {
-            let (live, candidate) = (value(&example.live), value(&example.candidate));
+            let live = value(&example.live);
+            let candidate = value(&example.candidate);
             text += &format!("\n    {BAD}live       {live}{BAD:#}\n    {GOOD}candidate  {candidate}{GOOD:#}");
         }
     }

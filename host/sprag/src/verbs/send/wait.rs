@@ -93,7 +93,8 @@ impl<'a> Waiter<'a> {
 
     /// Prints every message's outcomes. A failure takes precedence over an unfinished message in the exit code.
     pub(super) fn wait(&self, messages: &[(Tracked, Sent)]) -> Result<Exit, Failure> {
-        let (started, sent_at) = (sprag_clock::real::instant(), sprag_clock::now());
+        let started = sprag_clock::real::instant();
+        let sent_at = sprag_clock::now();
         let mut exits = Vec::new();
         for (message, sent) in messages {
             let routed_at = message.due.unwrap_or(sent_at).max(sent_at).after(ROUTING_TIME);
@@ -101,7 +102,8 @@ impl<'a> Waiter<'a> {
                 if sent.unmatched {
                     break (Vec::new(), Some(unmatched(&message.id)));
                 }
-                let (is_routed, is_late) = (sprag_clock::now() >= routed_at, started.elapsed() >= self.args.timeout);
+                let is_routed = sprag_clock::now() >= routed_at;
+                let is_late = started.elapsed() >= self.args.timeout;
                 let (events, waiting) = self.poll(message)?;
                 if waiting.is_empty() && (is_routed || events.iter().any(|it| !it.duplicate || message.due.is_none())) {
                     let problem = events.is_empty().then(|| not_received(&message.id));
@@ -126,7 +128,8 @@ impl<'a> Waiter<'a> {
 
     /// The results so far, and the endpoints that have yet to process the message.
     fn poll(&self, message: &Tracked) -> Result<(Vec<EndpointResult>, Vec<&str>), Failure> {
-        let (mut results, mut waiting) = (Vec::new(), Vec::new());
+        let mut results = Vec::new();
+        let mut waiting = Vec::new();
         for (endpoint, before) in self.endpoints.iter().zip(&message.before) {
             let mut event = self.event(endpoint, message, before.is_some())?;
             let progress = |event: &Option<EventDetail>| event.as_ref().map(|it| (runs(it), it.duplicates));
@@ -148,7 +151,8 @@ impl<'a> Waiter<'a> {
                 && let Some(run) = detail.history.iter().rfind(|entry| entry.started_at.is_some())
             {
                 detail.event.outcome = run.outcome.unwrap_or(Outcome::Pending);
-                (detail.event.error, detail.event.reason) = (run.error.clone(), run.reason.clone());
+                detail.event.error = run.error.clone();
+                detail.event.reason = run.reason.clone();
             }
             if detail.event.outcome == Outcome::Pending {
                 waiting.push(endpoint.endpoint.as_str());
@@ -184,7 +188,8 @@ impl<'a> Waiter<'a> {
         if is_same_session && !may_be_taken {
             return Ok(Some(owner));
         }
-        let (id, since) = (format!("{}~", owner.event.event_id), is_same_session.then_some(owner.event.updated_at));
+        let id = format!("{}~", owner.event.event_id);
+        let since = is_same_session.then_some(owner.event.updated_at);
         let mut filter = json!({ "endpoint": endpoint.endpoint, "id": id, "session": message.session, "since": since });
         let mut page: Listing<Event> = self.get("events", &filter)?;
         while page.items.is_empty()
@@ -253,8 +258,10 @@ fn timed_out(id: &MessageId, endpoints: &[&str]) -> Failure {
 
 fn print(EndpointResult { detail, duplicate }: &EndpointResult) -> Result<(), Failure> {
     let event = &detail.event;
-    let (id, endpoint) = (terminal::id(event.event_id.as_str()), terminal::id(event.endpoint.as_str()));
-    let (outcome, style) = (event.outcome.name(), terminal::of_outcome(event.outcome));
+    let id = terminal::id(event.event_id.as_str());
+    let endpoint = terminal::id(event.endpoint.as_str());
+    let outcome = event.outcome.name();
+    let style = terminal::of_outcome(event.outcome);
     if *duplicate {
         return output::line(&format!("{FAINT}duplicate{FAINT:#} {id} at {endpoint}: already {outcome}"));
     }

@@ -153,7 +153,8 @@ impl Project for OnPostgres<'_> {
     }
 
     async fn postgres(&self) -> Result<Option<ScratchTables>, String> {
-        let (scratch, layout) = (Arc::clone(&self.server.scratch), self.layout.clone());
+        let scratch = Arc::clone(&self.server.scratch);
+        let layout = self.layout.clone();
         let created = self.server.runtime.spawn(async move { scratch.lock().await.recreate(layout).await });
         let empty = created.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
         empty.migrate(&self.migrations).await.map(Some).map_err(|error| error.to_string())

@@ -116,7 +116,9 @@ pub(crate) fn localize(mut config: Config) -> Config {
             declare_source(&mut config, &endpoint.source, remote);
         }
         endpoint.store = StoreRef::Embedded(endpoint.store.name().to_owned());
-        (endpoint.circuit, endpoint.resolver, endpoint.rabbitmq) = (None, None, None);
+        endpoint.circuit = None;
+        endpoint.resolver = None;
+        endpoint.rabbitmq = None;
         if let Some(inbox) = &mut endpoint.inbox {
             inbox.store = endpoint.store.clone();
             // A lease only separates concurrent copies, and scenarios run one message at a time.

@@ -31,7 +31,8 @@ fn required(config: &Config, name: &str) -> Vec<Entity> {
         add(Entity::Exchange { name: exchange.exchange.clone(), kind: exchange.kind.clone() });
     }
     for (_, source) in sources(config, name) {
-        let (queue, is_ordered) = (&source.queue, source.session_from.is_some());
+        let queue = &source.queue;
+        let is_ordered = source.session_from.is_some();
         add(Entity::Queue { name: queue.clone(), kind: source.queue_type.clone(), is_ordered });
         for binding in source.bindings.clone() {
             add(Entity::Exchange { name: binding.exchange.clone(), kind: binding.kind });
@@ -139,7 +140,9 @@ async fn apply(client: &Client, states: &[(Entity, State)]) -> Result<Report, Er
     if let Some(problem) = unmatched_bindings(client, states).await?.pop() {
         return Err(Error::Refused(problem));
     }
-    let (mut lines, mut done, mut untouched) = (Vec::new(), Vec::new(), Vec::new());
+    let mut lines = Vec::new();
+    let mut done = Vec::new();
+    let mut untouched = Vec::new();
     for (entity, state) in states {
         if let State::Exists(_) = state {
             lines.push(format!("kept {entity}"));
