@@ -59,8 +59,8 @@ impl Config {
             return None;
         }
         Some(format!(
-            "endpoint {:?}: inbox records expire after {} but a message can be redelivered after {longest} (retries {}, \
-             lock × deliveries {}); set inbox.retention to at least {longest}",
+            "endpoint {:?}: inbox records expire after {} but a message can be redelivered after {longest} \
+             (retries {}, lock × deliveries {}); set inbox.retention to at least {longest}",
             endpoint.name,
             show_duration(retention),
             show_duration(retries),

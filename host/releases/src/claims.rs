@@ -29,13 +29,13 @@ impl UncheckedChanges {
     }
 }
 
-/// This host's endpoints that take the handler.
+/// This host's endpoints that use the handler.
 pub(crate) fn endpoints_of(registry: &Registry, name: &HandlerName) -> Vec<EndpointName> {
     let endpoints = registry.endpoints().into_iter();
     endpoints.filter(|endpoint| endpoint.takes(name)).map(|endpoint| endpoint.endpoint).collect()
 }
 
-/// One entry for each endpoint that takes one of the handlers.
+/// One entry for each endpoint that uses one of the handlers.
 ///
 /// Their earlier types come from the record, because a changed file already serves when it is recorded.
 pub(crate) fn type_changes(registry: &Registry, record: &ReleaseRecord, handlers: &[Arc<Handler>]) -> Vec<TypeChange> {

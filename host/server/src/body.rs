@@ -17,7 +17,8 @@ use crate::{
 
 /// The largest request that is read: a body of 16 MiB in base64, with room to spare.
 pub const MAX_REQUEST: usize = 32 << 20;
-/// How long the rest of a refused body is discarded. Many clients read the response only after they have sent all of it.
+/// How long the rest of a refused body is discarded. Many clients read the response only after they have sent all of
+/// it.
 const LINGER: Duration = Duration::from_secs(10);
 /// A body of unknown length that outgrows this gets a buffer of the maximum size, which is resident only where used.
 const SMALL_BODY: usize = 256 << 10;

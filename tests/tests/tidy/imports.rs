@@ -1,7 +1,7 @@
 //! Finds which source files of a library or binary use each other's items.
 //!
 //! Files are found as the compiler finds them, through `mod` and `#[path]`, except for `#[cfg(test)]` modules. A
-//! re-export is not a use: whoever names the item uses the file that defines it. Method calls are not followed.
+//! re-export is not a use: a file that names the item uses the file that defines it. Method calls are not followed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,5 +1,5 @@
-//! Calls of release 0.3.0. It recorded no acceptances, and left a call's record unchanged when an operator cancelled its
-//! retry or skipped its lost message.
+//! Calls of release 0.3.0. It recorded no acceptances, and left a call's record unchanged when an operator cancelled
+//! its retry or skipped its lost message.
 
 use sprag_api::{Result, call::Answer};
 use sprag_core::{

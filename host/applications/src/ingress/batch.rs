@@ -90,7 +90,8 @@ struct Array<'a> {
     inner_paths: Vec<&'a [String]>,
 }
 
-/// The values other than null at which the paths end or have their first wildcard, each once and in the order of the text.
+/// The values other than null at which the paths end or have their first wildcard, each once and in the order of the
+/// text.
 fn find_arrays<'a>(json: &'a str, paths: &[&'a [String]]) -> Vec<Array<'a>> {
     let mut arrays: Vec<Array<'a>> = Vec::new();
     for &path in paths {

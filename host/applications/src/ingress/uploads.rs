@@ -1,7 +1,8 @@
 //! Bounds the memory of bodies whose signature cannot be checked yet.
 //!
 //! Anyone can begin an upload and never finish it. If a full budget refused new uploads, such clients would lock the
-//! provider out. So the oldest uploads make room instead: a provider's takes a moment, and is never the oldest for long.
+//! provider out. So the oldest uploads make room instead: a provider's takes a moment, and is never the oldest for
+//! long.
 
 use std::{
     collections::BTreeMap,

@@ -13,8 +13,8 @@ use sprag_api::time::Time;
 use sprag_core::{ids::EndpointName, time::Timestamp};
 use sprag_schedules::{Due, Expression, Missed, Schedule, Timetable, Zone};
 
-/// A schedule or timetable that a host lacks counts as removed once it is this overdue. A deployment that is rolled back
-/// sooner loses no times.
+/// A schedule or timetable that a host lacks counts as removed once it is this overdue. A deployment that is rolled
+/// back sooner loses no times.
 pub(super) const REMOVED_AFTER: Duration = Duration::from_secs(3600);
 /// How long the progress of a replaced timetable is kept after its last time.
 const RETENTION: Duration = Duration::from_secs(30 * 24 * 3600);

@@ -67,8 +67,9 @@ mod tests {
     fn the_wildcard_handler_receives_unclaimed_types() {
         let handler = |name: &str, types: &[&str], endpoints: &[&str]| {
             let handler = json!({
-                "name": name, "file": null, "digest": null, "event_types": types, "endpoints": endpoints, "state": "serving", "error": null,
-                "loaded_at": null, "isolation": null, "grants": [], "limits": {}, "running": [],
+                "name": name, "file": null, "digest": null, "event_types": types, "endpoints": endpoints,
+                "state": "serving", "error": null, "loaded_at": null, "isolation": null, "grants": [], "limits": {},
+                "running": [],
             });
             serde_json::from_value::<Handler>(handler).expect("a handler")
         };

@@ -14,7 +14,8 @@ use ureq::http::{Response, StatusCode};
 
 use super::{Client, LARGEST, TIMEOUT, with_query};
 
-/// A larger body waits for `100 Continue`. Otherwise a host that rejects it closes the connection, and its error is lost.
+/// A larger body waits for `100 Continue`. Otherwise a host that rejects it closes the connection, and its error is
+/// lost.
 const SMALL_BODY: usize = 64 << 10;
 
 /// The body of a call or a query.

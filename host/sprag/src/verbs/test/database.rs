@@ -30,7 +30,8 @@ use super::sandbox::Sandbox;
 /// Creating and dropping a database wait for checkpoints, which are slow on a busy server.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// The server of `--database`. Its own runtime keeps the reservation and handles signals, while scenarios run on others.
+/// The server of `--database`. Its own runtime keeps the reservation and handles signals, while scenarios run on
+/// others.
 pub(super) struct Server {
     runtime: Runtime,
     scratch: Arc<Mutex<Scratch>>,
@@ -89,8 +90,8 @@ impl Server {
         };
         if let Some(role) = layout.role.take_if(|role| !scratch.can_use_role(role)) {
             sprag_assembly::terminal::warn(&format!(
-                "the role {role:?} (sql_role) does not exist or is not granted to the user of --database; handlers' SQL \
-                 runs as that user, so privileges and row security are not tested"
+                "the role {role:?} (sql_role) does not exist or is not granted to the user of --database; handlers' \
+                 SQL runs as that user, so privileges and row security are not tested"
             ));
         }
         let schemas = scratch.foreign_schemas(&layout);

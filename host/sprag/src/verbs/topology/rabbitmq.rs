@@ -125,9 +125,9 @@ async fn unmatched_bindings(client: &Client, states: &[(Entity, State)]) -> Resu
     let mut problems = Vec::new();
     for (entity, state) in states {
         let (Entity::Exchange { name, .. }, State::Exists(_)) = (entity, state) else { continue };
-        let has_default_key = states.iter().any(
-            |(it, _)| matches!(it, Entity::Binding { exchange, routing_key, .. } if exchange == name && routing_key == "#"),
-        );
+        let has_default_key = states.iter().any(|(other, _)| {
+            matches!(other, Entity::Binding { exchange, routing_key, .. } if exchange == name && routing_key == "#")
+        });
         if has_default_key && client.is_unexpectedly_direct(entity).await? {
             problems
                 .push(format!("{entity} is direct, so the key \"#\" matches nothing; set the binding's `routing_key`"));
