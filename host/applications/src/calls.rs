@@ -24,7 +24,7 @@ use sprag_endpoints::{
 use sprag_worker::{EndpointConfig, signal::Signals};
 
 pub use self::target::EndpointFilter;
-use self::{legacy::QueueSearch, subscriber::Subscriber, target::Target};
+use self::{legacy::QueueSearch, subscriber::Subscriber, target::CallTarget};
 use crate::sender::TracedSender;
 
 pub struct CallService {
@@ -53,7 +53,7 @@ impl CallService {
         let given_id = message.message_id.clone();
         let id = given_id.clone().unwrap_or(random_id);
         Ticket::attach(&mut message, &id, &nonce);
-        let Target { endpoint, ttl } =
+        let CallTarget { endpoint, ttl } =
             target::select(&self.directory, entity, endpoint, is_allowed, Some(&message)).await?;
         check_id(endpoint, &message)?;
         let mut call = Subscriber::new(endpoint, id, Request::of(&message))?;

@@ -30,7 +30,7 @@ use crate::{
     persistent::Persistent,
     plan::Plan,
     rabbitmq::Connectors,
-    reload::{ReloadStatus, Reloader},
+    reload::{ConfigReloader, ReloadStatus},
     resources,
 };
 
@@ -61,7 +61,7 @@ pub(crate) async fn assemble(
     let inventory = Inventory::start(&foundation.engine, config).await?;
     let worker = stages::worker(config, &foundation, &handlers, &stores, &observers, lifecycle.stop_signal()).await?;
     let worker = worker.with_sinks(connectors.sinks.clone());
-    let reloader = Reloader {
+    let reloader = ConfigReloader {
         config: config.clone(),
         folder: plan.folder.clone(),
         listeners: foundation.network.credentials(),

@@ -2,7 +2,7 @@
 
 use sprag_api::shared::SharedState;
 use sprag_config::Config;
-use sprag_server::{Binding, Server, ServerConfig, ServerError, SharedDatabase, oidc::Provider};
+use sprag_server::{Server, ServerBinding, ServerConfig, ServerError, SharedDatabase, oidc::Provider};
 use sprag_store::membership::Membership;
 
 use crate::{
@@ -11,7 +11,11 @@ use crate::{
 };
 
 /// Reuses the sockets of `previous` where the addresses are unchanged.
-pub(crate) async fn bind(config: &Config, token: String, previous: &mut Option<Binding>) -> Result<Binding, Failure> {
+pub(crate) async fn bind(
+    config: &Config,
+    token: String,
+    previous: &mut Option<ServerBinding>,
+) -> Result<ServerBinding, Failure> {
     previous.take_if(|previous| previous.obstructs(config.host.console, config.host.applications));
     let settings = ServerConfig {
         listen: config.host.console,
@@ -24,7 +28,7 @@ pub(crate) async fn bind(config: &Config, token: String, previous: &mut Option<B
         let code = if matches!(error, ServerError::PortTaken(_)) { "SPR0402" } else { "SPR0104" };
         Failure::failed(error.to_string()).code(code)
     };
-    let binding = Binding::open(settings, previous.as_ref()).await.map_err(|error| {
+    let binding = ServerBinding::open(settings, previous.as_ref()).await.map_err(|error| {
         failure(error).help(
             "choose another address with [host] console or --console 127.0.0.1:0; a non-loopback address also needs \
              [host] console_names",
@@ -44,7 +48,7 @@ pub fn identity_provider(config: &Config) -> Result<Option<Provider>, Failure> {
 /// The server accepts no connections yet.
 pub(crate) async fn server(
     config: &Config,
-    binding: Binding,
+    binding: ServerBinding,
     provider: Option<Provider>,
     state: Option<SharedState>,
     membership: &Membership,

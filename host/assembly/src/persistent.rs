@@ -4,7 +4,7 @@ use std::{cell::RefCell, rc::Rc, sync::Arc, time::Duration};
 
 use sprag_config::Config;
 use sprag_runtime::Runtime;
-use sprag_server::Binding;
+use sprag_server::ServerBinding;
 use sprag_store::Store;
 
 use crate::{
@@ -26,7 +26,7 @@ pub(crate) struct Persistent {
     /// The owner's API token.
     pub token: String,
     /// Keeps the HTTP ports open, so that clients wait during a restart instead of being refused.
-    pub sockets: Option<Binding>,
+    pub sockets: Option<ServerBinding>,
     pub host_file: HostFileSlot,
     pub memory_store: Option<Arc<dyn Store>>,
     wasm: Option<Runtime>,

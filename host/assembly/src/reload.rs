@@ -35,7 +35,7 @@ impl ReloadStatus {
     }
 }
 
-pub(crate) struct Reloader {
+pub(crate) struct ConfigReloader {
     pub config: Config,
     pub folder: PathBuf,
     pub listeners: Credentials,
@@ -49,7 +49,7 @@ pub(crate) struct Reloader {
     pub requests: Arc<Notify>,
 }
 
-impl Part for Reloader {
+impl Part for ConfigReloader {
     fn health(&self) -> Option<HealthProbe> {
         let status = self.status.clone();
         Some(Box::new(move || status.checks()))
@@ -61,7 +61,7 @@ impl Part for Reloader {
     }
 }
 
-impl Reloader {
+impl ConfigReloader {
     /// Requests that arrive during a reload cause one more reload.
     async fn run(mut self) {
         let initial = self.config.clone();

@@ -43,7 +43,7 @@ pub struct Config {
     pub stores: BTreeMap<String, Database>,
     pub endpoints: Vec<Endpoint>,
     pub handlers: BTreeMap<HandlerName, HandlerConfig>,
-    pub ingresses: Vec<sprag_applications::ingress::Settings>,
+    pub ingresses: Vec<sprag_applications::ingress::IngressSettings>,
     pub webhooks: Vec<Webhook>,
     pub schedules: Vec<sprag_schedules::Schedule>,
     pub telemetry: Telemetry,

@@ -13,7 +13,7 @@ use toml::{
 };
 
 use crate::{
-    error::Finding,
+    error::ConfigFinding,
     schema::spellings,
     secrets::{self, SecretError, SecretFile},
     variables::Variable,
@@ -35,7 +35,7 @@ pub(crate) struct Document<'a> {
     pub variables: &'a [Variable],
     /// Leave `env:` and `file:` references unresolved.
     pub is_offline: bool,
-    pub findings: RefCell<Vec<Finding>>,
+    pub findings: RefCell<Vec<ConfigFinding>>,
 }
 
 impl<'a> Document<'a> {
@@ -54,7 +54,7 @@ impl<'a> Document<'a> {
         let column = lines.next_back().unwrap_or_default().chars().count() + 1;
         let at = variable.is_none().then(|| (lines.count() + 1, column));
         let variable = variable.map(|variable| variable.name.clone());
-        self.findings.borrow_mut().push(Finding { at, variable, code, text: text.to_string() });
+        self.findings.borrow_mut().push(ConfigFinding { at, variable, code, text: text.to_string() });
     }
 
     /// Reads the target of `env:NAME` or `file:PATH`. Other text is returned unchanged.

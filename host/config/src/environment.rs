@@ -13,7 +13,7 @@ use toml::{
 use crate::{
     document::{BAD_VALUE, DUPLICATE, Document, RESERVED_KEY, SYNTAX, UNKNOWN_KEY, UNKNOWN_NAME, nearest},
     file::root_key,
-    schema::{Key, Kind, spellings},
+    schema::{Kind, SchemaKey, spellings},
     secrets::is_reference,
     variables::{PREFIX, SEPARATOR, Variable, variable_part},
 };
@@ -51,7 +51,7 @@ struct Override<'i> {
 
 impl<'i> Override<'i> {
     /// `before` is the part of the variable's name that led here.
-    fn set(&self, table: &mut DeTable<'i>, section: Key, before: &str, path: &[&str]) -> Applied {
+    fn set(&self, table: &mut DeTable<'i>, section: SchemaKey, before: &str, path: &[&str]) -> Applied {
         let (first, rest) = path.split_first().expect("a split gives one part at least");
         let Some(key) = section.keys().find(|key| spellings(key.name).any(|name| variable_part(name) == **first))
         else {
@@ -98,7 +98,7 @@ impl<'i> Override<'i> {
     }
 
     /// The key's table, which is created if necessary. None if the file has another type, which validation reports.
-    fn table_of<'t>(&self, table: &'t mut DeTable<'i>, key: Key) -> Option<&'t mut DeTable<'i>> {
+    fn table_of<'t>(&self, table: &'t mut DeTable<'i>, key: SchemaKey) -> Option<&'t mut DeTable<'i>> {
         let is_replaced = match table.get(key.name).map(Spanned::get_ref) {
             None => true,
             Some(DeValue::String(_)) => key.kind() == Kind::TextOrTable,
@@ -114,7 +114,14 @@ impl<'i> Override<'i> {
         }
     }
 
-    fn set_in_entry(&self, table: &mut DeTable<'i>, section: Key, before: &str, name: &str, rest: &[&str]) -> Applied {
+    fn set_in_entry(
+        &self,
+        table: &mut DeTable<'i>,
+        section: SchemaKey,
+        before: &str,
+        name: &str,
+        rest: &[&str],
+    ) -> Applied {
         let prefix = format!("{before}{}{SEPARATOR}", variable_part(name));
         if rest.is_empty() {
             let example = section.keys().find(|key| key.name != "name").map_or("KEY", |key| key.name);
@@ -132,7 +139,7 @@ impl<'i> Override<'i> {
     fn find_entry(
         &self,
         known: &[String],
-        key: Key,
+        key: SchemaKey,
         before: &str,
         name: &str,
         rest: &[&str],
@@ -158,7 +165,7 @@ impl<'i> Override<'i> {
     }
 
     /// Sets a key that the user chooses. If the file has a matching key, its spelling is kept.
-    fn set_in_map(&self, table: &mut DeTable<'i>, key: Key, name: &str) -> Applied {
+    fn set_in_map(&self, table: &mut DeTable<'i>, key: SchemaKey, name: &str) -> Applied {
         let Some(map) = self.table_of(table, key) else { return Ok(()) };
         let known: Vec<String> = map.keys().map(|name| name.get_ref().to_string()).collect();
         let matching = match known.iter().any(|known| variable_part(known) == name) {
@@ -175,7 +182,7 @@ impl<'i> Override<'i> {
     }
 
     /// Converts the variable's text to the key's TOML type. Validation checks the value later.
-    fn value(&self, key: Key) -> Result<DeValue<'i>, OverrideError> {
+    fn value(&self, key: SchemaKey) -> Result<DeValue<'i>, OverrideError> {
         let text = self.value.trim();
         let is_list = text.starts_with('[');
         Ok(match key.kind() {
@@ -207,7 +214,7 @@ impl<'i> Override<'i> {
         })
     }
 
-    fn invalid(&self, key: Key) -> OverrideError {
+    fn invalid(&self, key: SchemaKey) -> OverrideError {
         let text = format!("`{}`: expected a value such as {}, not {:?}", key.name, key.example(), self.value);
         OverrideError(BAD_VALUE, text)
     }
@@ -250,7 +257,7 @@ fn suffix(rest: &[&str]) -> String {
     rest.iter().map(|part| format!("{SEPARATOR}{}", part.to_uppercase())).collect()
 }
 
-fn unknown_key(section: Key, before: &str, name: &str, rest: &[&str]) -> OverrideError {
+fn unknown_key(section: SchemaKey, before: &str, name: &str, rest: &[&str]) -> OverrideError {
     if let Some(key) = section.reserved().iter().find(|key| variable_part(key) == name) {
         return OverrideError(RESERVED_KEY, format!("`{key}` is not supported; remove the variable"));
     }

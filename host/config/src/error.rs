@@ -4,7 +4,7 @@ use std::{fmt, path::PathBuf};
 
 /// An error in the configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Finding {
+pub struct ConfigFinding {
     /// Line and column, from 1.
     pub at: Option<(usize, usize)>,
     /// The environment variable that supplied the value.
@@ -17,7 +17,7 @@ pub struct Finding {
 #[derive(Debug, Clone)]
 pub struct ConfigError {
     pub file: PathBuf,
-    pub findings: Vec<Finding>,
+    pub findings: Vec<ConfigFinding>,
 }
 
 impl fmt::Display for ConfigError {

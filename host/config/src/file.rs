@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::{
     config::Config,
     document::Node,
-    schema::{self, Key},
+    schema::{self, SchemaKey},
     sections::{
         endpoint, entities, handler, host, identity, ingress, schedule, servicebus, store, telemetry, tracking, webhook,
     },
@@ -62,8 +62,8 @@ pub fn json_schema() -> String {
 }
 
 /// The table whose keys are the file's sections.
-pub(crate) fn root_key() -> Key {
-    Key::root(&SCHEMA)
+pub(crate) fn root_key() -> SchemaKey {
+    SchemaKey::root(&SCHEMA)
 }
 
 impl File {

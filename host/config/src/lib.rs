@@ -29,7 +29,7 @@ mod warnings;
 pub use config::{Config, FILE};
 pub use defaults::{default_topic, folder_name};
 pub use document::nearest;
-pub use error::{ConfigError, Finding};
+pub use error::{ConfigError, ConfigFinding};
 pub use file::json_schema;
 pub use load::ReloadError;
 pub use sample::sample;

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, path::Path};
 use crate::{
     config::{Config, FILE},
     document::{Document, SYNTAX},
-    error::{ConfigError, Finding},
+    error::{ConfigError, ConfigFinding},
     secrets::read_text,
     variables::{self, Variable},
 };
@@ -63,7 +63,7 @@ impl Config {
 
     fn read(file: &Path, variables: &[Variable], is_offline: bool) -> Result<Self, ConfigError> {
         let invalid = |findings| ConfigError { file: file.to_owned(), findings };
-        let unreadable = |text| invalid(vec![Finding { at: None, variable: None, code: SYNTAX, text }]);
+        let unreadable = |text| invalid(vec![ConfigFinding { at: None, variable: None, code: SYNTAX, text }]);
         let text = read_text(file).map_err(|error| unreadable(format!("cannot be read: {error}")))?;
         let base = file.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
         let config = Document { is_offline, ..Document::new(&text, base, variables) }.parse().map_err(invalid)?;

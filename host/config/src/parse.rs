@@ -7,7 +7,7 @@ use crate::{
     config::Config,
     document::{BAD_VALUE, Document, Node, SYNTAX},
     environment,
-    error::Finding,
+    error::ConfigFinding,
     file::{File, root_key},
     short_form,
     validate::validate,
@@ -15,12 +15,12 @@ use crate::{
 };
 
 #[cfg(test)]
-pub(crate) fn parse(text: &str, base: &std::path::Path) -> Result<Config, Vec<Finding>> {
+pub(crate) fn parse(text: &str, base: &std::path::Path) -> Result<Config, Vec<ConfigFinding>> {
     Document::new(text, base, &[]).parse()
 }
 
 impl Document<'_> {
-    pub(crate) fn parse(self) -> Result<Config, Vec<Finding>> {
+    pub(crate) fn parse(self) -> Result<Config, Vec<ConfigFinding>> {
         let config = self.read();
         let mut findings = self.findings.into_inner();
         findings.sort_by_key(|finding| finding.at);

@@ -2,7 +2,7 @@
 
 use crate::{
     file::root_key,
-    schema::{Key, Kind},
+    schema::{Kind, SchemaKey},
 };
 
 const INTRODUCTION: &str = "\
@@ -33,7 +33,7 @@ pub fn sample() -> String {
         let optional = ["oidc", "embedded", "servicebus", "rabbitmq", "store", "ingress", "schedule", "webhook"];
         let is_enabled = !optional.contains(&section.name);
         text += &format!("\n{}{}{header}\n", comment("#", section), if is_enabled { "" } else { "# " });
-        let mut keys: Vec<Key> = section.element().keys().collect();
+        let mut keys: Vec<SchemaKey> = section.element().keys().collect();
         keys.sort_by_key(|key| !key.is_required);
         for key in keys {
             let mark = if is_enabled && (key.is_required || ENABLED.contains(&key.name)) { "" } else { "# " };
@@ -44,9 +44,9 @@ pub fn sample() -> String {
     text
 }
 
-fn write_nested_tables(text: &mut String, prefix: &str, parent: Key) {
+fn write_nested_tables(text: &mut String, prefix: &str, parent: SchemaKey) {
     for table in parent.element().keys() {
-        let describe = |key: Key| format!("{}#   {} = {}\n", comment("#  ", key), key.name, key.example());
+        let describe = |key: SchemaKey| format!("{}#   {} = {}\n", comment("#  ", key), key.name, key.example());
         let keys: String = table.element().keys().map(describe).collect();
         // A table that is allowed in two places is described once.
         if !keys.is_empty() && !text.contains(&keys) {
@@ -56,7 +56,7 @@ fn write_nested_tables(text: &mut String, prefix: &str, parent: Key) {
     }
 }
 
-fn comment(mark: &str, key: Key) -> String {
+fn comment(mark: &str, key: SchemaKey) -> String {
     let values = match (key.range(), key.strings("enum")) {
         (Some((min, max)), _) => format!(" Range: {min} to {max}."),
         (_, choices) if !choices.is_empty() => format!(" One of {}.", choices.join(", ")),

@@ -152,13 +152,13 @@ pub(crate) enum Kind {
 
 /// A key and its part of the schema.
 #[derive(Clone, Copy)]
-pub(crate) struct Key {
+pub(crate) struct SchemaKey {
     pub name: &'static str,
     pub schema: &'static Value,
     pub is_required: bool,
 }
 
-impl Key {
+impl SchemaKey {
     /// The table that a result of [`derive`] describes.
     pub(crate) fn root(schema: &'static Value) -> Self {
         Self { name: "", schema, is_required: true }

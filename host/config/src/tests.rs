@@ -2,7 +2,7 @@ use std::{path::Path, time::Duration};
 
 use sprag_core::ids::EntityName;
 
-use super::{document::Document, file::root_key, schema::Key, variables::Variable, *};
+use super::{document::Document, file::root_key, schema::SchemaKey, variables::Variable, *};
 
 fn parse_in(text: &str, base: &Path) -> Result<Config, String> {
     parse::parse(text, base).map_err(|findings| ConfigError { file: FILE.into(), findings }.to_string())
@@ -381,8 +381,8 @@ fn the_entities_in_docs_are_right() {
     assert_eq!(config.topics[0].subscriptions[1].forward_to, Some("letters".into()));
 }
 
-pub(super) fn all_keys() -> Vec<Key> {
-    fn below(parent: Key) -> Vec<Key> {
+pub(super) fn all_keys() -> Vec<SchemaKey> {
+    fn below(parent: SchemaKey) -> Vec<SchemaKey> {
         parent.element().keys().flat_map(|key| [vec![key], below(key)].concat()).collect()
     }
     below(root_key())
@@ -391,7 +391,7 @@ pub(super) fn all_keys() -> Vec<Key> {
 #[test]
 fn the_sample_shows_every_section() {
     let text = sample();
-    for Key { name, .. } in all_keys().into_iter().filter(|key| key.element().keys().next().is_some()) {
+    for SchemaKey { name, .. } in all_keys().into_iter().filter(|key| key.element().keys().next().is_some()) {
         let shown = [format!("[{name}]"), format!("[{name}."), format!("Keys of `{name}`"), format!(".{name}`:")];
         assert!(shown.iter().any(|shown| text.contains(shown)), "the sample does not show {name}");
     }

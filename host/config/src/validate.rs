@@ -11,12 +11,12 @@ use toml::de::DeValue;
 
 use super::{
     document::{BAD_VALUE, DUPLICATE, MISSING, Node, RESERVED_KEY, SECRET, UNKNOWN_KEY, nearest, suggest},
-    schema::{Key, Kind, spellings},
+    schema::{Kind, SchemaKey, spellings},
     secrets, units,
 };
 
 /// Returns `None` if the value is absent or has been reported as invalid.
-pub(super) fn validate(node: &Node<'_>, key: Key) -> Option<Value> {
+pub(super) fn validate(node: &Node<'_>, key: SchemaKey) -> Option<Value> {
     match (key.kind(), node.value?) {
         (Kind::Table | Kind::TextOrTable, DeValue::Table(_)) => Some(validate_table(node, key)),
         (Kind::Table, DeValue::Boolean(is_on)) if key.accepts_bool() => {
@@ -39,7 +39,7 @@ pub(super) fn read_secret(node: &Node<'_>) -> Option<String> {
     node.check(SECRET, node.document.dereference(node.check(SECRET, reference)?))
 }
 
-fn validate_table(node: &Node<'_>, table: Key) -> Value {
+fn validate_table(node: &Node<'_>, table: SchemaKey) -> Value {
     let known = table.strings("x-order");
     for (name, _) in node.table().into_iter().flatten() {
         let offset = name.span().start;
@@ -62,7 +62,7 @@ fn validate_table(node: &Node<'_>, table: Key) -> Value {
             }
         }
     }
-    let field = |key: Key| {
+    let field = |key: SchemaKey| {
         let name = key.name;
         let child = node.get(key.name);
         if key.is_required && child.value.is_none() {
@@ -84,7 +84,7 @@ fn validate_table(node: &Node<'_>, table: Key) -> Value {
 }
 
 /// One invalid item invalidates the list, so items and their nodes always have the same index.
-fn validate_list(node: &Node<'_>, list: Key) -> Option<Value> {
+fn validate_list(node: &Node<'_>, list: SchemaKey) -> Option<Value> {
     let items = node.items();
     if items.is_empty() && list.schema["minItems"] == 1 {
         let alternative = if list.is_required { "" } else { " or remove the key" };
@@ -103,7 +103,7 @@ fn validate_list(node: &Node<'_>, list: Key) -> Option<Value> {
     (values.len() == items.len()).then(|| values.into())
 }
 
-fn convert(node: &Node<'_>, value: &DeValue<'_>, key: Key) -> Result<Value, String> {
+fn convert(node: &Node<'_>, value: &DeValue<'_>, key: SchemaKey) -> Result<Value, String> {
     let found = match value {
         DeValue::Integer(number) => format!("the number {number}"),
         DeValue::Boolean(flag) => flag.to_string(),
@@ -162,7 +162,7 @@ fn convert(node: &Node<'_>, value: &DeValue<'_>, key: Key) -> Result<Value, Stri
     }
 }
 
-fn check_text(text: &str, key: Key) -> Result<(), String> {
+fn check_text(text: &str, key: SchemaKey) -> Result<(), String> {
     let choices = key.strings("enum");
     let length = text.chars().count() as u64;
     match (key.kind(), key.schema["maxLength"].as_u64()) {

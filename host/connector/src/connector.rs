@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use crate::{
     BrokerConnection, BrokerSource, ConnectorStatus, error::ConnectorError, intake::SourceIntake, lease,
-    queue::TargetQueue, shutdown::Shutdown,
+    queue::TargetQueue, shutdown::StopSignal,
 };
 
 /// The delays between attempts to connect to a broker.
@@ -38,7 +38,7 @@ impl<S: BrokerSource> Connector<S> {
 
     /// Runs until `shutdown` completes, and reconnects after every error.
     pub async fn run(self, ingress: Arc<dyn Ingress>, shutdown: BoxFuture<'static, ()>) {
-        let shutdown = Shutdown::new(shutdown);
+        let shutdown = StopSignal::new(shutdown);
         let mut backoff = RECONNECT;
         while let Err(error) = self.run_connection(&*ingress, &shutdown).await {
             if self.status.problem().is_none() {
@@ -53,7 +53,11 @@ impl<S: BrokerSource> Connector<S> {
 
     /// Connects first, so that a host that cannot reach the broker leaves the lease to the others. Closes the
     /// connection before it releases the lease, so that the next holder need not wait for this host's messages.
-    async fn run_connection(&self, ingress: &dyn Ingress, shutdown: &Shutdown) -> Result<(), ConnectorError<S::Error>> {
+    async fn run_connection(
+        &self,
+        ingress: &dyn Ingress,
+        shutdown: &StopSignal,
+    ) -> Result<(), ConnectorError<S::Error>> {
         let mut connection = match shutdown.interrupt(self.source.connect(&self.status)).await {
             Some(connection) => connection?,
             None => return Ok(()),

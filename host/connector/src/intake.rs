@@ -8,7 +8,7 @@ use tracing::{debug, info};
 
 use crate::{
     BrokerConnection, BrokerSubscription, ConnectorStatus, SourceBatch, error::ConnectorError, queue::TargetQueue,
-    shutdown::Shutdown,
+    shutdown::StopSignal,
 };
 
 const BACKLOG_POLL: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
@@ -19,7 +19,7 @@ pub(crate) struct SourceIntake<'a> {
     pub(crate) source_name: &'a str,
     pub(crate) target: TargetQueue<'a>,
     pub(crate) status: &'a ConnectorStatus,
-    pub(crate) shutdown: &'a Shutdown,
+    pub(crate) shutdown: &'a StopSignal,
 }
 
 impl SourceIntake<'_> {

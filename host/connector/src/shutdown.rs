@@ -5,9 +5,9 @@ use futures_util::{
     future::{BoxFuture, Shared},
 };
 
-pub(crate) struct Shutdown(Shared<BoxFuture<'static, ()>>);
+pub(crate) struct StopSignal(Shared<BoxFuture<'static, ()>>);
 
-impl Shutdown {
+impl StopSignal {
     pub(crate) fn new(signal: BoxFuture<'static, ()>) -> Self {
         Self(signal.shared())
     }

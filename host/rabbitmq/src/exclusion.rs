@@ -18,7 +18,7 @@ use tracing::warn;
 use crate::{
     Broker, Error,
     connection::Connection,
-    topology::{self, Client, Locks, QueueCounts},
+    topology::{self, Locks, QueueCounts, TopologyClient},
 };
 
 /// Polling for the predecessor's departure.
@@ -69,7 +69,7 @@ impl Exclusion {
 
     /// Uses its own connection, because a request for a dead lock occupies its channel for a minute.
     async fn wait_for_live_locks(&self) -> Result<Locks, Error> {
-        let client = Client::connect(&self.broker).await?;
+        let client = TopologyClient::connect(&self.broker).await?;
         let mut backoff = POLL;
         loop {
             let locks = client.locks(&self.queue).await?;

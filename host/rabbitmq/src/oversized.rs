@@ -19,7 +19,7 @@ use crate::{
     connection::short,
     mapping::ROUTING_HEADERS,
     publisher::BLOCKED,
-    topology::{Client, Entity, State},
+    topology::{Entity, Presence, TopologyClient},
 };
 
 /// The engines give the same reason.
@@ -34,7 +34,7 @@ pub(crate) fn side_queue(options: &SourceOptions) -> String {
 
 /// Returns once RabbitMQ has confirmed the copy. It has its own connection, which a resource alarm may block.
 pub(crate) async fn copy(broker: &Broker, options: &SourceOptions, delivery: &Delivery) -> Result<(), Error> {
-    let client = Client::connect(broker).await?;
+    let client = TopologyClient::connect(broker).await?;
     // The alarm may last until this source has emptied its queue.
     let alarm = async {
         while !client.0.status().blocked() {
@@ -51,10 +51,10 @@ pub(crate) async fn copy(broker: &Broker, options: &SourceOptions, delivery: &De
     result
 }
 
-async fn publish(client: &Client, options: &SourceOptions, delivery: &Delivery) -> Result<(), Error> {
+async fn publish(client: &TopologyClient, options: &SourceOptions, delivery: &Delivery) -> Result<(), Error> {
     let name = side_queue(options);
     let queue = Entity::Queue { name: name.clone(), kind: options.queue_type.clone(), is_ordered: false };
-    if client.inspect(&queue).await? == State::Missing {
+    if client.inspect(&queue).await? == Presence::Missing {
         client.create(&queue).await?;
     }
     let channel = client.0.channel().await?;

@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// An oversized message, and the result of copying it to the side queue.
-type Moved = (SizedDelivery, Result<(), Error>);
+type OversizedCopy = (SizedDelivery, Result<(), Error>);
 
 type QueueBatch = SourceBatch<QueueReceipt>;
 
@@ -46,7 +46,7 @@ pub struct QueueSubscription {
     has_received: Arc<AtomicBool>,
     consumer: OrderedConsumer,
     /// Has at most one task, which is aborted with the subscription.
-    moving: JoinSet<Moved>,
+    moving: JoinSet<OversizedCopy>,
     broker: Broker,
     options: Arc<SourceOptions>,
     converter: Arc<DeliveryConverter>,
@@ -101,7 +101,7 @@ impl QueueSubscription {
     }
 
     /// The dead letter for an oversized message. If the message could not be moved, that is the whole message.
-    fn dead_letter(&self, moved: Result<Moved, JoinError>) -> Result<QueueBatch, Error> {
+    fn dead_letter(&self, moved: Result<OversizedCopy, JoinError>) -> Result<QueueBatch, Error> {
         let (SizedDelivery { delivery, size }, result) =
             moved.map_err(|error| Error::Unavailable(format!("cannot move an oversized message: {error}")))?;
         let side_queue = oversized::side_queue(&self.options);

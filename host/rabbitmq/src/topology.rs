@@ -53,7 +53,7 @@ impl fmt::Display for Entity {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum State {
+pub enum Presence {
     Missing,
     Exists(Option<QueueCounts>),
     /// A binding between an existing exchange and queue. AMQP has no way to look it up.
@@ -77,9 +77,9 @@ pub struct Locks {
 }
 
 /// A connection for administration.
-pub struct Client(pub(crate) Connection);
+pub struct TopologyClient(pub(crate) Connection);
 
-impl Client {
+impl TopologyClient {
     pub async fn connect(broker: &Broker) -> Result<Self, Error> {
         broker.connect("topology").await.map(Self)
     }
@@ -88,15 +88,17 @@ impl Client {
         self.0.shut_down().await;
     }
 
-    pub async fn inspect(&self, entity: &Entity) -> Result<State, Error> {
+    pub async fn inspect(&self, entity: &Entity) -> Result<Presence, Error> {
         let found = match entity {
-            Entity::Exchange { name, .. } => self.find_exchange(name).await.map(|()| State::Exists(None)),
-            Entity::Queue { name, .. } => inspect_queue(&self.0, name).await.map(|counts| State::Exists(Some(counts))),
+            Entity::Exchange { name, .. } => self.find_exchange(name).await.map(|()| Presence::Exists(None)),
+            Entity::Queue { name, .. } => {
+                inspect_queue(&self.0, name).await.map(|counts| Presence::Exists(Some(counts)))
+            }
             Entity::Binding { exchange, queue, .. } => {
-                self.find_exchange(exchange).await.and(inspect_queue(&self.0, queue).await).map(|_| State::Unknown)
+                self.find_exchange(exchange).await.and(inspect_queue(&self.0, queue).await).map(|_| Presence::Unknown)
             }
         };
-        if matches!(found, Err(Error::NotFound(_))) { Ok(State::Missing) } else { found }
+        if matches!(found, Err(Error::NotFound(_))) { Ok(Presence::Missing) } else { found }
     }
 
     async fn find_exchange(&self, name: &str) -> Result<(), Error> {

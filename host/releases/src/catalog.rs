@@ -17,7 +17,7 @@ use crate::{
     },
     retirement::Retirement,
     router::VersionRouter,
-    serving::{FolderEntry, Serving, decide},
+    serving::{FolderEntry, ServingChoice, decide},
     status::{AppliedRecord, HandlerStatus, StatusBoard},
 };
 
@@ -100,10 +100,10 @@ impl HandlerCatalog {
         let load_error = status.filter(|_| is_stored).and_then(HandlerStatus::first_error);
         let state = match decision {
             _ if is_stored && handler.is_some() => "serving",
-            Serving::RetiredRelease => "retired",
+            ServingChoice::RetiredRelease => "retired",
             _ if load_error.is_some() => "refused",
             _ if is_stored => "loading",
-            Serving::RetiredFile => "retired",
+            ServingChoice::RetiredFile => "retired",
             _ if file.phase == Some(FilePhase::Compiling) => "loading",
             _ if file.phase == Some(FilePhase::Refused) => "refused",
             _ if handler.is_some() => "serving",

@@ -19,7 +19,7 @@ use crate::{
     record::{LiveSource, Release, ReleaseRecord, StoredTrial},
     router::VersionRouter,
     routes::{CanaryShare, LoadedTrial, VersionRoute},
-    serving::{Serving, StoredChoice},
+    serving::{ServingChoice, StoredChoice},
     shadow::ShadowFactory,
     status::{AppliedRecord, HandlerStatus, StatusBoard},
     store::ReleaseStore,
@@ -54,7 +54,7 @@ impl VersionLoader {
         let mut statuses = BTreeMap::new();
         for (name, release) in &record {
             let mut status = HandlerStatus { revision: release.revision, ..HandlerStatus::default() };
-            if let Some(Serving::Stored(choice)) = plan.get(name)
+            if let Some(ServingChoice::Stored(choice)) = plan.get(name)
                 && let Some(route) = self.load_route(name, release, choice, &mut status).await?
             {
                 routes.insert(name.clone(), route);

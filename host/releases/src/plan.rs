@@ -10,11 +10,11 @@ use sprag_runtime::{
 
 use crate::{
     record::ReleaseRecord,
-    serving::{FolderEntry, Serving, decide},
+    serving::{FolderEntry, ServingChoice, decide},
 };
 
 /// What should serve for each handler of a record.
-pub(crate) struct ServingPlan(BTreeMap<HandlerName, Serving>);
+pub(crate) struct ServingPlan(BTreeMap<HandlerName, ServingChoice>);
 
 impl ServingPlan {
     pub(crate) fn new(registry: &Registry, record: &ReleaseRecord) -> Self {
@@ -30,7 +30,7 @@ impl ServingPlan {
         Self(decisions)
     }
 
-    pub(crate) fn get(&self, name: &HandlerName) -> Option<Serving> {
+    pub(crate) fn get(&self, name: &HandlerName) -> Option<ServingChoice> {
         self.0.get(name).copied()
     }
 
@@ -42,9 +42,9 @@ impl ServingPlan {
         let mut overrides = BTreeMap::new();
         for (name, serving) in &self.0 {
             let deployment = match serving {
-                Serving::Stored(_) => loaded(name).map_or(Deployment::NotLoaded, Deployment::Serving),
-                Serving::RetiredRelease => Deployment::Retired,
-                Serving::Nothing | Serving::File(_) | Serving::RetiredFile => continue,
+                ServingChoice::Stored(_) => loaded(name).map_or(Deployment::NotLoaded, Deployment::Serving),
+                ServingChoice::RetiredRelease => Deployment::Retired,
+                ServingChoice::Nothing | ServingChoice::File(_) | ServingChoice::RetiredFile => continue,
             };
             overrides.insert(name.clone(), deployment);
         }

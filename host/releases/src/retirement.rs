@@ -12,7 +12,7 @@ use sprag_endpoints::EngineClock;
 use crate::{
     folder::control::FolderControl,
     record::{Release, ReleaseRecord},
-    serving::{FolderEntry, Serving, decide},
+    serving::{FolderEntry, ServingChoice, decide},
     store::ReleaseStore,
 };
 
@@ -27,7 +27,7 @@ impl Retirement {
     /// The folder comes first, because it refuses a handler that an endpoint lists.
     pub async fn retire(&self, name: &HandlerName) -> Result<()> {
         let has_file = self.folder.retire(name).await?;
-        let is_deployed = |serving: Serving| matches!(serving, Serving::Stored(_));
+        let is_deployed = |serving: ServingChoice| matches!(serving, ServingChoice::Stored(_));
         let has_release = self.change_if(name, is_deployed, |release| release.retire(self.clock.now())).await?;
         if has_file || has_release {
             return Ok(());
@@ -37,7 +37,7 @@ impl Retirement {
 
     /// The record comes first, so that the file of a deployed handler does not serve in between.
     pub async fn restore(&self, name: &HandlerName) -> Result<()> {
-        let is_retired = |serving: Serving| serving == Serving::RetiredRelease;
+        let is_retired = |serving: ServingChoice| serving == ServingChoice::RetiredRelease;
         let has_release = self.change_if(name, is_retired, Release::restore).await?;
         let has_file = self.folder.restore(name).await?;
         if has_file || has_release {
@@ -54,7 +54,7 @@ impl Retirement {
     async fn change_if(
         &self,
         name: &HandlerName,
-        applies: impl Fn(Serving) -> bool,
+        applies: impl Fn(ServingChoice) -> bool,
         change: impl Fn(&mut Release),
     ) -> Result<bool> {
         let change = |record: &mut ReleaseRecord| match record.get_mut(name) {

@@ -17,7 +17,7 @@ pub(crate) struct FolderEntry {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) enum Serving {
+pub(crate) enum ServingChoice {
     /// The handler has neither a loaded file nor a deployed version.
     Nothing,
     /// This host's own file.
@@ -50,7 +50,7 @@ pub(crate) enum FileRole {
     Superseded(LiveSource),
 }
 
-impl Serving {
+impl ServingChoice {
     /// Whether the record has decided, and not the folder.
     pub(crate) fn is_from_record(&self) -> bool {
         matches!(self, Self::Stored(_) | Self::RetiredRelease)
@@ -58,18 +58,18 @@ impl Serving {
 }
 
 /// What serves for one handler. `release` is its entry in the record.
-pub(crate) fn decide(folder: FolderEntry, release: Option<&Release>) -> Serving {
+pub(crate) fn decide(folder: FolderEntry, release: Option<&Release>) -> ServingChoice {
     let Some(release) = release.filter(|release| release.overrides_folder()) else {
         return match folder.loaded {
-            Some(digest) => Serving::File(digest),
-            None if folder.is_retired => Serving::RetiredFile,
-            None => Serving::Nothing,
+            Some(digest) => ServingChoice::File(digest),
+            None if folder.is_retired => ServingChoice::RetiredFile,
+            None => ServingChoice::Nothing,
         };
     };
     if release.is_retired {
-        return Serving::RetiredRelease;
+        return ServingChoice::RetiredRelease;
     }
-    Serving::Stored(StoredChoice {
+    ServingChoice::Stored(StoredChoice {
         live: release.live,
         trial: release.trial,
         needs_candidate: release.trial.is_some_and(|it| it.active_from.is_some() || it.earlier_percent.is_some()),
@@ -114,16 +114,16 @@ mod tests {
         release(json!({ "source": "command", "live": 1, "trial": trial }))
     }
 
-    fn describe(serving: Serving) -> String {
+    fn describe(serving: ServingChoice) -> String {
         let choice = match serving {
-            Serving::Nothing => return "nothing".to_owned(),
-            Serving::File(served) => {
+            ServingChoice::Nothing => return "nothing".to_owned(),
+            ServingChoice::File(served) => {
                 let content = ["one", "two", "new"].into_iter().find(|content| digest(content) == served);
                 return format!("file {}", content.unwrap());
             }
-            Serving::RetiredFile => return "retired file".to_owned(),
-            Serving::RetiredRelease => return "retired release".to_owned(),
-            Serving::Stored(choice) => choice,
+            ServingChoice::RetiredFile => return "retired file".to_owned(),
+            ServingChoice::RetiredRelease => return "retired release".to_owned(),
+            ServingChoice::Stored(choice) => choice,
         };
         let mut text = choice.live.map_or("no version".to_owned(), |live| format!("version {live}"));
         if let Some(trial) = choice.trial {

@@ -21,20 +21,20 @@ pub struct ServerConfig {
 }
 
 /// Bound sockets that do not accept connections yet.
-pub struct Binding {
+pub struct ServerBinding {
     pub(crate) config: ServerConfig,
     pub(crate) tokens: Arc<Tokens>,
-    pub(crate) main: Socket,
-    pub(crate) applications: Option<Socket>,
+    pub(crate) main: ListeningSocket,
+    pub(crate) applications: Option<ListeningSocket>,
 }
 
-impl Binding {
+impl ServerBinding {
     /// Binds the main listener. Reuses the socket and the sign-ins of `previous` where `config` allows it.
     pub async fn open(config: ServerConfig, previous: Option<&Self>) -> Result<Self, ServerError> {
         if !config.listen.ip().is_loopback() && config.names.is_empty() {
             return Err(ServerError::NotLoopback(config.listen));
         }
-        let main = Socket::open(config.listen, previous.map(|previous| &previous.main)).await?;
+        let main = ListeningSocket::open(config.listen, previous.map(|previous| &previous.main)).await?;
         let tokens = match previous.filter(|it| it.config.tokens == config.tokens && it.config.token == config.token) {
             Some(previous) => Arc::clone(&previous.tokens),
             None => Arc::new(Tokens::open(&config.token, &config.operator, config.tokens.clone())?),
@@ -44,13 +44,14 @@ impl Binding {
 
     /// Binds a second listener, which serves only the routes that are open to applications.
     pub async fn with_applications(self, listen: SocketAddr, previous: Option<&Self>) -> Result<Self, ServerError> {
-        let socket = Socket::open(listen, previous.and_then(|previous| previous.applications.as_ref())).await?;
+        let socket =
+            ListeningSocket::open(listen, previous.and_then(|previous| previous.applications.as_ref())).await?;
         Ok(Self { applications: Some(socket), ..self })
     }
 
     /// Whether a socket holds the port of one of these addresses, and cannot be reused for it.
     pub fn obstructs(&self, main: SocketAddr, applications: Option<SocketAddr>) -> bool {
-        let obstructs = |socket: &Socket, wanted: Option<SocketAddr>| {
+        let obstructs = |socket: &ListeningSocket, wanted: Option<SocketAddr>| {
             wanted != Some(socket.configured)
                 && applications.iter().chain([&main]).any(|it| it.port() == socket.address.port())
         };
@@ -62,19 +63,19 @@ impl Binding {
             config: self.config.clone(),
             tokens: Arc::clone(&self.tokens),
             main: self.main.try_clone()?,
-            applications: self.applications.as_ref().map(Socket::try_clone).transpose()?,
+            applications: self.applications.as_ref().map(ListeningSocket::try_clone).transpose()?,
         })
     }
 }
 
-pub(crate) struct Socket {
+pub(crate) struct ListeningSocket {
     listener: std::net::TcpListener,
     /// Differs from `address` if its port is 0.
     configured: SocketAddr,
     pub address: SocketAddr,
 }
 
-impl Socket {
+impl ListeningSocket {
     /// Binds `listen`, or reuses the previous socket if it is bound to it.
     async fn open(listen: SocketAddr, previous: Option<&Self>) -> Result<Self, ServerError> {
         if let Some(previous) = previous.filter(|previous| previous.configured == listen) {

@@ -34,7 +34,7 @@ pub mod tokens;
 pub mod wire;
 
 pub use self::{
-    binding::{Binding, ServerConfig},
+    binding::{ServerBinding, ServerConfig},
     documented::{Documented, Signature, route},
     error::ServerError,
     metrics::Metrics,

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use crate::{
     authentication::Authenticator,
-    binding::{Binding, Socket},
+    binding::{ListeningSocket, ServerBinding},
     error::ServerError,
     gate::GateState,
     host_names::HostNames,
@@ -34,7 +34,7 @@ pub struct SharedDatabase {
 
 /// A bound server that does not serve yet. Its accessors give route sets the parts that they need.
 pub struct Server {
-    binding: Binding,
+    binding: ServerBinding,
     tokens: Arc<TokenStore>,
     state: Arc<GateState>,
     begin_shutdown: watch::Sender<bool>,
@@ -44,7 +44,7 @@ pub struct Server {
 impl Server {
     /// With a `provider`, its tokens are accepted too.
     pub async fn new(
-        binding: Binding,
+        binding: ServerBinding,
         provider: Option<Provider>,
         database: Option<SharedDatabase>,
     ) -> Result<Self, ServerError> {
@@ -87,7 +87,7 @@ impl Server {
     }
 
     /// Keeps the sockets open for the server that replaces this one.
-    pub fn handover(&self) -> Result<Binding, ServerError> {
+    pub fn handover(&self) -> Result<ServerBinding, ServerError> {
         self.binding.try_clone()
     }
 
@@ -112,7 +112,7 @@ impl Server {
         stop: BoxFuture<'static, ()>,
     ) -> Result<(), ServerError> {
         let Self { binding, tokens, state, begin_shutdown, shutdown } = self;
-        let application_listener = binding.applications.map(Socket::into_listener).transpose()?;
+        let application_listener = binding.applications.map(ListeningSocket::into_listener).transpose()?;
         let probes = Arc::new(Probes::new(health, state.hosts.is_loopback_only()));
         let main_router = router::main(&routes, &state, &probes, metrics);
         let application_router = router::applications(&routes, &state, &probes);

@@ -14,7 +14,7 @@ use sprag_worker::EndpointConfig;
 /// Whether the caller may read the answers of an endpoint. Forwarding can take a call to one that it may not.
 pub type EndpointFilter<'a> = dyn Fn(&EndpointName) -> bool + Sync + 'a;
 
-pub(super) struct Target<'a> {
+pub(super) struct CallTarget<'a> {
     pub(super) endpoint: &'a EndpointConfig,
     /// How long the message may wait in the endpoint's source.
     pub(super) ttl: Option<Duration>,
@@ -27,7 +27,7 @@ pub(super) async fn select<'a>(
     endpoint: Option<&EndpointName>,
     is_allowed: &EndpointFilter<'_>,
     message: Option<&Message>,
-) -> Result<Target<'a>> {
+) -> Result<CallTarget<'a>> {
     let named = endpoint.map(|name| directory.endpoint(name)).transpose()?;
     let support = directory.transport_of(entity).await?.call_support().ok_or_else(|| {
         Error::Invalid(format!(
@@ -53,7 +53,7 @@ pub(super) async fn select<'a>(
     match reached[..] {
         [endpoint] => {
             let ttl = destinations.iter().find(|it| is_source(it, endpoint)).and_then(|it| it.ttl);
-            return Ok(Target { endpoint, ttl });
+            return Ok(CallTarget { endpoint, ttl });
         }
         [] => {}
         _ => {

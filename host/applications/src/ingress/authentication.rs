@@ -7,7 +7,7 @@ use super::{
     batch::Split,
     delivery::{Delivery, Event},
     selector::Selector,
-    signature::{Encoding, Key, Rejection, Scheme},
+    signature::{Encoding, Rejection, Scheme, SigningKey},
 };
 
 #[derive(Debug, Clone)]
@@ -29,11 +29,11 @@ pub struct TokenSource {
 pub struct Verifier {
     pub proof: Proof,
     /// A proof made with any of these is valid.
-    pub keys: Vec<Key>,
+    pub keys: Vec<SigningKey>,
 }
 
 /// The scheme and the key of a valid signature.
-pub(super) type Signer<'a> = (&'a Scheme, &'a Key);
+pub(super) type Signer<'a> = (&'a Scheme, &'a SigningKey);
 
 /// Accepts a request that satisfies one of the verifiers. The rejection is that of the last one that it attempts.
 pub(super) fn authenticate<'v>(
@@ -68,7 +68,7 @@ impl Proof {
 
 impl TokenSource {
     /// A token in the JSON must be in each event of a batch, or one valid event would vouch for the others.
-    fn verify_all(&self, keys: &[Key], delivery: &Delivery<'_>, split: &Split) -> Result<(), Rejection> {
+    fn verify_all(&self, keys: &[SigningKey], delivery: &Delivery<'_>, split: &Split) -> Result<(), Rejection> {
         let events = match self.selector {
             Selector::Json(_) => split.events(delivery).map_err(Rejection::Signature)?,
             _ => Vec::new(),
@@ -79,7 +79,7 @@ impl TokenSource {
         events.iter().try_for_each(|event| self.verify(keys, event))
     }
 
-    pub(super) fn verify(&self, keys: &[Key], event: &Event<'_>) -> Result<(), Rejection> {
+    pub(super) fn verify(&self, keys: &[SigningKey], event: &Event<'_>) -> Result<(), Rejection> {
         let location = match &self.selector {
             Selector::Header(name) => format!("the header {name}"),
             Selector::Query(name) => format!("the query parameter {name}"),

@@ -44,12 +44,17 @@ struct Splitter<'a> {
 }
 
 /// Where an element stands: the enclosing value, and the path from there to its array.
-type Position<'a> = (Rc<Parent<'a>>, &'a [String]);
+type ElementLocation<'a> = (Rc<Parent<'a>>, &'a [String]);
 
 impl<'a> Splitter<'a> {
     /// A value that has none of the arrays is an event itself, and so is one that stands in the place of an array. An
     /// unexpected shape therefore loses nothing.
-    fn visit(&mut self, json: &'a str, paths: &[&'a [String]], position: Option<Position<'a>>) -> Result<(), String> {
+    fn visit(
+        &mut self,
+        json: &'a str,
+        paths: &[&'a [String]],
+        position: Option<ElementLocation<'a>>,
+    ) -> Result<(), String> {
         let arrays = find_arrays(json, paths);
         if !arrays.iter().any(|array| array.json.starts_with('[')) {
             return self.push(json, position);
@@ -67,7 +72,7 @@ impl<'a> Splitter<'a> {
         Ok(())
     }
 
-    fn push(&mut self, json: &'a str, position: Option<Position<'a>>) -> Result<(), String> {
+    fn push(&mut self, json: &'a str, position: Option<ElementLocation<'a>>) -> Result<(), String> {
         if self.events.len() == MAX_EVENTS {
             return Err(format!("the batch has more than {MAX_EVENTS} events; configure smaller ones at the provider"));
         }

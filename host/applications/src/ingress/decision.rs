@@ -25,7 +25,7 @@ const MAX_BATCH_GROWTH: usize = 64 << 20;
 
 /// One `[[ingress]]`.
 #[derive(Debug, Clone)]
-pub struct Settings {
+pub struct IngressSettings {
     pub name: String,
     pub entity: EntityName,
     /// A request must satisfy one of these.
@@ -63,7 +63,7 @@ pub(super) struct Events {
     pub missing: BTreeSet<&'static str>,
 }
 
-impl Settings {
+impl IngressSettings {
     pub(super) fn allows(&self, method: &Method) -> bool {
         method == Method::POST || self.handshakes.iter().any(|handshake| handshake.method == method)
     }

@@ -2,7 +2,7 @@
 
 use axum::http::Method;
 
-use super::{authentication::TokenSource, delivery::Event, reply::Reply, selector::Condition, signature::Key};
+use super::{authentication::TokenSource, delivery::Event, reply::Reply, selector::Condition, signature::SigningKey};
 
 #[derive(Debug, Clone)]
 pub struct Handshake {
@@ -20,7 +20,7 @@ pub enum Guard {
     /// Like an event.
     Verify,
     /// By a token of its own.
-    Token(TokenSource, Key),
+    Token(TokenSource, SigningKey),
 }
 
 impl Handshake {

@@ -42,18 +42,18 @@ use sprag_server::{
 pub use self::{
     authentication::{Proof, TokenSource, Verifier},
     batch::Split,
-    decision::Settings,
+    decision::IngressSettings,
     handshake::{Guard, Handshake},
     message::Mapping,
     pointer::Pointer,
     reply::{Reply, Text},
     selector::{Condition, Selector, header_name},
-    signature::{Algorithm, Encoding, Key, Scheme, SignedContent, TimestampSource},
+    signature::{Encoding, HmacAlgorithm, Scheme, SignedContent, SigningKey, TimestampSource},
 };
 use self::{
     decision::{Decision, Events},
     signature::Rejection,
-    statistics::{Outcome, Statistics},
+    statistics::{RequestOutcome, Statistics},
     uploads::Uploads,
 };
 use crate::sender::TracedSender;
@@ -70,8 +70,8 @@ pub struct Ingresses {
 }
 
 impl Ingresses {
-    pub fn new(settings: &[Settings]) -> Arc<Self> {
-        let entry = |settings: &Settings| {
+    pub fn new(settings: &[IngressSettings]) -> Arc<Self> {
+        let entry = |settings: &IngressSettings| {
             let statistics = Statistics::new(&settings.name);
             let unverified = Uploads::new(UNVERIFIED_BYTES.max(4 * settings.max_body_bytes));
             let ingress = Ingress { settings: RwLock::new(Arc::new(settings.clone())), statistics, unverified };
@@ -81,7 +81,7 @@ impl Ingresses {
     }
 
     /// Applies reloaded secrets to later requests.
-    pub fn reload(&self, settings: &[Settings]) {
+    pub fn reload(&self, settings: &[IngressSettings]) {
         for settings in settings {
             if let Some(ingress) = self.by_name.get(&settings.name) {
                 *ingress.settings.write() = Arc::new(settings.clone());
@@ -117,7 +117,7 @@ async fn receive(
 }
 
 struct Ingress {
-    settings: RwLock<Arc<Settings>>,
+    settings: RwLock<Arc<IngressSettings>>,
     statistics: Statistics,
     unverified: Uploads,
 }
@@ -132,28 +132,33 @@ impl Ingress {
         let body = self.read_body(&settings, &parts.headers, body).await?;
         match settings.decide(&parts, body, sprag_clock::now()) {
             Decision::Handshake(response) => {
-                self.statistics.count(Outcome::Ignored);
+                self.statistics.count(RequestOutcome::Ignored);
                 Ok(response)
             }
             Decision::UnknownHandshake => {
                 let detail = format!("the {} request matches no `handshake`", parts.method);
-                Err(self.refuse(Outcome::Unreadable, Problem::new(BAD_REQUEST, detail)))
+                Err(self.refuse(RequestOutcome::Unreadable, Problem::new(BAD_REQUEST, detail)))
             }
             Decision::Reject(rejection, reply) => {
                 let (outcome, cause) = match rejection {
-                    Rejection::Signature(cause) => (Outcome::BadSignature, cause),
-                    Rejection::Timestamp(cause) => (Outcome::BadTimestamp, cause),
+                    Rejection::Signature(cause) => (RequestOutcome::BadSignature, cause),
+                    Rejection::Timestamp(cause) => (RequestOutcome::BadTimestamp, cause),
                 };
                 let problem = Problem::new((reply.status.unwrap_or(UNVERIFIED.0), UNVERIFIED.1), cause);
                 Ok(reply.apply_to(self.refuse(outcome, problem).into_response()))
             }
-            Decision::TooLarge(cause) => Err(self.refuse(Outcome::TooLarge, Problem::new(TOO_LARGE, cause))),
+            Decision::TooLarge(cause) => Err(self.refuse(RequestOutcome::TooLarge, Problem::new(TOO_LARGE, cause))),
             Decision::Store(events, reply) => Ok(reply.apply_to(self.store(&settings, events, sender).await?)),
         }
     }
 
     /// Stores all events or none, and returns the default acknowledgement.
-    async fn store(&self, settings: &Settings, events: Events, sender: &TracedSender) -> Result<Response, Problem> {
+    async fn store(
+        &self,
+        settings: &IngressSettings,
+        events: Events,
+        sender: &TracedSender,
+    ) -> Result<Response, Problem> {
         let Events { messages, ignored, first_incomplete, missing } = events;
         if messages.is_empty() {
             return Ok(self.ignore(ignored.first().copied().unwrap_or("the batch is empty")));
@@ -161,16 +166,16 @@ impl Ingress {
         let total = messages.len() + ignored.len();
         // Unlike a send, this keeps the reserved ids that only a verified webhook may have.
         let sent = sender.send(&settings.entity, messages, None).await;
-        let sent = sent.map_err(|error| self.refuse(Outcome::NotStored, error.into()))?;
+        let sent = sent.map_err(|error| self.refuse(RequestOutcome::NotStored, error.into()))?;
         let stored = sent.iter().filter(|sent| !sent.unmatched);
         let ids: Vec<&str> = stored.filter_map(|sent| Some(sent.message_id.as_ref()?.as_str())).collect();
         let Some(first_id) = ids.first() else { return Ok(self.ignore("the event matched no subscription")) };
         match first_incomplete {
-            None => self.statistics.count(Outcome::Accepted),
+            None => self.statistics.count(RequestOutcome::Accepted),
             Some(id) => {
                 let keys = Vec::from_iter(missing).join(", ");
                 let detail = format!("stored {id:?} with a fallback, because it has no value for {keys}");
-                self.statistics.warn(Outcome::Incomplete, &detail);
+                self.statistics.warn(RequestOutcome::Incomplete, &detail);
             }
         }
         let acknowledgement = if settings.split.is_enabled() {
@@ -181,7 +186,7 @@ impl Ingress {
         Ok(Json(acknowledgement).into_response())
     }
 
-    async fn read_body(&self, settings: &Settings, headers: &HeaderMap, body: Body) -> Result<Bytes, Problem> {
+    async fn read_body(&self, settings: &IngressSettings, headers: &HeaderMap, body: Body) -> Result<Bytes, Problem> {
         let limit = settings.max_body_bytes;
         let upload = self.unverified.begin();
         let reading = body::read_metered(headers, body, limit, |bytes| upload.grow(bytes));
@@ -189,7 +194,7 @@ impl Ingress {
             biased;
             () = upload.evicted() => {
                 let detail = "the body arrived too slowly, and newer webhooks needed its memory";
-                return Err(self.refuse(Outcome::NotStored, Error::Unavailable(detail.to_owned()).into()));
+                return Err(self.refuse(RequestOutcome::NotStored, Error::Unavailable(detail.to_owned()).into()));
             }
             result = tokio::time::timeout(BODY_TIMEOUT, reading) => result,
         };
@@ -197,23 +202,23 @@ impl Ingress {
             Ok(Ok(body)) => Ok(body),
             Ok(Err(problem)) if problem.status == TOO_LARGE.0.as_u16() => {
                 let detail = format!("the body exceeds {limit} bytes, the `max_message_size` of its destination");
-                Err(self.refuse(Outcome::TooLarge, Problem::new(TOO_LARGE, detail)))
+                Err(self.refuse(RequestOutcome::TooLarge, Problem::new(TOO_LARGE, detail)))
             }
-            Ok(Err(problem)) => Err(self.refuse(Outcome::Unreadable, problem)),
+            Ok(Err(problem)) => Err(self.refuse(RequestOutcome::Unreadable, problem)),
             Err(_) => {
                 let detail = format!("the body did not arrive within {} s", BODY_TIMEOUT.as_secs());
-                Err(self.refuse(Outcome::Unreadable, Problem::new(TIMED_OUT, detail)))
+                Err(self.refuse(RequestOutcome::Unreadable, Problem::new(TIMED_OUT, detail)))
             }
         }
     }
 
-    fn refuse(&self, outcome: Outcome, problem: Problem) -> Problem {
+    fn refuse(&self, outcome: RequestOutcome, problem: Problem) -> Problem {
         self.statistics.warn(outcome, &format!("refused a request: {} [{}]", problem.detail, problem.code));
         problem
     }
 
     fn ignore(&self, reason: &str) -> Response {
-        self.statistics.count(Outcome::Ignored);
+        self.statistics.count(RequestOutcome::Ignored);
         Json(json!({ "status": "ignored", "reason": reason })).into_response()
     }
 }

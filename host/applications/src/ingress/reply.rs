@@ -12,10 +12,10 @@ use super::{authentication::Signer, delivery::Event, selector::Selector};
 
 /// Text with placeholders such as `{query:challenge}`. Other braces, like those of JSON, are literal.
 #[derive(Debug, Clone)]
-pub struct Text(Vec<Part>);
+pub struct Text(Vec<TextPart>);
 
 #[derive(Debug, Clone)]
-enum Part {
+enum TextPart {
     Literal(String),
     Value(Selector),
     Hmac(Selector),
@@ -32,14 +32,14 @@ impl FromStr for Text {
             let (name, after) = rest[start + 1..].split_once('}').ok_or_else(unclosed)?;
             let placeholder = match name.strip_prefix("hmac:").map(str::parse).transpose()? {
                 // Anyone who has seen one signed request could have any text in its query or headers signed.
-                Some(selector @ (Selector::Json(_) | Selector::Form(_))) => Part::Hmac(selector),
+                Some(selector @ (Selector::Json(_) | Selector::Form(_))) => TextPart::Hmac(selector),
                 Some(_) => return Err(format!("{{{name}}} must read the signed body, with `json:` or `form:`")),
-                None => Part::Value(name.parse()?),
+                None => TextPart::Value(name.parse()?),
             };
-            parts.extend([Part::Literal(rest[..start].to_owned()), placeholder]);
+            parts.extend([TextPart::Literal(rest[..start].to_owned()), placeholder]);
             rest = after;
         }
-        parts.push(Part::Literal(rest.to_owned()));
+        parts.push(TextPart::Literal(rest.to_owned()));
         Ok(Self(parts))
     }
 }
@@ -55,10 +55,10 @@ fn find_placeholder(text: &str) -> Option<usize> {
 impl Text {
     /// A placeholder without a value becomes empty.
     fn render(&self, event: &Event<'_>, signer: Option<Signer<'_>>, escape: fn(&str) -> String) -> String {
-        let render_part = |part: &Part| match part {
-            Part::Literal(text) => Some(text.clone()),
-            Part::Value(selector) => Some(escape(&event.scalar(selector)?)),
-            Part::Hmac(selector) => {
+        let render_part = |part: &TextPart| match part {
+            TextPart::Literal(text) => Some(text.clone()),
+            TextPart::Value(selector) => Some(escape(&event.scalar(selector)?)),
+            TextPart::Hmac(selector) => {
                 let (scheme, key) = signer?;
                 Some(scheme.sign_text(key, &event.scalar(selector)?))
             }
@@ -97,27 +97,28 @@ impl Reply {
             if framing.contains(name) {
                 return Err(format!("`headers` cannot set {name}; it follows from `body` and `content_type`"));
             }
-            if text.0.iter().any(|part| matches!(part, Part::Literal(text) if HeaderValue::from_str(text).is_err())) {
+            if text.0.iter().any(|part| matches!(part, TextPart::Literal(text) if HeaderValue::from_str(text).is_err()))
+            {
                 return Err(format!("the header {name} has control characters"));
             }
         }
         Ok(Self { status, body: body.map(str::parse).transpose()?, content_type: content_type.transpose()?, headers })
     }
 
-    fn parts(&self) -> impl Iterator<Item = &Part> {
+    fn parts(&self) -> impl Iterator<Item = &TextPart> {
         self.body.iter().chain(self.headers.iter().map(|(_, text)| text)).flat_map(|text| &text.0)
     }
 
     /// The selectors of all placeholders.
     pub fn selectors(&self) -> impl Iterator<Item = &Selector> {
         self.parts().filter_map(|part| match part {
-            Part::Literal(_) => None,
-            Part::Value(selector) | Part::Hmac(selector) => Some(selector),
+            TextPart::Literal(_) => None,
+            TextPart::Value(selector) | TextPart::Hmac(selector) => Some(selector),
         })
     }
 
     pub fn has_hmac(&self) -> bool {
-        self.parts().any(|part| matches!(part, Part::Hmac(_)))
+        self.parts().any(|part| matches!(part, TextPart::Hmac(_)))
     }
 
     pub(super) fn render(&self, event: &Event<'_>, signer: Option<Signer<'_>>) -> Rendered {

@@ -15,7 +15,7 @@ use super::{delivery::Delivery, selector::header_name, template};
 const MAX_UNIX_SECONDS: i64 = 100_000_000_000;
 
 #[derive(Debug, Clone, Copy)]
-pub enum Algorithm {
+pub enum HmacAlgorithm {
     Sha1,
     Sha256,
     Sha512,
@@ -47,9 +47,9 @@ impl Encoding {
 }
 
 #[derive(Clone)]
-pub struct Key(pub Vec<u8>);
+pub struct SigningKey(pub Vec<u8>);
 
-impl fmt::Debug for Key {
+impl fmt::Debug for SigningKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Key")
     }
@@ -57,10 +57,10 @@ impl fmt::Debug for Key {
 
 /// The bytes that a provider signs, such as `{timestamp}.{body}`.
 #[derive(Debug, Clone)]
-pub struct SignedContent(Vec<Part>);
+pub struct SignedContent(Vec<SignedPart>);
 
 #[derive(Debug, Clone, PartialEq)]
-enum Part {
+enum SignedPart {
     Literal(String),
     Body,
     /// The names and values of a form, sorted and without separators.
@@ -75,17 +75,17 @@ impl FromStr for SignedContent {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let parts = template::parse(text, Part::Literal, |name| match (name, name.strip_prefix("header:")) {
-            ("body", _) => Ok(Part::Body),
-            ("sorted-form", _) => Ok(Part::SortedForm),
-            ("query", _) => Ok(Part::Query),
-            ("timestamp", _) => Ok(Part::Timestamp),
-            (_, Some(name)) => header_name(name).map(Part::Header),
+        let parts = template::parse(text, SignedPart::Literal, |name| match (name, name.strip_prefix("header:")) {
+            ("body", _) => Ok(SignedPart::Body),
+            ("sorted-form", _) => Ok(SignedPart::SortedForm),
+            ("query", _) => Ok(SignedPart::Query),
+            ("timestamp", _) => Ok(SignedPart::Timestamp),
+            (_, Some(name)) => header_name(name).map(SignedPart::Header),
             _ => {
                 Err(format!("{{{name}}} is not {{body}}, {{sorted-form}}, {{query}}, {{timestamp}} or {{header:NAME}}"))
             }
         })?;
-        if !parts.contains(&Part::Body) && !parts.contains(&Part::SortedForm) {
+        if !parts.contains(&SignedPart::Body) && !parts.contains(&SignedPart::SortedForm) {
             let reason = "otherwise one signature would be valid for any body";
             return Err(format!("it must contain {{body}} or {{sorted-form}}; {reason}"));
         }
@@ -95,7 +95,7 @@ impl FromStr for SignedContent {
 
 impl SignedContent {
     pub fn has_timestamp(&self) -> bool {
-        self.0.contains(&Part::Timestamp)
+        self.0.contains(&SignedPart::Timestamp)
     }
 }
 
@@ -111,7 +111,7 @@ pub struct TimestampSource {
 pub struct Scheme {
     pub header: HeaderName,
     pub prefix: String,
-    pub algorithm: Algorithm,
+    pub algorithm: HmacAlgorithm,
     pub encoding: Encoding,
     pub timestamp: Option<TimestampSource>,
     pub content: SignedContent,
@@ -128,28 +128,28 @@ impl Scheme {
     /// Returns the key that has signed the request.
     pub(super) fn verify<'k>(
         &self,
-        keys: &'k [Key],
+        keys: &'k [SigningKey],
         delivery: &Delivery<'_>,
         now: Timestamp,
-    ) -> Result<&'k Key, Rejection> {
+    ) -> Result<&'k SigningKey, Rejection> {
         let headers = delivery.headers;
         let signatures = self.read_signatures(headers)?;
         let timestamp = self.timestamp.as_ref().map(|source| source.read(headers)).transpose()?.unwrap_or_default();
         let content = self.content.0.iter().map(|part| match part {
-            Part::Literal(text) => Ok(Cow::Borrowed(text.as_bytes())),
-            Part::Body => Ok(Cow::Borrowed(&delivery.body[..])),
-            Part::SortedForm => sorted_form(delivery).map(Cow::Owned),
-            Part::Query => {
+            SignedPart::Literal(text) => Ok(Cow::Borrowed(text.as_bytes())),
+            SignedPart::Body => Ok(Cow::Borrowed(&delivery.body[..])),
+            SignedPart::SortedForm => sorted_form(delivery).map(Cow::Owned),
+            SignedPart::Query => {
                 Ok(Cow::Owned(delivery.query.map(|query| format!("?{query}")).unwrap_or_default().into_bytes()))
             }
-            Part::Timestamp => Ok(Cow::Borrowed(timestamp.as_bytes())),
-            Part::Header(name) => {
+            SignedPart::Timestamp => Ok(Cow::Borrowed(timestamp.as_bytes())),
+            SignedPart::Header(name) => {
                 headers.get(name).map(|value| Cow::Borrowed(value.as_bytes())).ok_or_else(|| missing_header(name))
             }
         });
         let content = content.collect::<Result<Vec<Cow<'_, [u8]>>, _>>()?;
         // One HMAC per key, however many signatures the request lists.
-        let is_signed_with = |key: &&Key| {
+        let is_signed_with = |key: &&SigningKey| {
             let expected = self.sign(key, &content);
             signatures.iter().any(|signature| signature.as_slice().ct_eq(expected.as_ref()).into())
         };
@@ -166,7 +166,7 @@ impl Scheme {
     }
 
     /// The encoded HMAC of `text`, with which a handshake proves that the host has the key.
-    pub(super) fn sign_text(&self, key: &Key, text: &str) -> String {
+    pub(super) fn sign_text(&self, key: &SigningKey, text: &str) -> String {
         self.encoding.encode(self.sign(key, &[Cow::Borrowed(text.as_bytes())]).as_ref())
     }
 
@@ -183,11 +183,11 @@ impl Scheme {
         Err(Rejection::Signature(format!("the header {header} has no signature of the form {prefix}{encoding}")))
     }
 
-    fn sign(&self, key: &Key, content: &[Cow<'_, [u8]>]) -> hmac::Tag {
+    fn sign(&self, key: &SigningKey, content: &[Cow<'_, [u8]>]) -> hmac::Tag {
         let algorithm = match self.algorithm {
-            Algorithm::Sha1 => hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY,
-            Algorithm::Sha256 => hmac::HMAC_SHA256,
-            Algorithm::Sha512 => hmac::HMAC_SHA512,
+            HmacAlgorithm::Sha1 => hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY,
+            HmacAlgorithm::Sha256 => hmac::HMAC_SHA256,
+            HmacAlgorithm::Sha512 => hmac::HMAC_SHA512,
         };
         let mut context = hmac::Context::with_key(&hmac::Key::new(algorithm, &key.0));
         content.iter().for_each(|part| context.update(part));

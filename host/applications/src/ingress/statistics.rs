@@ -8,7 +8,7 @@ use sprag_clock::Instant;
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy)]
-pub(super) enum Outcome {
+pub(super) enum RequestOutcome {
     Accepted,
     Incomplete,
     Ignored,
@@ -19,7 +19,7 @@ pub(super) enum Outcome {
     NotStored,
 }
 
-/// The metric's `result` label for each [`Outcome`], in the same order.
+/// The metric's `result` label for each [`RequestOutcome`], in the same order.
 const LABELS: [&str; 8] =
     ["accepted", "incomplete", "ignored", "bad-signature", "bad-timestamp", "too-large", "unreadable", "not-stored"];
 
@@ -40,12 +40,12 @@ impl Statistics {
         Self { name: name.to_owned(), counters: Default::default() }
     }
 
-    pub(super) fn count(&self, outcome: Outcome) {
+    pub(super) fn count(&self, outcome: RequestOutcome) {
         self.counters[outcome as usize].lock().total += 1;
     }
 
     /// Counts and logs. Each outcome is throttled separately, so that forged requests cannot hide a storage failure.
-    pub(super) fn warn(&self, outcome: Outcome, detail: &str) {
+    pub(super) fn warn(&self, outcome: RequestOutcome, detail: &str) {
         let mut counter = self.counters[outcome as usize].lock();
         counter.total += 1;
         let suppressed = match counter.last_warning {

@@ -68,7 +68,7 @@ impl Progress {
 }
 
 /// One change of a cursor, which is committed together with the messages for `times`.
-pub(super) struct Step {
+pub(super) struct CursorChange {
     pub cursor: Cursor,
     pub times: Vec<Timestamp>,
     /// Each with its timetable.
@@ -94,9 +94,9 @@ impl Cursor {
     /// A host's first step. It sends nothing, so that a full queue cannot delay the start of a new timetable.
     ///
     /// A timetable that is in use continues. One that is new, replaced or removed takes over from the others.
-    pub(super) fn start(&self, schedule: &Schedule, now: Timestamp) -> Step {
+    pub(super) fn start(&self, schedule: &Schedule, now: Timestamp) -> CursorChange {
         let name = timetable_name(schedule);
-        let mut step = Step::new(self);
+        let mut step = CursorChange::new(self);
         let index = step.index_of(&name);
         if !self.is_removed && index.is_some_and(|index| step.cursor.timetables[index].replaced_at.is_none()) {
             return step;
@@ -119,9 +119,15 @@ impl Cursor {
     }
 
     /// The next step of a host that started the schedule at `started_at`. It sends at most `limit` times.
-    pub(super) fn advance(&self, schedule: &Schedule, started_at: Timestamp, now: Timestamp, limit: usize) -> Step {
+    pub(super) fn advance(
+        &self,
+        schedule: &Schedule,
+        started_at: Timestamp,
+        now: Timestamp,
+        limit: usize,
+    ) -> CursorChange {
         let name = timetable_name(schedule);
-        let mut step = Step::new(self);
+        let mut step = CursorChange::new(self);
         let own = step.index_of(&name).unwrap_or_else(|| {
             // A host of release 0.3.0 has rewritten the cursor, and only its `through` tells what was sent.
             step.cursor.timetables.push(Progress::starting(name, started_at.max(self.through.0)));
@@ -147,7 +153,7 @@ impl Cursor {
     }
 }
 
-impl Step {
+impl CursorChange {
     fn new(stored: &Cursor) -> Self {
         let progress = stored.progress();
         let cursor = Cursor { timetables: progress.clone(), ..stored.clone() };

@@ -49,7 +49,7 @@ pub trait ScheduleEngine: Send + Sync + 'static {
 
 /// What this host knows about one of its schedules.
 #[derive(Clone, Default)]
-pub(super) struct Status {
+pub(super) struct ScheduleStatus {
     /// When this host found its timetable in the cursor, or added it.
     pub started_at: Option<Timestamp>,
     pub error: Option<String>,
@@ -61,7 +61,7 @@ pub struct Scheduler {
     engine: Arc<dyn ScheduleEngine>,
     transport: Arc<dyn Transport>,
     endpoints: Vec<EndpointName>,
-    statuses: Mutex<BTreeMap<String, Status>>,
+    statuses: Mutex<BTreeMap<String, ScheduleStatus>>,
 }
 
 impl Scheduler {
@@ -106,11 +106,11 @@ impl Scheduler {
         self.schedules.iter().map(check).collect()
     }
 
-    pub(super) fn status(&self, schedule: &Schedule) -> Status {
+    pub(super) fn status(&self, schedule: &Schedule) -> ScheduleStatus {
         self.statuses.lock().get(&schedule.name).cloned().unwrap_or_default()
     }
 
-    fn update_status(&self, schedule: &Schedule, update: impl FnOnce(&mut Status)) {
+    fn update_status(&self, schedule: &Schedule, update: impl FnOnce(&mut ScheduleStatus)) {
         update(self.statuses.lock().entry(schedule.name.clone()).or_default());
     }
 

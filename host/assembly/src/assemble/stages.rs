@@ -100,7 +100,7 @@ impl LoadedHandlers {
 /// The endpoints, with their stores and transports.
 pub(super) struct EndpointStores {
     pub endpoints: Vec<EndpointConfig>,
-    pub migrations: migrations::Status,
+    pub migrations: migrations::MigrationHealth,
     pub resources: Resources,
     pub seal: Seal,
 }
@@ -119,7 +119,7 @@ impl EndpointStores {
         if plan.show.is_some() {
             migrations::apply_and_watch(config, foundation.engine.embedded()).await?;
         }
-        let migrations = migrations::Status::watch(config, stop).await;
+        let migrations = migrations::MigrationHealth::watch(config, stop).await;
         let endpoints = config.endpoints.iter().map(|endpoint| resources.endpoint(endpoint, config)).collect();
         Ok(Self { endpoints, migrations, resources, seal })
     }

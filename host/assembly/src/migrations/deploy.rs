@@ -63,14 +63,14 @@ pub fn needed(config: &Config) -> Result<Option<String>, Failure> {
 }
 
 /// One entry of the list that [`needed`] writes.
-struct Entry<'a> {
+struct NeededMigration<'a> {
     /// The fingerprint of a store's name, or empty for the shared directory.
     scope: &'a str,
     dialects: &'a str,
     files: &'a str,
 }
 
-fn parse(list: &str) -> Option<Vec<Entry<'_>>> {
+fn parse(list: &str) -> Option<Vec<NeededMigration<'_>>> {
     let mut entries = Vec::new();
     for entry in list.split(',').filter(|entry| !entry.is_empty()) {
         let (scope, rest) = entry.split_once('.')?;
@@ -80,13 +80,13 @@ fn parse(list: &str) -> Option<Vec<Entry<'_>>> {
             && dialects.chars().all(|letter| DIALECTS.iter().any(|known| known.0 == letter))
             && files.is_ascii()
             && files.len().is_multiple_of(FINGERPRINT_LENGTH);
-        entries.push(is_valid.then_some(Entry { scope, dialects, files })?);
+        entries.push(is_valid.then_some(NeededMigration { scope, dialects, files })?);
     }
     Some(entries)
 }
 
 /// The fingerprints of the files that apply to a store.
-fn select<'a>(entries: &[Entry<'a>], store: &str, dialect: Dialect) -> BTreeSet<&'a str> {
+fn select<'a>(entries: &[NeededMigration<'a>], store: &str, dialect: Dialect) -> BTreeSet<&'a str> {
     let own = fingerprint(store);
     let scope = if entries.iter().any(|entry| entry.scope == own) { own.as_str() } else { "" };
     let mut selected = BTreeSet::new();

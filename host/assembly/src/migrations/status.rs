@@ -44,9 +44,9 @@ pub(super) fn describe(target: &Target, pending: Result<Vec<usize>, MigrationErr
 
 /// The latest health check of each store's migrations.
 #[derive(Clone, Default)]
-pub(crate) struct Status(Arc<Mutex<Vec<HealthCheck>>>);
+pub(crate) struct MigrationHealth(Arc<Mutex<Vec<HealthCheck>>>);
 
-impl Status {
+impl MigrationHealth {
     /// Checks now, and again until the host stops.
     pub(crate) async fn watch(config: &Config, stop: Stop) -> Self {
         let status = Self::default();

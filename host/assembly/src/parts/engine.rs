@@ -31,7 +31,7 @@ fn check_writes(engine: &Engine) -> HealthCheck {
     HealthCheck { name: "engine".to_owned(), ok: reason.is_none(), needed: true, reason }
 }
 
-impl Part for migrations::Status {
+impl Part for migrations::MigrationHealth {
     fn health(&self) -> Option<HealthProbe> {
         let status = self.clone();
         Some(Box::new(move || status.checks()))

@@ -12,7 +12,7 @@ use toml::de::DeValue;
 use crate::{
     config::Config,
     document::{BAD_VALUE, DUPLICATE, Document, Node},
-    schema::{self, Key, duration, name, size},
+    schema::{self, SchemaKey, duration, name, size},
     settings::entities::{Queue, Topic},
     validate::validate,
 };
@@ -121,7 +121,7 @@ pub fn default_queue(name: &str) -> Queue {
         let document = Document::new(TEXT, Path::new("."), &[]);
         let table = DeValue::parse(TEXT).expect("the text is valid TOML").into_inner();
         let node = Node::root(&document, &table);
-        let values = validate(&node, Key::root(&SCHEMA)).expect("the text is a table");
+        let values = validate(&node, SchemaKey::root(&SCHEMA)).expect("the text is a table");
         QueueSection::deserialize(values).expect("only `name` is required").resolve(&node)
     });
     Queue { name: name.into(), ..DEFAULT.clone() }

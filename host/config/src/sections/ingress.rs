@@ -13,13 +13,13 @@ use std::{collections::BTreeMap, str::FromStr, time::Duration};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::json;
-use sprag_applications::ingress::{Condition, Mapping, Selector, Settings, Split, header_name};
+use sprag_applications::ingress::{Condition, IngressSettings, Mapping, Selector, Split, header_name};
 use sprag_core::ids::EntityName;
 
 use self::{
     presets::Preset,
     responses::{AcceptedSection, HandshakeSection, RejectedSection},
-    verify::{Provider, Verify},
+    verify::{Verify, WebhookProvider},
 };
 use crate::{
     config::Config,
@@ -108,7 +108,7 @@ pub(crate) struct IngressSection {
 
 impl IngressSection {
     /// `config` holds the entities, the endpoints and the ingresses that precede this one.
-    pub(crate) fn resolve(self, node: &Node<'_>, config: &Config) -> Option<Settings> {
+    pub(crate) fn resolve(self, node: &Node<'_>, config: &Config) -> Option<IngressSettings> {
         self.check_name(node, config);
         let provider = self.verify.clone().resolve(&node.get("verify"), self.tolerance);
         let preset = provider.as_ref().map_or(&presets::CUSTOM, |provider| provider.preset);
@@ -146,7 +146,7 @@ impl IngressSection {
         if preset.has_livemode {
             warnings.extend(selectors::check_stripe_sessions(&mapping));
         }
-        Some(Settings {
+        Some(IngressSettings {
             name: self.name,
             entity: self.entity,
             verifiers,
@@ -182,7 +182,7 @@ impl IngressSection {
         Split(self.split.iter().flatten().filter_map(parse).collect())
     }
 
-    fn resolve_mapping(&self, node: &Node<'_>, provider: &Provider, config: &Config) -> Mapping {
+    fn resolve_mapping(&self, node: &Node<'_>, provider: &WebhookProvider, config: &Config) -> Mapping {
         let preset = provider.preset;
         for (key, default, example) in
             [("type_from", preset.type_from, "json:/type"), ("id_from", preset.id_from, "json:/id")]
@@ -294,7 +294,7 @@ fn parse_list<T: FromStr<Err = String>>(
 }
 
 pub(crate) fn warnings(config: &Config) -> Vec<String> {
-    let named = |ingress: &Settings| -> Vec<String> {
+    let named = |ingress: &IngressSettings| -> Vec<String> {
         ingress.warnings.iter().map(|warning| format!("ingress {:?}: {warning}", ingress.name)).collect()
     };
     config.ingresses.iter().flat_map(named).collect()

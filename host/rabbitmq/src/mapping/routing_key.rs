@@ -9,10 +9,10 @@ use super::values::short_string;
 
 /// Text with the placeholders `{type}`, `{session}` and `{PROPERTY}`. The default is `{type}`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RoutingKey(Vec<Part>);
+pub struct RoutingKey(Vec<KeySegment>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Part {
+enum KeySegment {
     Text(String),
     EventType,
     Session,
@@ -21,7 +21,7 @@ enum Part {
 
 impl Default for RoutingKey {
     fn default() -> Self {
-        Self(vec![Part::EventType])
+        Self(vec![KeySegment::EventType])
     }
 }
 
@@ -38,16 +38,16 @@ impl FromStr for RoutingKey {
                 let (name, rest) = text.split_once('}').ok_or_else(invalid)?;
                 parts.push(match name.trim() {
                     "" => return Err(invalid()),
-                    "type" => Part::EventType,
-                    "session" => Part::Session,
-                    name => Part::Property(name.into()),
+                    "type" => KeySegment::EventType,
+                    "session" => KeySegment::Session,
+                    name => KeySegment::Property(name.into()),
                 });
                 text = rest;
             }
             if text.contains('}') {
                 return Err(invalid());
             }
-            parts.extend((!text.is_empty()).then(|| Part::Text(text.into())));
+            parts.extend((!text.is_empty()).then(|| KeySegment::Text(text.into())));
         }
         Ok(Self(parts))
     }
@@ -56,13 +56,13 @@ impl FromStr for RoutingKey {
 impl RoutingKey {
     pub(super) fn render(&self, message: &Message) -> Result<ShortString, String> {
         let missing = |subject: &str| format!("`routing_key` needs {subject}, which the message does not have");
-        let render = |part: &Part| match part {
-            Part::Text(text) => Ok(text.clone()),
-            Part::EventType => Ok(message.event_type().to_string()),
-            Part::Session => {
+        let render = |part: &KeySegment| match part {
+            KeySegment::Text(text) => Ok(text.clone()),
+            KeySegment::EventType => Ok(message.event_type().to_string()),
+            KeySegment::Session => {
                 message.session_id.as_ref().map(ToString::to_string).ok_or_else(|| missing("a session id"))
             }
-            Part::Property(name) => {
+            KeySegment::Property(name) => {
                 let value = message.property(name).and_then(scalar_text);
                 value.ok_or_else(|| missing(&format!("a string or integer property {name:?}")))
             }

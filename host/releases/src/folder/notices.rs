@@ -16,7 +16,7 @@ use sprag_runtime::{Registry, registry::UnloadedFile};
 use crate::{
     claims::endpoints_of,
     record::{LiveSource, Release, ReleaseRecord},
-    serving::{FileRole, FolderEntry, Serving, decide},
+    serving::{FileRole, FolderEntry, ServingChoice, decide},
 };
 
 pub(crate) struct FileNotices {
@@ -142,9 +142,9 @@ impl HandlerFile<'_> {
     fn explain_loaded(&self, digest: Digest) -> Option<String> {
         let Self { name, path, .. } = self;
         let choice = match decide(FolderEntry { loaded: Some(digest), is_retired: false }, self.release) {
-            Serving::Stored(choice) => choice,
-            Serving::RetiredRelease => return Some(self.retired()),
-            Serving::Nothing | Serving::File(_) | Serving::RetiredFile => return None,
+            ServingChoice::Stored(choice) => choice,
+            ServingChoice::RetiredRelease => return Some(self.retired()),
+            ServingChoice::Nothing | ServingChoice::File(_) | ServingChoice::RetiredFile => return None,
         };
         let file = format!("{path}, {},", self.version(digest));
         let serves = self.what_serves();

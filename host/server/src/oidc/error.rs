@@ -2,7 +2,7 @@
 
 /// Why the issuer's signing keys cannot be fetched.
 #[derive(Debug, Clone, thiserror::Error)]
-pub enum Error {
+pub enum KeyFetchError {
     #[error("`ca_files`: {0}")]
     Authorities(#[from] sprag_http::Error),
     #[error("cannot fetch the identity provider's {what} from {url}: {problem}")]

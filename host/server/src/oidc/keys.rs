@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use ureq::Agent;
 
 use super::{
-    error::{Error, Refused},
+    error::{KeyFetchError, Refused},
     jwt::{Algorithm, Key},
 };
 
@@ -36,7 +36,7 @@ struct State {
     keys: Vec<Known>,
     had: Option<Instant>,
     asked: Option<Instant>,
-    problem: Option<Error>,
+    problem: Option<KeyFetchError>,
 }
 
 pub(super) struct Keys {
@@ -49,7 +49,7 @@ pub(super) struct Keys {
 }
 
 impl Keys {
-    pub(super) fn new(issuer: &str, authorities: &[PathBuf]) -> Result<Self, Error> {
+    pub(super) fn new(issuer: &str, authorities: &[PathBuf]) -> Result<Self, KeyFetchError> {
         Ok(Self {
             issuer: issuer.to_owned(),
             agent: Mutex::new(build_agent(issuer, authorities)?),
@@ -105,13 +105,13 @@ impl Keys {
         (found.map(|known| known.key.clone()), age < FRESH)
     }
 
-    pub(super) async fn ask(&self) -> Result<usize, Error> {
+    pub(super) async fn ask(&self) -> Result<usize, KeyFetchError> {
         let _turn = self.asking.lock().await;
         self.ask_now().await
     }
 
     /// With the turn to ask.
-    async fn ask_now(&self) -> Result<usize, Error> {
+    async fn ask_now(&self) -> Result<usize, KeyFetchError> {
         if !self.ca_files.is_empty() {
             match build_agent(&self.issuer, &self.ca_files) {
                 Ok(agent) => *self.agent.lock() = agent,
@@ -120,7 +120,7 @@ impl Keys {
         }
         let (agent, issuer) = (self.agent.lock().clone(), self.issuer.clone());
         let answer = tokio::task::spawn_blocking(move || ask(&agent, &issuer)).await.unwrap_or_else(|error| {
-            Err(Error::Unreachable { what: "keys", url: self.issuer.clone(), problem: error.to_string() })
+            Err(KeyFetchError::Unreachable { what: "keys", url: self.issuer.clone(), problem: error.to_string() })
         });
         let mut state = self.state.lock();
         let now = Instant::now();
@@ -142,7 +142,7 @@ impl Keys {
     }
 }
 
-fn build_agent(issuer: &str, ca_files: &[PathBuf]) -> Result<Agent, Error> {
+fn build_agent(issuer: &str, ca_files: &[PathBuf]) -> Result<Agent, KeyFetchError> {
     let builder = match issuer.starts_with("https://") {
         true => sprag_http::secure(LIMIT, ca_files)?,
         // On this machine only: the configuration has refused others.
@@ -152,10 +152,10 @@ fn build_agent(issuer: &str, ca_files: &[PathBuf]) -> Result<Agent, Error> {
 }
 
 /// Discovery, then the keys. Blocking.
-fn ask(agent: &Agent, issuer: &str) -> Result<Vec<Known>, Error> {
+fn ask(agent: &Agent, issuer: &str) -> Result<Vec<Known>, KeyFetchError> {
     let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
     let document = get(agent, "discovery document", &url)?;
-    let wrong = |problem: String| Error::Document { url: url.clone(), problem };
+    let wrong = |problem: String| KeyFetchError::Document { url: url.clone(), problem };
     // Else one tenant of a provider could speak for another.
     match document["issuer"].as_str() {
         Some(named) if named == issuer => {}
@@ -173,20 +173,23 @@ fn ask(agent: &Agent, issuer: &str) -> Result<Vec<Known>, Error> {
     let set = get(agent, "keys", place)?;
     let keys: Vec<Known> = set["keys"].as_array().into_iter().flatten().filter_map(read).collect();
     match keys.is_empty() {
-        true => Err(Error::Document { url: place.to_owned(), problem: "it contains no signing key".to_owned() }),
+        true => {
+            Err(KeyFetchError::Document { url: place.to_owned(), problem: "it contains no signing key".to_owned() })
+        }
         false => Ok(keys),
     }
 }
 
-fn get(agent: &Agent, what: &'static str, url: &str) -> Result<Value, Error> {
-    let failed = |problem: String| Error::Unreachable { what, url: url.to_owned(), problem };
+fn get(agent: &Agent, what: &'static str, url: &str) -> Result<Value, KeyFetchError> {
+    let failed = |problem: String| KeyFetchError::Unreachable { what, url: url.to_owned(), problem };
     let mut response = agent.get(url).call().map_err(|error| failed(error.to_string()))?;
     if response.status().as_u16() != 200 {
         return Err(failed(format!("HTTP status {}", response.status())));
     }
     let text = response.body_mut().with_config().limit(MOST_BYTES).read_to_string();
     let text = text.map_err(|error| failed(error.to_string()))?;
-    serde_json::from_str(&text).map_err(|error| Error::Document { url: url.to_owned(), problem: error.to_string() })
+    serde_json::from_str(&text)
+        .map_err(|error| KeyFetchError::Document { url: url.to_owned(), problem: error.to_string() })
 }
 
 /// One key of a set. One that is for something else, or that nobody here understands, does not take the others with it.

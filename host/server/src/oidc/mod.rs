@@ -18,7 +18,7 @@ use sprag_core::{
 };
 
 use crate::access::{Access, Origin, Role};
-pub use error::Error;
+pub use error::KeyFetchError;
 pub(crate) use error::Refused;
 use jwt::Token;
 use keys::Keys;
@@ -70,13 +70,13 @@ pub(crate) fn is_one(token: &str) -> bool {
 }
 
 impl Provider {
-    pub fn new(settings: Settings) -> Result<Self, Error> {
+    pub fn new(settings: Settings) -> Result<Self, KeyFetchError> {
         let keys = Keys::new(&settings.issuer, &settings.authorities)?;
         Ok(Self { settings, keys })
     }
 
     /// Asks the issuer for its keys, and says how many there are.
-    pub async fn look(&self) -> Result<usize, Error> {
+    pub async fn look(&self) -> Result<usize, KeyFetchError> {
         self.keys.ask().await
     }
 

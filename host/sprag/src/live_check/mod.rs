@@ -1,6 +1,6 @@
 //! `sprag check --live`: runs test messages through the configured brokers and databases.
 //!
-//! Each distinct combination of source and stores gets a [`Sandbox`] with a random name. A real worker serves it, with
+//! Each distinct combination of source and stores gets a [`CheckSandbox`] with a random name. A real worker serves it, with
 //! a built-in handler in place of the user's components.
 
 mod interrupts;
@@ -15,7 +15,7 @@ use sprag_assembly::{failure::Failure, log, terminal};
 use sprag_config::{Config, Endpoint};
 
 pub(crate) use self::report::StepResult;
-use self::{interrupts::Interrupts, report::Report, sandbox::Sandbox, scenario::Scenario};
+use self::{interrupts::Interrupts, report::CheckReport, sandbox::CheckSandbox, scenario::Scenario};
 
 /// Returns every step's result. With `print`, each is also printed as soon as it is known.
 pub(crate) fn run(config: &Config, print: bool) -> Result<Vec<StepResult>, Failure> {
@@ -37,13 +37,14 @@ async fn check_endpoints(config: &Config, print: bool) -> io::Result<Vec<StepRes
     let mut results = Vec::new();
     for group in group_by_services(&config.endpoints) {
         let names: Vec<_> = group.iter().map(|endpoint| endpoint.name.as_str()).collect();
-        let mut report = Report { subject: format!("endpoint {}", names.join(", ")), print, results: &mut results };
+        let mut report =
+            CheckReport { subject: format!("endpoint {}", names.join(", ")), print, results: &mut results };
         if interrupts.has_any() {
             report.print(&format!("{}: not checked", terminal::safe(&report.subject)));
             report.add("error", "setup", "interrupted");
             continue;
         }
-        let mut sandbox = Sandbox::new(config, group[0])?;
+        let mut sandbox = CheckSandbox::new(config, group[0])?;
         let name = sandbox.endpoint().name.clone();
         report.print(&format!("{}: live check as {name}", terminal::safe(&report.subject)));
         tokio::select! {
@@ -56,7 +57,7 @@ async fn check_endpoints(config: &Config, print: bool) -> io::Result<Vec<StepRes
     Ok(results)
 }
 
-async fn check(sandbox: &mut Sandbox, report: &mut Report<'_>, interrupts: &Interrupts) {
+async fn check(sandbox: &mut CheckSandbox, report: &mut CheckReport<'_>, interrupts: &Interrupts) {
     // Setup is not interrupted: a cancelled request could still create its entity after the cleanup.
     let started = async { Scenario::start(sandbox.create().await?, sandbox).await }.await;
     match started {

@@ -15,13 +15,13 @@ pub(crate) struct StepResult {
 }
 
 /// The results for the endpoints that share one check.
-pub(super) struct Report<'a> {
+pub(super) struct CheckReport<'a> {
     pub subject: String,
     pub print: bool,
     pub results: &'a mut Vec<StepResult>,
 }
 
-impl Report<'_> {
+impl CheckReport<'_> {
     pub(super) fn add(&mut self, level: &'static str, step: &'static str, text: &str) {
         let style = match level {
             "ok" => GOOD,

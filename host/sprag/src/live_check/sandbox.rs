@@ -15,7 +15,7 @@ use tempfile::TempDir;
 
 use super::report::StepError;
 
-pub(super) struct Sandbox {
+pub(super) struct CheckSandbox {
     /// The user's connection settings, with one endpoint and only temporary names.
     config: Config,
     directory: TempDir,
@@ -44,7 +44,7 @@ impl fmt::Display for Resource {
     }
 }
 
-impl Sandbox {
+impl CheckSandbox {
     pub(super) fn new(original: &Config, model: &Endpoint) -> io::Result<Self> {
         let name = format!("sprag_check_{}", hostfile::random_hex(6));
         let directory = tempfile::Builder::new().prefix(&name).tempdir()?;
@@ -103,7 +103,7 @@ impl Sandbox {
         if names.is_empty() { "a temporary data directory".to_owned() } else { names.join(", ") }
     }
 
-    /// Call [`Sandbox::remove`] afterwards, also if this fails.
+    /// Call [`CheckSandbox::remove`] afterwards, also if this fails.
     pub(super) async fn create(&mut self) -> Result<EndpointConfig, StepError> {
         self.create_entities().await?;
         let config = &self.config;

@@ -25,8 +25,8 @@ use tokio::{
 use super::{
     interrupts::Interrupts,
     probe::{FAILED_ATTEMPTS, FAILING, Probe},
-    report::{Report, StepError},
-    sandbox::Sandbox,
+    report::{CheckReport, StepError},
+    sandbox::CheckSandbox,
 };
 
 /// Long enough for a broker that activates scheduled messages late.
@@ -39,7 +39,7 @@ const FIRST: &str = "first";
 const PARKED: [&str; 2] = ["parked-1", "parked-2"];
 
 #[derive(Clone, Copy)]
-enum Step {
+enum CheckStep {
     Send,
     Failure,
     Retry,
@@ -49,14 +49,14 @@ enum Step {
     Duplicate,
 }
 
-const STEPS: [(Step, &str, &str); 7] = [
-    (Step::Send, "send", "a message was sent, received and completed"),
-    (Step::Failure, "failure", "a handler's failure was recorded"),
-    (Step::Retry, "retry", "the scheduled retry ran"),
-    (Step::Parking, "parking", "later messages were parked behind the failure"),
-    (Step::Resubmit, "resubmit", "the resubmitted event completed"),
-    (Step::Drain, "drain", "the parked messages ran in order"),
-    (Step::Duplicate, "duplicate", "a repeated message did not run"),
+const STEPS: [(CheckStep, &str, &str); 7] = [
+    (CheckStep::Send, "send", "a message was sent, received and completed"),
+    (CheckStep::Failure, "failure", "a handler's failure was recorded"),
+    (CheckStep::Retry, "retry", "the scheduled retry ran"),
+    (CheckStep::Parking, "parking", "later messages were parked behind the failure"),
+    (CheckStep::Resubmit, "resubmit", "the resubmitted event completed"),
+    (CheckStep::Drain, "drain", "the parked messages ran in order"),
+    (CheckStep::Duplicate, "duplicate", "a repeated message did not run"),
 ];
 
 pub(super) struct Scenario {
@@ -70,7 +70,7 @@ pub(super) struct Scenario {
 }
 
 impl Scenario {
-    pub(super) async fn start(mut endpoint: EndpointConfig, sandbox: &Sandbox) -> Result<Self, StepError> {
+    pub(super) async fn start(mut endpoint: EndpointConfig, sandbox: &CheckSandbox) -> Result<Self, StepError> {
         let schedule = Schedule {
             strategy: Strategy::Fixed,
             base: RETRY_DELAY,
@@ -107,14 +107,14 @@ impl Scenario {
     }
 
     /// Reports every step, then stops the worker.
-    pub(super) async fn run(self, report: &mut Report<'_>, interrupts: &Interrupts) {
+    pub(super) async fn run(self, report: &mut CheckReport<'_>, interrupts: &Interrupts) {
         let mut has_failed = false;
         for (step, name, success) in STEPS {
             if has_failed {
                 report.add("skipped", name, "an earlier step did not pass");
                 continue;
             }
-            if !self.has_sessions && matches!(step, Step::Parking | Step::Drain) {
+            if !self.has_sessions && matches!(step, CheckStep::Parking | CheckStep::Drain) {
                 report.add("skipped", name, "the source has no sessions");
                 continue;
             }
@@ -135,26 +135,28 @@ impl Scenario {
         }
     }
 
-    async fn execute(&self, step: Step) -> Result<(), StepError> {
+    async fn execute(&self, step: CheckStep) -> Result<(), StepError> {
         match step {
-            Step::Send => {
+            CheckStep::Send => {
                 self.send(&[FIRST]).await?;
                 self.expect(FIRST, Outcome::Completed).await
             }
-            Step::Failure => {
+            CheckStep::Failure => {
                 self.send(&[FAILING]).await?;
                 self.wait_for(FAILING, "fail", |row| row.outcome.error.is_some()).await
             }
-            Step::Retry => self.wait_for(FAILING, "be retried", |row| row.outcome.attempts == FAILED_ATTEMPTS).await,
-            Step::Parking => {
+            CheckStep::Retry => {
+                self.wait_for(FAILING, "be retried", |row| row.outcome.attempts == FAILED_ATTEMPTS).await
+            }
+            CheckStep::Parking => {
                 self.send(&PARKED).await?;
                 self.expect(PARKED[1], Outcome::Deferred).await
             }
-            Step::Resubmit => {
+            CheckStep::Resubmit => {
                 self.resubmit().await?;
                 self.expect(FAILING, Outcome::Completed).await
             }
-            Step::Drain => {
+            CheckStep::Drain => {
                 self.expect(PARKED[1], Outcome::Completed).await?;
                 let mut order = self.probe.successes();
                 // A run is repeated if its commit fails.
@@ -164,7 +166,7 @@ impl Scenario {
                 }
                 Ok(())
             }
-            Step::Duplicate => {
+            CheckStep::Duplicate => {
                 let runs = self.probe.successes().len();
                 let has_run = || self.probe.successes().len() > runs;
                 self.send(&[FIRST]).await?;

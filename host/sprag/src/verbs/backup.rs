@@ -17,7 +17,7 @@ use sprag_assembly::{
 use sprag_config::Config;
 use sprag_embedded::{Present, RestoreError};
 
-use self::revocations::{Replaced, Tokens};
+use self::revocations::{Replaced, TokenComparison};
 use crate::{
     client::{Client, HostArgs},
     output,
@@ -117,7 +117,7 @@ pub(crate) fn restore(args: &RestoreArgs) -> Outcome {
     sprag_assembly::git_ignore::protect_data(&data);
     let present = if args.replace { Present::SetAside(&BESIDE) } else { Present::Kept };
     let credentials = Replaced::read(&data);
-    let mut tokens = Tokens::default();
+    let mut tokens = TokenComparison::default();
     let replaced = sprag_embedded::restore(from, &args.file, &data, present, sprag_clock::now(), |beside| {
         let mut files = beside.to_vec();
         tokens = credentials.apply(&mut files)?;

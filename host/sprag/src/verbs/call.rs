@@ -167,7 +167,7 @@ fn describe_repeat(repeat: Repeat) -> &'static str {
 
 /// The output of `--json`.
 #[derive(Serialize)]
-struct Envelope<'a> {
+struct CallOutput<'a> {
     /// `completed`, `failed`, or a [`CallStatus`].
     status: serde_json::Value,
     message_id: Option<&'a str>,
@@ -196,7 +196,7 @@ struct FailureView<'a> {
     outcome: outcome::Outcome,
 }
 
-impl<'a> Envelope<'a> {
+impl<'a> CallOutput<'a> {
     fn new(response: &'a CallResponse, message_id: Option<&'a str>) -> Self {
         let (status, reply, failure) = match &response.state {
             CallState::Waiting(status) => (json!(status), None, None),
@@ -223,7 +223,7 @@ impl<'a> Envelope<'a> {
 /// Prints the reply or the envelope. A handler's failure is returned as the command's.
 fn report(response: &CallResponse, message_id: Option<&str>, as_json: bool) -> Outcome {
     if as_json {
-        output::json(&Envelope::new(response, message_id))?;
+        output::json(&CallOutput::new(response, message_id))?;
     }
     match &response.state {
         CallState::Waiting(_) => return Ok(Exit::TryAgain),

@@ -12,7 +12,7 @@ use sprag_assembly::{
     namespaces, resources,
     terminal::{self, BAD, GOOD, WAITING},
 };
-use sprag_config::{Config, ConfigError, Finding, StoreKind, json_schema, sample};
+use sprag_config::{Config, ConfigError, ConfigFinding, StoreKind, json_schema, sample};
 use sprag_servicebus::topology::Severity;
 
 use super::check_schedules::SchedulePreview;
@@ -67,7 +67,7 @@ pub(crate) fn check(args: &CheckArgs) -> Outcome {
             if !args.json {
                 anstream::eprintln!("{wrong}");
             }
-            let found = wrong.findings.into_iter().map(|Finding { at, variable, code, text }| {
+            let found = wrong.findings.into_iter().map(|ConfigFinding { at, variable, code, text }| {
                 let (line, column) = at.unzip();
                 Found { line, column, variable, ..Found::coded("error", code, text) }
             });
@@ -111,8 +111,12 @@ fn load(file: &std::path::Path) -> Result<(Config, Vec<String>), ConfigError> {
     let config = Config::load(file)?;
     let warnings = sprag_assembly::proxy::check().map_err(|invalid| {
         let text = format!("invalid proxy URL: {}", invalid.problem);
-        let finding =
-            Finding { at: None, variable: Some(invalid.variable.into()), code: sprag_assembly::proxy::INVALID, text };
+        let finding = ConfigFinding {
+            at: None,
+            variable: Some(invalid.variable.into()),
+            code: sprag_assembly::proxy::INVALID,
+            text,
+        };
         ConfigError { file: file.to_owned(), findings: vec![finding] }
     })?;
     Ok((config, warnings))

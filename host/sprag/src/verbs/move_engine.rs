@@ -72,7 +72,7 @@ pub(crate) fn run(args: &MoveArgs) -> Outcome {
         accepted: &args.accept,
         accepts_all: args.accept_all,
     };
-    let mut progress = Progress::new();
+    let mut progress = MoveProgress::new();
     let moved = move_engine::run(&config, store, &request, &mut progress);
     progress.bar.finish_and_clear();
     output::line(&match moved? {
@@ -88,7 +88,7 @@ pub(crate) fn run(args: &MoveArgs) -> Outcome {
 }
 
 /// Writes to stderr.
-struct Progress {
+struct MoveProgress {
     bar: ProgressBar,
     step: String,
     done: u64,
@@ -96,14 +96,14 @@ struct Progress {
     reported_at: Instant,
 }
 
-impl Progress {
+impl MoveProgress {
     fn new() -> Self {
         let reported_at = sprag_clock::real::instant();
         Self { bar: ProgressBar::hidden(), step: String::new(), done: 0, total: 0, reported_at }
     }
 }
 
-impl ImportProgress for Progress {
+impl ImportProgress for MoveProgress {
     fn begin(&mut self, step: &str, rows: u64) {
         self.bar.finish_and_clear();
         self.step = terminal::one_line(step);

@@ -113,7 +113,7 @@ struct Sender<'a> {
     invalid: u64,
     /// The number of messages that matched no subscription, and the position of the first.
     unmatched: Option<(u64, Position)>,
-    progress: Progress,
+    progress: SendProgress,
 }
 
 fn send_file(args: &SendArgs, file: &Path) -> Outcome {
@@ -136,7 +136,7 @@ fn send_file(args: &SendArgs, file: &Path) -> Outcome {
         sent: 0,
         invalid: 0,
         unmatched: None,
-        progress: Progress::new(size),
+        progress: SendProgress::new(size),
     };
     let reader = MessageReader::new(sender.progress.bar.wrap_read(input)).map_err(unreadable);
     let ended = reader.and_then(|reader| sender.send_all(reader));
@@ -239,14 +239,14 @@ impl Sender<'_> {
 }
 
 /// Shows a bar on a terminal. Elsewhere it prints the count at intervals.
-struct Progress {
+struct SendProgress {
     bar: ProgressBar,
     printed_at: Instant,
 }
 
 const PRINT_INTERVAL: Duration = Duration::from_secs(5);
 
-impl Progress {
+impl SendProgress {
     fn new(size: Option<u64>) -> Self {
         let bar = match size {
             Some(size) => ProgressBar::new(size).with_style(

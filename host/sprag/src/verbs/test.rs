@@ -18,7 +18,7 @@ use sprag_config::{self as config, Config, StoreRef};
 use sprag_core::ids::EndpointName;
 use sprag_scenarios::{Project, Report, junit};
 
-use self::{database::Server, sandbox::Sandbox};
+use self::{database::DatabaseServer, sandbox::Sandbox};
 use crate::{args::LogFormat, output};
 
 const DIRECTORY: &str = "scenarios";
@@ -77,7 +77,7 @@ pub(crate) fn test(args: &TestArgs) -> Outcome {
         return Err(Failure::usage(format!("--config: {} is not a file", file.display())));
     }
     let config_of = |file: &Path| args.config.clone().unwrap_or_else(|| find_config(file));
-    let server = args.database.as_ref().map(|url| Server::connect(url, args.temporary_database)).transpose()?;
+    let server = args.database.as_ref().map(|url| DatabaseServer::connect(url, args.temporary_database)).transpose()?;
     let mut reports = Vec::new();
     for files in files.chunk_by(|a, b| config_of(a) == config_of(b)) {
         let config_file = config_of(&files[0]);
@@ -88,7 +88,7 @@ pub(crate) fn test(args: &TestArgs) -> Outcome {
         let mut warned = BTreeSet::new();
         for file in files {
             let report = sprag_scenarios::run(project, file, !args.no_faults);
-            let cleaned = server.as_ref().map_or(Ok(()), Server::clean_up);
+            let cleaned = server.as_ref().map_or(Ok(()), DatabaseServer::clean_up);
             print(&report)?;
             cleaned?;
             for (endpoint, warning) in &report.warnings {

@@ -54,12 +54,12 @@ fn succeed(command: &mut Command) -> Said {
 }
 
 /// `sprag run`, which unlike `dev` applies no migrations. Its handler is named `work`.
-struct Server {
+struct RunProcess {
     process: Child,
     directory: TempDir,
 }
 
-impl Server {
+impl RunProcess {
     fn start(directory: TempDir, handler: &str) -> Self {
         write(directory.path(), "handlers/work.wasm", fs::read(guest(handler)).expect("the test guests are built"));
         let log = File::create(directory.path().join("host.log")).expect("a file");
@@ -114,7 +114,7 @@ impl Server {
     }
 }
 
-impl Drop for Server {
+impl Drop for RunProcess {
     fn drop(&mut self) {
         // It may have ended already.
         let _ = self.process.kill();
@@ -149,7 +149,7 @@ type = "Read"
 
 #[test]
 fn a_version_that_drops_a_type_is_refused_while_work_waits() {
-    let server = Server::start(project(SUBSCRIBER), "query");
+    let server = RunProcess::start(project(SUBSCRIBER), "query");
     let send = |session: &str, event_type: &str, body: &str, options: &str| {
         let arguments = format!("send shop --session {session} --type {event_type}{options} --body");
         succeed(server.command(&arguments).arg(body));
@@ -222,7 +222,7 @@ fn pending_migrations_of_the_host_or_the_checkout_refuse_a_deployment() {
     fs::remove_file(host.path().join(added)).expect("a file");
     write(host.path(), view, "CREATE VIEW old AS SELECT n FROM item");
     write(checkout.path(), "migrations/3_other.postgres.sql", "CREATE EXTENSION citext");
-    let server = Server::start(host, "noop");
+    let server = RunProcess::start(host, "noop");
     succeed(&mut server.deploy(checkout.path(), "counter"));
 
     let deploy = || server.deploy(checkout.path(), "probe");

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, ops::Range};
 use crate::{
     Dialect, MigrationError,
     file_names::file_name,
-    lexer::{self, Kind, Token},
+    lexer::{self, SqlToken, TokenKind},
     source::SourceFile,
 };
 
@@ -79,7 +79,7 @@ pub(crate) fn read(source: &SourceFile) -> Result<Directives, MigrationError> {
     let mut has_seen_up = false;
     let mut has_seen_code = false;
     for (index, (token, marker)) in tokens.iter().zip(&markers).enumerate() {
-        let precedes_code = || tokens[index..].iter().any(Token::is_code);
+        let precedes_code = || tokens[index..].iter().any(SqlToken::is_code);
         match marker {
             Some(Marker::DownToEnd) => {
                 down_start.get_or_insert(token.start);
@@ -104,7 +104,7 @@ pub(crate) fn read(source: &SourceFile) -> Result<Directives, MigrationError> {
             _ => {}
         }
         has_seen_code |= token.is_code();
-        if token.kind != Kind::Comment {
+        if token.kind != TokenKind::Comment {
             continue;
         }
         let comment = content(token);
@@ -123,7 +123,7 @@ pub(crate) fn read(source: &SourceFile) -> Result<Directives, MigrationError> {
     Ok(directives)
 }
 
-fn unclear_heading(source: &SourceFile, comment: &Token<'_>, verb: &str) -> MigrationError {
+fn unclear_heading(source: &SourceFile, comment: &SqlToken<'_>, verb: &str) -> MigrationError {
     let cause = format!(
         "this comment seems to {verb} a down section; remove the section, or mark the file's parts with \
          `-- migrate:up` and `-- migrate:down`; if every statement should run, put {RUN_WHOLE_FILE}=true in {}",
@@ -135,7 +135,7 @@ fn unclear_heading(source: &SourceFile, comment: &Token<'_>, verb: &str) -> Migr
 /// No setting makes a tool's down section run. `-- Down migration` is exempt, because it can also be a remark.
 fn reject_tool_down(
     source: &SourceFile,
-    tokens: &[Token<'_>],
+    tokens: &[SqlToken<'_>],
     markers: &[Option<Marker>],
 ) -> Result<(), MigrationError> {
     for (token, marker) in tokens.iter().zip(markers) {
@@ -151,17 +151,18 @@ fn reject_tool_down(
 }
 
 /// The marker of each token. A plain heading counts only between statements, and only if no more exact one exists.
-fn markers(tokens: &[Token<'_>], dialect: Dialect) -> Vec<Option<Marker>> {
-    let code: Vec<Token<'_>> = tokens.iter().copied().filter(Token::is_code).collect();
+fn markers(tokens: &[SqlToken<'_>], dialect: Dialect) -> Vec<Option<Marker>> {
+    let code: Vec<SqlToken<'_>> = tokens.iter().copied().filter(SqlToken::is_code).collect();
     let mut statements = lexer::statements(&code, dialect);
     // SQL Server needs no semicolons, so only a routine is known to be one statement.
     statements.retain(|statement| dialect != Dialect::SqlServer || lexer::is_routine(statement));
-    let is_in_statement = |token: &Token<'_>| {
+    let is_in_statement = |token: &SqlToken<'_>| {
         let next = statements.partition_point(|statement| statement[statement.len() - 1].start < token.start);
         statements.get(next).is_some_and(|statement| statement[0].start < token.start)
     };
-    let is_heading = |token: &Token<'_>| token.kind == Kind::Comment && token.starts_line && !is_in_statement(token);
-    let applies = |token: &Token<'_>, marker: &Marker| {
+    let is_heading =
+        |token: &SqlToken<'_>| token.kind == TokenKind::Comment && token.starts_line && !is_in_statement(token);
+    let applies = |token: &SqlToken<'_>, marker: &Marker| {
         matches!(marker, Marker::ToolUp | Marker::ToolDown | Marker::DownToEnd) || is_heading(token)
     };
     let mut markers: Vec<Option<Marker>> =
@@ -190,7 +191,7 @@ fn markers(tokens: &[Token<'_>], dialect: Dialect) -> Vec<Option<Marker>> {
 }
 
 /// A comment in lower case, with single spaces and without its delimiters.
-fn content(comment: &Token<'_>) -> String {
+fn content(comment: &SqlToken<'_>) -> String {
     let text = comment.text.trim_matches(|c: char| c.is_whitespace() || "-#/*".contains(c));
     text.split_whitespace().collect::<Vec<_>>().join(" ").to_lowercase()
 }
@@ -224,8 +225,8 @@ fn tool_words(comment: &str) -> Option<Vec<&str>> {
 }
 
 /// What a comment is by its own text.
-fn marker(token: &Token<'_>) -> Option<Marker> {
-    if token.kind != Kind::Comment {
+fn marker(token: &SqlToken<'_>) -> Option<Marker> {
+    if token.kind != TokenKind::Comment {
         return None;
     }
     let comment = content(token);
@@ -264,8 +265,8 @@ fn marker(token: &Token<'_>) -> Option<Marker> {
     })
 }
 
-fn starts_with_commented_sql(tokens: &[Token<'_>]) -> bool {
-    tokens.iter().take_while(|token| token.kind == Kind::Comment).any(|comment| content(comment).ends_with(';'))
+fn starts_with_commented_sql(tokens: &[SqlToken<'_>]) -> bool {
+    tokens.iter().take_while(|token| token.kind == TokenKind::Comment).any(|comment| content(comment).ends_with(';'))
 }
 
 /// The notations of sqlx, Atlas, tern, dbmate and sql-migrate.

@@ -31,7 +31,7 @@ pub struct Directory {
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Position {
+enum SortKey {
     Version(Vec<u128>),
     /// Flyway's `R__name.sql`, which follow all versions in the order of their names.
     Repeatable(String),
@@ -47,14 +47,14 @@ struct Candidate {
 
 enum Subdirectory {
     /// One migration's files. Empty if the directory has no SQL.
-    Migration(Vec<(Position, Candidate)>),
+    Migration(Vec<(SortKey, Candidate)>),
     /// SQL files that are not applied. The error is set if they look like another tool's migrations.
     Skipped(Option<MigrationError>),
 }
 
 /// Reads a directory's migrations for one dialect, in order. Subdirectories named in `stores` are left to the caller.
 pub fn load(directory: &Path, dialect: Dialect, stores: &[&str]) -> Result<Directory, MigrationError> {
-    let mut found: BTreeMap<Position, Vec<Candidate>> = BTreeMap::new();
+    let mut found: BTreeMap<SortKey, Vec<Candidate>> = BTreeMap::new();
     let (directories, files): (Vec<_>, Vec<_>) = entries(directory)?.into_iter().partition(|path| path.is_dir());
     let mut candidates = Vec::new();
     for file in &files {
@@ -73,7 +73,7 @@ pub fn load(directory: &Path, dialect: Dialect, stores: &[&str]) -> Result<Direc
         found.entry(position).or_default().push(candidate);
     }
     for file in files.iter().filter(|file| OTHER_FORMATS.contains(&extension(file).as_str())) {
-        if version(&stem(file)).is_some_and(|version| !found.contains_key(&Position::Version(version))) {
+        if version(&stem(file)).is_some_and(|version| !found.contains_key(&SortKey::Version(version))) {
             return Err(invalid(file, "Sprag applies only .sql files; convert this migration or move it elsewhere"));
         }
     }
@@ -90,7 +90,7 @@ pub fn load(directory: &Path, dialect: Dialect, stores: &[&str]) -> Result<Direc
                 text: read(&file)?,
                 settings: read_settings(&settings)?,
                 settings_file: settings,
-                is_repeatable: matches!(position, Position::Repeatable(_)),
+                is_repeatable: matches!(position, SortKey::Repeatable(_)),
                 file,
             };
             migrations.push(Migration::new(name, directory, source));
@@ -108,7 +108,7 @@ fn entries(directory: &Path) -> Result<Vec<PathBuf>, MigrationError> {
     Ok(paths)
 }
 
-fn candidate_file(file: &Path) -> Result<Option<(Position, Candidate)>, MigrationError> {
+fn candidate_file(file: &Path) -> Result<Option<(SortKey, Candidate)>, MigrationError> {
     let stem = stem(file);
     if extension(file) != "sql" || is_flyway(&stem, 'U') {
         return Ok(None);
@@ -120,8 +120,8 @@ fn candidate_file(file: &Path) -> Result<Option<(Position, Candidate)>, Migratio
     }
     let Some((name, dialect)) = split_suffixes(file)? else { return Ok(None) };
     let position = match version(&name) {
-        Some(version) => Position::Version(version),
-        None if name.starts_with("R__") => Position::Repeatable(name.replace('_', " ")),
+        Some(version) => SortKey::Version(version),
+        None if name.starts_with("R__") => SortKey::Repeatable(name.replace('_', " ")),
         None => return Err(invalid(file, "the name must start with a number, as in 001_orders.sql")),
     };
     let settings = file.with_file_name(format!("{}.conf", file_name(file)));
@@ -152,7 +152,7 @@ fn read_subdirectory(directory: &Path) -> Result<Subdirectory, MigrationError> {
     for file in own {
         if let Some((_, dialect)) = split_suffixes(&file)? {
             let candidate = Candidate { name: name.clone(), dialect, file, settings: directory.join("metadata.toml") };
-            candidates.push((Position::Version(version.clone()), candidate));
+            candidates.push((SortKey::Version(version.clone()), candidate));
         }
     }
     let cause = "a migration's directory must hold migration.sql or up.sql; rename this file or move it up";

@@ -5,7 +5,7 @@ use sprag_core::sql_text::{comment_length, quoted_length};
 use crate::Dialect;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum TokenKind {
     Word,
     QuotedName,
     Literal,
@@ -16,8 +16,8 @@ pub(crate) enum Kind {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Token<'a> {
-    pub kind: Kind,
+pub(crate) struct SqlToken<'a> {
+    pub kind: TokenKind,
     pub text: &'a str,
     /// The byte offset in the file.
     pub start: usize,
@@ -25,7 +25,7 @@ pub(crate) struct Token<'a> {
     pub starts_line: bool,
 }
 
-impl Token<'_> {
+impl SqlToken<'_> {
     pub(crate) fn end(&self) -> usize {
         self.start + self.text.len()
     }
@@ -40,13 +40,13 @@ impl Token<'_> {
     }
 
     pub(crate) fn is_code(&self) -> bool {
-        !matches!(self.kind, Kind::Comment | Kind::PsqlCommand)
+        !matches!(self.kind, TokenKind::Comment | TokenKind::PsqlCommand)
     }
 }
 
 /// An unterminated literal or comment extends to the end; the database reports it. With `hash_comments`, a line that
 /// starts with `#` is a comment.
-pub(crate) fn tokenize(sql: &str, dialect: Dialect, hash_comments: bool) -> Vec<Token<'_>> {
+pub(crate) fn tokenize(sql: &str, dialect: Dialect, hash_comments: bool) -> Vec<SqlToken<'_>> {
     let is_postgres = dialect == Dialect::Postgres;
     let is_word =
         |c: char| c.is_alphanumeric() || "_$".contains(c) || dialect == Dialect::SqlServer && "@#".contains(c);
@@ -67,23 +67,23 @@ pub(crate) fn tokenize(sql: &str, dialect: Dialect, hash_comments: bool) -> Vec<
         let comment = || comment_length(rest, dialect != Dialect::Sqlite).unwrap_or(rest.len());
         let dollar_quote = if is_postgres && first == '$' { dollar_quoted_length(rest) } else { None };
         let (kind, length) = match (first, dollar_quote) {
-            (_, Some(length)) => (Kind::Literal, length),
-            ('-', _) if rest.starts_with("--") => (Kind::Comment, line_length()),
-            ('#', _) if hash_comments && starts_line => (Kind::Comment, line_length()),
-            ('/', _) if rest.starts_with("/*") => (Kind::Comment, comment()),
-            ('\\', _) if is_postgres => (Kind::PsqlCommand, line_length()),
-            ('\'', _) => (Kind::Literal, quoted(b'\'')),
+            (_, Some(length)) => (TokenKind::Literal, length),
+            ('-', _) if rest.starts_with("--") => (TokenKind::Comment, line_length()),
+            ('#', _) if hash_comments && starts_line => (TokenKind::Comment, line_length()),
+            ('/', _) if rest.starts_with("/*") => (TokenKind::Comment, comment()),
+            ('\\', _) if is_postgres => (TokenKind::PsqlCommand, line_length()),
+            ('\'', _) => (TokenKind::Literal, quoted(b'\'')),
             ('e' | 'E', _) if is_postgres && rest[1..].starts_with('\'') => {
-                (Kind::Literal, quoted_length(&rest[1..], b'\'', true).map_or(rest.len(), |length| 1 + length))
+                (TokenKind::Literal, quoted_length(&rest[1..], b'\'', true).map_or(rest.len(), |length| 1 + length))
             }
-            ('"', _) => (Kind::QuotedName, quoted(b'"')),
-            ('[', _) if !is_postgres => (Kind::QuotedName, quoted(b']')),
-            ('`', _) if dialect == Dialect::Sqlite => (Kind::QuotedName, quoted(b'`')),
-            _ if is_word(first) => (Kind::Word, rest.find(|c| !is_word(c)).unwrap_or(rest.len())),
-            _ => (Kind::Symbol, first.len_utf8()),
+            ('"', _) => (TokenKind::QuotedName, quoted(b'"')),
+            ('[', _) if !is_postgres => (TokenKind::QuotedName, quoted(b']')),
+            ('`', _) if dialect == Dialect::Sqlite => (TokenKind::QuotedName, quoted(b'`')),
+            _ if is_word(first) => (TokenKind::Word, rest.find(|c| !is_word(c)).unwrap_or(rest.len())),
+            _ => (TokenKind::Symbol, first.len_utf8()),
         };
         let text = &rest[..length];
-        tokens.push(Token { kind, text, start, line, starts_line });
+        tokens.push(SqlToken { kind, text, start, line, starts_line });
         line += text.matches('\n').count();
         start += length;
         starts_line = false;
@@ -101,7 +101,7 @@ fn dollar_quoted_length(text: &str) -> Option<usize> {
 }
 
 /// Splits code tokens at semicolons, or on SQL Server at `GO` lines. No part is empty or includes its separator.
-pub(crate) fn statements<'t, 'a>(code: &'t [Token<'a>], dialect: Dialect) -> Vec<&'t [Token<'a>]> {
+pub(crate) fn statements<'t, 'a>(code: &'t [SqlToken<'a>], dialect: Dialect) -> Vec<&'t [SqlToken<'a>]> {
     let mut statements = Vec::new();
     let mut start = 0;
     // Rules have semicolons in parentheses; SQL function bodies and SQLite's triggers have them in blocks.
@@ -137,7 +137,7 @@ pub(crate) fn statements<'t, 'a>(code: &'t [Token<'a>], dialect: Dialect) -> Vec
 }
 
 /// Whether a SQL Server batch defines a routine, whose body is the rest of the batch.
-pub(crate) fn is_routine(batch: &[Token<'_>]) -> bool {
+pub(crate) fn is_routine(batch: &[SqlToken<'_>]) -> bool {
     let kind = batch.iter().find(|token| !token.is_any(&["create", "or", "alter"]));
     kind.is_some_and(|kind| kind.is_any(&["proc", "procedure", "trigger", "function"]))
 }

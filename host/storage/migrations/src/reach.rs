@@ -4,7 +4,7 @@
 
 use crate::{
     Dialect,
-    lexer::{self, Kind},
+    lexer::{self, TokenKind},
 };
 
 const SERVER_OBJECTS: [&str; 7] = ["role", "user", "group", "database", "tablespace", "system", "subscription"];
@@ -95,8 +95,8 @@ fn collect_words(sql: &str, earlier_lines: usize, words: &mut Vec<Word>) {
     for token in lexer::tokenize(sql, Dialect::Postgres, false).iter().filter(|token| token.is_code()) {
         let line = earlier_lines + token.line;
         let text = match token.kind {
-            Kind::QuotedName => token.text.trim_matches('"').replace("\"\"", "\""),
-            Kind::Literal => {
+            TokenKind::QuotedName => token.text.trim_matches('"').replace("\"\"", "\""),
+            TokenKind::Literal => {
                 let previous = words.iter().rev().find(|word| word.text != "(");
                 let takes_code = previous.is_some_and(|word| TAKE_CODE.contains(&word.text.as_str()));
                 let code = match token.text.strip_prefix('$').and_then(|rest| rest.split_once('$')) {

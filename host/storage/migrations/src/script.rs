@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, ops::Range};
 use crate::{
     Dialect, MigrationError, directives,
     file_names::is_flyway,
-    lexer::{self, Kind, Token},
+    lexer::{self, SqlToken, TokenKind},
     source::SourceFile,
 };
 
@@ -60,14 +60,14 @@ impl Script {
         let in_transaction = allows_transaction(source)? && !directives.no_transaction || dialect == Dialect::Sqlite;
         let up = blank(&source.text, &directives.removed);
         let tokens = lexer::tokenize(&up, dialect, false);
-        let mut code: Vec<Token<'_>> = tokens.iter().copied().filter(Token::is_code).collect();
+        let mut code: Vec<SqlToken<'_>> = tokens.iter().copied().filter(SqlToken::is_code).collect();
         let mut removed = Vec::new();
         if dialect == Dialect::SqlServer {
             remove_prisma_wrapper(&mut code, &mut removed);
         }
         let mut statements = lexer::statements(&code, dialect);
         reject_client_features(source, &tokens, &statements)?;
-        let commands = tokens.iter().filter(|token| token.kind == Kind::PsqlCommand);
+        let commands = tokens.iter().filter(|token| token.kind == TokenKind::PsqlCommand);
         removed.extend(commands.map(|command| command.start..command.end()));
         if source.text.contains("-- PostgreSQL database dump") {
             // pg_dump would switch off the migration's lock timeout.
@@ -85,11 +85,11 @@ impl Script {
                 [begin, .., commit] => steps.push((begin[0].line, begin[0].start..span(commit).end, StepKind::Atomic)),
                 [batch] if dialect == Dialect::SqlServer => {
                     // The server stores a routine's whole batch, including the comments around it.
-                    let is_comment = |token: &&Token<'_>| token.kind == Kind::Comment;
+                    let is_comment = |token: &&SqlToken<'_>| token.kind == TokenKind::Comment;
                     let (before, rest) = tokens.split_at(tokens.partition_point(|token| token.start < batch[0].start));
                     let after = &rest[rest.partition_point(|token| token.start < span(batch).end)..];
                     let first = before.iter().rev().take_while(is_comment).last().unwrap_or(&batch[0]);
-                    let end = after.iter().take_while(is_comment).last().map_or(span(batch).end, Token::end);
+                    let end = after.iter().take_while(is_comment).last().map_or(span(batch).end, SqlToken::end);
                     steps.push((first.line, first.start..end, step_kind(batch, dialect)));
                 }
                 _ => steps.extend(group.iter().map(|only| (only[0].line, span(only), step_kind(only, dialect)))),
@@ -133,12 +133,12 @@ fn allows_transaction(source: &SourceFile) -> Result<bool, MigrationError> {
 /// Refuses what psql, Flyway or Play would handle before the database sees it.
 fn reject_client_features(
     source: &SourceFile,
-    tokens: &[Token<'_>],
-    statements: &[&[Token<'_>]],
+    tokens: &[SqlToken<'_>],
+    statements: &[&[SqlToken<'_>]],
 ) -> Result<(), MigrationError> {
     let reject = |line, cause: &str| Err(source.invalid(Some(line), cause));
     // First, because the rows that follow are not SQL.
-    let reads_stdin = |statement: &[Token<'_>]| statement.windows(2).any(|pair| starts_with(pair, "FROM stdin"));
+    let reads_stdin = |statement: &[SqlToken<'_>]| statement.windows(2).any(|pair| starts_with(pair, "FROM stdin"));
     if let Some(copy) = statements.iter().find(|statement| statement[0].is("copy") && reads_stdin(statement)) {
         return reject(copy[0].line, "COPY FROM stdin needs psql; run pg_dump with --inserts or --schema-only");
     }
@@ -146,8 +146,8 @@ fn reject_client_features(
     let has_placeholders = (is_flyway(&name, 'V') || source.is_repeatable)
         && source.settings.get("placeholderReplacement").is_none_or(|value| value == "true");
     let is_play = directives::is_play(&source.text);
-    for token in tokens.iter().filter(|token| token.kind != Kind::Comment) {
-        let command = token.text.split_whitespace().next().filter(|_| token.kind == Kind::PsqlCommand);
+    for token in tokens.iter().filter(|token| token.kind != TokenKind::Comment) {
+        let command = token.text.split_whitespace().next().filter(|_| token.kind == TokenKind::PsqlCommand);
         // pg_dump's pair only restricts psql.
         if let Some(command) = command.filter(|command| !["\\restrict", "\\unrestrict"].contains(command)) {
             return reject(token.line, &format!("{command} is a psql command; Sprag executes only SQL"));
@@ -161,7 +161,7 @@ fn reject_client_features(
         let is_placeholder =
             |rest: &str| rest.trim_start_matches(|c: char| c.is_alphanumeric() || "_.:-".contains(c)).starts_with('}');
         let has_placeholder = || match token.kind {
-            Kind::Word => contains("${"),
+            TokenKind::Word => contains("${"),
             _ => token.text.trim_start_matches('$').split("${").skip(1).any(is_placeholder),
         };
         if has_placeholders && has_placeholder() {
@@ -181,10 +181,10 @@ fn reject_client_features(
 /// Groups the statements from each `BEGIN` to its `COMMIT`. Every other statement is a group of one.
 fn transaction_groups<'s, 't, 'a>(
     source: &SourceFile,
-    statements: &'s [&'t [Token<'a>]],
+    statements: &'s [&'t [SqlToken<'a>]],
     in_transaction: bool,
-) -> Result<Vec<&'s [&'t [Token<'a>]]>, MigrationError> {
-    let reject = |token: &Token<'_>| {
+) -> Result<Vec<&'s [&'t [SqlToken<'a>]]>, MigrationError> {
+    let reject = |token: &SqlToken<'_>| {
         let cause = match in_transaction {
             true => "remove the transaction statement: each file already runs in a transaction",
             false => "a transaction in this file must start with a plain BEGIN and end with COMMIT",
@@ -217,7 +217,7 @@ fn transaction_groups<'s, 't, 'a>(
     begin.map_or(Ok(groups), |unclosed| reject(&statements[unclosed][0]))
 }
 
-fn remove_prisma_wrapper(code: &mut Vec<Token<'_>>, removed: &mut Vec<Range<usize>>) {
+fn remove_prisma_wrapper(code: &mut Vec<SqlToken<'_>>, removed: &mut Vec<Range<usize>>) {
     let head = PRISMA_HEAD.split(' ').count();
     let tail = PRISMA_TAIL.split(' ').count();
     let Some(end) = code.len().checked_sub(tail).filter(|end| *end >= head) else { return };
@@ -227,7 +227,7 @@ fn remove_prisma_wrapper(code: &mut Vec<Token<'_>>, removed: &mut Vec<Range<usiz
     }
 }
 
-fn step_kind(statement: &[Token<'_>], dialect: Dialect) -> StepKind {
+fn step_kind(statement: &[SqlToken<'_>], dialect: Dialect) -> StepKind {
     if dialect == Dialect::SqlServer {
         let is_setting = statement[0].is("set") && statement.len() <= 4;
         return if is_setting { StepKind::Setting } else { StepKind::Procedural };
@@ -244,18 +244,19 @@ fn step_kind(statement: &[Token<'_>], dialect: Dialect) -> StepKind {
     }
 }
 
-fn unqualified_names(code: &[Token<'_>]) -> BTreeSet<String> {
-    let names =
-        code.windows(2).filter(|pair| !pair[0].is(".") && matches!(pair[1].kind, Kind::Word | Kind::QuotedName));
+fn unqualified_names(code: &[SqlToken<'_>]) -> BTreeSet<String> {
+    let names = code
+        .windows(2)
+        .filter(|pair| !pair[0].is(".") && matches!(pair[1].kind, TokenKind::Word | TokenKind::QuotedName));
     names.map(|pair| pair[1].text.trim_matches(['"', '[', ']', '`']).to_lowercase()).collect()
 }
 
-fn starts_with(tokens: &[Token<'_>], words: &str) -> bool {
+fn starts_with(tokens: &[SqlToken<'_>], words: &str) -> bool {
     words.split(' ').enumerate().all(|(index, word)| tokens.get(index).is_some_and(|token| token.is(word)))
 }
 
 /// The bytes of tokens, of which there is at least one.
-fn span(tokens: &[Token<'_>]) -> Range<usize> {
+fn span(tokens: &[SqlToken<'_>]) -> Range<usize> {
     tokens[0].start..tokens[tokens.len() - 1].end()
 }
 

@@ -33,7 +33,7 @@ struct Engine {
 }
 
 impl Engine {
-    fn commit(&mut self, step: Step, schedule: &Schedule) -> bool {
+    fn commit(&mut self, step: CursorChange, schedule: &Schedule) -> bool {
         let Some(step) = step.finish(&self.cursor, schedule, &[]) else { return false };
         let second = |time: Timestamp| (time.0 - START) / 1000;
         self.sent.extend(step.times.iter().copied().map(second));

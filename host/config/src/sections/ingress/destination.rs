@@ -18,7 +18,7 @@ use crate::{
 const MAX_WINDOW: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// A queue or subscription in which a message ends up.
-struct Target<'a> {
+struct DestinationQueue<'a> {
     queue: &'a Queue,
     endpoint: Option<&'a Endpoint>,
     /// How long duplicates are detected, by an entity on the route or by the endpoint's inbox.
@@ -43,7 +43,7 @@ pub(super) fn check(node: &Node<'_>, entity: &EntityName, has_sessions: bool, co
         let fix = "give the queue of the host's engine another name";
         node.reject("split", format!("{label} cannot store a batch in one transaction, because {cause}; {fix}"));
     }
-    for Target { queue, endpoint, deduplication } in targets(entity, config) {
+    for DestinationQueue { queue, endpoint, deduplication } in targets(entity, config) {
         if queue.requires_session && !has_sessions {
             let fix = "add `session_from`, for instance session_from = \"json:/customer_id\"";
             entity_node.report(MISSING, format!("{label} sends to {:?}, which requires sessions; {fix}", queue.name));
@@ -103,7 +103,7 @@ fn send_settings(entity: &EntityName, config: &Config) -> Option<(u64, EntitySta
 }
 
 /// Follows subscriptions and forwarding. Filters are not evaluated, so every subscription counts.
-fn targets<'a>(entity: &'a EntityName, config: &'a Config) -> Vec<Target<'a>> {
+fn targets<'a>(entity: &'a EntityName, config: &'a Config) -> Vec<DestinationQueue<'a>> {
     // For each entity, the duplicate window of its least protected route. Only a shorter one is followed again.
     let mut windows: BTreeMap<&EntityName, Option<Duration>> = BTreeMap::new();
     let mut pending = vec![(entity, None)];
@@ -123,7 +123,7 @@ fn targets<'a>(entity: &'a EntityName, config: &'a Config) -> Vec<Target<'a>> {
         let window = *windows.get(&queue.name)?;
         let endpoint = config.endpoints.iter().find(|it| it.remote.is_none() && it.source == queue.name);
         let retention = endpoint.and_then(|it| it.inbox.as_ref()).map(|inbox| inbox.retention);
-        Some(Target { queue, endpoint, deduplication: window.max(retention) })
+        Some(DestinationQueue { queue, endpoint, deduplication: window.max(retention) })
     };
     config.sources().filter(|queue| queue.forward_to.is_none()).filter_map(target).collect()
 }

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::json;
-use sprag_applications::ingress::{Guard, Handshake, Key, Method, Proof, Reply, TokenSource, header_name};
+use sprag_applications::ingress::{Guard, Handshake, Method, Proof, Reply, SigningKey, TokenSource, header_name};
 
 use super::{
     presets::{Preset, PresetHandshake},
-    verify::{Provider, parse_token_location},
+    verify::{WebhookProvider, parse_token_location},
 };
 use crate::{
     document::{BAD_VALUE, MISSING, Node, SECRET},
@@ -137,7 +137,7 @@ impl From<&PresetHandshake> for HandshakeSection {
 }
 
 impl HandshakeSection {
-    pub(super) fn resolve(self, node: &Node<'_>, provider: &Provider) -> Option<Handshake> {
+    pub(super) fn resolve(self, node: &Node<'_>, provider: &WebhookProvider) -> Option<Handshake> {
         let method: Method = node.get("method").check(BAD_VALUE, self.method.parse())?;
         let parse_condition = |text: &String| node.get("when").check(BAD_VALUE, text.parse());
         let when = self.when.iter().flatten().filter_map(parse_condition).collect();
@@ -170,6 +170,6 @@ impl HandshakeSection {
         if secret.is_empty() {
             node.get("secret").report(SECRET, format!("the `secret` of {} is empty", node.label));
         }
-        Some(Guard::Token(TokenSource { selector, prefix: String::new(), encoding: None }, Key(secret.into())))
+        Some(Guard::Token(TokenSource { selector, prefix: String::new(), encoding: None }, SigningKey(secret.into())))
     }
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use sprag_applications::ingress::{
-    Algorithm, Encoding, Key, Proof, Scheme, Selector, SignedContent, TimestampSource, TokenSource, Verifier,
-    header_name,
+    Encoding, HmacAlgorithm, Proof, Scheme, Selector, SignedContent, SigningKey, TimestampSource, TokenSource,
+    Verifier, header_name,
 };
 
 use super::presets::{self, Preset};
@@ -61,7 +61,7 @@ pub(super) struct VerifySection {
     secret_encoding: Option<EncodingName>,
 }
 
-mirror_enum!(AlgorithmName => Algorithm: Sha1, Sha256, Sha512);
+mirror_enum!(AlgorithmName => HmacAlgorithm: Sha1, Sha256, Sha512);
 mirror_enum!(EncodingName => Encoding: Hex, Base64);
 
 #[derive(Clone, Copy)]
@@ -73,16 +73,19 @@ pub(super) enum SecretFormat {
 }
 
 /// The proofs that a provider may send, with the defaults that come with them.
-pub(super) struct Provider {
+pub(super) struct WebhookProvider {
     pub proofs: Vec<(Proof, SecretFormat)>,
     pub preset: &'static Preset,
 }
 
 impl Verify {
-    pub(super) fn resolve(self, node: &Node<'_>, tolerance: Duration) -> Option<Provider> {
+    pub(super) fn resolve(self, node: &Node<'_>, tolerance: Duration) -> Option<WebhookProvider> {
         let name = match self {
             Self::Table(section) => {
-                return Some(Provider { proofs: vec![section.resolve(node, tolerance)?], preset: &presets::CUSTOM });
+                return Some(WebhookProvider {
+                    proofs: vec![section.resolve(node, tolerance)?],
+                    preset: &presets::CUSTOM,
+                });
             }
             Self::Preset(name) => name,
         };
@@ -133,7 +136,7 @@ impl Verify {
         };
         let resolve =
             |(section, format): (VerifySection, SecretFormat)| Some((section.resolve(node, tolerance)?.0, format));
-        Some(Provider { proofs: sections.into_iter().map(resolve).collect::<Option<_>>()?, preset })
+        Some(WebhookProvider { proofs: sections.into_iter().map(resolve).collect::<Option<_>>()?, preset })
     }
 }
 
@@ -226,7 +229,7 @@ impl VerifySection {
     }
 }
 
-impl Provider {
+impl WebhookProvider {
     pub(super) fn has_timestamp(&self) -> bool {
         self.proofs.iter().any(|(proof, _)| matches!(proof, Proof::Signature(scheme) if scheme.timestamp.is_some()))
     }
@@ -253,7 +256,7 @@ impl Provider {
 
 impl SecretFormat {
     /// The error does not quote the secret.
-    fn parse(self, secret: &str) -> Result<Key, String> {
+    fn parse(self, secret: &str) -> Result<SigningKey, String> {
         let trimmed = secret.trim();
         if trimmed.is_empty() {
             return Err("the secret is empty, so anyone could sign a request".to_owned());
@@ -275,6 +278,6 @@ impl SecretFormat {
                     format!("expected {SECRET_PREFIX} and at least {MIN_STANDARD_KEY_BYTES} bytes in base64")
                 }),
         };
-        key.map(Key)
+        key.map(SigningKey)
     }
 }

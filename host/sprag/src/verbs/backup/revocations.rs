@@ -13,7 +13,7 @@ use sprag_assembly::{
 use sprag_embedded::Beside;
 
 #[derive(Serialize, Deserialize)]
-struct Token {
+struct TokenRecord {
     sha256: String,
     name: String,
     #[serde(flatten)]
@@ -23,17 +23,17 @@ struct Token {
 /// The credentials of the data that a restore replaces.
 pub(super) struct Replaced {
     /// An error says why its revocations are unknown.
-    tokens: Result<Vec<Token>, String>,
+    tokens: Result<Vec<TokenRecord>, String>,
     key: Option<Vec<u8>>,
 }
 
 /// What became of the backup's tokens, by name.
-pub(super) enum Tokens {
+pub(super) enum TokenComparison {
     Compared { revoked: Vec<String> },
     Unchecked { restored: Vec<String>, reason: String },
 }
 
-impl Default for Tokens {
+impl Default for TokenComparison {
     fn default() -> Self {
         Self::Compared { revoked: Vec::new() }
     }
@@ -54,32 +54,32 @@ impl Replaced {
     }
 
     /// Removes the revoked tokens from the files of a backup.
-    pub(super) fn apply(self, files: &mut [Beside]) -> io::Result<Tokens> {
+    pub(super) fn apply(self, files: &mut [Beside]) -> io::Result<TokenComparison> {
         let backup_key = files.iter().find(|(name, _)| name == KEY_FILE).map(|(_, key)| key);
         let has_other_key = self.key.as_ref().zip(backup_key).is_some_and(|(replaced, backup)| replaced != backup);
         let Some((_, bytes)) = files.iter_mut().find(|(name, _)| name == TOKEN_FILE) else {
-            return Ok(Tokens::default());
+            return Ok(TokenComparison::default());
         };
         let mut tokens = match parse(bytes) {
             Ok(tokens) => tokens,
             Err(error) => return Err(io::Error::other(format!("the backup's {TOKEN_FILE} is damaged: {error}"))),
         };
-        let unchecked = |reason| Tokens::Unchecked { restored: names(&tokens), reason };
+        let unchecked = |reason| TokenComparison::Unchecked { restored: names(&tokens), reason };
         let current = match self.tokens {
             Ok(current) => current,
             Err(reason) => return Ok(unchecked(reason)),
         };
-        let is_current = |token: &Token| current.iter().any(|it| it.sha256 == token.sha256);
+        let is_current = |token: &TokenRecord| current.iter().any(|it| it.sha256 == token.sha256);
         if has_other_key && !tokens.iter().any(is_current) {
             return Ok(unchecked("the replaced data has another signing key and none of these tokens".to_owned()));
         }
         let revoked = Vec::from_iter(tokens.extract_if(.., |token| !is_current(token)));
         *bytes = serde_json::to_vec_pretty(&tokens)?;
-        Ok(Tokens::Compared { revoked: names(&revoked) })
+        Ok(TokenComparison::Compared { revoked: names(&revoked) })
     }
 }
 
-impl Tokens {
+impl TokenComparison {
     pub(super) fn print(&self) {
         match self {
             Self::Compared { revoked } if !revoked.is_empty() => {
@@ -96,10 +96,10 @@ impl Tokens {
 }
 
 /// The parser's message is omitted, because it can quote the file.
-fn parse(bytes: &[u8]) -> Result<Vec<Token>, String> {
+fn parse(bytes: &[u8]) -> Result<Vec<TokenRecord>, String> {
     serde_json::from_slice(bytes).map_err(|error| format!("line {}", error.line()))
 }
 
-fn names(tokens: &[Token]) -> Vec<String> {
+fn names(tokens: &[TokenRecord]) -> Vec<String> {
     tokens.iter().map(|token| terminal::id(&token.name)).collect()
 }

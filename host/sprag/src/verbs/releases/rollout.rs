@@ -17,7 +17,7 @@ use crate::{client::Client, output};
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, PartialEq)]
-enum Progress {
+enum RolloutProgress {
     Waiting(String),
     Done(String),
     Failed(String),
@@ -43,18 +43,18 @@ pub(super) fn wait(
                 ..failure
             })?;
             match assess(handler, &history) {
-                Progress::Waiting(_) if started.elapsed() < timeout => std::thread::sleep(POLL_INTERVAL),
+                RolloutProgress::Waiting(_) if started.elapsed() < timeout => std::thread::sleep(POLL_INTERVAL),
                 progress => break progress,
             }
         };
         let problem = match progress {
-            Progress::Done(_) if is_quiet => continue,
-            Progress::Done(text) => {
+            RolloutProgress::Done(_) if is_quiet => continue,
+            RolloutProgress::Done(text) => {
                 output::line(&format!("{name}: {text}"))?;
                 continue;
             }
-            Progress::Waiting(text) => format!("the change is saved, but the wait for {text} timed out"),
-            Progress::Failed(text) => {
+            RolloutProgress::Waiting(text) => format!("the change is saved, but the wait for {text} timed out"),
+            RolloutProgress::Failed(text) => {
                 exit = Exit::Failed;
                 text
             }
@@ -68,44 +68,50 @@ pub(super) fn wait(
     Err(Failure::new(exit, problems.join("\n")).help(format!("see {}", commands.join(" and "))))
 }
 
-fn assess(change: &ReleasedHandler, history: &HandlerHistory) -> Progress {
+fn assess(change: &ReleasedHandler, history: &HandlerHistory) -> RolloutProgress {
     let number = change.version;
     match history.versions.iter().find(|version| version.number == number) {
         Some(version) if version.state == change.state => {}
         Some(version) => {
             let cause = version.withdrawn_because.as_deref().unwrap_or("a later change replaced this one");
-            return Progress::Failed(format!(
+            return RolloutProgress::Failed(format!(
                 "version {number} is now {}: {}",
                 state_name(version.state),
                 inline(cause)
             ));
         }
-        None => return Progress::Failed(format!("version {number} is no longer in the history")),
+        None => return RolloutProgress::Failed(format!("version {number} is no longer in the history")),
     }
     let (current, behind): (Vec<_>, Vec<_>) = history.hosts.iter().partition(|host| host.is_current);
     let describe_error =
         |host: &&HostVersion| Some(format!("\n  {}: {}", inline(&host.host), inline(host.error.as_ref()?)));
     let errors: String = current.iter().filter_map(describe_error).collect();
     if !errors.is_empty() {
-        return Progress::Failed(format!("the change is saved, but these hosts cannot apply it:{errors}"));
+        return RolloutProgress::Failed(format!("the change is saved, but these hosts cannot apply it:{errors}"));
     }
     let list = |hosts: &[&HostVersion]| Vec::from_iter(hosts.iter().map(|host| inline(&host.host))).join(", ");
     if !behind.is_empty() {
-        return Progress::Waiting(format!("{} of {} hosts ({})", behind.len(), history.hosts.len(), list(&behind)));
+        return RolloutProgress::Waiting(format!(
+            "{} of {} hosts ({})",
+            behind.len(),
+            history.hosts.len(),
+            list(&behind)
+        ));
     }
     if current.is_empty() {
-        return Progress::Done("no running host has an endpoint for this handler".to_owned());
+        return RolloutProgress::Done("no running host has an endpoint for this handler".to_owned());
     }
     let hosts = list(&current);
     match history.trial.as_ref().filter(|trial| trial.version == number) {
-        Some(trial) if trial.state == VersionState::Shadow => {
-            Progress::Done(format!("version {number} shadows up to {} of the messages on {hosts}", trial.percent))
-        }
+        Some(trial) if trial.state == VersionState::Shadow => RolloutProgress::Done(format!(
+            "version {number} shadows up to {} of the messages on {hosts}",
+            trial.percent
+        )),
         Some(trial) if trial.is_active => {
-            Progress::Done(format!("version {number} serves {} of the sessions on {hosts}", trial.percent))
+            RolloutProgress::Done(format!("version {number} serves {} of the sessions on {hosts}", trial.percent))
         }
-        Some(_) => Progress::Waiting("the canary to become active".to_owned()),
-        None => Progress::Done(format!("version {number} serves on {hosts}")),
+        Some(_) => RolloutProgress::Waiting("the canary to become active".to_owned()),
+        None => RolloutProgress::Done(format!("version {number} serves on {hosts}")),
     }
 }
 
@@ -115,7 +121,7 @@ mod tests {
 
     use super::*;
 
-    fn assess_canary(state: &str, is_active: bool, second_host: Value) -> Progress {
+    fn assess_canary(state: &str, is_active: bool, second_host: Value) -> RolloutProgress {
         let change = json!({"name": "pay", "version": 2, "digest": "d", "state": "canary", "before": 1});
         let at = "2027-01-01T00:00:00Z";
         let counts = json!({"runs": 0, "failures": 0});
@@ -138,19 +144,19 @@ mod tests {
     fn a_canary_is_done_when_all_hosts_have_it_and_it_is_active() {
         let host =
             |is_current: bool, error: Option<&str>| json!({"host": "b:2", "is_current": is_current, "error": error});
-        let waiting = |text: &str| Progress::Waiting(text.to_owned());
+        let waiting = |text: &str| RolloutProgress::Waiting(text.to_owned());
         // The error of a host that is behind belongs to an earlier change.
         assert_eq!(assess_canary("canary", false, host(false, Some("old"))), waiting("1 of 2 hosts (b:2)"));
         assert_eq!(assess_canary("canary", false, host(true, None)), waiting("the canary to become active"));
         assert_eq!(
             assess_canary("canary", true, host(true, None)),
-            Progress::Done("version 2 serves 10% of the sessions on a:1, b:2".to_owned())
+            RolloutProgress::Done("version 2 serves 10% of the sessions on a:1, b:2".to_owned())
         );
         let refused = assess_canary("canary", false, host(true, Some("no grant")));
-        assert!(matches!(&refused, Progress::Failed(text) if text.ends_with("b:2: no grant")), "{refused:?}");
+        assert!(matches!(&refused, RolloutProgress::Failed(text) if text.ends_with("b:2: no grant")), "{refused:?}");
         assert_eq!(
             assess_canary("withdrawn", true, host(true, None)),
-            Progress::Failed("version 2 is now withdrawn: it fails".to_owned())
+            RolloutProgress::Failed("version 2 is now withdrawn: it fails".to_owned())
         );
     }
 }

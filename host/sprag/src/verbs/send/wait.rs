@@ -52,7 +52,7 @@ struct EndpointResult {
 }
 
 #[derive(Serialize)]
-struct Report<'a> {
+struct WaitReport<'a> {
     #[serde(flatten)]
     sent: &'a Sent,
     events: &'a [EndpointResult],
@@ -114,7 +114,7 @@ impl<'a> Waiter<'a> {
                 }
                 pause((started.elapsed() / 10).clamp(Duration::from_millis(10), Duration::from_millis(500)));
             };
-            let report = Report { sent, events: &events };
+            let report = WaitReport { sent, events: &events };
             match (self.args.json, &self.args.lines) {
                 (true, None) => output::json(&report)?,
                 (true, Some(_)) => output::json_line(&report)?,

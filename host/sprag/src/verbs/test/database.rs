@@ -32,13 +32,13 @@ const STATEMENT_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The server of `--database`. Its own runtime keeps the reservation and handles signals, while scenarios run on
 /// others.
-pub(super) struct Server {
+pub(super) struct DatabaseServer {
     runtime: Runtime,
     scratch: Arc<Mutex<Scratch>>,
     always_use_database: bool,
 }
 
-impl Server {
+impl DatabaseServer {
     /// `url` may be `env:NAME` or `file:PATH`.
     pub(super) fn connect(url: &str, always_use_database: bool) -> Result<Self, Failure> {
         let url = config::read_reference(url, Path::new("")).unwrap_or_else(|| Ok(url.to_owned()));
@@ -125,7 +125,7 @@ fn failure(error: ScratchError) -> Failure {
 }
 
 pub(super) struct OnPostgres<'a> {
-    server: &'a Server,
+    server: &'a DatabaseServer,
     sandbox: &'a Sandbox,
     layout: Layout,
     migrations: Vec<Migration>,

@@ -8,12 +8,12 @@ use sprag_assembly::{
 use sprag_config::Config;
 use sprag_rabbitmq::{
     Broker, Error,
-    topology::{Client, Entity, Locks, QueueCounts, State},
+    topology::{Entity, Locks, Presence, QueueCounts, TopologyClient},
 };
 
 use crate::args::TopologyCommand;
 
-pub(super) struct Report {
+pub(super) struct TopologyReport {
     pub(super) lines: Vec<String>,
     pub(super) json: Value,
     pub(super) has_differences: bool,
@@ -42,7 +42,7 @@ fn required(config: &Config, name: &str) -> Vec<Entity> {
     all
 }
 
-async fn inspect(client: &Client, entities: Vec<Entity>) -> Result<Vec<(Entity, State)>, Error> {
+async fn inspect(client: &TopologyClient, entities: Vec<Entity>) -> Result<Vec<(Entity, Presence)>, Error> {
     let mut states = Vec::new();
     for entity in entities {
         let state = client.inspect(&entity).await?;
@@ -51,7 +51,12 @@ async fn inspect(client: &Client, entities: Vec<Entity>) -> Result<Vec<(Entity, 
     Ok(states)
 }
 
-pub(super) async fn run(verb: &TopologyCommand, config: &Config, name: &str, is_json: bool) -> Result<Report, Failure> {
+pub(super) async fn run(
+    verb: &TopologyCommand,
+    config: &Config,
+    name: &str,
+    is_json: bool,
+) -> Result<TopologyReport, Failure> {
     let failure = |error: Error| {
         let exit = if matches!(error, Error::Unavailable(_)) { Exit::TryAgain } else { Exit::Failed };
         Failure::new(exit, format!("[rabbitmq.{name}]: {error}")).code("SPR0505").help("sprag explain SPR0505")
@@ -60,7 +65,7 @@ pub(super) async fn run(verb: &TopologyCommand, config: &Config, name: &str, is_
     if !is_json {
         anstream::eprintln!("[rabbitmq.{name}] at {}", broker.url().map_err(failure)?);
     }
-    let client = Client::connect(&broker).await.map_err(failure)?;
+    let client = TopologyClient::connect(&broker).await.map_err(failure)?;
     let report = match (inspect(&client, required(config, name)).await, verb) {
         (Err(error), _) => Err(error),
         (Ok(states), TopologyCommand::Show(_)) => Ok(show(&states)),
@@ -73,13 +78,13 @@ pub(super) async fn run(verb: &TopologyCommand, config: &Config, name: &str, is_
 
 const UNVERIFIED: &str = "not verified (AMQP cannot list bindings); `sprag topology apply` ensures it";
 
-fn show(states: &[(Entity, State)]) -> Report {
-    let describe = |(entity, state): &(Entity, State)| {
+fn show(states: &[(Entity, Presence)]) -> TopologyReport {
+    let describe = |(entity, state): &(Entity, Presence)| {
         let (exists, text, settings) = match state {
-            State::Missing => (Some(false), "missing".to_owned(), json!({})),
-            State::Unknown => (None, UNVERIFIED.to_owned(), json!({})),
-            State::Exists(None) => (Some(true), "exists".to_owned(), json!({})),
-            State::Exists(Some(QueueCounts { messages, consumers })) => (
+            Presence::Missing => (Some(false), "missing".to_owned(), json!({})),
+            Presence::Unknown => (None, UNVERIFIED.to_owned(), json!({})),
+            Presence::Exists(None) => (Some(true), "exists".to_owned(), json!({})),
+            Presence::Exists(Some(QueueCounts { messages, consumers })) => (
                 Some(true),
                 format!("exists (ready messages: {messages}, consumers: {consumers})"),
                 json!({ "messages": messages, "consumers": consumers }),
@@ -92,7 +97,7 @@ fn show(states: &[(Entity, State)]) -> Report {
         (format!("{entity}: {text}"), json)
     };
     let (lines, json) = states.iter().map(describe).unzip();
-    Report { lines, json: Value::Array(json), has_differences: false }
+    TopologyReport { lines, json: Value::Array(json), has_differences: false }
 }
 
 fn reference(entity: &Entity) -> Value {
@@ -106,25 +111,25 @@ fn step(change: &str, entity: &Entity) -> Value {
     })
 }
 
-fn diff(states: &[(Entity, State)]) -> Report {
-    let with = |wanted: State| states.iter().filter(move |(_, state)| *state == wanted).map(|(entity, _)| entity);
-    let mut lines: Vec<_> = with(State::Missing).map(|entity| format!("create {entity}")).collect();
+fn diff(states: &[(Entity, Presence)]) -> TopologyReport {
+    let with = |wanted: Presence| states.iter().filter(move |(_, state)| *state == wanted).map(|(entity, _)| entity);
+    let mut lines: Vec<_> = with(Presence::Missing).map(|entity| format!("create {entity}")).collect();
     let has_differences = !lines.is_empty();
     if !has_differences {
         lines.push("all exchanges and queues exist".to_owned());
     }
-    lines.extend(with(State::Unknown).map(|entity| format!("{entity}: {UNVERIFIED}")));
-    let changes: Value = with(State::Missing).map(|entity| step("create", entity)).collect();
-    let unverified: Value = with(State::Unknown).map(reference).collect();
+    lines.extend(with(Presence::Unknown).map(|entity| format!("{entity}: {UNVERIFIED}")));
+    let changes: Value = with(Presence::Missing).map(|entity| step("create", entity)).collect();
+    let unverified: Value = with(Presence::Unknown).map(reference).collect();
     let json = json!({ "changes": changes, "conflicts": [], "left": [], "unverified": unverified });
-    Report { lines, json, has_differences }
+    TopologyReport { lines, json, has_differences }
 }
 
 /// A direct exchange compares keys literally, so a binding with the default key `#` would receive nothing.
-async fn unmatched_bindings(client: &Client, states: &[(Entity, State)]) -> Result<Vec<String>, Error> {
+async fn unmatched_bindings(client: &TopologyClient, states: &[(Entity, Presence)]) -> Result<Vec<String>, Error> {
     let mut problems = Vec::new();
     for (entity, state) in states {
-        let (Entity::Exchange { name, .. }, State::Exists(_)) = (entity, state) else { continue };
+        let (Entity::Exchange { name, .. }, Presence::Exists(_)) = (entity, state) else { continue };
         let has_default_key = states.iter().any(|(other, _)| {
             matches!(other, Entity::Binding { exchange, routing_key, .. } if exchange == name && routing_key == "#")
         });
@@ -136,7 +141,7 @@ async fn unmatched_bindings(client: &Client, states: &[(Entity, State)]) -> Resu
     Ok(problems)
 }
 
-async fn apply(client: &Client, states: &[(Entity, State)]) -> Result<Report, Error> {
+async fn apply(client: &TopologyClient, states: &[(Entity, Presence)]) -> Result<TopologyReport, Error> {
     if let Some(problem) = unmatched_bindings(client, states).await?.pop() {
         return Err(Error::Refused(problem));
     }
@@ -144,17 +149,21 @@ async fn apply(client: &Client, states: &[(Entity, State)]) -> Result<Report, Er
     let mut done = Vec::new();
     let mut untouched = Vec::new();
     for (entity, state) in states {
-        if let State::Exists(_) = state {
+        if let Presence::Exists(_) = state {
             lines.push(format!("kept {entity}"));
             untouched.push(reference(entity));
             continue;
         }
         client.create(entity).await?;
-        let (change, past) = if *state == State::Missing { ("create", "created") } else { ("ensure", "ensured") };
+        let (change, past) = if *state == Presence::Missing { ("create", "created") } else { ("ensure", "ensured") };
         lines.push(format!("{past} {entity}"));
         done.push(step(change, entity));
     }
-    Ok(Report { lines, json: json!({ "done": done, "untouched": untouched, "left": [] }), has_differences: false })
+    Ok(TopologyReport {
+        lines,
+        json: json!({ "done": done, "untouched": untouched, "left": [] }),
+        has_differences: false,
+    })
 }
 
 /// The level and text of each finding of `sprag check`.
@@ -163,16 +172,16 @@ pub(crate) async fn problems(
     config: &Config,
     name: &str,
 ) -> Result<Vec<(&'static str, String)>, Error> {
-    let client = Client::connect(broker).await?;
+    let client = TopologyClient::connect(broker).await?;
     let states = inspect(&client, required(config, name)).await?;
     let mut problems = Vec::from_iter(unmatched_bindings(&client, &states).await?.into_iter().map(|it| ("error", it)));
     for (entity, state) in states {
         match (&entity, state) {
             (Entity::Binding { .. }, _) => {}
-            (_, State::Missing) => {
+            (_, Presence::Missing) => {
                 problems.push(("error", format!("{entity} does not exist; run `sprag topology apply`")))
             }
-            (Entity::Queue { name, is_ordered: true, .. }, State::Exists(Some(counts))) if counts.consumers > 0 => {
+            (Entity::Queue { name, is_ordered: true, .. }, Presence::Exists(Some(counts))) if counts.consumers > 0 => {
                 // Each lock accounts for one consumer.
                 let Locks { is_held, dead, .. } = client.locks(name).await?;
                 if counts.consumers > u32::from(is_held) + dead {
