@@ -8,6 +8,7 @@ mod clock;
 pub mod dead_letters;
 mod directory;
 pub mod events;
+pub mod kept;
 mod masking;
 pub mod messages;
 pub mod recent_erasures;

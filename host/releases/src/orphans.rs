@@ -15,7 +15,7 @@ use sprag_core::{
     seal::Seal,
     timer::{self, Timer},
 };
-use sprag_endpoints::{EndpointDirectory, ScanBudget, events::find_row};
+use sprag_endpoints::{EndpointDirectory, ScanBudget, events::find_row, kept::as_first_delivery};
 use sprag_schedules::Schedule;
 use sprag_store::query::{EventFilter, EventRow, Page};
 use sprag_transport::{Error as TransportError, Part, Peeked, Scan};
@@ -322,18 +322,7 @@ impl EndpointSearch<'_> {
         let Some(message) = self.endpoint.records.kept_message(&row.endpoint, &row.outcome.event_id).await? else {
             return Ok(vec![row.outcome.event_type.clone()]);
         };
-        let peeked = Peeked {
-            sequence: SequenceNumber(0),
-            part: Part::Active,
-            enqueued_at: row.outcome.enqueued_at,
-            delivery_count: 1,
-            parked_as: None,
-            moved_at: None,
-            dead_letter_reason: None,
-            dead_letter_description: None,
-            id_assigned: false,
-            message,
-        };
+        let peeked = as_first_delivery(message, row.outcome.enqueued_at);
         Ok(handlers::names(&self.endpoint.formats, &dead_letters::read(self.endpoint, self.seal, &peeked)))
     }
 

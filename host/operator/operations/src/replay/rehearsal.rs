@@ -13,18 +13,18 @@ use sprag_api::{
 };
 use sprag_core::{
     identity,
-    ids::{Digest, EventId, EventType, HandlerName, MessageId, SequenceNumber},
+    ids::{Digest, EventId, EventType, HandlerName, MessageId},
     machine::{self, Arrival},
     message::MessageType,
     run::StateWrite,
     session_state::BlockKind,
     timer::{self, Timer},
 };
-use sprag_endpoints::ReportMask;
+use sprag_endpoints::{ReportMask, kept::as_first_delivery};
 use sprag_replay::{NotHandled, Recording, Replay, Report, RunContext, Sandbox, StateChange, Status, stub::Stubs};
 use sprag_runtime::StateReader as _;
 use sprag_store::Question;
-use sprag_transport::{Part, Peeked};
+use sprag_transport::Peeked;
 use sprag_worker::{
     EndpointConfig, dead_letters,
     handlers::{self, Resolved},
@@ -151,18 +151,7 @@ impl Rehearser<'_> {
         let Some(message) = endpoint.records.kept_message(&endpoint.name, id).await? else {
             return Err(Error::Conflict(format!("the message of event {:?} is no longer stored", id.as_str())));
         };
-        let kept = Peeked {
-            sequence: SequenceNumber(0),
-            part: Part::Active,
-            enqueued_at: event.enqueued_at,
-            delivery_count: 1,
-            parked_as: None,
-            moved_at: None,
-            dead_letter_reason: None,
-            dead_letter_description: None,
-            id_assigned: false,
-            message,
-        };
+        let kept = as_first_delivery(message, event.enqueued_at);
         // Like a resubmission, it takes its ids from the event.
         let arrival = Arrival {
             event_id: id.clone(),
