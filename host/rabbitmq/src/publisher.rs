@@ -134,7 +134,8 @@ impl Destination {
         if message.scheduled_for.is_some() {
             return Err(SendError::Refused("RabbitMQ does not support scheduled messages".to_owned()));
         }
-        let outbound = mapping::outbound(message, &self.options.routing_key).map_err(SendError::Refused)?;
+        let outbound = mapping::outbound(message, &self.options.routing_key)
+            .map_err(|error| SendError::Refused(error.to_string()))?;
         let is_stalled = self.waiting_since.lock().get_or_insert_with(Instant::now).elapsed() > STALLED;
         if (!is_stalled || self.permits.available_permits() == MAX_IN_FLIGHT)
             && !self.is_blocked()

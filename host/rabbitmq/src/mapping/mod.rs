@@ -1,5 +1,6 @@
 //! Converts between AMQP 0-9-1 messages and Sprag's.
 
+mod error;
 mod inbound;
 mod outbound;
 mod routing_key;
@@ -7,6 +8,7 @@ mod routing_key;
 mod tests;
 mod values;
 
+pub use error::MappingError;
 pub use inbound::inbound;
 pub use outbound::{Outbound, outbound};
 pub use routing_key::RoutingKey;

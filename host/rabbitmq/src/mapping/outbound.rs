@@ -8,7 +8,7 @@ use lapin::{
 use sprag_core::message::{Body, Message, Value};
 
 use super::{
-    BAREWIRE_TYPE, PREFIX, ROUTING_HEADERS, RoutingKey,
+    BAREWIRE_TYPE, MappingError, PREFIX, ROUTING_HEADERS, RoutingKey,
     values::{self, short_string},
 };
 
@@ -24,22 +24,22 @@ pub struct Outbound {
 }
 
 /// Fails if RabbitMQ could never accept the message. The caller is responsible for `scheduled_for`.
-pub fn outbound(message: &Message, routing_key: &RoutingKey) -> Result<Outbound, String> {
+pub fn outbound(message: &Message, routing_key: &RoutingKey) -> Result<Outbound, MappingError> {
     let body = match &message.body {
         Body::None => Bytes::new(),
         Body::Data(bytes) | Body::Value(Value::Binary(bytes)) => bytes.clone(),
         Body::Sections(parts) => parts.concat().into(),
         Body::Value(Value::String(text)) => Bytes::copy_from_slice(text.as_bytes()),
-        Body::Value(_) | Body::Lists(_) => return Err("RabbitMQ accepts only bytes or text as a body".into()),
+        Body::Value(_) | Body::Lists(_) => return Err(MappingError::UnsupportedBody),
     };
     Ok(Outbound { routing_key: routing_key.render(message)?, properties: write_properties(message)?, body })
 }
 
-fn write_properties(message: &Message) -> Result<BasicProperties, String> {
+fn write_properties(message: &Message) -> Result<BasicProperties, MappingError> {
     type Setter = fn(BasicProperties, ShortString) -> BasicProperties;
     let expiration = message.time_to_live.map(|time| time.as_millis());
     if expiration > Some(MAX_EXPIRATION_MILLISECONDS) {
-        return Err("RabbitMQ allows a time to live of at most 3650 days".into());
+        return Err(MappingError::TimeToLiveTooLong);
     }
     let expiration = expiration.map(|time| time.to_string());
     let event_type = message.event_type();
@@ -73,11 +73,11 @@ fn write_properties(message: &Message) -> Result<BasicProperties, String> {
     Ok(properties.with_headers(write_headers(message)?))
 }
 
-fn write_headers(message: &Message) -> Result<FieldTable, String> {
+fn write_headers(message: &Message) -> Result<FieldTable, MappingError> {
     let mut headers = FieldTable::default();
     for (name, value) in &message.properties {
         if ROUTING_HEADERS.contains(&&**name) {
-            return Err(format!("RabbitMQ reserves the header {name} for routing; rename the property"));
+            return Err(MappingError::ReservedHeader(name.to_string()));
         }
         // A handler may have copied these from the message that it received.
         if !name.starts_with(PREFIX) && &**name != "x-death" {

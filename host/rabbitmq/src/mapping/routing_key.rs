@@ -5,7 +5,7 @@ use std::str::FromStr;
 use lapin::types::ShortString;
 use sprag_core::{format::scalar_text, message::Message};
 
-use super::values::short_string;
+use super::{error::MappingError, values::short_string};
 
 /// Text with the placeholders `{type}`, `{session}` and `{PROPERTY}`. The default is `{type}`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,12 +26,11 @@ impl Default for RoutingKey {
 }
 
 impl FromStr for RoutingKey {
-    type Err = String;
+    type Err = MappingError;
 
-    fn from_str(template: &str) -> Result<Self, String> {
+    fn from_str(template: &str) -> Result<Self, MappingError> {
         short_string("the routing key", template)?;
-        let invalid =
-            || format!("{template:?} has empty or unmatched braces; use {{type}}, {{session}} or {{PROPERTY}}");
+        let invalid = || MappingError::InvalidTemplate(template.to_owned());
         let mut parts = Vec::new();
         for (index, mut text) in template.split('{').enumerate() {
             if index > 0 {
@@ -54,17 +53,16 @@ impl FromStr for RoutingKey {
 }
 
 impl RoutingKey {
-    pub(super) fn render(&self, message: &Message) -> Result<ShortString, String> {
-        let missing = |subject: &str| format!("`routing_key` needs {subject}, which the message does not have");
+    pub(super) fn render(&self, message: &Message) -> Result<ShortString, MappingError> {
         let render = |part: &KeySegment| match part {
             KeySegment::Text(text) => Ok(text.clone()),
             KeySegment::EventType => Ok(message.event_type().to_string()),
             KeySegment::Session => {
-                message.session_id.as_ref().map(ToString::to_string).ok_or_else(|| missing("a session id"))
+                message.session_id.as_ref().map(ToString::to_string).ok_or(MappingError::MissingSession)
             }
             KeySegment::Property(name) => {
                 let value = message.property(name).and_then(scalar_text);
-                value.ok_or_else(|| missing(&format!("a string or integer property {name:?}")))
+                value.ok_or_else(|| MappingError::MissingProperty(name.clone()))
             }
         };
         short_string("the routing key", &self.0.iter().map(render).collect::<Result<String, _>>()?)

@@ -172,7 +172,7 @@ fn messages_that_would_close_the_channel_are_refused() {
         (Message { time_to_live: Some(Duration::MAX), ..Message::default() }, "", "at most 3650 days"),
         (Message::default(), "{session}", "needs a session id"),
     ] {
-        let error = outbound(&message, &template.parse().unwrap()).unwrap_err();
+        let error = outbound(&message, &template.parse().unwrap()).unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
     }
 }

@@ -8,6 +8,8 @@ use sprag_core::{
     time::Timestamp,
 };
 
+use super::error::MappingError;
+
 /// Values are stored and displayed recursively.
 pub(super) const MAX_DEPTH: usize = 16;
 
@@ -61,7 +63,7 @@ fn format_decimal(DecimalValue { scale, value }: DecimalValue) -> String {
 }
 
 /// Scalars that RabbitMQ cannot represent become text.
-pub(super) fn write(value: &Value) -> Result<AMQPValue, String> {
+pub(super) fn write(value: &Value) -> Result<AMQPValue, MappingError> {
     let text = |value: &dyn ToString| AMQPValue::LongString(value.to_string().into());
     Ok(match value {
         Value::Null => AMQPValue::Void,
@@ -91,7 +93,7 @@ pub(super) fn write(value: &Value) -> Result<AMQPValue, String> {
         Value::Map(entries) => {
             let mut table = FieldTable::default();
             for (key, value) in entries {
-                let key = key.as_str().ok_or("RabbitMQ allows only strings as the keys of a table")?;
+                let key = key.as_str().ok_or(MappingError::NonStringKey)?;
                 table.insert(short_string("a table key", key)?, write(value)?);
             }
             AMQPValue::FieldTable(table)
@@ -99,9 +101,9 @@ pub(super) fn write(value: &Value) -> Result<AMQPValue, String> {
     })
 }
 
-pub(super) fn short_string(subject: &str, text: &str) -> Result<ShortString, String> {
+pub(super) fn short_string(subject: &'static str, text: &str) -> Result<ShortString, MappingError> {
     if text.contains('\0') {
-        return Err(format!("{subject} contains a NUL character, which AMQP does not allow"));
+        return Err(MappingError::NulCharacter { subject });
     }
-    ShortString::try_new(text).map_err(|_| format!("{subject} has {} bytes; RabbitMQ allows at most 255", text.len()))
+    ShortString::try_new(text).map_err(|_| MappingError::TooLong { subject, bytes: text.len() })
 }
