@@ -1,7 +1,7 @@
 //! `sprag check --live`: runs test messages through the configured brokers and databases.
 //!
-//! Each distinct combination of source and stores gets a [`CheckSandbox`] with a random name. A real worker serves it, with
-//! a built-in handler in place of the user's components.
+//! Each distinct combination of source and stores gets a [`CheckSandbox`] with a random name. A real worker serves it,
+//! with a built-in handler in place of the user's components.
 
 mod interrupts;
 mod probe;
