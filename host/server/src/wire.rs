@@ -1,6 +1,7 @@
 //! A message as a sender writes it in JSON: our own shape, or a CloudEvent.
 
 mod cloud_event;
+pub mod error;
 mod parse;
 pub mod reader;
 mod utf8;
@@ -181,7 +182,8 @@ mod tests {
     use super::*;
 
     fn parse(line: &str) -> Result<Message, String> {
-        reader::MessageReader::new(line.as_bytes()).unwrap().read()?.unwrap().message?.into_message()
+        let record = reader::MessageReader::new(line.as_bytes()).unwrap().read().map_err(|error| error.to_string())?;
+        record.unwrap().message.map_err(|error| error.to_string())?.into_message()
     }
 
     #[test]

@@ -16,6 +16,14 @@ use super::{
 /// Bounds the size of a transaction. Event Grid, whose batches are among the largest, sends at most 5,000.
 const MAX_EVENTS: usize = 10_000;
 
+#[derive(Debug, thiserror::Error)]
+pub(super) enum BatchTooLarge {
+    #[error("the batch has more than {MAX_EVENTS} events; configure smaller ones at the provider")]
+    Events,
+    #[error("the events and their properties exceed {limit} bytes; copy fewer values to them")]
+    Bytes { limit: usize },
+}
+
 /// Where the arrays of events are. By default there are none, and a request is one event.
 #[derive(Debug, Clone, Default)]
 pub struct Split(pub Vec<Pointer>);
@@ -26,7 +34,7 @@ impl Split {
     }
 
     /// The events in the order in which they stand in the body.
-    pub(super) fn events<'a>(&'a self, delivery: &'a Delivery<'a>) -> Result<Vec<Event<'a>>, String> {
+    pub(super) fn events<'a>(&'a self, delivery: &'a Delivery<'a>) -> Result<Vec<Event<'a>>, BatchTooLarge> {
         if !self.is_enabled() {
             return Ok(vec![delivery.whole()]);
         }
@@ -54,7 +62,7 @@ impl<'a> Splitter<'a> {
         json: &'a str,
         paths: &[&'a [String]],
         position: Option<ElementLocation<'a>>,
-    ) -> Result<(), String> {
+    ) -> Result<(), BatchTooLarge> {
         let arrays = find_arrays(json, paths);
         if !arrays.iter().any(|array| array.json.starts_with('[')) {
             return self.push(json, position);
@@ -72,9 +80,9 @@ impl<'a> Splitter<'a> {
         Ok(())
     }
 
-    fn push(&mut self, json: &'a str, position: Option<ElementLocation<'a>>) -> Result<(), String> {
+    fn push(&mut self, json: &'a str, position: Option<ElementLocation<'a>>) -> Result<(), BatchTooLarge> {
         if self.events.len() == MAX_EVENTS {
-            return Err(format!("the batch has more than {MAX_EVENTS} events; configure smaller ones at the provider"));
+            return Err(BatchTooLarge::Events);
         }
         let element = position.map(|(parent, array)| {
             let element = Element { json, parent, array, occurrence: 0 };

@@ -11,7 +11,7 @@ use sprag_core::{ids::EntityName, message::Message, time::Timestamp};
 
 use super::{
     authentication::{Verifier, authenticate},
-    batch::Split,
+    batch::{BatchTooLarge, Split},
     delivery::Delivery,
     handshake::{Guard, Handshake},
     message::Mapping,
@@ -48,7 +48,7 @@ pub(super) enum Decision {
     /// The method is one that only handshakes use, and none of them matches.
     UnknownHandshake,
     Reject(Rejection, Rendered),
-    TooLarge(String),
+    TooLarge(BatchTooLarge),
     Store(Events, Rendered),
 }
 
@@ -110,7 +110,7 @@ impl IngressSettings {
         })
     }
 
-    fn extract_events(&self, delivery: &Delivery<'_>) -> Result<Events, String> {
+    fn extract_events(&self, delivery: &Delivery<'_>) -> Result<Events, BatchTooLarge> {
         let limit = self.max_body_bytes + MAX_BATCH_GROWTH;
         let mut events = Events::default();
         let mut size = 0;
@@ -124,7 +124,7 @@ impl IngressSettings {
             };
             size += extracted.size;
             if size > limit {
-                return Err(format!("the events and their properties exceed {limit} bytes; copy fewer values to them"));
+                return Err(BatchTooLarge::Bytes { limit });
             }
             if !extracted.missing.is_empty() && events.first_incomplete.is_none() {
                 events.first_incomplete = extracted.message.message_id.as_ref().map(ToString::to_string);

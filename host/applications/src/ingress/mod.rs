@@ -7,6 +7,7 @@ mod authentication;
 mod batch;
 mod decision;
 mod delivery;
+mod error;
 mod form;
 mod handshake;
 mod message;
@@ -43,6 +44,7 @@ pub use self::{
     authentication::{Proof, TokenSource, Verifier},
     batch::Split,
     decision::IngressSettings,
+    error::SettingError,
     handshake::{Guard, Handshake},
     message::Mapping,
     pointer::Pointer,
@@ -147,7 +149,9 @@ impl Ingress {
                 let problem = Problem::new((reply.status.unwrap_or(UNVERIFIED.0), UNVERIFIED.1), cause);
                 Ok(reply.apply_to(self.refuse(outcome, problem).into_response()))
             }
-            Decision::TooLarge(cause) => Err(self.refuse(RequestOutcome::TooLarge, Problem::new(TOO_LARGE, cause))),
+            Decision::TooLarge(cause) => {
+                Err(self.refuse(RequestOutcome::TooLarge, Problem::new(TOO_LARGE, cause.to_string())))
+            }
             Decision::Store(events, reply) => Ok(reply.apply_to(self.store(&settings, events, sender).await?)),
         }
     }

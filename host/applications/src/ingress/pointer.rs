@@ -6,14 +6,16 @@ use serde_json::value::RawValue;
 use sprag_api::mask::HIDDEN;
 use sprag_core::input::json::members;
 
+use super::error::SettingError;
+
 /// The unescaped tokens. Without any, it points at the whole document.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Pointer(pub(super) Vec<String>);
 
 impl FromStr for Pointer {
-    type Err = String;
+    type Err = SettingError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, SettingError> {
         if text.is_empty() {
             return Ok(Self::default());
         }
@@ -22,9 +24,7 @@ impl FromStr for Pointer {
             is_valid.then(|| token.replace("~1", "/").replace("~0", "~"))
         };
         let tokens = text.strip_prefix('/').and_then(|rest| rest.split('/').map(unescape).collect());
-        tokens.map(Self).ok_or_else(|| {
-            format!("{text:?} is not a JSON Pointer such as /data/object/id; write `~` as ~0 and `/` as ~1")
-        })
+        tokens.map(Self).ok_or_else(|| SettingError::Pointer(text.to_owned()))
     }
 }
 

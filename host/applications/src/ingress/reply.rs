@@ -8,7 +8,7 @@ use axum::{
     response::Response,
 };
 
-use super::{authentication::Signer, delivery::Event, selector::Selector};
+use super::{authentication::Signer, delivery::Event, error::SettingError, selector::Selector};
 
 /// Text with placeholders such as `{query:challenge}`. Other braces, like those of JSON, are literal.
 #[derive(Debug, Clone)]
@@ -22,18 +22,18 @@ enum TextPart {
 }
 
 impl FromStr for Text {
-    type Err = String;
+    type Err = SettingError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, SettingError> {
         let mut parts = Vec::new();
         let mut rest = text;
         while let Some(start) = find_placeholder(rest) {
-            let unclosed = || format!("{text:?} has a placeholder without a `}}`");
+            let unclosed = || SettingError::UnclosedPlaceholder(text.to_owned());
             let (name, after) = rest[start + 1..].split_once('}').ok_or_else(unclosed)?;
             let placeholder = match name.strip_prefix("hmac:").map(str::parse).transpose()? {
                 // Anyone who has seen one signed request could have any text in its query or headers signed.
                 Some(selector @ (Selector::Json(_) | Selector::Form(_))) => TextPart::Hmac(selector),
-                Some(_) => return Err(format!("{{{name}}} must read the signed body, with `json:` or `form:`")),
+                Some(_) => return Err(SettingError::UnsignedHmacInput { name: name.to_owned() }),
                 None => TextPart::Value(name.parse()?),
             };
             parts.extend([TextPart::Literal(rest[..start].to_owned()), placeholder]);
@@ -82,24 +82,24 @@ impl Reply {
         body: Option<&str>,
         content_type: Option<&str>,
         headers: Vec<(HeaderName, Text)>,
-    ) -> Result<Self, String> {
-        let status = status.map(StatusCode::from_u16).transpose().map_err(|error| error.to_string())?;
+    ) -> Result<Self, SettingError> {
+        let status = status.map(StatusCode::from_u16).transpose().map_err(SettingError::Status)?;
         let is_bodiless = matches!(status, Some(StatusCode::NO_CONTENT | StatusCode::RESET_CONTENT));
         if is_bodiless && body.is_some_and(|text| !text.is_empty()) {
-            return Err("a response with the status 204 or 205 has no `body`".to_owned());
+            return Err(SettingError::UnexpectedBody);
         }
         let body = body.or(is_bodiless.then_some(""));
         let content_type = content_type.or(body.and_then(default_content_type)).map(|text| {
-            HeaderValue::from_str(text).map_err(|_| format!("{text:?} is not a content type such as \"text/xml\""))
+            HeaderValue::from_str(text).map_err(|source| SettingError::ContentType { text: text.to_owned(), source })
         });
         let framing = [header::CONTENT_TYPE, header::CONTENT_LENGTH, header::TRANSFER_ENCODING, header::CONNECTION];
         for (name, text) in &headers {
             if framing.contains(name) {
-                return Err(format!("`headers` cannot set {name}; it follows from `body` and `content_type`"));
+                return Err(SettingError::FramingHeader(name.clone()));
             }
             if text.0.iter().any(|part| matches!(part, TextPart::Literal(text) if HeaderValue::from_str(text).is_err()))
             {
-                return Err(format!("the header {name} has control characters"));
+                return Err(SettingError::ControlCharacters(name.clone()));
             }
         }
         Ok(Self { status, body: body.map(str::parse).transpose()?, content_type: content_type.transpose()?, headers })

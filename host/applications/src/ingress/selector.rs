@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 use axum::http::HeaderName;
 
-use super::{pointer::Pointer, template};
+use super::{error::SettingError, pointer::Pointer, template};
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Selector {
@@ -28,9 +28,9 @@ pub enum Selector {
 }
 
 impl FromStr for Selector {
-    type Err = String;
+    type Err = SettingError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, SettingError> {
         match text.split_once(':') {
             Some(("header", name)) => header_name(name).map(Self::Header),
             Some(("query", name)) if !name.is_empty() => Ok(Self::Query(name.to_owned())),
@@ -44,10 +44,7 @@ impl FromStr for Selector {
             None if text == "array" => Ok(Self::Array),
             None if text == "body-hash" => Ok(Self::BodyHash),
             None if text == "unique" => Ok(Self::Unique),
-            _ => Err(format!(
-                "expected \"header:NAME\", \"query:NAME\", \"form:NAME\", \"json:/POINTER\", \"bool:/POINTER\", \
-                 \"parent:/POINTER\", \"array\", \"text:TEXT\", \"body-hash\" or \"unique\", not {text:?}"
-            )),
+            _ => Err(SettingError::Selector(text.to_owned())),
         }
     }
 }
@@ -74,8 +71,8 @@ impl Selector {
     }
 }
 
-pub fn header_name(text: &str) -> Result<HeaderName, String> {
-    text.parse().map_err(|_| format!("{text:?} is not an HTTP header name"))
+pub fn header_name(text: &str) -> Result<HeaderName, SettingError> {
+    text.parse().map_err(|source| SettingError::HeaderName { text: text.to_owned(), source })
 }
 
 /// `SELECTOR`, `SELECTOR == TEXT` or `SELECTOR != TEXT`.
@@ -93,13 +90,13 @@ enum Test {
 }
 
 impl FromStr for Condition {
-    type Err = String;
+    type Err = SettingError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, SettingError> {
         let Some((before, after)) = text.split_once('=') else {
             return Ok(Self { selector: text.trim().parse()?, test: Test::Exists });
         };
-        let invalid = || format!("expected \"SELECTOR\", \"SELECTOR == TEXT\" or \"SELECTOR != TEXT\", not {text:?}");
+        let invalid = || SettingError::Condition(text.to_owned());
         let operand = |operand: &str| {
             let operand = operand.trim();
             let unquoted = ['"', '\''].iter().find_map(|quote| operand.strip_prefix(*quote)?.strip_suffix(*quote));

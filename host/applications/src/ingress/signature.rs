@@ -9,7 +9,7 @@ use sprag_api::view::base64_decode;
 use sprag_core::time::Timestamp;
 use subtle::ConstantTimeEq as _;
 
-use super::{delivery::Delivery, selector::header_name, template};
+use super::{delivery::Delivery, error::SettingError, selector::header_name, template};
 
 /// A larger Unix time is in milliseconds: in seconds it would be after the year 5000.
 const MAX_UNIX_SECONDS: i64 = 100_000_000_000;
@@ -72,22 +72,19 @@ enum SignedPart {
 }
 
 impl FromStr for SignedContent {
-    type Err = String;
+    type Err = SettingError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, SettingError> {
         let parts = template::parse(text, SignedPart::Literal, |name| match (name, name.strip_prefix("header:")) {
             ("body", _) => Ok(SignedPart::Body),
             ("sorted-form", _) => Ok(SignedPart::SortedForm),
             ("query", _) => Ok(SignedPart::Query),
             ("timestamp", _) => Ok(SignedPart::Timestamp),
             (_, Some(name)) => header_name(name).map(SignedPart::Header),
-            _ => {
-                Err(format!("{{{name}}} is not {{body}}, {{sorted-form}}, {{query}}, {{timestamp}} or {{header:NAME}}"))
-            }
+            _ => Err(SettingError::UnknownPlaceholder { name: name.to_owned() }),
         })?;
         if !parts.contains(&SignedPart::Body) && !parts.contains(&SignedPart::SortedForm) {
-            let reason = "otherwise one signature would be valid for any body";
-            return Err(format!("it must contain {{body}} or {{sorted-form}}; {reason}"));
+            return Err(SettingError::UnsignedBody);
         }
         Ok(Self(parts))
     }
@@ -160,7 +157,7 @@ impl Scheme {
             )));
         };
         if let Some(source) = &self.timestamp {
-            source.check(timestamp, now).map_err(Rejection::Timestamp)?;
+            source.check(timestamp, now)?;
         }
         Ok(key)
     }
@@ -203,12 +200,15 @@ impl TimestampSource {
         text.ok_or_else(|| Rejection::Signature(format!("the header {header} has no timestamp")))
     }
 
-    fn check(&self, text: &str, now: Timestamp) -> Result<(), String> {
+    fn check(&self, text: &str, now: Timestamp) -> Result<(), Rejection> {
         let signed_at = match text.parse::<i64>() {
             Ok(seconds @ ..=MAX_UNIX_SECONDS) => seconds.saturating_mul(1_000),
             Ok(milliseconds) => milliseconds,
             Err(_) => text.parse::<jiff::Timestamp>().map(jiff::Timestamp::as_millisecond).map_err(|_| {
-                format!("the timestamp in the header {} is neither a Unix time nor an RFC 3339 time", self.header)
+                Rejection::Timestamp(format!(
+                    "the timestamp in the header {} is neither a Unix time nor an RFC 3339 time",
+                    self.header
+                ))
             })?,
         };
         let offset = Duration::from_millis(now.0.abs_diff(signed_at));
@@ -216,11 +216,11 @@ impl TimestampSource {
             return Ok(());
         }
         let direction = if signed_at < now.0 { "past" } else { "future" };
-        Err(format!(
+        Err(Rejection::Timestamp(format!(
             "the signed timestamp is {} s in the {direction}, and `tolerance` is {} s; check the host's clock",
             offset.as_secs(),
             self.tolerance.as_secs()
-        ))
+        )))
     }
 }
 

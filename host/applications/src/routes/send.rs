@@ -1,6 +1,6 @@
 //! `POST /api/send` and `POST /api/send/{entity}`.
 
-use std::{convert::Infallible, sync::Arc};
+use std::{convert::Infallible, fmt::Display, sync::Arc};
 
 use axum::{
     Json,
@@ -23,7 +23,7 @@ use sprag_server::{
     idempotency::{RequestDigest, key_reused},
     problem::{FORBIDDEN, Problem},
     route,
-    wire::{NewMessage, reader::MessageReader},
+    wire::{NewMessage, error::ParseError, reader::MessageReader},
 };
 
 use super::{
@@ -163,29 +163,38 @@ impl SendRoutes {
 }
 
 fn read_list(
-    messages: impl Iterator<Item = Result<NewMessage, String>>,
+    messages: impl Iterator<Item = Result<NewMessage, ParseError>>,
     now: Timestamp,
 ) -> Result<Vec<Message>, Problem> {
-    read_batch(messages.enumerate().map(|(index, message)| {
-        let message = message.and_then(|message| message.sent_at(now).into_message());
-        message.map_err(|error| format!("message {}: {error}", index + 1))
-    }))
+    read_batch(
+        messages.enumerate().map(|(index, message)| to_message(message, now, format_args!("message {}", index + 1))),
+    )
 }
 
 fn read_file(text: &str, now: Timestamp) -> Result<Vec<Message>, Problem> {
     let mut reader = MessageReader::in_memory(text);
     read_batch(std::iter::from_fn(|| reader.read().transpose()).map(|record| {
-        let record = record?;
-        let message = record.message.and_then(|message| message.sent_at(now).into_message());
-        message.map_err(|error| format!("{}: {error}", record.position))
+        let record = record.map_err(invalid_body)?;
+        to_message(record.message, now, record.position)
     }))
 }
 
-fn read_batch(messages: impl Iterator<Item = Result<Message, String>>) -> Result<Vec<Message>, Problem> {
+/// `location` tells the client which message of its request is invalid.
+fn to_message(
+    parsed: Result<NewMessage, ParseError>,
+    now: Timestamp,
+    location: impl Display,
+) -> Result<Message, Problem> {
+    let invalid = |error: &dyn Display| invalid_body(format_args!("{location}: {error}"));
+    let message = parsed.map_err(|error| invalid(&error))?;
+    message.sent_at(now).into_message().map_err(|error| invalid(&error))
+}
+
+fn read_batch(messages: impl Iterator<Item = Result<Message, Problem>>) -> Result<Vec<Message>, Problem> {
     let mut batch = Vec::new();
     let mut headers = 0;
     for message in messages.take(MAX_MESSAGES + 1) {
-        let message = message.map_err(invalid_body)?;
+        let message = message?;
         headers += message.properties.len();
         if headers > MAX_HEADERS {
             return Err(invalid_body(format!("more than {MAX_HEADERS} headers in total; send fewer messages at once")));

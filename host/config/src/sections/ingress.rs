@@ -177,7 +177,8 @@ impl IngressSection {
             let pointer = text.strip_prefix("json:").ok_or_else(|| {
                 format!("expected \"json:/POINTER\", or \"json:\" for a body that is an array, not {text:?}")
             });
-            node.get("split").check(BAD_VALUE, pointer.and_then(str::parse))
+            let node = node.get("split");
+            node.check(BAD_VALUE, node.check(BAD_VALUE, pointer)?.parse())
         };
         Split(self.split.iter().flatten().filter_map(parse).collect())
     }
@@ -271,13 +272,16 @@ impl IngressSection {
     fn resolve_properties(&self, node: &Node<'_>) -> Vec<(String, Selector)> {
         let parse = |(name, selector): (&String, &String)| {
             let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-_".contains(&byte);
-            let result = match name.len() {
-                1..=MAX_NAME if name.bytes().all(is_allowed) => selector.parse::<Selector>(),
+            let node = node.get("properties");
+            let selector = match name.len() {
+                1..=MAX_NAME if name.bytes().all(is_allowed) => node.check(BAD_VALUE, selector.parse::<Selector>()),
                 _ => {
-                    Err(format!("the name {name:?} must have 1 to {MAX_NAME} lower-case letters, digits, `-` and `_`"))
+                    let error =
+                        format!("the name {name:?} must have 1 to {MAX_NAME} lower-case letters, digits, `-` and `_`");
+                    node.check(BAD_VALUE, Err(error))
                 }
             };
-            Some((name.clone(), node.get("properties").check(BAD_VALUE, result)?))
+            Some((name.clone(), selector?))
         };
         self.properties.iter().filter_map(parse).collect()
     }

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, value::RawValue};
 use sprag_api::{headers::read_header, view::base64};
-use sprag_core::{excerpt::excerpt, input::json, limits::MAX_METADATA_BYTES, message::property};
+use sprag_core::{input::json, limits::MAX_METADATA_BYTES, message::property};
 
-use super::NewMessage;
+use super::{NewMessage, error::ParseError};
 
 /// Members whose names match in any case. Other extensions keep their spelling.
 const KNOWN: [&str; 13] = [
@@ -27,12 +27,12 @@ const KNOWN: [&str; 13] = [
 
 /// Attributes become `cloudEvents:` headers. The type also becomes the event type, so that subscription filters see
 /// it. The session is the `sessionid` extension, or else the subject.
-pub(super) fn read(event: &RawValue) -> Result<NewMessage, String> {
-    let (mut message, data) = split(event).map_err(|error| json::cause(&error))?;
-    let required = |name: &str| attribute(&message.headers, name)?.ok_or(format!("a CloudEvent needs `{name}`"));
+pub(super) fn read(event: &RawValue) -> Result<NewMessage, ParseError> {
+    let (mut message, data) = split(event).map_err(ParseError::InvalidMember)?;
+    let required = |name| attribute(&message.headers, name)?.ok_or(ParseError::MissingAttribute(name));
     let version = required("specversion")?;
     if version != "1.0" {
-        return Err(format!("CloudEvents {} is not supported; use 1.0", excerpt(&version, 100).escape_debug()));
+        return Err(ParseError::UnsupportedVersion(version));
     }
     message.id = Some(required("id")?);
     message.event_type = Some(required("type")?);
@@ -80,11 +80,11 @@ fn split(event: &RawValue) -> serde_json::Result<(NewMessage, Option<&RawValue>)
     Ok((message, data))
 }
 
-fn attribute(headers: &BTreeMap<String, Value>, name: &str) -> Result<Option<String>, String> {
+fn attribute(headers: &BTreeMap<String, Value>, name: &'static str) -> Result<Option<String>, ParseError> {
     match headers.get(&format!("cloudEvents:{name}")) {
         None | Some(Value::Null) => Ok(None),
         Some(Value::String(text)) if !text.is_empty() => Ok(Some(text.clone())),
-        Some(_) => Err(format!("`{name}` of a CloudEvent must be a non-empty string")),
+        Some(_) => Err(ParseError::InvalidAttribute(name)),
     }
 }
 

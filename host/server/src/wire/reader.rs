@@ -11,7 +11,7 @@ use std::{
 use serde::de::IgnoredAny;
 use sprag_core::input::json;
 
-use super::{NewMessage, utf8};
+use super::{NewMessage, error::ParseError, utf8};
 
 /// Leaves room for a 16 MiB body in base64.
 const MAX_RECORD: usize = 24 << 20;
@@ -31,11 +31,26 @@ impl fmt::Display for Position {
     }
 }
 
+/// Why the rest of a file cannot be split into messages reliably.
+#[derive(Debug, thiserror::Error)]
+pub enum ReadError {
+    #[error("{position}: {source}")]
+    Io { position: Position, source: io::Error },
+    #[error("{position}: not JSON: {}", json::cause(.source))]
+    NotJson { position: Position, source: serde_json::Error },
+    #[error("line {line}: the array is not closed; is the file truncated?")]
+    UnclosedArray { line: usize },
+    #[error("{position}: values are nested more than {} deep", json::MAX_VALUES)]
+    TooDeep { position: Position },
+    #[error("{position}: the message is longer than {} MiB", MAX_RECORD >> 20)]
+    TooLong { position: Position },
+}
+
 /// One entry of the file. The entries after an invalid one can still be read.
 pub struct Record {
     pub position: Position,
     pub size: usize,
-    pub message: Result<NewMessage, String>,
+    pub message: Result<NewMessage, ParseError>,
 }
 
 pub struct MessageReader<'a> {
@@ -70,8 +85,8 @@ impl<'a> MessageReader<'a> {
         self.text.map_or(&self.buffer, |text| &text[self.range.clone()])
     }
 
-    /// The next entry, or None at the end. An error means that the rest of the file cannot be split reliably.
-    pub fn read(&mut self) -> Result<Option<Record>, String> {
+    /// The next entry, or None at the end.
+    pub fn read(&mut self) -> Result<Option<Record>, ReadError> {
         if !self.find_record()? {
             return Ok(None);
         }
@@ -81,26 +96,26 @@ impl<'a> MessageReader<'a> {
         let record = self.record().trim_ascii_end();
         let record = record.strip_suffix(b",").unwrap_or(record);
         let message = match str::from_utf8(record).map(serde_json::from_str) {
-            Err(error) => Err(format!("not UTF-8 (byte {}); save the file as UTF-8", error.valid_up_to() + 1)),
+            Err(error) => Err(ParseError::NotUtf8(error)),
             Ok(Ok(raw)) => NewMessage::from_json(raw),
             // Reading on could mistake a nested object for the next message.
             Ok(Err(error)) if position.item.is_some() || record.iter().copied().any(is_newline) => {
                 let position = Position { line: position.line + error.line().saturating_sub(1), ..position };
-                return Err(format!("{position}: not JSON: {}", json::cause(&error)));
+                return Err(ReadError::NotJson { position, source: error });
             }
-            Ok(Err(error)) => Err(format!("not JSON: {} at column {}", json::cause(&error), error.column())),
+            Ok(Err(error)) => Err(ParseError::NotJson(error)),
         };
         Ok(Some(Record { position, size: record.len(), message }))
     }
 
     /// Skips separators and array brackets. Returns false at the end of the input.
-    fn find_record(&mut self) -> Result<bool, String> {
+    fn find_record(&mut self) -> Result<bool, ReadError> {
         loop {
             self.buffer.clear();
             self.range.start = self.range.end;
             let in_array = self.position.item.is_some();
             let Some(byte) = self.peek()? else {
-                let unclosed = format!("line {}: the array is not closed; is the file truncated?", self.position.line);
+                let unclosed = ReadError::UnclosedArray { line: self.position.line };
                 return if in_array { Err(unclosed) } else { Ok(false) };
             };
             match byte {
@@ -117,7 +132,7 @@ impl<'a> MessageReader<'a> {
     }
 
     /// Reads up to the end of an array item, or to the end of the line on which a top-level object closes.
-    fn scan_record(&mut self) -> Result<(), String> {
+    fn scan_record(&mut self) -> Result<(), ReadError> {
         let Position { line: first_line, item } = self.position;
         let mut depth = 0_usize;
         let mut in_string = false;
@@ -141,7 +156,7 @@ impl<'a> MessageReader<'a> {
                 b'\\' if in_string => escaped = true,
                 b'"' => in_string = !in_string,
                 b'{' | b'[' if !in_string && depth == json::MAX_VALUES => {
-                    return Err(format!("{}: values are nested more than {depth} deep", self.position));
+                    return Err(ReadError::TooDeep { position: self.position });
                 }
                 b'{' | b'[' if !in_string => depth += 1,
                 b'}' | b']' if !in_string => depth = depth.saturating_sub(1),
@@ -153,7 +168,7 @@ impl<'a> MessageReader<'a> {
     }
 
     /// Tells the first line of an indented object from a broken line of JSON Lines.
-    fn continues_on_next_line(&mut self) -> Result<bool, String> {
+    fn continues_on_next_line(&mut self) -> Result<bool, ReadError> {
         let is_valid_so_far = serde_json::from_slice::<IgnoredAny>(self.record()).is_err_and(|error| error.is_eof());
         while let Some(byte) = self.peek()?.filter(|byte| is_newline(*byte)) {
             self.take(byte)?;
@@ -161,15 +176,15 @@ impl<'a> MessageReader<'a> {
         Ok(is_valid_so_far && self.peek()? != Some(b'{'))
     }
 
-    fn peek(&mut self) -> Result<Option<u8>, String> {
-        let buffer = self.input.fill_buf().map_err(|error| format!("{}: {error}", self.position))?;
+    fn peek(&mut self) -> Result<Option<u8>, ReadError> {
+        let buffer = self.input.fill_buf().map_err(|source| ReadError::Io { position: self.position, source })?;
         Ok(buffer.first().copied())
     }
 
     /// Moves the byte that was peeked into the record.
-    fn take(&mut self, byte: u8) -> Result<(), String> {
+    fn take(&mut self, byte: u8) -> Result<(), ReadError> {
         if self.range.len() >= MAX_RECORD {
-            return Err(format!("{}: the message is longer than {} MiB", self.position, MAX_RECORD >> 20));
+            return Err(ReadError::TooLong { position: self.position });
         }
         self.position.line += usize::from(is_newline(byte) && (self.previous, byte) != (b'\r', b'\n'));
         self.previous = byte;
@@ -199,7 +214,7 @@ mod tests {
                 Ok(Some(Record { message: Ok(message), .. })) => entries.extend(message.id),
                 Ok(Some(Record { position, .. })) => entries.push(position.to_string()),
                 Ok(None) => return entries,
-                Err(error) => return [entries, vec![error]].concat(),
+                Err(error) => return [entries, vec![error.to_string()]].concat(),
             }
         }
     }

@@ -166,9 +166,10 @@ impl Sender<'_> {
                 Ok(record) => record,
                 Err(error) => {
                     self.flush()?;
-                    return Err(Failure::usage(error));
+                    return Err(Failure::usage(error.to_string()));
                 }
             };
+            let message = message.map_err(|error| error.to_string());
             match message.and_then(|message| message.clone().into_message().map(|_| message)) {
                 Ok(mut message) => {
                     message.id.get_or_insert_with(|| hostfile::random_hex(16));
