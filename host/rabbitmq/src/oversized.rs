@@ -19,7 +19,7 @@ use crate::{
     connection::short,
     mapping::ROUTING_HEADERS,
     publisher::BLOCKED,
-    topology::{Entity, Presence, TopologyClient},
+    topology::{Entity, Existence, TopologyClient},
 };
 
 /// The engines give the same reason.
@@ -54,7 +54,7 @@ pub(crate) async fn copy(broker: &Broker, options: &SourceOptions, delivery: &De
 async fn publish(client: &TopologyClient, options: &SourceOptions, delivery: &Delivery) -> Result<(), Error> {
     let name = side_queue(options);
     let queue = Entity::Queue { name: name.clone(), kind: options.queue_type.clone(), is_ordered: false };
-    if client.inspect(&queue).await? == Presence::Missing {
+    if client.inspect(&queue).await? == Existence::Missing {
         client.create(&queue).await?;
     }
     let channel = client.0.channel().await?;

@@ -53,7 +53,7 @@ impl fmt::Display for Entity {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Presence {
+pub enum Existence {
     Missing,
     Exists(Option<QueueCounts>),
     /// A binding between an existing exchange and queue. AMQP has no way to look it up.
@@ -88,17 +88,17 @@ impl TopologyClient {
         self.0.shut_down().await;
     }
 
-    pub async fn inspect(&self, entity: &Entity) -> Result<Presence, Error> {
+    pub async fn inspect(&self, entity: &Entity) -> Result<Existence, Error> {
         let found = match entity {
-            Entity::Exchange { name, .. } => self.find_exchange(name).await.map(|()| Presence::Exists(None)),
+            Entity::Exchange { name, .. } => self.find_exchange(name).await.map(|()| Existence::Exists(None)),
             Entity::Queue { name, .. } => {
-                inspect_queue(&self.0, name).await.map(|counts| Presence::Exists(Some(counts)))
+                inspect_queue(&self.0, name).await.map(|counts| Existence::Exists(Some(counts)))
             }
             Entity::Binding { exchange, queue, .. } => {
-                self.find_exchange(exchange).await.and(inspect_queue(&self.0, queue).await).map(|_| Presence::Unknown)
+                self.find_exchange(exchange).await.and(inspect_queue(&self.0, queue).await).map(|_| Existence::Unknown)
             }
         };
-        if matches!(found, Err(Error::NotFound(_))) { Ok(Presence::Missing) } else { found }
+        if matches!(found, Err(Error::NotFound(_))) { Ok(Existence::Missing) } else { found }
     }
 
     async fn find_exchange(&self, name: &str) -> Result<(), Error> {

@@ -8,7 +8,7 @@ use sprag_assembly::{
 use sprag_config::Config;
 use sprag_rabbitmq::{
     Broker, Error,
-    topology::{Entity, Locks, Presence, QueueCounts, TopologyClient},
+    topology::{Entity, Existence, Locks, QueueCounts, TopologyClient},
 };
 
 use crate::args::TopologyCommand;
@@ -42,7 +42,7 @@ fn required(config: &Config, name: &str) -> Vec<Entity> {
     all
 }
 
-async fn inspect(client: &TopologyClient, entities: Vec<Entity>) -> Result<Vec<(Entity, Presence)>, Error> {
+async fn inspect(client: &TopologyClient, entities: Vec<Entity>) -> Result<Vec<(Entity, Existence)>, Error> {
     let mut states = Vec::new();
     for entity in entities {
         let state = client.inspect(&entity).await?;
@@ -78,13 +78,13 @@ pub(super) async fn run(
 
 const UNVERIFIED: &str = "not verified (AMQP cannot list bindings); `sprag topology apply` ensures it";
 
-fn show(states: &[(Entity, Presence)]) -> TopologyReport {
-    let describe = |(entity, state): &(Entity, Presence)| {
+fn show(states: &[(Entity, Existence)]) -> TopologyReport {
+    let describe = |(entity, state): &(Entity, Existence)| {
         let (exists, text, settings) = match state {
-            Presence::Missing => (Some(false), "missing".to_owned(), json!({})),
-            Presence::Unknown => (None, UNVERIFIED.to_owned(), json!({})),
-            Presence::Exists(None) => (Some(true), "exists".to_owned(), json!({})),
-            Presence::Exists(Some(QueueCounts { messages, consumers })) => (
+            Existence::Missing => (Some(false), "missing".to_owned(), json!({})),
+            Existence::Unknown => (None, UNVERIFIED.to_owned(), json!({})),
+            Existence::Exists(None) => (Some(true), "exists".to_owned(), json!({})),
+            Existence::Exists(Some(QueueCounts { messages, consumers })) => (
                 Some(true),
                 format!("exists (ready messages: {messages}, consumers: {consumers})"),
                 json!({ "messages": messages, "consumers": consumers }),
@@ -111,25 +111,25 @@ fn step(change: &str, entity: &Entity) -> Value {
     })
 }
 
-fn diff(states: &[(Entity, Presence)]) -> TopologyReport {
-    let with = |wanted: Presence| states.iter().filter(move |(_, state)| *state == wanted).map(|(entity, _)| entity);
-    let mut lines: Vec<_> = with(Presence::Missing).map(|entity| format!("create {entity}")).collect();
+fn diff(states: &[(Entity, Existence)]) -> TopologyReport {
+    let with = |wanted: Existence| states.iter().filter(move |(_, state)| *state == wanted).map(|(entity, _)| entity);
+    let mut lines: Vec<_> = with(Existence::Missing).map(|entity| format!("create {entity}")).collect();
     let has_differences = !lines.is_empty();
     if !has_differences {
         lines.push("all exchanges and queues exist".to_owned());
     }
-    lines.extend(with(Presence::Unknown).map(|entity| format!("{entity}: {UNVERIFIED}")));
-    let changes: Value = with(Presence::Missing).map(|entity| step("create", entity)).collect();
-    let unverified: Value = with(Presence::Unknown).map(reference).collect();
+    lines.extend(with(Existence::Unknown).map(|entity| format!("{entity}: {UNVERIFIED}")));
+    let changes: Value = with(Existence::Missing).map(|entity| step("create", entity)).collect();
+    let unverified: Value = with(Existence::Unknown).map(reference).collect();
     let json = json!({ "changes": changes, "conflicts": [], "left": [], "unverified": unverified });
     TopologyReport { lines, json, has_differences }
 }
 
 /// A direct exchange compares keys literally, so a binding with the default key `#` would receive nothing.
-async fn unmatched_bindings(client: &TopologyClient, states: &[(Entity, Presence)]) -> Result<Vec<String>, Error> {
+async fn unmatched_bindings(client: &TopologyClient, states: &[(Entity, Existence)]) -> Result<Vec<String>, Error> {
     let mut problems = Vec::new();
     for (entity, state) in states {
-        let (Entity::Exchange { name, .. }, Presence::Exists(_)) = (entity, state) else { continue };
+        let (Entity::Exchange { name, .. }, Existence::Exists(_)) = (entity, state) else { continue };
         let has_default_key = states.iter().any(|(other, _)| {
             matches!(other, Entity::Binding { exchange, routing_key, .. } if exchange == name && routing_key == "#")
         });
@@ -141,7 +141,7 @@ async fn unmatched_bindings(client: &TopologyClient, states: &[(Entity, Presence
     Ok(problems)
 }
 
-async fn apply(client: &TopologyClient, states: &[(Entity, Presence)]) -> Result<TopologyReport, Error> {
+async fn apply(client: &TopologyClient, states: &[(Entity, Existence)]) -> Result<TopologyReport, Error> {
     if let Some(problem) = unmatched_bindings(client, states).await?.pop() {
         return Err(Error::Refused(problem));
     }
@@ -149,13 +149,13 @@ async fn apply(client: &TopologyClient, states: &[(Entity, Presence)]) -> Result
     let mut done = Vec::new();
     let mut untouched = Vec::new();
     for (entity, state) in states {
-        if let Presence::Exists(_) = state {
+        if let Existence::Exists(_) = state {
             lines.push(format!("kept {entity}"));
             untouched.push(reference(entity));
             continue;
         }
         client.create(entity).await?;
-        let (change, past) = if *state == Presence::Missing { ("create", "created") } else { ("ensure", "ensured") };
+        let (change, past) = if *state == Existence::Missing { ("create", "created") } else { ("ensure", "ensured") };
         lines.push(format!("{past} {entity}"));
         done.push(step(change, entity));
     }
@@ -178,10 +178,10 @@ pub(crate) async fn problems(
     for (entity, state) in states {
         match (&entity, state) {
             (Entity::Binding { .. }, _) => {}
-            (_, Presence::Missing) => {
+            (_, Existence::Missing) => {
                 problems.push(("error", format!("{entity} does not exist; run `sprag topology apply`")))
             }
-            (Entity::Queue { name, is_ordered: true, .. }, Presence::Exists(Some(counts))) if counts.consumers > 0 => {
+            (Entity::Queue { name, is_ordered: true, .. }, Existence::Exists(Some(counts))) if counts.consumers > 0 => {
                 // Each lock accounts for one consumer.
                 let Locks { is_held, dead, .. } = client.locks(name).await?;
                 if counts.consumers > u32::from(is_held) + dead {
