@@ -11,7 +11,7 @@ use sprag_core::{ids::EntityName, message::Message, time::Timestamp};
 
 use super::{
     authentication::{Verifier, authenticate},
-    batch::Split,
+    batch::{BatchTooLarge, Split},
     delivery::Delivery,
     handshake::{Guard, Handshake},
     message::Mapping,
@@ -25,7 +25,7 @@ const MAX_BATCH_GROWTH: usize = 64 << 20;
 
 /// One `[[ingress]]`.
 #[derive(Debug, Clone)]
-pub struct Settings {
+pub struct IngressSettings {
     pub name: String,
     pub entity: EntityName,
     /// A request must satisfy one of these.
@@ -48,7 +48,7 @@ pub(super) enum Decision {
     /// The method is one that only handshakes use, and none of them matches.
     UnknownHandshake,
     Reject(Rejection, Rendered),
-    TooLarge(String),
+    TooLarge(BatchTooLarge),
     Store(Events, Rendered),
 }
 
@@ -63,7 +63,7 @@ pub(super) struct Events {
     pub missing: BTreeSet<&'static str>,
 }
 
-impl Settings {
+impl IngressSettings {
     pub(super) fn allows(&self, method: &Method) -> bool {
         method == Method::POST || self.handshakes.iter().any(|handshake| handshake.method == method)
     }
@@ -110,7 +110,7 @@ impl Settings {
         })
     }
 
-    fn extract_events(&self, delivery: &Delivery<'_>) -> Result<Events, String> {
+    fn extract_events(&self, delivery: &Delivery<'_>) -> Result<Events, BatchTooLarge> {
         let limit = self.max_body_bytes + MAX_BATCH_GROWTH;
         let mut events = Events::default();
         let mut size = 0;
@@ -124,7 +124,7 @@ impl Settings {
             };
             size += extracted.size;
             if size > limit {
-                return Err(format!("the events and their properties exceed {limit} bytes; copy fewer values to them"));
+                return Err(BatchTooLarge::Bytes { limit });
             }
             if !extracted.missing.is_empty() && events.first_incomplete.is_none() {
                 events.first_incomplete = extracted.message.message_id.as_ref().map(ToString::to_string);

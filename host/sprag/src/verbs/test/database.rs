@@ -30,14 +30,15 @@ use super::sandbox::Sandbox;
 /// Creating and dropping a database wait for checkpoints, which are slow on a busy server.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// The server of `--database`. Its own runtime keeps the reservation and handles signals, while scenarios run on others.
-pub(super) struct Server {
+/// The server of `--database`. Its own runtime keeps the reservation and handles signals, while scenarios run on
+/// others.
+pub(super) struct DatabaseServer {
     runtime: Runtime,
     scratch: Arc<Mutex<Scratch>>,
     always_use_database: bool,
 }
 
-impl Server {
+impl DatabaseServer {
     /// `url` may be `env:NAME` or `file:PATH`.
     pub(super) fn connect(url: &str, always_use_database: bool) -> Result<Self, Failure> {
         let url = config::read_reference(url, Path::new("")).unwrap_or_else(|| Ok(url.to_owned()));
@@ -89,8 +90,8 @@ impl Server {
         };
         if let Some(role) = layout.role.take_if(|role| !scratch.can_use_role(role)) {
             sprag_assembly::terminal::warn(&format!(
-                "the role {role:?} (sql_role) does not exist or is not granted to the user of --database; handlers' SQL \
-                 runs as that user, so privileges and row security are not tested"
+                "the role {role:?} (sql_role) does not exist or is not granted to the user of --database; handlers' \
+                 SQL runs as that user, so privileges and row security are not tested"
             ));
         }
         let schemas = scratch.foreign_schemas(&layout);
@@ -124,7 +125,7 @@ fn failure(error: ScratchError) -> Failure {
 }
 
 pub(super) struct OnPostgres<'a> {
-    server: &'a Server,
+    server: &'a DatabaseServer,
     sandbox: &'a Sandbox,
     layout: Layout,
     migrations: Vec<Migration>,
@@ -153,7 +154,8 @@ impl Project for OnPostgres<'_> {
     }
 
     async fn postgres(&self) -> Result<Option<ScratchTables>, String> {
-        let (scratch, layout) = (Arc::clone(&self.server.scratch), self.layout.clone());
+        let scratch = Arc::clone(&self.server.scratch);
+        let layout = self.layout.clone();
         let created = self.server.runtime.spawn(async move { scratch.lock().await.recreate(layout).await });
         let empty = created.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
         empty.migrate(&self.migrations).await.map(Some).map_err(|error| error.to_string())
