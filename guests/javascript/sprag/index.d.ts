@@ -111,12 +111,24 @@ declare const ended: unique symbol;
 /** The result of `discard` or `handoff`. */
 export type Success = { readonly [ended]: unknown };
 /** What a handler throws to fail. Any other exception fails with the kind `exception`, unless `fetch` caused it. */
-export class Failure extends Error {}
+export class Failure extends Error {
+  /** The kind that was given to `failed`, or that of a workflow's failed step or call. Other failures have none. */
+  readonly kind?: string;
+}
+
+/** The result of `workflow()` in `./sprag/workflow.js`. Pass it to `handler`. */
+export class WorkflowDefinition {
+  /** The types of the workflow's signals. */
+  readonly receives: readonly string[];
+}
 
 /**
- * Builds the component's exports from one function per event type. `'*'` matches types that no other handler claims.
+ * Builds the component's exports from one function or workflow per event type. `'*'` matches types that no other
+ * handler claims. A type cannot both have a plain function and be a workflow's signal.
  */
-export function handler(functions: Record<string, (message: Message) => Success | void | Promise<Success | void>>): {
+export function handler(
+  functions: Record<string, ((message: Message) => Success | void | Promise<Success | void>) | WorkflowDefinition>,
+): {
   /** Returns the event types. The host calls it. */
   describe(): { eventTypes: string[] };
   /** Runs the function for the message's event type. The host calls it. */
@@ -150,6 +162,11 @@ export interface OutgoingMessage {
   sessionId?: string;
   correlationId?: string;
   contentType?: string;
+  /**
+   * The queue or topic to which the receiver sends its reply. The reply's session defaults to that of the message being
+   * handled. When you forward a message with `{ ...message, entity }`, a string is ignored; pass an object there.
+   */
+  replyTo?: string | { entity: string; sessionId?: string };
   properties?: Record<string, PlainValue> | Property[];
   json?: unknown;
   body?: string | Uint8Array;
@@ -165,7 +182,7 @@ export function publish(message: OutgoingMessage): string;
 export function schedule(message: OutgoingMessage, at: Date | number): string;
 
 /** A reply or a timer's message. The host addresses it. */
-export type Content = Omit<OutgoingMessage, 'entity' | 'messageId' | 'sessionId'>;
+export type Content = Omit<OutgoingMessage, 'entity' | 'messageId' | 'sessionId' | 'replyTo'>;
 
 /**
  * Publishes to the handled message's reply-to address and reply-to session, and returns the reply's id. The correlation
@@ -205,6 +222,11 @@ export const context: {
    * rise when the message is redelivered after a transient result or a crash, or rerun after a conflict.
    */
   attempt(): number;
+  /**
+   * How often the message has been delivered, counted from 1. A transient result raises it, and a retry or a
+   * resubmission starts again at 1. In a workflow's step, this and `attempt` are the number of the try.
+   */
+  deliveryCount(): number;
   /** The milliseconds left before the run fails as `timeout`. */
   remaining(): number;
   /** The message's W3C trace context, if it has one. */
@@ -216,3 +238,7 @@ export const log: Record<'debug' | 'info' | 'warn' | 'error', (...values: unknow
 
 /** @internal Runs a host call for the SDK's other modules, and turns its error into a `Failure`. */
 export function answered<T>(what: string, call: () => T): T;
+/** @internal The host's result for a value of `discard` or `handoff`. */
+export function explicitSuccess(value: unknown): { tag: string; val: unknown } | undefined;
+/** @internal The host's result for an error. */
+export function failureOf(error: unknown, unexpected?: (text: string) => object): object;

@@ -13,10 +13,10 @@
 // Published messages, timers, state writes and SQL take effect only if the run succeeds, in one commit with the record
 // that the message was processed. A failed run has nothing to undo, and the same message may be run again.
 
-import * as contextImport from 'sprag:handler/context@0.1.3';
-import * as envelope from 'sprag:handler/envelope@0.1.3';
-import { write } from 'sprag:handler/log@0.1.3';
-import * as outgoing from 'sprag:handler/outgoing@0.1.3';
+import * as contextImport from 'sprag:handler/context@0.1.4';
+import * as envelope from 'sprag:handler/envelope@0.1.4';
+import { write } from 'sprag:handler/log@0.1.4';
+import * as outgoing from 'sprag:handler/outgoing@0.1.4';
 
 import * as check from './arguments.js';
 import { JsonNumber } from './exact-json.js';
@@ -35,12 +35,21 @@ if (provided && !provided.warmUps && !provided.resolvesOneSdk) {
   throw new Error("the handler's copy of the SDK is too old to test code that imports sprag-handler; run `sprag build --update-sdk`");
 }
 
-// Builds the component's exports from one function per event type. `'*'` matches types that no other handler claims.
+// The base of what `workflow()` returns. A handler without workflows bundles none of their code.
+export class WorkflowDefinition {}
+
+// Builds the component's exports from one function or workflow per event type. `'*'` matches types that no other
+// handler claims.
 export function handler(functions) {
   if (typeof functions !== 'object') throw check.wrongType('the argument of handler()', 'an object', functions);
-  const eventTypes = Object.keys(functions);
+  const workflows = new Map(Object.entries(functions).filter(([, value]) => value instanceof WorkflowDefinition));
+  const signals = signalTypes(functions, workflows);
+  const eventTypes = [...Object.keys(functions), ...signals];
   return {
-    describe: () => ({ eventTypes }),
+    describe() {
+      for (const [eventType, workflow] of workflows) workflow.declare(eventType);
+      return { eventTypes };
+    },
     handle(raw) {
       forgetReadNumbers();
       const message = new Message(raw, envelope.payload());
@@ -49,6 +58,10 @@ export function handler(functions) {
         throw failureOf(error);
       };
       try {
+        if (run instanceof WorkflowDefinition) return run.execute(message).catch(fail);
+        if (signals.has(message.eventType)) {
+          throw failed('no-handler', `${message.eventType} is a workflow's signal, which needs an endpoint with sessions`);
+        }
         if (run === undefined) throw failed('no-handler', `this handler does not claim ${message.eventType}`);
         const value = runtime.run(() => run(message));
         // An `async` one ends when its promise does.
@@ -58,6 +71,22 @@ export function handler(functions) {
       }
     },
   };
+}
+
+// The types that workflows receive, except those that also start one.
+function signalTypes(functions, workflows) {
+  if (workflows.has('*')) throw new TypeError("a workflow needs its own event type; '*' can only be a plain function");
+  const signals = new Set();
+  for (const [eventType, workflow] of workflows) {
+    for (const signal of workflow.receives) {
+      if (workflows.has(signal)) continue;
+      if (Object.hasOwn(functions, signal)) {
+        throw new TypeError(`${signal} has a plain function and is also a signal of the workflow ${eventType}; remove one`);
+      }
+      signals.add(signal);
+    }
+  }
+  return signals;
 }
 
 // A message, as the handler sees it. Absent fields are undefined.
@@ -145,6 +174,11 @@ export function handoff(reason, options = {}) {
   return { [ended]: { tag: 'handoff', val } };
 }
 
+// The host's result for a value of `discard` or `handoff`. Undefined for any other value.
+export function explicitSuccess(value) {
+  return value?.[ended];
+}
+
 function successOf(value) {
   if (value === undefined || value === null) return { tag: 'done' };
   if (value[ended] !== undefined) return value[ended];
@@ -162,6 +196,8 @@ export class Failure extends Error {
     super(text);
     this.name = 'Failure';
     this.failure = { tag, val };
+    // Not enumerable, so that the JSON of the error does not repeat it.
+    if (tag === 'failed') Object.defineProperty(this, 'kind', { value: val.kind, writable: true, configurable: true });
   }
 }
 
@@ -201,30 +237,52 @@ export function rethrowHttpError(error) {
   throw transient(`HTTP status ${status}${detail}`, { retryAfter });
 }
 
-function failureOf(error) {
+const exception = (text) => ({ tag: 'failed', val: { kind: 'exception', text } });
+
+// The host's result for an error. `unexpected` gives it for an error that is neither a Failure nor caused by a request.
+export function failureOf(error, unexpected = exception) {
   if (error instanceof Failure) return error.failure;
   const request = runtime.classifyHttpError?.(error);
   if (request) return (request.kind ? failed(request.kind, request.text) : transient(request.text)).failure;
-  if (!(error instanceof Error)) return { tag: 'failed', val: { kind: 'exception', text: runtime.format(error) } };
+  if (!(error instanceof Error)) return unexpected(runtime.format(error));
   log.error(error);
-  return { tag: 'failed', val: { kind: 'exception', text: `${error.name}: ${error.message}` } };
+  return unexpected(`${error.name}: ${error.message}`);
 }
 
 // Outgoing messages.
 
 // Publishes the message when the run commits. Returns its id.
 //
-// `{ entity, eventType, messageId, sessionId, correlationId, contentType, properties, json | body }`: `json` is any value, `body` a string or bytes,
+// `{ entity, eventType, messageId, sessionId, correlationId, contentType, replyTo, properties, json | body }`: `json` is any value, `body` a string or bytes,
 // `properties` an object, or a list of `{ name, value: { tag, val } }` where the AMQP type matters.
 export function publish(message) {
-  lastPublishedId = answered('publish', () => outgoing.publish(outgoingMessage(message)));
-  return lastPublishedId;
+  return send(outgoingMessage(message), replyAddress(message));
 }
 
 // Like `publish`, but delivered at a Date, or at milliseconds since 1970.
 export function schedule(message, at) {
-  lastPublishedId = answered('publish', () => outgoing.schedule(outgoingMessage(message), check.toTime('at', at)));
+  return send(outgoingMessage(message), replyAddress(message), check.toTime('at', at));
+}
+
+function send(message, replyTo, at) {
+  lastPublishedId = answered('publish', () => {
+    if (replyTo !== undefined) return outgoing.publishRequest(message, replyTo, at);
+    return at === undefined ? outgoing.publish(message) : outgoing.schedule(message, at);
+  });
   return lastPublishedId;
+}
+
+function replyAddress({ replyTo, bodyKind }) {
+  if (replyTo === undefined || replyTo === null) return undefined;
+  if (typeof replyTo === 'string') {
+    // A forwarded message has its sender's address as a string, which is not passed on.
+    return bodyKind === undefined ? { entity: check.toText('replyTo', replyTo) } : undefined;
+  }
+  const { entity, sessionId } = check.toOptions('replyTo', replyTo, ['entity', 'sessionId']);
+  return {
+    entity: check.toText('replyTo.entity', entity),
+    sessionId: check.optional(check.toText, 'replyTo.sessionId', sessionId),
+  };
 }
 
 // Publishes to the handled message's reply-to address and reply-to session, and returns the reply's id.
@@ -252,8 +310,8 @@ function outgoingContent(content) {
 }
 
 const OPTIONAL_TEXTS = ['messageId', 'sessionId', 'correlationId', 'contentType'];
-const OUTGOING_KEYS = ['entity', 'eventType', 'json', 'body', 'properties', ...OPTIONAL_TEXTS];
-const RECEIVED_KEYS = ['eventId', 'subject', 'replyTo', 'enqueuedAt', 'bodyKind'];
+const OUTGOING_KEYS = ['entity', 'eventType', 'json', 'body', 'properties', ...OPTIONAL_TEXTS, 'replyTo'];
+const RECEIVED_KEYS = ['eventId', 'subject', 'enqueuedAt', 'bodyKind'];
 
 function outgoingMessage(message) {
   // `{ ...received, entity }` forwards a message, and `json` then replaces its body.
@@ -303,6 +361,8 @@ export const context = {
   handler: () => contextImport.handler(),
   // The event's attempt number, counted from 1.
   attempt: () => contextImport.attempt(),
+  // How often the message has been delivered, counted from 1.
+  deliveryCount: () => contextImport.deliveryCount(),
   // Milliseconds that are left before the run is stopped as `timeout`.
   remaining: () => Number(contextImport.remaining()),
   // W3C trace context of the message: `{ traceparent, tracestate }` or undefined.

@@ -7,6 +7,7 @@ import { Run } from "./run.js";
 import * as sql from "./sql.js";
 import * as state from "./state.js";
 import { byKeyBytes, toProperties } from "./values.js";
+import { workflowImport } from "./workflows.js";
 
 /** @type {() => [string, string][]} */
 function allConfig() {
@@ -35,12 +36,28 @@ function trace() {
   return traceparent ? { traceparent, tracestate } : undefined;
 }
 
+/**
+ * The functions of an interface that a workflow can use only in a step.
+ * @type {(action: string, members: Record<string, Function>) => Record<string, Function>}
+ */
+function onlyInSteps(action, members) {
+  const guarded = Object.entries(members).map(([name, member]) => [
+    name,
+    (/** @type {unknown[]} */ ...values) => {
+      Run.current().refuseOutsideStep(action);
+      return member(...values);
+    },
+  ]);
+  return Object.fromEntries(guarded);
+}
+
 export const imports = {
   "sprag:handler/config": { all: allConfig, get: (/** @type {string} */ key) => new Map(allConfig()).get(key) },
   "sprag:handler/context": {
     endpoint: () => Run.current().options.endpoint ?? "test",
     handler: () => "test",
     attempt: () => Run.current().message.attempt ?? 1,
+    deliveryCount: () => Run.current().message.deliveryCount ?? 1,
     remaining: () => 5000n,
     trace,
   },
@@ -49,9 +66,10 @@ export const imports = {
     /** @type {(level: import("./index.js").LogLine["level"], text: string) => unknown} */
     write: (level, text) => Run.active()?.logs.push({ level, text }) ?? console[level](text),
   },
-  "sprag:handler/outgoing": outgoing,
-  "sprag:handler/sql": sql,
-  "sprag:handler/state": state,
-  "wasi:http/outgoing-handler": { handle: http.handle },
+  "sprag:handler/outgoing": onlyInSteps("publish a message or change a timer", outgoing),
+  "sprag:handler/sql": onlyInSteps("execute SQL", sql),
+  "sprag:handler/state": onlyInSteps("use state", state),
+  "sprag:handler/workflow": workflowImport,
+  "wasi:http/outgoing-handler": onlyInSteps("send an HTTP request", { handle: http.handle }),
   "wasi:http/types": http.types,
 };

@@ -4,8 +4,9 @@
  * @module
  */
 
-import type { Metadata, PlainValue, PropertyValue, handler } from "../index.js";
+import type { Failure, Metadata, PlainValue, PropertyValue, handler } from "../index.js";
 import type { Parameter } from "../sql.js";
+import type { WorkflowProgress } from "../workflow.js";
 
 export type Handler = ReturnType<typeof handler>;
 
@@ -17,10 +18,21 @@ export class TestHost {
   readonly state: State;
   /** Pending timers, earliest first. */
   timers: Timer[];
-  /** Runs one message, and commits its effects if the result is `done` or `handoff`. */
+  /**
+   * Runs one message, and commits its effects if the result is `done` or `handoff`.
+   *
+   * A workflow's start message, a signal or `CANCEL_WORKFLOW` freezes the clock, and runs the workflow until it waits
+   * or ends. The result has the effects of those steps, and is the function's failure if it failed. The function is
+   * replayed after every step, and the promise rejects if a replay does not fit the journal.
+   */
   deliver(eventType: string, message?: Delivery): Promise<RunResult>;
-  /** Moves the clock forward and leaves it frozen. Expires keys, fires due timers, and returns their runs. */
+  /**
+   * Moves the clock forward and leaves it frozen. Expires keys, fires due timers, continues workflows whose sleeps,
+   * timeouts or retries are due, and returns those runs.
+   */
   advance(milliseconds: number): Promise<RunResult[]>;
+  /** The current state of the session's latest workflow of this type. Throws if none has started. */
+  workflow(eventType: string, sessionId?: string): TestWorkflow;
 }
 export interface TestHost extends HostOptions {}
 
@@ -36,7 +48,52 @@ export interface HostOptions {
   destinations?: string[];
   limits?: Partial<Record<"body" | "outgoing" | "outgoingBytes" | "httpRequests" | "httpBytes", number>>;
   endpoint?: string;
+  /** Answers a workflow's call. Return undefined to leave it unanswered; `Call.respond` can then answer it later. */
+  call?: (call: Call) => CallResponse | undefined;
+  /** Crashes once in every step: drops the result and effects of its first try, replays, and runs it again. */
+  crashSteps?: boolean;
 }
+
+/** A snapshot of a workflow. */
+export interface TestWorkflow extends WorkflowProgress {
+  /** Every try of a step, in order. */
+  tries: StepTry[];
+  /** The calls that the workflow has sent, in order. */
+  calls: Call[];
+  /** The messages that its steps have committed. */
+  published: Published[];
+  /** The statements that its steps have committed. */
+  statements: Statement[];
+  /** Continues a failed workflow at the step or call that failed, as an operator's resubmission does. */
+  resubmit(): Promise<RunResult>;
+}
+
+/** One try of a workflow's step. */
+export interface StepTry {
+  name: string;
+  /** The idempotency key. */
+  key: string;
+  /** The number of the try, counted from 1. A crashed try and its repetition have the same number. */
+  attempt: number;
+  at: Date;
+  result: "done" | "transient" | "failed" | "dead-letter" | "crashed";
+  /** The failure's text. */
+  text?: string;
+}
+
+/** A call that a workflow has sent. */
+export interface Call extends Content {
+  entity: string;
+  eventType: string;
+  sessionId?: string;
+  /** Whether the workflow has passed its cancellation on. The call stays open until you respond. */
+  cancelled: boolean;
+  /** Answers the call, and runs the workflow until it waits or ends. */
+  respond(response: CallResponse): Promise<RunResult>;
+}
+
+/** A reply, `{}` for a success without one, or `failed(kind, text)`. */
+export type CallResponse = Pick<Delivery, "json" | "body" | "contentType"> | Failure;
 
 export interface State extends Map<string, Uint8Array> {
   /** Sets a key. A string is stored as UTF-8. */
@@ -64,6 +121,8 @@ export interface Delivery {
   replyTo?: string;
   replyToSessionId?: string;
   attempt?: number;
+  /** Default: 1. */
+  deliveryCount?: number;
   metadata?: Partial<Metadata>;
 }
 
@@ -98,6 +157,8 @@ export interface Published extends Content {
   sessionId?: string;
   correlationId?: string;
   contentType?: string;
+  replyTo?: string;
+  replyToSessionId?: string;
   properties: Record<string, PlainValue>;
   /** The scheduled time. */
   at?: Date;

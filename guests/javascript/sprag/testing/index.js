@@ -4,12 +4,14 @@ import { toBody, toDuration, toOptions } from "../arguments.js";
 import { toInputJson } from "../json.js";
 import { DEFAULT_LIMITS, Run } from "./run.js";
 import { State, toProperties } from "./values.js";
+import { Workflows } from "./workflows.js";
 
-/** @import { Delivery, Handler, HostOptions, RunResult, Timer } from "./index.js" */
+/** @import { Delivery, Handler, HostOptions, RunResult, TestWorkflow, Timer } from "./index.js" */
 
-const HOST_OPTIONS = ["config", "now", "http", "sql", "destinations", "limits", "endpoint"];
+const HOST_OPTIONS = ["config", "now", "http", "sql", "destinations", "limits", "endpoint", "call", "crashSteps"];
 const MESSAGE_FIELDS = ["messageId", "eventId", "sessionId", "correlationId", "contentType", "subject", "replyTo"];
-const DELIVERY_KEYS = ["json", "body", "properties", "attempt", "metadata", "replyToSessionId", ...MESSAGE_FIELDS];
+const CONTEXT_FIELDS = ["attempt", "deliveryCount", "metadata", "replyToSessionId"];
+const DELIVERY_KEYS = ["json", "body", "properties", ...CONTEXT_FIELDS, ...MESSAGE_FIELDS];
 
 export class TestHost {
   state = new State();
@@ -20,6 +22,7 @@ export class TestHost {
   /** @type {Map<string, number>} */
   #expiries = new Map();
   #handler;
+  #workflows;
   #deliveries = 0;
   /** @type {Promise<unknown>} */
   #previous = Promise.resolve();
@@ -31,16 +34,20 @@ export class TestHost {
   constructor(handler, options = {}) {
     if (!handler?.handle) throw new TypeError("pass the handler's module: import * as handler from './handler.js'");
     this.#handler = handler;
+    this.#workflows = new Workflows({
+      options: /** @type {HostOptions} */ (this),
+      handler,
+      createRun: (message) => this.#createRun(message),
+      commit: (run) => this.#commit(run),
+      enqueue: (task) => this.#enqueue(task),
+    });
     Object.assign(this, toOptions("options", options, HOST_OPTIONS));
     toOptions("limits", options.limits ?? {}, Object.keys(DEFAULT_LIMITS));
   }
 
   /** @type {(eventType: string, delivery?: Delivery) => Promise<RunResult>} */
   deliver(eventType, delivery = {}) {
-    // Overlapping runs would lose state updates, which the real host prevents.
-    const result = this.#previous.then(() => this.#run(eventType, delivery));
-    this.#previous = Promise.allSettled([result]);
-    return result;
+    return this.#enqueue(() => this.#run(eventType, delivery));
   }
 
   /** @type {(milliseconds: number) => Promise<RunResult[]>} */
@@ -49,16 +56,39 @@ export class TestHost {
     this.now ??= new Date();
     const end = Number(this.now) + Number(toDuration("milliseconds", milliseconds));
     const runs = [];
-    while (Number(this.timers[0]?.message.at) <= end) {
+    for (;;) {
+      const timerAt = Number(this.timers[0]?.message.at ?? Infinity);
+      const wakeAt = this.#workflows.nextWakeAt();
+      const at = Math.min(timerAt, wakeAt);
+      if (at > end) break;
       if (runs.length === 10_000) throw new Error("10000 timers fired in one call; does one recur without a delay?");
-      const [{ message }] = this.timers.splice(0, 1);
-      const { at, eventType, body, properties, messageId, sessionId, correlationId, contentType } = message;
-      this.now = new Date(Math.max(Number(this.now), Number(at)));
-      runs.push(await this.deliver(eventType, { body, properties, messageId, sessionId, correlationId, contentType }));
+      this.now = new Date(Math.max(Number(this.now), at));
+      runs.push(await (timerAt <= wakeAt ? this.#fireTimer() : this.#enqueue(() => this.#workflows.wakeNext())));
     }
     this.now = new Date(end);
     this.#expireKeys();
     return runs;
+  }
+
+  /** @type {(eventType: string, sessionId?: string) => TestWorkflow} */
+  workflow(eventType, sessionId) {
+    return this.#workflows.inspect(eventType, sessionId);
+  }
+
+  /**
+   * Overlapping runs would lose state updates, which the real host prevents.
+   * @type {(task: () => Promise<RunResult>) => Promise<RunResult>}
+   */
+  #enqueue(task) {
+    const result = this.#previous.then(task);
+    this.#previous = Promise.allSettled([result]);
+    return result;
+  }
+
+  #fireTimer() {
+    const [{ message }] = this.timers.splice(0, 1);
+    const { eventType, body, properties, messageId, sessionId, correlationId, contentType } = message;
+    return this.deliver(eventType, { body, properties, messageId, sessionId, correlationId, contentType });
   }
 
   #expireKeys() {
@@ -74,8 +104,10 @@ export class TestHost {
     toOptions("message", delivery, DELIVERY_KEYS);
     const options = /** @type {HostOptions} */ (this);
     if (options.now !== undefined && !(options.now instanceof Date)) throw new TypeError("now must be a Date");
-    const { eventTypes } = this.#handler.describe();
-    if (!eventTypes.includes(eventType) && !eventTypes.includes("*")) {
+    const eventTypes = this.#workflows.describeHandler();
+    const isForWorkflow = this.#workflows.claims(eventType);
+    if (isForWorkflow) this.now ??= new Date();
+    if (!isForWorkflow && !eventTypes.includes(eventType) && !eventTypes.includes("*")) {
       throw new Error(`the handler does not claim ${eventType}; it claims ${eventTypes.join(", ")}`);
     }
     const messageId = delivery.messageId ?? `test-${++this.#deliveries}`;
@@ -88,27 +120,30 @@ export class TestHost {
       body: toBody(delivery.json, delivery.body, toInputJson) ?? new Uint8Array(),
       bodyKind: { tag: "data" },
     };
+    if (isForWorkflow) return this.#workflows.deliver(message, raw);
+    const run = this.#createRun(message);
+    const result = await run.execute(() => this.#handler.handle(raw));
+    if (result.tag === "done" || result.tag === "handoff") this.#commit(run);
+    return Run.summarize(result, [run]);
+  }
+
+  /** @type {(message: Run["message"]) => Run} */
+  #createRun(message) {
     this.#expireKeys();
-    const run = new Run(options, this.state, message);
+    const run = new Run(/** @type {HostOptions} */ (this), this.state, message);
     run.timers = [...this.timers];
-    const { tag, val } = await run.execute(() => this.#handler.handle(raw));
-    const commits = tag === "done" || tag === "handoff";
-    for (const [key, value] of commits ? run.writes : []) {
+    run.getProgress = (eventType) => this.#workflows.find(eventType, message.sessionId)?.progress();
+    return run;
+  }
+
+  /** @param {Run} run */
+  #commit(run) {
+    for (const [key, value] of run.writes) {
       if (value) this.state.set(key, value);
       else this.state.delete(key);
       this.#expiries.set(key, run.expiries.get(key) ?? Infinity);
     }
-    if (commits) this.timers = [...run.timers];
-    const details = tag === "discard" ? { reason: val } : { ...val };
-    if (details.retryAfter !== undefined) details.retryAfter = Number(details.retryAfter);
-    if (details.expectedBy !== undefined) details.expectedBy = new Date(Number(details.expectedBy));
-    return {
-      result: tag,
-      ...details,
-      published: commits ? [...run.published] : [],
-      statements: commits ? [...run.statements] : [],
-      requests: [...run.requests],
-      logs: [...run.logs],
-    };
+    this.timers = [...run.timers];
+    run.isCommitted = true;
   }
 }

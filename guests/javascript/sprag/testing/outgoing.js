@@ -9,7 +9,7 @@ import { Content, fromVariant, hostError } from "./values.js";
 // Producers also use these reserved names. The host drops them from a forwarded message instead of rejecting it.
 const FORWARDABLE = /^(RetryCount|DeadLetterReason|DeadLetterErrorDescription)$/;
 const RESERVED =
-  /^((Inbox|BlockedBy)MessageId|OriginalSessionId|DeferralSequence|Sprag(ActionId|Place|Hops|Signal|Signature|Timer|Call|RequestId))$/;
+  /^((Inbox|BlockedBy)MessageId|OriginalSessionId|DeferralSequence|Sprag(ActionId|Place|Hops|Signal|Signature|Timer|Call|RequestId|Workflow))$/;
 const CONTROL_TYPE =
   /^((Retry|Resubmission|Skip|Handoff(Completed|Failed)|(Skip|Mend)Session|ProcessDeferred)Request|HandoffExpired)$/;
 // The reply-to address of a call or a query.
@@ -38,6 +38,14 @@ export function publish(message, at) {
 }
 
 export { publish as schedule };
+
+/** @type {(message: Outgoing, replyTo: { entity: string, sessionId?: string }, at?: bigint) => string} */
+export function publishRequest(message, { entity, sessionId }, at) {
+  checkText("a reply-to address", entity, 260);
+  checkText("a reply-to session id", sessionId, 128);
+  if (entity.startsWith(CALLER)) throw hostError("invalid", `a reply-to address cannot be ${CALLER}`);
+  return publish({ ...message, replyTo: entity, replyToSessionId: sessionId ?? Run.current().message.sessionId }, at);
+}
 
 /** @type {(content: Outgoing) => string} */
 export function reply(content) {

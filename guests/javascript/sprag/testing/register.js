@@ -7,6 +7,7 @@ import { fetchClient } from "./http.js";
 import { imports } from "./imports.js";
 import { isolateRuns } from "./network.js";
 import { Run } from "./run.js";
+import { installWorkflowGlobals, scheduler } from "./workflow-globals.js";
 
 /** @type {(name: string, members: object) => string} */
 function moduleUrl(name, members) {
@@ -25,6 +26,7 @@ process.setSourceMapsEnabled(true);
 Reflect.set(globalThis, Symbol.for("sprag.runtime"), {
   format,
   resolvesOneSdk: true,
+  scheduler,
   run: (/** @type {() => unknown} */ run) => run(),
   classifyHttpError: (/** @type {unknown} */ error) => fetchClient(Run.current()).classify(error),
 });
@@ -34,9 +36,11 @@ process.env.TZ = "UTC";
 const nodeFetch = fetch;
 globalThis.fetch = (/** @type {Parameters<typeof fetch>} */ ...request) => {
   const run = Run.isolated();
+  run?.refuseOutsideStep("send an HTTP request");
   return run ? fetchClient(run).fetch(...request) : nodeFetch(...request);
 };
 isolateRuns();
+installWorkflowGlobals();
 
 const NodeDate = Date;
 const now = () => Run.active()?.options.now?.getTime() ?? NodeDate.now();

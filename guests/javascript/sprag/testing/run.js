@@ -3,6 +3,7 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 
 /** @import { Delivery, HostOptions, RunResult, Timer } from "./index.js" */
+/** @import { Turn } from "./workflow-turn.js" */
 
 export const DEFAULT_LIMITS = {
   body: 1 << 20,
@@ -38,12 +39,17 @@ export class Run {
   /** Published messages and timers so far. */
   messages = 0;
   outputBytes = 0;
+  isCommitted = false;
   /** @type {string | undefined} Fails the run, whatever the handler returns. */
   exceededLimit;
   /** @type {string | undefined} Fails a run that would have succeeded. */
   deniedDestination;
+  /** @type {Turn | undefined} Set if this is the run of a workflow's function or of one of its steps. */
+  turn;
+  /** @type {(eventType: string) => object | undefined} Looks up a workflow in the run's session. */
+  getProgress = () => undefined;
   /** @type {unknown[]} */
-  #testErrors = [];
+  testErrors = [];
 
   /**
    * @param {HostOptions} options
@@ -57,8 +63,11 @@ export class Run {
     this.message = message;
   }
 
+  /** @returns {Run | undefined} */
   static active() {
-    return storage.getStore();
+    const run = storage.getStore();
+    // A step's code runs in the asynchronous context of its workflow's function.
+    return run?.turn?.stepRun ?? run;
   }
 
   /** The run that the calling code belongs to, unless that code is one of the test's stubs. */
@@ -71,6 +80,22 @@ export class Run {
     const run = Run.active();
     if (!run) throw new Error("the host was called outside a handler; run this code through TestHost.deliver()");
     return run;
+  }
+
+  /** Whether this is the run of a workflow's function, which must be deterministic. */
+  get isOutsideStep() {
+    return this.turn?.run === this;
+  }
+
+  /**
+   * Fails a workflow's function, even if it catches the error. Does nothing in a step or a plain handler.
+   * @param {string} action
+   */
+  refuseOutsideStep(action, advice = "move that code into a step") {
+    if (!this.turn || !this.isOutsideStep) return;
+    const text = `a workflow cannot ${action} outside a step; ${advice}`;
+    this.turn.problem ??= { kind: "needs-step", text };
+    throw new Error(text);
   }
 
   /**
@@ -90,8 +115,27 @@ export class Run {
    * @type {(error: unknown) => never}
    */
   failTest(error) {
-    this.#testErrors.push(error);
+    this.testErrors.push(error);
     throw error;
+  }
+
+  /**
+   * The result as a test sees it. `runs` are all the runs that the delivery caused.
+   * @type {(result: import("./values.js").Variant, runs: Run[]) => RunResult}
+   */
+  static summarize({ tag, val }, runs) {
+    const details = tag === "discard" ? { reason: val } : { ...val };
+    if (details.retryAfter !== undefined) details.retryAfter = Number(details.retryAfter);
+    if (details.expectedBy !== undefined) details.expectedBy = new Date(Number(details.expectedBy));
+    const committed = runs.filter((run) => run.isCommitted);
+    return {
+      result: tag,
+      ...details,
+      published: committed.flatMap((run) => run.published),
+      statements: committed.flatMap((run) => run.statements),
+      requests: runs.flatMap((run) => run.requests),
+      logs: runs.flatMap((run) => run.logs),
+    };
   }
 
   /** @type {(handle: () => any) => Promise<import("./values.js").Variant>} */
@@ -104,7 +148,7 @@ export class Run {
       });
     // As in a component, promise callbacks that are already queued still belong to the run.
     await new Promise(nextTurn);
-    if (this.#testErrors.length > 0) throw this.#testErrors[0];
+    if (this.testErrors.length > 0) throw this.testErrors[0];
     if (this.exceededLimit) return { tag: "failed", val: { kind: "output-limit", text: this.exceededLimit } };
     if (this.deniedDestination && ["done", "discard", "handoff"].includes(result.tag)) {
       return { tag: "failed", val: { kind: "component-error", text: this.deniedDestination } };

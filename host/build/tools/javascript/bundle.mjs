@@ -31,7 +31,8 @@ const MISSING_SDK_EXPORT = new RegExp(String.raw`^No matching export in "(.*/)?$
 
 /** @type {Extension[]} */
 const EXTENSIONS = [
-  // Polyfills are evaluated in this order.
+  // Polyfills are evaluated in this order. The scheduler needs the engine's own timers, which `node` may replace.
+  { polyfills: (code) => (code.includes('"sprag:handler/workflow@') ? ["./workflow-scheduler.mjs"] : []) },
   intl,
   node,
   fetchExtension,

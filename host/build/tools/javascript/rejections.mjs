@@ -60,6 +60,17 @@ export const beforeEachRun = [];
 export const hasPendingPromises = () => pending > 0;
 
 /**
+ * Returns the errors of the rejected promises that have no handler, and forgets them.
+ * @type {() => unknown[]}
+ */
+export function takeUnhandledRejections() {
+  if (unhandled.size === 0) return [];
+  const errors = [...unhandled.values()];
+  unhandled.clear();
+  return errors;
+}
+
+/**
  * Calls `run`, and lets the promise callbacks that it queued finish before its result counts.
  * @type {(run: () => unknown) => unknown}
  */

@@ -17,18 +17,19 @@ const TURN_NANOSECONDS = 10_000_000n;
 const READ_BYTES = 65536n;
 const dispose = Symbol.dispose ?? Symbol.for("dispose");
 const startTimer = setTimeout;
+const stopTimer = clearTimeout;
 
 /** @type {Set<WasiExchange>} */
 const exchanges = new Set();
-let isTurnScheduled = false;
+/** @type {ReturnType<typeof setTimeout> | undefined} */
+let nextTurn;
 
 function scheduleTurn() {
-  if (!isTurnScheduled) startTimer(takeTurn, 0);
-  isTurnScheduled = true;
+  nextTurn ??= startTimer(takeTurn, 0);
 }
 
 function takeTurn() {
-  isTurnScheduled = false;
+  nextTurn = undefined;
   const waiting = [...exchanges].filter((exchange) => exchange.waiter);
   if (waiting.length === 0) return;
   const end = subscribeDuration(TURN_NANOSECONDS);
@@ -38,8 +39,10 @@ function takeTurn() {
   if (waiting.some((exchange) => exchange.waiter)) scheduleTurn();
 }
 
-/** Frees the requests that an earlier run of a reused instance left open, without resuming that run's code. */
+/** Frees the requests that an earlier run or a workflow's step left open, without resuming its code. */
 export function abandonExchanges() {
+  if (nextTurn !== undefined) stopTimer(nextTurn);
+  nextTurn = undefined;
   for (const exchange of exchanges) {
     if (exchange.waiter) exchange.waiter.resolve = () => {};
     exchange.close();

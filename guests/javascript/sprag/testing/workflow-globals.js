@@ -1,0 +1,100 @@
+// Makes Node.js behave as the engine does during a workflow: its event loop, its timers and its random numbers.
+
+import { webcrypto } from "node:crypto";
+
+import { Run } from "./run.js";
+
+/** @import { Turn } from "./workflow-turn.js" */
+
+// Kept here because they are replaced below, and a test may mock them.
+const node = { setImmediate, setTimeout };
+
+/**
+ * @typedef {object} Tasks
+ * @property {unknown[]} rejections The errors of unhandled rejections.
+ * @property {boolean} hasNewTimer Whether the function has started a timer since the last idle check.
+ * @property {(() => void)[]} clearTimers Those of the running step.
+ */
+
+/** @type {WeakMap<Turn, Tasks>} */
+const tasksByTurn = new WeakMap();
+
+/** @type {() => Tasks} */
+function currentTasks() {
+  const { turn } = Run.current();
+  if (!turn) throw new Error("this run is not a workflow's");
+  const tasks = tasksByTurn.get(turn) ?? { rejections: [], hasNewTimer: false, clearTimers: [] };
+  tasksByTurn.set(turn, tasks);
+  return tasks;
+}
+
+/** @type {import("../workflow-execution.js").Scheduler} */
+export const scheduler = {
+  whenIdle(callback) {
+    node.setImmediate(() => {
+      const tasks = currentTasks();
+      if (!tasks.hasNewTimer) return callback();
+      tasks.hasNewTimer = false;
+      node.setTimeout(() => scheduler.whenIdle(callback), 0);
+    });
+  },
+  afterJobs: (callback) => void node.setImmediate(callback),
+  takeUnhandledRejections: () => currentTasks().rejections.splice(0),
+  clearStep() {
+    for (const clear of currentTasks().clearTimers.splice(0)) clear();
+  },
+};
+
+/**
+ * Replaces a function for the code of workflows. Other code, including the test's stubs, gets the original.
+ * @type {(owner: any, name: string, replacement: (run: Run, original: () => any, values: any[]) => unknown) => void}
+ */
+function replace(owner, name, replacement) {
+  owner[name] = new Proxy(owner[name], {
+    apply(target, receiver, values) {
+      const run = Run.isolated();
+      const original = () => Reflect.apply(target, receiver, values);
+      return run?.turn ? replacement(run, original, values) : original();
+    },
+  });
+}
+
+/** @type {(owner: any, name: string, derive: (turn: Turn, ...values: any[]) => unknown) => void} */
+function replaceRandom(owner, name, derive) {
+  replace(owner, name, ({ turn, isOutsideStep }, original, values) => {
+    // The original also checks the arguments.
+    const value = original();
+    return turn && isOutsideStep ? derive(turn, ...values) : value;
+  });
+}
+
+export function installWorkflowGlobals() {
+  for (const kind of /** @type {const} */ (["Timeout", "Interval", "Immediate"])) {
+    const clear = /** @type {(timer: unknown) => void} */ (globalThis[`clear${kind}`]);
+    replace(globalThis, `set${kind}`, (run, original, [, delay]) => {
+      if (kind !== "Immediate" && delay >= 1) run.refuseOutsideStep("wait on a clock", "use w.sleep");
+      const timer = original();
+      if (run.isOutsideStep) currentTasks().hasNewTimer = true;
+      else currentTasks().clearTimers.push(() => clear(timer));
+      return timer;
+    });
+  }
+
+  replaceRandom(Math, "random", (turn) => turn.draw().readUIntBE(0, 6) / 2 ** 48);
+  replaceRandom(webcrypto, "randomUUID", (turn) => {
+    const digits = turn.draw().toString("hex");
+    return digits.replace(/^(.{8})(.{4})(.{3})(.{3})(.{12}).*/, "$1-$2-4$3-8$4-$5");
+  });
+  replaceRandom(webcrypto, "getRandomValues", (turn, array) => {
+    const bytes = new Uint8Array(array.buffer, array.byteOffset, array.byteLength);
+    for (let filled = 0; filled < bytes.length;) filled += turn.draw().copy(bytes, filled);
+    return array;
+  });
+
+  // Node.js emits this event in the promise's asynchronous context. A listener would not keep it from the test runner.
+  replace(process, "emit", (_, original, [event, error]) => {
+    if (event !== "unhandledRejection") return original();
+    currentTasks().rejections.push(error);
+    return true;
+  });
+}

@@ -1,0 +1,255 @@
+// What the host stores about a workflow, and how commands, outcomes and messages change it.
+
+import { createHash } from "node:crypto";
+
+import { MAX_MILLIS } from "./run.js";
+import { isInterruptible, nameOf } from "./workflow-agenda.js";
+
+/** @import { Call, StepTry } from "./index.js" */
+/** @import { Run } from "./run.js" */
+/** @import { Variant } from "./values.js" */
+/** @import { Arrival, Due, OpenOperation } from "./workflow-agenda.js" */
+
+/**
+ * @typedef {{ kind: string, text: string }} Problem
+ * @typedef {{ contentType?: string, body: Uint8Array }} Document
+ *
+ * @typedef {object} Entry The start or an outcome.
+ * @property {number} at
+ * @property {{ id: number, outcome: Variant }} [resumption]
+ * @property {string} [commands] How the function responded. Absent until it has.
+ */
+
+const MAX_STATUS = 64 << 10;
+const MAX_OPEN = 1000;
+const MAX_OPERATIONS = 20_000;
+const FIRST_RETRY = 1000;
+const LONGEST_RETRY = 30_000;
+
+/** @type {(commands: Variant[]) => string} The part of the commands that a replay must repeat. */
+export function describeCommands(commands) {
+  const texts = [];
+  for (const { tag, val } of commands) {
+    if (tag === "open") texts.push(`${nameOf(val.operation)} (${val.id})`);
+    if (tag === "abandon") texts.push(`abandon (${val})`);
+    if (tag === "end") texts.push("the end");
+  }
+  return texts.join(", ") || "nothing";
+}
+
+export class WorkflowRecord {
+  /** @type {"unstarted" | "running" | "completed" | "cancelled" | "failed"} */
+  phase = "unstarted";
+  /** @type {Problem | undefined} A running workflow with a problem waits for a resubmission. */
+  problem;
+  /** @type {Document | undefined} */
+  status;
+  /** @type {Document | undefined} */
+  output;
+  /** @type {any} The start message, as `handle` gets it. */
+  raw;
+  /** @type {Entry[]} */
+  journal = [];
+  /** @type {Map<number, OpenOperation>} */
+  operations = new Map();
+  /** @type {(Arrival & { outcome: Variant })[]} */
+  signals = [];
+  /** @type {Arrival & { outcome: Variant, isRaised: boolean } | undefined} */
+  cancellation;
+  clock = 0;
+  /** @type {StepTry[]} */
+  tries = [];
+  /** @type {Call[]} */
+  calls = [];
+  /** @type {Run[]} The runs of its finished steps. */
+  commits = [];
+  /** @type {WorkflowRecord | undefined} The record that this one replaces, unless its start fails. */
+  previous;
+  hasAcceptedStart = false;
+  #arrivals = 0;
+  #openings = 0;
+
+  /**
+   * @param {Run["message"]} message
+   * @param {string} seed Differs for each start of a workflow.
+   */
+  constructor(message, seed) {
+    this.message = message;
+    this.seed = seed;
+  }
+
+  get canContinue() {
+    return this.phase === "running" && !this.problem;
+  }
+
+  /** @type {(at: number) => Arrival} */
+  arrive(at) {
+    return { at, order: this.#arrivals++ };
+  }
+
+  /** @type {(text: string) => Buffer} Bytes that are the same in every replay. */
+  derive(text) {
+    return createHash("sha256").update(`${this.seed}/${text}`).digest();
+  }
+
+  /** @type {(raw: object, now: number) => void} */
+  begin(raw, now) {
+    this.phase = "running";
+    this.raw = raw;
+    this.clock = now;
+    this.journal = [{ at: now }];
+    this.#openings = 0;
+  }
+
+  /** @type {(reason: string, now: number) => void} */
+  cancel(reason, now) {
+    this.cancellation = { ...this.arrive(now), outcome: { tag: "cancelled", val: reason }, isRaised: false };
+    this.#cancelCalls();
+  }
+
+  /**
+   * The reason why the host would refuse these commands, which respond to the outcome of the operation `endedId`.
+   * @type {(commands: Variant[], endedId?: number) => Problem | undefined}
+   */
+  check(commands, endedId) {
+    const awaited = new Set(this.#awaited().map(({ id }) => id));
+    if (endedId !== undefined) awaited.delete(endedId);
+    const invalid = (/** @type {string} */ text) => ({ kind: "workflow-invalid", text });
+    const limit = (/** @type {string} */ text) => ({ kind: "workflow-limit", text });
+    for (const { tag, val } of commands) {
+      if (tag === "end") return undefined;
+      if (tag === "abandon") awaited.delete(val);
+      if (tag === "set-status" && val?.body.length > MAX_STATUS) {
+        return limit(`the status has ${val.body.length} bytes; the limit is ${MAX_STATUS}`);
+      }
+      if (tag !== "open") continue;
+      const { operation } = val;
+      const name = nameOf(operation);
+      if (Buffer.byteLength(name) > 500 || /\p{Cc}/u.test(name)) {
+        return invalid("an operation's name has control characters, or more than 500 bytes");
+      }
+      const delay = operation.tag === "sleep" ? operation.val : (operation.val.timeout ?? operation.val.giveUpAfter);
+      if (delay > MAX_MILLIS) return invalid(`\`${name}\` cannot wait for more than 3650 days`);
+      awaited.add(val.id);
+    }
+    if (awaited.size === 0) {
+      return invalid("the function waits for something that is not a step, a sleep, a receive or a call");
+    }
+    if (awaited.size > MAX_OPEN) {
+      return limit(`at most ${MAX_OPEN} operations can be open at a time; start them in groups`);
+    }
+    if (this.#openings + commands.filter(({ tag }) => tag === "open").length > MAX_OPERATIONS) {
+      return limit(
+        `a journal holds at most ${MAX_OPERATIONS} operations; restart the workflow before it has that many`,
+      );
+    }
+    return undefined;
+  }
+
+  /**
+   * Ends an operation. The function's response follows with `apply`.
+   * @type {(due: Due, outcome: Variant) => void}
+   */
+  finish({ open, at }, outcome) {
+    this.operations.delete(open.id);
+    this.signals = this.signals.filter((signal) => signal.outcome !== outcome);
+    if (outcome.tag === "cancelled" && !open.isAbandoned && this.cancellation?.isRaised === false) {
+      this.cancellation.isRaised = true;
+      for (const other of this.operations.values()) other.isCancelled ||= isInterruptible(other);
+    }
+    this.clock = Math.max(this.clock, at);
+    this.journal.push({ at: this.clock, resumption: { id: open.id, outcome } });
+  }
+
+  /**
+   * Follows checked commands. Returns the function's ending, which the caller has to apply.
+   * @type {(commands: Variant[], sendCall: (open: OpenOperation) => void) => Variant | undefined}
+   */
+  apply(commands, sendCall) {
+    this.journal[this.journal.length - 1].commands = describeCommands(commands);
+    this.hasAcceptedStart = true;
+    const opened = this.arrive(this.clock);
+    for (const { tag, val } of commands) {
+      if (tag === "end") return val;
+      if (tag === "set-status") this.status = val;
+      if (tag === "abandon") this.#abandon(val);
+      if (tag !== "open") continue;
+      this.#openings += 1;
+      const abandonedCall = this.operations.get(val.id);
+      if (abandonedCall) {
+        abandonedCall.isAbandoned = false;
+        continue;
+      }
+      const open = { id: val.id, operation: val.operation, name: nameOf(val.operation), opened, tries: 0 };
+      this.operations.set(open.id, open);
+      if (open.operation.tag === "call" && this.cancellation?.isRaised !== false) sendCall(open);
+    }
+    return undefined;
+  }
+
+  /** @type {(ending: Variant, now: number) => void} */
+  end({ tag, val }, now) {
+    if (tag === "cancelled" || tag === "discarded") this.#cancelCalls();
+    this.operations.clear();
+    if (tag === "restarted") {
+      this.seed += "/restart";
+      this.begin({ ...this.raw, contentType: val?.contentType, body: val?.body ?? new Uint8Array() }, now);
+      return;
+    }
+    this.signals = [];
+    if (tag === "returned") {
+      this.phase = "completed";
+      this.output = val;
+    } else if (tag === "discarded") {
+      this.phase = "failed";
+      this.problem = { kind: "discarded", text: val };
+    } else {
+      this.phase = "cancelled";
+      this.problem = { kind: "cancelled", text: this.cancellation?.outcome.val ?? "" };
+    }
+  }
+
+  /**
+   * Schedules the next try of a step. Returns the step's problem instead if its time is over.
+   * @type {(open: OpenOperation, error: { text: string, retryAfter?: bigint }, now: number) => Problem | undefined}
+   */
+  retry(open, { text, retryAfter = 0n }, now) {
+    open.firstTryAt ??= now;
+    const deadline = open.firstTryAt + Number(open.operation.val.giveUpAfter ?? Infinity);
+    if (now >= deadline) return { kind: "gave-up", text: `${open.name}: gave up at try ${open.tries + 1}: ${text}` };
+    const backoff = Math.min(FIRST_RETRY * 2 ** open.tries, LONGEST_RETRY);
+    open.tries += 1;
+    open.retryAt = Math.min(now + Math.max(backoff, Number(retryAfter)), deadline);
+    return undefined;
+  }
+
+  /** The result of `get-progress`. */
+  progress() {
+    return {
+      phase: this.phase === "running" && this.problem ? "failed" : this.phase,
+      status: this.status,
+      output: this.output,
+      problem: this.problem,
+      waitingFor: this.#awaited().map(({ name }) => name),
+    };
+  }
+
+  #awaited() {
+    return [...this.operations.values()].filter((open) => !open.isAbandoned).sort((a, b) => a.id - b.id);
+  }
+
+  /** @param {number} id */
+  #abandon(id) {
+    const open = this.operations.get(id);
+    if (open?.call) open.isAbandoned = true;
+    else this.operations.delete(id);
+  }
+
+  #cancelCalls() {
+    for (const open of this.operations.values()) {
+      if (!open.call || open.answer) continue;
+      open.isCancelled = true;
+      open.call.cancelled = true;
+    }
+  }
+}

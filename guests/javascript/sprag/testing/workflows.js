@@ -1,0 +1,280 @@
+// The fake of sprag:handler/workflow, and the workflows of a test host: routes their messages and runs their turns.
+
+import { toBody, toOptions } from "../arguments.js";
+import { parseJson, toInputJson } from "../json.js";
+import { Run } from "./run.js";
+import { Content } from "./values.js";
+import { nextDue } from "./workflow-agenda.js";
+import { WorkflowRecord } from "./workflow-record.js";
+import { Turn, problemOf } from "./workflow-turn.js";
+
+/** @import { Call, CallResponse, Handler, HostOptions, RunResult, TestWorkflow } from "./index.js" */
+/** @import { Variant } from "./values.js" */
+/** @import { OpenOperation } from "./workflow-agenda.js" */
+
+/**
+ * @typedef {object} Host The parts of a TestHost that workflows use.
+ * @property {HostOptions} options
+ * @property {Handler} handler
+ * @property {(message: Run["message"]) => Run} createRun
+ * @property {(run: Run) => void} commit
+ * @property {(task: () => Promise<RunResult>) => Promise<RunResult>} enqueue
+ */
+
+const CANCEL_WORKFLOW = "sprag.CancelWorkflow";
+const DONE = { tag: "done" };
+/** Stops a workflow that never waits, and would never return control to the test. */
+const MAX_TURNS = 10_000;
+
+/** @type {Map<string, string[]> | undefined} Set during `describe`. */
+let declarations;
+
+/** @type {(response: Variant[] | Variant) => Variant} */
+function instruct(response) {
+  const { turn } = Run.current();
+  if (!turn) throw new Error("this run is not a workflow's");
+  return turn.instruct(response);
+}
+
+export const workflowImport = {
+  /** @type {(eventType: string, receives: string[]) => void} */
+  declare: (eventType, receives) => void declarations?.set(eventType, receives),
+  next: instruct,
+  endStep: instruct,
+  /** @param {string} eventType */
+  getProgress(eventType) {
+    const run = Run.current();
+    run.refuseOutsideStep("read a workflow's progress");
+    return run.getProgress(eventType);
+  },
+};
+
+export class Workflows {
+  #host;
+  /** @type {Map<string, string[]>} Each workflow's type, and those of its signals. */
+  #declared = new Map();
+  /** @type {Map<string, WorkflowRecord>} */
+  #records = new Map();
+  #created = 0;
+
+  /** @param {Host} host */
+  constructor(host) {
+    this.#host = host;
+  }
+
+  /** Calls `describe`, notes the workflows that it declares, and returns the handler's event types. */
+  describeHandler() {
+    this.#declared = new Map();
+    declarations = this.#declared;
+    try {
+      return this.#host.handler.describe().eventTypes;
+    } finally {
+      declarations = undefined;
+    }
+  }
+
+  /** @param {string} eventType */
+  claims(eventType) {
+    if (eventType === CANCEL_WORKFLOW) return this.#declared.size > 0;
+    return [...this.#declared].some(([type, receives]) => type === eventType || receives.includes(eventType));
+  }
+
+  /** @type {(eventType: string, sessionId?: string) => WorkflowRecord | undefined} */
+  find(eventType, sessionId) {
+    const record = this.#records.get(keyOf(eventType, sessionId));
+    return record?.phase === "unstarted" ? undefined : record;
+  }
+
+  /** @type {(message: Run["message"], raw: any) => Promise<RunResult>} */
+  async deliver(message, raw) {
+    const { eventType, sessionId } = message;
+    if (eventType === CANCEL_WORKFLOW) return this.#cancel(sessionId, raw.body);
+    const starts = this.#declared.has(eventType) && this.find(eventType, sessionId)?.phase !== "running";
+    const records = starts ? [this.#start(message, raw)] : [];
+    for (const [type, receives] of this.#declared) {
+      if (!receives.includes(eventType) || (starts && type === eventType)) continue;
+      const record = this.#records.get(keyOf(type, sessionId)) ?? this.#create({ eventType: type, sessionId });
+      record.signals.push({ ...record.arrive(this.#now), outcome: { tag: "received", val: { message: raw } } });
+      records.push(record);
+    }
+    if (records.length === 0) return discarded(`workflow ${eventType} is already running in this session`);
+    return this.#continue(records);
+  }
+
+  /** When the next sleep, timeout or retry is due. */
+  nextWakeAt() {
+    return this.#nextWake().at;
+  }
+
+  wakeNext() {
+    const { record } = this.#nextWake();
+    return this.#continue(record ? [record] : []);
+  }
+
+  /** @type {(eventType: string, sessionId?: string) => TestWorkflow} */
+  inspect(eventType, sessionId) {
+    const record = this.find(eventType, sessionId);
+    if (!record) throw new Error(`no workflow ${eventType} has started in the session ${sessionId ?? "without an id"}`);
+    const { phase, status, output, problem, waitingFor } = record.progress();
+    return {
+      phase: /** @type {TestWorkflow["phase"]} */ (phase),
+      status: status && parseJson(status.body),
+      output: output && parseJson(output.body),
+      error: problem,
+      waitingFor,
+      tries: [...record.tries],
+      calls: [...record.calls],
+      published: record.commits.flatMap((run) => run.published),
+      statements: record.commits.flatMap((run) => run.statements),
+      resubmit: () => this.#host.enqueue(() => this.#resubmit(record)),
+    };
+  }
+
+  get #now() {
+    return Number(this.#host.options.now);
+  }
+
+  #nextWake() {
+    /** @type {{ at: number, record?: WorkflowRecord }} */
+    let earliest = { at: Infinity };
+    for (const record of this.#records.values()) {
+      const due = record.canContinue ? nextDue(record) : undefined;
+      if (due && due.at < earliest.at) earliest = { at: due.at, record };
+    }
+    return earliest;
+  }
+
+  /** @type {(message: Run["message"]) => WorkflowRecord} */
+  #create(message) {
+    const record = new WorkflowRecord(message, `workflow-${++this.#created}`);
+    this.#records.set(keyOf(message.eventType, message.sessionId), record);
+    return record;
+  }
+
+  /** @type {(message: Run["message"], raw: object) => WorkflowRecord} */
+  #start(message, raw) {
+    const previous = this.#records.get(keyOf(message.eventType, message.sessionId));
+    const record = this.#create(message);
+    record.previous = previous;
+    for (const { at, outcome } of previous?.signals ?? []) record.signals.push({ ...record.arrive(at), outcome });
+    record.begin(raw, this.#now);
+    return record;
+  }
+
+  /** @type {(sessionId: string | undefined, body: Uint8Array) => Promise<RunResult>} */
+  async #cancel(sessionId, body) {
+    const request = body.length === 0 ? {} : parseJson(body);
+    const { workflow, reason } = toOptions(`the body of ${CANCEL_WORKFLOW}`, request, ["workflow", "reason"]);
+    const records = [];
+    for (const type of workflow ? [workflow] : this.#declared.keys()) {
+      const record = this.find(type, sessionId);
+      if (record?.phase !== "running" || record.cancellation) continue;
+      record.cancel(reason ?? "", this.#now);
+      records.push(record);
+    }
+    return records.length === 0 ? discarded("the session has no workflow to cancel") : this.#continue(records);
+  }
+
+  /** @type {(record: WorkflowRecord) => Promise<RunResult>} */
+  async #resubmit(record) {
+    if (record.phase !== "running" || !record.problem) throw new Error("the workflow has no failure to resubmit");
+    record.problem = undefined;
+    const run = this.#host.createRun(record.message);
+    for (const open of record.operations.values()) {
+      if (open.answer?.outcome.tag === "failed") this.#sendCall(record, open, run);
+    }
+    return this.#continue([record]);
+  }
+
+  /**
+   * Runs each workflow until it waits, ends or fails. The result is the first failure.
+   * @type {(records: WorkflowRecord[]) => Promise<RunResult>}
+   */
+  async #continue(records) {
+    /** @type {Run[]} */
+    const runs = [];
+    /** @type {Variant | undefined} */
+    let failure;
+    for (const record of records) {
+      for (let turns = 0; record.canContinue; turns++) {
+        if (turns === MAX_TURNS) throw new Error(`the workflow ran ${MAX_TURNS} steps or restarts without waiting`);
+        const turn = new Turn(this.#host, record, (open, run) => this.#sendCall(record, open, run));
+        const result = await turn.execute();
+        runs.push(...turn.runs);
+        if (result.tag !== "done") {
+          failure ??= result;
+          this.#fail(record, turn, result);
+        } else if (!turn.hasMore) {
+          break;
+        }
+      }
+    }
+    return Run.summarize(failure ?? DONE, runs);
+  }
+
+  /** @type {(record: WorkflowRecord, turn: Turn, failure: Variant) => void} */
+  #fail(record, { offered }, failure) {
+    if (failure.tag === "dead-letter" && offered?.outcome?.tag === "received") {
+      record.signals = record.signals.filter(({ outcome }) => outcome !== offered.outcome);
+      return;
+    }
+    record.problem = problemOf(failure);
+    if (record.hasAcceptedStart) return;
+    // A start that fails or is discarded stores nothing.
+    const key = keyOf(record.message.eventType, record.message.sessionId);
+    if (record.previous) this.#records.set(key, record.previous);
+    else this.#records.delete(key);
+  }
+
+  /** @type {(record: WorkflowRecord, open: OpenOperation, run: Run) => void} */
+  #sendCall(record, open, run) {
+    const { entity, eventType, sessionId = record.message.sessionId, input } = open.operation.val;
+    /** @param {CallResponse} response */
+    const answer = (response) => {
+      if (open.call !== call || open.answer) throw new Error(`the ${open.name} already has an answer`);
+      const outcome = outcomeOfCall(open, response);
+      const cancelled = open.isCancelled && outcome.tag === "failed" ? record.cancellation?.outcome : undefined;
+      open.answer = { ...record.arrive(this.#now), outcome: cancelled ?? outcome };
+    };
+    /** @type {Call} */
+    const call = Object.assign(new Content(input?.body ?? new Uint8Array()), {
+      entity,
+      eventType,
+      sessionId,
+      cancelled: false,
+      respond: (/** @type {CallResponse} */ response) =>
+        this.#host.enqueue(() => {
+          answer(response);
+          return this.#continue([record]);
+        }),
+    });
+    open.call = call;
+    open.answer = undefined;
+    record.calls.push(call);
+    run.callStub(() => {
+      const response = this.#host.options.call?.(call);
+      if (response !== undefined) answer(response);
+    });
+  }
+}
+
+/** @type {(eventType: string, sessionId?: string) => string} */
+const keyOf = (eventType, sessionId) => JSON.stringify([eventType, sessionId]);
+
+/** @type {(reason: string) => RunResult} */
+const discarded = (reason) => Run.summarize({ tag: "discard", val: reason }, []);
+
+/** @type {(open: OpenOperation, response: any) => Variant} */
+function outcomeOfCall(open, response) {
+  if (response instanceof Promise) throw new TypeError("the call stub must not be async; use call.respond later");
+  if (response instanceof Error) {
+    const { failure } = /** @type {{ failure?: Variant }} */ (response);
+    if (!failure || failure.tag === "transient") throw new TypeError("to fail a call, respond with failed(kind, text)");
+    const { kind, text } = problemOf(failure);
+    return { tag: "failed", val: { kind, text: `${open.name}: ${text}` } };
+  }
+  const { json, body, contentType } = toOptions("response", response, ["json", "body", "contentType"]);
+  const bytes = toBody(json, body, toInputJson);
+  const defaultType = json === undefined ? undefined : "application/json";
+  return { tag: "returned", val: bytes && { contentType: contentType ?? defaultType, body: bytes } };
+}

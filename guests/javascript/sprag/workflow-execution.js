@@ -1,0 +1,304 @@
+// One execution of a workflow's function: reports its commands to the host, and follows the host's instructions.
+//
+// The host is called only when no promise job is queued. The function therefore sees one outcome at a time, none of its
+// code runs during a step, and after `stop` it stays suspended.
+
+// @ts-expect-error: the host provides this module.
+import * as host from "sprag:handler/workflow@0.1.4";
+
+import { Failure, explicitSuccess, failed, failureOf, log, transient } from "./index.js";
+import { toJson, toStateJson } from "./json.js";
+import { Operation } from "./workflow-operation.js";
+
+/** @import { Definition, Variant } from "./workflow-operation.js" */
+
+/**
+ * @typedef {{ contentType?: string, body: Uint8Array }} Document
+ * @typedef {{ value: unknown } | { error: unknown }} Completion
+ *
+ * @typedef {object} Scheduler
+ * @property {(callback: () => void) => void} whenIdle Waits until no promise job or timer without a delay is left.
+ * @property {(callback: () => void) => void} afterJobs Waits until no promise job is left.
+ * @property {() => unknown[]} takeUnhandledRejections Returns their errors, and forgets them.
+ * @property {() => void} clearStep Drops the timers and HTTP requests that a step has left behind.
+ */
+
+/** @type {Scheduler} `sprag build` and the test host provide one. Other toolchains get the fallback. */
+const scheduler = Reflect.get(globalThis, Symbol.for("sprag.runtime"))?.scheduler ?? {
+  whenIdle: (callback) => void setTimeout(callback, 0),
+  afterJobs: (callback) => void setTimeout(callback, 0),
+  takeUnhandledRejections: () => [],
+  clearStep() {},
+};
+
+const encoder = new TextEncoder();
+
+export class Cancelled extends Error {
+  /** @param {string} reason */
+  constructor(reason) {
+    super(reason ? `the workflow was cancelled: ${reason}` : "the workflow was cancelled");
+    this.name = "Cancelled";
+    this.reason = reason;
+  }
+}
+
+/** The value that `w.restart` returns. */
+export class Restart {
+  /** @param {Document | undefined} input */
+  constructor(input) {
+    this.input = input;
+  }
+}
+
+/** @type {(name: string, value: unknown, write?: typeof toJson) => Document | undefined} */
+export function toDocument(name, value, write = toJson) {
+  if (value === undefined) return undefined;
+  return { contentType: "application/json", body: encoder.encode(write(name, value)) };
+}
+
+export class Execution {
+  #nextId = 0;
+  /** @type {Map<number, Operation>} The operations whose outcomes the host can still deliver. */
+  #open = new Map();
+  /** @type {Variant[]} The commands that the host has not seen yet. */
+  #commands = [];
+  /** @type {Map<Operation, unknown>} The errors of failed operations that the function has not awaited. */
+  #earlyFailures = new Map();
+  /** @type {Completion | undefined} */
+  #completion;
+  /** @type {{ misuse?: Failure } | undefined} Set while a step is running. */
+  #step;
+  /** @type {(result: Variant) => void} */
+  #resolve = () => {};
+  /** @type {(error: unknown) => void} */
+  #reject = () => {};
+
+  /**
+   * Resolves to the result of `handle` when the host stops the function, and rejects with the function's error.
+   * @type {(run: () => unknown) => Promise<Variant>}
+   */
+  start(run) {
+    return new Promise((resolve, reject) => {
+      this.#resolve = resolve;
+      this.#reject = reject;
+      // An earlier run of a reused instance may have left some.
+      scheduler.takeUnhandledRejections();
+      this.#reportWhenIdle();
+      complete(run, (completion) => (this.#completion = completion));
+    });
+  }
+
+  /** @type {(definition: Definition) => Promise<any>} */
+  open(definition) {
+    this.refuseInStep();
+    const operation = new Operation(this, this.#nextId++, definition);
+    this.#sendOpening(operation);
+    return /** @type {any} */ (operation);
+  }
+
+  /** @param {Operation} operation */
+  abandon(operation) {
+    if (!operation.definition.isCall) this.#open.delete(operation.id);
+    this.#commands.push({ tag: "abandon", val: operation.id });
+  }
+
+  /** @param {Operation} operation */
+  reopen(operation) {
+    const unsent = this.#commands.findIndex(({ tag, val }) => tag === "abandon" && val === operation.id);
+    if (unsent < 0) {
+      this.#sendOpening(operation);
+      return;
+    }
+    // For the host it stays open, so a step that is raced in a loop keeps its backoff and its deadline.
+    this.#commands.splice(unsent, 1);
+    this.#open.set(operation.id, operation);
+  }
+
+  /** @param {Document | undefined} status */
+  setStatus(status) {
+    this.refuseInStep();
+    this.#commands.push({ tag: "set-status", val: status });
+  }
+
+  refuseInStep() {
+    const misuse = this.misuseInStep();
+    if (misuse) throw misuse;
+  }
+
+  misuseInStep() {
+    if (!this.#step) return undefined;
+    const text = "a step cannot use w or await its operations; return from the step, and do that in the workflow";
+    this.#step.misuse ??= failed("nested-operation", text);
+    return this.#step.misuse;
+  }
+
+  /** @param {Operation} operation */
+  #sendOpening(operation) {
+    this.#open.set(operation.id, operation);
+    this.#commands.push({ tag: "open", val: { id: operation.id, operation: operation.definition.describe() } });
+  }
+
+  /**
+   * An exception in a timer's callback would stop the engine.
+   * @type {(callback: () => void) => () => void}
+   */
+  #guard(callback) {
+    return () => {
+      try {
+        callback();
+      } catch (error) {
+        this.#reject(error);
+      }
+    };
+  }
+
+  #reportWhenIdle() {
+    scheduler.whenIdle(this.#guard(() => this.#report()));
+  }
+
+  #report() {
+    const completion = withUnhandledRejection(this.#completion);
+    const commands = this.#commands;
+    this.#commands = [];
+    if (completion) {
+      commands.push({ tag: "end", val: endingOf(completion) });
+      this.#warnOfIgnoredFailures();
+    }
+    this.#follow(host.next(commands));
+  }
+
+  #warnOfIgnoredFailures() {
+    for (const error of this.#earlyFailures.values()) {
+      log.warn(`the workflow ended without awaiting an operation that failed: ${error}`);
+    }
+  }
+
+  /** @param {Variant} instruction */
+  #follow({ tag, val }) {
+    if (tag === "stop") {
+      this.#resolve({ tag: "done" });
+    } else if (tag === "run-step") {
+      this.#runStep(val.id, val.key);
+    } else {
+      this.#reportWhenIdle();
+      this.#resume(val.id, val.outcome);
+    }
+  }
+
+  /** @type {(id: number, outcome: Variant) => void} */
+  #resume(id, outcome) {
+    const operation = this.#open.get(id);
+    if (!operation) return;
+    this.#open.delete(id);
+    const completion = decodeOutcome(operation.definition, outcome);
+    if ("value" in completion) {
+      operation.settle(({ resolve }) => resolve(completion.value));
+      return;
+    }
+    const { error } = completion;
+    if (!operation.isObserved && !(error instanceof Cancelled)) this.#earlyFailures.set(operation, error);
+    operation.settle(({ reject }) => {
+      this.#earlyFailures.delete(operation);
+      reject(error);
+    });
+  }
+
+  /** @type {(id: number, key: string) => void} */
+  #runStep(id, key) {
+    const code = this.#open.get(id)?.definition.code;
+    if (!code) throw new Error(`the host asked for step ${id}, which the workflow is not waiting for`);
+    this.#step = {};
+    complete(
+      () => code(key),
+      (completion) => scheduler.afterJobs(this.#guard(() => this.#endStep(completion))),
+    );
+  }
+
+  /** @param {Completion} completion */
+  #endStep(completion) {
+    const checked = withUnhandledRejection(completion) ?? completion;
+    const misuse = this.#step?.misuse;
+    // Classifying an HTTP error needs the step's requests, so they are dropped afterwards.
+    const result = stepResultOf(misuse ? { error: misuse } : checked);
+    scheduler.clearStep();
+    this.#step = undefined;
+    this.#follow(host.endStep(result));
+  }
+}
+
+/** @type {(definition: Definition, outcome: Variant) => Completion} */
+function decodeOutcome({ decode }, outcome) {
+  if (outcome.tag === "failed") return { error: failed(outcome.val.kind, outcome.val.text) };
+  if (outcome.tag === "cancelled") return { error: new Cancelled(outcome.val) };
+  try {
+    return { value: decode?.(outcome) };
+  } catch (error) {
+    return { error };
+  }
+}
+
+/**
+ * Calls synchronous or asynchronous code, and passes on how it ended.
+ * @type {(code: () => unknown, callback: (completion: Completion) => void) => void}
+ */
+function complete(code, callback) {
+  new Promise((resolve) => resolve(code())).then(
+    // As in a plain handler, a failure counts whether it is thrown or returned.
+    (value) => callback(value instanceof Failure ? { error: value } : { value }),
+    (error) => callback({ error }),
+  );
+}
+
+/**
+ * An unhandled rejection fails code that has not failed by itself.
+ * @type {(completion: Completion | undefined) => Completion | undefined}
+ */
+function withUnhandledRejection(completion) {
+  const errors = scheduler.takeUnhandledRejections();
+  if (errors.length === 0 || (completion && "error" in completion)) return completion;
+  return { error: errors[0] };
+}
+
+/** @type {(error: unknown) => boolean} */
+function isCancellation(error) {
+  return error instanceof Cancelled || (error instanceof AggregateError && error.errors.some(isCancellation));
+}
+
+/**
+ * Throws if the function has failed.
+ * @type {(completion: Completion) => Variant}
+ */
+function endingOf(completion) {
+  if ("error" in completion) {
+    if (isCancellation(completion.error)) return { tag: "cancelled" };
+    throw completion.error;
+  }
+  const { value } = completion;
+  if (value instanceof Restart) return { tag: "restarted", val: value.input };
+  const success = explicitSuccess(value);
+  if (success?.tag === "discard") return { tag: "discarded", val: success.val };
+  if (success) throw new TypeError("a workflow cannot return handoff(...); wait for a signal with w.receive instead");
+  try {
+    return { tag: "returned", val: toDocument("the workflow's result", value) };
+  } catch (error) {
+    throw badResult(error);
+  }
+}
+
+/** @type {(error: unknown) => Failure} */
+function badResult(error) {
+  return Object.assign(failed("bad-result", error instanceof Error ? error.message : String(error)), { cause: error });
+}
+
+/** @type {(completion: Completion) => Variant} */
+function stepResultOf(completion) {
+  if ("error" in completion) {
+    return { tag: "failed", val: failureOf(completion.error, (text) => failureOf(transient(text))) };
+  }
+  try {
+    if (explicitSuccess(completion.value)) throw new TypeError("a step cannot return discard(...) or handoff(...)");
+    return { tag: "returned", val: toDocument("the step's result", completion.value, toStateJson) };
+  } catch (error) {
+    return { tag: "failed", val: failureOf(badResult(error)) };
+  }
+}

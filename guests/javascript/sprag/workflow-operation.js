@@ -1,0 +1,159 @@
+// The promise of a step, a sleep, a receive or a call.
+//
+// A promise cannot be cancelled, but the host must stop waiting for the losers of a race. So an operation counts its
+// subscribers, and `Promise.race` and `Promise.any` unsubscribe from it when they are decided.
+//
+// The engine captures a stack whenever it creates or settles a promise, which is most of a replay's cost. Awaiting a
+// pending operation therefore creates only the promise that `then` must return.
+
+/**
+ * @typedef {{ tag: string, val?: any }} Variant
+ * @typedef {{ resolve: (value: any) => void, reject: (error: unknown) => void }} Subscriber
+ *
+ * @typedef {object} Owner The execution that opened an operation.
+ * @property {() => Error | undefined} misuseInStep Fails the running step, if there is one, and returns that error.
+ * @property {(operation: Operation) => void} abandon
+ * @property {(operation: Operation) => void} reopen
+ *
+ * @typedef {object} Definition
+ * @property {() => Variant} describe The host's `operation`. A sleep or a timeout has its remaining time.
+ * @property {(outcome: Variant) => unknown} [decode] The value of a successful outcome.
+ * @property {(key: string) => unknown} [code] A step's code.
+ * @property {boolean} [isCall] A call continues when it is abandoned, and its outcome is still delivered.
+ */
+
+/** It is not a real promise, so its failure is not an unhandled rejection while the function waits for another. */
+export class Operation {
+  /** Whether the function has ever waited for it. */
+  isObserved = false;
+  #owner;
+  /** @type {Set<Subscriber>} */
+  #subscribers = new Set();
+  #isAbandoned = false;
+  /** @type {((subscriber: Subscriber) => void) | undefined} Passes on the result, once there is one. */
+  #notify;
+
+  /**
+   * @param {Owner} owner
+   * @param {number} id
+   * @param {Definition} definition
+   */
+  constructor(owner, id, definition) {
+    this.#owner = owner;
+    this.id = id;
+    this.definition = definition;
+  }
+
+  /** @type {Promise<any>["then"]} */
+  then(onFulfilled, onRejected) {
+    // A callback must not run before `then` returns.
+    if (this.#notify) {
+      return new Promise((resolve, reject) => this.subscribe({ resolve, reject })).then(onFulfilled, onRejected);
+    }
+    return new Promise((resolve, reject) => {
+      /** @type {(callback: unknown, otherwise: (value: any) => void) => (value: unknown) => void} */
+      const react = (callback, otherwise) => (value) => {
+        if (typeof callback !== "function") return otherwise(value);
+        try {
+          resolve(callback(value));
+        } catch (error) {
+          reject(error);
+        }
+      };
+      this.subscribe({ resolve: react(onFulfilled, resolve), reject: react(onRejected, reject) });
+    });
+  }
+
+  /** @type {Promise<any>["catch"]} */
+  catch(onRejected) {
+    return this.then(undefined, onRejected);
+  }
+
+  /** @type {Promise<any>["finally"]} */
+  finally(onFinally) {
+    return this.then().finally(onFinally);
+  }
+
+  /** @param {Subscriber} subscriber */
+  subscribe(subscriber) {
+    if (this.#notify) {
+      this.isObserved = true;
+      this.#notify(subscriber);
+      return;
+    }
+    // No outcome arrives during a step, so the step would never end.
+    const misuse = this.#owner.misuseInStep();
+    if (misuse) {
+      queueMicrotask(() => subscriber.reject(misuse));
+      return;
+    }
+    this.isObserved = true;
+    this.#subscribers.add(subscriber);
+    if (this.#isAbandoned) this.#owner.reopen(this);
+    this.#isAbandoned = false;
+  }
+
+  /** @param {Subscriber} subscriber */
+  unsubscribe(subscriber) {
+    if (!this.#subscribers.delete(subscriber) || this.#subscribers.size > 0) return;
+    this.#isAbandoned = true;
+    this.#owner.abandon(this);
+  }
+
+  /**
+   * Runs the subscribers' callbacks directly. No promise job is queued, so their order is that of a real promise's.
+   * @param {(subscriber: Subscriber) => void} notify
+   */
+  settle(notify) {
+    this.#notify = notify;
+    for (const subscriber of this.#subscribers) notify(subscriber);
+    this.#subscribers.clear();
+  }
+}
+
+// Libraries use `instanceof Promise` to decide whether to await a value.
+Object.setPrototypeOf(Operation.prototype, Promise.prototype);
+
+/**
+ * Replaces each operation with a promise, and adds the function that ends its subscription to `unsubscribes`.
+ * @param {Iterable<unknown>} values
+ * @param {(() => void)[]} unsubscribes
+ */
+function* subscribeToOperations(values, unsubscribes) {
+  for (const value of values) {
+    if (!(value instanceof Operation)) {
+      yield value;
+      continue;
+    }
+    yield new Promise((resolve, reject) => {
+      const subscriber = { resolve, reject };
+      value.subscribe(subscriber);
+      unsubscribes.push(() => value.unsubscribe(subscriber));
+    });
+  }
+}
+
+const resolvePromise = /** @type {(value: unknown) => Promise<unknown>} */ (Promise.resolve);
+
+// The build compiles `await` into a call of this function, which returns a real promise unchanged too.
+Object.defineProperty(Promise, "resolve", {
+  /** @type {(this: PromiseConstructor, value: unknown) => unknown} */
+  value(value) {
+    return value instanceof Operation ? value : resolvePromise.call(this, value);
+  },
+  configurable: true,
+  writable: true,
+});
+
+for (const name of /** @type {const} */ (["race", "any"])) {
+  const original = /** @type {(values: Iterable<unknown>) => Promise<unknown>} */ (Promise[name]);
+  /** @type {(this: PromiseConstructor, values: Iterable<unknown>) => Promise<unknown>} */
+  const value = function (values) {
+    /** @type {(() => void)[]} */
+    const unsubscribes = [];
+    const winner = original.call(this, subscribeToOperations(values, unsubscribes));
+    if (unsubscribes.length === 0) return winner;
+    return winner.finally(() => unsubscribes.forEach((unsubscribe) => unsubscribe()));
+  };
+  Object.defineProperty(Promise, name, { value, configurable: true, writable: true });
+}

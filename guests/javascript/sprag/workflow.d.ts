@@ -1,0 +1,159 @@
+/**
+ * Workflows: functions that continue across waits, crashes and deployments. Import these from `./sprag/workflow.js`.
+ *
+ * ```ts
+ * export const { describe, handle } = handler({
+ *   PlaceOrder: workflow({ receives: ["Approved"] }, async (w, message) => {
+ *     const order = message.json<Order>();
+ *     const payment = await w.step("pay", (key) => pay(order, key), { giveUpAfter: 30_000 });
+ *     const approval = await w.receive("Approved", { timeout: 3_600_000 });
+ *     if (!approval) return w.step("refund", (key) => refund(payment, key));
+ *     return w.call("shipping", { type: "Ship", json: order });
+ *   }),
+ * });
+ * ```
+ *
+ * The host replays the function from its journal whenever it needs it. Outside a step, `Date` and `Math.random` give
+ * the same values in every replay, and state, SQL, HTTP, publishing and timers fail. A step's code does not run in a
+ * replay, so it must pass values to the function by returning them, not by assigning to variables.
+ *
+ * @module
+ */
+
+import type { JsonNumber, Message, WorkflowDefinition } from "./index.js";
+
+/**
+ * The code of a workflow. It returns its result as a JSON value, `w.restart(input)` or `discard(reason)`. An uncaught
+ * error or an unhandled rejection fails the workflow, and a resubmission continues it.
+ */
+export type WorkflowFunction<Signal extends string = string> = (
+  w: WorkflowContext<Signal>,
+  message: Message,
+) => unknown;
+
+/** Defines a workflow without signals. Pass it to `handler`, under the event type that starts it. */
+export function workflow(run: WorkflowFunction<never>): WorkflowDefinition;
+/**
+ * Defines a workflow. Pass it to `handler`, under the event type that starts it. `receives` lists the types of its
+ * signals, which the handler then also claims.
+ */
+export function workflow<const Signal extends string = never>(
+  options: { receives?: readonly Signal[] },
+  run: WorkflowFunction<Signal>,
+): WorkflowDefinition;
+
+/**
+ * The operations of a workflow. Each starts when it is called, so `Promise.all` runs several concurrently.
+ *
+ * An operation that is passed directly to `Promise.race` or `Promise.any` is abandoned when it loses, unless other code
+ * is waiting for it: a `receive` takes no signal, and a step is not tried again. A call continues. Awaiting the
+ * operation again resumes it. A promise that is derived from an operation, by `then` or by an async function, is not
+ * abandoned.
+ *
+ * A failed operation rejects with a `Failure` that has a `kind`, and a cancelled one with {@link Cancelled}.
+ */
+export interface WorkflowContext<Signal extends string = string> {
+  /**
+   * Runs code that has effects, and records its result. The result, state, SQL and published messages commit together,
+   * and a finished step never runs again. `key` is an idempotency key that is the same for all tries of this step.
+   *
+   * `failed(...)` and `deadLetter(...)` end the step, as does an HTTP error that would fail a plain handler. Any other
+   * error is retried with backoff. A result that cannot be written as JSON ends the step with the kind `bad-result`,
+   * and using `w` inside it with `nested-operation`. Names can repeat.
+   */
+  step<T>(name: string, code: (key: string) => T, options?: StepOptions): Promise<Recorded<Awaited<T>>>;
+  /** Waits for this many milliseconds. */
+  sleep(milliseconds: number): Promise<void>;
+  /** Waits for the next signal of one of these types. A signal that arrived earlier is kept. */
+  receive(types: Signal | readonly Signal[], options?: { timeout?: undefined }): Promise<Message>;
+  /** Waits for the next signal of one of these types. Gives undefined after `timeout` milliseconds. */
+  receive(types: Signal | readonly Signal[], options: { timeout?: number }): Promise<Message | undefined>;
+  /**
+   * Sends a message to a queue, a topic or `topic/subscription`, and waits for its handler's reply or its workflow's
+   * result. Gives the reply's JSON, undefined if there is no reply or body, or bytes if its content type is set and is
+   * not JSON. Invalid JSON fails with the kind `bad-reply`. `T` is your description of the reply; it is not checked.
+   */
+  call<T = any>(entity: string, request: CallRequest): Promise<T>;
+  /** Sets the JSON value that {@link workflowProgress} returns as `status`. At most 64 KiB. */
+  setStatus(status: unknown): void;
+  /** Return it to start the function again with an empty journal, and with this JSON value as its message's body. */
+  restart(input?: unknown): Restart;
+}
+
+/** The options of a step. */
+export interface StepOptions {
+  /** Milliseconds after the first try. A try that fails after that time ends the step with the kind `gave-up`. */
+  giveUpAfter?: number;
+  /** Whether a cancellation ends the wait between two tries. Default: true. */
+  cancellable?: boolean;
+}
+
+/** The message of a call. */
+export interface CallRequest {
+  /** Its event type. */
+  type: string;
+  /** Defaults to the workflow's session. */
+  session?: string;
+  /** Its body. */
+  json?: unknown;
+}
+
+/** @internal */
+declare const restarted: unique symbol;
+/** The result of `w.restart`. */
+export type Restart = { readonly [restarted]: unknown };
+
+/**
+ * A step's result after its round trip through JSON: a `Date` becomes a string, a `Set` an array, and a `Map` an
+ * object. A `bigint` is read back as a number, a `bigint` or a string; see `stringifyJson`.
+ */
+export type Recorded<T> = T extends string | number | boolean | null | void | JsonNumber
+  ? T
+  : T extends bigint
+    ? number | bigint | string
+    : T extends { toJSON(): infer Json }
+      ? Json
+      : T extends ReadonlySet<infer Item>
+        ? Recorded<Item>[]
+        : T extends ReadonlyMap<unknown, infer Value>
+          ? Record<string, Recorded<Value>>
+          : T extends (...values: never[]) => unknown
+            ? undefined
+            : T extends object
+              ? { [Key in keyof T]: Recorded<T[Key]> }
+              : T;
+
+/**
+ * The error with which a cancellation rejects the workflow's current waits. Catch it to run compensating steps, which
+ * are not affected, and throw it again to end the workflow as `cancelled`.
+ */
+export class Cancelled extends Error {
+  /** The host creates it. */
+  constructor(reason: string);
+  /** The reason that the application or the operator gave. */
+  readonly reason: string;
+}
+
+/** The message type that cancels a session's workflows. Its optional JSON body is `{ workflow, reason }`. */
+export const CANCEL_WORKFLOW: "sprag.CancelWorkflow";
+
+/** The state of a workflow. */
+export interface WorkflowProgress<Status = any, Output = any> {
+  phase: "running" | "completed" | "cancelled" | "failed";
+  /** The last value of `w.setStatus`. */
+  status?: Status;
+  /** The return value of a completed workflow. */
+  output?: Output;
+  /** Why it failed. */
+  error?: { kind: string; text: string };
+  /** Its open operations, such as `step pay` or `receive Approved`. */
+  waitingFor: string[];
+}
+
+/**
+ * For plain handlers and queries: the workflow of this type in the message's session. Undefined if it has not started,
+ * or has expired.
+ */
+export function workflowProgress<Status = any, Output = any>(
+  eventType: string,
+): WorkflowProgress<Status, Output> | undefined;

@@ -1,0 +1,187 @@
+// Workflows: functions that continue across waits, crashes and deployments. workflow.d.ts documents this module.
+
+// @ts-expect-error: the host provides this module.
+import * as host from "sprag:handler/workflow@0.1.4";
+
+import * as check from "./arguments.js";
+import { Message, WorkflowDefinition, failed } from "./index.js";
+import { parseJson, toStateJson } from "./json.js";
+import { Cancelled, Execution, Restart, toDocument } from "./workflow-execution.js";
+
+/** @import { Document } from "./workflow-execution.js" */
+/** @import { Variant } from "./workflow-operation.js" */
+/** @typedef {(w: WorkflowContext, message: Message) => unknown} WorkflowFunction */
+
+export { Cancelled };
+
+export const CANCEL_WORKFLOW = "sprag.CancelWorkflow";
+
+const JSON_CONTENT_TYPE = /^[^;]*[/+]json\s*(;|$)/i;
+
+/** @type {(options: object | WorkflowFunction, run?: WorkflowFunction) => WorkflowDefinition} */
+export function workflow(options, run) {
+  if (typeof options === "function" && run === undefined)
+    return workflow({}, /** @type {WorkflowFunction} */ (options));
+  const { receives = [] } = check.toOptions("options", options, ["receives"]);
+  if (!Array.isArray(receives)) throw check.wrongType("receives", "an array of event types", receives);
+  if (typeof run !== "function") throw check.wrongType("the last argument of workflow()", "a function", run);
+  const signals = new Set(receives.map((type) => toName("a type in receives", type)));
+  for (const type of ["*", CANCEL_WORKFLOW]) {
+    if (signals.has(type)) throw new TypeError(`receives cannot contain ${type}; list the types of the signals`);
+  }
+  return new Workflow([...signals], run);
+}
+
+/** @type {(eventType: string) => import("./workflow.js").WorkflowProgress | undefined} */
+export function workflowProgress(eventType) {
+  const progress = host.getProgress(check.toText("eventType", eventType));
+  if (progress === undefined) return undefined;
+  const { phase, status, output, problem, waitingFor } = progress;
+  return { phase, status: fromDocument(status), output: fromDocument(output), error: problem, waitingFor };
+}
+
+class Workflow extends WorkflowDefinition {
+  #run;
+
+  /**
+   * @param {string[]} receives
+   * @param {WorkflowFunction} run
+   */
+  constructor(receives, run) {
+    super();
+    /** @override */
+    this.receives = receives;
+    this.#run = run;
+  }
+
+  /** @param {string} eventType */
+  declare(eventType) {
+    host.declare(eventType, this.receives);
+  }
+
+  /** @param {Message} message */
+  execute(message) {
+    const execution = new Execution();
+    const run = this.#run;
+    return execution.start(() => run(new WorkflowContext(execution, this.receives), message));
+  }
+}
+
+class WorkflowContext {
+  #execution;
+  #receives;
+
+  /**
+   * @param {Execution} execution
+   * @param {string[]} receives
+   */
+  constructor(execution, receives) {
+    this.#execution = execution;
+    this.#receives = receives;
+  }
+
+  /** @type {(name: string, code: (key: string) => unknown, options?: object) => Promise<unknown>} */
+  step(name, code, options = {}) {
+    const { giveUpAfter, cancellable = true } = check.toOptions("options", options, ["giveUpAfter", "cancellable"]);
+    const val = {
+      name: toName("name", name),
+      giveUpAfter: check.optional(check.toDuration, "giveUpAfter", giveUpAfter),
+      cancellable,
+    };
+    if (typeof code !== "function") throw check.wrongType("a step's code", "a function", code);
+    if (typeof cancellable !== "boolean") throw check.wrongType("cancellable", "a boolean", cancellable);
+    return this.#execution.open({ describe: () => ({ tag: "step", val }), decode: decodeResult, code });
+  }
+
+  /** @type {(milliseconds: number) => Promise<void>} */
+  sleep(milliseconds) {
+    const remaining = countdown(check.toDuration("milliseconds", milliseconds));
+    return this.#execution.open({ describe: () => ({ tag: "sleep", val: remaining() }) });
+  }
+
+  /** @type {(types: string | string[], options?: object) => Promise<Message | undefined>} */
+  receive(types, options = {}) {
+    const eventTypes = (Array.isArray(types) ? types : [types]).map((type) => check.toText("a signal's type", type));
+    if (eventTypes.length === 0) throw new TypeError("receive needs at least one type");
+    const undeclared = eventTypes.find((type) => !this.#receives.includes(type));
+    if (undeclared !== undefined)
+      throw new TypeError(`cannot receive ${undeclared}; add it to the workflow's receives`);
+    const timeout = check.optional(
+      check.toDuration,
+      "timeout",
+      check.toOptions("options", options, ["timeout"]).timeout,
+    );
+    const remaining = timeout === undefined ? undefined : countdown(timeout);
+    const describe = () => ({ tag: "receive", val: { eventTypes, timeout: remaining?.() } });
+    return this.#execution.open({ describe, decode: decodeSignal });
+  }
+
+  /** @type {(entity: string, request: object) => Promise<unknown>} */
+  call(entity, request) {
+    const { type, session, json } = check.toOptions("request", request, ["type", "session", "json"]);
+    const val = {
+      entity: toName("entity", entity),
+      eventType: toName("type", type),
+      sessionId: check.optional(toName, "session", session),
+      input: toDocument("json", json),
+    };
+    /** @type {(outcome: Variant) => unknown} */
+    const decode = (outcome) => {
+      try {
+        return decodeResult(outcome);
+      } catch (error) {
+        const text = `the reply to ${val.eventType} from ${val.entity} is not JSON: ${error}`;
+        throw Object.assign(failed("bad-reply", text), { cause: error });
+      }
+    };
+    return this.#execution.open({ describe: () => ({ tag: "call", val }), decode, isCall: true });
+  }
+
+  /** @param {unknown} status */
+  setStatus(status) {
+    this.#execution.setStatus(toDocument("status", status));
+  }
+
+  /** @param {unknown} input */
+  restart(input) {
+    this.#execution.refuseInStep();
+    return new Restart(toDocument("input", input, toStateJson));
+  }
+}
+
+/** @type {(name: string, value: unknown) => string} */
+function toName(name, value) {
+  const text = check.toText(name, value);
+  if (text.trim() === "") throw new TypeError(`${name} must not be blank`);
+  return text;
+}
+
+/**
+ * Returns a function that gives the rest of a delay, on the workflow's clock.
+ * @type {(delay: bigint) => () => bigint}
+ */
+function countdown(delay) {
+  const start = Date.now();
+  return () => {
+    const remaining = delay - BigInt(Date.now() - start);
+    return remaining > 0n ? remaining : 0n;
+  };
+}
+
+/** @type {(document: Document | undefined) => any} */
+function fromDocument(document) {
+  if (document === undefined || document.body.length === 0) return undefined;
+  const isJson = document.contentType === undefined || JSON_CONTENT_TYPE.test(document.contentType);
+  return isJson ? parseJson(document.body) : document.body;
+}
+
+/** @type {(outcome: Variant) => unknown} */
+function decodeResult(outcome) {
+  return fromDocument(outcome.val);
+}
+
+/** @type {(outcome: Variant) => Message | undefined} */
+function decodeSignal({ tag, val }) {
+  // @ts-expect-error: the constructor is not public.
+  return tag === "received" ? new Message(val.message, val.payload) : undefined;
+}

@@ -1,0 +1,344 @@
+// The JavaScript SDK's workflows, on the test host. `run` copies this into a new project.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import * as http from "./sprag/http.js";
+import { context, deadLetter, discard, failed, handler, handoff, publish, reply, transient } from "./sprag/index.js";
+import * as sql from "./sprag/sql.js";
+import * as state from "./sprag/state.js";
+import { TestHost } from "./sprag/testing/index.js";
+import { CANCEL_WORKFLOW, Cancelled, workflow, workflowProgress } from "./sprag/workflow.js";
+
+const now = new Date("2030-01-01T00:00:00Z");
+const url = "https://api.test/charges";
+const fail = (error) => () => {
+  throw error;
+};
+const kindOf = (error) => (error instanceof Cancelled ? `cancelled: ${error.reason}` : error.kind);
+
+function create(run, options) {
+  const Progress = () => reply({ eventType: "Reply", json: workflowProgress("Flow") ?? null });
+  const Flow = workflow({ receives: ["A", "B"] }, run);
+  const host = new TestHost(handler({ Flow, Progress }), { now, ...options });
+  return {
+    host,
+    send: (type, json) => host.deliver(type, { sessionId: "s", replyTo: "replies", json }),
+    flow: () => host.workflow("Flow", "s"),
+  };
+}
+
+async function start(run, options) {
+  const fixture = create(run, options);
+  return { ...fixture, started: await fixture.send("Flow") };
+}
+
+test("a step commits its result and effects once, also after a crash", async () => {
+  const charge = (key) => {
+    state.setJson("count", (state.getJson("count") ?? 0) + 1);
+    sql.database("db").execute("INSERT");
+    publish({ entity: "out", eventType: "Charged" });
+    return fetch(url, { headers: { key } }).then(() => new Date());
+  };
+  const run = async (w) => [await w.step("pay", charge), await w.step("pay", charge), await w.step("none", () => {})];
+  const { host, flow, started } = await start(run, { crashSteps: true, sql: () => 1, http: () => ({}) });
+  const { output, published, statements, tries } = flow();
+  assert.deepEqual(output, [now.toJSON(), now.toJSON(), null]);
+  assert.deepEqual([host.state.getJson("count"), published.length, statements.length], [2, 2, 2]);
+  assert.equal(tries.map(({ result }) => result).join(), "crashed,done,crashed,done,crashed,done");
+  const keys = started.requests.map(({ headers }) => headers.key);
+  assert.deepEqual(keys, [tries[0].key, tries[0].key, tries[2].key, tries[2].key]);
+  assert.notEqual(keys[0], keys[2]);
+});
+
+test("an error is retried with backoff until the step gives up, and leaves no effects", async () => {
+  const code = () => {
+    state.set("key", "value");
+    throw context.deliveryCount() === 2 ? transient("busy", { retryAfter: 5000 }) : new RangeError("no");
+  };
+  const { host, flow, started } = await start((w) => w.step("pay", code, { giveUpAfter: 70_000 }).catch(kindOf));
+  assert.match(started.logs[0].text, /RangeError: no\n +at /);
+  await host.advance(100_000);
+  const seconds = flow().tries.map(({ at }) => (at - now) / 1000);
+  assert.deepEqual(seconds, [0, 1, 6, 10, 18, 34, 64, 70]);
+  assert.deepEqual([flow().tries[0].text, flow().output, host.state.size], ["RangeError: no", "gave-up", 0]);
+});
+
+test("failures and misuse end a step", async () => {
+  for (const [kind, code] of [
+    ["declined", fail(failed("declined"))],
+    ["declined", () => failed("declined")],
+    ["unreadable", fail(deadLetter("unreadable"))],
+    ["http-denied", () => fetch(url)],
+    ["bad-result", () => NaN],
+    ["bad-result", () => discard("no")],
+    ["nested-operation", (w) => w.sleep(1)],
+    ["nested-operation", (w) => assert.throws(() => w.setStatus(1))],
+    ["nested-operation", (w, signal) => signal],
+  ]) {
+    const { flow } = await start((w) => {
+      const signal = w.receive("A");
+      return w.step("it", () => code(w, signal)).catch(kindOf);
+    });
+    assert.deepEqual([flow().output, flow().tries.length], [kind, 1]);
+  }
+});
+
+test("an uncaught failure is resubmitted at its step", async () => {
+  let error = failed("declined", "no funds");
+  const { flow, started } = await start(async (w) => {
+    await w.step("reserve", () => 1);
+    return w.step("pay", () => error ?? "paid");
+  });
+  assert.deepEqual([started.kind, started.text, flow().phase], ["declined", "step pay: no funds", "failed"]);
+  error = undefined;
+  await flow().resubmit();
+  assert.deepEqual([flow().output, flow().tries.map(({ name }) => name)], ["paid", ["reserve", "pay", "pay"]]);
+});
+
+test("an unhandled rejection fails a try or the function, but a failed operation can be awaited later", async () => {
+  const inStep = await start((w) => w.step("it", () => void Promise.reject(new Error("lost"))));
+  assert.deepEqual([inStep.flow().tries[0].result, inStep.flow().tries[0].text], ["transient", "Error: lost"]);
+
+  const inFunction = await start((w) => {
+    Promise.reject(failed("lost"));
+    return w.sleep(1);
+  });
+  assert.equal(inFunction.started.kind, "lost");
+  assert.throws(inFunction.flow, /no workflow Flow has started/);
+
+  const { host, flow } = await start(async (w) => {
+    const early = w.step("early", fail(failed("declined")));
+    w.step("ignored", fail(failed("unseen")));
+    await w.sleep(1);
+    return early.catch(kindOf);
+  });
+  const [{ logs }] = await host.advance(1);
+  assert.deepEqual([flow().output, logs.length], ["declined", 1]);
+  assert.match(logs[0].text, /without awaiting .* step ignored/);
+});
+
+test("signals are kept in order, and a receive times out on the workflow's clock", async () => {
+  const { host, send, flow } = create(async (w) => {
+    await w.sleep(1000);
+    const bodies = [(await w.receive(["B", "A"])).json(), (await w.receive(["B", "A"])).json()];
+    return [bodies, (await w.receive("A", { timeout: 500 })) === undefined, Date.now() - now];
+  });
+  await send("A", 1);
+  await send("Flow");
+  await send("B", 2);
+  assert.equal((await send("Flow")).result, "discard");
+  await host.advance(1499);
+  assert.deepEqual(flow().waitingFor, ["receive A"]);
+  await host.advance(5000);
+  assert.deepEqual(flow().output, [[1, 2], true, 1500]);
+});
+
+test("an unreadable signal becomes a dead letter, and the workflow keeps waiting", async () => {
+  const { host, send, flow } = await start(async (w) => (await w.receive("A")).json());
+  assert.equal((await host.deliver("A", { sessionId: "s", body: "{" })).reason, "bad-body");
+  await send("A", 7);
+  assert.equal(flow().output, 7);
+});
+
+test("a race abandons its losers, unless other code waits for them", async () => {
+  for (const combinator of ["race", "any"]) {
+    const { host, send, flow } = await start(async (w) => {
+      const shared = w.receive("B");
+      shared.then(() => w.setStatus("seen"));
+      await Promise[combinator]([w.receive("A"), w.step("it", fail(transient("busy"))), shared, w.sleep(10)]);
+      return (await w.receive("A")).json();
+    });
+    await host.advance(60_000);
+    assert.deepEqual([flow().waitingFor, flow().tries.length], [["receive B", "receive A"], 1]);
+    await send("B");
+    await send("A", 7);
+    assert.deepEqual([flow().status, flow().output], ["seen", 7]);
+  }
+});
+
+test("a loser that is awaited again keeps its remaining time, its backoff or its call", async () => {
+  const { host, send, flow } = await start(async (w) => {
+    const deadline = w.sleep(1000);
+    const call = w.call("q", { type: "T" });
+    await Promise.race([deadline, call, w.sleep(100)]);
+    await w.sleep(200);
+    await deadline;
+    w.setStatus(Date.now() - now);
+    const answer = await call;
+    const step = w.step("it", () => (context.attempt() === 1 ? transient("busy") : answer));
+    await Promise.race([step, w.receive("A")]);
+    return step;
+  });
+  await host.advance(5000);
+  await flow().calls[0].respond({ json: "answer" });
+  await send("A");
+  assert.deepEqual([flow().status, flow().calls.length, flow().tries.length], [1000, 1, 1]);
+  await host.advance(1000);
+  assert.equal(flow().output, "answer");
+});
+
+test("calls return JSON, nothing, bytes or a failure", async () => {
+  const responses = [
+    { json: { a: 1 } },
+    { body: "2", contentType: "application/problem+json; charset=utf-8" },
+    { body: "3" },
+    {},
+    { body: "4", contentType: "text/plain" },
+    { body: "{" },
+    failed("refused"),
+  ];
+  const describe = (value) => (value instanceof Uint8Array ? [...value] : value);
+  const run = (w) =>
+    Promise.all(responses.map((_, json) => w.call("q", { type: "T", json }).then(describe).catch(kindOf)));
+  const { flow } = await start(run, { call: (call) => responses[call.json()] });
+  assert.deepEqual(flow().output, [{ a: 1 }, 2, 3, null, [52], "bad-reply", "refused"]);
+  assert.equal(flow().calls[0].sessionId, "s");
+});
+
+test("a cancellation is raised once at all waits, and compensation still runs", async () => {
+  const { host, send, flow } = await start(async (w) => {
+    const code = () => (context.attempt() === 1 ? transient("busy") : "finished");
+    const waits = [w.sleep(9000), w.receive("A"), w.step("a", code), w.step("b", code, { cancellable: false })];
+    w.setStatus(await Promise.all(waits.map((wait) => wait.catch(kindOf))));
+    await w.sleep(1);
+    await w.step("refund", () => {});
+    await Promise.any([waits[0]]);
+  });
+  await send(CANCEL_WORKFLOW, { reason: "why" });
+  assert.equal((await send(CANCEL_WORKFLOW)).result, "discard");
+  await host.advance(1001);
+  assert.deepEqual(flow().status, [...Array(3).fill("cancelled: why"), "finished"]);
+  assert.deepEqual([flow().phase, flow().tries.at(-1).name], ["cancelled", "refund"]);
+});
+
+test("a sent call passes a cancellation on, and a later one is not sent", async () => {
+  for (const [response, output] of [
+    [failed("cancelled"), ["cancelled: ", "sent"]],
+    [{ json: "shipped" }, ["shipped", "cancelled: "]],
+  ]) {
+    const ask = (w, type) => w.call("q", { type }).catch(kindOf);
+    const call = ({ eventType }) => (eventType === "Second" ? { json: "sent" } : undefined);
+    const { send, flow } = await start(async (w) => [await ask(w, "First"), await ask(w, "Second")], { call });
+    await send(CANCEL_WORKFLOW);
+    assert.deepEqual([flow().calls[0].cancelled, flow().waitingFor], [true, ["call First at q"]]);
+    await flow().calls[0].respond(response);
+    assert.deepEqual(flow().output, output);
+  }
+});
+
+test("a workflow restarts, is discarded, and shows its progress", async () => {
+  const { send, flow } = create(async (w, message) => {
+    w.setStatus(message.json());
+    await w.step("it", () => {});
+    await w.receive("A");
+    return message.json() === 1 ? w.restart(2) : discard("enough");
+  });
+  const progress = async () => (await send("Progress")).published[0].json();
+  assert.equal(await progress(), null);
+  await send("Flow", 1);
+  await send("A");
+  assert.deepEqual(await progress(), { phase: "running", status: 2, waitingFor: ["receive A"] });
+  assert.notEqual(flow().tries[0].key, flow().tries[1].key);
+  await send("A");
+  assert.deepEqual((await progress()).error, { kind: "discarded", text: "enough" });
+
+  const skipped = await start(() => discard("not ours"));
+  assert.deepEqual([skipped.started.result, skipped.started.reason], ["discard", "not ours"]);
+  assert.throws(skipped.flow, /no workflow Flow has started/);
+});
+
+test("effects outside a step fail the function, even if it catches the error", async () => {
+  for (const effect of [
+    () => state.get("a"),
+    () => sql.database("db").execute("SELECT"),
+    () => http.get(url),
+    () => fetch(url),
+    () => publish({ entity: "q", eventType: "T" }),
+    () => setTimeout(() => {}, 5),
+  ]) {
+    const { started } = await start(async (w) => {
+      assert.throws(effect);
+      await w.sleep(1);
+    });
+    assert.equal(started.kind, "needs-step");
+  }
+});
+
+test("clocks and random numbers repeat in a replay, and a replay that differs is reported", async () => {
+  const { host, flow } = await start(async (w) => {
+    await w.step("draw", Math.random);
+    const values = [Math.random(), crypto.randomUUID(), ...crypto.getRandomValues(new Uint8Array(40)), Date.now()];
+    const recorded = await w.step("record", () => values);
+    await w.sleep(1000);
+    assert.deepEqual(recorded, values);
+    return values[0] !== Math.random();
+  });
+  await host.advance(1000);
+  assert.equal(flow().output, true);
+
+  let executions = 0;
+  const differs = start((w) => w.step(`step-${++executions}`, () => {}));
+  await assert.rejects(differs, /does not fit its journal: expected step step-1 \(0\), but got step step-2/);
+});
+
+test("the function runs until it is idle, and nothing runs after a stop or a step's end", async () => {
+  let late = 0;
+  const { flow } = await start(async (w) => {
+    await w.step("it", () => void setTimeout(() => late++, 0));
+    late = 0;
+    await w.step("interval", () => void setInterval(() => late++, 1).unref());
+    await new Promise((resolve) => setTimeout(resolve, 0));
+    late = 0;
+    await new Promise((resolve) => setTimeout(resolve, 0));
+    await w.receive("A").finally(() => late++);
+  });
+  assert.deepEqual([flow().waitingFor, late], [["receive A"], 0]);
+});
+
+test("mistakes are explained", async () => {
+  const run = async () => {};
+  assert.throws(() => handler({ A() {}, Flow: workflow({ receives: ["A"] }, run) }), /plain function and is also/);
+  assert.throws(() => handler({ "*": workflow(run) }), /its own event type/);
+  assert.throws(() => workflow({ recieves: [] }, run), /unknown key recieves/);
+  for (const [mistake, expected] of [
+    [(w) => w.receive("C"), /add it to the workflow's receives/],
+    [(w) => w.step("it"), /code must be a function/],
+    [(w) => w.sleep("soon"), /milliseconds/],
+    [(w) => w.call("q", {}), /type must be a string/],
+    [(w) => w.setStatus("x".repeat(65536)), /the limit is 65536/],
+    [() => handoff("later"), /cannot return handoff/],
+    [() => new Promise(() => {}), /not a step, a sleep, a receive or a call/],
+  ]) {
+    assert.match((await start(mistake)).started.text, expected);
+  }
+});
+
+test("a handler claims signals once, and explains one that reaches it", async () => {
+  const run = async () => {};
+  const both = handler({ X: workflow({ receives: ["X", "A"] }, run), Y: workflow({ receives: ["A"] }, run), "*": run });
+  assert.deepEqual(both.describe().eventTypes, ["X", "Y", "*", "A"]);
+  const withoutSessions = new TestHost({ describe: () => ({ eventTypes: ["A"] }), handle: both.handle });
+  const { kind, text } = await withoutSessions.deliver("A");
+  assert.deepEqual([kind, /signal.*sessions/.test(text)], ["no-handler", true]);
+});
+
+test("a plain handler sets a reply address and reads its delivery count", async () => {
+  const deliver = (Event) =>
+    new TestHost(handler({ Event })).deliver("Event", { sessionId: "s", replyTo: "theirs", deliveryCount: 3 });
+  const { published } = await deliver((message) => {
+    publish({ entity: "q", eventType: "T", replyTo: "mine", json: context.deliveryCount() });
+    publish({ ...message, entity: "q" });
+    publish({ ...message, entity: "q", replyTo: { entity: "mine", sessionId: "other" } });
+  });
+  const addresses = published.map(({ replyTo, replyToSessionId }) => `${replyTo} ${replyToSessionId}`);
+  assert.deepEqual([published[0].json(), addresses], [3, ["mine s", "undefined undefined", "mine other"]]);
+  for (const [fields, expected] of [
+    [{ replyTo: "$caller" }, /cannot be \$caller/],
+    [{ replyTo: "q".repeat(261) }, /a reply-to address must/],
+    [{ replyTo: { entity: "q", sessionId: " " } }, /a reply-to session id must/],
+    [{ properties: { SpragWorkflow: 1 } }, /reserved/],
+  ]) {
+    assert.match((await deliver(() => publish({ entity: "q", eventType: "T", ...fields }))).text, expected);
+  }
+});
