@@ -47,7 +47,22 @@ static sprag_rows echo(const char *statement, const sprag_value *parameters, siz
   return (sprag_rows){1, count, columns, &row};
 }
 
-SPRAG_HANDLERS({"Placed", place}, {"Paid", pay}, {"TimedOut", time_out}, {"Report", report})
+static sprag_end ask(const sprag_message *message) {
+  const char *count = sprag_format("%u", sprag_delivery_count());
+  sprag_publish(.entity = "quotes", .event_type = "Quote", .text = count, .reply_to = message->body.data);
+  return sprag_done();
+}
+
+SPRAG_HANDLERS({"Placed", place}, {"Paid", pay}, {"TimedOut", time_out}, {"Report", report}, {"Ask", ask})
+
+static void check_requests(void) {
+  sprag_test_host host = {.delivery_count = 3};
+  sprag_test_run run = sprag_test_deliver(&host, .event_type = "Ask", .session_id = "a", .body = sprag_bytes_of("in"));
+  sprag_outgoing request = run.published[0];
+  ASSERT_TEXT(sprag_format("%s %s %s", request.text, request.reply_to, request.reply_to_session_id), "3 in a");
+  run = sprag_test_deliver(&host, .event_type = "Ask", .body = sprag_bytes_of("$caller"));
+  ASSERT_TEXT(run.end.name, "publish-invalid");
+}
 
 static sprag_test_run order(sprag_test_host *host, const char *session, const char *id, const char *reply_to) {
   return sprag_test_deliver(host, .event_type = "Placed", .session_id = session, .message_id = id,
@@ -65,6 +80,7 @@ static void check_numbers(void) {
 
 int main(void) {
   check_numbers();
+  check_requests();
   sprag_test_host host = {.now = 1000, .reply_to_session_id = "client"};
   ASSERT_TEXT(order(&host, "a", "0", NULL).end.name, "publish-invalid");
   assert(host.timer_count == 0 && sprag_test_get(&host, "quote").data == NULL);

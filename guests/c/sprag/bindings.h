@@ -512,6 +512,14 @@ typedef struct sprag_handler_outgoing_publish_error_t {
 // Exceeds `limits.outgoing` or `limits.body`. The run fails as `output-limit` regardless of its result.
 #define SPRAG_HANDLER_OUTGOING_PUBLISH_ERROR_TOO_MUCH 2
 
+// Where the receiver of a request sends its reply.
+typedef struct sprag_handler_outgoing_reply_address_t {
+  // A queue or topic.
+  bindings_string_t   entity;
+  // Defaults to the session of the message being handled.
+  bindings_option_string_t   session_id;
+} sprag_handler_outgoing_reply_address_t;
+
 typedef struct {
   bool is_err;
   union {
@@ -526,6 +534,202 @@ typedef struct {
     sprag_handler_outgoing_publish_error_t err;
   } val;
 } sprag_handler_outgoing_result_void_publish_error_t;
+
+typedef sprag_handler_types_message_t sprag_handler_workflow_message_t;
+
+typedef sprag_handler_types_failure_t sprag_handler_workflow_failure_t;
+
+// The content of a result, a status or a call.
+typedef struct sprag_handler_workflow_document_t {
+  bindings_option_string_t   content_type;
+  bindings_list_u8_t   body;
+} sprag_handler_workflow_document_t;
+
+typedef struct sprag_handler_workflow_step_t {
+  bindings_string_t   name;
+  // Milliseconds after the first try. A try that fails after that time is the last.
+  bindings_option_u64_t   give_up_after;
+  // Whether a cancellation ends the wait between two tries.
+  bool   cancellable;
+} sprag_handler_workflow_step_t;
+
+typedef struct sprag_handler_workflow_receive_t {
+  // Each must be among the workflow's `receives`.
+  bindings_list_string_t   event_types;
+  // In milliseconds.
+  bindings_option_u64_t   timeout;
+} sprag_handler_workflow_receive_t;
+
+typedef struct {
+  bool is_some;
+  sprag_handler_workflow_document_t val;
+} sprag_handler_workflow_option_document_t;
+
+typedef struct sprag_handler_workflow_call_t {
+  // A queue, a topic that passes the message to one subscription, or `topic/subscription`.
+  bindings_string_t   entity;
+  bindings_string_t   event_type;
+  // Defaults to the workflow's session.
+  bindings_option_string_t   session_id;
+  sprag_handler_workflow_option_document_t   input;
+} sprag_handler_workflow_call_t;
+
+typedef struct sprag_handler_workflow_operation_t {
+  uint8_t tag;
+  union {
+    sprag_handler_workflow_step_t     step;
+    uint64_t     sleep;
+    sprag_handler_workflow_receive_t     receive;
+    sprag_handler_workflow_call_t     call;
+  } val;
+} sprag_handler_workflow_operation_t;
+
+#define SPRAG_HANDLER_WORKFLOW_OPERATION_STEP 0
+// In milliseconds.
+#define SPRAG_HANDLER_WORKFLOW_OPERATION_SLEEP 1
+#define SPRAG_HANDLER_WORKFLOW_OPERATION_RECEIVE 2
+#define SPRAG_HANDLER_WORKFLOW_OPERATION_CALL 3
+
+typedef struct sprag_handler_workflow_opening_t {
+  // Counts the function's operations from 0. An abandoned operation can be opened again under its id.
+  uint32_t   id;
+  sprag_handler_workflow_operation_t   operation;
+} sprag_handler_workflow_opening_t;
+
+typedef struct sprag_handler_workflow_ending_t {
+  uint8_t tag;
+  union {
+    sprag_handler_workflow_option_document_t     returned;
+    bindings_string_t     discarded;
+    sprag_handler_workflow_option_document_t     restarted;
+  } val;
+} sprag_handler_workflow_ending_t;
+
+#define SPRAG_HANDLER_WORKFLOW_ENDING_RETURNED 0
+// Callers get a failure of the kind `discarded`, with this reason.
+#define SPRAG_HANDLER_WORKFLOW_ENDING_DISCARDED 1
+// The function did not catch its cancellation.
+#define SPRAG_HANDLER_WORKFLOW_ENDING_CANCELLED 2
+// Starts the function again with this input and an empty journal.
+#define SPRAG_HANDLER_WORKFLOW_ENDING_RESTARTED 3
+
+typedef struct sprag_handler_workflow_command_t {
+  uint8_t tag;
+  union {
+    sprag_handler_workflow_opening_t     open;
+    uint32_t     abandon;
+    sprag_handler_workflow_option_document_t     set_status;
+    sprag_handler_workflow_ending_t     end;
+  } val;
+} sprag_handler_workflow_command_t;
+
+#define SPRAG_HANDLER_WORKFLOW_COMMAND_OPEN 0
+// The function no longer waits for this operation. A call continues, and its outcome is still delivered.
+#define SPRAG_HANDLER_WORKFLOW_COMMAND_ABANDON 1
+// Sets what `get-progress` returns as `status`. At most 64 KiB.
+#define SPRAG_HANDLER_WORKFLOW_COMMAND_SET_STATUS 2
+// The last command. The host responds with `stop`.
+#define SPRAG_HANDLER_WORKFLOW_COMMAND_END 3
+
+typedef struct sprag_handler_workflow_signal_t {
+  sprag_handler_workflow_message_t   message;
+  // As `envelope.payload`.
+  bindings_option_list_u8_t   payload;
+} sprag_handler_workflow_signal_t;
+
+typedef struct sprag_handler_workflow_problem_t {
+  bindings_string_t   kind;
+  bindings_string_t   text;
+} sprag_handler_workflow_problem_t;
+
+typedef struct sprag_handler_workflow_outcome_t {
+  uint8_t tag;
+  union {
+    sprag_handler_workflow_option_document_t     returned;
+    sprag_handler_workflow_signal_t     received;
+    sprag_handler_workflow_problem_t     failed;
+    bindings_string_t     cancelled;
+  } val;
+} sprag_handler_workflow_outcome_t;
+
+// The result of a step, or the reply to a call.
+#define SPRAG_HANDLER_WORKFLOW_OUTCOME_RETURNED 0
+#define SPRAG_HANDLER_WORKFLOW_OUTCOME_RECEIVED 1
+// A sleep is over, or a `receive` has timed out.
+#define SPRAG_HANDLER_WORKFLOW_OUTCOME_ELAPSED 2
+#define SPRAG_HANDLER_WORKFLOW_OUTCOME_FAILED 3
+// With the cancellation's reason.
+#define SPRAG_HANDLER_WORKFLOW_OUTCOME_CANCELLED 4
+
+typedef struct sprag_handler_workflow_resumption_t {
+  uint32_t   id;
+  sprag_handler_workflow_outcome_t   outcome;
+} sprag_handler_workflow_resumption_t;
+
+typedef struct sprag_handler_workflow_step_try_t {
+  uint32_t   id;
+  // The same for all tries of this step, and different for every other step.
+  bindings_string_t   key;
+} sprag_handler_workflow_step_try_t;
+
+typedef struct sprag_handler_workflow_instruction_t {
+  uint8_t tag;
+  union {
+    sprag_handler_workflow_resumption_t     resume;
+    sprag_handler_workflow_step_try_t     run_step;
+  } val;
+} sprag_handler_workflow_instruction_t;
+
+// Pass the outcome to the function, run it until it cannot continue, and call `next`.
+#define SPRAG_HANDLER_WORKFLOW_INSTRUCTION_RESUME 0
+// Run the step's code, and call `end-step`. The function gets the result only from a later `resume`.
+#define SPRAG_HANDLER_WORKFLOW_INSTRUCTION_RUN_STEP 1
+// Return `done` from `handle`, without running any more of the function.
+#define SPRAG_HANDLER_WORKFLOW_INSTRUCTION_STOP 2
+
+typedef struct sprag_handler_workflow_step_result_t {
+  uint8_t tag;
+  union {
+    sprag_handler_workflow_option_document_t     returned;
+    sprag_handler_workflow_failure_t     failed;
+  } val;
+} sprag_handler_workflow_step_result_t;
+
+#define SPRAG_HANDLER_WORKFLOW_STEP_RESULT_RETURNED 0
+// `transient` is retried. `failed` and `dead-letter` end the step.
+#define SPRAG_HANDLER_WORKFLOW_STEP_RESULT_FAILED 1
+
+typedef uint8_t sprag_handler_workflow_phase_t;
+
+#define SPRAG_HANDLER_WORKFLOW_PHASE_RUNNING 0
+#define SPRAG_HANDLER_WORKFLOW_PHASE_COMPLETED 1
+#define SPRAG_HANDLER_WORKFLOW_PHASE_CANCELLED 2
+#define SPRAG_HANDLER_WORKFLOW_PHASE_FAILED 3
+
+typedef struct {
+  bool is_some;
+  sprag_handler_workflow_problem_t val;
+} sprag_handler_workflow_option_problem_t;
+
+typedef struct sprag_handler_workflow_progress_t {
+  sprag_handler_workflow_phase_t   phase;
+  sprag_handler_workflow_option_document_t   status;
+  // The return value of a completed workflow.
+  sprag_handler_workflow_option_document_t   output;
+  sprag_handler_workflow_option_problem_t   problem;
+  // Its open operations, such as `step pay` or `receive Approved`.
+  bindings_list_string_t   waiting_for;
+} sprag_handler_workflow_progress_t;
+
+typedef struct {
+  sprag_handler_workflow_command_t *ptr;
+  size_t len;
+} sprag_handler_workflow_list_command_t;
+
+typedef struct {
+  bool is_some;
+  sprag_handler_workflow_progress_t val;
+} sprag_handler_workflow_option_progress_t;
 
 typedef sprag_handler_types_handler_info_t bindings_handler_info_t;
 
@@ -543,7 +747,7 @@ typedef struct {
   } val;
 } bindings_result_success_failure_t;
 
-// Imported Functions from `sprag:handler/state@0.1.3`
+// Imported Functions from `sprag:handler/state@0.1.4`
 extern bool sprag_handler_state_get(bindings_string_t *key, bindings_option_list_u8_t *ret, sprag_handler_state_state_error_t *err);
 // Removes any time to live that the key had, as `compare-and-set` does.
 extern bool sprag_handler_state_set(bindings_string_t *key, bindings_list_u8_t *value, sprag_handler_state_state_error_t *err);
@@ -556,7 +760,7 @@ extern bool sprag_handler_state_compare_and_set(bindings_string_t *key, bindings
 // Entries whose key starts with `prefix`, in byte order of the keys, after the key `after`, at most `limit` (1 to 1,000).
 extern bool sprag_handler_state_scan(bindings_string_t *prefix, bindings_string_t *maybe_after, uint32_t limit, sprag_handler_state_list_entry_t *ret, sprag_handler_state_state_error_t *err);
 
-// Imported Functions from `sprag:handler/sql@0.1.3`
+// Imported Functions from `sprag:handler/sql@0.1.4`
 // Rows of one statement. Parameters are written `$1`, `$2` on the embedded engine and PostgreSQL, `@P1`, `@P2` on SQL Server.
 extern bool sprag_handler_sql_query(bindings_string_t *database, bindings_string_t *statement, sprag_handler_sql_list_value_t *parameters, sprag_handler_sql_rows_t *ret, sprag_handler_sql_sql_error_t *err);
 // Executes a statement and returns the number of affected rows.
@@ -565,36 +769,41 @@ extern bool sprag_handler_sql_execute(bindings_string_t *database, bindings_stri
 // types, column names and error codes, and refuses a statement for which it cannot. SQL Server has no arrays.
 extern bool sprag_handler_sql_query_typed(bindings_string_t *database, bindings_string_t *statement, sprag_handler_sql_list_typed_value_t *parameters, sprag_handler_sql_typed_rows_t *ret, sprag_handler_sql_sql_error_t *err);
 
-// Imported Functions from `sprag:handler/config@0.1.3`
+// Imported Functions from `sprag:handler/config@0.1.4`
 // Returns a string unchanged, and any other value as JSON.
 extern bool sprag_handler_config_get(bindings_string_t *key, bindings_string_t *ret);
 extern void sprag_handler_config_all(bindings_list_tuple2_string_string_t *ret);
 
-// Imported Functions from `sprag:handler/context@0.1.3`
+// Imported Functions from `sprag:handler/context@0.1.4`
 // The endpoint's configured name.
 extern void sprag_handler_context_endpoint(bindings_string_t *ret);
 // The handler's configured name.
 extern void sprag_handler_context_handler(bindings_string_t *ret);
 // The event's attempt number, counted from 1 and never reset.
 extern uint32_t sprag_handler_context_attempt(void);
+// How often the message has been delivered, counted from 1. A transient result raises it, but not `attempt`. A
+// retry or a resubmission starts again at 1. In a workflow's step, both are the number of the try.
+extern uint32_t sprag_handler_context_delivery_count(void);
 // Milliseconds that are left before the run is stopped as `timeout`.
 extern uint64_t sprag_handler_context_remaining(void);
 extern bool sprag_handler_context_trace(sprag_handler_context_trace_context_t *ret);
 
-// Imported Functions from `sprag:handler/envelope@0.1.3`
+// Imported Functions from `sprag:handler/envelope@0.1.4`
 // The business payload without its envelope. None: `message.body` is the payload.
 extern bool sprag_handler_envelope_payload(bindings_list_u8_t *ret);
 extern void sprag_handler_envelope_get_metadata(sprag_handler_envelope_metadata_t *ret);
 
-// Imported Functions from `sprag:handler/log@0.1.3`
+// Imported Functions from `sprag:handler/log@0.1.4`
 // Lines beyond `limits.log` are dropped, and the host logs their number.
 extern void sprag_handler_log_write(sprag_handler_log_level_t level, bindings_string_t *text);
 
-// Imported Functions from `sprag:handler/outgoing@0.1.3`
+// Imported Functions from `sprag:handler/outgoing@0.1.4`
 // Publishes the message when the run commits. Returns its message id.
 extern bool sprag_handler_outgoing_publish(sprag_handler_outgoing_outgoing_message_t *message, bindings_string_t *ret, sprag_handler_outgoing_publish_error_t *err);
 // Like `publish`, but delivered at a time given in milliseconds since 1970-01-01T00:00:00Z.
 extern bool sprag_handler_outgoing_schedule(sprag_handler_outgoing_outgoing_message_t *message, uint64_t at, bindings_string_t *ret, sprag_handler_outgoing_publish_error_t *err);
+// Like `publish`, or like `schedule` if `at` is set, with a reply-to address.
+extern bool sprag_handler_outgoing_publish_request(sprag_handler_outgoing_outgoing_message_t *message, sprag_handler_outgoing_reply_address_t *reply_to, uint64_t *maybe_at, bindings_string_t *ret, sprag_handler_outgoing_publish_error_t *err);
 // Publishes to the handled message's reply-to address, in its reply-to-session-id or else its own session. The
 // correlation id defaults to the request's, or to the request's message id if it has none. Returns the message id.
 // A missing or forbidden address is `invalid`, which the handler can ignore.
@@ -604,6 +813,14 @@ extern bool sprag_handler_outgoing_reply(sprag_handler_outgoing_content_t *conte
 extern bool sprag_handler_outgoing_set_timer(bindings_string_t *name, uint64_t delay, sprag_handler_outgoing_content_t *content, sprag_handler_outgoing_publish_error_t *err);
 // Cancels the session's timer of this name, if there is one. After the commit it cannot fire, even if it was due.
 extern bool sprag_handler_outgoing_cancel_timer(bindings_string_t *name, sprag_handler_outgoing_publish_error_t *err);
+
+// Imported Functions from `sprag:handler/workflow@0.1.4`
+// Makes an event type start a workflow. Call it from `describe`. The handler then also claims `receives`.
+extern void sprag_handler_workflow_declare(bindings_string_t *event_type, bindings_list_string_t *receives);
+extern void sprag_handler_workflow_next(sprag_handler_workflow_list_command_t *commands, sprag_handler_workflow_instruction_t *ret);
+extern void sprag_handler_workflow_end_step(sprag_handler_workflow_step_result_t *tried, sprag_handler_workflow_instruction_t *ret);
+// The workflow of this type in the session of the message or query. None if it has not started, or has expired.
+extern bool sprag_handler_workflow_get_progress(bindings_string_t *event_type, sprag_handler_workflow_progress_t *ret);
 
 // Exported Functions from `bindings`
 void exports_bindings_describe(bindings_handler_info_t *ret);

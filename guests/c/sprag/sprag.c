@@ -428,6 +428,8 @@ const char *sprag_publish_message(const sprag_outgoing *message) {
   sprag_handler_outgoing_content_t content;
   if (!convert_content(&given, &content)) return NULL;
   if (!require_valid(!is_wrong_time(message->at), ".at must be milliseconds since 1970")) return NULL;
+  bool has_only_session = message->reply_to == NULL && message->reply_to_session_id != NULL;
+  if (!require_valid(!has_only_session, ".reply_to_session_id needs .reply_to")) return NULL;
   sprag_handler_outgoing_outgoing_message_t outgoing = {
     .entity = string(message->entity),
     .event_type = content.event_type,
@@ -440,8 +442,16 @@ const char *sprag_publish_message(const sprag_outgoing *message) {
   };
   bindings_string_t id;
   sprag_handler_outgoing_publish_error_t refused;
-  bool is_taken = message->at == 0 ? sprag_handler_outgoing_publish(&outgoing, &id, &refused)
-                                   : sprag_handler_outgoing_schedule(&outgoing, message->at, &id, &refused);
+  bool is_taken;
+  if (message->reply_to != NULL) {
+    sprag_handler_outgoing_reply_address_t address = {string(message->reply_to), option(message->reply_to_session_id)};
+    uint64_t at = message->at;
+    is_taken = sprag_handler_outgoing_publish_request(&outgoing, &address, at == 0 ? NULL : &at, &id, &refused);
+  } else if (message->at == 0) {
+    is_taken = sprag_handler_outgoing_publish(&outgoing, &id, &refused);
+  } else {
+    is_taken = sprag_handler_outgoing_schedule(&outgoing, message->at, &id, &refused);
+  }
   if (is_taken) return text_of(id);
   refuse_message(&refused);
   return NULL;
@@ -593,6 +603,8 @@ const char *sprag_handler_name(void) {
 }
 
 uint32_t sprag_attempt(void) { return sprag_handler_context_attempt(); }
+
+uint32_t sprag_delivery_count(void) { return sprag_handler_context_delivery_count(); }
 
 uint64_t sprag_remaining(void) { return sprag_handler_context_remaining(); }
 

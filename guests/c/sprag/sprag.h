@@ -245,6 +245,10 @@ typedef struct sprag_outgoing {
   const sprag_property *properties;
   /// When it becomes visible; 0: at once.
   uint64_t at;
+  /// The queue or topic to which the receiver sends its reply.
+  const char *reply_to;
+  /// The session of that reply. Defaults to the handled message's.
+  const char *reply_to_session_id;
 } sprag_outgoing;
 
 /// Publishes the message when the run commits: `sprag_publish(.entity = "invoices", .event_type = "Invoice", .json = invoice)`. Returns its id.
@@ -362,6 +366,8 @@ const char *sprag_endpoint_name(void);
 const char *sprag_handler_name(void);
 /// The event's attempt number, counted from 1.
 uint32_t sprag_attempt(void);
+/// How often the message has been delivered, counted from 1. A transient result raises it, but not the attempt number.
+uint32_t sprag_delivery_count(void);
 /// Milliseconds that are left before the run is stopped as `timeout`.
 uint64_t sprag_remaining(void);
 

@@ -204,12 +204,31 @@ static bool add_published(sprag_outgoing message, wit_string *id) {
   return true;
 }
 
-bool sprag_handler_outgoing_schedule(wit_outgoing *given, uint64_t at, wit_string *id, publish_error *failure) {
+static sprag_outgoing build_outgoing(const wit_outgoing *given, uint64_t at) {
   wit_content content = {given->event_type, given->correlation_id, given->content_type, given->properties, given->body};
   sprag_outgoing message = build_message(copy_text(given->entity), &content, at);
   message.message_id = copy_or(given->message_id, message.message_id);
   message.session_id = copy_or(given->session_id, message.session_id);
+  return message;
+}
+
+bool sprag_handler_outgoing_schedule(wit_outgoing *given, uint64_t at, wit_string *id, publish_error *failure) {
+  sprag_outgoing message = build_outgoing(given, at);
   return check_present(message.entity, "the message has no entity", failure) && add_published(message, id);
+}
+
+bool sprag_handler_outgoing_publish_request(wit_outgoing *given, sprag_handler_outgoing_reply_address_t *address,
+                                            uint64_t *at, wit_string *id, publish_error *failure) {
+  sprag_outgoing message = build_outgoing(given, at == NULL ? 0 : *at);
+  message.reply_to = copy_text(address->entity);
+  message.reply_to_session_id = copy_or(address->session_id, delivered.session_id);
+  if (strncmp(message.reply_to, "$caller", strlen("$caller")) == 0) {
+    const char *problem = "a reply-to address cannot be $caller";
+    *failure = (publish_error){SPRAG_HANDLER_OUTGOING_PUBLISH_ERROR_INVALID, {string(problem)}};
+    return false;
+  }
+  return check_present(message.entity, "the message has no entity", failure) &&
+         check_present(message.reply_to, "a reply-to address must not be blank", failure) && add_published(message, id);
 }
 
 bool sprag_handler_outgoing_publish(wit_outgoing *given, wit_string *id, publish_error *failure) {
@@ -307,6 +326,7 @@ void sprag_handler_log_write(sprag_handler_log_level_t level, wit_string *text) 
 void sprag_handler_context_endpoint(wit_string *name) { *name = string("test"); }
 void sprag_handler_context_handler(wit_string *name) { *name = string("test"); }
 uint32_t sprag_handler_context_attempt(void) { return staged.attempt == 0 ? 1 : staged.attempt; }
+uint32_t sprag_handler_context_delivery_count(void) { return staged.delivery_count == 0 ? 1 : staged.delivery_count; }
 uint64_t sprag_handler_context_remaining(void) { return 5000; }
 
 static const char *text_property(const char *name) {

@@ -36,6 +36,8 @@ typedef struct sprag_test_host {
   /// Use `sprag_test_get` and `sprag_test_set`.
   const struct sprag_test_entry *state;
   size_t state_count;
+  /// Default: 1.
+  uint32_t delivery_count;
 } sprag_test_host;
 
 typedef struct sprag_test_run {
