@@ -5,7 +5,7 @@ use crate::Language;
 /// `wit/handler.wit`.
 pub(crate) const CONTRACT: &str = include_str!("../../../wit/handler.wit");
 /// How [`CONTRACT`] and the SDKs that need it spell its version.
-pub(crate) const VERSION: &str = "@0.1.3";
+pub(crate) const VERSION: &str = "@0.1.4";
 
 pub(crate) const FIRST_VERSION: &str = "@0.1.0";
 
@@ -13,8 +13,9 @@ pub(crate) const FIRST_VERSION: &str = "@0.1.0";
 pub(crate) type Contract = (&'static str, &'static str);
 
 /// Every contract that a project's copy of an SDK may need, newest first.
-pub(crate) const CONTRACTS: [Contract; 4] = [
+pub(crate) const CONTRACTS: [Contract; 5] = [
     (VERSION, CONTRACT),
+    ("@0.1.3", include_str!("../../../wit/0.1.3/handler.wit")),
     ("@0.1.2", include_str!("../../../wit/0.1.2/handler.wit")),
     ("@0.1.1", include_str!("../../../wit/0.1.1/handler.wit")),
     (FIRST_VERSION, include_str!("../../../wit/0.1.0/handler.wit")),
@@ -41,6 +42,7 @@ pub(crate) const RUST: &[File] = files!("rust":
     "src/http.rs", "src/memory.rs", "src/sql.rs", "src/errors.rs", "src/json.rs",
     "src/json/finite.rs", "src/json/numbers.rs", "src/json/unrounded.rs",
     "src/http/fields.rs", "src/state.rs", "src/content.rs", "src/typed_sql.rs", "wit/handler.wit",
+    "src/workflow.rs", "src/workflow/executor.rs", "src/workflow/operations.rs", "src/workflow/combinators.rs",
 );
 
 /// A new Rust project starts from the dependency versions that the SDK is tested with. Cargo adds the project itself.
@@ -49,12 +51,13 @@ pub(crate) const RUST_LOCK: &str = include_str!("../../../guests/rust/Cargo.lock
 pub(crate) const JAVASCRIPT: &[File] = files!("javascript/sprag":
     "index.js", "index.d.ts", "http.js", "http.d.ts", "sql.js", "sql.d.ts", "state.js", "state.d.ts", "config.js", "config.d.ts",
     "arguments.js", "json.js", "exact-json.js", "http-fields.js", "sql-values.js",
+    "workflow.js", "workflow.d.ts", "workflow-execution.js", "workflow-operation.js",
 );
 
 pub(crate) const PYTHON: &[File] = files!("python/sprag":
     "__init__.py", "context.py", "log.py", "config.py", "http.py", "sql.py", "_sql_values.py", "state.py", "_arguments.py",
     "_asyncio.py", "_json.py", "_logging.py", "_text.py",
-    "_http_fields.py",
+    "_http_fields.py", "workflow.py", "_workflow_loop.py",
     "_net/__init__.py", "_net/clients.py", "_net/connection.py", "_net/errors.py", "_net/exchange.py", "_net/openssl.py",
     "_net/outcome.py", "_net/parser.py", "_net/setup.py", "_net/sockets.py", "_net/tls.py", "_net/traffic.py",
     "_net/transport.py",
@@ -88,17 +91,19 @@ fn test_host(language: Language) -> &'static [File] {
     match language {
         Language::Rust => test_host!("rust", "src/testing":
             "http.rs", "imports.rs", "mod.rs", "outgoing.rs", "run.rs", "sql.rs", "state.rs",
+            "workflow.rs", "workflow_host.rs", "workflow_turn.rs",
         ),
         Language::JavaScript => test_host!("javascript/sprag", "testing":
             "http.js", "imports.js", "index.d.ts", "index.js", "outgoing.js", "register.js", "resolve.js", "run.js",
             "sql.js", "state.js", "values.js", "content-coding.js", "bundle.js", "esbuild.js", "fetch.js", "network.js",
-            "resolution.js",
+            "resolution.js", "workflow-agenda.js", "workflow-globals.js", "workflow-record.js", "workflow-turn.js",
+            "workflows.js",
         ),
         Language::Python => test_host!("python/sprag", "testing":
             "__init__.py", "_context.py", "_http.py", "_outgoing.py", "_run.py", "_sql.py", "_state.py", "_values.py",
             "_isolation.py",
             "bindings/componentize_py_async_support.py", "bindings/componentize_py_types.py", "bindings/wit_world.py",
-            "_content_coding.py",
+            "_content_coding.py", "_workflow.py", "_workflow_host.py",
         ),
         Language::C => test_host!("c/sprag", "testing": "host.c", "testing.h",),
     }

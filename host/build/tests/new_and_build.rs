@@ -72,7 +72,7 @@ fn assert_exports(file: &Path) {
 }
 
 fn interfaces(names: &[&str]) -> BTreeSet<String> {
-    names.iter().map(|name| format!("sprag:handler/{name}@0.1.3")).collect()
+    names.iter().map(|name| format!("sprag:handler/{name}@0.1.4")).collect()
 }
 
 /// A Rust component imports what it calls: the template logs, and the SDK's world names more than that.
@@ -107,13 +107,13 @@ fn a_new_rust_project_keeps_the_sdks_dependency_versions() {
 #[test]
 fn javascript() {
     let with = new_builds("greeter-js", Language::JavaScript, sample_imports(Language::JavaScript));
-    assert_eq!(with, interfaces(&["config", "context", "envelope", "log", "outgoing", "state", "types"]));
+    assert_eq!(with, interfaces(&["config", "context", "envelope", "log", "outgoing", "state", "types", "workflow"]));
 }
 
 #[test]
 fn python() {
     let with = new_builds("greeter-py", Language::Python, sample_imports(Language::Python));
-    assert_eq!(with, interfaces(&["config", "context", "envelope", "log", "outgoing", "types"]));
+    assert_eq!(with, interfaces(&["config", "context", "envelope", "log", "outgoing", "types", "workflow"]));
 }
 
 #[test]
@@ -145,9 +145,9 @@ fn mistakes_in_script_projects_are_explained() {
     for (language, file, text, expected) in [
         (Language::JavaScript, "handler.js", "export const other = 1;", "must export describe and handle"),
         (Language::JavaScript, "handler.js", "throw new Error('too early');", "too early"),
-        (Language::JavaScript, "handler.js", "import './sprag/sql.js';", "add `import sprag:handler/sql@0.1.3;`"),
+        (Language::JavaScript, "handler.js", "import './sprag/sql.js';", "add `import sprag:handler/sql@0.1.4;`"),
         (Language::JavaScript, "handler.js", "import './sprag/http.js';", "add `import wasi:http/outgoing-handler@"),
-        (Language::Python, "handler.py", "from sprag import state", "add `import sprag:handler/state@0.1.3;`"),
+        (Language::Python, "handler.py", "from sprag import state", "add `import sprag:handler/state@0.1.4;`"),
         (Language::Python, "handler.py", "from sprag import http", "add `import wasi:http/outgoing-handler@"),
         (Language::Python, "handler.py", "from sprag import config\nconfig.get('a')", "cannot call the host"),
         (Language::Python, "pyproject.toml", poetry, "cannot install attrs from [tool.poetry.dependencies]"),
@@ -232,9 +232,9 @@ fn updating_the_sdk_replaces_its_files_and_keeps_the_authors() {
     let files = ["handler.py", "sprag/__init__.py", "wit/world.wit", "wit/deps/sprag-handler/handler.wit"];
     let contents = || files.map(|file| fs::read_to_string(folder.join(file)).unwrap());
     let current = contents();
-    for version in ["@0.1.0", "@0.1.1", "@0.1.2"] {
+    for version in ["@0.1.0", "@0.1.1", "@0.1.2", "@0.1.3"] {
         for (file, text) in files.iter().zip(&current) {
-            fs::write(folder.join(file), text.replace("@0.1.3", version)).unwrap();
+            fs::write(folder.join(file), text.replace("@0.1.4", version)).unwrap();
         }
         update_sdk(&Project::find(&folder).unwrap()[0]).unwrap();
         assert_eq!(contents(), current);
