@@ -82,6 +82,9 @@ pub struct ErasureCounts {
     /// Responses that were kept for an `Idempotency-Key`.
     pub saved_responses: u64,
     pub timers: u64,
+    /// With their journals and kept signals.
+    #[serde(default)]
+    pub workflows: u64,
     pub state_keys: u64,
     pub shadow_examples: u64,
     pub live_events: u64,

@@ -154,6 +154,30 @@ pub struct ReleasedHandler {
     pub before: Option<u32>,
     /// The candidate whose trial this ended without a promotion.
     pub withdrawn: Option<u32>,
+    /// Null if the handler has no running workflows, and after the end of a trial.
+    #[serde(default)]
+    pub workflows: Option<WorkflowFit>,
+}
+
+/// The result of replaying a handler's running workflows on one of its versions.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct WorkflowFit {
+    /// They move to the version once it serves their session.
+    pub fit: u64,
+    /// They stay on their own version.
+    pub unfit: u64,
+    /// The command did not have the time to replay them. They move later if they fit.
+    pub unchecked: u64,
+    pub first_unfit: Option<UnfitWorkflow>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct UnfitWorkflow {
+    pub endpoint: EndpointName,
+    pub session: SessionId,
+    pub event_type: EventType,
+    /// The first operation at which the version differs from the journal.
+    pub difference: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -204,7 +204,7 @@ impl Resources {
 }
 
 /// Whether the host's engine holds the endpoint's messages, records and inbox, and so commits them together.
-pub(crate) fn is_atomic(endpoint: &config::Endpoint, config: &Config) -> bool {
+pub fn is_atomic(endpoint: &config::Endpoint, config: &Config) -> bool {
     let uses_engine = match &endpoint.store {
         StoreRef::Embedded(_) => true,
         StoreRef::Memory(_) => false,

@@ -30,6 +30,7 @@ mod store;
 mod supervisor;
 mod tasks;
 mod versions;
+mod workflows;
 
 pub use self::{
     catalog::{HandlerCatalog, ShowLimits},

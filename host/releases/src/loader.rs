@@ -43,6 +43,7 @@ impl VersionLoader {
     pub(crate) async fn apply(&mut self) -> Result<()> {
         self.cache.refresh_secrets();
         let mut record = self.store.read().await?;
+        self.router.pinned.follow(&record);
         record.retain(|name, _| !endpoints_of(&self.registry, name).is_empty());
         let plan = ServingPlan::new(&self.registry, &record);
         // A retired release keeps its compiled version, so a restore is immediate.

@@ -1,15 +1,16 @@
 //! The stored versions of each handler, and the rules for changing them. No I/O.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use sprag_api::releases::{Percent, VersionState};
 use sprag_core::{
-    ids::{EventType, HandlerName},
+    ids::{EndpointName, EventType, HandlerName},
     time::Timestamp,
+    workflow::Definition,
 };
 
-/// Older versions are purged, unless they are live, on trial, or the target of a rollback.
+/// Older versions are purged, unless they are live, on trial, the target of a rollback, or needed by a workflow.
 const KEPT_VERSIONS: usize = 10;
 /// A file that is older than this many others counts as new again.
 const KNOWN_FILES: usize = 100;
@@ -30,6 +31,9 @@ pub(crate) struct Release {
     pub(crate) trial: Option<StoredTrial>,
     /// The files that hosts have loaded from their folders, oldest first.
     files: Vec<KnownFile>,
+    /// The endpoints, of any host, that have had one of its versions with workflows.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) workflow_endpoints: BTreeSet<EndpointName>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -58,6 +62,8 @@ pub(crate) struct StoredVersion {
     pub(crate) digest: String,
     pub(crate) size: usize,
     pub(crate) event_types: Vec<EventType>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) workflows: Vec<Definition>,
     pub(crate) label: Option<String>,
     /// The migrations that its deployment named, which a promotion checks again.
     pub(crate) migrations: Option<String>,
@@ -257,11 +263,27 @@ impl Release {
         self.set_source(LiveSource::Command);
     }
 
+    pub(crate) fn has_workflows(&self) -> bool {
+        self.versions.values().any(|version| !version.workflows.is_empty())
+    }
+
+    /// A version with workflows stays until a search has found that none of them needs it.
     pub(crate) fn purge(&mut self) {
+        let outdated = self.outdated();
+        self.versions.retain(|number, version| !outdated.contains(number) || !version.workflows.is_empty());
+    }
+
+    /// The versions that [`Self::purge`] has spared.
+    pub(crate) fn kept_for_workflows(&self) -> Vec<u32> {
+        let mut numbers = self.outdated();
+        numbers.retain(|number| self.versions.get(number).is_some_and(|version| !version.workflows.is_empty()));
+        numbers
+    }
+
+    fn outdated(&self) -> Vec<u32> {
         let needed = [self.live, self.live_version().and_then(|it| it.replaced), self.trial.map(|it| it.version)];
-        if let Some(&oldest_kept) = self.versions.keys().nth_back(KEPT_VERSIONS - 1) {
-            self.versions.retain(|&number, _| number >= oldest_kept || needed.contains(&Some(number)));
-        }
+        let older = self.versions.keys().rev().skip(KEPT_VERSIONS);
+        older.copied().filter(|number| !needed.contains(&Some(*number))).collect()
     }
 }
 

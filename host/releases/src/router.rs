@@ -7,9 +7,10 @@ use sprag_core::{
     ids::{Digest, EndpointName, EventId, EventType, HandlerName},
     machine::Arrival,
     run::End,
+    workflow::Definition,
 };
-use sprag_runtime::{Registry, RunInput, RunOutput};
-use sprag_worker::handlers::{Handler, Handlers, Registered, Resolved, Subject};
+use sprag_runtime::{Registry, RunInput, RunOutput, workflow::WorkflowFunction};
+use sprag_worker::handlers::{Handler, Handlers, Registered, Resolved, Subject, VersionError};
 use tokio::sync::watch;
 
 use crate::{
@@ -18,6 +19,7 @@ use crate::{
         counts::{Bucket, RunTally},
     },
     routes::{LoadedTrial, RouteTable, VersionRoute},
+    workflows::pinned::PinnedVersions,
 };
 
 /// It is on every message's path, so it reads only what the loader has prepared.
@@ -26,19 +28,22 @@ pub(crate) struct VersionRouter {
     pub(crate) routes: RouteTable,
     pub(crate) tally: Arc<RunTally>,
     pub(crate) stranded: StrandedBacklog,
+    pub(crate) pinned: PinnedVersions,
 }
 
 impl VersionRouter {
-    pub(crate) fn new(registry: Arc<Registry>) -> Self {
+    pub(crate) fn new(registry: Arc<Registry>, pinned: PinnedVersions) -> Self {
         Self {
             registered: Registered(registry),
             routes: RouteTable::default(),
             tally: Arc::default(),
             stranded: StrandedBacklog::default(),
+            pinned,
         }
     }
 }
 
+#[async_trait]
 impl Handlers for VersionRouter {
     fn resolve(&self, endpoint: &EndpointName, names: &[EventType]) -> Resolved {
         self.registered.resolve(endpoint, names)
@@ -93,6 +98,19 @@ impl Handlers for VersionRouter {
     fn event_types(&self, endpoint: &EndpointName) -> Vec<EventType> {
         self.registered.event_types(endpoint)
     }
+
+    fn stored_workflows(&self, endpoint: &EndpointName) -> Option<Arc<[Definition]>> {
+        self.pinned.definitions(endpoint)
+    }
+
+    fn is_stored(&self, name: &HandlerName, digest: Digest) -> bool {
+        self.pinned.is_stored(name, digest)
+    }
+
+    async fn stored_version(&self, name: &HandlerName, digest: &str) -> Result<Arc<dyn Handler>, VersionError> {
+        let handler = self.pinned.get(name, digest).await?;
+        Ok(Arc::new(ObservedHandler { handler, trial: None, side: None, tally: Arc::clone(&self.tally) }))
+    }
 }
 
 struct ObservedHandler {
@@ -125,6 +143,14 @@ impl Handler for ObservedHandler {
             Some(shadow) => shadow.run(&*self.handler, input).await,
             None => self.handler.run(input).await,
         }
+    }
+
+    fn workflows(&self) -> &[Definition] {
+        self.handler.workflows()
+    }
+
+    fn workflow_function(&self) -> Option<Box<dyn WorkflowFunction>> {
+        self.handler.workflow_function()
     }
 
     fn note_result(&self, event: &EventId, end: &End) {

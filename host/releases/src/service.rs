@@ -26,6 +26,7 @@ use crate::{
     status::StatusBoard,
     steps::StepErrors,
     store::{ReleaseStore, version_of},
+    workflows::report::FitReporter,
 };
 
 const MAX_LABEL: usize = 200;
@@ -36,6 +37,7 @@ pub struct ReleaseService {
     pub(crate) store: ReleaseStore,
     pub(crate) recorder: Arc<FileRecorder>,
     pub(crate) checks: SwitchChecks,
+    pub(crate) workflows: FitReporter,
     pub(crate) history: HistoryReader,
     pub(crate) results: ResultWriter,
     pub(crate) status: Arc<StatusBoard>,
@@ -53,6 +55,7 @@ impl Releases for ReleaseService {
         let mut versions = Vec::new();
         for Component { name, bytes } in &components {
             let handler = self.checks.load(name, bytes.to_vec()).await?;
+            self.workflows.check_support(&handler).await?;
             if request.shadow && handler.config().limits.recording == 0 {
                 let text = format!("a shadow trial replays recordings, but limits.recording of {name} is 0");
                 return Err(Error::Conflict(text));
@@ -70,6 +73,10 @@ impl Releases for ReleaseService {
         let problems = self.checks.problems(&changes, request.migrations.as_deref(), caller).await?;
         // A shadow trial changes nothing yet.
         let warnings = refuse_unless(request.force || request.shadow, problems)?;
+        let mut fits = Vec::new();
+        for handler in &handlers {
+            fits.push(self.workflows.report(&record, handler).await?);
+        }
 
         let now = self.directory.now();
         let deploy = |record: &mut ReleaseRecord, name: &HandlerName, version: &StoredVersion| {
@@ -86,7 +93,10 @@ impl Releases for ReleaseService {
         };
         let deploy_all =
             |record: &mut ReleaseRecord| versions.iter().map(|(name, it)| deploy(record, name, it)).collect();
-        let deployed = self.store.update(&components, deploy_all).await?;
+        let mut deployed: Vec<ReleasedHandler> = self.store.update(&components, deploy_all).await?;
+        for (handler, fit) in deployed.iter_mut().zip(fits) {
+            handler.workflows = fit;
+        }
         let verb = match share {
             None => "deploy",
             Some(_) if request.shadow => "deploy-shadow",
@@ -108,11 +118,13 @@ impl Releases for ReleaseService {
         let number = target.ok_or_else(|| {
             Error::Conflict(format!("the live version of {name} replaced no other; choose a version with --to"))
         })?;
+        let mut workflows = None;
         // Nothing may keep an operator from ending a trial.
         let mut warnings = if seen.trial.is_some() && seen.live == Some(number) {
             Vec::new()
         } else {
             let handler = self.checks.load_stored(name, seen, number).await?;
+            workflows = self.workflows.report(&record, &handler).await?;
             let changes = self.checks.type_changes(&record, &[handler])?;
             refuse_unless(request.force, self.checks.orphans.find(&changes, &caller.cancellation).await?)?
         };
@@ -126,7 +138,7 @@ impl Releases for ReleaseService {
                 release.switch(number, LiveSource::Command, now);
             }))
         };
-        let released = self.store.update(&[], roll_back).await?;
+        let released = ReleasedHandler { workflows, ..self.store.update(&[], roll_back).await? };
         Ok(self.audit_release("rollback", vec![released], warnings, &caller.because(request.reason)).await)
     }
 
@@ -137,6 +149,7 @@ impl Releases for ReleaseService {
             || Error::Conflict(format!("{name} has no version on trial; see `sprag handlers history {name}`"));
         let number = seen.trial.ok_or_else(no_trial)?.version;
         let handler = self.checks.load_stored(name, seen, number).await?;
+        let workflows = self.workflows.report(&record, &handler).await?;
         let changes = self.checks.type_changes(&record, &[handler])?;
         let needed = seen.versions.get(&number).and_then(|version| version.migrations.as_deref());
         let warnings = refuse_unless(request.force, self.checks.problems(&changes, needed, caller).await?)?;
@@ -146,7 +159,7 @@ impl Releases for ReleaseService {
                 it.make_live(number, LiveSource::Command, now)
             }))
         };
-        let released = self.store.update(&[], promote).await?;
+        let released = ReleasedHandler { workflows, ..self.store.update(&[], promote).await? };
         Ok(self.audit_release("promote", vec![released], warnings, &caller.because(request.reason)).await)
     }
 
@@ -273,5 +286,6 @@ fn describe(
         state: release.state_of(number),
         before,
         withdrawn: candidate.filter(|candidate| *candidate != number),
+        workflows: None,
     }
 }

@@ -115,6 +115,7 @@ pub(crate) fn version_of(handler: &Handler, bytes: &[u8], at: Timestamp) -> Stor
         digest: handler.digest().to_string(),
         size: bytes.len(),
         event_types: handler.info().event_types.clone(),
+        workflows: handler.info().workflows.clone(),
         at,
         ..StoredVersion::default()
     }

@@ -41,6 +41,7 @@ use crate::{
     store::ReleaseStore,
     supervisor::TrialSupervisor,
     tasks::ReleaseTasks,
+    workflows::{mover::WorkflowMover, pinned::PinnedVersions, report::FitReporter},
 };
 
 pub struct VersionsConfig {
@@ -91,11 +92,14 @@ impl HandlerVersions {
         let store = ReleaseStore::new(config.state.clone(), Arc::clone(&wake_follower));
         let record = store.read().await?;
         registry.set_deployed(ServingPlan::new(&registry, &record).overrides(|_| None));
-        let router = Arc::new(VersionRouter::new(Arc::clone(&registry)));
+        let components = Arc::new(ComponentLoader::new(config.runtime, config.configs));
+        let pinned = PinnedVersions::new(Arc::clone(&registry), store.clone(), Arc::clone(&components));
+        pinned.follow(&record);
+        let router = Arc::new(VersionRouter::new(Arc::clone(&registry), pinned));
         let peers = config.is_shared.then(|| config.membership.topic(config.state, STATUS_KEYS));
         Ok(Self {
             file_memory: FileMemory::open(&config.data_folder)?,
-            components: Arc::new(ComponentLoader::new(config.runtime, config.configs)),
+            components,
             status: Arc::new(StatusBoard::new(Arc::clone(&registry), Arc::clone(&router), peers)),
             notices: Arc::new(FileNotices::new(Arc::clone(&registry), config.handlers_folder.clone())),
             migrations: config.migrations,
@@ -170,6 +174,7 @@ impl HandlerVersions {
                 orphans: orphans.clone(),
                 migrations: self.migrations,
             },
+            workflows: FitReporter { registry: registry.clone(), directory: directory.clone() },
             history: HistoryReader { store: store.clone(), status: status.clone(), clock: clock.clone() },
             results: results.clone(),
             status: status.clone(),
@@ -198,6 +203,14 @@ impl HandlerVersions {
             errors: errors.clone(),
             wake: self.wake_follower,
         };
+        let mover = WorkflowMover {
+            registry: registry.clone(),
+            router: router.clone(),
+            store: store.clone(),
+            status: status.clone(),
+            directory: directory.clone(),
+            errors: errors.clone(),
+        };
         let resubmitter = Resubmitter {
             registry,
             state: store.state().clone(),
@@ -217,6 +230,6 @@ impl HandlerVersions {
             errors: errors.clone(),
         };
         let supervisor = TrialSupervisor { store, router, status, results, audit, clock, errors };
-        (service, ReleaseTasks { follower, resubmitter, stranded, supervisor })
+        (service, ReleaseTasks { follower, mover, resubmitter, stranded, supervisor })
     }
 }

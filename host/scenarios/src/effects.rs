@@ -4,13 +4,13 @@ use std::{collections::BTreeMap, time::Duration};
 
 use serde_json::{Value, json};
 use sprag_core::{
-    workflow::{self, Document, Phase, Workflow},
     call::{self, Answer, CallState},
     format::{self, FormatConfig},
     ids::{EndpointName, EventType},
     message::{self, Body, Message, property},
     run::Outgoing,
     sql::{self, Statement},
+    workflow::{self, Document, Phase, Workflow},
 };
 use sprag_embedded::Engine;
 use sprag_runtime::recording::HttpRequest;

@@ -108,6 +108,11 @@ pub struct EndpointConfig {
 }
 
 impl EndpointConfig {
+    /// Whether its source and its store are the host's own engine, which changes both in one transaction.
+    pub fn is_atomic(&self) -> bool {
+        self.engine.is_atomic() && self.transport.call_support().is_some()
+    }
+
     /// Answers are kept as long as the inbox's records.
     pub fn call_records(&self) -> CallRecords<'_> {
         let retention = self.inbox.as_ref().map_or(InboxConfig::default().retention, |inbox| inbox.retention);

@@ -21,7 +21,7 @@ pub use self::{
     error::WorkflowError,
     records::WorkflowRecords,
     services::unsupported_reason,
-    versions::{Fit, check_fit},
+    versions::{Fit, check_fit, serving_version},
 };
 pub(crate) use self::{
     routing::{WorkflowFacts, may_concern, route},

@@ -70,7 +70,7 @@ impl TokenSource {
     /// A token in the JSON must be in each event of a batch, or one valid event would vouch for the others.
     fn verify_all(&self, keys: &[SigningKey], delivery: &Delivery<'_>, split: &Split) -> Result<(), Rejection> {
         let events = match self.selector {
-            Selector::Json(_) => split.events(delivery).map_err(Rejection::Signature)?,
+            Selector::Json(_) => split.events(delivery).map_err(|error| Rejection::Signature(error.to_string()))?,
             _ => Vec::new(),
         };
         if events.is_empty() {

@@ -50,7 +50,10 @@ pub fn decode(message: &Message, config: &FormatConfig) -> Decoded {
     // apply. A cancellation has one form at every endpoint.
     let is_cancellation = message.subject.as_deref() == Some(crate::workflow::CANCEL_TYPE)
         || message.text_property(property::EVENT_TYPE_ID) == Some(crate::workflow::CANCEL_TYPE);
-    if message.is_direct() || is_cancellation || (message.property(property::SCHEDULE).is_some() && !is_from_handler(message)) {
+    if message.is_direct()
+        || is_cancellation
+        || (message.property(property::SCHEDULE).is_some() && !is_from_handler(message))
+    {
         return Decoded { event_types: vec![message.event_type()], ..Decoded::default() };
     }
     if let Some(webhook) = ingress::read(message) {

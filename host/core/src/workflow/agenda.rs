@@ -77,7 +77,12 @@ impl Workflow {
         all.map(|due| if due.is_timed() { due.at.max(now) } else { now }).min()
     }
 
-    fn due(&self, id: OperationId, operation: &OpenOperation, arrival: &impl Fn(&EventType) -> Timestamp) -> Option<Due> {
+    fn due(
+        &self,
+        id: OperationId,
+        operation: &OpenOperation,
+        arrival: &impl Fn(&EventType) -> Timestamp,
+    ) -> Option<Due> {
         // The first of equal times wins, so a signal precedes a timeout and a result precedes a cancellation.
         let mut causes = Vec::new();
         match &operation.wait {

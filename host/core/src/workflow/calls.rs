@@ -75,7 +75,8 @@ impl Turn {
         let workflow = &self.workflow;
         let session = call.session.as_ref().unwrap_or(&workflow.session).clone();
         let source = self.stored.source.clone();
-        let address = ReturnAddress::new(seal, source, workflow.session.clone(), workflow.event_type.clone(), id.clone());
+        let address =
+            ReturnAddress::new(seal, source, workflow.session.clone(), workflow.event_type.clone(), id.clone());
         let mut message =
             Control::Call(address).message(id.clone(), &session, call.event_type.as_str(), call.input.as_ref());
         Ticket::attach(&mut message, &id, &hash);
@@ -130,7 +131,9 @@ impl Turn {
 
     /// Whether an awaited call has failed, and an operator can still repair its callee.
     pub fn is_repairable(&self, id: OperationId) -> bool {
-        let Some(OpenOperation { wait: Wait::Call(call), .. }) = self.workflow.operations.get(&id) else { return false };
+        let Some(OpenOperation { wait: Wait::Call(call), .. }) = self.workflow.operations.get(&id) else {
+            return false;
+        };
         !call.is_abandoned && call.failure.as_ref().is_some_and(|failure| failure.repairable.is_some())
     }
 

@@ -13,6 +13,7 @@ use crate::{
     identity::derived,
     ids::{EventType, SessionId},
     outcome::{Failure, Outcome, clip},
+    seal::Seal,
     time::Timestamp,
 };
 
@@ -104,6 +105,13 @@ impl Turn {
         // A new wake also continues a workflow whose wake an operator has removed from the queue.
         self.send_wake(self.now);
         true
+    }
+
+    /// Ends a running workflow without compensation, for one that waits for a callee which will never answer.
+    pub fn terminate(&mut self, reason: &str, seal: &Seal) {
+        self.dismiss_all(seal);
+        self.workflow.cancellation = Some(Cancellation { at: self.now, reason: clip(reason), is_raised: true });
+        self.end_as_cancelled();
     }
 
     /// Begins the turn of the valid wake. Returns the time up to which timers count.

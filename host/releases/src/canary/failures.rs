@@ -11,9 +11,11 @@ use sprag_core::{
     call::Ticket,
     effect::HistoryKind,
     ids::{EndpointName, EventId, HandlerName},
+    message::Message,
     outcome::{Outcome, kind},
     seal::Seal,
     time::Timestamp,
+    workflow::control::Control,
 };
 use sprag_endpoints::{
     EndpointDirectory,
@@ -55,7 +57,7 @@ pub(crate) async fn find(
                 continue;
             }
             let message = config.records.kept_message(endpoint, &row.outcome.event_id).await?;
-            if message.is_some_and(|message| Ticket::of(&message).is_some()) {
+            if message.is_some_and(|message| has_caller(&message)) {
                 found.calls += 1;
             } else if !is_failed_handoff(&row) && !has_operator_acted(config, &row).await? {
                 found.messages.push(row);
@@ -68,6 +70,11 @@ pub(crate) async fn find(
     }
     found.messages.sort_unstable_by_key(|row| row.ordinal);
     Ok(found)
+}
+
+/// Whether the message is a call, or continues a workflow that a call has started.
+fn has_caller(message: &Message) -> bool {
+    Ticket::of(message).is_some() || matches!(Control::of(message), Some(Control::Wake { has_caller: true, .. }))
 }
 
 fn is_failed_handoff(row: &EventRow) -> bool {

@@ -216,7 +216,12 @@ impl WorkflowFunction for ComponentFunction {
 }
 
 impl Handler {
-    async fn call_function(&self, store: &mut Store<RunState>, exports: &mut Option<Everything>, input: &RunInput) -> Came {
+    async fn call_function(
+        &self,
+        store: &mut Store<RunState>,
+        exports: &mut Option<Everything>,
+        input: &RunInput,
+    ) -> Came {
         let parts = Parts::of(input, std::slice::from_ref(&input.event_type), true);
         let properties = properties(&parts);
         let called = async {

@@ -34,7 +34,9 @@ pub(crate) struct Report {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Section {
     Function,
-    Step { began: Instant },
+    Step {
+        began: Instant,
+    },
     /// The guest has been told to return.
     Stopping,
 }

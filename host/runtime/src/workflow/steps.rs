@@ -32,7 +32,9 @@ impl RunState {
         let limit = self.shared.config.limits.body;
         let length = value.as_ref().map_or(0, |value| value.body.0.len());
         match end {
-            End::Transient { text, .. } if store_failed || self.faults.transaction == Some(StatementError::Conflict) => {
+            End::Transient { text, .. }
+                if store_failed || self.faults.transaction == Some(StatementError::Conflict) =>
+            {
                 StepResult::Interrupted { text, store_failed }
             }
             End::Transient { text, retry_after } => StepResult::Error { text, retry_after },

@@ -14,6 +14,7 @@ use sprag_assembly::{
 };
 use sprag_config::{Config, ConfigError, ConfigFinding, StoreKind, json_schema, sample};
 use sprag_servicebus::topology::Severity;
+use sprag_worker::workflows::unsupported_reason;
 
 use super::check_schedules::SchedulePreview;
 use crate::{
@@ -139,6 +140,7 @@ fn components(config: &Config, are_deployed: bool) -> Result<Vec<Found>, Failure
         names.push(name);
     }
     found.extend(unreadable.map(|text| Found::coded("warning", "SPR0403", text)));
+    found.extend(unsupported_workflows(config, &registry).into_iter().map(error));
     if are_deployed {
         return Ok(found);
     }
@@ -162,6 +164,29 @@ fn components(config: &Config, are_deployed: bool) -> Result<Vec<Found>, Failure
         }
     }
     Ok(found)
+}
+
+/// One sentence for each workflow that an endpoint could not run.
+fn unsupported_workflows(config: &Config, registry: &Registry) -> Vec<String> {
+    let mut problems = Vec::new();
+    for endpoint in &config.endpoints {
+        let is_atomic = resources::is_atomic(endpoint, config);
+        let Some(reason) = unsupported_reason(is_atomic, config.has_sessions(endpoint)) else { continue };
+        let handlers = registry.handlers();
+        for handler in
+            handlers.iter().filter(|it| endpoint.handlers.is_empty() || endpoint.handlers.contains(it.name()))
+        {
+            for workflow in &handler.info().workflows {
+                problems.push(format!(
+                    "endpoint {:?} cannot run the workflow {} of {}: {reason}",
+                    endpoint.name.as_str(),
+                    workflow.event_type,
+                    handler.name()
+                ));
+            }
+        }
+    }
+    problems
 }
 
 /// What is not on this machine: whether it can be reached, and whether what endpoints need is there.

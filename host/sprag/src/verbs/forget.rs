@@ -87,7 +87,7 @@ fn print(report: &ForgetReport) -> Result<(), Failure> {
     report.not_reached.iter().try_for_each(|place| output::line(&format!("  - {}", terminal::safe(&place.text))))
 }
 
-fn kinds(counts: &ErasureCounts) -> [(&'static str, u64); 22] {
+fn kinds(counts: &ErasureCounts) -> [(&'static str, u64); 23] {
     [
         ("active messages", counts.active_messages),
         ("scheduled messages", counts.scheduled_messages),
@@ -108,6 +108,7 @@ fn kinds(counts: &ErasureCounts) -> [(&'static str, u64); 22] {
         ("call answers", counts.call_answers),
         ("saved API responses", counts.saved_responses),
         ("timers", counts.timers),
+        ("workflows", counts.workflows),
         ("state keys", counts.state_keys),
         ("examples in shadow reports", counts.shadow_examples),
         ("live events", counts.live_events),

@@ -11,7 +11,9 @@ use std::{path::PathBuf, time::Duration};
 use clap::{Args, builder::NonEmptyStringValueParser};
 use serde::Serialize;
 use serde_json::json;
-use sprag_api::releases::{Deploy, Promote, Released, ReleasedHandler, Rollback, VersionState};
+use sprag_api::releases::{
+    Deploy, Promote, Released, ReleasedHandler, Rollback, UnfitWorkflow, VersionState, WorkflowFit,
+};
 use sprag_assembly::{
     failure::{Exit, Failure, Outcome},
     migrations, terminal,
@@ -153,7 +155,7 @@ fn finish(client: &Client, released: &Released, args: &WaitArgs, suggest: Sugges
 }
 
 fn describe_change(handler: &ReleasedHandler) -> String {
-    let ReleasedHandler { name, version, digest, state, before, withdrawn } = handler;
+    let ReleasedHandler { name, version, digest, state, before, withdrawn, workflows } = handler;
     let change = match (state, before) {
         (VersionState::Live, Some(before)) if before != version => format!("replaces version {before}"),
         (VersionState::Live, Some(_)) => "stays live".to_owned(),
@@ -162,7 +164,24 @@ fn describe_change(handler: &ReleasedHandler) -> String {
         (_, None) => format!("is on trial as a {}", state_name(*state)),
     };
     let ended = withdrawn.map(|number| format!("; version {number} is withdrawn")).unwrap_or_default();
-    format!("{}: version {version} ({}) {change}{ended}", terminal::id(name.as_str()), short(Some(digest)))
+    let workflows = workflows.as_ref().map(|fit| describe_fit(fit, *state)).unwrap_or_default();
+    format!("{}: version {version} ({}) {change}{ended}{workflows}", terminal::id(name.as_str()), short(Some(digest)))
+}
+
+/// Indented lines that follow the handler's own.
+fn describe_fit(workflows: &WorkflowFit, state: VersionState) -> String {
+    let WorkflowFit { fit, unfit, unchecked, first_unfit } = workflows;
+    let mut text = match state {
+        VersionState::Live => format!("\n  running workflows: {fit} move to this version, {unfit} stay on their own"),
+        _ => format!("\n  running workflows: {fit} fit this version, {unfit} do not"),
+    };
+    if *unchecked > 0 {
+        text += &format!(", {unchecked} are replayed later");
+    }
+    if let Some(UnfitWorkflow { session, event_type, difference, .. }) = first_unfit {
+        text += &format!("\n  first difference, in {event_type} of session {:?}: {difference}", session.as_str());
+    }
+    text
 }
 
 fn suggest_next(handler: &ReleasedHandler) -> Option<String> {

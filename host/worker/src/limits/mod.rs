@@ -27,9 +27,9 @@ use sprag_core::{
     ids::{EndpointName, SessionId},
     machine::Arrival,
     message::Message,
-    workflow::control::Control,
     run::StateRead,
     time::Timestamp,
+    workflow::control::Control,
 };
 use sprag_store::{
     Store,

@@ -102,7 +102,8 @@ impl<'a> Driver<'a> {
                 break;
             }
             self.read_signals().await?;
-            let arrival = |event_type: &EventType| self.signals.get(event_type).map_or(horizon, |(_, it)| it.enqueued_at);
+            let arrival =
+                |event_type: &EventType| self.signals.get(event_type).map_or(horizon, |(_, it)| it.enqueued_at);
             let Some(due) = self.turn.workflow().next_due(horizon, arrival) else { break };
             if !due.is_step() {
                 self.resolve(&due).await?;
@@ -268,11 +269,17 @@ impl<'a> Driver<'a> {
 
     /// Records an outcome, unless the journal has it already, and follows the function's response. After an error,
     /// the workflow has not changed.
-    async fn accept(&mut self, outcome: Option<(&Due, Resolution)>, commands: Vec<Command>) -> Result<(), WorkflowError> {
+    async fn accept(
+        &mut self,
+        outcome: Option<(&Due, Resolution)>,
+        commands: Vec<Command>,
+    ) -> Result<(), WorkflowError> {
         let session = self.turn.workflow().session.clone();
         let routes = self.services.route_calls(&session, &calls_in(&commands)).await?;
         let restart = match commands.last() {
-            Some(Command::End(Ending::Restarted(input))) => Some(inputs::restarted(&self.instance.input, input.clone())?),
+            Some(Command::End(Ending::Restarted(input))) => {
+                Some(inputs::restarted(&self.instance.input, input.clone())?)
+            }
             _ => None,
         };
         if let Some((due, resolution)) = outcome {

@@ -30,7 +30,9 @@ pub(super) enum Role {
     Start(StartRole),
     /// One recipient for each record.
     Signal(Vec<Recipient>),
-    Wake { is_resubmission: bool },
+    Wake {
+        is_resubmission: bool,
+    },
     Answer(Option<CallFailure>),
     Cancel,
     /// It changes no workflow, and has this result.
@@ -120,7 +122,12 @@ impl TurnHandler {
         }
     }
 
-    async fn start(&self, stored: &StoredWorkflow, role: &StartRole, delivery: &RunInput) -> Result<Stored, WorkflowError> {
+    async fn start(
+        &self,
+        stored: &StoredWorkflow,
+        role: &StartRole,
+        delivery: &RunInput,
+    ) -> Result<Stored, WorkflowError> {
         let (Some(session), Some(version)) = (delivery.session.clone(), version_of(&*role.handler, &role.event_type))
         else {
             return Ok(Err(End::failed(kind::UNAVAILABLE, "a workflow's start message needs a session")));
@@ -148,7 +155,12 @@ impl TurnHandler {
         self.drive(stored, turn, loaded, Trigger::Start, now, delivery).await
     }
 
-    async fn wake(&self, stored: &StoredWorkflow, trigger: Trigger, delivery: &RunInput) -> Result<Stored, WorkflowError> {
+    async fn wake(
+        &self,
+        stored: &StoredWorkflow,
+        trigger: Trigger,
+        delivery: &RunInput,
+    ) -> Result<Stored, WorkflowError> {
         let turn = Turn::resume(stored, self.services.now(delivery));
         let Some(mut turn) = turn.filter(|turn| turn.workflow().is_woken_by(delivery.event_id.as_str())) else {
             return Ok(Err(End::Discard { reason: "the workflow has continued or ended meanwhile".to_owned() }));

@@ -28,6 +28,9 @@ struct CancelRequest {
     /// `None`: all of the session's workflows.
     workflow: Option<EventType>,
     reason: Option<String>,
+    /// Ends the workflow at once, without running its function.
+    #[serde(default)]
+    force: bool,
 }
 
 /// An error is the end of a delivery that changes no workflow.
@@ -58,7 +61,12 @@ impl WorkflowServices {
         Ok(Ok(unit))
     }
 
-    pub(super) fn keep_answer(&self, stored: &StoredWorkflow, failure: Option<CallFailure>, delivery: &RunInput) -> Stored {
+    pub(super) fn keep_answer(
+        &self,
+        stored: &StoredWorkflow,
+        failure: Option<CallFailure>,
+        delivery: &RunInput,
+    ) -> Stored {
         let no_call = || discard("no workflow waits for this answer any more");
         let mut turn = Turn::resume(stored, self.now(delivery)).ok_or_else(no_call)?;
         let id = turn.workflow().call_answered_by(delivery.event_id.as_str()).ok_or_else(no_call)?;
@@ -96,7 +104,10 @@ impl WorkflowServices {
             if !workflow.is_running() || !is_named || call.as_ref().is_some_and(|call| !is_called_by(workflow, call)) {
                 continue;
             }
-            if turn.cancel(reason, delivery.enqueued_at) {
+            if request.force {
+                turn.terminate(reason, &self.seal);
+                turn.finish(&mut unit);
+            } else if turn.cancel(reason, delivery.enqueued_at) {
                 turn.finish(&mut unit);
             } else {
                 refusal = format!("workflow {} has been cancelled already", turn.workflow().event_type);
@@ -118,7 +129,7 @@ fn read_request(delivery: &RunInput) -> Result<CancelRequest, End> {
     }
     let request: Option<CancelRequest> = serde_json::from_slice(&body).map_err(|error| End::DeadLetter {
         reason: "bad-body".to_owned(),
-        text: format!("{CANCEL_TYPE} takes no body, or a JSON object with `workflow` and `reason`: {error}"),
+        text: format!("{CANCEL_TYPE} takes no body, or a JSON object with `workflow`, `reason` and `force`: {error}"),
     })?;
     Ok(request.unwrap_or_default())
 }

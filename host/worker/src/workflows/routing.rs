@@ -39,7 +39,12 @@ impl WorkflowFacts {
 }
 
 /// Whether [`route`] is needed. It does no I/O, and is false at an endpoint that has never had workflows.
-pub(crate) fn may_concern(services: &WorkflowServices, arrival: &Arrival, state: &SessionState, handler: &Resolved) -> bool {
+pub(crate) fn may_concern(
+    services: &WorkflowServices,
+    arrival: &Arrival,
+    state: &SessionState,
+    handler: &Resolved,
+) -> bool {
     if machine::workflow_slot(arrival, state).is_some() || arrival.event_type.as_str() == CANCEL_TYPE {
         return true;
     }
@@ -81,7 +86,9 @@ pub(crate) async fn route(
     let has_slot = !records.is_empty();
     let role = match (control, session) {
         _ if !may_run || arrival.decoded.malformed.is_some() => None,
-        (Some(Control::Wake { .. }), _) => Some(Role::Wake { is_resubmission: arrival.kind == MessageType::Resubmission }),
+        (Some(Control::Wake { .. }), _) => {
+            Some(Role::Wake { is_resubmission: arrival.kind == MessageType::Resubmission })
+        }
         (Some(Control::Answer { failure, .. }), _) => Some(Role::Answer(failure)),
         // Its resubmission, which may have a corrected body, is a signal again.
         (Some(Control::Rejected(failure)), _) if arrival.kind == MessageType::Event => {
@@ -136,7 +143,11 @@ struct Ordinary<'a> {
 impl Ordinary<'_> {
     /// A running workflow that receives the message comes first, then a start, and then a workflow that may still
     /// start. `None` leaves the message to its plain handler.
-    async fn role(&self, session: Option<&SessionId>, records: &mut Vec<StoredWorkflow>) -> Result<Option<Role>, Error> {
+    async fn role(
+        &self,
+        session: Option<&SessionId>,
+        records: &mut Vec<StoredWorkflow>,
+    ) -> Result<Option<Role>, Error> {
         let config = &self.services.config;
         let names = handlers::names(&config.formats, self.arrival);
         let own = own_definitions(self.selected);

@@ -17,8 +17,12 @@ pub(crate) struct WorkflowServices {
 
 impl WorkflowServices {
     pub(crate) fn new(config: &EndpointConfig, has_sessions: bool, handlers: Arc<dyn Handlers>, seal: Seal) -> Self {
-        let is_atomic = config.engine.is_atomic() && config.transport.call_support().is_some();
-        Self { config: config.clone(), handlers, seal, unsupported: unsupported_reason(is_atomic, has_sessions) }
+        Self {
+            config: config.clone(),
+            handlers,
+            seal,
+            unsupported: unsupported_reason(config.is_atomic(), has_sessions),
+        }
     }
 
     pub(super) fn records(&self) -> WorkflowRecords<'_> {

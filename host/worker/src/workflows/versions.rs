@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use sprag_core::{
-    ids::EventType,
+    ids::{EndpointName, EventType},
     outcome::Failure,
     run::End,
     workflow::{Mismatch, PinnedVersion, Turn, Workflow, kind},
@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     config::EndpointConfig,
-    handlers::{Handler, Resolved, Subject, VersionError},
+    handlers::{Handler, Handlers, Resolved, Subject, VersionError},
 };
 
 /// Whether a version can continue a workflow.
@@ -40,7 +40,8 @@ pub async fn check_fit(
     else {
         return Ok(Fit::Differs(format!("it has no workflow {}", workflow.event_type)));
     };
-    let delivery = RunInput { endpoint: config.name.clone(), session: Some(workflow.session.clone()), ..RunInput::default() };
+    let delivery =
+        RunInput { endpoint: config.name.clone(), session: Some(workflow.session.clone()), ..RunInput::default() };
     match replay(WorkflowRecords(config), workflow, function, &delivery, Purpose::Check).await {
         Ok(Ok(replayed)) => replayed.instance.function.close().await,
         Ok(Err(mismatch)) => return Ok(Fit::Differs(mismatch.to_string())),
@@ -75,7 +76,7 @@ impl WorkflowServices {
             return Loaded { handler: None, replayed: Err(WorkflowError::Missing("`version`".to_owned())) };
         };
         let mut handler = None;
-        if let Some((serving, version)) = self.serving_version(turn.workflow()) {
+        if let Some((serving, version)) = serving_version(&*self.handlers, &self.config.name, turn.workflow()) {
             let is_new = version.digest != own.digest && own.unfit.as_ref() != Some(&version.digest);
             if version.digest == own.digest {
                 handler = Some(serving);
@@ -140,17 +141,20 @@ impl WorkflowServices {
         let function = handler.workflow_function().ok_or_else(missing)?;
         replay(self.records(), workflow, function, delivery, Purpose::Continue).await
     }
+}
 
-    /// The version that would start the workflow in its session now, which may be a canary.
-    fn serving_version(&self, workflow: &Workflow) -> Option<(Arc<dyn Handler>, PinnedVersion)> {
-        let endpoint = &self.config.name;
-        let event_type = &workflow.event_type;
-        let resolved = self.handlers.resolve(endpoint, std::slice::from_ref(event_type));
-        let subject = Subject { key: workflow.session.as_str(), types: &|| vec![event_type.clone()] };
-        let Resolved::Handler(handler) = self.handlers.select_version(endpoint, resolved, subject) else { return None };
-        let version = version_of(&*handler, event_type)?;
-        Some((handler, version))
-    }
+/// The version that would start the workflow in its session now, which may be a canary.
+pub fn serving_version(
+    handlers: &dyn Handlers,
+    endpoint: &EndpointName,
+    workflow: &Workflow,
+) -> Option<(Arc<dyn Handler>, PinnedVersion)> {
+    let event_type = &workflow.event_type;
+    let resolved = handlers.resolve(endpoint, std::slice::from_ref(event_type));
+    let subject = Subject { key: workflow.session.as_str(), types: &|| vec![event_type.clone()] };
+    let Resolved::Handler(handler) = handlers.select_version(endpoint, resolved, subject) else { return None };
+    let version = version_of(&*handler, event_type)?;
+    Some((handler, version))
 }
 
 fn unavailable(version: &PinnedVersion, error: VersionError) -> WorkflowError {

@@ -1,13 +1,14 @@
-//! Timers, and the state keys under the requested prefixes.
+//! Timers, workflows, and the state keys under the requested prefixes.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use sprag_api::{Result, erasure::ErasedKeys};
 use sprag_core::{
     effect::StoreWrite,
-    ids::EndpointName,
+    ids::{EndpointName, SessionId},
     run::{StateWrite, UnitOfWork},
     timer,
+    workflow::{self, Workflow},
 };
 use sprag_store::{Retention, Store};
 use sprag_worker::erasure::Marker;
@@ -22,6 +23,7 @@ impl Job<'_> {
         for session in &self.selection.sessions {
             let timers = visit_prefix(store, endpoint, &timer::key(Some(session), ""), self.erases).await?;
             self.report.counts.timers += timers.map_or(0, |it| it.keys);
+            self.report.counts.workflows += visit_workflows(store, endpoint, session, self.erases).await?;
         }
         for prefix in &self.prefixes {
             if let Some(found) = visit_prefix(store, endpoint, prefix, self.erases).await? {
@@ -52,6 +54,22 @@ impl Job<'_> {
         }
         Ok(())
     }
+}
+
+/// Counts a session's workflows. Their records go last, because they lead to the records of their callers.
+async fn visit_workflows(store: &dyn Store, endpoint: &EndpointName, session: &SessionId, erases: bool) -> Result<u64> {
+    let prefix = workflow::keys::records_of(session);
+    let records = store.state_scan(endpoint, &prefix, None, u32::MAX).await?;
+    if erases && !records.is_empty() {
+        // An unreadable record is erased all the same. The event of its call also leads to the call's record.
+        let workflows = records.iter().filter_map(|(_, row)| Workflow::decode(&row.value).ok());
+        // The id of a call that an ended workflow has answered may be another session's by now.
+        let callers = workflows.filter(Workflow::is_running).filter_map(|workflow| Some(workflow.caller?.key));
+        delete_keys(store, endpoint, Vec::from_iter(BTreeSet::from_iter(callers))).await?;
+        visit_prefix(store, endpoint, &workflow::keys::data_of(session), true).await?;
+        visit_prefix(store, endpoint, &prefix, true).await?;
+    }
+    Ok(records.len() as u64)
 }
 
 async fn visit_prefix(
