@@ -1,1 +1,286 @@
-//! placeholder
+use std::{collections::BTreeMap, time::Duration};
+
+use super::{control::*, *};
+use crate::{
+    ids::{EventType, SessionId},
+    message::{Message, MessageType, Value, property},
+    outcome::Failure,
+    run::{UnitOfWork, Version},
+    seal::Seal,
+    time::Timestamp,
+};
+
+const HOUR: Duration = Duration::from_secs(3_600);
+
+fn message(event_type: &str, at: i64) -> StoredMessage {
+    StoredMessage {
+        event_type: event_type.into(),
+        event_id: "e".into(),
+        message_id: None,
+        enqueued_at: Timestamp(at),
+        header: Blob::default(),
+        body: Blob::default(),
+    }
+}
+
+fn stored(workflow: Option<Workflow>) -> StoredWorkflow {
+    StoredWorkflow { key: "k".into(), workflow, version: Version(1), source: "orders".into(), retention: HOUR }
+}
+
+fn start(stored: &StoredWorkflow) -> Result<Turn, String> {
+    let version =
+        PinnedVersion { handler: "h".into(), digest: "1".into(), receives: vec!["A".into(), "B".into()], unfit: None };
+    let start = Start {
+        session: "s".into(),
+        message: message("Order", 0),
+        seed: "seed",
+        version,
+        caller: None,
+        hops: 0,
+        correlation_id: None,
+        limit_key: None,
+    };
+    Turn::start(stored, start, Timestamp(0))
+}
+
+fn apply(turn: &mut Turn, commands: Vec<Command>) {
+    turn.check(&commands, None).unwrap();
+    let seal = Seal::new(b"key");
+    let destinations = BTreeMap::from_iter((0..10).map(|id| (id, Ok("shipping".into()))));
+    turn.apply(commands, &CallRoutes { seal: &seal, destinations });
+}
+
+/// A workflow that has opened these operations at time zero.
+fn waiting_for(operations: Vec<Operation>) -> Turn {
+    let mut turn = start(&stored(None)).unwrap();
+    apply(&mut turn, (0..).zip(operations).map(|(id, operation)| Command::Open(id, operation)).collect());
+    turn
+}
+
+/// Commits a turn, and begins the next from the stored bytes.
+fn commit(turn: Turn, now: i64) -> (Turn, UnitOfWork) {
+    let mut unit = UnitOfWork::default();
+    let workflow = Workflow::decode(&turn.finish(&mut unit).encode()).unwrap();
+    (Turn::resume(&stored(Some(workflow)), Timestamp(now)).unwrap(), unit)
+}
+
+fn next(turn: &Turn, horizon: i64, signal_at: i64) -> Option<(OperationId, Source)> {
+    turn.workflow().next_due(Timestamp(horizon), |_| Timestamp(signal_at)).map(|due| (due.id, due.source))
+}
+
+fn finish_next(turn: &mut Turn, resolution: Resolution) {
+    let due = turn.workflow().next_due(Timestamp(i64::MAX), |_| Timestamp(0)).unwrap();
+    turn.record(&due, resolution);
+}
+
+fn step(name: &str, give_up_after: Option<u64>) -> Operation {
+    Operation::Step { name: name.into(), give_up_after: give_up_after.map(Duration::from_secs), is_cancellable: true }
+}
+
+fn receive(timeout: u64) -> Operation {
+    Operation::Receive { event_types: vec!["A".into()], timeout: Some(Duration::from_millis(timeout)) }
+}
+
+fn call() -> Operation {
+    Operation::Call(Call { entity: "shipping".into(), event_type: "Ship".into(), session: None, input: None })
+}
+
+fn controls(unit: &UnitOfWork) -> Vec<Control> {
+    unit.outgoing.iter().filter_map(|outgoing| Control::of(&outgoing.message)).collect()
+}
+
+fn call_failure(kind: &str, is_repairable: bool) -> CallFailure {
+    let event = FailedEvent { event_id: "shipment".into(), attempts: 2 };
+    CallFailure { failure: Failure::new(kind, "text"), repairable: is_repairable.then_some(event) }
+}
+
+#[test]
+fn a_signal_wins_if_it_arrived_by_the_timeout() {
+    for (arrived_at, expected) in
+        [(999, Source::Signal("A".into())), (1_000, Source::Signal("A".into())), (1_001, Source::Timer)]
+    {
+        let (mut turn, _) = commit(waiting_for(vec![receive(1_000)]), 9_000);
+        turn.keep_signal(message("A", arrived_at)).unwrap();
+        assert_eq!(next(&turn, 9_000, arrived_at), Some((0, expected)));
+    }
+}
+
+#[test]
+fn a_timer_waits_for_a_wake_that_was_sent_after_its_time() {
+    let (mut turn, _) = commit(waiting_for(vec![receive(1_000), step("a", None)]), 9_000);
+    let horizon = turn.wake();
+    assert_eq!(next(&turn, horizon.0, 0), Some((1, Source::FirstTry)));
+    finish_next(&mut turn, Resolution::Returned(None));
+    apply(&mut turn, vec![]);
+    // A signal from before the timeout may still be in the queue.
+    assert_eq!(next(&turn, horizon.0, 0), None);
+    let (mut turn, unit) = commit(turn, 9_000);
+    assert_eq!(unit.outgoing[0].message.scheduled_for, None);
+    let horizon = turn.wake();
+    assert_eq!(next(&turn, horizon.0, 0), Some((0, Source::Timer)));
+}
+
+#[test]
+fn signals_replace_only_a_wake_that_comes_too_late() {
+    let (mut turn, first) = commit(waiting_for(vec![receive(1_000)]), 10);
+    assert_eq!(first.outgoing[0].message.scheduled_for, Some(Timestamp(1_000)));
+    turn.keep_signal(message("B", 10)).unwrap();
+    let (mut turn, unit) = commit(turn, 20);
+    assert_eq!(unit.outgoing, []);
+    turn.keep_signal(message("A", 20)).unwrap();
+    let (mut turn, unit) = commit(turn, 30);
+    assert_eq!(unit.outgoing.len(), 1);
+    assert_eq!(unit.workflow.unwrap().superseded_wakes, Vec::from_iter(first.outgoing[0].message.message_id.clone()));
+    turn.keep_signal(message("A", 30)).unwrap();
+    assert_eq!(commit(turn, 40).1.outgoing, []);
+}
+
+#[test]
+fn tries_back_off_and_the_last_is_at_the_deadline() {
+    let mut turn = waiting_for(vec![step("pay", Some(100))]);
+    let mut times = Vec::new();
+    let failure = loop {
+        let now = turn.wake();
+        times.push(now.0 / 1_000);
+        if let Err(failure) = turn.retry_step(0, now, "503", None) {
+            break failure;
+        }
+        turn = commit(turn, 0).0;
+    };
+    assert_eq!(times, [0, 1, 3, 7, 15, 31, 61, 91, 100]);
+    assert_eq!(failure, Failure::new("gave-up", "step pay: gave up at try 9: 503"));
+}
+
+#[test]
+fn a_cancellation_is_raised_at_the_open_waits_and_spares_later_ones() {
+    let mut turn = waiting_for(vec![Operation::Sleep(HOUR), receive(5_000), step("untried", None)]);
+    assert!(turn.cancel("no", Timestamp(0)));
+    assert!(!turn.cancel("again", Timestamp(0)));
+    assert_eq!(next(&turn, 0, 0), Some((0, Source::Cancellation)));
+    finish_next(&mut turn, Resolution::Cancelled("no".into()));
+    apply(&mut turn, vec![Command::Open(3, Operation::Sleep(HOUR))]);
+    assert_eq!(next(&turn, 0, 0), Some((1, Source::Cancellation)));
+    finish_next(&mut turn, Resolution::Cancelled("no".into()));
+    assert_eq!(next(&turn, 0, 0), Some((2, Source::FirstTry)));
+    finish_next(&mut turn, Resolution::Returned(None));
+    assert_eq!(next(&turn, 0, 0), None);
+}
+
+#[test]
+fn a_cancelled_call_waits_for_its_callee_and_keeps_a_success() {
+    let (mut turn, _) = commit(waiting_for(vec![call()]), 10);
+    turn.cancel("no", Timestamp(10));
+    assert_eq!(next(&turn, 10, 0), None);
+    let (mut turn, unit) = commit(turn, 20);
+    assert!(matches!(controls(&unit)[..], [Control::Cancel { .. }, Control::Wake { .. }]));
+    turn.keep_answer(0, Err(call_failure("exception", true)), Timestamp(20));
+    assert_eq!(next(&turn, 20, 0), None, "its compensation may need a repair");
+    turn.keep_answer(0, Ok(None), Timestamp(20));
+    assert!(turn.call_resolution(0).is_err(), "the reply is stored");
+    finish_next(&mut turn, Resolution::Returned(None));
+    apply(&mut turn, vec![Command::Open(1, call())]);
+    assert_eq!(next(&turn, 20, 0), Some((1, Source::Cancellation)));
+    assert!(!controls(&commit(turn, 30).1).iter().any(|control| matches!(control, Control::Call(_))));
+}
+
+#[test]
+fn a_dismissed_call_fails_with_its_own_error() {
+    let seal = Seal::new(b"key");
+    let (mut turn, _) = commit(waiting_for(vec![call()]), 10);
+    turn.keep_answer(0, Err(call_failure("no-address", true)), Timestamp(10));
+    assert!(turn.is_repairable(0));
+    turn.dismiss(0, &seal);
+    assert_eq!(next(&turn, 10, 0), None);
+    let (mut turn, unit) = commit(turn, 20);
+    let dismissal = &unit.outgoing[0].message;
+    assert!(seal.holds(dismissal) && dismissal.message_type() == MessageType::Skip);
+    assert_eq!(dismissal.property(property::RETRY_COUNT), Some(&Value::Long(2)));
+    turn.keep_answer(0, Err(call_failure("skipped", false)), Timestamp(20));
+    assert!(!turn.is_repairable(0));
+    assert_eq!(
+        turn.call_resolution(0),
+        Ok(Resolution::Failed(Failure::new("no-address", "call Ship at shipping: text")))
+    );
+}
+
+#[test]
+fn a_return_address_counts_only_with_its_signature() {
+    let seal = Seal::new(b"key");
+    let (turn, unit) = commit(waiting_for(vec![call()]), 0);
+    let sent = &unit.outgoing[0].message;
+    let answer = ReturnAddress::of(sent, &seal).unwrap().answer(Ok(None), "first");
+    assert_eq!(turn.workflow().call_answered_by(answer.message.message_id.unwrap().as_str()), Some(0));
+    assert_eq!(ReturnAddress::of(sent, &Seal::new(b"other")), None);
+    let mut forged = Message::default();
+    let text = sent.text_property(property::WORKFLOW).unwrap().replace("orders", "payroll");
+    forged.set_property(property::WORKFLOW, Value::string(text));
+    assert_eq!(ReturnAddress::of(&forged, &seal), None);
+}
+
+#[test]
+fn a_second_start_is_refused_and_a_later_one_gets_other_keys() {
+    let (mut turn, _) = commit(waiting_for(vec![step("a", None)]), 0);
+    let key = turn.workflow().step_key(0);
+    assert!(start(&stored(Some(turn.workflow().clone()))).is_err());
+    turn.complete(None);
+    let again = start(&stored(Some(turn.workflow().clone()))).unwrap();
+    assert_ne!(again.workflow().step_key(0), key);
+}
+
+#[test]
+fn commands_beyond_the_limits_are_refused() {
+    let kind = |turn: &Turn, commands: &[Command]| turn.check(commands, None).err().map(|failure| failure.kind);
+    let sleeps = |count| Vec::from_iter((0..count).map(|id| Command::Open(id, Operation::Sleep(HOUR))));
+    let mut turn = start(&stored(None)).unwrap();
+    assert_eq!(kind(&turn, &sleeps(1_000)), None);
+    assert_eq!(kind(&turn, &sleeps(1_001)).as_deref(), Some("workflow-limit"));
+    assert_eq!(kind(&turn, &[]).as_deref(), Some("workflow-invalid"));
+    let undeclared = Operation::Receive { event_types: vec!["C".into()], timeout: None };
+    assert_eq!(kind(&turn, &[Command::Open(0, undeclared)]).as_deref(), Some("workflow-invalid"));
+    for id in 0..MAX_OPERATIONS {
+        apply(&mut turn, vec![Command::Open(id, Operation::Sleep(HOUR))]);
+        finish_next(&mut turn, Resolution::Elapsed);
+    }
+    assert_eq!(kind(&turn, &sleeps(1)).as_deref(), Some("workflow-limit"));
+    assert_eq!(kind(&turn, &[Command::End(Ending::Restarted(None))]), None);
+}
+
+#[test]
+fn a_replay_names_its_first_difference() {
+    let opened = |id, name: &str| Entry::Opened { id, name: format!("step {name}") };
+    let finished = Entry::Finished { id: 0, at: Timestamp(0), resolution: Resolution::Returned(None) };
+    let replay = |second: Vec<Command>| {
+        let mut check = ReplayCheck::default();
+        check.respond(vec![Command::SetStatus(None), Command::Open(0, step("reserve", None))]);
+        check.entry(&opened(0, "reserve"))?;
+        check.entry(&finished)?;
+        check.respond(second);
+        check.entry(&opened(1, "pay"))?;
+        check.finish()
+    };
+    let text = |second| replay(second).unwrap_err().to_string();
+    assert_eq!(replay(vec![Command::Open(1, step("pay", Some(5)))]), Ok(()));
+    assert_eq!(
+        text(vec![Command::Open(1, step("check", None))]),
+        "after `step reserve`, the journal has `step pay`, but the function has `step check`"
+    );
+    assert!(text(vec![Command::End(Ending::Returned(None))]).ends_with("the function has ended"));
+    let extra = vec![Command::Open(1, step("pay", None)), Command::Open(2, Operation::Sleep(HOUR))];
+    assert!(text(extra).ends_with("the journal has no further operation, but the function has `sleep`"));
+}
+
+#[test]
+fn blobs_keep_every_byte() {
+    for bytes in [&b"{\"a\": \"\xc3\xa9\"}"[..], b"\xff\x00", b"\x00", b""] {
+        let blob = Blob(bytes.to_vec().into());
+        assert_eq!(serde_json::from_slice::<Blob>(&serde_json::to_vec(&blob).unwrap()).unwrap(), blob);
+    }
+}
+
+#[test]
+fn keys_of_different_sessions_never_share_a_prefix() {
+    let record = |session: &str| keys::record(&SessionId::from(session), &keys::slot(&EventType::from("Order")));
+    assert!(!record("a/b").starts_with(&keys::records_of(&"a".into())));
+    assert_ne!(record("a/b"), record("a%2Fb"));
+    assert!(crate::call::is_key(&record("a")) && record("a").as_str() < crate::call::LAST_KEY);
+}
