@@ -30,6 +30,7 @@ use sprag_testkit::{crash::CrashingEngine, faulty_store::FaultyStore};
 use sprag_transport::{MessageBrowser as _, Part, Peeked, ReceivingTransport, SessionInfo};
 use sprag_worker::{
     EndpointConfig, InboxConfig, Left, Stop, Worker, WorkerConfig,
+    handlers::Handlers,
     limits::Limits,
     signal::{Counters, CountersByEndpoint},
 };
@@ -151,7 +152,7 @@ struct Running {
     stop: watch::Sender<bool>,
     task: JoinHandle<Vec<Left>>,
     /// Held by everything that belongs to the host: with the last of it the host is gone.
-    alive: Weak<Scripts>,
+    alive: Weak<dyn Handlers>,
 }
 
 /// One host, its bench and all that happened.
@@ -285,8 +286,12 @@ impl World {
 
     /// The same, for a host that may be refused.
     pub(crate) async fn try_go(&self) -> Result<(), String> {
+        self.try_go_with(Arc::new(Scripts(Arc::clone(&self.script)))).await
+    }
+
+    /// Starts a host with other handlers. The caller must keep no reference to them.
+    pub(crate) async fn try_go_with(&self, handlers: Arc<dyn Handlers>) -> Result<(), String> {
         let (sender, stop) = Stop::new();
-        let handlers = Arc::new(Scripts(Arc::clone(&self.script)));
         let alive = Arc::downgrade(&handlers);
         let config = WorkerConfig {
             purges: self.purges,

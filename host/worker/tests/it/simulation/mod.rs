@@ -19,10 +19,11 @@ mod runner;
 mod schedules;
 mod storage;
 mod trace;
+mod workflows;
 
 use self::{
     canaries::Canaries, cluster::Topology, erasure::Erasure, ordering::Ordering, requests::Requests,
-    retention::Retention, runner::Suite, schedules::Schedules,
+    retention::Retention, runner::Suite, schedules::Schedules, workflows::Workflows,
 };
 
 /// Each row is a test: its family, its topology, and its number of seeds in `./x test` and in the soak.
@@ -50,6 +51,8 @@ suites! {
     retention_embedded: Retention, Embedded, 3, 50;
     retention_shared: Retention, Shared, 3, 50;
     retention_service_bus: Retention, ServiceBus, 4, 100;
+    workflows_embedded: Workflows, Embedded, 8, 300;
+    workflows_shared: Workflows, Shared, 12, 400;
 }
 
 #[test]

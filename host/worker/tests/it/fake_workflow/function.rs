@@ -1,0 +1,106 @@
+//! One instance of a program's function, which is polled once for each outcome.
+
+use std::{
+    mem::take,
+    sync::Arc,
+    task::{self, Poll, Waker},
+};
+
+use async_trait::async_trait;
+use futures_util::future::BoxFuture;
+use sprag_core::{
+    run::End,
+    time::Timestamp,
+    workflow::{Command, Ending, Operation, OperationId, Resolution},
+};
+use sprag_runtime::{
+    RunInput,
+    workflow::{FunctionError, Moment, Response, Signal, StepResult, WorkflowFunction},
+};
+
+use super::{Context, Program, Raised, Seen, StepTry, body_of};
+
+pub(super) struct FakeFunction {
+    program: Arc<dyn Program>,
+    context: Context,
+    /// `None` before the start and after the end.
+    future: Option<BoxFuture<'static, Result<Ending, Raised>>>,
+    seen: Vec<Seen>,
+}
+
+impl FakeFunction {
+    pub(super) fn new(program: Arc<dyn Program>, version: u8) -> Self {
+        Self { program, context: Context { version, ..Context::default() }, future: None, seen: Vec::new() }
+    }
+
+    fn operation(&self, id: OperationId) -> Operation {
+        self.context.exchange.lock().operations.get(id as usize).cloned().expect("the function has opened it")
+    }
+
+    fn advance(&mut self, seen: Seen, is_replay: bool) -> Response {
+        self.seen.push(seen);
+        self.program.observe(&self.context, &self.seen, is_replay);
+        let future = self.future.as_mut().expect("the host continues only a live instance");
+        let polled = future.as_mut().poll(&mut task::Context::from_waker(Waker::noop()));
+        let mut commands = take(&mut self.context.exchange.lock().commands);
+        let Poll::Ready(result) = polled else { return Ok(commands) };
+        self.future = None;
+        let failed = |end| FunctionError { end, log_tail: None };
+        let ending = match result {
+            Ok(ending) => ending,
+            Err(Raised::Cancelled) => Ending::Cancelled,
+            Err(Raised::Failed(failure)) => return Err(failed(End::Failed { failure, retry_after: None })),
+            Err(Raised::DeadLetter(text)) => return Err(failed(End::DeadLetter { reason: "refused".into(), text })),
+        };
+        commands.push(Command::End(ending));
+        Ok(commands)
+    }
+}
+
+#[async_trait]
+impl WorkflowFunction for FakeFunction {
+    async fn start(&mut self, moment: Moment, _seed: [u8; 32]) -> Response {
+        self.context.session = moment.input.session.as_ref().expect("a workflow has a session").to_string();
+        self.context.event_type = moment.input.event_type.to_string();
+        self.context.body = body_of(&moment.input);
+        let program = Arc::clone(&self.program);
+        let context = self.context.clone();
+        self.future = Some(Box::pin(async move { program.function(context).await }));
+        let resolution = Resolution::Received(self.context.body.clone());
+        self.advance(Seen { operation: "start".to_owned(), at: moment.at, resolution }, moment.is_replay)
+    }
+
+    async fn resume(&mut self, moment: Moment, id: OperationId, resolution: Resolution<Signal>) -> Response {
+        let resolution = match resolution {
+            Resolution::Returned(value) => Resolution::Returned(value),
+            Resolution::Received(signal) => Resolution::Received(body_of(&signal)),
+            Resolution::Elapsed => Resolution::Elapsed,
+            Resolution::Failed(failure) => Resolution::Failed(failure),
+            Resolution::Cancelled(reason) => Resolution::Cancelled(reason),
+        };
+        self.context.exchange.lock().resolutions.insert(id, resolution.clone());
+        let operation = self.operation(id).name();
+        self.advance(Seen { operation, at: moment.at, resolution }, moment.is_replay)
+    }
+
+    async fn run_step(&mut self, input: RunInput, _now: Timestamp, id: OperationId, key: String) -> StepResult {
+        let Operation::Step { name, .. } = self.operation(id) else { panic!("operation {id} is not a step") };
+        let step = StepTry { context: self.context.clone(), name, id, key, input, seen: self.seen.clone() };
+        let program = Arc::clone(&self.program);
+        let result = program.step(step).await;
+        if matches!(result, StepResult::Returned { .. }) && program.replays_after_steps(&self.context) {
+            self.future = None;
+        }
+        result
+    }
+
+    fn can_continue(&self) -> bool {
+        self.future.is_some()
+    }
+
+    fn park(&mut self) -> bool {
+        true
+    }
+
+    async fn close(self: Box<Self>) {}
+}

@@ -1,0 +1,120 @@
+//! An endpoint's handlers: two stored versions of a program, and a scripted handler for [`INVOICE`].
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicU8, Ordering},
+};
+
+use async_trait::async_trait;
+use sprag_core::{
+    ids::{Digest, EndpointName, EventType, HandlerName},
+    workflow::Definition,
+};
+use sprag_runtime::{RunInput, RunOutput, workflow::WorkflowFunction};
+use sprag_worker::handlers::{Handler, Handlers, Resolved, Subject, VersionError};
+use tokio::sync::watch;
+
+use super::{DECISION, INVOICE, ORDER, Program, SHIPMENT, function::FakeFunction};
+use crate::world::{Script, Scripts};
+
+struct Version {
+    name: HandlerName,
+    number: u8,
+    program: Arc<dyn Program>,
+    definitions: Arc<[Definition]>,
+}
+
+#[async_trait]
+impl Handler for Version {
+    fn name(&self) -> &HandlerName {
+        &self.name
+    }
+
+    fn digest(&self) -> Digest {
+        Digest([self.number; 32])
+    }
+
+    fn reads_envelopes(&self) -> bool {
+        true
+    }
+
+    async fn run(&self, input: RunInput) -> RunOutput {
+        panic!("the workflow's message {} was passed to `run`", input.event_id)
+    }
+
+    fn workflows(&self) -> &[Definition] {
+        &self.definitions
+    }
+
+    fn workflow_function(&self) -> Option<Box<dyn WorkflowFunction>> {
+        Some(Box::new(FakeFunction::new(Arc::clone(&self.program), self.number)))
+    }
+}
+
+pub(crate) struct FakeHandlers {
+    program: Arc<dyn Program>,
+    definitions: Arc<[Definition]>,
+    plain: Scripts,
+    serving: Arc<AtomicU8>,
+}
+
+impl FakeHandlers {
+    /// `serving` is the number of the version that new workflows start on: 1 or 2.
+    pub(crate) fn new(program: Arc<dyn Program>, plain: Arc<Script>, serving: Arc<AtomicU8>) -> Self {
+        let definitions = vec![
+            Definition { event_type: ORDER.into(), receives: vec![DECISION.into()] },
+            Definition { event_type: SHIPMENT.into(), receives: Vec::new() },
+        ];
+        Self { program, definitions: definitions.into(), plain: Scripts(plain), serving }
+    }
+
+    fn version(&self, number: u8) -> Arc<dyn Handler> {
+        Arc::new(Version {
+            name: "orders".into(),
+            number,
+            program: Arc::clone(&self.program),
+            definitions: Arc::clone(&self.definitions),
+        })
+    }
+}
+
+#[async_trait]
+impl Handlers for FakeHandlers {
+    fn resolve(&self, endpoint: &EndpointName, names: &[EventType]) -> Resolved {
+        for name in names {
+            match name.as_str() {
+                ORDER | DECISION | SHIPMENT => return Resolved::Handler(self.version(1)),
+                INVOICE => return self.plain.resolve(endpoint, names),
+                _ => {}
+            }
+        }
+        Resolved::Nobody
+    }
+
+    fn select_version(&self, _: &EndpointName, resolved: Resolved, _: Subject<'_>) -> Resolved {
+        match resolved {
+            Resolved::Handler(handler) if !handler.workflows().is_empty() => {
+                Resolved::Handler(self.version(self.serving.load(Ordering::SeqCst)))
+            }
+            other => other,
+        }
+    }
+
+    fn is_ready(&self, endpoint: &EndpointName) -> bool {
+        self.plain.is_ready(endpoint)
+    }
+
+    fn changes(&self) -> watch::Receiver<u64> {
+        self.plain.changes()
+    }
+
+    fn stored_workflows(&self, _endpoint: &EndpointName) -> Option<Arc<[Definition]>> {
+        Some(Arc::clone(&self.definitions))
+    }
+
+    async fn stored_version(&self, name: &HandlerName, digest: &str) -> Result<Arc<dyn Handler>, VersionError> {
+        let versions = [self.version(1), self.version(2)];
+        let found = versions.into_iter().find(|it| it.name() == name && Some(it.digest()) == Digest::parse(digest));
+        found.ok_or_else(|| VersionError::Unloadable(format!("version {digest} of {name} was never deployed")))
+    }
+}

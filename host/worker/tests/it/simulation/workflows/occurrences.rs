@@ -1,0 +1,87 @@
+//! Counts the cases that the seeds must produce between them.
+
+use sprag_core::workflow::{Phase, Resolution, kind};
+
+use super::{
+    checks::answer_of,
+    evidence::Evidence,
+    plan::{BILL, Order, PACK, Plan, RELEASE, SHIP, TryResult},
+    program::FAILURE_KIND,
+    record::Try,
+};
+use crate::{
+    fake_workflow::{INVOICE, SHIPMENT},
+    simulation::trace::Trace,
+};
+
+pub(super) const ALL: [&str; 17] = [
+    "shipped order",
+    "compensated order",
+    "skipped order",
+    "signal before the start",
+    "signal after the timeout",
+    "missing signal",
+    "retried step",
+    "resubmitted step",
+    "step that gave up",
+    "cancelled order",
+    "cancelled child",
+    "dismissed callee",
+    "repaired callee",
+    "move to version 2",
+    "move back to version 1",
+    "step on a stored version",
+    "split journal",
+];
+
+pub(super) fn count(plan: &Plan, evidence: &Evidence, trace: &Trace) {
+    for order in &plan.orders {
+        for (name, has_occurred) in cases(evidence, order) {
+            if has_occurred {
+                trace.count(name);
+            }
+        }
+    }
+}
+
+fn cases(evidence: &Evidence, order: &Order) -> [(&'static str, bool); 17] {
+    let id = order.id.as_str();
+    let history = evidence.history(id);
+    let tries: Vec<&Try> = evidence.record.tries.iter().filter(|tried| tried.session == id).collect();
+    let commits: Vec<&Try> = tries.iter().copied().filter(|tried| evidence.has_committed(tried)).collect();
+    let has_recovered = |session: &str, step: &str, result: TryResult| {
+        let has_result = |tried: &Try| tried.is_of(session, step) && tried.result == Some(result);
+        evidence.commit_of(session, step).is_some() && evidence.record.tries.iter().any(has_result)
+    };
+    let has_moved = |from: u8, to: u8| commits.windows(2).any(|pair| pair[0].version == from && pair[1].version == to);
+    let has_kind = |resolution: &Resolution<String>, expected: &str| match resolution {
+        Resolution::Failed(failure) => failure.kind == expected,
+        _ => false,
+    };
+    let accepted_at = evidence.record.decisions_accepted.get(id);
+    let is_early = accepted_at.zip(history.first()).is_some_and(|(at, start)| *at < start.at);
+    let decision = history.get(2).map(|seen| &seen.resolution);
+    let has_timed_out = matches!(decision, Some(Resolution::Elapsed));
+    let mut answers = [SHIPMENT, INVOICE].into_iter().filter_map(|callee| answer_of(history, callee));
+    let is_repaired = has_recovered(&order.shipment_session(), PACK, TryResult::Failed)
+        || has_recovered(&order.invoice_session(), BILL, TryResult::Failed);
+    [
+        ("shipped order", evidence.commit_of(id, SHIP).is_some()),
+        ("compensated order", evidence.commit_of(id, RELEASE).is_some()),
+        ("skipped order", matches!(evidence.phase(id), Some(Phase::Failed(_)))),
+        ("signal before the start", is_early && matches!(decision, Some(Resolution::Received(_)))),
+        ("signal after the timeout", has_timed_out && accepted_at.is_some()),
+        ("missing signal", has_timed_out && accepted_at.is_none()),
+        ("retried step", commits.iter().any(|tried| has_recovered(id, &tried.step, TryResult::Error))),
+        ("resubmitted step", commits.iter().any(|tried| has_recovered(id, &tried.step, TryResult::Failed))),
+        ("step that gave up", history.iter().any(|seen| has_kind(&seen.resolution, kind::GAVE_UP))),
+        ("cancelled order", history.iter().any(|seen| matches!(seen.resolution, Resolution::Cancelled(_)))),
+        ("cancelled child", matches!(evidence.phase(&order.shipment_session()), Some(Phase::Cancelled(_)))),
+        ("dismissed callee", answers.any(|answer| has_kind(answer, FAILURE_KIND))),
+        ("repaired callee", is_repaired),
+        ("move to version 2", has_moved(1, 2)),
+        ("move back to version 1", has_moved(2, 1)),
+        ("step on a stored version", commits.iter().any(|tried| tried.version != tried.serving)),
+        ("split journal", evidence.workflows.iter().any(|it| it.session.as_str() == id && it.journal.parts > 0)),
+    ]
+}

@@ -1,0 +1,162 @@
+//! A workflow, its caller and its callees when one of them fails, is skipped or is cancelled.
+
+use sprag_core::{
+    action::{ActionKind, ActionState},
+    call,
+    outcome::Outcome,
+    workflow::{CANCEL_TYPE, Ending, Phase, Wait, Workflow, kind},
+};
+
+use super::{
+    fixture::{BROKEN, Fixture, PLAIN, completed, error_kind, final_answer},
+    on_atomic_engines,
+};
+use crate::{
+    fake_workflow::{Context, INVOICE, ORDER, Raised, SHIPMENT, returned},
+    world::{Bench, HOUR, until},
+};
+
+on_atomic_engines! {
+    a_skip_ends_the_workflow_and_cancels_its_callees
+    a_skipped_session_ends_the_workflow_and_cancels_its_callees
+    a_forced_cancellation_runs_no_code
+    a_callee_is_repaired_before_its_caller_is_resubmitted
+    a_callee_is_repaired_after_its_caller_is_resubmitted
+    a_handled_failure_dismisses_the_callee
+    a_repair_overtakes_a_dismissal
+}
+
+/// An order that pays while its shipment sleeps, and would compensate a cancellation.
+async fn order_with_shipment(context: Context) -> Result<Ending, Raised> {
+    if context.event_type == SHIPMENT {
+        context.sleep(HOUR).await?;
+        return Ok(returned("delivered"));
+    }
+    let shipment = context.call(SHIPMENT, "shipment", "");
+    context.step("pay").await?;
+    if shipment.await.is_err() {
+        context.step("refund").await?;
+    }
+    Ok(returned("done"))
+}
+
+/// `skip` gets the id of the order's failed event.
+async fn assert_skip_ends_all(bench: Bench, skip: impl AsyncFn(&Fixture, &str) -> ActionState) {
+    let fixture = Fixture::start(bench, order_with_shipment).await;
+    fixture.break_step("pay");
+    let caller = fixture.call("o", "").await;
+    let wake = fixture.until_event("o", Outcome::Failed).await;
+    fixture.until_waiting("shipment", "sleep").await;
+
+    let state = skip(&fixture, wake.event_id.as_str()).await;
+    assert!(matches!(state, ActionState::Applied { .. }), "{state:?}");
+    let Phase::Failed(failure) = fixture.until_ended("o").await else { panic!("the order has not failed") };
+    assert_eq!(failure.kind, call::kind::SKIPPED);
+    assert_eq!(final_answer(caller).await, Err(failure));
+    assert!(matches!(fixture.until_ended("shipment").await, Phase::Cancelled(_)));
+    assert_eq!(fixture.tries(), ["pay"]);
+    fixture.world.end().await;
+}
+
+async fn a_skip_ends_the_workflow_and_cancels_its_callees(bench: Bench) {
+    let skip = async |fixture: &Fixture, event: &str| fixture.world.act_and_wait(ActionKind::Skip, event).await;
+    assert_skip_ends_all(bench, skip).await;
+}
+
+async fn a_skipped_session_ends_the_workflow_and_cancels_its_callees(bench: Bench) {
+    assert_skip_ends_all(bench, async |fixture: &Fixture, _: &str| fixture.world.skip_session("o").await).await;
+}
+
+async fn a_forced_cancellation_runs_no_code(bench: Bench) {
+    let fixture = Fixture::start(bench, order_with_shipment).await;
+    let caller = fixture.call("o", "").await;
+    fixture.until_workflow("o", |order| order.waiting_for() == ["call Shipment at orders"]).await;
+    fixture.until_waiting("shipment", "sleep").await;
+
+    fixture.send("o", "cancel", CANCEL_TYPE, r#"{"force": true, "reason": "stuck"}"#).await;
+    assert_eq!(fixture.until_ended("o").await, Phase::Cancelled("stuck".to_owned()));
+    assert_eq!(final_answer(caller).await.expect_err("it was cancelled").kind, kind::CANCELLED);
+    assert!(matches!(fixture.until_ended("shipment").await, Phase::Cancelled(_)));
+    assert_eq!(fixture.tries(), ["pay"]);
+    fixture.world.end().await;
+}
+
+/// `order` names the sessions whose failed events are resubmitted.
+async fn assert_repair_continues(bench: Bench, order: [&str; 2]) {
+    let fixture = Fixture::start(bench, |context| async move {
+        let reply = context.call(INVOICE, "invoice", "").await?;
+        Ok(returned(&reply.unwrap_or_default()))
+    })
+    .await;
+    fixture.break_step(PLAIN);
+    fixture.send("o", "start", ORDER, "").await;
+    assert_eq!(error_kind(&fixture.until_event("o", Outcome::Failed).await), BROKEN);
+
+    fixture.repair_step(PLAIN);
+    for session in order {
+        fixture.resubmit(&fixture.until_event(session, Outcome::Failed).await).await;
+    }
+    assert_eq!(fixture.until_ended("o").await, completed(PLAIN));
+    assert_eq!(fixture.tries(), [PLAIN, PLAIN]);
+    assert_eq!(fixture.distinct_keys(), 1, "the call was sent again");
+    assert_eq!(fixture.published().await, [PLAIN]);
+    fixture.world.end().await;
+}
+
+async fn a_callee_is_repaired_before_its_caller_is_resubmitted(bench: Bench) {
+    assert_repair_continues(bench, ["invoice", "o"]).await;
+}
+
+async fn a_callee_is_repaired_after_its_caller_is_resubmitted(bench: Bench) {
+    assert_repair_continues(bench, ["o", "invoice"]).await;
+}
+
+/// Returns the reply of its call, or the kind of its failure. Holding the step delays the function's reaction.
+async fn order_that_handles_failures(context: Context) -> Result<Ending, Raised> {
+    let invoice = context.call(INVOICE, "invoice", "");
+    context.step("pay").await?;
+    match invoice.await {
+        Ok(reply) => Ok(returned(&reply.unwrap_or_default())),
+        Err(Raised::Failed(failure)) => Ok(returned(&failure.kind)),
+        Err(other) => Err(other),
+    }
+}
+
+async fn a_handled_failure_dismisses_the_callee(bench: Bench) {
+    let fixture = Fixture::start(bench, order_that_handles_failures).await;
+    fixture.break_step(PLAIN);
+    fixture.send("o", "start", ORDER, "").await;
+    assert_eq!(fixture.until_ended("o").await, completed(BROKEN));
+
+    let callee = fixture.until_event("invoice", Outcome::Skipped).await;
+    let resubmitted = fixture.world.act(ActionKind::Resubmit, callee.event_id.as_str()).await;
+    assert!(matches!(resubmitted, Err(sprag_api::Error::Conflict(_))), "{resubmitted:?}");
+    assert_eq!(fixture.published().await, ["pay"]);
+    fixture.world.end().await;
+}
+
+fn is_dismissing(workflow: &Workflow) -> bool {
+    workflow.operations.values().any(|operation| matches!(&operation.wait, Wait::Call(call) if call.is_dismissing))
+}
+
+async fn a_repair_overtakes_a_dismissal(bench: Bench) {
+    let fixture = Fixture::start(bench, order_that_handles_failures).await;
+    fixture.hold_step("pay");
+    fixture.break_step(PLAIN);
+    fixture.send("o", "start", ORDER, "").await;
+    let callee = fixture.until_event("invoice", Outcome::Failed).await;
+
+    fixture.hold_step(PLAIN);
+    fixture.repair_step(PLAIN);
+    fixture.world.act_now(ActionKind::Resubmit, callee.event_id.as_str()).await;
+    until("the repair runs", async || fixture.tries().iter().filter(|name| *name == PLAIN).count() == 2).await;
+    fixture.release_step("pay");
+    fixture.until_workflow("o", is_dismissing).await;
+
+    fixture.release_step(PLAIN);
+    assert_eq!(fixture.until_ended("o").await, completed(PLAIN));
+    fixture.world.until_idle().await;
+    assert_eq!(fixture.world.outcome(callee.event_id.as_str()).await, Some(Outcome::Completed));
+    assert_eq!(fixture.published().await, ["pay", PLAIN]);
+    fixture.world.end().await;
+}

@@ -1,0 +1,247 @@
+//! A host with one fake function, whose steps a test can break and hold.
+
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc,
+        atomic::{AtomicU8, AtomicUsize, Ordering},
+    },
+};
+
+use async_trait::async_trait;
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use sprag_api::call::{Answer, CALLER, CallState, OpenCall};
+use sprag_core::{
+    action::{ActionKind, ActionState},
+    effect::OutcomeWrite,
+    message::{Body, Message},
+    outcome::{Failure, Outcome},
+    run::{End, Outgoing, UnitOfWork},
+    workflow::{Ending, Phase, Workflow},
+};
+use sprag_runtime::{RunInput, workflow::StepResult};
+use sprag_store::query::{EventFilter, Page};
+use sprag_transport::{Part, Peeked};
+use sprag_worker::workflows::WorkflowRecords;
+use tokio::sync::watch;
+
+use crate::{
+    fake_workflow::{Context, FakeHandlers, ORDER, Program, Raised, StepTry, document, effects, message},
+    world::{Bench, OUT, SOURCE, Setup, World, until},
+};
+
+/// The kind of a broken step's failure.
+pub(super) const BROKEN: &str = "broken";
+/// Stands for the plain handler among the steps, and is also its reply.
+pub(super) const PLAIN: &str = "invoice";
+
+type Function = Box<dyn Fn(Context) -> BoxFuture<'static, Result<Ending, Raised>> + Send + Sync>;
+
+/// A step publishes and returns its name.
+struct Recorder {
+    function: Function,
+    starts: AtomicUsize,
+    /// The name and the key of each try.
+    tries: Mutex<Vec<(String, String)>>,
+    broken: Mutex<BTreeSet<String>>,
+    held: watch::Sender<BTreeSet<String>>,
+}
+
+impl Recorder {
+    async fn run(&self, name: &str, key: String, input: &RunInput) -> Result<UnitOfWork, Failure> {
+        self.tries.lock().push((name.to_owned(), key));
+        let mut held = self.held.subscribe();
+        held.wait_for(|held| !held.contains(name)).await.expect("the recorder has the sender");
+        if self.broken.lock().contains(name) {
+            return Err(Failure::new(BROKEN, name));
+        }
+        Ok(effects(input, name))
+    }
+
+    async fn run_plain(self: Arc<Self>, input: RunInput) -> (End, UnitOfWork) {
+        match self.run(PLAIN, input.source.clone(), &input).await {
+            Ok(mut unit) => {
+                let reply = Message { body: Body::Data(PLAIN.into()), ..Message::default() };
+                unit.outgoing.push(Outgoing { entity: CALLER.into(), message: reply });
+                (End::Done, unit)
+            }
+            Err(failure) => (End::Failed { failure, retry_after: None }, UnitOfWork::default()),
+        }
+    }
+}
+
+#[async_trait]
+impl Program for Recorder {
+    async fn function(&self, context: Context) -> Result<Ending, Raised> {
+        self.starts.fetch_add(1, Ordering::SeqCst);
+        (self.function)(context).await
+    }
+
+    async fn step(&self, step: StepTry) -> StepResult {
+        match self.run(&step.name, step.key.clone(), &step.input).await {
+            Ok(unit) => StepResult::Returned { value: Some(document(&step.name)), unit },
+            Err(failure) => StepResult::Failed(failure),
+        }
+    }
+}
+
+pub(super) struct Fixture {
+    pub(super) world: World,
+    recorder: Arc<Recorder>,
+}
+
+impl Fixture {
+    pub(super) async fn start<F>(bench: Bench, function: impl Fn(Context) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<Ending, Raised>> + Send + 'static,
+    {
+        Self::start_with(bench, Setup::default(), function).await
+    }
+
+    pub(super) async fn start_with<F>(
+        bench: Bench,
+        setup: Setup,
+        function: impl Fn(Context) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = Result<Ending, Raised>> + Send + 'static,
+    {
+        let function: Function = Box::new(move |context| Box::pin(function(context)));
+        let recorder = Arc::new(Recorder {
+            function,
+            starts: AtomicUsize::new(0),
+            tries: Mutex::default(),
+            broken: Mutex::default(),
+            held: watch::Sender::new(BTreeSet::new()),
+        });
+        let plain = Arc::clone(&recorder);
+        let world = World::build(bench, setup, move |input, _| Arc::clone(&plain).run_plain(input)).await;
+        let fixture = Self { world, recorder };
+        fixture.start_host().await;
+        fixture
+    }
+
+    pub(super) async fn start_host(&self) {
+        let program = Arc::clone(&self.recorder);
+        let handlers = FakeHandlers::new(program, Arc::clone(&self.world.script), Arc::new(AtomicU8::new(1)));
+        self.world.try_go_with(Arc::new(handlers)).await.expect("the worker starts");
+    }
+
+    /// The step fails until it is repaired.
+    pub(super) fn break_step(&self, name: &str) {
+        self.recorder.broken.lock().insert(name.to_owned());
+    }
+
+    pub(super) fn repair_step(&self, name: &str) {
+        self.recorder.broken.lock().remove(name);
+    }
+
+    /// The step's tries begin, and then wait until it is released.
+    pub(super) fn hold_step(&self, name: &str) {
+        self.recorder.held.send_if_modified(|held| held.insert(name.to_owned()));
+    }
+
+    pub(super) fn release_step(&self, name: &str) {
+        self.recorder.held.send_if_modified(|held| held.remove(name));
+    }
+
+    /// How many instances of the function have started, including replays.
+    pub(super) fn starts(&self) -> usize {
+        self.recorder.starts.load(Ordering::SeqCst)
+    }
+
+    pub(super) fn tries(&self) -> Vec<String> {
+        self.recorder.tries.lock().iter().map(|(name, _)| name.clone()).collect()
+    }
+
+    pub(super) fn distinct_keys(&self) -> usize {
+        self.recorder.tries.lock().iter().map(|(_, key)| key).collect::<BTreeSet<_>>().len()
+    }
+
+    /// The names of the steps that have committed.
+    pub(super) async fn published(&self) -> Vec<String> {
+        let name = |peeked: &Peeked| match &peeked.message.body {
+            Body::Data(body) => String::from_utf8_lossy(body).into_owned(),
+            _ => panic!("steps publish only data"),
+        };
+        self.world.peek(OUT, Part::Active).await.iter().map(name).collect()
+    }
+
+    pub(super) async fn send(&self, session: &str, id: &str, event_type: &str, body: &str) {
+        self.world.send(vec![message(session, id, event_type, body)]).await;
+    }
+
+    /// Starts an order by a call, whose id is the session.
+    pub(super) async fn call(&self, session: &str, body: &str) -> Box<dyn OpenCall> {
+        let start = message(session, session, ORDER, body);
+        self.world.calls.call(&SOURCE.into(), None, &|_| true, start, None).await.expect("the call is accepted")
+    }
+
+    pub(super) async fn resubmit(&self, event: &OutcomeWrite) {
+        let state = self.world.act_and_wait(ActionKind::Resubmit, event.event_id.as_str()).await;
+        assert!(matches!(state, ActionState::Applied { .. }), "{state:?}");
+    }
+
+    /// A test has at most one workflow in each session.
+    pub(super) async fn workflow(&self, session: &str) -> Option<Workflow> {
+        let records = WorkflowRecords(&self.world.endpoint).of_session(&session.into()).await;
+        records.expect("the store answers").pop()?.workflow
+    }
+
+    pub(super) async fn until_workflow(&self, session: &str, holds: impl Fn(&Workflow) -> bool) -> Workflow {
+        let mut found = None;
+        until(&format!("the workflow of {session} reaches the expected state"), async || {
+            found = self.workflow(session).await.filter(&holds);
+            found.is_some()
+        })
+        .await;
+        found.expect("it was read")
+    }
+
+    pub(super) async fn until_waiting(&self, session: &str, operation: &str) -> Workflow {
+        self.until_workflow(session, |workflow| workflow.waiting_for().iter().any(|name| name == operation)).await
+    }
+
+    pub(super) async fn until_ended(&self, session: &str) -> Phase {
+        let has_ended = |workflow: &Workflow| !matches!(workflow.phase, Phase::NotStarted | Phase::Running);
+        self.until_workflow(session, has_ended).await.phase
+    }
+
+    /// Waits for an event of the session that has this outcome.
+    pub(super) async fn until_event(&self, session: &str, outcome: Outcome) -> OutcomeWrite {
+        let filter = EventFilter { session: Some(session.into()), outcomes: vec![outcome], ..EventFilter::default() };
+        let mut found = None;
+        until(&format!("an event of {session} is {}", outcome.name()), async || {
+            found = self.world.store.events(&filter, &Page::default()).await.expect("the store answers").items.pop();
+            found.is_some()
+        })
+        .await;
+        found.expect("it was read").outcome
+    }
+}
+
+pub(super) fn completed(result: &str) -> Phase {
+    Phase::Completed(Some(document(result)))
+}
+
+pub(super) fn error_kind(event: &OutcomeWrite) -> &str {
+    &event.error.as_ref().expect("the event has an error").kind
+}
+
+/// The caller's reply or failure, which must not be repairable. Call it after the workflow's end.
+pub(super) async fn final_answer(mut call: Box<dyn OpenCall>) -> Result<String, Failure> {
+    let mut answer = None;
+    until("the caller has its final answer", async || {
+        answer = match call.state().await.expect("the call is known") {
+            CallState::Answered(Answer::Completed(reply)) => {
+                Some(Ok(String::from_utf8_lossy(&reply.unwrap_or_default().body).into_owned()))
+            }
+            CallState::Answered(Answer::Failed { failure, outcome }) => outcome.is_final().then_some(Err(failure)),
+            CallState::Waiting(_) => None,
+        };
+        answer.is_some()
+    })
+    .await;
+    answer.expect("it was read")
+}
