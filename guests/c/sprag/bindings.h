@@ -572,6 +572,8 @@ typedef struct sprag_handler_workflow_call_t {
   // Defaults to the workflow's session.
   bindings_option_string_t   session_id;
   sprag_handler_workflow_option_document_t   input;
+  // Whether a cancellation is passed on to the callee, and keeps a call that is opened during it from being sent.
+  bool   cancellable;
 } sprag_handler_workflow_call_t;
 
 typedef struct sprag_handler_workflow_operation_t {

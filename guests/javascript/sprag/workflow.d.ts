@@ -96,6 +96,8 @@ export interface CallRequest {
   session?: string;
   /** Its body. */
   json?: unknown;
+  /** Whether a cancellation of the workflow cancels the call. Pass `false` for a call that compensates. */
+  cancellable?: boolean;
 }
 
 /** @internal */

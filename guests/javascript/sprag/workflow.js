@@ -118,12 +118,15 @@ class WorkflowContext {
 
   /** @type {(entity: string, request: object) => Promise<unknown>} */
   call(entity, request) {
-    const { type, session, json } = check.toOptions("request", request, ["type", "session", "json"]);
+    const fields = ["type", "session", "json", "cancellable"];
+    const { type, session, json, cancellable = true } = check.toOptions("request", request, fields);
+    if (typeof cancellable !== "boolean") throw check.wrongType("cancellable", "a boolean", cancellable);
     const val = {
       entity: toName("entity", entity),
       eventType: toName("type", type),
       sessionId: check.optional(toName, "session", session),
       input: toDocument("json", json),
+      cancellable,
     };
     /** @type {(outcome: Variant) => unknown} */
     const decode = (outcome) => {

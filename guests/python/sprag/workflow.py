@@ -128,18 +128,23 @@ class Workflow:
         receive = _host.Receive(names, _to_optional_millis("timeout", timeout))
         return self._execution.open(_host.Operation_Receive(receive))
 
-    def call(self, entity: str, event_type: str, *, json: Any = None, session_id: str | None = None) -> Operation:
+    def call(
+        self, entity: str, event_type: str, *, json: Any = None, session_id: str | None = None, cancellable: bool = True
+    ) -> Operation:
         """Sends a message to a handler or workflow, by default in this session, and waits for its reply or output.
 
         `entity` is a queue, a topic that passes the message to one subscription, or `topic/subscription`. The result is
         the reply's JSON, its bytes if it has another content type, or None if there is no reply or body. Invalid JSON
-        fails as `bad-reply`."""
+        fails as `bad-reply`. A cancellation of the workflow cancels the call, if it is `cancellable`."""
         self._execution.check_outside_step()
+        if not isinstance(cancellable, bool):
+            raise _check.wrong_type("cancellable", "a bool", cancellable)
         call = _host.Call(
             _check.to_text("entity", entity),
             _check.to_text("event_type", event_type),
             _check.to_optional_text("session_id", session_id),
             to_document("json", json),
+            cancellable,
         )
         return self._execution.open(_host.Operation_Call(call))
 

@@ -21,7 +21,7 @@ pub use self::{
     calls::{CallAnswer, CallRoutes},
     journal::{Entry, Journal, Mismatch, ReplayCheck},
     messages::Start,
-    operations::{MAX_JOURNAL_BYTES, MAX_OPEN, MAX_OPERATIONS},
+    operations::{MAX_JOURNAL_BYTES, MAX_OPEN, MAX_OPERATIONS, quotes_error},
     protocol::{
         Blob, CANCEL_TYPE, Call, Command, Definition, Document, Ending, Operation, OperationId, Resolution,
         StoredMessage, kind,

@@ -11,6 +11,7 @@ use sprag_core::{
     format::FormatConfig,
     ids::{EndpointName, EventId, MessageId},
     message::{Message, property},
+    workflow::control::Control,
 };
 
 use crate::directory::EndpointDirectory;
@@ -35,6 +36,8 @@ impl MessageMasking {
     pub fn view(&self, message: &Message) -> MessageView {
         let mut view = self.masks.view(message, self.formats());
         view.headers.remove(property::SIGNATURE);
+        // It can hold an error text, and the token that authenticates an answer.
+        view.headers.remove(property::WORKFLOW);
         if let Some(serde_json::Value::String(text)) = view.headers.get_mut(property::DEAD_LETTER_DESCRIPTION) {
             self.mask_description(message, text);
         }
@@ -45,6 +48,10 @@ impl MessageMasking {
     pub fn message_mask(&self, message: &Message) -> ErrorMask {
         if self.masks.is_empty() {
             return ErrorMask(Some(LogMask::default()));
+        }
+        // A workflow's error can quote its start message or any signal, and its wake has neither.
+        if matches!(Control::of(message), Some(Control::Wake { .. } | Control::Answer { failure: Some(_), .. })) {
+            return ErrorMask(None);
         }
         ErrorMask(self.masks.for_log(message, self.formats()))
     }

@@ -27,6 +27,10 @@ impl Engine for GatedEngine {
         self.inner.settings().await
     }
 
+    fn is_atomic(&self) -> bool {
+        self.inner.is_atomic()
+    }
+
     fn keep_exhausted(&self) {
         self.inner.keep_exhausted();
     }

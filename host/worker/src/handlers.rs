@@ -1,6 +1,6 @@
 //! Who handles what: the seam to the runtime's registry, and to plain functions in tests.
 
-use std::sync::Arc;
+use std::{borrow::Cow, sync::Arc};
 
 use async_trait::async_trait;
 use sprag_core::{
@@ -28,6 +28,10 @@ pub trait Handler: Send + Sync + 'static {
     async fn run(&self, input: RunInput) -> RunOutput;
     /// Receives each result that is about to be committed, including a failure that the host imposed after the run.
     fn note_result(&self, _event: &EventId, _end: &End) {}
+    /// What the last run's `end` says about the services that it uses, for the circuit breaker. `None`: nothing.
+    fn observed_end<'a>(&self, end: &'a End) -> Option<Cow<'a, End>> {
+        Some(Cow::Borrowed(end))
+    }
     /// The workflows that it declares. Their messages are not passed to [`Self::run`].
     fn workflows(&self) -> &[Definition] {
         &[]

@@ -1,43 +1,57 @@
 //! Finishes the messages that a run has published, before they are committed.
 
 use sprag_core::{
-    format::{self, PublishContext, PublishFormat, nimbus},
+    format::{self, Decoded, PublishContext, PublishFormat, nimbus},
     ids::EntityName,
     limits::{self, Violation},
     machine::{self, Arrival},
     message::{Message, Value, property},
     outcome::{Failure, kind},
-    run::Outgoing,
+    run::{Outgoing, UnitOfWork},
 };
 use sprag_store::codec;
 
 use crate::{config::EndpointConfig, endpoint::Endpoint};
 
 /// Counts the hop, applies the endpoint's `publish_format`, and checks the result against the broker's limits.
-pub(crate) fn prepare(endpoint: &Endpoint, arrival: &Arrival, messages: &mut [Outgoing]) -> Result<(), Failure> {
-    for outgoing in messages {
+pub(crate) fn prepare(endpoint: &Endpoint, arrival: &Arrival, unit: &mut UnitOfWork) -> Result<(), Failure> {
+    let formats = &endpoint.config.formats;
+    let start = unit.workflow.as_ref().and_then(|report| report.start.as_ref());
+    let start = start.filter(|_| unit.outgoing.iter().any(|outgoing| !outgoing.message.is_direct()));
+    let decoded_start = start.map(|start| format::decode(start, formats));
+    let cause = Cause {
+        message: start.unwrap_or(&arrival.message),
+        decoded: decoded_start.as_ref().unwrap_or(&arrival.decoded),
+    };
+    for outgoing in &mut unit.outgoing {
         // Messages caused by a notification are marked, so that they cause no further notifications.
         if let Some(hook) = arrival.message.property(property::SIGNAL) {
             outgoing.message.set_property(property::SIGNAL, hook.clone());
         }
         // A workflow has counted the hops of its own messages, and has checked the size of its calls.
-        if outgoing.message.property(property::WORKFLOW).is_some() {
+        if outgoing.message.is_for_workflow() {
             continue;
         }
         let payload_size = outgoing.message.body.len();
         // A timer returns to this endpoint as it is, and the runtime has counted its hop.
         if !outgoing.message.is_timer() {
             outgoing.message.set_property(property::HOP_COUNT, Value::Long(machine::next_hop(arrival)?));
-            encode(endpoint, arrival, outgoing).map_err(|why| Failure::new(kind::COMPONENT_ERROR, why))?;
+            encode(endpoint, &cause, outgoing).map_err(|why| Failure::new(kind::COMPONENT_ERROR, why))?;
         }
         check_limits(&endpoint.config, outgoing, payload_size)?;
     }
     Ok(())
 }
 
-fn encode(endpoint: &Endpoint, arrival: &Arrival, Outgoing { entity, message }: &mut Outgoing) -> Result<(), String> {
+/// The message that an envelope names as its cause.
+struct Cause<'a> {
+    message: &'a Message,
+    decoded: &'a Decoded,
+}
+
+fn encode(endpoint: &Endpoint, cause: &Cause<'_>, Outgoing { entity, message }: &mut Outgoing) -> Result<(), String> {
     let config = &endpoint.config;
-    let Arrival { message: cause, decoded: decoded_cause, .. } = arrival;
+    let Cause { message: cause, decoded: decoded_cause } = *cause;
     let mut format = config.formats.publish_format;
     if config.nimbus.topic.as_ref() == Some(entity) {
         match format {

@@ -182,7 +182,8 @@ export class WorkflowRecord {
       }
       const open = { id: val.id, operation: val.operation, name: nameOf(val.operation), opened, tries: 0 };
       this.operations.set(open.id, open);
-      if (open.operation.tag === "call" && this.cancellation?.isRaised !== false) sendCall(open);
+      if (open.operation.tag !== "call") continue;
+      if (!open.operation.val.cancellable || this.cancellation?.isRaised !== false) sendCall(open);
     }
     return undefined;
   }
@@ -247,7 +248,7 @@ export class WorkflowRecord {
 
   #cancelCalls() {
     for (const open of this.operations.values()) {
-      if (!open.call || open.answer) continue;
+      if (!open.call || open.answer || !open.operation.val.cancellable) continue;
       open.isCancelled = true;
       open.call.cancelled = true;
     }

@@ -127,7 +127,7 @@ class Record:
 
     def _cancel_calls(self) -> None:
         for operation in self.operations.values():
-            if operation.call and operation.answer is None:
+            if operation.call and operation.answer is None and operation.operation.value.cancellable:
                 operation.is_cancelled = True
                 operation.call.is_cancelled = True
 
@@ -226,7 +226,8 @@ class Record:
                 case wit.Command_Open(wit.Opening(operation_id, operation)):
                     opened = OpenOperation(operation_id, operation, self.clock)
                     self.operations[operation_id] = opened
-                    if isinstance(operation, wit.Operation_Call) and not self.is_cancellation_pending:
+                    is_call = isinstance(operation, wit.Operation_Call)
+                    if is_call and not (operation.value.cancellable and self.is_cancellation_pending):
                         opened.call = _to_call(operation.value, self.session_id)
                         calls.append(opened)
                 case wit.Command_Abandon(operation_id) if self.operations[operation_id].call:

@@ -28,6 +28,7 @@ pub struct Call {
     pub input: Document,
     /// Whether a cancellation was passed on to the callee.
     pub is_cancelled: bool,
+    is_cancellable: bool,
     is_answered: bool,
     record: usize,
 }
@@ -218,10 +219,11 @@ impl TestHost {
 
     pub(super) fn cancel_calls(&mut self, index: usize) {
         for call in self.calls.iter_mut().filter(|call| call.record == index && !call.is_answered) {
-            call.is_cancelled = true;
+            call.is_cancelled |= call.is_cancellable;
         }
         for open in self.records[index].open.values_mut() {
-            open.is_cancelled |= open.call.is_some() && open.answer.is_none();
+            let is_cancellable = matches!(&open.operation, Operation::Call(call) if call.cancellable);
+            open.is_cancelled |= is_cancellable && open.call.is_some() && open.answer.is_none();
         }
     }
 
@@ -239,6 +241,7 @@ impl TestHost {
             session_id: call.session_id.or_else(|| record.session.clone()),
             input: Document(call.input),
             is_cancelled: false,
+            is_cancellable: call.cancellable,
             is_answered: false,
             record: index,
         });

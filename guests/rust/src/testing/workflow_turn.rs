@@ -194,8 +194,9 @@ impl TestHost {
         match command {
             Command::Open(wit::Opening { id, operation }) => {
                 record.journal.operations += 1;
+                let is_protected = matches!(&operation, Operation::Call(call) if !call.cancellable);
                 record.open.insert(id, OpenOperation::new(operation, record.clock));
-                if record.cancellation.as_ref().is_none_or(|cancellation| cancellation.is_raised) {
+                if is_protected || record.cancellation.as_ref().is_none_or(|cancellation| cancellation.is_raised) {
                     self.send_call(index, id);
                 }
             }

@@ -72,7 +72,13 @@ impl Context {
     /// Sends a message, and waits for its handler's reply or its workflow's return value. `entity` is a queue, a topic
     /// that passes the message to one subscription, or `topic/subscription`.
     pub fn call(&self, entity: impl Into<String>, event_type: impl Into<String>) -> Call {
-        let call = wit::Call { entity: entity.into(), event_type: event_type.into(), session_id: None, input: None };
+        let call = wit::Call {
+            entity: entity.into(),
+            event_type: event_type.into(),
+            session_id: None,
+            input: None,
+            cancellable: true,
+        };
         Call(self.create(Operation::Call(call)))
     }
 
@@ -240,6 +246,15 @@ impl Call {
                 Ok(input) => call.input = input,
                 Err(error) => self.0.failure = Some(error.into()),
             }
+        }
+        self
+    }
+
+    /// Sets whether a cancellation of the workflow cancels the call. The default is `true`. Pass `false` for a call that
+    /// compensates.
+    pub fn cancellable(mut self, cancellable: bool) -> Self {
+        if let Operation::Call(call) = &mut self.0.operation {
+            call.cancellable = cancellable;
         }
         self
     }

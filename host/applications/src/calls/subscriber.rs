@@ -140,7 +140,8 @@ impl Subscriber {
     /// Whether a message that was not a call has put the id into the inbox while the call was running. The store then
     /// drops the call's commit as a duplicate, together with the update of its record.
     async fn is_overtaken(&self, record: &Record) -> Result<bool> {
-        if !record.is_waiting() || self.endpoint.inbox.is_none() {
+        // A workflow answers after its event has completed.
+        if !record.is_waiting() || record.is_workflow || self.endpoint.inbox.is_none() {
             return Ok(false);
         }
         let known = self.check_id(&record.event_id).await?;

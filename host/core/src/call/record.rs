@@ -191,10 +191,12 @@ impl Record {
                 .map(|reply| Document { content_type: reply.content_type.clone(), body: Blob(reply.body.clone()) })),
             Progress::Failed { failure, outcome } => {
                 let event = FailedEvent { event_id: event_id.clone(), attempts: *attempts };
-                Err(CallFailure { failure: failure.clone(), repairable: (!outcome.is_final()).then_some(event) })
+                // A dead letter and an unsupported event can be resubmitted too.
+                let repairable = (*outcome != Outcome::Skipped).then_some(event);
+                Err(CallFailure { failure: failure.clone(), repairable })
             }
         };
-        Some(address.answer(result, &format!("{event_id} {attempts} {} {}", at.0, self.is_unresolved())))
+        Some(address.answer(result, &format!("{event_id} {attempts} {} {:?}", at.0, self.progress)))
     }
 
     pub fn is_waiting(&self) -> bool {

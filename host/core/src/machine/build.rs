@@ -99,6 +99,8 @@ pub(super) fn outcome(arrival: &Arrival, known: &Known<'_>, outcome: Outcome, at
         guard: match arrival.kind {
             MessageType::Resubmission => OutcomeGuard::Resubmitted,
             MessageType::Skip if stored == Some(Outcome::Unsupported) => OutcomeGuard::Resubmitted,
+            // Only a workflow's dismissal skips a dead letter.
+            MessageType::Skip if stored == Some(Outcome::DeadLettered) => OutcomeGuard::Resubmitted,
             // An operator gave up on the record of a message that could not be found, and here it is: its own word counts.
             _ if stored == Some(Outcome::Skipped) && !known.answer.is_done() => OutcomeGuard::Resubmitted,
             _ if starts_over(arrival, known) => OutcomeGuard::Resubmitted,

@@ -131,8 +131,11 @@ fn skip(rules: &Rules, arrival: &Arrival, known: &Known<'_>, action: &Action) ->
 
 /// Skips a failed call for the workflow that sent it, unless the event has run again since that failure.
 fn dismiss(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Commit {
-    let seen = StoredOutcome { outcome: Outcome::Failed, attempts: arrival.follows };
-    if known.answer.outcome != Some(seen) {
+    let is_unchanged = |stored: &StoredOutcome| {
+        matches!(stored.outcome, Outcome::Failed | Outcome::DeadLettered | Outcome::Unsupported)
+            && stored.attempts.saturating_add(1) == arrival.follows
+    };
+    if !known.answer.outcome.as_ref().is_some_and(is_unchanged) {
         return build::ignore(rules, arrival, known, "the event has changed since its caller saw it fail");
     }
     let reason = "the workflow that called it handles the failure".to_owned();

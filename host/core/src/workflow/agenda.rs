@@ -97,6 +97,8 @@ impl Workflow {
                 }
                 causes.extend(until.map(|until| (until, Source::Timer)));
             }
+            // Its callee is dismissed only once the function waits for it again.
+            Wait::Call(call) if call.is_abandoned && call.is_repairable() => {}
             Wait::Call(call) => causes.extend(call.answered_at.map(|at| (at, Source::Answer))),
         }
         if let Some(cancellation) = &self.cancellation

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     control::{self, CallFailure, Control, FailedEvent, ReturnAddress},
+    keys,
     protocol::{CANCEL_TYPE, Call, Document, OperationId, Resolution, kind},
     record::{CallWait, OpenOperation, SentCall, Wait},
     turn::Turn,
@@ -47,7 +48,7 @@ impl Turn {
         }
     }
 
-    /// Sends an open call under a new id, or fails it.
+    /// Sends an open call under a new id, or fails it. During a cancellation, a cancellable call raises that instead.
     pub fn send_call(&mut self, id: OperationId, call: &Call, routes: &CallRoutes<'_>) {
         let destination = match routes.destinations.get(&id) {
             _ if self.workflow.hops >= MAX_HOPS => {
@@ -56,8 +57,9 @@ impl Turn {
             Some(destination) => destination.clone(),
             None => Err("it has no destination".to_owned()),
         };
-        let mut wait = CallWait::default();
+        let mut wait = CallWait { is_cancellable: call.is_cancellable, ..CallWait::default() };
         match destination {
+            _ if call.is_cancellable && self.workflow.pending_cancellation().is_some() => {}
             Ok(entity) => wait.sent = Some(self.send_to(entity, call, routes.seal)),
             Err(text) => {
                 wait.answered_at = Some(self.workflow.clock);
@@ -70,16 +72,15 @@ impl Turn {
     }
 
     fn send_to(&mut self, entity: EntityName, call: &Call, seal: &Seal) -> SentCall {
-        let hash = self.workflow.next_id();
-        let id = control::call_id(&hash);
+        let token = self.workflow.next_id();
+        let id = control::call_id(&token);
         let workflow = &self.workflow;
         let session = call.session.as_ref().unwrap_or(&workflow.session).clone();
         let source = self.stored.source.clone();
-        let address =
-            ReturnAddress::new(seal, source, workflow.session.clone(), workflow.event_type.clone(), id.clone());
+        let address = ReturnAddress::new(seal, source, workflow.session.clone(), workflow.event_type.clone(), token);
         let mut message =
             Control::Call(address).message(id.clone(), &session, call.event_type.as_str(), call.input.as_ref());
-        Ticket::attach(&mut message, &id, &hash);
+        Ticket::attach(&mut message, &id, id.as_str());
         self.send(entity.clone(), message, 1);
         SentCall { id, entity, session }
     }
@@ -104,10 +105,10 @@ impl Turn {
             Err(answer) => {
                 let is_dismissal = was_dismissing && answer.failure.kind == call::kind::SKIPPED;
                 let original = call.failure.take().filter(|_| is_dismissal).map(|earlier| earlier.failure);
-                // The callee may have failed while it compensates, which must not be dismissed.
+                // It can still be repaired, so the function must not compensate yet.
                 if *is_cancelled && answer.repairable.is_some() {
                     call.answered_at = None;
-                    note = format!("`{name}` has failed during the cancellation, and waits for its repair");
+                    note = format!("`{name}` has failed during the cancellation");
                 }
                 call.failure = Some(CallFailure { failure: original.unwrap_or(answer.failure), ..answer });
             }
@@ -129,19 +130,30 @@ impl Turn {
         }
     }
 
-    /// Whether an awaited call has failed, and an operator can still repair its callee.
+    /// Whether a call has failed, and an operator can still repair its callee.
     pub fn is_repairable(&self, id: OperationId) -> bool {
         let Some(OpenOperation { wait: Wait::Call(call), .. }) = self.workflow.operations.get(&id) else {
             return false;
         };
-        !call.is_abandoned && call.failure.as_ref().is_some_and(|failure| failure.repairable.is_some())
+        call.is_repairable()
     }
 
     /// Withdraws a repairable failure, and waits for the call's next answer.
     pub fn await_repair(&mut self, id: OperationId) {
+        let now = self.now;
         if let Some(call) = self.call_mut(id) {
             call.answered_at = None;
+            call.resubmitted_at = Some(now);
         }
+    }
+
+    /// Whether a call's answer was parked behind the failed workflow when an operator resubmitted that.
+    pub fn is_answered_before_resubmission(&self, id: OperationId) -> bool {
+        matches!(
+            self.workflow.operations.get(&id).map(|operation| &operation.wait),
+            Some(Wait::Call(CallWait { answered_at: Some(answered), resubmitted_at: Some(resubmitted), .. }))
+                if answered < resubmitted
+        )
     }
 
     /// Asks the callee's endpoint to skip its failed event. The call's next answer tells whether a repair came first.
@@ -151,6 +163,22 @@ impl Turn {
         call.is_dismissing = true;
         let call = call.clone();
         self.send_dismissal(&call, seal);
+    }
+
+    /// Dismisses the failed plain handlers among the cancelled calls. A failed workflow waits for its repair instead,
+    /// because it may have to compensate.
+    pub fn dismiss_cancelled(&mut self, seal: &Seal) {
+        let mut failed = Vec::new();
+        for (id, operation) in self.workflow.operations.iter().filter(|(_, operation)| operation.is_cancelled) {
+            if let Wait::Call(CallWait { failure: Some(failure), is_dismissing: false, .. }) = &operation.wait
+                && failure.repairable.as_ref().is_some_and(|event| keys::slot_in(event.event_id.as_str()).is_none())
+            {
+                failed.push(*id);
+            }
+        }
+        for id in failed {
+            self.dismiss(id, seal);
+        }
     }
 
     /// Dismisses the failed callees of a workflow that will never continue.
@@ -177,7 +205,8 @@ impl Turn {
         message.set_property(property::MESSAGE_TYPE, Value::string(MessageType::Skip.name()));
         message.set_property(property::EVENT_ID, Value::string(event_id.as_str()));
         message.set_property(property::INBOX_MESSAGE_ID, Value::string(sent.id.as_str()));
-        message.set_property(property::RETRY_COUNT, Value::Long((*attempts).into()));
+        // The attempt that must not have happened. Zero would mean that the message has no such property.
+        message.set_property(property::RETRY_COUNT, Value::Long(i64::from(*attempts) + 1));
         Control::Dismiss.mark(&mut message);
         seal.sign(&mut message);
         self.note(format!("dismissing the failed event {event_id} of {}", sent.entity));
@@ -188,7 +217,8 @@ impl Turn {
     pub(super) fn cancel_calls(&mut self) {
         let mut callees = Vec::new();
         for operation in self.workflow.operations.values_mut() {
-            if let Wait::Call(CallWait { sent: Some(sent), answered_at: None, .. }) = &operation.wait
+            if let Wait::Call(CallWait { sent: Some(sent), answered_at: None, is_cancellable: true, .. }) =
+                &operation.wait
                 && !operation.is_cancelled
             {
                 callees.push(sent.clone());

@@ -12,8 +12,6 @@ use crate::{
     seal::Seal,
 };
 
-const CALL_PREFIX: &str = "call-";
-
 /// The value of the property `SpragWorkflow`. It needs no signature where the receiver compares an unpredictable id.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -77,7 +75,11 @@ impl Message {
     /// Whether the host sends this message straight to an endpoint's source, even to a subscription. It then has no
     /// envelope, and does not expire.
     pub fn is_direct(&self) -> bool {
-        self.is_timer() || self.property(property::WORKFLOW).is_some()
+        self.is_timer() || self.is_for_workflow()
+    }
+
+    pub fn is_for_workflow(&self) -> bool {
+        self.property(property::WORKFLOW).is_some()
     }
 }
 
@@ -100,7 +102,8 @@ pub struct ReturnAddress {
     source: EntityName,
     session: SessionId,
     event_type: EventType,
-    call: MessageId,
+    /// The callee sees the call's id, which is a hash of this. An answer's id has the token itself.
+    token: String,
     /// Without it, a sender could make the callee's endpoint send to any entity.
     signature: MessageId,
 }
@@ -111,9 +114,9 @@ impl ReturnAddress {
         source: EntityName,
         session: SessionId,
         event_type: EventType,
-        call: MessageId,
+        token: String,
     ) -> Self {
-        let mut address = Self { source, session, event_type, call, signature: "".into() };
+        let mut address = Self { source, session, event_type, token, signature: "".into() };
         address.signature = address.sign(seal);
         address
     }
@@ -126,37 +129,31 @@ impl ReturnAddress {
         (hash(&address.signature) == hash(&address.sign(seal))).then_some(address)
     }
 
-    pub fn call(&self) -> &MessageId {
-        &self.call
+    pub fn call(&self) -> MessageId {
+        call_id(&self.token)
     }
 
     /// A repaired call has several answers. `occasion` must differ between them.
     pub fn answer(&self, result: Result<Option<Document>, CallFailure>, occasion: &str) -> Outgoing {
-        let nonce = identity::derived(&["answer", self.call.as_str(), occasion]);
-        let id = format!("{}{}", answer_prefix(&self.event_type, &self.call), &nonce.as_str()[..8]);
+        let nonce = identity::derived(&["answer", &self.token, occasion]);
+        let id = keys::event_id(&keys::slot(&self.event_type), &format!("{}-{}", self.token, &nonce.as_str()[..8]));
         let (reply, failure) = match result {
             Ok(reply) => (reply, None),
             Err(failure) => (None, Some(failure)),
         };
-        let control = Control::Answer { call: self.call.clone(), failure };
+        let control = Control::Answer { call: self.call(), failure };
         let event_type = format!("{}.answer", self.event_type);
         let message = control.message(id.into(), &self.session, &event_type, reply.as_ref());
         Outgoing { entity: self.source.clone(), message }
     }
 
     fn sign(&self, seal: &Seal) -> MessageId {
-        let Self { source, session, event_type, call, .. } = self;
-        let parts = ["return", source.as_str(), session.as_str(), event_type.as_str(), call.as_str()];
+        let Self { source, session, event_type, token, .. } = self;
+        let parts = ["return", source.as_str(), session.as_str(), event_type.as_str(), token];
         seal.conceal(&identity::derived(&parts))
     }
 }
 
-pub(super) fn call_id(hash: &str) -> MessageId {
-    format!("{CALL_PREFIX}{hash}").into()
-}
-
-/// The start of the ids of a call's answers.
-pub(super) fn answer_prefix(workflow: &EventType, call: &MessageId) -> String {
-    let hash = call.as_str().strip_prefix(CALL_PREFIX).unwrap_or(call.as_str());
-    keys::event_id(&keys::slot(workflow), &format!("{hash}-"))
+pub(super) fn call_id(token: &str) -> MessageId {
+    format!("call-{}", &identity::derived(&["call", token]).as_str()[..24]).into()
 }

@@ -31,6 +31,14 @@ const MAX_DELAY: Duration = Duration::from_secs(3_650 * 86_400);
 const FIRST_RETRY: Duration = Duration::from_secs(1);
 const LONGEST_RETRY: Duration = Duration::from_secs(30);
 
+const FAILED_TRY: &str = " failed, and the next is at ";
+const ENDED_AS: &str = "the workflow has ended as ";
+
+/// Whether the reason of a turn's event quotes a text from the function, to which masks apply.
+pub fn quotes_error(reason: &str) -> bool {
+    reason.contains(FAILED_TRY) || reason.contains(ENDED_AS)
+}
+
 fn invalid(text: impl Into<String>) -> Failure {
     Failure::new(kind::INVALID, text)
 }
@@ -148,7 +156,7 @@ impl Turn {
             }
         };
         self.workflow.operations.insert(id, OpenOperation { name, opened_at, is_cancelled: false, wait });
-        if let Some(call) = call.filter(|_| self.workflow.pending_cancellation().is_none()) {
+        if let Some(call) = call {
             self.send_call(id, &call, routes);
         }
     }
@@ -219,7 +227,7 @@ impl Turn {
         let id = format!("rejected-{}", self.workflow.next_id()).into();
         let event_type = signal.event_type.as_str();
         let message = Control::Rejected(failure).message(id, &self.workflow.session, event_type, Some(payload));
-        self.note(format!("signal {} is refused", signal.event_id));
+        self.note(format!("signal {} becomes a dead letter", signal.event_id));
         self.send(self.stored.source.clone(), message, 0);
     }
 
@@ -252,7 +260,7 @@ impl Turn {
         let next_try_at = now.after(backoff.max(retry_after.unwrap_or_default().min(MAX_DELAY)));
         let next_try_at = deadline.map_or(next_try_at, |deadline| deadline.min(next_try_at));
         let error = excerpt(error, 1_000).into_owned();
-        let note = format!("{name}: try {tries} failed, and the next is at {next_try_at}: {error}");
+        let note = format!("{name}: try {tries}{FAILED_TRY}{next_try_at}: {error}");
         step.retry = Some(StepRetry { tries, first_try_at, next_try_at, error });
         self.note(note);
         Ok(())
@@ -283,7 +291,7 @@ impl Turn {
     }
 
     fn end_without_result(&mut self, phase: Phase, failure: Failure) {
-        self.note(format!("the workflow has ended as {}: {}", failure.kind, failure.text));
+        self.note(format!("{ENDED_AS}{}: {}", failure.kind, failure.text));
         self.end(phase);
         let cause = self.new_cause();
         self.tell_caller(Progress::Failed { failure, outcome: Outcome::Skipped }, None, &cause);

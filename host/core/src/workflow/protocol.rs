@@ -27,6 +27,8 @@ pub mod kind {
     /// The function gave a command that cannot be followed.
     pub const INVALID: &str = "workflow-invalid";
     pub const LIMIT: &str = "workflow-limit";
+    /// The workflow has ended without a signal that could also have started it.
+    pub const NOT_RECEIVED: &str = "not-received";
     /// A call has no destination, or several.
     pub const CALL_REFUSED: &str = "call-refused";
     /// The endpoint cannot run workflows, or the workflow's stored version or data cannot be loaded.
@@ -103,6 +105,7 @@ pub struct Call {
     /// `None`: the workflow's own.
     pub session: Option<SessionId>,
     pub input: Option<Document>,
+    pub is_cancellable: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

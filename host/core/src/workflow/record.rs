@@ -109,6 +109,15 @@ pub struct CallWait {
     /// The callee's failed event is being dismissed, and `failure` stands for the skip that follows.
     pub is_dismissing: bool,
     pub is_abandoned: bool,
+    pub is_cancellable: bool,
+    /// When an operator last resubmitted the workflow after this call's failure.
+    pub resubmitted_at: Option<Timestamp>,
+}
+
+impl CallWait {
+    pub(super) fn is_repairable(&self) -> bool {
+        self.failure.as_ref().is_some_and(|failure| failure.repairable.is_some())
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -199,8 +208,8 @@ impl Workflow {
 
     /// The open call that the event answers.
     pub fn call_answered_by(&self, event_id: &str) -> Option<OperationId> {
-        let hash = event_id.split('-').nth(2)?;
-        let call = control::call_id(hash);
+        let token = event_id.split('-').nth(2)?;
+        let call = control::call_id(token);
         let is_answered = |operation: &OpenOperation| match &operation.wait {
             Wait::Call(CallWait { sent: Some(sent), .. }) => sent.id == call,
             _ => false,
@@ -235,6 +244,12 @@ impl Workflow {
     /// Determines the function's random numbers outside steps.
     pub fn random_seed(&self) -> [u8; 32] {
         Digest::of(format!("random {}", self.secret).as_bytes()).0
+    }
+
+    /// The keys of the kept signals of a type, oldest first.
+    pub fn signal_keys(&self, event_type: &EventType) -> Vec<String> {
+        let numbers = self.signals.get(event_type).cloned().unwrap_or_default();
+        numbers.map(|number| self.data_keys().signal(event_type, number)).collect()
     }
 
     /// The prefix of the keys of the journal's parts.

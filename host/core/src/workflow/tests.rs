@@ -82,7 +82,13 @@ fn receive(timeout: u64) -> Operation {
 }
 
 fn call() -> Operation {
-    Operation::Call(Call { entity: "shipping".into(), event_type: "Ship".into(), session: None, input: None })
+    Operation::Call(Call {
+        entity: "shipping".into(),
+        event_type: "Ship".into(),
+        session: None,
+        input: None,
+        is_cancellable: true,
+    })
 }
 
 fn controls(unit: &UnitOfWork) -> Vec<Control> {
@@ -194,7 +200,7 @@ fn a_dismissed_call_fails_with_its_own_error() {
     let (mut turn, unit) = commit(turn, 20);
     let dismissal = &unit.outgoing[0].message;
     assert!(seal.holds(dismissal) && dismissal.message_type() == MessageType::Skip);
-    assert_eq!(dismissal.property(property::RETRY_COUNT), Some(&Value::Long(2)));
+    assert_eq!(dismissal.property(property::RETRY_COUNT), Some(&Value::Long(3)));
     turn.keep_answer(0, Err(call_failure("skipped", false)), Timestamp(20));
     assert!(!turn.is_repairable(0));
     assert_eq!(
@@ -204,10 +210,32 @@ fn a_dismissed_call_fails_with_its_own_error() {
 }
 
 #[test]
+fn a_compensating_call_is_sent_during_a_cancellation() {
+    let Operation::Call(ordinary) = call() else { unreachable!() };
+    let mut turn = waiting_for(vec![step("pay", None)]);
+    turn.cancel("no", Timestamp(0));
+    apply(&mut turn, vec![Command::Open(1, Operation::Call(Call { is_cancellable: false, ..ordinary }))]);
+    assert!(matches!(controls(&commit(turn, 0).1)[..], [Control::Wake { .. }, Control::Call(_)]));
+}
+
+#[test]
+fn a_repairable_failure_waits_until_its_abandoned_call_is_awaited_again() {
+    let mut turn = waiting_for(vec![call(), receive(5_000)]);
+    apply(&mut turn, vec![Command::Abandon(0)]);
+    turn.keep_answer(0, Err(call_failure("no-address", true)), Timestamp(0));
+    assert_eq!(next(&turn, 0, 0), None);
+    apply(&mut turn, vec![Command::Open(0, call())]);
+    assert_eq!(next(&turn, 0, 0), Some((0, Source::Answer)));
+    assert!(turn.is_repairable(0));
+}
+
+#[test]
 fn a_return_address_counts_only_with_its_signature() {
     let seal = Seal::new(b"key");
     let (turn, unit) = commit(waiting_for(vec![call()]), 0);
     let sent = &unit.outgoing[0].message;
+    let seen_by_callee = sent.message_id.as_ref().unwrap().as_str().strip_prefix("call-").unwrap();
+    assert_eq!(turn.workflow().call_answered_by(&format!("wf-slot-{seen_by_callee}-0")), None);
     let answer = ReturnAddress::of(sent, &seal).unwrap().answer(Ok(None), "first");
     assert_eq!(turn.workflow().call_answered_by(answer.message.message_id.unwrap().as_str()), Some(0));
     assert_eq!(ReturnAddress::of(sent, &Seal::new(b"other")), None);

@@ -10,6 +10,7 @@ use sprag_core::{
     ids::{EndpointName, EventId},
     outcome::Outcome,
     seal::Seal,
+    workflow,
 };
 use sprag_endpoints::{EndpointDirectory, MessageMasking};
 use sprag_store::query::{EventFilter, FailureGroup, Page};
@@ -112,7 +113,7 @@ fn has_handler_reason(event: &Event) -> bool {
     event.reason.as_deref().is_some_and(|reason| is_of_run || quotes_transient_error(reason))
 }
 
-/// The reason of a message that waits out its backoff delay among the parked ones.
+/// The reason of a message that waits out its backoff delay among the parked ones, or of a workflow's failed try.
 fn quotes_transient_error(reason: &str) -> bool {
-    reason.starts_with("transient failure")
+    reason.starts_with("transient failure") || workflow::quotes_error(reason)
 }

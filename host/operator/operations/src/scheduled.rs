@@ -12,6 +12,7 @@ use sprag_core::{
     seal::Seal,
     session_state::SessionState,
     time::Timestamp,
+    workflow::{CANCEL_TYPE, control::Control},
 };
 use sprag_endpoints::{AuditWriter, EndpointDirectory, events::find_row};
 use sprag_transport::Part;
@@ -66,6 +67,11 @@ impl ScheduledMessages for ScheduledMessageService {
             if arrival.kind == MessageType::DrainTrigger {
                 let text = "this message resumes a session that is backing off; skip the waiting event instead";
                 return Err(Error::Conflict(text.to_owned()));
+            }
+            if arrival.kind == MessageType::Event && matches!(Control::of(&arrival.message), Some(Control::Wake { .. }))
+            {
+                let text = format!("this message continues a workflow; to end that, send its session a {CANCEL_TYPE}");
+                return Err(Error::Conflict(text));
             }
             // Closed first: a message without its action is ignored, but an action without its message stays open.
             if let Some(id) = arrival.action {

@@ -79,7 +79,9 @@ impl ComponentFunction {
 
     /// Runs the guest until it yields or ends. The error is `None` if it had ended before.
     async fn advance(&mut self, directive: Option<Directive>) -> Result<Yielded, Option<Box<Returned>>> {
-        self.take_turn().await;
+        if !matches!(directive, Some(Directive::Stop)) {
+            self.take_turn().await;
+        }
         let mut guest = self.guest.take().ok_or(None)?;
         if let Some(directive) = directive {
             guest.directives.send(directive).map_err(|_| None)?;

@@ -51,6 +51,7 @@ fn from_operation(operation: wit::Operation) -> Operation {
             event_type: call.event_type.into(),
             session: call.session_id.map(Into::into),
             input: from_document(call.input),
+            is_cancellable: call.cancellable,
         }),
     }
 }

@@ -174,6 +174,10 @@ pub(crate) fn examine(
             }
         }
         for (entity, message) in prepared.outgoing.iter().filter(|(to, it)| direct && !is_external(tx, to, it)) {
+            // The queue of a calling workflow may have been deleted. Its answer then waits in the outbox.
+            if message.message.is_for_workflow() {
+                continue;
+            }
             target(tx, entity, message)
                 .ok_or_else(|| CommitError::Refused(format!("there is no queue or topic {entity:?} to send to")))?;
         }

@@ -21,7 +21,9 @@ use super::{
 use crate::{
     calls,
     context::{Live, Step, decided},
-    erasure, observer, resolver,
+    erasure,
+    handlers::Resolved,
+    observer, resolver,
 };
 
 /// `run` is the run that led to `concluded`, if there was one.
@@ -32,7 +34,12 @@ pub(super) async fn commit(
 ) -> Result<Step, CommitError> {
     let (endpoint, arrival) = (context.claim.endpoint, context.facts.arrival());
     let (config, output) = (&endpoint.config, run.map(|run| &run.output));
-    let verdict = output.map(|output| config.intake.verdict(&output.end));
+    let verdict = output.map(|output| match context.handler {
+        Resolved::Handler(handler) => {
+            handler.observed_end(&output.end).map_or(Verdict::Nothing, |end| config.intake.verdict(&end))
+        }
+        Resolved::Nobody | Resolved::NotReady => Verdict::Nothing,
+    });
     if let Some(batch) = context.batch.take_if(|_| !Batch::accepts(&concluded, output))
         && !batch.commit_before(&concluded).await
     {

@@ -124,7 +124,7 @@ async fn execute(
     if !matches!(run.output.end, End::Done | End::Handoff { .. }) {
         // At once, because on the embedded engine the transaction holds the writer.
         run.transaction.iter().for_each(|transaction| transaction.end());
-    } else if let Err(failure) = outgoing::prepare(endpoint, arrival, &mut run.output.unit.outgoing) {
+    } else if let Err(failure) = outgoing::prepare(endpoint, arrival, &mut run.output.unit) {
         run = run.overruled(End::Failed { failure, retry_after: None });
     }
     run.output.unit.transaction = run.transaction.as_ref().and_then(|transaction| transaction.id());

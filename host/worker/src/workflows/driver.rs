@@ -8,7 +8,7 @@ use sprag_core::{
     outcome::Failure,
     run::{End, UnitOfWork},
     time::Timestamp,
-    workflow::{CallAnswer, Command, Due, Ending, Resolution, Source, StoredMessage, Turn},
+    workflow::{CallAnswer, Command, Document, Due, Ending, Resolution, Source, StoredMessage, Turn, kind},
 };
 use sprag_runtime::{
     RunInput,
@@ -45,10 +45,9 @@ pub(super) struct Driver<'a> {
     pub(super) instance: Instance,
     /// The effects of a step that has returned.
     pub(super) unit: UnitOfWork,
-    /// The error of a try that will be repeated.
-    pub(super) failed_try: Option<String>,
-    /// The turn has recorded a try, which must not be lost if the function fails afterwards.
-    has_tried: bool,
+    /// Set once the turn has recorded a try, which must not be lost if the function fails afterwards. The error is
+    /// that of a try that may be repeated.
+    pub(super) tried: Option<Result<(), String>>,
     /// The instance has seen something that the journal does not have, so the turn ends.
     pub(super) is_spent: bool,
     /// The oldest kept signal of each awaited type, with its key.
@@ -72,8 +71,7 @@ impl<'a> Driver<'a> {
             turn,
             instance,
             unit: UnitOfWork::default(),
-            failed_try: None,
-            has_tried: false,
+            tried: None,
             is_spent: false,
             signals: BTreeMap::new(),
         }
@@ -88,7 +86,7 @@ impl<'a> Driver<'a> {
         let Err(error) = self.advance(unrecorded, horizon).await else { return Ok(()) };
         self.is_spent = true;
         // Whatever has failed is still due, so the next wake meets the same error with nothing to lose.
-        if self.has_tried { Ok(()) } else { Err(error) }
+        if self.tried.is_some() { Ok(()) } else { Err(error) }
     }
 
     async fn advance(&mut self, unrecorded: Option<Vec<Command>>, horizon: Timestamp) -> Result<(), WorkflowError> {
@@ -156,7 +154,7 @@ impl<'a> Driver<'a> {
         match result {
             StepResult::Returned { value, unit } => {
                 self.unit = unit;
-                self.has_tried = true;
+                self.tried = Some(Ok(()));
                 self.turn.record(due, Resolution::Returned(value.clone()));
                 if self.instance.function.can_continue() {
                     let commands = self.offer(due, &Resolution::Returned(value)).await?;
@@ -170,7 +168,11 @@ impl<'a> Driver<'a> {
                     self.note_failed_try(due, attempt, text);
                     Ok(())
                 }
-                Err(failure) => self.fail_step(due, failure).await,
+                Err(failure) => {
+                    self.fail_step(due, failure).await?;
+                    self.tried = Some(Err(text));
+                    Ok(())
+                }
             },
             StepResult::Interrupted { text, store_failed } => Err(WorkflowError::Interrupted { text, store_failed }),
         }
@@ -190,13 +192,14 @@ impl<'a> Driver<'a> {
                 "a step has failed, and will be tried again"
             );
         }
-        self.has_tried = true;
-        self.failed_try = Some(error);
+        self.tried = Some(Err(error));
     }
 
     /// The failure is recorded only if the function handles it, so that a resubmission tries the step again.
     async fn fail_step(&mut self, due: &Due, failure: Failure) -> Result<(), WorkflowError> {
         if !self.instance.function.can_continue() {
+            // Otherwise enough turns could each hold one place and wait for a second.
+            self.instance.function.park();
             let Replayed { instance, .. } =
                 self.services.replay_own(self.handler, self.turn.workflow(), self.delivery).await?;
             std::mem::replace(&mut self.instance, instance).function.close().await;
@@ -204,7 +207,7 @@ impl<'a> Driver<'a> {
         let resolution = Resolution::Failed(failure);
         let commands = self.offer(due, &resolution).await?;
         self.accept(Some((due, resolution)), commands).await?;
-        self.has_tried = true;
+        self.tried = Some(Ok(()));
         Ok(())
     }
 
@@ -236,7 +239,8 @@ impl<'a> Driver<'a> {
     /// Continues without an outcome that the function has failed on, where the workflow can wait for a better one.
     async fn recover(&mut self, due: &Due, resolution: &Resolution, error: WorkflowError) -> Result<(), WorkflowError> {
         let WorkflowError::Function(failed) = &error else { return Err(error) };
-        let is_resubmitted = self.trigger == Trigger::Resubmission && !matches!(failed.end, End::Transient { .. });
+        let is_requested = self.trigger == Trigger::Resubmission || self.turn.is_answered_before_resubmission(due.id);
+        let is_resubmitted = is_requested && !matches!(failed.end, End::Transient { .. });
         match (resolution, &failed.end) {
             (Resolution::Received(signal), End::DeadLetter { reason, text }) => {
                 let input = inputs::restore(signal, self.delivery, &self.services.config.formats)?;
@@ -255,6 +259,21 @@ impl<'a> Driver<'a> {
         }
         self.is_spent = true;
         Ok(())
+    }
+
+    fn own_type(&self) -> EventType {
+        self.turn.workflow().event_type.clone()
+    }
+
+    /// The kept signals of the workflow's own type, with their payloads. A moment later, each would have been a start.
+    async fn unreceived_starts(&mut self) -> Result<Vec<(StoredMessage, Document)>, WorkflowError> {
+        let mut starts = Vec::new();
+        for key in self.turn.workflow().signal_keys(&self.own_type()) {
+            let signal: StoredMessage = self.read(&key).await?;
+            let payload = inputs::payload(&inputs::restore(&signal, self.delivery, &self.services.config.formats)?);
+            starts.push((signal, payload));
+        }
+        Ok(starts)
     }
 
     /// Passes an outcome to the function, and checks its response. The workflow does not change.
@@ -282,9 +301,16 @@ impl<'a> Driver<'a> {
             }
             _ => None,
         };
+        let has_ended = matches!(commands.last(), Some(Command::End(_))) && restart.is_none();
+        let unreceived = if has_ended { self.unreceived_starts().await? } else { Vec::new() };
+        let is_signal_taken = outcome.as_ref().is_some_and(|(due, _)| due.source == Source::Signal(self.own_type()));
         if let Some((due, resolution)) = outcome {
             self.instance.calls.remove(&due.id);
             self.turn.record(due, resolution);
+        }
+        for (signal, payload) in unreceived.iter().skip(is_signal_taken.into()) {
+            let text = "the workflow ended without receiving this message; resubmit it to start the next";
+            self.turn.reject_signal(signal, payload, Failure::new(kind::NOT_RECEIVED, text));
         }
         self.instance.remember_calls(&commands);
         let Some(ending) = self.turn.apply(commands, &routes) else { return Ok(()) };

@@ -1,6 +1,6 @@
 //! The handler of a delivery that is a workflow's turn.
 
-use std::sync::Arc;
+use std::{borrow::Cow, sync::Arc};
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
@@ -61,8 +61,8 @@ pub(super) struct TurnHandler {
 /// The version that has run code in this delivery.
 pub(super) struct LastRun {
     handler: Arc<dyn Handler>,
-    /// The turn commits, but a canary must count the try as a failure.
-    failed_try: Option<String>,
+    /// The result of the step that it has tried.
+    tried: Option<Result<(), String>>,
 }
 
 #[async_trait]
@@ -98,9 +98,21 @@ impl Handler for TurnHandler {
     }
 
     fn note_result(&self, event: &EventId, end: &End) {
-        if let Some(LastRun { handler, failed_try }) = &*self.last_run.lock() {
-            let failed = failed_try.as_ref().filter(|_| *end == End::Done).map(End::transient);
-            handler.note_result(event, failed.as_ref().unwrap_or(end));
+        let handler = self.last_run.lock().as_ref().map(|run| Arc::clone(&run.handler));
+        match (handler, self.observed_end(end)) {
+            (Some(handler), Some(observed)) => handler.note_result(event, &observed),
+            (Some(handler), None) => handler.note_result(event, end),
+            (None, _) => {}
+        }
+    }
+
+    /// Only a try says something: a failed one commits, and a turn without one succeeds whatever the services do.
+    fn observed_end<'a>(&self, end: &'a End) -> Option<Cow<'a, End>> {
+        let last_run = self.last_run.lock();
+        match (&last_run.as_ref()?.tried, end) {
+            (Some(Err(error)), End::Done) => Some(Cow::Owned(End::transient(error))),
+            (None, End::Done) => None,
+            _ => Some(Cow::Borrowed(end)),
         }
     }
 }
@@ -186,14 +198,14 @@ impl TurnHandler {
         horizon: Timestamp,
         delivery: &RunInput,
     ) -> Result<Stored, WorkflowError> {
-        *self.last_run.lock() = loaded.handler.clone().map(|handler| LastRun { handler, failed_try: None });
+        *self.last_run.lock() = loaded.handler.clone().map(|handler| LastRun { handler, tried: None });
         let Replayed { instance, unrecorded } = loaded.replayed?;
         let handler = loaded.handler.ok_or_else(|| WorkflowError::Missing("`version`".to_owned()))?;
         let mut driver = Driver::new(&self.services, &*handler, delivery, trigger, turn, instance);
         let result = driver.run(unrecorded, horizon).await;
-        let Driver { turn, mut instance, mut unit, failed_try, is_spent, .. } = driver;
+        let Driver { turn, mut instance, mut unit, tried, is_spent, .. } = driver;
         if let Some(run) = &mut *self.last_run.lock() {
-            run.failed_try = failed_try;
+            run.tried = tried;
         }
         if let Err(error) = result {
             instance.function.close().await;
@@ -201,6 +213,7 @@ impl TurnHandler {
         }
         let now = turn.now();
         let workflow = turn.finish(&mut unit);
+        unit.workflow.get_or_insert_default().start = Some(Arc::clone(&instance.input.message));
         let continues = workflow.wake.as_ref().is_some_and(|wake| wake.at <= now) && !workflow.journal.is_behind;
         if continues && !is_spent && instance.function.can_continue() && instance.function.park() {
             self.warm.keep(&stored.key, &workflow, instance);

@@ -78,6 +78,7 @@ impl WorkflowServices {
             _ => None,
         };
         turn.keep_answer(id, failure.map_or(Ok(reply), Err), delivery.enqueued_at);
+        turn.dismiss_cancelled(&self.seal);
         let mut unit = UnitOfWork::default();
         turn.finish(&mut unit);
         Ok(unit)
@@ -108,6 +109,7 @@ impl WorkflowServices {
                 turn.terminate(reason, &self.seal);
                 turn.finish(&mut unit);
             } else if turn.cancel(reason, delivery.enqueued_at) {
+                turn.dismiss_cancelled(&self.seal);
                 turn.finish(&mut unit);
             } else {
                 refusal = format!("workflow {} has been cancelled already", turn.workflow().event_type);
@@ -119,7 +121,7 @@ impl WorkflowServices {
 
 fn is_called_by(workflow: &Workflow, call: &MessageId) -> bool {
     let address = workflow.caller.as_ref().and_then(|caller| caller.record.return_to.as_ref());
-    address.is_some_and(|address| address.call() == call)
+    address.is_some_and(|address| address.call() == *call)
 }
 
 fn read_request(delivery: &RunInput) -> Result<CancelRequest, End> {

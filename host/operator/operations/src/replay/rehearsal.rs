@@ -19,6 +19,7 @@ use sprag_core::{
     run::StateWrite,
     session_state::BlockKind,
     timer::{self, Timer},
+    workflow::control::Control,
 };
 use sprag_endpoints::{ReportMask, kept::as_first_delivery};
 use sprag_replay::{NotHandled, Recording, Replay, Report, RunContext, Sandbox, StateChange, Status, stub::Stubs};
@@ -160,6 +161,11 @@ impl Rehearser<'_> {
             session: event.session,
             ..dead_letters::read(endpoint, &self.service.seal, &kept)
         };
+        if matches!(Control::of(&arrival.message), Some(Control::Wake { .. })) {
+            let text =
+                format!("event {:?} continues a workflow, which cannot be replayed; use a scenario", id.as_str());
+            return Err(Error::Conflict(text));
+        }
         let Some(handler) = self.route(&arrival)? else {
             self.pass_over(&arrival, "no handler takes its type".to_owned());
             return Ok(Some(RehearsalEnd::Blocked));

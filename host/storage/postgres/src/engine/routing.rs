@@ -193,6 +193,8 @@ impl Catalog {
             Ok(entity) if entity.spec.topic_name().is_none() => {
                 Ok(self.route_sent(&entity, &[Prepared::new(message.clone())?]).ok().and_then(|mut one| one.pop()))
             }
+            // The queue of a calling workflow may have been deleted.
+            Err(_) if message.is_for_workflow() => Ok(None),
             _ => Err(Error::Refused(format!("there is no queue or topic {name:?} to send to"))),
         }
     }
