@@ -73,12 +73,21 @@ impl Context {
 
     /// Calls the workflow's own endpoint.
     pub(crate) fn call(&self, event_type: &str, session: &str, body: &str) -> Pending {
+        self.open_call(event_type, session, body, true)
+    }
+
+    /// A call that a cancellation does not reach.
+    pub(crate) fn protected_call(&self, event_type: &str, session: &str) -> Pending {
+        self.open_call(event_type, session, "", false)
+    }
+
+    fn open_call(&self, event_type: &str, session: &str, body: &str, is_cancellable: bool) -> Pending {
         self.open(Operation::Call(Call {
             entity: SOURCE.to_owned(),
             event_type: event_type.into(),
             session: Some(session.into()),
             input: Some(document(body)),
-            is_cancellable: true,
+            is_cancellable,
         }))
     }
 

@@ -6,6 +6,7 @@ use sprag_core::{
     outcome::Outcome,
     workflow::{CANCEL_TYPE, Ending, Phase, Wait, Workflow, kind},
 };
+use sprag_store::query::{EventFilter, Page};
 
 use super::{
     fixture::{BROKEN, Fixture, PLAIN, completed, error_kind, final_answer},
@@ -24,7 +25,11 @@ on_atomic_engines! {
     a_callee_is_repaired_after_its_caller_is_resubmitted
     a_handled_failure_dismisses_the_callee
     a_repair_overtakes_a_dismissal
+    a_cancellation_passes_over_a_protected_call
+    a_cancelled_plain_callee_is_dismissed_when_it_fails
 }
+
+crate::bench::on_bench! { one_clock Embedded: one_resubmission_calls_a_skipped_callee_again }
 
 /// An order that pays while its shipment sleeps, and would compensate a cancellation.
 async fn order_with_shipment(context: Context) -> Result<Ending, Raised> {
@@ -158,5 +163,69 @@ async fn a_repair_overtakes_a_dismissal(bench: Bench) {
     fixture.world.until_idle().await;
     assert_eq!(fixture.world.outcome(callee.event_id.as_str()).await, Some(Outcome::Completed));
     assert_eq!(fixture.published().await, ["pay", PLAIN]);
+    fixture.world.end().await;
+}
+
+async fn a_cancellation_passes_over_a_protected_call(bench: Bench) {
+    let fixture = Fixture::start(bench, |context| async move {
+        context.protected_call(INVOICE, "invoice").await?;
+        context.step("after").await?;
+        context.sleep(HOUR).await?;
+        Ok(returned("slept"))
+    })
+    .await;
+    fixture.hold_step(PLAIN);
+    fixture.send("o", "start", ORDER, "").await;
+    until("the callee runs", async || fixture.tries() == [PLAIN]).await;
+    fixture.send("o", "cancel", CANCEL_TYPE, "{}").await;
+    let order = fixture.until_workflow("o", |order| order.cancellation.is_some()).await;
+    assert!(order.operations.values().all(|operation| !operation.is_cancelled));
+
+    fixture.release_step(PLAIN);
+    assert!(matches!(fixture.until_ended("o").await, Phase::Cancelled(_)));
+    assert_eq!(fixture.tries(), [PLAIN, "after"]);
+    fixture.world.end().await;
+}
+
+async fn a_cancelled_plain_callee_is_dismissed_when_it_fails(bench: Bench) {
+    let fixture = Fixture::start(bench, |context| async move {
+        context.call(INVOICE, "invoice", "").await?;
+        Ok(returned("invoiced"))
+    })
+    .await;
+    fixture.hold_step(PLAIN);
+    fixture.break_step(PLAIN);
+    fixture.send("o", "start", ORDER, "").await;
+    until("the callee runs", async || fixture.tries() == [PLAIN]).await;
+    fixture.send("o", "cancel", CANCEL_TYPE, "{}").await;
+    fixture.until_workflow("o", |order| order.cancellation.is_some()).await;
+
+    fixture.release_step(PLAIN);
+    assert!(matches!(fixture.until_ended("o").await, Phase::Cancelled(_)));
+    let failed = EventFilter { outcomes: vec![Outcome::Failed], ..EventFilter::default() };
+    let events = fixture.world.store.events(&failed, &Page::default()).await.expect("the store answers");
+    assert!(events.items.is_empty(), "{:?}", events.items);
+    fixture.world.end().await;
+}
+
+async fn one_resubmission_calls_a_skipped_callee_again(bench: Bench) {
+    let fixture = Fixture::start(bench, |context| async move {
+        context.call(INVOICE, "invoice", "").await?;
+        Ok(returned("invoiced"))
+    })
+    .await;
+    fixture.break_step(PLAIN);
+    fixture.send("o", "start", ORDER, "").await;
+    let caller = fixture.until_event("o", Outcome::Failed).await;
+    let callee = fixture.until_event("invoice", Outcome::Failed).await;
+    fixture.world.act_and_wait(ActionKind::Skip, callee.event_id.as_str()).await;
+    fixture.until_event("o", Outcome::Deferred).await;
+    let parked_by = sprag_clock::now();
+    until("the clock has advanced", async || sprag_clock::now() > parked_by).await;
+
+    fixture.repair_step(PLAIN);
+    fixture.resubmit(&caller).await;
+    assert_eq!(fixture.until_ended("o").await, completed("invoiced"));
+    assert_eq!(fixture.distinct_keys(), 2);
     fixture.world.end().await;
 }
