@@ -8,7 +8,7 @@ mod selectors;
 mod tests;
 mod verify;
 
-use std::{collections::BTreeMap, str::FromStr, time::Duration};
+use std::{collections::BTreeMap, fmt::Display, str::FromStr, time::Duration};
 
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -287,7 +287,7 @@ impl IngressSection {
     }
 }
 
-fn parse_list<T: FromStr<Err = String>>(
+fn parse_list<T: FromStr<Err: Display>>(
     node: &Node<'_>,
     key: &str,
     configured: Option<&[String]>,
