@@ -22,6 +22,8 @@ build_test_handlers() {
 
 build_sample_handlers() {
   printf '%s\0' samples/*/ | xargs -0 -P "$(nproc)" -I SAMPLE "$sprag" build SAMPLEsrc --out SAMPLEhandlers
+  # The workflow suite reuses the interpreters of the samples.
+  "$sprag" build guests/workflows --out guests/out
 }
 
 build_all() {

@@ -6,6 +6,7 @@ simulation    thousands of seeds of the fault simulation
 engines       long forms of the tests of the worker, the engines, the runtime and the AMQP codec
 kills         hundreds of kills, reloads and database outages of the real process
 cluster       several hosts under hundreds of faults, and idle hosts on Service Bus
+workflows     the workflow suite in each language, with duplicates and a crash at every point
 back-ends     scenarios and conformance suites that CI runs on another back end
 compilers     Intl in many locales, Python extensions, and pnpm, Cargo and uv workspaces
 rabbitmq      a RabbitMQ 4.2 cluster that loses a node
@@ -48,6 +49,7 @@ add_soak_filter kills '
   binary(process) & test(/^bank::on_|^crash::whatever_is_killed|^crash_limit::on_service_bus_without_sessions/)
   + binary(process) & test(/^outage::(a_server_that_goes_and_comes|a_password_that_is_wrong)|^reload::under_load/)
   + binary(process) & test(/^repair::races_and_bulk_repair|^walk::a_kill_in_the_middle_of_a_group/)
+  + binary(process) & test(/^workflows::orders::every_order/)
   + binary(process) & test(/^schedules::two_hosts_send_each_time_once|^azure::monitoring_and_listings/)'
 # These have leases of seconds, so only tests that mostly wait run beside them.
 add_soak_filter cluster '
@@ -56,6 +58,7 @@ add_soak_filter cluster '
 add_soak_filter compilers "
   binary(guests) & test(/^intl::(results_equal|the_sort_order)/)
   + ($repeated_tests) & (binary(guests) + binary(process) & test(/^(demo|dev_loop|first_handler|repositories)::/))"
+add_soak_filter workflows 'binary(process) & test(/^workflows::suite::/)'
 add_soak_filter back-ends "($repeated_tests) + ($long_tests)"
 
 # conda-forge's build has no translated messages.
@@ -93,6 +96,11 @@ soak_cluster() {
   install_tools rabbitmq
   prepare_needs postgresql handlers
   run_long_forms "${soak_filters[cluster]}" --test process "$@"
+}
+
+soak_workflows() {
+  prepare_needs handlers samples
+  run_long_forms "${soak_filters[workflows]}" --test process "$@"
 }
 
 soak_back_ends() {

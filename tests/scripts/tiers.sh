@@ -55,7 +55,7 @@ service_tests="(
   + binary(cli) & test(/^manual::/)
   + binary(process) & test(/^(azure|bank|deploy|deploys|entra|failover|hosts|interop|live_check|nimbus|otlp)::/)
   + binary(process) & test(/^(outage|payment_inbox|poolers|rabbitmq|repair|scenarios|strange_state|topology)::/)
-  + binary(process) & test(/^(crash_limit|outbox|webhooks)::|^stalls::on_remote|sql_server|slow_link/)
+  + binary(process) & test(/^(crash_limit|outbox|webhooks|workflows)::|^stalls::on_remote|sql_server|slow_link/)
   + binary(process) & test(/^(clock_skew|cluster|proxies|versions)::|postgres/) - test(/^compatibility::/)
   + test(/a_full_disk|a_folder_that_cannot_be_|resident_memory_is_flat|^sqlserver::purge::/)
 ) - ($build_tests) - ($repeated_tests) - ($long_tests)"
@@ -67,6 +67,6 @@ declare -A needed_by=(
   [postgresql]='rdeps(sprag-testkit) & kind(test) + package(sprag-testkit) + package(sprag-postgres)'
   [handlers]='binary(process) + binary(cli) + binary(guests) + binary(runtime) + test(/^simulation::/)'
   [example]='binary(embedded) & test(/^crash::/)'
-  [samples]="binary(process) & (test(/^(bank|interop|payment_inbox|scenarios)::/) + ($build_tests))"
+  [samples]="binary(process) & (test(/^(bank|interop|payment_inbox|scenarios|workflows)::/) + ($build_tests))"
   [services]="(binary(process) + binary(cli)) - ($core_tests) - ($build_tests) + binary(servicebus) & test(websockets)"
 )

@@ -69,3 +69,4 @@ mod upgrade;
 mod versions;
 mod walk;
 mod webhooks;
+mod workflows;

@@ -136,7 +136,8 @@ const LONG: [(&str, &str); 2] =
 
 #[test]
 fn no_file_is_longer_than_800_lines() {
-    for folder in ["host", "guests/rust", "guests/c", "guests/test", "guests/conformance", "tests"] {
+    let folders = ["host", "guests/rust", "guests/c", "guests/test", "guests/conformance", "guests/workflows", "tests"];
+    for folder in folders {
         for path in files(folder) {
             if !ends_with(&path, &["rs", "js", "py", "c", "h"]) || LONG.iter().any(|(name, _)| *name == named(&path)) {
                 continue;
@@ -195,6 +196,7 @@ fn nothing_is_left_for_later() {
         "guests/c",
         "guests/test",
         "guests/conformance",
+        "guests/workflows",
         "samples",
         "tests",
         "wit",
@@ -232,6 +234,7 @@ fn every_link_of_the_documents_leads_somewhere() {
     let mut documents = files("docs");
     documents.extend(files("samples"));
     documents.extend(files("guests/conformance"));
+    documents.extend(files("guests/workflows"));
     documents.extend(["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "SECURITY.md"].map(|name| root().join(name)));
     let mut checked = 0;
     for path in documents.iter().filter(|path| ends_with(path, &["md"])) {

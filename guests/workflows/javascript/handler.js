@@ -13,7 +13,6 @@ import {
   reply,
   transient,
 } from "./sprag/index.js";
-import * as sql from "./sprag/sql.js";
 import * as state from "./sprag/state.js";
 import { Cancelled, workflow, workflowProgress } from "./sprag/workflow.js";
 
@@ -85,10 +84,12 @@ async function evaluate(scope, node) {
   if ("all" in node) return Promise.all(node.all.map((/** @type {Node} */ child) => evaluate(scope, child)));
   if ("race" in node) return race(scope, node.race);
   if ("repeat" in node) return repeat(scope, node.repeat, node.do);
-  if ("try" in node) return evaluate(scope, node.try).catch((error) => recover(scope, error, node.catch));
+  if ("try" in node) return evaluate(scope, node.try).catch((error) => recover(scope, error, node));
   if ("status" in node) return w.setStatus(node.status) ?? null;
   if ("elapsed" in node) return Date.now() - scope.began;
   if ("random" in node) return checkRandom(scope);
+  if ("keys" in node) return countKeys(scope, node.keys);
+  if ("mistake" in node) return makeMistake(scope, node.mistake);
   if ("outside" in node) return useOutsideStep(node.outside);
   if ("throw" in node) throw failed(node.throw);
   if ("discard" in node) return discard(node.discard);
@@ -141,9 +142,40 @@ async function race(scope, nodes) {
 
 /** @type {(scope: Scope, error: unknown, node: Node) => Promise<unknown>} */
 async function recover(scope, error, node) {
-  if (error instanceof Cancelled) return { error: "cancelled", then: await evaluate(scope, node) };
-  if (error instanceof Failure && error.kind) return { error: error.kind, then: await evaluate(scope, node) };
-  throw error;
+  const kind = error instanceof Cancelled ? "cancelled" : error instanceof Failure && error.kind;
+  if (!kind) throw error;
+  const then = await evaluate(scope, node.catch);
+  if (node.rethrow) throw error;
+  return { error: kind, then };
+}
+
+/** @type {(scope: Scope, count: number) => Promise<number>} */
+async function countKeys(scope, count) {
+  const keys = new Set();
+  for (let round = 0; round < count; round++) {
+    const step = scope.w.step("key", (key) => key);
+    keys.add(await wait(scope, step));
+  }
+  return keys.size;
+}
+
+/** @type {(scope: Scope, mistake: string) => Promise<unknown>} */
+async function makeMistake({ w }, mistake) {
+  if (mistake === "error") throw new Error("the script has a bug");
+  if (mistake === "nested") return w.step("nested", () => w.sleep(1000));
+  if (mistake === "result") return w.step("result", createCycle);
+  if (mistake !== "variable") throw failed("bad-node", `unknown mistake ${mistake}`);
+  let hasRun = false;
+  await w.step("assign", () => void (hasRun = true));
+  return hasRun ? w.sleep(1000) : w.step("unassigned", () => null);
+}
+
+/** @type {() => unknown[]} */
+function createCycle() {
+  /** @type {unknown[]} */
+  const list = [];
+  list.push(list);
+  return list;
 }
 
 /** @type {(scope: Scope) => Promise<boolean>} */
@@ -162,8 +194,7 @@ async function checkRandom(scope) {
 /** @type {(what: string) => null} */
 function useOutsideStep(what) {
   if (what === "state") state.get("outside");
-  else if (what === "sql") sql.database("embedded").execute("SELECT 1");
-  else if (what === "http") http.get("http://localhost/outside");
+  else if (what === "http") http.get("https://api.invalid/outside");
   else if (what === "publish") publish({ entity: "out", eventType: "Outside" });
   else throw failed("bad-node", `cannot use ${what} outside a step`);
   return null;
@@ -177,7 +208,6 @@ function runActions(node, key) {
     if (status !== 200) throw transient(`HTTP status ${status}`);
   }
   if ("count" in node) state.setJson(node.count, (state.getJson(node.count) ?? 0) + 1);
-  if ("sql" in node) sql.database("embedded").execute(node.sql);
   if ("publish" in node) publish({ entity: "out", eventType: node.publish, json: value });
   if (context.attempt() <= (node.errors ?? 0)) throw new Error(`try ${context.attempt()} fails`);
   if ("fail" in node) throw failed(node.fail);

@@ -8,7 +8,7 @@ from datetime import timedelta
 from typing import Any
 
 import sprag
-from sprag import Failure, Message, WitWorld, context, http, on, sql, state  # noqa: F401 (WitWorld is the export)
+from sprag import Failure, Message, WitWorld, context, http, on, state  # noqa: F401 (WitWorld is the export)
 from sprag.workflow import Cancelled, Restart, Workflow, workflow, workflow_progress
 
 Node = dict[str, Any]
@@ -95,7 +95,7 @@ class Interpreter:
                     value = await self.evaluate(body)
                 return value
             case {"try": body, "catch": fallback}:
-                return await self.attempt(body, fallback)
+                return await self.attempt(body, fallback, rethrow=node.get("rethrow", False))
             case {"status": status}:
                 w.set_status(status)
                 return None
@@ -103,6 +103,10 @@ class Interpreter:
                 return now_millis() - self.began
             case {"random": True}:
                 return await self.check_random()
+            case {"keys": count}:
+                return len({await w.step("key", lambda key: key) for _ in range(count)})
+            case {"mistake": mistake}:
+                return await self.make_mistake(mistake)
             case {"outside": effect}:
                 use_effect(effect)
                 return None
@@ -125,17 +129,32 @@ class Interpreter:
                     await asyncio.wait([task])
         return next(task for task in tasks if task in done).result()
 
-    async def attempt(self, body: Node, fallback: Node) -> Any:
-        kind: str | None
+    async def attempt(self, body: Node, fallback: Node, *, rethrow: bool) -> Any:
         try:
             return await self.evaluate(body)
-        except Cancelled:
-            kind = "cancelled"
-        except Failure as failure:
-            if failure.kind is None:
+        except (Cancelled, Failure) as error:
+            kind = "cancelled" if isinstance(error, Cancelled) else error.kind
+            if kind is None:
                 raise
-            kind = failure.kind
-        return {"error": kind, "then": await self.evaluate(fallback)}
+            then = await self.evaluate(fallback)
+            if rethrow:
+                raise
+            return {"error": kind, "then": then}
+
+    async def make_mistake(self, mistake: str) -> Any:
+        w = self.w
+        match mistake:
+            case "error":
+                raise RuntimeError("the script has a bug")
+            case "nested":
+                return await w.step("nested", lambda _: w.sleep(timedelta(seconds=1)))
+            case "result":
+                return await w.step("result", lambda _: object())
+            case "variable":
+                keys: list[str] = []
+                await w.step("assign", keys.append)
+                return await (w.sleep(timedelta(seconds=1)) if keys else w.step("unassigned", lambda _: None))
+        raise sprag.dead_letter("bad-body", f"unknown mistake: {mistake}")
 
     async def check_random(self) -> bool:
         await self.w.step("draw", lambda _: random.random())
@@ -152,8 +171,6 @@ def run_actions(node: Node, key: str) -> Any:
             raise sprag.transient(f"the server answered {status}")
     if "count" in node:
         state.set_json(node["count"], state.get_json(node["count"], 0) + 1)
-    if "sql" in node:
-        sql.database("embedded").execute(node["sql"])
     if "publish" in node:
         sprag.publish("out", node["publish"], body=json.dumps(node.get("value")), content_type="application/json")
     if context.attempt() <= node.get("errors", 0):
@@ -167,10 +184,8 @@ def use_effect(effect: str) -> None:
     match effect:
         case "state":
             state.get("outside")
-        case "sql":
-            sql.database("embedded").execute("SELECT 1")
         case "http":
-            http.get("http://outside.invalid/")
+            http.get("https://api.invalid/outside")
         case "publish":
             sprag.publish("out", "Outside")
         case _:

@@ -14,6 +14,7 @@ impl Handler for Work {
     const WORKFLOWS: &[Workflow] = &[
         Workflow::new("Script", &script::run).receives(&["Go", "Stop", "Item"]),
         Workflow::new("Other", &script::run).receives(&["Item"]),
+        Workflow::new("SqlScript", &script::run),
     ];
 
     fn handle(message: Message) -> Result<Success, Failure> {

@@ -1,5 +1,7 @@
 //! Evaluates the nodes of a script.
 
+use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -19,7 +21,9 @@ enum Node {
     All { all: Vec<Node> },
     Race { race: Vec<Node> },
     Repeat { repeat: u32, r#do: Box<Node> },
-    Try { r#try: Box<Node>, catch: Box<Node> },
+    Try { r#try: Box<Node>, catch: Box<Node>, rethrow: Option<bool> },
+    Keys { keys: u32 },
+    Mistake { mistake: Mistake },
     Outside { outside: Effect },
     Throw { throw: String },
     Discard { discard: String },
@@ -43,6 +47,15 @@ enum Effect {
     Sql,
     Http,
     Publish,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Mistake {
+    Error,
+    Nested,
+    Result,
+    Variable,
 }
 
 #[derive(Deserialize)]
@@ -106,13 +119,18 @@ impl Script {
                 }
                 Ok(value)
             }
-            Node::Try { r#try, catch } => match self.evaluate(r#try).await {
+            Node::Try { r#try, catch, rethrow } => match self.evaluate(r#try).await {
                 Err(error @ (Error::Failure(Failure::Failed(_)) | Error::Cancelled(_))) => {
                     let then = self.evaluate(catch).await?;
+                    if *rethrow == Some(true) {
+                        return Err(error);
+                    }
                     Ok(json!({ "error": error.kind(), "then": then }))
                 }
                 result => result,
             },
+            Node::Keys { keys } => self.count_keys(*keys).await,
+            Node::Mistake { mistake } => self.make_mistake(mistake).await.map(|()| Value::Null),
             Node::Outside { outside } => Ok(perform(outside).map(|()| Value::Null)?),
             Node::Throw { throw } => Err(Failure::failed(throw, "the script asked for a failure").into()),
             Node::Discard { discard } => w.discard(discard),
@@ -143,6 +161,32 @@ impl Script {
         match signal {
             Some(signal) if !signal.payload().is_empty() => Ok(signal.json()?),
             _ => Ok(Value::Null),
+        }
+    }
+
+    async fn count_keys(&self, count: u32) -> Result<Value, Error> {
+        let mut keys = BTreeSet::new();
+        for _ in 0..count {
+            keys.insert(self.w.step("key", |key| Ok(key.to_owned())).await?);
+        }
+        Ok(json!(keys.len()))
+    }
+
+    async fn make_mistake(&self, mistake: &Mistake) -> Result<(), Error> {
+        let w = &self.w;
+        match mistake {
+            Mistake::Error => Err(std::io::Error::other("the script has a bug").into()),
+            Mistake::Nested => w.step("nested", |_| Ok(w.set_status(&"nested").is_ok())).await.map(drop),
+            Mistake::Result => w.step("result", |_| Ok(BTreeMap::from([((1, 2), 3)]))).await.map(drop),
+            Mistake::Variable => {
+                let has_run = Cell::new(false);
+                w.step("assign", |_| Ok(has_run.replace(true))).await?;
+                if has_run.get() {
+                    w.sleep(Duration::from_secs(1)).await
+                } else {
+                    w.step("unassigned", |_| Ok(())).await
+                }
+            }
         }
     }
 
@@ -185,7 +229,7 @@ fn perform(effect: &Effect) -> Result<(), Failure> {
     match effect {
         Effect::State => _ = state::get("outside")?,
         Effect::Sql => _ = sql::database("embedded").execute("SELECT 1", &[])?,
-        Effect::Http => _ = http::get("http://outside.invalid/").send()?,
+        Effect::Http => _ = http::get("https://api.invalid/outside").send()?,
         Effect::Publish => _ = Outgoing::new("out", "Outside").publish()?,
     }
     Ok(())

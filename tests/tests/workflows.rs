@@ -1,0 +1,5 @@
+//! Workflows in the real process.
+
+mod hosts;
+mod orders;
+mod suite;

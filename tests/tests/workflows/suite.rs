@@ -1,0 +1,49 @@
+//! Runs the scenarios in `guests/workflows` against the handlers of each SDK.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use sprag_tests::{host::Place, random::is_soak};
+
+/// CI repeats these scenarios with duplicates and crashes. The soak repeats all of them.
+const WITH_FAULTS: [&str; 2] = ["steps/sequence.toml", "cancellation/child.toml"];
+
+#[test]
+fn javascript_passes_the_suite() {
+    run_suite(&["workflows-javascript", "workflows-javascript-sql"]);
+}
+
+#[test]
+fn python_passes_the_suite() {
+    run_suite(&["workflows-python", "workflows-python-sql"]);
+}
+
+#[test]
+fn rust_passes_the_suite() {
+    run_suite(&["workflows-rust"]);
+}
+
+fn run_suite(components: &[&str]) {
+    let suite = Path::new(env!("CARGO_MANIFEST_DIR")).join("../guests/workflows");
+    let config = fs::read_to_string(suite.join("sprag.toml")).expect("the suite has a configuration");
+    let handlers: Vec<_> = components.iter().map(|name| (*name, *name)).collect();
+    let place = Place::new(&config, &handlers);
+    let scenarios = suite.join("scenarios");
+    if is_soak() {
+        run_scenarios(&place, &[scenarios], &[]);
+        return;
+    }
+    run_scenarios(&place, &WITH_FAULTS.map(|file| scenarios.join(file)), &[]);
+    run_scenarios(&place, &[scenarios], &["--no-faults"]);
+}
+
+/// `sprag test` fails if a scenario does, or if a path has none.
+fn run_scenarios(place: &Place, paths: &[PathBuf], options: &[&str]) {
+    let mut arguments = vec!["test", "--no-build", "--config", "sprag.toml"];
+    arguments.extend(options);
+    arguments.extend(paths.iter().map(|path| path.to_str().expect("the repository's path is UTF-8")));
+    let ended = place.sprag(&arguments);
+    assert_eq!(ended.code, Some(0), "{}{}", ended.stdout, ended.stderr);
+}
