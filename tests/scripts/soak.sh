@@ -49,7 +49,7 @@ add_soak_filter kills '
   binary(process) & test(/^bank::on_|^crash::whatever_is_killed|^crash_limit::on_service_bus_without_sessions/)
   + binary(process) & test(/^outage::(a_server_that_goes_and_comes|a_password_that_is_wrong)|^reload::under_load/)
   + binary(process) & test(/^repair::races_and_bulk_repair|^walk::a_kill_in_the_middle_of_a_group/)
-  + binary(process) & test(/^workflows::orders::every_order/)
+  + binary(process) & test(/^workflows::orders::(every_order|the_sample_passes)/)
   + binary(process) & test(/^schedules::two_hosts_send_each_time_once|^azure::monitoring_and_listings/)'
 # These have leases of seconds, so only tests that mostly wait run beside them.
 add_soak_filter cluster '

@@ -1,0 +1,396 @@
+//! Workflows in the real process: restarts, new versions, backups, moves and erasure.
+//!
+//! Every test runs the Rust handler of `guests/workflows`, whose README describes the scripts.
+
+#![allow(clippy::unwrap_used, reason = "a failing helper fails its test")]
+
+use std::fs;
+
+use serde_json::{Value, json};
+use sprag_core::ids::Digest;
+use sprag_testkit::databases::migrated_database;
+use sprag_tests::{
+    flow,
+    host::{Answer, Ended, Host, PATIENCE, Place, guest, until},
+};
+
+const HANDLER: &str = "workflows-rust";
+const COMMON: &str = r#"
+host.console = "127.0.0.1:0"
+handler.work = { limits.time = "1h", grant = ["state", "sql:embedded", "http:127.0.0.1"] }
+"#;
+/// The handler imports SQL, and that grant needs this inbox.
+const ENDPOINT: &str = "endpoint = [{ name = 'work', queries = ['Progress'], inbox.mode = 'transaction' }]\n";
+
+fn project(settings: &str) -> Place {
+    Place::new(&format!("{COMMON}{ENDPOINT}{settings}"), &[(HANDLER, "work")])
+}
+
+fn postgres_config(sql_role: &str) -> String {
+    let store = format!("store.db = {{ kind = 'postgres', url = 'file:database.txt', sql_role = '{sql_role}' }}");
+    format!("{COMMON}{ENDPOINT}host.engine = 'db'\n{store}").replace("sql:embedded", "sql:db")
+}
+
+fn sprag(place: &Place, line: &str) -> Ended {
+    place.sprag(&Vec::from_iter(line.split(' ')))
+}
+
+fn original() -> Vec<u8> {
+    fs::read(guest(HANDLER)).unwrap()
+}
+
+/// A version whose `random` node names its second step `recall` instead of `record`.
+fn renamed() -> Vec<u8> {
+    let mut component = original();
+    for start in 0..component.len() {
+        if component[start..].starts_with(b"record") {
+            component[start..start + 6].copy_from_slice(b"recall");
+        }
+    }
+    component
+}
+
+/// The same code with another digest, because a custom section is appended.
+fn with_section(mut component: Vec<u8>, number: u8) -> Vec<u8> {
+    component.extend([0, 3, 1, b'v', number]);
+    component
+}
+
+fn digest(component: &[u8]) -> String {
+    Digest::of(component).to_string()
+}
+
+fn deploy(place: &Place, component: &[u8], flags: &[&str]) -> Ended {
+    fs::write(place.path().join("work.wasm"), component).unwrap();
+    place.sprag(&[&["deploy", "work.wasm"][..], flags].concat())
+}
+
+/// The numbers of the stored versions, newest first.
+fn stored_versions(host: &Host) -> Vec<u64> {
+    let history = host.get("/api/handlers/work/history");
+    history["versions"].as_array().unwrap().iter().map(|version| version["number"].as_u64().unwrap()).collect()
+}
+
+fn go() -> Value {
+    json!({ "receive": ["Go"] })
+}
+
+/// Its journal fits only the versions that give the `random` node's steps the same names.
+fn fragile() -> Value {
+    json!({ "seq": [{ "random": true }, go()] })
+}
+
+/// The call's id is the session, so a repeat waits for the same workflow.
+fn call(host: &Host, session: &str, script: &Value, timeout: &str) -> Answer {
+    let path = format!("/api/call/work?type=Script&session={session}&timeout={timeout}");
+    host.api().post(&path, session, script).unwrap()
+}
+
+fn progress(host: &Host, session: &str) -> Value {
+    host.api().post(&format!("/api/query/work?type=Progress&session={session}"), session, &json!({})).unwrap().ok()
+}
+
+/// Starts the workflows with calls, and returns when all of them wait for `Go`.
+fn start(host: &Host, workflows: &[(&str, Value)]) {
+    for (session, script) in workflows {
+        assert_eq!(call(host, session, script, "1ms").status, 202, "{}", host.log());
+    }
+    for (session, _) in workflows {
+        until(&format!("{session} waits for Go"), PATIENCE, || {
+            (progress(host, session)["waitingFor"] == json!(["receive Go"])).then_some(())
+        });
+    }
+}
+
+/// Returns when the signal is stored in its workflow.
+fn signal(host: &Host, session: &str, event_type: &str, body: &str) {
+    let id = format!("{session}-{event_type}-{}", &digest(body.as_bytes())[..8]);
+    host.send("work", &[json!({ "id": id, "session": session, "type": event_type, "body": { "text": body } })]);
+    host.outcome(&id, "completed");
+}
+
+/// Sends `Go`, and returns the result that the starting call gets.
+fn finish(host: &Host, session: &str) -> Value {
+    signal(host, session, "Go", "go");
+    let answer = call(host, session, &json!({}), "50s");
+    assert_eq!(answer.status, 200, "{answer:?}\n{}", host.log());
+    answer.json
+}
+
+/// Sends `Go`, and returns the digest of the version on which the workflow ends.
+fn finishing_version(host: &Host, session: &str) -> String {
+    finish(host, session);
+    let turns = host.items(&format!("/api/events?session={session}&type=Script.continue&limit=1"));
+    turns[0]["digest"].as_str().unwrap().to_owned()
+}
+
+/// Waits for `Go` with a journal of several parts, and then receives two `Item` signals. Its steps count under `key`.
+fn long_script(key: &str, text: &str) -> Value {
+    let step = json!({ "step": "count", "count": key, "value": text.repeat(200) });
+    let item = json!({ "receive": ["Item"] });
+    json!({ "seq": [{ "status": text }, { "repeat": 6, "do": step }, go(), item, item] })
+}
+
+fn start_with_kept_signals(host: &Host, session: &str, text: &str) {
+    start(host, &[(session, long_script(session, text))]);
+    signal(host, session, "Item", &format!("first {text}"));
+    signal(host, session, "Item", &format!("second {text}"));
+}
+
+fn assert_finishes_with_kept_signals(host: &Host, session: &str, text: &str) {
+    let signals = ["go".to_owned(), format!("first {text}"), format!("second {text}")].map(|it| json!({ "text": it }));
+    assert_eq!(finish(host, session), json!([null, text.repeat(200), signals[0], signals[1], signals[2]]));
+    let count = host.get(&format!("/api/state/value?endpoint=work&key={session}"));
+    assert_eq!(count["value"], "6", "no step ran again");
+}
+
+#[test]
+fn a_call_gets_the_result_after_a_restart() {
+    let place = project("");
+    let host = place.run();
+    start_with_kept_signals(&host, "a", "some text");
+    host.kill();
+    assert_finishes_with_kept_signals(&place.run(), "a", "some text");
+}
+
+#[test]
+fn an_unfit_workflow_keeps_its_version_until_it_ends() {
+    let place = project("");
+    let host = place.run();
+    start(&host, &[("unfit", fragile()), ("fit-1", go()), ("fit-2", go())]);
+
+    let report = deploy(&place, &renamed(), &[]).done().stdout;
+    assert!(report.contains("running workflows: 2 move to this version, 1 stay on their own"), "{report}");
+    let difference = "first difference, in Script of session \"unfit\": \
+                      after `step draw`, the journal has `step record`, but the function has `step recall`";
+    assert!(report.contains(difference), "{report}");
+    assert_eq!(finishing_version(&host, "fit-1"), digest(&renamed()));
+
+    // These have no workflow at all, and compile quickly.
+    let noop = fs::read(guest("test-noop")).unwrap();
+    for number in 3..=12 {
+        deploy(&place, &with_section(noop.clone(), number), &["--no-wait"]).done();
+    }
+    deploy(&place, &with_section(renamed(), 13), &[]).done();
+    let newest: [u64; 10] = [13, 12, 11, 10, 9, 8, 7, 6, 5, 4];
+    let with_first = [&newest[..], &[1]].concat();
+    until("versions 2 and 3 are purged", PATIENCE, || (stored_versions(&host) == with_first).then_some(()));
+
+    // Only the engine has the first version now.
+    host.kill();
+    fs::remove_file(place.handler("work")).unwrap();
+    let host = place.run();
+    assert_eq!(finishing_version(&host, "fit-2"), digest(&with_section(renamed(), 13)));
+    assert_eq!(finishing_version(&host, "unfit"), digest(&original()));
+
+    // A host searches for unused versions when it starts, after each switch, and hourly.
+    host.kill();
+    let host = place.run();
+    until("version 1 is purged", PATIENCE, || (stored_versions(&host) == newest).then_some(()));
+}
+
+#[test]
+fn a_rollback_moves_only_the_workflows_that_fit() {
+    let place = project("");
+    let host = place.run();
+    deploy(&place, &renamed(), &[]).done();
+    start(&host, &[("unfit", fragile()), ("fit", go())]);
+
+    let report = sprag(&place, "rollback work").done().stdout;
+    assert!(report.contains("running workflows: 1 move to this version, 1 stay on their own"), "{report}");
+    assert!(report.contains("the journal has `step recall`, but the function has `step record`"), "{report}");
+    assert_eq!(finishing_version(&host, "fit"), digest(&original()));
+    assert_eq!(finishing_version(&host, "unfit"), digest(&renamed()));
+}
+
+/// Returns a session that the canary serves, once it is active.
+fn canary_session(host: &Host, prefix: &str) -> String {
+    let mut number = 0;
+    until("the canary serves a session", PATIENCE, || {
+        number += 1;
+        let session = format!("{prefix}-{number}");
+        let id = format!("probe-{session}");
+        host.send("work", &[json!({ "id": id, "session": session, "type": "Other", "body": { "seq": [] } })]);
+        (host.outcome(&id, "completed")["digest"] == digest(&renamed())).then_some(session)
+    })
+}
+
+#[test]
+fn a_canary_takes_the_workflows_that_fit_and_keeps_its_own_after_a_withdrawal() {
+    let place = project("");
+    let host = place.run();
+    // The canary gets nearly every session, so it gets at least one of each kind.
+    let unfit = ["unfit-1", "unfit-2", "unfit-3", "unfit-4"];
+    let fit = ["fit-1", "fit-2", "fit-3", "fit-4"];
+    start(&host, &unfit.map(|session| (session, fragile())));
+    start(&host, &fit.map(|session| (session, go())));
+
+    let report = deploy(&place, &renamed(), &["--canary", "99%"]).done().stdout;
+    assert!(report.contains("running workflows: 4 fit this version, 4 do not"), "{report}");
+    let unfit_on_canary = canary_session(&host, "new-unfit");
+    let fit_on_canary = canary_session(&host, "new-fit");
+    start(&host, &[(unfit_on_canary.as_str(), fragile()), (fit_on_canary.as_str(), go())]);
+    assert!(fit.map(|session| finishing_version(&host, session)).contains(&digest(&renamed())));
+    for session in unfit {
+        assert_eq!(finishing_version(&host, session), digest(&original()), "{session}");
+    }
+
+    sprag(&place, "rollback work --to 1").done();
+    assert_eq!(finishing_version(&host, &fit_on_canary), digest(&original()));
+    assert_eq!(finishing_version(&host, &unfit_on_canary), digest(&renamed()));
+}
+
+#[test]
+fn a_changed_file_takes_only_the_workflows_that_fit() {
+    let place = project("host.watch = true");
+    let host = place.run();
+    start(&host, &[("unfit-1", fragile()), ("unfit-2", fragile()), ("fit", go())]);
+
+    let saved = place.path().join("saved.wasm");
+    fs::write(&saved, renamed()).unwrap();
+    fs::rename(saved, place.handler("work")).unwrap();
+    until("the host has replayed the workflows", PATIENCE, || host.log().contains("kept=2").then_some(()));
+    assert_eq!(finishing_version(&host, "fit"), digest(&renamed()));
+    assert_eq!(finishing_version(&host, "unfit-1"), digest(&original()));
+
+    host.kill();
+    assert_eq!(finishing_version(&place.run(), "unfit-2"), digest(&original()));
+}
+
+#[test]
+fn a_backup_keeps_a_waiting_workflow_and_its_signals() {
+    let place = project("");
+    let host = place.run();
+    start_with_kept_signals(&host, "a", "some text");
+    let backup = place.path().join("backup.db");
+    place.sprag(&["backup", backup.to_str().unwrap()]).done();
+    host.kill();
+
+    let restored = project("");
+    restored.sprag(&["restore", backup.to_str().unwrap()]).done();
+    assert_finishes_with_kept_signals(&restored.run(), "a", "some text");
+}
+
+#[test]
+fn a_move_to_postgresql_keeps_waiting_workflows_with_their_signals_and_versions() {
+    let runtime = flow::runtime();
+    let database = runtime.block_on(migrated_database());
+    let place = project("");
+    let host = place.run();
+    start_with_kept_signals(&host, "a", "some text");
+    start(&host, &[("unfit", fragile())]);
+    deploy(&place, &renamed(), &[]).done();
+    assert_eq!(host.stop(), Some(0));
+
+    let sql_role = runtime.block_on(database.role());
+    fs::write(place.path().join("sprag.toml"), postgres_config(&sql_role)).unwrap();
+    flow::set_url(&place, database.url());
+    sprag(&place, "move").done();
+    fs::remove_dir_all(place.path().join(".sprag")).unwrap();
+    fs::remove_file(place.handler("work")).unwrap();
+    let host = place.run();
+    assert_finishes_with_kept_signals(&host, "a", "some text");
+    assert_eq!(finishing_version(&host, "unfit"), digest(&original()));
+}
+
+/// Whether a file of the data directory contains the text.
+fn is_on_disk(place: &Place, text: &str) -> bool {
+    let paths = fs::read_dir(place.path().join(".sprag")).unwrap().map(|entry| entry.unwrap().path());
+    paths.filter(|path| path.is_file()).any(|path| String::from_utf8_lossy(&fs::read(path).unwrap()).contains(text))
+}
+
+#[test]
+fn forget_leaves_no_trace_of_a_workflow() {
+    let place = project("");
+    let host = place.run();
+    start_with_kept_signals(&host, "ada", "ada@example.com");
+    start_with_kept_signals(&host, "bob", "bob@example.com");
+    assert!(is_on_disk(&place, "ada@example.com"));
+
+    let report = sprag(&place, "forget --session ada --reason request --yes").done().stdout;
+    assert!(report.contains("workflows: 1"), "{report}");
+    assert!(!is_on_disk(&place, "ada@example.com"));
+    for range in ["workflow", "workflow-data"] {
+        assert!(!is_on_disk(&place, &format!("$sprag/call/{range}/ada/")), "{range}");
+        assert!(is_on_disk(&place, &format!("$sprag/call/{range}/bob/")), "{range}");
+    }
+    assert_eq!(progress(&host, "ada"), Value::Null);
+    assert_finishes_with_kept_signals(&host, "bob", "bob@example.com");
+}
+
+#[test]
+fn scans_and_the_state_listing_skip_journals() {
+    let place = project(
+        "queue = [{ name = 'reports' }]\n\
+         handler.scan = { limits.time = '1h', grant = ['state', 'http:127.0.0.1'], config = {} }",
+    );
+    fs::copy(guest("conformance-rust"), place.handler("scan")).unwrap();
+    let host = place.run();
+    start_with_kept_signals(&host, "a", "some text");
+
+    let scans = ["", "$"].map(|prefix| json!({ "op": "state-scan", "prefix": prefix, "after": null, "limit": 1 }));
+    let body = json!({ "steps": scans, "report": "reports" });
+    host.send("work", &[json!({ "id": "scan", "session": "a", "type": "Conformance", "body": body })]);
+    host.outcome("scan", "completed");
+    let reports = host.items("/api/peek?entity=reports");
+    let report: Value = serde_json::from_str(reports[0]["body"].as_str().unwrap()).unwrap();
+    assert_eq!(report["results"], json!([{ "ok": [["a", "6"]] }, { "ok": [] }]));
+
+    let listing = sprag(&place, "state list --json").done().json();
+    let keys: Vec<&Value> = listing["items"].as_array().unwrap().iter().map(|item| &item["key"]).collect();
+    assert_eq!(keys, [&json!("a")], "{listing}");
+}
+
+fn assert_is_refused(place: &Place, reason: &str) {
+    // A host without any handler does not become ready.
+    fs::copy(guest("test-noop"), place.handler("noop")).unwrap();
+    let host = place.run();
+    let refused = deploy(place, &original(), &[]);
+    assert_eq!(refused.code, Some(2), "{refused:?}");
+    assert!(refused.stderr.contains("nothing was changed") && refused.stderr.contains(reason), "{refused:?}");
+    assert_eq!(host.stop(), Some(0));
+
+    fs::write(place.handler("work"), original()).unwrap();
+    let refused = sprag(place, "check");
+    assert_eq!(refused.code, Some(1), "{refused:?}");
+    assert!(refused.stderr.contains(&format!("cannot run the workflow Script of work: {reason}")), "{refused:?}");
+}
+
+#[test]
+fn check_and_deploy_refuse_an_endpoint_without_sessions() {
+    let endpoint = "queue = [{ name = 'work' }]\n\
+                    endpoint = [{ name = 'work', source.queue = 'work', inbox.mode = 'transaction' }]";
+    let place = Place::new(&format!("{COMMON}{endpoint}"), &[]);
+    assert_is_refused(&place, "workflows need a source with sessions");
+}
+
+#[test]
+fn check_and_deploy_refuse_an_endpoint_on_a_remote_broker() {
+    const KEY: &str = "the key of the broker and of the host";
+    const BROKER: &str = r#"
+        host.console = "127.0.0.1:0"
+        embedded.listen = "127.0.0.1:0"
+        embedded.administration = "127.0.0.1:0"
+        embedded.keys = [{ name = "admin", key = "file:key.txt" }]
+        queue = [{ name = "work", requires_session = true }]
+    "#;
+    let broker = Place::new(BROKER, &[]);
+    fs::write(broker.path().join("key.txt"), KEY).unwrap();
+    let _broker_host = broker.run();
+    let ports: Value = serde_json::from_slice(&fs::read(broker.path().join(".sprag/host.json")).unwrap()).unwrap();
+    let (_, administration_port) = ports["administration"].as_str().unwrap().rsplit_once(':').unwrap();
+    let remote = format!(
+        "host.control_key = 'file:key.txt'\n\
+         servicebus.remote = {{ connection = 'file:connection.txt', administration_port = {administration_port} }}\n\
+         [[endpoint]]\nname = 'work'\nsource = {{ transport = 'remote', queue = 'work' }}\n\
+         single_host = true\ninbox.mode = 'transaction'"
+    );
+    let place = Place::new(&format!("{COMMON}{remote}"), &[]);
+    fs::write(place.path().join("key.txt"), KEY).unwrap();
+    let address = ports["amqp"].as_str().unwrap();
+    let connection =
+        format!("Endpoint=sb://{address};SharedAccessKeyName=admin;SharedAccessKey={KEY};UseDevelopmentEmulator=true");
+    fs::write(place.path().join("connection.txt"), connection).unwrap();
+    sprag(&place, "topology apply").done();
+    assert_is_refused(&place, "workflows need a source and a store on the embedded or the PostgreSQL engine");
+}
