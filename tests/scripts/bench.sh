@@ -12,8 +12,8 @@ run_bench() {
     esac
     shift
   done
-  if [[ -n $language && ! $part =~ ^(reload|restate|calls|job-queues|outgoing|shadow)$ ]]; then
-    die "bench: --language needs --only with reload, restate, calls, job-queues, outgoing or shadow"
+  if [[ -n $language && ! $part =~ ^(reload|restate|calls|job-queues|outgoing|shadow|workflows)$ ]]; then
+    die "bench: --language needs --only with reload, restate, calls, job-queues, outgoing, shadow or workflows"
   fi
   if [ "$part" = clients ]; then
     install_tools libssl
@@ -24,7 +24,7 @@ run_bench() {
   sprag="$target/dist/sprag"
   local amqp='ready|send|batches|receive|crowd' inbox='coalescing|purge|hosts' languages='reload|restate|calls'
   local shapes='servicebus|backlog|recording|shadow|outgoing|job-queues|rabbitmq|scale-out|million|steady|refusals'
-  shapes+='|large|flow|limits|maintenance|install'
+  shapes+='|large|flow|limits|maintenance|workflows|install'
   local bench=(cargo bench --profile dist --workspace --bench) tools=(compilers)
   [[ ! $part =~ ^(|inbox-cost|$inbox|$shapes)$ ]] || tools+=(postgresql)
   [[ ! $part =~ ^(|rabbitmq|steady)$ ]] || tools+=(rabbitmq)
