@@ -53,6 +53,9 @@ impl random::Host for RunState {
     }
 
     fn get_random_u64(&mut self) -> Result<u64> {
+        if let Some(workflow) = &mut self.workflow {
+            workflow.note_random_word();
+        }
         self.random_u64(Stream::Secure)
     }
 }

@@ -138,8 +138,7 @@ fn dismiss(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Commit {
     if !known.answer.outcome.as_ref().is_some_and(is_unchanged) {
         return build::ignore(rules, arrival, known, "the event has changed since its caller saw it fail");
     }
-    let reason = "the workflow that called it handles the failure".to_owned();
-    resolve(rules, arrival, known, Outcome::Skipped, Some(reason), "dismissed")
+    resolve(rules, arrival, known, Outcome::Skipped, Some(workflows::DISMISSED.to_owned()), "dismissed")
 }
 
 /// A late completion is accepted while the event still blocks (P14).

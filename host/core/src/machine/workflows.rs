@@ -14,6 +14,9 @@ use crate::{
     workflow::{Caller, StoredWorkflow, Turn, control::Control, keys},
 };
 
+/// The reason of an event that its caller has dismissed.
+pub(super) const DISMISSED: &str = "the workflow that called it handles the failure";
+
 /// The slot of the workflow whose wake or answer a delivery may decide. Pass its record as [`Known::workflow`].
 pub fn workflow_slot<'a>(arrival: &'a Arrival, state: &'a SessionState) -> Option<&'a str> {
     let event_id: &EventId = match arrival.kind {
@@ -83,7 +86,8 @@ fn follow_event(write: &mut StoreWrite, rules: &Rules, known: &Known<'_>, stored
         }
         Outcome::Skipped if line.kind == HistoryKind::Action => {
             turn.dismiss_all(&rules.seal);
-            turn.abort(own_failure(call::kind::SKIPPED), &cause);
+            let dismissed = workflow.failure.clone().filter(|_| event.reason.as_deref() == Some(DISMISSED));
+            turn.abort(dismissed.unwrap_or_else(|| own_failure(call::kind::SKIPPED)), &cause);
         }
         Outcome::DeadLettered | Outcome::Unsupported => turn.abort(own_failure(event.outcome.name()), &cause),
         _ => return,

@@ -159,6 +159,7 @@ impl WorkflowFunction for ComponentFunction {
             started_at: moment.at,
             generator: Generator::new(seed),
             has_drawn_bulk: false,
+            drawn_words: 0,
             reports: report_sender,
             directives: directive_receiver,
         }));

@@ -97,6 +97,7 @@ impl RunState {
     /// Suspends the guest until the worker has decided how it continues.
     async fn exchange(&mut self, yielded: Yielded) -> Result<wit::Instruction> {
         let Some(workflow) = &mut self.workflow else { bail!("no workflow is running") };
+        workflow.drawn_words = 0;
         let report = Report { yielded, has_drawn_bulk: workflow.has_drawn_bulk };
         ensure!(workflow.reports.send(report).is_ok(), "the workflow's turn has ended");
         Ok(match workflow.directives.recv().await.unwrap_or(Directive::Stop) {

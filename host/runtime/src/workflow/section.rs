@@ -49,6 +49,8 @@ pub(crate) struct WorkflowState {
     /// Serves the function. Each step has the run's own generator.
     pub(crate) generator: Generator,
     pub(crate) has_drawn_bulk: bool,
+    /// The secure 64-bit numbers that the present section has drawn.
+    pub(crate) drawn_words: usize,
     pub(crate) reports: mpsc::UnboundedSender<Report>,
     pub(crate) directives: mpsc::UnboundedReceiver<Directive>,
 }
@@ -69,5 +71,11 @@ impl WorkflowState {
 
     pub(crate) fn note_random(&mut self, bytes: usize) {
         self.has_drawn_bulk |= bytes >= BULK_BYTES;
+    }
+
+    /// Rust's `getrandom` fills a seed one word at a time.
+    pub(crate) fn note_random_word(&mut self) {
+        self.drawn_words += 1;
+        self.note_random(self.drawn_words * size_of::<u64>());
     }
 }

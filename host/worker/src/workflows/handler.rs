@@ -27,7 +27,7 @@ use crate::{handlers::Handler, timers::not_run};
 
 /// What a message is to its workflows.
 pub(super) enum Role {
-    Start(StartRole),
+    Start(Box<StartRole>),
     /// One recipient for each record.
     Signal(Vec<Recipient>),
     Wake {

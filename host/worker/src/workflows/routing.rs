@@ -109,8 +109,8 @@ pub(crate) async fn route(
     let facts = WorkflowFacts { records: records.into(), has_slot, runs_no_code };
     let Some(role) = role else { return Ok((selected, facts)) };
     // A workflow must not depend on a component that a deployment could take away.
-    if let Role::Start(StartRole { handler, .. }) = &role
-        && !services.handlers.is_stored(handler.name(), handler.digest())
+    if let Role::Start(start) = &role
+        && !services.handlers.is_stored(start.handler.name(), start.handler.digest())
     {
         return Ok((Resolved::NotReady, facts));
     }
@@ -179,12 +179,12 @@ impl Ordinary<'_> {
         if running.is_empty() {
             if let (Some(definition), Resolved::Handler(handler)) = (started, self.selected) {
                 records.push(self.read(session, &definition.event_type).await?);
-                return Ok(Some(Role::Start(StartRole {
+                return Ok(Some(Role::Start(Box::new(StartRole {
                     handler: Arc::clone(handler),
                     event_type: definition.event_type.clone(),
                     caller: self.call.and_then(|call| machine::workflow_caller(self.arrival, call)),
                     limit_key: config.limiter.as_ref().and_then(|it| it.key_of(&self.arrival.message, &config.formats)),
-                })));
+                }))));
             }
             let Some((_, first)) = others.first() else { return Ok(None) };
             let reason = format!("workflow {} has ended in this session", first.workflow);
