@@ -131,8 +131,12 @@ fn crates_know_only_what_the_architecture_says() {
 }
 
 /// Long files, each with the reason why it is one.
-const LONG: [(&str, &str); 2] =
-    [("guests/c/sprag/bindings.c", "generated"), ("guests/conformance/conformance-c/sprag/bindings.c", "a link to it")];
+const LONG: [(&str, &str); 4] = [
+    ("guests/c/sprag/bindings.c", "generated"),
+    ("guests/c/sprag/bindings.h", "generated"),
+    ("guests/conformance/conformance-c/sprag/bindings.c", "a link to it"),
+    ("guests/conformance/conformance-c/sprag/bindings.h", "a link to it"),
+];
 
 #[test]
 fn no_file_is_longer_than_800_lines() {

@@ -283,9 +283,10 @@ async fn steps_count_under_the_key_of_the_start_message() {
 }
 
 async fn assert_refused(bench: Bench, setup: Setup, reason: &str) {
+    let outcome = if setup.sessions { Outcome::Failed } else { Outcome::DeadLettered };
     let fixture = Fixture::start_with(bench, setup, three_steps).await;
     fixture.send("o", "start", ORDER, "").await;
-    fixture.world.until_outcome("start", Outcome::Failed).await;
+    fixture.world.until_outcome("start", outcome).await;
     let failure = fixture.world.row("start").await.and_then(|row| row.outcome.error).expect("it has an error");
     assert_eq!(failure.kind, kind::UNAVAILABLE);
     assert!(failure.text.contains(reason), "{failure:?}");
