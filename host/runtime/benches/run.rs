@@ -175,9 +175,9 @@ mod bare {
         inline: "
             package sprag:bench;
             world everything {
-                include sprag:handler/handler@0.1.3;
-                import sprag:handler/state@0.1.3;
-                import sprag:handler/config@0.1.3;
+                include sprag:handler/handler@0.1.4;
+                import sprag:handler/state@0.1.4;
+                import sprag:handler/config@0.1.4;
             }
         ",
         path: "../../wit",
@@ -185,7 +185,7 @@ mod bare {
         exports: { default: async },
     });
 
-    use sprag::handler::{config, context, envelope, log, outgoing, state, types};
+    use sprag::handler::{config, context, envelope, log, outgoing, state, types, workflow};
 
     pub(super) struct State {
         limits: StoreLimits,
@@ -208,6 +208,9 @@ mod bare {
             String::new()
         }
         fn attempt(&mut self) -> u32 {
+            1
+        }
+        fn delivery_count(&mut self) -> u32 {
             1
         }
         fn remaining(&mut self) -> u64 {
@@ -243,6 +246,26 @@ mod bare {
         }
         fn schedule(&mut self, _: outgoing::OutgoingMessage, _: u64) -> Result<String, outgoing::PublishError> {
             Ok(String::new())
+        }
+        fn publish_request(
+            &mut self,
+            _: outgoing::OutgoingMessage,
+            _: outgoing::ReplyAddress,
+            _: Option<u64>,
+        ) -> Result<String, outgoing::PublishError> {
+            Ok(String::new())
+        }
+    }
+    impl workflow::Host for State {
+        fn declare(&mut self, _: String, _: Vec<String>) {}
+        fn next(&mut self, _: Vec<workflow::Command>) -> workflow::Instruction {
+            panic!("the bare benchmark host runs no workflows")
+        }
+        fn end_step(&mut self, _: workflow::StepResult) -> workflow::Instruction {
+            panic!("the bare benchmark host runs no workflows")
+        }
+        fn get_progress(&mut self, _: String) -> Option<workflow::Progress> {
+            None
         }
     }
     impl config::Host for State {
