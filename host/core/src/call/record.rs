@@ -175,8 +175,14 @@ impl Record {
         value.push(b'\n');
         value.extend_from_slice(self.reply.as_ref().map_or(&[][..], |reply| &reply.body[..]));
         let may_be_lost = self.progress == Progress::Waiting(CallStatus::Pending) && !self.is_workflow;
-        let expires = !self.is_unresolved() || may_be_lost;
+        let expires = (!self.is_unresolved() && !self.can_be_dismissed()) || may_be_lost;
         StateWrite { key, value: Some(value.into()), ttl: expires.then_some(retention) }
+    }
+
+    /// Whether a calling workflow has been told of a repairable failure. It may ask for the final answer at any time.
+    pub(crate) fn can_be_dismissed(&self) -> bool {
+        let is_repairable = matches!(self.progress, Progress::Failed { outcome, .. } if outcome != Outcome::Skipped);
+        is_repairable && self.return_to.is_some()
     }
 
     /// The message that tells a calling workflow the answer. `None` for other callers, and while there is no answer.

@@ -131,11 +131,18 @@ fn skip(rules: &Rules, arrival: &Arrival, known: &Known<'_>, action: &Action) ->
 
 /// Skips a failed call for the workflow that sent it, unless the event has run again since that failure.
 fn dismiss(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Commit {
-    let is_unchanged = |stored: &StoredOutcome| {
-        matches!(stored.outcome, Outcome::Failed | Outcome::DeadLettered | Outcome::Unsupported)
-            && stored.attempts.saturating_add(1) == arrival.follows
+    let is_unchanged = match &known.answer.outcome {
+        Some(StoredOutcome { outcome, attempts, .. }) => {
+            matches!(outcome, Outcome::Failed | Outcome::DeadLettered | Outcome::Unsupported)
+                && attempts.saturating_add(1) == arrival.follows
+        }
+        // A dead letter's event is purged with the history, but its call's record stays.
+        None => {
+            let record = known.call.and_then(|call| call.record.as_ref());
+            record.is_some_and(|record| record.can_be_dismissed() && record.event_id == arrival.event_id)
+        }
     };
-    if !known.answer.outcome.as_ref().is_some_and(is_unchanged) {
+    if !is_unchanged {
         return build::ignore(rules, arrival, known, "the event has changed since its caller saw it fail");
     }
     resolve(rules, arrival, known, Outcome::Skipped, Some(workflows::DISMISSED.to_owned()), "dismissed")

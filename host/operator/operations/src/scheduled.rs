@@ -68,8 +68,8 @@ impl ScheduledMessages for ScheduledMessageService {
                 let text = "this message resumes a session that is backing off; skip the waiting event instead";
                 return Err(Error::Conflict(text.to_owned()));
             }
-            if arrival.kind == MessageType::Event && matches!(Control::of(&arrival.message), Some(Control::Wake { .. }))
-            {
+            let is_wake = matches!(Control::of(&arrival.message), Some(Control::Wake { .. }));
+            if is_wake && matches!(arrival.kind, MessageType::Event | MessageType::Retry) {
                 let text = format!("this message continues a workflow; to end that, send its session a {CANCEL_TYPE}");
                 return Err(Error::Conflict(text));
             }

@@ -559,9 +559,12 @@ async fn dead_letters_are_forwarded() {
         assert_eq!(letter.message.message_id, Some(id.into()));
         assert_eq!(letter.message.text_property(property::DEAD_LETTER_REASON), Some(reason));
         assert_eq!(letter.message.rare.as_ref().unwrap().dead_letter_source, Some(name(source)));
+        assert_eq!(letter.message.property(property::WORKFLOW), None);
         settle(engine, "letters", &letter, Settle::Complete).await;
     };
-    send(&engine, "q", message("1")).await;
+    let mut call = message("1");
+    call.set_property(property::WORKFLOW, Value::string("a return address"));
+    send(&engine, "q", call).await;
     let got = take(&engine, "q").await;
     settle(&engine, "q", &got, dead_letter()).await;
     check(&engine, "1", "Q", "broken").await;

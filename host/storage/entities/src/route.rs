@@ -5,7 +5,10 @@
 
 use std::time::Duration;
 
-use sprag_core::{message::Message, time::Timestamp};
+use sprag_core::{
+    message::{Message, property},
+    time::Timestamp,
+};
 use sprag_transport::Error;
 
 use crate::{EntityIndex, EntityKind, EntitySpec, MAX_HOPS, Prepared, Topology, Unmatched, filter, name_the_reason};
@@ -254,6 +257,8 @@ impl<'a> Router<'a> {
             return Ok(false);
         }
         let mut message = Message { scheduled_for: None, ..message.clone() };
+        // The handler of the target must not answer a workflow's call in the callee's place.
+        message.properties.remove(property::WORKFLOW);
         name_the_reason(&mut message, reason, description);
         message.rare_mut().dead_letter_source.get_or_insert_with(|| source.spec.name.clone());
         let mut message = Prepared::exact(message)?;

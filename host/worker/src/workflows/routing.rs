@@ -86,6 +86,8 @@ pub(crate) async fn route(
     let has_slot = !records.is_empty();
     let role = match (control, session) {
         _ if !may_run || arrival.decoded.malformed.is_some() => None,
+        // It must stay repairable, because its workflow continues once the configuration is restored.
+        (Some(Control::Wake { .. } | Control::Answer { .. }), None) => Some(unavailable(services)),
         (Some(Control::Wake { .. }), _) => {
             Some(Role::Wake { is_resubmission: arrival.kind == MessageType::Resubmission })
         }
@@ -155,8 +157,7 @@ impl Ordinary<'_> {
         let signal_of = |definition: &Definition| names.iter().find(|name| definition.receives.contains(name));
         let Some(session) = session else {
             let is_workflows = started.is_some() || own.iter().any(|definition| signal_of(definition).is_some());
-            let text = self.services.unsupported.unwrap_or("a workflow's messages need a session");
-            return Ok(is_workflows.then(|| Role::Ended(End::failed(kind::UNAVAILABLE, text))));
+            return Ok(is_workflows.then(|| unavailable(self.services)));
         };
         let stored = self.services.handlers.stored_workflows(&config.name);
         let known = own.iter().chain(stored.iter().flat_map(|stored| stored.iter()));
@@ -205,4 +206,9 @@ impl Ordinary<'_> {
     async fn read(&self, session: &SessionId, event_type: &EventType) -> Result<StoredWorkflow, Error> {
         self.services.records().read(keys::record(session, &keys::slot(event_type))).await
     }
+}
+
+fn unavailable(services: &WorkflowServices) -> Role {
+    let text = services.unsupported.unwrap_or("a workflow's messages need a session");
+    Role::Ended(End::failed(kind::UNAVAILABLE, text))
 }

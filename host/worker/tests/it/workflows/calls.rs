@@ -1,5 +1,13 @@
 //! A workflow, its caller and its callees when one of them fails, is skipped or is cancelled.
 
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
 use sprag_core::{
     action::{ActionKind, ActionState},
     call,
@@ -7,14 +15,15 @@ use sprag_core::{
     workflow::{CANCEL_TYPE, Ending, Phase, Wait, Workflow, kind},
 };
 use sprag_store::query::{EventFilter, Page};
+use sprag_worker::InboxConfig;
 
 use super::{
-    fixture::{BROKEN, Fixture, PLAIN, completed, error_kind, final_answer},
+    fixture::{BROKEN, Fixture, PLAIN, POISON, completed, error_kind, final_answer},
     on_atomic_engines,
 };
 use crate::{
     fake_workflow::{Context, INVOICE, ORDER, Raised, SHIPMENT, returned},
-    world::{Bench, HOUR, until},
+    world::{Bench, HOUR, Setup, until},
 };
 
 on_atomic_engines! {
@@ -29,7 +38,10 @@ on_atomic_engines! {
     a_cancelled_plain_callee_is_dismissed_when_it_fails
 }
 
-crate::bench::on_bench! { one_clock Embedded: one_resubmission_calls_a_skipped_callee_again }
+crate::bench::on_bench! { virtual_time Embedded:
+    one_resubmission_calls_a_skipped_callee_again
+    a_dead_letter_can_be_dismissed_after_the_retention
+}
 
 /// An order that pays while its shipment sleeps, and would compensate a cancellation.
 async fn order_with_shipment(context: Context) -> Result<Ending, Raised> {
@@ -227,5 +239,31 @@ async fn one_resubmission_calls_a_skipped_callee_again(bench: Bench) {
     fixture.resubmit(&caller).await;
     assert_eq!(fixture.until_ended("o").await, completed("invoiced"));
     assert_eq!(fixture.distinct_keys(), 2);
+    fixture.world.end().await;
+}
+
+async fn a_dead_letter_can_be_dismissed_after_the_retention(bench: Bench) {
+    const RETENTION: Duration = Duration::from_secs(15);
+    let catches = Arc::new(AtomicBool::new(false));
+    let shared = Arc::clone(&catches);
+    let setup = Setup { remembers: InboxConfig { retention: RETENTION, ..InboxConfig::default() }, ..Setup::default() };
+    let fixture = Fixture::start_with(bench, setup, move |context| {
+        let catches = Arc::clone(&shared);
+        async move {
+            match context.call(INVOICE, "invoice", POISON).await {
+                Err(Raised::Failed(failure)) if catches.load(Ordering::SeqCst) => Ok(returned(&failure.kind)),
+                result => result.map(|_| returned("invoiced")),
+            }
+        }
+    })
+    .await;
+    fixture.send("o", "start", ORDER, "").await;
+    let caller = fixture.until_event("o", Outcome::Failed).await;
+    tokio::time::sleep(2 * RETENTION).await;
+
+    catches.store(true, Ordering::SeqCst);
+    fixture.resubmit(&caller).await;
+    assert_eq!(fixture.until_ended("o").await, completed(POISON));
+    fixture.until_event("invoice", Outcome::Skipped).await;
     fixture.world.end().await;
 }

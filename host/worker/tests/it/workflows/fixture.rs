@@ -35,6 +35,8 @@ use crate::{
 pub(super) const BROKEN: &str = "broken";
 /// Stands for the plain handler among the steps, and is also its reply.
 pub(super) const PLAIN: &str = "invoice";
+/// A body that the plain handler dead-letters, and the reason that it gives.
+pub(super) const POISON: &str = "poison";
 
 type Function = Box<dyn Fn(Context) -> BoxFuture<'static, Result<Ending, Raised>> + Send + Sync>;
 
@@ -60,6 +62,9 @@ impl Recorder {
     }
 
     async fn run_plain(self: Arc<Self>, input: RunInput) -> (End, UnitOfWork) {
+        if input.message.body == Body::Data(POISON.into()) {
+            return (End::DeadLetter { reason: POISON.to_owned(), text: String::new() }, UnitOfWork::default());
+        }
         match self.run(PLAIN, input.source.clone(), &input).await {
             Ok(mut unit) => {
                 let reply = Message { body: Body::Data(PLAIN.into()), ..Message::default() };
