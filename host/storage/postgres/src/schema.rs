@@ -37,9 +37,9 @@ const STEPS: [&str; VERSION as usize] = [
     include_str!("schema_v4.sql"),
     include_str!("schema_v5.sql"),
     concat!(include_str!("schema_v6.sql"), include_str!("engine/queues.sql"), include_str!("engine/routing.sql")),
-    concat!(include_str!("schema_v7.sql"), include_str!("sequences.sql"), include_str!("engine/send.sql")),
+    concat!(include_str!("schema_v7.sql"), include_str!("sequences.sql")),
     include_str!("schema_v8.sql"),
-    include_str!("schema_v9.sql"),
+    concat!(include_str!("schema_v9.sql"), include_str!("engine/send.sql")),
 ];
 
 /// `sprag_schema`, which tells the version of the rest.

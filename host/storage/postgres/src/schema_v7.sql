@@ -1,4 +1,4 @@
--- Version 7, with sequences.sql and engine/send.sql. Hosts of version 6 can ignore all of it.
+-- Version 7, with sequences.sql. Hosts of version 6 can ignore all of it.
 
 -- A staged message that could not be routed stays in the table, so that the others can go on.
 --

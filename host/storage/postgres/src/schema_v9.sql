@@ -1,4 +1,5 @@
--- Version 9: finds the hosts that have died, and their claims. Hosts of version 8 can ignore all of it.
+-- Version 9, with engine/send.sql: finds the hosts that have died, and their claims. Hosts of version 8 can ignore all
+-- of it.
 
 -- A host that holds the advisory lock with its number for as long as it lives. A restart of the server releases all
 -- locks, so a row counts only until then: a crash or failover empties the unlogged table, and a clean restart changes

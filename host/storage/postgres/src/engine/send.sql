@@ -97,7 +97,7 @@ BEGIN
       WHEN key IN (
         'InboxMessageId', 'BlockedByMessageId', 'OriginalSessionId', 'DeferralSequence', 'RetryCount', 'SpragActionId',
         'SpragPlace', 'SpragHops', 'SpragSignal', 'SpragTimer', 'SpragCall', 'SpragRequestId', 'SpragSignature',
-        'DeadLetterReason', 'DeadLetterErrorDescription'
+        'SpragWorkflow', 'DeadLetterReason', 'DeadLetterErrorDescription'
       ) OR key = 'MessageType' AND value #>> '{}' IN (
         'RetryRequest', 'ResubmissionRequest', 'SkipRequest', 'HandoffCompletedRequest', 'HandoffFailedRequest',
         'HandoffExpired', 'SkipSessionRequest', 'MendSessionRequest', 'ProcessDeferredRequest'

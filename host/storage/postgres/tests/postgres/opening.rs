@@ -213,7 +213,7 @@ async fn a_missing_or_invalid_correlation_index_is_built_in_the_background() {
 
 /// Release 0.2.0 created `sprag_send` in step 6.
 #[tokio::test]
-async fn step_7_replaces_sprag_send_and_keeps_its_grants() {
+async fn an_upgrade_replaces_sprag_send_and_keeps_its_grants() {
     let released = "CREATE FUNCTION sprag_send(destination text, body anycompatible, type text = NULL, \
         session text = NULL, id text = NULL, properties jsonb = NULL, scheduled_for timestamptz = NULL, \
         ttl interval = NULL, content_type text = NULL, subject text = NULL, correlation_id text = NULL, \

@@ -66,7 +66,8 @@ impl Fixture {
     async fn create_version_8(&self) {
         let script = schema_sql(0).expect("version 0 is known");
         let steps = script.split_once("-- Version 9").expect("the script has step 9").0;
-        self.run(&format!("{steps} INSERT INTO sprag_schema VALUES (true, 8, 3); COMMIT")).await;
+        let sprag_send = include_str!("../../src/engine/send.sql");
+        self.run(&format!("{steps} {sprag_send} INSERT INTO sprag_schema VALUES (true, 8, 3); COMMIT")).await;
     }
 }
 
