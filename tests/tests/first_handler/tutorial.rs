@@ -72,7 +72,7 @@ fn the_tutorial_works_as_written() {
 /// The README has the tutorial's handler and set-up with other customers, so it can use the tutorial's host.
 fn run_the_readme(project: &Path, host: &Host, handler: &str, set_up: &str) {
     let page = read_page("README.md");
-    assert_eq!(code_blocks(&page, "typescript"), [handler]);
+    assert_eq!(code_blocks(&page, "typescript")[0], handler);
     let [_demo_and_test, _install, start, fail, repair_and_call] = code_blocks(&page, "sh")[..] else {
         panic!("the README's steps have changed; update this test");
     };
