@@ -21,6 +21,7 @@ fn deployments_and_rollbacks_switch_versions_and_are_audited() {
     let deployed = deploy(&place, "round-up", "--label v2.0 --reason rounding");
     let expected = json!({
         "name": "orders", "version": 2, "digest": digest("round-up"), "state": "live", "before": 1, "withdrawn": null,
+        "workflows": null,
     });
     assert_eq!(deployed, expected);
     assert_eq!(process(&host, "a"), digest("round-up"));
