@@ -2176,7 +2176,7 @@ void __component_type_object_force_link_bindings_public_use_in_this_compilation_
   __component_type_object_force_link_bindings();
 }
 
-// The component's type, of the contract with the SHA-256 a1280a6d88fcafa036eaa3245be9aec5ab1a0b72b5a09c33ead2a1610274ca85
+// The component's type, of the contract with the SHA-256 025eea1da2a75e50e7b930066203ad8ee2859a07f28119b899c35dc4b932a533
 
 void __component_type_object_force_link_bindings(void) {}
 

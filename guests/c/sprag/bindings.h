@@ -627,6 +627,7 @@ typedef struct sprag_handler_workflow_command_t {
 
 #define SPRAG_HANDLER_WORKFLOW_COMMAND_OPEN 0
 // The function no longer waits for this operation. A call continues, and its outcome is still delivered.
+// In response to an operation's own failure, it says that nothing awaits that operation yet.
 #define SPRAG_HANDLER_WORKFLOW_COMMAND_ABANDON 1
 // Sets what `get-progress` returns as `status`. At most 64 KiB.
 #define SPRAG_HANDLER_WORKFLOW_COMMAND_SET_STATUS 2

@@ -196,7 +196,11 @@ export class Execution {
       return;
     }
     const { error } = completion;
-    if (!operation.isObserved && !(error instanceof Cancelled)) this.#earlyFailures.set(operation, error);
+    if (!operation.isObserved && !(error instanceof Cancelled)) {
+      this.#earlyFailures.set(operation, error);
+      // The host then leaves a failed callee to an operator, and delivers the failure again later.
+      if (outcome.tag === "failed") this.#commands.push({ tag: "abandon", val: id });
+    }
     operation.settle(({ reject }) => {
       this.#earlyFailures.delete(operation);
       reject(error);

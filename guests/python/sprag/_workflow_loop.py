@@ -108,6 +108,15 @@ class Operation(_Future):
         super().__init__(execution.loop)
         self._execution = execution
         self._id = operation_id
+        self._is_polled = False
+
+    def done(self) -> bool:
+        self._is_polled = True
+        return super().done()
+
+    def _is_observed(self) -> bool:
+        """Whether anything waits for it, or has asked whether it is done."""
+        return self._is_polled or bool(self._callbacks)
 
     def cancel(self, msg: Any = None) -> bool:
         """Abandons the operation: a step is not tried again, and a receive takes no signal. A callee continues."""
@@ -264,6 +273,9 @@ class Execution:
         elif isinstance(outcome, host.Outcome_Received):
             operation.set_result(Message(outcome.value.message, outcome.value.payload))
         elif isinstance(outcome, host.Outcome_Failed):
+            # The host then leaves a failed callee to an operator, and delivers the failure again later.
+            if not operation._is_observed():
+                self._commands.append(host.Command_Abandon(resumption.id))
             operation.set_exception(failed(outcome.value.kind, outcome.value.text))
         elif isinstance(outcome, host.Outcome_Cancelled):
             operation.set_exception(Cancelled(outcome.value))

@@ -78,8 +78,12 @@ async function evaluate(scope, node) {
   }
   if ("sleep" in node) return wait(scope, w.sleep(node.sleep));
   if ("receive" in node) return wait(scope, w.receive(node.receive, { timeout: node.timeout }));
-  if ("call" in node)
-    return wait(scope, w.call(node.call, { type: node.type, session: node.session, json: node.json }));
+  if ("call" in node) return wait(scope, openCall(scope, node));
+  if ("later" in node) {
+    const call = openCall(scope, node.later);
+    await evaluate(scope, node.after);
+    return wait(scope, call);
+  }
   if ("seq" in node) return evaluateInOrder(scope, node.seq);
   if ("all" in node) return Promise.all(node.all.map((/** @type {Node} */ child) => evaluate(scope, child)));
   if ("race" in node) return race(scope, node.race);
@@ -95,6 +99,11 @@ async function evaluate(scope, node) {
   if ("discard" in node) return discard(node.discard);
   if ("restart" in node) return w.restart(node.restart);
   throw failed("bad-node", `unknown node ${JSON.stringify(node)}`);
+}
+
+/** @type {(scope: Scope, node: Node) => Promise<unknown>} */
+function openCall({ w }, { call, type, session, json, cancellable }) {
+  return w.call(call, { type, session, json, cancellable });
 }
 
 /**

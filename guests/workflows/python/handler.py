@@ -80,8 +80,12 @@ class Interpreter:
             case {"receive": event_types}:
                 signal = await w.receive(event_types, timeout=to_delay(node.get("timeout")))
                 return signal.json() if signal and signal.payload() else None
-            case {"call": entity, "type": event_type}:
-                return await w.call(entity, event_type, json=node.get("json"), session_id=node.get("session"))
+            case {"call": _}:
+                return await self.open_call(node)
+            case {"later": later, "after": after}:
+                call = self.open_call(later)
+                await self.evaluate(after)
+                return await call
             case {"seq": nodes}:
                 values = [await self.evaluate(child) for child in nodes]
                 return values[-1] if values and isinstance(values[-1], sprag.Success | Restart) else values
@@ -117,6 +121,15 @@ class Interpreter:
             case {"restart": body}:
                 return w.restart(body)
         raise sprag.dead_letter("bad-body", f"unknown node: {json.dumps(node)}")
+
+    def open_call(self, node: Node) -> asyncio.Future[Any]:
+        return self.w.call(
+            node["call"],
+            node["type"],
+            json=node.get("json"),
+            session_id=node.get("session"),
+            cancellable=node.get("cancellable", True),
+        )
 
     async def race(self, nodes: list[Node]) -> Any:
         tasks = [asyncio.create_task(self.evaluate(node)) for node in nodes]

@@ -42,6 +42,7 @@ mod signals;
 mod storage;
 mod telemetry;
 pub mod terminal;
+mod workflow_sources;
 
 pub use handlers::{endpoints_for, load_all, unused_settings};
 pub use http::identity_provider;

@@ -12,6 +12,7 @@ use crate::{
 };
 
 pub(crate) const SIGNING_KEY: &str = "signing-key";
+const ADDRESS_KEY: &str = "return-address-key";
 
 pub(crate) fn unavailable(error: impl Display) -> Failure {
     Failure::new(Exit::TryAgain, format!("[host] engine: {error}")).code("SPR0504")
@@ -22,6 +23,12 @@ pub(crate) async fn signing_key(config: &Config, state: Option<&SharedState>) ->
     let has_file = config.host.data.join("control.key").exists();
     let key = if has_file { control_key(config)? } else { random_hex(32).into_bytes() };
     Ok(state.insert(SIGNING_KEY, &key, None).await.map_err(unavailable)?.unwrap_or(key))
+}
+
+/// The key of workflows' return addresses. `state` is in the engine, with the calls that carry them.
+pub(crate) async fn address_key(state: &SharedState) -> Result<String, Failure> {
+    let key = random_hex(32);
+    Ok(state.insert(ADDRESS_KEY, &key, None).await.map_err(unavailable)?.unwrap_or(key))
 }
 
 /// The flight recorder identifies messages by sequence number, so each database needs its own file.

@@ -1,6 +1,6 @@
 //! What a handler's run asks for and what it leaves behind, as values.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -76,8 +76,6 @@ pub struct TurnReport {
     pub notes: Vec<String>,
     /// Scheduled messages that no longer count.
     pub superseded_wakes: Vec<MessageId>,
-    /// The workflow's start message, whose conversation its steps' messages continue.
-    pub start: Option<Arc<Message>>,
 }
 
 impl UnitOfWork {

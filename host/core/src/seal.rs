@@ -11,7 +11,10 @@ use crate::{
 
 /// Signs and checks with the key of `[host] control_key`.
 #[derive(Clone)]
-pub struct Seal(Hmac<Sha256>);
+pub struct Seal {
+    control: Hmac<Sha256>,
+    addresses: Hmac<Sha256>,
+}
 
 impl std::fmt::Debug for Seal {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -34,7 +37,20 @@ const COVERED_WHEN_PARKED: [&str; 3] = [property::DEFERRAL_SEQUENCE, property::P
 
 impl Seal {
     pub fn new(key: &[u8]) -> Self {
-        Self(Hmac::new_from_slice(key).expect("HMAC takes keys of any length"))
+        let control = Hmac::new_from_slice(key).expect("HMAC takes keys of any length");
+        Self { addresses: control.clone(), control }
+    }
+
+    /// Signs workflows' return addresses with a key of their own. Nobody could repair a call that runs without its
+    /// address, so the signature has to outlast a change of the control key.
+    #[must_use]
+    pub fn with_address_key(self, key: &[u8]) -> Self {
+        Self { addresses: Self::new(key).control, ..self }
+    }
+
+    pub(crate) fn sign_address(&self, hash: &MessageId) -> MessageId {
+        let code = self.addresses.clone().chain_update("address:").chain_update(hash.as_str()).finalize();
+        Digest(code.into_bytes().into()).to_string().into()
     }
 
     /// Writes the signature as Base64 text, because Azure Service Bus rejects binary properties.
@@ -54,14 +70,15 @@ impl Seal {
     /// Makes the id of one of the host's messages unpredictable. A sender who used the id first would otherwise turn
     /// that message into a duplicate.
     pub fn conceal(&self, id: &MessageId) -> MessageId {
-        let code = self.0.clone().chain_update("id:").chain_update(id.as_str()).finalize();
+        let code = self.control.clone().chain_update("id:").chain_update(id.as_str()).finalize();
         Digest(code.into_bytes().into()).to_string().into()
     }
 
     /// Takes the place of `source` in [`crate::identity::outgoing_id`], so that the sender of a message cannot predict
     /// the ids of what its handler publishes.
     pub fn id_seed(&self, source: &str) -> String {
-        Digest(self.0.clone().chain_update("seed:").chain_update(source).finalize().into_bytes().into()).to_string()
+        let code = self.control.clone().chain_update("seed:").chain_update(source).finalize();
+        Digest(code.into_bytes().into()).to_string()
     }
 
     /// In constant time.
@@ -76,7 +93,7 @@ impl Seal {
     }
 
     fn code(&self, message: &Message) -> Hmac<Sha256> {
-        let mut mac = self.0.clone();
+        let mut mac = self.control.clone();
         let mut part = |text: Option<&str>| {
             let text = text.unwrap_or_default();
             mac.update(&(text.len() as u64).to_be_bytes());

@@ -6,3 +6,4 @@ pub(crate) mod failures;
 pub(crate) mod kept_calls;
 pub(crate) mod resubmission;
 pub(crate) mod stranded;
+pub(crate) mod workflows;

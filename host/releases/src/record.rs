@@ -158,6 +158,8 @@ impl Release {
             stored.at = version.at;
             stored.migrations = version.migrations;
         }
+        // A host of release 0.3.0 drops this field when it writes the record.
+        stored.workflows = version.workflows;
         stored.label = version.label.or(stored.label.take());
         number
     }

@@ -213,6 +213,7 @@ impl HandlerVersions {
         };
         let resubmitter = Resubmitter {
             registry,
+            router: router.clone(),
             state: store.state().clone(),
             status: status.clone(),
             directory: directory.clone(),

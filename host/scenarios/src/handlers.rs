@@ -77,6 +77,16 @@ impl Handlers for ProbedHandlers {
         self.inner.changes()
     }
 
+    fn stored_workflows(&self, endpoint: &EndpointName) -> Option<Arc<[Definition]>> {
+        let mut definitions = Vec::new();
+        for event_type in self.inner.event_types(endpoint) {
+            if let Resolved::Handler(handler) = self.inner.resolve(endpoint, std::slice::from_ref(&event_type)) {
+                definitions.extend(handler.workflows().iter().filter(|it| it.event_type == event_type).cloned());
+            }
+        }
+        (!definitions.is_empty()).then(|| definitions.into())
+    }
+
     fn wrap_turn(&self, turn: Arc<dyn Handler>) -> Arc<dyn Handler> {
         Arc::new(ProbedHandler { inner: turn, probe: Arc::clone(&self.probe) })
     }

@@ -8,6 +8,7 @@ use sprag_core::{
     message::{Message, Value, property},
     outcome::{Failure, kind},
     run::{Outgoing, UnitOfWork},
+    time::Timestamp,
 };
 use sprag_store::codec;
 
@@ -15,43 +16,50 @@ use crate::{config::EndpointConfig, endpoint::Endpoint};
 
 /// Counts the hop, applies the endpoint's `publish_format`, and checks the result against the broker's limits.
 pub(crate) fn prepare(endpoint: &Endpoint, arrival: &Arrival, unit: &mut UnitOfWork) -> Result<(), Failure> {
-    let formats = &endpoint.config.formats;
-    let start = unit.workflow.as_ref().and_then(|report| report.start.as_ref());
-    let start = start.filter(|_| unit.outgoing.iter().any(|outgoing| !outgoing.message.is_direct()));
-    let decoded_start = start.map(|start| format::decode(start, formats));
-    let cause = Cause {
-        message: start.unwrap_or(&arrival.message),
-        decoded: decoded_start.as_ref().unwrap_or(&arrival.decoded),
-    };
-    for outgoing in &mut unit.outgoing {
-        // Messages caused by a notification are marked, so that they cause no further notifications.
-        if let Some(hook) = arrival.message.property(property::SIGNAL) {
-            outgoing.message.set_property(property::SIGNAL, hook.clone());
-        }
-        // A workflow has counted the hops of its own messages, and has checked the size of its calls.
-        if outgoing.message.is_for_workflow() {
-            continue;
-        }
+    // A workflow's turn has done this at the end of its step, so that the function can catch a refusal.
+    if unit.workflow.is_some() || unit.outgoing.is_empty() {
+        return Ok(());
+    }
+    let cause = Cause { message: &arrival.message, decoded: &arrival.decoded, now: endpoint.now() };
+    prepare_messages(&endpoint.config, &cause, &mut unit.outgoing)
+}
+
+/// The message whose run has published, and which an envelope names as its cause.
+pub(crate) struct Cause<'a> {
+    pub(crate) message: &'a Message,
+    pub(crate) decoded: &'a Decoded,
+    /// When the run ended.
+    pub(crate) now: Timestamp,
+}
+
+pub(crate) fn prepare_messages(
+    config: &EndpointConfig,
+    cause: &Cause<'_>,
+    messages: &mut [Outgoing],
+) -> Result<(), Failure> {
+    for outgoing in messages {
+        inherit_notification_mark(&mut outgoing.message, cause.message);
         let payload_size = outgoing.message.body.len();
         // A timer returns to this endpoint as it is, and the runtime has counted its hop.
         if !outgoing.message.is_timer() {
-            outgoing.message.set_property(property::HOP_COUNT, Value::Long(machine::next_hop(arrival)?));
-            encode(endpoint, &cause, outgoing).map_err(|why| Failure::new(kind::COMPONENT_ERROR, why))?;
+            outgoing.message.set_property(property::HOP_COUNT, Value::Long(machine::next_hop(cause.message)?));
+            encode(config, cause, outgoing).map_err(|why| Failure::new(kind::COMPONENT_ERROR, why))?;
         }
-        check_limits(&endpoint.config, outgoing, payload_size)?;
+        check_limits(config, outgoing, payload_size)?;
     }
     Ok(())
 }
 
-/// The message that an envelope names as its cause.
-struct Cause<'a> {
-    message: &'a Message,
-    decoded: &'a Decoded,
+/// Messages caused by a notification are marked, so that they cause no further notifications.
+pub(crate) fn inherit_notification_mark(message: &mut Message, cause: &Message) {
+    if let Some(hook) = cause.property(property::SIGNAL) {
+        message.set_property(property::SIGNAL, hook.clone());
+    }
 }
 
-fn encode(endpoint: &Endpoint, cause: &Cause<'_>, Outgoing { entity, message }: &mut Outgoing) -> Result<(), String> {
-    let config = &endpoint.config;
-    let Cause { message: cause, decoded: decoded_cause } = *cause;
+fn encode(config: &EndpointConfig, cause: &Cause<'_>, outgoing: &mut Outgoing) -> Result<(), String> {
+    let Outgoing { entity, message } = outgoing;
+    let Cause { message: cause, decoded: decoded_cause, now } = *cause;
     let mut format = config.formats.publish_format;
     if config.nimbus.topic.as_ref() == Some(entity) {
         match format {
@@ -62,7 +70,7 @@ fn encode(endpoint: &Endpoint, cause: &Cause<'_>, Outgoing { entity, message }: 
             _ => {}
         }
     }
-    let context = PublishContext { endpoint: &config.name, entity, now: endpoint.now(), cause, decoded_cause };
+    let context = PublishContext { endpoint: &config.name, entity, now, cause, decoded_cause };
     format::encode(message, format, &context)
 }
 

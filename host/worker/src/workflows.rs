@@ -10,8 +10,11 @@ mod error;
 mod handler;
 mod inputs;
 mod messages;
+mod moves;
+mod publishing;
 mod records;
 mod replay;
+mod resubmission;
 mod routing;
 mod services;
 mod versions;
@@ -19,7 +22,9 @@ mod warm;
 
 pub use self::{
     error::WorkflowError,
+    moves::{MoveResult, move_waiting},
     records::WorkflowRecords,
+    resubmission::may_repeat_operation,
     services::unsupported_reason,
     versions::{Fit, check_fit, serving_version},
 };

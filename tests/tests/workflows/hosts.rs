@@ -215,6 +215,21 @@ fn canary_session(host: &Host, prefix: &str) -> String {
     })
 }
 
+/// Fails three workflows, and returns the event of the last. The first needs a new call, and the second the canary.
+fn fail_on_canary(host: &Host) -> String {
+    let step = json!({ "step": "pay", "fail": "declined" });
+    let call = json!({ "call": "work", "type": "Plain", "session": "callee", "json": { "discard": "unwanted" } });
+    let mut event = String::new();
+    for (number, script) in [call, json!({ "seq": [{ "random": true }, step] }), step].into_iter().enumerate() {
+        let session = canary_session(host, &format!("failing-{number}"));
+        host.send("work", &[json!({ "id": session, "session": session, "type": "Script", "body": script })]);
+        let path = format!("/api/events?session={session}&outcome=failed");
+        let failed = until("the workflow fails", PATIENCE, || host.items(&path).pop());
+        failed["event_id"].as_str().unwrap().clone_into(&mut event);
+    }
+    event
+}
+
 #[test]
 fn a_canary_takes_the_workflows_that_fit_and_keeps_its_own_after_a_withdrawal() {
     let place = project("");
@@ -235,7 +250,13 @@ fn a_canary_takes_the_workflows_that_fit_and_keeps_its_own_after_a_withdrawal() 
         assert_eq!(finishing_version(&host, session), digest(&original()), "{session}");
     }
 
+    let failed = fail_on_canary(&host);
+
     sprag(&place, "rollback work --to 1").done();
+    until("the last failure is resubmitted", PATIENCE, || {
+        (host.outcome(&failed, "failed")["digest"] == digest(&original())).then_some(())
+    });
+    assert_eq!(host.items("/api/audit?verb=resubmit").len(), 1, "only that one is");
     assert_eq!(finishing_version(&host, &fit_on_canary), digest(&original()));
     assert_eq!(finishing_version(&host, &unfit_on_canary), digest(&renamed()));
 }
@@ -255,6 +276,49 @@ fn a_changed_file_takes_only_the_workflows_that_fit() {
 
     host.kill();
     assert_eq!(finishing_version(&place.run(), "unfit-2"), digest(&original()));
+}
+
+#[test]
+fn a_queued_call_outlasts_refused_configurations_and_a_new_signing_key() {
+    let configure = |place: &Place, name: &str, source: &str| {
+        let config = format!(
+            "{COMMON}queue = [{{ name = 'work', requires_session = true }}, {{ name = 'new', requires_session = true }}]\n\
+             [[endpoint]]\nname = '{name}'\nsource.queue = '{source}'\nqueries = ['Progress']\n\
+             inbox.mode = 'transaction'\npublish = ['callee']\n\
+             [[endpoint]]\nname = 'callee'\ninbox.mode = 'transaction'"
+        );
+        fs::write(place.path().join("sprag.toml"), config).unwrap();
+    };
+    let place = project("");
+    configure(&place, "work", "work");
+    let host = place.run();
+    sprag(&place, "endpoints pause callee --reason test").done();
+    let script = json!({ "call": "callee", "type": "Plain", "json": { "value": "answer" } });
+    assert_eq!(call(&host, "a", &script, "1ms").status, 202);
+    until("the call is sent", PATIENCE, || (progress(&host, "a")["phase"] == "running").then_some(()));
+    assert_eq!(host.stop(), Some(0));
+
+    for (name, source, change) in [("work", "new", "its source is now new"), ("new", "work", "belongs to endpoint new")]
+    {
+        configure(&place, name, source);
+        let refused = sprag(&place, "run");
+        assert!(refused.stderr.contains("SPR0408") && refused.stderr.contains(change), "{refused:?}");
+    }
+
+    configure(&place, "new", "new");
+    let host = place.run();
+    assert!(host.log().contains("an endpoint with running workflows is not in the configuration"), "{}", host.log());
+    assert_eq!(host.stop(), Some(0));
+
+    configure(&place, "work", "work");
+    fs::remove_file(place.path().join(".sprag/control.key")).unwrap();
+    let host = place.run();
+    sprag(&place, "endpoints resume callee").done();
+    assert_eq!(call(&host, "a", &script, "50s").ok(), "answer");
+    assert_eq!(host.stop(), Some(0));
+
+    configure(&place, "work", "new");
+    assert_eq!(place.run().stop(), Some(0));
 }
 
 #[test]

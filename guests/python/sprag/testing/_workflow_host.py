@@ -230,6 +230,8 @@ class Record:
                     if is_call and not (operation.value.cancellable and self.is_cancellation_pending):
                         opened.call = _to_call(operation.value, self.session_id)
                         calls.append(opened)
+                case wit.Command_Abandon(operation_id) if operation_id not in self.operations:
+                    pass  # Nothing awaits the operation that has just failed.
                 case wit.Command_Abandon(operation_id) if self.operations[operation_id].call:
                     self.operations[operation_id].is_abandoned = True
                 case wit.Command_Abandon(operation_id):

@@ -294,7 +294,7 @@ impl Record {
                     open += 1;
                     operations += 1;
                 }
-                Command::Abandon(_) => open -= 1,
+                Command::Abandon(id) => open -= usize::from(Some(*id) != finished),
                 Command::SetStatus(Some(status)) if status.body.len() > MAX_STATUS => {
                     return Err(limit(format!(
                         "the status has {} bytes; the limit is {MAX_STATUS}",

@@ -54,7 +54,7 @@ pub(super) fn run(workflow: &Workflow, message: Message) -> Result<Success, Fail
     loop {
         instruction = match instruction {
             Instruction::Resume(resumption) => {
-                executor.scheduler.resume(resumption.id, resumption.outcome);
+                executor.resume(resumption.id, resumption.outcome);
                 executor.advance()?
             }
             Instruction::RunStep(step) => imports::workflow::end_step(&executor.run_step(step)),
@@ -80,6 +80,16 @@ struct Executor {
 }
 
 impl Executor {
+    fn resume(&mut self, id: u32, outcome: Outcome) {
+        self.scheduler.resume(id, outcome);
+        self.poll_until_idle();
+        // If the function holds the operation without polling it, the host leaves a failed callee to an operator.
+        let is_unawaited = matches!(self.scheduler.outcomes.borrow().get(&id), Some(Outcome::Failed(_)));
+        if is_unawaited {
+            self.scheduler.push(Command::Abandon(id));
+        }
+    }
+
     /// Runs the function until it cannot continue, and reports its commands.
     fn advance(&mut self) -> Result<Instruction, Failure> {
         self.poll_until_idle();

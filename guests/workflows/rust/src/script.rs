@@ -2,7 +2,9 @@
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::future::poll_fn;
 use std::pin::Pin;
+use std::task::Poll;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::Deserialize;
@@ -16,7 +18,8 @@ enum Node {
     Step(Step),
     Sleep { sleep: u64 },
     Receive { receive: Vec<String>, timeout: Option<u64> },
-    Call { call: String, r#type: String, session: Option<String>, json: Option<Value> },
+    Call { call: String, r#type: String, session: Option<String>, json: Option<Value>, cancellable: Option<bool> },
+    Later { later: Box<Node>, after: Box<Node> },
     Seq { seq: Vec<Node> },
     All { all: Vec<Node> },
     Race { race: Vec<Node> },
@@ -96,12 +99,24 @@ impl Script {
             Node::Step(step) => self.step(step).await,
             Node::Sleep { sleep } => w.sleep(Duration::from_millis(*sleep)).await.map(|()| Value::Null),
             Node::Receive { receive, timeout } => self.receive(receive, *timeout).await,
-            Node::Call { call, r#type, session, json } => {
+            Node::Call { call, r#type, session, json, cancellable } => {
                 let mut call = w.call(call, r#type).json(json);
                 if let Some(session) = session {
                     call = call.session(session);
                 }
+                if let Some(cancellable) = cancellable {
+                    call = call.cancellable(*cancellable);
+                }
                 Ok(call.await?.json()?)
+            }
+            Node::Later { later, after } => {
+                let mut call = self.evaluate(later);
+                // The first poll opens the call.
+                if let Poll::Ready(result) = poll_fn(|context| Poll::Ready(call.as_mut().poll(context))).await {
+                    return result;
+                }
+                self.evaluate(after).await?;
+                call.await
             }
             Node::Seq { seq } => {
                 let mut values = Vec::new();

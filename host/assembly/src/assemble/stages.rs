@@ -29,6 +29,7 @@ use crate::{
     say::{self, Following},
     shared,
     telemetry::{self, HostTelemetry},
+    workflow_sources,
 };
 
 /// The engine and the ports: everything for which a host competes with other processes.
@@ -114,13 +115,16 @@ impl EndpointStores {
     ) -> Result<Self, Failure> {
         let config = &plan.config;
         let seal = Seal::new(&shared::signing_key(config, foundation.shared_state.as_ref()).await?);
+        let engine_state = SharedState::new(foundation.engine.store());
+        let seal = seal.with_address_key(shared::address_key(&engine_state).await?.as_bytes());
         let resources = Resources::build(&foundation.engine, foundation.membership.clone(), config).await?;
         let resources = resources.keep_memory(&mut persistent.memory_store);
         if plan.show.is_some() {
             migrations::apply_and_watch(config, foundation.engine.embedded()).await?;
         }
         let migrations = migrations::MigrationHealth::watch(config, stop).await;
-        let endpoints = config.endpoints.iter().map(|endpoint| resources.endpoint(endpoint, config)).collect();
+        let endpoints: Vec<_> = config.endpoints.iter().map(|endpoint| resources.endpoint(endpoint, config)).collect();
+        workflow_sources::record(&engine_state, &endpoints, foundation.shared_state.is_some()).await?;
         Ok(Self { endpoints, migrations, resources, seal })
     }
 }

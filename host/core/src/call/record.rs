@@ -18,6 +18,7 @@ use crate::{
     workflow::{
         Blob, Document,
         control::{CallFailure, FailedEvent, ReturnAddress},
+        keys,
     },
 };
 
@@ -107,7 +108,7 @@ pub struct Record {
     /// Of the request whose message counts. Other messages with the call's id are repeats.
     pub nonce: String,
     pub event_id: EventId,
-    /// Set by a reservation, which can be erased before there is an event that leads to it.
+    /// Set where no event may lead an erasure to the record: by a reservation, and for a workflow's call.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session: Option<SessionId>,
     pub progress: Progress,
@@ -185,6 +186,12 @@ impl Record {
         is_repairable && self.return_to.is_some()
     }
 
+    /// The key that leads an erasure to this record, while it is kept for longer than its dead-lettered event.
+    fn erasure_key(&self, key: &str) -> Option<String> {
+        let session = self.session.as_ref().filter(|_| self.can_be_dismissed() && !self.is_unresolved())?;
+        Some(format!("{}{}", keys::kept_calls_of(session), key.strip_prefix(KEY_PREFIX)?))
+    }
+
     /// The message that tells a calling workflow the answer. `None` for other callers, and while there is no answer.
     pub(crate) fn answer_for_workflow(&self, cause: &AnswerCause) -> Option<Outgoing> {
         let address = self.return_to.as_ref()?;
@@ -203,6 +210,12 @@ impl Record {
             }
         };
         Some(address.answer(result, &format!("{event_id} {attempts} {} {:?}", at.0, self.progress)))
+    }
+
+    /// The message that tells a calling workflow that its callee runs again after a repairable failure.
+    pub(crate) fn withdrawal_for_workflow(&self, cause: &AnswerCause) -> Option<Outgoing> {
+        let AnswerCause { event_id, attempts, at } = cause;
+        Some(self.return_to.as_ref()?.withdraw_answer(&format!("{event_id} {attempts} {} withdrawn", at.0)))
     }
 
     pub fn is_waiting(&self) -> bool {
@@ -254,20 +267,39 @@ impl StoredCall {
             change.ttl = Some(self.retention);
         }
         self.change(write, change);
+        self.follow_change(write, record);
+    }
+
+    /// Adds to `write` what follows from storing `record` in place of this one.
+    pub(crate) fn follow_change(&self, write: &mut StoreWrite, record: &Record) {
+        let before = self.record.as_ref().and_then(|record| record.erasure_key(&self.key));
+        match (before, record.erasure_key(&self.key)) {
+            (_, Some(key)) => insert_write(write, StateWrite { key, value: Some(Bytes::new()), ttl: None }),
+            (Some(key), None) => insert_write(write, StateWrite { key, value: None, ttl: None }),
+            (None, None) => {}
+        }
         if record.return_to.is_some()
             && let Some(cause) = write.answer_cause()
         {
+            if record.is_waiting() && self.record.as_ref().is_some_and(Record::can_be_dismissed) {
+                // First, because a workflow that this run has started may also have answered.
+                write.unit.outgoing.splice(..0, record.withdrawal_for_workflow(&cause));
+            }
             write.unit.outgoing.extend(record.answer_for_workflow(&cause));
         }
     }
 
     fn change(&self, write: &mut StoreWrite, change: StateWrite) {
-        let unit = &mut write.unit;
-        unit.reads.push(StateRead::Key { key: self.key.clone(), version: self.version });
-        // Stores lock keys in this order.
-        let position = unit.writes.partition_point(|other| other.key < self.key);
-        unit.writes.insert(position, change);
+        write.unit.reads.push(StateRead::Key { key: self.key.clone(), version: self.version });
+        insert_write(write, change);
     }
+}
+
+/// Keeps the writes in the order in which stores lock keys.
+fn insert_write(write: &mut StoreWrite, change: StateWrite) {
+    let writes = &mut write.unit.writes;
+    let position = writes.partition_point(|other| other.key < change.key);
+    writes.insert(position, change);
 }
 
 pub(super) fn body_digest(message: &Message) -> String {

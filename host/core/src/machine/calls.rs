@@ -118,7 +118,11 @@ pub(super) fn record_decision(
     let Some(line) = &write.history else { return };
     // The run has started a workflow, which has written the record.
     if write.unit.workflow.is_some() && write.unit.writes.iter().any(|change| change.key == call.key) {
-        return write.unit.reads.push(StateRead::Key { key: call.key.clone(), version: call.version });
+        write.unit.reads.push(StateRead::Key { key: call.key.clone(), version: call.version });
+        if let Some(earlier) = call.record.clone() {
+            call.follow_change(write, &Record { progress: Progress::Waiting(CallStatus::Pending), ..earlier });
+        }
+        return;
     }
     let Some(record) = record_of(arrival, call).filter(|record| record.event_id == line.event_id) else { return };
     let is_handled_elsewhere = arrival.kind == MessageType::Resubmission && answer.source_recorded;
@@ -181,7 +185,8 @@ fn new_record(arrival: &Arrival) -> Option<Record> {
     let ticket = Ticket::of(&arrival.message).filter(|_| !is_rerun(arrival))?;
     let original = (arrival.kind == MessageType::Event).then_some(&*arrival.message);
     let return_to = arrival.return_address.clone().filter(|address| address.call().as_str() == ticket.id);
-    Some(Record { return_to, ..Record::new(ticket, arrival.event_id.clone(), original) })
+    let session = arrival.session.clone().filter(|_| return_to.is_some());
+    Some(Record { return_to, session, ..Record::new(ticket, arrival.event_id.clone(), original) })
 }
 
 /// `resubmit --again` runs a call's message under a new source id, by which later actions cannot find the record.

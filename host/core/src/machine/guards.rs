@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{Arrival, Rules};
 use crate::{
     effect::{HistoryKind, HistoryLine, StoreWrite},
-    message::{MessageType, Value, property},
+    message::{Message, MessageType, Value, property},
     outcome::{Failure, kind},
     run::End,
     time::Timestamp,
@@ -18,9 +18,9 @@ const MAX_CONFLICTS: u32 = 10;
 /// The history entry before a try in isolation. It is stored, and other hosts compare it: do not reword it.
 const ISOLATED: &str = "retried alone after a host crash";
 
-/// The hop count of the messages that a run publishes.
-pub fn next_hop(arrival: &Arrival) -> Result<i64, Failure> {
-    let hops = arrival.message.property(property::HOP_COUNT).and_then(Value::as_i64).unwrap_or(0);
+/// The hop count of the messages that a run of `cause` publishes.
+pub fn next_hop(cause: &Message) -> Result<i64, Failure> {
+    let hops = cause.property(property::HOP_COUNT).and_then(Value::as_i64).unwrap_or(0);
     if hops >= MAX_HOPS {
         let text = format!("the message has passed through {MAX_HOPS} handlers, which indicates a loop");
         return Err(Failure::new(kind::COMPONENT_ERROR, text));

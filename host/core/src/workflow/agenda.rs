@@ -32,6 +32,14 @@ pub struct Due {
 }
 
 impl Due {
+    fn new(id: OperationId, operation: &OpenOperation, arrived_at: Timestamp, source: Source) -> Self {
+        Self { id, at: arrived_at.max(operation.opened_at), arrived_at, source }
+    }
+
+    fn order(&self) -> (Timestamp, Timestamp, OperationId) {
+        (self.at, self.arrived_at, self.id)
+    }
+
     pub fn is_step(&self) -> bool {
         matches!(self.source, Source::FirstTry | Source::Retry)
     }
@@ -65,12 +73,38 @@ impl Workflow {
     /// The next operation, if it is due by `horizon`. `arrival` tells when one of the [`Self::awaited_signals`] arrived.
     pub fn next_due(&self, horizon: Timestamp, arrival: impl Fn(&EventType) -> Timestamp) -> Option<Due> {
         let all = self.operations.iter().filter_map(|(id, operation)| self.due(*id, operation, &arrival));
-        all.min_by_key(|due| (due.at, due.arrived_at, due.id)).filter(|due| due.has_arrived(horizon))
+        let earliest = all.min_by_key(Due::order).filter(|due| due.has_arrived(horizon));
+        earliest.or_else(|| self.failure_to_offer_again())
+    }
+
+    /// The awaited calls whose failures an operator can still repair, in the order of the agenda.
+    pub fn repairable_failures(&self) -> Vec<Due> {
+        let mut failures = Vec::new();
+        for (id, operation) in &self.operations {
+            if let Wait::Call(call) = &operation.wait
+                && call.is_repairable()
+                && !call.is_abandoned
+                && let Some(answered_at) = call.answered_at
+            {
+                failures.push(Due::new(*id, operation, answered_at, Source::Answer));
+            }
+        }
+        failures.sort_by_key(Due::order);
+        failures
+    }
+
+    /// A failure that the function did not await, if the function has continued since and may await it now.
+    fn failure_to_offer_again(&self) -> Option<Due> {
+        let has_continued = |due: &Due| match &self.operations[&due.id].wait {
+            Wait::Call(call) => call.ignored_at.is_some_and(|entries| entries < self.journal.entries),
+            _ => false,
+        };
+        self.repairable_failures().into_iter().find(has_continued)
     }
 
     /// When a running workflow needs its next turn. `None`: only a message can continue it.
     pub(super) fn next_wake(&self, now: Timestamp) -> Option<Timestamp> {
-        if self.journal.is_behind {
+        if self.journal.is_behind || self.failure_to_offer_again().is_some() {
             return Some(now);
         }
         let all = self.operations.iter().filter_map(|(id, operation)| self.due(*id, operation, &|_| now));
@@ -97,8 +131,8 @@ impl Workflow {
                 }
                 causes.extend(until.map(|until| (until, Source::Timer)));
             }
-            // Its callee is dismissed only once the function waits for it again.
-            Wait::Call(call) if call.is_abandoned && call.is_repairable() => {}
+            // Its callee is dismissed only once the function waits for it.
+            Wait::Call(call) if call.is_repairable() && (call.is_abandoned || call.ignored_at.is_some()) => {}
             Wait::Call(call) => causes.extend(call.answered_at.map(|at| (at, Source::Answer))),
         }
         if let Some(cancellation) = &self.cancellation
@@ -108,7 +142,7 @@ impl Workflow {
             causes.push((cancellation.at, Source::Cancellation));
         }
         let (arrived_at, source) = causes.into_iter().min_by_key(|(at, _)| *at)?;
-        Some(Due { id, at: arrived_at.max(operation.opened_at), arrived_at, source })
+        Some(Due::new(id, operation, arrived_at, source))
     }
 }
 

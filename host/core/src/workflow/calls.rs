@@ -1,8 +1,8 @@
 //! A workflow's calls to other handlers and workflows.
 //!
 //! A function acts only on a failure that nobody can repair any more. Otherwise it could refund an order whose shipment
-//! an operator then resubmits. So a repairable failure is only offered to the function, and if that would handle it,
-//! the callee's event is dismissed first.
+//! an operator then resubmits. So a repairable failure is only offered to the function. If the function would handle
+//! it, the callee's event is dismissed first. While the function does not await the call, the event stays repairable.
 
 use std::collections::BTreeMap;
 
@@ -97,6 +97,7 @@ impl Turn {
         let mut note = format!("the answer to `{name}` has arrived");
         let was_dismissing = std::mem::take(&mut call.is_dismissing);
         call.answered_at = Some(at);
+        call.ignored_at = None;
         match result {
             Ok(reply) => {
                 call.failure = None;
@@ -114,6 +115,14 @@ impl Turn {
             }
         }
         self.note(note);
+    }
+
+    /// Forgets a call's repairable failure, because its callee continues.
+    pub fn withdraw_answer(&mut self, id: OperationId) {
+        let Some(call) = self.call_mut(id).filter(|call| call.is_repairable()) else { return };
+        call.answered_at = None;
+        call.failure = None;
+        self.note("a failed callee has been repaired, and continues".to_owned());
     }
 
     /// How an answered call ends, or else the key of its [`CallAnswer`].
@@ -136,6 +145,14 @@ impl Turn {
             return false;
         };
         call.is_repairable()
+    }
+
+    /// Keeps a repairable failure that the function does not await, until the function has continued.
+    pub fn postpone(&mut self, id: OperationId) {
+        let entries = self.workflow.journal.entries;
+        if let Some(call) = self.call_mut(id) {
+            call.ignored_at = Some(entries);
+        }
     }
 
     /// Withdraws a repairable failure, and waits for the call's next answer.
@@ -213,15 +230,19 @@ impl Turn {
         self.send(sent.entity.clone(), message, 1);
     }
 
-    /// Passes the cancellation on to the callees that have not answered.
+    /// Passes the cancellation on to the callees that have not answered, or that a repair could still continue.
     pub(super) fn cancel_calls(&mut self) {
         let mut callees = Vec::new();
         for operation in self.workflow.operations.values_mut() {
-            if let Wait::Call(CallWait { sent: Some(sent), answered_at: None, is_cancellable: true, .. }) =
-                &operation.wait
+            let Wait::Call(call) = &mut operation.wait else { continue };
+            let may_continue = call.answered_at.is_none() || call.is_repairable();
+            if let Some(sent) = &call.sent
+                && may_continue
+                && call.is_cancellable
                 && !operation.is_cancelled
             {
                 callees.push(sent.clone());
+                call.answered_at = None;
                 operation.is_cancelled = true;
             }
         }

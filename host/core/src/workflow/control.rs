@@ -28,6 +28,8 @@ pub enum Control {
     Call(ReturnAddress),
     /// Its body, if it has one, is the callee's reply.
     Answer { call: MessageId, failure: Option<CallFailure> },
+    /// The callee's repairable failure no longer holds, and another answer will follow.
+    Withdrawal,
     /// Cancels the workflow that this call has started.
     Cancel { call: MessageId },
     /// A signed skip of a failed call, whose caller is about to handle the failure.
@@ -42,6 +44,11 @@ impl Control {
     /// `None` for an ordinary message, also if its sender has set the property to anything else.
     pub fn of(message: &Message) -> Option<Self> {
         serde_json::from_str(message.text_property(property::WORKFLOW)?).ok()
+    }
+
+    /// Whether its message is for the one workflow that its id names.
+    pub fn is_for_slot(&self) -> bool {
+        matches!(self, Self::Wake { .. } | Self::Answer { .. } | Self::Withdrawal)
     }
 
     pub fn mark(&self, message: &mut Message) {
@@ -135,22 +142,29 @@ impl ReturnAddress {
 
     /// A repaired call has several answers. `occasion` must differ between them.
     pub fn answer(&self, result: Result<Option<Document>, CallFailure>, occasion: &str) -> Outgoing {
-        let nonce = identity::derived(&["answer", &self.token, occasion]);
-        let id = keys::event_id(&keys::slot(&self.event_type), &format!("{}-{}", self.token, &nonce.as_str()[..8]));
         let (reply, failure) = match result {
             Ok(reply) => (reply, None),
             Err(failure) => (None, Some(failure)),
         };
-        let control = Control::Answer { call: self.call(), failure };
+        self.send(&Control::Answer { call: self.call(), failure }, reply.as_ref(), occasion)
+    }
+
+    pub(crate) fn withdraw_answer(&self, occasion: &str) -> Outgoing {
+        self.send(&Control::Withdrawal, None, occasion)
+    }
+
+    fn send(&self, control: &Control, reply: Option<&Document>, occasion: &str) -> Outgoing {
+        let nonce = identity::derived(&["answer", &self.token, occasion]);
+        let id = keys::event_id(&keys::slot(&self.event_type), &format!("{}-{}", self.token, &nonce.as_str()[..8]));
         let event_type = format!("{}.answer", self.event_type);
-        let message = control.message(id.into(), &self.session, &event_type, reply.as_ref());
+        let message = control.message(id.into(), &self.session, &event_type, reply);
         Outgoing { entity: self.source.clone(), message }
     }
 
     fn sign(&self, seal: &Seal) -> MessageId {
         let Self { source, session, event_type, token, .. } = self;
         let parts = ["return", source.as_str(), session.as_str(), event_type.as_str(), token];
-        seal.conceal(&identity::derived(&parts))
+        seal.sign_address(&identity::derived(&parts))
     }
 }
 

@@ -1,14 +1,16 @@
 //! A workflow's journal, and the check that a replay repeats it.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
 use super::protocol::{Command, OperationId, Resolution, StoredMessage};
-use crate::time::Timestamp;
+use crate::{outcome::Failure, time::Timestamp};
 
 /// A longer tail becomes a part with its own key. Every turn rewrites the tail, and a short workflow has only that.
 const MAX_TAIL: usize = 4 << 10;
+/// How many characters identify a failure within another error, which may have cut off the rest.
+const QUOTED_LENGTH: usize = 200;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -28,6 +30,13 @@ impl Entry {
             Command::SetStatus(_) | Command::End(_) => None,
         }
     }
+
+    /// The operation whose failure this entry records, if the function's error repeats that failure.
+    pub fn failure_quoted_by(&self, error: &Failure) -> Option<OperationId> {
+        let Self::Finished { id, resolution: Resolution::Failed(failure), .. } = self else { return None };
+        let beginning: String = failure.text.chars().take(QUOTED_LENGTH).collect();
+        error.text.contains(&beginning).then_some(*id)
+    }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,6 +52,9 @@ pub struct Journal {
     pub operations: u32,
     /// The function's response to the last entry is not recorded yet.
     pub is_behind: bool,
+    /// The positions, from 1, of the failures that replays skip, because a resubmission has reopened their operations.
+    #[serde(default)]
+    pub retracted: BTreeSet<u64>,
 }
 
 impl Journal {
@@ -86,7 +98,7 @@ pub struct ReplayCheck {
     /// The commands since the last outcome that no entry has matched yet.
     unmatched: VecDeque<Command>,
     /// The names of the open operations.
-    names: std::collections::BTreeMap<OperationId, String>,
+    names: BTreeMap<OperationId, String>,
     /// The operation that ended last.
     last: Option<String>,
 }

@@ -33,6 +33,11 @@ pub fn data_of(session: &SessionId) -> String {
     format!("{DATA}{}/", escape(session))
 }
 
+/// The prefix of a key for each of the session's dead-lettered calls from a workflow. The rest is as in the call's key.
+pub fn kept_calls_of(session: &SessionId) -> String {
+    format!("{}calls/", data_of(session))
+}
+
 pub fn is_key(key: &str) -> bool {
     key.starts_with(RECORDS) || key.starts_with(DATA)
 }

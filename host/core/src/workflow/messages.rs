@@ -120,6 +120,9 @@ impl Turn {
         // The broker's clock may be slightly ahead.
         self.advance_to(horizon);
         if self.workflow.failure.take().is_some() {
+            let cause = self.new_cause();
+            let caller = self.workflow.caller.as_ref();
+            self.outgoing.extend(caller.and_then(|caller| caller.record.withdrawal_for_workflow(&cause)));
             self.keep_caller_waiting();
         }
         horizon

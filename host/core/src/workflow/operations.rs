@@ -133,6 +133,15 @@ impl Turn {
         None
     }
 
+    /// Takes back the failure at a position of the journal. `operation` is `None` if the function has abandoned it.
+    pub fn retract(&mut self, position: u64, id: OperationId, operation: Option<Operation>, routes: &CallRoutes<'_>) {
+        self.workflow.journal.retracted.insert(position);
+        if let Some(operation) = operation {
+            self.note(format!("{}: reopened", operation.name()));
+            self.open(id, operation, routes);
+        }
+    }
+
     fn open(&mut self, id: OperationId, operation: Operation, routes: &CallRoutes<'_>) {
         if let Some(call) = self.call_mut(id) {
             call.is_abandoned = false;

@@ -147,6 +147,14 @@ pub enum Command {
     End(Ending),
 }
 
+impl Command {
+    /// Removes the command with which a function says that nothing awaits the operation that has just failed. Returns
+    /// whether there was one. Journals do not record it.
+    pub fn take_unawaited(commands: &mut Vec<Self>, failed: OperationId) -> bool {
+        commands.extract_if(.., |command| *command == Self::Abandon(failed)).count() > 0
+    }
+}
+
 /// How an operation ended. `M` is the form of a signal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]

@@ -108,6 +108,8 @@ pub struct CallWait {
     pub failure: Option<CallFailure>,
     /// The callee's failed event is being dismissed, and `failure` stands for the skip that follows.
     pub is_dismissing: bool,
+    /// The journal's length when the function was last offered a repairable `failure`, and did not await it.
+    pub ignored_at: Option<u64>,
     pub is_abandoned: bool,
     pub is_cancellable: bool,
     /// When an operator last resubmitted the workflow after this call's failure.
@@ -221,6 +223,12 @@ impl Workflow {
     pub fn waiting_for(&self) -> Vec<String> {
         let is_awaited = |operation: &&OpenOperation| !matches!(&operation.wait, Wait::Call(call) if call.is_abandoned);
         self.operations.values().filter(is_awaited).map(|operation| operation.name.clone()).collect()
+    }
+
+    /// Whether the function waits for a call that has failed. A resubmission may send that call again.
+    pub fn has_failed_call(&self) -> bool {
+        let has_failed = |call: &CallWait| call.failure.is_some() && !call.is_abandoned;
+        self.operations.values().any(|operation| matches!(&operation.wait, Wait::Call(call) if has_failed(call)))
     }
 
     /// The idempotency key of a step.

@@ -230,6 +230,36 @@ fn a_repairable_failure_waits_until_its_abandoned_call_is_awaited_again() {
 }
 
 #[test]
+fn an_ignored_failure_is_offered_again_once_the_function_has_continued_and_is_idle() {
+    let mut turn = waiting_for(vec![call(), step("a", None)]);
+    turn.keep_answer(0, Err(call_failure("no-address", true)), Timestamp(0));
+    turn.postpone(0);
+    finish_next(&mut turn, Resolution::Returned(None));
+    apply(&mut turn, vec![Command::Open(2, step("b", None))]);
+    assert_eq!(next(&turn, 0, 0), Some((2, Source::FirstTry)));
+    finish_next(&mut turn, Resolution::Returned(None));
+    apply(&mut turn, vec![]);
+    assert_eq!(next(&turn, 0, 0), Some((0, Source::Answer)));
+    assert_eq!(turn.workflow().next_wake(Timestamp(5)), Some(Timestamp(5)));
+    turn.postpone(0);
+    assert_eq!(turn.workflow().next_wake(Timestamp(5)), None);
+    turn.keep_answer(0, Ok(None), Timestamp(0));
+    assert_eq!(next(&turn, 0, 0), Some((0, Source::Answer)));
+}
+
+#[test]
+fn a_call_is_not_sent_again_during_a_cancellation() {
+    let Operation::Call(ship) = call() else { unreachable!() };
+    let (mut turn, _) = commit(waiting_for(vec![call()]), 10);
+    turn.keep_answer(0, Err(call_failure("skipped", false)), Timestamp(10));
+    turn.cancel("no", Timestamp(10));
+    let destinations = BTreeMap::from([(0, Ok("shipping".into()))]);
+    turn.send_call(0, &ship, &CallRoutes { seal: &Seal::new(b"key"), destinations });
+    assert_eq!(next(&turn, 10, 0), Some((0, Source::Cancellation)));
+    assert!(matches!(controls(&commit(turn, 20).1)[..], [Control::Wake { .. }]));
+}
+
+#[test]
 fn a_return_address_counts_only_with_its_signature() {
     let seal = Seal::new(b"key");
     let (turn, unit) = commit(waiting_for(vec![call()]), 0);
@@ -239,6 +269,7 @@ fn a_return_address_counts_only_with_its_signature() {
     let answer = ReturnAddress::of(sent, &seal).unwrap().answer(Ok(None), "first");
     assert_eq!(turn.workflow().call_answered_by(answer.message.message_id.unwrap().as_str()), Some(0));
     assert_eq!(ReturnAddress::of(sent, &Seal::new(b"other")), None);
+    assert!(ReturnAddress::of(sent, &Seal::new(b"other").with_address_key(b"key")).is_some());
     let mut forged = Message::default();
     let text = sent.text_property(property::WORKFLOW).unwrap().replace("orders", "payroll");
     forged.set_property(property::WORKFLOW, Value::string(text));

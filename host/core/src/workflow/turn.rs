@@ -28,7 +28,7 @@ pub struct Turn {
     pub(super) now: Timestamp,
     /// Of all keys but the record.
     writes: BTreeMap<String, StateWrite>,
-    outgoing: Vec<Outgoing>,
+    pub(super) outgoing: Vec<Outgoing>,
     /// Wakes that are scheduled and no longer count.
     superseded: Vec<MessageId>,
     /// What has happened, for the event's history.

@@ -8,14 +8,14 @@ use std::collections::BTreeSet;
 
 use sprag_api::{Cancellation, Result};
 use sprag_core::{
-    call::{self, Ticket},
+    call::Ticket,
     effect::HistoryKind,
     ids::{EndpointName, EventId, HandlerName},
     message::Message,
     outcome::{Outcome, kind},
     seal::Seal,
     time::Timestamp,
-    workflow::{self, control::Control},
+    workflow::control::Control,
 };
 use sprag_endpoints::{
     EndpointDirectory,
@@ -61,8 +61,7 @@ pub(crate) async fn find(
                 found.calls += 1;
                 continue;
             }
-            let would_call_again = message.is_some_and(|message| has_failed_on_ended_call(&message, &row));
-            if !would_call_again && !is_failed_handoff(&row) && !has_operator_acted(config, &row).await? {
+            if !is_failed_handoff(&row) && !has_operator_acted(config, &row).await? {
                 found.messages.push(row);
             }
         }
@@ -78,13 +77,6 @@ pub(crate) async fn find(
 /// Whether the message is a call, or continues a workflow that a call has started.
 fn has_caller(message: &Message) -> bool {
     Ticket::of(message).is_some() || matches!(Control::of(message), Some(Control::Wake { has_caller: true, .. }))
-}
-
-/// Whether a workflow has failed because its callee was skipped or cancelled. A resubmission would send the call again.
-fn has_failed_on_ended_call(message: &Message, row: &EventRow) -> bool {
-    let kinds = [call::kind::SKIPPED, call::kind::DISCARDED, workflow::kind::CANCELLED];
-    matches!(Control::of(message), Some(Control::Wake { .. }))
-        && row.outcome.error.as_ref().is_some_and(|error| kinds.contains(&error.kind.as_str()))
 }
 
 fn is_failed_handoff(row: &EventRow) -> bool {

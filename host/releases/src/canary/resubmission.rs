@@ -19,10 +19,12 @@ use sprag_store::query::EventRow;
 use super::{
     failures::{self, CanaryFailures},
     kept_calls::KeptCallsReport,
+    workflows,
 };
 use crate::{
     claims::{TypeChange, UncheckedChanges, endpoints_of},
     record::{Release, StoredVersion},
+    router::VersionRouter,
     status::StatusBoard,
     steps::{POLL_INTERVAL, StepErrors, automatic},
 };
@@ -38,6 +40,7 @@ struct WithdrawalId {
 
 pub(crate) struct Resubmitter {
     pub(crate) registry: Arc<Registry>,
+    pub(crate) router: Arc<VersionRouter>,
     pub(crate) state: SharedState,
     pub(crate) status: Arc<StatusBoard>,
     pub(crate) directory: EndpointDirectory,
@@ -86,7 +89,9 @@ impl Resubmitter {
             let caller = automatic(format!("it failed on version {number} of {name}, which was withdrawn"));
             let CanaryFailures { mut messages, calls } =
                 failures::find(&self.directory, &endpoint, name, version).await?;
-            failures::remove_dropped(self.directory.endpoint(&endpoint)?, &self.seal, version, &mut messages).await?;
+            let config = self.directory.endpoint(&endpoint)?;
+            failures::remove_dropped(config, &self.seal, version, &mut messages).await?;
+            let messages = workflows::remove_unrepairable(config, &*self.router, messages).await?;
             let handled = self.types_after_withdrawal(&id, &after).await?;
             resubmit(actions, messages, version, &handled, &caller).await?;
             let report = KeptCallsReport { name, release, version: number, endpoint: &endpoint, count: calls };

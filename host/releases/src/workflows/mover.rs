@@ -6,9 +6,7 @@ use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use sprag_api::{Error, Result};
 use sprag_core::{
-    effect::StoreWrite,
     ids::{Digest, EndpointName, HandlerName},
-    run::{StateRead, StateWrite, UnitOfWork},
     workflow::{StoredWorkflow, Workflow, keys},
 };
 use sprag_endpoints::EndpointDirectory;
@@ -16,7 +14,7 @@ use sprag_runtime::Registry;
 use sprag_worker::{
     EndpointConfig,
     handlers::Handlers,
-    workflows::{Fit, WorkflowError, WorkflowRecords, check_fit, serving_version},
+    workflows::{MoveResult, WorkflowError, WorkflowRecords, move_waiting},
 };
 use tokio::time::Instant;
 
@@ -29,7 +27,7 @@ use crate::{
     store::ReleaseStore,
 };
 
-/// A workflow whose wake is nearer than this moves in its own turn. A move would fail the commit of that turn's step.
+/// A workflow whose wake is nearer than this moves in its own turn.
 const QUIET_TIME: Duration = Duration::from_secs(10);
 /// How often old versions are checked for their last workflow, and how soon a failed pass is repeated.
 const PURGE_INTERVAL: Duration = Duration::from_secs(3_600);
@@ -148,47 +146,21 @@ impl WorkflowMover {
     }
 
     async fn move_one(&self, endpoint: &EndpointConfig, stored: &StoredWorkflow, moves: &mut Moves) -> Result<()> {
-        let Some(workflow) = stored.workflow.as_ref().filter(|it| self.is_waiting(endpoint, it)) else { return Ok(()) };
-        let Some(mut own) = workflow.version.clone() else { return Ok(()) };
-        let Some((handler, serving)) = serving_version(&*self.router, &endpoint.name, workflow) else { return Ok(()) };
-        let is_new = serving.digest != own.digest && own.unfit.as_ref() != Some(&serving.digest);
-        if !is_new || !self.router.is_stored(handler.name(), handler.digest()) {
-            return Ok(());
-        }
-        let difference = match check_fit(endpoint, workflow, &*handler).await {
-            Ok(Fit::Fits(version)) => {
-                own = version;
-                None
-            }
-            Ok(Fit::Differs(difference)) => {
-                own.unfit = Some(serving.digest);
-                Some(difference)
-            }
-            Err(WorkflowError::Store(error)) => return Err(error.into()),
-            Err(error) => {
-                let session = &workflow.session;
-                tracing::warn!(endpoint = %endpoint.name, %session, %error, "cannot replay a waiting workflow");
-                return Ok(());
-            }
-        };
-        let mut changed = workflow.clone();
-        changed.version = Some(own);
-        if !self.is_waiting(endpoint, workflow) || !replace(endpoint, stored, &changed).await? {
-            return Ok(());
-        }
-        match difference {
-            None => moves.moved += 1,
-            Some(difference) => {
+        let busy_until = || self.directory.now_at(endpoint).after(QUIET_TIME);
+        match move_waiting(endpoint, &*self.router, stored, &busy_until).await {
+            Ok(MoveResult::Moved) => moves.moved += 1,
+            Ok(MoveResult::Kept(difference)) => {
                 moves.kept += 1;
                 moves.first_difference.get_or_insert(difference);
             }
+            Ok(MoveResult::Unchanged) => {}
+            Err(WorkflowError::Store(error)) => return Err(error.into()),
+            Err(error) => {
+                let session = stored.workflow.as_ref().map(|workflow| workflow.session.as_str());
+                tracing::warn!(endpoint = %endpoint.name, session, %error, "cannot replay a waiting workflow");
+            }
         }
         Ok(())
-    }
-
-    fn is_waiting(&self, endpoint: &EndpointConfig, workflow: &Workflow) -> bool {
-        let soon = self.directory.now_at(endpoint).after(QUIET_TIME);
-        workflow.is_running() && workflow.wake.as_ref().is_none_or(|wake| wake.at > soon)
     }
 
     async fn purge(&self, name: &HandlerName, seen: &Release) -> Result<()> {
@@ -229,19 +201,5 @@ impl WorkflowMover {
                 after = Some(key);
             }
         }
-    }
-}
-
-/// Returns false if a turn or another host has changed the workflow meanwhile.
-async fn replace(endpoint: &EndpointConfig, stored: &StoredWorkflow, workflow: &Workflow) -> Result<bool> {
-    let unit = UnitOfWork {
-        reads: vec![StateRead::Key { key: stored.key.clone(), version: stored.version }],
-        writes: vec![StateWrite { key: stored.key.clone(), value: Some(workflow.encode().into()), ttl: None }],
-        ..UnitOfWork::default()
-    };
-    match endpoint.store.write(&endpoint.name, StoreWrite { unit, ..StoreWrite::default() }).await {
-        Ok(_) => Ok(true),
-        Err(sprag_store::Error::StateConflict) => Ok(false),
-        Err(error) => Err(error.into()),
     }
 }

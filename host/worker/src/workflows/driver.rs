@@ -8,7 +8,7 @@ use sprag_core::{
     outcome::Failure,
     run::{End, UnitOfWork},
     time::Timestamp,
-    workflow::{CallAnswer, Command, Document, Due, Ending, Resolution, Source, StoredMessage, Turn, kind},
+    workflow::{CallAnswer, Command, Document, Due, Ending, Operation, Resolution, Source, StoredMessage, Turn, kind},
 };
 use sprag_runtime::{
     RunInput,
@@ -18,7 +18,7 @@ use tracing::warn;
 
 use super::{
     error::WorkflowError,
-    inputs, records,
+    inputs, publishing, records,
     replay::{Instance, Replayed, calls_in},
     services::WorkflowServices,
 };
@@ -103,7 +103,9 @@ impl<'a> Driver<'a> {
             let arrival =
                 |event_type: &EventType| self.signals.get(event_type).map_or(horizon, |(_, it)| it.enqueued_at);
             let Some(due) = self.turn.workflow().next_due(horizon, arrival) else { break };
-            if !due.is_step() {
+            if due.source == Source::Answer && self.turn.is_repairable(due.id) {
+                self.offer_repairable_failures().await?;
+            } else if !due.is_step() {
                 self.resolve(&due).await?;
             } else if std::mem::take(&mut may_try) {
                 self.try_step(&due).await?;
@@ -144,8 +146,16 @@ impl<'a> Driver<'a> {
         };
         self.turn.advance_to(self.services.now(self.delivery));
         let began = self.turn.now();
-        let result = self.instance.function.run_step(input, began, due.id, key).await;
+        let mut result = self.instance.function.run_step(input, began, due.id, key).await;
         self.turn.advance_to(self.services.now(self.delivery));
+        if let StepResult::Returned { unit, .. } = &mut result {
+            let config = &self.services.config;
+            let start = &self.instance.input;
+            if let Err(failure) = publishing::finish_step_messages(config, unit, start, self.delivery, self.turn.now())
+            {
+                result = StepResult::Failed(failure);
+            }
+        }
         if !matches!(result, StepResult::Returned { .. })
             && let Some(sql) = &self.delivery.sql
         {
@@ -213,7 +223,36 @@ impl<'a> Driver<'a> {
 
     /// Ends an operation that is not a step's try.
     async fn resolve(&mut self, due: &Due) -> Result<(), WorkflowError> {
-        let resolution = match &due.source {
+        let resolution = self.resolution_of(due).await?;
+        match self.offer(due, &resolution).await {
+            Ok(commands) => self.accept(Some((due, resolution)), commands).await,
+            Err(error) => self.recover(due, &resolution, error).await,
+        }
+    }
+
+    /// Finds out what the function would do about the calls that have failed so far. None of them is recorded.
+    async fn offer_repairable_failures(&mut self) -> Result<(), WorkflowError> {
+        self.is_spent = true;
+        let failures = self.turn.workflow().repairable_failures();
+        for due in &failures {
+            let resolution = self.resolution_of(due).await?;
+            let mut commands = match self.offer(due, &resolution).await {
+                Ok(commands) => commands,
+                Err(error) => return self.recover(due, &resolution, error).await,
+            };
+            if !Command::take_unawaited(&mut commands, due.id) {
+                self.turn.dismiss(due.id, &self.services.seal);
+                return Ok(());
+            }
+        }
+        for due in failures {
+            self.turn.postpone(due.id);
+        }
+        Ok(())
+    }
+
+    async fn resolution_of(&mut self, due: &Due) -> Result<Resolution, WorkflowError> {
+        Ok(match &due.source {
             Source::Signal(event_type) => match self.signals.get(event_type) {
                 Some((_, signal)) => Resolution::Received(signal.clone()),
                 None => return Err(WorkflowError::Missing(format!("of the signal {event_type}"))),
@@ -224,16 +263,7 @@ impl<'a> Driver<'a> {
             },
             Source::Cancellation => Resolution::Cancelled(self.turn.cancellation_reason()),
             Source::Timer | Source::FirstTry | Source::Retry => Resolution::Elapsed,
-        };
-        match self.offer(due, &resolution).await {
-            Ok(_) if due.source == Source::Answer && self.turn.is_repairable(due.id) => {
-                self.turn.dismiss(due.id, &self.services.seal);
-                self.is_spent = true;
-                Ok(())
-            }
-            Ok(commands) => self.accept(Some((due, resolution)), commands).await,
-            Err(error) => self.recover(due, &resolution, error).await,
-        }
+        })
     }
 
     /// Continues without an outcome that the function has failed on, where the workflow can wait for a better one.
@@ -250,7 +280,9 @@ impl<'a> Driver<'a> {
                 self.turn.await_repair(due.id);
             }
             (Resolution::Failed(_), _) if is_resubmitted => {
-                let Some(call) = self.instance.calls.get(&due.id).cloned() else { return Err(error) };
+                let Some(Operation::Call(call)) = self.instance.operations.get(&due.id).cloned() else {
+                    return Err(error);
+                };
                 let session = self.turn.workflow().session.clone();
                 let routes = self.services.route_calls(&session, &[(due.id, &call)]).await?;
                 self.turn.send_call(due.id, &call, &routes);
@@ -291,8 +323,11 @@ impl<'a> Driver<'a> {
     async fn accept(
         &mut self,
         outcome: Option<(&Due, Resolution)>,
-        commands: Vec<Command>,
+        mut commands: Vec<Command>,
     ) -> Result<(), WorkflowError> {
+        if let Some((due, _)) = &outcome {
+            Command::take_unawaited(&mut commands, due.id);
+        }
         let session = self.turn.workflow().session.clone();
         let routes = self.services.route_calls(&session, &calls_in(&commands)).await?;
         let restart = match commands.last() {
@@ -305,14 +340,14 @@ impl<'a> Driver<'a> {
         let unreceived = if has_ended { self.unreceived_starts().await? } else { Vec::new() };
         let is_signal_taken = outcome.as_ref().is_some_and(|(due, _)| due.source == Source::Signal(self.own_type()));
         if let Some((due, resolution)) = outcome {
-            self.instance.calls.remove(&due.id);
+            self.instance.operations.remove(&due.id);
             self.turn.record(due, resolution);
         }
         for (signal, payload) in unreceived.iter().skip(is_signal_taken.into()) {
             let text = "the workflow ended without receiving this message; resubmit it to start the next";
             self.turn.reject_signal(signal, payload, Failure::new(kind::NOT_RECEIVED, text));
         }
-        self.instance.remember_calls(&commands);
+        self.instance.remember_operations(&commands);
         let Some(ending) = self.turn.apply(commands, &routes) else { return Ok(()) };
         match (ending, restart) {
             (_, Some(message)) => self.turn.restart(message),

@@ -18,6 +18,7 @@ use super::{
     error::WorkflowError,
     inputs,
     messages::{Recipient, Stored},
+    publishing,
     replay::Replayed,
     services::WorkflowServices,
     versions::{Loaded, version_of},
@@ -34,6 +35,8 @@ pub(super) enum Role {
         is_resubmission: bool,
     },
     Answer(Option<CallFailure>),
+    /// Of an earlier answer.
+    Withdrawal,
     Cancel,
     /// It changes no workflow, and has this result.
     Ended(End),
@@ -83,7 +86,7 @@ impl Handler for TurnHandler {
         let began = sprag_clock::real::instant();
         let mut output = match self.take_turn(&input).await {
             Ok(Ok(mut unit)) => {
-                link_to_delivery(&mut unit, &input);
+                publishing::finish_own_messages(&mut unit, &input);
                 RunOutput { unit, ..not_run(End::Done) }
             }
             Ok(Err(end)) => not_run(end),
@@ -125,6 +128,7 @@ impl TurnHandler {
             (Role::Cancel, _) => Ok(services.cancel(&self.records, delivery)),
             (Role::Signal(recipients), _) => services.keep_signal(&self.records, recipients, delivery),
             (Role::Answer(failure), Some(stored)) => Ok(services.keep_answer(stored, failure.clone(), delivery)),
+            (Role::Withdrawal, Some(stored)) => Ok(services.withdraw_answer(stored, delivery)),
             (Role::Start(start), Some(stored)) => self.start(stored, start, delivery).await,
             (Role::Wake { is_resubmission }, Some(stored)) => {
                 let trigger = if *is_resubmission { Trigger::Resubmission } else { Trigger::Wake };
@@ -178,6 +182,7 @@ impl TurnHandler {
             return Ok(Err(End::Discard { reason: "the workflow has continued or ended meanwhile".to_owned() }));
         };
         let warm = self.warm.take(&stored.key, Some(turn.workflow())).await;
+        let error = turn.workflow().failure.clone().filter(|_| trigger == Trigger::Resubmission);
         let horizon = turn.wake();
         if !turn.workflow().is_running() {
             let mut unit = UnitOfWork::default();
@@ -185,7 +190,10 @@ impl TurnHandler {
             turn.finish(&mut unit);
             return Ok(Ok(unit));
         }
-        let loaded = self.services.load(&mut turn, warm, delivery).await;
+        let loaded = match error {
+            Some(error) => self.services.load_resubmitted(&mut turn, warm, &error, delivery).await,
+            None => self.services.load(&mut turn, warm, delivery).await,
+        };
         self.drive(stored, turn, loaded, trigger, horizon, delivery).await
     }
 
@@ -213,7 +221,6 @@ impl TurnHandler {
         }
         let now = turn.now();
         let workflow = turn.finish(&mut unit);
-        unit.workflow.get_or_insert_default().start = Some(Arc::clone(&instance.input.message));
         let continues = workflow.wake.as_ref().is_some_and(|wake| wake.at <= now) && !workflow.journal.is_behind;
         if continues && !is_spent && instance.function.can_continue() && instance.function.park() {
             self.warm.keep(&stored.key, &workflow, instance);
@@ -224,20 +231,6 @@ impl TurnHandler {
         match workflow.phase {
             Phase::Failed(failure) if trigger == Trigger::Start => Ok(Err(End::Discard { reason: failure.text })),
             _ => Ok(Ok(unit)),
-        }
-    }
-}
-
-/// Makes the turn's messages the children of its delivery, for flows, traces and erasure.
-fn link_to_delivery(unit: &mut UnitOfWork, delivery: &RunInput) {
-    let trace = delivery.trace.clone().or_else(|| delivery.message.trace());
-    for outgoing in &mut unit.outgoing {
-        let message = &mut outgoing.message;
-        if let Some(parent) = &delivery.message_id {
-            message.set_property(property::PARENT_MESSAGE_ID, Value::string(parent.as_str()));
-        }
-        if let Some(trace) = trace.as_ref().filter(|_| message.trace().is_none()) {
-            message.set_trace(trace);
         }
     }
 }

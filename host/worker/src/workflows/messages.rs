@@ -6,7 +6,7 @@ use sprag_core::{
     message::Body,
     run::{End, UnitOfWork},
     workflow::{
-        Blob, CANCEL_TYPE, Document, StoredWorkflow, Turn, Workflow,
+        Blob, CANCEL_TYPE, Document, OperationId, StoredWorkflow, Turn, Workflow,
         control::{CallFailure, Control},
     },
 };
@@ -67,9 +67,7 @@ impl WorkflowServices {
         failure: Option<CallFailure>,
         delivery: &RunInput,
     ) -> Stored {
-        let no_call = || discard("no workflow waits for this answer any more");
-        let mut turn = Turn::resume(stored, self.now(delivery)).ok_or_else(no_call)?;
-        let id = turn.workflow().call_answered_by(delivery.event_id.as_str()).ok_or_else(no_call)?;
+        let (mut turn, id) = self.answered_call(stored, delivery)?;
         let reply = match &delivery.message.body {
             Body::Data(body) => {
                 let content_type = delivery.message.content_type.as_deref().map(str::to_owned);
@@ -82,6 +80,21 @@ impl WorkflowServices {
         let mut unit = UnitOfWork::default();
         turn.finish(&mut unit);
         Ok(unit)
+    }
+
+    pub(super) fn withdraw_answer(&self, stored: &StoredWorkflow, delivery: &RunInput) -> Stored {
+        let (mut turn, id) = self.answered_call(stored, delivery)?;
+        turn.withdraw_answer(id);
+        let mut unit = UnitOfWork::default();
+        turn.finish(&mut unit);
+        Ok(unit)
+    }
+
+    fn answered_call(&self, stored: &StoredWorkflow, delivery: &RunInput) -> Result<(Turn, OperationId), End> {
+        let no_call = || discard("no workflow waits for this answer any more");
+        let turn = Turn::resume(stored, self.now(delivery)).ok_or_else(no_call)?;
+        let id = turn.workflow().call_answered_by(delivery.event_id.as_str()).ok_or_else(no_call)?;
+        Ok((turn, id))
     }
 
     /// `records` are all of the session's.

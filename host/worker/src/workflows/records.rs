@@ -72,16 +72,26 @@ pub(super) struct JournalReader<'a> {
     records: WorkflowRecords<'a>,
     workflow: &'a Workflow,
     parts_read: u32,
+    entries_read: u64,
     last_key: Option<String>,
     has_ended: bool,
 }
 
 impl<'a> JournalReader<'a> {
     pub(super) fn new(records: WorkflowRecords<'a>, workflow: &'a Workflow) -> Self {
-        Self { records, workflow, parts_read: 0, last_key: None, has_ended: false }
+        Self { records, workflow, parts_read: 0, entries_read: 0, last_key: None, has_ended: false }
     }
 
-    pub(super) async fn next(&mut self) -> Result<Option<Vec<Entry>>, WorkflowError> {
+    /// The next entries that are not retracted, with their positions from 1.
+    pub(super) async fn next(&mut self) -> Result<Option<Vec<(u64, Entry)>>, WorkflowError> {
+        let Some(entries) = self.read_page().await? else { return Ok(None) };
+        let positions = self.entries_read + 1..;
+        self.entries_read += entries.len() as u64;
+        let retracted = &self.workflow.journal.retracted;
+        Ok(Some(positions.zip(entries).filter(|(position, _)| !retracted.contains(position)).collect()))
+    }
+
+    async fn read_page(&mut self) -> Result<Option<Vec<Entry>>, WorkflowError> {
         let journal = &self.workflow.journal;
         if self.has_ended {
             return Ok(None);

@@ -22,9 +22,11 @@ pub(super) struct Instance {
     pub(super) function: Box<dyn WorkflowFunction>,
     /// Has the start message, and the services of the current delivery.
     pub(super) input: Arc<RunInput>,
-    /// The open calls. The journal has only their names, and a resubmission may send one again.
-    pub(super) calls: BTreeMap<OperationId, Call>,
+    pub(super) operations: OpenOperations,
 }
+
+/// The operations that a function waits for. The journal has only their names, and a resubmission may need the rest.
+pub(super) type OpenOperations = BTreeMap<OperationId, Operation>;
 
 pub(super) struct Replayed {
     pub(super) instance: Instance,
@@ -47,7 +49,7 @@ pub(super) async fn replay(
     delivery: &RunInput,
     purpose: Purpose,
 ) -> Result<Result<Replayed, Mismatch>, WorkflowError> {
-    let mut instance = Instance { function, input: Arc::default(), calls: BTreeMap::new() };
+    let mut instance = Instance { function, input: Arc::default(), operations: BTreeMap::new() };
     match instance.follow(records, workflow, delivery, purpose).await {
         Ok(Ok(unrecorded)) => Ok(Ok(Replayed { instance, unrecorded })),
         Ok(Err(mismatch)) => {
@@ -72,14 +74,12 @@ impl Instance {
         let formats = &records.0.formats;
         let mut reader = JournalReader::new(records, workflow);
         let mut check = ReplayCheck::default();
-        let mut count = 0;
         while let Some(entries) = reader.next().await? {
-            for entry in entries {
+            for (position, entry) in entries {
                 if let Err(mismatch) = check.entry(&entry) {
                     return Ok(Err(mismatch));
                 }
-                count += 1;
-                let is_new = workflow.journal.is_behind && count == workflow.journal.entries;
+                let is_new = workflow.journal.is_behind && position == workflow.journal.entries;
                 let is_replay = !is_new || purpose == Purpose::Check;
                 let response = match entry {
                     Entry::Opened { .. } | Entry::Abandoned { .. } => continue,
@@ -91,15 +91,19 @@ impl Instance {
                     Entry::Finished { id, at, resolution } => {
                         let resolution =
                             resolution.convert(|signal| inputs::restore(signal, delivery, formats).map(Box::new))?;
-                        self.calls.remove(&id);
+                        self.operations.remove(&id);
                         let moment = Moment { input: Arc::clone(&self.input), at, is_replay };
-                        self.function.resume(moment, id, resolution).await
+                        let mut response = self.function.resume(moment, id, resolution).await;
+                        if let Ok(commands) = &mut response {
+                            Command::take_unawaited(commands, id);
+                        }
+                        response
                     }
                 };
                 match response {
                     Ok(commands) if is_new => return Ok(Ok(Some(commands))),
                     Ok(commands) => {
-                        self.remember_calls(&commands);
+                        self.remember_operations(&commands);
                         check.respond(commands);
                     }
                     Err(error) if is_new || matches!(error.end, End::Transient { .. }) => return Err(error.into()),
@@ -110,9 +114,13 @@ impl Instance {
         Ok(check.finish().map(|()| None))
     }
 
-    pub(super) fn remember_calls(&mut self, commands: &[Command]) {
-        for (id, call) in calls_in(commands) {
-            self.calls.insert(id, call.clone());
+    pub(super) fn remember_operations(&mut self, commands: &[Command]) {
+        for command in commands {
+            match command {
+                Command::Open(id, operation) => _ = self.operations.insert(*id, operation.clone()),
+                Command::Abandon(id) => _ = self.operations.remove(id),
+                Command::SetStatus(_) | Command::End(_) => {}
+            }
         }
     }
 }

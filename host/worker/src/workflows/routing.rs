@@ -38,20 +38,26 @@ impl WorkflowFacts {
     }
 }
 
-/// Whether [`route`] is needed. It does no I/O, and is false at an endpoint that has never had workflows.
+/// Whether [`route`] is needed. It does no I/O. At an endpoint without workflows, only a workflow's messages need it.
 pub(crate) fn may_concern(
     services: &WorkflowServices,
     arrival: &Arrival,
     state: &SessionState,
     handler: &Resolved,
 ) -> bool {
-    if machine::workflow_slot(arrival, state).is_some() || arrival.event_type.as_str() == CANCEL_TYPE {
+    let is_cancellation = arrival.event_type.as_str() == CANCEL_TYPE;
+    // Only a handler that claims its type can get a cancellation, and never one from a calling workflow.
+    let may_be_ordinary = matches!(handler, Resolved::Handler(_)) && !arrival.message.is_for_workflow();
+    if machine::workflow_slot(arrival, state).is_some() || (is_cancellation && !may_be_ordinary) {
         return true;
     }
     let own = own_definitions(handler);
     let stored = services.handlers.stored_workflows(&services.config.name);
     if own.is_empty() && stored.is_none() {
         return false;
+    }
+    if is_cancellation {
+        return true;
     }
     let names = handlers::names(&services.config.formats, arrival);
     let takes = |it: &Definition| names.iter().any(|name| *name == it.event_type || it.receives.contains(name));
@@ -76,7 +82,7 @@ pub(crate) async fn route(
 ) -> Result<(Resolved, WorkflowFacts), Error> {
     let control = Control::of(&arrival.message);
     let may_run = matches!(arrival.kind, MessageType::Event | MessageType::Retry | MessageType::Resubmission);
-    let is_for_slot = !may_run || matches!(control, Some(Control::Wake { .. } | Control::Answer { .. }));
+    let is_for_slot = !may_run || control.as_ref().is_some_and(Control::is_for_slot);
     let slot = machine::workflow_slot(arrival, state).filter(|_| is_for_slot);
     let session = arrival.session.as_ref().filter(|_| services.unsupported.is_none());
     let mut records = Vec::new();
@@ -87,11 +93,12 @@ pub(crate) async fn route(
     let role = match (control, session) {
         _ if !may_run || arrival.decoded.malformed.is_some() => None,
         // It must stay repairable, because its workflow continues once the configuration is restored.
-        (Some(Control::Wake { .. } | Control::Answer { .. }), None) => Some(unavailable(services)),
+        (Some(control), None) if control.is_for_slot() => Some(unavailable(services)),
         (Some(Control::Wake { .. }), _) => {
             Some(Role::Wake { is_resubmission: arrival.kind == MessageType::Resubmission })
         }
         (Some(Control::Answer { failure, .. }), _) => Some(Role::Answer(failure)),
+        (Some(Control::Withdrawal), _) => Some(Role::Withdrawal),
         // Its resubmission, which may have a corrected body, is a signal again.
         (Some(Control::Rejected(failure)), _) if arrival.kind == MessageType::Event => {
             Some(Role::Ended(End::DeadLetter { reason: failure.kind, text: failure.text }))

@@ -85,7 +85,7 @@ impl WorkflowServices {
                 if let Some(instance) = warm.take() {
                     instance.function.close().await;
                 }
-                match self.replay_on(&*serving, turn.workflow(), delivery).await {
+                match self.replay_on(&*serving, turn.workflow(), delivery, Purpose::Continue).await {
                     Ok(Ok(replayed)) => {
                         turn.pin(version);
                         return Loaded { handler: Some(serving), replayed: Ok(replayed) };
@@ -122,7 +122,7 @@ impl WorkflowServices {
         workflow: &Workflow,
         delivery: &RunInput,
     ) -> Result<Replayed, WorkflowError> {
-        self.replay_on(handler, workflow, delivery).await?.map_err(|mismatch| {
+        self.replay_on(handler, workflow, delivery, Purpose::Continue).await?.map_err(|mismatch| {
             let text = format!(
                 "the function did not repeat its journal: {mismatch}. Outside its steps, it may depend only on its \
                  message and on the results of its operations"
@@ -131,15 +131,16 @@ impl WorkflowServices {
         })
     }
 
-    async fn replay_on(
+    pub(super) async fn replay_on(
         &self,
         handler: &dyn Handler,
         workflow: &Workflow,
         delivery: &RunInput,
+        purpose: Purpose,
     ) -> Result<Result<Replayed, Mismatch>, WorkflowError> {
         let missing = || Failure::new(kind::UNAVAILABLE, format!("handler {} cannot run workflows", handler.name()));
         let function = handler.workflow_function().ok_or_else(missing)?;
-        replay(self.records(), workflow, function, delivery, Purpose::Continue).await
+        replay(self.records(), workflow, function, delivery, purpose).await
     }
 }
 

@@ -71,7 +71,7 @@ on_every_bench! { a_run_that_lost_its_lock_adds_no_note }
 
 const ADA: &str = "ada";
 
-struct NoRemnants;
+pub(crate) struct NoRemnants;
 
 #[async_trait]
 impl Remnants for NoRemnants {

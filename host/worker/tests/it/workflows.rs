@@ -2,6 +2,7 @@
 
 mod calls;
 mod fixture;
+mod joins;
 
 use std::{
     sync::{
@@ -11,12 +12,13 @@ use std::{
     time::Duration,
 };
 
-use sprag_api::EventAction;
+use sprag_api::{CancelScheduled, EventAction};
 use sprag_core::{
     action::ActionKind,
-    message::{Body, Value},
+    message::{Body, Value, property},
     outcome::{Failure, Outcome},
-    workflow::{Ending, MAX_OPEN, Workflow, keys, kind},
+    run::End,
+    workflow::{CANCEL_TYPE, Ending, MAX_OPEN, Workflow, control::Control, keys, kind},
 };
 use sprag_transport::Part;
 use sprag_worker::InboxConfig;
@@ -24,9 +26,9 @@ use sprag_worker::InboxConfig;
 use self::fixture::{BROKEN, Fixture, completed, error_kind, final_answer};
 use crate::{
     bench::on_bench,
-    fake_workflow::{Context, DECISION, ORDER, Raised, document, message, returned},
+    fake_workflow::{BATCH, Context, DECISION, ORDER, Raised, document, message, returned},
     limits::limits,
-    world::{Bench, ENDPOINT, HOUR, SOURCE, Setup, operator, simulated, until, wish_for},
+    world::{Bench, ENDPOINT, HOUR, SOURCE, Setup, World, operator, retries, simulated, soak_size, until, wish_for},
 };
 
 macro_rules! on_atomic_engines {
@@ -51,6 +53,10 @@ simulated! {
     open_operations_are_limited
     steps_count_under_the_key_of_the_start_message
     a_source_without_sessions_refuses_workflows
+    a_refused_message_fails_its_step
+    an_unreceived_start_message_is_a_dead_letter
+    an_operator_cannot_cancel_the_retry_of_a_wake
+    a_handler_gets_cancellations_at_an_endpoint_without_workflows
 }
 
 on_bench! { memory Memory: the_split_engine_refuses_workflows }
@@ -198,14 +204,15 @@ async fn a_restart_keeps_the_caller_and_signals_and_changes_the_keys(bench: Benc
 
 /// The record and the data of the session's workflows.
 async fn count_keys(fixture: &Fixture) -> usize {
-    let rows = fixture.world.store.state_scan(&ENDPOINT.into(), "", None, 1_000).await.expect("the store answers");
+    let rows = fixture.world.store.state_scan(&ENDPOINT.into(), "", None, u32::MAX).await.expect("the store answers");
     rows.iter().filter(|(key, _)| keys::is_key(key)).count()
 }
 
 async fn a_long_journal_survives_the_host_and_expires() {
     const RETENTION: Duration = Duration::from_secs(15);
     // More parts than one read of the journal returns.
-    let names = || (0..160).map(|number| format!("{number:0200}")).collect::<Vec<_>>();
+    let count = soak_size(160, 10_000);
+    let names = move || (0..count).map(|number| format!("{number:0200}")).collect::<Vec<_>>();
     let setup = Setup { remembers: InboxConfig { retention: RETENTION, ..InboxConfig::default() }, ..Setup::default() };
     let fixture = Fixture::start_with(Bench::Embedded, setup, move |context| async move {
         let mut results: Vec<String> = Vec::new();
@@ -282,7 +289,66 @@ async fn steps_count_under_the_key_of_the_start_message() {
     fixture.world.end().await;
 }
 
+async fn a_refused_message_fails_its_step() {
+    let fixture = Fixture::start(Bench::Embedded, |context| async move {
+        match context.step("notify").await {
+            Err(Raised::Failed(failure)) => Ok(returned(&failure.text)),
+            other => other.map(|_| returned("notified")),
+        }
+    })
+    .await;
+    let mut start = message("o", "start", ORDER, "");
+    start.set_property(property::HOP_COUNT, Value::Long(32));
+    fixture.world.send(vec![start]).await;
+    let refusal = "step notify: the message has passed through 32 handlers, which indicates a loop";
+    assert_eq!(fixture.until_ended("o").await, completed(refusal));
+    assert_eq!(fixture.tries(), ["notify"]);
+    assert!(fixture.published().await.is_empty());
+    fixture.world.end().await;
+}
+
+async fn an_unreceived_start_message_is_a_dead_letter() {
+    let fixture = Fixture::start(Bench::Embedded, |context| async move {
+        context.sleep(Duration::from_secs(5)).await?;
+        Ok(returned(&context.body))
+    })
+    .await;
+    fixture.world.send(["first", "second"].map(|id| message("o", id, BATCH, id)).into()).await;
+    assert_eq!(fixture.until_ended("o").await, completed("first"));
+    let letter = fixture.until_event("o", Outcome::DeadLettered).await;
+    assert_eq!(error_kind(&letter), kind::NOT_RECEIVED);
+
+    fixture.resubmit(&letter).await;
+    assert_eq!(fixture.until_ended("o").await, completed("second"));
+    fixture.world.end().await;
+}
+
+async fn an_operator_cannot_cancel_the_retry_of_a_wake() {
+    let mut retry = retries(2).expect("it is a policy");
+    retry.schedule.base = HOUR;
+    let setup = Setup { retry: Some(retry), ..Setup::default() };
+    let fixture = Fixture::start_with(Bench::Embedded, setup, three_steps).await;
+    fixture.break_step("pay");
+    fixture.send("o", "start", ORDER, "").await;
+    fixture.until_event("o", Outcome::Failed).await;
+
+    let sequence_number = fixture.world.peek(SOURCE, Part::Scheduled).await[0].sequence;
+    let request = CancelScheduled { entity: SOURCE.into(), sequence_number, reason: None };
+    let refused = fixture.world.operations.scheduled.cancel_scheduled(request, &operator()).await;
+    assert!(matches!(&refused, Err(sprag_api::Error::Conflict(text)) if text.contains("workflow")), "{refused:?}");
+    assert_eq!(fixture.world.peek(SOURCE, Part::Scheduled).await.len(), 1);
+    fixture.world.end().await;
+}
+
+async fn a_handler_gets_cancellations_at_an_endpoint_without_workflows() {
+    let world = World::start(Bench::Embedded, Setup::default(), |_, _| End::Done).await;
+    world.send(vec![message("o", "cancel", CANCEL_TYPE, "not JSON")]).await;
+    world.until_outcome("cancel", Outcome::Completed).await;
+    world.end().await;
+}
+
 async fn assert_refused(bench: Bench, setup: Setup, reason: &str) {
+    const WAKE: &str = "wf-0123456789abcdef-1";
     let outcome = if setup.sessions { Outcome::Failed } else { Outcome::DeadLettered };
     let fixture = Fixture::start_with(bench, setup, three_steps).await;
     fixture.send("o", "start", ORDER, "").await;
@@ -290,6 +356,11 @@ async fn assert_refused(bench: Bench, setup: Setup, reason: &str) {
     let failure = fixture.world.row("start").await.and_then(|row| row.outcome.error).expect("it has an error");
     assert_eq!(failure.kind, kind::UNAVAILABLE);
     assert!(failure.text.contains(reason), "{failure:?}");
+    // A wake from before the configuration changed must stay repairable.
+    let mut wake = message("other", WAKE, "Order.continue", "");
+    Control::Wake { has_caller: false, limit_key: None }.mark(&mut wake);
+    fixture.world.send(vec![wake]).await;
+    fixture.world.until_outcome(WAKE, outcome).await;
     assert_eq!(fixture.starts(), 0);
     fixture.world.end().await;
 }

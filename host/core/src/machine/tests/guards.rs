@@ -15,9 +15,10 @@ fn event() -> Arrival {
 
 #[test]
 fn a_chain_ends_after_32_handlers() {
-    let after =
-        |hops| next_hop(&arrival(Origin::Main, |it| it.set_property(property::HOP_COUNT, Value::Long(hops)))).ok();
-    assert_eq!([next_hop(&event()).ok(), after(31), after(32)], [Some(1), Some(32), None]);
+    let after = |hops| {
+        next_hop(&arrival(Origin::Main, |it| it.set_property(property::HOP_COUNT, Value::Long(hops))).message).ok()
+    };
+    assert_eq!([next_hop(&event().message).ok(), after(31), after(32)], [Some(1), Some(32), None]);
 }
 
 #[test]

@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use sprag_api::{Result, erasure::ErasedKeys};
 use sprag_core::{
+    call,
     effect::StoreWrite,
     ids::{EndpointName, SessionId},
     run::{StateWrite, UnitOfWork},
@@ -23,6 +24,9 @@ impl Job<'_> {
         for session in &self.selection.sessions {
             let timers = visit_prefix(store, endpoint, &timer::key(Some(session), ""), self.erases).await?;
             self.report.counts.timers += timers.map_or(0, |it| it.keys);
+            if self.erases {
+                erase_kept_calls(store, endpoint, session).await?;
+            }
             self.report.counts.workflows += visit_workflows(store, endpoint, session, self.erases).await?;
         }
         for prefix in &self.prefixes {
@@ -70,6 +74,17 @@ async fn visit_workflows(store: &dyn Store, endpoint: &EndpointName, session: &S
         visit_prefix(store, endpoint, &prefix, true).await?;
     }
     Ok(records.len() as u64)
+}
+
+/// Erases the records of the session's dead-lettered calls from workflows, whose events may have been purged.
+async fn erase_kept_calls(store: &dyn Store, endpoint: &EndpointName, session: &SessionId) -> Result<()> {
+    let prefix = workflow::keys::kept_calls_of(session);
+    let mut keys = BTreeSet::new();
+    for (key, _) in store.state_scan(endpoint, &prefix, None, u32::MAX).await? {
+        keys.insert(format!("{}{}", call::KEY_PREFIX, &key[prefix.len()..]));
+        keys.insert(key);
+    }
+    if keys.is_empty() { Ok(()) } else { delete_keys(store, endpoint, Vec::from_iter(keys)).await }
 }
 
 async fn visit_prefix(

@@ -81,7 +81,7 @@ impl Context {
         self.open_call(event_type, session, "", false)
     }
 
-    fn open_call(&self, event_type: &str, session: &str, body: &str, is_cancellable: bool) -> Pending {
+    pub(crate) fn open_call(&self, event_type: &str, session: &str, body: &str, is_cancellable: bool) -> Pending {
         self.open(Operation::Call(Call {
             entity: SOURCE.to_owned(),
             event_type: event_type.into(),

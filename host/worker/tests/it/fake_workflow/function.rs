@@ -80,7 +80,12 @@ impl WorkflowFunction for FakeFunction {
         };
         self.context.exchange.lock().resolutions.insert(id, resolution.clone());
         let operation = self.operation(id).name();
-        self.advance(Seen { operation, at: moment.at, resolution }, moment.is_replay)
+        let mut commands = self.advance(Seen { operation, at: moment.at, resolution }, moment.is_replay)?;
+        let is_unawaited = matches!(self.context.exchange.lock().resolutions.get(&id), Some(Resolution::Failed(_)));
+        if is_unawaited {
+            commands.insert(0, Command::Abandon(id));
+        }
+        Ok(commands)
     }
 
     async fn run_step(&mut self, input: RunInput, _now: Timestamp, id: OperationId, key: String) -> StepResult {

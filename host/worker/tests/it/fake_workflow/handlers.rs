@@ -14,7 +14,7 @@ use sprag_runtime::{RunInput, RunOutput, workflow::WorkflowFunction};
 use sprag_worker::handlers::{Handler, Handlers, Resolved, Subject, VersionError};
 use tokio::sync::watch;
 
-use super::{DECISION, INVOICE, ORDER, Program, SHIPMENT, function::FakeFunction};
+use super::{BATCH, DECISION, INVOICE, ORDER, Program, SHIPMENT, function::FakeFunction};
 use crate::world::{Script, Scripts};
 
 struct Version {
@@ -64,6 +64,7 @@ impl FakeHandlers {
         let definitions = vec![
             Definition { event_type: ORDER.into(), receives: vec![DECISION.into()] },
             Definition { event_type: SHIPMENT.into(), receives: Vec::new() },
+            Definition { event_type: BATCH.into(), receives: vec![BATCH.into()] },
         ];
         Self { program, definitions: definitions.into(), plain: Scripts(plain), serving }
     }
@@ -83,7 +84,7 @@ impl Handlers for FakeHandlers {
     fn resolve(&self, endpoint: &EndpointName, names: &[EventType]) -> Resolved {
         for name in names {
             match name.as_str() {
-                ORDER | DECISION | SHIPMENT => return Resolved::Handler(self.version(1)),
+                ORDER | DECISION | SHIPMENT | BATCH => return Resolved::Handler(self.version(1)),
                 INVOICE => return self.plain.resolve(endpoint, names),
                 _ => {}
             }

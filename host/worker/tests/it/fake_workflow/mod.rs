@@ -25,6 +25,8 @@ pub(crate) const ORDER: &str = "Order";
 pub(crate) const DECISION: &str = "Decision";
 /// Starts a workflow that receives no signals.
 pub(crate) const SHIPMENT: &str = "Shipment";
+/// Starts a workflow that also receives its own type.
+pub(crate) const BATCH: &str = "Batch";
 /// Goes to the scripted handler, which is not a workflow.
 pub(crate) const INVOICE: &str = "Invoice";
 

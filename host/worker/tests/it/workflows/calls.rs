@@ -8,13 +8,19 @@ use std::{
     time::Duration,
 };
 
+use sprag_api::erasure::Forget;
 use sprag_core::{
     action::{ActionKind, ActionState},
     call,
+    effect::OutcomeWrite,
     outcome::Outcome,
-    workflow::{CANCEL_TYPE, Ending, Phase, Wait, Workflow, kind},
+    workflow::{CANCEL_TYPE, Ending, Phase, Wait, Workflow, keys, kind},
 };
-use sprag_store::query::{EventFilter, Page};
+use sprag_operations::{OperationsConfig, erasure::ErasureConfig};
+use sprag_store::{
+    Retention,
+    query::{EventFilter, Page},
+};
 use sprag_worker::InboxConfig;
 
 use super::{
@@ -22,8 +28,10 @@ use super::{
     on_atomic_engines,
 };
 use crate::{
+    assembly,
+    erasure::NoRemnants,
     fake_workflow::{Context, INVOICE, ORDER, Raised, SHIPMENT, returned},
-    world::{Bench, HOUR, Setup, until},
+    world::{Bench, ENDPOINT, HOUR, Setup, operator, until},
 };
 
 on_atomic_engines! {
@@ -41,6 +49,7 @@ on_atomic_engines! {
 crate::bench::on_bench! { virtual_time Embedded:
     one_resubmission_calls_a_skipped_callee_again
     a_dead_letter_can_be_dismissed_after_the_retention
+    a_dead_letter_can_be_erased_after_the_retention
 }
 
 /// An order that pays while its shipment sleeps, and would compensate a cancellation.
@@ -242,13 +251,12 @@ async fn one_resubmission_calls_a_skipped_callee_again(bench: Bench) {
     fixture.world.end().await;
 }
 
-async fn a_dead_letter_can_be_dismissed_after_the_retention(bench: Bench) {
+/// Returns once the caller has failed, and the retention of its callee's answer and event is over.
+async fn outlast_dead_letter(bench: Bench, catches: Arc<AtomicBool>) -> (Fixture, OutcomeWrite) {
     const RETENTION: Duration = Duration::from_secs(15);
-    let catches = Arc::new(AtomicBool::new(false));
-    let shared = Arc::clone(&catches);
     let setup = Setup { remembers: InboxConfig { retention: RETENTION, ..InboxConfig::default() }, ..Setup::default() };
     let fixture = Fixture::start_with(bench, setup, move |context| {
-        let catches = Arc::clone(&shared);
+        let catches = Arc::clone(&catches);
         async move {
             match context.call(INVOICE, "invoice", POISON).await {
                 Err(Raised::Failed(failure)) if catches.load(Ordering::SeqCst) => Ok(returned(&failure.kind)),
@@ -259,11 +267,43 @@ async fn a_dead_letter_can_be_dismissed_after_the_retention(bench: Bench) {
     .await;
     fixture.send("o", "start", ORDER, "").await;
     let caller = fixture.until_event("o", Outcome::Failed).await;
+    let callee = fixture.until_event("invoice", Outcome::DeadLettered).await;
     tokio::time::sleep(2 * RETENTION).await;
+    let keep = Retention { now: sprag_clock::now(), bodies: RETENTION, outcomes: RETENTION, audit: RETENTION };
+    fixture.world.store.purge_tracking(&keep, 1_000).await.expect("the store answers");
+    assert_eq!(fixture.world.outcome(callee.event_id.as_str()).await, None);
+    (fixture, caller)
+}
 
+/// The keys of calls, and of the workflows of the callee's session.
+async fn count_callee_keys(fixture: &Fixture) -> usize {
+    let rows = fixture.world.store.state_scan(&ENDPOINT.into(), "", None, 1_000).await.expect("the store answers");
+    let is_other = |key: &str| key.starts_with(keys::RECORDS) || key.ends_with("/erased-messages");
+    rows.iter().filter(|(key, _)| call::is_key(key) && !is_other(key)).count()
+}
+
+async fn a_dead_letter_can_be_dismissed_after_the_retention(bench: Bench) {
+    let catches = Arc::new(AtomicBool::new(false));
+    let (fixture, caller) = outlast_dead_letter(bench, Arc::clone(&catches)).await;
     catches.store(true, Ordering::SeqCst);
     fixture.resubmit(&caller).await;
     assert_eq!(fixture.until_ended("o").await, completed(POISON));
     fixture.until_event("invoice", Outcome::Skipped).await;
+    until("the call's keys have expired", async || count_callee_keys(&fixture).await == 0).await;
+    fixture.world.end().await;
+}
+
+async fn a_dead_letter_can_be_erased_after_the_retention(bench: Bench) {
+    let (fixture, _) = outlast_dead_letter(bench, Arc::default()).await;
+    assert_ne!(count_callee_keys(&fixture).await, 0);
+    let world = &fixture.world;
+    let queues = Arc::new(world.engine().clone());
+    let erasure = ErasureConfig { queues, store: world.endpoint.records.clone(), remnants: Arc::new(NoRemnants) };
+    let base = assembly::operations_config(&Setup::default(), &world.endpoint, &world.script, &world.counters);
+    let operations = sprag_operations::build(OperationsConfig { erasure: Some(erasure), ..base });
+    let sessions = vec!["invoice".into()];
+    let request = Forget { sessions, state_prefixes: Vec::new(), reason: Some("requested".into()), confirm: true };
+    operations.erasure.forget(request, &operator()).await.expect("the session is erased");
+    assert_eq!(count_callee_keys(&fixture).await, 0);
     fixture.world.end().await;
 }

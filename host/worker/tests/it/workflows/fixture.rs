@@ -37,6 +37,8 @@ pub(super) const BROKEN: &str = "broken";
 pub(super) const PLAIN: &str = "invoice";
 /// A body that the plain handler dead-letters, and the reason that it gives.
 pub(super) const POISON: &str = "poison";
+/// While this step is broken, the plain handler discards its messages.
+pub(super) const DISCARD: &str = "discard";
 
 type Function = Box<dyn Fn(Context) -> BoxFuture<'static, Result<Ending, Raised>> + Send + Sync>;
 
@@ -64,6 +66,9 @@ impl Recorder {
     async fn run_plain(self: Arc<Self>, input: RunInput) -> (End, UnitOfWork) {
         if input.message.body == Body::Data(POISON.into()) {
             return (End::DeadLetter { reason: POISON.to_owned(), text: String::new() }, UnitOfWork::default());
+        }
+        if self.broken.lock().contains(DISCARD) {
+            return (End::Discard { reason: DISCARD.to_owned() }, UnitOfWork::default());
         }
         match self.run(PLAIN, input.source.clone(), &input).await {
             Ok(mut unit) => {

@@ -132,11 +132,11 @@ fn check_end(evidence: &Evidence, order: &Order, answer: Option<&CallState>) -> 
 fn check_signal(evidence: &Evidence, order: &Order) -> Check {
     let Evidence { record, .. } = evidence;
     let id = &order.id;
-    let [_start, reserved, outcomes @ ..] = evidence.history(id) else { return Ok(()) };
+    let [_start, _, joined, outcomes @ ..] = evidence.history(id) else { return Ok(()) };
     if outcomes.iter().filter(|seen| matches!(seen.resolution, Resolution::Received(_))).count() > 1 {
         return Err(format!("signals: {id} has received its decision twice"));
     }
-    let deadline = reserved.at.after(order.timeout);
+    let deadline = joined.at.after(order.timeout);
     let is_in_time = record.decisions_accepted.get(id).is_some_and(|at| *at < deadline);
     let is_late = record.decisions_sent.get(id).is_none_or(|at| *at > deadline);
     match outcomes.first().map(|seen| &seen.resolution) {
@@ -156,6 +156,9 @@ fn check_callees(evidence: &Evidence, order: &Order) -> Check {
     let is_billed = evidence.commit_of(&order.invoice_session(), BILL).is_some();
     for (callee, has_succeeded) in [(SHIPMENT, is_delivered), (INVOICE, is_billed)] {
         let Some(seen) = answer_of(evidence.history(&order.id), callee) else { continue };
+        if callee == INVOICE && order.protects_invoice && matches!(seen, Resolution::Cancelled(_)) {
+            return Err(format!("calls: the cancellation of {} has reached a call that is not cancellable", order.id));
+        }
         if matches!(seen, Resolution::Returned(_)) != has_succeeded {
             let truth = if has_succeeded { "has succeeded" } else { "has not succeeded" };
             return Err(format!("calls: {} got {seen:?} from {callee}, which {truth}", order.id));

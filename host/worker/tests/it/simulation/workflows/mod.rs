@@ -3,6 +3,7 @@
 mod checks;
 mod clients;
 mod evidence;
+mod mover;
 mod occurrences;
 mod operator;
 mod plan;
@@ -44,13 +45,15 @@ pub(super) struct Workflows {
 impl Application for Workflows {
     async fn start(self: Arc<Self>, parts: &HostParts) -> Services {
         let serving = Arc::clone(&self.serving);
+        let trace = Arc::clone(&self.trace);
         let program =
             Arc::new(Orders { scenario: self, process: Arc::clone(&parts.process), storage: parts.storage.clone() });
         let plain = Arc::clone(&program);
         let script = Script::new(&parts.setup, move |input, _| Arc::clone(&plain).invoice(input));
         let operations = parts.operations(&script);
         let handlers = Arc::new(FakeHandlers::new(program, Arc::clone(&script), serving));
-        Services { handlers, ..Services::new(script, operations) }
+        let background = Box::pin(mover::run(parts.endpoint.clone(), handlers.clone(), trace));
+        Services { handlers, background, ..Services::new(script, operations) }
     }
 }
 
@@ -62,7 +65,7 @@ impl Scenario for Workflows {
     }
 
     fn expected_occurrences(_: Topology) -> Vec<&'static str> {
-        [&occurrences::ALL[..], &operator::OCCURRENCES].concat()
+        [&occurrences::ALL[..], &operator::OCCURRENCES, &mover::OCCURRENCES].concat()
     }
 
     async fn workload(&self, cluster: &Cluster) {

@@ -14,7 +14,7 @@ use crate::{
     simulation::trace::Trace,
 };
 
-pub(super) const ALL: [&str; 17] = [
+pub(super) const ALL: [&str; 19] = [
     "shipped order",
     "compensated order",
     "skipped order",
@@ -32,6 +32,8 @@ pub(super) const ALL: [&str; 17] = [
     "move back to version 1",
     "step on a stored version",
     "split journal",
+    "retracted failure",
+    "cancelled order with a protected call",
 ];
 
 pub(super) fn count(plan: &Plan, evidence: &Evidence, trace: &Trace) {
@@ -44,7 +46,7 @@ pub(super) fn count(plan: &Plan, evidence: &Evidence, trace: &Trace) {
     }
 }
 
-fn cases(evidence: &Evidence, order: &Order) -> [(&'static str, bool); 17] {
+fn cases(evidence: &Evidence, order: &Order) -> [(&'static str, bool); 19] {
     let id = order.id.as_str();
     let history = evidence.history(id);
     let tries: Vec<&Try> = evidence.record.tries.iter().filter(|tried| tried.session == id).collect();
@@ -60,11 +62,14 @@ fn cases(evidence: &Evidence, order: &Order) -> [(&'static str, bool); 17] {
     };
     let accepted_at = evidence.record.decisions_accepted.get(id);
     let is_early = accepted_at.zip(history.first()).is_some_and(|(at, start)| *at < start.at);
-    let decision = history.get(2).map(|seen| &seen.resolution);
+    let decision = history.get(3).map(|seen| &seen.resolution);
     let has_timed_out = matches!(decision, Some(Resolution::Elapsed));
     let mut answers = [SHIPMENT, INVOICE].into_iter().filter_map(|callee| answer_of(history, callee));
     let is_repaired = has_recovered(&order.shipment_session(), PACK, TryResult::Failed)
         || has_recovered(&order.invoice_session(), BILL, TryResult::Failed);
+    let workflow = evidence.workflows.iter().find(|workflow| workflow.session.as_str() == id);
+    let is_cancelled = workflow.is_some_and(|workflow| workflow.cancellation.is_some());
+    let is_invoiced = answer_of(history, INVOICE).is_some();
     [
         ("shipped order", evidence.commit_of(id, SHIP).is_some()),
         ("compensated order", evidence.commit_of(id, RELEASE).is_some()),
@@ -82,6 +87,8 @@ fn cases(evidence: &Evidence, order: &Order) -> [(&'static str, bool); 17] {
         ("move to version 2", has_moved(1, 2)),
         ("move back to version 1", has_moved(2, 1)),
         ("step on a stored version", commits.iter().any(|tried| tried.version != tried.serving)),
-        ("split journal", evidence.workflows.iter().any(|it| it.session.as_str() == id && it.journal.parts > 0)),
+        ("split journal", workflow.is_some_and(|workflow| workflow.journal.parts > 0)),
+        ("retracted failure", workflow.is_some_and(|workflow| !workflow.journal.retracted.is_empty())),
+        ("cancelled order with a protected call", is_cancelled && order.protects_invoice && is_invoiced),
     ]
 }

@@ -44,6 +44,12 @@ pub(super) struct Order {
     /// Copies of one signal. Empty if it is missing.
     pub(super) decisions: Vec<Duration>,
     pub(super) cancellation: Option<Duration>,
+    /// How long it sleeps beside its first step. That step can fail before the function awaits it.
+    pub(super) delay: Duration,
+    /// A cancellation does not reach the call of the plain handler.
+    pub(super) protects_invoice: bool,
+    /// It awaits its calls one after the other, so the shipment can fail before it is awaited.
+    pub(super) awaits_in_turn: bool,
     /// How long it waits for the decision.
     pub(super) timeout: Duration,
     /// The timeout is a sleep that races the receive.
@@ -111,7 +117,7 @@ impl Order {
             _ => draw_copies(start + millis(&[(1, 500)])),
         };
         // The weights of an error and of a failure, against 8 for a success.
-        let risks = [(RESERVE, 1, 1), (PAY, 8, 1), (AUDIT, 1, 1), (SHIP, 1, 1), (RELEASE, 1, 1)];
+        let risks = [(RESERVE, 1, 2), (PAY, 8, 1), (AUDIT, 1, 1), (SHIP, 1, 1), (RELEASE, 1, 1)];
         let risks = risks.into_iter().chain([(PACK, 1, 4), (BILL, 1, 4)]);
         Self {
             id: format!("o{number}"),
@@ -119,6 +125,9 @@ impl Order {
             starts: draw_copies(start),
             decisions,
             cancellation: one_in(4).then(|| start + millis(&[(1, 1_000), (1, 4_000)])),
+            delay: millis(&[(1, 0), (1, 300)]),
+            protects_invoice: one_in(2),
+            awaits_in_turn: one_in(2),
             timeout,
             uses_race: one_in(2),
             give_up_after: millis(&[(1, 900), (2, 5_000)]),

@@ -11,7 +11,7 @@ use futures_util::future::join;
 use sprag_core::{
     outcome::Failure,
     run::{End, UnitOfWork},
-    workflow::Ending,
+    workflow::{Ending, Resolution},
 };
 use sprag_runtime::{RunInput, workflow::StepResult};
 use tokio::time::sleep;
@@ -46,8 +46,9 @@ pub(super) struct Orders {
 
 /// A failure of the first or the last step is left to the operator.
 async fn place(context: &Context, order: &Order) -> Result<Ending, Raised> {
-    context.step(RESERVE).await?;
-    if matches!(prepare(context, order).await, Ok(true)) {
+    let (reserved, slept) = join(context.step(RESERVE), context.sleep(order.delay)).await;
+    reserved?;
+    if slept.is_ok() && matches!(prepare(context, order).await, Ok(true)) {
         context.step(SHIP).await?;
         return Ok(returned(SHIPPED));
     }
@@ -72,8 +73,10 @@ async fn prepare(context: &Context, order: &Order) -> Result<bool, Raised> {
         context.step(AUDIT).await?;
     }
     let shipment = context.call(SHIPMENT, &order.shipment_session(), "parcel");
-    let invoice = context.call(INVOICE, &order.invoice_session(), &context.version.to_string());
-    let (shipment, invoice) = join(shipment, invoice).await;
+    let version = context.version.to_string();
+    let invoice = context.open_call(INVOICE, &order.invoice_session(), &version, !order.protects_invoice);
+    let (invoice, shipment) =
+        if order.awaits_in_turn { (invoice.await, shipment.await) } else { join(invoice, shipment).await };
     shipment.and(invoice).map(|_| true)
 }
 
@@ -81,6 +84,13 @@ async fn deliver(context: &Context, order: &Order) -> Result<Ending, Raised> {
     context.step(PACK).await?;
     context.sleep(order.transit).await?;
     Ok(returned("delivered"))
+}
+
+/// Without a failure of the first step, which a resubmission may retract.
+fn lasting(seen: &[Seen]) -> Vec<Seen> {
+    let first_step = format!("step {RESERVE}");
+    let is_retractable = |seen: &Seen| seen.operation == first_step && matches!(seen.resolution, Resolution::Failed(_));
+    seen.iter().filter(|seen| !is_retractable(seen)).cloned().collect()
 }
 
 #[async_trait]
@@ -94,6 +104,7 @@ impl Program for Orders {
         let StepTry { context, name, id, key, input, seen } = step;
         let length = self.scenario.plan.order(&context.session).result_length;
         let version = context.version;
+        let seen = lasting(&seen);
         let begun = Try { session: context.session, step: name, key: Some((id, key)), version, seen, ..Try::default() };
         let (result, label) = self.run(begun).await;
         match result {
@@ -113,7 +124,7 @@ impl Program for Orders {
             let text = format!("{} on version {} sees {}", context.session, context.version, last.operation);
             trace.log(&self.process.name, format_args!("{text}: {outcome:.100}"));
         }
-        record.lock().views.push(View { session: context.session.clone(), seen: seen.to_vec(), is_replay });
+        record.lock().views.push(View { session: context.session.clone(), seen: lasting(seen), is_replay });
     }
 
     fn replays_after_steps(&self, context: &Context) -> bool {
