@@ -2,6 +2,7 @@
 
 A long workflow is a call that runs consecutive empty steps. A waiting one has run a step, and waits for a signal with a
 timeout. Memory is the host's PSS, without PostgreSQL's, and without the kernel's cache of the embedded engine's file.
+Any traffic fills the host's bounded caches, so a second host runs as many workflows that end after their step.
 """
 
 import json
@@ -27,9 +28,10 @@ SHORT = 100
 LONG = 1_000
 MAX_RATIO = 15
 MAX_GROWTH_MIB = 50
+ENDING_SCRIPT = {"seq": [{"step": "prepare"}]}
 WAITING_SCRIPT = {"seq": [{"step": "prepare"}, {"receive": ["Go"], "timeout": 86_400_000}]}
 # The start message, and the wake that runs the step.
-EVENTS_PER_WAITING_WORKFLOW = 2
+EVENTS_PER_WORKFLOW = 2
 
 
 @contextmanager
@@ -71,25 +73,35 @@ def compare_lengths(options: Namespace, report: Report, engine: str, language: s
     report.values(f"{name}_ratio", [long / short for short, long in pairs], 1, f"x; target: at most {MAX_RATIO}")
 
 
-def start_waiting(host: Host, total: int) -> None:
+def start_workflows(host: Host, script: object, total: int) -> None:
     for start in range(0, total, BATCH):
         numbers = range(start, min(start + BATCH, total))
-        messages = [{"id": f"m{n}", "session": f"s{n}", "type": "Script", "body": WAITING_SCRIPT} for n in numbers]
+        messages = [{"id": f"m{n}", "session": f"s{n}", "type": "Script", "body": script} for n in numbers]
         request(host.port, "/api/send", {"entity": "q", "messages": messages}, host.token)
         # A backlog of start messages has a cost of its own, which backlog.py measures.
-        wait_for_events(host, start * EVENTS_PER_WAITING_WORKFLOW)
-    wait_for_events(host, total * EVENTS_PER_WAITING_WORKFLOW)
+        wait_for_events(host, start * EVENTS_PER_WORKFLOW)
+    wait_for_events(host, total * EVENTS_PER_WORKFLOW)
 
 
 def wait_for_events(host: Host, count: int) -> None:
     host.server.wait_until(lambda: host.completed() >= count)
 
 
-def verify_waiting(host: Host, total: int) -> None:
+def verify_progress(host: Host, total: int, waiting_for: list[str]) -> None:
     for number in range(0, total, total // 100):
         reply = request(host.port, f"/api/query/q?type=Progress&session=s{number}", {}, host.token)
-        if json.loads(reply)["waitingFor"] != ["receive Go"]:
-            raise SystemExit(f"workflow s{number} is not waiting for its signal: {reply}")
+        if json.loads(reply)["waitingFor"] != waiting_for:
+            raise SystemExit(f"workflow s{number} should wait for {waiting_for}: {reply}")
+
+
+def measure_growth(options: Namespace, engine: str, script: object, total: int, waiting_for: list[str]) -> float:
+    """Returns the MiB that an idle host gains."""
+    with start_host(options, engine, "rust") as host:
+        time_steps(host, 1)
+        idle = host.server.pss_mib()
+        start_workflows(host, script, total)
+        verify_progress(host, total, waiting_for)
+        return host.server.pss_mib() - idle
 
 
 def measure_waiting(options: Namespace, report: Report, engine: str) -> None:
@@ -97,14 +109,16 @@ def measure_waiting(options: Namespace, report: Report, engine: str) -> None:
     # Another host compiles the handler, so that the compiler's memory does not raise the idle figure.
     with start_host(options, "embedded", "rust"):
         pass
-    with start_host(options, engine, "rust") as host:
-        time_steps(host, 1)
-        idle = host.server.pss_mib()
-        start_waiting(host, total)
-        verify_waiting(host, total)
-        waiting = host.server.pss_mib()
-    text = f"MiB PSS for {total:,} workflows, over {idle:.0f} MiB idle; target: under {MAX_GROWTH_MIB}"
-    report.values(f"workflow_{engine}_waiting", [waiting - idle], 1, text)
+    ended = []
+    waiting = []
+    for _ in range(options.rounds):
+        ended.append(measure_growth(options, engine, ENDING_SCRIPT, total, []))
+        waiting.append(measure_growth(options, engine, WAITING_SCRIPT, total, ["receive Go"]))
+    name = f"workflow_{engine}"
+    report.values(f"{name}_ended", ended, 1, f"MiB PSS more than idle, after {total:,} workflows have ended")
+    report.values(f"{name}_waiting", waiting, 1, f"MiB PSS more than idle, while {total:,} workflows wait")
+    costs = [with_waiting - without for with_waiting, without in zip(waiting, ended, strict=True)]
+    report.values(f"{name}_waiting_cost", costs, 1, f"MiB, the difference; target: under {MAX_GROWTH_MIB}")
 
 
 def compare(options: Namespace, report: Report) -> None:
