@@ -33,6 +33,9 @@ use crate::{
     wal::Wal,
 };
 
+/// The bytes of pages that are cached while the index is loaded.
+const SCAN_CACHE: usize = 2 << 20;
+
 impl Engine {
     /// Opens or creates the engine in a directory. Blocks while it indexes the waiting messages.
     ///
@@ -60,7 +63,10 @@ impl Engine {
         leases::void(&connection).map_err(failed)?;
 
         let topology = Arc::new(entities::load(&connection).map_err(|error| bad_file(&error))?);
+        // The scan reads each message's page once, and would fill the cache with timers that are not due for days.
+        set_page_cache(&connection, options.page_cache.min(SCAN_CACHE)).map_err(failed)?;
         let mut index = load_index(&connection, &topology).map_err(failed)?;
+        set_page_cache(&connection, options.page_cache).map_err(failed)?;
         index.expires_sessions = options.emulate.is_some();
         let meter = Meter::new(options.credits_per_second.or_else(|| options.emulate?.credits_per_second()));
         let wal = Wal::open(&connection, options.is_durable()).map_err(|error| bad_file(&error))?;
@@ -88,12 +94,16 @@ fn connect(file: &Path, options: &Options) -> rusqlite::Result<Connection> {
     connection.pragma_update(None, "journal_mode", "WAL")?;
     options.set_durability(&connection)?;
     connection.pragma_update(None, "wal_autocheckpoint", 0)?;
-    connection.pragma_update(None, "cache_size", -i64::try_from(options.page_cache / 1_024).unwrap_or(i64::MAX))?;
+    set_page_cache(&connection, options.page_cache)?;
     connection.pragma_update(None, "mmap_size", 0)?;
     connection.pragma_update(None, "temp_store", "MEMORY")?;
     // This reads the file, and so fails if it is not a database.
     connection.pragma_query_value(None, "schema_version", |row| row.get::<_, i64>(0))?;
     Ok(connection)
+}
+
+fn set_page_cache(connection: &Connection, bytes: usize) -> rusqlite::Result<()> {
+    connection.pragma_update(None, "cache_size", -i64::try_from(bytes / 1_024).unwrap_or(i64::MAX))
 }
 
 /// Creates `file` as a copy of the first empty database that this process migrated, which is faster than migrating.
