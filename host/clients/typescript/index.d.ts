@@ -15,7 +15,7 @@ export interface RequestOptions {
   signal?: AbortSignal;
   /** W3C trace context of the caller. */
   traceparent?: string;
-  /** For `call` and `wait`: runs before the result if that belongs to an earlier request with the same id. */
+  /** For calls and waits: runs before the result if that belongs to an earlier request with the same id. */
   onRepeat?: (repeat: Repeat) => void;
 }
 
@@ -49,6 +49,26 @@ export interface Message extends Omit<Call, "endpoint"> {
   delay?: number;
   /** Time to live in milliseconds. */
   ttl?: number;
+}
+
+export interface Watch extends Query, Omit<RequestOptions, "onRepeat"> {
+  session: string;
+  /** Deadline of the first answer, in milliseconds. */
+  timeout?: number;
+  /** How long to retry in each later outage, in milliseconds. It may be `Infinity`. Default: 300,000. */
+  retryFor?: number;
+}
+
+export interface Cancellation {
+  session: string;
+  /** The type of the workflow to cancel. Default: all of the session's. */
+  workflow?: string;
+  /** The text that the workflow and its caller get. */
+  reason?: string;
+  /** Ends the workflow at once, without compensation. */
+  force?: boolean;
+  /** The id of the cancellation's message. Default: a random UUID. */
+  id?: string;
 }
 
 /** Identifies a call that the host has stored. A `CallPending` error fits, and so does a copy of these fields. */
@@ -102,6 +122,31 @@ export class Sprag {
   query<Reply = unknown>(endpoint: string, query: Query & RequestOptions): Promise<Reply | undefined>;
   /** Like `query`, but returns the reply without parsing it. */
   queryRaw(endpoint: string, query: Query & RequestOptions): Promise<RawReply | undefined>;
+
+  /**
+   * Yields a query's current reply, and then each changed one. It ends only with an error or when the loop is left.
+   * Aborting `signal` throws a `SpragError`.
+   */
+  watch<Reply = unknown>(endpoint: string, query: Watch): AsyncIterableIterator<Reply | undefined>;
+  /** Like `watch`, but yields the replies without parsing them. */
+  watchRaw(endpoint: string, query: Watch): AsyncIterableIterator<RawReply | undefined>;
+
+  /**
+   * Stores a workflow's start, and returns the reference for `awaitWorkflow`. It does not wait for the handler, so a
+   * refusal is thrown here only if it is already known, and otherwise by `awaitWorkflow`.
+   */
+  startWorkflow(entity: string, start: Call & RequestOptions & { session: string }): Promise<CallReference>;
+
+  /** Stores a signal for the workflows of a session, and returns its id. */
+  signalWorkflow(entity: string, message: Message & RequestOptions & { session: string }): Promise<string>;
+
+  /** Stores a cancellation for the workflows of a session, and returns its id. */
+  cancelWorkflow(entity: string, cancellation: Cancellation & RequestOptions): Promise<string>;
+
+  /** Waits for a workflow's JSON result. Without a `timeout`, it waits and retries indefinitely. */
+  awaitWorkflow<Result = unknown>(start: CallReference, options?: RequestOptions): Promise<Result | undefined>;
+  /** Like `awaitWorkflow`, but returns the result without parsing it. */
+  awaitWorkflowRaw(start: CallReference, options?: RequestOptions): Promise<RawReply | undefined>;
 }
 
 export interface ErrorDetails {

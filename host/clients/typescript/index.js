@@ -4,12 +4,15 @@ import { CallPending, SpragError } from "./errors.js";
 import { parse, stringify } from "./exact-json.js";
 import { Operation, parseObject } from "./operation.js";
 import { hasProxyVariable, selectProxy } from "./proxy.js";
+import { watchResponses } from "./watch.js";
 
 export { CallFailed, CallPending, OutcomeUnknown, SpragError } from "./errors.js";
 export { JsonNumber } from "./exact-json.js";
 
 /** @import * as api from "./index.js" */
 /** @import { Fetch, HttpResponse } from "./operation.js" */
+
+const CANCEL_WORKFLOW = "sprag.CancelWorkflow";
 
 /** @implements {api.Sprag} */
 export class Sprag {
@@ -85,6 +88,59 @@ export class Sprag {
     const operation = new Operation(this.#connection, query, []);
     return toReply(await operation.request("POST", "query", endpoint, toRequest(query)));
   }
+
+  /** @type {api.Sprag["watch"]} */
+  watch(endpoint, query) {
+    requireSession(query);
+    const convert = (/** @type {HttpResponse} */ response) => parseReply(toReply(response), []);
+    return watchResponses(this.#connection, endpoint, toRequest(query), query, convert);
+  }
+
+  /** @type {api.Sprag["watchRaw"]} */
+  watchRaw(endpoint, query) {
+    requireSession(query);
+    return watchResponses(this.#connection, endpoint, toRequest(query), query, toReply);
+  }
+
+  /** @type {api.Sprag["startWorkflow"]} */
+  async startWorkflow(entity, start) {
+    requireSession(start);
+    const { endpoint } = start;
+    const id = start.id ?? crypto.randomUUID();
+    const operation = new Operation(this.#connection, start, [id]);
+    const request = toRequest(start, { id, endpoint, correlation_id: start.correlationId, timeout: "0s" });
+    const response = await operation.request("POST", "call", entity, request);
+    const call = { entity, messageId: id, endpoint };
+    if (response.status === 202) return readAccepted(operation, call, response).call;
+    if (!response.headers.has("sprag-message-id")) throw operation.unexpected(response);
+    return call;
+  }
+
+  /** @type {api.Sprag["signalWorkflow"]} */
+  async signalWorkflow(entity, message) {
+    requireSession(message);
+    return this.send(entity, message);
+  }
+
+  /** @type {api.Sprag["cancelWorkflow"]} */
+  async cancelWorkflow(entity, { workflow, reason, force, ...message }) {
+    return this.signalWorkflow(entity, { ...message, type: CANCEL_WORKFLOW, body: { workflow, reason, force } });
+  }
+
+  /** @type {api.Sprag["awaitWorkflow"]} */
+  async awaitWorkflow(start, options) {
+    return parseReply(await this.awaitWorkflowRaw(start, options), [start.messageId]);
+  }
+
+  /** @type {api.Sprag["awaitWorkflowRaw"]} */
+  async awaitWorkflowRaw(start, options = {}) {
+    return this.waitRaw(start, { ...options, timeout: options.timeout ?? Infinity });
+  }
+}
+
+/** @param {{ session?: string }} message */
+function requireSession({ session }) {
+  if (!session) throw new TypeError("session is required for a watch or a workflow");
 }
 
 /** @param {URL} base @returns {Fetch} */
@@ -123,20 +179,33 @@ function getAnswer(operation, { entity, messageId, endpoint, request }) {
  */
 async function awaitAnswer(operation, call, response, whileDelayed) {
   while (response.status === 202) {
-    const { status, location } = parseObject(response);
-    if (typeof status !== "string" || typeof location !== "string") throw operation.unexpected(response);
-    const parameters = new URLSearchParams(location.split("?")[1]);
-    // On a topic, the host may have chosen the endpoint by the subscriptions' filters.
-    const endpoint = parameters.get("endpoint") ?? call.endpoint;
-    const request = parameters.get("request") ?? undefined;
-    call = { entity: call.entity, messageId: call.messageId, endpoint, request };
-    if ((status !== "pending" && !whileDelayed) || performance.now() >= operation.waitUntil) {
-      throw new CallPending(/** @type {api.PendingStatus} */ (status), call);
+    const accepted = readAccepted(operation, call, response);
+    call = accepted.call;
+    if ((accepted.status !== "pending" && !whileDelayed) || performance.now() >= operation.waitUntil) {
+      throw new CallPending(accepted.status, call);
     }
     await operation.pause();
     response = await getAnswer(operation, call);
   }
   return toReply(response);
+}
+
+/**
+ * Reads a 202 response.
+ * @param {Operation} operation @param {api.CallReference} call @param {HttpResponse} response
+ * @returns {{ status: api.PendingStatus, call: api.CallReference }}
+ */
+function readAccepted(operation, call, response) {
+  const { status, location } = parseObject(response);
+  if (typeof status !== "string" || typeof location !== "string") throw operation.unexpected(response);
+  const parameters = new URLSearchParams(location.split("?")[1]);
+  // On a topic, the host may have chosen the endpoint by the subscriptions' filters.
+  const endpoint = parameters.get("endpoint") ?? call.endpoint;
+  const request = parameters.get("request") ?? undefined;
+  return {
+    status: /** @type {api.PendingStatus} */ (status),
+    call: { entity: call.entity, messageId: call.messageId, endpoint, request },
+  };
 }
 
 /** Copies bytes, so that every attempt sends the same ones. @param {api.Query} message */
@@ -212,7 +281,7 @@ function parseReply(reply, messageIds) {
   try {
     return parse(reply.text());
   } catch (cause) {
-    const message = `the reply is not JSON (${reply.contentType}); read it with callRaw, waitRaw or queryRaw`;
+    const message = `the reply is not JSON (${reply.contentType}); read it with a raw method, such as callRaw`;
     throw new SpragError(message, { httpStatus: 200, messageIds, cause });
   }
 }

@@ -7,6 +7,7 @@ import { CallFailed, OutcomeUnknown, SpragError } from "./errors.js";
 /** @typedef {{ url: string, token: string, timeout: number, fetch: Fetch }} Connection */
 /** @typedef {{ status: number, headers: Headers, body: Uint8Array }} HttpResponse */
 /** @typedef {Record<string, string | undefined>} Fields */
+/** @typedef {{ query?: Fields, headers?: Fields, body?: string | Uint8Array<ArrayBuffer> }} HttpRequest */
 
 /** 507 is a full queue. */
 const RETRIED_STATUSES = [429, 502, 503, 504, 507];
@@ -19,11 +20,13 @@ const MAX_WAIT_MS = 30_000;
 /** Replaces a connection whose peer has vanished. */
 const MAX_ATTEMPT_MS = 60_000;
 /** The longest delay that `setTimeout` supports. */
-const MAX_TIMEOUT_MS = 2 ** 31 - 1;
+const MAX_SLEEP_MS = 2 ** 31 - 1;
+export const MAX_BACKOFF_MS = 5000;
 
 export class Operation {
   #connection;
   #options;
+  #timeout;
   #deadline;
   /** Whether an attempt may have reached the host's storage. */
   #maybeStored = false;
@@ -31,12 +34,10 @@ export class Operation {
 
   /** @param {Connection} connection @param {RequestOptions} options @param {string[]} messageIds */
   constructor(connection, options, messageIds) {
-    const timeout = options.timeout ?? connection.timeout;
-    if (typeof timeout !== "number" || !(timeout > 0 && timeout <= MAX_TIMEOUT_MS)) {
-      throw new TypeError(`timeout must be a positive number of milliseconds, at most ${MAX_TIMEOUT_MS}`);
-    }
+    const timeout = checkDuration("timeout", options.timeout ?? connection.timeout);
     this.#connection = connection;
     this.#options = options;
+    this.#timeout = timeout;
     this.#deadline = performance.now() + timeout;
     // Leaves time for the host's "pending" response to arrive before the deadline.
     this.waitUntil = this.#deadline - Math.min(1000, timeout / 5);
@@ -44,14 +45,17 @@ export class Operation {
   }
 
   /**
-   * Returns a successful response.
+   * Returns a successful response, or 304 for a conditional request.
+   *
+   * With `longPoll`, the host holds the first attempt until the answer changes, and the timeout starts when that
+   * attempt fails. The retries are not held, so that a recovery shows at once.
    * @param {"GET" | "POST"} method
    * @param {"send" | "call" | "query"} route
    * @param {string} name
-   * @param {{ query?: Fields, headers?: Fields, body?: string | Uint8Array<ArrayBuffer> }} request
+   * @param {HttpRequest & { longPoll?: boolean }} request
    * @returns {Promise<HttpResponse>}
    */
-  async request(method, route, name, { query, headers, body }) {
+  async request(method, route, name, { query, headers, body, longPoll = false }) {
     if (typeof name !== "string" || /^\.{0,2}$/.test(name)) throw new TypeError(`invalid entity or endpoint "${name}"`);
     const { url, token } = this.#connection;
     const { signal, traceparent } = this.#options;
@@ -63,14 +67,18 @@ export class Operation {
     };
     for (let attempt = 0; ; attempt++) {
       const waitMs = Math.ceil(Math.max(1, Math.min(MAX_WAIT_MS, this.waitUntil - performance.now())));
-      const parameters = present({ ...query, timeout: route === "call" ? `${waitMs}ms` : undefined });
+      const isHeld = longPoll && attempt === 0;
+      const timeout = route === "call" ? (query?.timeout ?? `${waitMs}ms`) : undefined;
+      const parameters = present({ ...query, timeout, wait: isHeld ? `${MAX_WAIT_MS}ms` : undefined });
       const search = parameters.map(([key, value]) => `${key}=${encodeURIComponent(value)}`).join("&");
       const target = `${url}/api/${route}/${encodeURIComponent(name)}${search && "?"}${search}`;
       if (signal?.aborted) throw this.#error("the operation was aborted", { cause: signal.reason });
 
       let error;
-      let delay = Math.min(5000, 100 * 2 ** attempt) * (0.5 + Math.random() / 2);
+      let delay = backoffMs(attempt);
+      if (isHeld) this.#deadline = Infinity;
       const response = await this.#fetch(target, init).catch((cause) => ({ cause }));
+      if (isHeld) this.#deadline = performance.now() + this.#timeout;
       if ("cause" in response) {
         const reason = response.cause?.cause?.message || response.cause?.message || response.cause;
         if (isRefusal(response.cause)) throw this.#error(`cannot connect to ${url}: ${reason}`, response);
@@ -81,6 +89,7 @@ export class Operation {
         this.#maybeStored ||= response.headers.has("sprag-message-id") || (status >= 500 && status !== 507);
         this.#reportRepeat(response.headers);
         if (status >= 200 && status < 300) return response;
+        if (status === 304 && init.headers.has("if-none-match")) return response;
         const problem = parseObject(response);
         const details = { httpStatus: status, code: problem.code, messageIds: this.messageIds };
         if (status === 422 && typeof problem.kind === "string") throw new CallFailed(problem, details);
@@ -138,6 +147,17 @@ export class Operation {
   }
 }
 
+/** @param {string} name @param {unknown} ms */
+export function checkDuration(name, ms) {
+  if (typeof ms !== "number" || !(ms > 0)) throw new TypeError(`${name} must be a positive number of milliseconds`);
+  return ms;
+}
+
+/** @param {number} attempt Counts from 0. */
+export function backoffMs(attempt) {
+  return Math.min(MAX_BACKOFF_MS, 100 * 2 ** attempt) * (0.5 + Math.random() / 2);
+}
+
 /** Whether the connection failed before the request was sent, and would fail again. @param {any} error */
 function isRefusal(error) {
   const { code, proxyStatus } = error?.cause ?? error ?? {};
@@ -165,14 +185,14 @@ function retryAfterMs(headers) {
 }
 
 /** Returns early when the signal aborts. @param {number} ms @param {AbortSignal} [signal] @returns {Promise<void>} */
-function sleep(ms, signal) {
+export function sleep(ms, signal) {
   return new Promise((resolve) => {
     const wake = () => {
       clearTimeout(timer);
       signal?.removeEventListener("abort", wake);
       resolve();
     };
-    const timer = setTimeout(wake, signal?.aborted ? 0 : ms);
+    const timer = setTimeout(wake, signal?.aborted ? 0 : Math.min(ms, MAX_SLEEP_MS));
     signal?.addEventListener("abort", wake);
   });
 }
