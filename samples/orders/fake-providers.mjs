@@ -1,9 +1,12 @@
 // The inventory, the payment provider and the carrier, in one server. It prints each effect, and keeps no data on disk.
+//
+// After `POST /carrier/break`, the carrier answers bookings with 200 and an unexpected JSON shape, until
+// `POST /carrier/recover`.
 
 import { createServer } from "node:http";
 import { json } from "node:stream/consumers";
 
-const PORT = 8091;
+const PORT = Number(process.env.PROVIDERS_PORT ?? 8091);
 const CATALOGUE = new Map([
   ["book", { warehouse: "north", cents: 1200 }],
   ["lamp", { warehouse: "south", cents: 3500 }],
@@ -25,6 +28,7 @@ const routes = new Map(
 
 /** @type {Map<string, Reply>} */
 const repliesByKey = new Map();
+let isCarrierBroken = false;
 
 /** @type {(body: object) => Reply} */
 function accept(body) {
@@ -81,13 +85,25 @@ function applyOnce(path, key, request) {
 
 /** @type {(request: import("node:http").IncomingMessage) => Promise<Reply>} */
 async function answer(request) {
+  const path = request.url ?? "";
+  if (request.method !== "POST") return refuse(405, "use POST");
+  if (path === "/carrier/break" || path === "/carrier/recover") {
+    isCarrierBroken = path === "/carrier/break";
+    return accept({ broken: isCarrierBroken });
+  }
   const key = request.headers["idempotency-key"];
   if (typeof key !== "string") return refuse(400, "the Idempotency-Key header is missing");
-  return applyOnce(request.url ?? "", key, await json(request));
+  const reply = applyOnce(path, key, await json(request));
+  // The booking itself is stored as usual, so a retry with its key gets the expected shape after the recovery.
+  const isReshaped = isCarrierBroken && path === "/carrier/bookings" && reply.status === 200;
+  return isReshaped ? accept({ version: 2, booking: reply.body }) : reply;
 }
 
 const server = createServer(async (request, response) => {
   const { status, body } = await answer(request).catch((error) => refuse(400, String(error)));
   response.writeHead(status, { "content-type": "application/json" }).end(JSON.stringify(body));
 });
-server.listen(PORT, "127.0.0.1", () => console.log(`the providers listen on http://127.0.0.1:${PORT}`));
+server.listen(PORT, "127.0.0.1", () => {
+  const { port } = /** @type {import("node:net").AddressInfo} */ (server.address());
+  console.log(`the providers listen on http://127.0.0.1:${port}`);
+});

@@ -62,3 +62,14 @@ test("releases the stock of an order that is cancelled before its payment", asyn
   assert.equal(host.workflow("PlaceOrder", "o1").phase, "cancelled");
   assert.deepEqual(finishedSteps(host), ["reserve stock", "release stock"]);
 });
+
+test("retries a booking until the carrier's response has a tracking number", async () => {
+  let response: object = { version: 2, booking: { tracking: "track-1" } };
+  const host = new TestHost(handler, { config, http: () => ({ json: response }) });
+  await host.deliver("ShipParcel", { sessionId: "o1/north", json: { parcel: parcels[0], country: "DE" } });
+  assert.equal(host.workflow("ShipParcel", "o1/north").phase, "running");
+
+  response = { tracking: "track-1" };
+  await host.advance(1000);
+  assert.equal(host.workflow("ShipParcel", "o1/north").output, "track-1");
+});

@@ -21,8 +21,13 @@ export const payment = {
 };
 
 export const carrier = {
-  book: ({ parcel, country }: Shipment, key: string) =>
-    post<{ tracking: string }>("carrier", "bookings", { parcel: parcel.id, items: parcel.items, country }, key),
+  book({ parcel, country }: Shipment, key: string) {
+    const request = { parcel: parcel.id, items: parcel.items, country };
+    const booking = post<{ tracking?: unknown } | null>("carrier", "bookings", request, key);
+    // An ordinary error retries the step, so the shipment continues once the carrier or this code is fixed.
+    if (typeof booking?.tracking !== "string") throw new Error(`no tracking number in ${JSON.stringify(booking)}`);
+    return { tracking: booking.tracking };
+  },
   cancel: (parcel: string, key: string) => post("carrier", "cancellations", { parcel }, key),
 };
 
