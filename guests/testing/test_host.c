@@ -53,7 +53,40 @@ static sprag_end ask(const sprag_message *message) {
   return sprag_done();
 }
 
-SPRAG_HANDLERS({"Placed", place}, {"Paid", pay}, {"TimedOut", time_out}, {"Report", report}, {"Ask", ask})
+// Sets the key that the body names, and logs the session's keys in pages of one.
+static sprag_end note(const sprag_message *message) {
+  sprag_state_session_set(message->body.data, "1");
+  const sprag_entry *page = sprag_state_session_scan("", NULL, 1);
+  for (; page->key != NULL; page = sprag_state_session_scan("", page->key, 1)) sprag_log_info("%s", page->key);
+  return sprag_done();
+}
+
+SPRAG_HANDLERS({"Placed", place}, {"Paid", pay}, {"TimedOut", time_out}, {"Report", report}, {"Ask", ask},
+               {"Note", note})
+
+static sprag_test_run deliver_note(sprag_test_host *host, const char *session, const char *key) {
+  return sprag_test_deliver(host, .event_type = "Note", .session_id = session, .body = sprag_bytes_of(key));
+}
+
+static void check_session_state(void) {
+  sprag_test_host host = {0};
+  sprag_test_set(&host, "shared", sprag_bytes_of("0"));
+  sprag_test_session_set(&host, "a", "seeded", sprag_bytes_of("0"));
+  ASSERT_TEXT(deliver_note(&host, "a/b", "x").log, "info x\n");
+  ASSERT_TEXT(deliver_note(&host, "a%2Fb", "y").log, "info y\n");
+  ASSERT_TEXT(deliver_note(&host, "a", "b/z").log, "info b/z\ninfo seeded\n");
+  ASSERT_TEXT(sprag_test_get(&host, "$session/a%2Fb/x").data, "1");
+  ASSERT_TEXT(sprag_test_get(&host, "$session/a%252Fb/y").data, "1");
+  ASSERT_TEXT(sprag_test_session_get(&host, "a/b", "x").data, "1");
+
+  sprag_end end = deliver_note(&host, NULL, "x").end;
+  ASSERT_TEXT(end.name, "state-invalid");
+  assert(strstr(end.text, "send it with a session id") != NULL);
+  ASSERT_TEXT(deliver_note(&host, "s", "").end.text, "the key is empty");
+  assert(deliver_note(&host, "s", sprag_format("%01013d", 0)).end.as == SPRAG_DONE);
+  end = deliver_note(&host, "s", sprag_format("%01014d", 0)).end;
+  assert(strstr(end.text, "the key has 1014 bytes and its session's prefix 11") != NULL);
+}
 
 static void check_requests(void) {
   sprag_test_host host = {.delivery_count = 3};
@@ -81,6 +114,7 @@ static void check_numbers(void) {
 int main(void) {
   check_numbers();
   check_requests();
+  check_session_state();
   sprag_test_host host = {.now = 1000, .reply_to_session_id = "client"};
   ASSERT_TEXT(order(&host, "a", "0", NULL).end.name, "publish-invalid");
   assert(host.timer_count == 0 && sprag_test_get(&host, "quote").data == NULL);

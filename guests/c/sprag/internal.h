@@ -17,4 +17,10 @@ size_t sprag_character(const char *at);
 // Keeps an error until somebody asks for it. The first one stays: those after it may come of it.
 void sprag_refuse(sprag_error error);
 
+// The session id of the current run. Its length is 0 if the message has no session.
+extern sprag_bytes sprag_current_session;
+
+// The host finds a session's state keys by this prefix. Escaping keeps it from being the start of another session's.
+const char *sprag_session_prefix(const char *session_id);
+
 #endif

@@ -318,9 +318,13 @@ static const sprag_handler *handler_of(const char *event_type) {
   return any;
 }
 
+sprag_bytes sprag_current_session;
+
 bool exports_bindings_handle(bindings_message_t *from_host, bindings_success_t *success, bindings_failure_t *failure) {
   sprag_message message = message_of(from_host);
   const sprag_handler *handler = handler_of(message.event_type);
+  size_t session_length = from_host->session_id.is_some ? from_host->session_id.val.len : 0;
+  sprag_current_session = (sprag_bytes){message.session_id, session_length};
   has_error = false;
   sprag_end end = handler == NULL ? sprag_failed("no-handler", "this handler does not claim %s", message.event_type) : handler->handle(&message);
   if (has_error && is_good(end)) end = error.end;

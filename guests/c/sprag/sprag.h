@@ -321,6 +321,40 @@ const sprag_entry *sprag_state_scan(const char *prefix, const char *after, uint3
 
 /// @}
 
+/// @defgroup session_state Session state
+/// State that belongs to the session of the message being handled. Each session has its own keys.
+/// `sprag sessions show ID` lists them, and `sprag forget` erases them with the session. They are stored as
+/// `$session/ID/KEY`, and that prefix counts towards a key's 1,024 bytes.
+///
+/// In a message without a session, every function fails with the error `invalid`.
+/// @{
+
+/// The value of this key. Its `data` is NULL if the key is absent.
+sprag_bytes sprag_state_session_get_bytes(const char *key);
+/// Sets a key. It becomes permanent, even if it had a time to live.
+bool sprag_state_session_set_bytes(const char *key, sprag_bytes value);
+/// Sets a key that expires `ttl` milliseconds after the commit. A later write without one makes it permanent.
+bool sprag_state_session_set_bytes_with_ttl(const char *key, sprag_bytes value, uint64_t ttl);
+/// Deleting a missing key is not an error.
+bool sprag_state_session_delete(const char *key);
+/// Sets `value` if the key holds `expected`, and returns whether it did. NULL `data` means an absent key.
+bool sprag_state_session_compare_and_set(const char *key, sprag_bytes expected, sprag_bytes value);
+/// Like sprag_state_scan(), within the session. The entries' keys have no prefix.
+const sprag_entry *sprag_state_session_scan(const char *prefix, const char *after, uint32_t limit);
+
+/// The value of this key as a string, or NULL.
+static inline const char *sprag_state_session_get(const char *key) { return sprag_state_session_get_bytes(key).data; }
+/// Like sprag_state_session_set_bytes(), with a string.
+static inline bool sprag_state_session_set(const char *key, const char *text) {
+  return sprag_state_session_set_bytes(key, sprag_bytes_of(text));
+}
+/// Like sprag_state_session_set_bytes_with_ttl(), with a string.
+static inline bool sprag_state_session_set_with_ttl(const char *key, const char *text, uint64_t ttl) {
+  return sprag_state_session_set_bytes_with_ttl(key, sprag_bytes_of(text), ttl);
+}
+
+/// @}
+
 /// @defgroup config Configuration
 /// The handler's table `config` in `sprag.toml`.
 /// @{

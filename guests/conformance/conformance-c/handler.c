@@ -138,10 +138,12 @@ static sprag_json *pair(const char *key, const char *value) {
   return pair;
 }
 
-static sprag_json *state_scan(const sprag_json *step) {
+static sprag_json *state_scan(const sprag_json *step, bool in_session) {
   const char *prefix = sprag_json_text(step, "prefix");
   sprag_json *found = sprag_json_array();
-  const sprag_entry *entry = sprag_state_scan(prefix, sprag_json_text(step, "after"), (uint32_t)sprag_json_number(step, "limit", 0));
+  const char *after = sprag_json_text(step, "after");
+  uint32_t limit = (uint32_t)sprag_json_number(step, "limit", 0);
+  const sprag_entry *entry = (in_session ? sprag_state_session_scan : sprag_state_scan)(prefix, after, limit);
   for (; entry->key != NULL; entry++) sprag_json_add(found, pair(entry->key, entry->value.data));
   return answer(found);
 }
@@ -166,6 +168,7 @@ static sprag_json *run(const sprag_json *step, const sprag_message *message) {
   if (op == NULL) return NULL;
   const char *key = sprag_json_text(step, "key");
   const char *value = sprag_json_text(step, "value");
+  bool in_session = sprag_json_boolean(step, "session", false);
   if (strcmp(op, "echo") == 0) return echo(message);
   if (strcmp(op, "json") == 0) return (sprag_json *)sprag_message_json(message);
   if (strcmp(op, "envelope") == 0) return envelope(message);
@@ -173,23 +176,25 @@ static sprag_json *run(const sprag_json *step, const sprag_message *message) {
   if (strcmp(op, "log") == 0) return log_line(step);
   if (strcmp(op, "publish") == 0 || strcmp(op, "schedule") == 0) return publish(step);
   if (strcmp(op, "reply") == 0 || strcmp(op, "set-timer") == 0 || strcmp(op, "cancel-timer") == 0) return reply_or_timer(op, step);
-  if (strcmp(op, "state-get") == 0) return answer(new_text(sprag_state_get(key)));
-  if (strcmp(op, "state-scan") == 0) return state_scan(step);
+  if (strcmp(op, "state-get") == 0) return answer(new_text((in_session ? sprag_state_session_get : sprag_state_get)(key)));
+  if (strcmp(op, "state-scan") == 0) return state_scan(step, in_session);
   if (strcmp(op, "config-get") == 0) return new_text(sprag_config(key));
   if (strcmp(op, "config-all") == 0) return config_all();
   if (strcmp(op, "state-set") == 0) {
     double ttl = sprag_json_number(step, "ttl", -1);
-    if (ttl < 0) sprag_state_set(key, value);
-    else sprag_state_set_with_ttl(key, value, (uint64_t)ttl);
+    if (ttl < 0) (in_session ? sprag_state_session_set : sprag_state_set)(key, value);
+    else (in_session ? sprag_state_session_set_with_ttl : sprag_state_set_with_ttl)(key, value, (uint64_t)ttl);
     return answer(sprag_json_null());
   }
   if (strcmp(op, "state-delete") == 0) {
-    sprag_state_delete(key);
+    (in_session ? sprag_state_session_delete : sprag_state_delete)(key);
     return answer(sprag_json_null());
   }
   if (strcmp(op, "state-cas") == 0) {
     sprag_bytes expected = sprag_bytes_of(sprag_json_text(step, "expected"));
-    return answer(sprag_json_of_boolean(sprag_state_compare_and_set(key, expected, sprag_bytes_of(value))));
+    bool is_set = in_session ? sprag_state_session_compare_and_set(key, expected, sprag_bytes_of(value))
+                             : sprag_state_compare_and_set(key, expected, sprag_bytes_of(value));
+    return answer(sprag_json_of_boolean(is_set));
   }
   return NULL;
 }

@@ -65,6 +65,7 @@ function bad(text) {
 }
 
 function run(step, message) {
+  const store = step.session ? state.session : state;
   switch (step.op) {
     case 'echo':
       return echo(message);
@@ -96,16 +97,16 @@ function run(step, message) {
     case 'cancel-timer':
       return answer(() => sprag.cancelTimer(step.name) ?? null);
     case 'state-get':
-      return answer(() => state.getText(step.key) ?? null);
+      return answer(() => store.getText(step.key) ?? null);
     case 'state-set':
-      return answer(() => state.set(step.key, step.value, { ttl: step.ttl }) ?? null);
+      return answer(() => store.set(step.key, step.value, { ttl: step.ttl }) ?? null);
     case 'state-delete':
-      return answer(() => state.remove(step.key) ?? null);
+      return answer(() => store.remove(step.key) ?? null);
     case 'state-cas':
-      return answer(() => state.compareAndSet(step.key, step.expected ?? undefined, step.value ?? undefined));
+      return answer(() => store.compareAndSet(step.key, step.expected ?? undefined, step.value ?? undefined));
     case 'state-scan':
       return answer(() =>
-        state
+        store
           .scan(step.prefix, { after: step.after ?? undefined, limit: step.limit })
           .map(({ key, value }) => [key, new TextDecoder().decode(value)]),
       );

@@ -66,6 +66,7 @@ def read(message):
 
 
 def run(step, message):
+    store = state.session if step.get("session") else state
     match step["op"]:
         case "echo":
             return echo(message)
@@ -97,18 +98,18 @@ def run(step, message):
         case "cancel-timer":
             return answer(lambda: sprag.cancel_timer(step["name"]))
         case "state-get":
-            return answer(lambda: text(state.get(step["key"])))
+            return answer(lambda: text(store.get(step["key"])))
         case "state-set":
             ttl = None if step.get("ttl") is None else timedelta(milliseconds=step["ttl"])
-            return answer(lambda: state.set(step["key"], step["value"], ttl=ttl))
+            return answer(lambda: store.set(step["key"], step["value"], ttl=ttl))
         case "state-delete":
-            return answer(lambda: state.delete(step["key"]))
+            return answer(lambda: store.delete(step["key"]))
         case "state-cas":
-            return answer(lambda: state.compare_and_set(step["key"], step.get("expected"), step.get("value")))
+            return answer(lambda: store.compare_and_set(step["key"], step.get("expected"), step.get("value")))
         case "state-scan":
             return answer(
                 lambda: [
-                    [key, text(value)] for key, value in state.scan(step["prefix"], step.get("after"), step["limit"])
+                    [key, text(value)] for key, value in store.scan(step["prefix"], step.get("after"), step["limit"])
                 ]
             )
         case "config-get":

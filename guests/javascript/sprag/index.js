@@ -22,6 +22,7 @@ import * as check from './arguments.js';
 import { JsonNumber } from './exact-json.js';
 import { retryDelay as parseRetryAfter } from './http-fields.js';
 import { forgetReadNumbers, parseJson } from './json.js';
+import { enterSession } from './session.js';
 
 // The SDK's JSON, for text that does not pass through it, such as the bodies of `fetch`.
 export { JsonNumber, parseJson };
@@ -52,6 +53,7 @@ export function handler(functions) {
     },
     handle(raw) {
       forgetReadNumbers();
+      enterSession(raw.sessionId);
       const message = new Message(raw, envelope.payload());
       const run = Object.hasOwn(functions, message.eventType) ? functions[message.eventType] : functions['*'];
       const fail = (error) => {

@@ -7,8 +7,11 @@
 import * as state from 'sprag:handler/state@0.1.4';
 
 import * as check from './arguments.js';
-import { answered } from './index.js';
+import { answered, failed } from './index.js';
 import { parseJson, toStateJson } from './json.js';
+import { currentSessionId, sessionPrefix } from './session.js';
+
+const MAX_KEY_BYTES = 1024;
 
 // The value's bytes, or undefined.
 export function get(key) {
@@ -55,6 +58,65 @@ export function scan(prefix, options = {}) {
   const start = check.optional(check.toText, 'after', after);
   const count = Number(check.toInteger('limit', limit, 0n, 2n ** 32n - 1n));
   return answered('state', () => state.scan(check.toText('prefix', prefix), start, count));
+}
+
+// The same operations on the keys of the message's session.
+/** @type {import('./state.js').SessionState} */
+export const session = {
+  get: (key) => get(storedKey(key)),
+  getText: (key) => getText(storedKey(key)),
+  getJson: (key) => getJson(storedKey(key)),
+  set: (key, value, options) => set(storedKey(key), value, options),
+  setJson: (key, value, options) => setJson(storedKey(key), value, options),
+  remove: (key) => remove(storedKey(key)),
+  compareAndSet: (key, expected, value) => compareAndSet(storedKey(key), expected, value),
+  scan(prefix, options = {}) {
+    const { after, limit } = check.toOptions('options', options, ['after', 'limit']);
+    const start = check.optional(check.toText, 'after', after);
+    const keyPrefix = currentPrefix();
+    const storedPrefix = joinKey(keyPrefix, check.toText('prefix', prefix));
+    const storedAfter = start === undefined ? undefined : joinKey(keyPrefix, start);
+    const entries = scan(storedPrefix, { after: storedAfter, limit });
+    return entries.map(({ key, value }) => ({ key: key.slice(keyPrefix.length), value }));
+  },
+};
+
+/** @type {() => string} */
+function currentPrefix() {
+  const sessionId = currentSessionId();
+  if (!sessionId) {
+    throw invalid('state.session needs a session, but this message has none; send it with a session id, or use state');
+  }
+  return sessionPrefix(sessionId);
+}
+
+/** @type {(key: unknown) => string} */
+function storedKey(key) {
+  const text = check.toText('key', key);
+  const keyPrefix = currentPrefix();
+  if (text === '') throw invalid('the key is empty');
+  return joinKey(keyPrefix, text);
+}
+
+/** @type {(keyPrefix: string, key: string) => string} */
+function joinKey(keyPrefix, key) {
+  const joined = keyPrefix + key;
+  // A UTF-16 code unit has at most three bytes in UTF-8, so most keys need no encoding.
+  if (joined.length * 3 <= MAX_KEY_BYTES || byteLength(joined) <= MAX_KEY_BYTES) return joined;
+  throw invalid(
+    `the key has ${byteLength(key)} bytes and its session's prefix ${byteLength(keyPrefix)}, but together they can ` +
+      `have at most ${MAX_KEY_BYTES}; shorten the key or the session id`,
+  );
+}
+
+/** @type {(text: string) => number} */
+function byteLength(text) {
+  return new TextEncoder().encode(text).length;
+}
+
+/** The same failure as for a key that the host refuses. @type {(text: string) => Error} */
+function invalid(text) {
+  return Object.assign(failed('state-invalid', text), { cause: { tag: 'invalid', val: text } });
 }
 
 // `sprag build` runs this against a fake host.

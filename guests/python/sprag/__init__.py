@@ -48,7 +48,7 @@ from componentize_py_types import Err
 from wit_world.imports import envelope, outgoing, types
 
 from . import _arguments as _check
-from . import _asyncio, _json, _logging, _text, log
+from . import _asyncio, _json, _logging, _session, _text, log
 from ._json import JsonNumber as JsonNumber
 from ._net.traffic import Traffic as _Traffic
 
@@ -96,7 +96,7 @@ class WitWorld(wit_world.WitWorld):
             log.info(message.text())
             if state := globals().get("state"):
                 state.set_json("a", state.get_json("a"))
-            with _Traffic():
+            with _Traffic(), _session.Scope(raw.session_id):
                 _success(None)
 
     def describe(self) -> types.HandlerInfo:
@@ -111,12 +111,12 @@ class WitWorld(wit_world.WitWorld):
         """Runs the function registered for the message's event type. The host calls it."""
         try:
             if _workflows and (definition := _find_workflow(message.event_type)):
-                with _Traffic():
+                with _Traffic(), _session.Scope(message.session_id):
                     return definition.run(Message(message, envelope.payload()))
             function = _functions.get(message.event_type) or _functions.get("*")
             if function is None:
                 raise failed("no-handler", f"this handler does not claim {message.event_type}")
-            with _Traffic():
+            with _Traffic(), _session.Scope(message.session_id):
                 result = function(Message(message, envelope.payload()))
                 return _success(_asyncio.run(result) if isinstance(result, Coroutine) else result)
         except Failure as failure:

@@ -11,8 +11,10 @@ from typing import Any, Optional, Union
 from componentize_py_types import Err
 from wit_world.imports import state
 
-from . import Failure, _json, _text, failed, transient
+from . import Failure, _json, _session, _text, failed, transient
 from . import _arguments as _check
+
+_MAX_KEY_BYTES = 1024
 
 
 class StateFailed(Failure):
@@ -88,3 +90,80 @@ def scan(prefix: str, after: Optional[str] = None, limit: int = 1000) -> list[tu
 
 def _bytes(name: str, value: Union[str, bytes, None]) -> Optional[bytes]:
     return None if value is None else _check.to_bytes(name, value)
+
+
+class SessionState:
+    """The operations of `session`. Their keys, including those of a scan, have no prefix."""
+
+    def get(self, key: str) -> bytes | None:
+        """The value's bytes, or None if the key is absent."""
+        return get(_stored_key(key))
+
+    def get_json(self, key: str, default: Any = None) -> Any:
+        """The value read as JSON, or `default` if the key is absent."""
+        return get_json(_stored_key(key), default)
+
+    def set(self, key: str, value: str | bytes, *, ttl: timedelta | None = None) -> None:
+        """With `ttl`, the key expires that long after the commit. Without it, the key is permanent."""
+        set(_stored_key(key), value, ttl=ttl)
+
+    def set_json(self, key: str, value: Any, *, ttl: timedelta | None = None) -> None:
+        """Like `set`, with the value written as JSON."""
+        set_json(_stored_key(key), value, ttl=ttl)
+
+    def delete(self, key: str) -> None:
+        """Deleting a missing key is not an error."""
+        delete(_stored_key(key))
+
+    def compare_and_set(self, key: str, expected: str | bytes | None, value: str | bytes | None) -> bool:
+        """Sets `value` if the key holds `expected`, and returns whether it did. None means an absent key."""
+        return compare_and_set(_stored_key(key), expected, value)
+
+    def scan(self, prefix: str, after: str | None = None, limit: int = 1000) -> list[tuple[str, bytes]]:
+        """The session's entries whose key starts with `prefix`, in byte order of the keys, after the key `after`, at
+        most `limit` (1 to 1,000)."""
+        session_prefix = _current_prefix()
+        stored_prefix = _join_key(session_prefix, _check.to_text("prefix", prefix))
+        stored_after = None if after is None else _join_key(session_prefix, _check.to_text("after", after))
+        return [(key.removeprefix(session_prefix), value) for key, value in scan(stored_prefix, stored_after, limit)]
+
+
+session: SessionState = SessionState()
+"""State that belongs to the session of the message being handled.
+
+Each session has its own keys. `sprag sessions show ID` lists them, and `sprag forget` erases them with the session.
+They are stored as `$session/ID/KEY`, and that prefix counts towards a key's 1,024 bytes.
+
+In a message without a session, every method raises `StateFailed`, with the error `invalid`."""
+
+
+def _current_prefix() -> str:
+    session_id = _session.current_id()
+    if not session_id:
+        raise _invalid(
+            "state.session needs a session, but this message has none; send it with a session id, or use state"
+        )
+    return _session.key_prefix(session_id)
+
+
+def _stored_key(key: object) -> str:
+    text = _check.to_text("key", key)
+    session_prefix = _current_prefix()
+    if not text:
+        raise _invalid("the key is empty")
+    return _join_key(session_prefix, text)
+
+
+def _join_key(session_prefix: str, key: str) -> str:
+    prefix_bytes = len(session_prefix.encode())
+    key_bytes = len(key.encode())
+    if prefix_bytes + key_bytes > _MAX_KEY_BYTES:
+        raise _invalid(
+            f"the key has {key_bytes} bytes and its session's prefix {prefix_bytes}, but together they can have at "
+            f"most {_MAX_KEY_BYTES}; shorten the key or the session id"
+        )
+    return session_prefix + key
+
+
+def _invalid(text: str) -> StateFailed:
+    return StateFailed(state.StateError_Invalid(text))

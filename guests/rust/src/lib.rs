@@ -42,6 +42,8 @@ mod memory;
 mod message;
 mod outcome;
 mod outgoing;
+#[cfg(feature = "state")]
+mod session;
 
 pub mod context;
 pub mod log;
@@ -163,5 +165,7 @@ pub fn __describe<H: Handler>() -> bindings::sprag::handler::types::HandlerInfo 
 pub fn __handle<H: Handler>(message: bindings::Message) -> Result<Success, Failure> {
     // A panic ends the run as `trap`, which says nothing; its text belongs into the host's log.
     std::panic::set_hook(Box::new(|panic| log::error(panic)));
+    #[cfg(all(feature = "state", target_family = "wasm"))]
+    session::enter(message.session_id.clone());
     workflow::dispatch::<H>(Message::receive(message))
 }

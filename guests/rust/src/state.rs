@@ -2,6 +2,10 @@
 //!
 //! A run sees its own writes. If another run changes a key that this run has read, nothing commits and the run is
 //! repeated.
+//!
+//! All sessions share these keys. [`session`] has those of one session.
+
+pub mod session;
 
 use std::time::Duration;
 

@@ -203,6 +203,7 @@ async function checkRandom(scope) {
 /** @type {(what: string) => null} */
 function useOutsideStep(what) {
   if (what === "state") state.get("outside");
+  else if (what === "session") state.session.get("outside");
   else if (what === "http") http.get("https://api.invalid/outside");
   else if (what === "publish") publish({ entity: "out", eventType: "Outside" });
   else throw failed("bad-node", `cannot use ${what} outside a step`);
@@ -217,6 +218,9 @@ function runActions(node, key) {
     if (status !== 200) throw transient(`HTTP status ${status}`);
   }
   if ("count" in node) state.setJson(node.count, (state.getJson(node.count) ?? 0) + 1);
+  if ("sessionCount" in node) {
+    state.session.setJson(node.sessionCount, (state.session.getJson(node.sessionCount) ?? 0) + 1);
+  }
   if ("publish" in node) publish({ entity: "out", eventType: node.publish, json: value });
   if (context.attempt() <= (node.errors ?? 0)) throw new Error(`try ${context.attempt()} fails`);
   if ("fail" in node) throw failed(node.fail);

@@ -184,6 +184,8 @@ def run_actions(node: Node, key: str) -> Any:
             raise sprag.transient(f"the server answered {status}")
     if "count" in node:
         state.set_json(node["count"], state.get_json(node["count"], 0) + 1)
+    if "sessionCount" in node:
+        state.session.set_json(node["sessionCount"], state.session.get_json(node["sessionCount"], 0) + 1)
     if "publish" in node:
         sprag.publish("out", node["publish"], body=json.dumps(node.get("value")), content_type="application/json")
     if context.attempt() <= node.get("errors", 0):
@@ -197,6 +199,8 @@ def use_effect(effect: str) -> None:
     match effect:
         case "state":
             state.get("outside")
+        case "session":
+            state.session.get("outside")
         case "http":
             http.get("https://api.invalid/outside")
         case "publish":

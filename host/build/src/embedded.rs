@@ -43,6 +43,7 @@ pub(crate) const RUST: &[File] = files!("rust":
     "src/json/finite.rs", "src/json/numbers.rs", "src/json/unrounded.rs",
     "src/http/fields.rs", "src/state.rs", "src/content.rs", "src/typed_sql.rs", "wit/handler.wit",
     "src/workflow.rs", "src/workflow/executor.rs", "src/workflow/operations.rs", "src/workflow/combinators.rs",
+    "src/session.rs", "src/state/session.rs",
 );
 
 /// A new Rust project starts from the dependency versions that the SDK is tested with. Cargo adds the project itself.
@@ -50,13 +51,13 @@ pub(crate) const RUST_LOCK: &str = include_str!("../../../guests/rust/Cargo.lock
 
 pub(crate) const JAVASCRIPT: &[File] = files!("javascript/sprag":
     "index.js", "index.d.ts", "http.js", "http.d.ts", "sql.js", "sql.d.ts", "state.js", "state.d.ts", "config.js", "config.d.ts",
-    "arguments.js", "json.js", "exact-json.js", "http-fields.js", "sql-values.js",
+    "arguments.js", "json.js", "exact-json.js", "http-fields.js", "sql-values.js", "session.js",
     "workflow.js", "workflow.d.ts", "workflow-execution.js", "workflow-operation.js",
 );
 
 pub(crate) const PYTHON: &[File] = files!("python/sprag":
     "__init__.py", "context.py", "log.py", "config.py", "http.py", "sql.py", "_sql_values.py", "state.py", "_arguments.py",
-    "_asyncio.py", "_json.py", "_logging.py", "_text.py",
+    "_asyncio.py", "_json.py", "_logging.py", "_session.py", "_text.py",
     "_http_fields.py", "workflow.py", "_workflow_loop.py",
     "_net/__init__.py", "_net/clients.py", "_net/connection.py", "_net/errors.py", "_net/exchange.py", "_net/openssl.py",
     "_net/outcome.py", "_net/parser.py", "_net/setup.py", "_net/sockets.py", "_net/tls.py", "_net/traffic.py",
@@ -64,7 +65,7 @@ pub(crate) const PYTHON: &[File] = files!("python/sprag":
 );
 
 pub(crate) const C: &[File] = files!("c/sprag":
-    "sprag.h", "sprag.c", "json.h", "json.c", "sql.h", "sql.c", "internal.h", "bindings.h", "bindings.c",
+    "sprag.h", "sprag.c", "json.h", "json.c", "sql.h", "sql.c", "internal.h", "bindings.h", "bindings.c", "session.c",
 );
 
 /// The file of an SDK that names the version of its contract.
@@ -91,7 +92,7 @@ fn test_host(language: Language) -> &'static [File] {
     match language {
         Language::Rust => test_host!("rust", "src/testing":
             "http.rs", "imports.rs", "mod.rs", "outgoing.rs", "run.rs", "sql.rs", "state.rs",
-            "workflow.rs", "workflow_host.rs", "workflow_turn.rs",
+            "session_state.rs", "workflow.rs", "workflow_host.rs", "workflow_turn.rs",
         ),
         Language::JavaScript => test_host!("javascript/sprag", "testing":
             "http.js", "imports.js", "index.d.ts", "index.js", "outgoing.js", "register.js", "resolve.js", "run.js",

@@ -7,6 +7,7 @@ mod envelopes;
 mod languages;
 mod messaging;
 mod python;
+mod session_state;
 mod test_hosts;
 
 use std::collections::BTreeMap;
@@ -63,6 +64,7 @@ fn conforms(language: &str) {
         json_is_read_and_written(&guest).await;
         context_and_configuration_are_answered(&guest).await;
         state_is_read_and_written(&guest).await;
+        session_state::check(&guest).await;
         a_store_that_is_out_is_told_and_ends_as_transient(&guest).await;
         // The SDK in C has no requests.
         if language != "c" {

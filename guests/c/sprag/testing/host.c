@@ -10,6 +10,7 @@
 #define text_of sql_text_of
 #include "../sql.c"
 #undef text_of
+#include "../session.c"
 #include "../sprag.c"
 
 typedef bindings_string_t wit_string;
@@ -81,6 +82,7 @@ sprag_test_run sprag_test_deliver_message(sprag_test_host *host, sprag_message m
   if (message.payload.data == NULL) message.payload = message.body;
   staged = *host;
   delivered = message;
+  sprag_current_session = sprag_bytes_of(message.session_id);
   output = (sprag_test_run){.log = ""};
   has_error = false;
   sprag_end end = handler->handle(&message);
@@ -126,6 +128,14 @@ static bool write_state(sprag_test_host *host, wit_string key, const wit_bytes *
 void sprag_test_set(sprag_test_host *host, const char *key, sprag_bytes value) {
   wit_bytes bytes = list(value);
   write_state(host, string(key), &bytes, UINT64_MAX);
+}
+
+sprag_bytes sprag_test_session_get(const sprag_test_host *host, const char *session_id, const char *key) {
+  return sprag_test_get(host, sprag_format("%s%s", sprag_session_prefix(session_id), key));
+}
+
+void sprag_test_session_set(sprag_test_host *host, const char *session_id, const char *key, sprag_bytes value) {
+  sprag_test_set(host, sprag_format("%s%s", sprag_session_prefix(session_id), key), value);
 }
 
 static bool check_key(const wit_string *key, state_error *failure) {

@@ -61,5 +61,9 @@ sprag_test_run sprag_test_fire_timer(sprag_test_host *host);
 sprag_bytes sprag_test_get(const sprag_test_host *host, const char *key);
 /// Sets a key of the committed state.
 void sprag_test_set(sprag_test_host *host, const char *key, sprag_bytes value);
+/// Like sprag_test_get(), for a key that `sprag_state_session_*` has in this session.
+sprag_bytes sprag_test_session_get(const sprag_test_host *host, const char *session_id, const char *key);
+/// Like sprag_test_set(), for a key that `sprag_state_session_*` has in this session.
+void sprag_test_session_set(sprag_test_host *host, const char *session_id, const char *key, sprag_bytes value);
 
 #endif

@@ -46,22 +46,32 @@ pub(crate) enum Step {
         name: String,
     },
     StateGet {
+        #[serde(default)]
+        session: bool,
         key: String,
     },
     StateSet {
+        #[serde(default)]
+        session: bool,
         key: String,
         value: String,
         ttl: Option<u64>,
     },
     StateDelete {
+        #[serde(default)]
+        session: bool,
         key: String,
     },
     StateCas {
+        #[serde(default)]
+        session: bool,
         key: String,
         expected: Option<String>,
         value: Option<String>,
     },
     StateScan {
+        #[serde(default)]
+        session: bool,
         prefix: String,
         after: Option<String>,
         limit: u32,

@@ -63,21 +63,35 @@ fn run(step: Step, message: &Message) -> Result<Value, Failure> {
             published(sprag_handler::set_timer(&name, Duration::from_millis(delay), content.into()))
         }
         Step::CancelTimer { name } => published(sprag_handler::cancel_timer(&name)),
-        Step::StateGet { key } => stored(state::get(&key).map(|value| json!(value.map(text)))),
-        Step::StateSet { key, value, ttl: Some(ttl) } => {
-            stored(state::set_with_ttl(&key, value.as_bytes(), Duration::from_millis(ttl)).map(|()| Value::Null))
+        Step::StateGet { session, key } => {
+            let get = if session { state::session::get } else { state::get };
+            stored(get(&key).map(|value| json!(value.map(text))))
         }
-        Step::StateSet { key, value, ttl: None } => stored(state::set(&key, value.as_bytes()).map(|()| Value::Null)),
-        Step::StateDelete { key } => stored(state::delete(&key).map(|()| Value::Null)),
-        Step::StateCas { key, expected, value } => {
+        Step::StateSet { session, key, value, ttl: Some(ttl) } => {
+            let set_with_ttl = if session { state::session::set_with_ttl } else { state::set_with_ttl };
+            stored(set_with_ttl(&key, value.as_bytes(), Duration::from_millis(ttl)).map(|()| Value::Null))
+        }
+        Step::StateSet { session, key, value, ttl: None } => {
+            let set = if session { state::session::set } else { state::set };
+            stored(set(&key, value.as_bytes()).map(|()| Value::Null))
+        }
+        Step::StateDelete { session, key } => {
+            let delete = if session { state::session::delete } else { state::delete };
+            stored(delete(&key).map(|()| Value::Null))
+        }
+        Step::StateCas { session, key, expected, value } => {
+            let compare_and_set = if session { state::session::compare_and_set } else { state::compare_and_set };
             let expected = expected.as_deref().map(str::as_bytes);
             let value = value.as_deref().map(str::as_bytes);
-            stored(state::compare_and_set(&key, expected, value).map(Value::from))
+            stored(compare_and_set(&key, expected, value).map(Value::from))
         }
-        Step::StateScan { prefix, after, limit } => stored(
-            state::scan_page(&prefix, after.as_deref(), limit)
-                .map(|entries| entries.into_iter().map(|entry| json!([entry.key, text(entry.value)])).collect()),
-        ),
+        Step::StateScan { session, prefix, after, limit } => {
+            let scan_page = if session { state::session::scan_page } else { state::scan_page };
+            stored(
+                scan_page(&prefix, after.as_deref(), limit)
+                    .map(|entries| entries.into_iter().map(|entry| json!([entry.key, text(entry.value)])).collect()),
+            )
+        }
         Step::ConfigGet { key } => json!(config::get(&key)),
         Step::ConfigAll => {
             let mut all = config::all();

@@ -104,6 +104,28 @@ export interface State extends Map<string, Uint8Array> {
   getText(key: string): string | undefined;
   /** The value read as JSON, or undefined. */
   getJson<T = any>(key: string): T | undefined;
+  /** The keys that `state.session` has in this session. Changes to the result change this state. */
+  session(sessionId: string): SessionState;
+}
+
+/** One session's part of the committed state. Its keys have no prefix. */
+export interface SessionState {
+  /** Whether the key exists. */
+  has(key: string): boolean;
+  /** The value's bytes, or undefined. */
+  get(key: string): Uint8Array | undefined;
+  /** The value as UTF-8 text, or undefined. */
+  getText(key: string): string | undefined;
+  /** The value read as JSON, or undefined. */
+  getJson<T = any>(key: string): T | undefined;
+  /** Sets a key. A string is stored as UTF-8. */
+  set(key: string, value: string | Uint8Array): this;
+  /** Sets a key to a value written as JSON. */
+  setJson(key: string, value: unknown): this;
+  /** Removes a key, and returns whether it existed. */
+  delete(key: string): boolean;
+  /** The session's keys, in byte order. */
+  keys(): string[];
 }
 
 export interface Delivery {

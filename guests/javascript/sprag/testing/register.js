@@ -27,6 +27,7 @@ Reflect.set(globalThis, Symbol.for("sprag.runtime"), {
   format,
   resolvesOneSdk: true,
   scheduler,
+  sessionId: () => Run.current().message.sessionId,
   run: (/** @type {() => unknown} */ run) => run(),
   classifyHttpError: (/** @type {unknown} */ error) => fetchClient(Run.current()).classify(error),
 });

@@ -1,7 +1,8 @@
 // Converts between the values in a test and those that cross the component boundary.
 
-import { toBytes, toTagged } from "../arguments.js";
+import { toBytes, toTagged, toText } from "../arguments.js";
 import { parseJson, toInputJson } from "../json.js";
+import { sessionPrefix } from "../session.js";
 
 /** @typedef {{ tag: string, val?: any }} Variant */
 
@@ -70,5 +71,67 @@ export class State extends Map {
   getJson(key) {
     const value = this.get(key);
     return value && parseJson(value);
+  }
+
+  /** @param {string} sessionId */
+  session(sessionId) {
+    return new SessionState(this, sessionPrefix(toText("sessionId", sessionId)));
+  }
+}
+
+/** A view of one session's keys, without their prefix. */
+class SessionState {
+  #state;
+  #prefix;
+
+  /**
+   * @param {State} state
+   * @param {string} prefix
+   */
+  constructor(state, prefix) {
+    this.#state = state;
+    this.#prefix = prefix;
+  }
+
+  /** @param {string} key */
+  has(key) {
+    return this.#state.has(this.#prefix + key);
+  }
+
+  /** @param {string} key */
+  get(key) {
+    return this.#state.get(this.#prefix + key);
+  }
+
+  /** @param {string} key */
+  getText(key) {
+    return this.#state.getText(this.#prefix + key);
+  }
+
+  /** @param {string} key */
+  getJson(key) {
+    return this.#state.getJson(this.#prefix + key);
+  }
+
+  /** @type {(key: string, value: string | Uint8Array) => this} */
+  set(key, value) {
+    this.#state.set(this.#prefix + key, value);
+    return this;
+  }
+
+  /** @type {(key: string, value: unknown) => this} */
+  setJson(key, value) {
+    this.#state.setJson(this.#prefix + key, value);
+    return this;
+  }
+
+  /** @param {string} key */
+  delete(key) {
+    return this.#state.delete(this.#prefix + key);
+  }
+
+  keys() {
+    const entries = [...this.#state].filter(([key]) => key.startsWith(this.#prefix));
+    return entries.sort(byKeyBytes).map(([key]) => key.slice(this.#prefix.length));
   }
 }

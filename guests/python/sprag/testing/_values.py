@@ -1,13 +1,15 @@
 """The values that a test passes to the fake host and gets back."""
 
+from collections.abc import Iterator, MutableMapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from enum import Enum
 from typing import Any, NamedTuple
 
 from .. import Message
-from .._arguments import to_json
+from .._arguments import to_json, to_text
 from .._json import loads
+from .._session import key_prefix
 from .._text import decode
 from ..workflow import Progress
 
@@ -22,6 +24,44 @@ class State(dict[str, bytes]):
     def set_json(self, key: str, value: object) -> None:
         """Sets a key to a value written as JSON."""
         self[key] = to_json("value", value, allow_nan=True)
+
+    def session(self, session_id: str) -> "SessionState":
+        """The keys that `state.session` has in this session. Changes to the result change this state."""
+        return SessionState(self, key_prefix(to_text("session_id", session_id)))
+
+
+class SessionState(MutableMapping[str, bytes]):
+    """One session's part of the committed state: a mapping from keys, without their prefix, to bytes."""
+
+    def __init__(self, state: State, prefix: str) -> None:
+        self._state = state
+        self._prefix = prefix
+
+    def __getitem__(self, key: str) -> bytes:
+        return self._state[self._prefix + key]
+
+    def __setitem__(self, key: str, value: bytes) -> None:
+        self._state[self._prefix + key] = value
+
+    def __delitem__(self, key: str) -> None:
+        del self._state[self._prefix + key]
+
+    def __iter__(self) -> Iterator[str]:
+        return (key.removeprefix(self._prefix) for key in sorted(self._state) if key.startswith(self._prefix))
+
+    def __len__(self) -> int:
+        return sum(key.startswith(self._prefix) for key in self._state)
+
+    def __repr__(self) -> str:
+        return repr(dict(self))
+
+    def get_json(self, key: str, default: Any = None) -> Any:
+        """The value read as JSON, or `default` if the key is absent."""
+        return self._state.get_json(self._prefix + key, default)
+
+    def set_json(self, key: str, value: object) -> None:
+        """Sets a key to a value written as JSON."""
+        self._state.set_json(self._prefix + key, value)
 
 
 @dataclass

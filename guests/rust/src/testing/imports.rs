@@ -50,6 +50,11 @@ pub(crate) mod context {
         Some(TraceContext { traceparent: property("traceparent")?, tracestate: property("tracestate") })
     }
 
+    #[cfg(feature = "state")]
+    pub fn session_id() -> Option<String> {
+        Run::with(|run| run.message.session_id.clone())
+    }
+
     pub fn frozen_time() -> Option<std::time::SystemTime> {
         Run::try_with(|run| run.host.now)?
     }

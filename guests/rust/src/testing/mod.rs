@@ -62,6 +62,8 @@ pub(crate) mod http;
 pub(crate) mod imports;
 pub(crate) mod outgoing;
 mod run;
+#[cfg(feature = "state")]
+mod session_state;
 #[cfg(feature = "sql")]
 pub(crate) mod sql;
 #[cfg(feature = "state")]
@@ -80,6 +82,8 @@ use serde::{Serialize, de::DeserializeOwned};
 pub use self::http::{Request, Response};
 pub use self::outgoing::Published;
 use self::run::Run;
+#[cfg(feature = "state")]
+pub use self::session_state::SessionState;
 #[cfg(feature = "sql")]
 pub use self::sql::{SqlResult, Statement};
 pub use self::workflow_host::{Call, CallResult, StepTry};

@@ -47,6 +47,7 @@ enum Single {
 #[serde(rename_all = "lowercase")]
 enum Effect {
     State,
+    Session,
     Sql,
     Http,
     Publish,
@@ -69,6 +70,7 @@ struct Step {
     cancellable: Option<bool>,
     post: Option<String>,
     count: Option<String>,
+    session_count: Option<String>,
     sql: Option<String>,
     publish: Option<String>,
     errors: Option<u32>,
@@ -225,6 +227,10 @@ fn act(step: &Step, key: &str) -> Result<Value, Failure> {
         let count: u64 = state::get_json(name)?.unwrap_or(0);
         state::set_json(name, &(count + 1))?;
     }
+    if let Some(name) = &step.session_count {
+        let count: u64 = state::session::get_json(name)?.unwrap_or(0);
+        state::session::set_json(name, &(count + 1))?;
+    }
     if let Some(statement) = &step.sql {
         sql::database("embedded").execute(statement, &[])?;
     }
@@ -243,6 +249,7 @@ fn act(step: &Step, key: &str) -> Result<Value, Failure> {
 fn perform(effect: &Effect) -> Result<(), Failure> {
     match effect {
         Effect::State => _ = state::get("outside")?,
+        Effect::Session => _ = state::session::get("outside")?,
         Effect::Sql => _ = sql::database("embedded").execute("SELECT 1", &[])?,
         Effect::Http => _ = http::get("https://api.invalid/outside").send()?,
         Effect::Publish => _ = Outgoing::new("out", "Outside").publish()?,
