@@ -27,6 +27,10 @@ pub struct Forget {
     #[arg(long = "state-prefix", value_name = "PREFIX", value_parser = parse_id::<String>)]
     #[arg(help = "Also erase the state keys that start with this, at all endpoints. Repeatable")]
     pub state_prefixes: Vec<String>,
+    /// Also erase the sessions of the workflows that these sessions' workflows have called, directly or not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[arg(long)]
+    pub follow_calls: bool,
     /// Reason for the audit log. Required to erase.
     #[arg(long)]
     pub reason: Option<String>,
@@ -41,7 +45,11 @@ pub struct Forget {
 pub struct ForgetReport {
     /// False for a preview.
     pub erased: bool,
+    /// With `follow_calls`, this includes `called`.
     pub sessions: Vec<SessionId>,
+    /// The other sessions in which the requested ones have called workflows, directly or not.
+    #[serde(default)]
+    pub called: Vec<SessionId>,
     pub counts: ErasureCounts,
     /// The keys behind `counts.state_keys`.
     pub state: Vec<ErasedKeys>,

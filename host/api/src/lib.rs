@@ -36,6 +36,7 @@ pub mod state;
 mod storage;
 pub mod time;
 pub mod view;
+pub mod workflows;
 
 pub use sprag_store::{membership, shared};
 pub use sprag_transport::Cancellation;
@@ -55,8 +56,9 @@ pub use self::{
     queues::*,
     record::Records,
     replay::Replays,
-    request::{Caller, Page, Paged, Part, Reason, Scope},
+    request::{Caller, Page, Paged, Part, Reason, Scope, Viewer},
     sessions::*,
     state::HandlerState,
     storage::*,
+    workflows::Workflows,
 };

@@ -72,6 +72,22 @@ impl Masks {
         })
     }
 
+    /// Whether a path names a column, which may be a flattened part of the masked value: `$.card.number` names `card`,
+    /// `number` and `card_number`. Case and separators are ignored. A path without a name hides every column.
+    pub fn hides_column(&self, column: &str) -> bool {
+        let letters = |name: &str| name.to_lowercase().replace(|c: char| !c.is_alphanumeric(), "");
+        let column = letters(column);
+        self.0.iter().any(|path| {
+            let names = path
+                .steps
+                .iter()
+                .filter_map(|step| if let Step::Name(name) = step { Some(letters(name)) } else { None });
+            let names = Vec::from_iter(names);
+            let Some(last) = names.last() else { return true };
+            column.starts_with(last) || column.ends_with(last) || names.contains(&column)
+        })
+    }
+
     /// The message as operators see it. Paths apply to the body, and to the payload that `formats` find inside it.
     pub fn view<'f>(&self, message: &Message, formats: impl IntoIterator<Item = &'f FormatConfig>) -> MessageView {
         let original = MessageView::from(message);
@@ -277,6 +293,18 @@ mod tests {
         ] {
             assert_eq!(Masks::new([mask]).unwrap().may_hide(selector), is_hidden, "{mask} {selector}");
         }
+    }
+
+    #[test]
+    fn a_column_is_hidden_if_a_path_names_it() {
+        let masks = Masks::new(["$.card.number", "$.homeAddress"]).unwrap();
+        for (column, is_hidden) in
+            [("card", true), ("CARD_NUMBER", true), ("home_address_zip", true), ("card_holder", false), ("id", false)]
+        {
+            assert_eq!(masks.hides_column(column), is_hidden, "{column}");
+        }
+        assert!(Masks::new(["$"]).unwrap().hides_column("id"));
+        assert!(!Masks::default().hides_column("id"));
     }
 
     #[test]

@@ -17,9 +17,10 @@ use crate::{
     queues::{DeadLetters, Queues, ScheduledMessages},
     record::Records,
     replay::Replays,
-    sessions::Sessions,
+    sessions::{SessionDetails, Sessions},
     state::HandlerState,
     storage::Storage,
+    workflows::Workflows,
 };
 
 /// One service for each resource that operators use. Releases and schedules have their own.
@@ -42,8 +43,10 @@ pub struct Operations {
     pub records: Arc<dyn Records + Send + Sync>,
     pub replays: Arc<dyn Replays + Send + Sync>,
     pub scheduled: Arc<dyn ScheduledMessages + Send + Sync>,
+    pub session_details: Arc<dyn SessionDetails + Send + Sync>,
     pub sessions: Arc<dyn Sessions + Send + Sync>,
     pub sources: Arc<dyn EndpointSources + Send + Sync>,
     pub state: Arc<dyn HandlerState + Send + Sync>,
     pub storage: Arc<dyn Storage + Send + Sync>,
+    pub workflows: Arc<dyn Workflows + Send + Sync>,
 }

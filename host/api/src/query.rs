@@ -17,4 +17,7 @@ pub struct QueryRequest {
     /// Message headers, as a JSON object
     #[arg(skip)]
     pub headers: Option<String>,
+    /// With `If-None-Match`: how long to wait for a commit in the session to change the answer, such as `30s`
+    #[arg(skip)]
+    pub wait: Option<String>,
 }

@@ -27,6 +27,22 @@ impl Caller {
     }
 }
 
+/// What the sender of a request may see.
+#[derive(Debug, Clone, Default)]
+pub struct Viewer {
+    /// Nothing is read from other endpoints.
+    pub endpoint: Option<EndpointName>,
+    /// State values and the results of steps, which can hold credentials.
+    pub sees_values: bool,
+    pub sees_unmasked_errors: bool,
+}
+
+impl Viewer {
+    pub fn can_see(&self, endpoint: &EndpointName) -> bool {
+        self.endpoint.as_ref().is_none_or(|only| only == endpoint)
+    }
+}
+
 /// One page of a listing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct Page {

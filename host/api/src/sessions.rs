@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 use sprag_core::ids::{EndpointName, EntityName, SessionId};
 
 use crate::{
-    Caller, Page, Result,
+    Caller, Page, Result, Viewer,
     args::parse_id,
-    view::{Action, Listing, SessionLine, SessionSkip},
+    view::{Action, Listing, SessionDetail, SessionLine, SessionSkip},
 };
 
 #[async_trait]
@@ -21,6 +21,24 @@ pub trait Sessions {
     async fn skip_session(&self, session: &SessionId, request: SkipSession, caller: &Caller) -> Result<SessionSkip>;
     /// Rebuilds an unreadable session state from the stored events. Parked messages keep their order.
     async fn repair_session(&self, session: &SessionId, request: RepairSession, caller: &Caller) -> Result<Action>;
+}
+
+#[async_trait]
+pub trait SessionDetails {
+    /// What a session waits for, and everything that it has, at all of the viewer's endpoints.
+    async fn session(&self, session: &SessionId, viewer: &Viewer) -> Result<SessionDetail>;
+}
+
+/// The id is not in the path, where clients would normalise `.` and `..`.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct GetSession {
+    /// Session id.
+    #[arg(value_parser = parse_id::<SessionId>)]
+    pub session: SessionId,
+    /// Show only this endpoint.
+    #[arg(long)]
+    pub endpoint: Option<EndpointName>,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema, Args)]

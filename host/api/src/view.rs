@@ -3,7 +3,10 @@
 mod encoding;
 mod flow;
 mod limits;
+mod recording;
+mod session;
 mod stall;
+mod workflow;
 
 use std::collections::BTreeMap;
 
@@ -14,7 +17,14 @@ pub use self::{
     encoding::{base64, base64_decode, value_json},
     flow::{Flow, FlowKind, FlowNode, FlowState},
     limits::{Held, LimitKind, Limits},
+    recording::{Content, RecordedHttp, RecordedRead, RecordedResponse, RecordedRun, RecordedSql},
+    session::{LinkedSession, SessionDetail, SessionTimer, SessionWait, WaitKind},
     stall::{Stall, StallKind},
+    workflow::{
+        CalledWorkflow, FailingWorkflows, OperationKind, OperationState, StepTry, WorkflowActionItem,
+        WorkflowActionResult, WorkflowCounts, WorkflowDetail, WorkflowGroup, WorkflowLine, WorkflowOperation,
+        WorkflowRef,
+    },
 };
 use super::{Part, time::Time};
 use sprag_core::{
@@ -90,6 +100,12 @@ pub struct EventDetail {
     pub original: Option<MessageView>,
     /// Why there is no message to show; null when there is one.
     pub why_no_message: Option<String>,
+    /// What its last recorded run requested and read. Requires the operator role; `mask` applies.
+    pub recording: Option<RecordedRun>,
+    /// Why there is no recording to show. Null if there is one, or if no handler has run.
+    pub why_no_recording: Option<String>,
+    /// The type of the workflow that this event has continued, while that workflow is stored.
+    pub workflow: Option<EventType>,
 }
 
 /// One entry of an event's history.
@@ -331,6 +347,11 @@ pub struct ScheduledMessage {
     pub session: Option<SessionId>,
     /// The attempt that failed, for a retry.
     pub attempt: Option<u32>,
+    /// The name of the timer, if the message is one.
+    pub timer: Option<String>,
+    /// The timer has been cancelled or replaced. Its message stays until it is due, and is then discarded.
+    #[serde(default)]
+    pub cancelled: bool,
     pub due_at: Option<Time>,
     pub enqueued_at: Time,
 }

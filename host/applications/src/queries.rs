@@ -1,6 +1,10 @@
-//! Runs and counts queries.
+//! Runs and counts queries, and repeats those that wait for a change.
 
-use std::sync::Arc;
+use std::{
+    future::pending,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use sprag_api::{Error, Result, call::Answer};
 use sprag_core::{
@@ -9,11 +13,17 @@ use sprag_core::{
     reserved_ids::mark_unverified,
 };
 use sprag_endpoints::EndpointDirectory;
+use sprag_transport::Subscription;
 use sprag_worker::{
+    EndpointConfig,
     handlers::Handlers,
     query::{self, Query, QueryError},
     signal::{Counters, CountersByEndpoint},
 };
+use tokio::time::{Instant, sleep, timeout_at};
+
+/// How long a live query may still wait for its turn after its deadline.
+const LAST_TURN: Duration = Duration::from_secs(2);
 
 pub struct QueryService {
     pub(crate) directory: EndpointDirectory,
@@ -30,6 +40,16 @@ impl QueryService {
     /// The largest body of a query, in bytes.
     pub(crate) fn max_body(&self, endpoint: &EndpointName) -> Result<usize> {
         Ok(self.directory.endpoint(endpoint)?.max_body)
+    }
+
+    /// Subscribes to the commits of the message's session.
+    pub(crate) fn watch(&self, name: &EndpointName, message: Message, trace: Option<Trace>) -> Result<LiveQuery<'_>> {
+        let endpoint = self.directory.endpoint(name)?;
+        let changes = endpoint.queries.changes.as_ref().zip(message.session_id.as_ref());
+        let subscription = changes.and_then(|(changes, session)| changes.subscribe(session));
+        let counters = self.counters.of(name);
+        counters.queries_waiting.fetch_add(1, Relaxed);
+        Ok(LiveQuery { service: self, endpoint, message, trace, subscription, counters })
     }
 
     /// Runs the endpoint's handler on a snapshot of committed data. Dropping the future stops the run.
@@ -57,5 +77,47 @@ impl QueryService {
             QueryError::Invalid(text) => Error::Invalid(text),
             QueryError::Overloaded(text) | QueryError::Unavailable(text) => Error::Unavailable(text),
         })
+    }
+}
+
+/// A query that runs again after each commit in its session. Between runs it holds no instance and no connection.
+pub(crate) struct LiveQuery<'a> {
+    service: &'a QueryService,
+    endpoint: &'a EndpointConfig,
+    message: Message,
+    trace: Option<Trace>,
+    /// `None` on a host without queries, where the first run is refused.
+    subscription: Option<Subscription>,
+    counters: Arc<Counters>,
+}
+
+impl LiveQuery<'_> {
+    pub(crate) async fn run(&self, deadline: Instant) -> Result<Answer> {
+        let name = &self.endpoint.name;
+        let Ok(Ok(_turn)) = timeout_at(deadline + LAST_TURN, self.endpoint.queries.live_turns.acquire()).await else {
+            Counters::add(&self.counters.queries_rejected);
+            return Err(Error::Unavailable(format!(
+                "endpoint {name} cannot start a query: other waiting queries had all turns (query_concurrency)"
+            )));
+        };
+        self.service.query(name, self.message.clone(), self.trace.clone()).await
+    }
+
+    /// Returns once the answer may have changed since the last return.
+    pub(crate) async fn changed(&mut self) {
+        let Some(subscription) = &mut self.subscription else { return pending().await };
+        match self.endpoint.queries.changes.as_ref().and_then(|changes| changes.poll_interval) {
+            None => subscription.changed().await,
+            Some(interval) => tokio::select! {
+                () = subscription.changed() => {}
+                () = sleep(interval) => {}
+            },
+        }
+    }
+}
+
+impl Drop for LiveQuery<'_> {
+    fn drop(&mut self) {
+        self.counters.queries_waiting.fetch_sub(1, Relaxed);
     }
 }

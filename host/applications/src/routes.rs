@@ -2,6 +2,7 @@
 
 mod answer;
 mod call;
+mod etag;
 mod origin;
 mod query;
 mod send;
@@ -14,7 +15,13 @@ use sprag_endpoints::MessageMasking;
 use sprag_server::{RouteSet, Shutdown};
 
 pub use self::answer::FailureProblem;
-use self::{call::CallRoutes, origin::ReservedOrigins, query::QueryRoutes, send::SendRoutes, waiting::Slots};
+use self::{
+    call::CallRoutes,
+    origin::ReservedOrigins,
+    query::QueryRoutes,
+    send::SendRoutes,
+    waiting::{LiveSlots, Slots},
+};
 use crate::{calls::CallService, ingress::Ingresses, queries::QueryService, sends::SendService};
 
 /// The services behind the routes.
@@ -29,7 +36,7 @@ pub struct ApplicationServices {
     pub reserved_id_prefixes: Vec<String>,
 }
 
-/// A waiting call gets its 202 response when the `shutdown` begins.
+/// A waiting call gets its 202 response, and a waiting query its 304, when the `shutdown` begins.
 pub fn routes(services: ApplicationServices, shutdown: Shutdown) -> RouteSet {
     let ApplicationServices { sends, calls, queries, ingresses, masking, reserved_id_prefixes } = services;
     let origins = ReservedOrigins::new(reserved_id_prefixes);
@@ -41,9 +48,9 @@ pub fn routes(services: ApplicationServices, shutdown: Shutdown) -> RouteSet {
         masking: masking.clone(),
         post_slots: Slots::default(),
         get_slots: Slots::default(),
-        shutdown,
+        shutdown: shutdown.clone(),
     };
-    let queries = QueryRoutes { queries, origins, masking };
+    let queries = QueryRoutes { queries, origins, masking, live_slots: LiveSlots::default(), shutdown };
     RouteSet::default()
         .with_routes(Arc::new(sends), send::routes())
         .with_routes(Arc::new(calls), call::routes())

@@ -26,7 +26,7 @@ use sprag_store::{
     memory::MemoryStore,
 };
 use sprag_transport::{EntitySettings, ReceivingTransport, Transport};
-use sprag_worker::{EndpointConfig, InboxConfig, Intake, Named, NimbusConfig};
+use sprag_worker::{EndpointConfig, InboxConfig, Intake, Named, NimbusConfig, session_changes::SessionChanges};
 use tokio::sync::watch;
 use tracing::{info, warn};
 
@@ -39,6 +39,8 @@ use crate::{
 
 /// First pause before a delivery that ended transiently comes again.
 const BACK_OFF: Duration = Duration::from_millis(500);
+/// How often a live query runs again if other hosts can change its data without a notification.
+const LIVE_QUERY_POLL: Duration = Duration::from_secs(2);
 
 /// What endpoints are put together from: transports and stores, each once.
 pub struct Resources {
@@ -153,6 +155,10 @@ impl Resources {
             queries: Arc::new(sprag_worker::query::QueryConfig::new(
                 endpoint.queries.clone(),
                 endpoint.query_concurrency as usize,
+                config.endpoints.iter().any(|endpoint| !endpoint.queries.is_empty()).then(|| SessionChanges {
+                    engine: Arc::clone(&self.local) as _,
+                    poll_interval: (is_shared && config.host.engine.is_none()).then_some(LIVE_QUERY_POLL),
+                }),
             )),
             keep_bodies: endpoint.keep_bodies,
             resolver: resolver(endpoint),

@@ -25,6 +25,7 @@ pub mod reserved_ids;
 pub mod retry;
 pub mod run;
 pub mod seal;
+pub mod session_keys;
 pub mod session_state;
 pub mod sql;
 pub mod sql_text;

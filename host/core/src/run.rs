@@ -76,6 +76,8 @@ pub struct TurnReport {
     pub notes: Vec<String>,
     /// Scheduled messages that no longer count.
     pub superseded_wakes: Vec<MessageId>,
+    /// The event completes, but keeps its message and the try's recording as a failed one does.
+    pub has_failed_try: bool,
 }
 
 impl UnitOfWork {

@@ -10,6 +10,7 @@ use crate::{
     ids::SessionId,
     message::{Message, Value, property},
     run::{StateRead, UnitOfWork},
+    session_keys,
 };
 
 /// Handlers can neither read nor write state keys that start with this.
@@ -21,7 +22,7 @@ pub const RECURRING_DELAY: Duration = Duration::from_secs(1);
 
 /// The state key of a timer: `$sprag/timer/SESSION/NAME`.
 pub fn key(session: Option<&SessionId>, name: &str) -> String {
-    let session = session.map_or("", SessionId::as_str).replace('%', "%25").replace('/', "%2F");
+    let session = session.map(session_keys::escape).unwrap_or_default();
     format!("{KEY_PREFIX}{session}/{name}")
 }
 

@@ -14,18 +14,20 @@ mod protocol;
 mod record;
 #[cfg(test)]
 mod tests;
+mod tries;
 mod turn;
 
 pub use self::{
     agenda::{Due, Source},
     calls::{CallAnswer, CallRoutes},
-    journal::{Entry, Journal, Mismatch, ReplayCheck},
+    journal::{Details, Entry, Journal, Mismatch, ReplayCheck, SentCall, StepTry},
     messages::Start,
     operations::{MAX_JOURNAL_BYTES, MAX_OPEN, MAX_OPERATIONS, quotes_error},
     protocol::{
         Blob, CANCEL_TYPE, Call, Command, Definition, Document, Ending, Operation, OperationId, Resolution,
         StoredMessage, kind,
     },
-    record::{Caller, Phase, PinnedVersion, StoredWorkflow, Wait, Workflow},
+    record::{Caller, OpenOperation, Phase, PinnedVersion, StoredWorkflow, Wait, Workflow},
+    tries::{FAILING_TRIES, WorkflowStatus},
     turn::Turn,
 };

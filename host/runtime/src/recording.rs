@@ -19,7 +19,7 @@ use sprag_core::{
 use self::value::visit_text;
 pub use self::{
     effects::{Effects, HttpRequest, Published, RunResult, SqlStatement, StateChange, Status},
-    inputs::{HttpCall, HttpError, HttpResponse, Scan, SqlCall},
+    inputs::{HttpCall, HttpError, HttpResponse, RecordedRows, Scan, SqlCall},
     redact::{REDACTED, Redactor, stand_in},
     value::{Data, Scalar, ScalarType},
 };

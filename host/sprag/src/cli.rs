@@ -11,6 +11,7 @@ use sprag_api::{
     AuditFilter, EventFilter, InboxFilter, OutboxFilter, PeekFilter, PlaceFilter, RepairSession, SessionFilter,
     SkipSession,
     releases::{Promote, Rollback},
+    workflows::WorkflowFilter,
 };
 
 use crate::{
@@ -36,9 +37,11 @@ use crate::{
         releases::{DeployArgs, SwitchArgs},
         replay::ReplayArgs,
         schedules::SchedulesCommand,
+        session::SessionsCommand,
         state::{KeyListArgs, StateCommand},
         test::TestArgs,
         token::TokenCommand,
+        workflows::WorkflowsCommand,
     },
 };
 
@@ -121,9 +124,19 @@ Examples:
     Events(Box<WithDefault<EventsCommand, ListArgs<EventFilter>>>),
     /// Show the tree of messages that an event belongs to
     Flow(FlowArgs),
-    /// List sessions and the events that block them
-    #[command(after_help = "Example:\n  sprag sessions --blocked")]
-    Sessions(ListArgs<SessionFilter>),
+    /// List sessions and the events that block them, or show what one waits for
+    #[command(after_help = "Examples:\n  sprag sessions --blocked\n  sprag sessions show order-17")]
+    Sessions(WithDefault<SessionsCommand, ListArgs<SessionFilter>>),
+    /// List workflows, show a timeline, or signal, cancel and retry them
+    #[command(after_help = "\
+Without --yes, signal, cancel and retry only show what they would do.
+
+Examples:
+  sprag workflows --status failing
+  sprag workflows show order-17
+  sprag workflows signal Approved --waiting-for Approved --until 2d --yes
+  sprag workflows retry --type ShipParcel --status failing --yes")]
+    Workflows(Box<WithDefault<WorkflowsCommand, ListArgs<WorkflowFilter>>>),
     /// List messages waiting in blocked sessions
     #[command(after_help = "\
 Examples:

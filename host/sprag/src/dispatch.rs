@@ -10,7 +10,7 @@ use crate::{
         act, backup, call, check, demo, doctor, entities,
         exchange::{self, ParkedCommand},
         explain, flow, forget, invoke, list, manual, migrate, move_engine, project, purge, releases, replay, retire,
-        schedules, schema, send, serve, state, tail, test, token, topology,
+        schedules, schema, send, serve, session, state, tail, test, token, topology, workflows,
     },
 };
 
@@ -37,7 +37,8 @@ pub(crate) fn run(cli: Cli) -> Outcome {
         Command::Query(args) => call::query(&args),
         Command::Events(args) => list::events(args.or(EventsCommand::List)),
         Command::Flow(args) => flow::run(&args),
-        Command::Sessions(args) => list::sessions(&args),
+        Command::Sessions(args) => session::run(args.or(session::SessionsCommand::List)),
+        Command::Workflows(args) => workflows::run(args.or(workflows::WorkflowsCommand::List)),
         Command::Parked(args) => match args.or(ParkedCommand::List) {
             ParkedCommand::List(list) => list::parked(&list),
             ParkedCommand::Check(record) => exchange::check_record(&record),

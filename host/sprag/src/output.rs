@@ -1,6 +1,9 @@
 //! The results of commands: tables, JSON and lines on stdout.
 
-use std::io::{self, Write as _};
+use std::{
+    io::{self, Write as _},
+    time::Duration,
+};
 
 use anstyle::Style;
 use serde::Serialize;
@@ -48,6 +51,29 @@ pub(crate) fn time(at: impl Into<Option<Time>>) -> Cell {
     // Only --json shows fractions of a second.
     let text = at.to_string();
     Cell(format!("{} {}", &text[..10.min(text.len())], text.get(11..19).unwrap_or_default()), FAINT)
+}
+
+/// A duration in its largest unit, such as `40 ms`, `5 min` or `2 days`.
+pub(crate) fn duration(duration: Duration) -> String {
+    match duration.as_secs() {
+        0 => format!("{} ms", duration.as_millis()),
+        1..10 => format!("{:.1} s", duration.as_secs_f64()),
+        seconds @ 10..120 => format!("{seconds} s"),
+        seconds @ 120..7_200 => format!("{} min", seconds / 60),
+        seconds @ 7_200..172_800 => format!("{} h", seconds / 3_600),
+        seconds => format!("{} days", seconds / 86_400),
+    }
+}
+
+/// How long ago something began, by this machine's clock.
+pub(crate) fn age(since: Time) -> String {
+    duration(sprag_clock::now().since(since.0))
+}
+
+/// Begins a section of a longer output.
+pub(crate) fn heading(text: &str) -> Result<(), Failure> {
+    let bold = PLAIN.bold();
+    line(&format!("\n{bold}{text}{bold:#}"))
 }
 
 /// A column's heading, and how to get its cell from a row.

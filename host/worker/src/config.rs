@@ -4,7 +4,7 @@ use std::{fmt, ops::Deref, sync::Arc, time::Duration};
 
 use sprag_core::{
     format::FormatConfig,
-    ids::{EndpointName, EntityName, EventType},
+    ids::{EndpointName, EntityName, EventType, SessionId},
     retry::RetryPolicy,
 };
 use sprag_engine::Engine;
@@ -13,7 +13,7 @@ use sprag_store::{Store, calls::CallRecords, inbox::Inbox};
 use sprag_transport::Transport;
 use tokio::sync::{Semaphore, watch};
 
-use crate::{intake::Intake, limits::Limiter, unreadable::Unreadable};
+use crate::{intake::Intake, limits::Limiter, session_changes::SessionChanges, unreadable::Unreadable};
 
 /// A store or an inbox under the name that configuration has for the place. Two of one name are one: endpoints that have it in common share its rows.
 pub struct Named<T: ?Sized> {
@@ -113,6 +113,13 @@ impl EndpointConfig {
         self.engine.is_atomic() && self.transport.call_support().is_some()
     }
 
+    /// Wakes the live queries of a session whose data may have changed.
+    pub fn notify_change(&self, session: Option<&SessionId>) {
+        if let (Some(changes), Some(session)) = (&self.queries.changes, session) {
+            changes.notify(session);
+        }
+    }
+
     /// Answers are kept as long as the inbox's records.
     pub fn call_records(&self) -> CallRecords<'_> {
         let retention = self.inbox.as_ref().map_or(InboxConfig::default().retention, |inbox| inbox.retention);
@@ -124,23 +131,32 @@ impl EndpointConfig {
 pub(crate) const MAX_WAITING: usize = 1_000;
 
 /// The types that an endpoint accepts as queries, and its slots for running them.
-#[derive(Debug)]
 pub struct QueryConfig {
     pub(crate) types: Vec<EventType>,
     pub(crate) running: Semaphore,
     pub(crate) waiting: Semaphore,
+    /// Live queries take turns for half of the slots, so that thousands which wake at once leave room for the others.
+    pub live_turns: Semaphore,
+    /// Set at every endpoint of a host that has queries, because one endpoint's SQL can change another's replies.
+    pub changes: Option<SessionChanges>,
 }
 
 impl QueryConfig {
-    pub fn new(types: Vec<EventType>, concurrency: usize) -> Self {
-        Self { types, running: Semaphore::new(concurrency), waiting: Semaphore::new(MAX_WAITING) }
+    pub fn new(types: Vec<EventType>, concurrency: usize, changes: Option<SessionChanges>) -> Self {
+        Self {
+            types,
+            running: Semaphore::new(concurrency),
+            waiting: Semaphore::new(MAX_WAITING),
+            live_turns: Semaphore::new(concurrency.div_ceil(2).max(1)),
+            changes,
+        }
     }
 }
 
 impl Default for QueryConfig {
     /// Accepts no queries.
     fn default() -> Self {
-        Self::new(Vec::new(), 0)
+        Self::new(Vec::new(), 0, None)
     }
 }
 

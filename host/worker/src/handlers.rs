@@ -1,6 +1,6 @@
 //! Who handles what: the seam to the runtime's registry, and to plain functions in tests.
 
-use std::{borrow::Cow, sync::Arc};
+use std::{borrow::Cow, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use sprag_core::{
@@ -32,6 +32,10 @@ pub trait Handler: Send + Sync + 'static {
     fn observed_end<'a>(&self, end: &'a End) -> Option<Cow<'a, End>> {
         Some(Cow::Borrowed(end))
     }
+    /// The step that the last run has tried, if that was a workflow's turn.
+    fn tried_step(&self) -> Option<TriedStep> {
+        None
+    }
     /// The workflows that it declares. Their messages are not passed to [`Self::run`].
     fn workflows(&self) -> &[Definition] {
         &[]
@@ -40,6 +44,20 @@ pub trait Handler: Send + Sync + 'static {
     fn workflow_function(&self) -> Option<Box<dyn WorkflowFunction>> {
         None
     }
+}
+
+/// One try of a workflow's step.
+#[derive(Debug, Clone)]
+pub struct TriedStep {
+    pub workflow: EventType,
+    /// Such as `step pay`.
+    pub name: String,
+    /// From 1.
+    pub number: u32,
+    pub took: Duration,
+    pub error: Option<String>,
+    /// Set if the step will be tried again.
+    pub retry_in: Option<Duration>,
 }
 
 /// Why a stored version cannot run.

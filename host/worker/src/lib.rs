@@ -37,6 +37,7 @@ mod resolver;
 mod rollout;
 mod running;
 mod session;
+pub mod session_changes;
 pub mod signal;
 mod sink;
 mod sql;

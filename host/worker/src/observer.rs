@@ -10,9 +10,10 @@ use sprag_core::{
     ids::HandlerName,
     machine::{self, Arrival},
     message::{Delivery, MessageType, Trace},
-    outcome::Outcome,
+    outcome::{Failure, Outcome, clip},
     session_state::SessionState,
     time::Timestamp,
+    workflow::{FAILING_TRIES, kind::STEP_FAILING},
 };
 use sprag_engine::{CommitError, Committed, Note, Provenance, Written};
 use tracing::{debug, warn};
@@ -22,7 +23,7 @@ use crate::{
     dead_letters,
     endpoint::Endpoint,
     fence::Fence,
-    handlers::Handler,
+    handlers::{Handler, TriedStep},
     identify::Identified,
     signal::{Counters, Signal, SignalKind},
     trace::{self, Ending, Stopped, Trail},
@@ -85,6 +86,8 @@ pub(crate) struct DeliveryObserver<'a> {
     span: Option<Box<dyn Trail>>,
     attempt: u32,
     run: Option<(HandlerName, Duration)>,
+    /// The failure of a step that keeps failing, and the delay before its next try. Its turn completes all the same.
+    failing_step: Option<Box<(Failure, Duration)>>,
     commit: Option<CommitSummary<'a>>,
 }
 
@@ -107,12 +110,18 @@ impl<'a> DeliveryObserver<'a> {
         let Identified { arrival, answer, .. } = identified;
         let span = endpoint.signals.tracer().and_then(|tracer| tracer.takes(&endpoint.traced, fence.delivery, arrival));
         let attempt = answer.outcome.as_ref().map_or(0, |stored| stored.attempts);
-        Self { endpoint, fence, arrival, provenance, span, attempt, run: None, commit: None }
+        Self { endpoint, fence, arrival, provenance, span, attempt, run: None, failing_step: None, commit: None }
     }
 
     /// Hands the span and the pending report over, for a commit that happens later.
     pub(crate) fn take(&mut self) -> Self {
-        Self { span: self.span.take(), run: self.run.take(), commit: self.commit.take(), ..*self }
+        Self {
+            span: self.span.take(),
+            run: self.run.take(),
+            failing_step: self.failing_step.take(),
+            commit: self.commit.take(),
+            ..*self
+        }
     }
 
     pub(crate) fn trace(&self) -> Option<Trace> {
@@ -122,6 +131,14 @@ impl<'a> DeliveryObserver<'a> {
     pub(crate) fn ran(&mut self, handler: &dyn Handler, attempt: u32, took: Duration) {
         self.span.iter().for_each(|span| span.has_run(handler, attempt, took));
         (self.attempt, self.run) = (attempt, Some((handler.name().clone(), took)));
+        self.failing_step = None;
+        if let Some(TriedStep { name, number, error: Some(error), retry_in: Some(retry_in), .. }) = handler.tried_step()
+            && number >= FAILING_TRIES
+        {
+            let failure = Failure::new(STEP_FAILING, clip(&format!("{name}: {error}")));
+            self.attempt = number;
+            self.failing_step = Some(Box::new((failure, retry_in)));
+        }
     }
 
     fn signal(&self, kind: SignalKind) -> Signal {
@@ -137,8 +154,11 @@ impl<'a> DeliveryObserver<'a> {
         let is_duplicate =
             write.and_then(|write| write.history.as_ref()).is_some_and(|line| line.kind == HistoryKind::Duplicate);
         let outcome = write.and_then(|write| write.outcome.as_ref());
+        let has_completed = outcome.is_some_and(|outcome| outcome.outcome == Outcome::Completed);
+        let failing_step = self.failing_step.as_deref().filter(|_| has_completed);
         let counter = match outcome.map(|outcome| outcome.outcome) {
             _ if is_duplicate => Some(&counters.duplicates),
+            _ if failing_step.is_some() => Some(&counters.failed),
             Some(Outcome::Failed | Outcome::DeadLettered) => Some(&counters.failed),
             Some(Outcome::Deferred) => Some(&counters.parked),
             Some(_) => Some(&counters.completed),
@@ -149,14 +169,20 @@ impl<'a> DeliveryObserver<'a> {
         if signals.anyone() {
             let decided = outcome.filter(|_| !is_duplicate);
             let (error, retry_in) = (|| decided?.error.clone(), decided.and_then(|it| retry_in(commit, it)));
-            kinds[0] = match decided {
-                Some(it) => Some(SignalKind::Outcome {
+            kinds[0] = match (decided, failing_step) {
+                (Some(_), Some((failure, delay))) => Some(SignalKind::Outcome {
+                    outcome: Outcome::Failed,
+                    reason: None,
+                    error: Some(failure.clone()),
+                    retry_in: Some(*delay),
+                }),
+                (Some(it), None) => Some(SignalKind::Outcome {
                     outcome: it.outcome,
                     reason: it.reason.clone(),
                     error: error(),
                     retry_in,
                 }),
-                None => is_duplicate.then_some(SignalKind::DuplicateDetected),
+                (None, _) => is_duplicate.then_some(SignalKind::DuplicateDetected),
             };
             kinds[1] = block.map(|block| SignalKind::SessionBlocked { by: block.kind, error: error(), retry_in });
         }

@@ -22,6 +22,7 @@ use sprag_core::{
     outcome::{Failure, Outcome},
     session_state::BlockKind,
     time::Timestamp,
+    workflow::{FAILING_TRIES, kind::STEP_FAILING},
 };
 use tokio::sync::broadcast;
 
@@ -124,6 +125,12 @@ impl Signal {
         Some(match &self.kind {
             SignalKind::Received => Lifecycle::Received,
             SignalKind::Outcome { outcome: Outcome::Completed, .. } => Lifecycle::Completed,
+            // A step may fail every 30 s for days. Hooks learn of it once.
+            SignalKind::Outcome { error: Some(error), .. }
+                if error.kind == STEP_FAILING && self.attempt > FAILING_TRIES =>
+            {
+                return None;
+            }
             SignalKind::Outcome { outcome: Outcome::Failed, .. } => Lifecycle::Failed,
             SignalKind::Outcome { outcome: Outcome::DeadLettered, .. } => Lifecycle::DeadLettered,
             SignalKind::SessionBlocked { .. } => Lifecycle::SessionBlocked,
@@ -219,6 +226,8 @@ pub struct Counters {
     pub queries_failed: AtomicU64,
     /// Queries that found no free slot.
     pub queries_rejected: AtomicU64,
+    /// Queries that wait for a change now.
+    pub queries_waiting: AtomicU64,
     pub progress: crate::progress::Progress,
     /// The age of the endpoint's longest stall, or 0.
     pub stalled_seconds: AtomicU64,

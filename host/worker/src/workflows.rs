@@ -23,7 +23,7 @@ mod warm;
 pub use self::{
     error::WorkflowError,
     moves::{MoveResult, move_waiting},
-    records::WorkflowRecords,
+    records::{JournalReader, WorkflowRecords},
     resubmission::may_repeat_operation,
     services::unsupported_reason,
     versions::{Fit, check_fit, serving_version},

@@ -74,10 +74,8 @@ pub(super) fn read_trace(headers: &HeaderMap) -> Option<Trace> {
 }
 
 /// 200 with the reply, 204 without one, or 422 with the failure.
-pub(super) fn respond(access: &Access, masks: &Masks, answer: Answer) -> Response {
+pub(super) fn respond(answer: Answer) -> Response {
     match answer {
-        // An operator could otherwise read masked fields with a query, or in the answer to an application's call.
-        Answer::Completed(Some(reply)) if access.role == Role::Operator => respond_with_reply(mask_reply(masks, reply)),
         Answer::Completed(Some(reply)) => respond_with_reply(reply),
         Answer::Completed(None) => StatusCode::NO_CONTENT.into_response(),
         Answer::Failed { failure: Failure { kind, text }, outcome } => {
@@ -85,6 +83,16 @@ pub(super) fn respond(access: &Access, masks: &Masks, answer: Answer) -> Respons
             let body = Json(FailureProblem { problem, kind, text, outcome });
             (HANDLER_FAILED.0, [(header::CONTENT_TYPE, "application/problem+json")], body).into_response()
         }
+    }
+}
+
+/// An operator could otherwise read masked fields with a query, or in the answer to an application's call.
+pub(super) fn mask(access: &Access, masks: &Masks, answer: Answer) -> Answer {
+    match answer {
+        Answer::Completed(Some(reply)) if access.role == Role::Operator => {
+            Answer::Completed(Some(mask_reply(masks, reply)))
+        }
+        answer => answer,
     }
 }
 
@@ -131,7 +139,7 @@ fn describe_header(description: &str) -> Value {
 }
 
 /// The OpenAPI responses of [`respond`].
-pub(super) fn describe_answer(schemas: &mut SchemaGenerator, _: &Method) -> Value {
+fn describe_answer(schemas: &mut SchemaGenerator, _: &Method) -> Value {
     json!({
         "200": {
             "description": "The handler's reply, with its content type",
@@ -144,6 +152,16 @@ pub(super) fn describe_answer(schemas: &mut SchemaGenerator, _: &Method) -> Valu
             "content": { "application/problem+json": { "schema": schemas.subschema_for::<FailureProblem>() } },
         },
     })
+}
+
+/// Adds what only a query has: its tag, and 304.
+pub(super) fn describe_query(schemas: &mut SchemaGenerator, method: &Method) -> Value {
+    let mut responses = describe_answer(schemas, method);
+    responses["304"] = json!({ "description": "The answer still has a tag that `If-None-Match` lists" });
+    for status in ["200", "204", "304", "422"] {
+        responses[status]["headers"]["ETag"] = describe_header("Identifies the answer, for `If-None-Match`");
+    }
+    responses
 }
 
 /// Adds what only a call has: 202, and the headers for its id and for a repeat.

@@ -187,7 +187,7 @@ impl CallRoutes {
         match call.state().await {
             Ok(CallState::Answered(answer)) => {
                 let answer = self.mask_failure(access, call, answer).await;
-                return Some(answer::respond(access, self.masking.masks(), answer));
+                return Some(answer::respond(answer::mask(access, self.masking.masks(), answer)));
             }
             Ok(CallState::Waiting(latest)) => *status = latest,
             // The message is stored, so its answer can still come once the store recovers.

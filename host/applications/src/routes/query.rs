@@ -1,33 +1,45 @@
 //! `POST /api/query/{endpoint}`.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use axum::{
     Extension,
     extract::{Request, State},
-    http::Method,
-    response::Response,
+    http::{HeaderValue, Method, StatusCode, header},
+    response::{IntoResponse, Response},
 };
-use sprag_api::{call::CallRequest, query::QueryRequest};
+use sprag_api::{
+    call::{Answer, CallRequest, MAX_TIMEOUT},
+    duration,
+    query::QueryRequest,
+};
 use sprag_core::ids::EndpointName;
 use sprag_endpoints::MessageMasking;
 use sprag_server::{
-    Route,
+    Route, Shutdown,
     access::{Access, Role},
     body,
     extract::{PathParams, QueryParams},
     idempotency::KeyPolicy,
-    problem::Problem,
+    problem::{BAD_REQUEST, Problem},
     route,
 };
+use tokio::time::{Instant, sleep_until};
 
-use super::{answer, origin::ReservedOrigins};
+use super::{
+    answer,
+    etag::{KnownTags, tag_of},
+    origin::ReservedOrigins,
+    waiting::LiveSlots,
+};
 use crate::queries::QueryService;
 
 pub(super) struct QueryRoutes {
     pub queries: QueryService,
     pub origins: ReservedOrigins,
     pub masking: MessageMasking,
+    pub live_slots: LiveSlots,
+    pub shutdown: Shutdown,
 }
 
 pub(super) fn routes() -> Vec<Route<Arc<QueryRoutes>>> {
@@ -37,7 +49,7 @@ pub(super) fn routes() -> Vec<Route<Arc<QueryRoutes>>> {
             .key_policy(KeyPolicy::Ignore)
             .doc("query", "Run a read-only query and return the handler's reply")
             .body(answer::describe_body)
-            .responses(answer::describe_answer),
+            .responses(answer::describe_query),
     ]
 }
 
@@ -46,16 +58,63 @@ async fn query(
     // `Authenticated` would reject an invalid `Idempotency-Key`.
     Extension(access): Extension<Access>,
     PathParams(endpoint): PathParams<EndpointName>,
-    QueryParams(QueryRequest { event_type, session, headers }): QueryParams<QueryRequest>,
+    QueryParams(QueryRequest { event_type, session, headers, wait }): QueryParams<QueryRequest>,
     request: Request,
 ) -> Result<Response, Problem> {
     access.authorize_endpoint(&state.queries.directory, &endpoint)?;
     let (parts, content) = request.into_parts();
     let limit = state.queries.max_body(&endpoint).map(|limit| Some(limit as u64));
     let content = body::read_message(&parts.headers, content, limit, format!("endpoint {endpoint}")).await?;
+    let wait = read_wait(wait.as_deref(), session.is_some())?;
     let parameters = CallRequest { event_type, session, headers, ..CallRequest::default() };
     let message = answer::read_message(parameters, &parts.headers, content)?;
     state.origins.authorize(&access, &message)?;
-    let result = state.queries.query(&endpoint, message, answer::read_trace(&parts.headers)).await?;
-    Ok(answer::respond(&access, state.masking.masks(), result))
+    let trace = answer::read_trace(&parts.headers);
+    let known = KnownTags::read(&parts.headers);
+    let respond = |answer: Answer| respond_unless_known(answer::mask(&access, state.masking.masks(), answer), &known);
+    if wait.is_zero() || known.is_empty() {
+        return Ok(respond(state.queries.query(&endpoint, message, trace).await?).unwrap_or_else(not_modified));
+    }
+
+    let deadline = Instant::now() + wait;
+    let _slot = state.live_slots.acquire(message.body.len())?;
+    let mut live = state.queries.watch(&endpoint, message, trace)?;
+    loop {
+        let tag = match respond(live.run(deadline).await?) {
+            Ok(response) => return Ok(response),
+            Err(tag) => tag,
+        };
+        tokio::select! {
+            biased;
+            () = sleep_until(deadline) => return Ok(not_modified(tag)),
+            () = state.shutdown.wait() => return Ok(not_modified(tag)),
+            () = live.changed() => {}
+        }
+    }
+}
+
+fn read_wait(text: Option<&str>, has_session: bool) -> Result<Duration, Problem> {
+    let invalid = |text: String| Problem::new(BAD_REQUEST, format!("`wait`: {text}"));
+    let Some(text) = text else { return Ok(Duration::ZERO) };
+    let wait = duration::parse(text).map_err(invalid)?;
+    if wait > MAX_TIMEOUT {
+        return Err(invalid(format!("the maximum is {}s; to wait longer, repeat the request", MAX_TIMEOUT.as_secs())));
+    }
+    if !has_session {
+        return Err(invalid("a query waits for the commits of its session, so it needs `session`".to_owned()));
+    }
+    Ok(wait)
+}
+
+/// The error is the tag of an answer that the client has.
+fn respond_unless_known(answer: Answer, known: &KnownTags) -> Result<Response, HeaderValue> {
+    let tag = tag_of(&answer);
+    if known.contains(&tag) {
+        return Err(tag);
+    }
+    Ok(([(header::ETAG, tag)], answer::respond(answer)).into_response())
+}
+
+fn not_modified(tag: HeaderValue) -> Response {
+    (StatusCode::NOT_MODIFIED, [(header::ETAG, tag)]).into_response()
 }

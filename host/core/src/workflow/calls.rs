@@ -10,9 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     control::{self, CallFailure, Control, FailedEvent, ReturnAddress},
+    journal::SentCall,
     keys,
     protocol::{CANCEL_TYPE, Call, Document, OperationId, Resolution, kind},
-    record::{CallWait, OpenOperation, SentCall, Wait},
+    record::{CallWait, OpenOperation, Wait},
     turn::Turn,
 };
 use crate::{
@@ -77,12 +78,14 @@ impl Turn {
         let workflow = &self.workflow;
         let session = call.session.as_ref().unwrap_or(&workflow.session).clone();
         let source = self.stored.source.clone();
-        let address = ReturnAddress::new(seal, source, workflow.session.clone(), workflow.event_type.clone(), token);
+        let event_type = workflow.event_type.clone();
+        let address =
+            ReturnAddress::new(seal, source, workflow.session.clone(), event_type, token, workflow.return_address());
         let mut message =
             Control::Call(address).message(id.clone(), &session, call.event_type.as_str(), call.input.as_ref());
         Ticket::attach(&mut message, &id, id.as_str());
         self.send(entity.clone(), message, 1);
-        SentCall { id, entity, session }
+        SentCall { id, entity, session, event_type: call.event_type.clone() }
     }
 
     /// Keeps an answer until the function receives it. It replaces an earlier one, which a repair has outdated.
@@ -246,7 +249,7 @@ impl Turn {
                 operation.is_cancelled = true;
             }
         }
-        for SentCall { id: call, entity, session } in callees {
+        for SentCall { id: call, entity, session, .. } in callees {
             let id = format!("cancel-{}", self.workflow.next_id()).into();
             self.send(entity, Control::Cancel { call }.message(id, &session, CANCEL_TYPE, None), 1);
         }

@@ -12,6 +12,9 @@ use crate::{
     seal::Seal,
 };
 
+const CALL_PREFIX: &str = "call-";
+const CALL_HASH_LENGTH: usize = 24;
+
 /// The value of the property `SpragWorkflow`. It needs no signature where the receiver compares an unpredictable id.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -36,6 +39,10 @@ pub enum Control {
     Dismiss,
     /// A kept signal that the function has refused. It becomes a dead letter.
     Rejected(Failure),
+    /// An operator's request to try the failed steps now. It counts only while the workflow still has this wake.
+    RetryNow { wake: MessageId },
+    /// An operator's signal or cancellation. It is an ordinary one, but has no envelope.
+    Operator,
     /// The start message of a restarted workflow. It is only stored.
     Restarted,
 }
@@ -48,7 +55,7 @@ impl Control {
 
     /// Whether its message is for the one workflow that its id names.
     pub fn is_for_slot(&self) -> bool {
-        matches!(self, Self::Wake { .. } | Self::Answer { .. } | Self::Withdrawal)
+        matches!(self, Self::Wake { .. } | Self::Answer { .. } | Self::Withdrawal | Self::RetryNow { .. })
     }
 
     pub fn mark(&self, message: &mut Message) {
@@ -62,6 +69,12 @@ impl Control {
         self.mark(&mut message);
         message
     }
+}
+
+/// The message that ends the delay before the next tries of a workflow's steps. `nonce` makes its id unique.
+pub fn retry_message(session: &SessionId, workflow: &EventType, wake: MessageId, nonce: &str) -> Message {
+    let id = keys::event_id(&keys::slot(workflow), &format!("retry-{nonce}"));
+    Control::RetryNow { wake }.message(id.into(), session, &format!("{workflow}.retry"), None)
 }
 
 /// What subscription filters see of a call.
@@ -111,6 +124,9 @@ pub struct ReturnAddress {
     event_type: EventType,
     /// The callee sees the call's id, which is a hash of this. An answer's id has the token itself.
     token: String,
+    /// The sessions of the workflows that have called this one, directly or not. The first has no caller.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    ancestors: Vec<SessionId>,
     /// Without it, a sender could make the callee's endpoint send to any entity.
     signature: MessageId,
 }
@@ -122,8 +138,10 @@ impl ReturnAddress {
         session: SessionId,
         event_type: EventType,
         token: String,
+        caller: Option<&Self>,
     ) -> Self {
-        let mut address = Self { source, session, event_type, token, signature: "".into() };
+        let ancestors = caller.into_iter().flat_map(Self::calling_sessions).cloned().collect();
+        let mut address = Self { source, session, event_type, token, ancestors, signature: "".into() };
         address.signature = address.sign(seal);
         address
     }
@@ -138,6 +156,16 @@ impl ReturnAddress {
 
     pub fn call(&self) -> MessageId {
         call_id(&self.token)
+    }
+
+    /// The source, session and type of the workflow that waits.
+    pub fn workflow(&self) -> (&EntityName, &SessionId, &EventType) {
+        (&self.source, &self.session, &self.event_type)
+    }
+
+    /// The session of the workflow that waits, after those of its own callers.
+    pub(super) fn calling_sessions(&self) -> impl Iterator<Item = &SessionId> {
+        self.ancestors.iter().chain([&self.session])
     }
 
     /// A repaired call has several answers. `occasion` must differ between them.
@@ -162,12 +190,19 @@ impl ReturnAddress {
     }
 
     fn sign(&self, seal: &Seal) -> MessageId {
-        let Self { source, session, event_type, token, .. } = self;
-        let parts = ["return", source.as_str(), session.as_str(), event_type.as_str(), token];
+        let Self { source, session, event_type, token, ancestors, .. } = self;
+        let mut parts = vec!["return", source.as_str(), session.as_str(), event_type.as_str(), token];
+        parts.extend(ancestors.iter().map(SessionId::as_str));
         seal.sign_address(&identity::derived(&parts))
     }
 }
 
 pub(super) fn call_id(token: &str) -> MessageId {
-    format!("call-{}", &identity::derived(&["call", token]).as_str()[..24]).into()
+    format!("{CALL_PREFIX}{}", &identity::derived(&["call", token]).as_str()[..CALL_HASH_LENGTH]).into()
+}
+
+/// Whether an id has the form of a workflow's call.
+pub fn is_call_id(id: &MessageId) -> bool {
+    let is_hash = |hash: &str| hash.len() == CALL_HASH_LENGTH && hash.bytes().all(|byte| byte.is_ascii_hexdigit());
+    id.as_str().strip_prefix(CALL_PREFIX).is_some_and(is_hash)
 }

@@ -5,7 +5,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use serde::{Deserialize, Serialize};
 
 use super::protocol::{Command, OperationId, Resolution, StoredMessage};
-use crate::{outcome::Failure, time::Timestamp};
+use crate::{
+    ids::{EntityName, EventId, EventType, MessageId, SessionId},
+    outcome::Failure,
+    time::Timestamp,
+};
 
 /// A longer tail becomes a part with its own key. Every turn rewrites the tail, and a short workflow has only that.
 const MAX_TAIL: usize = 4 << 10;
@@ -15,10 +19,54 @@ const QUOTED_LENGTH: usize = 200;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Entry {
-    Started { at: Timestamp, message: StoredMessage },
-    Opened { id: OperationId, name: String },
-    Abandoned { id: OperationId },
-    Finished { id: OperationId, at: Timestamp, resolution: Resolution },
+    Started {
+        at: Timestamp,
+        message: StoredMessage,
+    },
+    Opened {
+        id: OperationId,
+        name: String,
+    },
+    Abandoned {
+        id: OperationId,
+    },
+    Finished {
+        id: OperationId,
+        at: Timestamp,
+        resolution: Resolution,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        details: Option<Details>,
+    },
+}
+
+/// What operators see of a finished operation, apart from its result. Replays ignore it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Details {
+    Tries(Vec<StepTry>),
+    Call(SentCall),
+}
+
+/// One try of a step, for operators.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StepTry {
+    /// From 1.
+    pub number: u32,
+    pub began_at: Timestamp,
+    pub ended_at: Timestamp,
+    /// The event of its turn, which has its recording.
+    pub event_id: EventId,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SentCall {
+    pub id: MessageId,
+    /// The queue or subscription that it went to.
+    pub entity: EntityName,
+    pub session: SessionId,
+    pub event_type: EventType,
 }
 
 impl Entry {

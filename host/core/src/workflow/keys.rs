@@ -6,11 +6,15 @@ use super::protocol::OperationId;
 use crate::{
     identity,
     ids::{EventType, SessionId},
+    session_keys::escape,
 };
 
 /// The start of every workflow's record.
 pub const RECORDS: &str = "$sprag/call/workflow/";
 const DATA: &str = "$sprag/call/workflow-data/";
+/// The start of an empty key for each workflow whose step keeps failing. The rest is as in the key of its record.
+pub const FAILING: &str = "$sprag/call/workflow-failing/";
+const CALLEES: &str = "$sprag/call/workflow-callee/";
 const EVENT_PREFIX: &str = "wf-";
 const SLOT_LENGTH: usize = 16;
 
@@ -38,8 +42,24 @@ pub fn kept_calls_of(session: &SessionId) -> String {
     format!("{}calls/", data_of(session))
 }
 
+/// The prefix of a session's keys under [`FAILING`].
+pub fn failing_of(session: &SessionId) -> String {
+    format!("{FAILING}{}/", escape(session))
+}
+
+/// The key of the record that a key under [`FAILING`] stands for.
+pub fn record_of_failing(key: &str) -> String {
+    key.replacen(FAILING, RECORDS, 1)
+}
+
+/// The prefix of an empty key for each session in which a workflow that this session called, directly or not, has
+/// written session state. The rest is that session's id.
+pub fn callees_of(session: &SessionId) -> String {
+    format!("{CALLEES}{}/", escape(session))
+}
+
 pub fn is_key(key: &str) -> bool {
-    key.starts_with(RECORDS) || key.starts_with(DATA)
+    [RECORDS, DATA, FAILING, CALLEES].iter().any(|prefix| key.starts_with(prefix))
 }
 
 /// The id of a wake or an answer. It names the slot, because an operator's skip carries only the event id.
@@ -77,8 +97,4 @@ impl DataKeys {
     pub(super) fn answer(&self, id: OperationId) -> String {
         format!("{}answer/{id}", self.0)
     }
-}
-
-fn escape(session: &SessionId) -> String {
-    session.as_str().replace('%', "%25").replace('/', "%2F")
 }

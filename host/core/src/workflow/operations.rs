@@ -6,7 +6,7 @@ use super::{
     agenda::{Due, Source},
     calls::CallRoutes,
     control::Control,
-    journal::Entry,
+    journal::{Details, Entry},
     protocol::{Command, Document, Ending, Operation, OperationId, Resolution, StoredMessage, kind},
     record::{CallWait, OpenOperation, Phase, StepRetry, StepWait, Wait},
     turn::Turn,
@@ -153,7 +153,7 @@ impl Turn {
         let wait = match operation {
             Operation::Step { give_up_after, is_cancellable, .. } => {
                 let give_up_after = give_up_after.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
-                Wait::Step(StepWait { give_up_after, is_cancellable, retry: None })
+                Wait::Step(StepWait { give_up_after, is_cancellable, retry: None, tries: Vec::new() })
             }
             Operation::Sleep(delay) => Wait::Sleep { until: opened_at.after(delay) },
             Operation::Receive { event_types, timeout } => {
@@ -208,7 +208,12 @@ impl Turn {
             self.raise_cancellation();
         }
         self.workflow.clock = at;
-        self.workflow.journal.push(Entry::Finished { id: due.id, at, resolution });
+        let details = match operation.wait {
+            Wait::Step(step) => Some(Details::Tries(step.tries)),
+            Wait::Call(call) => call.sent.map(Details::Call),
+            Wait::Sleep { .. } | Wait::Receive { .. } => None,
+        };
+        self.workflow.journal.push(Entry::Finished { id: due.id, at, resolution, details });
     }
 
     fn raise_cancellation(&mut self) {

@@ -19,6 +19,8 @@ pub const CANCEL_TYPE: &str = "sprag.CancelWorkflow";
 pub mod kind {
     /// A step was still failing at the end of its `giveUpAfter`.
     pub const GAVE_UP: &str = "gave-up";
+    /// A step has failed several times, and is still being tried. Only operators see this kind.
+    pub const STEP_FAILING: &str = "step-failing";
     pub const CANCELLED: &str = "cancelled";
     /// The function used state, SQL, HTTP or another effect outside a step.
     pub const NEEDS_STEP: &str = "needs-step";

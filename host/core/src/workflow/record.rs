@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, ops::Range, time::Duration};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    control::{self, CallFailure},
-    journal::Journal,
+    control::{self, CallFailure, ReturnAddress},
+    journal::{Journal, SentCall, StepTry},
     keys::DataKeys,
     protocol::{Document, OperationId},
 };
@@ -88,6 +88,9 @@ pub struct StepWait {
     pub is_cancellable: bool,
     /// Set once a try has failed.
     pub retry: Option<StepRetry>,
+    /// The latest tries, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tries: Vec<StepTry>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -123,14 +126,6 @@ impl CallWait {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SentCall {
-    pub id: MessageId,
-    /// The queue or subscription that it went to.
-    pub entity: EntityName,
-    pub session: SessionId,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Workflow {
     pub event_type: EventType,
     pub session: SessionId,
@@ -158,6 +153,9 @@ pub struct Workflow {
     pub correlation_id: Option<String>,
     /// What the endpoint's per-key limits found in the start message.
     pub limit_key: Option<String>,
+    /// Its callers' sessions have their keys under [`super::keys::callees_of`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_linked_to_callers: bool,
     pub journal: Journal,
 }
 
@@ -182,6 +180,7 @@ impl Workflow {
             hops: 0,
             correlation_id: None,
             limit_key: None,
+            is_linked_to_callers: false,
             journal: Journal::default(),
         }
     }
@@ -221,8 +220,24 @@ impl Workflow {
 
     /// The names of the operations that the function waits for.
     pub fn waiting_for(&self) -> Vec<String> {
-        let is_awaited = |operation: &&OpenOperation| !matches!(&operation.wait, Wait::Call(call) if call.is_abandoned);
-        self.operations.values().filter(is_awaited).map(|operation| operation.name.clone()).collect()
+        self.awaited().map(|operation| operation.name.clone()).collect()
+    }
+
+    /// The open operations, without the calls that the function has abandoned.
+    pub fn awaited(&self) -> impl Iterator<Item = &OpenOperation> {
+        self.operations.values().filter(|operation| !matches!(&operation.wait, Wait::Call(call) if call.is_abandoned))
+    }
+
+    /// The address of the workflow that has called this one.
+    pub fn return_address(&self) -> Option<&ReturnAddress> {
+        self.caller.as_ref()?.record.return_to.as_deref()
+    }
+
+    /// The keys of the answers that the function has not received yet.
+    pub fn answer_keys(&self) -> Vec<String> {
+        let has_reply = |wait: &Wait| matches!(wait, Wait::Call(CallWait { answered_at: Some(_), failure: None, .. }));
+        let answered = self.operations.iter().filter(|(_, operation)| has_reply(&operation.wait));
+        answered.map(|(id, _)| self.data_keys().answer(*id)).collect()
     }
 
     /// Whether the function waits for a call that has failed. A resubmission may send that call again.
@@ -243,9 +258,18 @@ impl Workflow {
 
     /// The number of a step's next try, from 1.
     pub fn next_try(&self, id: OperationId) -> u32 {
-        match self.operations.get(&id).map(|operation| &operation.wait) {
-            Some(Wait::Step(StepWait { retry: Some(retry), .. })) => retry.tries.saturating_add(1),
-            _ => 1,
+        self.retry_of(id).map_or(1, |retry| retry.tries.saturating_add(1))
+    }
+
+    /// `None` unless the operation is a step whose last try has failed.
+    pub fn next_try_at(&self, id: OperationId) -> Option<Timestamp> {
+        Some(self.retry_of(id)?.next_try_at)
+    }
+
+    fn retry_of(&self, id: OperationId) -> Option<&StepRetry> {
+        match &self.operations.get(&id)?.wait {
+            Wait::Step(step) => step.retry.as_ref(),
+            _ => None,
         }
     }
 

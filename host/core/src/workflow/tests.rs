@@ -307,7 +307,7 @@ fn commands_beyond_the_limits_are_refused() {
 #[test]
 fn a_replay_names_its_first_difference() {
     let opened = |id, name: &str| Entry::Opened { id, name: format!("step {name}") };
-    let finished = Entry::Finished { id: 0, at: Timestamp(0), resolution: Resolution::Returned(None) };
+    let finished = Entry::Finished { id: 0, at: Timestamp(0), resolution: Resolution::Returned(None), details: None };
     let replay = |second: Vec<Command>| {
         let mut check = ReplayCheck::default();
         check.respond(vec![Command::SetStatus(None), Command::Open(0, step("reserve", None))]);

@@ -18,6 +18,7 @@ use crate::{
     ids::{EntityName, MessageId},
     message::{Message, Value, property},
     run::{Outgoing, StateRead, StateWrite, UnitOfWork},
+    session_keys,
     time::Timestamp,
 };
 
@@ -34,6 +35,9 @@ pub struct Turn {
     /// What has happened, for the event's history.
     notes: Vec<String>,
     is_expired: bool,
+    /// The stored workflow has a key under [`keys::FAILING`].
+    was_failing: bool,
+    pub(super) has_failed_try: bool,
 }
 
 /// More notes than this are only counted.
@@ -49,6 +53,8 @@ impl Turn {
 
     pub(super) fn new(stored: StoredWorkflow, workflow: Workflow, now: Timestamp) -> Self {
         Self {
+            was_failing: workflow.is_failing(),
+            has_failed_try: false,
             stored,
             workflow,
             now,
@@ -96,6 +102,8 @@ impl Turn {
             self.clear_wake();
             ttl = Some(self.stored.retention);
         }
+        self.update_failing_key();
+        self.link_to_callers(&unit.writes);
         let key = self.stored.key.clone();
         let value = (!self.is_expired).then(|| self.workflow.encode().into());
         unit.reads.push(StateRead::Key { key: key.clone(), version: self.stored.version });
@@ -114,7 +122,33 @@ impl Turn {
         let report = unit.workflow.get_or_insert_default();
         report.notes.append(&mut self.notes);
         report.superseded_wakes.append(&mut self.superseded);
+        report.has_failed_try |= self.has_failed_try;
         self.workflow
+    }
+
+    /// Lets the overview and the metrics find the failing workflows without reading all others.
+    fn update_failing_key(&mut self) {
+        let is_failing = self.workflow.is_failing();
+        if is_failing != self.was_failing {
+            let key = keys::failing_of(&self.workflow.session) + &keys::slot(&self.workflow.event_type);
+            self.writes.insert(key.clone(), StateWrite { key, value: is_failing.then(Bytes::new), ttl: None });
+        }
+    }
+
+    /// Session state outlasts the journals and events that lead from a caller to it, and an erasure must still find it.
+    fn link_to_callers(&mut self, step_writes: &[StateWrite]) {
+        let has_session_state =
+            step_writes.iter().any(|write| write.value.is_some() && session_keys::is_key(&write.key));
+        let workflow = &mut self.workflow;
+        let Some(address) = workflow.return_address().filter(|_| has_session_state && !workflow.is_linked_to_callers)
+        else {
+            return;
+        };
+        for caller in address.calling_sessions().filter(|caller| **caller != workflow.session) {
+            let key = keys::callees_of(caller) + workflow.session.as_str();
+            self.writes.insert(key.clone(), StateWrite { key, value: Some(Bytes::new()), ttl: None });
+        }
+        workflow.is_linked_to_callers = true;
     }
 
     /// Deletes an ended workflow, or the signals of one that never started.

@@ -15,6 +15,7 @@ mod schedules;
 mod state;
 mod storage;
 mod tokens;
+mod workflows;
 
 use std::sync::Arc;
 
@@ -58,6 +59,7 @@ pub fn routes(
         live::routes(),
         releases::routes(),
         erasure::routes(),
+        workflows::routes(),
     ];
     let sign_in = Router::new().route("/api/session", post(tokens::exchange).fallback(wrong_method));
     RouteSet::default()

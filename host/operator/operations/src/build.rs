@@ -28,10 +28,12 @@ use crate::{
     record::RecordService,
     replay::ReplayService,
     scheduled::ScheduledMessageService,
+    session_detail::SessionDetailService,
     sessions::SessionService,
     state::StateService,
     storage::{Backup, StorageService},
     watchdog::WatchdogReport,
+    workflows::WorkflowService,
 };
 
 /// The parts of a host that the services use. A request that needs an absent part is refused.
@@ -87,7 +89,7 @@ pub fn build(config: OperationsConfig) -> Operations {
     let directory = config.directory;
     let audit = AuditWriter::new(directory.clone());
     let masking = MessageMasking::new(config.masks, directory.clone());
-    // Other services use these four.
+    // Other services use these.
     let actions = Arc::new(ActionService {
         directory: directory.clone(),
         audit: audit.clone(),
@@ -104,6 +106,18 @@ pub fn build(config: OperationsConfig) -> Operations {
         Arc::new(EventService { directory: directory.clone(), masking: masking.clone(), seal: config.seal.clone() });
     let queues =
         Arc::new(QueueService { directory: directory.clone(), masking: masking.clone(), seal: config.seal.clone() });
+    let error_masks = Arc::new(ErrorMaskService {
+        directory: directory.clone(),
+        masking: masking.clone(),
+        seal: config.seal.clone(),
+    });
+    let state = Arc::new(StateService { directory: directory.clone(), audit: audit.clone(), masking: masking.clone() });
+    let workflows = Arc::new(WorkflowService {
+        directory: directory.clone(),
+        audit: audit.clone(),
+        masking: masking.clone(),
+        actions: Arc::clone(&actions),
+    });
     Operations {
         audit: Arc::new(AuditService { directory: directory.clone(), audit: audit.clone() }),
         dead_letters: Arc::new(DeadLetterService {
@@ -125,12 +139,8 @@ pub fn build(config: OperationsConfig) -> Operations {
         erasure: Arc::new(ErasureService {
             directory: directory.clone(),
             audit: audit.clone(),
+            handlers: Arc::clone(&config.handlers),
             config: config.erasure,
-        }),
-        error_masks: Arc::new(ErrorMaskService {
-            directory: directory.clone(),
-            masking: masking.clone(),
-            seal: config.seal.clone(),
         }),
         exchange: Arc::new(ExchangeService {
             directory: directory.clone(),
@@ -179,12 +189,22 @@ pub fn build(config: OperationsConfig) -> Operations {
             cluster: config.cluster.clone(),
             actions: Arc::clone(&actions),
         }),
-        state: Arc::new(StateService { directory: directory.clone(), audit: audit.clone(), masking: masking.clone() }),
+        session_details: Arc::new(SessionDetailService {
+            directory: directory.clone(),
+            error_masks: Arc::clone(&error_masks),
+            events: Arc::clone(&events),
+            queues: Arc::clone(&queues),
+            state: Arc::clone(&state),
+            workflows: Arc::clone(&workflows),
+        }),
         storage: Arc::new(StorageService { directory: directory.clone(), audit: audit.clone(), backup: config.backup }),
         sources: Arc::new(directory),
         actions,
         entities,
+        error_masks,
         events,
         queues,
+        state,
+        workflows,
     }
 }

@@ -14,7 +14,7 @@ use sprag_core::{
 use sprag_endpoints::{EndpointDirectory, MessageMasking};
 use sprag_store::query::{EventRow, FailureGroup};
 
-use crate::{listings, record};
+use crate::{listings, record, recorded};
 
 /// The most messages whose events one response looks up. The `events` of the others are null.
 const MAX_LOOKUPS: usize = 200;
@@ -66,7 +66,11 @@ pub(super) async fn event(
             sending.events = relations.of(id.as_str()).await?;
         }
     }
+    let recorded = recorded::of_event(directory, masking, &**store, &row, message.as_ref(), original.as_ref()).await?;
     Ok(view::EventDetail {
+        recording: recorded.run,
+        why_no_recording: recorded.why_not,
+        workflow: recorded.workflow,
         source_id: row.outcome.source_id.clone(),
         duplicates: row.duplicates,
         group: FailureGroup::key_of_event(&row.endpoint, &row.outcome),

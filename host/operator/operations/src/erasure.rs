@@ -4,6 +4,7 @@
 //! awaited. Every record is deleted before the one that leads to it, so a repeated request finds what an interrupted
 //! one has left.
 
+mod callees;
 mod calls;
 mod events;
 mod queues;
@@ -32,6 +33,7 @@ use sprag_releases::erase_examples;
 use sprag_store::Store;
 use sprag_worker::{
     config::{Named, once},
+    handlers::Handlers,
     limits,
 };
 
@@ -67,6 +69,7 @@ pub trait Remnants: Send + Sync + 'static {
 pub(crate) struct ErasureService {
     pub(crate) directory: EndpointDirectory,
     pub(crate) audit: AuditWriter,
+    pub(crate) handlers: Arc<dyn Handlers>,
     pub(crate) config: Option<ErasureConfig>,
 }
 
@@ -77,6 +80,7 @@ impl Erasure for ErasureService {
         let mut job = Job::new(&self.directory, config, &request)?;
         let mut not_reached = config.remnants.not_reached()?;
         let room = config.remnants.check_room();
+        let requested = job.selection.sessions.clone();
         if request.confirm {
             let reason = needs_reason("erasing a session", request.reason.as_deref())?;
             room?;
@@ -84,18 +88,64 @@ impl Erasure for ErasureService {
                 return Err(Error::Conflict("this host has no endpoint, and therefore no audit log".into()));
             }
             // First, so that an interrupted erasure is audited too.
-            for session in &job.selection.sessions {
-                let target = session.to_string();
-                let reason = Some(reason.to_owned());
-                self.audit.write(self.audit.entry(None, caller, "forget", target, reason, 1)).await?;
-            }
-            job.erase().await.map_err(incomplete)?;
+            self.write_audit(&requested, reason, caller).await?;
+            let levels = match request.follow_calls {
+                true => self.stop_callees(&mut job, reason, caller).await.map_err(incomplete)?,
+                false => {
+                    job.report.called = self.find_callees(&requested, &mut not_reached).await;
+                    vec![requested]
+                }
+            };
+            job.erase(levels).await.map_err(incomplete)?;
         } else {
             not_reached.extend(room.err().map(|error| NotReached::new("no-room", error.to_string())));
+            job.report.called = self.find_callees(&requested, &mut not_reached).await;
+            if request.follow_calls {
+                job.include(job.report.called.clone());
+            }
             job.count_queues(&job.selection.clone(), &[]).await?;
             job.visit_records().await?;
         }
         Ok(job.into_report(not_reached))
+    }
+}
+
+impl ErasureService {
+    async fn write_audit(&self, sessions: &BTreeSet<SessionId>, reason: &str, caller: &Caller) -> Result<()> {
+        for session in sessions {
+            let entry = self.audit.entry(None, caller, "forget", session.to_string(), Some(reason.to_owned()), 1);
+            self.audit.write(entry).await?;
+        }
+        Ok(())
+    }
+
+    /// For the report. A workflow that cannot be read must not prevent its own erasure.
+    async fn find_callees(&self, requested: &BTreeSet<SessionId>, not_reached: &mut Vec<NotReached>) -> Vec<SessionId> {
+        match callees::find_levels(&self.directory, &*self.handlers, requested).await {
+            Ok(levels) => levels.into_iter().skip(1).flatten().collect(),
+            Err(error) => {
+                let text = format!("The sessions of called workflows, which cannot be found: {error}.");
+                not_reached.push(NotReached::new("unknown-callees", text));
+                Vec::new()
+            }
+        }
+    }
+
+    /// Empties the queues of the requested and the called sessions, until none of their workflows can call another.
+    async fn stop_callees(&self, job: &mut Job<'_>, reason: &str, caller: &Caller) -> Result<Vec<BTreeSet<SessionId>>> {
+        let requested = job.selection.sessions.clone();
+        loop {
+            job.empty_queues(&job.selection.clone(), &[]).await?;
+            let levels = callees::find_levels(&self.directory, &*self.handlers, &requested).await?;
+            let found = levels.iter().flatten().filter(|session| !job.selection.sessions.contains(*session));
+            let found = BTreeSet::from_iter(found.cloned());
+            if found.is_empty() {
+                return Ok(levels);
+            }
+            self.write_audit(&found, reason, caller).await?;
+            job.report.called.extend(found.iter().cloned());
+            job.include(found);
+        }
     }
 }
 
@@ -114,6 +164,8 @@ struct Job<'a> {
     selection: Selection,
     /// None of them starts with another.
     prefixes: Vec<String>,
+    /// Those of the sessions that have had session state.
+    session_prefixes: BTreeSet<String>,
     related: BTreeMap<(EntityName, Option<SessionId>), u64>,
     /// Published messages that the history counts but does not list.
     unlisted: u64,
@@ -135,6 +187,7 @@ impl<'a> Job<'a> {
             stores: once(directory.stores().iter().chain([&config.store])),
             shared: SharedState::new(Arc::clone(&config.store.it)),
             prefixes: check_prefixes(&request.state_prefixes)?,
+            session_prefixes: BTreeSet::new(),
             related: BTreeMap::new(),
             unlisted: 0,
             unreadable_recordings: BTreeSet::new(),
@@ -147,7 +200,21 @@ impl<'a> Job<'a> {
         })
     }
 
-    async fn erase(&mut self) -> Result<()> {
+    fn include(&mut self, sessions: impl IntoIterator<Item = SessionId>) {
+        self.selection.sessions.extend(sessions);
+        self.report.sessions = self.selection.sessions.iter().cloned().collect();
+    }
+
+    /// Callers go last, because their journals and events lead to their callees.
+    async fn erase(&mut self, levels: Vec<BTreeSet<SessionId>>) -> Result<()> {
+        for sessions in levels.into_iter().rev() {
+            self.selection.sessions = sessions;
+            self.erase_selection().await?;
+        }
+        self.config.remnants.remove().await
+    }
+
+    async fn erase_selection(&mut self) -> Result<()> {
         let selection = self.selection.clone();
         self.empty_queues(&selection, &[]).await?;
         for _ in 0..ROUNDS {
@@ -158,7 +225,7 @@ impl<'a> Job<'a> {
             // A message that has arrived meanwhile may have blocked its session with an event that is now gone.
             let has_found_messages = self.empty_queues(&selection, &[]).await?;
             if !has_found_actions && !has_found_messages {
-                return self.config.remnants.remove().await;
+                return Ok(());
             }
         }
         Err(Error::Unavailable("new messages of the session keep arriving; stop their sender".into()))
@@ -216,7 +283,7 @@ impl<'a> Job<'a> {
 
     fn into_report(self, mut not_reached: Vec<NotReached>) -> ForgetReport {
         if self.prefixes.is_empty() {
-            let text = "Handlers' state keys. They belong to no session; select them with --state-prefix.";
+            let text = "State keys that were not written with `state.session`. Select them with --state-prefix.";
             not_reached.insert(0, NotReached::new("state", text));
         } else {
             let text =
@@ -240,9 +307,11 @@ impl<'a> Job<'a> {
             );
             not_reached.insert(0, NotReached::new("unlisted-messages", text));
         }
-        let related = self.related.into_iter();
+        let is_erased = |session: &SessionId| self.report.sessions.contains(session);
+        let related = self.related.into_iter().filter(|((_, session), _)| !session.as_ref().is_some_and(is_erased));
         let related = related.map(|((entity, session), messages)| RelatedSession { entity, session, messages });
-        ForgetReport { related: related.collect(), not_reached, ..self.report }
+        let related = related.collect();
+        ForgetReport { related, not_reached, ..self.report }
     }
 }
 

@@ -9,6 +9,7 @@ mod audit;
 mod build;
 mod cluster;
 mod convert;
+mod data_mask;
 mod detail;
 mod draft;
 pub mod entities;
@@ -21,6 +22,7 @@ mod handlers;
 mod history;
 mod inbox;
 mod intake;
+mod journal;
 mod labels;
 mod letters;
 mod listings;
@@ -32,12 +34,16 @@ mod race;
 mod rates;
 mod reason;
 mod record;
+mod recorded;
 mod replay;
 mod scheduled;
+mod sent_messages;
+mod session_detail;
 mod sessions;
 mod state;
 mod storage;
 mod watchdog;
+mod workflows;
 
 pub use self::{
     build::{OperationsConfig, build},

@@ -21,6 +21,7 @@ use sprag_core::{
     ids::{Digest, EndpointName, EventId, HandlerName},
     outcome::Outcome,
     seal::Seal,
+    workflow::keys,
 };
 use sprag_endpoints::{AuditWriter, EndpointDirectory, MessageMasking, ReportMask};
 use sprag_releases::HandlerCatalog;
@@ -162,6 +163,12 @@ async fn recording(endpoint: &EndpointConfig, id: &EventId, attempts: u32) -> Re
     let name = &endpoint.name;
     let Some(bytes) = store.recording(name, id).await? else { return Ok(None) };
     let recording = Recording::decode(&bytes).map_err(|error| Error::Conflict(error.to_string()))?;
+    // A step's recording has the context of the workflow's start message.
+    if keys::slot_in(id.as_str()).is_some() && recording.context.event_id != *id {
+        return Err(Error::Conflict(
+            "a workflow's step cannot be replayed; `sprag events show` has its recording".into(),
+        ));
+    }
     let is_of_other_body = recording.context.attempt < attempts && store.original_message(name, id).await?.is_some();
     Ok((!is_of_other_body).then_some(recording))
 }

@@ -6,19 +6,21 @@ use async_trait::async_trait;
 use sprag_api::{Caller, CancelScheduled, Error, Page, PlaceFilter, Result, ScheduledMessages, view};
 use sprag_core::{
     effect::{ActionResult, ActionWrite, HistoryKind, HistoryLine, OutcomeWrite, StoreWrite},
+    ids::{EndpointName, EntityName},
     machine::{self, Arrival},
     message::MessageType,
     outcome::clip,
     seal::Seal,
     session_state::SessionState,
     time::Timestamp,
+    timer::{self, Timer},
     workflow::{CANCEL_TYPE, control::Control},
 };
 use sprag_endpoints::{AuditWriter, EndpointDirectory, events::find_row};
-use sprag_transport::Part;
+use sprag_transport::{Part, Peeked};
 use sprag_worker::{calls, config::EndpointConfig, dead_letters};
 
-use crate::{convert, history, queues::QueueService};
+use crate::{convert, history, labels::Label, queues::QueueService};
 
 pub(crate) struct ScheduledMessageService {
     pub(crate) directory: EndpointDirectory,
@@ -31,23 +33,36 @@ pub(crate) struct ScheduledMessageService {
 impl ScheduledMessages for ScheduledMessageService {
     async fn scheduled(&self, filter: PlaceFilter, page: Page) -> Result<view::Listing<view::ScheduledMessage>> {
         let part = sprag_api::Part::Scheduled;
-        self.queues
-            .peek_places(&filter, true, part, page, usize::MAX, |entity, endpoint, label, peeked| {
-                Some(view::ScheduledMessage {
-                    entity: entity.clone(),
-                    endpoint: endpoint.cloned(),
-                    sequence_number: peeked.sequence,
-                    kind: convert::scheduled_kind(&peeked.message).to_owned(),
-                    event_id: label.event_id,
-                    message_id: peeked.message.message_id.clone(),
-                    event_type: label.event_type,
-                    session: peeked.message.session_id.clone(),
-                    attempt: convert::attempt(&peeked.message),
-                    due_at: peeked.message.scheduled_for.map(Into::into),
-                    enqueued_at: peeked.enqueued_at.into(),
-                })
-            })
-            .await
+        let describe = |entity: &EntityName, endpoint: Option<&EndpointName>, label: Label, peeked: Peeked| {
+            let timer = Timer::of(&peeked.message);
+            let message = view::ScheduledMessage {
+                entity: entity.clone(),
+                endpoint: endpoint.cloned(),
+                sequence_number: peeked.sequence,
+                kind: convert::scheduled_kind(&peeked.message).to_owned(),
+                event_id: label.event_id,
+                message_id: peeked.message.message_id.clone(),
+                event_type: label.event_type,
+                session: peeked.message.session_id.clone(),
+                attempt: convert::attempt(&peeked.message),
+                timer: timer.map(|timer| timer.name.to_owned()),
+                cancelled: false,
+                due_at: peeked.message.scheduled_for.map(Into::into),
+                enqueued_at: peeked.enqueued_at.into(),
+            };
+            Some((message, timer.map(|timer| timer.id.to_owned())))
+        };
+        let found = self.queues.peek_places(&filter, true, part, page, usize::MAX, describe).await?;
+        let mut items = Vec::new();
+        for (mut message, timer_id) in found.items {
+            if let (Some(endpoint), Some(name), Some(id)) = (&message.endpoint, &message.timer, timer_id) {
+                let key = timer::key(message.session.as_ref(), name);
+                let stored = self.directory.endpoint(endpoint)?.store.state_get(endpoint, &key).await?;
+                message.cancelled = stored.is_none_or(|stored| stored.value != id);
+            }
+            items.push(message);
+        }
+        Ok(view::Listing { items, next: found.next })
     }
 
     async fn cancel_scheduled(&self, request: CancelScheduled, caller: &Caller) -> Result<view::Done> {

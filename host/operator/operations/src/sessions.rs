@@ -259,7 +259,7 @@ impl SessionService {
     }
 }
 
-async fn line(endpoint: &EndpointConfig, info: SessionInfo) -> Result<view::SessionLine> {
+pub(crate) async fn line(endpoint: &EndpointConfig, info: SessionInfo) -> Result<view::SessionLine> {
     let unreadable = || view::BlockedBy { event_id: None, kind: UNREADABLE.to_owned(), since: None };
     let waits_for = |block: Block| view::BlockedBy {
         event_id: Some(block.event_id),

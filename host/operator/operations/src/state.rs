@@ -17,7 +17,7 @@ use sprag_core::{
     effect::StoreWrite,
     ids::EndpointName,
     run::{StateRead, StateWrite, UnitOfWork, Version},
-    timer,
+    session_keys, timer,
 };
 use sprag_endpoints::{AuditWriter, EndpointDirectory, MessageMasking};
 use sprag_store::Versioned;
@@ -115,7 +115,9 @@ impl HandlerState for StateService {
             writes: vec![StateWrite { key: key.clone(), value, ttl }],
             ..UnitOfWork::default()
         };
-        match endpoint.records.write(&endpoint.name, StoreWrite { unit, ..StoreWrite::default() }).await {
+        let written = endpoint.records.write(&endpoint.name, StoreWrite { unit, ..StoreWrite::default() }).await;
+        endpoint.notify_change(session_keys::owner(key).as_ref());
+        match written {
             Ok(_) => Ok(self.audit.record_done(Some(&endpoint.name), caller, action, key.clone(), None, 1).await),
             Err(sprag_store::Error::StateConflict) => conflict("was written concurrently"),
             Err(error) => Err(error.into()),

@@ -22,6 +22,7 @@ use crate::{
 pub(crate) struct Status {
     pub(crate) endpoints: Vec<view::Endpoint>,
     pub(crate) blocked: Vec<(EndpointName, Option<u64>)>,
+    pub(crate) failing_workflows: Vec<view::FailingWorkflows>,
     pub(crate) checks: Vec<view::HealthCheck>,
 }
 
@@ -100,6 +101,8 @@ pub(crate) fn worker(out: &mut Snapshot, all: &[(EndpointName, Arc<Counters>)]) 
         by_label(("endpoint", endpoint.as_str()), "kind", sizes.map(|(kind, size)| (kind, size.load(Relaxed) as f64)))
     });
     out.gauges("sprag_outbox_messages", "Messages in the outbox, by state", outbox.filter(|(_, size)| *size >= 0.0));
+    let live_queries = gauges(|it| Some(it.queries_waiting.load(Relaxed) as f64));
+    out.gauges("sprag_queries_waiting", "Queries that wait for their answer to change", live_queries);
     let stalls = gauges(|it| Some(it.stalled_seconds.load(Relaxed) as f64));
     out.gauges("sprag_stall_age_seconds", "Age of the endpoint's longest stall, or 0", stalls);
     let skews = gauges(|it| Some(it.clock_skew.load(Relaxed) as f64 / 1_000.0));
@@ -122,6 +125,8 @@ pub(crate) fn status(out: &mut Snapshot, status: &Status, counters: &CountersByE
     out.gauges("sprag_queue_messages", "Messages in an endpoint's source, by subqueue", depths);
     let blocked = status.blocked.iter().filter_map(|(endpoint, count)| of_endpoint(endpoint, count.map(|n| n as f64)));
     out.gauges("sprag_sessions_blocked", "Sessions blocked by a failure or handoff", blocked);
+    let failing = status.failing_workflows.iter().filter_map(|it| of_endpoint(&it.endpoint, Some(it.count as f64)));
+    out.gauges("sprag_workflows_failing", "Workflows with a step that has failed at least three times", failing);
     let ages = status.endpoints.iter().filter_map(|it| {
         let now = || Skew(counters.of(&it.endpoint).clock_skew.load(Relaxed)).apply(sprag_clock::now());
         let age = if it.parked? == 0 { 0.0 } else { now().since(it.oldest_parked_at?.0).as_secs_f64() };

@@ -62,9 +62,10 @@ impl Telemetry {
     }
 
     pub(crate) async fn query(&self, operations: &Operations) -> Status {
-        let (endpoints, blocked, health) = tokio::join!(
+        let (endpoints, blocked, failing, health) = tokio::join!(
             self.in_time("queue depths", operations.endpoints.endpoints()),
             self.in_time("blocked sessions", operations.sessions.blocked_sessions()),
+            self.in_time("failing workflows", operations.workflows.failing_workflows()),
             self.in_time("health", operations.monitoring.health()),
         );
         let listing = endpoints.and_then(|it| it.inspect_err(|error| self.omit("queue depths", error)).ok());
@@ -76,7 +77,13 @@ impl Telemetry {
         if blocked.iter().any(|(_, count)| count.is_none()) {
             self.omit("blocked sessions of some endpoints", "their stores or sources do not respond");
         }
-        Status { endpoints, blocked, checks: health.map(|health| health.checks).unwrap_or_default() }
+        let failing = failing.and_then(|it| it.inspect_err(|error| self.omit("failing workflows", error)).ok());
+        Status {
+            endpoints,
+            blocked,
+            failing_workflows: failing.unwrap_or_default(),
+            checks: health.map(|health| health.checks).unwrap_or_default(),
+        }
     }
 
     async fn in_time<T>(&self, metrics: &str, query: impl Future<Output = T>) -> Option<T> {

@@ -3,6 +3,7 @@
 use std::{pin::Pin, sync::Arc};
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use sprag_core::{
     outcome::kind,
     run::End,
@@ -32,7 +33,14 @@ impl Handler {
     /// A new instance for one of the handler's workflows. It is fresh or restored, whatever the handler's isolation is.
     pub fn workflow_function(&self) -> Box<dyn WorkflowFunction> {
         let handler = self.this.upgrade().expect("a loaded handler is in an `Arc`");
-        Box::new(ComponentFunction { handler, guest: None, place: None, has_run_step: false, has_drawn_bulk: false })
+        Box::new(ComponentFunction {
+            handler,
+            guest: None,
+            place: None,
+            has_run_step: false,
+            has_drawn_bulk: false,
+            recording: None,
+        })
     }
 }
 
@@ -49,6 +57,7 @@ struct ComponentFunction {
     place: Option<Place>,
     has_run_step: bool,
     has_drawn_bulk: bool,
+    recording: Option<Bytes>,
 }
 
 /// A call to `handle`, which advances only while `call` is polled.
@@ -154,6 +163,7 @@ impl WorkflowFunction for ComponentFunction {
         let state = store.data_mut();
         state.sink.set_muted(moment.is_replay);
         state.workflow = Some(Box::new(WorkflowState {
+            digest: handler.digest,
             section: Section::Function,
             at: moment.at,
             started_at: moment.at,
@@ -183,17 +193,23 @@ impl WorkflowFunction for ComponentFunction {
     async fn run_step(&mut self, input: RunInput, now: Timestamp, id: OperationId, key: String) -> StepResult {
         self.has_run_step = true;
         let error = |text: &str| StepResult::Error { text: text.to_owned(), retry_after: None };
-        match self.advance(Some(Directive::RunStep { input: Arc::new(input), now, id, key })).await {
-            Ok(Yielded::Step(result)) => *result,
-            Ok(Yielded::Commands(_)) | Err(None) => error("the function's instance has ended"),
+        let finished = match self.advance(Some(Directive::RunStep { input: Arc::new(input), now, id, key })).await {
+            Ok(Yielded::Step(finished)) => *finished,
+            Ok(Yielded::Commands(_)) | Err(None) => return error("the function's instance has ended"),
             Err(Some(returned)) => {
                 let Returned { came, mut store, .. } = *returned;
                 match came {
-                    Came::Answered(Ok(_)) => error("`handle` returned during a step"),
+                    Came::Answered(Ok(_)) => return error("`handle` returned during a step"),
                     came => store.data_mut().finish_step(came, None),
                 }
             }
-        }
+        };
+        self.recording = finished.recording;
+        finished.result
+    }
+
+    fn take_recording(&mut self) -> Option<Bytes> {
+        self.recording.take()
     }
 
     fn can_continue(&self) -> bool {

@@ -48,6 +48,12 @@ enum SqlResult {
     Unavailable(String),
 }
 
+pub struct RecordedRows<'a> {
+    pub columns: &'a [String],
+    pub rows: &'a [Vec<Scalar>],
+    pub affected: u64,
+}
+
 impl SqlCall {
     pub(super) fn new(statement: SqlStatement, result: Result<Rows, StatementError>) -> Self {
         let result = match result {
@@ -71,6 +77,20 @@ impl SqlCall {
         let SqlResult::Rows { columns, rows, .. } = &self.result else { return Vec::new() };
         let cells = rows.iter().flat_map(|row| columns.iter().zip(row));
         cells.flat_map(|(name, cell)| cell.elements.iter().chain([cell]).map(move |value| (name, value))).collect()
+    }
+
+    /// The result, or the error's text.
+    pub fn outcome(&self) -> Result<RecordedRows<'_>, String> {
+        match &self.result {
+            SqlResult::Rows { columns, rows, affected } => Ok(RecordedRows { columns, rows, affected: *affected }),
+            SqlResult::Failed { code, text, .. } => Err(format!("{code}: {text}")),
+            SqlResult::Conflict => Err(StatementError::Conflict.to_string()),
+            SqlResult::Refused(text)
+            | SqlResult::TooLarge(text)
+            | SqlResult::TimedOut(text)
+            | SqlResult::Aborted(text)
+            | SqlResult::Unavailable(text) => Err(text.clone()),
+        }
     }
 
     pub(super) fn succeeded(&self) -> bool {

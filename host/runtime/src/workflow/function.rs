@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use sprag_core::{
     outcome::Failure,
     run::{End, UnitOfWork},
@@ -47,6 +48,17 @@ pub enum StepResult {
     Interrupted { text: String, store_failed: bool },
 }
 
+impl StepResult {
+    /// Why the try has failed.
+    pub fn error(&self) -> Option<String> {
+        match self {
+            Self::Failed(failure) => Some(format!("{}: {}", failure.kind, failure.text)),
+            Self::Error { text, .. } | Self::Interrupted { text, .. } => Some(text.clone()),
+            Self::Returned { .. } => None,
+        }
+    }
+}
+
 /// One instance of a workflow's function. Call [`Self::start`] first.
 #[async_trait]
 pub trait WorkflowFunction: Send {
@@ -57,6 +69,11 @@ pub trait WorkflowFunction: Send {
 
     /// Tries an open step. The function gets its result only through [`Self::resume`].
     async fn run_step(&mut self, input: RunInput, now: Timestamp, id: OperationId, key: String) -> StepResult;
+
+    /// The recording of the last try, if it is to be stored.
+    fn take_recording(&mut self) -> Option<Bytes> {
+        None
+    }
 
     /// Whether the instance is alive, and would continue exactly as a replay would.
     fn can_continue(&self) -> bool;

@@ -2,7 +2,9 @@
 
 use std::{sync::Arc, time::Instant};
 
+use bytes::Bytes;
 use sprag_core::{
+    ids::Digest,
     time::Timestamp,
     workflow::{Command, OperationId, Resolution},
 };
@@ -22,7 +24,12 @@ pub(crate) enum Directive {
 
 pub(crate) enum Yielded {
     Commands(Vec<Command>),
-    Step(Box<StepResult>),
+    Step(Box<FinishedTry>),
+}
+
+pub(crate) struct FinishedTry {
+    pub(crate) result: StepResult,
+    pub(crate) recording: Option<Bytes>,
 }
 
 pub(crate) struct Report {
@@ -42,6 +49,8 @@ pub(crate) enum Section {
 }
 
 pub(crate) struct WorkflowState {
+    /// Of the component, for recordings.
+    pub(crate) digest: Digest,
     pub(crate) section: Section,
     /// The time at which the section began, which is constant for the function.
     pub(crate) at: Timestamp,

@@ -2,12 +2,12 @@
 
 use sprag_core::{
     outcome::{Failure, kind},
-    run::End,
+    run::{End, UnitOfWork},
     sql::StatementError,
     workflow::Document,
 };
 
-use super::function::StepResult;
+use super::{function::StepResult, section::FinishedTry};
 use crate::{
     config::size,
     ends::{self, Came},
@@ -16,7 +16,7 @@ use crate::{
 
 impl RunState {
     /// Ends a step. `value` is what it returned, if `came` is a success.
-    pub(crate) fn finish_step(&mut self, came: Came, value: Option<Document>) -> StepResult {
+    pub(crate) fn finish_step(&mut self, came: Came, value: Option<Document>) -> FinishedTry {
         let proxy_failure = self.end_http();
         self.sink.end();
         if matches!(came, Came::TimedOut) {
@@ -27,11 +27,19 @@ impl RunState {
         if let Some(failure) = proxy_failure {
             failure.explain(&mut end);
         }
-        let work = std::mem::take(&mut self.work);
+        let is_recorded = self.input.environment.is_none() && self.needs_recording(&end);
+        if is_recorded {
+            self.recorder.reads(&mut self.work.seen);
+        }
+        let unit = std::mem::take(&mut self.work).into_unit();
+        let digest = self.workflow.as_ref().map(|workflow| workflow.digest).filter(|_| is_recorded);
+        let uncommitted = UnitOfWork::default();
+        let effects = if end == End::Done { &unit } else { &uncommitted };
+        let recording = digest.and_then(|digest| self.finish_recording(digest, &end, effects));
         let store_failed = self.faults.store_failed();
         let limit = self.shared.config.limits.body;
         let length = value.as_ref().map_or(0, |value| value.body.0.len());
-        match end {
+        let result = match end {
             End::Transient { text, .. }
                 if store_failed || self.faults.transaction == Some(StatementError::Conflict) =>
             {
@@ -50,9 +58,8 @@ impl RunState {
                 let text = format!("its result has {}; the limit is {} (limits.body)", size(length), size(limit));
                 StepResult::Failed(Failure::new(kind::OUTPUT_LIMIT, text))
             }
-            End::Done | End::Discard { .. } | End::Handoff { .. } => {
-                StepResult::Returned { value, unit: work.into_unit() }
-            }
-        }
+            End::Done | End::Discard { .. } | End::Handoff { .. } => StepResult::Returned { value, unit },
+        };
+        FinishedTry { result, recording }
     }
 }

@@ -132,6 +132,7 @@ pub(crate) fn query(args: &QueryArgs) -> Outcome {
         event_type: read_id(&args.request.event_type),
         session: args.request.session.as_deref().map(read_id),
         headers: args.message.headers()?,
+        wait: None,
     };
     let payload = args.message.payload()?;
     let path = format!("query/{}", client::encode(&args.endpoint));

@@ -20,6 +20,7 @@ engine stops writing while it rewrites its database file. If the command fails, 
 
 Examples:
   sprag forget --session customer-07 --state-prefix order/order-0026
+  sprag forget --session order-7 --follow-calls
   sprag forget --session order-1 --session order-2 --reason 'erasure request 4711' --yes")]
 pub(crate) struct ForgetArgs {
     #[command(flatten)]
@@ -41,6 +42,11 @@ pub(crate) fn forget(args: &ForgetArgs) -> Outcome {
         if !report.state.iter().any(|found| prefix.starts_with(&found.prefix)) {
             terminal::warn(&format!("no state key starts with {prefix:?}"));
         }
+    }
+    if !args.request.follow_calls && !report.called.is_empty() {
+        let remedy = if report.erased { "Name them with --session" } else { "Add --follow-calls" };
+        let sessions = Vec::from_iter(report.called.iter().map(|session| terminal::id(session.as_str()))).join(", ");
+        anstream::eprintln!("\nWorkflows were called in these sessions: {sessions}. {remedy} to erase them.");
     }
     if !report.erased {
         anstream::eprintln!("\nNothing was changed. To erase this, add --reason TEXT --yes.");

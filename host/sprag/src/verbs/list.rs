@@ -23,6 +23,7 @@ use sprag_assembly::{
 };
 use sprag_core::{excerpt::excerpt, ids::EndpointName, input::text, outcome::Outcome as EventOutcome};
 
+use super::recording;
 use crate::{
     args::{
         DeadLettersCommand, EventsCommand, HandlersArgs, ListArgs, OutboxCommand, PlainArgs, RequestArgs,
@@ -106,18 +107,19 @@ fn list_groups(args: &ListArgs<EventFilter>) -> Outcome {
     list_page(args, "groups", "no failures", columns)
 }
 
+pub(super) const EVENT_COLUMNS: &[Column<Event>] = &[
+    ("EVENT", |event| id_cell(&event.event_id)),
+    ("ENDPOINT", |event| id_cell(&event.endpoint)),
+    ("SESSION", |event| optional_id_cell(event.session.as_ref())),
+    ("TYPE", |event| id_cell(&event.event_type)),
+    ("OUTCOME", |event| outcome_cell(event.outcome)),
+    ("RUNS", |event| cell(event.attempts)),
+    ("CHANGED", |event| time(event.updated_at)),
+    ("REASON", why),
+];
+
 fn list_events(args: &ListArgs<EventFilter>) -> Outcome {
-    let columns: &[Column<Event>] = &[
-        ("EVENT", |event| id_cell(&event.event_id)),
-        ("ENDPOINT", |event| id_cell(&event.endpoint)),
-        ("SESSION", |event| optional_id_cell(event.session.as_ref())),
-        ("TYPE", |event| id_cell(&event.event_type)),
-        ("OUTCOME", |event| outcome_cell(event.outcome)),
-        ("RUNS", |event| cell(event.attempts)),
-        ("CHANGED", |event| time(event.updated_at)),
-        ("REASON", why),
-    ];
-    list_page(args, "events", "no events", columns)
+    list_page(args, "events", "no events", EVENT_COLUMNS)
 }
 
 /// The only event id that starts with `prefix`.
@@ -230,6 +232,7 @@ fn show(id: &str, scope: &Scope, plain: &PlainArgs) -> Outcome {
         output::line(&format!("{FAINT}original message (used by `sprag resubmit --original`):{FAINT:#}"))?;
         show_message(original)?;
     }
+    recording::show(&detail)?;
     Ok(Exit::Done)
 }
 
@@ -343,16 +346,17 @@ pub(crate) fn sessions(args: &ListArgs<SessionFilter>) -> Outcome {
     Ok(Exit::Done)
 }
 
+pub(super) const PARKED_COLUMNS: &[Column<ParkedMessage>] = &[
+    ("EVENT", |message| id_cell(&message.event_id)),
+    ("ENDPOINT", |message| id_cell(&message.endpoint)),
+    ("SESSION", |message| optional_id_cell(message.session.as_ref())),
+    ("POSITION", |message| Cell::from(message.position)),
+    ("TYPE", |message| id_cell(&message.event_type)),
+    ("PARKED", |message| time(message.parked_at)),
+];
+
 pub(crate) fn parked(args: &ListArgs<PlaceFilter>) -> Outcome {
-    let columns: &[Column<ParkedMessage>] = &[
-        ("EVENT", |message| id_cell(&message.event_id)),
-        ("ENDPOINT", |message| id_cell(&message.endpoint)),
-        ("SESSION", |message| optional_id_cell(message.session.as_ref())),
-        ("POSITION", |message| Cell::from(message.position)),
-        ("TYPE", |message| id_cell(&message.event_type)),
-        ("PARKED", |message| time(message.parked_at)),
-    ];
-    list_page(args, "parked", "nothing is parked", columns)
+    list_page(args, "parked", "nothing is parked", PARKED_COLUMNS)
 }
 
 pub(crate) fn scheduled(command: ScheduledCommand) -> Outcome {
@@ -366,7 +370,11 @@ pub(crate) fn scheduled(command: ScheduledCommand) -> Outcome {
     };
     let columns: &[Column<ScheduledMessage>] = &[
         ("DUE", |message| time(message.due_at)),
-        ("KIND", |message| cell(&message.kind)),
+        ("KIND", |message| match &message.timer {
+            Some(name) if message.cancelled => Cell(format!("cancelled timer {}", terminal::id(name)), FAINT),
+            Some(name) => cell(format!("timer {}", terminal::id(name))),
+            None => cell(&message.kind),
+        }),
         ("EVENT", |message| id_cell(&message.event_id)),
         ("ENDPOINT", |message| optional_id_cell(message.endpoint.as_ref())),
         ("SESSION", |message| optional_id_cell(message.session.as_ref())),

@@ -95,9 +95,11 @@ impl<'a> Batch<'a> {
             return true;
         };
         (first.unit.reads, first.unit.writes) = self.state.take();
+        let changes_data = !first.unit.writes.is_empty();
         let began = Instant::now();
         let result = claim.commit(decisions).await;
         let took = began.elapsed();
+        endpoint.config.notify_change(staged[0].observer.arrival.session.as_ref().filter(|_| changes_data));
         for member in &staged {
             calls::notify(&endpoint.config, member.call);
         }

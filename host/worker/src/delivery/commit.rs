@@ -23,7 +23,7 @@ use crate::{
     context::{Live, Step, decided},
     erasure,
     handlers::Resolved,
-    observer, resolver,
+    observer, resolver, session_changes,
 };
 
 /// `run` is the run that led to `concluded`, if there was one.
@@ -70,7 +70,9 @@ pub(super) async fn commit(
     }
     let (ends_lease, began) = (commit.write().is_some_and(|write| write.lease.is_some()), Instant::now());
     let callers = context.workflow.map(|workflow| calls::callers_of_workflows(&workflow.records, &commit));
+    let changed_session = arrival.session.as_ref().filter(|_| session_changes::changes_data(&commit));
     let result = submit(context, commit, answered).await;
+    config.notify_change(changed_session);
     calls::notify(config, context.call());
     for key in callers.iter().flatten() {
         calls::notify_key(config, key);

@@ -2,13 +2,17 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use sprag_core::{
     ids::EventType,
     outcome::Failure,
     run::{End, UnitOfWork},
     time::Timestamp,
-    workflow::{CallAnswer, Command, Document, Due, Ending, Operation, Resolution, Source, StoredMessage, Turn, kind},
+    workflow::{
+        CallAnswer, Command, Document, Due, Ending, FAILING_TRIES, Operation, Resolution, Source, StoredMessage, Turn,
+        kind,
+    },
 };
 use sprag_runtime::{
     RunInput,
@@ -22,7 +26,7 @@ use super::{
     replay::{Instance, Replayed, calls_in},
     services::WorkflowServices,
 };
-use crate::handlers::Handler;
+use crate::handlers::{Handler, TriedStep};
 
 /// A turn commits after this many outcomes, so that a busy function does not hold its session.
 const MAX_OUTCOMES: usize = 1_000;
@@ -48,6 +52,9 @@ pub(super) struct Driver<'a> {
     /// Set once the turn has recorded a try, which must not be lost if the function fails afterwards. The error is
     /// that of a try that may be repeated.
     pub(super) tried: Option<Result<(), String>>,
+    /// Set for any try, also one that the turn does not record.
+    pub(super) step: Option<TriedStep>,
+    pub(super) recording: Option<Bytes>,
     /// The instance has seen something that the journal does not have, so the turn ends.
     pub(super) is_spent: bool,
     /// The oldest kept signal of each awaited type, with its key.
@@ -72,6 +79,8 @@ impl<'a> Driver<'a> {
             instance,
             unit: UnitOfWork::default(),
             tried: None,
+            step: None,
+            recording: None,
             is_spent: false,
             signals: BTreeMap::new(),
         }
@@ -142,12 +151,14 @@ impl<'a> Driver<'a> {
             delivery_count: attempt,
             id_seed: Some(workflow.step_seed(due.id)),
             trace: self.delivery.trace.clone().or_else(|| self.delivery.message.trace()),
+            record_success: self.delivery.record_success,
             ..RunInput::clone(&self.instance.input)
         };
         self.turn.advance_to(self.services.now(self.delivery));
         let began = self.turn.now();
         let mut result = self.instance.function.run_step(input, began, due.id, key).await;
         self.turn.advance_to(self.services.now(self.delivery));
+        self.recording = self.instance.function.take_recording();
         if let StepResult::Returned { unit, .. } = &mut result {
             let config = &self.services.config;
             let start = &self.instance.input;
@@ -161,6 +172,7 @@ impl<'a> Driver<'a> {
         {
             sql.roll_back().await;
         }
+        self.note_try(due, began, result.error());
         match result {
             StepResult::Returned { value, unit } => {
                 self.unit = unit;
@@ -175,7 +187,7 @@ impl<'a> Driver<'a> {
             StepResult::Failed(failure) => self.fail_step(due, self.turn.step_failure(due.id, &failure)).await,
             StepResult::Error { text, retry_after } => match self.turn.retry_step(due.id, began, &text, retry_after) {
                 Ok(()) => {
-                    self.note_failed_try(due, attempt, text);
+                    self.note_retry(due, text);
                     Ok(())
                 }
                 Err(failure) => {
@@ -188,19 +200,35 @@ impl<'a> Driver<'a> {
         }
     }
 
-    fn note_failed_try(&mut self, due: &Due, attempt: u32, error: String) {
+    fn note_try(&mut self, due: &Due, began: Timestamp, error: Option<String>) {
+        self.turn.note_try(due.id, began, self.delivery.event_id.clone(), error.as_deref());
         let workflow = self.turn.workflow();
-        let step = workflow.operations.get(&due.id).map(|operation| operation.name.as_str());
-        if self.delivery.environment.is_none() {
-            warn!(
-                endpoint = %self.delivery.endpoint,
-                session = %workflow.session,
-                workflow = %workflow.event_type,
-                operation = step,
-                attempt,
-                error,
-                "a step has failed, and will be tried again"
-            );
+        self.step = workflow.operations.get(&due.id).map(|operation| TriedStep {
+            workflow: workflow.event_type.clone(),
+            name: operation.name.clone(),
+            number: workflow.next_try(due.id),
+            took: self.turn.now().since(began),
+            error,
+            retry_in: None,
+        });
+    }
+
+    fn note_retry(&mut self, due: &Due, error: String) {
+        let workflow = self.turn.workflow();
+        if let Some(step) = &mut self.step {
+            step.retry_in = workflow.next_try_at(due.id).map(|at| at.since(self.turn.now()));
+            // Later tries are logged as failures once they have committed.
+            if self.delivery.environment.is_none() && step.number < FAILING_TRIES {
+                warn!(
+                    endpoint = %self.delivery.endpoint,
+                    session = %workflow.session,
+                    workflow = %workflow.event_type,
+                    operation = step.name,
+                    attempt = step.number,
+                    error,
+                    "a step has failed, and will be tried again"
+                );
+            }
         }
         self.tried = Some(Err(error));
     }

@@ -3,9 +3,10 @@
 use std::{borrow::Cow, sync::Arc};
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use parking_lot::Mutex;
 use sprag_core::{
-    ids::{Digest, EventId, EventType, HandlerName},
+    ids::{Digest, EventId, EventType, HandlerName, MessageId},
     message::{Value, property},
     run::{End, UnitOfWork},
     time::Timestamp,
@@ -24,7 +25,10 @@ use super::{
     versions::{Loaded, version_of},
     warm::WarmInstances,
 };
-use crate::{handlers::Handler, timers::not_run};
+use crate::{
+    handlers::{Handler, TriedStep},
+    timers::not_run,
+};
 
 /// What a message is to its workflows.
 pub(super) enum Role {
@@ -38,6 +42,10 @@ pub(super) enum Role {
     /// Of an earlier answer.
     Withdrawal,
     Cancel,
+    /// An operator's request, made while the workflow had this wake.
+    RetryNow {
+        wake: MessageId,
+    },
     /// It changes no workflow, and has this result.
     Ended(End),
 }
@@ -66,6 +74,8 @@ pub(super) struct LastRun {
     handler: Arc<dyn Handler>,
     /// The result of the step that it has tried.
     tried: Option<Result<(), String>>,
+    step: Option<TriedStep>,
+    recording: Option<Bytes>,
 }
 
 #[async_trait]
@@ -84,6 +94,7 @@ impl Handler for TurnHandler {
 
     async fn run(&self, input: RunInput) -> RunOutput {
         let began = sprag_clock::real::instant();
+        *self.last_run.lock() = None;
         let mut output = match self.take_turn(&input).await {
             Ok(Ok(mut unit)) => {
                 publishing::finish_own_messages(&mut unit, &input);
@@ -92,6 +103,7 @@ impl Handler for TurnHandler {
             Ok(Err(end)) => not_run(end),
             Err(error) => error.into_output(),
         };
+        output.unit.recording = self.last_run.lock().as_mut().and_then(|run| run.recording.take());
         // A dead letter could not be repaired, because its workflow would have ended.
         if let (Role::Wake { .. }, End::DeadLetter { reason, text }) = (&self.role, &output.end) {
             output.end = End::failed(reason, text);
@@ -107,6 +119,10 @@ impl Handler for TurnHandler {
             (Some(handler), None) => handler.note_result(event, end),
             (None, _) => {}
         }
+    }
+
+    fn tried_step(&self) -> Option<TriedStep> {
+        self.last_run.lock().as_ref()?.step.clone()
     }
 
     /// Only a try says something: a failed one commits, and a turn without one succeeds whatever the services do.
@@ -129,6 +145,7 @@ impl TurnHandler {
             (Role::Signal(recipients), _) => services.keep_signal(&self.records, recipients, delivery),
             (Role::Answer(failure), Some(stored)) => Ok(services.keep_answer(stored, failure.clone(), delivery)),
             (Role::Withdrawal, Some(stored)) => Ok(services.withdraw_answer(stored, delivery)),
+            (Role::RetryNow { wake }, Some(stored)) => Ok(services.retry_now(stored, wake, delivery)),
             (Role::Start(start), Some(stored)) => self.start(stored, start, delivery).await,
             (Role::Wake { is_resubmission }, Some(stored)) => {
                 let trigger = if *is_resubmission { Trigger::Resubmission } else { Trigger::Wake };
@@ -206,14 +223,17 @@ impl TurnHandler {
         horizon: Timestamp,
         delivery: &RunInput,
     ) -> Result<Stored, WorkflowError> {
-        *self.last_run.lock() = loaded.handler.clone().map(|handler| LastRun { handler, tried: None });
+        *self.last_run.lock() =
+            loaded.handler.clone().map(|handler| LastRun { handler, tried: None, step: None, recording: None });
         let Replayed { instance, unrecorded } = loaded.replayed?;
         let handler = loaded.handler.ok_or_else(|| WorkflowError::Missing("`version`".to_owned()))?;
         let mut driver = Driver::new(&self.services, &*handler, delivery, trigger, turn, instance);
         let result = driver.run(unrecorded, horizon).await;
-        let Driver { turn, mut instance, mut unit, tried, is_spent, .. } = driver;
+        let Driver { turn, mut instance, mut unit, tried, step, recording, is_spent, .. } = driver;
         if let Some(run) = &mut *self.last_run.lock() {
             run.tried = tried;
+            run.step = step;
+            run.recording = recording;
         }
         if let Err(error) = result {
             instance.function.close().await;

@@ -90,6 +90,17 @@ impl WorkflowServices {
         Ok(unit)
     }
 
+    pub(super) fn retry_now(&self, stored: &StoredWorkflow, wake: &MessageId, delivery: &RunInput) -> Stored {
+        let turn = Turn::resume(stored, self.now(delivery)).filter(|turn| turn.workflow().is_woken_by(wake.as_str()));
+        let mut turn = turn.ok_or_else(|| discard("the workflow has continued or ended meanwhile"))?;
+        if !turn.retry_now() {
+            return Err(discard("no step waits for its next try"));
+        }
+        let mut unit = UnitOfWork::default();
+        turn.finish(&mut unit);
+        Ok(unit)
+    }
+
     fn answered_call(&self, stored: &StoredWorkflow, delivery: &RunInput) -> Result<(Turn, OperationId), End> {
         let no_call = || discard("no workflow waits for this answer any more");
         let turn = Turn::resume(stored, self.now(delivery)).ok_or_else(no_call)?;
@@ -133,8 +144,7 @@ impl WorkflowServices {
 }
 
 fn is_called_by(workflow: &Workflow, call: &MessageId) -> bool {
-    let address = workflow.caller.as_ref().and_then(|caller| caller.record.return_to.as_ref());
-    address.is_some_and(|address| address.call() == *call)
+    workflow.return_address().is_some_and(|address| address.call() == *call)
 }
 
 fn read_request(delivery: &RunInput) -> Result<CancelRequest, End> {

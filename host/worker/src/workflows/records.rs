@@ -57,7 +57,7 @@ impl WorkflowRecords<'_> {
     }
 
     /// A signal or an answer.
-    pub(super) async fn data<T: DeserializeOwned>(self, key: &str) -> Result<T, WorkflowError> {
+    pub async fn data<T: DeserializeOwned>(self, key: &str) -> Result<T, WorkflowError> {
         let found = self.0.store.state_get(&self.0.name, key).await?;
         parse(key, &found.ok_or_else(|| WorkflowError::Missing(key.to_owned()))?.value)
     }
@@ -68,7 +68,7 @@ pub(super) fn parse<T: DeserializeOwned>(key: &str, value: &[u8]) -> Result<T, W
 }
 
 /// Reads a journal in order, without holding all of it.
-pub(super) struct JournalReader<'a> {
+pub struct JournalReader<'a> {
     records: WorkflowRecords<'a>,
     workflow: &'a Workflow,
     parts_read: u32,
@@ -78,7 +78,7 @@ pub(super) struct JournalReader<'a> {
 }
 
 impl<'a> JournalReader<'a> {
-    pub(super) fn new(records: WorkflowRecords<'a>, workflow: &'a Workflow) -> Self {
+    pub fn new(records: WorkflowRecords<'a>, workflow: &'a Workflow) -> Self {
         Self { records, workflow, parts_read: 0, entries_read: 0, last_key: None, has_ended: false }
     }
 
@@ -91,7 +91,8 @@ impl<'a> JournalReader<'a> {
         Ok(Some(positions.zip(entries).filter(|(position, _)| !retracted.contains(position)).collect()))
     }
 
-    async fn read_page(&mut self) -> Result<Option<Vec<Entry>>, WorkflowError> {
+    /// The next entries, including retracted ones. Do not mix this with [`Self::next`].
+    pub async fn read_page(&mut self) -> Result<Option<Vec<Entry>>, WorkflowError> {
         let journal = &self.workflow.journal;
         if self.has_ended {
             return Ok(None);

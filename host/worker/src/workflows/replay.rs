@@ -88,7 +88,7 @@ impl Instance {
                         let moment = Moment { input: Arc::clone(&self.input), at, is_replay };
                         self.function.start(moment, workflow.random_seed()).await
                     }
-                    Entry::Finished { id, at, resolution } => {
+                    Entry::Finished { id, at, resolution, .. } => {
                         let resolution =
                             resolution.convert(|signal| inputs::restore(signal, delivery, formats).map(Box::new))?;
                         self.operations.remove(&id);

@@ -99,6 +99,7 @@ pub(crate) async fn route(
         }
         (Some(Control::Answer { failure, .. }), _) => Some(Role::Answer(failure)),
         (Some(Control::Withdrawal), _) => Some(Role::Withdrawal),
+        (Some(Control::RetryNow { wake }), _) => Some(Role::RetryNow { wake }),
         // Its resubmission, which may have a corrected body, is a signal again.
         (Some(Control::Rejected(failure)), _) if arrival.kind == MessageType::Event => {
             Some(Role::Ended(End::DeadLetter { reason: failure.kind, text: failure.text }))

@@ -95,6 +95,9 @@ async fn event(
     // A handler can log its state and secrets, which `mask` knows nothing about.
     if context.access.require_role(Role::Operator).is_err() {
         event.history.iter_mut().for_each(|entry| entry.withhold_log("it requires the operator role"));
+        if event.recording.take().is_some() {
+            event.why_no_recording = Some("it requires the operator role".to_owned());
+        }
     }
     let related = event.cause.iter_mut().map(|cause| &mut cause.events);
     let published = event.history.iter_mut().flat_map(|line| &mut line.published).map(|sending| &mut sending.events);

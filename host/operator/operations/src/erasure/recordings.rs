@@ -12,7 +12,7 @@ use super::Job;
 impl Job<'_> {
     /// The whole recording is erased, because the run may have copied the value into any of its effects.
     pub(super) async fn visit_recordings(&mut self, store: &dyn Store) -> Result<()> {
-        if self.prefixes.is_empty() {
+        if self.prefixes.is_empty() && self.session_prefixes.is_empty() {
             return Ok(());
         }
         let mut page = Page { after: None, limit: 1_000 };
@@ -50,6 +50,7 @@ impl Job<'_> {
             found.chain([&scan.prefix]).chain(&scan.after)
         });
         let written = recording.writes.iter().map(|write| &write.key);
-        read.chain(scanned).chain(written).any(|key| self.prefixes.iter().any(|prefix| key.starts_with(prefix)))
+        let is_erased = |key: &String| self.prefixes.iter().chain(&self.session_prefixes).any(|it| key.starts_with(it));
+        read.chain(scanned).chain(written).any(is_erased)
     }
 }

@@ -1,4 +1,4 @@
-//! Timers, workflows, and the state keys under the requested prefixes.
+//! Timers, workflows, session state, and the state keys under the requested prefixes.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -8,7 +8,7 @@ use sprag_core::{
     effect::StoreWrite,
     ids::{EndpointName, SessionId},
     run::{StateWrite, UnitOfWork},
-    timer,
+    session_keys, timer,
     workflow::{self, Workflow},
 };
 use sprag_store::{Retention, Store};
@@ -28,6 +28,20 @@ impl Job<'_> {
                 erase_kept_calls(store, endpoint, session).await?;
             }
             self.report.counts.workflows += visit_workflows(store, endpoint, session, self.erases).await?;
+            let prefix = session_keys::prefix(session);
+            if !self.prefixes.iter().any(|requested| prefix.starts_with(requested))
+                && let Some(found) = visit_prefix(store, endpoint, &prefix, self.erases).await?
+            {
+                self.report.counts.state_keys += found.keys;
+                self.report.state.push(found);
+                self.session_prefixes.insert(prefix);
+            }
+            if self.erases {
+                visit_prefix(store, endpoint, &workflow::keys::callees_of(session), true).await?;
+                if let Ok(config) = self.directory.endpoint(endpoint) {
+                    config.notify_change(Some(session));
+                }
+            }
         }
         for prefix in &self.prefixes {
             if let Some(found) = visit_prefix(store, endpoint, prefix, self.erases).await? {
@@ -46,7 +60,7 @@ impl Job<'_> {
         let config = self.directory.endpoint(endpoint).ok();
         let now = config.map_or_else(|| self.directory.now(), |config| self.directory.now_at(config));
         Marker::Messages.write(store, endpoint, now).await?;
-        if !self.prefixes.is_empty() {
+        if !self.prefixes.is_empty() || !self.session_prefixes.is_empty() {
             Marker::State.write(store, endpoint, now).await?;
         }
         // A separate store cannot see the engine's locks. It refuses a frozen host only if it has issued a newer token.
@@ -71,6 +85,7 @@ async fn visit_workflows(store: &dyn Store, endpoint: &EndpointName, session: &S
         let callers = workflows.filter(Workflow::is_running).filter_map(|workflow| Some(workflow.caller?.key));
         delete_keys(store, endpoint, Vec::from_iter(BTreeSet::from_iter(callers))).await?;
         visit_prefix(store, endpoint, &workflow::keys::data_of(session), true).await?;
+        visit_prefix(store, endpoint, &workflow::keys::failing_of(session), true).await?;
         visit_prefix(store, endpoint, &prefix, true).await?;
     }
     Ok(records.len() as u64)

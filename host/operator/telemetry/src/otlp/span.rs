@@ -12,7 +12,7 @@ use opentelemetry_sdk::{
     trace::{SpanData, SpanEvents, SpanLinks},
 };
 use sprag_core::{ids::EntityName, message::Message};
-use sprag_worker::trace::Trace;
+use sprag_worker::{handlers::TriedStep, trace::Trace};
 
 use super::settings::{Broker, destination};
 
@@ -73,6 +73,30 @@ impl Begun {
             exception: None,
             status: Status::Unset,
         }
+    }
+
+    /// The span of a try that has just ended.
+    pub(super) fn of_step(context: SpanContext, step: TriedStep) -> Self {
+        let attributes = vec![
+            KeyValue::new("sprag.workflow.type", step.workflow.to_string()),
+            KeyValue::new("sprag.workflow.try", i64::from(step.number)),
+        ];
+        let mut span = Self {
+            context,
+            parent: None,
+            links: Vec::new(),
+            attributes,
+            kind: SpanKind::Internal,
+            name: step.name.into(),
+            operation: "process",
+            at: now() - step.took,
+            exception: None,
+            status: Status::Unset,
+        };
+        if let Some(error) = &step.error {
+            span.fails("step-failed", error);
+        }
+        span
     }
 
     pub(super) fn below(self, parent: Option<SpanContext>) -> Self {

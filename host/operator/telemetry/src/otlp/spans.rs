@@ -333,6 +333,9 @@ impl Trail for Way {
     fn has_run(&self, handler: &dyn Handler, attempt: u32, took: Duration) {
         let mut facts = self.facts.lock();
         if facts.span.is_some() {
+            if let Some(step) = handler.tried_step() {
+                self.of.end(Begun::of_step(self.of.below(&self.context), step).below(Some(self.context.clone())));
+            }
             let (handler, digest) = (handler.name().to_string(), handler.digest().to_string());
             facts.run = Some(Ran { handler, digest, attempt, took });
         }

@@ -1,0 +1,213 @@
+//! Workflows, their timelines, and the results of actions on them.
+
+use std::collections::BTreeMap;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use sprag_core::{
+    ids::{ActionId, EndpointName, EntityName, EventId, EventType, HandlerName, MessageId, SessionId},
+    outcome::Failure,
+    workflow::WorkflowStatus,
+};
+
+use super::recording::Content;
+use crate::time::Time;
+
+/// Identifies a workflow. A session has one of each type at an endpoint.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct WorkflowRef {
+    pub endpoint: EndpointName,
+    pub session: SessionId,
+    #[serde(rename = "type")]
+    pub event_type: EventType,
+}
+
+/// A workflow in a listing.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct WorkflowLine {
+    #[serde(flatten)]
+    pub id: WorkflowRef,
+    pub status: WorkflowStatus,
+    /// Its open operations, such as `step pay` or `receive Approved`, oldest first.
+    pub waiting_for: Vec<String>,
+    /// When the first of these was opened. For a workflow that has ended, when its last operation did.
+    pub since: Time,
+    pub started_at: Time,
+    /// It has got a cancellation, and has not ended yet.
+    pub cancelling: bool,
+    pub handler: Option<HandlerName>,
+    /// The version that it runs on.
+    pub digest: Option<String>,
+    /// How many operations its journal has.
+    pub operations: u32,
+    /// Why it has failed, is failing or has ended without a result.
+    pub error: Option<Failure>,
+    /// The error's text in one line.
+    pub error_summary: Option<String>,
+    /// The failed event, or that of the failing step's last try.
+    pub event_id: Option<EventId>,
+}
+
+/// A workflow with its timeline.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct WorkflowDetail {
+    #[serde(flatten)]
+    pub workflow: WorkflowLine,
+    /// The event of its start message. Null before the start, and after a restart.
+    pub start_event_id: Option<EventId>,
+    /// When its journal begins. This is later than `started_at` if the function has restarted itself.
+    pub journal_started_at: Option<Time>,
+    pub input: Option<Content>,
+    /// Its return value. Like `custom_status` and the results of steps and calls, it requires the operator role.
+    pub output: Option<Content>,
+    /// What the function has set as its status.
+    pub custom_status: Option<Content>,
+    /// The workflow that has called it.
+    pub called_by: Option<WorkflowRef>,
+    /// The types of its signals.
+    pub receives: Vec<EventType>,
+    /// The number of signals of each type that it has not received yet.
+    pub kept_signals: BTreeMap<EventType, u64>,
+    /// Up to 1,000 operations, in the order in which they were opened.
+    pub timeline: Vec<WorkflowOperation>,
+    /// Pass it as `before` for the operations that precede these. Null if there are none.
+    pub earlier: Option<u32>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum OperationKind {
+    Step,
+    Sleep,
+    Receive,
+    Call,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum OperationState {
+    Open,
+    /// A step whose last try has failed, and which is tried again at `due_at`.
+    Retrying,
+    Completed,
+    /// A receive that got no signal in time.
+    TimedOut,
+    /// Without `ended_at`, it can still be repaired.
+    Failed,
+    Cancelled,
+    /// The function stopped waiting for it, or ended first.
+    Abandoned,
+}
+
+/// A step, a sleep, a receive or a call.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct WorkflowOperation {
+    /// From 1.
+    pub position: u32,
+    pub kind: OperationKind,
+    /// Such as `step pay`, `sleep`, `receive Approved` or `call Ship at shipping`.
+    pub name: String,
+    pub state: OperationState,
+    pub opened_at: Time,
+    pub ended_at: Option<Time>,
+    /// From its opening to its end, or until now.
+    pub duration_ms: u64,
+    /// When an open sleep or timeout ends, or a step is tried next.
+    pub due_at: Option<Time>,
+    /// What a step or a call returned, or the body of the received signal. Up to 4 KiB.
+    pub result: Option<Content>,
+    pub error: Option<Failure>,
+    /// The type of the received signal.
+    pub signal: Option<EventType>,
+    /// The event of a step's last try, of the received signal, or of a failure that can be repaired.
+    pub event_id: Option<EventId>,
+    /// A step's last 10 tries, oldest first. The earlier ones are among the session's events.
+    pub tries: Vec<StepTry>,
+    pub call: Option<CalledWorkflow>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct StepTry {
+    /// From 1. A resubmission can begin again.
+    pub number: u32,
+    pub started_at: Time,
+    pub took_ms: u64,
+    /// Its event has the recording of a failed try.
+    pub event_id: EventId,
+    /// Null if the step returned.
+    pub error: Option<String>,
+}
+
+/// Where a call went. The callee can be a workflow or a plain handler.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct CalledWorkflow {
+    pub entity: EntityName,
+    /// The endpoint that reads the entity, if the caller may see it.
+    pub endpoint: Option<EndpointName>,
+    pub session: SessionId,
+    #[serde(rename = "type")]
+    pub event_type: EventType,
+    /// This also finds the callee's event.
+    pub message_id: MessageId,
+}
+
+/// The number of workflows that match a filter.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct WorkflowCounts {
+    pub total: u64,
+    pub by_status: BTreeMap<WorkflowStatus, u64>,
+    /// By status with the failures first, and then the largest first. A workflow is in one for each open operation.
+    pub groups: Vec<WorkflowGroup>,
+    /// The number of further groups, beyond the first 200.
+    pub omitted_groups: u64,
+}
+
+/// The workflows of one type that have the same status and wait for the same operation.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct WorkflowGroup {
+    pub endpoint: EndpointName,
+    #[serde(rename = "type")]
+    pub event_type: EventType,
+    pub status: WorkflowStatus,
+    /// Null for workflows without an open operation.
+    pub waiting_for: Option<String>,
+    pub count: u64,
+    /// When the longest of these waits began.
+    pub oldest_since: Time,
+    /// The number of workflows on each version, by digest.
+    pub versions: BTreeMap<String, u64>,
+}
+
+/// The number of an endpoint's workflows that have a step which keeps failing.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct FailingWorkflows {
+    pub endpoint: EndpointName,
+    pub count: u64,
+}
+
+/// The result of a signal, a cancellation or a retry, or its preview.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct WorkflowActionResult {
+    /// False for a preview. Otherwise the messages are stored, and each takes effect in its session's order.
+    pub applied: bool,
+    /// Pass it as the filter's `until`, so that the action leaves out the workflows that match only after its preview.
+    pub cut_off: Time,
+    /// The number of workflows that the action applies to.
+    pub count: u64,
+    /// The number of matching workflows that it does not apply to.
+    pub refused: u64,
+    /// The first 100 of each.
+    pub items: Vec<WorkflowActionItem>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct WorkflowActionItem {
+    #[serde(flatten)]
+    pub id: WorkflowRef,
+    pub status: WorkflowStatus,
+    pub refused: bool,
+    /// What happens to it, or why nothing does.
+    pub text: String,
+    /// The resubmission or the skip of its failed event.
+    pub action: Option<ActionId>,
+}

@@ -1,0 +1,145 @@
+//! Lists, counts and shows workflows, and acts on them.
+
+mod actions;
+mod counts;
+mod line;
+mod scan;
+mod timeline;
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use sprag_api::{
+    Caller, Error, Page, Result, Viewer, Workflows,
+    view::{FailingWorkflows, Listing, WorkflowActionResult, WorkflowCounts, WorkflowDetail, WorkflowLine},
+    workflows::{GetWorkflow, WorkflowAction, WorkflowFilter},
+};
+use sprag_core::{
+    ids::SessionId,
+    workflow::{Workflow, keys},
+};
+use sprag_endpoints::{AuditWriter, EndpointDirectory, MessageMasking};
+use sprag_worker::EndpointConfig;
+
+use self::{actions::ActionRunner, scan::WorkflowScan};
+use crate::{
+    actions::ActionService,
+    data_mask::DataMask,
+    listings::{self, ListingCursor},
+};
+
+/// These keys have no values.
+const FAILING_STEP: u32 = 1_000;
+
+pub(crate) struct WorkflowService {
+    pub(crate) directory: EndpointDirectory,
+    pub(crate) audit: AuditWriter,
+    pub(crate) masking: MessageMasking,
+    pub(crate) actions: Arc<ActionService>,
+}
+
+#[async_trait]
+impl Workflows for WorkflowService {
+    async fn workflows(&self, filter: WorkflowFilter, page: Page, viewer: &Viewer) -> Result<Listing<WorkflowLine>> {
+        let ListingCursor { place, within } = listings::cursor(&page)?;
+        let mut scan = WorkflowScan::new(&self.directory, &filter)?.resume(place, within);
+        let mut listing = Listing::whole(Vec::new());
+        let mut cursor = None;
+        while let Some((endpoint, workflow)) = scan.next().await? {
+            if listing.items.len() == page.limit as usize {
+                return Ok(Listing { next: cursor, ..listing });
+            }
+            listing.items.push(self.line(endpoint, &workflow, viewer).await?);
+            cursor = Some(scan.cursor());
+        }
+        Ok(listing)
+    }
+
+    async fn count_workflows(&self, filter: WorkflowFilter) -> Result<WorkflowCounts> {
+        counts::count(&self.directory, &filter).await
+    }
+
+    async fn failing_workflows(&self) -> Result<Vec<FailingWorkflows>> {
+        let mut counts = Vec::new();
+        for endpoint in self.directory.endpoints().iter().filter(|endpoint| endpoint.is_atomic()) {
+            let mut count = 0;
+            let mut after = None;
+            loop {
+                let mut rows =
+                    endpoint.store.state_scan(&endpoint.name, keys::FAILING, after.as_deref(), FAILING_STEP).await?;
+                count += rows.len() as u64;
+                if rows.len() < FAILING_STEP as usize {
+                    break;
+                }
+                after = rows.pop().map(|(key, _)| key);
+            }
+            counts.push(FailingWorkflows { endpoint: endpoint.name.clone(), count });
+        }
+        Ok(counts)
+    }
+
+    async fn workflow(&self, request: GetWorkflow, viewer: &Viewer) -> Result<WorkflowDetail> {
+        let GetWorkflow { session, event_type, endpoint, before } = request;
+        let filter = WorkflowFilter { endpoint, session: Some(session.clone()), event_type, ..Default::default() };
+        let found = WorkflowScan::new(&self.directory, &filter)?.collect().await?;
+        let (endpoint, workflow) = match &found[..] {
+            [one] => one,
+            [] => return Err(not_found(&session, &filter)),
+            several => return Err(ambiguous(&session, several)),
+        };
+        let mask = DataMask::of_workflow(&self.masking, endpoint, workflow).await?;
+        timeline::describe(&self.directory, endpoint, workflow, before, viewer, &mask).await
+    }
+
+    async fn act_on_workflows(&self, action: WorkflowAction, caller: &Caller) -> Result<WorkflowActionResult> {
+        ActionRunner { directory: &self.directory, audit: &self.audit, actions: &self.actions, action: &action, caller }
+            .run()
+            .await
+    }
+}
+
+impl WorkflowService {
+    pub(crate) async fn of_session(
+        &self,
+        session: &SessionId,
+        viewer: &Viewer,
+    ) -> Result<Vec<(&EndpointConfig, Workflow)>> {
+        let endpoint = viewer.endpoint.clone();
+        let filter = WorkflowFilter { endpoint, session: Some(session.clone()), ..WorkflowFilter::default() };
+        WorkflowScan::new(&self.directory, &filter)?.collect().await
+    }
+
+    pub(crate) async fn line(
+        &self,
+        endpoint: &EndpointConfig,
+        workflow: &Workflow,
+        viewer: &Viewer,
+    ) -> Result<WorkflowLine> {
+        let mut line = line::describe(endpoint, workflow);
+        if line.error.is_some() && !viewer.sees_unmasked_errors {
+            line::mask_error(&mut line, &DataMask::of_workflow(&self.masking, endpoint, workflow).await?);
+        }
+        Ok(line)
+    }
+}
+
+fn not_found(session: &SessionId, filter: &WorkflowFilter) -> Error {
+    let of_type = filter.event_type.as_ref().map(|name| format!(" of type {:?}", name.as_str())).unwrap_or_default();
+    let session = session.as_str();
+    Error::NotFound(format!("session {session:?} has no workflow{of_type}; an ended one is kept for `inbox.retention`"))
+}
+
+fn ambiguous(session: &SessionId, found: &[(&EndpointConfig, Workflow)]) -> Error {
+    let types = Vec::from_iter(found.iter().map(|(_, workflow)| workflow.event_type.as_str()));
+    if types.iter().any(|name| *name != types[0]) {
+        let session = session.as_str();
+        return Error::Conflict(format!(
+            "session {session:?} has several workflows; name a type: {}",
+            types.join(", ")
+        ));
+    }
+    Error::Ambiguous {
+        id: session.to_string(),
+        choices: found.iter().map(|(endpoint, _)| endpoint.name.to_string()).collect(),
+    }
+}

@@ -1,0 +1,263 @@
+//! Signals, cancels and retries workflows. Each action becomes a message in its workflow's session.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::json;
+use sprag_api::{
+    Actions as _, Caller, Error, EventAction, Result,
+    view::{WorkflowActionItem, WorkflowActionResult, WorkflowRef},
+    workflows::{SignalWorkflows, WorkflowAction, WorkflowFilter},
+};
+use sprag_core::{
+    action::ActionKind,
+    ids::{ActionId, Digest, EventId, MessageId},
+    message::Message,
+    workflow::{
+        Blob, CANCEL_TYPE, Document, Workflow, WorkflowStatus,
+        control::{self, Control},
+    },
+};
+use sprag_endpoints::{AuditWriter, EndpointDirectory, messages::fresh_id};
+use sprag_worker::EndpointConfig;
+
+use super::{line, scan::WorkflowScan};
+use crate::{actions::ActionService, reason::needs_reason};
+
+/// Of the accepted workflows, and of the refused ones.
+const MAX_ITEMS: u64 = 100;
+const JSON: &str = "application/json";
+
+/// How an action reaches one workflow.
+enum Effect {
+    Signal,
+    Cancel,
+    RetryNow {
+        wake: MessageId,
+    },
+    /// Resubmits or skips its failed event.
+    OnEvent(ActionKind, EventId),
+}
+
+struct Target<'a> {
+    endpoint: &'a EndpointConfig,
+    /// `Err` has the reason for a refusal.
+    effect: std::result::Result<Effect, String>,
+    id: WorkflowRef,
+    status: WorkflowStatus,
+}
+
+pub(super) struct ActionRunner<'a> {
+    pub(super) directory: &'a EndpointDirectory,
+    pub(super) audit: &'a AuditWriter,
+    pub(super) actions: &'a ActionService,
+    pub(super) action: &'a WorkflowAction,
+    pub(super) caller: &'a Caller,
+}
+
+impl<'a> ActionRunner<'a> {
+    pub(super) async fn run(&self) -> Result<WorkflowActionResult> {
+        let selection = self.action.selection();
+        self.check()?;
+        let cut_off = selection.filter.until.unwrap_or_else(|| self.directory.now().into());
+        let targets = self.find_targets().await?;
+        let mut result =
+            WorkflowActionResult { applied: selection.confirm, cut_off, count: 0, refused: 0, items: Vec::new() };
+        if selection.confirm {
+            self.write_audit(&targets).await?;
+        }
+        let nonce = match &self.caller.idempotency_key {
+            Some(key) => json!([self.caller.name, key]).to_string(),
+            None => fresh_id()?.to_string(),
+        };
+        let mut sent = BTreeSet::new();
+        for Target { endpoint, mut effect, id, status } in targets {
+            let mut action = None;
+            if let Some(accepted) = effect.as_ref().ok().filter(|_| selection.confirm) {
+                match self.apply(endpoint, &id, accepted, &nonce, &mut sent).await {
+                    Ok(applied) => action = applied,
+                    Err(Error::Conflict(why) | Error::NotFound(why)) => effect = Err(why),
+                    Err(error) => return Err(interrupted(&error, result.count)),
+                }
+            }
+            let refused = effect.is_err();
+            let count = if refused { &mut result.refused } else { &mut result.count };
+            *count += 1;
+            if *count <= MAX_ITEMS {
+                let text = effect.map_or_else(|why| why, |effect| self.describe(&effect, status));
+                result.items.push(WorkflowActionItem { id, status, refused, text, action });
+            }
+        }
+        Ok(result)
+    }
+
+    fn check(&self) -> Result<()> {
+        match self.action {
+            WorkflowAction::Cancel(request) if request.selection.confirm => {
+                needs_reason("cancelling a workflow", request.selection.reason.as_deref())?;
+            }
+            WorkflowAction::Signal(SignalWorkflows { body: Some(body), content_type: None, .. }) => {
+                serde_json::from_str::<serde::de::IgnoredAny>(body).map_err(|error| {
+                    Error::Invalid(format!("the body is not JSON: {error}; to send other text, give its content type"))
+                })?;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    async fn find_targets(&self) -> Result<Vec<Target<'a>>> {
+        let filter = &self.action.selection().filter;
+        let mut scan = WorkflowScan::new(self.directory, filter)?;
+        let mut targets = Vec::new();
+        while let Some((endpoint, workflow)) = scan.next().await? {
+            // A week's ended workflows would hide the refusals that matter.
+            if workflow.is_running() || filter.session.is_some() || filter.status.is_some() {
+                let effect = self.choose_effect(endpoint, &workflow);
+                let id = line::identify(endpoint, &workflow);
+                targets.push(Target { endpoint, effect, id, status: workflow.overall_status() });
+            }
+        }
+        Ok(targets)
+    }
+
+    fn choose_effect(&self, endpoint: &EndpointConfig, workflow: &Workflow) -> std::result::Result<Effect, String> {
+        let Some(version) = workflow.version.as_ref().filter(|_| workflow.is_running()) else {
+            return Err(format!("it is {}", workflow.overall_status().name().replace('-', " ")));
+        };
+        match (self.action, line::failed_event(workflow)) {
+            (WorkflowAction::Signal(request), _) if !version.receives.contains(&request.signal) => {
+                let names = Vec::from_iter(version.receives.iter().map(|name| name.as_str()));
+                let known = if names.is_empty() { "no signals".to_owned() } else { names.join(", ") };
+                Err(format!("it does not receive {}; it receives {known}", request.signal))
+            }
+            (WorkflowAction::Signal(request), _)
+                if request.body.as_ref().is_some_and(|it| it.len() > endpoint.max_body) =>
+            {
+                Err(format!("its endpoint accepts bodies of at most {} bytes", endpoint.max_body))
+            }
+            (WorkflowAction::Signal(_), _) => Ok(Effect::Signal),
+            // A message would be parked behind the failed event.
+            (WorkflowAction::Cancel(request), Some(event)) if request.force => {
+                Ok(Effect::OnEvent(ActionKind::Skip, event))
+            }
+            (WorkflowAction::Cancel(request), _) if workflow.cancellation.is_some() && !request.force => {
+                Err("it has been cancelled already; only a forced cancellation ends it sooner".to_owned())
+            }
+            (WorkflowAction::Cancel(_), _) => Ok(Effect::Cancel),
+            (WorkflowAction::Retry(_), Some(event)) => Ok(Effect::OnEvent(ActionKind::Resubmit, event)),
+            (WorkflowAction::Retry(_), None) => match workflow.wake.as_ref().filter(|_| workflow.has_failed_try()) {
+                Some(wake) => Ok(Effect::RetryNow { wake: wake.id.clone() }),
+                None => Err("neither it nor one of its steps has failed".to_owned()),
+            },
+        }
+    }
+
+    fn describe(&self, effect: &Effect, status: WorkflowStatus) -> String {
+        let text = match (effect, self.action) {
+            (Effect::OnEvent(ActionKind::Skip, event), _) => {
+                return format!("its failed event {event} is skipped, which ends it");
+            }
+            (Effect::OnEvent(_, event), _) => return format!("its failed event {event} is resubmitted"),
+            (Effect::RetryNow { .. }, _) => "its step is tried now".to_owned(),
+            (_, WorkflowAction::Signal(request)) => format!("it gets the signal {}", request.signal),
+            (_, WorkflowAction::Cancel(request)) if request.force => "it ends without compensation".to_owned(),
+            _ => "it gets a cancellation".to_owned(),
+        };
+        if status == WorkflowStatus::Failed { text + " once its failed event has been repaired" } else { text }
+    }
+
+    /// Comes first, so that an interrupted action is audited too.
+    async fn write_audit(&self, targets: &[Target<'_>]) -> Result<()> {
+        let selection = self.action.selection();
+        let (verb, subject) = match self.action {
+            WorkflowAction::Signal(request) => ("workflow-signal", format!("{} to ", request.signal)),
+            WorkflowAction::Cancel(request) if request.force => ("workflow-terminate", String::new()),
+            WorkflowAction::Cancel(_) => ("workflow-cancel", String::new()),
+            WorkflowAction::Retry(_) => ("workflow-retry", String::new()),
+        };
+        let mut counts = BTreeMap::<_, u64>::new();
+        for target in targets.iter().filter(|target| target.effect.is_ok()) {
+            *counts.entry(&target.endpoint.name).or_default() += 1;
+        }
+        for (endpoint, count) in counts {
+            let target = format!("{subject}{}", describe_filter(&selection.filter));
+            let entry = self.audit.entry(Some(endpoint), self.caller, verb, target, selection.reason.clone(), count);
+            self.audit.write(entry).await?;
+        }
+        Ok(())
+    }
+
+    /// `sent` has the ids of this request's messages.
+    async fn apply(
+        &self,
+        endpoint: &EndpointConfig,
+        workflow: &WorkflowRef,
+        effect: &Effect,
+        nonce: &str,
+        sent: &mut BTreeSet<MessageId>,
+    ) -> Result<Option<ActionId>> {
+        let reason = self.action.selection().reason.clone();
+        // One signal reaches all of a session's workflows that receive it.
+        let recipient = if matches!(effect, Effect::Signal) { "" } else { workflow.event_type.as_str() };
+        let hash =
+            Digest::of(json!([nonce, endpoint.name, workflow.session, recipient]).to_string().as_bytes()).to_string();
+        let hash = &hash[..24];
+        let message = |event_type: &str, content: Option<Document>| -> Message {
+            Control::Operator.message(
+                format!("operator-{hash}").into(),
+                &workflow.session,
+                event_type,
+                content.as_ref(),
+            )
+        };
+        let message = match (effect, self.action) {
+            (Effect::OnEvent(kind, event), _) => {
+                let action = EventAction { reason, ..EventAction::new(*kind, event.as_str(), &endpoint.name) };
+                return Ok(Some(self.actions.act(action, self.caller).await?.id));
+            }
+            (Effect::RetryNow { wake }, _) => {
+                control::retry_message(&workflow.session, &workflow.event_type, wake.clone(), hash)
+            }
+            (_, WorkflowAction::Signal(request)) => {
+                let content_type = request.content_type.as_deref().unwrap_or(JSON);
+                message(request.signal.as_str(), request.body.clone().map(|body| document(content_type, body)))
+            }
+            (_, action) => {
+                let force = matches!(action, WorkflowAction::Cancel(request) if request.force);
+                let body = json!({ "workflow": workflow.event_type, "reason": reason, "force": force });
+                message(CANCEL_TYPE, Some(document(JSON, body.to_string())))
+            }
+        };
+        if sent.insert(hash.into()) {
+            endpoint.transport.enqueue(&endpoint.source, message).await?;
+        }
+        Ok(None)
+    }
+}
+
+fn document(content_type: &str, body: String) -> Document {
+    Document { content_type: Some(content_type.to_owned()), body: Blob(body.into()) }
+}
+
+fn interrupted(error: &Error, done: u64) -> Error {
+    if done == 0 {
+        return error.clone();
+    }
+    Error::Unavailable(format!(
+        "the action has reached only the first {done} workflows, in the order of their listing: {error}"
+    ))
+}
+
+/// The audit log's target.
+fn describe_filter(filter: &WorkflowFilter) -> String {
+    let parts = [
+        ("type", filter.event_type.as_ref().map(ToString::to_string)),
+        ("session", filter.session.as_ref().map(ToString::to_string)),
+        ("status", filter.status.map(|status| status.name().to_owned())),
+        ("waiting for", filter.waiting_for.clone()),
+        ("version", filter.digest.clone()),
+        ("until", filter.until.map(|until| until.to_string())),
+    ];
+    let parts = parts.into_iter().filter_map(|(name, value)| Some(format!(", {name} {}", value?)));
+    std::iter::once("workflows".to_owned()).chain(parts).collect()
+}

@@ -1,0 +1,108 @@
+//! Finds the workflows that match a filter. Only a session and the status `failing` have an index.
+
+use std::collections::VecDeque;
+
+use sprag_api::{Result, workflows::WorkflowFilter};
+use sprag_core::{
+    time::Timestamp,
+    workflow::{OpenOperation, Workflow, WorkflowStatus, keys},
+};
+use sprag_endpoints::EndpointDirectory;
+use sprag_worker::{EndpointConfig, workflows::WorkflowRecords};
+
+const FAILING_STEP: u32 = 100;
+
+pub(super) struct WorkflowScan<'a, 'f> {
+    endpoints: &'a [EndpointConfig],
+    filter: &'f WorkflowFilter,
+    /// The index of the endpoint that is being read.
+    place: usize,
+    /// The last key that was taken from `unread`.
+    after: Option<String>,
+    /// A workflow is `None` if it was deleted after its key had been read.
+    unread: VecDeque<(String, Option<Workflow>)>,
+}
+
+impl<'a, 'f> WorkflowScan<'a, 'f> {
+    pub(super) fn new(directory: &'a EndpointDirectory, filter: &'f WorkflowFilter) -> Result<Self> {
+        let endpoints = directory.selected(filter.endpoint.as_ref())?;
+        Ok(Self { endpoints, filter, place: 0, after: None, unread: VecDeque::new() })
+    }
+
+    pub(super) fn resume(self, place: usize, after: Option<String>) -> Self {
+        Self { place, after, ..self }
+    }
+
+    /// Continues after the workflow that was returned last.
+    pub(super) fn cursor(&self) -> String {
+        format!("{}:{}", self.place, self.after.as_deref().unwrap_or_default())
+    }
+
+    pub(super) async fn next(&mut self) -> Result<Option<(&'a EndpointConfig, Workflow)>> {
+        while let Some(endpoint) = self.endpoints.get(self.place) {
+            if self.unread.is_empty() && endpoint.is_atomic() {
+                self.unread = self.read(endpoint).await?;
+            }
+            let Some((key, workflow)) = self.unread.pop_front() else {
+                self.place += 1;
+                self.after = None;
+                continue;
+            };
+            self.after = Some(key);
+            if let Some(workflow) = workflow.filter(|workflow| matches(self.filter, workflow)) {
+                return Ok(Some((endpoint, workflow)));
+            }
+        }
+        Ok(None)
+    }
+
+    pub(super) async fn collect(mut self) -> Result<Vec<(&'a EndpointConfig, Workflow)>> {
+        let mut found = Vec::new();
+        while let Some(item) = self.next().await? {
+            found.push(item);
+        }
+        Ok(found)
+    }
+
+    async fn read(&self, endpoint: &EndpointConfig) -> Result<VecDeque<(String, Option<Workflow>)>> {
+        let records = WorkflowRecords(endpoint);
+        let after = self.after.as_deref();
+        if self.filter.session.is_none() && self.filter.status == Some(WorkflowStatus::Failing) {
+            let mut found = VecDeque::new();
+            for (key, _) in endpoint.store.state_scan(&endpoint.name, keys::FAILING, after, FAILING_STEP).await? {
+                let stored = records.read(keys::record_of_failing(&key)).await?;
+                found.push_back((key, stored.workflow));
+            }
+            return Ok(found);
+        }
+        let prefix = self.filter.session.as_ref().map_or_else(|| keys::RECORDS.to_owned(), keys::records_of);
+        Ok(records.page(&prefix, after).await?.into_iter().map(|stored| (stored.key, stored.workflow)).collect())
+    }
+}
+
+fn matches(filter: &WorkflowFilter, workflow: &Workflow) -> bool {
+    let digest = workflow.version.as_ref().map_or("", |version| &version.digest);
+    let since = match (&filter.waiting_for, filter.status) {
+        (Some(_), _) => selected_operations(filter, workflow).map(|operation| operation.opened_at).min(),
+        (None, Some(_)) => Some(waiting_since(workflow)),
+        (None, None) => Some(workflow.started_at),
+    };
+    filter.event_type.as_ref().is_none_or(|wanted| *wanted == workflow.event_type)
+        && filter.status.is_none_or(|wanted| wanted == workflow.overall_status())
+        && filter.digest.as_ref().is_none_or(|wanted| digest.starts_with(wanted))
+        && since.is_some_and(|since| filter.until.is_none_or(|until| since <= until.0))
+}
+
+/// The awaited operations that the filter names, or all of them.
+pub(super) fn selected_operations<'w>(
+    filter: &WorkflowFilter,
+    workflow: &'w Workflow,
+) -> impl Iterator<Item = &'w OpenOperation> {
+    let is_named =
+        |name: &str, wanted: &str| name == wanted || name.split_once(' ').is_some_and(|(_, rest)| rest == wanted);
+    workflow.awaited().filter(move |it| filter.waiting_for.as_ref().is_none_or(|wanted| is_named(&it.name, wanted)))
+}
+
+pub(super) fn waiting_since(workflow: &Workflow) -> Timestamp {
+    workflow.awaited().map(|operation| operation.opened_at).min().unwrap_or(workflow.clock)
+}

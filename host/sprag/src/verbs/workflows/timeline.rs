@@ -1,0 +1,143 @@
+//! `sprag workflows show`.
+
+use std::time::Duration;
+
+use sprag_api::{
+    view::{OperationState, WorkflowDetail, WorkflowOperation},
+    workflows::GetWorkflow,
+};
+use sprag_assembly::{
+    failure::{Exit, Failure, Outcome},
+    terminal::{self, BAD, FAINT, GOOD, WAITING},
+};
+use sprag_core::workflow::WorkflowStatus;
+
+use crate::{
+    args::PlainArgs,
+    client::Client,
+    output::{self, Cell, cell, empty_cell, optional_id_cell, time},
+    verbs::{list::short, recording::content_text},
+};
+
+pub(super) fn status_cell(status: WorkflowStatus) -> Cell {
+    let style = match status {
+        WorkflowStatus::Failed | WorkflowStatus::Failing => BAD,
+        WorkflowStatus::Waiting | WorkflowStatus::Running | WorkflowStatus::NotStarted => WAITING,
+        WorkflowStatus::Completed => GOOD,
+        WorkflowStatus::Cancelled | WorkflowStatus::Skipped => FAINT,
+    };
+    Cell(status.name().to_owned(), style)
+}
+
+pub(super) fn show(request: &GetWorkflow, plain: &PlainArgs) -> Outcome {
+    let detail: WorkflowDetail = Client::connect(&plain.host)?.fetch("workflows/detail", request)?;
+    if plain.json {
+        output::json(&detail)?;
+        return Ok(Exit::Done);
+    }
+    print_facts(&detail)?;
+    if !detail.timeline.is_empty() {
+        let rows = detail.timeline.iter().flat_map(rows_of).collect();
+        output::line("")?;
+        output::line(&output::format_table(&["#", "BEGAN", "OPERATION", "STATE", "TOOK", "RESULT"], rows))?;
+    }
+    if let Some(earlier) = detail.earlier {
+        anstream::eprintln!("for earlier operations: --before {earlier}");
+    }
+    Ok(Exit::Done)
+}
+
+fn print_facts(detail: &WorkflowDetail) -> Result<(), Failure> {
+    let workflow = &detail.workflow;
+    let Cell(status, style) = status_cell(workflow.status);
+    let cancelling = if workflow.cancelling { ", and is being cancelled" } else { "" };
+    let text = |text: String| terminal::safe(&text).replace('\n', "\n              ");
+    let kept = Vec::from_iter(detail.kept_signals.iter().map(|(name, count)| format!("{count} {name}")));
+    let caller = detail
+        .called_by
+        .as_ref()
+        .map(|it| format!("{} in session {}", it.event_type, terminal::id(it.session.as_str())));
+    let facts = [
+        ("workflow", Some(terminal::id(workflow.id.event_type.as_str()))),
+        ("session", Some(terminal::id(workflow.id.session.as_str()))),
+        ("endpoint", Some(terminal::id(workflow.id.endpoint.as_str()))),
+        ("status", Some(format!("{style}{status}{style:#}{cancelling}"))),
+        ("error", workflow.error.as_ref().map(|error| text(format!("{}: {}", error.kind, error.text)))),
+        ("failed event", workflow.event_id.as_ref().map(|event| terminal::id(event.as_str()))),
+        ("started", Some(workflow.started_at.to_string())),
+        ("restarted", detail.journal_started_at.filter(|at| *at != workflow.started_at).map(|at| at.to_string())),
+        (
+            "handler",
+            workflow.handler.as_ref().map(|name| text(format!("{name} {}", short(workflow.digest.as_deref())))),
+        ),
+        ("called by", caller.map(text)),
+        ("kept signals", (!kept.is_empty()).then(|| text(kept.join(", ")))),
+        ("input", detail.input.as_ref().map(content_text).map(text)),
+        ("custom status", detail.custom_status.as_ref().map(content_text).map(text)),
+        ("output", detail.output.as_ref().map(content_text).map(text)),
+    ];
+    for (name, value) in facts {
+        if let Some(value) = value {
+            output::line(&format!("{FAINT}{name:<13}{FAINT:#} {value}"))?;
+        }
+    }
+    Ok(())
+}
+
+/// An operation's row, and one for each try if any has failed.
+fn rows_of(operation: &WorkflowOperation) -> Vec<Vec<Cell>> {
+    let took = |millis| cell(output::duration(Duration::from_millis(millis)));
+    let name = match &operation.call {
+        Some(call) => format!("{} in {}", operation.name, terminal::id(call.session.as_str())),
+        None => operation.name.clone(),
+    };
+    let mut rows = vec![vec![
+        cell(operation.position),
+        time(operation.opened_at),
+        cell(name),
+        state_cell(operation.state),
+        took(operation.duration_ms),
+        result_cell(operation),
+    ]];
+    if operation.tries.iter().all(|tried| tried.error.is_none()) {
+        return rows;
+    }
+    for tried in &operation.tries {
+        rows.push(vec![
+            cell(""),
+            time(tried.started_at),
+            cell(format!("  try {}", tried.number)),
+            state_cell(if tried.error.is_some() { OperationState::Failed } else { OperationState::Completed }),
+            took(tried.took_ms),
+            tried.error.as_ref().map_or_else(empty_cell, |error| cell(error_summary(error))),
+        ]);
+    }
+    rows
+}
+
+fn error_summary(text: &str) -> String {
+    sprag_core::outcome::Failure::new("", text).summary()
+}
+
+fn state_cell(state: OperationState) -> Cell {
+    let (name, style) = match state {
+        OperationState::Open => ("open", WAITING),
+        OperationState::Retrying => ("retrying", BAD),
+        OperationState::Completed => ("completed", GOOD),
+        OperationState::TimedOut => ("timed out", FAINT),
+        OperationState::Failed => ("failed", BAD),
+        OperationState::Cancelled => ("cancelled", FAINT),
+        OperationState::Abandoned => ("abandoned", FAINT),
+    };
+    Cell(name.to_owned(), style)
+}
+
+fn result_cell(operation: &WorkflowOperation) -> Cell {
+    match (operation.due_at, &operation.error, &operation.result) {
+        (Some(due), Some(_), _) => cell(format!("next try at {}", time(due).0)),
+        (Some(due), None, _) => cell(format!("until {}", time(due).0)),
+        (None, Some(error), _) => cell(format!("{}: {}", error.kind, error.summary())),
+        (None, None, Some(result)) => cell(content_text(result)),
+        (None, None, None) => optional_id_cell(operation.signal.as_ref()),
+    }
+}

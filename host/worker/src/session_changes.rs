@@ -1,0 +1,38 @@
+//! Tells live queries that a commit has changed their session's data.
+
+use std::{sync::Arc, time::Duration};
+
+use sprag_core::{call, effect::Commit, ids::SessionId};
+use sprag_transport::{Subscription, Transport};
+
+/// Uses the engine's notifications for callers, which reach all of its hosts.
+#[derive(Clone)]
+pub struct SessionChanges {
+    /// The transport of the host's engine.
+    pub engine: Arc<dyn Transport>,
+    /// Set if hosts with other engines commit to the endpoint's store. Their commits are found only by polling.
+    pub poll_interval: Option<Duration>,
+}
+
+impl SessionChanges {
+    /// Subscribe before reading, so that no later change is missed.
+    pub fn subscribe(&self, session: &SessionId) -> Option<Subscription> {
+        Some(self.engine.call_support()?.callers().subscribe(key(session)))
+    }
+
+    pub(crate) fn notify(&self, session: &SessionId) {
+        if let Some(support) = self.engine.call_support() {
+            support.notify_callers(key(session));
+        }
+    }
+}
+
+/// Whether a query can see anything of this commit.
+pub(crate) fn changes_data(commit: &Commit) -> bool {
+    commit.write().is_some_and(|write| !write.unit.writes.is_empty() || write.unit.transaction.is_some())
+}
+
+/// No endpoint has an empty name, so this is no call's key.
+fn key(session: &SessionId) -> u64 {
+    call::notification_key(&"".into(), session.as_str())
+}
