@@ -42,6 +42,25 @@ function connect({ url, token, env }) {
   }
 }
 
+async function watch(client, { tag, entity, raw, count, retryFor, returnsOnCancel }, { signal, ...query }) {
+  const replies = client[raw ? "watchRaw" : "watch"](entity, {
+    ...query,
+    retryFor,
+    signal: returnsOnCancel ? undefined : signal,
+  });
+  if (returnsOnCancel) signal.addEventListener("abort", () => replies.return());
+  for await (const reply of replies) {
+    console.log(JSON.stringify({ tag, item: (raw ? describe(reply) : reply) ?? null }));
+    if (--count === 0) break;
+  }
+}
+
+function describe(reply) {
+  return (
+    reply && { type: reply.type, contentType: reply.contentType, base64: Buffer.from(reply.body).toString("base64") }
+  );
+}
+
 async function run(command, signal) {
   const { method, entity, messages, id, endpoint, raw, timeout, traceparent, addresses } = command;
   if (addresses)
@@ -63,15 +82,17 @@ async function run(command, signal) {
   }
   if (method === "send") return client.send(entity, message);
   if (method === "sendBatch") return client.sendBatch(entity, messages.map(toMessage), options);
-  const parameters =
-    method === "wait" ? [{ entity, messageId: id, endpoint }, options] : [entity, { ...message, endpoint }];
+  if (method === "watch") return watch(client, command, message);
+  if (method === "cancelWorkflow") return client.cancelWorkflow(entity, { ...command.cancellation, ...options });
+  const isWait = method === "wait" || method === "awaitWorkflow";
+  const parameters = isWait ? [{ entity, messageId: id, endpoint }, options] : [entity, { ...message, endpoint }];
   const reply = await client[raw ? `${method}Raw` : method](...parameters);
-  if (!raw || !reply) return reply;
-  return { type: reply.type, contentType: reply.contentType, base64: Buffer.from(reply.body).toString("base64") };
+  return raw ? describe(reply) : reply;
 }
 
 for await (const line of createInterface({ input: process.stdin })) {
-  const { tag, ...command } = JSON.parse(line);
+  const command = JSON.parse(line);
+  const { tag } = command;
   if (command.method === "cancel") {
     running.get(tag).abort();
     continue;

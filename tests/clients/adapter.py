@@ -76,6 +76,22 @@ def to_message(fields: dict[str, Any]) -> Message:
     )
 
 
+def describe(reply: Reply, raw: bool) -> object:
+    if not raw or (reply.type is None and not reply.body):
+        return reply.json()
+    return {"type": reply.type, "contentType": reply.content_type, "base64": b64encode(reply.body).decode()}
+
+
+async def watch(client: Sprag | AsyncSprag, command: dict[str, Any], message: Message) -> None:
+    loop = asyncio.get_running_loop()
+    options = {"retry_for": command["retryFor"] / 1000} if "retryFor" in command else {}
+    replies = client.watch(command["entity"], message, timeout=command["timeout"] / 1000, **options)
+    is_async = isinstance(client, AsyncSprag)
+    for _ in range(command.get("count", sys.maxsize)):
+        reply = await (anext(replies) if is_async else loop.run_in_executor(threads, next, replies))
+        print(json.dumps({"tag": command["tag"], "item": describe(reply, command.get("raw", False))}), flush=True)
+
+
 async def run(command: dict[str, Any]) -> object:
     env = command.get("env", {})
     if "addresses" in command:
@@ -106,22 +122,31 @@ async def run(command: dict[str, Any]) -> object:
             operation = partial(client.wait, CallReference(entity, command["id"], command.get("endpoint")))
         case "query":
             operation = partial(client.query, entity, messages[0])
-    operation = partial(operation, timeout=command["timeout"] / 1000, traceparent=command.get("traceparent"))
+        case "watch":
+            return await watch(client, command, messages[0])
+        case "startWorkflow":
+            operation = partial(client.start_workflow, entity, messages[0], endpoint=command.get("endpoint"))
+        case "signalWorkflow":
+            operation = partial(client.signal_workflow, entity, messages[0])
+        case "cancelWorkflow":
+            operation = partial(client.cancel_workflow, entity, **command["cancellation"])
+        case "awaitWorkflow":
+            operation = partial(client.await_workflow, CallReference(entity, command["id"], command.get("endpoint")))
+    timeout = None if command["timeout"] is None else command["timeout"] / 1000
+    operation = partial(operation, timeout=timeout, traceparent=command.get("traceparent"))
     loop = asyncio.get_running_loop()
     result = await (operation() if isinstance(client, AsyncSprag) else loop.run_in_executor(threads, operation))
     if command["method"] == "repeats":
         return [repeat.body_differs for repeat in repeats]
-    if not isinstance(result, Reply):
-        return result
-    if not command.get("raw") or result.type is None:
-        return result.json()
-    return {"type": result.type, "contentType": result.content_type, "base64": b64encode(result.body).decode()}
+    if isinstance(result, CallReference):
+        return {"entity": result.entity, "messageId": result.message_id, "endpoint": result.endpoint}
+    return describe(result, command.get("raw", False)) if isinstance(result, Reply) else result
 
 
 async def respond(command: dict[str, Any]) -> None:
     try:
         result = {"value": await run(command)}
-    except Exception as error:
+    except (Exception, asyncio.CancelledError) as error:
         result = {"error": type(error).__name__, "dump": repr(error) + traceback.format_exc()}
         if isinstance(error, sprag_client.SpragError):
             fields = vars(pickle.loads(pickle.dumps(error)))
@@ -131,9 +156,14 @@ async def respond(command: dict[str, Any]) -> None:
 
 
 async def main() -> None:
+    running: dict[int, asyncio.Task[None]] = {}
     async with asyncio.TaskGroup() as tasks:
         while line := await asyncio.to_thread(sys.stdin.readline):
-            tasks.create_task(respond(json.loads(line)))
+            command = json.loads(line)
+            if command["method"] == "cancel":
+                running[command["tag"]].cancel()
+            else:
+                running[command["tag"]] = tasks.create_task(respond(command))
 
 
 asyncio.run(main())

@@ -1,5 +1,6 @@
 """A real host, a gate that holds its handler, a proxy that injects faults, and a process for each client."""
 
+import atexit
 import itertools
 import json
 import os
@@ -10,9 +11,12 @@ import subprocess
 import sys
 import threading
 import time
+import unittest
+import uuid
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, field
+from functools import cache
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -21,6 +25,7 @@ from urllib.parse import parse_qsl, urlsplit
 
 HERE = Path(__file__).resolve().parent
 SPRAG = os.environ["SPRAG_COMMAND"]
+REPLIER = Path(os.environ["SPRAG_COMPONENT"])
 # Only detects a hang.
 LIMIT = 60
 ODD = "a b/c+d%2F&é=😀?#"
@@ -32,6 +37,10 @@ def until(condition: Callable[[], object]) -> None:
     while not condition():
         assert time.monotonic() < deadline, "the condition did not become true"
         time.sleep(0.01)
+
+
+def new_session() -> str:
+    return str(uuid.uuid4())
 
 
 class Server(ThreadingHTTPServer):
@@ -80,7 +89,7 @@ GATES = Server(Gate.serve)
 
 
 class Host:
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, config: str | None = None, component: Path = REPLIER) -> None:
         self.directory = directory
         # Reserves the port across restarts. The host can bind it too, because this socket never listens.
         self.reservation = socket.socket()
@@ -88,8 +97,9 @@ class Host:
         self.reservation.bind(("127.0.0.1", 0))
         self.address = f"127.0.0.1:{self.reservation.getsockname()[1]}"
         (directory / "handlers").mkdir()
-        shutil.copy(os.environ["SPRAG_COMPONENT"], directory / "handlers/replier.wasm")
-        config = (HERE / "sprag.toml").read_text().replace("@CONSOLE@", self.address).replace("@GATE@", GATES.address)
+        shutil.copy(component, directory / "handlers")
+        config = config or (HERE / "sprag.toml").read_text()
+        config = config.replace("@CONSOLE@", self.address).replace("@GATE@", GATES.address)
         (directory / "sprag.toml").write_text(config)
 
     def start(self) -> None:
@@ -125,6 +135,7 @@ class Request:
     headers: dict[str, str]
     body: bytes
     upstream: str
+    client: socket.socket
     at: float = field(default_factory=time.monotonic)
 
     @property
@@ -145,6 +156,10 @@ class Request:
 Fault = Callable[[Request], Response | None]
 
 
+def respond(status: int, **headers: str) -> Fault:
+    return lambda _: Response(status, {name.replace("_", "-"): it for name, it in headers.items()}, b"<html>")
+
+
 class Proxy:
     """Serves the host under a path prefix. Its first requests get the faults, in order."""
 
@@ -160,11 +175,15 @@ class Proxy:
         assert handler.path.startswith(f"{self.PREFIX}/api/"), handler.path
         headers = {name.lower(): value for name, value in handler.headers.items()}
         body = handler.rfile.read(int(headers.get("content-length", 0)))
-        request = Request(handler.command, handler.path.removeprefix(self.PREFIX), headers, body, self.upstream)
+        request = Request(
+            handler.command, handler.path.removeprefix(self.PREFIX), headers, body, self.upstream, handler.connection
+        )
         self.requests.append(request)
         if response := (self.faults.pop(0) if self.faults else Request.forward)(request):
             handler.send_response_only(response.status)
-            for name, value in ({"content-length": str(len(response.body))} | response.headers).items():
+            # This server closes each connection. Without the header, .NET may send its next request on it.
+            headers = {"content-length": str(len(response.body))} | response.headers | {"connection": "close"}
+            for name, value in headers.items():
                 handler.send_header(name, value)
             handler.end_headers()
             handler.wfile.write(response.body)
@@ -179,7 +198,10 @@ class ClientError(Exception):
 
 
 class Client:
-    """Drives an adapter, which runs each JSON line of its input concurrently and prints the result with its `tag`."""
+    """Drives an adapter, which runs each JSON line of its input concurrently and prints the result with its `tag`.
+
+    Before its result, a watch prints each reply as an `item`. It leaves its loop after `count` of them.
+    """
 
     def __init__(
         self, name: str, command: list[str | Path], url: str, token: str, env: dict[str, str] | None = None
@@ -191,21 +213,33 @@ class Client:
         )
         self.tags = itertools.count()
         self.futures: dict[int, Future[Any]] = {}
+        self.items: dict[Future[Any], queue.Queue[Any]] = {}
         threading.Thread(target=self.read_results, daemon=True).start()
 
     def read_results(self) -> None:
         for result in map(json.loads, self.process.stdout):
             future = self.futures[result["tag"]]
-            future.set_exception(ClientError(result)) if "error" in result else future.set_result(result.get("value"))
+            if "item" in result:
+                self.items[future].put(result["item"])
+            elif "error" in result:
+                future.set_exception(ClientError(result))
+            else:
+                future.set_result(result.get("value"))
 
     def start(self, method: str, entity: str, *messages: dict[str, Any], **options: Any) -> Future[Any]:
         tag = next(self.tags)
         self.futures[tag] = Future()
+        self.items[self.futures[tag]] = queue.Queue()
         self.write(self.defaults | options | {"tag": tag, "method": method, "entity": entity, "messages": messages})
         return self.futures[tag]
 
     def run(self, method: str, entity: str, *messages: dict[str, Any], **options: Any) -> Any:
         return self.start(method, entity, *messages, **options).result(LIMIT)
+
+    def next_item(self, watch: Future[Any]) -> Any:
+        until(lambda: watch.done() or not self.items[watch].empty())
+        assert not self.items[watch].empty(), f"the watch has ended: {watch.exception()}"
+        return self.items[watch].get()
 
     def cancel(self, future: Future[Any]) -> None:
         self.write({"method": "cancel", "tag": next(tag for tag, it in self.futures.items() if it is future)})
@@ -216,6 +250,40 @@ class Client:
     def kill(self) -> None:
         self.process.kill()
         self.process.wait()
+
+
+@cache
+def shared_clients() -> list[Client]:
+    """The test classes share these adapters, which take longer to start than most tests take to run."""
+    clients = [Client(name, command, "", "") for name, command in ADAPTERS.items()]
+    for client in clients:
+        atexit.register(client.kill)
+    return clients
+
+
+class ClientTestCase(unittest.TestCase):
+    maxDiff = 2000
+
+    @classmethod
+    def start_clients(cls, host: Host, *entities: str) -> None:
+        """Starts the host, and directs the clients to it with a token for the entities."""
+        cls.clients = shared_clients()
+        cls.host = host
+        cls.addClassCleanup(host.kill)
+        host.start()
+        options = [f"--entity={name}" for name in entities]
+        cls.token = host.command("token", "create", "shop", "--role=app", *options)["token"]
+        for client in cls.clients:
+            client.defaults |= {"url": f"http://{host.address}", "token": cls.token}
+
+    def error_of(self, result: Future[Any], name: str | None, **expected: Any) -> dict[str, Any]:
+        with self.assertRaises(ClientError) as raised:
+            result.result(LIMIT)
+        fields = raised.exception.fields
+        self.assertNotIn(self.token, json.dumps(fields))
+        expected |= {"error": name} if name else {}
+        self.assertEqual({key: fields.get(key) for key in expected}, expected, fields["dump"])
+        return fields
 
 
 def each_client(test: Callable[[Any, Client], None]) -> Callable[[Any], None]:

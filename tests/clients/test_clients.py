@@ -5,30 +5,27 @@ import queue
 import re
 import tempfile
 import threading
-import unittest
-import uuid
 from base64 import b64encode
-from concurrent.futures import Future
 from datetime import UTC, datetime, timedelta
 from email.utils import format_datetime
 from pathlib import Path
 from typing import Any
 
 from fixture import (
-    ADAPTERS,
     HERE,
     LIMIT,
     ODD,
     ODD_ENTITY,
     Client,
-    ClientError,
-    Fault,
+    ClientTestCase,
     Gate,
     Host,
     Proxy,
     Request,
     Response,
     each_client,
+    new_session,
+    respond,
     until,
 )
 
@@ -36,16 +33,8 @@ TRACE = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
 BYTES = bytes(range(256)) * 40
 
 
-def new_session() -> str:
-    return str(uuid.uuid4())
-
-
 def count(session: str, **fields: Any) -> dict[str, Any]:
     return {"type": "Count", "session": session, **fields}
-
-
-def respond(status: int, **headers: str) -> Fault:
-    return lambda _: Response(status, {name.replace("_", "-"): it for name, it in headers.items()}, b"<html>")
 
 
 def drop_response(request: Request) -> None:
@@ -63,29 +52,11 @@ def end_wait_early(request: Request) -> Response:
     return request.forward()
 
 
-class Clients(unittest.TestCase):
-    maxDiff = 2000
-
+class Clients(ClientTestCase):
     @classmethod
     def setUpClass(cls) -> None:
-        cls.host = Host(Path(cls.enterClassContext(tempfile.TemporaryDirectory())))
-        cls.addClassCleanup(cls.host.kill)
-        cls.host.start()
-        entities = [f"--entity={name}" for name in ("orders", "no-inbox", "windowed", "small", "unread", ODD_ENTITY)]
-        cls.token = cls.host.command("token", "create", "shop", "--role=app", *entities)["token"]
-        cls.clients = []
-        for name, command in ADAPTERS.items():
-            cls.clients.append(Client(name, command, f"http://{cls.host.address}", cls.token))
-            cls.addClassCleanup(cls.clients[-1].kill)
-
-    def error_of(self, result: Future[Any], name: str | None, **expected: Any) -> dict[str, Any]:
-        with self.assertRaises(ClientError) as raised:
-            result.result(LIMIT)
-        fields = raised.exception.fields
-        self.assertNotIn(self.token, json.dumps(fields))
-        expected |= {"error": name} if name else {}
-        self.assertEqual({key: fields.get(key) for key in expected}, expected, fields["dump"])
-        return fields
+        host = Host(Path(cls.enterClassContext(tempfile.TemporaryDirectory())))
+        cls.start_clients(host, "orders", "no-inbox", "windowed", "small", "unread", ODD_ENTITY)
 
     def counted(
         self, client: Client, session: str, entity: str = "orders", endpoint: str | None = None

@@ -50,6 +50,29 @@ public sealed record CallOptions : RequestOptions
     public string? Endpoint { get; init; }
 }
 
+/// <summary>For a watch, <see cref="RequestOptions.Timeout"/> is the deadline of the first reply.</summary>
+public sealed record WatchOptions : RequestOptions
+{
+    /// <summary>How long to retry in each later outage. It may be infinite. Default: 5 minutes.</summary>
+    public TimeSpan RetryFor { get; init; } = TimeSpan.FromMinutes(5);
+}
+
+/// <summary>A request to cancel the workflows of a session.</summary>
+public sealed record WorkflowCancellation(string Session)
+{
+    /// <summary>The type of the workflow to cancel. Default: all of the session's.</summary>
+    public string? Workflow { get; init; }
+
+    /// <summary>The text that the workflow and its caller get.</summary>
+    public string? Reason { get; init; }
+
+    /// <summary>Ends the workflow at once, without compensation.</summary>
+    public bool Force { get; init; }
+
+    /// <summary>The id of the cancellation's message. Default: a new GUID.</summary>
+    public string? Id { get; init; }
+}
+
 /// <summary>Identifies a call that the host has stored.</summary>
 public sealed record CallReference(string Entity, string MessageId, string? Endpoint = null)
 {

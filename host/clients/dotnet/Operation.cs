@@ -11,10 +11,23 @@ internal sealed record Request(HttpMethod Method, string Route, string Name, par
     public byte[]? Body { get; init; }
     public string? ContentType { get; init; }
     public string? IdempotencyKey { get; init; }
+    public string? IfNoneMatch { get; init; }
+
+    /// <summary>For a call: the host responds once the message is stored.</summary>
+    public bool SkipsWait { get; init; }
+
+    /// <summary>
+    /// The host holds the first attempt until the answer changes, and the timeout starts when that attempt fails. The
+    /// retries are not held, so that a recovery shows at once.
+    /// </summary>
+    public bool IsLongPoll { get; init; }
 }
 
 internal sealed record Response(int Status, Reply Content)
 {
+    public string? ETag { get; init; }
+    public bool HasMessageId { get; init; }
+
     /// <summary>A member of the body, or null. A proxy's error page has none.</summary>
     public string? Member(string name)
     {
@@ -37,6 +50,9 @@ internal sealed partial class Operation(
     HttpClient http, string url, string token, TimeSpan timeout, string? traceParent, string[] messageIds,
     CancellationToken cancellation)
 {
+    public const double FirstBackoffMs = 100;
+    public const double MaxBackoffMs = 5000;
+
     // An earlier attempt with the same Idempotency-Key is still running.
     private const string KeyInUse = "SPR0217";
     // Longer waits take several requests, so that proxies do not close an idle connection.
@@ -44,7 +60,7 @@ internal sealed partial class Operation(
     // Replaces a connection whose peer has vanished.
     private const double MaxAttemptMs = 60_000;
 
-    private readonly long started = Stopwatch.GetTimestamp();
+    private long started = Stopwatch.GetTimestamp();
     private bool maybeStored;
     private bool hasReportedRepeat;
 
@@ -55,7 +71,7 @@ internal sealed partial class Operation(
     /// <summary>How long the host may wait, so that its "pending" response arrives before the deadline.</summary>
     public double WaitMs => RemainingMs - Math.Min(1000, timeout.TotalMilliseconds / 5);
 
-    /// <summary>Returns a successful response.</summary>
+    /// <summary>Returns a successful response, or 304 for a conditional request.</summary>
     public async Task<Response> RunAsync(Request request, double delayMs = 0)
     {
         if (request.Name is null or "" or "." or "..")
@@ -64,12 +80,17 @@ internal sealed partial class Operation(
         }
         try
         {
-            for (var backoffMs = 100.0; ; backoffMs = Math.Min(5000, backoffMs * 2))
+            for (var backoffMs = FirstBackoffMs; ; backoffMs = Math.Min(MaxBackoffMs, backoffMs * 2))
             {
                 await Task.Delay(TimeSpan.FromMilliseconds(delayMs), cancellation).ConfigureAwait(false);
                 var (response, error, retryAfterMs) = await AttemptAsync(request).ConfigureAwait(false);
                 if (response is not null) return response;
-                delayMs = retryAfterMs + backoffMs * (0.5 + Random.Shared.NextDouble() / 2);
+                if (request.IsLongPoll)
+                {
+                    request = request with { IsLongPoll = false };
+                    started = Stopwatch.GetTimestamp();
+                }
+                delayMs = retryAfterMs + WithJitter(backoffMs);
                 if (delayMs >= RemainingMs) throw error!;
             }
         }
@@ -78,6 +99,8 @@ internal sealed partial class Operation(
             throw new SpragCanceledException(messageIds, cancellation);
         }
     }
+
+    public static double WithJitter(double backoffMs) => backoffMs * (0.5 + Random.Shared.NextDouble() / 2);
 
     /// <summary>The error for a response that does not have the API's form.</summary>
     public SpragException Unexpected(int status)
@@ -91,7 +114,8 @@ internal sealed partial class Operation(
     {
         using var message = CreateMessage(request);
         using var attempt = CancellationTokenSource.CreateLinkedTokenSource(cancellation);
-        attempt.CancelAfter(TimeSpan.FromMilliseconds(Math.Clamp(RemainingMs, 1, MaxAttemptMs)));
+        var limitMs = request.IsLongPoll ? MaxAttemptMs : Math.Clamp(RemainingMs, 1, MaxAttemptMs);
+        attempt.CancelAfter(TimeSpan.FromMilliseconds(limitMs));
         try
         {
             using var received = await http.SendAsync(message, attempt.Token).ConfigureAwait(false);
@@ -105,11 +129,16 @@ internal sealed partial class Operation(
             var response = new Response(status, new Reply(
                 replyType is null ? null : Uri.UnescapeDataString(replyType),
                 hasType ? contentType.ToString() : null,
-                body));
+                body))
+            {
+                ETag = received.Headers.NonValidated.TryGetValues("ETag", out var etag) ? etag.ToString() : null,
+                HasMessageId = received.Headers.Contains("Sprag-Message-Id"),
+            };
             // 507 is a full queue.
-            maybeStored |= received.Headers.Contains("Sprag-Message-Id") || status is >= 500 and not 507;
+            maybeStored |= response.HasMessageId || status is >= 500 and not 507;
             ReportRepeat(received.Headers);
             if (received.IsSuccessStatusCode) return (response, null, 0);
+            if (status == 304 && request.IfNoneMatch is not null) return (response, null, 0);
 
             var (code, detail) = (response.Member("code"), response.Member("detail"));
             if (status == 422 && response.Member("kind") is { } kind)
@@ -156,8 +185,10 @@ internal sealed partial class Operation(
 
     private HttpRequestMessage CreateMessage(Request request)
     {
-        var wait = request.Route == "call" ? $"{(int)Math.Ceiling(Math.Clamp(WaitMs, 1, MaxWaitMs))}ms" : null;
-        var search = string.Join('&', request.Query.Append((Key: "timeout", Value: wait))
+        var callWait = request.SkipsWait ? "0s" : $"{(int)Math.Ceiling(Math.Clamp(WaitMs, 1, MaxWaitMs))}ms";
+        var search = string.Join('&', request.Query
+            .Append((Key: "timeout", Value: request.Route == "call" ? callWait : null))
+            .Append((Key: "wait", Value: request.IsLongPoll ? $"{(int)MaxWaitMs}ms" : null))
             .Where(field => field.Value is not null)
             .Select(field => $"{field.Key}={Uri.EscapeDataString(ExactJson.RequireWellFormed(field.Value!))}"));
         var path = $"{url}/api/{request.Route}/{Uri.EscapeDataString(request.Name)}";
@@ -165,6 +196,7 @@ internal sealed partial class Operation(
         message.Headers.Authorization = new("Bearer", token);
         if (traceParent is not null) message.Headers.Add("traceparent", Checked("traceparent", traceParent));
         if (request.IdempotencyKey is { } key) message.Headers.Add("Idempotency-Key", key);
+        if (request.IfNoneMatch is { } etag) message.Headers.TryAddWithoutValidation("If-None-Match", etag);
         if (request.Method == HttpMethod.Post) message.Content = new ByteArrayContent(request.Body ?? []);
         if (request.ContentType is { } type)
         {

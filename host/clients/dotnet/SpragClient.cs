@@ -81,8 +81,7 @@ public sealed class SpragClient
     {
         var call = new CallReference(entity, message.Id ?? NewId(), options?.Endpoint);
         var operation = Start(options, [call.MessageId], cancellationToken);
-        var request = ToRequest("call", entity, message,
-            ("id", call.MessageId), ("endpoint", call.Endpoint), ("correlation_id", message.CorrelationId));
+        var request = CallRequest(call, message);
         return await AwaitAnswerAsync(operation, call, request, whileDelayed: false).ConfigureAwait(false);
     }
 
@@ -122,16 +121,102 @@ public sealed class SpragClient
         CancellationToken cancellationToken = default) =>
         Parse<TReply>(await QueryAsync(endpoint, message, options, cancellationToken).ConfigureAwait(false), []);
 
+    /// <summary>Yields a query's current reply, and then each changed one. The message needs a session.</summary>
+    public async IAsyncEnumerable<Reply?> WatchAsync(
+        string endpoint, Message message, WatchOptions? options = null,
+        [EnumeratorCancellation] CancellationToken cancellationToken = default)
+    {
+        options ??= new();
+        var later = options with { Timeout = CheckTimeout(options.RetryFor) };
+        var request = ToRequest("query", endpoint, RequireSession(message));
+        var watcher = new Watcher(url, request, isFirst => Start(isFirst ? options : later, [], cancellationToken));
+        while (true) yield return ToReply(await watcher.NextAsync().ConfigureAwait(false));
+    }
+
+    /// <inheritdoc cref="WatchAsync"/>
+    public async IAsyncEnumerable<TReply?> WatchAsync<TReply>(
+        string endpoint, Message message, WatchOptions? options = null,
+        [EnumeratorCancellation] CancellationToken cancellationToken = default)
+    {
+        await foreach (var reply in WatchAsync(endpoint, message, options, cancellationToken).ConfigureAwait(false))
+        {
+            yield return Parse<TReply>(reply, []);
+        }
+    }
+
+    /// <summary>
+    /// Stores a workflow's start. A refusal that is not known yet is thrown by <see cref="AwaitWorkflowAsync"/>.
+    /// </summary>
+    public async Task<CallReference> StartWorkflowAsync(
+        string entity, Message message, CallOptions? options = null, CancellationToken cancellationToken = default)
+    {
+        var call = new CallReference(entity, message.Id ?? NewId(), options?.Endpoint);
+        var operation = Start(options, [call.MessageId], cancellationToken);
+        var request = CallRequest(call, RequireSession(message)) with { SkipsWait = true };
+        var response = await operation.RunAsync(request).ConfigureAwait(false);
+        if (response.Status == 202) return ReadAccepted(operation, call, response).Call;
+        return response.HasMessageId ? call : throw operation.Unexpected(response.Status);
+    }
+
+    /// <summary>Stores a signal for the workflows of the message's session, and returns its id.</summary>
+    public async Task<string> SignalWorkflowAsync(
+        string entity, Message message, RequestOptions? options = null,
+        CancellationToken cancellationToken = default) =>
+        await SendAsync(entity, RequireSession(message), options, cancellationToken).ConfigureAwait(false);
+
+    /// <summary>Stores a cancellation for the workflows of a session, and returns its id.</summary>
+    public async Task<string> CancelWorkflowAsync(
+        string entity, WorkflowCancellation cancellation, RequestOptions? options = null,
+        CancellationToken cancellationToken = default)
+    {
+        // The application's JsonOptions could rename these members.
+        var body = JsonSerializer.Serialize(
+            new { workflow = cancellation.Workflow, reason = cancellation.Reason, force = cancellation.Force }, Wire);
+        var message = new Message("sprag.CancelWorkflow", body)
+        {
+            Session = cancellation.Session,
+            Id = cancellation.Id,
+            ContentType = "application/json",
+        };
+        return await SignalWorkflowAsync(entity, message, options, cancellationToken).ConfigureAwait(false);
+    }
+
+    /// <summary>Waits for a workflow's result. Without a timeout in the options, it waits indefinitely.</summary>
+    public Task<Reply?> AwaitWorkflowAsync(
+        CallReference start, RequestOptions? options = null, CancellationToken cancellationToken = default) =>
+        WaitAsync(start, WithoutDefaultTimeout(options), cancellationToken);
+
+    /// <inheritdoc cref="AwaitWorkflowAsync"/>
+    public Task<TResult?> AwaitWorkflowAsync<TResult>(
+        CallReference start, RequestOptions? options = null, CancellationToken cancellationToken = default) =>
+        WaitAsync<TResult>(start, WithoutDefaultTimeout(options), cancellationToken);
+
+    private static RequestOptions WithoutDefaultTimeout(RequestOptions? options) =>
+        (options ?? new()) with { Timeout = options?.Timeout ?? System.Threading.Timeout.InfiniteTimeSpan };
+
+    private static Message RequireSession(Message message) => string.IsNullOrEmpty(message.Session)
+        ? throw new ArgumentException("Session is required for a watch or a workflow")
+        : message;
+
+    private static TimeSpan CheckTimeout(TimeSpan timeout)
+    {
+        if (timeout == System.Threading.Timeout.InfiniteTimeSpan) return TimeSpan.MaxValue;
+        ArgumentOutOfRangeException.ThrowIfLessThanOrEqual(timeout, TimeSpan.Zero);
+        return timeout;
+    }
+
     private static string NewId() => Guid.NewGuid().ToString();
 
     private Operation Start(RequestOptions? options, string[] ids, CancellationToken cancellationToken)
     {
-        var timeout = options?.Timeout ?? Timeout;
-        if (timeout == System.Threading.Timeout.InfiniteTimeSpan) timeout = TimeSpan.MaxValue;
-        ArgumentOutOfRangeException.ThrowIfLessThanOrEqual(timeout, TimeSpan.Zero);
+        var timeout = CheckTimeout(options?.Timeout ?? Timeout);
         return new Operation(http, url, token, timeout, options?.TraceParent, ids, cancellationToken)
         { OnRepeat = options?.OnRepeat };
     }
+
+    private Request CallRequest(CallReference call, Message message) =>
+        ToRequest("call", call.Entity, message,
+            ("id", call.MessageId), ("endpoint", call.Endpoint), ("correlation_id", message.CorrelationId));
 
     // Builds the address itself: the host's Location lacks a proxy's path prefix.
     private static Request AnswerRequest(CallReference call) =>
@@ -144,11 +229,7 @@ public sealed class SpragClient
         var response = await operation.RunAsync(first).ConfigureAwait(false);
         while (response.Status == 202)
         {
-            var status = response.Member("status") ?? throw operation.Unexpected(response.Status);
-            var location = response.Member("location") ?? throw operation.Unexpected(response.Status);
-            var parameters = HttpUtility.ParseQueryString(location.Split('?')[^1]);
-            // On a topic, the host may have chosen the endpoint by the subscriptions' filters.
-            call = call with { Endpoint = parameters["endpoint"] ?? call.Endpoint, Request = parameters["request"] };
+            (var status, call) = ReadAccepted(operation, call, response);
             if ((status != "pending" && !whileDelayed) || operation.WaitMs <= 0)
             {
                 throw new CallPendingException(status, call) { MessageIds = [call.MessageId], HttpStatus = 202 };
@@ -158,6 +239,17 @@ public sealed class SpragClient
             response = await operation.RunAsync(AnswerRequest(call), pauseMs).ConfigureAwait(false);
         }
         return ToReply(response);
+    }
+
+    private static (string Status, CallReference Call) ReadAccepted(
+        Operation operation, CallReference call, Response response)
+    {
+        var status = response.Member("status") ?? throw operation.Unexpected(response.Status);
+        var location = response.Member("location") ?? throw operation.Unexpected(response.Status);
+        var parameters = HttpUtility.ParseQueryString(location.Split('?')[^1]);
+        // On a topic, the host may have chosen the endpoint by the subscriptions' filters.
+        var endpoint = parameters["endpoint"] ?? call.Endpoint;
+        return (status, call with { Endpoint = endpoint, Request = parameters["request"] });
     }
 
     private static Reply? ToReply(Response response) => response.Status == 204 ? null : response.Content;

@@ -103,7 +103,8 @@ class Watcher {
     try {
       response = await operation.request("POST", "query", this.#endpoint, { ...this.#request, headers, longPoll });
     } catch (cause) {
-      if (!(cause instanceof SpragError && cause.httpStatus === 400 && cause.message.includes("`wait`"))) throw cause;
+      const isRejected = cause instanceof SpragError && cause.httpStatus === 400;
+      if (!isRejected || !cause.message.includes("unknown field `wait`")) throw cause;
       throw new SpragError(`${cause.message}; ${REQUIREMENT}`, { httpStatus: 400, code: cause.code, cause });
     }
     if (response.status === 304) return response;

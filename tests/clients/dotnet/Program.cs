@@ -63,7 +63,7 @@ async Task<object?> RunAsync(Command command, CancellationToken cancellation)
     var options = new CallOptions
     {
         OnRepeat = repeat => repeats.Add(repeat.BodyDiffers),
-        Timeout = TimeSpan.FromMilliseconds(command.Timeout),
+        Timeout = command.Timeout is { } timeout ? TimeSpan.FromMilliseconds(timeout) : null,
         TraceParent = command.Traceparent,
         Endpoint = command.Endpoint,
     };
@@ -77,6 +77,15 @@ async Task<object?> RunAsync(Command command, CancellationToken cancellation)
         var body = await client.CallAsync<JsonElement>(entity, messages[0], options, cancellation);
         return (await client.CallAsync(entity, messages[0] with { Body = body }, options, cancellation))!.Text;
     }
+    if (command.Method == "watch")
+    {
+        var watch = new WatchOptions { Timeout = options.Timeout };
+        if (command.RetryFor is { } retryFor) watch = watch with { RetryFor = TimeSpan.FromMilliseconds(retryFor) };
+        await (command.Raw
+            ? PrintItemsAsync(command, client.WatchAsync(entity, messages[0], watch), Describe, cancellation)
+            : PrintItemsAsync(command, client.WatchAsync<object>(entity, messages[0], watch), it => it, cancellation));
+        return null;
+    }
     return (command.Method, command.Raw) switch
     {
         ("inspect", _) => client.ToString(),
@@ -88,8 +97,24 @@ async Task<object?> RunAsync(Command command, CancellationToken cancellation)
         ("wait", true) => Describe(await client.WaitAsync(call, options, cancellation)),
         ("query", false) => await client.QueryAsync<JsonElement?>(entity, messages[0], options, cancellation),
         ("query", true) => Describe(await client.QueryAsync(entity, messages[0], options, cancellation)),
+        ("startWorkflow", _) => await client.StartWorkflowAsync(entity, messages[0], options, cancellation),
+        ("signalWorkflow", _) => await client.SignalWorkflowAsync(entity, messages[0], options, cancellation),
+        ("cancelWorkflow", _) => await client.CancelWorkflowAsync(entity, command.Cancellation!, options, cancellation),
+        ("awaitWorkflow", false) => await client.AwaitWorkflowAsync<JsonElement?>(call, options, cancellation),
+        ("awaitWorkflow", true) => Describe(await client.AwaitWorkflowAsync(call, options, cancellation)),
         _ => throw new InvalidOperationException($"unknown method {command.Method}"),
     };
+}
+
+async Task PrintItemsAsync<T>(
+    Command command, IAsyncEnumerable<T> replies, Func<T, object?> describe, CancellationToken cancellation)
+{
+    var count = 0;
+    await foreach (var reply in replies.WithCancellation(cancellation))
+    {
+        Console.WriteLine(JsonSerializer.Serialize(new { command.Tag, Item = describe(reply) }, json));
+        if (++count == command.Count) break;
+    }
 }
 
 SpragClient Connect(Command command)
@@ -141,8 +166,8 @@ static object? Describe(Reply? reply) =>
 
 sealed record Command(
     int Tag, string Method, Uri Url, string Token, string Entity, Fields[] Messages, string? Id, string? Endpoint,
-    bool Raw, bool Inject, double Timeout, string? Traceparent, Dictionary<string, string>? Env, string? InjectProxy,
-    string[]? Addresses);
+    bool Raw, bool Inject, double? Timeout, string? Traceparent, Dictionary<string, string>? Env, string? InjectProxy,
+    string[]? Addresses, int? Count, double? RetryFor, WorkflowCancellation? Cancellation);
 
 sealed class Money(int cents)
 {

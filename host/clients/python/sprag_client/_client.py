@@ -1,15 +1,17 @@
 """The synchronous and the asynchronous client."""
 
 import asyncio
+import math
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import AsyncGenerator, Callable, Generator, Iterable
 from typing import Self, TypedDict, TypeVar, Unpack
 
 import httpx
 
-from ._protocol import Connection, Operation, Steps
+from ._protocol import Connection, Operation, Steps, require_session, to_cancellation
 from ._transport import check_client, create_async_client, create_client
 from ._types import CallReference, Message, Repeat, Reply
+from ._watch import DEFAULT_RETRY_FOR, Watcher
 
 T = TypeVar("T")
 
@@ -22,7 +24,7 @@ class Options(TypedDict, total=False):
     traceparent: str | None
     """W3C trace context of the caller."""
     on_repeat: Callable[[Repeat], object] | None
-    """For `call` and `wait`: runs before the result if that belongs to an earlier request with the same id."""
+    """For calls and waits: runs before the result if that belongs to an earlier request with the same id."""
 
 
 class Sprag:
@@ -56,6 +58,52 @@ class Sprag:
     def query(self, endpoint: str, message: Message, **options: Unpack[Options]) -> Reply:
         """Runs a read-only handler on committed state."""
         return self._run(Operation(self._connection, **options).query(endpoint, message))
+
+    def watch(
+        self, endpoint: str, message: Message, *, retry_for: float = DEFAULT_RETRY_FOR, **options: Unpack[Options]
+    ) -> Generator[Reply, None, None]:
+        """Yields a query's current reply, and then each changed one.
+
+        `timeout` applies to the first reply. Each later outage is retried for `retry_for` seconds.
+        """
+        watcher = Watcher(
+            self._connection, endpoint, message, retry_for, options.get("timeout"), options.get("traceparent")
+        )
+        while True:
+            yield self._run(watcher.next_reply())
+
+    def start_workflow(
+        self, entity: str, message: Message, *, endpoint: str | None = None, **options: Unpack[Options]
+    ) -> CallReference:
+        """Stores a workflow's start. A refusal that is not known yet is raised by `await_workflow`."""
+        return self._run(Operation(self._connection, **options).start_workflow(entity, message, endpoint))
+
+    def signal_workflow(self, entity: str, message: Message, **options: Unpack[Options]) -> str:
+        """Stores a signal for the workflows of the message's session, and returns its id."""
+        return self.send(entity, require_session(message), **options)
+
+    def cancel_workflow(
+        self,
+        entity: str,
+        session: str,
+        *,
+        workflow: str | None = None,
+        reason: str | None = None,
+        force: bool = False,
+        id: str | None = None,
+        **options: Unpack[Options],
+    ) -> str:
+        """Stores a cancellation, and returns its id.
+
+        `workflow` is the type to cancel, by default all of the session's. `force` ends it without compensation.
+        """
+        return self.signal_workflow(entity, to_cancellation(session, workflow, reason, force, id), **options)
+
+    def await_workflow(self, start: CallReference, **options: Unpack[Options]) -> Reply:
+        """Waits for a workflow's result. Without a `timeout`, it waits and retries indefinitely."""
+        if options.get("timeout") is None:
+            options["timeout"] = math.inf
+        return self.wait(start, **options)
 
     def close(self) -> None:
         """Closes the connections, unless the caller passed `http`."""
@@ -117,6 +165,52 @@ class AsyncSprag:
     async def query(self, endpoint: str, message: Message, **options: Unpack[Options]) -> Reply:
         """Runs a read-only handler on committed state."""
         return await self._run(Operation(self._connection, **options).query(endpoint, message))
+
+    async def watch(
+        self, endpoint: str, message: Message, *, retry_for: float = DEFAULT_RETRY_FOR, **options: Unpack[Options]
+    ) -> AsyncGenerator[Reply, None]:
+        """Yields a query's current reply, and then each changed one.
+
+        `timeout` applies to the first reply. Each later outage is retried for `retry_for` seconds.
+        """
+        watcher = Watcher(
+            self._connection, endpoint, message, retry_for, options.get("timeout"), options.get("traceparent")
+        )
+        while True:
+            yield await self._run(watcher.next_reply())
+
+    async def start_workflow(
+        self, entity: str, message: Message, *, endpoint: str | None = None, **options: Unpack[Options]
+    ) -> CallReference:
+        """Stores a workflow's start. A refusal that is not known yet is raised by `await_workflow`."""
+        return await self._run(Operation(self._connection, **options).start_workflow(entity, message, endpoint))
+
+    async def signal_workflow(self, entity: str, message: Message, **options: Unpack[Options]) -> str:
+        """Stores a signal for the workflows of the message's session, and returns its id."""
+        return await self.send(entity, require_session(message), **options)
+
+    async def cancel_workflow(
+        self,
+        entity: str,
+        session: str,
+        *,
+        workflow: str | None = None,
+        reason: str | None = None,
+        force: bool = False,
+        id: str | None = None,
+        **options: Unpack[Options],
+    ) -> str:
+        """Stores a cancellation, and returns its id.
+
+        `workflow` is the type to cancel, by default all of the session's. `force` ends it without compensation.
+        """
+        return await self.signal_workflow(entity, to_cancellation(session, workflow, reason, force, id), **options)
+
+    async def await_workflow(self, start: CallReference, **options: Unpack[Options]) -> Reply:
+        """Waits for a workflow's result. Without a `timeout`, it waits and retries indefinitely."""
+        if options.get("timeout") is None:
+            options["timeout"] = math.inf
+        return await self.wait(start, **options)
 
     async def aclose(self) -> None:
         """Closes the connections, unless the caller passed `http`."""

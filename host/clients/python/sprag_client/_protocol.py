@@ -18,7 +18,17 @@ from urllib.parse import quote, unquote, urlencode
 import httpx
 
 from ._json import dumps
-from ._types import CallFailed, CallPending, CallReference, Message, OutcomeUnknown, Repeat, Reply, SpragError
+from ._types import (
+    CallFailed,
+    CallPending,
+    CallReference,
+    Message,
+    OutcomeUnknown,
+    PendingStatus,
+    Repeat,
+    Reply,
+    SpragError,
+)
 
 # 507 is a full queue.
 RETRIED_STATUSES = {429, 502, 503, 504, 507}
@@ -28,6 +38,8 @@ KEY_IN_USE = "SPR0217"
 MAX_WAIT = 30.0
 # Replaces a connection whose peer has vanished.
 MAX_ATTEMPT = 60.0
+FIRST_BACKOFF = 0.1
+MAX_BACKOFF = 5.0
 ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"))
 
 Fields = Mapping[str, str | None]
@@ -78,6 +90,7 @@ class Operation:
         self.connection = connection
         self.traceparent = traceparent
         self.on_repeat = on_repeat
+        self.timeout = timeout
         self.deadline = time.monotonic() + timeout
         # Leaves time for the host's "pending" response to arrive before the deadline.
         self.wait_until = self.deadline - min(1, timeout / 5)
@@ -96,10 +109,17 @@ class Operation:
 
     def call(self, entity: str, message: Message, endpoint: str | None) -> Steps[Reply]:
         call = CallReference(entity, id_of(message), endpoint)
-        self.message_ids = [call.message_id]
-        query = {"id": call.message_id, "endpoint": endpoint, "correlation_id": message.correlation_id}
-        response = yield from self.post("call", entity, message, query)
+        response = yield from self.post_call(call, message)
         return (yield from self.await_answer(call, response, while_delayed=False))
+
+    def start_workflow(self, entity: str, message: Message, endpoint: str | None) -> Steps[CallReference]:
+        call = CallReference(entity, id_of(require_session(message)), endpoint)
+        response = yield from self.post_call(call, message, timeout="0s")
+        if response.status_code == 202:
+            return self.read_accepted(call, response)[1]
+        if "sprag-message-id" not in response.headers:
+            raise self.unexpected(response)
+        return call
 
     def wait(self, call: CallReference) -> Steps[Reply]:
         self.message_ids = [call.message_id]
@@ -107,44 +127,58 @@ class Operation:
         return (yield from self.await_answer(call, response, while_delayed=True))
 
     def query(self, endpoint: str, message: Message) -> Steps[Reply]:
-        return to_reply((yield from self.post("query", endpoint, message, {})))
+        return to_reply((yield from self.request("POST", "query", endpoint, *to_request("query", message))))
 
     def await_answer(self, call: CallReference, response: httpx.Response, while_delayed: bool) -> Steps[Reply]:
         while response.status_code == 202:
-            accepted = parse_object(response)
-            status, location = accepted.get("status"), accepted.get("location")
-            if status is None or location is None:
-                raise self.unexpected(response)
-            parameters = httpx.URL(location).params
-            # On a topic, the host may have chosen the endpoint by the subscriptions' filters.
-            call = replace(call, endpoint=parameters.get("endpoint", call.endpoint), request=parameters.get("request"))
+            status, call = self.read_accepted(call, response)
             if (status != "pending" and not while_delayed) or time.monotonic() >= self.wait_until:
                 raise CallPending(status, call)
             # A host that is stopping ends each wait immediately.
             response = yield from self.get_answer(call, max(0, min(0.1, self.wait_until - time.monotonic())))
         return to_reply(response)
 
+    def read_accepted(self, call: CallReference, response: httpx.Response) -> tuple[PendingStatus, CallReference]:
+        accepted = parse_object(response)
+        status, location = accepted.get("status"), accepted.get("location")
+        if status is None or location is None:
+            raise self.unexpected(response)
+        parameters = httpx.URL(location).params
+        # On a topic, the host may have chosen the endpoint by the subscriptions' filters.
+        endpoint = parameters.get("endpoint", call.endpoint)
+        return status, replace(call, endpoint=endpoint, request=parameters.get("request"))
+
     def get_answer(self, call: CallReference, delay: float = 0) -> Steps[httpx.Response]:
         # Builds the address itself: the host's `Location` lacks a proxy's path prefix.
         query = {"id": call.message_id, "endpoint": call.endpoint, "request": call.request}
         return self.request("GET", "call", call.entity, query, {}, None, delay)
 
-    def post(self, route: str, name: str, message: Message, query: Fields) -> Steps[httpx.Response]:
-        if message.at is not None or message.ttl is not None:
-            raise ValueError(f"a {route} cannot have `at` or `ttl`; use send")
-        body, content_type = encode_body(message)
-        headers = to_json(dict(message.headers)) if message.headers else None
-        query = {"type": message.type, "session": message.session, "headers": headers, **query}
-        content = body.encode() if isinstance(body, str) else body
-        return self.request("POST", route, name, query, {"content-type": content_type}, content)
+    def post_call(self, call: CallReference, message: Message, timeout: str | None = None) -> Steps[httpx.Response]:
+        self.message_ids = [call.message_id]
+        query, headers, body = to_request("call", message)
+        ids = {"id": call.message_id, "endpoint": call.endpoint, "correlation_id": message.correlation_id}
+        return self.request("POST", "call", call.entity, {**query, **ids, "timeout": timeout}, headers, body)
 
     def request(
-        self, method: str, route: str, name: str, query: Fields, headers: Fields, body: bytes | None, delay: float = 0
+        self,
+        method: str,
+        route: str,
+        name: str,
+        query: Fields,
+        headers: Fields,
+        body: bytes | None,
+        delay: float = 0,
+        *,
+        long_poll: bool = False,
     ) -> Steps[httpx.Response]:
-        """Returns a successful response."""
+        """Returns a successful response, or 304 for a conditional request.
+
+        With `long_poll`, the host holds the first attempt until the answer changes, and the timeout starts when that
+        attempt fails. The retries are not held, so that a recovery shows at once.
+        """
         if name in ("", ".", ".."):
             raise ValueError(f"invalid entity or endpoint {name!r}")
-        base, backoff = self.connection.url, 0.1
+        base, backoff = self.connection.url, FIRST_BACKOFF
         headers = present({**headers, "traceparent": self.traceparent})
         for header, value in headers.items():
             if not re.fullmatch("[!-~]([ -~]*[!-~])?", value):
@@ -152,15 +186,22 @@ class Operation:
         headers["authorization"] = self.connection.authorization
         while True:
             start = time.monotonic() + delay
+            parameters = present(query)
             if route == "call":
-                query = {**query, "timeout": f"{max(1, math.ceil(min(MAX_WAIT, self.wait_until - start) * 1000))}ms"}
-            search = urlencode(present(query), quote_via=quote)
+                wait_ms = max(1, math.ceil(min(MAX_WAIT, self.wait_until - start) * 1000))
+                parameters.setdefault("timeout", f"{wait_ms}ms")
+            if long_poll:
+                parameters["wait"] = f"{MAX_WAIT * 1000:.0f}ms"
+            search = urlencode(parameters, quote_via=quote)
             url = f"{base}/api/{route}/{quote(name, safe='')}{search and '?'}{search}"
-            timeout = max(0.001, min(MAX_ATTEMPT, self.deadline - start))
+            timeout = MAX_ATTEMPT if long_poll else max(0.001, min(MAX_ATTEMPT, self.deadline - start))
             request = {"method": method, "url": url, "headers": headers, "content": body, "timeout": timeout}
             response = yield Attempt(delay, timeout, request | {"follow_redirects": False})
+            if long_poll:
+                long_poll = False
+                self.deadline = time.monotonic() + self.timeout
 
-            delay, backoff = backoff * random.uniform(0.5, 1), min(5.0, backoff * 2)
+            delay, backoff = backoff * random.uniform(0.5, 1), min(MAX_BACKOFF, backoff * 2)
             if isinstance(response, Exception):
                 if reason := refusal(response):
                     raise self.error(f"cannot connect to {base}: {reason}") from response
@@ -171,7 +212,7 @@ class Operation:
                 status = response.status_code
                 self.maybe_stored |= "sprag-message-id" in response.headers or (status >= 500 and status != 507)
                 self.report_repeat(response.headers)
-                if response.is_success:
+                if response.is_success or (status == 304 and "if-none-match" in headers):
                     return response
                 problem = parse_object(response)
                 code, detail = problem.get("code"), problem.get("detail")
@@ -215,6 +256,17 @@ def id_of(message: Message) -> str:
     return str(uuid.uuid4() if message.id is None else message.id)
 
 
+def require_session(message: Message) -> Message:
+    if not message.session:
+        raise ValueError("session is required for a watch or a workflow")
+    return message
+
+
+def to_cancellation(session: str, workflow: str | None, reason: str | None, force: bool, id: str | None) -> Message:
+    body = present({"workflow": workflow, "reason": reason, "force": force})
+    return Message("sprag.CancelWorkflow", body, session=session, id=id)
+
+
 def present(fields: Mapping[str, T | None]) -> dict[str, T]:
     return {name: value for name, value in fields.items() if value is not None}
 
@@ -232,6 +284,16 @@ def encode_body(message: Message) -> tuple[str | bytes | None, str | None]:
     if isinstance(body, bytes | bytearray | memoryview):
         return bytes(body), content_type or "application/octet-stream"
     return to_json(body), content_type or "application/json"
+
+
+def to_request(route: str, message: Message) -> tuple[Fields, Fields, bytes | None]:
+    """The parameters, the headers and the body of a call or a query."""
+    if message.at is not None or message.ttl is not None:
+        raise ValueError(f"a {route} cannot have `at` or `ttl`; use send")
+    body, content_type = encode_body(message)
+    headers = to_json(dict(message.headers)) if message.headers else None
+    query = {"type": message.type, "session": message.session, "headers": headers}
+    return query, {"content-type": content_type}, body.encode() if isinstance(body, str) else body
 
 
 def to_record(message: Message) -> dict[str, Any]:

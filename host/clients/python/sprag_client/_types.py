@@ -32,7 +32,7 @@ class Message:
 
 @dataclass(frozen=True)
 class Reply:
-    """The handler's reply. If it did not reply, `type` is None and `body` is empty."""
+    """The handler's reply. If it did not reply, `type` is None and `body` is empty. A workflow's result has no type."""
 
     type: str | None
     content_type: str | None
