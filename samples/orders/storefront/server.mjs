@@ -76,8 +76,16 @@ function toView(progress) {
     stage: progress?.status?.stage,
     missing: progress?.status?.missing ?? [],
     tracking: progress?.output?.tracking ?? [],
-    reason: progress?.output?.reason,
+    reason: toCustomerReason(progress?.output?.reason),
   };
+}
+
+/** The error of a step or a call names the provider's address. @param {string | undefined} reason */
+function toCustomerReason(reason) {
+  if (reason?.startsWith("step charge card")) return "the card was declined";
+  if (reason?.startsWith("step ")) return "the items could not be reserved";
+  if (reason?.startsWith("call ")) return "the carrier could not ship the order";
+  return reason;
 }
 
 /** @param {IncomingMessage} request @param {ServerResponse} response */
