@@ -98,7 +98,7 @@ export function actions(world) {
     await host.send("work", message("c1", "cora", "ok"));
     await host.outcome("c1", "completed");
     const page = await event(world, "c1");
-    await page.getByText("keep_bodies = true").waitFor();
+    await page.locator(".empty").getByText("keep_bodies = true").waitFor();
     await press(page, "Run with a new body");
     await page.getByRole("dialog").getByText("no longer stored").waitFor();
     await confirm(page, "Run again", { Body: "ok" });

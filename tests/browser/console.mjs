@@ -6,6 +6,7 @@ import { actions } from "./actions.mjs";
 import { call } from "./call.mjs";
 import { flows } from "./flows.mjs";
 import { HANG_GUARD, Host, browse } from "./host.mjs";
+import { orders } from "./orders.mjs";
 import { pages } from "./pages.mjs";
 import { releases } from "./releases.mjs";
 import { repair } from "./repair.mjs";
@@ -14,6 +15,7 @@ import { schedules } from "./schedules.mjs";
 import { stalls } from "./stalls.mjs";
 import { state } from "./state.mjs";
 import { storefront } from "./storefront.mjs";
+import { workflows } from "./workflows.mjs";
 
 // `bulk` is for the long list.
 const CONFIG = `
@@ -86,3 +88,5 @@ stalls(world);
 state(world);
 call(world);
 storefront(world);
+orders(world);
+workflows(world);

@@ -7,7 +7,7 @@ import { join } from "node:path";
 import { PATIENCE, QUICK_REFRESH, go, loaded, tab, test, until } from "./host.mjs";
 
 const PAGES = [
-  ["overview", "Overview"], ["live", "Live"], ["events", "Events"], ["groups", "Failed groups"], ["sessions", "Sessions"], ["waiting", "Waiting"], ["parked", "Parked"],
+  ["overview", "Overview"], ["live", "Live"], ["events", "Events"], ["groups", "Failed groups"], ["sessions", "Sessions"], ["workflows", "Workflows"], ["waiting", "Waiting"], ["parked", "Parked"],
   ["scheduled", "Scheduled"], ["dead-letters", "Dead letters"], ["call", "Call or query"], ["inbox", "Inbox"], ["outbox", "Outbox"], ["state", "State"], ["handlers", "Handlers"], ["endpoints", "Endpoints"], ["schedules", "Schedules"], ["tokens", "Tokens"], ["audit", "Audit"],
 ];
 const COUNT = Number(process.env.SPRAG_TEST_EVENTS ?? (process.env.SPRAG_SOAK ? 50_000 : 400));
@@ -62,7 +62,7 @@ export function pages(world) {
   test("empty pages say what to do", async () => {
     const { host, browser } = world;
     const page = await tab(browser, host);
-    for (const path of ["events", "groups", "sessions", "parked", "scheduled", "dead-letters", "inbox", "outbox", "state", "audit"]) {
+    for (const path of ["events", "groups", "sessions", "sessions/nobody", "workflows", "workflows/nobody", "parked", "scheduled", "dead-letters", "inbox", "outbox", "state", "audit"]) {
       await go(page, host, path);
       const note = page.locator("main .empty");
       await note.waitFor();
@@ -188,7 +188,7 @@ export function pages(world) {
   test("landmarks and names, on every page", async () => {
     const { host, browser } = world;
     const page = await tab(browser, host);
-    for (const [path, title] of [...PAGES, ["events/p2?endpoint=work", "Work · paula"], ["search?q=paula", "Search: paula"]]) {
+    for (const [path, title] of [...PAGES, ["events/p2?endpoint=work", "Work · paula"], ["sessions/paula", "Session paula"], ["search?q=paula", "Search: paula"]]) {
       await go(page, host, path);
       await page.getByRole("heading", { level: 1, name: title, exact: true }).waitFor();
       assert.equal(await page.getByRole("main").count(), 1, path);

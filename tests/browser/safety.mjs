@@ -25,7 +25,7 @@ export function safety(world) {
     const acted = await host.post("events/evil-3/skip", { endpoint: "work", reason: EVIL });
     assert.ok([200, 202].includes(acted.status), JSON.stringify(acted));
     const page = await tab(browser, host);
-    for (const path of ["overview", `events?id=evil`, `events/${encodeURIComponent(id)}?endpoint=work`, "events/evil-3?endpoint=work", "groups", "sessions", "parked", "scheduled", "inbox", "audit", "live", `search?q=${encodeURIComponent(EVIL)}`]) {
+    for (const path of ["overview", `events?id=evil`, `events/${encodeURIComponent(id)}?endpoint=work`, "events/evil-3?endpoint=work", "groups", "sessions", `sessions/${encodeURIComponent(EVIL)}`, "parked", "scheduled", "inbox", "audit", "live", `search?q=${encodeURIComponent(EVIL)}`]) {
       await go(page, host, path);
       await page.locator("main .empty, main table, main .facts").first().waitFor();
       const show = page.getByRole("button", { name: /Show the payload/ });

@@ -40,7 +40,7 @@ export function stalls(world) {
     const list = page.getByRole("list", { name: "Stalled" });
     await list.getByText(end.text).waitFor();
     const target = await list.getByRole("link", { name: session }).getAttribute("href");
-    assert.equal(new URLSearchParams(target.split("?")[1]).get("session"), session);
+    assert.equal(target, `#/sessions/${encodeURIComponent(session)}`);
     await close(page);
   });
 }

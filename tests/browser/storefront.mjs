@@ -1,24 +1,13 @@
 // The shop sample as its README runs it: a call, a query, a webhook and a schedule, from the storefront's page.
 
 import assert from "node:assert/strict";
-import { spawn } from "node:child_process";
-import { once } from "node:events";
 import { copyFileSync, readFileSync } from "node:fs";
 import { join } from "node:path";
-import { createInterface } from "node:readline";
 
 import { Host, tab, test } from "./host.mjs";
+import { LISTENERS, startServer, storefrontEnvironment } from "./samples.mjs";
 
 const shop = join(process.env.SPRAG_REPOSITORY, "samples/shop");
-const LISTENERS = `
-[embedded]
-listen = "off"
-administration = "off"
-
-[host]
-console = "127.0.0.1:0"
-applications = "127.0.0.1:0"
-`;
 
 // `edit` changes the sample's configuration.
 export function shopHost(edit = (config) => config) {
@@ -37,16 +26,12 @@ export function storefront(world) {
     );
     t.after(() => host.stop());
     await host.start();
-    const { applications } = JSON.parse(readFileSync(join(host.folder, ".sprag/host.json"), "utf8"));
-    const token = host.sprag("token", "create", "shop", "--role", "app", "--entity", "orders").stdout.trim();
-    const env = { ...process.env, SPRAG_URL: applications, SHOP_TOKEN: token, PORT: "0" };
-    const server = spawn("node", [join(shop, "storefront/server.mjs")], { env, stdio: ["ignore", "pipe", "inherit"] });
-    t.after(() => server.kill());
-    const [address] = await once(createInterface(server.stdout), "line");
+    const server = await startServer(join(shop, "storefront/server.mjs"), storefrontEnvironment(host, "SHOP_TOKEN"));
+    t.after(() => server.stop());
 
     const page = await tab(world.browser, host, { token: null });
     t.after(() => page.context().close());
-    await page.goto(address);
+    await page.goto(server.address);
     await page.getByLabel("Customer").fill("<b>Zoë & Co</b>/1+1");
     await page.getByLabel("Packets").fill("3");
     await page.getByRole("button", { name: "Place order" }).click();

@@ -18,6 +18,7 @@ export const token = {
 
 // The code of a repeat that came while the first request was still being answered.
 const UNDER_WAY = "SPR0217";
+const NOT_FOUND = "SPR0201";
 
 // `status` 0: no answer at all.
 export class ApiError extends Error {
@@ -77,6 +78,16 @@ export function search(query) {
 }
 
 export const get = async (path, query, options) => parseJson(await (await ask(path + search(query), options)).text());
+
+// Like `get`, but null if the host has no such thing.
+export async function find(path, query) {
+  try {
+    return await get(path, query);
+  } catch (error) {
+    if (error.code === NOT_FOUND) return null;
+    throw error;
+  }
+}
 
 export function randomKey() {
   return Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => byte.toString(16).padStart(2, "0")).join("");

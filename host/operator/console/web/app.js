@@ -13,9 +13,12 @@ import { overview } from "./pages/overview.js";
 import { audit, deadLetters, inbox, outbox, parked, scheduled, waiting } from "./pages/queues.js";
 import { schedules } from "./pages/schedules.js";
 import { search as searchPage } from "./pages/search.js";
+import { session } from "./pages/session.js";
 import { groups, sessions } from "./pages/sessions.js";
 import { state } from "./pages/state.js";
 import { tokens } from "./pages/tokens.js";
+import { workflow } from "./pages/workflow.js";
+import { workflows } from "./pages/workflows.js";
 
 const PAGES = [
   { path: "overview", title: "Overview", key: "o", render: overview, group: "Now" },
@@ -23,6 +26,7 @@ const PAGES = [
   { path: "events", title: "Events", key: "e", render: events, group: "Messages" },
   { path: "groups", title: "Failed groups", key: "f", render: groups },
   { path: "sessions", title: "Sessions", key: "s", render: sessions },
+  { path: "workflows", title: "Workflows", key: "k", render: workflows },
   { path: "waiting", title: "Waiting", key: "w", render: waiting },
   { path: "parked", title: "Parked", key: "p", render: parked },
   { path: "scheduled", title: "Scheduled", key: "t", render: scheduled },
@@ -37,6 +41,8 @@ const PAGES = [
   { path: "tokens", title: "Tokens", key: "y", render: tokens },
   { path: "audit", title: "Audit", key: "a", render: audit },
 ];
+// The page of one item, at `#/PATH/ID`.
+const DETAIL_PAGES = new Map(Object.entries({ events: event, handlers: handler, sessions: session, workflows: workflow }));
 const THEME = "sprag-theme";
 const TICK = 1_000;
 const EVERY = 5_000;
@@ -47,6 +53,8 @@ class Life {
   #loading = Promise.resolve();
   // Set by the page: loads what it shows, and throws when that fails. A page without one needs none.
   refresh = null;
+  // Set by a page whose refresh is expensive for the host. It then refreshes only on request.
+  manual = false;
   get over() { return this.#stop.signal.aborted; }
   get signal() { return this.#stop.signal; }
   end() { this.#stop.abort(); }
@@ -90,8 +98,8 @@ function route() {
   const [path, search] = location.hash.replace(/^#\/?/, "").split(/\?(.*)/s);
   const query = Object.fromEntries(new URLSearchParams(search ?? ""));
   const [name, ...rest] = path.split("/");
-  if (["events", "handlers"].includes(name) && rest.length) {
-    const page = { path: name, render: name === "events" ? event : handler };
+  if (DETAIL_PAGES.has(name) && rest.length) {
+    const page = { path: name, render: DETAIL_PAGES.get(name) };
     let id = rest.join("/");
     try { id = decodeURIComponent(id); } catch { /* as it is */ }
     return { page, query, id };
@@ -132,7 +140,7 @@ async function render() {
     if (mine.over) return;
     fresh(mine);
     if (!document.activeElement?.closest("main, dialog, header")) place.querySelector("h1")?.focus({ preventScroll: true });
-    if (mine.refresh) mine.follow();
+    if (mine.refresh && !mine.manual) mine.follow();
   } catch (error) {
     if (!mine.over) place.append(problem(error, render));
   } finally {
@@ -176,7 +184,7 @@ function frame() {
       h("a", { class: "brand", href: "#/overview" }, "Sprag"),
       h("form", { role: "search", "aria-label": "Events", onsubmit: (event) => { event.preventDefault(); location.hash = address("search", { q: search.value.trim() }); } }, search, h("kbd", { "aria-hidden": "true" }, "/")),
       h("div", { class: "who" },
-        h("span", { id: "fresh", class: "hint", title: "Last refresh. The page refreshes automatically." }),
+        h("span", { id: "fresh", class: "hint", title: "Last refresh" }),
         button(icon("M13.5 2v4.5H9l1.7-1.7A4 4 0 1 0 12 8h2a6 6 0 1 1-1.9-4.4z"), () => life.again(), { class: "quiet", id: "refresh", "aria-label": "Refresh this page", title: "Refresh (r)" }),
         me.name && h("span", { id: "me" }, me.name, me.role && h("span", { class: "badge plain" }, me.role), me.endpoint && h("span", { class: "hint" }, ` at ${me.endpoint}`)),
         button(icon("M8 1a7 7 0 1 0 0 14A7 7 0 0 0 8 1zm0 2v10A5 5 0 0 1 8 3z"), switchTheme, { class: "quiet", "aria-label": "Switch between dark and light", title: "Dark or light", id: "theme" }),
@@ -236,7 +244,7 @@ async function begin() {
   onSignedOut(() => signIn({ title: "Signed out", message: "The token has expired or was revoked, or the host has restarted. Sign in again." }));
   keys(PAGES, { search: () => document.querySelector("#search")?.focus(), refresh: () => life.again() });
   setInterval(tick, TICK);
-  document.addEventListener("visibilitychange", () => document.hidden || life.again());
+  document.addEventListener("visibilitychange", () => document.hidden || life.manual || life.again());
   const once = ticket();
   try {
     if (once) await redeem(once);

@@ -63,7 +63,9 @@ export const REASON = { name: "reason", label: "Reason", placeholder: "Reason fo
 export const MAY_SAY_WHY = { ...REASON, required: false };
 
 export function show(title, ...content) {
-  const dialog = h("dialog", { "aria-labelledby": "dialog-title", onclose: () => dialog.remove() },
+  // A link in the dialog leads to another page, which the dialog would cover.
+  const closeOnLink = (event) => event.target.closest("a[href]") && dialog.close();
+  const dialog = h("dialog", { "aria-labelledby": "dialog-title", onclose: () => dialog.remove(), onclick: closeOnLink },
     h("h2", { id: "dialog-title" }, title), content, h("div", { class: "buttons" }, button("Close", () => dialog.close())));
   document.body.append(dialog);
   dialog.showModal();

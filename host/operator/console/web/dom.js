@@ -73,6 +73,16 @@ export function time(at) {
   return h("time", { datetime: at, title: `${at}\n${new Date(at).toLocaleString()}` }, ago(at));
 }
 
+// The time of day, with the date unless that is today.
+export function timestamp(at) {
+  const date = new Date(at);
+  const isToday = date.toDateString() === new Date().toDateString();
+  const day = isToday ? "" : `${date.toLocaleDateString("en-GB", { day: "numeric", month: "short" })} `;
+  return h("span", { class: "when", title: at }, day, clock(at, { timeStyle: "medium" }));
+}
+
+export const timestampAndAge = (at) => h("span", {}, timestamp(at), " (", time(at), ")");
+
 export function tick() {
   for (const element of document.querySelectorAll("time[datetime]")) {
     const text = ago(element.dateTime);
@@ -108,8 +118,12 @@ const TONES = {
   live: "good", current: "good", shadow: "info", canary: "info", switching: "warn", withdrawn: "bad",
   fixed: "good", "still-fails": "bad", "gets-further": "warn", diverges: "warn", "needs-stub": "warn", broken: "bad",
   timer: "info", reply: "info", handoff: "info", "handed-off": "info", retrying: "info", pending: "info", retry: "info", "in-progress": "info",
+  failing: "bad", "try failed": "bad", waiting: "info", cancelling: "warn", "timed-out": "warn",
 };
 export const badge = (word) => (word ? h("span", { class: `badge ${TONES[word] ?? "plain"}` }, word) : text(null));
+
+// The event of a step's failed try is `completed`, because the failure was committed.
+export const outcomeWord = (event) => (event.failed_try ? "try failed" : event.outcome);
 
 export const segment = encodeURIComponent;
 
@@ -127,7 +141,7 @@ export const eventLink = (event, endpoint) =>
   event ? link(`events/${segment(event)}`, { endpoint }, idCode(event)) : text(null);
 
 const withBreaks = (parts) => parts.flatMap((part, index) => (index ? [h("wbr"), part] : [part]));
-const breakable = (value) => (isShort(value) ? h("span", { class: "when" }, value) : withBreaks(words(value)));
+export const breakable = (value) => (isShort(value) ? h("span", { class: "when" }, value) : withBreaks(words(value)));
 
 // A name that wraps between its words, with a long namespace in smaller type.
 export function longName(value) {
@@ -138,13 +152,20 @@ export function longName(value) {
 // A type, endpoint or entity in a table.
 export const short = (value) => (value ? h("span", { class: "name", title: value }, longName(value)) : text(null));
 
-export const sessionLink = (session, endpoint) =>
-  session ? h("a", { class: "name", title: session, href: address("events", { session, endpoint }) }, breakable(shortSession(session))) : text(null);
+export const sessionAddress = (session) => address(`sessions/${segment(session)}`);
+
+export const sessionLink = (session) =>
+  session ? h("a", { class: "name", title: session, href: sessionAddress(session) }, breakable(shortSession(session))) : text(null);
 
 export const button = (label, onclick, attributes) => h("button", { type: "button", onclick, ...attributes }, label);
 
 // What is known of a thing, as names and values. A pair that is missing is left out.
 export const facts = (pairs) => h("dl", { class: "facts" }, pairs.filter(Boolean).map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))));
+
+export const section = (title, ...content) => h("section", { "aria-label": title }, h("h2", {}, title), ...content);
+
+// Joins the parts that are present with middle dots.
+export const dotted = (items) => items.filter(Boolean).map((item, index) => h("span", {}, index > 0 && " · ", item));
 
 // What to do is part of it.
 export const empty = (title, advice) => h("div", { class: "empty" }, h("p", { class: "what" }, title), advice && h("p", {}, advice));

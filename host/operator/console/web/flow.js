@@ -2,7 +2,20 @@
 
 import { get } from "./api.js";
 import { diagram } from "./diagram.js";
-import { address, badge, h, longName, plural, problem, redraw, segment, time, took } from "./dom.js";
+import {
+  address,
+  badge,
+  dotted,
+  h,
+  longName,
+  outcomeWord,
+  plural,
+  problem,
+  redraw,
+  segment,
+  time,
+  took,
+} from "./dom.js";
 import { shortHashes, shortSession } from "./names.js";
 
 /**
@@ -58,15 +71,7 @@ const hasFailed = ({ event }) => event !== null && FAILURES.includes(event.outco
 
 /** @param {...unknown} parts */
 function hint(...parts) {
-  const given = parts.filter(Boolean);
-  return (
-    given.length > 0 &&
-    h(
-      "div",
-      { class: "hint" },
-      given.map((part, index) => [index > 0 && " · ", part]),
-    )
-  );
+  return parts.some(Boolean) && h("div", { class: "hint" }, dotted(parts));
 }
 
 /**
@@ -76,7 +81,7 @@ function hint(...parts) {
  */
 function card(node, parent, start) {
   const { event } = node;
-  const [state, explanation] = event ? [event.outcome] : (STATES[node.state] ?? STATES.unknown);
+  const [state, explanation] = event ? [outcomeWord(event)] : (STATES[node.state] ?? STATES.unknown);
   const place = node.endpoint ?? node.entity;
   const cause = event?.error ? `${event.error.kind}: ${event.error_summary}` : shortHashes(event?.reason ?? "");
   const offset = event && Math.max(0, Date.parse(event.updated_at) - start);

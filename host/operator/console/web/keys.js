@@ -4,6 +4,7 @@ import { show } from "./dialog.js";
 import { h } from "./dom.js";
 
 const PATIENCE = 1_500;
+const ROWS = "main tbody tr, main .operations li";
 
 function typing(target) {
   return target.closest?.("input, textarea, select, dialog") !== null;
@@ -18,14 +19,14 @@ function help(pages) {
 }
 
 function step(by) {
-  const links = [...document.querySelectorAll("main tbody tr")].map((row) => row.querySelector("a, button")).filter(Boolean);
+  const links = [...document.querySelectorAll(ROWS)].filter((row) => row.checkVisibility()).map((row) => row.querySelector("a, button, summary")).filter(Boolean);
   const main = document.querySelector("main");
   // A key pressed while a page loads applies to that page's rows when they arrive.
   if (main && (main.dataset.route !== location.hash || (main.hasAttribute("aria-busy") && links.length === 0))) {
     main.addEventListener("loaded", () => typing(document.activeElement) || step(by), { once: true });
     return;
   }
-  const at = links.findIndex((link) => link.closest("tr").contains(document.activeElement));
+  const at = links.findLastIndex((link) => link.closest(ROWS).contains(document.activeElement));
   links[Math.min(Math.max(at + by, 0), links.length - 1)]?.focus();
 }
 

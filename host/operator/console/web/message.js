@@ -2,7 +2,7 @@
 
 import { get, may, post } from "./api.js";
 import { show } from "./dialog.js";
-import { button, code, facts, h, idCode, link, plural, problem, segment, text, time } from "./dom.js";
+import { button, code, facts, h, idCode, link, plural, problem, segment, sessionLink, text, time } from "./dom.js";
 import { indentJson } from "./json.js";
 import { eventTitle } from "./names.js";
 
@@ -57,7 +57,7 @@ export const look = (part, it) => button("View", async () => {
   try {
     const { items: [found] } = await get("peek", { entity: it.entity, part, after: `0:${it.sequence_number}`, limit: 1 });
     place.replaceChildren(found?.sequence_number === it.sequence_number
-      ? h("div", { class: "stack" }, facts([["Queue", it.entity], ["Number", String(it.sequence_number)], ["Type", it.event_type], ["Session", text(it.session)], ["Enqueued", time(it.enqueued_at)]]), message(null, found))
+      ? h("div", { class: "stack" }, facts([["Queue", it.entity], ["Number", String(it.sequence_number)], ["Type", it.event_type], ["Session", sessionLink(it.session)], ["Enqueued", time(it.enqueued_at)]]), message(null, found))
       : problem({ title: "Message not found", message: "It was received, replayed or cancelled since the list was loaded." }));
   } catch (error) {
     place.replaceChildren(problem(error));

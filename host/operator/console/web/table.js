@@ -13,6 +13,8 @@ export function table(caption, columns, items, row = () => ({})) {
       h("td", { class: kind, "data-title": title }, withCopyButton(cell(item))))))));
 }
 
+export const omitColumn = (columns, title) => columns.filter((column) => column[0] !== title);
+
 // Shows `path` a page at a time in `place`. `render(items)` makes a page's element. What it gives loads the page again, and fails when that does.
 export function listing(place, { path, query, limit = 100, render, none }) {
   // The cursors that led here: the last one is this page's.

@@ -1,6 +1,6 @@
 // What happened to one event, line by line: when, what, how long it took, and what came of it.
 
-import { badge, clock, digest, empty, h, idCode, link, plural, segment, time, took } from "./dom.js";
+import { badge, clock, digest, empty, h, idCode, link, outcomeWord, plural, segment, time, took } from "./dom.js";
 
 const EXACT = { hour: "2-digit", minute: "2-digit", second: "2-digit" };
 const DAY = 86_400_000;
@@ -30,12 +30,13 @@ function when(before, line) {
   return h("div", { class: "at", title: line.at }, !told && h("span", { class: "hint" }, new Date(line.at).toLocaleDateString("en-GB", { day: "numeric", month: "short" })), clock(line.at, EXACT), since(before, line));
 }
 
-export function timeline(history) {
+export function timeline(history, isFailedTry) {
+  const outcome = (line) => outcomeWord({ ...line, failed_try: isFailedTry && line.outcome === "completed" });
   if (history.length === 0) return empty("No history", "History is deleted after the period set by `retention.history`.");
   const times = (line) => [line.queued_ms !== null && `waited ${took(line.queued_ms)}`, line.took_ms !== null && `took ${took(line.took_ms)}`, line.by && `by ${line.by}`];
-  return h("ol", { class: "timeline" }, history.map((line, n) => h("li", { class: `on-${line.kind} is-${line.outcome ?? "none"}` }, when(history[n - 1], line),
+  return h("ol", { class: "timeline" }, history.map((line, n) => h("li", { class: `on-${line.kind} is-${outcome(line)?.replace(" ", "-") ?? "none"}` }, when(history[n - 1], line),
     h("div", { class: "step" },
-      h("div", { class: "line" }, h("b", {}, line.kind === "run" ? `run, attempt ${line.attempt}` : line.kind), line.outcome && badge(line.outcome),
+      h("div", { class: "line" }, h("b", {}, line.kind === "run" ? `run, attempt ${line.attempt}` : line.kind), line.outcome && badge(outcome(line)),
         times(line).filter(Boolean).map((text) => h("span", { class: "hint" }, text)),
         line.handler && h("span", { class: "hint" }, line.handler, " ", line.digest && digest(line.digest))),
       line.reason && h("p", {}, line.reason),

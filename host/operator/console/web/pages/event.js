@@ -3,15 +3,18 @@
 import { get, may, me, post } from "../api.js";
 import { ended, failed, operator, tellAction, tellDone } from "../actions.js";
 import { REASON, ask, notify } from "../dialog.js";
-import { badge, button, code, digest, empty, eventLink, facts, h, heading, idCode, link, longName, parts, plural, problem, redraw, segment, sessionLink, text, time } from "../dom.js";
+import { badge, button, code, digest, empty, eventLink, facts, h, heading, idCode, link, longName, outcomeWord, parts, plural, problem, redraw, segment, sessionLink, text, time } from "../dom.js";
 import { withCopyButton } from "../copy.js";
 import { flowSection } from "../flow.js";
 import { indentJson } from "../json.js";
 import { message } from "../message.js";
 import { eventTitle } from "../names.js";
 import { preview } from "../preview.js";
+import { recordingSection } from "../recording.js";
 import { table } from "../table.js";
 import { became, timeline } from "../timeline.js";
+import { failedTryNotice } from "../workflow-event.js";
+import { workflowLink } from "../workflow-table.js";
 
 const WAIT = "10s";
 
@@ -39,7 +42,7 @@ function standing(event, session) {
 }
 
 // What the host takes now. The rest it would only answer with a conflict.
-function possible({ outcome, error, open_action: open, message }, blocks) {
+function possible({ outcome, error, open_action: open, message, failed_try: isFailedTry }, blocks) {
   const none = open !== null;
   const over = ["completed", "skipped"].includes(outcome);
   const resolved = over || ["dead-lettered", "unsupported"].includes(outcome);
@@ -48,7 +51,7 @@ function possible({ outcome, error, open_action: open, message }, blocks) {
     fail: !none && outcome === "handoff",
     // One that has ended and blocks all the same lost its session while it ended: either of the two unblocks it.
     resubmit: !none && (["failed", "dead-lettered", "unsupported"].includes(outcome) || (over && blocks)),
-    again: !none && over && !blocks,
+    again: !none && over && !blocks && !isFailedTry,
     skip: !none && (["failed", "handoff", "deferred", "unsupported"].includes(outcome) || (resolved && blocks)),
     // One that waits in its queue is found there.
     export: message !== null || !resolved,
@@ -109,7 +112,7 @@ function actions(event, blocks, endpoints, reload) {
       fields: editable ? [body] : [],
       body: (values) => ({ again: true, ...(editable && edited(values.body)) }),
     }),
-    kept && !waits(event) && others.length > 0 && act("Copy to endpoint", {
+    kept && !waits(event) && !event.failed_try && others.length > 0 && act("Copy to endpoint", {
       path: "resubmit", verb: "Send a copy", about: "The other endpoint gets a copy of the message; nothing changes here.",
       fields: [{ name: "to", label: "Endpoint", type: "choice", choices: others, value: others[0] }],
       body: ({ to }) => ({ to }),
@@ -172,8 +175,9 @@ function recovery(event, reload) {
 }
 
 const known = (event) => facts([
-  ["Outcome", badge(event.outcome)], event.reason && ["Reason", event.reason], ["Event id", withCopyButton(code(event.event_id))],
-  ["Type", link("events", { type: event.event_type }, longName(event.event_type || "No type"))], ["Session", sessionLink(event.session, event.endpoint)],
+  ["Outcome", badge(outcomeWord(event))], event.reason && !event.failed_try && ["Reason", event.reason], ["Event id", withCopyButton(code(event.event_id))],
+  ["Type", link("events", { type: event.event_type }, longName(event.event_type || "No type"))], ["Session", sessionLink(event.session)],
+  event.workflow && ["Workflow", workflowLink({ endpoint: event.endpoint, session: event.session, type: event.workflow })],
   event.correlation_id && ["Correlation id", link("events", { correlation: event.correlation_id }, code(event.correlation_id))],
   ["Endpoint", link("events", { endpoint: event.endpoint }, longName(event.endpoint))], ["Handler", h("span", {}, text(event.handler), " ", event.digest && digest(event.digest))],
   ["Attempts", event.attempts], event.retry_at && ["Next retry", time(event.retry_at)], ["Duplicates", event.duplicates], ["Enqueued", time(event.enqueued_at)], ["Changed", time(event.updated_at)],
@@ -205,6 +209,7 @@ export function event(main, { id, query }, life) {
   // What is asked for besides the event: shown when it comes, and until the next answer.
   let endpoints = [];
   let session;
+  let workflow;
   // The open action whose end is waited for.
   let awaited = null;
   const follow = async (action) => {
@@ -243,21 +248,27 @@ export function event(main, { id, query }, life) {
       flow.load(found),
       get("endpoints").then(({ items }) => { endpoints = items.map((it) => it.endpoint); }, () => {}).then(draw),
       found.session && get("sessions", { session: found.session, endpoint: found.endpoint, limit: 1 }).then(({ items }) => { session = items[0] ?? null; }, (error) => { session = error; }).then(draw),
+      found.failed_try && found.workflow && get("workflows", { session: found.session, endpoint: found.endpoint, type: found.workflow }).then(({ items }) => { [workflow] = items; }).then(draw),
     ]);
   };
   const content = (found) => {
     const blocks = session?.blocked_by?.event_id === found.event_id;
     const open = found.open_action;
+    const hasFailed = found.failed_try || found.error !== null;
+    const recording = keep("recording", [found.recording, found.why_no_recording, hasFailed], () => recordingSection(found, hasFailed));
     return [
+      found.failed_try && keep("try", [found.reason, workflow?.status, workflow?.waiting_for], () => failedTryNotice(found, workflow, life.again)),
       keep("standing", [found, session === undefined, session], () => standing(found, session)),
       open !== null && keep("open", open, () => h("p", { class: "standing warn", role: "status" }, `Action ${open} is open and will be applied when the session is next processed.`)),
       !may("operator") && keep("role", null, () => h("p", { class: "hint" }, `Your role is ${me.role}: actions require the operator role.`)),
       keep("actions", [found, blocks, endpoints], () => actions(found, blocks, endpoints, life.again)),
       found.error && keep("error", found.error, () => errorText(found)),
+      hasFailed && recording,
       ["failed", "dead-lettered"].includes(found.outcome) && keep("preview", found.attempts, () => preview(found)),
       keep("known", found, () => known(found)),
       flow.element,
-      keep("timeline", found.history, () => h("section", {}, h("h2", {}, "Timeline"), timeline(found.history))),
+      keep("timeline", found.history, () => h("section", {}, h("h2", {}, "Timeline"), timeline(found.history, found.failed_try))),
+      !hasFailed && recording,
       keep("message", [found.message, found.outcome], () => h("section", {}, h("h2", {}, "Message"), found.message ? message(found, found.message) : unkept(found))),
       found.original && keep("original", found.original, () => h("section", {}, h("h2", {}, "Original message"), message(null, found.original))),
       found.outcome === "deferred" && keep("recovery", found.event_id, () => recovery(found, life.again)),

@@ -3,7 +3,7 @@
 import { get, post } from "../api.js";
 import { operator, tellDone } from "../actions.js";
 import { ask } from "../dialog.js";
-import { badge, button, empty, eventLink, h, heading, sessionLink, short, text, time } from "../dom.js";
+import { badge, button, empty, eventLink, h, heading, outcomeWord, sessionLink, short, text, time } from "../dom.js";
 import { shortHashes } from "../names.js";
 import { FIELD, TIMES, asked, filters } from "../filters.js";
 import { readJsonFile } from "../json.js";
@@ -16,17 +16,17 @@ const FIELDS = [
   FIELD.endpoint, FIELD.type, FIELD.session, { name: "correlation", label: "Correlation id" }, { name: "error", label: "Error contains" }, ...TIMES,
 ];
 
-const columns = [
+export const eventColumns = [
   ["Event", (it) => eventLink(it.event_id, it.endpoint), "id"],
-  ["Outcome", (it) => h("div", {}, badge(it.outcome), it.attempts > 1 && h("div", { class: "hint when" }, `${it.attempts} attempts`))],
+  ["Outcome", (it) => h("div", {}, badge(outcomeWord(it)), it.attempts > 1 && h("div", { class: "hint when" }, `${it.attempts} attempts`))],
   ["Type", (it) => short(it.event_type)],
-  ["Session", (it) => sessionLink(it.session, null)],
+  ["Session", (it) => sessionLink(it.session)],
   ["Endpoint", (it) => short(it.endpoint)],
-  ["Error or reason", (it) => (it.error ? h("span", { class: "clip", title: it.error.text }, h("b", {}, it.error.kind), " ", it.error_summary) : text(it.reason && shortHashes(it.reason))), "wide"],
+  ["Error or reason", (it) => (it.error ? h("span", { class: "clip", title: it.error.text }, h("b", {}, it.error.kind), " ", it.error_summary) : text(it.reason && h("span", { class: "clip", title: it.reason }, shortHashes(it.reason)))), "wide"],
   ["Changed", (it) => time(it.updated_at), "when"],
 ];
 
-export const eventTable = (items) => table("Events", columns, items);
+export const eventTable = (items) => table("Events", eventColumns, items);
 
 const AS_IN_FILE = "as in the file";
 

@@ -5,6 +5,7 @@ import { operator, tellDone } from "../actions.js";
 import { spark } from "../chart.js";
 import { MAY_SAY_WHY, REASON, ask } from "../dialog.js";
 import { badge, button, code, digest, empty, facts, h, heading, link, longName, number, redraw, segment, short, text, time } from "../dom.js";
+import { failingCount, failurePage } from "../failing-workflows.js";
 import { limitsCard } from "../limits.js";
 import { table } from "../table.js";
 
@@ -46,18 +47,25 @@ export const OPEN_FAILURES = { outcome: "failed,unsupported" };
 
 export const failuresAt = (groups, endpoint) => groups.items.reduce((total, group) => total + (group.endpoint === endpoint ? group.count : 0), 0);
 
-// `hour`, `health`, `groups` and `blocked` may be missing: the rest is shown without them.
-export function endpointTable(items, { hour, health, groups, blocked }, done) {
+// `hour`, `health`, `groups`, `failing` and `blocked` may be missing: the rest is shown without them.
+export function endpointTable(items, { hour, health, groups, failing, blocked }, done) {
   if (items.length === 0) return empty(...NONE);
   const count = (path, n, query) => (n ? link(path, query, number(n)) : number(n));
   const alarm = (tone, path, n, query, suffix = "") => (n ? link(path, query, h("span", { class: `badge ${tone}` }, number(n), suffix)) : `${number(n)}${suffix}`);
+  const failures = ({ endpoint }) => {
+    if (!groups) return number(null);
+    const events = failuresAt(groups, endpoint);
+    const workflows = failingCount(failing, endpoint);
+    const [path, query] = failurePage(events, workflows, endpoint);
+    return alarm("bad", path, events + workflows, query, groups.next || !failing ? "+" : "");
+  };
   const lines = new Map(hour?.endpoints?.map((line) => [line.endpoint, line]));
   return table("Endpoints", [
     ["Endpoint", (it) => h("div", {}, link("events", { endpoint: it.endpoint }, h("b", {}, short(it.endpoint))), it.source !== it.endpoint && h("div", { class: "hint" }, "from ", longName(origin(it))))],
     ["State", (it) => h("div", {}, badge(it.state), it.limits?.waiting > 0 && h("div", { class: "hint when" }, `${number(it.limits.waiting)} held back`), it.reasons.map((reason) => h("div", { class: "hint" }, reason)))],
     ["Last hour", (it) => (lines.has(it.endpoint) ? spark(lines.get(it.endpoint)) : text(null))],
-    // With more groups than one page holds, the count is a lower bound.
-    ["Failures", (it) => alarm("bad", "groups", groups && failuresAt(groups, it.endpoint), { endpoint: it.endpoint }, groups?.next ? "+" : ""), "count"],
+    // With more groups than one page holds, or without the failing workflows, the count is a lower bound.
+    ["Failures", failures, "count"],
     ["Blocked", (it) => alarm("warn", "sessions", blocked && blockedAt(blocked, it.endpoint), { endpoint: it.endpoint, blocked: "true" }), "count"],
     ["Waiting", (it) => count("waiting", it.active, { entity: it.source }), "count"],
     ["Parked", (it) => count("parked", it.parked, { endpoint: it.endpoint }), "count"],
@@ -72,9 +80,9 @@ export function endpoints(main, _route, life) {
   const place = h("div", { class: "page stack" });
   const part = (path, query) => get(path, query).catch(() => undefined);
   life.refresh = async () => {
-    const [{ items }, hour, health, groups, blocked] = await Promise.all([get("endpoints"), part("overview"), part("health"), part("groups", OPEN_FAILURES), part("sessions/blocked")]);
+    const [{ items }, hour, health, groups, failing, blocked] = await Promise.all([get("endpoints"), part("overview"), part("health"), part("groups", OPEN_FAILURES), part("workflows/failing"), part("sessions/blocked")]);
     const limited = items.filter((it) => it.limits);
-    redraw(place, endpointTable(items, { hour, health, groups, blocked }, life.again),
+    redraw(place, endpointTable(items, { hour, health, groups, failing, blocked }, life.again),
       limited.length > 0 && h("section", {}, h("h2", {}, "Limits"), h("div", { class: "cards" }, limited.map(limitsCard))));
   };
   main.append(heading("Endpoints", "The state and backlog of each endpoint."), place);

@@ -10,7 +10,7 @@ const EXACT = { hour: "2-digit", minute: "2-digit", second: "2-digit", fractiona
 function row(it, detail) {
   const cell = (title, kind, ...content) => h("td", { "data-title": title, class: kind }, content);
   return h("tr", {}, cell("Time", "when", h("span", { title: it.at }, clock(it.at, EXACT))), cell("Activity", null, badge(it.kind)), cell("Event", "id", eventLink(it.event_id, it.endpoint)),
-    cell("Type", null, short(it.event_type)), cell("Session", null, sessionLink(it.session, it.endpoint)), cell("Endpoint", null, short(it.endpoint)),
+    cell("Type", null, short(it.event_type)), cell("Session", null, sessionLink(it.session)), cell("Endpoint", null, short(it.endpoint)),
     cell("Detail", "wide", h("span", { class: "clip", title: detail }, detail)));
 }
 

@@ -2,7 +2,8 @@
 
 import { get } from "../api.js";
 import { rates } from "../chart.js";
-import { address, badge, digest, empty, h, heading, link, longName, number, parts, plural, problem, redraw, time } from "../dom.js";
+import { address, badge, digest, empty, h, heading, link, longName, number, parts, plural, problem, redraw, sessionLink, time } from "../dom.js";
+import { failingCount, failurePage } from "../failing-workflows.js";
 import { limitsCard } from "../limits.js";
 import { messageMap } from "../map.js";
 import { freeSpaceButton } from "../storage.js";
@@ -17,7 +18,7 @@ const MAP_INTERVAL = 300_000;
 // missing part says so in its place; the rest of the page is still of use.
 const PARTS = {
   hour: () => get("overview"), health: () => get("health"), handlers: () => get("handlers"), groups: () => get("groups", OPEN_FAILURES),
-  blocked: () => get("sessions/blocked"), endpoints: () => get("endpoints"),
+  blocked: () => get("sessions/blocked"), endpoints: () => get("endpoints"), failing: () => get("workflows/failing"),
 };
 
 // One bar for each of the last 60 minutes, those in which nothing is known included.
@@ -34,18 +35,28 @@ function padded(minutes) {
 const tile = ({ value: answer, error }, label, value, about, to, tone) =>
   h("a", { class: `tile ${answer ? tone : ""}`, href: to }, h("span", { class: "label" }, label), h("strong", {}, answer ? value : error ? "?" : "…"), h("span", { class: "hint" }, answer ? about : error && "unavailable"));
 
+function failureTile(groups, failing) {
+  const events = (groups.value?.items ?? []).reduce((total, group) => total + group.count, 0);
+  const workflows = failingCount(failing.value);
+  const isLowerBound = groups.value?.next || failing.error;
+  const about = [events > 0 && `in ${plural(groups.value.items.length, "group")}`, workflows > 0 && plural(workflows, "failing workflow"), failing.error && "workflows not counted"];
+  // The sum needs both responses.
+  const source = failing.value || failing.error ? groups : {};
+  return tile(source, "Failures open", `${number(events + workflows)}${isLowerBound ? "+" : ""}`, about.filter(Boolean).join(", ") || "nothing to resolve",
+    address(...failurePage(events, workflows)), events + workflows ? "bad" : "");
+}
+
 // What needs somebody comes first.
-function tiles({ endpoints, groups, blocked }) {
+function tiles({ endpoints, groups, failing, blocked }) {
   const items = endpoints.value?.items ?? [];
   const sum = (name) => items.reduce((total, endpoint) => total + (endpoint[name] ?? 0), 0);
-  const failures = (groups.value?.items ?? []).reduce((total, group) => total + group.count, 0);
   const counts = (blocked.value?.items ?? []).map((it) => it.count);
   const sessions = counts.reduce((total, count) => total + (count ?? 0), 0);
   const oldest = items.map((endpoint) => endpoint.oldest_parked_at).filter(Boolean).sort()[0];
   const closed = items.filter((endpoint) => endpoint.state !== "running");
   const [parked, dead, open] = [sum("parked"), sum("dead_letters"), closed.filter((endpoint) => endpoint.state === "circuit-open").length];
   return h("section", { class: "tiles", "aria-label": "Now" },
-    tile(groups, "Failures open", `${number(failures)}${groups.value?.next ? "+" : ""}`, failures ? `in ${plural(groups.value.items.length, "group")}` : "nothing to resolve", "#/groups", failures ? "bad" : ""),
+    failureTile(groups, failing),
     // A store that does not answer may know of more.
     tile(blocked, "Sessions blocked", `${number(sessions)}${counts.includes(null) ? "+" : ""}`, sessions ? "their messages wait" : counts.includes(null) ? "count incomplete" : "none", address("sessions", { blocked: "true" }), sessions ? "warn" : ""),
     tile(endpoints, "Parked", number(parked), oldest ? h("span", {}, "oldest ", time(oldest)) : "none", "#/parked", parked ? "warn" : ""),
@@ -56,9 +67,9 @@ function tiles({ endpoints, groups, blocked }) {
 }
 
 // A stall's check gives only a summary, because it is public.
-function stallItem({ kind, endpoint, entity, session, sequence_number: sequence, seconds, cause, error }) {
+function stallItem({ kind, entity, session, sequence_number: sequence, seconds, cause, error }) {
   const subject = { endpoint: "all messages", session: "", message: `message number ${sequence}`, outbox: `outbox to ${entity}`, routing: entity ?? "queues" }[kind];
-  const named = session !== null && [kind === "session" ? "session " : kind === "endpoint" ? ", next is session " : ", session ", link("events", { endpoint, session }, session)];
+  const named = session !== null && [kind === "session" ? "session " : kind === "endpoint" ? ", next is session " : ", session ", sessionLink(session)];
   return h("li", {}, subject, named, ` (${number(seconds)} s): ${cause}`, error && h("div", { class: "hint clip", title: error }, error));
 }
 
@@ -94,20 +105,20 @@ export function overview(main, _route, life) {
   main.append(heading("Overview", "Throughput, failures and backlog."), place);
   const draw = () => {
     if (life.over) return;
-    const { hour, endpoints, handlers, groups, blocked, health } = known;
+    const { hour, endpoints, handlers, groups, failing, blocked, health } = known;
     const section = (title, { value, error }, data, show) => (value || error) && keep(title, data, () => h("section", {}, h("h2", {}, title), error ? problem(error) : show()));
     const minutes = hour.value && padded(hour.value.minutes);
     const held = endpoints.value?.items.filter((it) => it.limits?.waiting > 0) ?? [];
     const problemsAt = (endpoint) => ({
-      failures: groups.value ? failuresAt(groups.value, endpoint) : 0,
+      failures: (groups.value ? failuresAt(groups.value, endpoint) : 0) + failingCount(failing.value, endpoint),
       deadLetters: endpoints.value?.items.find((it) => it.endpoint === endpoint)?.dead_letters ?? 0,
     });
     redraw(place,
       (health.value || health.error) && keep("health", health, () => healthLine(health, life.again)),
-      keep("tiles", [endpoints, groups, blocked], () => tiles({ endpoints, groups, blocked })),
+      keep("tiles", [endpoints, groups, failing, blocked], () => tiles({ endpoints, groups, failing, blocked })),
       section("The last hour", hour, [hour.error, minutes, handlers], () => rates(minutes, handlers.value?.items ?? [])),
-      section("Endpoints", endpoints, [endpoints, hour.value?.endpoints, health, groups, blocked],
-        () => endpointTable(endpoints.value.items, { hour: hour.value, health: health.value, groups: groups.value, blocked: blocked.value }, life.again)),
+      section("Endpoints", endpoints, [endpoints, hour.value?.endpoints, health, groups, failing, blocked],
+        () => endpointTable(endpoints.value.items, { hour: hour.value, health: health.value, groups: groups.value, failing: failing.value, blocked: blocked.value }, life.again)),
       held.length > 0 && section("Held back by limits", endpoints, held, () => h("div", { class: "cards" }, held.map(limitsCard))),
       section("Map", map, [map, map.value?.endpoints.map((it) => problemsAt(it.endpoint))], () => messageMap(map.value, problemsAt)),
       section("Handlers", handlers, handlers, () => handlerTable(handlers.value)));

@@ -56,17 +56,27 @@ export function waiting(main, route, life) {
   main.append(heading(WAITING.title, WAITING.about), filters(WAITING.path, route.query, [FIELD.entity]), place);
 }
 
+export const parkedColumns = [
+  ["Event", eventOf, "id"], ["Position", (it) => text(it.position), "count"], ["Session", (it) => sessionLink(it.session)],
+  ["Type", (it) => short(it.event_type)], ["Endpoint", (it) => short(it.endpoint)], ["Enqueued", (it) => time(it.enqueued_at)], ["Parked", (it) => time(it.parked_at)],
+];
+
 export const parked = page({
   path: "parked", title: "Parked", about: "Messages in blocked sessions. The lowest position runs first.",
   fields: [FIELD.endpoint, FIELD.type, FIELD.session, ...TIMES],
-  columns: () => [
-    ["Event", eventOf, "id"], ["Position", (it) => text(it.position), "count"], ["Session", (it) => sessionLink(it.session, it.endpoint)],
-    ["Type", (it) => short(it.event_type)], ["Endpoint", (it) => short(it.endpoint)], ["Enqueued", (it) => time(it.enqueued_at)], ["Parked", (it) => time(it.parked_at)],
-  ],
+  columns: () => parkedColumns,
   none: () => ["Nothing is parked", "When an event fails, later messages in its session wait here."],
 });
 
 const due = (it) => (it.due_at ? new Date(it.due_at).getTime() : Infinity);
+
+function scheduledKind({ kind, timer, cancelled }) {
+  if (!timer) return badge(kind);
+  return h("div", {}, badge(cancelled ? "cancelled timer" : "timer"), h("div", { class: "hint" }, short(timer)));
+}
+
+// A cancelled timer's message stays in its queue until it is due.
+const scheduledDue = (it) => (it.cancelled ? h("span", { class: "hint" }, "will not fire; removed ", time(it.due_at)) : time(it.due_at));
 
 export const scheduled = page({
   path: "scheduled", title: "Scheduled", about: "Retries and delayed messages, earliest first.",
@@ -74,9 +84,9 @@ export const scheduled = page({
   // The host lists queue by queue; a page of a thousand is in order by itself.
   limit: 1_000, rows: (items) => items.toSorted((one, other) => due(one) - due(other)),
   columns: (again) => [
-    ["Event", eventOf, "id"], ["Kind", (it) => badge(it.kind)], ["Due", (it) => time(it.due_at)], ["Attempt", (it) => text(it.attempt), "count"],
-    ["Type", (it) => short(it.event_type)], ["Session", (it) => sessionLink(it.session, it.endpoint)], ["Queue", (it) => short(it.entity)],
-    ["", (it) => h("div", { class: "row" }, look("scheduled", it), sure("Cancel…", `Cancel ${it.event_id}`, {
+    ["Event", eventOf, "id"], ["Kind", scheduledKind], ["Due", scheduledDue], ["Attempt", (it) => text(it.attempt), "count"],
+    ["Type", (it) => short(it.event_type)], ["Session", (it) => sessionLink(it.session)], ["Queue", (it) => short(it.entity)],
+    ["", (it) => h("div", { class: "row" }, look("scheduled", it), !it.cancelled && sure("Cancel…", `Cancel ${it.event_id}`, {
       title: "Cancel this scheduled message?", verb: "Cancel message", danger: true, done: "Cancelled",
       about: h("p", {}, h("code", {}, it.event_id), ` on ${it.entity}, number ${it.sequence_number}, will not be delivered.`),
       run: (why) => post("scheduled/cancel", { entity: it.entity, sequence_number: it.sequence_number, ...why }),
@@ -109,7 +119,7 @@ export const deadLetters = page({
   tools: (items, again) => h("div", { class: "row" }, [...new Map(items.map((it) => [it.entity, it])).values()].map((it) => [replay(it, true, again), drop(it, true, again)])),
   columns: (again) => [
     ["Event", eventOf, "id"], ["Reason", (it) => h("div", {}, h("b", {}, text(it.reason)), it.description && h("div", { class: "clip", title: it.description }, it.description_summary)), "wide"],
-    ["Type", (it) => short(it.event_type)], ["Session", (it) => sessionLink(it.session, it.endpoint)], ["Queue", (it) => short(it.entity)],
+    ["Type", (it) => short(it.event_type)], ["Session", (it) => sessionLink(it.session)], ["Queue", (it) => short(it.entity)],
     ["Deliveries", (it) => it.delivery_count, "count"], ["Dead since", (it) => time(it.dead_at)],
     ["", (it) => h("div", { class: "row" }, look("dead-letters", it), replay(it, false, again), drop(it, false, again)), "act"],
   ],
@@ -142,7 +152,7 @@ export const outbox = page({
 // What a line of the audit is about, as something to go to.
 function target({ verb, target: on, endpoint }) {
   if (verb.endsWith("-group")) return h("span", {}, link("events", { group: on.split(" ")[0], endpoint }, "a group of failures"), " ", digest(on));
-  if (verb === "skip-session" || verb === "mend-session") return h("span", {}, "session ", sessionLink(on, endpoint));
+  if (verb === "skip-session" || verb === "mend-session") return h("span", {}, "session ", sessionLink(on));
   if (verb.startsWith("endpoint-")) return link("endpoints", {}, on);
   if (verb.startsWith("dead-letters-")) return link("dead-letters", { entity: on }, on);
   if (/^(resubmit|skip|handoff-complete|handoff-fail|skip-record|export|export-unmasked)$/.test(verb)) return eventLink(on, endpoint);

@@ -1,14 +1,20 @@
-// Finds events by session, correlation id, type or event id.
+// Finds a session, and events by session, correlation id, type or event id.
 
-import { get } from "../api.js";
-import { button, empty, h, heading, link, longName, number, plural, problem, redraw } from "../dom.js";
+import { find, get } from "../api.js";
+import { button, empty, h, heading, link, longName, number, plural, problem, redraw, sessionAddress } from "../dom.js";
 import { eventTable } from "./events.js";
 
+/** @import { SessionWait } from "../waits.js" */
 /** @typedef {{ event_id: string, endpoint: string, updated_at: string }} FoundEvent */
 /** @typedef {{ filter: string, label: string, items: FoundEvent[], next: string | null }} Result */
 
 const LIMIT = 25;
-const FILTERS = { session: "Session", correlation: "Correlation id", type: "Type", id: "Event id begins with" };
+const FILTERS = {
+  session: "Events of the session",
+  correlation: "Correlation id",
+  type: "Type",
+  id: "Event id begins with",
+};
 
 /** A short page with a cursor: the host stopped scanning, and older events may match. @param {Result} result */
 const stoppedEarly = ({ items, next }) => next !== null && items.length < LIMIT;
@@ -35,19 +41,20 @@ function mergeEvents(results) {
  * @param {string} text
  * @param {Result[]} results
  * @param {string[]} types
- * @param {boolean} hasSession Whether a session of this name is blocked or has messages.
+ * @param {SessionWait[] | undefined} waits The waits of the session with this id, if there is one.
  */
-function matchList(text, results, types, hasSession) {
+function matchList(text, results, types, waits) {
   /** @param {string} label @param {...unknown} content */
   const match = (label, ...content) => h("li", {}, h("span", { class: "hint" }, `${label} `), content);
+  const sessionPage = h("a", { href: sessionAddress(text) }, h("b", {}, longName(text)));
   const matches = [
+    waits && match("Session", sessionPage, `: ${waits[0]?.text ?? "idle"}`),
     ...results
       .filter(({ items }) => items.length > 0)
       .map(({ filter, label, items, next }) => {
         const count = next ? `at least ${number(items.length)}` : plural(items.length, "event");
         return match(label, link("events", { [filter]: text }, longName(text)), ` (${count})`);
       }),
-    hasSession && match("Blocked or waiting session", link("sessions", { session: text }, longName(text))),
     ...types.map((type) => match("Type", link("events", { type }, longName(type)))),
   ].filter(Boolean);
   return matches.length > 0 && h("ul", { class: "matches", "aria-label": "Matches" }, matches);
@@ -70,7 +77,8 @@ export function search(main, { query: { q: text = "" } }, life) {
   let results = [];
   /** @type {string[] | undefined} */
   let types;
-  let hasSession = false;
+  /** @type {SessionWait[] | undefined} */
+  let waits;
   let hasSearchedOlder = false;
   let shown = "";
 
@@ -98,7 +106,7 @@ export function search(main, { query: { q: text = "" } }, life) {
   const older = button("Search older events", searchOlder);
 
   function draw() {
-    const data = JSON.stringify([results, types, hasSession]);
+    const data = JSON.stringify([results, types, waits]);
     if (life.over || data === shown) return;
     shown = data;
     const events = mergeEvents(results);
@@ -109,7 +117,7 @@ export function search(main, { query: { q: text = "" } }, life) {
     const advice = "A message appears here once an endpoint has received it, and until its history is purged.";
     redraw(
       content,
-      matchList(text, results, similar, hasSession) || empty(types ? "Nothing found" : "Searching…", advice),
+      matchList(text, results, similar, waits) || empty(types ? "Nothing found" : "Searching…", advice),
       results.some(stoppedEarly) && h("div", { class: "tools" }, older, "Only recent events were searched."),
       events.length > 0 && eventTable(events),
     );
@@ -121,9 +129,10 @@ export function search(main, { query: { q: text = "" } }, life) {
     const firstPages = Object.entries(FILTERS).map(([filter, label]) =>
       nextPage({ filter, label, items: [], next: null }),
     );
-    const [sessions, ...pages] = await Promise.all([get("sessions", { session: text, limit: 1 }), ...firstPages]);
+    const [session, ...pages] = await Promise.all([find("sessions/detail", { session: text }), ...firstPages]);
     if (hasSearchedOlder) return;
-    [results, hasSession] = [pages, sessions.items.length > 0];
+    results = pages;
+    waits = session?.waiting;
     draw();
     types ??= await knownTypes();
     draw();

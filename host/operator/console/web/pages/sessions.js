@@ -4,7 +4,8 @@ import { get, post } from "../api.js";
 import { ended, failed, groupEnded, operator, tellAction } from "../actions.js";
 import { span } from "../chart.js";
 import { REASON, ask, notify, settle, show } from "../dialog.js";
-import { address, badge, button, code, digest, empty, eventLink, h, heading, link, number, plural, redraw, segment, sessionLink, short, time } from "../dom.js";
+import { address, badge, button, code, digest, empty, eventLink, h, heading, link, number, plural, redraw, segment, sessionAddress, sessionLink, short, time } from "../dom.js";
+import { failingNotice } from "../failing-workflows.js";
 import { FIELD, TIMES, asked, filters } from "../filters.js";
 import { rehearseButton } from "../preview.js";
 import { listing, table } from "../table.js";
@@ -56,7 +57,7 @@ export function sessions(main, { query }, life) {
     path: "sessions",
     query: () => query,
     render: (items) => table("Sessions", [
-      ["Session", (it) => h("b", {}, sessionLink(it.session, it.endpoint))],
+      ["Session", (it) => h("b", {}, sessionLink(it.session))],
       ["Endpoint", (it) => short(it.endpoint)],
       ["Blocked by", blockedBy],
       ["Since", (it) => time(it.blocked_by?.since)],
@@ -67,7 +68,7 @@ export function sessions(main, { query }, life) {
         : (it.blocked_by || it.parked > 0) && h("div", { class: "row" }, rehearseButton(it),
           button("Skip…", () => skipSession(it, life.again), { ...operator(), class: "danger", "aria-label": `Skip session ${it.session}` }))), "act"],
     ], items),
-    none: () => (query.session ? empty("This session has no waiting messages", h("span", {}, "For its history, see ", link("events", { session: query.session }, "its events"), "."))
+    none: () => (query.session ? empty("This session has no waiting messages", h("span", {}, "For its history, see ", h("a", { href: sessionAddress(query.session) }, "its page"), "."))
       : empty("No sessions to show", query.blocked ? "Nothing is blocked." : "Sessions appear here while they are blocked or have messages.")),
   });
   main.append(heading("Sessions", "Each session is processed in order, so a failed event blocks later messages.",
@@ -126,9 +127,11 @@ function unsupportedTogether(items, act) {
 
 export function groups(main, { query }, life) {
   const place = h("div", { class: "page" });
+  const notice = h("div", { class: "stack" });
   let shown = "";
   life.refresh = async () => {
-    const { items, next } = await get("groups", asked(query));
+    const [{ items, next }, failing] = await Promise.all([get("groups", asked(query)), get("workflows/failing")]);
+    redraw(notice, failingNotice(failing, query.endpoint));
     if (life.over || JSON.stringify(items) === shown) return;
     shown = JSON.stringify(items);
     const axis = [Math.min(...items.map((it) => new Date(it.oldest_at))), Date.now()];
@@ -143,8 +146,8 @@ export function groups(main, { query }, life) {
       ["First and last", (it) => h("div", { class: "when" }, span(it.oldest_at, it.newest_at, axis), h("div", { class: "ends" }, time(it.oldest_at), time(it.newest_at)))],
       ["", (it) => h("div", { class: "row" }, act(it, "resubmit"), act(it, "skip")), "act"],
     ], items) : Object.values(query).some(Boolean) ? empty("No matching failures", h("span", {}, "Remove a filter, or ", link("groups", {}, "see all groups"), "."))
-      : empty("Nothing has failed", "Failures with the same cause are grouped here."));
+      : empty("No event has failed", "Failures with the same cause are grouped here."));
   };
   main.append(heading("Failed groups", "Failed, dead-lettered and unsupported events, grouped by cause: fix the cause, then resubmit them together."),
-    filters("groups", query, [FIELD.endpoint, FIELD.type, FIELD.session, { name: "error", label: "Error contains" }, ...TIMES]), place);
+    filters("groups", query, [FIELD.endpoint, FIELD.type, FIELD.session, { name: "error", label: "Error contains" }, ...TIMES]), notice, place);
 }

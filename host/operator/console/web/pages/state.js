@@ -21,7 +21,7 @@ const prompt = /** @type {any} */ (ask);
 const read = ({ endpoint, key }, unmasked) => get("state/value", { endpoint, key, unmasked });
 
 /** @param {Entry} entry */
-async function view(entry) {
+export async function view(entry) {
   const content = h("div", { class: "stack" });
   /** @param {boolean} unmasked */
   const load = async (unmasked) => {
