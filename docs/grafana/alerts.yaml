@@ -88,6 +88,13 @@ groups:
         annotations:
           summary: "More than 10 sessions are blocked on {{ $labels.endpoint }}"
           description: "Look for a common cause with `sprag events groups`, fix it, then run `sprag resubmit --group`."
+      - alert: SpragWorkflowsFailing
+        expr: max by (endpoint) (sprag_workflows_failing) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Steps of workflows have been failing on {{ $labels.endpoint }} for 10 minutes"
+          description: "`sprag workflows --status failing` shows the steps and their errors."
       - alert: SpragSessionWaits
         expr: sprag_parked_oldest_age_seconds > 14400
         labels: { severity: critical }

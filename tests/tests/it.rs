@@ -57,6 +57,7 @@ mod saved_input;
 mod scenario_sql;
 mod scenarios;
 mod schedules;
+mod session_detail;
 mod short_form;
 mod stalls;
 mod state;

@@ -1,5 +1,7 @@
 //! Queries, `sprag query` and `sprag call`, against running hosts. The handler is `guests/test/query`.
 
+mod live;
+
 use std::{fs, io::Write as _, net::TcpStream, thread};
 
 use serde_json::{Value, json};
@@ -39,10 +41,10 @@ limits = { time = "1h", sql_time = "10m" }
 console = "127.0.0.1:0"
 migrations = "migrations"
 "#;
-const EMBEDDED: &str = "[embedded]\nlisten = 'off'\nadministration = 'off'";
+pub(crate) const EMBEDDED: &str = "[embedded]\nlisten = 'off'\nadministration = 'off'";
 
 /// A migrated project. `more` continues the `[host]` table.
-fn project(store: &str, more: &str, migration: &str, gates: &[Gate]) -> Place {
+pub(crate) fn project(store: &str, more: &str, migration: &str, gates: &[Gate]) -> Place {
     let grant = |gate: &Gate| format!("'http:{}'", gate.free_url().split('/').nth(2).expect("an address"));
     let grants: Vec<String> = gates.iter().map(grant).chain(["'http:localhost'".to_owned()]).collect();
     let config = CONFIG.replace("STORE", store).replace("GATES", &grants.join(", ")) + more;
@@ -54,7 +56,7 @@ fn project(store: &str, more: &str, migration: &str, gates: &[Gate]) -> Place {
     place
 }
 
-fn call(place: &Place, session: &str, script: &str, more: &[&str]) -> Ended {
+pub(crate) fn call(place: &Place, session: &str, script: &str, more: &[&str]) -> Ended {
     place.sprag(&[&["call", "shop", "--type", "Write", "--session", session, "--body", script], more].concat())
 }
 
@@ -141,13 +143,14 @@ fn queries_read_one_snapshot_through_any_postgres_host() {
         CREATE FUNCTION add_item() RETURNS bigint LANGUAGE sql AS 'INSERT INTO item VALUES (9) RETURNING n';";
     let gates = [Gate::closed(), Gate::closed()];
     let [writer, reader] = [(); 2].map(|()| project("db", &store, migration, &gates));
-    let (host, _other) = (writer.run(), reader.run());
+    let (host, other) = (writer.run(), reader.run());
     let writing_sql = [
         "WITH gone AS (DELETE FROM item RETURNING n) SELECT count(*) FROM gone",
         "SELECT add_item()",
         "SELECT nextval('ids')",
         "SELECT pg_notify('channel', 'text')",
     ];
+    live::check_live_queries(&writer, (&reader, &other), "db");
     check_queries((&writer, &host), &reader, "db", &gates, &writing_sql);
     // A state read switches back to the store's user, and the next statement must not keep its privileges.
     assert_fails(&query(&reader, "select db SELECT 1\nget total\nselect db SELECT 1 FROM sprag_state"), 1, "denied");

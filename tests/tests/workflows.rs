@@ -1,5 +1,6 @@
 //! Workflows in the real process.
 
 mod hosts;
+mod operations;
 mod orders;
 mod suite;

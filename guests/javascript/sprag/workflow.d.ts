@@ -113,7 +113,7 @@ export type Recorded<T> = T extends string | number | boolean | null | void | Js
   ? T
   : T extends bigint
     ? number | bigint | string
-    : T extends { toJSON(): infer Json }
+    : T extends { /** Gives the recorded form. */ toJSON(): infer Json }
       ? Json
       : T extends ReadonlySet<infer Item>
         ? Recorded<Item>[]

@@ -12,6 +12,7 @@ use sprag_core::{
     ids::{EndpointName, EventType, SessionId},
     outcome::{Failure, Outcome},
     time::Timestamp,
+    workflow::{keys, notes_failed_try},
 };
 use sprag_store::query;
 
@@ -121,7 +122,9 @@ impl From<query::EventRow> for Event {
     fn from(query::EventRow { endpoint, outcome, .. }: query::EventRow) -> Self {
         // After a host crash only the event's id is known, so the time of that record stands in.
         let enqueued_at = if outcome.enqueued_at == Timestamp::default() { outcome.at } else { outcome.enqueued_at };
+        let is_turn = outcome.outcome == Outcome::Completed && keys::slot_in(outcome.event_id.as_str()).is_some();
         Self {
+            failed_try: is_turn && outcome.reason.as_deref().is_some_and(notes_failed_try),
             event_id: outcome.event_id,
             message_id: outcome.message_id,
             endpoint,

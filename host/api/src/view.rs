@@ -65,6 +65,9 @@ pub struct Event {
     pub error: Option<Failure>,
     /// The error's text in one line.
     pub error_summary: Option<String>,
+    /// The event has completed with a workflow's step that failed, and that is tried again in a later event.
+    #[serde(default)]
+    pub failed_try: bool,
     pub attempts: u32,
     pub handler: Option<HandlerName>,
     pub digest: Option<String>,

@@ -20,10 +20,12 @@ use sprag_worker::{
     query::{self, Query, QueryError},
     signal::{Counters, CountersByEndpoint},
 };
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 /// How long a live query may still wait for its turn after its deadline.
 const LAST_TURN: Duration = Duration::from_secs(2);
+/// A busy session's commits share one run of a live query.
+const RUN_SPACING: Duration = Duration::from_millis(50);
 
 pub struct QueryService {
     pub(crate) directory: EndpointDirectory,
@@ -49,7 +51,7 @@ impl QueryService {
         let subscription = changes.and_then(|(changes, session)| changes.subscribe(session));
         let counters = self.counters.of(name);
         counters.queries_waiting.fetch_add(1, Relaxed);
-        Ok(LiveQuery { service: self, endpoint, message, trace, subscription, counters })
+        Ok(LiveQuery { service: self, endpoint, message, trace, subscription, counters, next_run: Instant::now() })
     }
 
     /// Runs the endpoint's handler on a snapshot of committed data. Dropping the future stops the run.
@@ -65,7 +67,8 @@ impl QueryService {
         let event_id = format!("query-{id:016x}").into();
         let request =
             Query { message, event_id, received_at: self.directory.now_at(endpoint), trace, environment: None };
-        let result = query::run(endpoint, &*self.handlers, request).await;
+        // Boxed, so that a waiting query does not keep the memory of a run.
+        let result = Box::pin(query::run(endpoint, &*self.handlers, request)).await;
         let counters = self.counters.of(name);
         match &result {
             Ok(Answer::Completed(_)) => Counters::add(&counters.queries_completed),
@@ -89,6 +92,7 @@ pub(crate) struct LiveQuery<'a> {
     /// `None` on a host without queries, where the first run is refused.
     subscription: Option<Subscription>,
     counters: Arc<Counters>,
+    next_run: Instant,
 }
 
 impl LiveQuery<'_> {
@@ -105,14 +109,15 @@ impl LiveQuery<'_> {
 
     /// Returns once the answer may have changed since the last return.
     pub(crate) async fn changed(&mut self) {
-        let Some(subscription) = &mut self.subscription else { return pending().await };
-        match self.endpoint.queries.changes.as_ref().and_then(|changes| changes.poll_interval) {
-            None => subscription.changed().await,
-            Some(interval) => tokio::select! {
-                () = subscription.changed() => {}
-                () = sleep(interval) => {}
-            },
+        let (Some(subscription), Some(changes)) = (&mut self.subscription, &self.endpoint.queries.changes) else {
+            return pending().await;
+        };
+        sleep_until(self.next_run).await;
+        tokio::select! {
+            () = subscription.changed() => {}
+            () = sleep(changes.poll_interval) => {}
         }
+        self.next_run = Instant::now() + RUN_SPACING;
     }
 }
 

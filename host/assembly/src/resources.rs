@@ -41,6 +41,8 @@ use crate::{
 const BACK_OFF: Duration = Duration::from_millis(500);
 /// How often a live query runs again if other hosts can change its data without a notification.
 const LIVE_QUERY_POLL: Duration = Duration::from_secs(2);
+/// The same where only a crash loses a notification.
+const LIVE_QUERY_RECHECK: Duration = Duration::from_secs(30);
 
 /// What endpoints are put together from: transports and stores, each once.
 pub struct Resources {
@@ -157,7 +159,11 @@ impl Resources {
                 endpoint.query_concurrency as usize,
                 config.endpoints.iter().any(|endpoint| !endpoint.queries.is_empty()).then(|| SessionChanges {
                     engine: Arc::clone(&self.local) as _,
-                    poll_interval: (is_shared && config.host.engine.is_none()).then_some(LIVE_QUERY_POLL),
+                    poll_interval: if is_shared && config.host.engine.is_none() {
+                        LIVE_QUERY_POLL
+                    } else {
+                        LIVE_QUERY_RECHECK
+                    },
                 }),
             )),
             keep_bodies: endpoint.keep_bodies,

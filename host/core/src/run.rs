@@ -76,8 +76,10 @@ pub struct TurnReport {
     pub notes: Vec<String>,
     /// Scheduled messages that no longer count.
     pub superseded_wakes: Vec<MessageId>,
-    /// The event completes, but keeps its message and the try's recording as a failed one does.
-    pub has_failed_try: bool,
+    /// A step's try has failed. The event completes, but keeps its message and recording as a failed one does.
+    pub keeps_recording: bool,
+    /// Set only by a turn that has failed, and so commits nothing: the step whose error the function did not catch.
+    pub failed_step: Option<String>,
 }
 
 impl UnitOfWork {

@@ -22,12 +22,12 @@ pub use self::{
     calls::{CallAnswer, CallRoutes},
     journal::{Details, Entry, Journal, Mismatch, ReplayCheck, SentCall, StepTry},
     messages::Start,
-    operations::{MAX_JOURNAL_BYTES, MAX_OPEN, MAX_OPERATIONS, quotes_error},
+    operations::{MAX_JOURNAL_BYTES, MAX_OPEN, MAX_OPERATIONS, notes_failed_try, quotes_error},
     protocol::{
         Blob, CANCEL_TYPE, Call, Command, Definition, Document, Ending, Operation, OperationId, Resolution,
         StoredMessage, kind,
     },
-    record::{Caller, OpenOperation, Phase, PinnedVersion, StoredWorkflow, Wait, Workflow},
-    tries::{FAILING_TRIES, WorkflowStatus},
+    record::{Caller, OpenOperation, Phase, PinnedVersion, StoredWorkflow, Wait, Workflow, WorkflowStatus},
+    tries::FAILING_TRIES,
     turn::Turn,
 };

@@ -10,6 +10,7 @@ use sprag_core::{
     ids::{EndpointName, SequenceNumber, SessionId},
     run::{End, StateRead, StateWrite},
     time::Timestamp,
+    workflow::keys,
 };
 use sprag_store::{Error, Store};
 use sprag_transport::Place;
@@ -94,7 +95,9 @@ pub(crate) async fn guard_recording(
     started_at: Timestamp,
 ) -> Result<(), Error> {
     let Some(Effect::Store(write)) = commit.effects.first_mut() else { return Ok(()) };
-    if write.recording.is_none() || matches!(end, End::Done | End::Handoff { .. }) {
+    // A workflow's turn also succeeds if its try has failed.
+    let is_turn = write.outcome.as_ref().is_some_and(|event| keys::slot_in(event.event_id.as_str()).is_some());
+    if write.recording.is_none() || matches!(end, End::Done | End::Handoff { .. }) && !is_turn {
         return Ok(());
     }
     let (condition, erased_at) = Marker::State.read(config).await?;

@@ -10,8 +10,9 @@ use sprag_transport::{Subscription, Transport};
 pub struct SessionChanges {
     /// The transport of the host's engine.
     pub engine: Arc<dyn Transport>,
-    /// Set if hosts with other engines commit to the endpoint's store. Their commits are found only by polling.
-    pub poll_interval: Option<Duration>,
+    /// How long a query waits for a notification before it runs again anyway. A host can crash before it sends one, and
+    /// hosts with engines of their own send none.
+    pub poll_interval: Duration,
 }
 
 impl SessionChanges {

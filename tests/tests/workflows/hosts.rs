@@ -22,7 +22,7 @@ handler.work = { limits.time = "1h", grant = ["state", "sql:embedded", "http:127
 /// The handler imports SQL, and that grant needs this inbox.
 const ENDPOINT: &str = "endpoint = [{ name = 'work', queries = ['Progress'], inbox.mode = 'transaction' }]\n";
 
-fn project(settings: &str) -> Place {
+pub(super) fn project(settings: &str) -> Place {
     Place::new(&format!("{COMMON}{ENDPOINT}{settings}"), &[(HANDLER, "work")])
 }
 
@@ -31,7 +31,7 @@ fn postgres_config(sql_role: &str) -> String {
     format!("{COMMON}{ENDPOINT}host.engine = 'db'\n{store}").replace("sql:embedded", "sql:db")
 }
 
-fn sprag(place: &Place, line: &str) -> Ended {
+pub(super) fn sprag(place: &Place, line: &str) -> Ended {
     place.sprag(&Vec::from_iter(line.split(' ')))
 }
 
@@ -71,7 +71,7 @@ fn stored_versions(host: &Host) -> Vec<u64> {
     history["versions"].as_array().unwrap().iter().map(|version| version["number"].as_u64().unwrap()).collect()
 }
 
-fn go() -> Value {
+pub(super) fn go() -> Value {
     json!({ "receive": ["Go"] })
 }
 
@@ -81,7 +81,7 @@ fn fragile() -> Value {
 }
 
 /// The call's id is the session, so a repeat waits for the same workflow.
-fn call(host: &Host, session: &str, script: &Value, timeout: &str) -> Answer {
+pub(super) fn call(host: &Host, session: &str, script: &Value, timeout: &str) -> Answer {
     let path = format!("/api/call/work?type=Script&session={session}&timeout={timeout}");
     host.api().post(&path, session, script).unwrap()
 }
@@ -91,7 +91,7 @@ fn progress(host: &Host, session: &str) -> Value {
 }
 
 /// Starts the workflows with calls, and returns when all of them wait for `Go`.
-fn start(host: &Host, workflows: &[(&str, Value)]) {
+pub(super) fn start(host: &Host, workflows: &[(&str, Value)]) {
     for (session, script) in workflows {
         assert_eq!(call(host, session, script, "1ms").status, 202, "{}", host.log());
     }
@@ -358,7 +358,7 @@ fn a_move_to_postgresql_keeps_waiting_workflows_with_their_signals_and_versions(
 }
 
 /// Whether a file of the data directory contains the text.
-fn is_on_disk(place: &Place, text: &str) -> bool {
+pub(super) fn is_on_disk(place: &Place, text: &str) -> bool {
     let paths = fs::read_dir(place.path().join(".sprag")).unwrap().map(|entry| entry.unwrap().path());
     paths.filter(|path| path.is_file()).any(|path| String::from_utf8_lossy(&fs::read(path).unwrap()).contains(text))
 }

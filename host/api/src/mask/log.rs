@@ -49,7 +49,7 @@ impl LogMask {
         self
     }
 
-    fn add(&mut self, text: &str) {
+    pub fn add(&mut self, text: &str) {
         self.0.extend(text.split(is_separator).filter(|word| !word.is_empty()).map(str::to_lowercase));
     }
 

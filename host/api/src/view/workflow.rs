@@ -30,7 +30,7 @@ pub struct WorkflowLine {
     pub status: WorkflowStatus,
     /// Its open operations, such as `step pay` or `receive Approved`, oldest first.
     pub waiting_for: Vec<String>,
-    /// When the first of these was opened. For a workflow that has ended, when its last operation did.
+    /// When the first of these was opened. Without one, when the workflow got its status.
     pub since: Time,
     pub started_at: Time,
     /// It has got a cancellation, and has not ended yet.
@@ -44,7 +44,7 @@ pub struct WorkflowLine {
     pub error: Option<Failure>,
     /// The error's text in one line.
     pub error_summary: Option<String>,
-    /// The failed event, or that of the failing step's last try.
+    /// The failed event, or that of the failing step's last recorded try.
     pub event_id: Option<EventId>,
 }
 
@@ -119,7 +119,8 @@ pub struct WorkflowOperation {
     pub error: Option<Failure>,
     /// The type of the received signal.
     pub signal: Option<EventType>,
-    /// The event of a step's last try, of the received signal, or of a failure that can be repaired.
+    /// The event of the received signal, of a failure that can be repaired, or of a step's last try. While a step is
+    /// retried, that of its last recorded try.
     pub event_id: Option<EventId>,
     /// A step's last 10 tries, oldest first. The earlier ones are among the session's events.
     pub tries: Vec<StepTry>,
@@ -132,7 +133,7 @@ pub struct StepTry {
     pub number: u32,
     pub started_at: Time,
     pub took_ms: u64,
-    /// Its event has the recording of a failed try.
+    /// Its event has the recording of a failed try: of the first 10, every twentieth, and those that an operator asked for.
     pub event_id: EventId,
     /// Null if the step returned.
     pub error: Option<String>,

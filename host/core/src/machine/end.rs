@@ -72,12 +72,12 @@ fn resolved(
     mut write: StoreWrite,
     settle: Vec<Effect>,
 ) -> crate::effect::Commit {
-    let has_failed_try = write.unit.workflow.as_ref().is_some_and(|turn| turn.has_failed_try);
+    let keeps_recording = write.unit.workflow.as_ref().is_some_and(|turn| turn.keeps_recording);
     write.outcome = Some(OutcomeWrite {
         reason: reason.clone(),
         handler: Some(ended.handler.clone()),
         digest: Some(ended.digest),
-        keep: if has_failed_try || is_kept(rules, arrival, outcome) { build::kept(arrival) } else { None },
+        keep: if keeps_recording || is_kept(rules, arrival, outcome) { build::kept(arrival) } else { None },
         ..build::outcome(arrival, known, outcome, ended.attempt)
     });
     let line = build::run_line(arrival, known, ended, Some(outcome));

@@ -107,10 +107,12 @@ fn is_decided_elsewhere(arrival: &Arrival, known: &Known<'_>) -> bool {
 pub fn conclude(rules: &Rules, arrival: &Arrival, known: &Known<'_>, mut ended: Ended<'_>) -> Concluded {
     let recording = ended.unit.recording.take();
     let reply = ended.reply.take();
+    let failed_turn = ended.unit.workflow.take_if(|turn| turn.failed_step.is_some());
     match end::conclude(rules, arrival, known, ended) {
         Concluded::Commit(mut commit) => {
             if let Some(Effect::Store(write)) = commit.effects.first_mut() {
                 write.recording = recording.filter(|_| write.outcome.as_ref().is_some_and(|it| it.keep.is_some()));
+                write.unit.workflow = write.unit.workflow.take().or(failed_turn);
             }
             Concluded::Commit(finish(commit, rules, arrival, known, reply))
         }

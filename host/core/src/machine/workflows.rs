@@ -51,6 +51,7 @@ pub(super) fn is_dismissal(arrival: &Arrival) -> bool {
 pub(super) fn record_decision(commit: &mut Commit, rules: &Rules, known: &Known<'_>) {
     let Some(Effect::Store(write)) = commit.effects.first_mut() else { return };
     let mut superseded = Vec::new();
+    let failed_step = write.unit.workflow.take_if(|turn| turn.failed_step.is_some()).and_then(|turn| turn.failed_step);
     if let Some(report) = write.unit.workflow.take() {
         let reason = Some(clip(&report.notes.join("; "))).filter(|reason| !reason.is_empty());
         if let Some(line) = &mut write.history {
@@ -61,13 +62,19 @@ pub(super) fn record_decision(commit: &mut Commit, rules: &Rules, known: &Known<
         }
         superseded = report.superseded_wakes;
     } else if let Some(stored) = known.workflow {
-        follow_event(write, rules, known, stored);
+        follow_event(write, rules, known, stored, failed_step);
         superseded = write.unit.workflow.take().map(|report| report.superseded_wakes).unwrap_or_default();
     }
     commit.effects.splice(1..1, superseded.into_iter().map(Effect::CancelScheduled));
 }
 
-fn follow_event(write: &mut StoreWrite, rules: &Rules, known: &Known<'_>, stored: &StoredWorkflow) {
+fn follow_event(
+    write: &mut StoreWrite,
+    rules: &Rules,
+    known: &Known<'_>,
+    stored: &StoredWorkflow,
+    failed_step: Option<String>,
+) {
     let (Some(event), Some(line), Some(workflow)) = (&write.outcome, &write.history, &stored.workflow) else { return };
     let is_wake = workflow.is_woken_by(event.event_id.as_str());
     let is_awaited = is_wake || workflow.call_answered_by(event.event_id.as_str()).is_some();
@@ -82,7 +89,7 @@ fn follow_event(write: &mut StoreWrite, rules: &Rules, known: &Known<'_>, stored
     };
     match event.outcome {
         Outcome::Failed if is_wake && workflow.is_running() && line.retry_at.is_none() => {
-            turn.suspend(&own_failure(event.outcome.name()), &cause);
+            turn.suspend(&own_failure(event.outcome.name()), failed_step, &cause);
         }
         Outcome::Skipped if line.kind == HistoryKind::Action => {
             turn.dismiss_all(&rules.seal);

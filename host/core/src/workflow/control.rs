@@ -10,6 +10,7 @@ use crate::{
     outcome::Failure,
     run::Outgoing,
     seal::Seal,
+    time::Timestamp,
 };
 
 const CALL_PREFIX: &str = "call-";
@@ -41,8 +42,8 @@ pub enum Control {
     Rejected(Failure),
     /// An operator's request to try the failed steps now. It counts only while the workflow still has this wake.
     RetryNow { wake: MessageId },
-    /// An operator's signal or cancellation. It is an ordinary one, but has no envelope.
-    Operator,
+    /// An operator's signal or cancellation. It reaches only the workflow that the operator has selected.
+    Operator { workflow: EventType, started_at: Timestamp },
     /// The start message of a restarted workflow. It is only stored.
     Restarted,
 }
@@ -164,7 +165,7 @@ impl ReturnAddress {
     }
 
     /// The session of the workflow that waits, after those of its own callers.
-    pub(super) fn calling_sessions(&self) -> impl Iterator<Item = &SessionId> {
+    pub fn calling_sessions(&self) -> impl Iterator<Item = &SessionId> {
         self.ancestors.iter().chain([&self.session])
     }
 

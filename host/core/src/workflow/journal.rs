@@ -54,7 +54,7 @@ pub struct StepTry {
     pub number: u32,
     pub began_at: Timestamp,
     pub ended_at: Timestamp,
-    /// The event of its turn, which has its recording.
+    /// The event of its turn.
     pub event_id: EventId,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,

@@ -15,6 +15,7 @@ const DATA: &str = "$sprag/call/workflow-data/";
 /// The start of an empty key for each workflow whose step keeps failing. The rest is as in the key of its record.
 pub const FAILING: &str = "$sprag/call/workflow-failing/";
 const CALLEES: &str = "$sprag/call/workflow-callee/";
+const CALLERS: &str = "$sprag/call/workflow-caller/";
 const EVENT_PREFIX: &str = "wf-";
 const SLOT_LENGTH: usize = 16;
 
@@ -58,8 +59,14 @@ pub fn callees_of(session: &SessionId) -> String {
     format!("{CALLEES}{}/", escape(session))
 }
 
+/// The prefix of the keys that lead back from such a session, one for each direct caller. The value is a JSON list of
+/// that caller's session and those of its own callers.
+pub fn callers_of(session: &SessionId) -> String {
+    format!("{CALLERS}{}/", escape(session))
+}
+
 pub fn is_key(key: &str) -> bool {
-    [RECORDS, DATA, FAILING, CALLEES].iter().any(|prefix| key.starts_with(prefix))
+    [RECORDS, DATA, FAILING, CALLEES, CALLERS].iter().any(|prefix| key.starts_with(prefix))
 }
 
 /// The id of a wake or an answer. It names the slot, because an operator's skip carries only the event id.

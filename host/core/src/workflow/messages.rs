@@ -120,6 +120,7 @@ impl Turn {
         // The broker's clock may be slightly ahead.
         self.advance_to(horizon);
         if self.workflow.failure.take().is_some() {
+            self.workflow.failed_step = None;
             let cause = self.new_cause();
             let caller = self.workflow.caller.as_ref();
             self.outgoing.extend(caller.and_then(|caller| caller.record.withdrawal_for_workflow(&cause)));
@@ -137,9 +138,10 @@ impl Turn {
     }
 
     /// The wake has failed, and waits for an operator. It stays valid, so that its resubmission continues.
-    pub(crate) fn suspend(&mut self, failure: &Failure, cause: &AnswerCause) {
+    pub(crate) fn suspend(&mut self, failure: &Failure, step: Option<String>, cause: &AnswerCause) {
         let failure = Failure::new(&failure.kind, clip(&format!("{} (event {})", failure.text, cause.event_id)));
         self.workflow.failure = Some(failure.clone());
+        self.workflow.failed_step = step;
         self.tell_caller(Progress::Failed { failure, outcome: Outcome::Failed }, None, cause);
     }
 

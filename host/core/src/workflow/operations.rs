@@ -36,7 +36,12 @@ const ENDED_AS: &str = "the workflow has ended as ";
 
 /// Whether the reason of a turn's event quotes a text from the function, to which masks apply.
 pub fn quotes_error(reason: &str) -> bool {
-    reason.contains(FAILED_TRY) || reason.contains(ENDED_AS)
+    notes_failed_try(reason) || reason.contains(ENDED_AS)
+}
+
+/// Whether the reason of a turn's event says that a step has failed and will be tried again.
+pub fn notes_failed_try(reason: &str) -> bool {
+    reason.contains(FAILED_TRY)
 }
 
 fn invalid(text: impl Into<String>) -> Failure {
@@ -153,7 +158,7 @@ impl Turn {
         let wait = match operation {
             Operation::Step { give_up_after, is_cancellable, .. } => {
                 let give_up_after = give_up_after.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
-                Wait::Step(StepWait { give_up_after, is_cancellable, retry: None, tries: Vec::new() })
+                Wait::Step(StepWait { give_up_after, is_cancellable, ..StepWait::default() })
             }
             Operation::Sleep(delay) => Wait::Sleep { until: opened_at.after(delay) },
             Operation::Receive { event_types, timeout } => {
@@ -208,6 +213,7 @@ impl Turn {
             self.raise_cancellation();
         }
         self.workflow.clock = at;
+        self.keeps_recording |= due.is_step() && matches!(resolution, Resolution::Failed(_));
         let details = match operation.wait {
             Wait::Step(step) => Some(Details::Tries(step.tries)),
             Wait::Call(call) => call.sent.map(Details::Call),

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -13,7 +14,8 @@ use super::{
 use crate::{
     call,
     identity::derived,
-    ids::{Digest, EntityName, EventType, HandlerName, MessageId, SessionId},
+    ids::{Digest, EntityName, EventId, EventType, HandlerName, MessageId, SessionId},
+    named_enum::named_enum,
     outcome::Failure,
     run::Version,
     time::Timestamp,
@@ -29,6 +31,28 @@ pub enum Phase {
     Cancelled(String),
     /// The function discarded its message, or an operator skipped its event.
     Failed(Failure),
+}
+
+named_enum! {
+    /// Where a workflow stands.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
+    #[serde(rename_all = "kebab-case")]
+    pub enum WorkflowStatus {
+        /// Its event has failed, and waits for an operator.
+        Failed = "failed",
+        /// A step has failed at least three times, and is still being tried.
+        Failing = "failing",
+        /// It waits for a signal, a call or a time.
+        Waiting = "waiting",
+        /// It has a step to run.
+        Running = "running",
+        /// Signals have arrived before its start message.
+        NotStarted = "not-started",
+        Completed = "completed",
+        Cancelled = "cancelled",
+        /// The function discarded its message, or its failed event was skipped.
+        Skipped = "skipped",
+    }
 }
 
 /// The version that is known to fit the journal.
@@ -81,7 +105,7 @@ pub enum Wait {
     Call(CallWait),
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StepWait {
     /// In milliseconds.
     pub give_up_after: Option<u64>,
@@ -91,6 +115,12 @@ pub struct StepWait {
     /// The latest tries, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tries: Vec<StepTry>,
+    /// The event of the last failed try whose recording was kept.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recorded_try: Option<EventId>,
+    /// An operator has asked for the next try, and will want to see its recording.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_requested: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -137,6 +167,9 @@ pub struct Workflow {
     /// `None` until it starts.
     pub version: Option<PinnedVersion>,
     pub started_at: Timestamp,
+    /// When [`Self::overall_status`] last changed.
+    #[serde(default)]
+    pub status_since: Timestamp,
     /// The time that the function sees.
     pub clock: Timestamp,
     pub operations: BTreeMap<OperationId, OpenOperation>,
@@ -147,6 +180,9 @@ pub struct Workflow {
     pub status: Option<Document>,
     /// Why its wake has failed and awaits an operator.
     pub failure: Option<Failure>,
+    /// The step whose error has caused that. It is not among the operations if the failed turn had only just opened it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failed_step: Option<String>,
     pub caller: Option<Caller>,
     /// Of the start message. Steps add none.
     pub hops: i64,
@@ -169,6 +205,7 @@ impl Workflow {
             phase: Phase::NotStarted,
             version: None,
             started_at: now,
+            status_since: now,
             clock: now,
             operations: BTreeMap::new(),
             signals: BTreeMap::new(),
@@ -176,6 +213,7 @@ impl Workflow {
             wake: None,
             status: None,
             failure: None,
+            failed_step: None,
             caller: None,
             hops: 0,
             correlation_id: None,

@@ -343,3 +343,56 @@ fn keys_of_different_sessions_never_share_a_prefix() {
     assert_ne!(record("a/b"), record("a%2Fb"));
     assert!(crate::call::is_key(&record("a")) && record("a").as_str() < crate::call::LAST_KEY);
 }
+
+/// Fails the next try of step 0, and returns the next turn with the commit's write to the index of failing workflows.
+fn fail_try(mut turn: Turn) -> (Turn, Option<bool>) {
+    let now = turn.wake();
+    let number = turn.workflow().next_try(0);
+    turn.note_try(0, now, format!("try-{number}").into(), Some("503"));
+    turn.retry_step(0, now, "503", None).unwrap();
+    let (turn, unit) = commit(turn, now.0);
+    assert_eq!(unit.workflow.as_ref().unwrap().keeps_recording, number <= 10 || number == 20, "{number}");
+    (turn, index_write(&unit))
+}
+
+/// `Some(true)` if the commit adds the workflow to the index, and `Some(false)` if it removes it.
+fn index_write(unit: &UnitOfWork) -> Option<bool> {
+    unit.writes.iter().find(|write| write.key.starts_with(keys::FAILING)).map(|write| write.value.is_some())
+}
+
+#[test]
+fn a_step_is_failing_from_its_third_try_and_keeps_its_last_ten() {
+    let mut turn = commit(waiting_for(vec![step("pay", None)]), 0).0;
+    for number in 1..=21 {
+        let written;
+        (turn, written) = fail_try(turn);
+        assert_eq!(written, (number == 3).then_some(true), "{number}");
+        let expected = if number < 3 { WorkflowStatus::Running } else { WorkflowStatus::Failing };
+        assert_eq!(turn.workflow().overall_status(), expected);
+    }
+    let now = turn.wake();
+    turn.note_try(0, now, "try-22".into(), None);
+    finish_next(&mut turn, Resolution::Returned(None));
+    let (turn, unit) = commit(turn, now.0);
+    assert_eq!(index_write(&unit), Some(false));
+    let Some(Entry::Finished { details: Some(Details::Tries(tries)), .. }) = turn.workflow().journal.tail.last() else {
+        panic!("the step has no tries")
+    };
+    assert_eq!(Vec::from_iter(tries.iter().map(|tried| tried.number)), Vec::from_iter(13..=22));
+}
+
+#[test]
+fn a_retry_now_replaces_the_wake_and_keeps_the_count_of_tries() {
+    let mut turn = commit(waiting_for(vec![step("pay", None), Operation::Sleep(HOUR)]), 0).0;
+    assert!(!turn.retry_now());
+    turn = fail_try(turn).0;
+    let scheduled = turn.workflow().wake.clone().unwrap();
+    assert_eq!(scheduled.at, Timestamp(1_000));
+    assert!(turn.retry_now());
+    let (mut turn, unit) = commit(turn, 0);
+    assert_eq!(unit.outgoing[0].message.scheduled_for, None);
+    assert_eq!(unit.workflow.unwrap().superseded_wakes, [scheduled.id]);
+    let horizon = turn.wake();
+    assert_eq!(next(&turn, horizon.0, 0), Some((0, Source::Retry)));
+    assert_eq!(turn.workflow().next_try(0), 2);
+}

@@ -1,44 +1,22 @@
 //! The tries of steps as operators see them, and the status that follows from them.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use super::{
     journal::StepTry,
     protocol::OperationId,
-    record::{OpenOperation, Phase, StepWait, Wait, Workflow},
+    record::{OpenOperation, Phase, StepWait, Wait, Workflow, WorkflowStatus},
     turn::Turn,
 };
-use crate::{excerpt::excerpt, ids::EventId, named_enum::named_enum, time::Timestamp};
+use crate::{excerpt::excerpt, ids::EventId, time::Timestamp};
 
 /// A step counts as a failure from this many failed tries on.
 pub const FAILING_TRIES: u32 = 3;
 /// How many of a step's tries are kept. Each earlier one is still an event.
 const KEPT_TRIES: usize = 10;
+/// A long outage must not fill the disk. After this many failed tries, only every twentieth keeps its recording.
+const RECORDED_TRIES: u32 = 10;
+const RECORDING_INTERVAL: u32 = 20;
 /// Every turn rewrites the tries of the open steps. A try's event has more of its error.
 const KEPT_ERROR_BYTES: usize = 300;
-
-named_enum! {
-    /// Where a workflow stands.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
-    #[serde(rename_all = "kebab-case")]
-    pub enum WorkflowStatus {
-        /// Its event has failed, and waits for an operator.
-        Failed = "failed",
-        /// A step has failed at least three times, and is still being tried.
-        Failing = "failing",
-        /// It waits for a signal, a call or a time.
-        Waiting = "waiting",
-        /// It has a step to run.
-        Running = "running",
-        /// Signals have arrived before its start message.
-        NotStarted = "not-started",
-        Completed = "completed",
-        Cancelled = "cancelled",
-        /// The function discarded its message, or its failed event was skipped.
-        Skipped = "skipped",
-    }
-}
 
 impl StepWait {
     pub fn is_failing(&self) -> bool {
@@ -58,10 +36,6 @@ impl Workflow {
             Phase::Running if self.journal.is_behind || self.open_steps().next().is_some() => WorkflowStatus::Running,
             Phase::Running => WorkflowStatus::Waiting,
         }
-    }
-
-    pub(super) fn is_failing(&self) -> bool {
-        self.overall_status() == WorkflowStatus::Failing
     }
 
     /// Whether a step waits for its next try.
@@ -85,7 +59,11 @@ impl Turn {
         if step.tries.len() == KEPT_TRIES {
             step.tries.remove(0);
         }
-        self.has_failed_try = error.is_some();
+        let is_sampled = number <= RECORDED_TRIES || number.is_multiple_of(RECORDING_INTERVAL);
+        self.keeps_recording = error.is_some() && (std::mem::take(&mut step.is_requested) || is_sampled);
+        if self.keeps_recording {
+            step.recorded_try = Some(event_id.clone());
+        }
         let error = error.map(|text| excerpt(text, KEPT_ERROR_BYTES).into_owned());
         step.tries.push(StepTry { number, began_at, ended_at: self.now, event_id, error });
     }
@@ -96,7 +74,8 @@ impl Turn {
             return false;
         }
         for operation in self.workflow.operations.values_mut() {
-            if let Wait::Step(StepWait { retry: Some(retry), .. }) = &mut operation.wait {
+            if let Wait::Step(StepWait { retry: Some(retry), is_requested, .. }) = &mut operation.wait {
+                *is_requested = true;
                 retry.next_try_at = retry.next_try_at.min(self.now);
             }
         }

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use serde::Serialize;
 
 use super::{
-    control::Control,
+    control::{Control, ReturnAddress},
     keys,
-    record::{Phase, StoredWorkflow, Wake, Workflow},
+    record::{Phase, StoredWorkflow, Wake, Workflow, WorkflowStatus},
 };
 use crate::{
     call::{CallStatus, Progress, Record, Reply},
@@ -35,9 +35,8 @@ pub struct Turn {
     /// What has happened, for the event's history.
     notes: Vec<String>,
     is_expired: bool,
-    /// The stored workflow has a key under [`keys::FAILING`].
-    was_failing: bool,
-    pub(super) has_failed_try: bool,
+    stored_status: WorkflowStatus,
+    pub(super) keeps_recording: bool,
 }
 
 /// More notes than this are only counted.
@@ -53,8 +52,8 @@ impl Turn {
 
     pub(super) fn new(stored: StoredWorkflow, workflow: Workflow, now: Timestamp) -> Self {
         Self {
-            was_failing: workflow.is_failing(),
-            has_failed_try: false,
+            stored_status: workflow.overall_status(),
+            keeps_recording: false,
             stored,
             workflow,
             now,
@@ -102,7 +101,7 @@ impl Turn {
             self.clear_wake();
             ttl = Some(self.stored.retention);
         }
-        self.update_failing_key();
+        self.note_status();
         self.link_to_callers(&unit.writes);
         let key = self.stored.key.clone();
         let value = (!self.is_expired).then(|| self.workflow.encode().into());
@@ -122,14 +121,19 @@ impl Turn {
         let report = unit.workflow.get_or_insert_default();
         report.notes.append(&mut self.notes);
         report.superseded_wakes.append(&mut self.superseded);
-        report.has_failed_try |= self.has_failed_try;
+        report.keeps_recording |= self.keeps_recording;
         self.workflow
     }
 
-    /// Lets the overview and the metrics find the failing workflows without reading all others.
-    fn update_failing_key(&mut self) {
-        let is_failing = self.workflow.is_failing();
-        if is_failing != self.was_failing {
+    /// The key lets the overview and the metrics find the failing workflows without reading all others.
+    fn note_status(&mut self) {
+        let status = self.workflow.overall_status();
+        if status == self.stored_status {
+            return;
+        }
+        self.workflow.status_since = self.now;
+        let is_failing = status == WorkflowStatus::Failing;
+        if is_failing || self.stored_status == WorkflowStatus::Failing {
             let key = keys::failing_of(&self.workflow.session) + &keys::slot(&self.workflow.event_type);
             self.writes.insert(key.clone(), StateWrite { key, value: is_failing.then(Bytes::new), ttl: None });
         }
@@ -137,18 +141,20 @@ impl Turn {
 
     /// Session state outlasts the journals and events that lead from a caller to it, and an erasure must still find it.
     fn link_to_callers(&mut self, step_writes: &[StateWrite]) {
-        let has_session_state =
-            step_writes.iter().any(|write| write.value.is_some() && session_keys::is_key(&write.key));
-        let workflow = &mut self.workflow;
-        let Some(address) = workflow.return_address().filter(|_| has_session_state && !workflow.is_linked_to_callers)
-        else {
+        let is_session_state = |write: &StateWrite| write.value.is_some() && session_keys::is_key(&write.key);
+        if self.workflow.is_linked_to_callers || !step_writes.iter().any(is_session_state) {
             return;
-        };
-        for caller in address.calling_sessions().filter(|caller| **caller != workflow.session) {
-            let key = keys::callees_of(caller) + workflow.session.as_str();
+        }
+        let session = self.workflow.session.clone();
+        let callers = self.workflow.return_address().into_iter().flat_map(ReturnAddress::calling_sessions);
+        let callers = Vec::from_iter(callers.filter(|caller| **caller != session).cloned());
+        let Some(nearest) = callers.last() else { return };
+        self.put(keys::callers_of(&session) + nearest.as_str(), &callers);
+        for caller in &callers {
+            let key = keys::callees_of(caller) + session.as_str();
             self.writes.insert(key.clone(), StateWrite { key, value: Some(Bytes::new()), ttl: None });
         }
-        workflow.is_linked_to_callers = true;
+        self.workflow.is_linked_to_callers = true;
     }
 
     /// Deletes an ended workflow, or the signals of one that never started.

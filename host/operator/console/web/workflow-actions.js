@@ -118,8 +118,6 @@ function requestPreview(action, target) {
  * @param {Preview} preview
  */
 function previewedFilter({ request: { filter }, result }) {
-  // These three identify one workflow.
-  if (filter.endpoint && filter.session && filter.type) return filter;
   return { ...filter, until: result.cut_off };
 }
 

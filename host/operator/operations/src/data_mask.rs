@@ -8,7 +8,7 @@ use sprag_api::{
 };
 use sprag_core::{
     message::{Body, Message},
-    workflow::{CallAnswer, Document, Entry, Resolution, Workflow},
+    workflow::{CallAnswer, Details, Document, Entry, OpenOperation, Phase, Resolution, Wait, Workflow},
 };
 use sprag_endpoints::MessageMasking;
 use sprag_worker::{EndpointConfig, workflows::WorkflowRecords};
@@ -19,6 +19,8 @@ pub(crate) struct DataMask<'a> {
     masking: &'a MessageMasking,
     /// The words of the masked values. `None` hides everything, because a message is not stored or is not JSON.
     words: Option<LogMask>,
+    /// A callee has failed. Its error can quote values that only it has received, and any later error can repeat it.
+    hides_errors: bool,
 }
 
 impl<'a> DataMask<'a> {
@@ -27,7 +29,7 @@ impl<'a> DataMask<'a> {
             Some(message) => masking.message_mask(message).0,
             None => masking.masks().is_empty().then(LogMask::default),
         };
-        Self { masking, words }
+        Self { masking, words, hides_errors: false }
     }
 
     /// Covers everything that the function has received, or is about to. This reads the whole journal.
@@ -36,7 +38,7 @@ impl<'a> DataMask<'a> {
         endpoint: &EndpointConfig,
         workflow: &Workflow,
     ) -> Result<Self> {
-        let mut mask = Self { masking, words: Some(LogMask::default()) };
+        let mut mask = Self { masking, words: Some(LogMask::default()), hides_errors: false };
         if masking.masks().is_empty() {
             return Ok(mask);
         }
@@ -46,11 +48,19 @@ impl<'a> DataMask<'a> {
                     mask.add_message(&journal::decode(&message)?);
                 }
                 Entry::Finished { resolution: Resolution::Returned(result), .. } => mask.add_result(result),
+                Entry::Finished { resolution: Resolution::Failed(_), details: Some(Details::Call(_)), .. } => {
+                    mask.hides_errors = true;
+                }
                 Entry::Opened { .. } | Entry::Abandoned { .. } | Entry::Finished { .. } => {}
             }
             Ok(())
         })
         .await?;
+        // The end of a workflow forgets the calls that were still open.
+        let has_ended_on_call = matches!(&workflow.phase, Phase::Failed(failure) if failure.text.contains("call "));
+        let has_failed =
+            |operation: &OpenOperation| matches!(&operation.wait, Wait::Call(call) if call.failure.is_some());
+        mask.hides_errors |= has_ended_on_call || workflow.operations.values().any(has_failed);
         let records = WorkflowRecords(endpoint);
         for key in workflow.awaited_signals().into_values() {
             mask.add_message(&journal::decode(&records.data(&key).await.map_err(unreadable)?)?);
@@ -79,6 +89,13 @@ impl<'a> DataMask<'a> {
         }
     }
 
+    /// Also hides the copies of a value in an SQL result, if its column is hidden.
+    pub(crate) fn add_cell(&mut self, column: &str, value: &str) {
+        if let Some(words) = self.words.as_mut().filter(|_| self.masking.masks().hides_column(column)) {
+            words.add(value);
+        }
+    }
+
     /// A URL, a key, a header or an SQL value.
     pub(crate) fn text(&self, text: &str) -> String {
         self.words.as_ref().map_or_else(|| HIDDEN.to_owned(), |words| words.apply(text))
@@ -90,7 +107,7 @@ impl<'a> DataMask<'a> {
     }
 
     pub(crate) fn mask_error(&self, text: &mut String) {
-        match &self.words {
+        match self.words.as_ref().filter(|_| !self.hides_errors) {
             Some(words) => *text = words.apply(text),
             None => ErrorMask(None).apply(text),
         }

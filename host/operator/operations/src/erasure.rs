@@ -26,6 +26,7 @@ use sprag_api::{
 use sprag_core::{
     effect::Published,
     ids::{EndpointName, EntityName, EventId, SessionId},
+    session_keys,
 };
 use sprag_endpoints::{AuditWriter, EndpointDirectory, recent_erasures::RecentErasure};
 use sprag_engine::{Eraser, Selection};
@@ -37,6 +38,7 @@ use sprag_worker::{
     limits,
 };
 
+use self::callees::{CalleeSearch, Callees};
 use crate::{cluster::erase_live_events, reason::needs_reason};
 
 /// How long running handlers are awaited, and then readers of the old file.
@@ -89,20 +91,16 @@ impl Erasure for ErasureService {
             }
             // First, so that an interrupted erasure is audited too.
             self.write_audit(&requested, reason, caller).await?;
-            let levels = match request.follow_calls {
-                true => self.stop_callees(&mut job, reason, caller).await.map_err(incomplete)?,
-                false => {
-                    job.report.called = self.find_callees(&requested, &mut not_reached).await;
-                    vec![requested]
-                }
+            let callees = match request.follow_calls {
+                true => self.stop_callees(&mut job, reason, caller).await,
+                false => self.search().find(&requested).await,
             };
-            job.erase(levels).await.map_err(incomplete)?;
+            let callees = callees.map_err(incomplete)?;
+            job.note_callees(&callees, request.follow_calls, &mut not_reached);
+            job.erase(if request.follow_calls { callees.levels } else { vec![requested] }).await.map_err(incomplete)?;
         } else {
             not_reached.extend(room.err().map(|error| NotReached::new("no-room", error.to_string())));
-            job.report.called = self.find_callees(&requested, &mut not_reached).await;
-            if request.follow_calls {
-                job.include(job.report.called.clone());
-            }
+            job.note_callees(&self.search().find(&requested).await?, request.follow_calls, &mut not_reached);
             job.count_queues(&job.selection.clone(), &[]).await?;
             job.visit_records().await?;
         }
@@ -119,32 +117,22 @@ impl ErasureService {
         Ok(())
     }
 
-    /// For the report. A workflow that cannot be read must not prevent its own erasure.
-    async fn find_callees(&self, requested: &BTreeSet<SessionId>, not_reached: &mut Vec<NotReached>) -> Vec<SessionId> {
-        match callees::find_levels(&self.directory, &*self.handlers, requested).await {
-            Ok(levels) => levels.into_iter().skip(1).flatten().collect(),
-            Err(error) => {
-                let text = format!("The sessions of called workflows, which cannot be found: {error}.");
-                not_reached.push(NotReached::new("unknown-callees", text));
-                Vec::new()
-            }
-        }
+    fn search(&self) -> CalleeSearch<'_> {
+        CalleeSearch { directory: &self.directory, handlers: &*self.handlers }
     }
 
     /// Empties the queues of the requested and the called sessions, until none of their workflows can call another.
-    async fn stop_callees(&self, job: &mut Job<'_>, reason: &str, caller: &Caller) -> Result<Vec<BTreeSet<SessionId>>> {
+    async fn stop_callees(&self, job: &mut Job<'_>, reason: &str, caller: &Caller) -> Result<Callees> {
         let requested = job.selection.sessions.clone();
         loop {
             job.empty_queues(&job.selection.clone(), &[]).await?;
-            let levels = callees::find_levels(&self.directory, &*self.handlers, &requested).await?;
-            let found = levels.iter().flatten().filter(|session| !job.selection.sessions.contains(*session));
-            let found = BTreeSet::from_iter(found.cloned());
+            let callees = self.search().find(&requested).await?;
+            let found = &callees.called() - &job.selection.sessions;
             if found.is_empty() {
-                return Ok(levels);
+                return Ok(callees);
             }
             self.write_audit(&found, reason, caller).await?;
-            job.report.called.extend(found.iter().cloned());
-            job.include(found);
+            job.selection.sessions.extend(found);
         }
     }
 }
@@ -163,9 +151,7 @@ struct Job<'a> {
     shared: SharedState,
     selection: Selection,
     /// None of them starts with another.
-    prefixes: Vec<String>,
-    /// Those of the sessions that have had session state.
-    session_prefixes: BTreeSet<String>,
+    requested_prefixes: Vec<String>,
     related: BTreeMap<(EntityName, Option<SessionId>), u64>,
     /// Published messages that the history counts but does not list.
     unlisted: u64,
@@ -186,8 +172,7 @@ impl<'a> Job<'a> {
             erases: request.confirm,
             stores: once(directory.stores().iter().chain([&config.store])),
             shared: SharedState::new(Arc::clone(&config.store.it)),
-            prefixes: check_prefixes(&request.state_prefixes)?,
-            session_prefixes: BTreeSet::new(),
+            requested_prefixes: check_prefixes(&request.state_prefixes)?,
             related: BTreeMap::new(),
             unlisted: 0,
             unreadable_recordings: BTreeSet::new(),
@@ -200,9 +185,13 @@ impl<'a> Job<'a> {
         })
     }
 
-    fn include(&mut self, sessions: impl IntoIterator<Item = SessionId>) {
-        self.selection.sessions.extend(sessions);
-        self.report.sessions = self.selection.sessions.iter().cloned().collect();
+    fn note_callees(&mut self, callees: &Callees, are_followed: bool, not_reached: &mut Vec<NotReached>) {
+        self.report.called = callees.called().into_iter().collect();
+        if are_followed {
+            self.selection.sessions = callees.levels.iter().flatten().cloned().collect();
+            self.report.sessions = self.selection.sessions.iter().cloned().collect();
+            not_reached.extend(callees.not_reached());
+        }
     }
 
     /// Callers go last, because their journals and events lead to their callees.
@@ -231,9 +220,20 @@ impl<'a> Job<'a> {
         Err(Error::Unavailable("new messages of the session keep arriving; stop their sender".into()))
     }
 
+    /// The requested prefixes, and those of the selected sessions' state. None of them starts with another.
+    fn prefixes(&self) -> Vec<String> {
+        let of_sessions = self.selection.sessions.iter().map(session_keys::prefix);
+        let is_requested = |prefix: &String| self.requested_prefixes.iter().any(|it| prefix.starts_with(it));
+        let mut prefixes = Vec::from_iter(of_sessions.filter(|prefix| !is_requested(prefix)));
+        let is_covered = |requested: &&String| prefixes.iter().any(|prefix| requested.starts_with(prefix));
+        let requested = Vec::from_iter(self.requested_prefixes.iter().filter(|it| !is_covered(it)).cloned());
+        prefixes.extend(requested);
+        prefixes
+    }
+
     /// Everything that is not in a queue or the outbox.
     async fn visit_records(&mut self) -> Result<()> {
-        let erased = RecentErasure::new(&self.selection.sessions, &self.prefixes, sprag_clock::now());
+        let erased = RecentErasure::new(&self.selection.sessions, &self.prefixes(), sprag_clock::now());
         if self.erases {
             erased.announce(&self.shared).await?;
         }
@@ -282,7 +282,7 @@ impl<'a> Job<'a> {
     }
 
     fn into_report(self, mut not_reached: Vec<NotReached>) -> ForgetReport {
-        if self.prefixes.is_empty() {
+        if self.requested_prefixes.is_empty() {
             let text = "State keys that were not written with `state.session`. Select them with --state-prefix.";
             not_reached.insert(0, NotReached::new("state", text));
         } else {

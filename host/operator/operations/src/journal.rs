@@ -35,7 +35,7 @@ pub(crate) fn decode(stored: &StoredMessage) -> Result<Message> {
 pub(crate) fn unreadable(error: WorkflowError) -> Error {
     match error {
         WorkflowError::Store(error) => error.into(),
-        WorkflowError::Missing(_) => Error::Unavailable(format!("{error}; the workflow may have just changed")),
+        WorkflowError::Missing(_) => Error::Conflict(format!("{error}; the workflow may have just changed")),
         _ => Error::Conflict(error.to_string()),
     }
 }

@@ -1,6 +1,6 @@
 //! Shows what a run requested and read. Its recording was redacted before it was stored.
 
-mod urls;
+mod credentials;
 
 use sprag_api::{
     Result,
@@ -12,11 +12,11 @@ use sprag_core::{
     workflow::{Entry, Workflow, keys},
 };
 use sprag_endpoints::{EndpointDirectory, MessageMasking};
-use sprag_replay::{Data, HttpCall, HttpError, Recording, RunResult, Scalar, SqlCall};
+use sprag_replay::{Data, HttpCall, HttpError, REDACTED, Recording, RunResult, Scalar, SqlCall};
 use sprag_store::{Store, query::EventRow};
 use sprag_worker::{EndpointConfig, workflows::WorkflowRecords};
 
-use self::urls::hide_credentials;
+use self::credentials::{hide_credentials, is_credential};
 use crate::{data_mask::DataMask, journal};
 
 /// The parts of an event's page that come from its recording.
@@ -44,8 +44,8 @@ pub(crate) async fn of_event(
         Some(Ok(recording)) => recording,
         Some(Err(error)) => return Ok(Recorded { why_not: Some(error.to_string()), ..recorded }),
         None => {
-            let why = "failed runs and tries are recorded, and successful ones only with `keep_bodies = true`; \
-                       recordings are deleted after `retention.bodies`";
+            let why = "failed runs are recorded, as are the first 10 and every twentieth failed try of a step; successful \
+                       ones need `keep_bodies = true`; recordings are deleted after `retention.bodies`";
             return Ok(Recorded { why_not: row.outcome.handler.as_ref().map(|_| why.to_owned()), ..recorded });
         }
     };
@@ -60,6 +60,11 @@ pub(crate) async fn of_event(
     }
     if !masking.masks().is_empty() {
         recording.for_each_data(&mut |data| mask.add_document(data.0.clone()));
+        for result in recording.sql.iter().filter_map(|call| call.outcome().ok()) {
+            for (column, cell) in result.rows.iter().flat_map(|row| result.columns.iter().zip(row)) {
+                mask.add_cell(column, &cell.value.to_string());
+            }
+        }
     }
     recorded.run = Some(describe(recording, &mask));
     Ok(recorded)
@@ -120,13 +125,16 @@ fn describe(recording: Recording, mask: &DataMask<'_>) -> RecordedRun {
 
 /// `limits.recording` bounds the size.
 fn content(data: &Data, mask: &DataMask<'_>) -> Content {
-    mask.content(data.0.clone(), usize::MAX)
+    let content = mask.content(data.0.clone(), usize::MAX);
+    Content { text: content.text.as_deref().map(hide_credentials), ..content }
 }
 
 fn describe_http(call: &HttpCall, mask: &DataMask<'_>) -> RecordedHttp {
     let text = |text: &str| mask.text(&hide_credentials(text));
-    let headers =
-        |headers: &[(String, String)]| headers.iter().map(|(name, value)| (name.clone(), text(value))).collect();
+    let header = |(name, value): &(String, String)| {
+        (name.clone(), if is_credential(name) { REDACTED.to_owned() } else { text(value) })
+    };
+    let headers = |headers: &[(String, String)]| headers.iter().map(header).collect();
     let body = |data: &Data| (!data.0.is_empty()).then(|| content(data, mask));
     let mut described = RecordedHttp {
         method: call.request.method.clone(),
@@ -168,7 +176,8 @@ fn describe_http_error(error: &HttpError) -> &'static str {
 }
 
 fn describe_sql(call: &SqlCall, mask: &DataMask<'_>) -> RecordedSql {
-    let literals = |values: &[Scalar]| values.iter().map(|value| mask.text(&value.to_string())).collect();
+    let literals =
+        |values: &[Scalar]| values.iter().map(|value| mask.text(&hide_credentials(&value.to_string()))).collect();
     let mut described = RecordedSql {
         statement: mask.text(&call.statement.text),
         parameters: literals(&call.statement.parameters),
@@ -179,7 +188,7 @@ fn describe_sql(call: &SqlCall, mask: &DataMask<'_>) -> RecordedSql {
     };
     match call.outcome() {
         Ok(result) => {
-            let cell = |(column, value): (&String, &Scalar)| mask.column(column, &value.to_string());
+            let cell = |(column, value): (&String, &Scalar)| mask.column(column, &hide_credentials(&value.to_string()));
             described.rows = result.rows.iter().map(|row| result.columns.iter().zip(row).map(cell).collect()).collect();
             described.columns = result.columns.to_vec();
             described.affected = Some(result.affected);

@@ -50,7 +50,12 @@ impl SessionDetails for SessionDetailService {
         let mut sent = SentMessages::new(session);
         for (endpoint, workflow) in &own.stored {
             detail.waiting.extend(waits::of_workflow(endpoint, workflow));
-            sent.add_calls(endpoint, workflow).await?;
+            match sent.add_calls(endpoint, workflow).await {
+                Err(Error::Conflict(why)) => {
+                    detail.notes.push(format!("The calls of {} are incomplete: {why}.", workflow.event_type))
+                }
+                result => result?,
+            }
         }
         detail.workflows = own.lines;
         detail.waiting.extend(own.failures);

@@ -107,7 +107,7 @@ fn queues_are_told_apart() {
     };
     let endpoints = vec![endpoint("work", 13, Some("1970-01-01T00:00:30Z")), endpoint("idle", 0, None)];
     let blocked = vec![("work".into(), Some(15)), ("idle".into(), Some(0))];
-    let text = scrape(&telemetry, &Status { endpoints, blocked, checks: Vec::new() });
+    let text = scrape(&telemetry, &Status { endpoints, blocked, ..Status::default() });
     holds(&text, "sprag_limit_waiting{endpoint=\"work\"}", "16.0");
     holds(&text, "sprag_sessions_blocked{endpoint=\"work\"}", "15.0");
     holds(&text, "sprag_sessions_blocked{endpoint=\"idle\"}", "0.0");

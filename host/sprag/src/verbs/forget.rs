@@ -103,7 +103,7 @@ fn kinds(counts: &ErasureCounts) -> [(&'static str, u64); 23] {
         ("staged messages", counts.staged_messages),
         ("outbox messages", counts.outbox_messages),
         ("replies under other session ids", counts.replies),
-        ("session states", counts.session_states),
+        ("broker's session states", counts.session_states),
         ("events", counts.events),
         ("history entries", counts.history_entries),
         ("logs", counts.logs),

@@ -112,7 +112,10 @@ pub(super) const EVENT_COLUMNS: &[Column<Event>] = &[
     ("ENDPOINT", |event| id_cell(&event.endpoint)),
     ("SESSION", |event| optional_id_cell(event.session.as_ref())),
     ("TYPE", |event| id_cell(&event.event_type)),
-    ("OUTCOME", |event| outcome_cell(event.outcome)),
+    (
+        "OUTCOME",
+        |event| if event.failed_try { Cell("try failed".to_owned(), WAITING) } else { outcome_cell(event.outcome) },
+    ),
     ("RUNS", |event| cell(event.attempts)),
     ("CHANGED", |event| time(event.updated_at)),
     ("REASON", why),
@@ -165,6 +168,7 @@ fn show(id: &str, scope: &Scope, plain: &PlainArgs) -> Outcome {
     }
     let event = &detail.event;
     let style = terminal::of_outcome(event.outcome);
+    let failed_try = if event.failed_try { ", with a failed try" } else { "" };
     let or_none = |text: Option<String>| {
         text.map_or_else(|| "-".to_owned(), |text| terminal::safe(&text).replace('\n', "\n             "))
     };
@@ -174,7 +178,7 @@ fn show(id: &str, scope: &Scope, plain: &PlainArgs) -> Outcome {
         ("session", optional_id_cell(event.session.as_ref()).0),
         ("type", terminal::id(event.event_type.as_str())),
         ("correlation", optional_id_cell(event.correlation_id.as_ref()).0),
-        ("outcome", format!("{style}{}{style:#}", event.outcome.name())),
+        ("outcome", format!("{style}{}{style:#}{failed_try}", event.outcome.name())),
         ("reason", or_none(event.reason.clone())),
         ("error", or_none(event.error.as_ref().map(|error| format!("{}: {}", error.kind, error.text)))),
         ("runs", event.attempts.to_string()),

@@ -93,7 +93,7 @@ fn print(detail: &SessionDetail) -> Result<(), Failure> {
 
 fn print_wait(detail: &SessionDetail, wait: &SessionWait) -> Result<(), Failure> {
     let style = if wait.kind.is_failure() { BAD } else { WAITING };
-    let mut text = format!("{style}{}{style:#}", terminal::one_line(&wait.text));
+    let mut text = format!("{style}{}{style:#}", terminal::safe(&wait.text).replace('\n', " "));
     if wait.session != detail.session {
         text = format!("In session {}, {text}", terminal::id(wait.session.as_str()));
     }
@@ -109,7 +109,7 @@ fn print_wait(detail: &SessionDetail, wait: &SessionWait) -> Result<(), Failure>
     }
     output::line(&text)?;
     if let Some(summary) = &wait.error_summary {
-        output::line(&format!("  {}", terminal::one_line(summary)))?;
+        output::line(&format!("  {}", terminal::safe(summary)))?;
     }
     if let Some(event) = &wait.event_id {
         let event = terminal::id(event.as_str());

@@ -10,7 +10,7 @@ use sprag_api::{
 };
 use sprag_assembly::{
     failure::{Exit, Failure, Outcome},
-    terminal::{self, BAD, FAINT},
+    terminal::{self, BAD, FAINT, PLAIN},
 };
 use sprag_core::workflow::WorkflowStatus;
 
@@ -102,7 +102,7 @@ fn print_counts(counts: &WorkflowCounts) -> Result<(), Failure> {
         let subject =
             format!("{} at {}", terminal::id(group.event_type.as_str()), terminal::id(group.endpoint.as_str()));
         let Cell(_, style) = status_cell(group.status);
-        output::line(&format!("{subject}: {style}{}{style:#}", terminal::one_line(&describe_group(group))))?;
+        output::line(&format!("{subject}: {style}{}{style:#}", terminal::safe(&describe_group(group))))?;
     }
     if counts.omitted_groups > 0 {
         anstream::eprintln!("{} smaller groups are not shown; add a filter", counts.omitted_groups);
@@ -147,8 +147,9 @@ fn print_result(result: &WorkflowActionResult) -> Result<(), Failure> {
         ("ENDPOINT", |it| id_cell(&it.id.endpoint)),
         ("TYPE", |it| id_cell(&it.id.event_type)),
         ("STATUS", |it| status_cell(it.status)),
-        ("EFFECT", |it| {
-            if it.refused { Cell(format!("none: {}", terminal::one_line(&it.text)), BAD) } else { cell(&it.text) }
+        ("EFFECT", |it| match it.refused {
+            true => Cell(format!("none: {}", it.text), BAD),
+            false => Cell(it.text.clone(), PLAIN),
         }),
     ];
     output::table(&result.items, columns)?;

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use sprag_core::{
     ids::{Digest, EventId, EventType, HandlerName, MessageId},
     message::{Value, property},
-    run::{End, UnitOfWork},
+    run::{End, TurnReport, UnitOfWork},
     time::Timestamp,
     workflow::{Caller, Phase, Start, StoredWorkflow, Turn, control::CallFailure, kind},
 };
@@ -101,7 +101,13 @@ impl Handler for TurnHandler {
                 RunOutput { unit, ..not_run(End::Done) }
             }
             Ok(Err(end)) => not_run(end),
-            Err(error) => error.into_output(),
+            Err(error) => {
+                let mut output = error.into_output();
+                let failed = self.tried_step().filter(|step| step.error.is_some());
+                output.unit.workflow =
+                    failed.map(|step| Box::new(TurnReport { failed_step: Some(step.name), ..TurnReport::default() }));
+                output
+            }
         };
         output.unit.recording = self.last_run.lock().as_mut().and_then(|run| run.recording.take());
         // A dead letter could not be repaired, because its workflow would have ended.

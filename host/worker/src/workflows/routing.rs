@@ -9,6 +9,7 @@ use sprag_core::{
     message::MessageType,
     run::End,
     session_state::SessionState,
+    time::Timestamp,
     workflow::{CANCEL_TYPE, Definition, Phase, StoredWorkflow, control::Control, keys, kind},
 };
 use sprag_store::Error;
@@ -48,7 +49,8 @@ pub(crate) fn may_concern(
     let is_cancellation = arrival.event_type.as_str() == CANCEL_TYPE;
     // Only a handler that claims its type can get a cancellation, and never one from a calling workflow.
     let may_be_ordinary = matches!(handler, Resolved::Handler(_)) && !arrival.message.is_for_workflow();
-    if machine::workflow_slot(arrival, state).is_some() || (is_cancellation && !may_be_ordinary) {
+    let is_operators = matches!(Control::of(&arrival.message), Some(Control::Operator { .. }));
+    if machine::workflow_slot(arrival, state).is_some() || is_operators || (is_cancellation && !may_be_ordinary) {
         return true;
     }
     let own = own_definitions(handler);
@@ -104,6 +106,13 @@ pub(crate) async fn route(
         (Some(Control::Rejected(failure)), _) if arrival.kind == MessageType::Event => {
             Some(Role::Ended(End::DeadLetter { reason: failure.kind, text: failure.text }))
         }
+        (Some(Control::Operator { .. }), None) => Some(unavailable(services)),
+        (Some(Control::Operator { workflow, started_at }), Some(session)) => {
+            let stored = services.records().read(keys::record(session, &keys::slot(&workflow))).await?;
+            let role = role_of_operators_message(arrival, &stored, started_at);
+            records = vec![stored];
+            Some(role)
+        }
         (_, session) if arrival.event_type.as_str() == CANCEL_TYPE => {
             if let Some(session) = session {
                 records = services.records().of_session(session).await?;
@@ -140,6 +149,20 @@ pub(crate) async fn route(
         last_run: Default::default(),
     };
     Ok((Resolved::Handler(services.handlers.wrap_turn(Arc::new(turn))), facts))
+}
+
+fn role_of_operators_message(arrival: &Arrival, stored: &StoredWorkflow, started_at: Timestamp) -> Role {
+    let discard = |reason: &str| Role::Ended(End::Discard { reason: reason.to_owned() });
+    let Some(workflow) = stored.workflow.as_ref().filter(|it| it.is_running() && it.started_at == started_at) else {
+        return discard("the workflow that the operator selected has ended meanwhile");
+    };
+    if arrival.event_type.as_str() == CANCEL_TYPE {
+        return Role::Cancel;
+    }
+    match workflow.signal_in(std::slice::from_ref(&arrival.event_type)) {
+        Some(signal) => Role::Signal(vec![Recipient { workflow: workflow.event_type.clone(), signal: signal.clone() }]),
+        None => discard("the workflow has moved to a version that does not receive this signal"),
+    }
 }
 
 /// A message from an application or a handler.

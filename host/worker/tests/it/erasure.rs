@@ -195,6 +195,7 @@ impl Fixture {
         let request = Forget {
             sessions: vec![ADA.into()],
             state_prefixes: state_prefixes.iter().map(ToString::to_string).collect(),
+            follow_calls: false,
             reason: Some("requested".into()),
             confirm: true,
         };

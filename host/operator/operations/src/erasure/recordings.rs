@@ -12,9 +12,7 @@ use super::Job;
 impl Job<'_> {
     /// The whole recording is erased, because the run may have copied the value into any of its effects.
     pub(super) async fn visit_recordings(&mut self, store: &dyn Store) -> Result<()> {
-        if self.prefixes.is_empty() && self.session_prefixes.is_empty() {
-            return Ok(());
-        }
+        let prefixes = self.prefixes();
         let mut page = Page { after: None, limit: 1_000 };
         loop {
             let listing = store.events(&EventFilter::default(), &page).await?;
@@ -24,7 +22,7 @@ impl Job<'_> {
                 }
                 let Some(bytes) = store.recording(&endpoint, &outcome.event_id).await? else { continue };
                 match Recording::decode(&bytes) {
-                    Ok(recording) if self.has_erased_key(&recording) => {
+                    Ok(recording) if has_erased_key(&recording, &prefixes) => {
                         self.report.counts.recordings += 1;
                         if self.erases {
                             store.erase_recordings(&endpoint, &[outcome.event_id]).await?;
@@ -42,15 +40,14 @@ impl Job<'_> {
             }
         }
     }
+}
 
-    fn has_erased_key(&self, recording: &Recording) -> bool {
-        let read = recording.reads.iter().map(|(key, _)| key);
-        let scanned = recording.scans.iter().flat_map(|scan| {
-            let found = scan.entries.iter().map(|(key, _)| key);
-            found.chain([&scan.prefix]).chain(&scan.after)
-        });
-        let written = recording.writes.iter().map(|write| &write.key);
-        let is_erased = |key: &String| self.prefixes.iter().chain(&self.session_prefixes).any(|it| key.starts_with(it));
-        read.chain(scanned).chain(written).any(is_erased)
-    }
+fn has_erased_key(recording: &Recording, prefixes: &[String]) -> bool {
+    let read = recording.reads.iter().map(|(key, _)| key);
+    let scanned = recording.scans.iter().flat_map(|scan| {
+        let found = scan.entries.iter().map(|(key, _)| key);
+        found.chain([&scan.prefix]).chain(&scan.after)
+    });
+    let written = recording.writes.iter().map(|write| &write.key);
+    read.chain(scanned).chain(written).any(|key| prefixes.iter().any(|prefix| key.starts_with(prefix)))
 }

@@ -2,16 +2,16 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use sprag_api::{Result, erasure::ErasedKeys};
+use sprag_api::{Error, Result, erasure::ErasedKeys};
 use sprag_core::{
     call,
     effect::StoreWrite,
     ids::{EndpointName, SessionId},
     run::{StateWrite, UnitOfWork},
-    session_keys, timer,
+    timer,
     workflow::{self, Workflow},
 };
-use sprag_store::{Retention, Store};
+use sprag_store::{Retention, Store, Versioned};
 use sprag_worker::erasure::Marker;
 
 use super::Job;
@@ -28,22 +28,11 @@ impl Job<'_> {
                 erase_kept_calls(store, endpoint, session).await?;
             }
             self.report.counts.workflows += visit_workflows(store, endpoint, session, self.erases).await?;
-            let prefix = session_keys::prefix(session);
-            if !self.prefixes.iter().any(|requested| prefix.starts_with(requested))
-                && let Some(found) = visit_prefix(store, endpoint, &prefix, self.erases).await?
-            {
-                self.report.counts.state_keys += found.keys;
-                self.report.state.push(found);
-                self.session_prefixes.insert(prefix);
-            }
             if self.erases {
-                visit_prefix(store, endpoint, &workflow::keys::callees_of(session), true).await?;
-                if let Ok(config) = self.directory.endpoint(endpoint) {
-                    config.notify_change(Some(session));
-                }
+                erase_links(store, endpoint, session).await?;
             }
         }
-        for prefix in &self.prefixes {
+        for prefix in &self.prefixes() {
             if let Some(found) = visit_prefix(store, endpoint, prefix, self.erases).await? {
                 self.report.counts.state_keys += found.keys;
                 self.report.state.push(found);
@@ -51,6 +40,9 @@ impl Job<'_> {
         }
         if self.erases {
             self.fence_late_writes(store, endpoint).await?;
+            if let Ok(config) = self.directory.endpoint(endpoint) {
+                self.selection.sessions.iter().for_each(|session| config.notify_change(Some(session)));
+            }
         }
         Ok(())
     }
@@ -60,9 +52,7 @@ impl Job<'_> {
         let config = self.directory.endpoint(endpoint).ok();
         let now = config.map_or_else(|| self.directory.now(), |config| self.directory.now_at(config));
         Marker::Messages.write(store, endpoint, now).await?;
-        if !self.prefixes.is_empty() || !self.session_prefixes.is_empty() {
-            Marker::State.write(store, endpoint, now).await?;
-        }
+        Marker::State.write(store, endpoint, now).await?;
         // A separate store cannot see the engine's locks. It refuses a frozen host only if it has issued a newer token.
         if config.is_some_and(|it| it.engine.is_shared() && it.records.name != self.config.store.name) {
             for session in &self.selection.sessions {
@@ -89,6 +79,31 @@ async fn visit_workflows(store: &dyn Store, endpoint: &EndpointName, session: &S
         visit_prefix(store, endpoint, &prefix, true).await?;
     }
     Ok(records.len() as u64)
+}
+
+/// For each workflow that has called into the session and led to session state there: its session and its callers'.
+pub(super) async fn read_caller_links(
+    store: &dyn Store,
+    endpoint: &EndpointName,
+    session: &SessionId,
+) -> Result<Vec<Vec<SessionId>>> {
+    let rows = store.state_scan(endpoint, &workflow::keys::callers_of(session), None, u32::MAX).await?;
+    let parse = |(key, row): &(String, Versioned)| {
+        serde_json::from_slice(&row.value)
+            .map_err(|error| Error::Conflict(format!("the key {key:?} is unreadable: {error}")))
+    };
+    rows.iter().map(parse).collect()
+}
+
+/// Erases the keys that lead to the session's state from its callers, and from the session to its callees' state.
+async fn erase_links(store: &dyn Store, endpoint: &EndpointName, session: &SessionId) -> Result<()> {
+    let callers = read_caller_links(store, endpoint, session).await?.into_iter().flatten();
+    let keys = BTreeSet::from_iter(callers.map(|caller| workflow::keys::callees_of(&caller) + session.as_str()));
+    if !keys.is_empty() {
+        delete_keys(store, endpoint, Vec::from_iter(keys)).await?;
+        visit_prefix(store, endpoint, &workflow::keys::callers_of(session), true).await?;
+    }
+    visit_prefix(store, endpoint, &workflow::keys::callees_of(session), true).await.map(drop)
 }
 
 /// Erases the records of the session's dead-lettered calls from workflows, whose events may have been purged.

@@ -49,7 +49,7 @@ pub(super) fn of_operation(endpoint: &EndpointConfig, workflow: &Workflow, opera
     wait.workflow = Some(workflow.event_type.clone());
     let predicate = match &operation.wait {
         Wait::Step(step) => {
-            wait.event_id = step.tries.last().map(|tried| tried.event_id.clone());
+            wait.event_id.clone_from(&step.recorded_try);
             wait.until = step.retry.as_ref().map(|retry| retry.next_try_at.into());
             match step.retry.as_ref().map(|retry| retry.tries) {
                 None => format!("is at {name}"),
@@ -113,7 +113,10 @@ pub(super) async fn of_queue(endpoint: &EndpointConfig, info: SessionInfo) -> Re
         });
     }
     if sessions::is_unreadable(&line) {
-        waits.push(wait(WaitKind::Unreadable, "The session's state cannot be read, and needs `sprag repair-session`"));
+        waits.push(wait(
+            WaitKind::Unreadable,
+            "The broker's state of this session cannot be read, and needs `sprag repair-session`",
+        ));
     } else if let Some(block) = line.blocked_by.filter(|block| block.kind == BlockKind::Handoff.name()) {
         let text = "An event has been handed off, and waits to be completed";
         waits.push(SessionWait { since: block.since, event_id: block.event_id, ..wait(WaitKind::Handoff, text) });

@@ -1,6 +1,6 @@
 //! Signals, cancels and retries workflows. Each action becomes a message in its workflow's session.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde_json::json;
 use sprag_api::{
@@ -12,6 +12,7 @@ use sprag_core::{
     action::ActionKind,
     ids::{ActionId, Digest, EventId, MessageId},
     message::Message,
+    time::Timestamp,
     workflow::{
         Blob, CANCEL_TYPE, Document, Workflow, WorkflowStatus,
         control::{self, Control},
@@ -21,7 +22,7 @@ use sprag_endpoints::{AuditWriter, EndpointDirectory, messages::fresh_id};
 use sprag_worker::EndpointConfig;
 
 use super::{line, scan::WorkflowScan};
-use crate::{actions::ActionService, reason::needs_reason};
+use crate::{actions::ActionService, reason::needs_reason, sessions};
 
 /// Of the accepted workflows, and of the refused ones.
 const MAX_ITEMS: u64 = 100;
@@ -44,6 +45,9 @@ struct Target<'a> {
     effect: std::result::Result<Effect, String>,
     id: WorkflowRef,
     status: WorkflowStatus,
+    started_at: Timestamp,
+    /// The event that blocks its session. A message is parked behind it.
+    blocker: Option<EventId>,
 }
 
 pub(super) struct ActionRunner<'a> {
@@ -58,7 +62,8 @@ impl<'a> ActionRunner<'a> {
     pub(super) async fn run(&self) -> Result<WorkflowActionResult> {
         let selection = self.action.selection();
         self.check()?;
-        let cut_off = selection.filter.until.unwrap_or_else(|| self.directory.now().into());
+        let now = self.directory.now().into();
+        let cut_off = selection.filter.until.map_or(now, |until| until.min(now));
         let targets = self.find_targets().await?;
         let mut result =
             WorkflowActionResult { applied: selection.confirm, cut_off, count: 0, refused: 0, items: Vec::new() };
@@ -69,21 +74,21 @@ impl<'a> ActionRunner<'a> {
             Some(key) => json!([self.caller.name, key]).to_string(),
             None => fresh_id()?.to_string(),
         };
-        let mut sent = BTreeSet::new();
-        for Target { endpoint, mut effect, id, status } in targets {
+        for mut target in targets {
             let mut action = None;
-            if let Some(accepted) = effect.as_ref().ok().filter(|_| selection.confirm) {
-                match self.apply(endpoint, &id, accepted, &nonce, &mut sent).await {
+            if let Some(effect) = target.effect.as_ref().ok().filter(|_| selection.confirm) {
+                match self.apply(&target, effect, &nonce).await {
                     Ok(applied) => action = applied,
-                    Err(Error::Conflict(why) | Error::NotFound(why)) => effect = Err(why),
+                    Err(Error::Conflict(why) | Error::NotFound(why)) => target.effect = Err(why),
                     Err(error) => return Err(interrupted(&error, result.count)),
                 }
             }
+            let Target { effect, id, status, blocker, .. } = target;
             let refused = effect.is_err();
             let count = if refused { &mut result.refused } else { &mut result.count };
             *count += 1;
             if *count <= MAX_ITEMS {
-                let text = effect.map_or_else(|why| why, |effect| self.describe(&effect, status));
+                let text = effect.map_or_else(|why| why, |effect| self.describe(&effect, blocker));
                 result.items.push(WorkflowActionItem { id, status, refused, text, action });
             }
         }
@@ -112,19 +117,32 @@ impl<'a> ActionRunner<'a> {
         while let Some((endpoint, workflow)) = scan.next().await? {
             // A week's ended workflows would hide the refusals that matter.
             if workflow.is_running() || filter.session.is_some() || filter.status.is_some() {
-                let effect = self.choose_effect(endpoint, &workflow);
-                let id = line::identify(endpoint, &workflow);
-                targets.push(Target { endpoint, effect, id, status: workflow.overall_status() });
+                let blocker = find_blocker(endpoint, &workflow).await?;
+                targets.push(Target {
+                    endpoint,
+                    effect: self.choose_effect(endpoint, &workflow, blocker.as_ref()),
+                    id: line::identify(endpoint, &workflow),
+                    status: workflow.overall_status(),
+                    started_at: workflow.started_at,
+                    blocker,
+                });
             }
         }
         Ok(targets)
     }
 
-    fn choose_effect(&self, endpoint: &EndpointConfig, workflow: &Workflow) -> std::result::Result<Effect, String> {
+    fn choose_effect(
+        &self,
+        endpoint: &EndpointConfig,
+        workflow: &Workflow,
+        blocker: Option<&EventId>,
+    ) -> std::result::Result<Effect, String> {
         let Some(version) = workflow.version.as_ref().filter(|_| workflow.is_running()) else {
             return Err(format!("it is {}", workflow.overall_status().name().replace('-', " ")));
         };
-        match (self.action, line::failed_event(workflow)) {
+        // The record has no failure while the endpoint's retry policy still retries the event.
+        let failed_wake = blocker.filter(|event| workflow.is_woken_by(event.as_str())).cloned();
+        match (self.action, line::failed_event(workflow).or(failed_wake)) {
             (WorkflowAction::Signal(request), _) if !version.receives.contains(&request.signal) => {
                 let names = Vec::from_iter(version.receives.iter().map(|name| name.as_str()));
                 let known = if names.is_empty() { "no signals".to_owned() } else { names.join(", ") };
@@ -152,7 +170,7 @@ impl<'a> ActionRunner<'a> {
         }
     }
 
-    fn describe(&self, effect: &Effect, status: WorkflowStatus) -> String {
+    fn describe(&self, effect: &Effect, blocker: Option<EventId>) -> String {
         let text = match (effect, self.action) {
             (Effect::OnEvent(ActionKind::Skip, event), _) => {
                 return format!("its failed event {event} is skipped, which ends it");
@@ -163,7 +181,10 @@ impl<'a> ActionRunner<'a> {
             (_, WorkflowAction::Cancel(request)) if request.force => "it ends without compensation".to_owned(),
             _ => "it gets a cancellation".to_owned(),
         };
-        if status == WorkflowStatus::Failed { text + " once its failed event has been repaired" } else { text }
+        match blocker {
+            Some(event) => format!("{text}, once event {event} no longer blocks its session"),
+            None => text,
+        }
     }
 
     /// Comes first, so that an interrupted action is audited too.
@@ -187,28 +208,15 @@ impl<'a> ActionRunner<'a> {
         Ok(())
     }
 
-    /// `sent` has the ids of this request's messages.
-    async fn apply(
-        &self,
-        endpoint: &EndpointConfig,
-        workflow: &WorkflowRef,
-        effect: &Effect,
-        nonce: &str,
-        sent: &mut BTreeSet<MessageId>,
-    ) -> Result<Option<ActionId>> {
+    /// `nonce` is the same for a repeated request, whose messages are then duplicates.
+    async fn apply(&self, target: &Target<'_>, effect: &Effect, nonce: &str) -> Result<Option<ActionId>> {
+        let Target { endpoint, id: workflow, started_at, .. } = target;
         let reason = self.action.selection().reason.clone();
-        // One signal reaches all of a session's workflows that receive it.
-        let recipient = if matches!(effect, Effect::Signal) { "" } else { workflow.event_type.as_str() };
-        let hash =
-            Digest::of(json!([nonce, endpoint.name, workflow.session, recipient]).to_string().as_bytes()).to_string();
+        let hash = Digest::of(json!([nonce, workflow]).to_string().as_bytes()).to_string();
         let hash = &hash[..24];
+        let mark = Control::Operator { workflow: workflow.event_type.clone(), started_at: *started_at };
         let message = |event_type: &str, content: Option<Document>| -> Message {
-            Control::Operator.message(
-                format!("operator-{hash}").into(),
-                &workflow.session,
-                event_type,
-                content.as_ref(),
-            )
+            mark.message(format!("operator-{hash}").into(), &workflow.session, event_type, content.as_ref())
         };
         let message = match (effect, self.action) {
             (Effect::OnEvent(kind, event), _) => {
@@ -228,11 +236,14 @@ impl<'a> ActionRunner<'a> {
                 message(CANCEL_TYPE, Some(document(JSON, body.to_string())))
             }
         };
-        if sent.insert(hash.into()) {
-            endpoint.transport.enqueue(&endpoint.source, message).await?;
-        }
+        endpoint.transport.enqueue(&endpoint.source, message).await?;
         Ok(None)
     }
+}
+
+async fn find_blocker(endpoint: &EndpointConfig, workflow: &Workflow) -> Result<Option<EventId>> {
+    let Some(info) = endpoint.transport.session(&endpoint.source, &workflow.session).await? else { return Ok(None) };
+    Ok(sessions::line(endpoint, info).await?.blocked_by.and_then(|block| block.event_id))
 }
 
 fn document(content_type: &str, body: String) -> Document {

@@ -10,7 +10,7 @@ use sprag_api::{
 use sprag_core::{time::Timestamp, workflow::Workflow};
 use sprag_endpoints::EndpointDirectory;
 
-use super::scan::{WorkflowScan, selected_operations};
+use super::scan::{WorkflowScan, current_operations};
 
 /// Names that contain ids give each workflow a group of its own.
 const MAX_GROUPS: usize = 200;
@@ -51,12 +51,11 @@ pub(super) async fn count(directory: &EndpointDirectory, filter: &WorkflowFilter
 /// Each name among a workflow's open operations, with the earliest opening.
 fn waits(filter: &WorkflowFilter, workflow: &Workflow) -> BTreeMap<Option<String>, Timestamp> {
     let mut waits = BTreeMap::new();
-    for operation in selected_operations(filter, workflow) {
-        let since = waits.entry(Some(operation.name.clone())).or_insert(operation.opened_at);
-        *since = operation.opened_at.min(*since);
+    for (name, opened_at) in current_operations(workflow, filter.waiting_for.as_deref()) {
+        waits.entry(Some(name.to_owned())).or_insert(opened_at);
     }
     if waits.is_empty() {
-        waits.insert(None, workflow.clock);
+        waits.insert(None, workflow.status_since);
     }
     waits
 }

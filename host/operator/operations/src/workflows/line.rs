@@ -8,7 +8,7 @@ use sprag_core::{
 };
 use sprag_worker::EndpointConfig;
 
-use super::scan::waiting_since;
+use super::scan::current_operations;
 use crate::data_mask::DataMask;
 
 pub(super) fn identify(endpoint: &EndpointConfig, workflow: &Workflow) -> WorkflowRef {
@@ -20,8 +20,7 @@ pub(super) fn identify(endpoint: &EndpointConfig, workflow: &Workflow) -> Workfl
 }
 
 pub(super) fn describe(endpoint: &EndpointConfig, workflow: &Workflow) -> WorkflowLine {
-    let mut awaited = Vec::from_iter(workflow.awaited());
-    awaited.sort_by_key(|operation| operation.opened_at);
+    let operations = current_operations(workflow, None);
     let (error, event_id) = match (&workflow.phase, &workflow.failure) {
         (Phase::Failed(failure), _) => (Some(failure.clone()), None),
         (Phase::Cancelled(reason), _) => (Some(Failure::new(kind::CANCELLED, reason)), None),
@@ -31,8 +30,8 @@ pub(super) fn describe(endpoint: &EndpointConfig, workflow: &Workflow) -> Workfl
     WorkflowLine {
         id: identify(endpoint, workflow),
         status: workflow.overall_status(),
-        waiting_for: awaited.iter().map(|operation| operation.name.clone()).collect(),
-        since: waiting_since(workflow).into(),
+        waiting_for: operations.iter().map(|(name, _)| (*name).to_owned()).collect(),
+        since: operations.first().map_or(workflow.status_since, |(_, opened_at)| *opened_at).into(),
         started_at: workflow.started_at.into(),
         cancelling: workflow.is_running() && workflow.cancellation.is_some(),
         handler: workflow.version.as_ref().map(|version| version.handler.clone()),
@@ -56,12 +55,12 @@ pub(super) fn failed_event(workflow: &Workflow) -> Option<EventId> {
     workflow.failure.as_ref().and(workflow.wake.as_ref()).map(|wake| wake.id.as_str().into())
 }
 
-/// The error of the first step that keeps failing, with the event of its last try.
+/// The error of the first step that keeps failing, with the event of its last recorded try.
 fn failing_step(workflow: &Workflow) -> Option<(Failure, EventId)> {
     workflow.operations.values().find_map(|operation| {
         let Wait::Step(step) = &operation.wait else { return None };
         let retry = step.retry.as_ref().filter(|_| step.is_failing())?;
         let failure = Failure::new(kind::STEP_FAILING, format!("{}: {}", operation.name, retry.error));
-        Some((failure, step.tries.last()?.event_id.clone()))
+        Some((failure, step.recorded_try.clone()?))
     })
 }

@@ -4,8 +4,9 @@ use std::collections::VecDeque;
 
 use sprag_api::{Result, workflows::WorkflowFilter};
 use sprag_core::{
+    ids::EventType,
     time::Timestamp,
-    workflow::{OpenOperation, Workflow, WorkflowStatus, keys},
+    workflow::{OpenOperation, Wait, Workflow, WorkflowStatus, keys},
 };
 use sprag_endpoints::EndpointDirectory;
 use sprag_worker::{EndpointConfig, workflows::WorkflowRecords};
@@ -82,9 +83,11 @@ impl<'a, 'f> WorkflowScan<'a, 'f> {
 
 fn matches(filter: &WorkflowFilter, workflow: &Workflow) -> bool {
     let digest = workflow.version.as_ref().map_or("", |version| &version.digest);
+    let opened_at = current_operations(workflow, filter.waiting_for.as_deref()).first().map(|(_, at)| *at);
     let since = match (&filter.waiting_for, filter.status) {
-        (Some(_), _) => selected_operations(filter, workflow).map(|operation| operation.opened_at).min(),
-        (None, Some(_)) => Some(waiting_since(workflow)),
+        (Some(_), Some(_)) => opened_at.map(|at| at.max(workflow.status_since)),
+        (Some(_), None) => opened_at,
+        (None, Some(_)) => Some(workflow.status_since),
         (None, None) => Some(workflow.started_at),
     };
     filter.event_type.as_ref().is_none_or(|wanted| *wanted == workflow.event_type)
@@ -93,16 +96,28 @@ fn matches(filter: &WorkflowFilter, workflow: &Workflow) -> bool {
         && since.is_some_and(|since| filter.until.is_none_or(|until| since <= until.0))
 }
 
-/// The awaited operations that the filter names, or all of them.
-pub(super) fn selected_operations<'w>(
-    filter: &WorkflowFilter,
-    workflow: &'w Workflow,
-) -> impl Iterator<Item = &'w OpenOperation> {
-    let is_named =
-        |name: &str, wanted: &str| name == wanted || name.split_once(' ').is_some_and(|(_, rest)| rest == wanted);
-    workflow.awaited().filter(move |it| filter.waiting_for.as_ref().is_none_or(|wanted| is_named(&it.name, wanted)))
+/// The name and the opening of each operation that the workflow is at, oldest first. `wanted` selects among them.
+pub(super) fn current_operations<'w>(workflow: &'w Workflow, wanted: Option<&str>) -> Vec<(&'w str, Timestamp)> {
+    // The failed turn may have ended the waits that are stored as open.
+    if let Some(step) = workflow.failed_step.as_deref().filter(|_| workflow.is_running()) {
+        return Vec::from_iter(
+            wanted.is_none_or(|wanted| has_name(step, wanted)).then_some((step, workflow.status_since)),
+        );
+    }
+    let selected = workflow.awaited().filter(|operation| wanted.is_none_or(|wanted| is_named(operation, wanted)));
+    let mut operations = Vec::from_iter(selected.map(|operation| (operation.name.as_str(), operation.opened_at)));
+    operations.sort_by_key(|(_, opened_at)| *opened_at);
+    operations
 }
 
-pub(super) fn waiting_since(workflow: &Workflow) -> Timestamp {
-    workflow.awaited().map(|operation| operation.opened_at).min().unwrap_or(workflow.clock)
+/// A receive is also named by each of its types.
+fn is_named(operation: &OpenOperation, wanted: &str) -> bool {
+    let is_received = |name: &EventType| name.as_str() == wanted.strip_prefix("receive ").unwrap_or(wanted);
+    has_name(&operation.name, wanted)
+        || matches!(&operation.wait, Wait::Receive { event_types, .. } if event_types.iter().any(is_received))
+}
+
+/// The first word can be left out.
+fn has_name(name: &str, wanted: &str) -> bool {
+    name == wanted || name.split_once(' ').is_some_and(|(_, rest)| rest == wanted)
 }

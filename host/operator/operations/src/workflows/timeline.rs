@@ -9,6 +9,7 @@ use sprag_api::{
     },
 };
 use sprag_core::{
+    effect::HistoryLine,
     format,
     message::Body,
     outcome::Failure,
@@ -53,7 +54,11 @@ pub(super) async fn describe(
     };
     let retracted = &workflow.journal.retracted;
     journal::visit(endpoint, workflow, |position, entry| builder.add(entry, retracted.contains(&position))).await?;
-    builder.add_unfinished(workflow);
+    let failed_runs = match line::failed_event(workflow) {
+        Some(event) => endpoint.store.history(&endpoint.name, &event).await?,
+        None => Vec::new(),
+    };
+    builder.add_unfinished(workflow, &failed_runs);
 
     let mut line = line::describe(endpoint, workflow);
     if !viewer.sees_unmasked_errors {
@@ -158,30 +163,31 @@ impl TimelineBuilder<'_> {
         Ok(())
     }
 
-    /// Adds the operations that the journal has no result for.
-    fn add_unfinished(&mut self, workflow: &Workflow) {
-        let mut failure =
-            if let Phase::Failed(failure) = &workflow.phase { Some(failure) } else { workflow.failure.as_ref() };
+    /// Adds the operations that the journal has no result for. `failed_runs` is the history of its failed event.
+    fn add_unfinished(&mut self, workflow: &Workflow, failed_runs: &[HistoryLine]) {
+        let mut failed_step = workflow.failed_step.as_ref();
         for (id, mut operation) in std::mem::take(&mut self.unfinished) {
-            let was_abandoned = operation.state == OperationState::Abandoned;
+            let has_failed = operation.state == OperationState::Open && failed_step == Some(&operation.name);
             match workflow.operations.get(&id) {
                 Some(open) => self.describe_open(&mut operation, open),
                 None => {
                     operation.state = OperationState::Abandoned;
-                    operation.ended_at.get_or_insert(self.clock.into());
+                    operation.ended_at.get_or_insert(workflow.status_since.into());
                 }
             }
-            // A failure that the function did not catch is not recorded, but its error begins with the operation's name.
-            let prefix = format!("{}: ", operation.name);
-            let has_no_other_cause = operation.kind == OperationKind::Step || operation.ended_at.is_some();
-            if let Some(failure) =
-                failure.take_if(|it| !was_abandoned && has_no_other_cause && it.text.contains(&prefix))
-            {
-                operation.state = OperationState::Failed;
-                operation.due_at = None;
-                operation.error = Some(failure.clone());
-                operation.event_id = line::failed_event(workflow);
+            if has_failed {
+                mark_failed(&mut operation, workflow, failed_runs);
+                failed_step = None;
             }
+            self.operations.push(operation);
+        }
+        // The failed turn has opened this step itself, so the journal does not have it.
+        let is_open = |name: &String| workflow.operations.values().any(|operation| operation.name == *name);
+        if let Some(name) = failed_step.filter(|name| *self.shown.end() == self.opened && !is_open(name)) {
+            let opened_at = failed_runs.iter().find_map(|run| run.started_at).unwrap_or(workflow.status_since);
+            let mut operation = new_operation(self.opened + 1, name.clone(), opened_at);
+            operation.ended_at = (!workflow.is_running()).then_some(workflow.status_since.into());
+            mark_failed(&mut operation, workflow, failed_runs);
             self.operations.push(operation);
         }
     }
@@ -192,6 +198,7 @@ impl TimelineBuilder<'_> {
                 add_tries(operation, &step.tries);
                 if let Some(retry) = &step.retry {
                     operation.state = OperationState::Retrying;
+                    operation.event_id.clone_from(&step.recorded_try);
                     operation.due_at = Some(retry.next_try_at.into());
                     operation.error = Some(Failure::new(kind::STEP_FAILING, &retry.error));
                 }
@@ -283,6 +290,27 @@ fn add_tries(operation: &mut WorkflowOperation, tries: &[StepTry]) {
         error: tried.error.clone(),
     }));
     operation.event_id = operation.tries.last().map(|tried| tried.event_id.clone());
+}
+
+/// A try whose error the function did not catch commits nothing, so only its event's history has it.
+fn mark_failed(operation: &mut WorkflowOperation, workflow: &Workflow, history: &[HistoryLine]) {
+    operation.state = OperationState::Failed;
+    operation.due_at = None;
+    operation.error =
+        if let Phase::Failed(failure) = &workflow.phase { Some(failure.clone()) } else { workflow.failure.clone() };
+    operation.event_id = line::failed_event(workflow);
+    let prefix = format!("{}: ", operation.name);
+    for run in history {
+        let (Some(started_at), Some(error)) = (run.started_at, &run.error) else { continue };
+        let text = error.text.strip_prefix(&prefix).unwrap_or(&error.text);
+        operation.tries.push(view::StepTry {
+            number: operation.tries.last().map_or(1, |last| last.number + 1),
+            started_at: started_at.into(),
+            took_ms: millis(run.took.unwrap_or_default()),
+            event_id: run.event_id.clone(),
+            error: Some(format!("{}: {text}", error.kind)),
+        });
+    }
 }
 
 fn millis(duration: Duration) -> u64 {

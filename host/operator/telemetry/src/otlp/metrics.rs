@@ -18,7 +18,7 @@ use super::settings::{Broker, Settings, destination};
 use crate::snapshot::{self, Labels, Series, Snapshot};
 
 /// The Prometheus name, the OpenTelemetry name and the UCUM unit. `tests/tests/otlp.rs` checks them against the docs.
-const NAMES: [(&str, &str, &str); 66] = [
+const NAMES: [(&str, &str, &str); 68] = [
     ("messaging_client_consumed_messages_total", "messaging.client.consumed.messages", "{message}"),
     ("messaging_client_sent_messages_total", "messaging.client.sent.messages", "{message}"),
     ("messaging_client_operation_duration_seconds", "messaging.client.operation.duration", "s"),
@@ -32,6 +32,7 @@ const NAMES: [(&str, &str, &str); 66] = [
     ("sprag_queries_completed_total", "sprag.queries.completed", "{query}"),
     ("sprag_queries_failed_total", "sprag.queries.failed", "{query}"),
     ("sprag_queries_rejected_total", "sprag.queries.rejected", "{query}"),
+    ("sprag_queries_waiting", "sprag.queries.waiting", "{query}"),
     ("sprag_duplicates_total", "sprag.duplicates", "{delivery}"),
     ("sprag_inbox_bypasses_total", "sprag.inbox.bypasses", "{delivery}"),
     ("sprag_inbox_rows", "sprag.inbox.rows", "{row}"),
@@ -48,6 +49,7 @@ const NAMES: [(&str, &str, &str); 66] = [
     ("sprag_outbox_messages", "sprag.outbox.messages", "{message}"),
     ("sprag_sessions_blocked_total", "sprag.sessions.blocked", "{block}"),
     ("sprag_sessions_blocked", "sprag.sessions.waiting", "{session}"),
+    ("sprag_workflows_failing", "sprag.workflows.failing", "{workflow}"),
     ("sprag_circuit_changes_total", "sprag.circuit.changes", "{change}"),
     ("sprag_ingress_requests_total", "sprag.ingress.requests", "{request}"),
     ("sprag_webhook_signals_total", "sprag.webhook.signals", "{signal}"),

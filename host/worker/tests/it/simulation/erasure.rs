@@ -105,6 +105,7 @@ impl Scenario for Erasure {
             let request = Forget {
                 sessions: vec![SESSION.into()],
                 state_prefixes: vec![format!("{SESSION}/")],
+                follow_calls: false,
                 reason: Some("planned".to_owned()),
                 confirm: true,
             };

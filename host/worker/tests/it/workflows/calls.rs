@@ -278,7 +278,7 @@ async fn outlast_dead_letter(bench: Bench, catches: Arc<AtomicBool>) -> (Fixture
 /// The keys of calls, and of the workflows of the callee's session.
 async fn count_callee_keys(fixture: &Fixture) -> usize {
     let rows = fixture.world.store.state_scan(&ENDPOINT.into(), "", None, 1_000).await.expect("the store answers");
-    let is_other = |key: &str| key.starts_with(keys::RECORDS) || key.ends_with("/erased-messages");
+    let is_other = |key: &str| key.starts_with(keys::RECORDS) || key.contains("/erased-");
     rows.iter().filter(|(key, _)| call::is_key(key) && !is_other(key)).count()
 }
 
@@ -302,7 +302,13 @@ async fn a_dead_letter_can_be_erased_after_the_retention(bench: Bench) {
     let base = assembly::operations_config(&Setup::default(), &world.endpoint, &world.script, &world.counters);
     let operations = sprag_operations::build(OperationsConfig { erasure: Some(erasure), ..base });
     let sessions = vec!["invoice".into()];
-    let request = Forget { sessions, state_prefixes: Vec::new(), reason: Some("requested".into()), confirm: true };
+    let request = Forget {
+        sessions,
+        state_prefixes: Vec::new(),
+        follow_calls: false,
+        reason: Some("requested".into()),
+        confirm: true,
+    };
     operations.erasure.forget(request, &operator()).await.expect("the session is erased");
     assert_eq!(count_callee_keys(&fixture).await, 0);
     fixture.world.end().await;

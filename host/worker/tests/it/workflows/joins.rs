@@ -138,11 +138,17 @@ fn has_ignored_failure(workflow: &Workflow) -> bool {
     workflow.operations.values().any(|it| matches!(&it.wait, Wait::Call(call) if call.ignored_at.is_some()))
 }
 
-async fn a_failed_callee_stays_repairable_until_it_is_awaited(bench: Bench) {
+/// Returns when the shipment has failed, while the order waits for its decision.
+async fn start_with_ignored_failure(bench: Bench) -> Fixture {
     let fixture = Fixture::start(bench, order_that_awaits_late).await;
     fixture.break_step("pack");
     fixture.send("o", "start", ORDER, "").await;
     fixture.until_workflow("o", has_ignored_failure).await;
+    fixture
+}
+
+async fn a_failed_callee_stays_repairable_until_it_is_awaited(bench: Bench) {
+    let fixture = start_with_ignored_failure(bench).await;
     fixture.send("o", "decision", DECISION, "yes").await;
     let order = fixture.until_event("o", Outcome::Failed).await;
     assert_eq!(error_kind(&order), BROKEN);
@@ -156,10 +162,7 @@ async fn a_failed_callee_stays_repairable_until_it_is_awaited(bench: Bench) {
 }
 
 async fn a_repair_withdraws_a_failure_that_is_not_awaited_yet(bench: Bench) {
-    let fixture = Fixture::start(bench, order_that_awaits_late).await;
-    fixture.break_step("pack");
-    fixture.send("o", "start", ORDER, "").await;
-    fixture.until_workflow("o", has_ignored_failure).await;
+    let fixture = start_with_ignored_failure(bench).await;
 
     fixture.repair_step("pack");
     fixture.hold_step("hand over");
@@ -173,10 +176,7 @@ async fn a_repair_withdraws_a_failure_that_is_not_awaited_yet(bench: Bench) {
 }
 
 async fn a_cancellation_reaches_a_failed_callee_that_is_not_awaited(bench: Bench) {
-    let fixture = Fixture::start(bench, order_that_awaits_late).await;
-    fixture.break_step("pack");
-    fixture.send("o", "start", ORDER, "").await;
-    fixture.until_workflow("o", has_ignored_failure).await;
+    let fixture = start_with_ignored_failure(bench).await;
     fixture.send("o", "cancel", CANCEL_TYPE, "{}").await;
     assert!(matches!(fixture.until_ended("o").await, Phase::Cancelled(_)));
     fixture.until_event("shipment", Outcome::Deferred).await;

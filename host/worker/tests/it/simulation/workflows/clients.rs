@@ -83,7 +83,7 @@ pub(super) async fn read_answers(scenario: &Workflows, cluster: &Cluster) -> BTr
 }
 
 /// Repeats a request after a 503 or a crash.
-async fn until_served<T>(cluster: &Cluster, request: impl AsyncFn(&Host) -> Result<T>) -> T {
+pub(super) async fn until_served<T>(cluster: &Cluster, request: impl AsyncFn(&Host) -> Result<T>) -> T {
     loop {
         let host = cluster.any_host().await;
         match host.process.run(request(&host)).await {

@@ -3,7 +3,7 @@
 use sprag_core::{
     call,
     outcome::Outcome,
-    workflow::{Phase, Workflow, keys},
+    workflow::{Phase, Workflow, WorkflowStatus, keys},
 };
 use sprag_store::query::{EventFilter, EventRow, Page};
 use sprag_transport::Part;
@@ -67,6 +67,19 @@ impl Evidence {
 pub(super) async fn workflows(storage: &Storage) -> Vec<Workflow> {
     let records = storage.state().await.into_iter().filter(|(key, _)| key.starts_with(keys::RECORDS));
     records.map(|(_, value)| Workflow::decode(value.as_bytes()).expect("the record is valid")).collect()
+}
+
+/// Compares the index of failing workflows with their records, in one read of the state.
+pub(super) async fn check_failing_index(storage: &Storage) -> Option<String> {
+    let state = storage.state().await;
+    let indexed = state.keys().filter(|key| key.starts_with(keys::FAILING)).map(|key| keys::record_of_failing(key));
+    let indexed = Vec::from_iter(indexed);
+    let is_failing = |value: &str| {
+        Workflow::decode(value.as_bytes()).expect("the record is valid").overall_status() == WorkflowStatus::Failing
+    };
+    let failing = state.iter().filter(|(key, value)| key.starts_with(keys::RECORDS) && is_failing(value));
+    let failing = Vec::from_iter(failing.map(|(key, _)| key.clone()));
+    (indexed != failing).then(|| format!("index: it has {indexed:?}, but {failing:?} are failing"))
 }
 
 pub(super) async fn events(storage: &Storage, outcomes: Vec<Outcome>) -> Vec<EventRow> {

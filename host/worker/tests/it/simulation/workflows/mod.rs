@@ -9,6 +9,7 @@ mod operator;
 mod plan;
 mod program;
 mod record;
+mod timelines;
 
 use std::sync::{Arc, atomic::AtomicU8};
 
@@ -96,6 +97,10 @@ impl Scenario for Workflows {
         let answers = clients::read_answers(self, cluster).await;
         let evidence = cluster.read(async |storage| Evidence::read(self, storage).await).await;
         occurrences::count(&self.plan, &evidence, &self.trace);
-        checks::violations(&self.plan, &evidence, &answers)
+        let mut violations = checks::violations(&self.plan, &evidence, &answers);
+        violations.extend(timelines::violations(cluster, &evidence).await);
+        violations.extend(cluster.read(async |storage| evidence::check_failing_index(storage).await).await);
+        violations.extend(evidence.record.violations);
+        violations
     }
 }

@@ -2,21 +2,27 @@
 
 use std::sync::atomic::Ordering;
 
-use sprag_api::SkipSession;
+use sprag_api::{
+    SkipSession,
+    workflows::{CancelWorkflows, WorkflowAction, WorkflowFilter, WorkflowSelection},
+};
 use sprag_core::{action::ActionKind, effect::OutcomeWrite, ids::SessionId, outcome::Outcome};
 use tokio::time::sleep;
 
 use super::{Workflows, evidence};
 use crate::{
+    fake_workflow::SHIPMENT,
     simulation::{
         cluster::{Cluster, Host},
-        random::{choose, millis},
+        random::{choose, millis, one_in},
     },
     world::{operator, wish_for},
 };
 
 /// Actions that were accepted.
-pub(super) const OCCURRENCES: [&str; 3] = ["Resubmit", "Skip", "SkipSession"];
+pub(super) const OCCURRENCES: [&str; 5] = ["Resubmit", "Skip", "SkipSession", GROUP_RETRY, GROUP_CANCELLATION];
+const GROUP_RETRY: &str = "retry of all workflows";
+const GROUP_CANCELLATION: &str = "cancellation of all shipments";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Action {
@@ -44,6 +50,31 @@ pub(super) async fn resolve(scenario: &Workflows, cluster: &Cluster) {
         for row in failed.iter().filter(|row| row.open_action.is_none()) {
             act(scenario, cluster, &row.outcome).await;
         }
+        if let Some(violation) = cluster.read(async |storage| evidence::check_failing_index(storage).await).await {
+            scenario.record.lock().violations.push(violation);
+        }
+        if one_in(3) {
+            act_on_workflows(scenario, cluster).await;
+        }
+    }
+}
+
+/// A retry races the resubmissions above, and the wakes of the steps that it hastens.
+async fn act_on_workflows(scenario: &Workflows, cluster: &Cluster) {
+    let mut selection =
+        WorkflowSelection { filter: WorkflowFilter::default(), reason: Some("planned".to_owned()), confirm: true };
+    let (name, action) = if one_in(3) {
+        selection.filter.event_type = Some(SHIPMENT.into());
+        (GROUP_CANCELLATION, WorkflowAction::Cancel(CancelWorkflows { force: false, selection }))
+    } else {
+        (GROUP_RETRY, WorkflowAction::Retry(selection))
+    };
+    let host = cluster.any_host().await;
+    if let Ok(Ok(result)) = host.process.run(host.operations.workflows.act_on_workflows(action, &operator())).await
+        && result.count > 0
+    {
+        scenario.trace.count(name);
+        scenario.trace.log("operator", format_args!("{name} through {} reaches {}", host.process.name, result.count));
     }
 }
 

@@ -20,6 +20,8 @@ pub(super) struct Record {
     pub(super) calls: BTreeMap<String, Option<Request>>,
     /// The sessions in which the operator has requested a skip.
     pub(super) skipped: BTreeSet<String>,
+    /// Found while the workflows were running.
+    pub(super) violations: Vec<String>,
 }
 
 /// One try of a step, or one run of the plain handler.

@@ -1,4 +1,4 @@
-//! Hides credentials in the URLs within a text.
+//! Hides credentials in headers, and in the URLs within a text.
 //!
 //! A recording keeps whatever a replay may need, and a replay compares URLs. A page needs none of it, so these rules
 //! hide more.
@@ -17,7 +17,7 @@ pub(super) fn hide_credentials(text: &str) -> String {
 fn hide_accounts(text: &str) -> String {
     let mut hidden = String::new();
     for (index, part) in text.split_inclusive("://").enumerate() {
-        let authority = part.split(|c: char| c.is_whitespace() || "/?#".contains(c)).next().unwrap_or_default();
+        let authority = part.split(|c: char| c.is_whitespace() || "/?#\"'<>".contains(c)).next().unwrap_or_default();
         match authority.rfind('@').filter(|_| index > 0) {
             Some(at) => hidden.extend([REDACTED, &part[at..]]),
             None => hidden.push_str(part),
@@ -27,7 +27,7 @@ fn hide_accounts(text: &str) -> String {
 }
 
 fn hide_parameters(text: &str) -> String {
-    let is_separator = |c: char| c.is_whitespace() || "?&;#".contains(c);
+    let is_separator = |c: char| c.is_whitespace() || "?&;#\"'<>\\".contains(c);
     let mut hidden = String::new();
     for part in text.split_inclusive(is_separator) {
         let parameter = part.trim_end_matches(is_separator);
@@ -41,8 +41,10 @@ fn hide_parameters(text: &str) -> String {
     hidden
 }
 
-fn is_credential(name: &str) -> bool {
-    let name = name.to_ascii_lowercase();
+/// By the name of a parameter or a header.
+pub(super) fn is_credential(name: &str) -> bool {
+    // .NET and Go escape the `&` of a URL in JSON.
+    let name = name.strip_prefix("u0026").unwrap_or(name).to_ascii_lowercase();
     let is_key = (name.ends_with("key") || name.ends_with("keyid")) && !name.contains("idempoten");
     is_key || NAMES.contains(&name.as_str()) || NAME_PARTS.iter().any(|part| name.contains(part))
 }
@@ -62,6 +64,7 @@ mod tests {
             ),
             ("cannot fetch http://a/b#access_token=t1 twice", "cannot fetch http://a/b#access_token=REDACTED twice"),
             ("/pay?idempotency_key=k1&country_code=DE", "/pay?idempotency_key=k1&country_code=DE"),
+            (r#"{"a":"http://b?c=1\u0026sig=s1","d":"e@f"}"#, r#"{"a":"http://b?c=1\u0026sig=REDACTED","d":"e@f"}"#),
             ("text/html; charset=utf-8", "text/html; charset=utf-8"),
         ] {
             assert_eq!(hide_credentials(url), shown);
