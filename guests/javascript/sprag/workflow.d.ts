@@ -113,7 +113,10 @@ export type Recorded<T> = T extends string | number | boolean | null | void | Js
   ? T
   : T extends bigint
     ? number | bigint | string
-    : T extends { /** Gives the recorded form. */ toJSON(): infer Json }
+    : T extends {
+          /** Returns the recorded form. */
+          toJSON(): infer Json;
+        }
       ? Json
       : T extends ReadonlySet<infer Item>
         ? Recorded<Item>[]
