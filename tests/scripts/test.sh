@@ -94,7 +94,8 @@ prepare() {
   elif [[ $wanted == *' core '* ]]; then
     start_step --idle 'Compile the tests' compile_tests "${service_crates[@]/#/--exclude=}"
   fi
-  [[ ! $wanted =~ \ (services|builds|azure|browser)\  ]] || start_step 'Build the sample handlers' build_sample_handlers
+  [[ ! $wanted =~ \ (services|builds|azure|browser|clients)\  ]] ||
+    start_step 'Build the sample handlers' build_sample_handlers
   install_tools "${tools[@]}"
   finish_step "$rust_handlers"
   try_step 'Build the test handlers' build_test_handlers
