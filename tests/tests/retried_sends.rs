@@ -68,9 +68,41 @@ fn on_the_postgresql_engine() {
     let runtime = flow::runtime();
     let database = runtime.block_on(migrated_database());
     let client = runtime.block_on(database.client());
+    // Each row is saved as it was inserted, with whether its transaction has also taken a message's sequence number.
+    let watch = "CREATE TABLE inserted (key bytea, value bytea, is_with_send bool); \
+        CREATE FUNCTION save() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \
+            INSERT INTO inserted VALUES (NEW.key, NEW.value, \
+                EXISTS (SELECT FROM pg_locks WHERE pid = pg_backend_pid() AND relation = 'sprag_sequence'::regclass)); \
+            RETURN NULL; END $$; \
+        CREATE CONSTRAINT TRIGGER save AFTER INSERT ON sprag_state INITIALLY DEFERRED FOR EACH ROW \
+            WHEN (NEW.key LIKE 'request/%') EXECUTE FUNCTION save()";
+    runtime.block_on(client.batch_execute(watch)).unwrap();
     a_retry_stores_nothing(POSTGRES, database.url(), || {
-        let sql =
-            "WITH lost AS (DELETE FROM sprag_state WHERE key LIKE 'request/%' RETURNING 1) SELECT count(*) FROM lost";
+        let sql = "WITH lost AS (UPDATE sprag_state s SET value = i.value FROM inserted i WHERE s.key = i.key \
+            RETURNING i.is_with_send) SELECT count(*) FROM lost WHERE is_with_send";
         assert_eq!(flow::number(&runtime, &client, sql), 3);
     });
+    let fences = "SELECT count(*) FROM sprag_state WHERE key LIKE 'sent/%'";
+    assert!(flow::number(&runtime, &client, fences) >= 3, "these stop a host whose reservation has expired");
+}
+
+/// A request of over 1 MiB reserves its key first, and that reservation expires after a crash.
+#[test]
+fn a_large_request_on_the_postgresql_engine() {
+    let runtime = flow::runtime();
+    let database = runtime.block_on(migrated_database());
+    let client = runtime.block_on(database.client());
+    let place = Place::new(&format!("{POSTGRES}{CONFIG}"), &[("test-noop", "noop")]);
+    flow::set_url(&place, database.url());
+    let host = place.run();
+    let batch = Value::from(vec![json!({ "type": "Order", "body": "x".repeat(600 << 10) }); 2]);
+    send(&host.api(), "orders", "batch", &batch).ok();
+    let sql = "WITH lost AS (DELETE FROM sprag_state WHERE key LIKE 'request/%' RETURNING 1) SELECT count(*) FROM lost";
+    assert_eq!(flow::number(&runtime, &client, sql), 1);
+
+    send(&host.api(), "orders", "batch", &batch).ok();
+    assert_eq!(flow::number(&runtime, &client, sql), 1);
+    let reused = send(&host.api(), "orders", "batch", &json!([{ "type": "Order" }]));
+    assert!(reused.status == 422 && reused.json["code"] == "SPR0216", "{reused:?}");
+    assert_eq!(flow::number(&runtime, &client, "SELECT count(*) FROM sprag_message"), 2);
 }

@@ -3,4 +3,5 @@
 mod hosts;
 mod operations;
 mod orders;
+mod shared_commits;
 mod suite;

@@ -3,6 +3,7 @@
 mod legacy;
 mod subscriber;
 mod target;
+mod volatile;
 
 use std::{collections::HashMap, slice::from_mut, sync::Arc, time::Duration};
 
@@ -24,7 +25,7 @@ use sprag_endpoints::{
 use sprag_worker::{EndpointConfig, signal::Signals};
 
 pub use self::target::EndpointFilter;
-use self::{legacy::QueueSearch, subscriber::Subscriber, target::CallTarget};
+use self::{legacy::QueueSearch, subscriber::Subscriber, target::CallTarget, volatile::VolatileSend};
 use crate::sender::TracedSender;
 
 pub struct CallService {
@@ -64,8 +65,7 @@ impl CallService {
         let span = self.sender.begin(&endpoint.transport, entity, from_mut(&mut message), trace);
         let sent = send(&call, entity, message, ttl).await;
         span.end(sent.as_ref().err());
-        sent?;
-        call.mark_sent(given_id.is_some());
+        call.mark_sent(given_id.is_some(), sent?);
         Ok(Box::new(call))
     }
 
@@ -140,11 +140,12 @@ async fn send(
     entity: &EntityName,
     message: Message,
     ttl: Option<Duration>,
-) -> std::result::Result<(), sprag_transport::Error> {
+) -> std::result::Result<Option<VolatileSend>, sprag_transport::Error> {
     let EndpointConfig { name, source, transport, .. } = call.config();
-    let receipt = call.support().send_call(entity, name, message.clone()).await?;
-    if receipt.is_duplicate {
+    let sent = call.support().send_call(entity, name, message.clone()).await?;
+    if sent.receipt.is_duplicate {
         transport.enqueue(source, Message { time_to_live: ttl, ..message }).await?;
+        return Ok(None);
     }
-    Ok(())
+    Ok(sent.volatile.map(|volatile| VolatileSend::new(volatile, entity.clone(), message)))
 }

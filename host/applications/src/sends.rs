@@ -5,15 +5,16 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use sprag_api::{Caller, Error, Result, view};
 use sprag_core::{
-    ids::{Digest, EntityName},
+    ids::{Digest, EntityName, MessageId},
     message::{Message, Trace},
     reserved_ids::mark_unverified,
     run::StateWrite,
     time::Skew,
 };
 use sprag_endpoints::{AuditWriter, EndpointDirectory, messages::refuse_reserved};
+use sprag_server::idempotency::PendingKey;
 use sprag_store::shared::SharedState;
-use sprag_transport::Receipt;
+use sprag_transport::{Receipt, Transport};
 use sprag_worker::signal::Signals;
 
 use crate::sender::{TracedSender, confirm};
@@ -26,12 +27,12 @@ const KEY_RETENTION: Duration = Duration::from_secs(3_600);
 /// An engine that can store messages and the record of their send in one transaction.
 #[async_trait]
 pub trait SendEngine: Send + Sync + 'static {
-    /// Returns `None`, and changes nothing, if the record's key exists in the shared state.
+    /// Returns `None`, and changes nothing, if the key of any record exists in the shared state.
     async fn send_if_new(
         &self,
         entity: &EntityName,
         messages: Vec<Message>,
-        record: StateWrite,
+        records: Vec<StateWrite>,
     ) -> std::result::Result<Option<Vec<Receipt>>, sprag_transport::Error>;
 
     fn state(&self) -> SharedState;
@@ -79,18 +80,14 @@ impl SendService {
         request: Digest,
     ) -> Result<Option<view::AllSent>> {
         let transport = self.directory.transport_of(entity).await?;
-        // A remote broker has no transaction that could include the record.
-        let engine = self.engine.as_ref().filter(|_| transport.call_support().is_some());
-        let Some((engine, key)) = engine.zip(record_key(caller)) else {
+        let Some((engine, record)) = self.engine_of(&**transport).zip(record_of_send(caller, request)) else {
             return self.send(entity, messages, parent, caller).await.map(Some);
         };
         admit(&mut messages)?;
-        let ids = Vec::from_iter(messages.iter().map(|message| message.message_id.clone()));
-        let request = request.to_string();
-        let value = serde_json::Value::from(request.as_str()).to_string();
-        let record = StateWrite { key: key.clone(), value: Some(value.into()), ttl: Some(KEY_RETENTION) };
+        let ids = message_ids(&messages);
+        let key = record.key.clone();
         let span = self.sender.begin(transport, entity, &mut messages, parent);
-        let result = engine.send_if_new(entity, messages, record).await;
+        let result = engine.send_if_new(entity, messages, vec![record]).await;
         span.end(result.as_ref().err());
         let refusal = match result {
             Ok(Some(receipts)) => return Ok(Some(self.finish_send(entity, confirm(ids, receipts), caller).await)),
@@ -100,10 +97,44 @@ impl SendService {
             Err(error) => error.into(),
         };
         let (recorded, _) = engine.state().get::<String>(&key).await?;
-        if recorded.ok_or(refusal)? != request {
+        if recorded.ok_or(refusal)? != request.to_string() {
             return Ok(None);
         }
-        Ok(Some(view::AllSent { messages: view::Listing::whole(confirm(ids, Vec::new())), audit_error: None }))
+        Ok(Some(without_receipts(ids)))
+    }
+
+    /// Like [`Self::send_once`] for a key that the server has not reserved, and whose response is saved in the same
+    /// transaction. Returns `None`, and stores nothing, if the key may be known or cannot be committed that way.
+    pub(crate) async fn send_with_key(
+        &self,
+        entity: &EntityName,
+        mut messages: Vec<Message>,
+        parent: Option<&Trace>,
+        caller: &Caller,
+        key: &PendingKey,
+    ) -> Result<Option<view::AllSent>> {
+        // The next attempt meets each of the errors that are dropped here, unless it turns out to be a repeat.
+        let Ok(transport) = self.directory.transport_of(entity).await else { return Ok(None) };
+        // The record also stops a host that resumes `send_once` after its reservation has expired.
+        let record = record_of_send(caller, Digest(key.request()));
+        let Some((engine, record)) = self.engine_of(&**transport).zip(record) else { return Ok(None) };
+        admit(&mut messages)?;
+        let ids = message_ids(&messages);
+        let response = key.to_write(&without_receipts(ids.clone()));
+        let response = response.map_err(|error| Error::Unavailable(format!("cannot encode the response: {error}")))?;
+        let span = self.sender.begin(transport, entity, &mut messages, parent);
+        let result = engine.send_if_new(entity, messages, vec![response, record]).await;
+        span.end(result.as_ref().err());
+        match result {
+            Ok(Some(receipts)) => Ok(Some(self.finish_send(entity, confirm(ids, receipts), caller).await)),
+            Err(error @ sprag_transport::Error::Unavailable(_)) => Err(error.into()),
+            Ok(None) | Err(_) => Ok(None),
+        }
+    }
+
+    /// A remote broker has no transaction that could include a record.
+    fn engine_of(&self, transport: &dyn Transport) -> Option<&dyn SendEngine> {
+        self.engine.as_deref().filter(|_| transport.call_support().is_some())
     }
 
     /// The skew of the clock that decides when the entity's scheduled messages are due.
@@ -142,6 +173,14 @@ impl SendService {
     }
 }
 
+fn message_ids(messages: &[Message]) -> Vec<Option<MessageId>> {
+    messages.iter().map(|message| message.message_id.clone()).collect()
+}
+
+fn without_receipts(ids: Vec<Option<MessageId>>) -> view::AllSent {
+    view::AllSent { messages: view::Listing::whole(confirm(ids, Vec::new())), audit_error: None }
+}
+
 fn admit(messages: &mut [Message]) -> Result<()> {
     for message in messages {
         refuse_reserved(message)?;
@@ -151,7 +190,9 @@ fn admit(messages: &mut [Message]) -> Result<()> {
 }
 
 /// A key belongs to its caller. It is hashed because it may contain personal data.
-fn record_key(caller: &Caller) -> Option<String> {
+fn record_of_send(caller: &Caller, request: Digest) -> Option<StateWrite> {
     let key = format!("{}:{}{}", caller.name.len(), caller.name, caller.idempotency_key.as_ref()?);
-    Some(format!("sent/{}", Digest::of(key.as_bytes())))
+    let key = format!("sent/{}", Digest::of(key.as_bytes()));
+    let value = serde_json::Value::from(request.to_string()).to_string();
+    Some(StateWrite { key, value: Some(value.into()), ttl: Some(KEY_RETENTION) })
 }

@@ -18,12 +18,12 @@ impl SendEngine for HostEngine {
         &self,
         entity: &EntityName,
         messages: Vec<Message>,
-        record: StateWrite,
+        records: Vec<StateWrite>,
     ) -> Result<Option<Vec<Receipt>>, Error> {
         let absent = Version::default();
         match self {
-            Self::Embedded(engine) => engine.send_if(entity, messages, NAMESPACE.into(), absent, record).await,
-            Self::Postgres(engine, _) => engine.send_if(entity, messages, NAMESPACE.into(), absent, record).await,
+            Self::Embedded(engine) => engine.send_if(entity, messages, NAMESPACE.into(), absent, records).await,
+            Self::Postgres(engine, _) => engine.send_if(entity, messages, NAMESPACE.into(), absent, records).await,
         }
     }
 

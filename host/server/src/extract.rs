@@ -15,7 +15,7 @@ use crate::{
     access::Access,
     body::{self, MAX_REQUEST},
     documented::Documented,
-    idempotency::{self, RequestDigest},
+    idempotency::{self, PendingKey, RequestDigest},
     problem::{BAD_REQUEST, Problem, UNAUTHORIZED},
     route::Route,
 };
@@ -26,6 +26,8 @@ pub struct Authenticated {
     pub caller: Caller,
     /// Set if the response will be saved under an idempotency key.
     pub digest: Option<RequestDigest>,
+    /// Only set on a route with [`idempotency::KeyPolicy::Commit`].
+    pub pending_key: Option<PendingKey>,
 }
 
 impl<S: Sync> FromRequestParts<S> for Authenticated {
@@ -40,7 +42,7 @@ impl<S: Sync> FromRequestParts<S> for Authenticated {
             idempotency_key: idempotency::read_key(&parts.headers)?,
             cancellation: parts.extensions.remove().unwrap_or_default(),
         };
-        Ok(Self { access, caller, digest: parts.extensions.remove() })
+        Ok(Self { access, caller, digest: parts.extensions.remove(), pending_key: parts.extensions.remove() })
     }
 }
 

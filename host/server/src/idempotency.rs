@@ -15,4 +15,5 @@ pub use self::{
     entry::{NotSaved, key_reused},
     key::{KeyPolicy, RequestDigest},
     responses::SavedResponses,
+    shared::PendingKey,
 };

@@ -12,7 +12,7 @@ use sprag_core::{
     workflow::Definition,
 };
 use sprag_runtime::{RunInput, RunOutput, workflow::WorkflowFunction};
-use tokio::sync::watch;
+use tokio::{sync::watch, time::Instant};
 
 /// One version of a handler.
 #[async_trait]
@@ -32,9 +32,9 @@ pub trait Handler: Send + Sync + 'static {
     fn observed_end<'a>(&self, end: &'a End) -> Option<Cow<'a, End>> {
         Some(Cow::Borrowed(end))
     }
-    /// The step that the last run has tried, if that was a workflow's turn.
-    fn tried_step(&self) -> Option<TriedStep> {
-        None
+    /// The steps that the last run has tried, if that was a workflow's turn. Only the last can have failed.
+    fn tried_steps(&self) -> Vec<TriedStep> {
+        Vec::new()
     }
     /// The workflows that it declares. Their messages are not passed to [`Self::run`].
     fn workflows(&self) -> &[Definition] {
@@ -55,6 +55,9 @@ pub struct TriedStep {
     /// From 1.
     pub number: u32,
     pub took: Duration,
+    pub ended: Instant,
+    /// It began before the start or an earlier step had committed.
+    pub is_ahead: bool,
     pub error: Option<String>,
     /// Set if the step will be tried again.
     pub retry_in: Option<Duration>,

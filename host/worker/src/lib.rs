@@ -38,6 +38,7 @@ mod rollout;
 mod running;
 mod session;
 pub mod session_changes;
+mod shared_commit;
 pub mod signal;
 mod sink;
 mod sql;

@@ -132,7 +132,8 @@ impl<'a> DeliveryObserver<'a> {
         self.span.iter().for_each(|span| span.has_run(handler, attempt, took));
         (self.attempt, self.run) = (attempt, Some((handler.name().clone(), took)));
         self.failing_step = None;
-        if let Some(TriedStep { name, number, error: Some(error), retry_in: Some(retry_in), .. }) = handler.tried_step()
+        if let Some(TriedStep { name, number, error: Some(error), retry_in: Some(retry_in), .. }) =
+            handler.tried_steps().pop()
             && number >= FAILING_TRIES
         {
             let failure = Failure::new(STEP_FAILING, clip(&format!("{name}: {error}")));

@@ -80,6 +80,10 @@ impl Overlay {
         self.reads.lock().extend(reads);
     }
 
+    pub(crate) fn take_reads(&self) -> Vec<StateRead> {
+        std::mem::take(&mut self.reads.lock())
+    }
+
     pub(crate) fn take(&self) -> (Vec<StateRead>, Vec<StateWrite>) {
         (std::mem::take(&mut self.reads.lock()), std::mem::take(&mut *self.writes.lock()).into_values().collect())
     }

@@ -17,6 +17,7 @@ mod replay;
 mod resubmission;
 mod routing;
 mod services;
+mod step_kinds;
 mod versions;
 mod warm;
 

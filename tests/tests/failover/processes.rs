@@ -113,7 +113,9 @@ fn a_send_that_a_kill_interrupted_can_be_repeated_on_another_host() {
     let places = [(); 2].map(|()| service.project(database.url()));
     let [victim, survivor] = places.each_ref().map(Place::run);
     let message = json!({ "id": "job", "type": "Conformance", "body": { "steps": [] } });
-    let request = json!({ "entity": "jobs", "messages": [message] });
+    // Only a request of over 1 MiB reserves its key before it commits.
+    let padding = json!({ "type": "Padding", "body": "x".repeat(600 << 10) });
+    let request = json!({ "entity": "jobs", "messages": [message, padding, padding] });
 
     flow::execute(&runtime, &client, "BEGIN; LOCK sprag_message IN SHARE MODE");
     let api = victim.api();
@@ -130,6 +132,40 @@ fn a_send_that_a_kill_interrupted_can_be_repeated_on_another_host() {
     });
     repeated.ok();
     survivor.outcome("job", "completed");
+}
+
+#[test]
+fn a_call_that_a_database_crash_loses_is_answered() {
+    let runtime = flow::runtime();
+    let settings = [("fsync", "off"), ("wal_writer_delay", "10s")];
+    let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+    let server = Server::start(Setup { settings, ..Setup::default() });
+    let service = Service::new();
+    let place = service.project(&server.url("postgres"));
+    let host = place.run();
+    let command = json!({ "steps": [{ "op": "reply", "event_type": "Done", "body": "42" }] });
+    let mut calls = 0;
+    // Any other commit of the host can flush the call before the crash.
+    until("a crash has lost a call", PATIENCE, || {
+        calls += 1;
+        let path = format!("/api/call/orders?session=s{calls}&id=call{calls}&type=Conformance&timeout=1m");
+        place.sprag(&["endpoints", "pause", "orders", "--reason", "test"]).done();
+        let api = host.api();
+        thread::scope(|scope| {
+            let caller = scope.spawn(|| api.post(&path, "key", &command).unwrap());
+            let client = runtime.block_on(server.client("postgres"));
+            let queued = "SELECT count(*) FROM sprag_message";
+            until("the call is queued", PATIENCE, || (flow::number(&runtime, &client, queued) == 1).then_some(()));
+            server.kill();
+            server.start_again();
+            let resume =
+                || place.command(&["endpoints", "resume", "orders"]).output().unwrap().status.success().then_some(());
+            until("the host has reconnected", PATIENCE, resume);
+            assert_eq!(caller.join().unwrap().ok(), 42);
+        });
+        assert_eq!(host.outcome(&format!("call{calls}"), "completed")["attempts"], 1);
+        host.log().contains("sending it again").then_some(())
+    });
 }
 
 #[test]

@@ -18,7 +18,10 @@ use sprag_store::Question;
 use sprag_transport::{CallSupport, Part, Subscription};
 use sprag_worker::EndpointConfig;
 
-use super::legacy::{self, QueueSearch};
+use super::{
+    legacy::{self, QueueSearch},
+    volatile::VolatileSend,
+};
 
 /// Commits wake the caller. These reads only cover a notification that is lost: its host crashed after the commit, or
 /// a pooler does not pass it on.
@@ -37,6 +40,8 @@ pub(super) struct Subscriber {
     initial: Option<CallState>,
     /// This request has sent a message under its caller's id, and has seen no record of that id yet.
     may_collide: bool,
+    /// This request's message, while its id has no record.
+    volatile: Option<VolatileSend>,
     subscription: Subscription,
     recheck: Backoff,
 }
@@ -55,6 +60,7 @@ impl Subscriber {
             repeat: None,
             initial: None,
             may_collide: false,
+            volatile: None,
             recheck: RECHECK,
         })
     }
@@ -87,9 +93,17 @@ impl Subscriber {
         }
     }
 
-    pub(super) fn mark_sent(&mut self, may_collide: bool) {
+    pub(super) fn mark_sent(&mut self, may_collide: bool, volatile: Option<VolatileSend>) {
         self.initial = Some(PENDING);
         self.may_collide = may_collide;
+        self.volatile = volatile;
+    }
+
+    async fn secure_send(&self) -> Result<()> {
+        match &self.volatile {
+            Some(send) => send.make_durable(&self.endpoint, &self.id).await,
+            None => Ok(()),
+        }
     }
 
     /// Reads the state for a request that only waits.
@@ -194,6 +208,7 @@ impl Subscriber {
 
     async fn state_of(&mut self, record: Record) -> Result<CallState> {
         self.may_collide = false;
+        self.volatile = None;
         self.repeat = self.request.as_ref().and_then(|request| request.repeat_of(&record));
         match legacy::answer_by_operator(&self.endpoint, &record).await? {
             Some(answer) => Ok(CallState::Answered(answer)),
@@ -231,6 +246,8 @@ impl OpenCall for Subscriber {
             return Ok(state);
         }
         let Some(record) = self.endpoint.call_records().read(self.id.as_str()).await?.record else {
+            // The answer is late, or the database has been unreachable.
+            self.secure_send().await?;
             return Ok(PENDING);
         };
         self.check_owner(&record).await?;
@@ -238,6 +255,7 @@ impl OpenCall for Subscriber {
     }
 
     async fn sync(&self) -> Result<()> {
+        self.secure_send().await?;
         if let Some(request) = self.request.as_ref().filter(|_| self.may_collide) {
             self.endpoint.call_records().record_acceptance(self.id.as_str(), &request.fingerprint).await?;
         }

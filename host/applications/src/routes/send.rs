@@ -20,7 +20,7 @@ use sprag_server::{
     Documented, Route,
     access::{Access, Role},
     extract::{Authenticated, PathParams, QueryParams, TextBody, invalid_body, parse_json},
-    idempotency::{RequestDigest, key_reused},
+    idempotency::{KeyPolicy, PendingKey, RequestDigest, key_reused},
     problem::{FORBIDDEN, Problem},
     route,
     wire::{NewMessage, error::ParseError, reader::MessageReader},
@@ -44,9 +44,11 @@ pub(super) struct SendRoutes {
 pub(super) fn routes() -> Vec<Route<Arc<SendRoutes>>> {
     vec![
         route(Method::POST, "/send", Role::App, send)
+            .key_policy(KeyPolicy::Commit)
             .doc("send", "Send messages atomically")
             .json_body::<SendInput<'static>>(),
         route(Method::POST, "/send/{entity}", Role::App, send_file)
+            .key_policy(KeyPolicy::Commit)
             .doc("sendFile", "Send a JSON array, a CloudEvents batch or JSON Lines atomically")
             .json_body::<Vec<MessageInput>>(),
     ]
@@ -138,7 +140,7 @@ impl SendRoutes {
 
     async fn submit(
         &self,
-        Authenticated { access, mut caller, digest }: Authenticated,
+        Authenticated { access, mut caller, digest, pending_key }: Authenticated,
         entity: &EntityName,
         messages: Vec<Message>,
         reason: Option<String>,
@@ -154,6 +156,10 @@ impl SendRoutes {
             return Err(Problem::new(FORBIDDEN, "an application token cannot write to the audit log; omit `reason`"));
         }
         caller.reason = reason;
+        if let Some(key) = pending_key {
+            let sent = self.sends.send_with_key(entity, messages, trace.as_ref(), &caller, &key).await?;
+            return sent.map(Json).ok_or_else(PendingKey::decline);
+        }
         let Some(RequestDigest(digest)) = digest else {
             return Ok(Json(self.sends.send(entity, messages, trace.as_ref(), &caller).await?));
         };

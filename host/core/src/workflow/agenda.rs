@@ -77,6 +77,20 @@ impl Workflow {
         earliest.or_else(|| self.failure_to_offer_again())
     }
 
+    /// The step that may be tried before the turn so far has committed, if its try has no outside effect.
+    ///
+    /// All open operations must be untried steps. Nothing that waits in the session's queue can then change which is
+    /// next: a signal and an answer have no operation to end, and a cancellation does not end an untried step.
+    pub fn next_step_ahead(&self) -> Option<Due> {
+        let is_untried =
+            |operation: &OpenOperation| matches!(&operation.wait, Wait::Step(step) if step.retry.is_none());
+        if self.journal.is_behind || !self.operations.values().all(is_untried) {
+            return None;
+        }
+        let all = self.operations.iter().map(|(id, it)| Due::new(*id, it, it.opened_at, Source::FirstTry));
+        all.min_by_key(Due::order)
+    }
+
     /// The awaited calls whose failures an operator can still repair, in the order of the agenda.
     pub fn repairable_failures(&self) -> Vec<Due> {
         let mut failures = Vec::new();

@@ -69,6 +69,11 @@ impl Turn {
         &self.workflow
     }
 
+    /// The state key of the workflow's record.
+    pub fn key(&self) -> &str {
+        &self.stored.key
+    }
+
     pub fn now(&self) -> Timestamp {
         self.now
     }

@@ -39,6 +39,7 @@ impl Handler {
             place: None,
             has_run_step: false,
             has_drawn_bulk: false,
+            was_try_local: false,
             recording: None,
         })
     }
@@ -57,6 +58,7 @@ struct ComponentFunction {
     place: Option<Place>,
     has_run_step: bool,
     has_drawn_bulk: bool,
+    was_try_local: bool,
     recording: Option<Bytes>,
 }
 
@@ -192,6 +194,7 @@ impl WorkflowFunction for ComponentFunction {
 
     async fn run_step(&mut self, input: RunInput, now: Timestamp, id: OperationId, key: String) -> StepResult {
         self.has_run_step = true;
+        self.was_try_local = false;
         let error = |text: &str| StepResult::Error { text: text.to_owned(), retry_after: None };
         let finished = match self.advance(Some(Directive::RunStep { input: Arc::new(input), now, id, key })).await {
             Ok(Yielded::Step(finished)) => *finished,
@@ -205,7 +208,12 @@ impl WorkflowFunction for ComponentFunction {
             }
         };
         self.recording = finished.recording;
+        self.was_try_local = finished.is_local;
         finished.result
+    }
+
+    fn was_try_local(&self) -> bool {
+        self.was_try_local
     }
 
     fn take_recording(&mut self) -> Option<Bytes> {

@@ -70,6 +70,12 @@ pub trait WorkflowFunction: Send {
     /// Tries an open step. The function gets its result only through [`Self::resume`].
     async fn run_step(&mut self, input: RunInput, now: Timestamp, id: OperationId, key: String) -> StepResult;
 
+    /// Whether the last try has attempted neither HTTP nor SQL. An instance that can tell this also ends a
+    /// [speculative](RunInput::speculative) try before either takes effect.
+    fn was_try_local(&self) -> bool {
+        false
+    }
+
     /// The recording of the last try, if it is to be stored.
     fn take_recording(&mut self) -> Option<Bytes> {
         None

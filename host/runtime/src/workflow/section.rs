@@ -30,6 +30,8 @@ pub(crate) enum Yielded {
 pub(crate) struct FinishedTry {
     pub(crate) result: StepResult,
     pub(crate) recording: Option<Bytes>,
+    /// It has attempted neither HTTP nor SQL.
+    pub(crate) is_local: bool,
 }
 
 pub(crate) struct Report {

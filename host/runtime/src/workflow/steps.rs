@@ -18,6 +18,11 @@ impl RunState {
     /// Ends a step. `value` is what it returned, if `came` is a success.
     pub(crate) fn finish_step(&mut self, came: Came, value: Option<Document>) -> FinishedTry {
         let proxy_failure = self.end_http();
+        let is_local = !self.external;
+        if self.input.speculative && !matches!(came, Came::Answered(Ok(_))) {
+            // The worker tries the step again, and only that try counts.
+            self.sink.discard_speculative_lines();
+        }
         self.sink.end();
         if matches!(came, Came::TimedOut) {
             self.faults.time_is_over();
@@ -60,6 +65,6 @@ impl RunState {
             }
             End::Done | End::Discard { .. } | End::Handoff { .. } => StepResult::Returned { value, unit },
         };
-        FinishedTry { result, recording }
+        FinishedTry { result, recording, is_local }
     }
 }

@@ -12,6 +12,8 @@ const MAX_KEY: usize = 255;
 pub enum KeyPolicy {
     /// Saves the response, and returns it for a repeated request.
     Save,
+    /// Like `Save`, but the handler may first be given a [`PendingKey`](super::PendingKey) to commit with its effect.
+    Commit,
     /// Like `Save`, but only on this host, so that the route works during a database outage.
     SaveLocally,
     /// Only validates the key. The handler recognises a repeated request itself.

@@ -10,9 +10,12 @@ use sprag_store::{membership::Membership, shared::SharedState};
 use super::{
     key::{KeyPolicy, RequestDigest, read_key},
     local::LocalResponses,
-    shared,
+    shared::{self, PendingKey},
 };
 use crate::{access::Access, body, problem::Problem};
+
+/// A request with a [`PendingKey`] stays in memory in case it has to run again. A larger one reserves its key first.
+const MAX_REPEATABLE: usize = 1 << 20;
 
 pub struct SavedResponses {
     local: LocalResponses,
@@ -43,7 +46,7 @@ impl SavedResponses {
         policy: KeyPolicy,
         max_body: usize,
         request: Request,
-        run: impl FnOnce(Request) -> F,
+        run: impl Fn(Request) -> F + Send + Sync + 'static,
     ) -> Result<Response, Problem> {
         if policy == KeyPolicy::Ignore {
             return Ok(run(request).await);
@@ -61,13 +64,26 @@ impl SavedResponses {
         let head = format!("{}\0{target}\0", parts.method);
         let digest: [u8; 32] = Sha256::new_with_prefix(head).chain_update(&content).finalize().into();
         parts.extensions.insert(RequestDigest(digest));
-        // The handler starts only when this future is polled.
-        let run = run(Request::from_parts(parts, Body::from(content)));
         let responses = Arc::clone(self);
         // A separate task finishes the request and saves its response even if the client disconnects.
         let task = tokio::spawn(async move {
-            match responses.database.as_ref().filter(|_| policy != KeyPolicy::SaveLocally) {
-                Some((state, membership)) => shared::run_once(state, membership, key, digest, run).await,
+            let database = responses.database.as_ref().filter(|_| policy != KeyPolicy::SaveLocally);
+            if let Some((state, membership)) = database
+                && policy == KeyPolicy::Commit
+                && content.len() <= MAX_REPEATABLE
+            {
+                let pending = PendingKey::new(membership, &key, digest);
+                let mut request = Request::from_parts(parts.clone(), Body::from(content.clone()));
+                request.extensions_mut().insert(pending.clone());
+                let response = run(request).await;
+                if !response.status().is_client_error() {
+                    return Ok(pending.save_later(state, response).await);
+                }
+            }
+            // The handler starts only when this future is polled.
+            let run = run(Request::from_parts(parts, Body::from(content)));
+            match database {
+                Some((state, membership)) => shared::run_once(state, membership, &key, digest, run).await,
                 None => Ok(responses.local.run_once(key, digest, run).await),
             }
         });

@@ -6,7 +6,7 @@ use sprag_core::{
     message::Message,
 };
 use sprag_entities::Prepared;
-use sprag_transport::{CallSupport, Callers, Destination, Error, Receipt};
+use sprag_transport::{CallSupport, Callers, Destination, Error, SentCall};
 
 use crate::{Engine, messages};
 
@@ -21,7 +21,7 @@ impl CallSupport for Engine {
         entity: &EntityName,
         endpoint: &EndpointName,
         message: Message,
-    ) -> Result<Receipt, Error> {
+    ) -> Result<SentCall, Error> {
         let at = self.position(entity)?;
         let batch = self.prepare(at, vec![message])?;
         // Other subscribers, and a store in another database, must not keep the effects of a message that is then lost.
@@ -32,7 +32,7 @@ impl CallSupport for Engine {
             let bytes = batch.iter().map(Prepared::bytes).sum();
             self.shared.write_provisional(bytes, move |tx| messages::send_all(tx, at, &batch)).await?
         };
-        Ok(receipts.pop().expect("each message has a receipt"))
+        Ok(SentCall { receipt: receipts.pop().expect("each message has a receipt"), volatile: None })
     }
 
     async fn sync_calls(&self) -> Result<(), Error> {

@@ -22,17 +22,36 @@ pub struct Destination {
     pub ttl: Option<Duration>,
 }
 
+/// The result of [`CallSupport::send_call`].
+pub struct SentCall {
+    pub receipt: Receipt,
+    /// Set if a crash of the database can lose the call while this host keeps running.
+    pub volatile: Option<Box<dyn VolatileCall>>,
+}
+
+/// A call that is in its queue, but may not be on disk.
+#[async_trait]
+pub trait VolatileCall: Send + Sync {
+    /// Makes the call durable. Returns false if it has left its queue and the database may have crashed since the send.
+    /// It is then lost, unless it has a record.
+    async fn flush(&self) -> Result<bool, Error>;
+}
+
 #[async_trait]
 pub trait CallSupport: Send + Sync {
     /// Where filters and forwarding take a message that is sent to `entity`. Without one: where they can take any.
     async fn destinations(&self, entity: &EntityName, message: Option<&Message>) -> Result<Vec<Destination>, Error>;
 
-    /// Sends a call that `endpoint` will answer. A power failure may lose it until its answer has committed or
-    /// [`Self::sync_calls`] has returned.
-    async fn send_call(&self, entity: &EntityName, endpoint: &EndpointName, message: Message)
-    -> Result<Receipt, Error>;
+    /// Sends a call that `endpoint` will answer. A power failure may lose it until its record has committed, or both
+    /// [`Self::sync_calls`] and [`VolatileCall::flush`] have returned.
+    async fn send_call(
+        &self,
+        entity: &EntityName,
+        endpoint: &EndpointName,
+        message: Message,
+    ) -> Result<SentCall, Error>;
 
-    /// Makes all calls durable that have been sent.
+    /// Makes all calls durable that have been sent without a [`VolatileCall`].
     async fn sync_calls(&self) -> Result<(), Error> {
         Ok(())
     }

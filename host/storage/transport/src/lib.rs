@@ -15,7 +15,7 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-pub use calls::{CallSupport, Callers, Destination, Subscription};
+pub use calls::{CallSupport, Callers, Destination, SentCall, Subscription, VolatileCall};
 pub use cancellation::{CancelOnDrop, Cancellation};
 pub use error::Error;
 pub use head::{Head, HeadState, Upkeep};

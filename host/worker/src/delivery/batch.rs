@@ -1,13 +1,12 @@
 //! Successful runs of one session that wait for a shared commit.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use sprag_core::{
     call::StoredCall,
     circuit::Verdict,
     effect::Effect,
     machine::{self, Concluded},
-    run::UnitOfWork,
 };
 use sprag_engine::{CommitError, Decided, Written};
 use sprag_runtime::RunOutput;
@@ -18,14 +17,9 @@ use crate::{
     context::{ClaimContext, Step},
     observer::{self, DeliveryObserver},
     resolver,
+    shared_commit::{MAX_AGE, MAX_BYTES, size},
     state::Overlay,
 };
-
-/// No further run joins a batch that is older or larger.
-const MAX_AGE: Duration = Duration::from_millis(250);
-const MAX_BYTES: usize = 256 << 10;
-/// A run that keeps a batch waiting for this long is cancelled, and repeated after the commit.
-pub(super) const MAX_WAIT: Duration = Duration::from_secs(1);
 
 /// What has to be reported once a staged message has committed.
 pub(super) struct Staged<'a> {
@@ -132,12 +126,4 @@ impl<'a> Batch<'a> {
         observer::published(endpoint, published, committed);
         committed.written == Written::Done
     }
-}
-
-fn size(unit: &UnitOfWork) -> usize {
-    /// About what a row or message takes apart from its value.
-    const OVERHEAD: usize = 256;
-    let written = unit.writes.iter().map(|write| write.value.as_ref().map_or(0, |value| value.len()));
-    let published = unit.outgoing.iter().map(|outgoing| outgoing.message.body.len());
-    written.chain(published).map(|bytes| bytes + OVERHEAD).sum::<usize>() + unit.reads.len() * OVERHEAD
 }

@@ -13,8 +13,11 @@ use sprag_engine::CommitError;
 use sprag_runtime::{RequestGate, RunInput, RunOutput, RunSql};
 use tracing::warn;
 
-use super::{admission, batch, context::DeliveryContext, store_errors};
-use crate::{context::Step, handlers::Handler, limits::Permit, outgoing, signal::Counters, sql::Transaction, timers};
+use super::{admission, context::DeliveryContext, store_errors};
+use crate::{
+    context::Step, handlers::Handler, limits::Permit, outgoing, shared_commit, signal::Counters, sql::Transaction,
+    timers,
+};
 
 pub(super) enum Ran<'r> {
     Finished(&'r mut Run),
@@ -101,7 +104,7 @@ async fn execute(
         },
     ));
     let mut output = match &request_gate {
-        _ if speculative => match tokio::time::timeout(batch::MAX_WAIT, running).await {
+        _ if speculative => match tokio::time::timeout(shared_commit::MAX_WAIT, running).await {
             Ok(output) if !output.external => output,
             _ => return Ok(None),
         },

@@ -1,4 +1,8 @@
-//! Runs a function through one turn: takes due operations from the agenda, and tries at most one step.
+//! Runs a function through one turn: takes due operations from the agenda, and tries its steps.
+//!
+//! Only a wake's first try may have outside effects. `run_ahead` has the tries that share its commit, or a start's.
+
+mod run_ahead;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -7,7 +11,7 @@ use serde::de::DeserializeOwned;
 use sprag_core::{
     ids::EventType,
     outcome::Failure,
-    run::{End, UnitOfWork},
+    run::{End, StateRead, UnitOfWork},
     time::Timestamp,
     workflow::{
         CallAnswer, Command, Document, Due, Ending, FAILING_TRIES, Operation, Resolution, Source, StoredMessage, Turn,
@@ -18,6 +22,7 @@ use sprag_runtime::{
     RunInput,
     workflow::{Moment, StepResult},
 };
+use tokio::time::Instant;
 use tracing::warn;
 
 use super::{
@@ -25,8 +30,12 @@ use super::{
     inputs, publishing, records,
     replay::{Instance, Replayed, calls_in},
     services::WorkflowServices,
+    step_kinds::{StepName, TryKind},
 };
-use crate::handlers::{Handler, TriedStep};
+use crate::{
+    handlers::{Handler, TriedStep},
+    shared_commit,
+};
 
 /// A turn commits after this many outcomes, so that a busy function does not hold its session.
 const MAX_OUTCOMES: usize = 1_000;
@@ -47,18 +56,26 @@ pub(super) struct Driver<'a> {
     trigger: Trigger,
     pub(super) turn: Turn,
     pub(super) instance: Instance,
-    /// The effects of a step that has returned.
+    /// Whether steps may be tried before the turn has committed. Cleared by a try that must commit at once.
+    pub(super) may_run_ahead: bool,
+    /// The effects of the steps that have returned.
     pub(super) unit: UnitOfWork,
     /// Set once the turn has recorded a try, which must not be lost if the function fails afterwards. The error is
     /// that of a try that may be repeated.
     pub(super) tried: Option<Result<(), String>>,
-    /// Set for any try, also one that the turn does not record.
-    pub(super) step: Option<TriedStep>,
+    /// The last can be a try that the turn does not record.
+    pub(super) steps: Vec<TriedStep>,
     pub(super) recording: Option<Bytes>,
     /// The instance has seen something that the journal does not have, so the turn ends.
     pub(super) is_spent: bool,
     /// The oldest kept signal of each awaited type, with its key.
     signals: BTreeMap<EventType, (String, StoredMessage)>,
+}
+
+struct StepRun {
+    result: StepResult,
+    began: Timestamp,
+    kind: TryKind,
 }
 
 impl<'a> Driver<'a> {
@@ -77,9 +94,10 @@ impl<'a> Driver<'a> {
             trigger,
             turn,
             instance,
+            may_run_ahead: false,
             unit: UnitOfWork::default(),
             tried: None,
-            step: None,
+            steps: Vec::new(),
             recording: None,
             is_spent: false,
             signals: BTreeMap::new(),
@@ -119,7 +137,8 @@ impl<'a> Driver<'a> {
             } else if std::mem::take(&mut may_try) {
                 self.try_step(&due).await?;
             } else {
-                break;
+                // A wait that follows is left to the next wake, which sees the messages that have arrived meanwhile.
+                return self.run_ahead().await;
             }
         }
         Ok(())
@@ -142,24 +161,37 @@ impl<'a> Driver<'a> {
         }
     }
 
-    async fn try_step(&mut self, due: &Due) -> Result<(), WorkflowError> {
+    fn step_input(&self, due: &Due) -> RunInput {
         let workflow = self.turn.workflow();
         let attempt = workflow.next_try(due.id);
-        let key = workflow.step_key(due.id);
-        let input = RunInput {
+        RunInput {
             attempt,
             delivery_count: attempt,
             id_seed: Some(workflow.step_seed(due.id)),
             trace: self.delivery.trace.clone().or_else(|| self.delivery.message.trace()),
             record_success: self.delivery.record_success,
             ..RunInput::clone(&self.instance.input)
-        };
+        }
+    }
+
+    fn step_name(&self, due: &Due) -> StepName {
+        let workflow = self.turn.workflow();
+        let name = workflow.operations.get(&due.id).map_or("", |operation| &operation.name);
+        StepName::new(self.handler.digest(), &workflow.event_type, name)
+    }
+
+    /// Runs a step's code. The workflow does not change, except for its time.
+    async fn run_step(&mut self, due: &Due, input: RunInput) -> StepRun {
+        let key = self.turn.workflow().step_key(due.id);
         self.turn.advance_to(self.services.now(self.delivery));
         let began = self.turn.now();
         let mut result = self.instance.function.run_step(input, began, due.id, key).await;
         self.turn.advance_to(self.services.now(self.delivery));
-        self.recording = self.instance.function.take_recording();
+        let mut is_local = self.instance.function.was_try_local();
         if let StepResult::Returned { unit, .. } = &mut result {
+            // The stored progress lacks the steps that have not committed.
+            let is_own_record = |read: &StateRead| matches!(read, StateRead::Key { key, .. } if key == self.turn.key());
+            is_local &= !unit.reads.iter().any(is_own_record);
             let config = &self.services.config;
             let start = &self.instance.input;
             if let Err(failure) = publishing::finish_step_messages(config, unit, start, self.delivery, self.turn.now())
@@ -167,22 +199,42 @@ impl<'a> Driver<'a> {
                 result = StepResult::Failed(failure);
             }
         }
-        if !matches!(result, StepResult::Returned { .. })
-            && let Some(sql) = &self.delivery.sql
-        {
+        let kind = if !is_local {
+            TryKind::Outside
+        } else if self.turn.now().since(began) >= shared_commit::MAX_AGE {
+            TryKind::Slow
+        } else {
+            TryKind::Local
+        };
+        self.services.step_kinds.record_try(self.step_name(due), kind);
+        StepRun { result, began, kind }
+    }
+
+    /// Records a step's result, and passes it to the function.
+    async fn finish_step(&mut self, due: &Due, value: Option<Document>) -> Result<(), WorkflowError> {
+        self.tried = Some(Ok(()));
+        self.turn.record(due, Resolution::Returned(value.clone()));
+        if self.instance.function.can_continue() {
+            let commands = self.offer(due, &Resolution::Returned(value)).await?;
+            self.accept(None, commands).await?;
+        }
+        Ok(())
+    }
+
+    async fn try_step(&mut self, due: &Due) -> Result<(), WorkflowError> {
+        let StepRun { result, began, kind } = self.run_step(due, self.step_input(due)).await;
+        self.recording = self.instance.function.take_recording();
+        let has_returned = matches!(result, StepResult::Returned { .. });
+        // A later step's conflict or crash would repeat this one's requests.
+        self.may_run_ahead &= kind == TryKind::Local && has_returned;
+        if !has_returned && let Some(sql) = &self.delivery.sql {
             sql.roll_back().await;
         }
-        self.note_try(due, began, result.error());
+        self.note_try(due, began, result.error(), false);
         match result {
             StepResult::Returned { value, unit } => {
                 self.unit = unit;
-                self.tried = Some(Ok(()));
-                self.turn.record(due, Resolution::Returned(value.clone()));
-                if self.instance.function.can_continue() {
-                    let commands = self.offer(due, &Resolution::Returned(value)).await?;
-                    self.accept(None, commands).await?;
-                }
-                Ok(())
+                self.finish_step(due, value).await
             }
             StepResult::Failed(failure) => self.fail_step(due, self.turn.step_failure(due.id, &failure)).await,
             StepResult::Error { text, retry_after } => match self.turn.retry_step(due.id, began, &text, retry_after) {
@@ -200,22 +252,24 @@ impl<'a> Driver<'a> {
         }
     }
 
-    fn note_try(&mut self, due: &Due, began: Timestamp, error: Option<String>) {
+    fn note_try(&mut self, due: &Due, began: Timestamp, error: Option<String>, is_ahead: bool) {
         self.turn.note_try(due.id, began, self.delivery.event_id.clone(), error.as_deref());
         let workflow = self.turn.workflow();
-        self.step = workflow.operations.get(&due.id).map(|operation| TriedStep {
+        self.steps.extend(workflow.operations.get(&due.id).map(|operation| TriedStep {
             workflow: workflow.event_type.clone(),
             name: operation.name.clone(),
             number: workflow.next_try(due.id),
             took: self.turn.now().since(began),
+            ended: Instant::now(),
+            is_ahead,
             error,
             retry_in: None,
-        });
+        }));
     }
 
     fn note_retry(&mut self, due: &Due, error: String) {
         let workflow = self.turn.workflow();
-        if let Some(step) = &mut self.step {
+        if let Some(step) = self.steps.last_mut() {
             step.retry_in = workflow.next_try_at(due.id).map(|at| at.since(self.turn.now()));
             // Later tries are logged as failures once they have committed.
             if self.delivery.environment.is_none() && step.number < FAILING_TRIES {

@@ -1,6 +1,12 @@
 //! The handler of a delivery that is a workflow's turn.
 
-use std::{borrow::Cow, sync::Arc};
+use std::{
+    borrow::Cow,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -66,15 +72,17 @@ pub(super) struct TurnHandler {
     pub(super) name: HandlerName,
     /// The version for the event's history, unless the turn runs another.
     pub(super) digest: Digest,
+    /// Cleared by the first run, so that a turn which is repeated after a conflict or a refusal is as small as possible.
+    pub(super) may_run_ahead: AtomicBool,
     pub(super) last_run: Mutex<Option<LastRun>>,
 }
 
 /// The version that has run code in this delivery.
 pub(super) struct LastRun {
     handler: Arc<dyn Handler>,
-    /// The result of the step that it has tried.
+    /// The result of the last step that it has tried.
     tried: Option<Result<(), String>>,
-    step: Option<TriedStep>,
+    steps: Vec<TriedStep>,
     recording: Option<Bytes>,
 }
 
@@ -103,7 +111,7 @@ impl Handler for TurnHandler {
             Ok(Err(end)) => not_run(end),
             Err(error) => {
                 let mut output = error.into_output();
-                let failed = self.tried_step().filter(|step| step.error.is_some());
+                let failed = self.tried_steps().pop().filter(|step| step.error.is_some());
                 output.unit.workflow =
                     failed.map(|step| Box::new(TurnReport { failed_step: Some(step.name), ..TurnReport::default() }));
                 output
@@ -127,8 +135,8 @@ impl Handler for TurnHandler {
         }
     }
 
-    fn tried_step(&self) -> Option<TriedStep> {
-        self.last_run.lock().as_ref()?.step.clone()
+    fn tried_steps(&self) -> Vec<TriedStep> {
+        self.last_run.lock().as_ref().map(|run| run.steps.clone()).unwrap_or_default()
     }
 
     /// Only a try says something: a failed one commits, and a turn without one succeeds whatever the services do.
@@ -230,15 +238,19 @@ impl TurnHandler {
         delivery: &RunInput,
     ) -> Result<Stored, WorkflowError> {
         *self.last_run.lock() =
-            loaded.handler.clone().map(|handler| LastRun { handler, tried: None, step: None, recording: None });
+            loaded.handler.clone().map(|handler| LastRun { handler, tried: None, steps: Vec::new(), recording: None });
         let Replayed { instance, unrecorded } = loaded.replayed?;
         let handler = loaded.handler.ok_or_else(|| WorkflowError::Missing("`version`".to_owned()))?;
         let mut driver = Driver::new(&self.services, &*handler, delivery, trigger, turn, instance);
+        // An event has one recording, and a scenario crashes around each step.
+        let needs_own_events = delivery.record_success || delivery.environment.is_some();
+        driver.may_run_ahead = self.may_run_ahead.swap(false, Ordering::Relaxed) && !needs_own_events;
         let result = driver.run(unrecorded, horizon).await;
-        let Driver { turn, mut instance, mut unit, tried, step, recording, is_spent, .. } = driver;
+        let Driver { turn, mut instance, mut unit, tried, steps, recording, is_spent, .. } = driver;
+        let is_only_start = trigger == Trigger::Start && tried.is_none();
         if let Some(run) = &mut *self.last_run.lock() {
             run.tried = tried;
-            run.step = step;
+            run.steps = steps;
             run.recording = recording;
         }
         if let Err(error) = result {
@@ -255,7 +267,7 @@ impl TurnHandler {
         }
         // As for a plain handler, a discarded start message leaves nothing behind.
         match workflow.phase {
-            Phase::Failed(failure) if trigger == Trigger::Start => Ok(Err(End::Discard { reason: failure.text })),
+            Phase::Failed(failure) if is_only_start => Ok(Err(End::Discard { reason: failure.text })),
             _ => Ok(Ok(unit)),
         }
     }

@@ -139,6 +139,8 @@ pub(crate) async fn route(
         (_, Some(version)) => (version.handler.clone(), Digest::parse(&version.digest).unwrap_or(Digest([0; 32]))),
         (_, None) => ("workflows".into(), Digest([0; 32])),
     };
+    // A limit counts each step. A redelivered message may be the one that crashed a host.
+    let may_run_ahead = services.config.limiter.is_none() && machine::may_run_ahead(arrival, state);
     let turn = TurnHandler {
         services: Arc::clone(services),
         warm: Arc::clone(warm),
@@ -146,6 +148,7 @@ pub(crate) async fn route(
         role,
         name,
         digest,
+        may_run_ahead: may_run_ahead.into(),
         last_run: Default::default(),
     };
     Ok((Resolved::Handler(services.handlers.wrap_turn(Arc::new(turn))), facts))

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use sprag_core::{seal::Seal, time::Timestamp};
 use sprag_runtime::RunInput;
 
-use super::records::WorkflowRecords;
+use super::{records::WorkflowRecords, step_kinds::StepKinds};
 use crate::{config::EndpointConfig, handlers::Handlers};
 
 pub(crate) struct WorkflowServices {
@@ -13,6 +13,7 @@ pub(crate) struct WorkflowServices {
     pub(super) handlers: Arc<dyn Handlers>,
     pub(super) seal: Seal,
     pub(super) unsupported: Option<&'static str>,
+    pub(super) step_kinds: StepKinds,
 }
 
 impl WorkflowServices {
@@ -22,6 +23,7 @@ impl WorkflowServices {
             handlers,
             seal,
             unsupported: unsupported_reason(config.is_atomic(), has_sessions),
+            step_kinds: StepKinds::default(),
         }
     }
 

@@ -3,6 +3,7 @@
 mod calls;
 mod fixture;
 mod joins;
+mod shared_commits;
 
 use std::{
     sync::{

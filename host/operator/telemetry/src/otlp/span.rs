@@ -75,7 +75,7 @@ impl Begun {
         }
     }
 
-    /// The span of a try that has just ended.
+    /// The span of a try.
     pub(super) fn of_step(context: SpanContext, step: TriedStep) -> Self {
         let attributes = vec![
             KeyValue::new("sprag.workflow.type", step.workflow.to_string()),
@@ -89,7 +89,7 @@ impl Begun {
             kind: SpanKind::Internal,
             name: step.name.into(),
             operation: "process",
-            at: now() - step.took,
+            at: now() - step.ended.elapsed() - step.took,
             exception: None,
             status: Status::Unset,
         };

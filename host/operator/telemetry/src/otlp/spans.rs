@@ -333,8 +333,12 @@ impl Trail for Way {
     fn has_run(&self, handler: &dyn Handler, attempt: u32, took: Duration) {
         let mut facts = self.facts.lock();
         if facts.span.is_some() {
-            if let Some(step) = handler.tried_step() {
-                self.of.end(Begun::of_step(self.of.below(&self.context), step).below(Some(self.context.clone())));
+            for step in handler.tried_steps() {
+                let took = step.took;
+                let begun = Begun::of_step(self.of.below(&self.context), step).below(Some(self.context.clone()));
+                let mut span = begun.end(self.of.scope.clone());
+                span.end_time = span.start_time + took;
+                self.of.queue.put(span);
             }
             let (handler, digest) = (handler.name().to_string(), handler.digest().to_string());
             facts.run = Some(Ran { handler, digest, attempt, took });

@@ -28,10 +28,10 @@ impl Engine {
         value: Bytes,
     ) -> Result<bool, Error> {
         let write = StateWrite { key: key.to_owned(), value: Some(value), ttl: None };
-        Ok(self.send_if(entity, messages, namespace, version, write).await?.is_some())
+        Ok(self.send_if(entity, messages, namespace, version, vec![write]).await?.is_some())
     }
 
-    /// Sends `messages` and applies `write` in one transaction. Returns `None`, and does neither, unless the written
+    /// Sends `messages` and applies `writes` in one transaction. Returns `None`, and does neither, unless each written
     /// key has `version`.
     pub async fn send_if(
         &self,
@@ -39,13 +39,13 @@ impl Engine {
         messages: Vec<Message>,
         namespace: EndpointName,
         version: Version,
-        write: StateWrite,
+        writes: Vec<StateWrite>,
     ) -> Result<Option<Vec<Receipt>>, Error> {
         let at = self.position(entity)?;
         let messages = self.prepare(at, messages)?;
         let unit = UnitOfWork {
-            reads: vec![StateRead::Key { key: write.key.clone(), version }],
-            writes: vec![write],
+            reads: writes.iter().map(|write| StateRead::Key { key: write.key.clone(), version }).collect(),
+            writes,
             ..UnitOfWork::default()
         };
         let write = PreparedWrite::new(StoreWrite { unit, ..StoreWrite::default() }, false)?;

@@ -5,7 +5,7 @@ use sprag_core::{
     ids::{EndpointName, EntityName},
     message::Message,
 };
-use sprag_transport::{CallSupport, Callers, Destination, Error, Receipt};
+use sprag_transport::{CallSupport, Callers, Destination, Error, SentCall};
 
 use super::handle::PostgresEngine;
 
@@ -17,9 +17,13 @@ impl CallSupport for PostgresEngine {
         self.queues.catalog().topology.destinations(entity, message)
     }
 
-    async fn send_call(&self, entity: &EntityName, _: &EndpointName, message: Message) -> Result<Receipt, Error> {
-        let mut receipts = self.queues.send_messages(entity, vec![message]).await?;
-        Ok(receipts.pop().expect("each message has a receipt"))
+    async fn send_call(
+        &self,
+        entity: &EntityName,
+        endpoint: &EndpointName,
+        message: Message,
+    ) -> Result<SentCall, Error> {
+        self.queues.send_call(entity, endpoint, message).await
     }
 
     fn callers(&self) -> &Callers {

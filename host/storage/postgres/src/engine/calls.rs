@@ -1,6 +1,6 @@
 //! Sending, fetching, renewing and releasing. Concurrent calls of one kind share a round trip.
 
-use std::collections::HashMap;
+use std::{collections::HashMap, time::SystemTime};
 
 use async_trait::async_trait;
 use sprag_sql::{
@@ -16,7 +16,7 @@ use tokio_postgres::Row;
 use super::{
     change::{self, Change},
     lane::Lane,
-    routing::receipts,
+    routing::{Routed, receipts},
 };
 use crate::{
     connections::{Around, Step, borrowed, column},
@@ -212,7 +212,20 @@ impl Call for Release {
     }
 }
 
-pub(super) struct Insert(pub(super) Change);
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Durability {
+    Flushed,
+    /// The sender would notice a crash of the server that started at this time. After a failover, a connection can
+    /// still reach another one. See [`super::volatile`].
+    Volatile(SystemTime),
+}
+
+/// Follows the locks of the lanes, so that none can be claimed before the commit.
+const SKIP_FLUSH: &str = "SELECT set_config('synchronous_commit', 'off', true) \
+     WHERE pg_postmaster_start_time() = $2 AND NOT EXISTS (SELECT FROM unnest((SELECT $1::bytea[])) AS q(lane) \
+     WHERE (SELECT token FROM sprag_lane WHERE lane = q.lane) IS NOT NULL)";
+
+pub(super) struct Insert(pub(super) Change, pub(super) Durability);
 
 #[async_trait]
 impl Call for Insert {
@@ -226,7 +239,15 @@ impl Call for Insert {
     }
 
     async fn run(lease: &mut Lease, calls: &[Self]) -> Results<Vec<Receipt>> {
-        let steps = change::steps(&Vec::from_iter(calls.iter().map(|call| (&call.0, true))));
+        let mut steps = change::steps(&Vec::from_iter(calls.iter().map(|call| (&call.0, true))));
+        if let Some(Self(_, durability @ Durability::Volatile(server))) = calls.first()
+            && calls.iter().all(|call| call.1 == *durability)
+        {
+            let lanes = Vec::from_iter(calls.iter().flat_map(|call| &call.0.sends).flat_map(Routed::lanes));
+            let values = vec![column(&lanes, |lane| &lane.0), Box::new(*server)];
+            // The receipts are read from the last statement.
+            steps.insert(steps.len() - 1, Step { sql: SKIP_FLUSH, values });
+        }
         let mut tries = 1;
         let results = loop {
             match lease.connection().together(Around::Both, &steps).await {

@@ -27,10 +27,10 @@ impl PostgresEngine {
         value: Bytes,
     ) -> Result<bool, Error> {
         let write = StateWrite { key: key.to_owned(), value: Some(value), ttl: None };
-        Ok(self.send_if(entity, messages, namespace, version, write).await?.is_some())
+        Ok(self.send_if(entity, messages, namespace, version, vec![write]).await?.is_some())
     }
 
-    /// Sends `messages` and applies `write` in one transaction. Returns `None`, and does neither, unless the written
+    /// Sends `messages` and applies `writes` in one transaction. Returns `None`, and does neither, unless each written
     /// key has `version`.
     pub async fn send_if(
         &self,
@@ -38,13 +38,12 @@ impl PostgresEngine {
         messages: Vec<Message>,
         namespace: EndpointName,
         version: Version,
-        write: StateWrite,
+        writes: Vec<StateWrite>,
     ) -> Result<Option<Vec<Receipt>>, Error> {
         let messages = messages.into_iter().map(Prepared::new).collect::<Result<Vec<_>, _>>()?;
-        let key = &write.key.clone();
         let unit = UnitOfWork {
-            reads: vec![StateRead::Key { key: write.key.clone(), version }],
-            writes: vec![write],
+            reads: writes.iter().map(|write| StateRead::Key { key: write.key.clone(), version }).collect(),
+            writes,
             ..UnitOfWork::default()
         };
         let (store, namespace, unit) = (&self.queues.0.store, &namespace, &unit);
@@ -59,10 +58,15 @@ impl PostgresEngine {
                     self.queues.0.wake.notify(destinations);
                     Ok(Some(std::mem::take(&mut *receipts.lock())))
                 }
-                // A stale route is a conflict too. It leaves the key unchanged, and is repeated with a fresh catalog.
+                // A stale route is a conflict too. It leaves the keys unchanged, and is repeated with a fresh catalog.
                 Err(conflict @ sprag_store::Error::StateConflict) => {
-                    let current = store.state_get(namespace, key).await?.map(|row| row.version).unwrap_or_default();
-                    if current == version { Err(conflict) } else { Ok(None) }
+                    for write in &unit.writes {
+                        let stored = store.state_get(namespace, &write.key).await?;
+                        if stored.map(|row| row.version).unwrap_or_default() != version {
+                            return Ok(None);
+                        }
+                    }
+                    Err(conflict)
                 }
                 Err(error) => Err(error),
             }

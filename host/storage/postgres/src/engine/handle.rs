@@ -64,6 +64,7 @@ impl PostgresEngine {
 
     /// The engine of an endpoint whose records and inbox are in [`Self::store`].
     pub fn endpoint(&self, name: EndpointName, source: EntityName) -> Arc<dyn sprag_engine::Engine> {
+        self.queues.0.served.write().insert(name.clone());
         Arc::new(Endpoint { name, claimer: Claimer::new(self.queues.clone(), source) })
     }
 

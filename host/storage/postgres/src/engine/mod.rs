@@ -32,6 +32,7 @@ mod send;
 mod status;
 mod transport;
 mod upkeep;
+mod volatile;
 mod wake;
 
 pub use handle::PostgresEngine;

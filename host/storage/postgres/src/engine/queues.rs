@@ -11,7 +11,7 @@ use std::{
 use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
 use sprag_clock::Instant;
-use sprag_core::ids::EntityName;
+use sprag_core::ids::{EndpointName, EntityName};
 use sprag_sql::{
     SqlStore,
     common::{fault::Fault, write::Key},
@@ -61,6 +61,8 @@ pub(super) struct Inner {
     catalog: RwLock<Arc<Catalog>>,
     /// The destinations on other brokers.
     pub(super) external: RwLock<BTreeSet<EntityName>>,
+    /// The endpoints that use this engine as both source and store.
+    pub(super) served: RwLock<HashSet<EndpointName>>,
     /// When a message for a local entity last went to the outbox.
     pub(super) last_outboxed: Mutex<Option<Instant>>,
     /// The sources whose delivery limit an endpoint enforces.
@@ -86,6 +88,7 @@ impl Queues {
             statuses: Together::new(1),
             catalog: RwLock::default(),
             external: RwLock::default(),
+            served: RwLock::default(),
             last_outboxed: Mutex::default(),
             keeps_exhausted: RwLock::default(),
             upkeep_error: Mutex::default(),

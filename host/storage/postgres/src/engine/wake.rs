@@ -7,7 +7,7 @@
 use std::{
     collections::{BTreeSet, HashMap},
     sync::Arc,
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use parking_lot::Mutex;
@@ -31,8 +31,18 @@ pub(super) struct Wake {
     listener: JoinHandle<()>,
 }
 
+/// A server process. Process ids are reused.
+#[derive(Clone, Copy)]
+pub(super) struct Backend {
+    pub(super) pid: i32,
+    pub(super) started_at: SystemTime,
+    pub(super) server_started_at: SystemTime,
+}
+
 #[derive(Default)]
 struct Hints {
+    /// The process that serves the listening connection, if there is one.
+    backend: Mutex<Option<Backend>>,
     waiters: Mutex<HashMap<i32, watch::Sender<()>>>,
     unsent: Mutex<BTreeSet<i32>>,
     callers: Callers,
@@ -55,6 +65,10 @@ impl Wake {
     /// Wakes the waiters on all hosts.
     pub(super) fn notify(&self, ids: impl IntoIterator<Item = i32>) {
         ids.into_iter().for_each(|id| self.hints.notify(id));
+    }
+
+    pub(super) fn listener(&self) -> Option<Backend> {
+        *self.hints.backend.lock()
     }
 
     pub(super) fn callers(&self) -> &Callers {
@@ -114,6 +128,7 @@ impl Hints {
             if let Err(error) = self.listen(&connections, &mut backoff).await {
                 tracing::debug!(%error, "cannot listen for notifications; polling until reconnected");
             }
+            *self.backend.lock() = None;
             *self.unsent_calls.lock() = None;
             sleep(backoff.next_delay()).await;
         }
@@ -135,8 +150,15 @@ impl Hints {
             Ok(())
         };
         let send = async {
-            let pid: i32 = connection.row("SELECT pg_backend_pid()", &[]).await?.ok_or(Fault::NoAnswer)?.read(0)?;
+            let sql =
+                "SELECT pid, backend_start, pg_postmaster_start_time() FROM pg_stat_get_activity(pg_backend_pid())";
+            let row = connection.row(sql, &[]).await?.ok_or(Fault::NoAnswer)?;
+            let pid: i32 = row.read(0)?;
             own.get_or_init(|| pid);
+            // A role that the login has switched to may not see the start time.
+            let started_at: Option<SystemTime> = row.read(1)?;
+            let server_started_at = row.read(2)?;
+            *self.backend.lock() = started_at.map(|started_at| Backend { pid, started_at, server_started_at });
             backoff.reset();
             // Without a connection, notifications were lost in both directions.
             *self.unsent_calls.lock() = Some(BTreeSet::new());

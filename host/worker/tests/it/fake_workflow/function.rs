@@ -26,11 +26,18 @@ pub(super) struct FakeFunction {
     /// `None` before the start and after the end.
     future: Option<BoxFuture<'static, Result<Ending, Raised>>>,
     seen: Vec<Seen>,
+    was_try_local: bool,
 }
 
 impl FakeFunction {
     pub(super) fn new(program: Arc<dyn Program>, version: u8) -> Self {
-        Self { program, context: Context { version, ..Context::default() }, future: None, seen: Vec::new() }
+        Self {
+            program,
+            context: Context { version, ..Context::default() },
+            future: None,
+            seen: Vec::new(),
+            was_try_local: false,
+        }
     }
 
     fn operation(&self, id: OperationId) -> Operation {
@@ -90,6 +97,12 @@ impl WorkflowFunction for FakeFunction {
 
     async fn run_step(&mut self, input: RunInput, _now: Timestamp, id: OperationId, key: String) -> StepResult {
         let Operation::Step { name, .. } = self.operation(id) else { panic!("operation {id} is not a step") };
+        self.was_try_local = self.program.is_local(&self.context, &name);
+        if input.speculative && !self.was_try_local {
+            self.program.observe_abort();
+            self.future = None;
+            return StepResult::Error { text: "aborted".to_owned(), retry_after: None };
+        }
         let step = StepTry { context: self.context.clone(), name, id, key, input, seen: self.seen.clone() };
         let program = Arc::clone(&self.program);
         let result = program.step(step).await;
@@ -97,6 +110,10 @@ impl WorkflowFunction for FakeFunction {
             self.future = None;
         }
         result
+    }
+
+    fn was_try_local(&self) -> bool {
+        self.was_try_local
     }
 
     fn can_continue(&self) -> bool {

@@ -37,6 +37,12 @@ pub(crate) trait Program: Send + Sync + 'static {
 
     async fn step(&self, step: StepTry) -> StepResult;
 
+    /// Whether the step sends no request. Any other is ended if it is speculative, as in the runtime.
+    fn is_local(&self, context: &Context, name: &str) -> bool;
+
+    /// Called for a step that is ended before its request.
+    fn observe_abort(&self) {}
+
     /// Called before an instance continues with the last of `seen`.
     fn observe(&self, _context: &Context, _seen: &[Seen], _is_replay: bool) {}
 

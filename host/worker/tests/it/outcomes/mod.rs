@@ -5,6 +5,7 @@ mod expiry;
 mod overlaps;
 mod reopening;
 mod rival_sends;
+mod volatile_calls;
 
 use std::time::Duration;
 

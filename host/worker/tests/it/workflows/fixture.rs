@@ -50,6 +50,10 @@ struct Recorder {
     tries: Mutex<Vec<(String, String)>>,
     broken: Mutex<BTreeSet<String>>,
     held: watch::Sender<BTreeSet<String>>,
+    /// The steps that send no request.
+    local: Mutex<BTreeSet<String>>,
+    /// The steps whose messages go to a queue that does not exist.
+    misdirected: Mutex<BTreeSet<String>>,
 }
 
 impl Recorder {
@@ -60,7 +64,11 @@ impl Recorder {
         if self.broken.lock().contains(name) {
             return Err(Failure::new(BROKEN, name));
         }
-        Ok(effects(input, name))
+        let mut unit = effects(input, name);
+        if self.misdirected.lock().contains(name) {
+            unit.outgoing[0].entity = "nowhere".into();
+        }
+        Ok(unit)
     }
 
     async fn run_plain(self: Arc<Self>, input: RunInput) -> (End, UnitOfWork) {
@@ -86,6 +94,10 @@ impl Program for Recorder {
     async fn function(&self, context: Context) -> Result<Ending, Raised> {
         self.starts.fetch_add(1, Ordering::SeqCst);
         (self.function)(context).await
+    }
+
+    fn is_local(&self, _: &Context, name: &str) -> bool {
+        self.local.lock().contains(name)
     }
 
     async fn step(&self, step: StepTry) -> StepResult {
@@ -124,6 +136,8 @@ impl Fixture {
             tries: Mutex::default(),
             broken: Mutex::default(),
             held: watch::Sender::new(BTreeSet::new()),
+            local: Mutex::default(),
+            misdirected: Mutex::default(),
         });
         let plain = Arc::clone(&recorder);
         let world = World::build(bench, setup, move |input, _| Arc::clone(&plain).run_plain(input)).await;
@@ -145,6 +159,16 @@ impl Fixture {
 
     pub(super) fn repair_step(&self, name: &str) {
         self.recorder.broken.lock().remove(name);
+    }
+
+    /// From now on, only these steps send no request.
+    pub(super) fn set_local_steps(&self, names: &[&str]) {
+        *self.recorder.local.lock() = names.iter().map(|name| (*name).to_owned()).collect();
+    }
+
+    /// The engine refuses a commit that includes this step.
+    pub(super) fn misdirect_step(&self, name: &str) {
+        self.recorder.misdirected.lock().insert(name.to_owned());
     }
 
     /// The step's tries begin, and then wait until it is released.
@@ -216,6 +240,12 @@ impl Fixture {
     pub(super) async fn until_ended(&self, session: &str) -> Phase {
         let has_ended = |workflow: &Workflow| !matches!(workflow.phase, Phase::NotStarted | Phase::Running);
         self.until_workflow(session, has_ended).await.phase
+    }
+
+    /// Each committed turn is one event.
+    pub(super) async fn count_events(&self, session: &str) -> usize {
+        let filter = EventFilter { session: Some(session.into()), ..EventFilter::default() };
+        self.world.store.events(&filter, &Page::default()).await.expect("the store answers").items.len()
     }
 
     /// Waits for an event of the session that has this outcome.

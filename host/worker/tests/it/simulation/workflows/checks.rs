@@ -55,7 +55,9 @@ fn check_effects(evidence: &Evidence) -> Check {
 }
 
 fn check_keys(evidence: &Evidence) -> Check {
-    let tries = &evidence.record.tries;
+    // Such a try has sent no request, and may belong to a start that did not commit.
+    let counts = |tried: &&Try| !tried.is_ahead || evidence.has_committed(tried);
+    let tries = Vec::from_iter(evidence.record.tries.iter().filter(counts));
     for (index, one) in tries.iter().enumerate() {
         for other in &tries[..index] {
             let (Some((id, key)), Some((other_id, other_key))) = (&one.key, &other.key) else { continue };

@@ -66,7 +66,7 @@ impl Scenario for Workflows {
     }
 
     fn expected_occurrences(_: Topology) -> Vec<&'static str> {
-        [&occurrences::ALL[..], &operator::OCCURRENCES, &mover::OCCURRENCES].concat()
+        [&occurrences::ALL[..], &operator::OCCURRENCES, &mover::OCCURRENCES, &[program::ABORTED_STEP]].concat()
     }
 
     async fn workload(&self, cluster: &Cluster) {

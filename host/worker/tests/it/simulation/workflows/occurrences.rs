@@ -5,7 +5,7 @@ use sprag_core::workflow::{Phase, Resolution, kind};
 use super::{
     checks::answer_of,
     evidence::Evidence,
-    plan::{BILL, Order, PACK, Plan, RELEASE, SHIP, TryResult},
+    plan::{BILL, CHECKS, Order, PACK, Plan, RELEASE, SHIP, TryResult},
     program::FAILURE_KIND,
     record::Try,
 };
@@ -14,7 +14,7 @@ use crate::{
     simulation::trace::Trace,
 };
 
-pub(super) const ALL: [&str; 19] = [
+pub(super) const ALL: [&str; 22] = [
     "shipped order",
     "compensated order",
     "skipped order",
@@ -34,6 +34,9 @@ pub(super) const ALL: [&str; 19] = [
     "split journal",
     "retracted failure",
     "cancelled order with a protected call",
+    "step that shares a commit",
+    "step that shares the commit of its start",
+    "failure ahead of a commit",
 ];
 
 pub(super) fn count(plan: &Plan, evidence: &Evidence, trace: &Trace) {
@@ -46,7 +49,7 @@ pub(super) fn count(plan: &Plan, evidence: &Evidence, trace: &Trace) {
     }
 }
 
-fn cases(evidence: &Evidence, order: &Order) -> [(&'static str, bool); 19] {
+fn cases(evidence: &Evidence, order: &Order) -> [(&'static str, bool); 22] {
     let id = order.id.as_str();
     let history = evidence.history(id);
     let tries: Vec<&Try> = evidence.record.tries.iter().filter(|tried| tried.session == id).collect();
@@ -69,6 +72,7 @@ fn cases(evidence: &Evidence, order: &Order) -> [(&'static str, bool); 19] {
         || has_recovered(&order.invoice_session(), BILL, TryResult::Failed);
     let workflow = evidence.workflows.iter().find(|workflow| workflow.session.as_str() == id);
     let is_cancelled = workflow.is_some_and(|workflow| workflow.cancellation.is_some());
+    let first_step_of_shipment = evidence.commit_of(&order.shipment_session(), CHECKS[0]);
     let is_invoiced = answer_of(history, INVOICE).is_some();
     [
         ("shipped order", evidence.commit_of(id, SHIP).is_some()),
@@ -90,5 +94,11 @@ fn cases(evidence: &Evidence, order: &Order) -> [(&'static str, bool); 19] {
         ("split journal", workflow.is_some_and(|workflow| workflow.journal.parts > 0)),
         ("retracted failure", workflow.is_some_and(|workflow| !workflow.journal.retracted.is_empty())),
         ("cancelled order with a protected call", is_cancelled && order.protects_invoice && is_invoiced),
+        ("step that shares a commit", commits.iter().any(|tried| tried.is_ahead)),
+        ("step that shares the commit of its start", first_step_of_shipment.is_some_and(|tried| tried.is_ahead)),
+        (
+            "failure ahead of a commit",
+            tries.iter().any(|tried| tried.is_ahead && tried.result == Some(TryResult::Error)),
+        ),
     ]
 }

@@ -1,6 +1,9 @@
 //! What a seed decides: the orders' messages, the results of their steps, and the deployment.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use crate::{
     simulation::{
@@ -12,6 +15,8 @@ use crate::{
 };
 
 pub(super) const RESERVE: &str = "reserve";
+/// The steps before the payment and the packing. They share a name, so one order teaches its host about the next.
+pub(super) const CHECKS: [&str; 3] = ["check 1", "check 2", "check 3"];
 pub(super) const PAY: &str = "pay";
 /// Only version 2 has this step, so no journal that goes beyond the payment fits both versions.
 pub(super) const AUDIT: &str = "audit";
@@ -60,6 +65,8 @@ pub(super) struct Order {
     pub(super) replays_after_steps: bool,
     /// The least length of a step's result. Long ones split the journal.
     pub(super) result_length: usize,
+    /// The steps that send no request, and so may share a commit.
+    pub(super) local_steps: BTreeSet<&'static str>,
     /// The first tries of each step. All later ones succeed at once.
     tries: BTreeMap<&'static str, Vec<PlannedTry>>,
 }
@@ -118,7 +125,10 @@ impl Order {
         };
         // The weights of an error and of a failure, against 8 for a success.
         let risks = [(RESERVE, 1, 2), (PAY, 8, 1), (AUDIT, 1, 1), (SHIP, 1, 1), (RELEASE, 1, 1)];
-        let risks = risks.into_iter().chain([(PACK, 1, 4), (BILL, 1, 4)]);
+        let risks = risks.into_iter().chain([(PACK, 1, 4), (BILL, 1, 4)]).chain(CHECKS.map(|step| (step, 1, 0)));
+        let local_steps = CHECKS.into_iter().filter(|_| !one_in(10));
+        let local_steps =
+            local_steps.chain([RESERVE, PAY, AUDIT, SHIP, RELEASE, PACK].into_iter().filter(|_| !one_in(3)));
         Self {
             id: format!("o{number}"),
             is_call: one_in(2),
@@ -134,6 +144,7 @@ impl Order {
             transit: millis(&[(1, 2_000)]),
             replays_after_steps: one_in(4),
             result_length: choose(&[(2, 0), (1, 2_500)]),
+            local_steps: local_steps.collect(),
             tries: risks.map(|(step, errors, failures)| (step, draw_tries(errors, failures))).collect(),
         }
     }

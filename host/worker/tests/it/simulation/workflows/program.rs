@@ -18,12 +18,12 @@ use tokio::time::sleep;
 
 use super::{
     Workflows,
-    plan::{AUDIT, BILL, Order, PACK, PAY, RELEASE, RESERVE, SHIP, TryResult},
+    plan::{AUDIT, BILL, CHECKS, Order, PACK, PAY, RELEASE, RESERVE, SHIP, TryResult},
     record::{Try, View},
 };
 use crate::{
     fake_workflow::{
-        Context, INVOICE, Program, Raised, SHIPMENT, Seen, StepTry, body_of, document, effects, race, returned,
+        Context, INVOICE, Program, Raised, SHIPMENT, Seen, StepTry, body_of, document, effects, race, returned, text_of,
     },
     simulation::{
         faults::{FaultKind, Process},
@@ -36,6 +36,9 @@ pub(super) const SHIPPED: &str = "shipped";
 pub(super) const COMPENSATED: &str = "compensated";
 /// The kind of the planned failures.
 pub(super) const FAILURE_KIND: &str = "planned";
+
+/// An occurrence.
+pub(super) const ABORTED_STEP: &str = "step ended before its request";
 
 /// The handlers of one process.
 pub(super) struct Orders {
@@ -68,6 +71,7 @@ async fn prepare(context: &Context, order: &Order) -> Result<bool, Raised> {
     }
     // An order has one signal, so this can only receive it a second time.
     context.receive(Some(Duration::from_millis(100))).await?;
+    check(context).await?;
     context.limited_step(PAY, order.give_up_after).await?;
     if context.version == 2 {
         context.step(AUDIT).await?;
@@ -80,7 +84,15 @@ async fn prepare(context: &Context, order: &Order) -> Result<bool, Raised> {
     shipment.and(invoice).map(|_| true)
 }
 
+async fn check(context: &Context) -> Result<(), Raised> {
+    for step in CHECKS {
+        context.step(step).await?;
+    }
+    Ok(())
+}
+
 async fn deliver(context: &Context, order: &Order) -> Result<Ending, Raised> {
+    check(context).await?;
     context.step(PACK).await?;
     context.sleep(order.transit).await?;
     Ok(returned("delivered"))
@@ -93,6 +105,12 @@ fn lasting(seen: &[Seen]) -> Vec<Seen> {
     seen.iter().filter(|seen| !is_retractable(seen)).cloned().collect()
 }
 
+/// The label of the try, if this is a step that has returned.
+fn step_result(seen: &Seen) -> Option<String> {
+    let Resolution::Returned(Some(value)) = &seen.resolution else { return None };
+    seen.operation.starts_with("step ").then(|| text_of(value).trim_end().to_owned())
+}
+
 #[async_trait]
 impl Program for Orders {
     async fn function(&self, context: Context) -> Result<Ending, Raised> {
@@ -100,12 +118,25 @@ impl Program for Orders {
         if context.event_type == SHIPMENT { deliver(&context, order).await } else { place(&context, order).await }
     }
 
+    fn is_local(&self, context: &Context, name: &str) -> bool {
+        self.scenario.plan.order(&context.session).local_steps.contains(name)
+    }
+
+    fn observe_abort(&self) {
+        self.scenario.trace.count(ABORTED_STEP);
+    }
+
     async fn step(&self, step: StepTry) -> StepResult {
         let StepTry { context, name, id, key, input, seen } = step;
         let length = self.scenario.plan.order(&context.session).result_length;
         let version = context.version;
         let seen = lasting(&seen);
-        let begun = Try { session: context.session, step: name, key: Some((id, key)), version, seen, ..Try::default() };
+        if !self.is_local(&context, &name) {
+            self.check_durable(&context.session, &name, &seen).await;
+        }
+        let is_ahead = input.speculative;
+        let key = Some((id, key));
+        let begun = Try { session: context.session, step: name, key, version, seen, is_ahead, ..Try::default() };
         let (result, label) = self.run(begun).await;
         match result {
             TryResult::Done => {
@@ -173,6 +204,18 @@ impl Orders {
             failures.notify_one();
         }
         (planned.result, label)
+    }
+
+    /// Precedes a request, which may depend on the results of all earlier steps.
+    async fn check_durable(&self, session: &str, step: &str, seen: &[Seen]) {
+        let Some(label) = seen.iter().rev().find_map(step_result) else { return };
+        let endpoint = ENDPOINT.into();
+        let read = self.storage.store.state_get(&endpoint, &label);
+        let Ok(stored) = self.process.run(read).await else { return pending().await };
+        if stored.expect(READABLE).is_none() {
+            let violation = format!("requests: {step} of {session} began before {label} had committed");
+            self.scenario.record.lock().violations.push(violation);
+        }
     }
 
     async fn has_committed(&self, begun: &Try) -> bool {

@@ -37,6 +37,8 @@ pub(super) struct Try {
     pub(super) version: u8,
     pub(super) serving: u8,
     pub(super) seen: Vec<Seen>,
+    /// It began before the start or the step before it had committed.
+    pub(super) is_ahead: bool,
     /// It began when another try of its step had committed.
     pub(super) follows_commit: bool,
     /// `None` if its host crashed first.

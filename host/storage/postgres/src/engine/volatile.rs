@@ -1,0 +1,81 @@
+//! Sends a call without waiting for the disk, so that its answer's commit is the only one that does.
+//!
+//! The log is written in order, and a claim comes after the messages that it can fetch. A crash that loses the call
+//! therefore also loses the claim, whose commit is then fenced, and flushing a claim flushes its calls. That does not
+//! hold for a lane that is claimed already, so a send to one waits for the disk.
+//!
+//! So does a call without a session. Release 0.3.0 reserves its id without a fence, and two copies could run at once.
+
+use async_trait::async_trait;
+use sprag_core::{
+    ids::{EndpointName, EntityName},
+    message::Message,
+};
+use sprag_entities::Prepared;
+use sprag_transport::{Error, SentCall, VolatileCall};
+
+use super::{
+    calls::Durability,
+    catalog::{Catalog, Entity},
+    queues::{Queues, transport_error},
+    wake::Backend,
+};
+use crate::connections::Value;
+
+/// The host keeps an unflushed call in memory while its caller waits, so a larger one waits for the disk.
+const MAX_BYTES: usize = 16 << 10;
+
+/// Locking the row writes to the log, so the statement's commit waits for the disk. A message leaves its queue only by
+/// such a commit. The header has the call's nonce, because sequence numbers can repeat after a crash.
+const FLUSH: &str = "SELECT count(*) WHERE CASE WHEN EXISTS (SELECT FROM sprag_message \
+     WHERE entity = $1 AND part = 0 AND seq = $2 AND header = $3 FOR KEY SHARE) THEN true \
+     ELSE EXISTS (SELECT FROM pg_stat_get_activity($4) WHERE backend_start = $5) END";
+
+struct QueuedCall {
+    queues: Queues,
+    entity: i32,
+    sequence: i64,
+    message: Prepared,
+    /// It began before the send, and a crash or a failover ends it.
+    witness: Backend,
+}
+
+#[async_trait]
+impl VolatileCall for QueuedCall {
+    async fn flush(&self) -> Result<bool, Error> {
+        let values: Vec<Value<'static>> = vec![
+            Box::new(self.entity),
+            Box::new(self.sequence),
+            Box::new(self.message.parts().0.to_vec()),
+            Box::new(self.witness.pid),
+            Box::new(self.witness.started_at),
+        ];
+        Ok(self.queues.count(FLUSH, values).await.map_err(transport_error)? > 0)
+    }
+}
+
+impl Queues {
+    pub(super) async fn send_call(
+        &self,
+        name: &EntityName,
+        endpoint: &EndpointName,
+        message: Message,
+    ) -> Result<SentCall, Error> {
+        let entity = self.entity(name).await?;
+        // Other subscribers, and a store in another database, must not keep the effects of a message that is then lost.
+        let is_direct = !entity.spec.passes_on() && self.0.served.read().contains(endpoint);
+        let is_in_order = entity.spec.requires_session && message.scheduled_for.is_none();
+        let messages = [Prepared::new(message)?];
+        let witness = self.0.wake.listener().filter(|_| is_direct && is_in_order && messages[0].bytes() <= MAX_BYTES);
+        let durability = witness.map_or(Durability::Flushed, |it| Durability::Volatile(it.server_started_at));
+        let route = |catalog: &Catalog, entity: &Entity| catalog.route_sent(entity, &messages);
+        let mut receipts = self.route_and_commit(name, &route, |change| self.insert(change, durability)).await?;
+        let receipt = receipts.pop().expect("each message has a receipt");
+        let [message] = messages;
+        let volatile = witness.map(|witness| {
+            let sequence = receipt.sequence.0;
+            Box::new(QueuedCall { queues: self.clone(), entity: entity.id, sequence, message, witness }) as _
+        });
+        Ok(SentCall { receipt, volatile })
+    }
+}
