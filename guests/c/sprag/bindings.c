@@ -2176,7 +2176,7 @@ void __component_type_object_force_link_bindings_public_use_in_this_compilation_
   __component_type_object_force_link_bindings();
 }
 
-// The component's type, of the contract with the SHA-256 025eea1da2a75e50e7b930066203ad8ee2859a07f28119b899c35dc4b932a533
+// The component's type, of the contract with the SHA-256 2bd2aeb5f601fad553f8be7b028d41b923843eff7698f6aba9d7be7aa780c010
 
 void __component_type_object_force_link_bindings(void) {}
 

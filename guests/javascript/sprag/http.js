@@ -13,16 +13,16 @@
 //
 // `fetch` also works in an `async` handler, and its uncaught errors have the same results.
 
-import { handle } from 'wasi:http/outgoing-handler@0.2.0';
-import { Fields, OutgoingBody, OutgoingRequest, RequestOptions } from 'wasi:http/types@0.2.0';
+import { send, stageBody } from 'sprag:handler/http@0.1.4';
 
 import * as check from './arguments.js';
-import { charsetOf, decodeText, decodeValue, retryDelay } from './http-fields.js';
+import { charsetOf, decodeText, decodeValue, encodeValue, findValues, parseLines, retryDelay } from './http-fields.js';
 import { Failure, failed, transient } from './index.js';
 import { parseJson } from './json.js';
 
-// Bytes asked for at a time.
-const PIECE = 65536n;
+// A host call can pass only so much of a body.
+const PIECE = 1 << 20;
+const OPTIONS = ['headers', 'json', 'body', 'timeout', 'decompress'];
 
 // A request without a response. Network errors are transient.
 //
@@ -39,12 +39,28 @@ export class HttpFailed extends Failure {
 
 // A complete HTTP response.
 export class Answer {
+  // The host's text, until the list is needed.
+  #headers;
+
+  static #headersProperty = {
+    get() {
+      if (typeof this.#headers === 'string') this.#headers = parseLines(this.#headers);
+      return this.#headers;
+    },
+    set(headers) {
+      this.#headers = headers;
+    },
+    enumerable: true,
+    configurable: true,
+  };
+
   constructor(host, status, headers, body) {
     // Errors name only the host, because they are stored and the rest of a URL may be secret.
     this.host = host;
     this.status = status;
+    this.#headers = headers;
     // Names, in lower case, and bytes: `[[name, value], ...]`. `header(name)` is simpler.
-    this.headers = headers;
+    Object.defineProperty(this, 'headers', Answer.#headersProperty);
     this.body = body;
   }
 
@@ -55,6 +71,7 @@ export class Answer {
 
   // Every header of this name, such as `Set-Cookie` or `Link`, in the server's order.
   headerValues(name) {
+    if (typeof this.#headers === 'string') return findValues(this.#headers, name.toLowerCase());
     const found = this.headers.filter(([other]) => other.toLowerCase() === name.toLowerCase());
     return found.map(([, value]) => decodeValue(value));
   }
@@ -102,101 +119,48 @@ export const remove = (url, options) => request('DELETE', url, options);
 // connecting, to the first byte and to each read. It defaults to, and is capped at, the point where a tenth of the
 // run's time is left. With `decompress: false`, no compression is requested, and a compressed body is returned as the
 // server sent it.
-export function request(method, url, options = {}) {
-  const keys = ['headers', 'json', 'body', 'timeout', 'decompress'];
-  const { headers = {}, json, body, timeout, decompress = true } = check.toOptions('options', options, keys);
-  const [, scheme, host, path] = /^(https?):\/\/([^/?#]*)([^#]*)/.exec(url) ?? [];
-  if (host === undefined) throw new HttpFailed('invalid', 'the URL must start with https:// or http://');
-  const encoder = new TextEncoder();
-  const fields = check.toEntries('headers', headers);
-  for (const [name, value] of fields) {
-    if (typeof value !== 'number' && typeof value !== 'boolean') check.toText(`headers.${name}`, value);
+export function request(method, url, options) {
+  const settings = options === undefined ? {} : check.toOptions('options', options, OPTIONS);
+  const { headers, json, body, timeout, decompress = true } = settings;
+  const parts = /^https?:\/\/([^/?#]*)[^#]*/.exec(url);
+  if (parts === null) throw new HttpFailed('invalid', 'the URL must start with https:// or http://');
+  const host = parts[1];
+  const fields = headers === undefined ? [] : check.toEntries('headers', headers);
+  let hasType = false;
+  for (let index = 0; index < fields.length; index++) {
+    const field = fields[index];
+    const isPlain = typeof field[1] === 'number' || typeof field[1] === 'boolean';
+    field[1] = isPlain ? String(field[1]) : encodeValue(check.toText(`headers.${field[0]}`, field[1]));
+    hasType ||= field[0].toLowerCase() === 'content-type';
   }
-  const hasType = fields.some(([name]) => name.toLowerCase() === 'content-type');
-  if (json !== undefined && !hasType) fields.push(['Content-Type', 'application/json']);
-  const content = check.toBody(json, body);
-  if (content !== undefined) fields.push(['Content-Length', String(content.length)]);
-  // The host removes this header.
-  fields.push(['sprag-decompress', String(Boolean(decompress))]);
-
-  let made, outgoing;
+  if (json !== undefined && !hasType) fields.push(['content-type', 'application/json']);
+  const millis = timeout === undefined ? undefined : check.toDuration('timeout', timeout);
+  const outgoing = {
+    method: toMethod(host, method),
+    url: parts[0],
+    headers: fields,
+    body: check.toBody(json, body),
+    negotiation: decompress ? 'decompress' : 'accept',
+    connectTimeout: millis,
+    readTimeout: millis,
+  };
   try {
-    made = new OutgoingRequest(Fields.fromList(fields.map(([name, value]) => [name, encoder.encode(value)])));
-    made.setMethod({ tag: 'other', val: check.toText('method', method) });
-    made.setScheme({ tag: scheme === 'https' ? 'HTTPS' : 'HTTP' });
-    made.setAuthority(host);
-    made.setPathWithQuery(path.startsWith('/') ? path : `/${path}`);
-    outgoing = content && made.body();
+    while (outgoing.body?.length > PIECE) {
+      stageBody(outgoing.body.subarray(0, PIECE));
+      outgoing.body = outgoing.body.subarray(PIECE);
+    }
+    const response = send(outgoing);
+    return new Answer(host, response.head.status, response.head.headers, response.body);
   } catch (error) {
-    throw new HttpFailed('invalid', `${host}: invalid request: ${error.payload?.tag ?? error.message}`);
-  }
-  try {
-    const answer = using(handle(made, waiting(timeout)), (coming) => {
-      if (outgoing) write(outgoing, content);
-      using(coming.subscribe(), (pollable) => pollable.block());
-      // It is there, and nobody has asked for it before.
-      return coming.get().val;
-    });
-    if (answer.tag === 'err') throw failure(host, answer.val.tag);
-    return using(answer.val, (response) => read(host, response));
-  } catch (error) {
-    throw error.payload?.tag === undefined ? error : failure(host, error.payload.tag);
+    throw error.payload?.code === undefined ? error : failure(host, error.payload);
   }
 }
 
-function waiting(timeout) {
-  if (timeout === undefined) return undefined;
-  const options = new RequestOptions();
-  const nanos = check.toDuration('timeout', timeout) * 1_000_000n;
-  options.setConnectTimeout(nanos);
-  options.setFirstByteTimeout(nanos);
-  options.setBetweenBytesTimeout(nanos);
-  return options;
-}
-
-function write(body, content) {
+function toMethod(host, method) {
   try {
-    using(body.write(), (stream) => {
-      for (let at = 0; at < content.length; ) {
-        const room = Number(stream.checkWrite());
-        if (room === 0) using(stream.subscribe(), (writable) => writable.block());
-        else stream.write(content.subarray(at, (at += room)));
-      }
-    });
-    OutgoingBody.finish(body, undefined);
+    return check.toText('method', method);
   } catch (error) {
-    // Who does not read to the end has answered, or the answer says what went wrong.
-    if (error.payload?.tag === undefined) throw error;
-  }
-}
-
-function read(host, response) {
-  const status = response.status();
-  const headers = using(response.headers(), (fields) => fields.entries());
-  const pieces = [];
-  using(response.consume(), (body) =>
-    using(body.stream(), (stream) => {
-      for (let piece; (piece = readPiece(host, stream)) !== undefined; ) pieces.push(piece);
-    }),
-  );
-  const body = new Uint8Array(pieces.reduce((length, piece) => length + piece.length, 0));
-  let at = 0;
-  for (const piece of pieces) {
-    body.set(piece, at);
-    at += piece.length;
-  }
-  return new Answer(host, status, headers, body);
-}
-
-// Undefined at the end.
-function readPiece(host, stream) {
-  try {
-    return stream.blockingRead(PIECE);
-  } catch (error) {
-    if (error.payload?.tag === 'closed') return undefined;
-    if (error.payload?.tag !== 'last-operation-failed') throw error;
-    const why = using(error.payload.val, (cause) => cause.toDebugString());
-    throw new HttpFailed(why.includes('limits.http_bytes') ? 'too-much' : 'failed', `${host}: ${why}`);
+    throw new HttpFailed('invalid', `${host}: invalid request: ${error.message}`);
   }
 }
 
@@ -205,27 +169,18 @@ const KINDS = {
   'destination-IP-prohibited': 'denied',
   'HTTP-request-URI-invalid': 'invalid',
   'HTTP-request-method-invalid': 'invalid',
-  'HTTP-request-header-size': 'invalid',
+  'HTTP-request-header-invalid': 'invalid',
   'HTTP-request-body-size': 'invalid',
   'connection-limit-reached': 'too-much',
 };
 
-function failure(host, code) {
-  return new HttpFailed(KINDS[code] ?? 'failed', `${host}: ${code}`);
+function failure(host, { code, detail }) {
+  const kind = KINDS[code] ?? (detail?.includes('limits.http_bytes') ? 'too-much' : 'failed');
+  return new HttpFailed(kind, `${host}: ${detail ?? code}`);
 }
 
-const dispose = Symbol.dispose ?? Symbol.for('dispose');
-
-// What the host holds for us goes in the opposite order in which it came: it does not let go of a body whose stream is still there.
-function using(resource, use) {
-  try {
-    return use(resource);
-  } finally {
-    resource[dispose]();
-  }
-}
-
-// `sprag build` runs this against a fake host.
-globalThis[Symbol.for('sprag.runtime')]?.warmUps?.push(() =>
-  post('https://a/b', { headers: { c: 'd' }, json: {} }).success().json(),
-);
+// `sprag build` runs this against a fake host, whose responses are empty.
+globalThis[Symbol.for('sprag.runtime')]?.warmUps?.push(() => {
+  post('https://a/b', { headers: { c: 'd' }, json: {} });
+  new Answer('a', 200, 'content-type: application/json; charset=utf-8\r\n', check.toBody({ a: 1 })).success().json();
+});

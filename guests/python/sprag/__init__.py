@@ -85,6 +85,8 @@ class WitWorld(wit_world.WitWorld):
         # Runs at the end of the build. Until then there is no host to log to.
         _logging.install()
         _asyncio.install()
+        if clients := sys.modules.get("sprag._net.warm_up"):
+            clients.check_clients()
 
     def _warm_up(self) -> None:
         """`sprag build` calls this with a fake host, so that messages start with specialised bytecode."""
@@ -98,6 +100,8 @@ class WitWorld(wit_world.WitWorld):
                 state.set_json("a", state.get_json("a"))
             with _Traffic(), _session.Scope(raw.session_id):
                 _success(None)
+        if clients := sys.modules.get("sprag._net.warm_up"):
+            clients.warm_up_clients()
 
     def describe(self) -> types.HandlerInfo:
         """Returns the event types that `on` and `workflow` registered, and declares the workflows. The host calls it."""

@@ -11,9 +11,6 @@ from typing import Any, NoReturn
 # Marks a loop of its own as running when it is imported, so that has to happen before `install`.
 import componentize_py_async_support  # noqa: F401
 
-# The host cannot wait for a response and a timer at once, so the loop polls, less often the longer it has waited.
-_FIRST_POLL_DELAY, _LONGEST_POLL_DELAY = 0.0002, 0.02
-
 
 class Loop(asyncio.BaseEventLoop):
     """An event loop that waits for timers and HTTP responses. Other host calls block.
@@ -24,15 +21,15 @@ class Loop(asyncio.BaseEventLoop):
         super().__init__()
         self._selector = self
         self._connections: list[Any] = []
-        self._poll_delay = _FIRST_POLL_DELAY
 
     def select(self, timeout: float | None) -> None:
         waiting = [transport for transport in self._connections if transport.is_waiting]
         if any([transport.poll() for transport in waiting]) or timeout == 0:
-            self._poll_delay = _FIRST_POLL_DELAY
-        elif waiting:
-            time.sleep(min(self._poll_delay, timeout or _LONGEST_POLL_DELAY))
-            self._poll_delay = min(self._poll_delay * 1.2, _LONGEST_POLL_DELAY)
+            return
+        if waiting:
+            from ._net.transport import wait_for_any
+
+            wait_for_any(waiting, timeout)
         elif timeout is None:
             raise RuntimeError("deadlock: every task is waiting, and no timer is pending")
         else:

@@ -10,20 +10,30 @@ A request is sent immediately and cannot be rolled back, so a repeated run sends
 effect per message, with an idempotency key that stays the same across retries, such as the event id.
 """
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, Optional, Union
 
 from componentize_py_types import Err
-from wit_world.imports import outgoing_handler, streams
-from wit_world.imports import wasi_http_types as types
+from wit_world.imports import http as _host
 
 from . import Failure, _http_fields, _json, _text, failed, transient
 from . import _arguments as _check
 
-# Bytes asked for at a time.
-_PIECE = 64 << 10
+# A host call can pass only so much of a body.
+_PIECE = 1 << 20
+_URL = re.compile(r"https?://([^/?#]*)[^#]*")
+_KINDS = {
+    "HTTP-request-denied": "denied",
+    "destination-IP-prohibited": "denied",
+    "HTTP-request-URI-invalid": "invalid",
+    "HTTP-request-method-invalid": "invalid",
+    "HTTP-request-header-invalid": "invalid",
+    "HTTP-request-body-size": "invalid",
+    "connection-limit-reached": "too-much",
+}
 
 
 class HttpFailed(Failure):
@@ -126,107 +136,56 @@ def request(
     to the first byte and to each read. It defaults to, and is capped at, the point where a tenth of the run's
     time is left. With `decompress=False`, no compression is requested, and a compressed body is returned as the
     server sent it."""
-    scheme, _, rest = _check.to_text("url", url).partition("://")
-    if scheme not in ("https", "http"):
+    parts = _URL.match(_check.to_text("url", url))
+    if not parts:
         raise HttpFailed("invalid", "the URL must start with https:// or http://")
-    rest = rest.partition("#")[0]
-    end = min((at for at in map(rest.find, "/?") if at >= 0), default=len(rest))
-    host, path = rest[:end], rest[end:]
     if headers and not isinstance(headers, Mapping):
         raise _check.wrong_type("headers", "a dict", headers)
+    # The host takes each character of a value for one byte.
     fields = [
-        (_check.to_text("a name in headers", name), _check.to_text(f"headers[{name!r}]", value).encode())
+        (_check.to_text("a name in headers", name), _check.to_text(f"headers[{name!r}]", value).encode().decode("latin-1"))
         for name, value in (headers or {}).items()
     ]
     if json is not None and not any(name.lower() == "content-type" for name, _ in fields):
-        fields.append(("Content-Type", b"application/json"))
+        fields.append(("content-type", "application/json"))
     content = _check.to_body(json, body)
-    if content is not None:
-        fields.append(("Content-Length", str(len(content)).encode()))
-    # The host removes this header.
-    fields.append(("sprag-decompress", b"true" if decompress else b"false"))
+    method = _check.to_text("method", method)
+    negotiation = _host.Negotiation.DECOMPRESS if decompress else _host.Negotiation.ACCEPT
+    millis = None if timeout is None else _to_millis(timeout)
     try:
-        made = types.OutgoingRequest(types.Fields.from_list(fields))
-        made.set_method(types.Method_Other(_check.to_text("method", method)))
-        made.set_scheme(types.Scheme_Https() if scheme == "https" else types.Scheme_Http())
-        made.set_authority(host)
-        made.set_path_with_query(path if path.startswith("/") else f"/{path}")
-        outgoing = None if content is None else made.body()
-        options = _options(timeout)
+        response = _host.send(_host.Request(method, parts[0], fields, _stage(content), negotiation, millis, millis))
     except Err as error:
-        raise HttpFailed("invalid", f"{host}: invalid request: {error.value}") from error
-    try:
-        with outgoing_handler.handle(made, options) as coming:
-            if outgoing is not None:
-                _write(outgoing, content)
-            with coming.subscribe() as pollable:
-                pollable.block()
-            # It is there, and nobody has asked for it before.
-            answer = coming.get().value
-    except Err as error:
-        raise _failure(host, error.value) from error
-    if isinstance(answer, Err):
-        raise _failure(host, answer.value)
-    with answer.value as response:
-        return _read(host, response)
+        raise _failure(parts[1], error.value) from error
+    return _to_answer(parts[1], response.head, response.body)
 
 
-def _options(timeout: Optional[timedelta]) -> Optional[types.RequestOptions]:
-    if timeout is None:
-        return None
+def _to_millis(timeout: timedelta) -> int:
     if not isinstance(timeout, timedelta):
         raise _check.wrong_type("timeout", "a timedelta", timeout)
     nanos = _check.to_integer("timeout in nanoseconds", timeout // timedelta(microseconds=1) * 1000, 0)
-    options = types.RequestOptions()
-    options.set_connect_timeout(nanos)
-    options.set_first_byte_timeout(nanos)
-    options.set_between_bytes_timeout(nanos)
-    return options
+    return -(-nanos // 1_000_000)
 
 
-def _write(body: types.OutgoingBody, content: bytes) -> None:
-    try:
-        with body.write() as stream:
-            while content:
-                room = stream.check_write()
-                if room == 0:
-                    with stream.subscribe() as writable:
-                        writable.block()
-                    continue
-                stream.write(content[:room])
-                content = content[room:]
-        types.OutgoingBody.finish(body, None)
-    except Err:
-        # Who does not read to the end has answered, or the answer says what went wrong.
-        pass
+def _stage(body: Optional[bytes]) -> Optional[bytes]:
+    """Passes the start of a large body to the host, and returns the rest."""
+    if body is None:
+        return None
+    start = 0
+    while len(body) - start > _PIECE:
+        _host.stage_body(body[start : start + _PIECE])
+        start += _PIECE
+    return body[start:]
 
 
-def _read(host: str, response: types.IncomingResponse) -> Answer:
-    status = response.status()
-    with response.headers() as headers:
-        fields = headers.entries()
-    pieces = []
-    with response.consume() as body, body.stream() as stream:
-        while True:
-            try:
-                pieces.append(stream.blocking_read(_PIECE))
-            except Err as error:
-                if isinstance(error.value, streams.StreamError_Closed):
-                    return Answer(host, status, fields, b"".join(pieces))
-                with error.value.value as cause:
-                    why = cause.to_debug_string()
-                raise HttpFailed("too-much" if "limits.http_bytes" in why else "failed", f"{host}: {why}") from error
+def _to_answer(host: str, head: _host.Head, body: bytes) -> Answer:
+    headers = []
+    for line in head.headers.split("\r\n")[:-1]:
+        name, _, value = line.partition(": ")
+        headers.append((name, value.encode("latin-1")))
+    return Answer(host, head.status, headers, body)
 
 
-def _failure(host: str, code: types.ErrorCode) -> HttpFailed:
-    kinds = {
-        types.ErrorCode_HttpRequestDenied: "denied",
-        types.ErrorCode_DestinationIpProhibited: "denied",
-        types.ErrorCode_HttpRequestUriInvalid: "invalid",
-        types.ErrorCode_HttpRequestMethodInvalid: "invalid",
-        types.ErrorCode_HttpRequestHeaderSize: "invalid",
-        types.ErrorCode_HttpRequestBodySize: "invalid",
-        types.ErrorCode_ConnectionLimitReached: "too-much",
-    }
-    name = type(code).__name__.removeprefix("ErrorCode_")
-    return HttpFailed(kinds.get(type(code), "failed"), f"{host}: {name}")
+def _failure(host: str, error: _host.HttpError) -> HttpFailed:
+    kind = _KINDS.get(error.code) or ("too-much" if "limits.http_bytes" in (error.detail or "") else "failed")
+    name = "".join(word.capitalize() for word in error.code.split("-"))
+    return HttpFailed(kind, f"{host}: {error.detail or name}")

@@ -98,6 +98,7 @@ def uploads(to: SimpleNamespace) -> object:
         requests.put(url, data=iter([b"ab", b"c"])),
         requests.get(url, data=iter([b"ab", b"c"])),
         requests.put(url, data=b"x" * 300_000, headers={"Expect": "100-continue"}),
+        requests.put(url, data=b"start" + b"x" * 3_500_000),
         CLIENT.patch(url, content=iter([b"ab", b"c"]), headers=[("X-Key", "1"), ("X-Key", "2")]),
     ]
     return [response.json() for response in responses]

@@ -13,6 +13,9 @@ use crate::error::Doing;
 use crate::files::write;
 use crate::{Error, Project, embedded, sdk, sdk_use};
 
+/// The generated world that adds the contract's HTTP interface to a project's own world.
+const HTTP_WORLD: &str = "sprag-with-http";
+
 pub(crate) struct Compiled {
     pub(crate) component: Vec<u8>,
     pub(crate) files_read: Vec<PathBuf>,
@@ -73,8 +76,25 @@ pub(crate) fn prepare_wit(project: &Project, scratch: &Path) -> Result<Wit, Erro
         printer.print(&resolve, dependency, &[]).map_err(|error| not_a_handler(format!("its WIT: {error:#}")))?;
         parts.push(printer.output.to_string());
     }
+    let mut name = world.name.clone();
+    if let Some(interface) = missing_http_interface(&resolve, world).filter(|_| has_http) {
+        let extended = format!("world {HTTP_WORLD} {{\n  include %{name};\n  import {interface};\n}}\n");
+        write(&folder.join(format!("{HTTP_WORLD}.wit")), &extended)?;
+        HTTP_WORLD.clone_into(&mut name);
+        parts.push(interface);
+    }
     parts.sort();
-    Ok(Wit { folder, world: world.name.clone(), has_http, fingerprint: parts.join("\n") })
+    Ok(Wit { folder, world: name, has_http, fingerprint: parts.join("\n") })
+}
+
+/// The contract's own HTTP interface, if its version has one and the world does not import it. The SDKs use it, and it
+/// needs the same grant as `wasi:http`, so worlds that ask for that get both.
+fn missing_http_interface(resolve: &Resolve, world: &World) -> Option<String> {
+    let is_http = |name: &String| name.starts_with("sprag:handler/http@");
+    if interfaces(resolve, world).any(|name| is_http(&name)) {
+        return None;
+    }
+    resolve.interfaces.iter().filter_map(|(id, _)| resolve.id_of(id)).find(is_http)
 }
 
 /// The interfaces that a world imports, as `sprag:handler/state@0.1.0`.

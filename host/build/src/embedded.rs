@@ -61,7 +61,7 @@ pub(crate) const PYTHON: &[File] = files!("python/sprag":
     "_http_fields.py", "workflow.py", "_workflow_loop.py",
     "_net/__init__.py", "_net/clients.py", "_net/connection.py", "_net/errors.py", "_net/exchange.py", "_net/openssl.py",
     "_net/outcome.py", "_net/parser.py", "_net/setup.py", "_net/sockets.py", "_net/tls.py", "_net/traffic.py",
-    "_net/transport.py",
+    "_net/transport.py", "_net/warm_up.py",
 );
 
 pub(crate) const C: &[File] = files!("c/sprag":
@@ -98,13 +98,13 @@ fn test_host(language: Language) -> &'static [File] {
             "http.js", "imports.js", "index.d.ts", "index.js", "outgoing.js", "register.js", "resolve.js", "run.js",
             "sql.js", "state.js", "values.js", "content-coding.js", "bundle.js", "esbuild.js", "fetch.js", "network.js",
             "resolution.js", "workflow-agenda.js", "workflow-globals.js", "workflow-record.js", "workflow-turn.js",
-            "workflows.js",
+            "workflows.js", "wasi-http.js",
         ),
         Language::Python => test_host!("python/sprag", "testing":
             "__init__.py", "_context.py", "_http.py", "_outgoing.py", "_run.py", "_sql.py", "_state.py", "_values.py",
             "_isolation.py",
             "bindings/componentize_py_async_support.py", "bindings/componentize_py_types.py", "bindings/wit_world.py",
-            "_content_coding.py", "_workflow.py", "_workflow_host.py",
+            "_content_coding.py", "_workflow.py", "_workflow_host.py", "_wasi_http.py",
         ),
         Language::C => test_host!("c/sprag", "testing": "host.c", "testing.h",),
     }

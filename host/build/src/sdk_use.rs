@@ -47,12 +47,13 @@ pub(crate) fn contract(project: &Project) -> Contract {
 pub(crate) fn explain_missing_import(project: &Project, mut error: Error) -> Error {
     let Error::Step { output, .. } = &mut error else { return error };
     let is_missing = |import: &Import| {
-        let (javascript, python) = match import {
-            Import::Http => ("wasi:http/".to_owned(), "outgoing_handler".to_owned()),
-            own => (format!("sprag:handler/{own}@"), own.to_string()),
+        let lacks = |javascript: &str, python: &str| {
+            output.contains(&format!("Error loading module \"{javascript}"))
+                || output.contains(&format!("cannot import name '{python}' from 'wit_world.imports'"))
         };
-        output.contains(&format!("Error loading module \"{javascript}"))
-            || output.contains(&format!("cannot import name '{python}' from 'wit_world.imports'"))
+        // Older SDKs use `wasi:http`.
+        lacks(&format!("sprag:handler/{import}@"), &import.to_string())
+            || (*import == Import::Http && lacks("wasi:http/", "outgoing_handler"))
     };
     if let Some(import) = Import::ALL.into_iter().find(is_missing) {
         let line = import_line(import, contract(project).0);

@@ -2,8 +2,8 @@
 //!
 //! These bindings serve 0.1.0 components too: the linker matches an import with any semver-compatible definition.
 //!
-//! The message goes into the guest borrowed, so that a run copies it once: into the guest's memory. Only `state`, `sql`
-//! and `workflow` are async, because only they wait for something.
+//! The message goes into the guest borrowed, so that a run copies it once: into the guest's memory. Only `state`, `sql`,
+//! `http` and `workflow` are async, because only they wait for something.
 
 wasmtime::component::bindgen!({
     inline: "
@@ -13,12 +13,14 @@ wasmtime::component::bindgen!({
             import sprag:handler/state@0.1.4;
             import sprag:handler/sql@0.1.4;
             import sprag:handler/config@0.1.4;
+            import sprag:handler/http@0.1.4;
         }
     ",
     path: "../../wit",
     imports: {
         "sprag:handler/state": async | trappable,
         "sprag:handler/sql": async | trappable,
+        "sprag:handler/http": async | trappable,
         "sprag:handler/workflow": async | trappable,
         default: trappable,
     },

@@ -63,12 +63,13 @@ pub(crate) struct Outside {
 }
 
 impl Outside {
+    /// A run keeps its HTTP state in its WASI context, so either HTTP interface counts.
     pub(crate) fn imports_wasi(&self) -> bool {
-        self.imports.iter().any(|name| name.starts_with("wasi:"))
+        self.imports("http") || self.imports.iter().any(|name| name.starts_with("wasi:"))
     }
 
     pub(crate) fn imports_http(&self) -> bool {
-        self.imports.iter().any(|name| name.starts_with("wasi:http/"))
+        self.imports("http") || self.imports.iter().any(|name| name.starts_with("wasi:http/"))
     }
 
     /// Every handler imports at least `types`, so its imports name the version that it was built against.
@@ -221,8 +222,10 @@ fn check_import(import: &str, name: &HandlerName, config: &HandlerConfig) -> Res
             _,
         ) if !version.starts_with("0.2") => unknown("; it supports WASI 0.2"),
         ("wasi:io" | "wasi:clocks" | "wasi:random" | "wasi:cli" | "wasi:filesystem" | "wasi:sockets", _) => Ok(()),
-        ("wasi:http", "types" | "outgoing-handler") if config.grants_some("http:") => Ok(()),
-        ("wasi:http", "types" | "outgoing-handler") => {
+        ("sprag:handler", "http") | ("wasi:http", "types" | "outgoing-handler") if config.grants_some("http:") => {
+            Ok(())
+        }
+        ("sprag:handler", "http") | ("wasi:http", "types" | "outgoing-handler") => {
             not_granted(format!("{}, where HOST is the server to allow", config.grant_with("http:HOST")))
         }
         _ => unknown(""),
@@ -292,8 +295,11 @@ mod tests {
         let error = checked(&["sprag:handler/sql@0.1.0"], &config).unwrap_err().to_string();
         assert!(error.contains(r#"grant = ["state", "sql:NAME"]"#), "{error}");
 
-        let error = checked(&["wasi:http/outgoing-handler@0.2.0"], &config).unwrap_err().to_string();
-        assert!(error.contains(r#"grant = ["state", "http:HOST"], where"#), "{error}");
+        for import in ["wasi:http/outgoing-handler@0.2.0", "sprag:handler/http@0.1.4"] {
+            let error = checked(&[import], &config).unwrap_err().to_string();
+            assert!(error.contains(r#"grant = ["state", "http:HOST"], where"#), "{error}");
+            assert!(imports(&[import]).imports_http() && imports(&[import]).imports_wasi(), "{import}");
+        }
 
         let error = checked(&["sprag:handler/config@0.1.0"], &config).unwrap_err().to_string();
         assert!(error.contains("[handler.payment] config = "), "{error}");

@@ -1,22 +1,28 @@
-//! Requests that a handler makes over HTTP (`wasi:http`), to the hosts that it is granted.
+//! Requests that a handler makes over HTTP, to the hosts that it is granted.
 //!
 //! A request ends with its run at the latest. Its connection outlives the run only if it has returned to the [`pool`].
 //! Requests bypass the commit: a run that fails or is repeated does not undo them.
 //!
-//! Start reading at [`Calls::send_request`]. [`grant`] says what is allowed.
+//! Both `wasi:http` and the contract's own interface ([`import`]) lead to [`Calls::dispatch`]; start reading there.
+//! [`grant`] says what is allowed.
 
 mod capture;
 mod client;
 mod coding;
 mod connection;
+mod convert;
 mod decompress;
+mod exchanges;
 mod gate;
 mod grant;
+mod import;
 mod length;
 mod linker;
 mod outbound;
+mod pending;
 mod pool;
 mod stub;
+mod upload;
 
 use std::{
     fmt,
@@ -46,8 +52,12 @@ use self::{
     capture::Traffic,
     client::Client,
     connection::Connection,
+    convert::MAX_FIELDS,
+    exchanges::Exchanges,
     grant::Wanted,
+    pending::{Answered, PendingResponse, Worker},
     pool::{Lease, Origin},
+    upload::Upload,
 };
 pub use self::{gate::RequestGate, grant::HttpGrant};
 pub(crate) use self::{linker::add_to_linker, outbound::Outbound};
@@ -60,9 +70,7 @@ use crate::{
     shared::Shared,
 };
 
-/// What the host holds for one resource of a guest's, which may have thousands (A67): the fields of a header, ...
-const MAX_FIELDS: usize = 32 << 10;
-/// ... and a piece of a body on its way out.
+/// What the host holds of one outgoing body of `wasi:http`. A guest may have thousands (A67).
 const PIECE: usize = 16 << 10;
 
 /// Some servers, such as GitHub's API, refuse requests without a user agent.
@@ -95,6 +103,8 @@ struct Run {
     proxy_failure: Arc<OnceLock<String>>,
     gate: Option<Arc<RequestGate>>,
     stub: Option<Arc<dyn Environment>>,
+    exchanges: Exchanges,
+    upload: Upload,
 }
 
 impl Http {
@@ -114,6 +124,8 @@ impl Http {
             proxy_failure: Arc::default(),
             gate: input.request_gate.clone(),
             stub: input.environment.clone().filter(|environment| !environment.uses_network()),
+            exchanges: Exchanges::default(),
+            upload: Upload::new(limits.memory),
         });
         let is_recorded = limits.recording > 0 || input.environment.is_some();
         self.calls.traffic = is_recorded.then(|| Traffic::new(Budget::new(limits, input), limits.http_bytes));
@@ -145,28 +157,17 @@ impl ProxyFailure {
     }
 }
 
-type Answered = Result<(Response<WasiBody>, Worker), Error>;
-/// Keeps a connection going while its answer is read.
-type Worker = Box<dyn Future<Output = Result<(), Error>> + Send>;
-
 impl WasiHttpHooks for Calls {
     fn send_request(
         &mut self,
-        mut request: Request<WasiBody>,
+        request: Request<WasiBody>,
         options: Option<RequestOptions>,
         _: Worker,
-    ) -> Box<dyn Future<Output = Answered> + Send> {
-        let call = self.admit(&mut request);
-        let options = options.unwrap_or_default();
-        let Some(traffic) = self.traffic.as_mut().filter(|_| call.is_ok()) else {
-            return Box::new(async move { call?.carry_out(request, options).await });
-        };
-        let (request, capture) = traffic.request(request);
-        Box::new(async move {
-            let (response, worker) =
-                call?.carry_out(request, options).await.inspect_err(|error| capture.error(error))?;
-            Ok((capture.response(response), worker))
-        })
+    ) -> PendingResponse {
+        match self.dispatch(request, options.unwrap_or_default()) {
+            Ok(pending) => pending,
+            Err(error) => Box::new(async { Err(error) }),
+        }
     }
 
     fn p2_outgoing_body_chunk_size(&mut self) -> usize {
@@ -175,6 +176,18 @@ impl WasiHttpHooks for Calls {
 }
 
 impl Calls {
+    /// Checks and counts a request. Polling the result sends and records it.
+    fn dispatch(&mut self, mut request: Request<WasiBody>, options: RequestOptions) -> Result<PendingResponse, Error> {
+        let call = self.admit(&mut request)?;
+        let Some(traffic) = &mut self.traffic else { return Ok(Box::new(call.carry_out(request, options))) };
+        let (request, capture) = traffic.request(request);
+        Ok(Box::new(async move {
+            let (response, worker) =
+                call.carry_out(request, options).await.inspect_err(|error| capture.error(error))?;
+            Ok((capture.response(response), worker))
+        }))
+    }
+
     fn admit(&mut self, request: &mut Request<WasiBody>) -> Result<Call, Error> {
         let to = place(request.uri()).ok_or(Error::HttpRequestUriInvalid)?;
         // It asks for a way to somewhere else.

@@ -60,7 +60,7 @@ pub(crate) struct RunState {
 pub(crate) struct Wasi {
     pub(crate) ctx: WasiCtx,
     pub(crate) table: ResourceTable,
-    /// Only where the component imports `wasi:http`.
+    /// Only where the component imports `http` or `wasi:http`.
     pub(crate) http: Option<Http>,
 }
 

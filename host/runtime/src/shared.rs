@@ -12,7 +12,7 @@ pub(crate) struct Shared {
     pub(crate) config: HandlerConfig,
     pub(crate) imports_wasi: bool,
     pub(crate) inherits_correlation: bool,
-    /// Set only if the component imports `wasi:http`.
+    /// Set only if the component imports `http` or `wasi:http`.
     pub(crate) http: Option<Outbound>,
     pub(crate) redactor: Redactor,
 }

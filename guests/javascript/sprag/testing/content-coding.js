@@ -2,9 +2,6 @@
 
 import { brotliDecompressSync, gunzipSync, inflateRawSync, inflateSync } from "node:zlib";
 
-/** The request header with which the SDK opts in. Stubs and servers never see it. */
-export const OPT_IN = "sprag-decompress";
-
 /** @type {(body: Uint8Array) => boolean} */
 const hasZlibHeader = ([method, flags]) => (method & 15) === 8 && (method * 256 + flags) % 31 === 0;
 

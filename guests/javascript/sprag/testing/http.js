@@ -1,21 +1,22 @@
-// Fakes of fetch and of the part of wasi:http that the SDK uses. Both call the test's stub.
+// Fakes of fetch and of the part of the host's `http` interface that the SDK uses. Both call the test's stub.
 
 import { toBody, toOptions } from "../arguments.js";
+import { encodeValue } from "../http-fields.js";
 import { toInputJson } from "../json.js";
-import { OPT_IN, decompress } from "./content-coding.js";
+import { decompress } from "./content-coding.js";
 import { FetchClient } from "./fetch.js";
 import { Run } from "./run.js";
 import { Content, hostError } from "./values.js";
 
-const TOKEN = /^[\w!#$%&'*+.^`|~-]+$/;
-const FORBIDDEN_HEADER =
+export const TOKEN = /^[\w!#$%&'*+.^`|~-]+$/;
+export const FORBIDDEN_HEADER =
   /^(host|(proxy-)?connection|keep-alive|proxy-auth(enticate|orization)|transfer-encoding|upgrade|http2-settings)$/i;
 
 /**
  * @param {{ method: string, url: string, headers: Record<string, string> }} head
  * @param {Uint8Array} content
  */
-function send(head, content) {
+export function callStub(head, content) {
   const run = Run.current();
   if (!TOKEN.test(head.method) || head.method === "CONNECT") throw hostError("HTTP-request-method-invalid");
   if (!/^https?:\/\/[^/@]+\//.test(head.url) || /[ \p{Cc}]/u.test(head.url))
@@ -49,7 +50,7 @@ function openExchange({ method, url, headers, body }) {
     async send() {
       try {
         const head = { method, url: url.href, headers: Object.fromEntries(headers) };
-        const response = send(head, body ?? new Uint8Array());
+        const response = callStub(head, body ?? new Uint8Array());
         unread = decompress(method, response, run.limits.httpBytes);
         return { status: response.status, headers: [...response.headers] };
       } catch (error) {
@@ -64,7 +65,7 @@ function openExchange({ method, url, headers, body }) {
       if (typeof content === "string") throw { payload: { tag: "HTTP-response-incomplete" }, detail: content };
       return content?.length ? new Uint8Array(content) : undefined;
     },
-    close: ignore,
+    close() {},
   };
 }
 
@@ -83,84 +84,56 @@ export function fetchClient(run) {
   return client;
 }
 
-const ignore = () => {};
+/** @type {(code: string, detail?: string) => Error} */
+const httpError = (code, detail) => Object.assign(new Error(detail ?? code), { payload: { code, detail } });
 
-/** @param {object} methods */
-const resource = (methods) => ({ ...methods, [Symbol.dispose]: ignore });
+/** @type {(reason: string) => Error} */
+const invalidHeader = (reason) => httpError("HTTP-request-header-invalid", `invalid request: ${reason}`);
 
-class OutgoingRequest {
-  method = "GET";
-  scheme = "";
-  authority = "";
-  path = "";
-  /** @type {Uint8Array[]} */
-  chunks = [];
-
-  /** @param {Record<string, string>} headers */
-  constructor(headers) {
-    this.headers = headers;
-  }
-
-  setMethod = (/** @type {{ val: string }} */ { val }) => (this.method = val);
-  setScheme = (/** @type {{ tag: string }} */ { tag }) => (this.scheme = tag.toLowerCase());
-  setAuthority = (/** @type {string} */ authority) => (this.authority = authority);
-  setPathWithQuery = (/** @type {string} */ path) => (this.path = path);
-  body = () => ({ write: () => resource({ checkWrite: () => 65536n, write: this.chunks.push.bind(this.chunks) }) });
-}
-
-/** @param {[string, Uint8Array][]} fields */
-function fromList(fields) {
+/** @type {(fields: [string, string][], length: number | undefined) => Record<string, string>} */
+function toHeaders(fields, length) {
   const headers = new Map();
-  for (const [name, bytes] of fields) {
-    if (FORBIDDEN_HEADER.test(name)) throw hostError("forbidden");
-    if (!TOKEN.test(name) || bytes.some((byte) => (byte < 32 && byte !== 9) || byte === 127))
-      throw hostError("invalid-syntax");
-    const [key, value] = [name.toLowerCase(), new TextDecoder().decode(bytes)];
-    headers.set(key, headers.has(key) ? `${headers.get(key)}, ${value}` : value);
+  for (const [original, byteString] of fields) {
+    const name = original.toLowerCase();
+    if (!TOKEN.test(original)) throw invalidHeader("a header's name is invalid");
+    if (FORBIDDEN_HEADER.test(name)) throw invalidHeader(`the header ${name} is reserved for the host`);
+    if (/[^\t -~\x80-\xff]/.test(byteString)) throw invalidHeader(`the header ${name} has an invalid value`);
+    const value = Buffer.from(byteString, "latin1").toString();
+    if (name === "content-length" && value !== String(length ?? 0)) {
+      throw invalidHeader("the header content-length differs from the body's length");
+    }
+    headers.set(name, headers.has(name) ? `${headers.get(name)}, ${value}` : value);
   }
+  if (length !== undefined) headers.set("content-length", String(length));
   return Object.fromEntries(headers);
 }
 
-export const types = {
-  Fields: { fromList },
-  OutgoingBody: { finish: ignore },
-  OutgoingRequest,
-  RequestOptions: class {
-    setConnectTimeout = ignore;
-    setFirstByteTimeout = ignore;
-    setBetweenBytesTimeout = ignore;
-  },
-};
+/** @type {Uint8Array[]} */
+const stagedPieces = [];
 
-/** @param {OutgoingRequest} request */
-export function handle({ method, scheme, authority, path, headers, chunks }) {
-  // The SDK writes the body after this call, so the request is complete only when it asks for the response.
-  const get = () => {
-    const { [OPT_IN]: optIn, ...sent } = headers;
-    const response = send({ method, url: `${scheme}://${authority}${path}`, headers: sent }, Buffer.concat(chunks));
-    const body = optIn === "true" ? decompress(method, response, Run.current().limits.httpBytes) : response.body;
-    return { tag: "ok", val: { tag: "ok", val: incomingResponse(response, body) } };
-  };
-  return resource({ subscribe: () => resource({ block: ignore }), get });
+/** @param {Uint8Array} piece */
+export function stageBody(piece) {
+  stagedPieces.push(piece);
 }
 
-/**
- * @param {ReturnType<typeof send>} response
- * @param {Uint8Array | string | undefined} body The content, or the reason why it cannot be read.
- */
-function incomingResponse({ status, headers }, body) {
-  const unread = body ? [body] : [];
-  const blockingRead = () => {
-    if (typeof body === "string") {
-      const payload = { tag: "last-operation-failed", val: resource({ toDebugString: () => body }) };
-      throw Object.assign(new Error(body), { payload });
-    }
-    if (unread.length === 0) throw hostError("closed");
-    return unread.pop();
+/** @param {{ method: string, url: string, headers: [string, string][], body?: Uint8Array, negotiation: string }} request */
+export function send({ method, url, headers, body, negotiation }) {
+  const content = body && Buffer.concat([...stagedPieces.splice(0), body]);
+  const head = {
+    method,
+    url: url.replace(/^\w+:\/\/[^/?]*(?=\?|$)/, "$&/"),
+    headers: toHeaders(headers, content?.length),
   };
-  return resource({
-    status: () => status,
-    headers: () => resource({ entries: () => [...headers].map(([name, value]) => [name, Buffer.from(value)]) }),
-    consume: () => resource({ stream: () => resource({ blockingRead }) }),
-  });
+  let response;
+  try {
+    response = callStub(head, content ?? Buffer.alloc(0));
+  } catch (error) {
+    const code = /** @type {any} */ (error).payload?.tag;
+    throw code === undefined ? error : httpError(code);
+  }
+  const limit = Run.current().limits.httpBytes;
+  const received = negotiation === "decompress" ? decompress(method, response, limit) : response.body;
+  if (typeof received === "string") throw httpError("internal-error", received);
+  const lines = [...response.headers].map(([name, value]) => `${name}: ${encodeValue(value)}\r\n`);
+  return { head: { status: response.status, headers: lines.join("") }, body: new Uint8Array(received ?? []) };
 }

@@ -7,6 +7,7 @@ import { Run } from "./run.js";
 import * as sql from "./sql.js";
 import * as state from "./state.js";
 import { byKeyBytes, toProperties } from "./values.js";
+import * as wasiHttp from "./wasi-http.js";
 import { workflowImport } from "./workflows.js";
 
 /** @type {() => [string, string][]} */
@@ -62,6 +63,7 @@ export const imports = {
     trace,
   },
   "sprag:handler/envelope": { payload: () => undefined, getMetadata },
+  "sprag:handler/http": onlyInSteps("send an HTTP request", { send: http.send, stageBody: http.stageBody }),
   "sprag:handler/log": {
     /** @type {(level: import("./index.js").LogLine["level"], text: string) => unknown} */
     write: (level, text) => Run.active()?.logs.push({ level, text }) ?? console[level](text),
@@ -70,6 +72,6 @@ export const imports = {
   "sprag:handler/sql": onlyInSteps("execute SQL", sql),
   "sprag:handler/state": onlyInSteps("use state", state),
   "sprag:handler/workflow": workflowImport,
-  "wasi:http/outgoing-handler": onlyInSteps("send an HTTP request", { handle: http.handle }),
-  "wasi:http/types": http.types,
+  "wasi:http/outgoing-handler": onlyInSteps("send an HTTP request", { handle: wasiHttp.handle }),
+  "wasi:http/types": wasiHttp.types,
 };

@@ -1,10 +1,12 @@
-"""Sends one request through `wasi:http`, and writes its response as HTTP/1.1."""
+"""Sends one request through the host, and writes its response as HTTP/1.1."""
 
 import errno
+import itertools
+import math
 import socket
 import sys
 from collections.abc import Callable, Generator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from http import HTTPStatus
 from typing import Any, NoReturn
 
@@ -15,8 +17,7 @@ from .errors import CA_FILES, Unsupported
 from .parser import Message
 
 try:
-    from wit_world.imports import outgoing_handler, streams
-    from wit_world.imports import wasi_http_types as types
+    from wit_world.imports import http as host
 except ImportError:
     HAS_HTTP = False
 else:
@@ -24,10 +25,11 @@ else:
 
     HAS_HTTP = True
 
-_PIECE = 64 << 10
 #: These describe the virtual connection. The host writes its own.
 _CONNECTION_HEADERS = {"host", "connection", "keep-alive", "proxy-connection", "transfer-encoding", "expect"}
 _SPELLINGS = {"etag": "ETag", "www-authenticate": "WWW-Authenticate"}
+_PHRASES = {status.value: status.phrase for status in HTTPStatus}
+_ids = itertools.count(1)
 
 
 @dataclass
@@ -40,12 +42,30 @@ class Request:
     verifies: bool
     connect_timeout: float | None
     wrap_connect_error: Callable[[OSError], Exception]
-    #: The status and headers, once they have arrived.
-    response: "http.Answer | None" = None
+    id: int = field(default_factory=_ids.__next__)
+    #: The host's status and headers, once they have arrived.
+    head: Any = None
+    #: A part of the response that `wait` has fetched, and the library has not yet read.
+    part: Any = None
+    #: Whether the host has more parts.
+    is_open: bool = False
 
     @property
     def target(self) -> str:
         return self.message.target
+
+    @property
+    def response(self) -> "http.Answer | None":
+        return http._to_answer(self.authority, self.head, b"") if self.head else None
+
+
+def wait(requests: list[Request], timeout: float | None) -> None:
+    """Waits until one of these open requests has a part. Each must have read its previous part."""
+    by_id = {request.id: request for request in requests}
+    for part in host.wait(list(by_id), None if timeout is None else _to_millis(timeout)):
+        request = by_id[part.id]
+        request.part = part
+        request.is_open = not part.is_last
 
 
 def exchange(request: Request, timeout: float | None, is_blocking: bool) -> Generator[bytes | None, None, bytes]:
@@ -55,98 +75,92 @@ def exchange(request: Request, timeout: float | None, is_blocking: bool) -> Gene
     if not HAS_HTTP:
         text = "HTTP requests need `import wasi:http/outgoing-handler@0.2.0;` in the world in wit/world.wit"
         raise Unsupported(text)
-    with _start(request, timeout) as future, future.subscribe() as pollable:
-        if is_blocking:
-            pollable.block()
-        else:
+    _start(request, timeout)
+    try:
+        if not is_blocking:
             # The first step only sends, because the caller may not be reading yet.
             yield None
-            while not pollable.ready():
-                yield None
-        result = future.get()
-    if isinstance(result.value, Err):
-        _raise(request, result.value.value)
-    with result.value.value as response:
-        with response.headers() as headers:
-            request.response = http.Answer(request.authority, response.status(), headers.entries(), b"")
-        with response.consume() as body, body.stream() as stream:
-            read = stream.blocking_read if is_blocking else stream.read
-            return (yield from _serialize(request, request.response, lambda: _read(request, read)))
+        return (yield from _serialize(request, is_blocking))
+    finally:
+        if request.is_open:
+            request.is_open = False
+            host.cancel(request.id)
 
 
-def _start(request: Request, timeout: float | None) -> Any:
+def _start(request: Request, timeout: float | None) -> None:
     message = request.message
-    fields = [field for field in message.headers if field[0] not in _CONNECTION_HEADERS]
-    is_chunked = bool(message.header("transfer-encoding"))
-    if is_chunked and message.method in ("GET", "HEAD"):
-        # The host takes these methods to have no body unless its length is declared.
-        fields.append(("content-length", b"%d" % len(message.body)))
+    # Any other target would become a part of the URL's host.
+    if not message.target.startswith(("/", "?")):
+        raise _marked(http.HttpFailed("invalid", f"{request.authority}: invalid header, method or URL"))
+    url = f"{'https' if request.is_tls else 'http'}://{request.authority}{message.target}"
+    fields = [(name, value.decode("latin-1")) for name, value in message.headers if name not in _CONNECTION_HEADERS]
+    body = message.body if message.body or message.header("transfer-encoding") else None
+    timeouts = [_to_millis(seconds) if seconds else None for seconds in (request.connect_timeout, timeout)]
     try:
-        outgoing = types.OutgoingRequest(types.Fields.from_list(fields))
-        outgoing.set_method(types.Method_Other(message.method))
-        outgoing.set_scheme(types.Scheme_Https() if request.is_tls else types.Scheme_Http())
-        outgoing.set_authority(request.authority)
-        outgoing.set_path_with_query(message.target)
-    except Err:
-        raise _marked(http.HttpFailed("invalid", f"{request.authority}: invalid header, method or URL")) from None
-    body = outgoing.body() if message.body or is_chunked else None
-    options = types.RequestOptions()
-    options.set_connect_timeout(_to_nanos(request.connect_timeout))
-    options.set_first_byte_timeout(_to_nanos(timeout))
-    options.set_between_bytes_timeout(_to_nanos(timeout))
-    try:
-        future = outgoing_handler.handle(outgoing, options)
+        outgoing = host.Request(message.method, url, fields, http._stage(body), host.Negotiation.RAW, *timeouts)
+        host.start(request.id, outgoing)
     except Err as error:
         _raise(request, error.value)
-    if body is not None:
-        http._write(body, message.body)
-    return future
+    request.is_open = True
 
 
-def _to_nanos(seconds: float | None) -> int | None:
-    return int(min(seconds * 1e9, 2**63)) if seconds else None
+def _to_millis(seconds: float) -> int:
+    return math.ceil(min(seconds * 1000, 2**63))
 
 
-def _read(request: Request, read: Callable[[int], bytes]) -> bytes | None:
-    """Returns None at the end of the body, and no bytes if none are ready."""
-    try:
-        return read(_PIECE)
-    except Err as error:
-        if isinstance(error.value, streams.StreamError_Closed):
-            return None
-        with error.value.value as cause:
-            reason = cause.to_debug_string()
-    if "limits.http_bytes" in reason:
+def _next_part(request: Request, is_blocking: bool) -> Generator[None, None, Any]:
+    while not request.part:
+        wait([request], None if is_blocking else 0)
+        if not request.part:
+            yield None
+    part = request.part
+    request.part = None
+    return part
+
+
+def _serialize(request: Request, is_blocking: bool) -> Generator[bytes | None, None, bytes]:
+    part = yield from _next_part(request, is_blocking)
+    if not part.head:
+        _raise(request, part.error)
+    request.head = part.head
+    status = part.head.status
+    lines = [f"HTTP/1.1 {status} {_PHRASES.get(status, '')}"]
+    length = None
+    for line in part.head.headers.split("\r\n")[:-1]:
+        name, _, value = line.partition(": ")
+        lines.append(f"{_capitalize(name)}: {value}")
+        if name == "content-length" and length is None:
+            length = value
+    has_body = request.message.method != "HEAD" and status not in (204, 304) and length != "0"
+    # Chunks let the library tell a complete body from an interrupted one.
+    is_chunked = has_body and length is None and not request.message.is_http_1_0
+    lines.append("Transfer-Encoding: chunked\r\n\r\n" if is_chunked else "\r\n")
+    data = "\r\n".join(lines).encode("latin-1")
+    if not has_body:
+        return data
+    received = 0
+    while True:
+        received += len(part.body)
+        data += b"%x\r\n%s\r\n" % (len(part.body), part.body) if is_chunked and part.body else part.body
+        if str(received) == length:
+            return data
+        if is_chunked and part.is_last and not part.error:
+            return data + b"0\r\n\r\n"
+        if data:
+            yield data
+        if part.is_last:
+            _raise_at_end(request, part.error)
+        data = b""
+        part = yield from _next_part(request, is_blocking)
+
+
+def _raise_at_end(request: Request, error: Any) -> NoReturn:
+    """Ends a body that neither its length nor a last chunk has ended."""
+    if error and "limits.http_bytes" in (error.detail or ""):
         raise _marked(http.HttpFailed("too-much", f"{request.authority}: the response exceeds limits.http_bytes"))
-    if "timeout" in reason.lower():
+    if error and error.code == "connection-read-timeout":
         raise _marked(TimeoutError("timed out"), transient(f"{request.authority}: ConnectionReadTimeout"))
     raise EOFError
-
-
-def _serialize(
-    request: Request, response: "http.Answer", read: Callable[[], bytes | None]
-) -> Generator[bytes | None, None, bytes]:
-    status, length = response.status, response.header("content-length")
-    phrase = HTTPStatus(status).phrase if status in HTTPStatus._value2member_map_ else ""
-    head = f"HTTP/1.1 {status} {phrase}\r\n".encode()
-    head += b"".join(b"%s: %s\r\n" % (_capitalize(name).encode(), value) for name, value in response.headers)
-    if request.message.method == "HEAD" or status in (204, 304) or length == "0":
-        return head + b"\r\n"
-    # Chunks let the library tell a complete body from an interrupted one.
-    is_chunked = length is None and not request.message.is_http_1_0
-    yield head + (b"Transfer-Encoding: chunked\r\n\r\n" if is_chunked else b"\r\n")
-    received = 0
-    while (piece := read()) is not None:
-        received += len(piece)
-        if str(received) == length:
-            return piece
-        if not piece:
-            yield None
-        else:
-            yield b"%x\r\n%s\r\n" % (len(piece), piece) if is_chunked else piece
-    if not is_chunked:
-        raise EOFError
-    return b"0\r\n\r\n"
 
 
 def _capitalize(name: str) -> str:
@@ -164,38 +178,37 @@ def _marked(error: Exception, failure: Failure | None = None) -> Exception:
     return error
 
 
-def _raise(request: Request, code: object) -> NoReturn:
+def _raise(request: Request, cause: Any) -> NoReturn:
     """Raises the error that a real socket would, or a `Failure` if the host refused the request."""
-    name = type(code).__name__.removeprefix("ErrorCode_")
-    failure: Any = http._failure(request.authority, code)
+    failure: Any = http._failure(request.authority, cause)
     ssl = sys.modules["_ssl"]
     error: OSError
-    match name:
-        case "HttpRequestDenied":
+    match cause.code:
+        case "HTTP-request-denied":
             advice = f'add "{request.grant}" to the handler\'s `grant` in sprag.toml, or set `http` in a unit test'
             raise _marked(http.HttpFailed("denied", f"{request.authority} is not granted: {advice}"))
-        case "ConnectionLimitReached":
+        case "connection-limit-reached":
             raise _marked(failed("http-too-much", f"{request.authority}: the run exceeds limits.http_requests"))
         case _ if failure.error != "failed":
             raise _marked(failure)
-        case "ConnectionReadTimeout":
+        case "connection-read-timeout":
             raise _marked(TimeoutError("timed out"), failure)
-        case "TlsCertificateError" if not request.verifies:
+        case "TLS-certificate-error" if not request.verifies:
             raise Unsupported(f"{request.authority}: certificate verification cannot be turned off; {CA_FILES}")
-        case "TlsCertificateError":
+        case "TLS-certificate-error":
             reason = f"certificate verify failed; if a private CA issued it, {CA_FILES}"
             error = ssl.SSLCertVerificationError(ssl.SSL_ERROR_SSL, f"[SSL: CERTIFICATE_VERIFY_FAILED] {reason}")
             vars(error).update(library="SSL", reason="CERTIFICATE_VERIFY_FAILED", verify_code=1, verify_message=reason)
             failure = transient(f"{request.authority}: {reason}")
-        case "TlsProtocolError":
+        case "TLS-protocol-error":
             error = ssl.SSLError(ssl.SSL_ERROR_SSL, "[SSL] the TLS handshake failed")
-        case "DnsError":
+        case "DNS-error":
             error = socket.gaierror(socket.EAI_NONAME, "Name or service not known")
-        case "ConnectionRefused":
+        case "connection-refused":
             error = ConnectionRefusedError(errno.ECONNREFUSED, "Connection refused")
-        case "ConnectionTimeout":
+        case "connection-timeout":
             error = TimeoutError("timed out")
-        case "DestinationUnavailable":
+        case "destination-unavailable":
             error = OSError(errno.EHOSTUNREACH, "No route to host")
         case _:
             raise EOFError

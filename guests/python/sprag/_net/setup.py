@@ -65,6 +65,8 @@ def install_in_component() -> None:
 
 def preload() -> None:
     """`sprag build` calls this after it has imported the handler."""
+    # `WitWorld` warms up the clients if this module is loaded, which it is only in a build.
+    importlib.import_module(".warm_up", __package__)
     for library, modules in clients.LAZY_IMPORTS.items():
         for module in modules.split() if library in sys.modules else ():
             # A missing module is reported if the library needs it.

@@ -183,7 +183,9 @@ def select(readers: Any, writers: Any, _errors: Any, timeout: float | None = Non
     if not readable and not writable:
         if timeout is None:
             raise not_http("waiting on a socket without a request")
-        time.sleep(timeout)
+        # Even a sleep of zero is a host call that waits for the timer's next tick.
+        if timeout != 0:
+            time.sleep(timeout)
     return readable, writable, []
 
 

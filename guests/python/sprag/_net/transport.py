@@ -4,6 +4,7 @@ import asyncio
 import sys
 from typing import Any
 
+from .exchange import wait
 from .sockets import VirtualSocket
 from .tls import Session
 
@@ -114,3 +115,10 @@ class Transport(asyncio.Transport):
             if not self._loop.is_closed():
                 self._loop.call_soon(self._protocol.connection_lost, error)
             self._socket.close()
+
+
+def wait_for_any(transports: list[Transport], timeout: float | None) -> None:
+    """Waits until one of these transports, which have just been polled, has something to pass on."""
+    requests = [transport._socket.connection.sent[-1] for transport in transports if transport.is_waiting]
+    if requests and all(request.is_open and not request.part for request in requests):
+        wait(requests, timeout)

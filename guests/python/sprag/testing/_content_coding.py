@@ -2,9 +2,6 @@
 
 import zlib
 
-#: The request header with which the SDK opts in. Stubs and servers never see it.
-OPT_IN = "sprag-decompress"
-
 
 def decompress(method: str, status: int, headers: list[tuple[str, bytes]], body: bytes, limit: int) -> bytes | str:
     """Returns the decoded body, or the cause of the failure. Removes the headers that describe the encoded body."""

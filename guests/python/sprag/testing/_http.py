@@ -1,133 +1,131 @@
-"""The fake of the part of `wasi:http` that the SDK uses. It calls the test's stub."""
+"""The fake of the host's `http` interface. It calls the test's stub."""
 
 import re
-from contextlib import nullcontext
-from types import SimpleNamespace
 
-from componentize_py_types import Err, Ok
-from wit_world.imports import streams
-from wit_world.imports import wasi_http_types as types
+from componentize_py_types import Err
+from wit_world.imports import http
 
 from .._arguments import to_body, wrong_type
-from ._content_coding import OPT_IN, decompress
+from ._content_coding import decompress
 from ._run import current, current_for
 from ._values import Request, Response
 
-_TOKEN = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)
-_FORBIDDEN_HEADER = re.compile(
+TOKEN = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)
+FORBIDDEN_HEADER = re.compile(
     "host|(proxy-)?connection|keep-alive|proxy-auth(enticate|orization)|transfer-encoding|upgrade|http2-settings"
 )
 
+_staged_pieces: list[bytes] = []
+#: A stub responds at once, so each started request has one part.
+_unread: dict[int, http.Part] = {}
 
-def _resource(**methods: object) -> object:
-    return nullcontext(SimpleNamespace(**methods))
+
+def stage_body(piece: bytes) -> None:
+    _staged_pieces.append(piece)
 
 
-def to_headers(fields: list[tuple[str, bytes]]) -> dict[str, str]:
+def send(request: http.Request) -> http.Response:
+    part = _exchange(0, request)
+    if part.error:
+        raise Err(part.error)
+    return http.Response(part.head, part.body)
+
+
+def start(id: int, request: http.Request) -> None:
+    _unread[id] = _exchange(id, request)
+
+
+def wait(ids: list[int], _timeout: int | None) -> list[http.Part]:
+    return [_unread.pop(id) for id in ids]
+
+
+def cancel(id: int) -> None:
+    _unread.pop(id, None)
+
+
+def _exchange(id: int, request: http.Request) -> http.Part:
+    body = None if request.body is None else b"".join([*_staged_pieces, request.body])
+    _staged_pieces.clear()
+    current_for("send an HTTP request")
+    url = re.sub(r"^\w+://[^/?]*(?=\?|$)", r"\g<0>/", request.url)
+    sent = Request(body or b"", request.method, url, _to_headers(request.headers, body))
+    try:
+        status, headers, content = call_stub(sent, request.negotiation is http.Negotiation.DECOMPRESS)
+    except Err as error:
+        return http.Part(id, None, b"", True, error.value)
+    head = http.Head(status, "".join(f"{name}: {value.decode('latin-1')}\r\n" for name, value in headers))
+    if isinstance(content, str):
+        return http.Part(id, head, b"", True, http.HttpError("internal-error", content))
+    return http.Part(id, head, content, True, None)
+
+
+def _error(code: str, detail: str | None = None) -> Err:
+    return Err(http.HttpError(code, detail))
+
+
+def _invalid_header(reason: str) -> Err:
+    return _error("HTTP-request-header-invalid", f"invalid request: {reason}")
+
+
+def _to_headers(fields: list[tuple[str, str]], body: bytes | None) -> dict[str, str]:
     headers: dict[str, list[str]] = {}
-    for name, value in fields:
-        if not _TOKEN.fullmatch(name) or re.search(rb"[\x00-\x08\x0a-\x1f\x7f]", value):
-            raise Err(f"header {name!r} is invalid")
-        if _FORBIDDEN_HEADER.fullmatch(name.lower()):
-            raise Err(f"header {name!r} is reserved for the host")
-        headers.setdefault(name.lower(), []).append(value.decode(errors="backslashreplace"))
+    length = str(len(body or b""))
+    for original, value in fields:
+        name = original.lower()
+        if not TOKEN.fullmatch(original):
+            raise _invalid_header("a header's name is invalid")
+        if FORBIDDEN_HEADER.fullmatch(name):
+            raise _invalid_header(f"the header {name} is reserved for the host")
+        if re.search(r"[^\t -~\x80-\xff]", value):
+            raise _invalid_header(f"the header {name} has an invalid value")
+        if name == "content-length" and value != length:
+            raise _invalid_header("the header content-length differs from the body's length")
+        headers.setdefault(name, []).append(value.encode("latin-1").decode(errors="backslashreplace"))
+    if body is not None:
+        headers["content-length"] = [length]
     return {name: ", ".join(values) for name, values in headers.items()}
 
 
-class OutgoingRequest:
-    def __init__(self, headers: dict[str, str]) -> None:
-        self.headers = headers
-        self.content = bytearray()
-
-    def set_method(self, method: types.Method) -> None:
-        self.method = method.value
-
-    def set_scheme(self, scheme: types.Scheme) -> None:
-        self.scheme = "https" if isinstance(scheme, types.Scheme_Https) else "http"
-
-    def set_authority(self, authority: str) -> None:
-        self.authority = authority
-
-    def set_path_with_query(self, path: str) -> None:
-        self.path = path
-
-    def body(self) -> object:
-        return SimpleNamespace(write=lambda: _resource(check_write=lambda: 1 << 20, write=self.content.extend))
-
-    def finish(self) -> Request:
-        return Request(bytes(self.content), self.method, f"{self.scheme}://{self.authority}{self.path}", self.headers)
-
-
-def handle(request: OutgoingRequest, _options: object) -> object:
-    current_for("send an HTTP request")
-
-    # The SDK writes the body after this call, so the request is complete only when it asks for the response.
-    def get() -> Ok:
-        try:
-            return Ok(Ok(_send(request.finish())))
-        except Err as error:
-            return Ok(error)
-
-    return _resource(subscribe=lambda: _resource(block=lambda: None, ready=lambda: True), get=get)
-
-
-def _send(request: Request) -> object:
+def call_stub(request: Request, wants_decoding: bool) -> tuple[int, list[tuple[str, bytes]], bytes | str]:
+    """Returns the status, the headers, and the body or the reason why it cannot be read."""
     run = current()
-    wants_decoding = request.headers.pop(OPT_IN, None) == "true"
-    if not _TOKEN.fullmatch(request.method) or request.method == "CONNECT":
-        raise Err(types.ErrorCode_HttpRequestMethodInvalid())
+    if not TOKEN.fullmatch(request.method) or request.method == "CONNECT":
+        raise _error("HTTP-request-method-invalid")
     if not re.match("https?://[^/@]+/", request.url) or re.search(r"[\x00-\x20\x7f]", request.url):
-        raise Err(types.ErrorCode_HttpRequestUriInvalid())
+        raise _error("HTTP-request-URI-invalid")
     if len(run.requests) >= run.host.limits.http_requests:
-        raise Err(types.ErrorCode_ConnectionLimitReached())
+        raise _error("connection-limit-reached")
     run.requests.append(request)
     with run.calling_stub():
         response = run.host.http(request) if run.host.http else None
         if not isinstance(response, Response | OSError | None):
             raise wrong_type("the http stub's result", "a Response, a ConnectionError or None", response)
     if not isinstance(response, Response):
-        raise Err(_error_code(response))
+        raise _error(_error_code(response))
     with run.calling_stub():
         body = to_body(response.json, response.body) or b""
         headers = [
             (name.lower(), str(value).encode())
             for name, values in response.headers.items()
             for value in (values if isinstance(values, list) else [values])
-            if not _FORBIDDEN_HEADER.fullmatch(name.lower())
+            if not FORBIDDEN_HEADER.fullmatch(name.lower())
         ]
     if response.json is not None and "content-type" not in dict(headers):
         headers.append(("content-type", b"application/json"))
     limit = run.host.limits.http_bytes
     if len(body) > limit:
-        return _incoming_response(response.status, headers, ["its response exceeds limits.http_bytes"])
+        return response.status, headers, "its response exceeds limits.http_bytes"
     with run.calling_stub():
         content = decompress(request.method, response.status, headers, body, limit) if wants_decoding else body
-    return _incoming_response(response.status, headers, [content])
+    return response.status, headers, content
 
 
-def _error_code(error: OSError | None) -> object:
+def _error_code(error: OSError | None) -> str:
     match error:
         case None:
-            return types.ErrorCode_HttpRequestDenied()
+            return "HTTP-request-denied"
         case ConnectionRefusedError():
-            return types.ErrorCode_ConnectionRefused()
+            return "connection-refused"
         case TimeoutError():
-            return types.ErrorCode_ConnectionReadTimeout()
-    return types.ErrorCode_ConnectionTerminated()
-
-
-def _incoming_response(status: int, headers: list[tuple[str, bytes]], unread: list[bytes | str]) -> object:
-    """A text in `unread` is the cause of a failed read."""
-
-    def read(_length: int) -> bytes:
-        if not unread:
-            raise Err(streams.StreamError_Closed())
-        if isinstance(content := unread.pop(), str):
-            raise Err(streams.StreamError_LastOperationFailed(_resource(to_debug_string=lambda: content)))
-        return content
-
-    return _resource(
-        status=lambda: status,
-        headers=lambda: _resource(entries=lambda: headers),
-        consume=lambda: _resource(stream=lambda: _resource(blocking_read=read, read=read)),
-    )
+            return "connection-read-timeout"
+    return "connection-terminated"

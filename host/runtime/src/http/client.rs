@@ -7,7 +7,7 @@ use hyper::{
 use wasmtime_wasi_http::WasiBody;
 
 /// `true` or `false`. It is addressed to the host, so servers, stubs and recordings never see it.
-const OPT_IN: &str = "sprag-decompress";
+pub(super) const OPT_IN: &str = "sprag-decompress";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Client {

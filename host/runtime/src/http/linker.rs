@@ -1,6 +1,6 @@
-//! Connects `wasi:http` to a run's state.
+//! Connects the HTTP interfaces to a run's state.
 
-use wasmtime::component::{Linker, Resource};
+use wasmtime::component::{HasSelf, Linker, Resource};
 use wasmtime_wasi_http::{
     WasiHttpCtxView, WasiHttpView,
     p2::bindings::http::{outgoing_handler::Host as _, types},
@@ -8,24 +8,22 @@ use wasmtime_wasi_http::{
 
 use super::Outbound;
 use crate::{
+    bindings::sprag::handler::http as wit,
     input::{RunInput, http_after_write_warning},
     log::Level,
     run_state::RunState,
 };
 
-/// Links `wasi:http`. Its hooks cannot trap, so `handle` is wrapped to abort speculative runs.
+/// The hooks of `wasi:http` cannot trap, so its `handle` is wrapped.
 pub(crate) fn add_to_linker(linker: &mut Linker<RunState>) -> wasmtime::Result<()> {
     type Arguments = (Resource<types::OutgoingRequest>, Option<Resource<types::RequestOptions>>);
+    wit::add_to_linker::<_, HasSelf<_>>(linker, |state| state)?;
     wasmtime_wasi_http::p2::add_only_http_to_linker_async(linker)?;
     // Must be the version that `wasmtime-wasi-http` links.
     let mut instance = linker.allow_shadowing(true).instance("wasi:http/outgoing-handler@0.2.12")?;
     instance.func_wrap("handle", |mut store, (request, options): Arguments| {
-        store.data().require_step("send an HTTP request")?;
-        store.data_mut().begin_external_call()?;
-        if !only_reads(&store.data_mut().http().table.get(&request)?.method) {
-            store.data().forbid_in_query("send an HTTP request other than GET or HEAD")?;
-        }
-        store.data().warn_if_store_is_held();
+        let only_reads = only_reads(&store.data_mut().http().table.get(&request)?.method);
+        store.data_mut().begin_request(only_reads)?;
         match store.data_mut().http().handle(request, options) {
             Ok(response) => Ok((Ok(response),)),
             Err(error) => Ok((Err(error.downcast()?),)),
@@ -34,6 +32,17 @@ pub(crate) fn add_to_linker(linker: &mut Linker<RunState>) -> wasmtime::Result<(
 }
 
 impl RunState {
+    /// Precedes each request. Traps if the run may not send it, so that the handler cannot catch the error.
+    pub(super) fn begin_request(&mut self, only_reads: bool) -> wasmtime::Result<()> {
+        self.require_step("send an HTTP request")?;
+        self.begin_external_call()?;
+        if !only_reads {
+            self.forbid_in_query("send an HTTP request other than GET or HEAD")?;
+        }
+        self.warn_if_store_is_held();
+        Ok(())
+    }
+
     /// Warns once per event type, until the handler is reloaded.
     fn warn_if_store_is_held(&self) {
         let RunInput { sql: Some(sql), event_type, .. } = &*self.input else { return };

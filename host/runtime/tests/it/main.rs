@@ -6,6 +6,7 @@ mod cache;
 mod capabilities;
 mod ends;
 mod http;
+mod http_import;
 mod http_pool;
 mod http_responses;
 mod isolation;

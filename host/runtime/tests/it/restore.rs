@@ -18,7 +18,7 @@ fn assert_restored(handler: &Handler) {
     }
 }
 
-fn conformance(language: &str, grants: &[String]) -> Arc<Handler> {
+pub(crate) fn conformance(language: &str, grants: &[String]) -> Arc<Handler> {
     let file = format!("{}/../../guests/out/conformance-{language}.wasm", env!("CARGO_MANIFEST_DIR"));
     let config = HandlerConfig { config: Some([].into()), ..http::with(grants, Limits::default()) };
     runtime().load(&std::fs::read(file).unwrap(), untimed(config), |_| {}).unwrap()
@@ -30,7 +30,7 @@ async fn run_steps(handler: &Handler, steps: Value) -> RunOutput {
 }
 
 /// Runs steps of the conformance handler, and returns their results.
-async fn results(handler: &Handler, steps: Value) -> Value {
+pub(crate) async fn results(handler: &Handler, steps: Value) -> Value {
     let output = run_steps(handler, steps).await;
     assert_eq!(output.end, End::Done);
     let Body::Data(report) = &output.unit.outgoing[0].message.body else { panic!("the report has no body") };

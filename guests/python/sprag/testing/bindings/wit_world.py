@@ -118,19 +118,38 @@ _add_variant(_sql, "TypedValue", "Scalar Array")
 _add_variant(_sql, "Value", "Boolean Integer Float Text Bytes Decimal Timestamp Uuid Json", empty="Null")
 _add_variant(_sql, "SqlError", "Refused Failed TooMuch Over")
 
-_add_interface("outgoing_handler", "_http", "handle")
-_add_variant(_add_interface("streams"), "StreamError", "LastOperationFailed", empty="Closed")
 _http = _add_interface(
-    "wasi_http_types", "_http", "OutgoingRequest", Fields="", OutgoingBody="", RequestOptions="", IncomingResponse=""
+    "http",
+    "_http",
+    "send start wait cancel stage_body",
+    Request="method url headers body negotiation connect_timeout read_timeout",
+    Head="status headers",
+    Response="head body",
+    HttpError="code detail",
+    Part="id head body is_last error",
 )
-_http.Fields.from_list = partial(_call, "_http", "to_headers")
-_http.OutgoingBody.finish = lambda body, trailers: None
+Negotiation = Enum("Negotiation", "RAW ACCEPT DECOMPRESS", start=0)
+_http.Negotiation = Negotiation
+
+_add_interface("outgoing_handler", "_wasi_http", "handle")
+_add_variant(_add_interface("streams"), "StreamError", "LastOperationFailed", empty="Closed")
+_wasi_http = _add_interface(
+    "wasi_http_types",
+    "_wasi_http",
+    "OutgoingRequest",
+    Fields="",
+    OutgoingBody="",
+    RequestOptions="",
+    IncomingResponse="",
+)
+_wasi_http.Fields.from_list = partial(_call, "_wasi_http", "to_headers")
+_wasi_http.OutgoingBody.finish = lambda body, trailers: None
 for _phase in ("connect", "first_byte", "between_bytes"):
-    setattr(_http.RequestOptions, f"set_{_phase}_timeout", lambda self, timeout: None)
-_add_variant(_http, "Method", "Other")
-_add_variant(_http, "Scheme", empty="Http Https")
+    setattr(_wasi_http.RequestOptions, f"set_{_phase}_timeout", lambda self, timeout: None)
+_add_variant(_wasi_http, "Method", "Other")
+_add_variant(_wasi_http, "Scheme", empty="Http Https")
 _add_variant(
-    _http,
+    _wasi_http,
     "ErrorCode",
     "HttpRequestHeaderSize HttpRequestBodySize",
     empty="HttpRequestDenied DestinationIpProhibited HttpRequestUriInvalid HttpRequestMethodInvalid "

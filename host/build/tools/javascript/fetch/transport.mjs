@@ -1,184 +1,174 @@
-// Sends requests through wasi:http without blocking timers or other requests. The engine's own `fetch` cannot be used
-// for this, because it discards the host's error codes.
+// Sends requests through the contract's `http` interface without blocking timers or other requests.
+
+import * as wasi from "./wasi-transport.mjs";
 
 /** @import { Exchange, Outgoing } from "./client.mjs" */
 
+/**
+ * @typedef {object} Part What has arrived of a response since its previous part.
+ * @property {number} id
+ * @property {{ status: number, headers: string } | undefined} head
+ * @property {Uint8Array} body
+ * @property {boolean} isLast
+ * @property {{ code: string, detail?: string } | undefined} error
+ */
+
 const { imports } = Reflect.get(globalThis, Symbol.for("sprag.host"));
-const { Fields, OutgoingBody, OutgoingRequest } = imports["wasi:http/types"] ?? {};
-const { handle } = imports["wasi:http/outgoing-handler"] ?? {};
-const { poll } = imports["wasi:io/poll"] ?? {};
-const { subscribeDuration } = imports["wasi:clocks/monotonic-clock"] ?? {};
+const { start, wait, cancel, stageBody } = imports["sprag:handler/http"] ?? {};
 
 /** Whether the handler's world imports HTTP. */
-export const hasHttp = Boolean(handle);
+export const hasHttp = Boolean(start) || wasi.hasHttp;
 
-/** The engine's event loop cannot wait for these pollables, so the two take turns. Timers are at most this late. */
-const TURN_NANOSECONDS = 10_000_000n;
-const READ_BYTES = 65536n;
-const dispose = Symbol.dispose ?? Symbol.for("dispose");
+/** The engine's event loop cannot wait for responses, so the two take turns. Timers are at most this late. */
+const TURN_MILLISECONDS = 10n;
+/** A host call can pass only so much. */
+const PIECE_BYTES = 1 << 20;
 const startTimer = setTimeout;
 const stopTimer = clearTimeout;
 
-/** @type {Set<WasiExchange>} */
-const exchanges = new Set();
+/** @type {Map<number, (part: Part) => void>} The requests whose next part is awaited. */
+const waiters = new Map();
 /** @type {ReturnType<typeof setTimeout> | undefined} */
 let nextTurn;
-
-function scheduleTurn() {
-  nextTurn ??= startTimer(takeTurn, 0);
-}
+let lastId = 0;
 
 function takeTurn() {
   nextTurn = undefined;
-  const waiting = [...exchanges].filter((exchange) => exchange.waiter);
-  if (waiting.length === 0) return;
-  const end = subscribeDuration(TURN_NANOSECONDS);
-  const ready = poll([...waiting.map((exchange) => exchange.waiter?.pollable), end]);
-  end[dispose]();
-  for (const index of ready) waiting[index]?.wake();
-  if (waiting.some((exchange) => exchange.waiter)) scheduleTurn();
+  if (waiters.size === 0) return;
+  /** @type {number[]} */
+  const ids = [];
+  waiters.forEach((_, id) => ids.push(id));
+  /** @type {Part[]} */
+  const parts = wait(Uint32Array.from(ids), TURN_MILLISECONDS);
+  for (let index = 0; index < parts.length; index++) deliver(parts[index]);
+  if (waiters.size > 0) nextTurn ??= startTimer(takeTurn, 0);
 }
 
-/** Frees the requests that an earlier run or a workflow's step left open, without resuming its code. */
+/** @param {Part} part */
+function deliver(part) {
+  const waiter = waiters.get(part.id);
+  waiters.delete(part.id);
+  waiter?.(part);
+}
+
+/** Forgets the requests that an earlier run or a workflow's step left open, without resuming its code. */
 export function abandonExchanges() {
+  if (!start) return wasi.abandonExchanges();
   if (nextTurn !== undefined) stopTimer(nextTurn);
   nextTurn = undefined;
-  for (const exchange of exchanges) {
-    if (exchange.waiter) exchange.waiter.resolve = () => {};
-    exchange.close();
-  }
+  waiters.clear();
 }
 
 /** @type {(tag: string, detail?: string) => object} */
 const failure = (tag, detail) => ({ payload: { tag }, detail });
 
-/** @type {(text: string) => Uint8Array} */
-const toBytes = (text) => Uint8Array.from(text, (character) => character.charCodeAt(0));
+/** A response's status and headers, and its body if all of it arrived with them. */
+class Head {
+  #lines;
+  /** @type {[string, string][] | undefined} */
+  #headers;
 
-/** @type {(bytes: Uint8Array) => string} */
-const fromBytes = (bytes) => Reflect.apply(String.fromCharCode, undefined, bytes);
+  /**
+   * @param {{ status: number, headers: string }} head
+   * @param {Uint8Array | undefined} body
+   */
+  constructor(head, body) {
+    this.status = head.status;
+    this.body = body;
+    this.#lines = head.headers;
+  }
+
+  get headers() {
+    if (this.#headers) return this.#headers;
+    const lines = this.#lines.split("\r\n");
+    this.#headers = [];
+    for (let index = 0; index < lines.length - 1; index++) {
+      const line = lines[index];
+      const colon = line.indexOf(":");
+      this.#headers.push([line.slice(0, colon), line.slice(colon + 2)]);
+    }
+    return this.#headers;
+  }
+}
 
 /** @implements {Exchange} */
-export class WasiExchange {
-  /** @type {{ pollable: any, resolve: () => void } | undefined} */
-  waiter;
-  /** @type {any[]} The host's resources, each after its parent. */
-  #resources = [];
-  /** @type {any} */
-  #stream;
+class ContractExchange {
+  #id = ++lastId;
   #request;
+  /** @type {Part | undefined} The latest part. Reading empties its body. */
+  #part;
+  #isClosed = false;
 
   /** @param {Outgoing} request */
   constructor(request) {
     this.#request = request;
-    exchanges.add(this);
   }
 
-  async send() {
-    const { body } = this.#request;
-    const request = this.#createRequest();
-    const outgoing = body && request.body();
-    const future = this.#hold(handle(request, undefined));
-    if (body) await this.#write(outgoing, body);
-    await this.#ready(future);
-    this.#checkOpen();
-    const { tag, val } = future.get().val;
-    if (tag === "err") throw failure(val.tag);
-    const response = this.#hold(val);
-    /** @type {[string, Uint8Array][]} */
-    const fields = this.#hold(response.headers()).entries();
-    this.#stream = this.#hold(this.#hold(response.consume()).stream());
-    /** @type {[string, string][]} */
-    const headers = fields.map(([name, value]) => [name, fromBytes(value)]);
-    return { status: response.status(), headers };
+  /** @returns {Promise<Head>} */
+  send() {
+    return new Promise((resolve, reject) => {
+      this.#start();
+      this.#await(({ head, body, isLast, error }) => {
+        if (head) resolve(new Head(head, isLast && !error ? body : undefined));
+        else reject(failure(String(error?.code), error?.detail));
+      });
+    });
   }
 
-  async read() {
-    for (;;) {
-      await this.#ready(this.#stream);
-      this.#checkOpen();
-      try {
-        const chunk = this.#stream.blockingRead(READ_BYTES);
-        if (chunk.length > 0) return chunk;
-      } catch (error) {
-        const { tag, val } = /** @type {any} */ (error).payload ?? {};
-        if (tag === "closed") return undefined;
-        if (tag !== "last-operation-failed") throw error;
-        // A stream's error is only a text.
-        const detail = this.#hold(val).toDebugString();
-        throw failure("HTTP-response-incomplete", detail);
-      }
-    }
+  /** @returns {Promise<Uint8Array | undefined>} */
+  read() {
+    return new Promise((resolve, reject) => {
+      const take = () => {
+        const part = this.#part;
+        if (!part || this.#isClosed) {
+          reject(failure("connection-terminated"));
+        } else if (part.body.length > 0) {
+          resolve(part.body);
+          part.body = new Uint8Array();
+        } else if (part.error) {
+          reject(failure("HTTP-response-incomplete", part.error.detail ?? part.error.code));
+        } else if (part.isLast) {
+          resolve(undefined);
+        } else {
+          this.#await(take);
+        }
+      };
+      take();
+    });
   }
 
   close() {
-    exchanges.delete(this);
-    this.wake();
-    while (this.#resources.length > 0) this.#resources.pop()[dispose]();
+    if (this.#isClosed) return;
+    this.#isClosed = true;
+    if (this.#part?.isLast) return;
+    cancel(this.#id);
+    const error = { code: "connection-terminated" };
+    deliver({ id: this.#id, head: undefined, body: new Uint8Array(), isLast: true, error });
   }
 
-  wake() {
-    this.waiter?.pollable[dispose]();
-    this.waiter?.resolve();
-    this.waiter = undefined;
-  }
-
-  #createRequest() {
-    const { method, url, headers, body } = this.#request;
-    // The host removes this header, negotiates a content coding and decodes the response.
-    const fields = [...headers, ["sprag-decompress", "true"]];
-    if (body) fields.push(["content-length", String(body.length)]);
+  #start() {
+    if (this.#isClosed) throw failure("connection-terminated");
+    const { method, url, headers } = this.#request;
+    let { body } = this.#request;
+    const fields = Array.isArray(headers) ? headers : [...headers];
     try {
-      const request = new OutgoingRequest(Fields.fromList(fields.map(([name, value]) => [name, toBytes(value)])));
-      request.setMethod({ tag: "other", val: method });
-      request.setScheme({ tag: url.protocol === "https:" ? "HTTPS" : "HTTP" });
-      request.setAuthority(url.host);
-      request.setPathWithQuery(url.pathname + url.search);
-      return request;
-    } catch {
-      throw failure("HTTP-request-invalid", "the request has an invalid method, URL or header");
-    }
-  }
-
-  /**
-   * @param {any} outgoing
-   * @param {Uint8Array} content
-   */
-  async #write(outgoing, content) {
-    const stream = this.#hold(this.#hold(outgoing).write());
-    try {
-      for (let written = 0; written < content.length;) {
-        const room = Number(stream.checkWrite());
-        if (room > 0) stream.write(content.subarray(written, (written += room)));
-        else await this.#ready(stream);
-        this.#checkOpen();
+      for (; body && body.length > PIECE_BYTES; body = body.subarray(PIECE_BYTES)) {
+        stageBody(body.subarray(0, PIECE_BYTES));
       }
-      this.#resources.pop()[dispose]();
-      OutgoingBody.finish(this.#resources.pop(), undefined);
+      start(this.#id, { method, url: url.href, headers: fields, body, negotiation: "decompress" });
     } catch (error) {
-      // The server has stopped reading. The response, or its error code, says why.
-      if (!(/** @type {any} */ (error).payload)) throw error;
+      const { payload } = /** @type {any} */ (error);
+      throw payload ? failure(payload.code, payload.detail) : error;
     }
   }
 
-  /** @param {any} resource */
-  #hold(resource) {
-    this.#resources.push(resource);
-    return resource;
-  }
-
-  /** An exchange may have been closed during any `await`. */
-  #checkOpen() {
-    if (!exchanges.has(this)) throw failure("connection-terminated");
-  }
-
-  /**
-   * @param {any} source
-   * @returns {Promise<void>}
-   */
-  #ready(source) {
-    this.#checkOpen();
-    scheduleTurn();
-    return new Promise((resolve) => (this.waiter = { pollable: source.subscribe(), resolve }));
+  /** @param {(part: Part) => void} callback */
+  #await(callback) {
+    waiters.set(this.#id, (part) => callback((this.#part = part)));
+    nextTurn ??= startTimer(takeTurn, 0);
   }
 }
+
+/** @type {new (request: Outgoing) => Exchange} */
+export const HostExchange = start ? ContractExchange : wasi.WasiExchange;
+export { HostExchange as WasiExchange };

@@ -1,0 +1,98 @@
+//! The contract's `http` interface. It passes whole values, because an interpreter pays for every call and resource.
+
+use std::{convert::Infallible, time::Duration};
+
+use http_body_util::BodyExt as _;
+use wasmtime_wasi_http::{Error, RequestOptions};
+
+use super::{
+    Calls,
+    convert::{to_error, to_head, to_request},
+    exchanges::Exchanges,
+    pending::PendingResponse,
+};
+use crate::{
+    bindings::sprag::handler::http::{self as wit, HttpError},
+    run_state::RunState,
+};
+
+type Outcome<T> = wasmtime::Result<Result<T, HttpError>>;
+
+impl wit::Host for RunState {
+    async fn send(&mut self, request: wit::Request) -> Outcome<wit::Response> {
+        Ok(match self.dispatch_request(request)? {
+            Ok(pending) => receive(pending).await.map_err(to_error),
+            Err(error) => Err(error),
+        })
+    }
+
+    async fn start(&mut self, id: u32, mut request: wit::Request) -> Outcome<()> {
+        // Several bodies can be waiting to be sent, so each takes its share of the budget.
+        if let Some(body) = request.body.take()
+            && let Err(error) = self.stage_body(body).await?
+        {
+            return Ok(Err(error));
+        }
+        Ok(self.dispatch_request(request)?.map(|pending| {
+            let run = self.calls().run.as_mut().expect("only a run's requests are admitted");
+            run.exchanges.start(id, pending);
+        }))
+    }
+
+    async fn wait(&mut self, ids: Vec<u32>, timeout: Option<u64>) -> wasmtime::Result<Vec<wit::Part>> {
+        Ok(match &mut self.calls().run {
+            Some(run) => run.exchanges.wait(&ids, timeout.map(Duration::from_millis)).await,
+            None => Exchanges::default().wait(&ids, None).await,
+        })
+    }
+
+    async fn cancel(&mut self, id: u32) -> wasmtime::Result<()> {
+        if let Some(run) = &mut self.calls().run {
+            run.exchanges.cancel(id);
+        }
+        Ok(())
+    }
+
+    async fn stage_body(&mut self, piece: Vec<u8>) -> Outcome<()> {
+        // Without a run, the request that follows is refused.
+        let Some(run) = &mut self.calls().run else { return Ok(Ok(())) };
+        Ok(run.upload.stage(&piece, run.until).await.map_err(to_error))
+    }
+}
+
+impl RunState {
+    fn calls(&mut self) -> &mut Calls {
+        let http = self.wasi.as_mut().and_then(|wasi| wasi.http.as_mut());
+        &mut http.expect("a component that imports `http` has this state").calls
+    }
+
+    fn dispatch_request(&mut self, mut request: wit::Request) -> Outcome<PendingResponse> {
+        self.begin_request(matches!(request.method.as_str(), "GET" | "HEAD"))?;
+        let calls = self.calls();
+        let body = calls.run.as_mut().and_then(|run| run.upload.finish(request.body.take()));
+        let timeout = request.read_timeout.map(Duration::from_millis);
+        let options = RequestOptions {
+            connect_timeout: request.connect_timeout.map(Duration::from_millis),
+            first_byte_timeout: timeout,
+            between_bytes_timeout: timeout,
+        };
+        Ok(to_request(request, body).and_then(|request| calls.dispatch(request, options).map_err(to_error)))
+    }
+}
+
+/// Drives the connection in the run's own task, which saves two spawns and their wake-ups.
+async fn receive(pending: PendingResponse) -> Result<wit::Response, Error> {
+    let (response, worker) = Box::into_pin(pending).await?;
+    let (head, body) = response.into_parts();
+    let drive = async {
+        // The connection reports its errors to the body.
+        _ = Box::into_pin(worker).await;
+        std::future::pending::<Infallible>().await
+    };
+    let collected = tokio::select! {
+        biased;
+        collected = body.collect() => collected?,
+        never = drive => match never {},
+    };
+    Ok(wit::Response { head: to_head(&head), body: collected.to_bytes().into() })
+}
