@@ -8,6 +8,7 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { promisify } from "node:util";
 
+import { clean, pending, rejecting } from "./test_async_cases.js";
 import { runCases } from "./test_fetch_cases.js";
 import { listen } from "./test_fetch_server.js";
 
@@ -37,7 +38,7 @@ test("fetch behaves as Node's does, and its errors become results", async (t) =>
   const { directory, sprag, build } = await createProject(t);
   const [a, b, ungranted] = [await listen(t), await listen(t), await listen(t)];
   const grants = JSON.stringify(["state", ...[a, b].map((origin) => `http:${new URL(origin).host}`)]);
-  const settings = `[handler.app]\ngrant = ${grants}\nconfig = {}\nlimits = { time = "60s", http_requests = 100 }`;
+  const settings = `[handler.app]\ngrant = ${grants}\nconfig = {}\nlimits = { time = "60s", http_requests = 200 }`;
   const endpoint = `[[queue]]\nname = "q"\n[[endpoint]]\nname = "e"\nsource = { queue = "q" }\nhandlers = ["app"]`;
   writeFileSync(join(directory, "sprag.toml"), `${endpoint}\ninbox = { mode = "transaction" }\n${settings}`);
   copyFileSync(new URL("test_fetch_cases.js", import.meta.url), join(directory, "cases.js"));
@@ -58,6 +59,44 @@ test("fetch behaves as Node's does, and its errors become results", async (t) =>
   assert.match(await invoke("Timeout", `${a}/silent`), /transient.*timed out/);
   const denied = await invoke("Get", `${a}/redirect?status=302&location=${ungranted}`);
   assert.match(denied, new RegExp(`http-denied.*add "http:${new URL(ungranted).host}"`));
+});
+
+test("unhandled rejections fail a run as they fail Node.js, and pending work gets a warning", async (t) => {
+  const { directory, sprag, build } = await createProject(t);
+  const origin = await listen(t);
+  const settings = `[handler.app]\ngrant = ["state", "http:${new URL(origin).host}"]\nconfig = {}`;
+  const endpoint = `[[queue]]\nname = "q"\n[[endpoint]]\nname = "e"\nsource = { queue = "q" }\nhandlers = ["app"]`;
+  writeFileSync(join(directory, "sprag.toml"), `${endpoint}\ninbox = { mode = "transaction" }\n${settings}`);
+  const cases = new URL("test_async_cases.js", import.meta.url);
+  copyFileSync(cases, join(directory, "cases.js"));
+  const built = await build(
+    `import { clean, pending, rejecting } from "./cases.js"; const cases = { ...clean, ...pending, ...rejecting };`,
+    `"*": (message) => cases[message.eventType](message.text())`,
+  );
+  assert.equal(built.code, undefined, built.stderr);
+  const invoke = async (type) =>
+    (await sprag("invoke", "app", "--allow-http", "--type", type, "--body", `${origin}/silent`)).stdout;
+  const failsInNode = (group, name) =>
+    promisify(execFile)(process.execPath, [
+      "--input-type=module",
+      "-e",
+      `(await import("${cases}")).${group}.${name}()`,
+    ]).then(
+      () => false,
+      () => true,
+    );
+
+  for (const name of Object.keys(rejecting)) {
+    assert.equal(await failsInNode("rejecting", name), true, name);
+    assert.match(await invoke(name), /exception: (Error: lost|SyntaxError)/, name);
+  }
+  for (const name of Object.keys(clean)) {
+    assert.equal(await failsInNode("clean", name), false, name);
+    assert.match(await invoke(name), /^result +completed/, name);
+  }
+  for (const name of Object.keys(pending)) {
+    assert.match(await invoke(name), /is an await missing[^]*result +completed/, name);
+  }
 });
 
 test("top-level calls that cannot work are named with their lines", async (t) => {

@@ -5,6 +5,19 @@ const echo = async (url, init) => (await fetch(url, init)).json();
 const to = (status, location) => `/redirect?${new URLSearchParams({ status, location })}`;
 const head = ({ status, statusText, ok, url, redirected, type }) => ({ status, statusText, ok, url, redirected, type });
 const post = { method: "POST", body: "größe", headers: { Authorization: "a", Cookie: "c", "X-Key": "é" } };
+/** The engine words its errors differently. */
+const attempt = async (run) => {
+  try {
+    return await run();
+  } catch (error) {
+    return error.name;
+  }
+};
+const drain = async (stream) => {
+  let size = 0;
+  for await (const chunk of stream) size += chunk.length;
+  return size;
+};
 
 const cases = {
   defaults: (a) => echo(`${a}/echo?q=ü#fragment`, { headers: { Connection: "keep-alive" } }),
@@ -49,6 +62,93 @@ const cases = {
     const form = await (await fetch(`${a}/mirror`, { method: "POST", body })).formData();
     return [form.get("name"), form.get("file").name, form.get("file").type, await form.get("file").text()];
   },
+  headerForms: (a) =>
+    Promise.all(
+      [
+        { "X-Key": "a b", Accept: "text/csv", "Content-Type": "a/b" },
+        { "X-Key": "a", "x-key": "b" },
+        { "X-Key": " a\t" },
+        { "X-Key": "" },
+        { "X-Key": 7 },
+        { "X-Key": "a\nb" },
+        { "X-Key": "€" },
+        { "X Key": "a" },
+        { "\u212a": "a" },
+        [["X-Key", "a"]],
+        new Headers({ "X-Key": "a" }),
+      ].map((headers) => attempt(() => echo(`${a}/echo`, { method: "POST", headers, body: "b" }))),
+    ),
+  bodyForms: (a) =>
+    Promise.all(
+      ["", "\ud800", null, 7, Uint8Array.of(97, 98, 99).subarray(1), Uint8Array.of(97).buffer].map((body) =>
+        echo(`${a}/echo`, { method: "PUT", body }),
+      ),
+    ),
+  invalidOptions: (a) =>
+    Promise.all([
+      ...[{ body: "b" }, { method: "HEAD", body: "" }, { method: "a b" }, { redirect: "x" }, { signal: {} }].map(
+        (init) => attempt(() => fetch(`${a}/echo`, init)),
+      ),
+      ...["/echo", a.replace("//", "//user@")].map((url) => attempt(() => fetch(url))),
+    ]),
+  inheritedOptions: (a) => echo(`${a}/echo`, Object.create({ method: "PUT" })),
+  changedBody(a) {
+    const body = Uint8Array.of(97);
+    const echoed = echo(`${a}/echo`, { method: "POST", body });
+    body[0] = 98;
+    return echoed;
+  },
+  async identity(a) {
+    const response = await fetch(`${a}/headers`);
+    return [
+      response instanceof Response,
+      Object.getPrototypeOf(response) === Response.prototype,
+      Object.prototype.toString.call(response),
+      response.headers instanceof Headers && response.headers === response.headers,
+      [...response.headers.keys()].filter((name) => /^(x|set)-/.test(name)),
+      response.body instanceof ReadableStream && response.body === response.body,
+      await Response.prototype.text.call(response),
+    ];
+  },
+  async usedBody(a) {
+    const response = await fetch(`${a}/echo`);
+    const before = response.bodyUsed;
+    const reading = response.json();
+    const during = response.bodyUsed;
+    await reading;
+    const again = [() => response.text(), () => response.blob(), () => response.clone(), () => response.json()];
+    return [before, during, await Promise.all(again.map(attempt)), response.body.locked, response.bodyUsed];
+  },
+  async lockedBody(a) {
+    const response = await fetch(`${a}/bytes`);
+    response.body.getReader();
+    return [await attempt(() => response.text()), response.bodyUsed];
+  },
+  async readers(a) {
+    const get = () => fetch(`${a}/bytes`);
+    const buffer = await (await get()).arrayBuffer();
+    const invalid = await get();
+    const touched = await get();
+    const wrapped = await get();
+    return [
+      [buffer instanceof ArrayBuffer, ...new Uint8Array(buffer)],
+      [await (await get()).text(), await (await get()).text()],
+      [await attempt(() => invalid.json()), invalid.bodyUsed],
+      [touched.body.locked, await touched.text(), touched.bodyUsed],
+      await new Response(wrapped.body, wrapped).text(),
+      (await (await fetch(`${a}/mirror`, { method: "PUT", body: new Blob(["a"], { type: "a/b" }) })).blob()).type,
+    ];
+  },
+  async largeText(a) {
+    const body = "ü".repeat(300_000);
+    return (await (await fetch(`${a}/mirror`, { method: "PUT", body })).text()) === body;
+  },
+  abortedAtOnce(a) {
+    const controller = new AbortController();
+    const response = fetch(`${a}/echo`, { signal: controller.signal });
+    controller.abort(new RangeError());
+    return response;
+  },
   dataUrl: async () => (await fetch("data:text/plain;base64,w7w=")).text(),
   aborted: (a) => fetch(`${a}/echo`, { signal: AbortSignal.abort() }),
   async abortedBeforeReading(a) {
@@ -76,6 +176,17 @@ const networkCases = {
   concurrent: (a) => Promise.all([echo(`${a}/pair`), echo(`${a}/pair`)]),
   reset: (a) => fetch(`${a}/reset`),
   truncated: async (a) => (await fetch(`${a}/truncated`)).text(),
+  // A failure that the code handles must leave no unhandled rejection inside the engine's streams.
+  truncatedStreams: (a) =>
+    Promise.all(
+      [
+        (response) => drain(response.body),
+        (response) => drain(response.body.pipeThrough(new TransformStream())),
+        (response) => response.body.pipeTo(new WritableStream()),
+        (response) => response.clone().text(),
+        (response) => response.blob(),
+      ].map((read) => attempt(async () => read(await fetch(`${a}/truncated`)))),
+    ),
 };
 
 /** Returns each case's result or error. */

@@ -21,7 +21,7 @@ export function optional(convert, name, value) {
 
 /** @type {(name: string, value: unknown) => string} */
 export function toText(name, value) {
-  const text = toDisplay(name, value);
+  const text = typeof value === "string" ? value : toDisplay(name, value);
   // UTF-8 cannot hold half of a character, so it would become U+FFFD.
   if (!text.isWellFormed()) throw new TypeError(`${name} contains an unpaired surrogate`);
   return text;
@@ -93,8 +93,13 @@ export function toEntries(name, value) {
  */
 export function toOptions(name, value, keys) {
   if (typeof value !== "object" || value === null || value instanceof Date) throw wrongType(name, "an object", value);
-  const unknown = Object.keys(value).find((key) => !keys.includes(key));
-  if (unknown !== undefined) throw new TypeError(`unknown key ${unknown} in ${name}; expected ${keys.join(", ")}`);
+  // In a handler's engine, a callback or an iterator costs several times as much as this loop.
+  const names = Object.keys(value);
+  for (let index = 0; index < names.length; index++) {
+    if (!keys.includes(names[index])) {
+      throw new TypeError(`unknown key ${names[index]} in ${name}; expected ${keys.join(", ")}`);
+    }
+  }
   return value;
 }
 

@@ -56,9 +56,6 @@ export function handler(functions) {
       enterSession(raw.sessionId);
       const message = new Message(raw, envelope.payload());
       const run = Object.hasOwn(functions, message.eventType) ? functions[message.eventType] : functions['*'];
-      const fail = (error) => {
-        throw failureOf(error);
-      };
       try {
         if (run instanceof WorkflowDefinition) return run.execute(message).catch(fail);
         if (signals.has(message.eventType)) {
@@ -67,12 +64,26 @@ export function handler(functions) {
         if (run === undefined) throw failed('no-handler', `this handler does not claim ${message.eventType}`);
         const value = runtime.run(() => run(message));
         // An `async` one ends when its promise does.
-        return typeof value?.then === 'function' ? value.then(successOf).catch(fail) : successOf(value);
+        return typeof value?.then === 'function' ? value.then(succeed, fail) : successOf(value);
       } catch (error) {
         return fail(error);
       }
     },
   };
+}
+
+/** @type {(error: unknown) => never} */
+function fail(error) {
+  throw failureOf(error);
+}
+
+/** @param {unknown} value */
+function succeed(value) {
+  try {
+    return successOf(value);
+  } catch (error) {
+    return fail(error);
+  }
 }
 
 // The types that workflows receive, except those that also start one.
@@ -308,7 +319,7 @@ const CONTENT_KEYS = ['eventType', 'json', 'body', 'properties', 'correlationId'
 
 // The bindings ignore the members that a `content` record lacks.
 function outgoingContent(content) {
-  return outgoingMessage({ ...check.toOptions('content', content, CONTENT_KEYS), entity: '' });
+  return convertMessage(check.toOptions('content', content, CONTENT_KEYS), '', false);
 }
 
 const OPTIONAL_TEXTS = ['messageId', 'sessionId', 'correlationId', 'contentType'];
@@ -319,20 +330,33 @@ function outgoingMessage(message) {
   // `{ ...received, entity }` forwards a message, and `json` then replaces its body.
   const isForwarded = message?.bodyKind !== undefined;
   const keys = isForwarded ? [...OUTGOING_KEYS, ...RECEIVED_KEYS] : OUTGOING_KEYS;
-  const { entity, eventType, json, body, properties = {} } = check.toOptions('message', message, keys);
-  const pairs = Array.isArray(properties) ? properties.map((item) => [item?.name, item?.value]) : properties;
+  return convertMessage(check.toOptions('message', message, keys), check.toText('entity', message.entity), isForwarded);
+}
+
+/** @type {(message: Record<string, any>, entity: string, isForwarded: boolean) => object} */
+function convertMessage(message, entity, isForwarded) {
+  const { eventType, json, body, properties } = message;
   const checked = {
-    entity: check.toText('entity', entity),
+    entity,
     eventType: check.toText('eventType', eventType),
-    properties: check.toEntries('properties', pairs).map(([name, value]) => {
-      const label = `properties.${name}`;
-      return { name, value: check.toTagged(label, propertyValue(label, value), ['unsigned']) };
-    }),
+    properties: properties === undefined ? [] : convertProperties(properties),
     body: check.toBody(json, isForwarded && json !== undefined ? undefined : body) ?? new Uint8Array(),
+    messageId: check.optional(check.toText, 'messageId', message.messageId),
+    sessionId: check.optional(check.toText, 'sessionId', message.sessionId),
+    correlationId: check.optional(check.toText, 'correlationId', message.correlationId),
+    contentType: check.optional(check.toText, 'contentType', message.contentType),
   };
-  for (const key of OPTIONAL_TEXTS) checked[key] = check.optional(check.toText, key, message[key]);
   if (json !== undefined) checked.contentType ??= 'application/json';
   return checked;
+}
+
+/** @type {(properties: any) => object[]} */
+function convertProperties(properties) {
+  const pairs = Array.isArray(properties) ? properties.map((item) => [item?.name, item?.value]) : properties;
+  return check.toEntries('properties', pairs).map(([name, value]) => {
+    const label = `properties.${name}`;
+    return { name, value: check.toTagged(label, propertyValue(label, value), ['unsigned']) };
+  });
 }
 
 function propertyValue(name, value) {
@@ -404,9 +428,13 @@ export function answered(what, call) {
 // `sprag build` runs this against a fake host, so that messages start with the common code paths initialised.
 const warmUp = handler({
   '*'(message) {
-    publish({ entity: 'a', eventType: 'b', json: message.json() });
+    publish({ entity: 'a', eventType: 'b', json: message.json(), properties: { c: 'd', e: 1 } });
+    reply({ eventType: 'f', json: parseJson('12') });
     log.info(`${message.property('c') ?? message.text()}`);
     lastPublishedId = undefined;
   },
 });
 runtime.warmUps?.push((raw) => warmUp.handle(Object.assign(raw, { body: check.toBody({ a: [1, 'b'] }) })));
+// The same for an `async` function.
+const asyncWarmUp = handler({ '*': async () => void (await undefined) });
+runtime.warmUps?.push(asyncWarmUp.handle);

@@ -2,6 +2,10 @@
 
 import { parse, stringify } from "./exact-json.js";
 
+const STRICT = { fatal: true };
+const DIGITS = /^\d+$/;
+const utf8Decoder = new TextDecoder("utf-8", STRICT);
+
 // Consumers rely on getting a handler's own large BigInts as strings, and -0 as 0. But a value that arrived as a JSON
 // number must leave as one. Primitives cannot be marked, so the run remembers those that it has read. A Set stores -0
 // as 0, which nothing else adds.
@@ -22,19 +26,25 @@ export function forgetReadNumbers() {
  * @type {(json: string | Uint8Array) => any}
  */
 export function parseJson(json) {
-  if (typeof json === "string") return parse(json, remember);
+  if (typeof json === "string") return parseText(json);
   // JSON starts with an ASCII character, so a zero among the first two bytes gives UTF-16 away.
-  let encoding = "utf-8";
-  if (json[1] === 0 || (json[0] === 0xff && json[1] === 0xfe)) encoding = "utf-16le";
-  else if (json[0] === 0 || (json[0] === 0xfe && json[1] === 0xff)) encoding = "utf-16be";
-  return parse(new TextDecoder(encoding, { fatal: true }).decode(json), remember);
+  let decoder = utf8Decoder;
+  if (json[1] === 0 || (json[0] === 0xff && json[1] === 0xfe)) decoder = new TextDecoder("utf-16le", STRICT);
+  else if (json[0] === 0 || (json[0] === 0xfe && json[1] === 0xff)) decoder = new TextDecoder("utf-16be", STRICT);
+  return parseText(decoder.decode(json));
+}
+
+/** A counter is the most common state, and a double holds it exactly. @type {(text: string) => any} */
+function parseText(text) {
+  return text.length < 16 && DIGITS.test(text) ? JSON.parse(text) : parse(text, remember);
 }
 
 /** @type {(name: string, value: unknown) => string} */
 export const toJson = (name, value) => stringify(name, value, wasRead);
 
 /** For values that the handler reads back. @type {(name: string, value: unknown) => string} */
-export const toStateJson = (name, value) => stringify(name, value, wasRead, true);
+export const toStateJson = (name, value) =>
+  Number.isSafeInteger(value) && value !== 0 ? String(value) : stringify(name, value, wasRead, true);
 
 /** For a test's own values, which stand for what a producer sent. @type {(name: string, value: unknown) => string} */
 export const toInputJson = (name, value) => stringify(name, value, () => true);

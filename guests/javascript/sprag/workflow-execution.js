@@ -139,7 +139,7 @@ export class Execution {
   }
 
   /**
-   * An exception in a timer's callback would stop the engine.
+   * An exception in the scheduler's callback would not reach the host.
    * @type {(callback: () => void) => () => void}
    */
   #guard(callback) {
@@ -152,8 +152,10 @@ export class Execution {
     };
   }
 
+  #guardedReport = this.#guard(() => this.#report());
+
   #reportWhenIdle() {
-    scheduler.whenIdle(this.#guard(() => this.#report()));
+    scheduler.whenIdle(this.#guardedReport);
   }
 
   #report() {

@@ -3,8 +3,8 @@
 // A promise cannot be cancelled, but the host must stop waiting for the losers of a race. So an operation counts its
 // subscribers, and `Promise.race` and `Promise.any` unsubscribe from it when they are decided.
 //
-// The engine captures a stack whenever it creates or settles a promise, which is most of a replay's cost. Awaiting a
-// pending operation therefore creates only the promise that `then` must return.
+// Each promise job adds to the cost of a replay, so awaiting a pending operation creates only the promise that `then`
+// must return.
 
 /**
  * @typedef {{ tag: string, val?: any }} Variant
@@ -22,13 +22,16 @@
  * @property {boolean} [isCall] A call continues when it is abandoned, and its outcome is still delivered.
  */
 
+// The build counts each `new Promise` to warn a plain handler of pending work. A workflow can skip that.
+const UncountedPromise = Promise;
+
 /** It is not a real promise, so its failure is not an unhandled rejection while the function waits for another. */
 export class Operation {
   /** Whether the function has ever waited for it. */
   isObserved = false;
   #owner;
-  /** @type {Set<Subscriber>} */
-  #subscribers = new Set();
+  /** @type {Subscriber[]} */
+  #subscribers = [];
   #isAbandoned = false;
   /** @type {((subscriber: Subscriber) => void) | undefined} Passes on the result, once there is one. */
   #notify;
@@ -50,7 +53,7 @@ export class Operation {
     if (this.#notify) {
       return new Promise((resolve, reject) => this.subscribe({ resolve, reject })).then(onFulfilled, onRejected);
     }
-    return new Promise((resolve, reject) => {
+    return new UncountedPromise((resolve, reject) => {
       /** @type {(callback: unknown, otherwise: (value: any) => void) => (value: unknown) => void} */
       const react = (callback, otherwise) => (value) => {
         if (typeof callback !== "function") return otherwise(value);
@@ -88,14 +91,17 @@ export class Operation {
       return;
     }
     this.isObserved = true;
-    this.#subscribers.add(subscriber);
+    this.#subscribers.push(subscriber);
     if (this.#isAbandoned) this.#owner.reopen(this);
     this.#isAbandoned = false;
   }
 
   /** @param {Subscriber} subscriber */
   unsubscribe(subscriber) {
-    if (!this.#subscribers.delete(subscriber) || this.#subscribers.size > 0) return;
+    const index = this.#subscribers.indexOf(subscriber);
+    if (index < 0) return;
+    this.#subscribers.splice(index, 1);
+    if (this.#subscribers.length > 0) return;
     this.#isAbandoned = true;
     this.#owner.abandon(this);
   }
@@ -106,8 +112,9 @@ export class Operation {
    */
   settle(notify) {
     this.#notify = notify;
-    for (const subscriber of this.#subscribers) notify(subscriber);
-    this.#subscribers.clear();
+    const subscribers = this.#subscribers;
+    this.#subscribers = [];
+    for (let index = 0; index < subscribers.length; index++) notify(subscribers[index]);
   }
 }
 

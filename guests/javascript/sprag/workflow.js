@@ -4,7 +4,7 @@
 import * as host from "sprag:handler/workflow@0.1.4";
 
 import * as check from "./arguments.js";
-import { Message, WorkflowDefinition, failed } from "./index.js";
+import { Message, WorkflowDefinition, failed, handler } from "./index.js";
 import { parseJson, toStateJson } from "./json.js";
 import { Cancelled, Execution, Restart, toDocument } from "./workflow-execution.js";
 
@@ -81,8 +81,9 @@ class WorkflowContext {
   }
 
   /** @type {(name: string, code: (key: string) => unknown, options?: object) => Promise<unknown>} */
-  step(name, code, options = {}) {
-    const { giveUpAfter, cancellable = true } = check.toOptions("options", options, ["giveUpAfter", "cancellable"]);
+  step(name, code, options) {
+    const { giveUpAfter, cancellable = true } =
+      options === undefined ? {} : check.toOptions("options", options, ["giveUpAfter", "cancellable"]);
     const val = {
       name: toName("name", name),
       giveUpAfter: check.optional(check.toDuration, "giveUpAfter", giveUpAfter),
@@ -174,7 +175,8 @@ function countdown(delay) {
 /** @type {(document: Document | undefined) => any} */
 function fromDocument(document) {
   if (document === undefined || document.body.length === 0) return undefined;
-  const isJson = document.contentType === undefined || JSON_CONTENT_TYPE.test(document.contentType);
+  const { contentType = "application/json" } = document;
+  const isJson = contentType === "application/json" || JSON_CONTENT_TYPE.test(contentType);
   return isJson ? parseJson(document.body) : document.body;
 }
 
@@ -188,3 +190,7 @@ function decodeSignal({ tag, val }) {
   // @ts-expect-error: the constructor is not public.
   return tag === "received" ? new Message(val.message, val.payload) : undefined;
 }
+
+// `sprag build` runs this against a fake host, which asks for the step and then returns its result.
+const warmUp = handler({ "": workflow(async (w) => ({ a: await w.step("b", () => ({ c: 1 })) })) });
+Reflect.get(globalThis, Symbol.for("sprag.runtime"))?.warmUps?.push(warmUp.handle);

@@ -1,11 +1,23 @@
 // Adjusts the bindings that componentize-js generates for an engine that has no JIT and starts each message from a
 // snapshot.
 
+import { LAYOUT, openEngineState } from "./engine-state.mjs";
 import { installGuards } from "./top-level/guards.mjs";
-import { warmUp } from "./warm-up.mjs";
+import { warmUpScript } from "./warm-up.mjs";
 
 /** Starts each line that the guards print. */
 export const REPORT_MARKER = "sprag-top-level ";
+
+const UPDATE_VIEWS = "if ($memory.buffer !== heapBuffer) updateViews();";
+const VIEWS = `
+  let heapBuffer;
+  let heap;
+  function updateViews() {
+    heapBuffer = $memory.buffer;
+    heap = new Uint8Array(heapBuffer);
+    dv = new DataView(heapBuffer);
+  }
+`;
 
 /** @type {[RegExp, string][]} */
 const REPLACEMENTS = [
@@ -13,19 +25,22 @@ const REPLACEMENTS = [
   [/^\s*_debugLog\('[^']*'(, \{[^}]*\})?\);$/gm, ""],
   // The original checks for memory growth on every field access. Only a new address can lie outside the current view.
   [/dataView\(\$memory\)/g, "dv"],
-  [/(= \$(realloc|import_[\w$]+)\(.*;|^async function export_.*\{)$/gm, "$& dataView($$memory);"],
+  [/(= \$(realloc|import_[\w$]+)\(.*;|^async function export_.*\{)$/gm, `$& ${UPDATE_VIEWS.replace("$", "$$$$")}`],
+  [/new Uint8Array\(\$memory\.buffer\.slice\((.*)\)\);$/gm, "heap.slice($1);"],
   // The original measures the string one character at a time.
   [
     /^ {2}\/\/ Compute the exact allocation size[^]*?^\}/m,
     `const bytes = TEXT_ENCODER_UTF8.encode(s), len = bytes.length, ptr = realloc(0, 0, 1, len);
-     new Uint8Array(memory.buffer, ptr, len).set(bytes);
+     ${UPDATE_VIEWS}
+     heap.set(bytes, ptr);
      return { ptr, len }; }`,
   ],
-  // The engine captures a stack whenever it creates or settles a promise, so a synchronous handler gets none.
+  // A synchronous handler needs no promise.
   [
     /^async (function export_handle[^]*?)let ret;\s*try \{\s*const \w+ = await handle\((\{[^}]*\})\);[^]*?getErrorPayload.*\s*\}/m,
     "$1 return callHandler($2, arg1); }\nfunction storeResult(ret, arg1) {",
   ],
+  [/^function export_handle.*\{/m, "$& if (arg0 === 0) return runWarmUps();"],
 ];
 
 /** @type {[RegExp, string][]} These apply to worlds with resources, such as those of HTTP. */
@@ -44,6 +59,7 @@ const RESOURCE_REPLACEMENTS = [
 /** The engine expects a promise from every export. */
 const CALL_HANDLER = `
   const FINISHED = Promise.resolve();
+  const toPromise = contentGlobal.Promise.resolve.bind(contentGlobal.Promise);
   function callHandler(message, address) {
     const succeed = (val) => storeResult(val?.tag === "ok" || val?.tag === "err" ? val : { tag: "ok", val }, address);
     const fail = (error) => storeResult({ tag: "err", val: getErrorPayload(error) }, address);
@@ -53,7 +69,7 @@ const CALL_HANDLER = `
     } catch (error) {
       return Promise.reject(error).catch(fail);
     }
-    if (typeof result?.then === "function") return Promise.resolve(result).then(succeed, fail);
+    if (typeof result?.then === "function") return toPromise(result).then(succeed, fail);
     succeed(result);
     return FINISHED;
   }
@@ -67,6 +83,10 @@ const HOST = `
     host.imports[name.split("@")[0]] = members;
     defineBuiltinModule(name, members);
   }
+`;
+
+const ENGINE = `
+  host.engine = (${openEngineState})(contentGlobal, $memory, ${JSON.stringify(LAYOUT)});
 `;
 
 /** @type {(name: string) => string} */
@@ -101,5 +121,13 @@ export function tuneBindings(bindings) {
   }
   const imports = [...new Set(bindings.match(/\$import_[\w$]+/g))];
   const destructors = new Set(bindings.match(/\$resource_import\$[\w$]+/g));
-  return HOST + CALL_HANDLER + bindings + warmUp([...imports, ...destructors]) + refuseImports(imports);
+  return (
+    HOST +
+    VIEWS +
+    CALL_HANDLER +
+    bindings +
+    ENGINE +
+    warmUpScript([...imports, ...destructors]) +
+    refuseImports(imports)
+  );
 }

@@ -12,6 +12,7 @@ import fetchExtension from "./fetch/extension.mjs";
 import { intl } from "./intl/extension.mjs";
 import { node } from "./node/extension.mjs";
 import { rejectSecondSdk, sdkPlugin } from "./one-sdk.mjs";
+import { promisePlugin } from "./promise-plugin.mjs";
 import { RESOLUTION, SDK_DIRECTORY, resolutionPlugin } from "./resolution.mjs";
 
 const TOOLS = dirname(fileURLToPath(import.meta.url));
@@ -33,6 +34,7 @@ const MISSING_SDK_EXPORT = new RegExp(String.raw`^No matching export in "(.*/)?$
 const EXTENSIONS = [
   // Polyfills are evaluated in this order. The scheduler needs the engine's own timers, which `node` may replace.
   { polyfills: (code) => (code.includes('"sprag:handler/workflow@') ? ["./workflow-scheduler.mjs"] : []) },
+  { plugins: [promisePlugin] },
   intl,
   node,
   fetchExtension,
@@ -83,14 +85,22 @@ async function buildWithPrelude({ entryPoints: [entry], ...base }) {
     ...base,
     ...RESOLUTION,
     plugins: [...base.plugins, ...EXTENSIONS.flatMap((extension) => extension.plugins ?? []), resolutionPlugin],
-    banner: { js: `var Promise = globalThis.Promise, SPRAG_UTIL_SOURCE = ${JSON.stringify(util)};` },
+  };
+  /** @type {(hasNativeAsync: boolean) => Promise<any>} */
+  const buildAs = (hasNativeAsync) => {
+    const constants = `SPRAG_HAS_NATIVE_ASYNC = ${hasNativeAsync}, SPRAG_UTIL_SOURCE = ${JSON.stringify(util)}`;
+    const banner = { js: `var Promise = globalThis.Promise, ${constants};` };
+    return buildWithPolyfills(entry, { ...options, banner, supported: { "async-await": hasNativeAsync } });
   };
   try {
-    return await buildWithPolyfills(entry, { ...options, supported: { "async-await": false } });
+    // A compiled async function creates its promise with `new Promise`, so it counts as pending work.
+    return await buildAs(false);
   } catch (error) {
     if (!String(error).includes("Top-level await")) throw error;
-    console.error("warning: with top-level await, a failure in an async function that nobody awaits goes unnoticed");
-    return buildWithPolyfills(entry, options);
+    console.error(
+      "warning: with top-level await, an async function that nobody awaits may be cut off without a warning",
+    );
+    return buildAs(true);
   }
 }
 

@@ -1,8 +1,13 @@
 // Runs inside the component before the handler's code, and brings the engine's behaviour closer to Node's.
 
-/* global SPRAG_UTIL_SOURCE, spragSourceLines */
+/* global SPRAG_HAS_NATIVE_ASYNC, SPRAG_UTIL_SOURCE, spragSourceLines */
 
-import { failOnUnhandledRejection, hasPendingPromises } from "./rejections.mjs";
+import { engine } from "./event-loop.mjs";
+import { failOnUnhandledRejection } from "./rejections.mjs";
+
+// These captures are most of a promise's cost. Only the stack traces of native async functions use them.
+// @ts-expect-error: the driver defines this constant.
+if (!SPRAG_HAS_NATIVE_ASYNC) engine.disableAsyncStacks();
 
 /**
  * Node's own formatter. It is evaluated from source because it inspects native async functions, which bundling removes.
@@ -28,7 +33,7 @@ function loadUtil() {
 
 const util = loadUtil();
 
-/** @type {((message: object) => void)[]} */
+/** @type {((message: object) => unknown)[]} */
 const warmUps = [];
 
 // The SDK and the bindings look for these.
@@ -37,11 +42,6 @@ Reflect.set(globalThis, Symbol.for("sprag.runtime"), {
   util,
   run: failOnUnhandledRejection,
   warmUps,
-  /** @param {object} message */
-  runWarmUp(message) {
-    // With a pending promise a run is asynchronous, and would finish during the first real message.
-    if (!hasPendingPromises()) for (const warmUp of warmUps) warmUp(message);
-  },
 });
 
 for (const level of /** @type {const} */ (["log", "debug", "info", "warn", "error"])) {

@@ -1,90 +1,120 @@
-// Fails a run in which a promise was rejected and nobody handled it. The engine has no hook for this, so the bundle
-// gets a Promise class of its own, and the driver compiles async functions into code that uses that class.
+// Fails a run in which a promise was rejected and nobody handled it, and warns of promises that it left pending.
+//
+// The engine tracks rejections. To count pending promises, promise-plugin.mjs sends each `new Promise` through this
+// module, including those of compiled async functions. A promise from `then` only waits for one of those.
 
-const NativePromise = globalThis.Promise;
+import { engine, hasTasks, queueTask } from "./event-loop.mjs";
 
-/** @type {Map<Promise<unknown>, unknown>} */
-const unhandled = new Map();
+const { hasJobs, rejectedPromises } = engine;
+// The plugin does not count the promises of this alias.
+const NativePromise = Promise;
+const toPromise = Promise.resolve.bind(Promise);
+const { then } = Promise.prototype;
 let pending = 0;
-let isObserving = false;
 
-/** @extends {NativePromise<any>} */
-class TrackedPromise extends NativePromise {
-  #isHandled = false;
-
-  /** @param {ConstructorParameters<PromiseConstructor>[0]} executor */
-  constructor(executor) {
-    super(executor);
-    isObserving = true;
+/** @type {(executor: ConstructorParameters<PromiseConstructor>[0]) => Promise<unknown>} */
+function createCountedPromise(executor) {
+  if (typeof executor !== "function") return new NativePromise(executor);
+  return new NativePromise((resolve, reject) => {
+    let count = 1;
     pending++;
-    super.then(
-      () => pending--,
-      (error) => {
-        pending--;
-        if (!this.#isHandled) unhandled.set(this, error);
-      },
-    );
-    isObserving = false;
-  }
-
-  /**
-   * Observing a promise creates another one, which must not run the constructor of a package's subclass.
-   * @returns {PromiseConstructor}
-   */
-  static get [Symbol.species]() {
-    return /** @type {any} */ (isObserving ? NativePromise : this);
-  }
-
-  /** @type {Promise<any>["then"]} */
-  then(onFulfilled, onRejected) {
-    this.#isHandled = true;
-    unhandled.delete(this);
-    return super.then(onFulfilled, onRejected);
-  }
-
-  /** @param {any} value */
-  static [Symbol.hasInstance](value) {
-    return Object.prototype.isPrototypeOf.call((this === TrackedPromise ? NativePromise : this).prototype, value);
-  }
+    /** @param {unknown} value */
+    const fulfil = (value) => {
+      pending -= count;
+      count = 0;
+      resolve(value);
+    };
+    /** @param {unknown} error */
+    const fail = (error) => {
+      pending -= count;
+      count = 0;
+      reject(error);
+    };
+    try {
+      executor(fulfil, fail);
+    } catch (error) {
+      fail(error);
+    }
+  });
 }
 
-Object.defineProperty(TrackedPromise, "name", { value: "Promise" });
-// The driver declares this variable at the top of the bundle.
-// eslint-disable-next-line no-global-assign
-Promise = /** @type {any} */ (TrackedPromise);
+Object.defineProperty(globalThis, "spragNewPromise", { value: createCountedPromise });
+
+const { withResolvers } = Promise;
+Promise.withResolvers = function () {
+  if (this !== NativePromise) return withResolvers.call(this);
+  const result = /** @type {any} */ ({ promise: undefined });
+  result.promise = createCountedPromise((resolve, reject) => Object.assign(result, { resolve, reject }));
+  return result;
+};
 
 /** @type {(() => void)[]} Functions that clear what the previous run of a reused instance has left. */
 export const beforeEachRun = [];
 
-/** @type {() => boolean} */
-export const hasPendingPromises = () => pending > 0;
+/** @type {unknown[]} */
+const NO_ERRORS = [];
+
+/** @type {WeakMap<Promise<unknown>, Set<unknown>>} */
+const duplicates = new WeakMap();
 
 /**
- * Returns the errors of the rejected promises that have no handler, and forgets them.
- * @type {() => unknown[]}
+ * Ignores the promises that are already rejected with this error, because the caller reports it through a new one.
+ * @type {(error: unknown) => void}
  */
-export function takeUnhandledRejections() {
-  if (unhandled.size === 0) return [];
-  const errors = [...unhandled.values()];
-  unhandled.clear();
-  return errors;
+export function ignoreRejectionsWith(error) {
+  for (const promise of rejectedPromises) duplicates.set(promise, (duplicates.get(promise) ?? new Set()).add(error));
 }
 
 /**
+ * Passes on the errors of the rejected promises that have no handler, and forgets them. Call it when no job is queued.
+ * @type {(callback: (errors: unknown[]) => void) => void}
+ */
+export function takeUnhandledRejections(callback) {
+  if (rejectedPromises.size === 0) return callback(NO_ERRORS);
+  /** @type {unknown[]} */
+  const errors = [];
+  for (const promise of [...rejectedPromises]) {
+    // Only a handler can read the error. Adding it must not run the constructor of a package's subclass.
+    const isShadowed = Reflect.defineProperty(promise, "constructor", { value: undefined, configurable: true });
+    then.call(promise, undefined, (error) => {
+      if (!duplicates.get(promise)?.has(error)) errors.push(error);
+    });
+    if (isShadowed) Reflect.deleteProperty(promise, "constructor");
+  }
+  queueMicrotask(() => callback(errors));
+}
+
+export function forgetUnhandledRejections() {
+  if (rejectedPromises.size > 0) rejectedPromises.clear();
+}
+
+const isQuiet = () => !hasJobs() && rejectedPromises.size === 0;
+
+/**
  * Calls `run`, and lets the promise callbacks that it queued finish before its result counts.
- * @type {(run: () => unknown) => unknown}
+ * @type {(run: () => any) => unknown}
  */
 export function failOnUnhandledRejection(run) {
   for (let index = 0; index < beforeEachRun.length; index++) beforeEachRun[index]();
-  unhandled.clear();
+  forgetUnhandledRejections();
   const before = pending;
   const result = run();
-  if (pending === 0) return result;
-  return NativePromise.resolve(result).then((value) =>
-    new NativePromise((resolve) => setTimeout(resolve, 0)).then(() => {
-      if (unhandled.size > 0) throw unhandled.values().next().value;
-      if (pending > before) console.warn("the handler returned while promises were pending; is an await missing?");
-      return value;
-    }),
+  if (typeof result?.then !== "function" && pending <= before && isQuiet()) return result;
+  return toPromise(result).then((value) =>
+    pending <= before && isQuiet() && !hasTasks() ? value : checkAfterJobs(value, before),
   );
+}
+
+/** @type {(value: unknown, pendingBefore: number) => Promise<unknown>} */
+function checkAfterJobs(value, pendingBefore) {
+  return new NativePromise((resolve, reject) => {
+    /** @param {unknown[]} errors */
+    const finish = (errors) => {
+      if (errors.length > 0) return reject(errors[0]);
+      if (pending > pendingBefore)
+        console.warn("the handler returned while promises were pending; is an await missing?");
+      resolve(value);
+    };
+    queueTask(() => takeUnhandledRejections(finish));
+  });
 }

@@ -1,5 +1,11 @@
 // The engine creates built-ins, object shapes and regular expressions on first use, which every message would repeat.
-// This script runs the SDK's warm-up functions against fake imports before the snapshot. It never calls the handler.
+// The build therefore runs the SDK's warm-up functions against fake imports. It never calls the handler.
+//
+// Wizer does not run the promise jobs that are queued after the top-level code, so Node.js continues from its snapshot.
+
+import { LAYOUT } from "./engine-state.mjs";
+
+const WASM_PAGE = 65536;
 
 /**
  * Returns the fake for an import, by its name in the bindings. Runs in the engine, so it can use only its arguments.
@@ -16,43 +22,143 @@ function createFakes(memory, realloc) {
   const words = (...values) => store(new Uint8Array(Uint32Array.from(values).buffer));
   /** @type {(value: string) => number[]} */
   const text = (value) => [store([...value].map((character) => character.charCodeAt(0))), value.length];
+  const json = () => text('{"a":1}');
   let reads = 0;
+  let requestId = 0;
+  let instructions = 0;
+  // A workflow of one step: `run-step`, `resume` with its result, and `stop`.
+  const workflow = [
+    () => words(1, 0, 0, ...text("key")),
+    () => words(0, 0, 0, 0, 0, 0, 1, 1, ...text("application/json"), ...json()),
+    () => words(2),
+  ];
+  const instruct = () => workflow[instructions++ % workflow.length]();
   // In the canonical ABI, zeros are an empty message, and a successful result with an empty value.
-  /** @type {Record<string, () => number>} */
+  /** @type {Record<string, (...values: number[]) => number>} */
   const responses = {
+    next: instruct,
+    endStep: instruct,
+    start: (id) => ((requestId = id), words()),
+    // One part, with the head and the whole body.
+    wait: () => words(words(requestId, 1, 200, ...text("content-type: application/json\r\n"), ...json(), 1), 1),
     outputStream$method$checkWrite: () => words(0, 0, 65536),
     futureIncomingResponse$method$get: () => words(1),
     incomingResponse$method$status: () => 200,
     fields$method$entries: () => words(words(...text("content-type"), ...text("application/json; charset=utf-8")), 1),
     // The body, and then the error `closed`.
-    inputStream$method$blockingRead: () => (reads++ % 2 ? words(1, 1) : words(0, ...text('{"a":1}'))),
+    inputStream$method$blockingRead: () => (reads++ % 2 ? words(1, 1) : words(0, ...json())),
   };
   // The setters of a request return their result directly, not its address.
   const fallback = (/** @type {string} */ name) => (name.includes("$method$set") ? () => 0 : () => words());
   return (name) => responses[name.slice(name.indexOf("$", 1) + 1)] ?? fallback(name);
 }
 
-/** @type {(imports: string[]) => string} */
-export const warmUp = (imports) => `
-  {
+/**
+ * The part that runs in the engine, as an addition to the bindings.
+ * @type {(imports: string[]) => string}
+ */
+export const warmUpScript = (imports) => `
+  async function runWarmUps() {
     const fake = (${createFakes})($memory, $realloc);
     const zeros = fake("");
-    const bind = bindExports;
-    bindExports = (name) => {
-      bind(name);
-      // Free heap space spares most messages from growing the memory, which makes their restore slower.
-      $dealloc($realloc(0, 0, 8, 3 << 20));
-      const real = [handle, ${imports}];
-      ${imports.map((name) => `${name} = fake("${name}");`).join(" ")}
+    // Free heap space spares most messages from growing the memory, which makes their restore slower.
+    $dealloc($realloc(0, 0, 8, 3 << 20));
+    const real = [handle, ${imports}];
+    ${imports.map((name) => `${name} = fake("${name}");`).join(" ")}
+    const warmUps = contentGlobal[Symbol.for("sprag.runtime")]?.warmUps ?? [];
+    const fail = (error) => contentGlobal.console.error(String(error?.val?.text ?? error));
+    const done = () => ({ tag: "done" });
+    for (const warmUp of [done, ...warmUps, ...warmUps]) {
       handle = (message) => {
         try {
-          contentGlobal[Symbol.for("sprag.runtime")]?.runWarmUp(message);
+          const result = warmUp(message);
+          return typeof result?.then === "function" ? result.then(done, fail) : done();
         } catch (error) {
-          contentGlobal.console.log("warning: cannot warm up the SDK, so each message will be slower: " + error);
+          fail(error);
         }
-        return { tag: "done" };
       };
-      for (let round = 0; round < 2; round++) export_handle(zeros(), zeros());
-      [handle, ${imports}] = real;
-    };
+      await export_handle(zeros(), zeros());
+    }
+    [handle, ${imports}] = real;
   }`;
+
+/**
+ * The engine may read the clock, for its garbage collector. Output is a warm-up function's error.
+ * @type {(memory: () => WebAssembly.Memory) => WebAssembly.Imports}
+ */
+function createImports(memory) {
+  /** @type {Record<string, (...values: any[]) => number>} */
+  const available = {
+    clock_time_get(_clock, _precision, address) {
+      new DataView(memory().buffer).setBigUint64(address, 1n, true);
+      return 0;
+    },
+    fd_write(_descriptor, vectors, count) {
+      const { buffer } = memory();
+      const ranges = new Uint32Array(buffer, vectors, count * 2);
+      const parts = Array.from({ length: count }, (_, index) =>
+        Buffer.from(buffer, ranges[index * 2], ranges[index * 2 + 1]),
+      );
+      throw new Error(Buffer.concat(parts).toString().trim());
+    },
+  };
+  /** @type {(name: string) => Function} */
+  const find = (name) =>
+    available[name] ??
+    (() => {
+      throw new Error(`it called the import ${name}`);
+    });
+  return new Proxy({}, { get: () => new Proxy({}, { get: (_, name) => find(String(name)) }) });
+}
+
+/** @type {(value: number) => number[]} As LEB128, padded so that it is valid both signed and unsigned. */
+const encodeInteger = (value) => [0, 7, 14, 21, 28].map((shift) => ((value >>> shift) & 127) | (shift < 28 ? 128 : 0));
+
+/**
+ * A module with only this memory, which is all that the build takes from a snapshot.
+ * @type {(memory: ArrayBuffer) => Buffer}
+ */
+function encodeSnapshot(memory) {
+  const BLOCK = 256;
+  const zeros = Buffer.alloc(BLOCK);
+  const bytes = Buffer.from(memory);
+  /** @type {(offset: number) => boolean} */
+  const hasData = (offset) => offset < bytes.length && zeros.compare(bytes, offset, offset + BLOCK) !== 0;
+  const segments = [];
+  for (let start = 0; start < bytes.length; start += BLOCK) {
+    if (!hasData(start)) continue;
+    let end = start + BLOCK;
+    // Runtimes limit the number of segments, so one spans a short gap.
+    while (hasData(end) || hasData(end + BLOCK) || hasData(end + 2 * BLOCK)) end += BLOCK;
+    const header = Uint8Array.of(0, 0x41, ...encodeInteger(start), 0x0b, ...encodeInteger(end - start));
+    segments.push(Buffer.concat([header, bytes.subarray(start, end)]));
+    start = end;
+  }
+  /** @type {(id: number, items: Uint8Array[]) => Buffer} */
+  const section = (id, items) => {
+    const content = Buffer.concat([Uint8Array.from(encodeInteger(items.length)), ...items]);
+    return Buffer.concat([Uint8Array.of(id, ...encodeInteger(content.length)), content]);
+  };
+  const limits = Uint8Array.of(0, ...encodeInteger(bytes.length / WASM_PAGE));
+  return Buffer.concat([Buffer.from("\0asm\x01\0\0\0", "latin1"), section(5, [limits]), section(11, segments)]);
+}
+
+/**
+ * Returns the snapshot after the warm-up.
+ * @type {(snapshot: Uint8Array<ArrayBuffer>) => Uint8Array}
+ */
+export function warmUp(snapshot) {
+  const imports = createImports(() => engine.memory);
+  const engine = /** @type {any} */ (new WebAssembly.Instance(new WebAssembly.Module(snapshot), imports).exports);
+  // The first call seeds random numbers and sets the time origin, which is left to the first message.
+  new Uint8Array(engine.memory.buffer)[LAYOUT.isFirstCall] = 0;
+  try {
+    // Without a message, this export runs the warm-up functions.
+    engine.cabi_post_handle(engine.handle(0));
+  } catch (error) {
+    console.error(`warning: cannot warm up the SDK, so each message will be slower: ${error}`);
+    return snapshot;
+  }
+  new Uint8Array(engine.memory.buffer)[LAYOUT.isFirstCall] = 1;
+  return encodeSnapshot(engine.memory.buffer);
+}

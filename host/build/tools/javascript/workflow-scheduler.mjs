@@ -1,55 +1,66 @@
 // Gives the SDK's workflows control over the engine's event loop. Only a bundle with workflows includes it.
 //
-// The engine runs a timer only when no promise job is queued, so a timer without a delay detects an idle function
-// exactly. Counting the bundle's promises would miss the jobs of the engine's own, such as those of `crypto.subtle`,
-// and would need several promise jobs per outcome, each of which costs about as much as the timer.
 // Timer ids are consecutive, which reveals the timers that other code has started.
 
-import { beforeEachRun, takeUnhandledRejections } from "./rejections.mjs";
+import { engine, queueTask } from "./event-loop.mjs";
+import { beforeEachRun, forgetUnhandledRejections, takeUnhandledRejections } from "./rejections.mjs";
 
+const { hasTimers } = engine;
 const startTimer = /** @type {(callback: () => void, delay: number) => number} */ (setTimeout);
 const stopTimer = clearTimeout;
 
-/** @type {(() => void) | undefined} */
-let onIdle;
-/** The id of the latest timer of `checkIdle`. */
-let idleTimer = 0;
-let isChecking = false;
+/** No timer up to this id belongs to a running step. */
+let lastTimer = 0;
+/** @type {unknown[]} The errors of unhandled rejections, as they were when the current callback started. */
+let rejections = [];
 
-function checkIdle() {
-  const previous = idleTimer;
-  // This timer also serves the callback's next `whenIdle`, so each outcome costs only one.
-  idleTimer = startTimer(checkIdle, 0);
-  if (idleTimer !== previous + 1) return;
-  const callback = onIdle;
-  onIdle = undefined;
-  callback?.();
-  if (onIdle) return;
-  stopTimer(idleTimer);
-  isChecking = false;
+/** @type {(callback: () => void) => void} */
+function callWithRejections(callback) {
+  takeUnhandledRejections((errors) => {
+    rejections = errors;
+    callback();
+  });
+}
+
+/**
+ * Waits until a timer without a delay has run and no other was started meanwhile.
+ * @type {(callback: () => void) => void}
+ */
+function afterTimers(callback) {
+  const check = () => {
+    const previous = lastTimer;
+    lastTimer = startTimer(check, 0);
+    if (lastTimer !== previous + 1) return;
+    stopTimer(lastTimer);
+    callWithRejections(callback);
+  };
+  lastTimer = startTimer(check, 0);
 }
 
 // The SDK's workflow-execution.js documents these functions.
 Reflect.get(globalThis, Symbol.for("sprag.runtime")).scheduler = {
-  takeUnhandledRejections,
+  takeUnhandledRejections() {
+    const errors = rejections;
+    rejections = [];
+    forgetUnhandledRejections();
+    return errors;
+  },
 
   /** @param {() => void} callback */
   whenIdle(callback) {
-    onIdle = callback;
-    if (!isChecking) idleTimer = startTimer(checkIdle, 0);
-    isChecking = true;
+    queueTask(() => (hasTimers() ? afterTimers(callback) : callWithRejections(callback)));
   },
 
   /** @param {() => void} callback */
   afterJobs(callback) {
-    startTimer(callback, 0);
+    queueTask(() => callWithRejections(callback));
   },
 
   clearStep() {
-    for (const clear of beforeEachRun) clear();
+    for (let index = 0; index < beforeEachRun.length; index++) beforeEachRun[index]();
+    if (!hasTimers()) return;
     const last = startTimer(() => {}, 0);
-    for (let id = idleTimer + 1; id <= last; id++) stopTimer(id);
-    // A try can follow another without an idle check between them.
-    idleTimer = last;
+    for (let id = lastTimer + 1; id <= last; id++) stopTimer(id);
+    lastTimer = last;
   },
 };

@@ -1,13 +1,17 @@
-// `fetch` as Node.js implements it, over a transport that sends single requests. Components use it with wasi:http, and
+// `fetch` as Node.js implements it, over a transport that sends single requests. Components use it with the host, and
 // the SDK's test host, which has a copy of this file, with the test's stub. It therefore imports nothing.
 
 /**
- * @typedef {{ method: string, url: URL, headers: Headers, body?: Uint8Array }} Outgoing
- * @typedef {{ status: number, headers: [string, string][] }} Head
+ * @typedef {[name: string, value: string][]} Fields
+ * @typedef {{ method: string, url: URL, headers: Fields, body?: Uint8Array }} Outgoing Names are in lower case.
+ * @typedef {{ outgoing: Outgoing, signal?: AbortSignal, redirectMode: string }} Call
+ * @typedef {{ status: number, headers: Fields, body?: Uint8Array }} Head With the body, if all of it has arrived.
+ * @typedef {{ head: Head, url: string, redirected: boolean, body?: IncomingBody }} Incoming
  *
  * @typedef {object} Exchange One request. A failure has the wasi:http error code in `payload.tag`.
  * @property {() => Promise<Head>} send
- * @property {() => Promise<Uint8Array | undefined>} read The next part of the decoded body; undefined at its end.
+ * @property {() => Promise<Uint8Array | undefined>} read The next part of the decoded body, even if the head has it all.
+ *   Undefined at its end.
  * @property {() => void} close
  *
  * @typedef {{ kind?: string, text: string }} HttpFailure Transient if it has no kind.
@@ -23,6 +27,14 @@ const CREDENTIAL_HEADERS = ["authorization", "proxy-authorization", "cookie"];
 /** The host sets these itself, and refuses a request that has one. */
 const CONNECTION_HEADER =
   /^(host|(proxy-)?connection|keep-alive|proxy-auth\w+|te|transfer-encoding|upgrade|http2-settings|content-length)$/;
+/** The Request constructor passes these on unchanged. */
+const SIMPLE_METHODS = ["GET", "POST", "PUT", "PATCH", "DELETE", "HEAD", "OPTIONS"];
+const SIMPLE_OPTIONS = ["method", "headers", "body", "signal", "redirect"];
+const REDIRECT_MODES = ["follow", "manual", "error"];
+const SIMPLE_NAME = /^[\w-]+$/;
+/** Printable ASCII that needs no trimming. */
+const SIMPLE_VALUE = /^[!-~](?:[ -~]*[!-~])?$/;
+const encoder = new TextEncoder();
 
 /**
  * Node's code for each wasi:http error code that has one. Libraries use it to decide on a retry.
@@ -57,6 +69,9 @@ const REASON_PHRASES = {
   501: "Not Implemented", 502: "Bad Gateway", 503: "Service Unavailable", 504: "Gateway Timeout",
   505: "HTTP Version Not Supported", 507: "Insufficient Storage", 511: "Network Authentication Required",
 };
+
+/** @type {(status: number) => string} */
+export const reasonPhrase = (status) => REASON_PHRASES[status] ?? "";
 
 /**
  * The result that `sprag.http` gives for the same error. Texts are stored, so they name the host but not the path.
@@ -111,8 +126,12 @@ async function createRequest(input, init) {
   return new Request(input, { ...init, body: new Blob(chunks) });
 }
 
-/** @type {(request: Request) => Promise<Outgoing>} */
-async function toOutgoing(request) {
+/** @type {(input: RequestInfo | URL, init?: RequestInit) => Promise<Call>} */
+async function prepareCall(input, init) {
+  const option = UNSUPPORTED_OPTIONS.find((name) => Object(init)[name]);
+  if (option) throw new TypeError(`fetch has no ${option} option in a handler; remove it`);
+  const request = await createRequest(input, init);
+  request.signal.throwIfAborted();
   const url = new URL(request.url);
   if (url.username || url.password) throw new TypeError("fetch does not accept a URL that includes credentials");
   const headers = new Headers([...request.headers].filter(([name]) => !CONNECTION_HEADER.test(name)));
@@ -122,7 +141,86 @@ async function toOutgoing(request) {
   const supported = codings.filter((coding) => !/^\s*zstd\b/i.test(coding));
   if (supported.length < codings.length) headers.set("accept-encoding", supported.join(",").trim() || "identity");
   const body = request.body ? new Uint8Array(await request.arrayBuffer()) : undefined;
-  return { method: request.method, url, headers, body };
+  const outgoing = { method: request.method, url, headers: [...headers], body };
+  return { outgoing, signal: request.signal, redirectMode: request.redirect };
+}
+
+/** @type {(value: unknown) => boolean} */
+const isPlainObject = (value) =>
+  typeof value === "object" && value !== null && Object.getPrototypeOf(value) === Object.prototype;
+
+/**
+ * Inserts a field in the order of Headers. Returns false, and changes nothing, if the name is there already.
+ * @type {(fields: Fields, name: string, value: string) => boolean}
+ */
+function insertField(fields, name, value) {
+  let index = fields.length;
+  while (index > 0 && fields[index - 1][0] > name) index--;
+  if (index > 0 && fields[index - 1][0] === name) return false;
+  for (let last = fields.length; last > index; last--) fields[last] = fields[last - 1];
+  fields[index] = [name, value];
+  return true;
+}
+
+/**
+ * Undefined unless the headers are a plain object in which nothing has to be converted, combined, removed or refused.
+ * @type {(headers: any) => Fields | undefined}
+ */
+function toSimpleFields(headers) {
+  if (!isPlainObject(headers)) return undefined;
+  /** @type {Fields} */
+  const fields = [];
+  const keys = Object.keys(headers);
+  if (keys.length !== Reflect.ownKeys(headers).length) return undefined;
+  for (let index = 0; index < keys.length; index++) {
+    const name = keys[index].toLowerCase();
+    const value = headers[keys[index]];
+    if (typeof value !== "string" || !SIMPLE_NAME.test(keys[index]) || !SIMPLE_VALUE.test(value)) return undefined;
+    if (name === "accept-encoding" || CONNECTION_HEADER.test(name)) return undefined;
+    if (!insertField(fields, name, value)) return undefined;
+  }
+  return fields;
+}
+
+/** @type {(input: unknown) => URL | undefined} */
+function toSimpleUrl(input) {
+  if (typeof input !== "string" && !(input instanceof URL)) return undefined;
+  try {
+    const text = String(input);
+    const url = new URL(text);
+    return text.includes("@") && (url.username || url.password) ? undefined : url;
+  } catch {
+    return undefined;
+  }
+}
+
+/**
+ * Does the work of `prepareCall` for the usual arguments, without a Request, Headers or a stream. Returns undefined for
+ * all others, including every invalid one, so that their conversions and errors are those of the real classes.
+ * @type {(input: unknown, init?: any) => Call | undefined}
+ */
+function prepareSimpleCall(input, init = {}) {
+  if (!isPlainObject(init)) return undefined;
+  const keys = Object.keys(init);
+  for (let index = 0; index < keys.length; index++) if (!SIMPLE_OPTIONS.includes(keys[index])) return undefined;
+  const { method = "GET", headers = {}, body = null, signal = null, redirect = "follow" } = init;
+  if (!SIMPLE_METHODS.includes(method) || !REDIRECT_MODES.includes(redirect)) return undefined;
+  if (signal !== null && (!(signal instanceof AbortSignal) || signal.aborted)) return undefined;
+  const isText = typeof body === "string";
+  if (body !== null && (method === "GET" || method === "HEAD" || !(isText || body instanceof Uint8Array)))
+    return undefined;
+  const url = toSimpleUrl(input);
+  const fields = toSimpleFields(headers);
+  if (!url || !fields) return undefined;
+  insertField(fields, "accept", "*/*");
+  if (isText) insertField(fields, "content-type", "text/plain;charset=UTF-8");
+  // The copy keeps a later change out of a redirected request.
+  const bytes = body === null ? undefined : isText ? encoder.encode(body) : new Uint8Array(body);
+  return {
+    outgoing: { method, url, headers: fields, body: bytes },
+    signal: signal ?? undefined,
+    redirectMode: redirect,
+  };
 }
 
 /** @type {(reason: string) => TypeError} */
@@ -139,12 +237,23 @@ function redirect(request, status, location) {
     throw fetchFailed("the redirect's location is not a URL");
   }
   if (url.username || url.password) throw fetchFailed("the redirect's location includes credentials");
-  const { method, headers } = request;
-  if (url.origin !== request.url.origin) for (const name of CREDENTIAL_HEADERS) headers.delete(name);
+  const { method } = request;
   const becomesGet = status === 303 ? method !== "HEAD" : status <= 302 && method === "POST";
-  if (!becomesGet) return { ...request, url };
-  for (const name of BODY_HEADERS) headers.delete(name);
-  return { method: "GET", url, headers };
+  const removed = [
+    ...(url.origin === request.url.origin ? [] : CREDENTIAL_HEADERS),
+    ...(becomesGet ? BODY_HEADERS : []),
+  ];
+  const headers = request.headers.filter(([name]) => !removed.includes(name));
+  return becomesGet ? { method: "GET", url, headers } : { ...request, url, headers };
+}
+
+/**
+ * A Response that has only the body, and the type that `blob` reads.
+ * @type {(incoming: Incoming) => Response}
+ */
+export function createBodyResponse({ head, body }) {
+  const type = new Headers(head.headers).get("content-type");
+  return new Response(body ? body.stream() : null, { headers: type ? { "content-type": type } : {} });
 }
 
 /**
@@ -156,7 +265,7 @@ function withHead(response, head, url, redirected) {
   const properties = {
     status,
     ok: status >= 200 && status <= 299,
-    statusText: REASON_PHRASES[status] ?? "",
+    statusText: reasonPhrase(status),
     headers: new Headers(head.headers),
     type: "basic",
     url,
@@ -180,90 +289,163 @@ function dataResponse(url) {
   return withHead(new Response(bytes, { headers }), { status: 200, headers }, url.href, false);
 }
 
+/** @type {(incoming: Incoming) => Response} */
+const createResponse = (incoming) =>
+  withHead(createBodyResponse(incoming), incoming.head, incoming.url, incoming.redirected);
+
+/** A response's body, which can be read once: as a whole, or as a stream. */
+class IncomingBody {
+  #exchange;
+  #wait;
+  #content;
+  #signal;
+
+  /**
+   * @param {Exchange} exchange
+   * @param {(step: Exchange["read"]) => ReturnType<Exchange["read"]>} wait
+   * @param {Uint8Array | undefined} content All of it, if it came with the head.
+   * @param {AbortSignal | undefined} signal
+   */
+  constructor(exchange, wait, content, signal) {
+    this.#exchange = exchange;
+    this.#wait = wait;
+    this.#content = content;
+    this.#signal = signal;
+  }
+
+  /** @type {<T>(convert: (content: Uint8Array) => T) => Promise<T>} */
+  readAll(convert) {
+    if (!this.#content || this.#signal?.aborted) return this.#collect().then(convert);
+    try {
+      return Promise.resolve(convert(this.#content));
+    } catch (error) {
+      return Promise.reject(error);
+    }
+  }
+
+  /** @type {() => ReadableStream<Uint8Array>} */
+  stream() {
+    /** @type {UnderlyingDefaultSource<Uint8Array>} */
+    const source = {
+      pull: (controller) =>
+        this.#read()
+          .then((chunk) => (chunk ? controller.enqueue(chunk) : controller.close()))
+          .catch((error) => controller.error(error)),
+      cancel: () => this.#exchange.close(),
+    };
+    // Reading ahead would leave a promise pending in a handler that ignores the body.
+    return new ReadableStream(source, { highWaterMark: 0 });
+  }
+
+  async #read() {
+    const chunk = await this.#wait(() => this.#exchange.read());
+    if (!chunk) this.#exchange.close();
+    return chunk;
+  }
+
+  async #collect() {
+    const chunks = [];
+    for (let chunk = await this.#read(); chunk; chunk = await this.#read()) chunks.push(chunk);
+    const content = new Uint8Array(chunks.reduce((length, chunk) => length + chunk.length, 0));
+    let offset = 0;
+    for (const chunk of chunks) {
+      content.set(chunk, offset);
+      offset += chunk.length;
+    }
+    return content;
+  }
+}
+
 /** The requests of one run. */
 export class FetchClient {
   #open;
-  /** @type {Map<unknown, HttpFailure>} The errors that requests have thrown, in order. */
-  #failures = new Map();
-  /** @type {Set<{ url: URL }>} Requests that are waiting for the server, or were when they were aborted. */
-  #unanswered = new Set();
+  #createResponse;
+  /** @type {Map<unknown, HttpFailure> | undefined} The errors that requests have thrown, in order. */
+  #failures;
+  /** @type {URL[]} Requests that are waiting for the server, or were when they were aborted. */
+  #unanswered = [];
 
-  /** @param {(request: Outgoing) => Exchange} open */
-  constructor(open) {
+  /**
+   * @param {(request: Outgoing) => Exchange} open
+   * @param {(incoming: Incoming) => Response} [create]
+   */
+  constructor(open, create = createResponse) {
     this.#open = open;
+    this.#createResponse = create;
   }
 
   /** @type {(input: RequestInfo | URL, init?: RequestInit) => Promise<Response>} */
-  async fetch(input, init) {
-    const option = UNSUPPORTED_OPTIONS.find((name) => Object(init)[name]);
-    if (option) throw new TypeError(`fetch has no ${option} option in a handler; remove it`);
-    const request = await createRequest(input, init);
-    request.signal.throwIfAborted();
-    let outgoing = await toOutgoing(request);
-    if (outgoing.url.protocol === "data:") return dataResponse(outgoing.url);
-    for (let redirects = 0; ; redirects++) {
-      const { url, method } = outgoing;
-      url.hash = "";
-      if (!/^https?:$/.test(url.protocol)) throw fetchFailed("the URL must start with https:// or http://");
-      const exchange = this.#open(outgoing);
-      /** @type {<T>(step: () => Promise<T>, message: string) => Promise<T>} */
-      const wait = (step, message) =>
-        this.#wait(url, request.signal, step, message).catch((error) => {
-          exchange.close();
-          throw error;
-        });
-      const head = await wait(() => exchange.send(), "fetch failed");
-      const headers = new Headers(head.headers);
-      const location = headers.get("location");
-      const mode = REDIRECT_STATUSES.includes(head.status) ? request.redirect : "manual";
-      if (mode === "error" || (mode === "follow" && location !== null)) {
-        exchange.close();
-        if (mode === "error") throw fetchFailed("unexpected redirect");
-        if (redirects === MAX_REDIRECTS) throw fetchFailed("redirect count exceeded");
-        outgoing = redirect(outgoing, head.status, String(location));
-        continue;
-      }
-      const isEmpty = method === "HEAD" || EMPTY_STATUSES.includes(head.status);
-      if (isEmpty) exchange.close();
-      const body = isEmpty ? null : bodyStream(() => wait(() => exchange.read(), "terminated"), exchange);
-      // `blob` reads the type from the constructor's headers.
-      const type = headers.get("content-type");
-      const response = new Response(body, { headers: type ? { "content-type": type } : {} });
-      return withHead(response, head, url.href, redirects > 0);
+  fetch(input, init) {
+    try {
+      const call = prepareSimpleCall(input, init);
+      if (call && !call.signal) return this.#send(call, 0);
+      // A request that its caller aborts at once is not sent.
+      return Promise.resolve(call ?? prepareCall(input, init)).then((call) => this.#send(call, 0));
+    } catch (error) {
+      return Promise.reject(error);
     }
+  }
+
+  /** @type {(call: Call, redirects: number) => Promise<Response>} */
+  #send(call, redirects) {
+    const { url } = call.outgoing;
+    const { href } = url;
+    if (!href.startsWith("https:") && !href.startsWith("http:")) {
+      if (url.protocol === "data:" && redirects === 0) return Promise.resolve(dataResponse(url));
+      throw fetchFailed("the URL must start with https:// or http://");
+    }
+    if (href.includes("#")) url.hash = "";
+    const exchange = this.#open(call.outgoing);
+    /** @param {Head} head */
+    const receive = (head) => this.#receive(call, redirects, exchange, head);
+    return this.#wait(call, exchange, () => exchange.send(), "fetch failed", receive);
+  }
+
+  /** @type {(call: Call, redirects: number, exchange: Exchange, head: Head) => Response | Promise<Response>} */
+  #receive(call, redirects, exchange, head) {
+    const { outgoing, signal, redirectMode } = call;
+    if (redirectMode !== "manual" && REDIRECT_STATUSES.includes(head.status)) {
+      const location = new Headers(head.headers).get("location");
+      if (redirectMode === "error" || location !== null) {
+        exchange.close();
+        if (redirectMode === "error") throw fetchFailed("unexpected redirect");
+        if (redirects === MAX_REDIRECTS) throw fetchFailed("redirect count exceeded");
+        return this.#send({ ...call, outgoing: redirect(outgoing, head.status, String(location)) }, redirects + 1);
+      }
+    }
+    const isEmpty = outgoing.method === "HEAD" || EMPTY_STATUSES.includes(head.status);
+    if (isEmpty) exchange.close();
+    const body = isEmpty
+      ? undefined
+      : new IncomingBody(
+          exchange,
+          (step) => this.#wait(call, exchange, step, "terminated", (chunk) => chunk),
+          head.body,
+          signal,
+        );
+    return this.#createResponse({ head, url: outgoing.url.href, redirected: redirects > 0, body });
   }
 
   /**
    * Runs one step of an exchange until the signal aborts it, and converts the transport's error to Node's.
-   * @template T
-   * @param {URL} url
-   * @param {AbortSignal} signal
-   * @param {() => Promise<T>} step
-   * @param {string} message
-   * @returns {Promise<T>}
+   * @type {<T, U>(call: Call, exchange: Exchange, step: () => Promise<T>, message: string,
+   *   next: (value: T) => U | Promise<U>) => Promise<U>}
    */
-  #wait(url, signal, step, message) {
-    const waiting = { url };
-    this.#unanswered.add(waiting);
-    return new Promise((resolve, reject) => {
-      signal.throwIfAborted();
-      const abort = () => reject(signal.reason);
-      const finish = () => {
-        signal.removeEventListener("abort", abort);
-        if (!signal.aborted) this.#unanswered.delete(waiting);
-      };
-      signal.addEventListener("abort", abort);
-      step().then(
-        (value) => {
-          finish();
-          resolve(value);
-        },
-        (error) => {
-          finish();
-          if (!signal.aborted) reject(error?.payload ? this.#networkError(url, error, message) : error);
-        },
-      );
-    });
+  #wait({ outgoing: { url }, signal }, exchange, step, message, next) {
+    const unanswered = this.#unanswered;
+    unanswered.push(url);
+    return (signal ? untilAborted(signal, step) : step()).then(
+      (value) => {
+        unanswered.splice(unanswered.lastIndexOf(url), 1);
+        return next(value);
+      },
+      (error) => {
+        exchange.close();
+        if (signal?.aborted) throw signal.reason;
+        unanswered.splice(unanswered.lastIndexOf(url), 1);
+        throw error?.payload ? this.#networkError(url, error, message) : error;
+      },
+    );
   }
 
   /**
@@ -275,6 +457,7 @@ export class FetchClient {
     const failure = describeFailure(url, tag, detail);
     const cause = Object.assign(new Error(failure.text), { code: NODE_CODES[tag] ?? tag });
     const error = new TypeError(message, { cause });
+    this.#failures ??= new Map();
     this.#failures.set(cause, failure).set(error, failure);
     return error;
   }
@@ -284,34 +467,36 @@ export class FetchClient {
    * @type {(error: unknown) => HttpFailure | undefined}
    */
   classify(error) {
+    const failures = this.#failures ?? new Map();
     const errors = [...wrappedErrors(error)];
-    const thrown = errors.find((inner) => this.#failures.has(inner));
-    if (thrown) return this.#failures.get(thrown);
+    const thrown = errors.find((inner) => failures.has(inner));
+    if (thrown) return failures.get(thrown);
     // Libraries with a timeout abort or abandon the request, and throw an error of their own.
-    const waiting = [...this.#unanswered].at(-1);
-    if (waiting && errors.some(isTimeout)) return { text: `${waiting.url.host}: the request timed out` };
+    const waiting = this.#unanswered.at(-1);
+    if (waiting && errors.some(isTimeout)) return { text: `${waiting.host}: the request timed out` };
     // Others keep only the message, or replace the error with one that is named after the problem.
     const mentionsFailure = errors.some((inner) =>
       /fetch failed|network ?error|connection ?error/i.test(`${inner?.constructor?.name} ${inner?.message}`),
     );
-    return mentionsFailure ? [...this.#failures.values()].at(-1) : undefined;
+    return mentionsFailure ? [...failures.values()].at(-1) : undefined;
   }
 }
 
-/** @type {(read: Exchange["read"], exchange: Exchange) => ReadableStream<Uint8Array>} */
-function bodyStream(read, exchange) {
-  /** @type {UnderlyingDefaultSource<Uint8Array>} */
-  const source = {
-    pull: (controller) =>
-      read()
-        .then((chunk) => {
-          if (chunk) return controller.enqueue(chunk);
-          exchange.close();
-          controller.close();
-        })
-        .catch((error) => controller.error(error)),
-    cancel: () => exchange.close(),
-  };
-  // Reading ahead would leave a promise pending in a handler that ignores the body.
-  return new ReadableStream(source, { highWaterMark: 0 });
+/** @type {<T>(signal: AbortSignal, step: () => Promise<T>) => Promise<T>} */
+function untilAborted(signal, step) {
+  return new Promise((resolve, reject) => {
+    signal.throwIfAborted();
+    const abort = () => reject(signal.reason);
+    signal.addEventListener("abort", abort);
+    step().then(
+      (value) => {
+        signal.removeEventListener("abort", abort);
+        resolve(value);
+      },
+      (error) => {
+        signal.removeEventListener("abort", abort);
+        reject(error);
+      },
+    );
+  });
 }

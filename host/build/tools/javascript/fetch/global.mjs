@@ -1,8 +1,8 @@
 // Replaces the engine's `fetch`.
 
 import { beforeEachRun } from "../rejections.mjs";
-import "./classes.mjs";
 import { FetchClient } from "./client.mjs";
+import { createLazyResponse } from "./lazy-response.mjs";
 import { WasiExchange, abandonExchanges, hasHttp } from "./transport.mjs";
 
 const host = Reflect.get(globalThis, Symbol.for("sprag.host"));
@@ -20,13 +20,27 @@ function open(request) {
 }
 
 globalThis.fetch = function fetch(/** @type {RequestInfo | URL} */ input, /** @type {RequestInit=} */ init) {
-  return host.isLoading ? refuseAtTopLevel(input) : (client ??= new FetchClient(open)).fetch(input, init);
+  if (host.isLoading) return refuseAtTopLevel(input);
+  client ??= new FetchClient(open, createLazyResponse);
+  return client.fetch(input, init);
 };
 
-Reflect.get(globalThis, Symbol.for("sprag.runtime")).classifyHttpError = (/** @type {unknown} */ error) =>
-  client?.classify(error);
+const runtime = Reflect.get(globalThis, Symbol.for("sprag.runtime"));
+runtime.classifyHttpError = (/** @type {unknown} */ error) => client?.classify(error);
 
-beforeEachRun.push(() => {
+function forgetRequests() {
   if (client) abandonExchanges();
   client = undefined;
-});
+}
+
+beforeEachRun.push(forgetRequests);
+
+// The transport for older worlds needs timers, which the build does not have. A package may replace the global.
+const ownFetch = fetch;
+if (host.imports["sprag:handler/http"]) {
+  runtime.warmUps.push(async () => {
+    const response = await ownFetch("https://a/b", { method: "POST", headers: { C: "d", B: "e" }, body: "f" });
+    if (response.ok && response.headers.get("content-type")) await response.json();
+    forgetRequests();
+  });
+}

@@ -1,5 +1,6 @@
 // Sends requests through the contract's `http` interface without blocking timers or other requests.
 
+import { cancelTask, hasTasks, queueTask } from "../event-loop.mjs";
 import * as wasi from "./wasi-transport.mjs";
 
 /** @import { Exchange, Outgoing } from "./client.mjs" */
@@ -23,25 +24,25 @@ export const hasHttp = Boolean(start) || wasi.hasHttp;
 const TURN_MILLISECONDS = 10n;
 /** A host call can pass only so much. */
 const PIECE_BYTES = 1 << 20;
-const startTimer = setTimeout;
-const stopTimer = clearTimeout;
 
 /** @type {Map<number, (part: Part) => void>} The requests whose next part is awaited. */
 const waiters = new Map();
-/** @type {ReturnType<typeof setTimeout> | undefined} */
-let nextTurn;
+let isTurnQueued = false;
 let lastId = 0;
 
+function queueTurn() {
+  if (!isTurnQueued) queueTask(takeTurn);
+  isTurnQueued = true;
+}
+
 function takeTurn() {
-  nextTurn = undefined;
+  isTurnQueued = false;
   if (waiters.size === 0) return;
-  /** @type {number[]} */
-  const ids = [];
-  waiters.forEach((_, id) => ids.push(id));
+  const ids = new Uint32Array([...waiters.keys()]);
   /** @type {Part[]} */
-  const parts = wait(Uint32Array.from(ids), TURN_MILLISECONDS);
+  const parts = wait(ids, hasTasks() ? TURN_MILLISECONDS : undefined);
   for (let index = 0; index < parts.length; index++) deliver(parts[index]);
-  if (waiters.size > 0) nextTurn ??= startTimer(takeTurn, 0);
+  if (waiters.size > 0) queueTurn();
 }
 
 /** @param {Part} part */
@@ -54,8 +55,8 @@ function deliver(part) {
 /** Forgets the requests that an earlier run or a workflow's step left open, without resuming its code. */
 export function abandonExchanges() {
   if (!start) return wasi.abandonExchanges();
-  if (nextTurn !== undefined) stopTimer(nextTurn);
-  nextTurn = undefined;
+  cancelTask(takeTurn);
+  isTurnQueued = false;
   waiters.clear();
 }
 
@@ -165,7 +166,7 @@ class ContractExchange {
   /** @param {(part: Part) => void} callback */
   #await(callback) {
     waiters.set(this.#id, (part) => callback((this.#part = part)));
-    nextTurn ??= startTimer(takeTurn, 0);
+    queueTurn();
   }
 }
 

@@ -40,7 +40,7 @@ const POLYFILLS = Object.entries({
   "async-function": /"AsyncFunction"|== "\[object AsyncFunction\]"|\binstanceof AsyncFunction/,
   abort: /\bAbortSignal\.(abort|any)\b|\.throwIfAborted\b/,
   web: /\bURL\.(canParse|parse)\b|\btoString\d*\.call\(|\[object [A-Z]/,
-  "web-streams": /\bReadableStream\b|\bText(En|De)coderStream\b|\basyncIterator\b|\bfor await\b/,
+  "web-streams": /\bReadableStream\b|\bText(En|De)coderStream\b|\basyncIterator\b|\bfor await\b|\.pipe(To|Through)\b/,
 });
 
 /** Starts the code of the prelude or of an SDK file. Both are written for the bare engine. */

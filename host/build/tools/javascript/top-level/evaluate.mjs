@@ -4,6 +4,7 @@ import { readFile, writeFile } from "node:fs/promises";
 
 import { SDK_DIRECTORY } from "../resolution.mjs";
 import { checkExports, evaluateBundle } from "../snapshot.mjs";
+import { warmUp } from "../warm-up.mjs";
 import { deferFrom } from "./defer.mjs";
 
 /**
@@ -110,6 +111,7 @@ export async function snapshotHandler(engine, locate) {
     );
   }
   for (const warning of distinct(calls, explainFrozenCall)) console.error(`warning: ${warning}`);
+  await writeFile("snapshot.wasm", warmUp(new Uint8Array(await readFile("snapshot.wasm"))));
 }
 
 /** @type {(call: Call) => string} */

@@ -1,7 +1,32 @@
 // Fills gaps in the engine's web streams.
 
+import { ignoreRejectionsWith } from "../../rejections.mjs";
+
 /** @type {any} */
 const Stream = ReadableStream;
+
+const { pipeTo } = ReadableStream.prototype;
+
+// When a write fails, the engine's pipe also leaves an unhandled rejection of its own.
+/** @type {ReadableStream["pipeTo"]} */
+ReadableStream.prototype.pipeTo = function (destination, options) {
+  return pipeTo.call(this, destination, options).catch((error) => {
+    ignoreRejectionsWith(error);
+    throw error;
+  });
+};
+
+/** @type {ReadableStream["pipeThrough"]} */
+ReadableStream.prototype.pipeThrough = function ({ readable, writable }, options) {
+  if (!(readable instanceof ReadableStream && writable instanceof WritableStream) || this.locked || writable.locked) {
+    throw new TypeError(
+      "pipeThrough needs an unlocked stream, and a pair of a readable and an unlocked writable stream",
+    );
+  }
+  // A failure reaches the reader of `readable`.
+  pipeTo.call(this, writable, options).catch(ignoreRejectionsWith);
+  return readable;
+};
 
 /** @this {ReadableStream} */
 async function* values({ preventCancel = false } = {}) {

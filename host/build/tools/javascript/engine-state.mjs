@@ -1,0 +1,92 @@
+// Reads the state of the engine's event loop, for which it has no JavaScript API, from its linear memory.
+//
+// The addresses belong to the engine of the componentize-js version in package-lock.json, and every build checks them.
+// After an upgrade, run `jco print` on lib/starlingmonkey_embedding.wasm, and read them from the functions named below.
+
+export const LAYOUT = {
+  /** A text and its address. Almost any other build of the engine has it elsewhere. */
+  landmark: { text: "Adding an unhandled rejected promise", address: 1245684 },
+  /** `Runtime.first_call`, a byte, in the export `call`. */
+  isFirstCall: 2384793,
+  /** `Runtime.cx`, in the export `check_init`. */
+  context: 2384796,
+  /** The object that `GetMemBuffer` returns. */
+  memoryBuffer: 2384868,
+  /** `unhandledRejectedPromises`, in `rejection_tracker`, which prints the landmark. */
+  rejectedPromises: 2391292,
+  /** The start and end of `TaskQueue::tasks`, and `interest_cnt`, in `EventLoop::run_event_loop`. */
+  tasksStart: 2391344,
+  tasksEnd: 2391348,
+  activeCalls: 2391356,
+  /** The offsets of `microTaskQueues` in the context, and of its first length, in `InternalJobQueue::runJobs`. */
+  jobQueueOffset: 1372,
+  jobCountOffset: 8,
+  /** The offset of the byte whose lowest bit is the option `asyncStack`, in the callers of `PromiseDebugInfo::create`. */
+  asyncStackOffset: 113,
+  /** The offset of the runtime in the context, and of its byte `internalDispatchQueueClosed_`, in `internalDrain`. */
+  runtimeOffset: 108,
+  dispatchClosedOffset: 236,
+};
+
+/**
+ * @typedef {object} EngineState
+ * @property {Set<Promise<unknown>>} rejectedPromises The engine's own set of rejected promises without a handler.
+ * @property {() => boolean} hasJobs Whether a promise job is queued.
+ * @property {() => boolean} hasTimers Whether the event loop has a timer, or another task of a web API.
+ * @property {() => boolean} isCalled Whether the host is still waiting for an export's result.
+ * @property {() => void} disableAsyncStacks Stops capturing a stack whenever a promise is created or settled.
+ */
+
+/**
+ * Runs inside the engine, from its source text, so it can use nothing else in this module.
+ * @type {(global: typeof globalThis, memory: { buffer: ArrayBuffer }, layout: typeof LAYOUT) => EngineState}
+ */
+export function openEngineState(global, memory, layout) {
+  /** @type {(isValid: boolean, name: string) => void} */
+  function check(isValid, name) {
+    if (!isValid) throw new Error(`engine-state.mjs does not match this engine (${name}); update its addresses`);
+  }
+
+  // The engine never detaches a buffer of its memory, so these views survive growth.
+  const bytes = new Uint8Array(memory.buffer);
+  const words = new Uint32Array(memory.buffer, 0, bytes.length >>> 2);
+  const { text, address } = layout.landmark;
+  check(String.fromCharCode(...bytes.subarray(address, address + text.length)) === text, "landmark");
+
+  // Only the engine can turn an address into an object, so the set briefly takes the place of its cached buffer.
+  const bufferSlot = layout.memoryBuffer / 4;
+  const setSlot = layout.rejectedPromises / 4;
+  check(memory.buffer.byteLength > 0, "memoryBuffer");
+  const bufferAddress = words[bufferSlot];
+  words[bufferSlot] = words[setSlot];
+  const rejectedPromises = /** @type {any} */ (memory.buffer);
+  words[bufferSlot] = bufferAddress;
+  check(rejectedPromises instanceof global.Set, "rejectedPromises");
+
+  const context = words[layout.context / 4];
+  const jobCount = (words[(context + layout.jobQueueOffset) / 4] + layout.jobCountOffset) / 4;
+  const tasksStart = layout.tasksStart / 4;
+  const tasksEnd = layout.tasksEnd / 4;
+  const activeCalls = layout.activeCalls / 4;
+
+  const probe = Promise.reject();
+  check(rejectedPromises.has(probe) && words[jobCount] === 0, "a rejection");
+  probe.catch(() => {});
+  check(!rejectedPromises.has(probe) && words[jobCount] === 1, "a promise job");
+  check((bytes[context + layout.asyncStackOffset] & 1) === 1, "asyncStackOffset");
+
+  // Before each job the engine asks the host for the time, to dispatch the results of threads that it does not have.
+  const dispatchClosed = words[(context + layout.runtimeOffset) / 4] + layout.dispatchClosedOffset;
+  check(bytes[dispatchClosed] === 0, "dispatchClosedOffset");
+  bytes[dispatchClosed] = 1;
+
+  return {
+    rejectedPromises,
+    hasJobs: () => words[jobCount] !== 0,
+    hasTimers: () => words[tasksStart] !== words[tasksEnd],
+    isCalled: () => words[activeCalls] !== 0,
+    disableAsyncStacks() {
+      bytes[context + layout.asyncStackOffset] &= ~1;
+    },
+  };
+}

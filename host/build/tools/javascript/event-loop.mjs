@@ -1,0 +1,55 @@
+// Runs callbacks when no promise job is queued, as `setTimeout(callback, 0)` does. A timer takes four host calls, so
+// this module starts one only to keep its place among other timers.
+
+/** @type {import("./engine-state.mjs").EngineState} */
+export const engine = Reflect.get(globalThis, Symbol.for("sprag.host")).engine;
+
+const { hasJobs, hasTimers, isCalled } = engine;
+const startTimer = setTimeout;
+const SETTLED = Promise.resolve();
+
+/** @type {(() => void)[]} */
+const tasks = [];
+let isScheduled = false;
+
+function schedule() {
+  isScheduled = true;
+  SETTLED.then(waitForJobs);
+}
+
+function waitForJobs() {
+  if (hasJobs()) schedule();
+  else if (!isCalled()) dropTasks();
+  else if (hasTimers()) startTimer(runTask, 0);
+  else runTask();
+}
+
+function dropTasks() {
+  tasks.length = 0;
+  isScheduled = false;
+}
+
+function runTask() {
+  isScheduled = false;
+  const task = tasks.shift();
+  if (tasks.length > 0) schedule();
+  task?.();
+}
+
+/**
+ * The task does not run if the host's call ends first.
+ * @type {(task: () => void) => void}
+ */
+export function queueTask(task) {
+  tasks.push(task);
+  if (!isScheduled) schedule();
+}
+
+/** @type {(task: () => void) => void} */
+export function cancelTask(task) {
+  const index = tasks.indexOf(task);
+  if (index >= 0) tasks.splice(index, 1);
+}
+
+/** Whether blocking on the host would delay a task or a timer. */
+export const hasTasks = () => tasks.length > 0 || hasTimers();
