@@ -8,7 +8,6 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { promisify } from "node:util";
 
-import { clean, pending, rejecting } from "./test_async_cases.js";
 import { runCases } from "./test_fetch_cases.js";
 import { listen } from "./test_fetch_server.js";
 
@@ -56,18 +55,22 @@ test("fetch behaves as Node's does, and its errors become results", async (t) =>
   const output = JSON.parse(await invoke("Cases", JSON.stringify(input), "--json"));
   assert.deepEqual(JSON.parse(output.published[0].body), await runCases(input));
   assert.match(await invoke("Get", `${a}/reset`), /transient.*connection-terminated/);
+  assert.match(await invoke("Bytes", `${a}/bytes`), /is bytes: true/);
+  assert.match(await invoke("Method", `${a}/echo`), /HTTP-request-invalid/);
   assert.match(await invoke("Timeout", `${a}/silent`), /transient.*timed out/);
   const denied = await invoke("Get", `${a}/redirect?status=302&location=${ungranted}`);
   assert.match(denied, new RegExp(`http-denied.*add "http:${new URL(ungranted).host}"`));
 });
 
-test("unhandled rejections fail a run as they fail Node.js, and pending work gets a warning", async (t) => {
+/** Checks the `rejecting`, `clean` and `pending` handlers of a file. */
+async function checkAsyncCases(t, file) {
   const { directory, sprag, build } = await createProject(t);
   const origin = await listen(t);
   const settings = `[handler.app]\ngrant = ["state", "http:${new URL(origin).host}"]\nconfig = {}`;
   const endpoint = `[[queue]]\nname = "q"\n[[endpoint]]\nname = "e"\nsource = { queue = "q" }\nhandlers = ["app"]`;
   writeFileSync(join(directory, "sprag.toml"), `${endpoint}\ninbox = { mode = "transaction" }\n${settings}`);
-  const cases = new URL("test_async_cases.js", import.meta.url);
+  const cases = new URL(file, import.meta.url);
+  const { clean, pending, rejecting } = await import(cases);
   copyFileSync(cases, join(directory, "cases.js"));
   const built = await build(
     `import { clean, pending, rejecting } from "./cases.js"; const cases = { ...clean, ...pending, ...rejecting };`,
@@ -97,7 +100,12 @@ test("unhandled rejections fail a run as they fail Node.js, and pending work get
   for (const name of Object.keys(pending)) {
     assert.match(await invoke(name), /is an await missing[^]*result +completed/, name);
   }
-});
+}
+
+test("unhandled rejections fail a run as they fail Node.js, and pending work gets a warning", (t) =>
+  checkAsyncCases(t, "test_async_cases.js"));
+
+test("the promises of aliases and subclasses are checked too", (t) => checkAsyncCases(t, "test_async_alias_cases.js"));
 
 test("top-level calls that cannot work are named with their lines", async (t) => {
   const { build } = await createProject(t);

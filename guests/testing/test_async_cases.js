@@ -1,16 +1,11 @@
 // Handlers that leave promises behind. Node.js decides which of them have an unhandled rejection.
+// This file has no alias or subclass of `Promise`, so its bundle keeps the native class.
 
 const sleep = (delay) => new Promise((resolve) => setTimeout(resolve, delay));
 const reject = async (jobs = 0) => {
   for (let job = 0; job < jobs; job++) await null;
   throw new Error("lost");
 };
-
-class Deferred extends Promise {
-  constructor() {
-    super((_, reject) => reject(new Error("lost")));
-  }
-}
 
 export const rejecting = {
   direct: () => void Promise.reject(new Error("lost")),
@@ -19,7 +14,6 @@ export const rejecting = {
   inCallback: async () => void Promise.resolve().then(() => reject()),
   inTimer: async () => void setTimeout(reject, 0),
   beforeSleep: () => (reject(), sleep(1)),
-  subclass: () => void new Deferred(),
   pipe() {
     new Blob(["a"]).stream().pipeTo(new WritableStream({ write: () => reject() }));
     return sleep(1);
@@ -38,7 +32,7 @@ export const clean = {
   floatingJobs: () => void reject(50).catch(() => {}),
   async nativePromises() {
     const promise = new Promise((resolve) => resolve());
-    const isNative = promise.constructor === Promise && Promise.resolve(promise) === promise;
+    const isNative = promise.constructor === globalThis.Promise && Promise.resolve(promise) === promise;
     if (!isNative || "new Promise(".length !== 12) throw new Error("the build changed a promise or a string");
   },
   async failedStreams() {

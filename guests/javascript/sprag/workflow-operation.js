@@ -22,8 +22,9 @@
  * @property {boolean} [isCall] A call continues when it is abandoned, and its outcome is still delivered.
  */
 
-// The build counts each `new Promise` to warn a plain handler of pending work. A workflow can skip that.
-const UncountedPromise = Promise;
+// The build counts each `new Promise` to warn a plain handler of pending work, and any other use of that name as a value
+// makes all promises slower. This form avoids both.
+const NativePromise = globalThis.Promise;
 
 /** It is not a real promise, so its failure is not an unhandled rejection while the function waits for another. */
 export class Operation {
@@ -53,7 +54,7 @@ export class Operation {
     if (this.#notify) {
       return new Promise((resolve, reject) => this.subscribe({ resolve, reject })).then(onFulfilled, onRejected);
     }
-    return new UncountedPromise((resolve, reject) => {
+    return new NativePromise((resolve, reject) => {
       /** @type {(callback: unknown, otherwise: (value: any) => void) => (value: unknown) => void} */
       const react = (callback, otherwise) => (value) => {
         if (typeof callback !== "function") return otherwise(value);
@@ -143,7 +144,7 @@ function* subscribeToOperations(values, unsubscribes) {
 const resolvePromise = /** @type {(value: unknown) => Promise<unknown>} */ (Promise.resolve);
 
 // The build compiles `await` into a call of this function, which returns a real promise unchanged too.
-Object.defineProperty(Promise, "resolve", {
+Object.defineProperty(NativePromise, "resolve", {
   /** @type {(this: PromiseConstructor, value: unknown) => unknown} */
   value(value) {
     return value instanceof Operation ? value : resolvePromise.call(this, value);
@@ -162,5 +163,5 @@ for (const name of /** @type {const} */ (["race", "any"])) {
     if (unsubscribes.length === 0) return winner;
     return winner.finally(() => unsubscribes.forEach((unsubscribe) => unsubscribe()));
   };
-  Object.defineProperty(Promise, name, { value, configurable: true, writable: true });
+  Object.defineProperty(NativePromise, name, { value, configurable: true, writable: true });
 }

@@ -1,17 +1,26 @@
-// Turns each `new Promise(executor)` in a bundle into a call that rejections.mjs counts. The promises stay native.
+// Lets rejections.mjs count the promises that a bundle constructs.
+//
+// Usually each `new Promise(executor)` becomes a call, and the promises stay native. That would miss the promises of an
+// alias or a subclass, so in a bundle that can have one, `Promise` is a slower subclass that counts its instances.
 // esbuild's `define` marks the references to the global, so strings and local classes of that name are not changed.
 
 const MARKED = /\b(new )?spragPromise\b(\()?/g;
+/** A reference that stores, passes, extends or replaces the class. */
+const ALIAS = /\bspragPromise\b(?<!(?:\b(?:new|instanceof|typeof)|[=!]=) spragPromise)(?!\??\.|\[| [=!]=| &&| \? )/;
 /** esbuild does not apply `define` to the helper that runs compiled async functions. */
 const ASYNC_HELPER = /^(var __async = .*\s+return )new Promise\(/m;
 
 /** @type {(code: string) => string} */
 function countPromises(code) {
-  return code
+  if (ALIAS.test(code)) {
+    return `${code.replace(MARKED, "$1Promise$2")}function spragOfferPromiseClass(value) { Promise = value; }\n`;
+  }
+  const rewritten = code
     .replace(MARKED, (_, keyword = "", call = "") =>
       keyword && call ? "spragNewPromise(" : `${keyword}Promise${call}`,
     )
     .replace(ASYNC_HELPER, "$1spragNewPromise(");
+  return `${rewritten}function spragOfferPromiseClass() {}\n`;
 }
 
 export const promisePlugin = {

@@ -3,19 +3,26 @@
 // The engine tracks rejections. To count pending promises, promise-plugin.mjs sends each `new Promise` through this
 // module, including those of compiled async functions. A promise from `then` only waits for one of those.
 
+/* global spragOfferPromiseClass */
+
 import { engine, hasTasks, queueTask } from "./event-loop.mjs";
 
 const { hasJobs, rejectedPromises } = engine;
-// The plugin does not count the promises of this alias.
-const NativePromise = Promise;
-const toPromise = Promise.resolve.bind(Promise);
+// The plugin ignores this form, and does not count the promises of this alias.
+const NativePromise = globalThis.Promise;
+const toPromise = NativePromise.resolve.bind(NativePromise);
 const { then } = Promise.prototype;
 let pending = 0;
 
-/** @type {(executor: ConstructorParameters<PromiseConstructor>[0]) => Promise<unknown>} */
-function createCountedPromise(executor) {
-  if (typeof executor !== "function") return new NativePromise(executor);
-  return new NativePromise((resolve, reject) => {
+/** @typedef {ConstructorParameters<PromiseConstructor>[0]} Executor */
+
+/**
+ * Counts a promise as pending until its executor resolves it. The constructor refuses an invalid executor.
+ * @type {(executor: Executor) => Executor}
+ */
+function countPending(executor) {
+  if (typeof executor !== "function") return executor;
+  return (resolve, reject) => {
     let count = 1;
     pending++;
     /** @param {unknown} value */
@@ -35,13 +42,33 @@ function createCountedPromise(executor) {
     } catch (error) {
       fail(error);
     }
-  });
+  };
 }
+
+/** @type {(executor: Executor) => Promise<unknown>} */
+const createCountedPromise = (executor) => new NativePromise(countPending(executor));
 
 Object.defineProperty(globalThis, "spragNewPromise", { value: createCountedPromise });
 
-const { withResolvers } = Promise;
-Promise.withResolvers = function () {
+/** @extends {NativePromise<any>} */
+class CountedPromise extends NativePromise {
+  /** @param {Executor} executor */
+  constructor(executor) {
+    super(countPending(executor));
+  }
+
+  /** @param {any} value */
+  static [Symbol.hasInstance](value) {
+    return Object.prototype.isPrototypeOf.call((this === CountedPromise ? NativePromise : this).prototype, value);
+  }
+}
+
+Object.defineProperty(CountedPromise, "name", { value: "Promise" });
+// @ts-expect-error: the plugin appends this function to the bundle.
+spragOfferPromiseClass(CountedPromise);
+
+const { withResolvers } = NativePromise;
+NativePromise.withResolvers = function () {
   if (this !== NativePromise) return withResolvers.call(this);
   const result = /** @type {any} */ ({ promise: undefined });
   result.promise = createCountedPromise((resolve, reject) => Object.assign(result, { resolve, reject }));
