@@ -124,6 +124,24 @@ const cases = {
     response.body.getReader();
     return [await attempt(() => response.text()), response.bodyUsed];
   },
+  streamedBody: (a) =>
+    Promise.all(
+      [
+        (response) => response.body.getReader().read(),
+        (response) => response.body.getReader().cancel(),
+        (response) => response.body.getReader().releaseLock(),
+        (response) => response.body.cancel(),
+        (response) => drain(response.body),
+        (response) => response.body.pipeTo(new WritableStream()),
+        (response) => drain(response.body.pipeThrough(new TransformStream())),
+        (response) => drain(response.clone().body),
+        (response) => response.clone() && drain(response.body),
+      ].map(async (read) => {
+        const response = await fetch(`${a}/bytes`);
+        await read(response);
+        return [response.bodyUsed, await attempt(() => response.clone().ok), await attempt(() => response.text())];
+      }),
+    ),
   async readers(a) {
     const get = () => fetch(`${a}/bytes`);
     const buffer = await (await get()).arrayBuffer();
@@ -133,6 +151,7 @@ const cases = {
     return [
       [buffer instanceof ArrayBuffer, ...new Uint8Array(buffer)],
       [await (await get()).text(), await (await get()).text()],
+      (await (await get()).body.getReader().read()).value instanceof Uint8Array,
       [await attempt(() => invalid.json()), invalid.bodyUsed],
       [touched.body.locked, await touched.text(), touched.bodyUsed],
       await new Response(wrapped.body, wrapped).text(),

@@ -327,9 +327,10 @@ class IncomingBody {
   stream() {
     /** @type {UnderlyingDefaultSource<Uint8Array>} */
     const source = {
+      // The copy belongs to the handler's realm, so it passes `instanceof Uint8Array`.
       pull: (controller) =>
         this.#read()
-          .then((chunk) => (chunk ? controller.enqueue(chunk) : controller.close()))
+          .then((chunk) => (chunk ? controller.enqueue(new Uint8Array(chunk)) : controller.close()))
           .catch((error) => controller.error(error)),
       cancel: () => this.#exchange.close(),
     };

@@ -3,6 +3,7 @@
 
 import "./classes.mjs";
 import { createBodyResponse, reasonPhrase } from "./client.mjs";
+import { isDisturbed } from "./disturbed.mjs";
 
 /** @import { Head, Incoming } from "./client.mjs" */
 
@@ -31,7 +32,9 @@ class ResponseState {
   }
 
   get bodyUsed() {
-    return this.#isRead || (this.#delegate?.bodyUsed ?? false);
+    if (this.#isRead || !this.#delegate) return this.#isRead;
+    const { body, bodyUsed } = this.#delegate;
+    return bodyUsed || (body !== null && isDisturbed(body));
   }
 
   get delegate() {
@@ -46,7 +49,7 @@ class ResponseState {
   /** @type {<T>(convert: (bytes: Uint8Array) => T) => Promise<T>} */
   read(convert) {
     const { body } = this.incoming;
-    if (this.#isRead || this.#delegate?.body?.locked) {
+    if (this.bodyUsed || this.#delegate?.body?.locked) {
       return Promise.reject(new TypeError("Body is unusable: Body has already been read"));
     }
     if (this.#delegate || !body) return this.delegate.arrayBuffer().then((buffer) => convert(new Uint8Array(buffer)));
@@ -86,7 +89,10 @@ override("blob", "value", (state) => {
   const type = state.headers.get("content-type")?.replace(/\s*;\s*/g, ";") ?? "";
   return state.read((bytes) => new Blob([new Uint8Array(bytes)], { type }));
 });
-override("clone", "value", (state) => createLazyResponse(state.incoming, state.delegate.clone()));
+override("clone", "value", (state) => {
+  if (state.bodyUsed) throw new TypeError("Response.clone: Body has already been consumed.");
+  return createLazyResponse(state.incoming, state.delegate.clone());
+});
 
 /** @type {Record<string, (bytes: Uint8Array) => unknown>} The copies belong to the handler's realm, not the bindings'. */
 const CONVERSIONS = {
