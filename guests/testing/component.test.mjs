@@ -42,9 +42,11 @@ test("fetch behaves as Node's does, and its errors become results", async (t) =>
   writeFileSync(join(directory, "sprag.toml"), `${endpoint}\ninbox = { mode = "transaction" }\n${settings}`);
   copyFileSync(new URL("test_fetch_cases.js", import.meta.url), join(directory, "cases.js"));
   const built = await build(
-    `import { runCases } from "./cases.js";`,
+    `import { runCases } from "./cases.js"; import * as http from "./sprag/http.js";`,
     `Cases: async (message) => sdk.publish({ entity: "q", eventType: "T", json: await runCases(message.json()) }),
      Get: async (message) => void (await (await fetch(message.text())).text()),
+     Bytes: (message) => console.log("is bytes:", http.get(message.text()).body instanceof Uint8Array),
+     Method: (message) => fetch(message.text(), { method: "a b" }).catch((error) => console.log(error.cause.code)),
      Timeout: (message) => fetch(message.text(), { signal: AbortSignal.timeout(1) }),`,
   );
   assert.equal(built.code, undefined, built.stderr);

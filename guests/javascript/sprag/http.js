@@ -150,7 +150,8 @@ export function request(method, url, options) {
       outgoing.body = outgoing.body.subarray(PIECE);
     }
     const response = send(outgoing);
-    return new Answer(host, response.head.status, response.head.headers, response.body);
+    // The host's array belongs to the realm of the bindings, so it would fail `instanceof Uint8Array`.
+    return new Answer(host, response.head.status, response.head.headers, new Uint8Array(response.body));
   } catch (error) {
     throw error.payload?.code === undefined ? error : failure(host, error.payload);
   }

@@ -24,6 +24,8 @@ export const hasHttp = Boolean(start) || wasi.hasHttp;
 const TURN_MILLISECONDS = 10n;
 /** A host call can pass only so much. */
 const PIECE_BYTES = 1 << 20;
+/** The error's `cause.code` is `HTTP-request-invalid` for these, as with `wasi:http`. */
+const MALFORMED_REQUEST_CODES = ["HTTP-request-method-invalid", "HTTP-request-header-invalid"];
 
 /** @type {Map<number, (part: Part) => void>} The requests whose next part is awaited. */
 const waiters = new Map();
@@ -159,7 +161,9 @@ class ContractExchange {
       start(this.#id, { method, url: url.href, headers: fields, body, negotiation: "decompress" });
     } catch (error) {
       const { payload } = /** @type {any} */ (error);
-      throw payload ? failure(payload.code, payload.detail) : error;
+      if (!payload) throw error;
+      if (!MALFORMED_REQUEST_CODES.includes(payload.code)) throw failure(payload.code, payload.detail);
+      throw failure("HTTP-request-invalid", payload.detail ?? "the request has an invalid method, URL or header");
     }
   }
 
