@@ -22,8 +22,8 @@
  * @property {boolean} [isCall] A call continues when it is abandoned, and its outcome is still delivered.
  */
 
-// The build counts each `new Promise` to warn a plain handler of pending work, and any other use of that name as a value
-// makes all promises slower. This form avoids both.
+// The build counts each `new Promise` to warn a plain handler of pending work, and any other use of that name as a
+// value makes all promises slower. This form avoids both.
 const NativePromise = globalThis.Promise;
 
 /** It is not a real promise, so its failure is not an unhandled rejection while the function waits for another. */

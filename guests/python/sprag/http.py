@@ -141,9 +141,8 @@ def request(
         raise HttpFailed("invalid", "the URL must start with https:// or http://")
     if headers and not isinstance(headers, Mapping):
         raise _check.wrong_type("headers", "a dict", headers)
-    # The host takes each character of a value for one byte.
     fields = [
-        (_check.to_text("a name in headers", name), _check.to_text(f"headers[{name!r}]", value).encode().decode("latin-1"))
+        (_check.to_text("a name in headers", name), _encode_value(_check.to_text(f"headers[{name!r}]", value)))
         for name, value in (headers or {}).items()
     ]
     if json is not None and not any(name.lower() == "content-type" for name, _ in fields):
@@ -157,6 +156,11 @@ def request(
     except Err as error:
         raise _failure(parts[1], error.value) from error
     return _to_answer(parts[1], response.head, response.body)
+
+
+def _encode_value(text: str) -> str:
+    """The text in UTF-8. The host takes each character of a header value for one byte."""
+    return text.encode().decode("latin-1")
 
 
 def _to_millis(timeout: timedelta) -> int:

@@ -116,7 +116,9 @@ export function stageBody(piece) {
   stagedPieces.push(piece);
 }
 
-/** @param {{ method: string, url: string, headers: [string, string][], body?: Uint8Array, negotiation: string }} request */
+/**
+ * @param {{ method: string, url: string, headers: [string, string][], body?: Uint8Array, negotiation: string }} request
+ */
 export function send({ method, url, headers, body, negotiation }) {
   const content = body && Buffer.concat([...stagedPieces.splice(0), body]);
   const head = {
