@@ -1,5 +1,7 @@
 //! The hash under which the store's tables index an id.
 
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+
 use sha2::{Digest as _, Sha256};
 use sprag_core::{
     identity::utf16_len,
@@ -22,6 +24,13 @@ pub(crate) fn id_hash(endpoint: &str, id: &str) -> i64 {
 pub(crate) fn correlation_hash(id: &str) -> i16 {
     let digest = Sha256::digest(id);
     i16::from_le_bytes([digest[0], digest[1]])
+}
+
+/// Stands for a state key in the Bloom filter. It is never stored.
+pub(crate) fn state_hash(endpoint: i64, key: &str) -> i64 {
+    let mut hasher = DefaultHasher::new();
+    (endpoint, key).hash(&mut hasher);
+    hasher.finish().cast_signed()
 }
 
 pub(crate) fn inbox_hash(endpoint: &EndpointName, id: &MessageId) -> i64 {

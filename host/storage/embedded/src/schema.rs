@@ -11,14 +11,14 @@
 use rusqlite::{Connection, OptionalExtension as _};
 
 /// The version that this binary writes.
-pub const VERSION: i64 = 9;
+pub const VERSION: i64 = 10;
 
 /// The oldest version whose binaries can go on with a file of [`VERSION`]. It stays while steps add what these can leave alone. It becomes the step's own
 /// number when one changes what is there, when a column or table must be kept up by all who write, and when messages are stored in a new form.
 const READABLE_FROM: i64 = 6;
 
 /// What takes a file from version `n` to `n + 1`, in order.
-const STEPS: [&str; VERSION as usize] = [V1, V2, V3, V4, V5, V6, V7, V8, V9];
+const STEPS: [&str; VERSION as usize] = [V1, V2, V3, V4, V5, V6, V7, V8, V9, V10];
 
 /// The host's tables. Handlers' SQL has tables of its own in the same file and does not reach these (P37). A table that comes later is called
 /// `sprag_…`, because handlers may have taken any other name.
@@ -298,9 +298,48 @@ ALTER TABLE event ADD COLUMN correlation_hash INTEGER;
 CREATE INDEX sprag_event_correlation ON event (id >> 10, correlation_hash) WHERE correlation_hash IS NOT NULL;
 ";
 
+/// Version 10: state keys get an index of their own.
+///
+/// To compare a key with a row of a `WITHOUT ROWID` table, SQLite reads the whole row. A large value, such as a part of
+/// a component, therefore slowed down every lookup that passed it. The columns stay, so older binaries keep working.
+///
+/// The pragma keeps the rename from checking handlers' views, which may be broken.
+const V10: &str = "
+CREATE TABLE sprag_new_state (
+  endpoint INTEGER NOT NULL, key TEXT NOT NULL, version INTEGER NOT NULL, value BLOB NOT NULL, expires_at INTEGER
+);
+INSERT INTO sprag_new_state SELECT endpoint, key, version, value, expires_at FROM state;
+DROP TABLE state;
+PRAGMA legacy_alter_table = ON;
+ALTER TABLE sprag_new_state RENAME TO state;
+PRAGMA legacy_alter_table = OFF;
+CREATE UNIQUE INDEX sprag_state_key ON state (endpoint, key);
+CREATE INDEX sprag_state_expiry ON state (expires_at) WHERE expires_at IS NOT NULL;
+";
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn version_10_keeps_all_state_beside_a_broken_view() {
+        let mut connection = Connection::open_in_memory().unwrap();
+        connection.execute_batch(&STEPS[..9].concat()).unwrap();
+        let contents = "PRAGMA user_version = 9;
+            INSERT INTO state VALUES (1, 'a', 7, zeroblob(600000), NULL), (1, 'b', 8, X'', 5), (2, 'a', 9, X'ff', NULL);
+            CREATE TABLE gone (n); CREATE VIEW broken AS SELECT n FROM gone; DROP TABLE gone";
+        connection.execute_batch(contents).unwrap();
+        migrate(&mut connection).unwrap();
+
+        // This is how release 0.3.0 writes.
+        let upsert = "INSERT OR FAIL INTO state (endpoint, key, version, value, expires_at) \
+            VALUES (2, 'a', 10, X'0000', NULL) ON CONFLICT DO UPDATE SET version = 10, value = X'0000'";
+        connection.execute(upsert, []).unwrap();
+        let rows = "SELECT group_concat(concat_ws(' ', endpoint, key, version, length(value), expires_at), ', ' \
+            ORDER BY endpoint, key) FROM state";
+        let rows: String = connection.query_row(rows, [], |row| row.get(0)).unwrap();
+        assert_eq!(rows, "1 a 7 600000, 1 b 8 0 5, 2 a 10 2");
+    }
 
     #[test]
     fn every_table_is_known_as_the_hosts() {

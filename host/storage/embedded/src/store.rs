@@ -194,11 +194,7 @@ impl Records for Engine {
 impl State for Engine {
     async fn state_get(&self, endpoint: &EndpointName, key: &str) -> Result<Option<Versioned>, Error> {
         let found = self.shared.read(|connection| match self.shared.endpoint(connection, endpoint)? {
-            Some(endpoint) => {
-                let now = sprag_clock::now();
-                let cached = self.shared.state.lock().get(endpoint, key, now);
-                Ok(if cached.is_some() { cached } else { state::get(connection, endpoint, key, now)? })
-            }
+            Some(endpoint) => Ok(self.shared.read_state(connection, endpoint, key, sprag_clock::now())?),
             None => Ok(None),
         });
         Ok(found?)

@@ -17,7 +17,7 @@ use crate::{
     codes, decision,
     entity::{EntityIndex, EntityKind},
     error::Stop,
-    id_hash::{correlation_hash, id_hash, inbox_hash},
+    id_hash::{correlation_hash, id_hash, inbox_hash, state_hash},
     leases,
     messages::{self, Prepared},
     state,
@@ -334,8 +334,7 @@ pub(crate) fn decision_done(tx: &mut Tx<'_>, name: &EndpointName, id: &MessageId
 fn still_holds(tx: &Tx<'_>, endpoint: i64, read: &StateRead) -> Result<bool, Stop> {
     Ok(match read {
         StateRead::Key { key, .. } => {
-            let cached = tx.shared.state.lock().get(endpoint, key, tx.now);
-            let found = if cached.is_some() { cached } else { state::get(tx.connection, endpoint, key, tx.now)? };
+            let found = tx.shared.read_state(tx.connection, endpoint, key, tx.now)?;
             rules::read_holds(read, found.map(|found| (key.as_str(), found.version)))
         }
         StateRead::Scan { prefix, after, limit, .. } => {
@@ -348,6 +347,9 @@ fn still_holds(tx: &Tx<'_>, endpoint: i64, read: &StateRead) -> Result<bool, Sto
 fn write_state(tx: &mut Tx<'_>, endpoint: i64, change: &StateWrite) -> Result<(), Stop> {
     tx.shared.state.lock().remove(endpoint, &change.key);
     let (version, expires_at) = (tx.local.next_version(), change.ttl.map(|ttl| tx.now.after(ttl)));
+    if change.value.is_some() {
+        tx.shared.known.insert_if_new(state_hash(endpoint, &change.key));
+    }
     match &change.value {
         Some(value) => tx.execute(
             "INSERT OR FAIL INTO state (endpoint, key, version, value, expires_at) VALUES (?1, ?2, ?3, ?4, ?5) \

@@ -330,6 +330,10 @@ mod tests {
 
     #[test]
     fn the_export_covers_the_current_schema() {
-        assert_eq!(schema::VERSION, 9, "add the new tables and columns to `queries`, or a reason to leave them behind");
+        assert_eq!(
+            schema::VERSION,
+            10,
+            "add the new tables and columns to `queries`, or a reason to leave them behind"
+        );
     }
 }

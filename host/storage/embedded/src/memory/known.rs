@@ -2,7 +2,7 @@
 //!
 //! Nearly every message is new, and the answer to "what is known of it?" is "nothing". The filter gives that answer without a look at the
 //! file: a Bloom filter never forgets an id, and takes about one in five hundred unknown ones for known, which then costs the look that it
-//! saves the others. It holds the hashes of the rows of `event`, `inbox`, `final` and `decision`.
+//! saves the others. It holds the hashes of the rows of `event`, `inbox`, `final` and `decision`, and of the keys of `state`.
 //!
 //! A thread fills it from the file after the engine was opened; until then every question goes to the file. Rows that were purged stay in it,
 //! so it is filled anew, by the same thread, each time it has doubled.
@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use parking_lot::{Condvar, Mutex, RwLock};
 use rusqlite::Connection;
 
-use crate::error::ReadFailure;
+use crate::{error::ReadFailure, id_hash::state_hash};
 
 /// Bits for each id: with [`PROBES`] bits set in one block, 0.2 % of unknown ids look known in a full segment.
 const BITS_PER_ID: usize = 16;
@@ -43,7 +43,7 @@ impl Segment {
         Self { blocks: (0..blocks).map(|_| Block::default()).collect(), capacity, ids: AtomicUsize::new(0) }
     }
 
-    /// The block of a hash, and its bits in it. Hashes come from SHA-256, so their bits need no more mixing than this.
+    /// The block of a hash, and its bits in it. Hashes come from SHA-256 or SipHash, so their bits need no more mixing than this.
     fn probes(&self, hash: i64) -> (&Block, impl Iterator<Item = (usize, u64)> + use<>) {
         let hash = hash.cast_unsigned();
         let block = (u128::from(hash) * self.blocks.len() as u128) >> 64;
@@ -168,6 +168,14 @@ impl Known {
         }
     }
 
+    /// Like [`Self::insert`], for a row that may be written many times and must not fill the filter.
+    pub(crate) fn insert_if_new(&self, hash: i64) {
+        let is_new = self.filters.read().each().any(|filter| !filter.may_have(hash));
+        if is_new {
+            self.insert(hash);
+        }
+    }
+
     /// The file holds no row yet.
     fn start_empty(&self) {
         self.filters.write().serve(Filter::default());
@@ -230,7 +238,7 @@ const TABLES: [&str; 4] = ["event", "inbox", "final", "decision"];
 impl Known {
     /// Serves at once if the file has no rows, and otherwise asks the loader to read them.
     pub(crate) fn start(&self, connection: &Connection) -> rusqlite::Result<()> {
-        for table in TABLES {
+        for table in TABLES.into_iter().chain(["state"]) {
             if connection.prepare(&format!("SELECT 1 FROM {table} LIMIT 1"))?.exists([])? {
                 self.fill_soon();
                 return Ok(());
@@ -274,11 +282,34 @@ impl Known {
                 self.fill(&hashes);
             }
         }
+        self.load_state_keys(connection)?;
+        if self.ends() {
+            return Ok(());
+        }
         let mut filters = self.filters.write();
         if let Some(filled) = filters.filling.take() {
             filters.serve(filled);
         }
         tracing::debug!(took = ?sprag_clock::real::instant() - started, "the Bloom filter of message ids is loaded");
+        Ok(())
+    }
+
+    fn load_state_keys(&self, connection: &Connection) -> rusqlite::Result<()> {
+        let sql = "SELECT endpoint, key FROM state WHERE (endpoint, key) > (?1, ?2) ORDER BY endpoint, key LIMIT ?3";
+        let mut statement = connection.prepare(sql)?;
+        let mut last = (i64::MIN, String::new());
+        while !self.ends() {
+            let mut hashes = Vec::new();
+            let mut rows = statement.query((last.0, &last.1, CHUNK))?;
+            while let Some(row) = rows.next()? {
+                last = (row.get(0)?, row.get(1)?);
+                hashes.push(state_hash(last.0, &last.1));
+            }
+            if hashes.is_empty() {
+                break;
+            }
+            self.fill(&hashes);
+        }
         Ok(())
     }
 }
@@ -288,8 +319,9 @@ mod tests {
     use sprag_core::{
         effect::StoreWrite,
         ids::{EndpointName, EventId, MessageId},
+        run::{StateWrite, UnitOfWork},
     };
-    use sprag_store::{Question, Records as _};
+    use sprag_store::{Question, Records as _, State as _};
 
     use super::*;
     use crate::{Engine, Options, id_hash::id_hash};
@@ -330,6 +362,40 @@ mod tests {
             outcome: false,
         };
         engine.check(question).await.unwrap().own_recorded
+    }
+
+    #[test]
+    fn rewriting_a_state_key_does_not_fill_the_filter() {
+        let known = Known::default();
+        known.start_empty();
+        (0..10).for_each(|_| known.insert_if_new(state_hash(1, "k")));
+        assert!(!known.excludes(state_hash(1, "k")));
+        assert!(known.excludes(state_hash(2, "k")));
+        assert_eq!(known.filters.read().serving.as_ref().unwrap().ids(), 1);
+    }
+
+    /// The values are too large for the state cache, so each read asks the filter.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn state_keys_are_found_before_while_and_after_the_filter_loads() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut keys = Vec::new();
+        for _ in 0..2 {
+            let engine = Engine::open(Options::new(dir.path())).unwrap();
+            let mut is_loaded = false;
+            while !is_loaded {
+                is_loaded = engine.shared.known.filters.read().serving.is_some();
+                let key = "k".repeat(keys.len());
+                let write = StateWrite { key: key.clone(), value: Some(vec![0; 65 << 10].into()), ttl: None };
+                let unit = UnitOfWork { writes: vec![write], ..UnitOfWork::default() };
+                engine.write(&endpoint(), StoreWrite { unit, ..StoreWrite::default() }).await.unwrap();
+                keys.push(key);
+                for key in &keys {
+                    assert!(engine.state_get(&endpoint(), key).await.unwrap().is_some(), "{key:?}");
+                }
+            }
+            assert!(engine.state_get(&endpoint(), "other").await.unwrap().is_none());
+            engine.close().await;
+        }
     }
 
     /// Records from before the engine was opened are found while the filter is filled and afterwards; those that come meanwhile too.

@@ -13,11 +13,22 @@ use std::{
 };
 
 use parking_lot::{Mutex, RwLock};
-use sprag_core::ids::{EndpointName, EntityName};
+use rusqlite::Connection;
+use sprag_core::{
+    ids::{EndpointName, EntityName},
+    time::Timestamp,
+};
 use sprag_entities::{EntityIndex, EntitySpec, Prepared, Topology, UnmatchedLog};
+use sprag_store::Versioned;
 
 use self::{cache::Cache, capacity::Refusals, known::Known};
-use crate::{error::Stop, index::Index, options::Options, state::StateCache};
+use crate::{
+    error::Stop,
+    id_hash::state_hash,
+    index::Index,
+    options::Options,
+    state::{self, StateCache},
+};
 
 pub(crate) struct Memory {
     pub(crate) options: Options,
@@ -81,6 +92,21 @@ impl Memory {
 
     pub(crate) fn used_bytes(&self) -> u64 {
         self.used_bytes.load(Relaxed)
+    }
+
+    /// Reads a state key. `connection` is used only if neither the cache nor the Bloom filter has the answer.
+    pub(crate) fn read_state(
+        &self,
+        connection: &Connection,
+        endpoint: i64,
+        key: &str,
+        now: Timestamp,
+    ) -> rusqlite::Result<Option<Versioned>> {
+        let cached = self.state.lock().get(endpoint, key, now);
+        if cached.is_some() || self.known.excludes(state_hash(endpoint, key)) {
+            return Ok(cached);
+        }
+        state::get(connection, endpoint, key, now)
     }
 
     /// The size of all the entity's messages.
