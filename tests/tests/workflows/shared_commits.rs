@@ -52,18 +52,20 @@ fn share_commits(component: &str) {
     let gate = Gate::closed();
     let suite = Path::new(env!("CARGO_MANIFEST_DIR")).join("../guests/workflows/sprag.toml");
     let config = fs::read_to_string(suite).expect("the suite has a configuration");
-    let config = format!("host.console = '127.0.0.1:0'\n{}", config.replace("http:api.invalid", "http:127.0.0.1"));
+    let url = gate.held_url();
+    let authority = url.split('/').nth(2).expect("the URL has a host");
+    let config = format!("host.console = '127.0.0.1:0'\n{}", config.replace("api.invalid", authority));
     let place = Place::new(&config, &[(component, component)]);
     let host = place.run();
 
-    // The instance tries the step again after a failure that did not count, and the function catches the second.
+    // The step is tried again after a failure that did not count, and the function catches the second.
     train(&host, "a");
     let failing = json!({ "try": script("failing", json!({ "fail": "declined" })), "catch": { "step": "undo" } });
     assert_eq!(call(&host, "failing", &failing, "50s").ok(), json!({ "error": "declined", "then": null }));
     assert_eq!(count(&host, "failing"), "1");
 
     train(&host, "b");
-    let posting = script("posting", json!({ "post": gate.held_url() }));
+    let posting = script("posting", json!({ "post": url }));
     assert_eq!(call(&host, "posting", &posting, "1ms").status, 202);
     gate.wait_for_request();
     assert_eq!(count(&host, "posting"), "1", "the first step has committed");
