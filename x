@@ -32,8 +32,13 @@ TEXT
 ./x soak PART... [FILTER...]  Run only those parts; a filter or option goes to cargo nextest
 ./x soak FILTER...            Run the matching long forms of Rust tests
 ./x soak --list               List the parts
-./x bench [--quick] [--json FILE] [--only PART [--language rust|javascript|python]]
-                              Run the benchmarks of docs/performance.md
+./x bench                     Run the benchmarks that the documents quote, and save the results in .work/bench.json
+      --only PART             run one part instead; docs/benchmarks.md lists them
+      --language NAME         in that part, measure only rust, javascript or python
+      --quick                 run one short round
+      --json FILE             save the results in this file
+      --profile release       build as cargo install does (default profile: dist)
+./x bench --write-docs FILE   Write the chart and the figures of the documents from the results of a complete run
 ./x package [--profile NAME]  Write the wheel, the npm package, the tarball, the .deb, the SDKs, the clients and their
                               references to dist/ (default profile: dist)
 ./x docs                      Write the references of the SDKs and the clients to target/references

@@ -1,44 +1,87 @@
 # `./x bench`: selects the benchmarks of docs/performance.md and prepares what they need.
 
+bench_documents() {
+  local environment="$work/bench-docs"
+  cmp -s tests/benches/docs/requirements.txt "$environment/requirements.txt" || {
+    tests/scripts/make-venv "$environment" -r tests/benches/docs/requirements.txt
+    cp tests/benches/docs/requirements.txt "$environment"
+  }
+  "$environment/bin/python" tests/benches/docs/generate "$1"
+}
+
+# bench_with_cargo PROFILE TITLE NAME OPTION...: a benchmark that is written in Rust.
+bench_with_cargo() {
+  build_all --profile "$1"
+  step "Benchmark: $2" cargo bench --profile "$1" --workspace --bench "$3" -- "${@:4}"
+}
+
+# bench_binary PROFILE PART OPTION...: benchmarks that run the binary, which is built as for the packages.
+bench_binary() {
+  local profile=$1 part=$2
+  announce_compilers
+  step 'Compile sprag' cargo build --locked --profile "$profile" --package sprag --bin sprag
+  # The other parts build their own handlers.
+  case $part in
+    reload | servicebus | limits | maintenance | outgoing | rabbitmq | scale-out | million | steady | refusals | large)
+      step 'Build the test handlers' build_test_handlers
+      ;;
+    workflows) step 'Build the workflow handlers' "$sprag" build guests/workflows --out guests/out ;;
+  esac
+  [[ ! $part =~ ^(rabbitmq|steady)$ ]] ||
+    step 'Compile the RabbitMQ baseline' cargo build --locked --profile "$profile" --package rabbitmq-peer
+  local -x SPRAG_INSTALLED="$target/release/sprag"
+  [ "$part" != install ] ||
+    step 'Compile sprag as cargo install does' cargo build --locked --release --package sprag --bin sprag
+  step 'Benchmark' tests/benches/run "$sprag" "${@:3}"
+}
+
 run_bench() {
-  local options=() part='' language=''
+  local options=() part='' language='' json='' profile=dist
   while [ $# -gt 0 ]; do
+    [[ $# -ge 2 || ! $1 =~ ^--(json|only|language|profile|write-docs)$ ]] || die "bench: $1 needs a value"
     case $1 in
       # `cargo bench` runs in the package's directory.
-      --json) [ $# -ge 2 ] || die "bench: --json needs a file"; options+=(--json "$(realpath -m "$2")"); shift ;;
-      --only) [ $# -ge 2 ] || die "bench: --only needs a part"; part=$2; options+=("$1") ;;
-      --language) [ $# -ge 2 ] || die "bench: --language needs a language"; language=$2; options+=("$1") ;;
+      --json) json=$(realpath -m "$2"); shift ;;
+      --only) part=$2; options+=("$1") ;;
+      --language) language=$2; options+=("$1") ;;
+      --profile) profile=$2; shift ;;
+      --write-docs) step 'Write the figures' bench_documents "$2"; return ;;
       *) options+=("$1") ;;
     esac
     shift
   done
-  if [[ -n $language && ! $part =~ ^(reload|restate|calls|job-queues|outgoing|shadow|workflows)$ ]]; then
-    die "bench: --language needs --only with reload, restate, calls, job-queues, outgoing, shadow or workflows"
-  fi
+  [[ $profile =~ ^(dist|release)$ ]] || die "bench: --profile must be dist or release"
+  local over_http='restate|calls|idle-calls|steps|postgres-calls|postgres-steps'
+  local by_language="$over_http|idle-steps|job-queues|scripts|reload|outgoing|shadow|workflows"
+  [[ -z $language || $part =~ ^($by_language)$ ]] ||
+    die "bench: --language needs --only with one of ${by_language//|/, }"
+  [ -n "$part$json" ] || json="$work/bench.json"
+  [ -z "$json" ] || options+=(--json "$json")
   if [ "$part" = clients ]; then
     install_tools libssl
-    step 'Benchmark: Service Bus clients' cargo bench --profile dist "${optional_features[@]}" --bench clients \
+    step 'Benchmark: Service Bus clients' cargo bench --profile "$profile" "${optional_features[@]}" --bench clients \
       -- "${options[@]}"
     return
   fi
-  sprag="$target/dist/sprag"
-  local amqp='ready|send|batches|receive|crowd' inbox='coalescing|purge|hosts' languages='reload|restate|calls'
-  local shapes='servicebus|backlog|recording|shadow|outgoing|job-queues|rabbitmq|scale-out|million|steady|refusals'
-  shapes+='|large|flow|limits|maintenance|workflows|install'
-  local bench=(cargo bench --profile dist --workspace --bench) tools=(compilers)
-  [[ ! $part =~ ^(|inbox-cost|$inbox|$shapes)$ ]] || tools+=(postgresql)
-  [[ ! $part =~ ^(|rabbitmq|steady)$ ]] || tools+=(rabbitmq)
-  [[ ! $part =~ ^(|restate|calls|install)$ ]] || tools+=(wrk)
+
+  sprag="$target/$profile/sprag"
+  local host='end-to-end|latency|start|inbox-cost|big-inbox|memory' amqp='ready|send|batches|receive|crowd'
+  local embedded_only="end-to-end|latency|start|big-inbox|memory|$amqp|wasmtime|reload|restate|calls|idle-calls|steps"
+  local tools=(compilers)
+  [[ $part =~ ^($embedded_only|backlog|scripts)$ ]] || tools+=(postgresql)
+  [[ ! $part =~ ^(rabbitmq|steady)$ ]] || tools+=(rabbitmq)
+  [[ ! $part =~ ^(|$over_http|keyed-sends|install)$ ]] || tools+=(wrk)
   install_tools "${tools[@]}"
-  build_all --profile dist --bin rabbitmq-peer
-  local -x SPRAG_INSTALLED="$target/release/sprag"
-  [[ ! $part =~ ^(|install)$ ]] ||
-    step 'Compile sprag as cargo install does' cargo build --locked --release --package sprag --bin sprag
-  # The first benchmark creates the JSON file and the others add to it.
-  [[ $part =~ ^($amqp|$inbox|$languages|$shapes)$ ]] || step 'Benchmark: host' "${bench[@]}" speed -- "${options[@]}"
-  [[ ! $part =~ ^(|$amqp)$ ]] || step 'Benchmark: AMQP broker' "${bench[@]}" amqp -- "${options[@]}"
-  [[ ! $part =~ ^(|$inbox)$ ]] || step 'Benchmark: PostgreSQL inbox' "${bench[@]}" inbox -- "${options[@]}"
-  [[ ! $part =~ ^(|$languages)$ ]] || step 'Benchmark: languages' tests/benches/languages/run "$sprag" "${options[@]}"
-  [[ ! $part =~ ^(|$shapes)$ ]] || step 'Benchmark: workload shapes' tests/benches/shapes/run "$sprag" "${options[@]}"
-  [ -n "$part" ] || step 'Benchmark: handler call against plain Wasmtime' "${bench[@]}" run
+  if [[ $part =~ ^($host)$ ]]; then
+    bench_with_cargo "$profile" host speed "${options[@]}"
+  elif [[ $part =~ ^($amqp)$ ]]; then
+    bench_with_cargo "$profile" 'AMQP broker' amqp "${options[@]}"
+  elif [[ $part =~ ^(coalescing|purge|hosts)$ ]]; then
+    bench_with_cargo "$profile" 'PostgreSQL inbox' inbox "${options[@]}"
+  elif [ "$part" = wasmtime ]; then
+    bench_with_cargo "$profile" 'handler call against plain Wasmtime' run
+  else
+    bench_binary "$profile" "$part" "${options[@]}"
+  fi
+  [ -n "$part" ] || log "To put these figures into the documents, run: ./x bench --write-docs $json"
 }

@@ -11,7 +11,7 @@ import tempfile
 import time
 import urllib.request
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import cache
 from pathlib import Path
 
@@ -32,11 +32,23 @@ def free_port() -> int:
         return int(listener.getsockname()[1])
 
 
-def request(port: int, path: str, body: object = None, token: str = "", content_type: str = "application/json") -> str:
-    headers = {"content-type": content_type} | ({"authorization": f"Bearer {token}"} if token else {})
+def request(port: int, path: str, body: object = None, token: str = "") -> str:
+    headers = {"content-type": "application/json"} | ({"authorization": f"Bearer {token}"} if token else {})
     data = None if body is None else json.dumps(body).encode()
     with _CLIENT.open(urllib.request.Request(f"http://127.0.0.1:{port}{path}", data, headers), timeout=60) as response:
         return str(response.read().decode())
+
+
+def cpu_seconds(pid: int) -> float:
+    """The CPU time of a process and its children, running or ended."""
+    ticks = 0
+    for name in filter(str.isdigit, os.listdir("/proc")):
+        # A process may end while the list is read.
+        with suppress(FileNotFoundError, ProcessLookupError):
+            fields = Path("/proc", name, "stat").read_text().rpartition(")")[2].split()
+            if pid in (int(name), int(fields[1])):
+                ticks += sum(map(int, fields[11:15]))
+    return ticks / os.sysconf("SC_CLK_TCK")
 
 
 class Server:
@@ -101,14 +113,15 @@ def start_host(command: list[object], directory: Path, **environment: str) -> It
 
 
 @contextmanager
-def run_host(sprag: Path, config: str, handler: str | None, **environment: str) -> Iterator[Host]:
-    """A ready host in a temporary directory, with one of the test handlers under the name `h`."""
+def run_host(sprag: Path, config: str, handler: str | Path | None, **environment: str) -> Iterator[Host]:
+    """A ready host in a temporary directory, with a component or one of the test handlers under the name `h`."""
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
         (directory / "handlers").mkdir()
         (directory / "sprag.toml").write_text(config)
         if handler:
-            shutil.copy(ROOT / f"guests/out/{handler}.wasm", directory / "handlers/h.wasm")
+            component = handler if isinstance(handler, Path) else ROOT / f"guests/out/{handler}.wasm"
+            shutil.copy(component, directory / "handlers/h.wasm")
         with start_host([sprag, "run", "--config", directory / "sprag.toml"], directory, **environment) as host:
             host.server.wait_until(lambda: request(host.port, "/readyz", token=host.token))
             yield host
@@ -144,6 +157,10 @@ def install_node() -> Path:
 
 
 def install_packages(directory: Path, packages: list[str]) -> None:
+    stamp = directory / "packages.installed"
+    if stamp.exists() and stamp.read_text().split() == packages:
+        return
     directory.mkdir(parents=True, exist_ok=True)
     options = ["--prefix", str(directory), "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error"]
     subprocess.run(["npm", "install", *options, *packages], check=True, stdout=subprocess.DEVNULL)
+    stamp.write_text("\n".join(packages))

@@ -1,8 +1,7 @@
-"""The command line and the output of the benchmark scripts."""
+"""The results of the benchmarks, as lines of text and as JSON."""
 
-import argparse
 import json
-from collections.abc import Callable, Mapping
+from argparse import Namespace
 from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
@@ -11,71 +10,96 @@ from statistics import median
 @dataclass(frozen=True)
 class Round:
     rate: float
-    p50_ms: float
-    p99_ms: float
+    p50_ms: float | None
+    p99_ms: float | None
     peak_mib: float
     pss_mib: float | None = None
+    # Per message, without PostgreSQL's.
+    cpu_us: float | None = None
+    waiting_side_cpu_percent: float | None = None
 
 
-def parse_options(description: str | None, parts: list[str]) -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description=description)
-    parser.add_argument("sprag", type=lambda path: Path(path).resolve(), help="the binary to measure")
-    parser.add_argument("--only", choices=parts)
-    languages = ["rust", "javascript", "python"]
-    parser.add_argument("--language", choices=languages, help="in parts that compare languages, measure only this one")
-    parser.add_argument("--quick", action="store_true", help="a shorter run, with one round instead of three")
-    parser.add_argument("--json", type=Path, help="add the results to this file")
-    options = parser.parse_args()
-    options.rounds = 1 if options.quick else 3
-    return options
+# A name, and one round for each of the other side's.
+Baseline = tuple[str, list[Round]]
 
 
-def select_languages(options: argparse.Namespace, *defaults: str) -> tuple[str, ...]:
+def select_languages(options: Namespace, *defaults: str) -> tuple[str, ...]:
     return (options.language,) if options.language else defaults
 
 
-class Report:
-    def __init__(self, file: Path | None) -> None:
-        self.file = file
+def format_range(values: list[float], digits: int) -> str:
+    return f"{median(values):,.{digits}f} ({min(values):,.{digits}f} to {max(values):,.{digits}f})"
 
-    def save(self, name: str, values: list[float]) -> float:
+
+def collect(rounds: list[Round], field: str) -> list[float]:
+    """Empty if the benchmark does not measure the field."""
+    return [getattr(one, field) for one in rounds if getattr(one, field) is not None]
+
+
+class Report:
+    """The file has the record of the latest run under `run`, and each result names the run that measured it."""
+
+    def __init__(self, file: Path | None, run: dict[str, object]) -> None:
+        self.file = file
+        self.run = run
+        self.store("run", run)
+
+    def store(self, name: str, fields: dict[str, object]) -> None:
         if self.file:
             results = json.loads(self.file.read_text()) if self.file.exists() else {}
-            results[name] = {"median": median(values), "low": min(values), "high": max(values)}
+            results[name] = fields
             self.file.write_text(json.dumps(results, indent=2) + "\n")
+
+    def finish(self) -> None:
+        self.store("run", self.run | {"finished": True})
+
+    def save(self, name: str, values: list[float], **details: object) -> float:
+        summary = {"median": median(values), "low": min(values), "high": max(values)}
+        self.store(name, summary | {"values": values, "run": self.run["id"]} | details)
         return median(values)
 
     def values(self, name: str, values: list[float], digits: int, unit: str) -> None:
-        middle, low, high = (f"{value:,.{digits}f}" for value in (self.save(name, values), min(values), max(values)))
-        print(f"{name:34} {middle} ({low} to {high}) {unit}", flush=True)
+        text = f"{format_range(values, digits)} {unit}"
+        self.save(name, values, text=text)
+        print(f"{name:34} {text}", flush=True)
 
-    def rounds(self, name: str, rounds: list[Round], baseline: tuple[str, list[Round]] | None = None) -> None:
-        rates, text = [one.rate for one in rounds], "messages/s"
+    def ratio(self, name: str, values: list[float], baseline: list[float]) -> str:
+        """Saves the ratio within each pair of rounds, and returns their median and range as text."""
+        ratios = [value / reference for value, reference in zip(values, baseline, strict=True)]
+        self.save(name, ratios)
+        return format_range(ratios, 2)
+
+    def details(self, name: str, rounds: list[Round], formats: dict[str, str]) -> str:
+        """Saves the fields that were measured, and returns their medians as text."""
+        if waiting := collect(rounds, "waiting_side_cpu_percent"):
+            self.save(f"{name}_waiting_side_cpu_percent", waiting)
+        parts = []
+        for field, template in formats.items():
+            if values := collect(rounds, field):
+                parts.append(template.format(self.save(f"{name}_{field}", values)))
+        return "".join(parts)
+
+    def rounds(
+        self, name: str, rounds: list[Round], baseline: Baseline | None = None, unit: str = "messages/s"
+    ) -> None:
+        rates = collect(rounds, "rate")
+        text = unit
         if baseline:
-            reference = median(one.rate for one in baseline[1])
-            ratio = self.save(f"{name}_ratio", [rate / reference for rate in rates])
-            text += f", {ratio:.2f} x {baseline[0]}"
-        fields = ("p50_ms", "p99_ms", "peak_mib")
-        p50, p99, peak = (self.save(f"{name}_{field}", [getattr(one, field) for one in rounds]) for field in fields)
-        text += f"; p50 {p50:.1f} ms, p99 {p99:.1f} ms; peak {peak:.0f} MiB"
-        if sizes := [one.pss_mib for one in rounds if one.pss_mib]:
-            text += f", PSS {self.save(f'{name}_pss_mib', sizes):.0f} MiB"
-        self.values(name, rates, 0, text)
+            text += f", {self.ratio(f'{name}_ratio', rates, collect(baseline[1], 'rate'))} x {baseline[0]}"
+        formats = {
+            "p50_ms": "; p50 {:.1f} ms",
+            "p99_ms": ", p99 {:.1f} ms",
+            "cpu_us": "; CPU {:,.0f} µs",
+            "peak_mib": "; peak {:.0f} MiB",
+            "pss_mib": ", PSS {:.0f} MiB",
+        }
+        self.values(name, rates, 0, text + self.details(name, rounds, formats))
 
-    def latencies(self, name: str, rounds: list[Round], baseline: tuple[str, list[Round]] | None = None) -> None:
+    def latencies(self, name: str, rounds: list[Round], baseline: Baseline | None = None) -> None:
         """For rounds whose rate is set by the client. A ratio below 1 is faster than the baseline."""
-        medians, text = [one.p50_ms for one in rounds], "ms p50"
+        medians = collect(rounds, "p50_ms")
+        text = "ms p50"
         if baseline:
-            reference = median(one.p50_ms for one in baseline[1])
-            ratio = self.save(f"{name}_ratio", [p50 / reference for p50 in medians])
-            text += f", {ratio:.2f} x {baseline[0]}'s time"
-        p99 = self.save(f"{name}_p99_ms", [one.p99_ms for one in rounds])
-        peak = self.save(f"{name}_peak_mib", [one.peak_mib for one in rounds])
-        self.values(name, medians, 2, f"{text}; p99 {p99:.2f} ms; peak {peak:.0f} MiB")
-
-
-def run_parts(description: str | None, parts: Mapping[str, Callable[[argparse.Namespace, Report], None]]) -> None:
-    options = parse_options(description, list(parts))
-    for name, part in parts.items():
-        if options.only in (None, name):
-            part(options, Report(options.json))
+            text += f", {self.ratio(f'{name}_ratio', medians, collect(baseline[1], 'p50_ms'))} x {baseline[0]}'s time"
+        formats = {"p99_ms": "; p99 {:.2f} ms", "peak_mib": "; peak {:.0f} MiB"}
+        self.values(name, medians, 2, text + self.details(name, rounds, formats))

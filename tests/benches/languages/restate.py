@@ -1,4 +1,4 @@
-"""A single-node Restate server with a keyed service that reads and writes one state key."""
+"""A single-node Restate server with a keyed counter and a workflow, which do the work of those in ../handlers."""
 
 import shutil
 import subprocess
@@ -7,7 +7,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from load import Target
+from application import workflow_route
+from components import JOB
+from load import Route, Service
 from processes import ROOT, free_port, install_node, install_packages, request, serve
 
 HERE = Path(__file__).resolve().parent
@@ -20,8 +22,12 @@ ENVIRONMENT = {
     "RESTATE_LOGGING": "ERROR",
     "RUST_LOG": "error",
 }
-# The Rust service takes its input as bytes.
-CONTENT_TYPES = {"rust": "application/octet-stream", "node": "application/json"}
+SEND = Route("/counter/$KEY/update/send", JOB, "Accepted", is_send=True)
+CALL = Route("/counter/$KEY/update", JOB, "^%d+$")
+
+
+def workflow(steps: int) -> Route:
+    return workflow_route("/steps/$ID/run", steps)
 
 
 def build_service(sdk: str) -> list[object]:
@@ -34,8 +40,8 @@ def build_service(sdk: str) -> list[object]:
 
 
 @contextmanager
-def start_restate(sdk: str, path: str, body: object) -> Iterator[Target]:
-    """`sdk` is `rust` or `node`. Peak memory is the sum of the server's and the service's."""
+def start(sdk: str, with_idempotency_key: bool) -> Iterator[Service]:
+    """`sdk` is `rust` or `node`. A workflow is deduplicated by its id, and takes no idempotency key."""
     install_packages(TOOLS, PACKAGES)
     service_command = build_service(sdk)
     ingress, admin, cluster, service, counter = (free_port() for _ in range(5))
@@ -53,9 +59,8 @@ def start_restate(sdk: str, path: str, body: object) -> Iterator[Target]:
     ):
         handler.wait_until(lambda: request(counter, "/"))
         server.wait_until(lambda: request(admin, "/deployments", {"uri": f"http://127.0.0.1:{service}"}))
-        content_type = CONTENT_TYPES[sdk]
         # Calls on many keys return only when every partition has a leader.
-        paths = [f"/bench/k{key}/update" for key in range(64)]
-        server.wait_until(lambda: [request(ingress, path, {}, content_type=content_type) for path in paths])
-        headers = {"content-type": content_type, "idempotency-key": "$ID"}
-        yield Target([server, handler], ingress, path, headers, body, lambda: int(request(counter, "/")))
+        paths = [f"/counter/k{key}/update" for key in range(64)]
+        server.wait_until(lambda: [request(ingress, path, JOB) for path in paths])
+        headers = {"content-type": "application/json"} | ({"idempotency-key": "$ID"} if with_idempotency_key else {})
+        yield Service([server, handler], ingress, headers, lambda: int(request(counter, "/")))

@@ -1,23 +1,33 @@
-// node service.mjs SERVICE_PORT COUNTER_PORT: the handler on Restate. The second port reports its number of runs.
+// node service.mjs SERVICE_PORT COUNTER_PORT: the handlers on Restate. The second port counts the runs of `update`.
 
 import { createServer } from "node:http";
 import { createServer as createHttp2Server } from "node:http2";
 
 // @ts-expect-error: the benchmark installs this package.
-import { createEndpointHandler, object } from "@restatedev/restate-sdk";
+import { createEndpointHandler, object, workflow } from "@restatedev/restate-sdk";
 
 const [servicePort, counterPort] = process.argv.slice(2).map(Number);
 let completed = 0;
 
-/** @typedef {{ get(key: string): Promise<unknown>, set(key: string, value: string): void }} Context */
-/** @type {(context: Context) => Promise<string>} */
-async function update(context) {
-  await context.get("key");
-  context.set("key", "v");
+/** @typedef {{ amount: number, steps: number }} Job */
+/** @typedef {{ get(key: string): Promise<number | null>, set(key: string, value: number): void }} ObjectContext */
+/** @typedef {{ run(name: string, action: () => number): Promise<number> }} WorkflowContext */
+
+/** @type {(context: ObjectContext, job: Job) => Promise<number>} */
+async function update(context, job) {
+  const count = ((await context.get("count")) ?? 0) + job.amount;
+  context.set("count", count);
   completed += 1;
-  return "ok";
+  return count;
 }
 
-const services = [object({ name: "bench", handlers: { update } })];
+/** @type {(context: WorkflowContext, job: Job) => Promise<number>} */
+async function run(context, job) {
+  let total = 0;
+  for (let index = 0; index < job.steps; index += 1) total = await context.run("add", () => total + job.amount);
+  return total;
+}
+
+const services = [object({ name: "counter", handlers: { update } }), workflow({ name: "steps", handlers: { run } })];
 createHttp2Server(createEndpointHandler({ services })).listen(servicePort, "127.0.0.1");
 createServer((_, response) => response.end(`${completed}`)).listen(counterPort, "127.0.0.1");

@@ -3,9 +3,11 @@
 import time
 from argparse import Namespace
 from contextlib import AbstractContextManager, ExitStack
+from functools import partial
 from pathlib import Path
 
 from meter import SESSIONS, Database, Meter, Sample, report_samples, start_database
+from pairs import alternate
 from processes import Host, request, run_host
 from report import Report
 from workload import Workload
@@ -59,9 +61,10 @@ def measure_hosts(options: Namespace, count: int, concurrency: int) -> Sample:
 def compare_hosts(options: Namespace, report: Report) -> None:
     """The handler waits 20 ms. At the default concurrency of 64, three hosts can exhaust a small machine's CPU."""
     for concurrency in (16, 64):
-        one, three = ([measure_hosts(options, count, concurrency) for _ in range(options.rounds)] for count in (1, 3))
-        report_samples(report, f"scale_out_1x{concurrency}", one)
-        report_samples(report, f"scale_out_3x{concurrency}", three, ("one host", one))
+        sides = {count: partial(measure_hosts, options, count, concurrency) for count in (1, 3)}
+        samples = alternate(options.rounds, sides)
+        report_samples(report, f"scale_out_1x{concurrency}", samples[1])
+        report_samples(report, f"scale_out_3x{concurrency}", samples[3], ("one host", samples[1]))
 
 
 def measure_backlog(options: Namespace, timed: int, behind: int, rounds: int) -> list[Sample]:

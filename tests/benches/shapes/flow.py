@@ -11,9 +11,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 from statistics import geometric_mean, stdev
 
-from backlog import content
+from backlog import POSTGRES_STORE
+from components import configure, create_job, run_handler
 from postgres import start_postgres
-from processes import Host, run_host
+from processes import Host
 from report import Report
 from shadow import Consumer
 from workload import Workload
@@ -24,23 +25,17 @@ PAIRS_PER_HALF = 25
 
 @contextmanager
 def start_host(options: Namespace, store: str) -> Iterator[Host]:
-    config = f"""
-        queue = [{{ name = "q", requires_session = true }}]
-        endpoint = [{{ name = "q", source.queue = "q", store = "{store}", inbox = {{}} }}]
-        [handler.h]
-        grant = ["state", "http:127.0.0.1"]
-        config = {{}}
-    """
+    config = configure(f'store = "{store}"')
     with start_postgres() if store == "pg" else nullcontext("") as url:
         if url:
-            config += '[store.pg]\nkind = "postgres"\nurl = "env:DATABASE"\n'
-        with run_host(options.sprag, config, "conformance-rust", DATABASE=url) as host:
+            config += POSTGRES_STORE
+        with run_handler(options.sprag, config, "rust", "counter", DATABASE=url) as host:
             yield host
 
 
 def workload_with(field: str, total: int, quick: bool) -> Workload:
     def with_id(session: str, number: int) -> dict[str, object]:
-        return {**content(session, number), field: hashlib.sha256(str(number).encode()).hexdigest()[:36]}
+        return {**create_job(session, number), field: hashlib.sha256(str(number).encode()).hexdigest()[:36]}
 
     return Workload(total, 512, with_id, quick)
 

@@ -7,18 +7,22 @@ from functools import partial
 from pathlib import Path
 
 import backlog
-from load import measure_saturated
+from application import CALL, start_sprag
+from load import saturate
+from pairs import alternate
 from report import Report, Round
-from throughput import CALL, start_sprag
 
 
 def measure_backlog(options: Namespace, sprag: Path) -> Round:
     return backlog.measure(Namespace(sprag=sprag, quick=options.quick), "tenfold")
 
 
-def measure_calls(language: str, sprag: Path) -> Round:
-    with start_sprag(sprag, language, "/api/call/q?type=Conformance&session=$KEY&id=$ID", CALL) as target:
-        return measure_saturated(target, 1)[0]
+def measure_calls(options: Namespace, language: str, sprag: Path) -> Round:
+    """The first round warms the host up."""
+    with start_sprag(sprag, language, "counter") as service:
+        side = saturate(service, CALL, options.seconds)
+        side.measure()
+        return side.measure()
 
 
 def compare(options: Namespace, report: Report) -> None:
@@ -27,15 +31,11 @@ def compare(options: Namespace, report: Report) -> None:
     installed = Path(os.environ["SPRAG_INSTALLED"]).resolve()
     shapes: dict[str, Callable[[Path], Round]] = {
         "backlog": partial(measure_backlog, options),
-        "calls_rust": partial(measure_calls, "rust"),
-        "calls_javascript": partial(measure_calls, "javascript"),
+        "calls_rust": partial(measure_calls, options, "rust"),
+        "calls_javascript": partial(measure_calls, options, "javascript"),
     }
     for name, measure in shapes.items():
-        packaged_rounds = []
-        installed_rounds = []
-        # Alternating spreads the machine's drift over both sides.
-        for _ in range(1 if options.quick else 5):
-            packaged_rounds.append(measure(options.sprag))
-            installed_rounds.append(measure(installed))
-        report.rounds(f"packaged_{name}", packaged_rounds)
-        report.rounds(f"installed_{name}", installed_rounds, ("the package", packaged_rounds))
+        sides = {"packaged": partial(measure, options.sprag), "installed": partial(measure, installed)}
+        rounds = alternate(options.rounds, sides)
+        report.rounds(f"packaged_{name}", rounds["packaged"])
+        report.rounds(f"installed_{name}", rounds["installed"], ("the package", rounds["packaged"]))

@@ -6,8 +6,8 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from cluster import ENGINE
-from meter import cpu_seconds, start_database
-from processes import Host, request, run_host
+from meter import start_database
+from processes import Host, cpu_seconds, request, run_host
 from report import Report
 
 PER_KEY = 'per_key = { from = "tenant", concurrency = 4 }'

@@ -1,16 +1,13 @@
 """Measures and verifies consumers by the counters that they keep in PostgreSQL (see guests/test/counter)."""
 
-import os
 import subprocess
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass
-from pathlib import Path
-from statistics import median
 
 from postgres import start_postgres
-from processes import Server
+from processes import Server, cpu_seconds
 from report import Report
 
 SESSIONS = 512
@@ -58,18 +55,6 @@ def start_database(counters: str = SPRAG_COUNTERS) -> Iterator[Database]:
             yield Database(url, psql, counters)
 
 
-def cpu_seconds(pid: int) -> float:
-    """The CPU time of a process and its children, running or ended."""
-    ticks = 0
-    for name in filter(str.isdigit, os.listdir("/proc")):
-        # A process may end while the list is read.
-        with suppress(FileNotFoundError, ProcessLookupError):
-            fields = Path("/proc", name, "stat").read_text().rpartition(")")[2].split()
-            if pid in (int(name), int(fields[1])):
-                ticks += sum(map(int, fields[11:15]))
-    return ticks / os.sysconf("SC_CLK_TCK")
-
-
 @dataclass(frozen=True)
 class Sample:
     rate: float
@@ -104,9 +89,8 @@ def report_samples(
 ) -> None:
     rates, text, costs = [sample.rate for sample in samples], "messages/s", []
     if baseline:
-        reference = median(sample.rate for sample in baseline[1])
-        ratio = report.save(f"{name}_ratio", [rate / reference for rate in rates])
-        text += f", {ratio:.2f} x {baseline[0]}"
+        ratio = report.ratio(f"{name}_ratio", rates, [sample.rate for sample in baseline[1]])
+        text += f", {ratio} x {baseline[0]}"
     if latencies := [sample.idle_p50_p99_ms for sample in samples if sample.idle_p50_p99_ms]:
         p50 = report.save(f"{name}_p50_ms", [p50 for p50, _ in latencies])
         p99 = report.save(f"{name}_p99_ms", [p99 for _, p99 in latencies])

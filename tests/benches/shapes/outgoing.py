@@ -1,4 +1,4 @@
-"""Handlers that make HTTP requests or print: backlogs on the embedded engine, in 512 sessions at concurrency 64."""
+"""Handlers that make HTTPS requests or print: backlogs on the embedded engine, in 512 sessions at concurrency 64."""
 
 import subprocess
 import tempfile
@@ -6,8 +6,10 @@ from argparse import Namespace
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
+from pairs import alternate
 from processes import free_port, run_conformance_host, serve
 from report import Report, Round, select_languages
 from workload import Workload, measure_node
@@ -76,33 +78,27 @@ def compare_with_fetch(options: Namespace, report: Report, origin: Origin) -> No
     url = f"https://127.0.0.1:{origin.https_port}/"
     workload = create_workload(options, RUST_MESSAGES, [{"op": "http-json", "url": url}], with_state=False)
     script = [HERE / "fetch.mjs", url, CONCURRENCY, workload.total, workload.probes]
-    peer, rounds = [], []
-    for _ in range(options.rounds):
-        peer.append(measure_node(script, {"NODE_EXTRA_CA_CERTS": str(origin.certificate)}))
-        rounds.append(measure_sprag(options, origin, "rust", workload))
-    report.rounds("outgoing_fetch", peer)
-    report.rounds("outgoing_rust", rounds, ("fetch", peer))
-
-
-def compare_with_plain(options: Namespace, report: Report, origin: Origin, language: str) -> None:
-    """A handler that reads and writes one state key, with and without a request or a printed line.
-
-    The request is plain HTTP without a delay, so that the ratio shows the host's cost and not the wait. The handler
-    can print only from evaluated code, so the baseline for printing also evaluates code.
-    """
-    printing, silent = SNIPPETS[language]
-    cases: dict[str, tuple[list[Step], list[Step]]] = {
-        "http": ([{"op": "http-json", "url": f"http://127.0.0.1:{origin.http_port}/"}], []),
-        "print": ([{"op": "eval", "code": printing}], [{"op": "eval", "code": silent}]),
+    sides = {
+        "fetch": partial(measure_node, script, {"NODE_EXTRA_CA_CERTS": str(origin.certificate)}),
+        "sprag": partial(measure_sprag, options, origin, "rust", workload),
     }
-    for name, steps in cases.items():
-        workload, baseline = (create_workload(options, INTERPRETED_MESSAGES, one, with_state=True) for one in steps)
-        plain, rounds = [], []
-        for _ in range(options.rounds):
-            plain.append(measure_sprag(options, origin, language, baseline))
-            rounds.append(measure_sprag(options, origin, language, workload))
-        report.rounds(f"outgoing_{language}_no_{name}", plain)
-        report.rounds(f"outgoing_{language}_{name}", rounds, ("without", plain))
+    rounds = alternate(options.rounds, sides)
+    report.rounds("outgoing_fetch", rounds["fetch"])
+    report.rounds("outgoing_rust", rounds["sprag"], ("fetch", rounds["fetch"]))
+
+
+def compare_printing(options: Namespace, report: Report, origin: Origin, language: str) -> None:
+    """A handler that reads and writes one state key, with and without a printed line.
+
+    The handler can print only from evaluated code, so the baseline also evaluates code.
+    """
+    sides = {}
+    for name, code in zip(("print", "no_print"), SNIPPETS[language], strict=True):
+        workload = create_workload(options, INTERPRETED_MESSAGES, [{"op": "eval", "code": code}], with_state=True)
+        sides[name] = partial(measure_sprag, options, origin, language, workload)
+    rounds = alternate(options.rounds, sides)
+    report.rounds(f"outgoing_{language}_no_print", rounds["no_print"])
+    report.rounds(f"outgoing_{language}_print", rounds["print"], ("without", rounds["no_print"]))
 
 
 def compare(options: Namespace, report: Report) -> None:
@@ -111,4 +107,4 @@ def compare(options: Namespace, report: Report) -> None:
             if language == "rust":
                 compare_with_fetch(options, report, origin)
             else:
-                compare_with_plain(options, report, origin, language)
+                compare_printing(options, report, origin, language)

@@ -9,10 +9,12 @@ from argparse import Namespace
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from cluster import ENGINE
 from meter import SESSIONS, Database, Meter, Sample, report_samples, start_database
+from pairs import alternate
 from processes import ROOT, Host, Server, run_host, serve
 from report import Report
 from workload import measure_latency
@@ -112,20 +114,25 @@ def measure_sprag(queue: Queue, total: int, probes: int) -> Sample:
         return drain(queue, database, queue.start_host(database), probes)
 
 
-def compare(options: Namespace, report: Report) -> None:
+def compare_on(options: Namespace, report: Report, broker: tuple[Server, str], kind: str) -> None:
     total, probes = (SESSIONS * 12, 20) if options.quick else (SESSIONS * 120, 200)
+    create_queue = partial(Queue, options.sprag, *broker, kind)
+    rates = {workers: round(measure_peer(create_queue(), total // 2, workers).rate) for workers in PEER_WORKERS}
+    print(f"baseline messages/s by number of workers: {rates}", flush=True)
+    fastest = max(rates, key=rates.__getitem__)
+    sides = {
+        "peer": lambda: measure_peer(create_queue(), total, fastest, probes),
+        "sprag": lambda: measure_sprag(create_queue(), total, probes),
+    }
+    samples = alternate(options.rounds, sides)
+    report_samples(report, f"rabbitmq_{kind}_baseline", samples["peer"])
+    report_samples(report, f"rabbitmq_{kind}", samples["sprag"], ("baseline", samples["peer"]))
+
+
+def compare(options: Namespace, report: Report) -> None:
     with start_rabbitmq() as broker:
         for kind in ("quorum", "classic"):
-            rates, peer, sprag = {}, [], []
-            for workers in PEER_WORKERS:
-                rates[workers] = round(measure_peer(Queue(options.sprag, *broker, kind), total // 2, workers).rate)
-            print(f"baseline messages/s by number of workers: {rates}", flush=True)
-            fastest = max(rates, key=rates.__getitem__)
-            for _ in range(options.rounds):
-                peer.append(measure_peer(Queue(options.sprag, *broker, kind), total, fastest, probes))
-                sprag.append(measure_sprag(Queue(options.sprag, *broker, kind), total, probes))
-            report_samples(report, f"rabbitmq_{kind}_baseline", peer)
-            report_samples(report, f"rabbitmq_{kind}", sprag, ("baseline", peer))
+            compare_on(options, report, broker, kind)
 
 
 def run_steady(options: Namespace, report: Report) -> None:

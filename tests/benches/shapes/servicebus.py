@@ -9,8 +9,10 @@ import shutil
 from argparse import Namespace
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
+from pairs import alternate
 from postgres import start_postgres
 from processes import ROOT, Host, free_port, install_packages, run_host, serve
 from report import Report, Round
@@ -93,7 +95,8 @@ def compare(options: Namespace, report: Report) -> None:
     shutil.copy(HERE / "consumer.mjs", TOOLS)
     for name, (total, sessions) in SHAPES.items():
         workload = Workload(total, sessions, lambda *_: {"type": "T", "body": "ok " + "x" * 1000}, options.quick)
-        sdk = [measure_sdk(options.sprag, workload) for _ in range(options.rounds)]
-        report.rounds(f"servicebus_{name}_sdk", sdk)
-        rounds = [measure_sprag(options.sprag, workload) for _ in range(options.rounds)]
-        report.rounds(f"servicebus_{name}", rounds, ("SDK", sdk))
+        sides = {"sdk": partial(measure_sdk, options.sprag, workload)}
+        sides["sprag"] = partial(measure_sprag, options.sprag, workload)
+        rounds = alternate(options.rounds, sides)
+        report.rounds(f"servicebus_{name}_sdk", rounds["sdk"])
+        report.rounds(f"servicebus_{name}", rounds["sprag"], ("SDK", rounds["sdk"]))

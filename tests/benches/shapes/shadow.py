@@ -12,8 +12,8 @@ from collections import Counter
 from contextlib import closing
 from statistics import fmean, stdev
 
-from backlog import content
-from processes import CONFORMANCE_CONFIG, Host, request, run_conformance_host
+from components import configure, create_job, run_handler
+from processes import Host, request
 from report import Report, select_languages
 from workload import Workload, is_empty, open_file
 
@@ -70,11 +70,11 @@ def measure_half(tried: Consumer, plain: Consumer, pairs: int) -> tuple[list[tup
 
 def compare(options: Namespace, report: Report) -> None:
     for language in select_languages(options, "rust", "javascript"):
-        workload = Workload(MESSAGES[language], 512, content, options.quick)
+        workload = Workload(MESSAGES[language], 512, create_job, options.quick)
         pairs = 1 if options.quick else PAIRS_PER_HALF
         with (
-            run_conformance_host(options.sprag, CONFORMANCE_CONFIG, language) as first_host,
-            run_conformance_host(options.sprag, CONFORMANCE_CONFIG, language) as second_host,
+            run_handler(options.sprag, configure(), language, "counter") as first_host,
+            run_handler(options.sprag, configure(), language, "counter") as second_host,
         ):
             first, second = (Consumer(options, host, workload) for host in (first_host, second_host))
             halves = [measure_half(first, second, pairs), measure_half(second, first, pairs)]

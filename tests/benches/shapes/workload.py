@@ -13,6 +13,7 @@ from collections.abc import Callable
 from contextlib import closing
 from statistics import quantiles
 
+from pairs import CpuMeter
 from processes import Host, Server, install_node, request
 from report import Round
 
@@ -25,7 +26,7 @@ class Workload:
         self, total: int, sessions: int, content: Callable[[str, int], dict[str, object]], quick: bool
     ) -> None:
         """`content` gives a message's type and body for its session and number. Zero sessions means none."""
-        self.total, self.probes = (total // 10, 20) if quick else (total, 200)
+        self.total, self.probes = (total // 10, 20) if quick else (total, 100)
         self.sessions, self.content = sessions, content
 
     def message(self, number: int) -> dict[str, object]:
@@ -63,6 +64,32 @@ class Workload:
         p50, p99 = self.latency(broker, host.server)
         host.server.wait_until(lambda: host.completed() == self.total + self.probes + 1)
         return Round(rate, p50, p99, host.server.peak_mib(), pss)
+
+
+class Backlogs:
+    """Fills and drains one backlog after another on a running host, with either engine."""
+
+    def __init__(self, host: Host, workload: Workload) -> None:
+        self.host = host
+        self.workload = workload
+        self.sent = 0
+
+    def drain(self) -> Round:
+        """The rate and the CPU time exclude the filling."""
+        host = self.host
+        total = self.workload.total
+        request(host.port, "/api/endpoints/q/pause", {"reason": "filling"}, host.token)
+        self.workload.send(host, range(self.sent, self.sent + total))
+        if host.completed() != self.sent:
+            raise SystemExit("the endpoint processed messages while it was paused")
+        self.sent += total
+        cpu = CpuMeter([host.server])
+        started = time.monotonic()
+        request(host.port, "/api/endpoints/q/resume", {}, host.token)
+        host.server.wait_until(lambda: host.completed() >= self.sent, 0.02)
+        rate = total / (time.monotonic() - started)
+        cpu_us = cpu.seconds() * 1e6 / total
+        return Round(rate, None, None, host.server.peak_mib(), host.server.pss_mib(), cpu_us)
 
 
 def measure_latency(probe: Callable[[int], None], count: int) -> tuple[float, float]:

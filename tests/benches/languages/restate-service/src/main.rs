@@ -1,4 +1,4 @@
-//! `restate-service SERVICE_PORT COUNTER_PORT`: the Rust handler on Restate. The second port reports its run count.
+//! `restate-service SERVICE_PORT COUNTER_PORT`: the Rust handlers on Restate. The second port counts `update` runs.
 
 use std::error::Error;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,16 +9,38 @@ use tokio::net::TcpListener;
 
 static COMPLETED: AtomicU64 = AtomicU64::new(0);
 
-struct Bench;
+#[derive(serde::Deserialize, serde::Serialize)]
+struct Job {
+    amount: u64,
+    #[serde(default)]
+    steps: u64,
+}
 
-#[object(name = "bench")]
-impl Bench {
+struct Counter;
+
+#[object(name = "counter")]
+impl Counter {
     #[handler]
-    async fn update(&self, context: ObjectContext<'_>, _body: Vec<u8>) -> Result<String, TerminalError> {
-        context.get::<String>("key").await?;
-        context.set("key", "v".to_owned());
+    async fn update(&self, context: ObjectContext<'_>, job: Json<Job>) -> Result<u64, TerminalError> {
+        let count = context.get::<u64>("count").await?.unwrap_or(0) + job.into_inner().amount;
+        context.set("count", count);
         COMPLETED.fetch_add(1, Ordering::Relaxed);
-        Ok("ok".to_owned())
+        Ok(count)
+    }
+}
+
+struct Steps;
+
+#[workflow(name = "steps")]
+impl Steps {
+    #[handler]
+    async fn run(&self, context: WorkflowContext<'_>, job: Json<Job>) -> Result<u64, TerminalError> {
+        let Job { amount, steps } = job.into_inner();
+        let mut total = 0;
+        for _ in 0..steps {
+            total = context.run(|| async move { Ok(total + amount) }).name("add").await?;
+        }
+        Ok(total)
     }
 }
 
@@ -29,7 +51,8 @@ async fn listen(argument: usize) -> Result<TcpListener, Box<dyn Error>> {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    tokio::spawn(HttpServer::new(Endpoint::builder().bind(Bench).build()).serve(listen(1).await?));
+    let endpoint = Endpoint::builder().bind(Counter).bind(Steps).build();
+    tokio::spawn(HttpServer::new(endpoint).serve(listen(1).await?));
     let counter = listen(2).await?;
     loop {
         let (mut socket, _) = counter.accept().await?;

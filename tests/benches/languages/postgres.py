@@ -9,19 +9,25 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from processes import free_port, serve
+from processes import Server, free_port, serve
 
 # See "Server settings" in docs/postgresql.md. Baselines run on the same server.
 SIZING = ["-c", "shared_buffers=2GB", "-c", "max_wal_size=8GB"]
 
 
-@contextmanager
-def start_postgres() -> Iterator[str]:
-    """Yields the URL of an empty database."""
+def find_programs() -> Path:
     found = shutil.which("postgres") or max(Path("/usr/lib/postgresql").glob("*/bin/postgres"), default=None)
     if not found:
         raise SystemExit("the PostgreSQL server is missing: install postgresql")
-    programs, port, as_user = Path(found).resolve().parent, str(free_port()), []
+    return Path(found).resolve().parent
+
+
+@contextmanager
+def start_postgres_server() -> Iterator[tuple[Server, str]]:
+    """Yields the server and the URL of an empty database."""
+    programs = find_programs()
+    port = str(free_port())
+    as_user = []
     with tempfile.TemporaryDirectory() as name:
         data = Path(name, "data")
         # PostgreSQL refuses to run as root.
@@ -34,4 +40,11 @@ def start_postgres() -> Iterator[str]:
         command = [*as_user, programs / "postgres", "-D", data, "-k", name, *address, *SIZING]
         with serve(command, Path(name, "log"), {}, signal.SIGQUIT) as server:
             server.wait_until(lambda: subprocess.run([programs / "pg_isready", "-q", *address]).returncode == 0)
-            yield f"postgres://postgres@127.0.0.1:{port}/postgres?sslmode=disable"
+            yield server, f"postgres://postgres@127.0.0.1:{port}/postgres?sslmode=disable"
+
+
+@contextmanager
+def start_postgres() -> Iterator[str]:
+    """Yields the URL of an empty database."""
+    with start_postgres_server() as (_, url):
+        yield url
