@@ -8,10 +8,10 @@ from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from results import Results
 
-# The background is transparent. Each colour has a contrast of at least 3:1 with both white and GitHub's dark theme.
+# The background is transparent. The text is readable on white and on black, and the range shows through the bars.
 TEXT = "#767d86"
-SPRAG = "#2f81f7"
-PEER = "#bf7a1f"
+SPRAG = "#2f81f780"
+PEER = "#e08a1e80"
 BAR_HEIGHT = 0.36
 STYLE = {
     "font.family": "sans-serif",
