@@ -3,7 +3,6 @@
 import { parse, stringify } from "./exact-json.js";
 
 const STRICT = { fatal: true };
-const DIGITS = /^\d+$/;
 const utf8Decoder = new TextDecoder("utf-8", STRICT);
 
 // Consumers rely on getting a handler's own large BigInts as strings, and -0 as 0. But a value that arrived as a JSON
@@ -34,9 +33,13 @@ export function parseJson(json) {
   return parseText(decoder.decode(json));
 }
 
-/** A counter is the most common state, and a double holds it exactly. @type {(text: string) => any} */
+/** A counter is the most common state, and needs no parser. @type {(text: string) => any} */
 function parseText(text) {
-  return text.length < 16 && DIGITS.test(text) ? JSON.parse(text) : parse(text, remember);
+  if (text.length < 11) {
+    const integer = +text | 0;
+    if (`${integer}` === text) return integer;
+  }
+  return parse(text, remember);
 }
 
 /** @type {(name: string, value: unknown) => string} */
@@ -44,7 +47,7 @@ export const toJson = (name, value) => stringify(name, value, wasRead);
 
 /** For values that the handler reads back. @type {(name: string, value: unknown) => string} */
 export const toStateJson = (name, value) =>
-  Number.isSafeInteger(value) && value !== 0 ? String(value) : stringify(name, value, wasRead, true);
+  typeof value === "number" && value !== 0 && (value | 0) === value ? `${value}` : stringify(name, value, wasRead, true);
 
 /** For a test's own values, which stand for what a producer sent. @type {(name: string, value: unknown) => string} */
 export const toInputJson = (name, value) => stringify(name, value, () => true);

@@ -10,13 +10,13 @@ import { Failure, explicitSuccess, failed, failureOf, log, transient } from "./i
 import { toJson, toStateJson } from "./json.js";
 import { Operation } from "./workflow-operation.js";
 
-/** @import { Definition, Variant } from "./workflow-operation.js" */
+/** @import { Completion, Definition, Variant } from "./workflow-operation.js" */
 
 /**
  * @typedef {{ contentType?: string, body: Uint8Array }} Document
- * @typedef {{ value: unknown } | { error: unknown }} Completion
  *
  * @typedef {object} Scheduler
+ * @property {() => boolean} [isIdle] Whether no promise job, timer or unhandled rejection is left.
  * @property {(callback: () => void) => void} whenIdle Waits until no promise job or timer without a delay is left.
  * @property {(callback: () => void) => void} afterJobs Waits until no promise job is left.
  * @property {() => unknown[]} takeUnhandledRejections Returns their errors, and forgets them.
@@ -30,6 +30,9 @@ const scheduler = Reflect.get(globalThis, Symbol.for("sprag.runtime"))?.schedule
   takeUnhandledRejections: () => [],
   clearStep() {},
 };
+
+// Waiting costs as much as the rest of a step, so an execution continues at once where there is nothing to wait for.
+const isIdle = scheduler.isIdle ?? (() => false);
 
 const encoder = new TextEncoder();
 
@@ -83,14 +86,14 @@ export class Execution {
       this.#reject = reject;
       // An earlier run of a reused instance may have left some.
       scheduler.takeUnhandledRejections();
-      this.#reportWhenIdle();
-      complete(run, (completion) => (this.#completion = completion));
+      this.#completion = complete(run, (completion) => (this.#completion = completion));
+      this.#follow(this.#report());
     });
   }
 
   /** @type {(definition: Definition) => Promise<any>} */
   open(definition) {
-    this.refuseInStep();
+    if (this.#step) throw this.misuseInStep();
     const operation = new Operation(this, this.#nextId++, definition);
     this.#sendOpening(operation);
     return /** @type {any} */ (operation);
@@ -112,6 +115,11 @@ export class Execution {
     // For the host it stays open, so a step that is raced in a loop keeps its backoff and its deadline.
     this.#commands.splice(unsent, 1);
     this.#open.set(operation.id, operation);
+  }
+
+  /** @param {Operation} operation */
+  observeFailure(operation) {
+    this.#earlyFailures.delete(operation);
   }
 
   /** @param {Document | undefined} status */
@@ -139,51 +147,64 @@ export class Execution {
   }
 
   /**
-   * An exception in the scheduler's callback would not reach the host.
-   * @type {(callback: () => void) => () => void}
+   * Returns a callback for the scheduler, in which an exception would not reach the host.
+   * @type {(getInstruction: () => Variant) => () => void}
    */
-  #guard(callback) {
+  #followLater(getInstruction) {
     return () => {
       try {
-        callback();
+        this.#follow(getInstruction());
       } catch (error) {
         this.#reject(error);
       }
     };
   }
 
-  #guardedReport = this.#guard(() => this.#report());
-
-  #reportWhenIdle() {
-    scheduler.whenIdle(this.#guardedReport);
+  /**
+   * Reports the commands when the function cannot continue. If that is now, returns the host's next instruction.
+   * @returns {Variant | undefined}
+   */
+  #report() {
+    if (isIdle()) return this.#sendCommands(this.#completion);
+    scheduler.whenIdle(this.#followLater(() => this.#sendCommands(withUnhandledRejection(this.#completion))));
+    return undefined;
   }
 
-  #report() {
-    const completion = withUnhandledRejection(this.#completion);
+  /** @type {(completion: Completion | undefined) => Variant} */
+  #sendCommands(completion) {
     const commands = this.#commands;
     this.#commands = [];
     if (completion) {
       commands.push({ tag: "end", val: endingOf(completion) });
       this.#warnOfIgnoredFailures();
     }
-    this.#follow(host.next(commands));
+    return host.next(commands);
   }
 
   #warnOfIgnoredFailures() {
+    if (this.#earlyFailures.size === 0) return;
     for (const error of this.#earlyFailures.values()) {
       log.warn(`the workflow ended without awaiting an operation that failed: ${error}`);
     }
   }
 
-  /** @param {Variant} instruction */
-  #follow({ tag, val }) {
-    if (tag === "stop") {
-      this.#resolve({ tag: "done" });
-    } else if (tag === "run-step") {
-      this.#runStep(val.id, val.key);
-    } else {
-      this.#reportWhenIdle();
-      this.#resume(val.id, val.outcome);
+  /**
+   * Follows the host's instructions until it stops the function, or until there is something to wait for.
+   * @param {Variant | undefined} instruction
+   */
+  #follow(instruction) {
+    while (instruction !== undefined) {
+      const { tag, val } = instruction;
+      if (tag === "stop") {
+        this.#resolve({ tag: "done" });
+        return;
+      }
+      if (tag === "run-step") {
+        instruction = this.#runStep(val.id, val.key);
+      } else {
+        this.#resume(val.id, val.outcome);
+        instruction = this.#report();
+      }
     }
   }
 
@@ -193,42 +214,43 @@ export class Execution {
     if (!operation) return;
     this.#open.delete(id);
     const completion = decodeOutcome(operation.definition, outcome);
-    if ("value" in completion) {
-      operation.settle(({ resolve }) => resolve(completion.value));
-      return;
-    }
-    const { error } = completion;
-    if (!operation.isObserved && !(error instanceof Cancelled)) {
-      this.#earlyFailures.set(operation, error);
+    if ("error" in completion && !operation.isObserved && !(completion.error instanceof Cancelled)) {
+      this.#earlyFailures.set(operation, completion.error);
       // The host then leaves a failed callee to an operator, and delivers the failure again later.
       if (outcome.tag === "failed") this.#commands.push({ tag: "abandon", val: id });
     }
-    operation.settle(({ reject }) => {
-      this.#earlyFailures.delete(operation);
-      reject(error);
-    });
+    operation.settle(completion);
   }
 
-  /** @type {(id: number, key: string) => void} */
+  /**
+   * If the step has ended at once, returns the host's next instruction.
+   * @type {(id: number, key: string) => Variant | undefined}
+   */
   #runStep(id, key) {
     const code = this.#open.get(id)?.definition.code;
     if (!code) throw new Error(`the host asked for step ${id}, which the workflow is not waiting for`);
     this.#step = {};
-    complete(
-      () => code(key),
-      (completion) => scheduler.afterJobs(this.#guard(() => this.#endStep(completion))),
-    );
+    const completion = complete(code, this.#endStepAfterJobs, key);
+    if (completion === undefined) return undefined;
+    if (isIdle()) return this.#endStep(completion);
+    this.#endStepAfterJobs(completion);
+    return undefined;
   }
 
   /** @param {Completion} completion */
+  #endStepAfterJobs = (completion) => {
+    const endStep = () => this.#endStep(withUnhandledRejection(completion) ?? completion);
+    scheduler.afterJobs(this.#followLater(endStep));
+  };
+
+  /** @type {(completion: Completion) => Variant} */
   #endStep(completion) {
-    const checked = withUnhandledRejection(completion) ?? completion;
     const misuse = this.#step?.misuse;
     // Classifying an HTTP error needs the step's requests, so they are dropped afterwards.
-    const result = stepResultOf(misuse ? { error: misuse } : checked);
+    const result = stepResultOf(misuse ? { error: misuse } : completion);
     scheduler.clearStep();
     this.#step = undefined;
-    this.#follow(host.endStep(result));
+    return host.endStep(result);
   }
 }
 
@@ -244,15 +266,29 @@ function decodeOutcome({ decode }, outcome) {
 }
 
 /**
- * Calls synchronous or asynchronous code, and passes on how it ended.
- * @type {(code: () => unknown, callback: (completion: Completion) => void) => void}
+ * Returns how synchronous code has ended. For asynchronous code, it passes that to `callback` later.
+ * @type {(code: (key: any) => any, callback: (completion: Completion) => void, key?: string) => Completion | undefined}
  */
-function complete(code, callback) {
-  new Promise((resolve) => resolve(code())).then(
-    // As in a plain handler, a failure counts whether it is thrown or returned.
-    (value) => callback(value instanceof Failure ? { error: value } : { value }),
-    (error) => callback({ error }),
-  );
+function complete(code, callback, key) {
+  try {
+    const result = code(key);
+    if (typeof result?.then !== "function") return completionOf(result);
+    Promise.resolve(result).then(
+      (value) => callback(completionOf(value)),
+      (error) => callback({ error }),
+    );
+    return undefined;
+  } catch (error) {
+    return { error };
+  }
+}
+
+/**
+ * As in a plain handler, a failure counts whether it is thrown or returned.
+ * @type {(value: unknown) => Completion}
+ */
+function completionOf(value) {
+  return value instanceof Failure ? { error: value } : { value };
 }
 
 /**

@@ -8,12 +8,19 @@
 
 /**
  * @typedef {{ tag: string, val?: any }} Variant
- * @typedef {{ resolve: (value: any) => void, reject: (error: unknown) => void }} Subscriber
+ * @typedef {{ value: unknown } | { error: unknown }} Completion
+ *
+ * @typedef {object} Subscriber A promise's functions, and the arguments of the `then` that has returned it, if any.
+ * @property {(value: any) => void} resolve
+ * @property {(error: unknown) => void} reject
+ * @property {unknown} [onFulfilled]
+ * @property {unknown} [onRejected]
  *
  * @typedef {object} Owner The execution that opened an operation.
  * @property {() => Error | undefined} misuseInStep Fails the running step, if there is one, and returns that error.
  * @property {(operation: Operation) => void} abandon
  * @property {(operation: Operation) => void} reopen
+ * @property {(operation: Operation) => void} observeFailure
  *
  * @typedef {object} Definition
  * @property {() => Variant} describe The host's `operation`. A sleep or a timeout has its remaining time.
@@ -34,8 +41,8 @@ export class Operation {
   /** @type {Subscriber[]} */
   #subscribers = [];
   #isAbandoned = false;
-  /** @type {((subscriber: Subscriber) => void) | undefined} Passes on the result, once there is one. */
-  #notify;
+  /** @type {Completion | undefined} */
+  #completion;
 
   /**
    * @param {Owner} owner
@@ -51,21 +58,10 @@ export class Operation {
   /** @type {Promise<any>["then"]} */
   then(onFulfilled, onRejected) {
     // A callback must not run before `then` returns.
-    if (this.#notify) {
+    if (this.#completion) {
       return new Promise((resolve, reject) => this.subscribe({ resolve, reject })).then(onFulfilled, onRejected);
     }
-    return new NativePromise((resolve, reject) => {
-      /** @type {(callback: unknown, otherwise: (value: any) => void) => (value: unknown) => void} */
-      const react = (callback, otherwise) => (value) => {
-        if (typeof callback !== "function") return otherwise(value);
-        try {
-          resolve(callback(value));
-        } catch (error) {
-          reject(error);
-        }
-      };
-      this.subscribe({ resolve: react(onFulfilled, resolve), reject: react(onRejected, reject) });
-    });
+    return new NativePromise((resolve, reject) => this.subscribe({ resolve, reject, onFulfilled, onRejected }));
   }
 
   /** @type {Promise<any>["catch"]} */
@@ -80,15 +76,16 @@ export class Operation {
 
   /** @param {Subscriber} subscriber */
   subscribe(subscriber) {
-    if (this.#notify) {
+    if (this.#completion) {
       this.isObserved = true;
-      this.#notify(subscriber);
+      if ("error" in this.#completion) this.#owner.observeFailure(this);
+      notify(subscriber, this.#completion);
       return;
     }
     // No outcome arrives during a step, so the step would never end.
     const misuse = this.#owner.misuseInStep();
     if (misuse) {
-      queueMicrotask(() => subscriber.reject(misuse));
+      queueMicrotask(() => notify(subscriber, { error: misuse }));
       return;
     }
     this.isObserved = true;
@@ -109,13 +106,28 @@ export class Operation {
 
   /**
    * Runs the subscribers' callbacks directly. No promise job is queued, so their order is that of a real promise's.
-   * @param {(subscriber: Subscriber) => void} notify
+   * @param {Completion} completion
    */
-  settle(notify) {
-    this.#notify = notify;
+  settle(completion) {
+    this.#completion = completion;
     const subscribers = this.#subscribers;
     this.#subscribers = [];
-    for (let index = 0; index < subscribers.length; index++) notify(subscribers[index]);
+    for (let index = 0; index < subscribers.length; index++) notify(subscribers[index], completion);
+  }
+}
+
+/** @type {(subscriber: Subscriber, completion: Completion) => void} */
+function notify({ resolve, reject, onFulfilled, onRejected }, completion) {
+  try {
+    if ("value" in completion) {
+      resolve(typeof onFulfilled === "function" ? onFulfilled(completion.value) : completion.value);
+    } else if (typeof onRejected === "function") {
+      resolve(onRejected(completion.error));
+    } else {
+      reject(completion.error);
+    }
+  } catch (error) {
+    reject(error);
   }
 }
 

@@ -16,6 +16,7 @@ export { Cancelled };
 
 export const CANCEL_WORKFLOW = "sprag.CancelWorkflow";
 
+const DEFAULT_STEP_OPTIONS = toStepOptions({});
 const JSON_CONTENT_TYPE = /^[^;]*[/+]json\s*(;|$)/i;
 
 /** @type {(options: object | WorkflowFunction, run?: WorkflowFunction) => WorkflowDefinition} */
@@ -82,15 +83,9 @@ class WorkflowContext {
 
   /** @type {(name: string, code: (key: string) => unknown, options?: object) => Promise<unknown>} */
   step(name, code, options) {
-    const { giveUpAfter, cancellable = true } =
-      options === undefined ? {} : check.toOptions("options", options, ["giveUpAfter", "cancellable"]);
-    const val = {
-      name: toName("name", name),
-      giveUpAfter: check.optional(check.toDuration, "giveUpAfter", giveUpAfter),
-      cancellable,
-    };
+    const { giveUpAfter, cancellable } = options === undefined ? DEFAULT_STEP_OPTIONS : toStepOptions(options);
+    const val = { name: toName("name", name), giveUpAfter, cancellable };
     if (typeof code !== "function") throw check.wrongType("a step's code", "a function", code);
-    if (typeof cancellable !== "boolean") throw check.wrongType("cancellable", "a boolean", cancellable);
     return this.#execution.open({ describe: () => ({ tag: "step", val }), decode: decodeResult, code });
   }
 
@@ -151,6 +146,13 @@ class WorkflowContext {
     this.#execution.refuseInStep();
     return new Restart(toDocument("input", input, toStateJson));
   }
+}
+
+/** @type {(options: object) => { giveUpAfter: bigint | undefined, cancellable: boolean }} */
+function toStepOptions(options) {
+  const { giveUpAfter, cancellable = true } = check.toOptions("options", options, ["giveUpAfter", "cancellable"]);
+  if (typeof cancellable !== "boolean") throw check.wrongType("cancellable", "a boolean", cancellable);
+  return { giveUpAfter: check.optional(check.toDuration, "giveUpAfter", giveUpAfter), cancellable };
 }
 
 /** @type {(name: string, value: unknown) => string} */

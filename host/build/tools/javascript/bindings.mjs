@@ -27,6 +27,13 @@ const REPLACEMENTS = [
   [/dataView\(\$memory\)/g, "dv"],
   [/(= \$(realloc|import_[\w$]+)\(.*;|^async function export_.*\{)$/gm, `$& ${UPDATE_VIEWS.replace("$", "$$$$")}`],
   [/new Uint8Array\(\$memory\.buffer\.slice\((.*)\)\);$/gm, "heap.slice($1);"],
+  // Each view takes as long to create as a short copy. The SDK's bytes are always a Uint8Array.
+  [
+    /^\s*(valData\d+) = new Uint8Array\((val\d+)\.buffer .*\s+const (out\d+) = new Uint8Array\(\$memory\.buffer, (\w+), .*\s+\3\.set\(\1\);$/gm,
+    "if ($2.BYTES_PER_ELEMENT === 1) heap.set($2, $4); else { $& }",
+  ],
+  // An address is always aligned to one byte.
+  [/^\s*if \(\w+ % 1 !== 0\) throw .*$/gm, ""],
   // The original measures the string one character at a time.
   [
     /^ {2}\/\/ Compute the exact allocation size[^]*?^\}/m,

@@ -2,10 +2,10 @@
 //
 // Timer ids are consecutive, which reveals the timers that other code has started.
 
-import { engine, queueTask } from "./event-loop.mjs";
+import { engine, hasTasks, queueTask } from "./event-loop.mjs";
 import { beforeEachRun, forgetUnhandledRejections, takeUnhandledRejections } from "./rejections.mjs";
 
-const { hasTimers } = engine;
+const { hasJobs, hasTimers, rejectedPromises } = engine;
 const startTimer = /** @type {(callback: () => void, delay: number) => number} */ (setTimeout);
 const stopTimer = clearTimeout;
 
@@ -39,6 +39,8 @@ function afterTimers(callback) {
 
 // The SDK's workflow-execution.js documents these functions.
 Reflect.get(globalThis, Symbol.for("sprag.runtime")).scheduler = {
+  isIdle: () => !hasJobs() && !hasTasks() && rejectedPromises.size === 0,
+
   takeUnhandledRejections() {
     const errors = rejections;
     rejections = [];
