@@ -3,15 +3,19 @@
 import abc
 import array
 import enum
+import functools
 import gc
+import re
 import sys
 import types
+from collections.abc import Callable
 from typing import Any
 
 _TOOL = 4
 # These have no finalizer, and a handler rarely drops one that its top-level code created.
 _IMMORTAL_TYPES = {
-    *(abc.ABCMeta, bytes, dict, enum.EnumType, float, int, str, tuple, type),
+    *(abc.ABCMeta, bytes, dict, enum.EnumType, float, frozenset, int, list, set, str, tuple, type),
+    *(classmethod, property, re.Pattern, staticmethod, types.CellType),
     *(types.BuiltinFunctionType, types.CodeType, types.FunctionType, types.ModuleType),
     *(types.ClassMethodDescriptorType, types.GetSetDescriptorType, types.MemberDescriptorType),
     *(types.MethodDescriptorType, types.WrapperDescriptorType),
@@ -19,6 +23,13 @@ _IMMORTAL_TYPES = {
 
 # The build writes to these objects later, so their addresses must stay valid.
 _immortal: list[object] = []
+_fillers: list[object] = []
+
+# The allocator's blocks are multiples of 16 bytes. That of `bytes(n)` needs 21 more than n.
+_BLOCK_SIZES = range(512, 16, -16)
+_BYTES_OVERHEAD = 21
+# A free block of this size is worth keeping: most pages of it hold nothing else.
+_LARGE_BLOCK = 8192
 
 
 def freeze() -> None:
@@ -37,6 +48,26 @@ def freeze() -> None:
     with open("/build/immortal.bin", "wb") as file:
         file.write(array.array("I", found))
     gc.freeze()
+
+
+def fill_small_blocks() -> None:
+    """Occupies the small free blocks between the objects. A message would otherwise write to a page for each one."""
+    for size in _BLOCK_SIZES:
+        _allocate_until_large_block(functools.partial(bytes, size - _BYTES_OVERHEAD), size)
+    _allocate_until_large_block(object, 16)
+
+
+def _allocate_until_large_block(create: Callable[[], object], size: int) -> None:
+    """The allocator prefers small blocks, so none is left when many objects lie next to each other."""
+    start = 0
+    previous = 0
+    while previous - start < _LARGE_BLOCK:
+        _fillers.append(create())
+        address = id(_fillers[-1])
+        # Allows for another allocator's overhead, with which this loop must end too.
+        if not previous < address <= previous + 2 * size + 64:
+            start = address
+        previous = address
 
 
 def _update_instrumentation(codes: list[types.CodeType]) -> None:

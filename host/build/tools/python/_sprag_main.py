@@ -103,5 +103,6 @@ class WitWorld:
             empty_result = sys.modules["componentize_py_types"].Ok(None)
             _host.call_import = lambda *_: empty_result
             warm_up()
+        _sprag_freeze.fill_small_blocks()
         # Free heap space spares most messages from growing the memory, which makes their restore slower.
         bytes(2 << 20)
