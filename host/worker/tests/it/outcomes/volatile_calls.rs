@@ -1,9 +1,10 @@
 //! On PostgreSQL a call does not wait for the disk, so a crash of the server can lose it while its caller waits.
 
-use std::future::ready;
+use std::{collections::BTreeSet, future::ready, sync::Arc};
 
-use sprag_api::call::OpenCall;
+use sprag_api::{Error, call::OpenCall, shared::SharedState};
 use sprag_core::run::End;
+use sprag_endpoints::recent_erasures::RecentErasure;
 use sprag_testkit::databases::Client;
 use sprag_transport::Part;
 
@@ -16,6 +17,7 @@ use crate::{
 on_bench! { postgres_engine PostgresEngine:
     only_a_call_to_an_unclaimed_session_skips_the_flush
     only_a_lost_call_is_sent_again
+    an_erased_call_is_not_sent_again_after_a_reconnection
 }
 
 /// Saves the setting with which each message's transaction commits.
@@ -114,5 +116,23 @@ async fn only_a_lost_call_is_sent_again(bench: Bench) {
         assert_eq!(answer(&mut **call).await, "run 1");
         assert_eq!(effects(world, session).await, [1]);
     }
+    fixture.world.end().await;
+}
+
+async fn an_erased_call_is_not_sent_again_after_a_reconnection(bench: Bench) {
+    let fixture = Fixture::start(bench).await;
+    let erased = fixture.call("erased").await;
+    let lost = fixture.call("lost").await;
+    fixture.execute("DELETE FROM sprag_message").await;
+    let erasure = RecentErasure::new(&BTreeSet::from(["erased".into()]), &[], sprag_clock::now());
+    let shared = SharedState::new(Arc::clone(&fixture.world.endpoint.records.it));
+    erasure.announce(&shared).await.expect("the database is up");
+    fixture.end_connections().await;
+
+    until("the erased call is refused", async || matches!(erased.sync().await, Err(Error::Conflict(_)))).await;
+    until("the lost call is sent again", async || lost.sync().await.is_ok()).await;
+    let queued = fixture.world.peek(SOURCE, Part::Active).await;
+    let sessions = Vec::from_iter(queued.iter().map(|it| it.message.session_id.clone()));
+    assert_eq!(sessions, [Some("lost".into())]);
     fixture.world.end().await;
 }
