@@ -133,12 +133,14 @@ impl Subscriber {
 
     /// Refuses an id that has no record although the endpoint has handled a message with it.
     async fn read_unless_used(&self) -> Result<StoredCall> {
-        let stored = self.endpoint.call_records().read(self.id.as_str()).await?;
-        if stored.record.is_some() || !self.is_id_used().await? {
+        let records = self.endpoint.call_records();
+        let (stored, is_used) = tokio::join!(biased; records.read(self.id.as_str()), self.is_id_used());
+        let stored = stored?;
+        if stored.record.is_some() || !is_used? {
             return Ok(stored);
         }
         // The call's own commit may have come between the reads.
-        let stored = self.endpoint.call_records().reread(&stored).await?;
+        let stored = records.reread(&stored).await?;
         if stored.record.is_none() {
             return Err(self.conflict(NOT_A_CALL));
         }

@@ -16,15 +16,17 @@ use super::{connections::Connection, driver::convert, fault::Fault};
 // A look-up with `LIMIT 1` for each id, and neither a plain join nor `= ANY`: where the server takes the table for small it answers those by reading the
 // table whole, with a plan that is kept while the table grows. On tables that are new, until they are analysed for the first time, that made a check as slow
 // as the table is long.
+//
+// The subqueries hide the arrays' lengths from the planner. It would otherwise plan each short check again.
 const CHECK: &str = "SELECT 0::bigint, q.hash, NULL::bytea, NULL::text, NULL::bigint, NULL::text, NULL::text, NULL::text \
-     FROM unnest($1::bytea[]) AS q(hash), \
+     FROM unnest((SELECT $1::bytea[])) AS q(hash), \
      LATERAL (SELECT 1 FROM sprag_inbox WHERE hash = q.hash LIMIT 1) i \
-     UNION ALL SELECT 1, q.hash, NULL, NULL, NULL, NULL, NULL, NULL FROM unnest($2::bytea[]) AS q(hash), \
+     UNION ALL SELECT 1, q.hash, NULL, NULL, NULL, NULL, NULL, NULL FROM unnest((SELECT $2::bytea[])) AS q(hash), \
      LATERAL (SELECT 1 FROM sprag_final WHERE hash = q.hash LIMIT 1) f \
-     UNION ALL SELECT 2, q.hash, d.rest, d.outcome, NULL, NULL, NULL, NULL FROM unnest($3::bytea[]) AS q(hash), \
+     UNION ALL SELECT 2, q.hash, d.rest, d.outcome, NULL, NULL, NULL, NULL FROM unnest((SELECT $3::bytea[])) AS q(hash), \
      LATERAL (SELECT outcome, rest FROM sprag_decision WHERE hash = q.hash LIMIT 1) d \
      UNION ALL SELECT 3, q.hash, NULL, e.outcome, e.attempts, e.source_id, e.session, e.event_type \
-     FROM unnest($4::bytea[]) AS q(hash), \
+     FROM unnest((SELECT $4::bytea[])) AS q(hash), \
      LATERAL (SELECT outcome, attempts, source_id, session, event_type FROM sprag_event WHERE hash = q.hash LIMIT 1) e";
 
 /// Answers in the order of the questions. A row that cannot be read fails its own question only.

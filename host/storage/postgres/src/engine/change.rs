@@ -82,9 +82,11 @@ pub(crate) fn of<'a>(plan: &Plan<'a>) -> Vec<(&'a Change, bool)> {
 }
 
 impl Change {
-    /// The entities that may have new work after the change.
+    /// The entities that may have new work after the change. A held lane is announced when it is released.
     pub(super) fn destinations(&self) -> BTreeSet<i32> {
-        self.sends.iter().chain(&self.published).flat_map(Routed::lanes).map(Lane::entity).collect()
+        let held = self.hold.as_ref().map(|(lane, _)| lane);
+        let lanes = self.sends.iter().chain(&self.published).flat_map(Routed::lanes);
+        lanes.filter(|lane| Some(*lane) != held).map(Lane::entity).collect()
     }
 }
 

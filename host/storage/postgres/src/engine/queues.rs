@@ -28,6 +28,7 @@ use tokio_postgres::Row;
 use super::{
     calls::{Fetch, FetchSize, Insert, Release, Renew},
     catalog::{Catalog, Entity},
+    lease::fencing::IsHeld,
     status::{ReadStatus, Status},
     wake::Wake,
 };
@@ -55,6 +56,7 @@ pub(super) struct Inner {
     pub(super) inserts: Together<Insert>,
     pub(super) fetches: Together<Fetch>,
     pub(super) fetch_sizes: Together<FetchSize>,
+    pub(super) confirmations: Together<IsHeld>,
     pub(super) renewals: Together<Renew>,
     pub(super) releases: Together<Release>,
     statuses: Together<ReadStatus>,
@@ -83,6 +85,7 @@ impl Queues {
             inserts: Together::new(2),
             fetches: Together::new(2),
             fetch_sizes: Together::new(2),
+            confirmations: Together::new(2),
             renewals: Together::new(2),
             releases: Together::new(2),
             statuses: Together::new(1),
