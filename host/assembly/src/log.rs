@@ -1,7 +1,7 @@
 //! Log formatting. Senders choose ids, types and error texts, so no value may start a line, forge a field, control a
 //! terminal or flood the log.
 
-use std::{borrow::Cow, io};
+use std::{borrow::Cow, fmt::Write as _, io};
 
 use sprag_core::excerpt::excerpt;
 use tracing_subscriber::{
@@ -38,13 +38,29 @@ fn is_quoted(text: &str) -> bool {
     false
 }
 
+/// Whether a value can be written as it is. This is true of the ids in each message's line, and quicker to check.
+fn is_plain(text: &str) -> bool {
+    let unquoted = match text.as_bytes() {
+        [b'"', inner @ .., b'"'] => inner,
+        all => all,
+    };
+    text.len() <= MAX_FIELD
+        && unquoted.iter().all(|byte| matches!(byte, b' ' | b'!' | b'#'..=b'<' | b'>'..=b'[' | b']'..=b'~'))
+}
+
 /// Formats the fields of events and spans for the human-readable log.
 pub fn human_fields() -> impl for<'writer> FormatFields<'writer> + Send + Sync + 'static {
     debug_fn(|writer, field, value| {
-        let text = excerpt(&format!("{value:?}"), MAX_FIELD).into_owned();
+        let mut whole = String::with_capacity(128);
+        write!(whole, "{value:?}")?;
+        let name = field.name().strip_prefix("r#").unwrap_or(field.name());
+        if name != "message" && is_plain(&whole) {
+            return [name, "=", &whole].into_iter().try_for_each(|part| writer.write_str(part));
+        }
+        let text = excerpt(&whole, MAX_FIELD);
         let escaped = escape(&text, |character| character.escape_debug().to_string());
         let is_ambiguous = text.contains(['=', '"']) || escaped != text;
-        match field.name().trim_start_matches("r#") {
+        match name {
             "message" => writer.write_str(&escaped),
             name if is_ambiguous && !is_quoted(&text) => write!(writer, "{name}={text:?}"),
             name => write!(writer, "{name}={escaped}"),
@@ -89,6 +105,17 @@ mod tests {
     use std::io::Write as _;
 
     use super::*;
+
+    #[test]
+    fn plain_values_need_no_escape_or_quotes() {
+        assert!(is_plain("order-1") && is_plain("\"order 1\""));
+        for character in (0..=0x2100).filter_map(char::from_u32) {
+            for text in [format!("{character}"), format!("\"{character}\""), format!("\"a{character}")] {
+                let is_ambiguous = text.contains(['=', '"']) && !is_quoted(&text);
+                assert!(!is_plain(&text) || !is_ambiguous && !text.contains(needs_escape), "{text:?}");
+            }
+        }
+    }
 
     #[test]
     fn a_shortened_json_record_is_still_json() {

@@ -1,6 +1,6 @@
 //! Ids that are computed: the inbox key, and the ids of stand-ins and outgoing messages.
 
-use sha2::{Digest as _, Sha256};
+use std::fmt::Write as _;
 
 use crate::{
     hex::hex,
@@ -21,13 +21,9 @@ pub struct IdentityHash(pub [u8; 32]);
 impl IdentityHash {
     /// SHA-256 over: decimal length of the endpoint in UTF-16 units, U+001F, endpoint, U+001F, message id, in UTF-8.
     pub fn of(endpoint: &EndpointName, message_id: &MessageId) -> Self {
-        let mut hash = Sha256::new();
-        hash.update(utf16_len(endpoint.as_str()).to_string());
-        hash.update([0x1f]);
-        hash.update(endpoint.as_str());
-        hash.update([0x1f]);
-        hash.update(message_id.as_str());
-        Self(hash.finalize().into())
+        let length = utf16_len(endpoint.as_str()).to_string();
+        let text = [length.as_str(), endpoint.as_str(), message_id.as_str()].join("\u{1f}");
+        Self(Digest::of(text.as_bytes()).0)
     }
 }
 
@@ -91,12 +87,12 @@ pub(crate) fn anonymous_copy_id(place: &str) -> MessageId {
 
 /// Hex SHA-256 over the parts, each led by its length in bytes and a colon.
 pub(crate) fn derived(parts: &[&str]) -> MessageId {
-    let mut hash = Sha256::new();
+    let mut text = String::with_capacity(256);
     for part in parts {
-        hash.update(format!("{}:", part.len()));
-        hash.update(part);
+        write!(text, "{}:", part.len()).expect("a String accepts all writes");
+        text.push_str(part);
     }
-    MessageId::from(hex(&hash.finalize()))
+    MessageId::from(hex(&Digest::of(text.as_bytes()).0))
 }
 
 #[cfg(test)]

@@ -128,8 +128,9 @@ impl fmt::Debug for Digest {
 
 impl Digest {
     pub fn of(bytes: &[u8]) -> Self {
-        use sha2::Digest as _;
-        Self(sha2::Sha256::digest(bytes).into())
+        // On processors without SHA instructions, `ring` is faster than `sha2`.
+        let digest = ring::digest::digest(&ring::digest::SHA256, bytes);
+        Self(digest.as_ref().try_into().expect("SHA-256 has 32 bytes"))
     }
 
     /// Reads what `Display` writes.

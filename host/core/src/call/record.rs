@@ -305,7 +305,7 @@ fn insert_write(write: &mut StoreWrite, change: StateWrite) {
 pub(super) fn body_digest(message: &Message) -> String {
     // A call's body is one data section, or is empty.
     let bytes = if let Body::Data(bytes) = &message.body { &bytes[..] } else { &[] };
-    Digest::of(bytes).to_string()[..16].to_owned()
+    crate::hex::hex(&Digest::of(bytes).0[..8])
 }
 
 #[cfg(test)]

@@ -39,6 +39,8 @@ pub(super) struct Writer {
     checkpointed_at: u32,
     /// The connection is set not to sync its commits.
     is_provisional: bool,
+    /// It cannot change in WAL mode.
+    page_size: i64,
 }
 
 /// The writer is also dropped when a command panics. No caller may then wait forever.
@@ -58,7 +60,9 @@ impl Writer {
             Ok(())
         }))?;
         let local = Local::load(&connection)?;
-        let writer = Self { local, connection, shared, log_pages, checkpointed_at: 0, is_provisional: false };
+        let page_size = connection.pragma_query_value(None, "page_size", |row| row.get(0))?;
+        let writer =
+            Self { local, connection, shared, log_pages, checkpointed_at: 0, is_provisional: false, page_size };
         writer.measure()?;
         Ok(writer)
     }
@@ -214,7 +218,7 @@ impl Writer {
     fn measure(&self) -> rusqlite::Result<()> {
         if self.shared.options.max_size.is_some() {
             let read = |sql| self.connection.prepare_cached(sql)?.query_row([], |row| row.get::<_, i64>(0));
-            let used = (read("PRAGMA page_count")? - read("PRAGMA freelist_count")?) * read("PRAGMA page_size")?;
+            let used = (read("PRAGMA page_count")? - read("PRAGMA freelist_count")?) * self.page_size;
             self.shared.used_bytes.store(u64::try_from(used).unwrap_or(0), Relaxed);
         }
         Ok(())
