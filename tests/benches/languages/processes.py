@@ -59,8 +59,13 @@ class Server:
         return int(re.findall(r"VmHWM:\s+(\d+)", Path(f"/proc/{self.process.pid}/status").read_text())[0]) / 1024
 
     def pss_mib(self) -> float:
-        """Unlike RSS, this counts the interpreter that a handler's instances share only once. It has no peak."""
-        return int(re.findall(r"\nPss:\s+(\d+)", Path(f"/proc/{self.process.pid}/smaps_rollup").read_text())[0]) / 1024
+        """Unlike RSS, this counts the interpreter that a handler's instances share only once. It has no peak.
+
+        Files count in full, as for a host that is alone. The benchmark's other hosts share the binary's pages.
+        """
+        text = "".join(Path(f"/proc/{self.process.pid}/{name}").read_text() for name in ("smaps_rollup", "status"))
+        sizes = dict(re.findall(r"^(\w+):\s+(\d+) kB", text, re.MULTILINE))
+        return sum(int(sizes[name]) for name in ("Pss_Anon", "Pss_Shmem", "RssFile")) / 1024
 
     def wait_until(self, condition: Callable[[], object], interval: float = 0.05) -> None:
         deadline, problem = time.monotonic() + 600, "the condition was not met"
