@@ -7,6 +7,7 @@ export { toJson };
 
 // March 1973. A smaller number is a duration or a count of seconds, and would mean "at once" without any warning.
 const EARLIEST_TIME = 1e11;
+const encoder = new TextEncoder();
 
 /** @type {(name: string, expected: string, value: unknown) => TypeError} */
 export function wrongType(name, expected, value) {
@@ -36,7 +37,7 @@ export function toDisplay(name, value) {
 
 /** @type {(name: string, value: unknown, alternative?: string) => Uint8Array} */
 export function toBytes(name, value, alternative = "JSON.stringify") {
-  if (typeof value === "string") return new TextEncoder().encode(toText(name, value));
+  if (typeof value === "string") return encoder.encode(toText(name, value));
   if (value instanceof ArrayBuffer) return new Uint8Array(value);
   if (ArrayBuffer.isView(value)) return new Uint8Array(value.buffer, value.byteOffset, value.byteLength);
   throw wrongType(name, `a string or bytes (use ${alternative} for other values)`, value);
@@ -45,7 +46,7 @@ export function toBytes(name, value, alternative = "JSON.stringify") {
 /** @type {(json: unknown, body: unknown, write?: typeof toJson) => Uint8Array | undefined} */
 export function toBody(json, body, write = toJson) {
   if (body === undefined || body === null)
-    return json === undefined ? undefined : new TextEncoder().encode(write("json", json));
+    return json === undefined ? undefined : encoder.encode(write("json", json));
   if (json !== undefined) throw new TypeError("pass either json or body, not both");
   return toBytes("body", body, "json:");
 }

@@ -30,10 +30,11 @@ export function getJson(key) {
 
 // With `{ ttl }`, the key expires that many milliseconds after the commit. Without it, the key is permanent.
 export function set(key, value, options) {
-  const entry = [check.toText('key', key), check.toBytes('value', value, 'setJson')];
+  const text = check.toText('key', key);
+  const bytes = check.toBytes('value', value, 'setJson');
   const ttl = options === undefined ? undefined : check.toOptions('options', options, ['ttl']).ttl;
   const millis = check.optional(check.toDuration, 'ttl', ttl);
-  answered('state', () => (millis === undefined ? state.set(...entry) : state.setWithTtl(...entry, millis)));
+  answered('state', () => (millis === undefined ? state.set(text, bytes) : state.setWithTtl(text, bytes, millis)));
 }
 
 export function setJson(key, value, options) {

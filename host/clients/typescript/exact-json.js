@@ -71,7 +71,9 @@ function readNumber(text) {
  */
 export function parse(text, onRead) {
   const value = JSON.parse(text);
-  const isUnusual = LONG_DIGITS.test(text) || LONG_EXPONENT.test(text) || NEGATIVE_ZERO.test(text);
+  // `includes` is much faster than a pattern in a handler's engine.
+  const hasNegativeZero = text.includes("-0") && NEGATIVE_ZERO.test(text);
+  const isUnusual = hasNegativeZero || LONG_DIGITS.test(text) || LONG_EXPONENT.test(text);
   if (!isUnusual && typeof value !== "number") return value;
 
   /** @type {(bigint | JsonNumber)[]} */
