@@ -63,7 +63,7 @@ impl Writer {
         let page_size = connection.pragma_query_value(None, "page_size", |row| row.get(0))?;
         let writer =
             Self { local, connection, shared, log_pages, checkpointed_at: 0, is_provisional: false, page_size };
-        writer.measure()?;
+        writer.shared.used_bytes.store(writer.measure()?, Relaxed);
         Ok(writer)
     }
 
@@ -149,8 +149,11 @@ impl Writer {
         }
         messages::sweep(&self.connection, &mut self.local, is_busy)?;
         self.local.save(&self.connection)?;
+        // Afterwards, it would need read transactions of its own.
+        let used_bytes = self.measure()?;
         let syncing = real::instant();
         self.shared.wal.commit(&self.connection, self.is_provisional)?;
+        self.shared.used_bytes.store(used_bytes, Relaxed);
         let ended = real::instant();
         self.shared.state.lock().update(self.local.state_writes.drain(..));
         self.shared.stats.group(group.len(), ended - started, (!self.is_provisional).then(|| ended - syncing));
@@ -207,21 +210,17 @@ impl Writer {
             *shared.topology.write() = topology;
         }
         shared.queue.room.add_permits(group.iter().filter(|queued| queued.holds_permit).count());
-        // Before the replies, so that a health check after a purge sees the freed space.
-        if let Err(error) = self.measure() {
-            tracing::debug!(%error, "cannot measure the file; its previous size is used");
-        }
         group.into_iter().for_each(|queued| queued.command.reply(queued.outcome.map(drop)));
     }
 
-    /// Measures how much of the file is in use, if its size is limited.
-    fn measure(&self) -> rusqlite::Result<()> {
-        if self.shared.options.max_size.is_some() {
-            let read = |sql| self.connection.prepare_cached(sql)?.query_row([], |row| row.get::<_, i64>(0));
-            let used = (read("PRAGMA page_count")? - read("PRAGMA freelist_count")?) * self.page_size;
-            self.shared.used_bytes.store(u64::try_from(used).unwrap_or(0), Relaxed);
+    /// How many bytes of the file are in use. Zero if its size is not limited.
+    fn measure(&self) -> rusqlite::Result<u64> {
+        if self.shared.options.max_size.is_none() {
+            return Ok(0);
         }
-        Ok(())
+        let read = |sql| self.connection.prepare_cached(sql)?.query_row([], |row| row.get::<_, i64>(0));
+        let used = (read("PRAGMA page_count")? - read("PRAGMA freelist_count")?) * self.page_size;
+        Ok(u64::try_from(used).unwrap_or(0))
     }
 
     fn checkpoint(&self, mode: &str) -> rusqlite::Result<()> {
