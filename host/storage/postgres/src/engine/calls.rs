@@ -1,4 +1,4 @@
-//! Sending, fetching, renewing and releasing. Concurrent calls of one kind share a round trip.
+//! Sending, fetching, confirming, renewing and releasing. Concurrent calls of one kind share a round trip.
 
 use std::{collections::HashMap, time::SystemTime};
 
@@ -14,7 +14,7 @@ use sprag_transport::Receipt;
 use tokio_postgres::Row;
 
 use super::{
-    change::{self, Change},
+    change::{self, Change, MessageKey},
     lane::Lane,
     routing::{Routed, receipts},
 };
@@ -121,6 +121,37 @@ impl Call for FetchSize {
         let values = [column(&calls, |it| &it.lane.0), column(&calls, |it| it.head)];
         let rows = lease.connection().rows(FETCH_SIZE, &borrowed(&values)).await?;
         rows.iter().map(|row| Ok(Ok(row.read::<i64>(0)?.unsigned_abs()))).collect()
+    }
+}
+
+const IS_HELD: &str = "SELECT (SELECT token FROM sprag_lane WHERE lane = q.lane) IS NOT DISTINCT FROM q.token \
+     AND (SELECT true FROM sprag_message WHERE entity = q.entity AND part = q.part AND seq = q.seq LIMIT 1) IS NOT NULL \
+     FROM unnest((SELECT $1::bytea[]), (SELECT $2::bigint[]), (SELECT $3::int[]), (SELECT $4::smallint[]), \
+     (SELECT $5::bigint[])) WITH ORDINALITY AS q(lane, token, entity, part, seq, n) ORDER BY n";
+
+/// Whether the lane has this token and this message. In a backlog, all running sessions ask at about the same time.
+pub(super) struct IsHeld {
+    pub(super) lane: Lane,
+    pub(super) token: i64,
+    pub(super) message: MessageKey,
+}
+
+#[async_trait]
+impl Call for IsHeld {
+    type Pool = Connections;
+    type Output = bool;
+
+    async fn run(lease: &mut Lease, calls: &[Self]) -> Results<bool> {
+        let calls = Vec::from_iter(calls);
+        let values = [
+            column(&calls, |it| &it.lane.0),
+            column(&calls, |it| it.token),
+            column(&calls, |it| it.message.entity),
+            column(&calls, |it| it.message.part),
+            column(&calls, |it| it.message.seq),
+        ];
+        let rows = lease.connection().rows(IS_HELD, &borrowed(&values)).await?;
+        rows.iter().map(|row| Ok(Ok(row.read(0)?))).collect()
     }
 }
 

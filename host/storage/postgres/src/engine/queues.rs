@@ -26,9 +26,8 @@ use sprag_store::{
 use tokio_postgres::Row;
 
 use super::{
-    calls::{Fetch, FetchSize, Insert, Release, Renew},
+    calls::{Fetch, FetchSize, Insert, IsHeld, Release, Renew},
     catalog::{Catalog, Entity},
-    lease::fencing::IsHeld,
     status::{ReadStatus, Status},
     wake::Wake,
 };

@@ -2,63 +2,28 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
 use sprag_core::message::{Delivery, LockToken, Origin};
-use sprag_sql::{
-    common::write::Prepared,
-    sql_store::calls::{Call, Results},
-};
+use sprag_sql::{common::write::Prepared, sql_store::calls::Call as _};
 use sprag_transport::Error;
 use tokio::time::Instant;
 
 use super::Lease;
 use crate::{
-    connections::{Value, borrowed, column},
-    driver::ReadColumn as _,
+    connections::Value,
     engine::{
+        calls::IsHeld,
         change::{Change, MessageKey},
-        lane::{Lane, part},
+        lane::part,
         queues::transport_error,
     },
-    pool::{self, Connections},
 };
 
 /// A fetch, commit or query that found the lane's messages is trusted for this long, so that an ordinary run costs no
 /// further round trip. An erasure waits just as long before it reports that it has stopped a held lane.
 pub(in crate::engine) const CONFIRMED_FOR: Duration = Duration::from_millis(100);
 
-const IS_HELD: &str = "SELECT (SELECT token FROM sprag_lane WHERE lane = q.lane) IS NOT DISTINCT FROM q.token \
-     AND (SELECT true FROM sprag_message WHERE entity = q.entity AND part = q.part AND seq = q.seq LIMIT 1) IS NOT NULL \
-     FROM unnest((SELECT $1::bytea[]), (SELECT $2::bigint[]), (SELECT $3::int[]), (SELECT $4::smallint[]), \
-     (SELECT $5::bigint[])) WITH ORDINALITY AS q(lane, token, entity, part, seq, n) ORDER BY n";
 /// Only a transaction that has written waits for the disk, and its flush includes all earlier commits.
 const FLUSH: &str = "UPDATE sprag_lane SET token = token WHERE lane = $1 AND token = $2 RETURNING token";
-
-/// Whether the lane has this token and this message. In a backlog, all running sessions ask at about the same time.
-pub(in crate::engine) struct IsHeld {
-    lane: Lane,
-    token: i64,
-    message: MessageKey,
-}
-
-#[async_trait]
-impl Call for IsHeld {
-    type Pool = Connections;
-    type Output = bool;
-
-    async fn run(lease: &mut pool::Lease, calls: &[Self]) -> Results<bool> {
-        let calls = Vec::from_iter(calls);
-        let values = [
-            column(&calls, |it| &it.lane.0),
-            column(&calls, |it| it.token),
-            column(&calls, |it| it.message.entity),
-            column(&calls, |it| it.message.part),
-            column(&calls, |it| it.message.seq),
-        ];
-        let rows = lease.connection().rows(IS_HELD, &borrowed(&values)).await?;
-        rows.iter().map(|row| Ok(Ok(row.read(0)?))).collect()
-    }
-}
 
 impl Lease {
     pub(in crate::engine) fn key_of(&self, delivery: &Delivery) -> MessageKey {
