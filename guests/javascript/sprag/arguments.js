@@ -45,8 +45,7 @@ export function toBytes(name, value, alternative = "JSON.stringify") {
 
 /** @type {(json: unknown, body: unknown, write?: typeof toJson) => Uint8Array | undefined} */
 export function toBody(json, body, write = toJson) {
-  if (body === undefined || body === null)
-    return json === undefined ? undefined : encoder.encode(write("json", json));
+  if (body === undefined || body === null) return json === undefined ? undefined : encoder.encode(write("json", json));
   if (json !== undefined) throw new TypeError("pass either json or body, not both");
   return toBytes("body", body, "json:");
 }

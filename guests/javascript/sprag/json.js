@@ -47,7 +47,9 @@ export const toJson = (name, value) => stringify(name, value, wasRead);
 
 /** For values that the handler reads back. @type {(name: string, value: unknown) => string} */
 export const toStateJson = (name, value) =>
-  typeof value === "number" && value !== 0 && (value | 0) === value ? `${value}` : stringify(name, value, wasRead, true);
+  typeof value === "number" && value !== 0 && (value | 0) === value
+    ? `${value}`
+    : stringify(name, value, wasRead, true);
 
 /** For a test's own values, which stand for what a producer sent. @type {(name: string, value: unknown) => string} */
 export const toInputJson = (name, value) => stringify(name, value, () => true);
