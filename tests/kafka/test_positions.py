@@ -98,7 +98,7 @@ class Positions(KafkaTestCase):
 class Cells(KafkaTestCase):
     def test_cells_share_a_topic_and_report_gaps_and_overlaps(self):
         self.java.create(self.name, 4)
-        self.produce_keyed(40, keys=20)
+        places = self.produce_keyed(40, keys=20)
         first = self.host('start = "earliest", partitions = "0-1"').start()
         self.assertIn("no cell reads partitions 2-3", first.until_problem("unread"))
         self.assertIn("no cell reads partitions 2-3", first.findings("warning"))
@@ -117,6 +117,13 @@ class Cells(KafkaTestCase):
         second.start().until_caught_up()
         first.until_caught_up()
         self.assertEqual(sum(first.offsets() + second.offsets()), len(self.produced))
+
+        # A producer with another partitioner sends a key of the first cell to the second.
+        key = self.produced[[partition for partition, _ in places].index(1)]["key"]
+        [(_, offset)] = self.produce(record(key, partition=2))
+        self.assertRegex(second.until_problem("wrong-cell"), f"offset {offset} of partition 2 .* to partition 1,")
+        self.ledger.wait_for(len(self.produced), second)
+        self.assertEqual(first.problems(), {})
 
     def test_cells_with_one_control_key_keep_their_sessions_and_ids_apart(self):
         self.java.create(self.name, 4)

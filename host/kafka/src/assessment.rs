@@ -75,6 +75,7 @@ impl Facts<'_> {
         if owned.iter().filter_map(|it| self.foreign_claim(*it)).any(|claim| claim.is_active(self.now)) {
             problems.push(Problem::SharedGroup);
         }
+        problems.extend(self.position.misplaced.filter(|it| it.is_recent(self.now)).map(Problem::Misplaced));
         problems.extend(self.topic.down_brokers.iter().copied().map(Problem::BrokerDown));
         let readable = with(&[Verdict::Readable, Verdict::Leaderless]);
         Assessment { owned, readable, unassigned: with(&[Verdict::Unassigned]), partition_count, problems }

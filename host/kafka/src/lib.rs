@@ -11,6 +11,7 @@ mod mapping;
 mod monitor;
 mod options;
 mod partitions;
+mod placement;
 mod position;
 mod problem;
 mod publisher;

@@ -14,6 +14,7 @@ use crate::{
     client::{LogPosition, Partition, TopicState},
     error::{Divergence, Error},
     options::SourceOptions,
+    placement::Misplaced,
 };
 
 /// Stored as JSON.
@@ -28,6 +29,8 @@ pub(crate) struct Position {
     pub(crate) revision: u64,
     /// Kafka has replaced records that were read. Only a seek clears this.
     pub(crate) divergence: Option<Divergence>,
+    /// Stored here so that every host reports it.
+    pub(crate) misplaced: Option<Misplaced>,
     pub(crate) cursors: BTreeMap<Partition, Cursor>,
 }
 
@@ -77,6 +80,7 @@ impl Position {
             initial_partitions: partition_count(topic),
             revision: 0,
             divergence: None,
+            misplaced: None,
             cursors: BTreeMap::new(),
         }
     }

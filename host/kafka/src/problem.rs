@@ -6,6 +6,7 @@ use crate::{
     error::{Divergence, Error},
     options::SourceOptions,
     partitions::PartitionSet,
+    placement::Misplaced,
 };
 
 #[derive(Debug, Clone)]
@@ -28,6 +29,7 @@ pub(crate) enum Problem {
     SharedGroup,
     Unread(PartitionSet),
     MissingPartitions(PartitionSet),
+    Misplaced(Misplaced),
     BrokerDown(i32),
 }
 
@@ -40,6 +42,7 @@ impl Problem {
                 | Self::SharedGroup
                 | Self::Unread(_)
                 | Self::MissingPartitions(_)
+                | Self::Misplaced(_)
                 | Self::BrokerDown(_)
         );
         SourceProblem { kind: self.kind().to_owned(), stops_reading, text: self.text(options) }
@@ -62,6 +65,7 @@ impl Problem {
             Self::Overlap(_) | Self::Contested(_) => "overlap",
             Self::Unread(_) => "unread",
             Self::MissingPartitions(_) => "missing-partitions",
+            Self::Misplaced(_) => "wrong-cell",
             Self::BrokerDown(_) => "broker-down",
         }
     }
@@ -114,6 +118,11 @@ impl Problem {
                 format!("no cell reads {} of {topic:?}; start that cell, or correct `partitions`", set.label())
             }
             Self::MissingPartitions(set) => format!("`partitions` lists {}, which {topic:?} lacks", set.label()),
+            Self::Misplaced(Misplaced { partition, offset, expected, .. }) => format!(
+                "the record at offset {offset} of partition {partition} of {topic:?} has a session that belongs to \
+                 partition {expected}, in another cell, so both cells may hold state for it; its producer must use the \
+                 session as the key, and Java's partitioner (`partitioner = murmur2_random` in librdkafka)"
+            ),
             Self::BrokerDown(id) => format!("broker {id}, which has a replica of {topic:?}, is down"),
         }
     }

@@ -3,17 +3,20 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use sprag_connector::SourceBatch;
+use sprag_engine::Inbound;
 use tokio::{
     sync::watch,
     time::{Instant, sleep},
 };
 
 use crate::{
-    client::{Fetched, RecordStream},
+    client::{Fetched, Record, RecordStream},
     error::{Divergence, Error},
     mapping,
     monitor::{Assignment, Monitor, SURVEY_INTERVAL},
+    placement::Misplaced,
     position::Position,
+    topic::TrackedTopic,
 };
 
 /// A client continues at its old offsets in a topic that was deleted and created again, but takes longer than this to
@@ -26,6 +29,35 @@ struct Progress {
     assignment: Assignment,
     position: Position,
     id_checked_at: Instant,
+}
+
+impl Progress {
+    /// Converts the records, and moves the position past them.
+    fn advance(&mut self, fetched: Fetched, topic: &TrackedTopic) -> Vec<Inbound> {
+        let options = &topic.options;
+        let Position { cursors, misplaced, .. } = &mut self.position;
+        let partitioner = |key: &[u8]| topic.client.partition_of(key, self.assignment.partition_count);
+        let mut messages = Vec::with_capacity(fetched.records.len());
+        for record in fetched.records {
+            let Record { partition, offset, epoch, .. } = record;
+            let record_key = record.key.clone();
+            let inbound = mapping::inbound(record, cursors[&partition].generation_of(epoch), options, &partitioner);
+            let session_key =
+                if options.session_from.is_some() { mapping::key_of(&inbound.message) } else { record_key };
+            if options.partitions.is_some()
+                && let Some(expected) = session_key.map(|key| partitioner(&key))
+                && !options.includes(expected)
+            {
+                let found = Misplaced { partition, offset, expected, seen_at: sprag_clock::now() };
+                *misplaced = Some(found.after(*misplaced));
+            }
+            messages.push(inbound);
+        }
+        for (partition, next) in fetched.positions {
+            cursors.entry(partition).and_modify(|cursor| cursor.move_to(next));
+        }
+        messages
+    }
 }
 
 pub(crate) struct Reader {
@@ -97,16 +129,7 @@ impl Reader {
         if stored.as_ref() != Some(&progress.position) {
             return Ok(None);
         }
-        let cursors = &mut progress.position.cursors;
-        let partitioner = |key: &[u8]| topic.client.partition_of(key, progress.assignment.partition_count);
-        let mut messages = Vec::with_capacity(fetched.records.len());
-        for record in fetched.records {
-            let generation = cursors[&record.partition].generation_of(record.epoch);
-            messages.push(mapping::inbound(record, generation, &topic.options, &partitioner));
-        }
-        for (partition, next) in fetched.positions {
-            cursors.entry(partition).and_modify(|cursor| cursor.move_to(next));
-        }
+        let messages = progress.advance(fetched, topic);
         let position = Some(topic.positions.write(&progress.position, version));
         self.progress = Some(progress);
         Ok(Some(SourceBatch { received: messages.len() as u64, messages, position, receipt: () }))

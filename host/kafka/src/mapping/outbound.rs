@@ -38,7 +38,7 @@ pub(crate) fn outbound(message: &Message) -> Result<OutgoingRecord, MappingError
         Body::Value(Value::String(text)) => Bytes::copy_from_slice(text.as_bytes()),
         Body::Value(_) | Body::Lists(_) => return Err(MappingError::UnsupportedBody),
     };
-    let key = message.session_id.as_ref().map(|session| identifier::to_bytes(session.as_str()));
+    let key = key_of(message);
     let mut headers = headers(message)?;
     if !is_tombstone(message, &value) {
         return Ok(OutgoingRecord { key, value: Some(value), headers });
@@ -46,6 +46,10 @@ pub(crate) fn outbound(message: &Message) -> Result<OutgoingRecord, MappingError
     // It would announce an envelope that the record does not have.
     headers.retain(|(name, _)| name != CONTENT_TYPE_HEADER);
     Ok(OutgoingRecord { key, value: None, headers })
+}
+
+pub(crate) fn key_of(message: &Message) -> Option<Bytes> {
+    message.session_id.as_ref().map(|session| identifier::to_bytes(session.as_str()))
 }
 
 /// The endpoint's `publish_format` may have put an envelope around the empty body.

@@ -11,6 +11,7 @@ use crate::{
     client::{GroupOffset, LogPosition, OffsetRange, Partition, TopicState},
     error::Divergence,
     options::{SourceOptions, StartPosition},
+    placement::Misplaced,
     position::{Cursor, Position},
 };
 
@@ -102,6 +103,24 @@ fn cells_report_gaps_and_leave_each_others_partitions() {
     Case::new(Some("0-3")).claimed(&[1, 2], Some("1-2"), 900).expect(&[0], &[3], &["overlap"]);
     Case::new(None).claimed(&[1, 2], Some("1-2"), 900).expect(&[0], &[3], &["overlap"]);
     Case::new(Some("0-3")).claimed(&[0, 1, 2, 3], None, 900).expect(&[], &[], &["overlap"]);
+}
+
+#[test]
+fn misplaced_records_are_reported_until_ten_minutes_after_the_last() {
+    let found = |offset, age_seconds: i64| Misplaced {
+        partition: 0,
+        offset,
+        expected: 3,
+        seen_at: Timestamp(NOW.0 - age_seconds * 1_000),
+    };
+    assert_eq!(found(12, 0).after(Some(found(11, 599))), found(11, 0));
+    assert_eq!(found(12, 0).after(Some(found(11, 601))), found(12, 0));
+
+    let mut case = Case::new(Some("0-1")).claimed(&[2, 3], Some("2-3"), 1);
+    case.position.misplaced = Some(found(11, 599));
+    case.expect(&[0, 1], &[], &["wrong-cell"]);
+    case.position.misplaced = Some(found(11, 601));
+    case.expect(&[0, 1], &[], &[]);
 }
 
 #[test]

@@ -42,6 +42,8 @@ pub(super) struct FakeLog {
     pub(super) partitions: Vec<Vec<Entry>>,
     pub(super) committed: BTreeMap<Partition, GroupOffset>,
     pub(super) has_faults: bool,
+    /// A record's key is the number of its partition. With this, Sprag would publish the key 0 to partition 3.
+    pub(super) misplaces_a_key: bool,
 }
 
 /// One host's connection.
@@ -93,8 +95,9 @@ impl TopicClient for FakeClient {
         self.request(|log| log.committed.extend(offsets)).await
     }
 
-    fn partition_of(&self, _: &[u8], _: Partition) -> Partition {
-        unreachable!("every record of the fake has a short key")
+    fn partition_of(&self, key: &[u8], _: Partition) -> Partition {
+        let produced_to = str::from_utf8(key).unwrap().parse().unwrap();
+        if self.log.lock().misplaces_a_key && produced_to == 0 { 3 } else { produced_to }
     }
 
     fn read(&self, from: BTreeMap<Partition, LogPosition>) -> Box<dyn RecordStream> {

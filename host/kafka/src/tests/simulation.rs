@@ -225,6 +225,15 @@ impl World {
         assert_eq!(stored, self.expected(), "seed {}", self.seed);
     }
 
+    /// Both hosts of a cell report a misplaced key, whichever has read it and whatever has happened to that host since.
+    async fn check_placement(&self) {
+        let is_misplaced = self.log.lock().misplaces_a_key && self.expected().contains_key("0");
+        let reports = |host: &Host| host.monitor.report().problems.iter().any(|problem| problem.kind == "wrong-cell");
+        let reported = || self.cells.iter().flat_map(|cell| &cell.hosts).map(reports);
+        self.until("only the first cell reports the key", || reported().eq([is_misplaced, is_misplaced, false, false]))
+            .await;
+    }
+
     /// A new leader lacks the end of partition 0, which is fully read, and soon has other records at those offsets.
     async fn truncate_partition(&mut self) {
         let monitor = Arc::clone(&self.cells[0].hosts[0].monitor);
@@ -282,6 +291,7 @@ async fn run(seed: u64) {
         partitions: vec![Vec::new(); 4],
         committed: BTreeMap::new(),
         has_faults: false,
+        misplaces_a_key: seed.is_multiple_of(5),
     }));
     let has_faults = Arc::new(AtomicBool::new(false));
     let first = Cell::start("0-1,4", &log, &has_faults).await;
@@ -296,6 +306,7 @@ async fn run(seed: u64) {
     world.cells.push(second);
     world.run_with_faults().await;
     world.check_ledger().await;
+    world.check_placement().await;
     if overlaps {
         let is_reported = || world.cells.iter().all(|cell| cell.problems().contains(&"overlap".to_owned()));
         world.until("both cells report the overlap", is_reported).await;
