@@ -17,5 +17,5 @@ mod tests;
 
 pub use broker::{BrokerConnection, BrokerSource, BrokerSubscription, SourceBatch};
 pub use connector::{Connector, ConnectorOptions, RECONNECT};
-pub use headers::{REPLY_SESSION_HEADER, is_reserved_header};
+pub use headers::{REPLY_SESSION_HEADER, is_reserved_header, redirects_reply};
 pub use status::ConnectorStatus;

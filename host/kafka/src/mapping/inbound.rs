@@ -192,7 +192,13 @@ fn set_session(message: &mut Message, key_session: String, options: &SourceOptio
 
 fn check_size(message: &Message, options: &SourceOptions) -> Result<(), Fault> {
     let properties = message.properties.iter().map(|(name, value)| name.len() + Body::Value(value.clone()).len() + 8);
-    let texts = [&message.subject, &message.content_type, &message.correlation_id, &message.reply_to];
+    let texts = [
+        &message.subject,
+        &message.content_type,
+        &message.correlation_id,
+        &message.reply_to,
+        &message.reply_to_session_id,
+    ];
     let ids = message.message_id.iter().map(|id| id.as_str()).chain(message.session_id.iter().map(|id| id.as_str()));
     let fields: usize = texts.into_iter().flatten().map(|text| &**text).chain(ids).map(str::len).sum();
     let metadata = properties.sum::<usize>() + fields + SIZE_MARGIN;

@@ -1,7 +1,7 @@
 //! Prepares a message for publishing.
 
 use bytes::Bytes;
-use sprag_connector::REPLY_SESSION_HEADER;
+use sprag_connector::{REPLY_SESSION_HEADER, redirects_reply};
 use sprag_core::{
     format::{self, Format, FormatConfig, scalar_text},
     message::{Body, Message, Value, property},
@@ -83,7 +83,8 @@ fn headers(message: &Message) -> Result<Vec<Header>, MappingError> {
         // A handler may have copied these from the message that it received. `EventTypeId` repeats `type`, and would
         // outrank it after a stream processor has changed only that.
         let is_replaced = standard.iter().any(|(standard, text)| **standard == **name && text.is_some());
-        if is_replaced || name.starts_with(PREFIX) || &**name == property::EVENT_TYPE_ID {
+        let is_internal = name.starts_with(PREFIX) || &**name == property::EVENT_TYPE_ID;
+        if is_replaced || is_internal || redirects_reply(message, name) {
             continue;
         }
         let header =

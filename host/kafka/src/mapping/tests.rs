@@ -94,6 +94,7 @@ fn a_dead_letter_names_its_place_and_its_fault() {
     let event = [("content-type", "application/cloudevents+json")];
     for (record, reason, text) in [
         (record(&[b' '; 4_096], &[]), "MessageSizeExceeded", "`max_message_size` is 4096"),
+        (record(b"", &[("reply-to-session-id", &"s".repeat(4_096))]), "MessageSizeExceeded", "is 4096"),
         (record(b"{\"type\": ", &[]), "UnreadableRecord", "cannot read `type_from`"),
         (record(b"{}", &event), "UnreadableRecord", "invalid cloudevents message"),
         (record(b"\0\0\0\0\x07\x06abc", &[]), "UnreadableRecord", "Schema Registry's schema 7"),
@@ -153,6 +154,11 @@ fn copied_properties_bring_no_type_envelope_or_reply_address() {
     let headers = [("content-type", "application/cloudevents+json"), ("reply-to", "a"), ("reply-to-session-id", "s")];
     let received = through_kafka(&forwarded(record(envelope, &headers), "Invoiced"));
     assert_eq!((received.content_type, received.reply_to, received.reply_to_session_id), (None, None, None));
+
+    // A request from RabbitMQ keeps that header as a property.
+    let mut next_request = Message { reply_to: Some("billing".into()), ..Message::default() };
+    next_request.set_property("reply-to-session-id", Value::string("s"));
+    assert_eq!(through_kafka(&next_request).reply_to_session_id, None);
 }
 
 #[test]

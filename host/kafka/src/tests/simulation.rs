@@ -240,6 +240,7 @@ impl World {
         let seek_to = |to: String| Seek { to, partitions: Some("0".into()), dry_run: false, reason: None };
         if below(2) == 0 {
             monitor.seek(&seek_to("latest".into())).await.unwrap();
+            // In virtual time, the reader starts again at a cursor that has read no record.
             sleep(Duration::from_secs(5)).await;
         }
         self.earlier = self.expected();

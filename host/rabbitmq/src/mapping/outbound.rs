@@ -5,7 +5,7 @@ use lapin::{
     BasicProperties,
     types::{AMQPValue, FieldTable, ShortString},
 };
-use sprag_connector::REPLY_SESSION_HEADER;
+use sprag_connector::{REPLY_SESSION_HEADER, redirects_reply};
 use sprag_core::message::{Body, Message, Value};
 
 use super::{
@@ -81,7 +81,7 @@ fn write_headers(message: &Message) -> Result<FieldTable, MappingError> {
             return Err(MappingError::ReservedHeader(name.to_string()));
         }
         // A handler may have copied these from the message that it received.
-        if !name.starts_with(PREFIX) && !["x-death", REPLY_SESSION_HEADER].contains(&&**name) {
+        if !name.starts_with(PREFIX) && &**name != "x-death" && !redirects_reply(message, name) {
             headers.insert(short_string("a property name", name)?, values::write(value)?);
         }
     }

@@ -188,5 +188,8 @@ fn a_request_keeps_its_reply_session_and_a_copy_of_its_properties_does_not() {
     let received = through_rabbitmq(&request);
     assert_eq!(received.reply_to_session_id.as_deref(), Some("order-1"));
     let copy = Message { properties: received.properties.clone(), ..Message::default() };
-    assert_eq!(through_rabbitmq(&copy).reply_to_session_id, None);
+    // Without a reply address, the property is published like any other.
+    assert_eq!(through_rabbitmq(&copy).text_property("reply-to-session-id"), Some("order-1"));
+    let next_request = Message { reply_to: Some("billing".into()), ..copy };
+    assert_eq!(through_rabbitmq(&next_request).reply_to_session_id, None);
 }
