@@ -6,110 +6,110 @@
 // The memory of a run is freed all at once: `sprag.c`.
 #define free(memory) (void)(memory)
 
-// Imported Functions from `sprag:handler/state@0.1.4`
+// Imported Functions from `sprag:handler/state@0.1.5`
 
-__attribute__((__import_module__("sprag:handler/state@0.1.4"), __import_name__("get")))
+__attribute__((__import_module__("sprag:handler/state@0.1.5"), __import_name__("get")))
 extern void __wasm_import_sprag_handler_state_get(uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/state@0.1.4"), __import_name__("set")))
+__attribute__((__import_module__("sprag:handler/state@0.1.5"), __import_name__("set")))
 extern void __wasm_import_sprag_handler_state_set(uint8_t *, size_t, uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/state@0.1.4"), __import_name__("set-with-ttl")))
+__attribute__((__import_module__("sprag:handler/state@0.1.5"), __import_name__("set-with-ttl")))
 extern void __wasm_import_sprag_handler_state_set_with_ttl(uint8_t *, size_t, uint8_t *, size_t, int64_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/state@0.1.4"), __import_name__("delete")))
+__attribute__((__import_module__("sprag:handler/state@0.1.5"), __import_name__("delete")))
 extern void __wasm_import_sprag_handler_state_delete(uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/state@0.1.4"), __import_name__("compare-and-set")))
+__attribute__((__import_module__("sprag:handler/state@0.1.5"), __import_name__("compare-and-set")))
 extern void __wasm_import_sprag_handler_state_compare_and_set(uint8_t *, size_t, int32_t, uint8_t *, size_t, int32_t, uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/state@0.1.4"), __import_name__("scan")))
+__attribute__((__import_module__("sprag:handler/state@0.1.5"), __import_name__("scan")))
 extern void __wasm_import_sprag_handler_state_scan(uint8_t *, size_t, int32_t, uint8_t *, size_t, int32_t, uint8_t *);
 
-// Imported Functions from `sprag:handler/sql@0.1.4`
+// Imported Functions from `sprag:handler/sql@0.1.5`
 
-__attribute__((__import_module__("sprag:handler/sql@0.1.4"), __import_name__("query")))
+__attribute__((__import_module__("sprag:handler/sql@0.1.5"), __import_name__("query")))
 extern void __wasm_import_sprag_handler_sql_query(uint8_t *, size_t, uint8_t *, size_t, uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/sql@0.1.4"), __import_name__("execute")))
+__attribute__((__import_module__("sprag:handler/sql@0.1.5"), __import_name__("execute")))
 extern void __wasm_import_sprag_handler_sql_execute(uint8_t *, size_t, uint8_t *, size_t, uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/sql@0.1.4"), __import_name__("query-typed")))
+__attribute__((__import_module__("sprag:handler/sql@0.1.5"), __import_name__("query-typed")))
 extern void __wasm_import_sprag_handler_sql_query_typed(uint8_t *, size_t, uint8_t *, size_t, uint8_t *, size_t, uint8_t *);
 
-// Imported Functions from `sprag:handler/config@0.1.4`
+// Imported Functions from `sprag:handler/config@0.1.5`
 
-__attribute__((__import_module__("sprag:handler/config@0.1.4"), __import_name__("get")))
+__attribute__((__import_module__("sprag:handler/config@0.1.5"), __import_name__("get")))
 extern void __wasm_import_sprag_handler_config_get(uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/config@0.1.4"), __import_name__("all")))
+__attribute__((__import_module__("sprag:handler/config@0.1.5"), __import_name__("all")))
 extern void __wasm_import_sprag_handler_config_all(uint8_t *);
 
-// Imported Functions from `sprag:handler/context@0.1.4`
+// Imported Functions from `sprag:handler/context@0.1.5`
 
-__attribute__((__import_module__("sprag:handler/context@0.1.4"), __import_name__("endpoint")))
+__attribute__((__import_module__("sprag:handler/context@0.1.5"), __import_name__("endpoint")))
 extern void __wasm_import_sprag_handler_context_endpoint(uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/context@0.1.4"), __import_name__("handler")))
+__attribute__((__import_module__("sprag:handler/context@0.1.5"), __import_name__("handler")))
 extern void __wasm_import_sprag_handler_context_handler(uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/context@0.1.4"), __import_name__("attempt")))
+__attribute__((__import_module__("sprag:handler/context@0.1.5"), __import_name__("attempt")))
 extern int32_t __wasm_import_sprag_handler_context_attempt(void);
 
-__attribute__((__import_module__("sprag:handler/context@0.1.4"), __import_name__("delivery-count")))
+__attribute__((__import_module__("sprag:handler/context@0.1.5"), __import_name__("delivery-count")))
 extern int32_t __wasm_import_sprag_handler_context_delivery_count(void);
 
-__attribute__((__import_module__("sprag:handler/context@0.1.4"), __import_name__("remaining")))
+__attribute__((__import_module__("sprag:handler/context@0.1.5"), __import_name__("remaining")))
 extern int64_t __wasm_import_sprag_handler_context_remaining(void);
 
-__attribute__((__import_module__("sprag:handler/context@0.1.4"), __import_name__("trace")))
+__attribute__((__import_module__("sprag:handler/context@0.1.5"), __import_name__("trace")))
 extern void __wasm_import_sprag_handler_context_trace(uint8_t *);
 
-// Imported Functions from `sprag:handler/envelope@0.1.4`
+// Imported Functions from `sprag:handler/envelope@0.1.5`
 
-__attribute__((__import_module__("sprag:handler/envelope@0.1.4"), __import_name__("payload")))
+__attribute__((__import_module__("sprag:handler/envelope@0.1.5"), __import_name__("payload")))
 extern void __wasm_import_sprag_handler_envelope_payload(uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/envelope@0.1.4"), __import_name__("get-metadata")))
+__attribute__((__import_module__("sprag:handler/envelope@0.1.5"), __import_name__("get-metadata")))
 extern void __wasm_import_sprag_handler_envelope_get_metadata(uint8_t *);
 
-// Imported Functions from `sprag:handler/log@0.1.4`
+// Imported Functions from `sprag:handler/log@0.1.5`
 
-__attribute__((__import_module__("sprag:handler/log@0.1.4"), __import_name__("write")))
+__attribute__((__import_module__("sprag:handler/log@0.1.5"), __import_name__("write")))
 extern void __wasm_import_sprag_handler_log_write(int32_t, uint8_t *, size_t);
 
-// Imported Functions from `sprag:handler/outgoing@0.1.4`
+// Imported Functions from `sprag:handler/outgoing@0.1.5`
 
-__attribute__((__import_module__("sprag:handler/outgoing@0.1.4"), __import_name__("publish")))
+__attribute__((__import_module__("sprag:handler/outgoing@0.1.5"), __import_name__("publish")))
 extern void __wasm_import_sprag_handler_outgoing_publish(uint8_t *, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/outgoing@0.1.4"), __import_name__("schedule")))
+__attribute__((__import_module__("sprag:handler/outgoing@0.1.5"), __import_name__("schedule")))
 extern void __wasm_import_sprag_handler_outgoing_schedule(uint8_t *, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/outgoing@0.1.4"), __import_name__("publish-request")))
+__attribute__((__import_module__("sprag:handler/outgoing@0.1.5"), __import_name__("publish-request")))
 extern void __wasm_import_sprag_handler_outgoing_publish_request(uint8_t *, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/outgoing@0.1.4"), __import_name__("reply")))
+__attribute__((__import_module__("sprag:handler/outgoing@0.1.5"), __import_name__("reply")))
 extern void __wasm_import_sprag_handler_outgoing_reply(uint8_t *, size_t, int32_t, uint8_t *, size_t, int32_t, uint8_t *, size_t, uint8_t *, size_t, uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/outgoing@0.1.4"), __import_name__("set-timer")))
+__attribute__((__import_module__("sprag:handler/outgoing@0.1.5"), __import_name__("set-timer")))
 extern void __wasm_import_sprag_handler_outgoing_set_timer(uint8_t *, size_t, int64_t, uint8_t *, size_t, int32_t, uint8_t *, size_t, int32_t, uint8_t *, size_t, uint8_t *, size_t, uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/outgoing@0.1.4"), __import_name__("cancel-timer")))
+__attribute__((__import_module__("sprag:handler/outgoing@0.1.5"), __import_name__("cancel-timer")))
 extern void __wasm_import_sprag_handler_outgoing_cancel_timer(uint8_t *, size_t, uint8_t *);
 
-// Imported Functions from `sprag:handler/workflow@0.1.4`
+// Imported Functions from `sprag:handler/workflow@0.1.5`
 
-__attribute__((__import_module__("sprag:handler/workflow@0.1.4"), __import_name__("declare")))
+__attribute__((__import_module__("sprag:handler/workflow@0.1.5"), __import_name__("declare")))
 extern void __wasm_import_sprag_handler_workflow_declare(uint8_t *, size_t, uint8_t *, size_t);
 
-__attribute__((__import_module__("sprag:handler/workflow@0.1.4"), __import_name__("next")))
+__attribute__((__import_module__("sprag:handler/workflow@0.1.5"), __import_name__("next")))
 extern void __wasm_import_sprag_handler_workflow_next(uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/workflow@0.1.4"), __import_name__("end-step")))
+__attribute__((__import_module__("sprag:handler/workflow@0.1.5"), __import_name__("end-step")))
 extern void __wasm_import_sprag_handler_workflow_end_step(int32_t, int32_t, uint8_t *, uint8_t *, uint8_t *, int64_t, size_t, int64_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/workflow@0.1.4"), __import_name__("get-progress")))
+__attribute__((__import_module__("sprag:handler/workflow@0.1.5"), __import_name__("get-progress")))
 extern void __wasm_import_sprag_handler_workflow_get_progress(uint8_t *, size_t, uint8_t *);
 
 // Exported Functions from `bindings`

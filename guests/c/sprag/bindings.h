@@ -750,7 +750,7 @@ typedef struct {
   } val;
 } bindings_result_success_failure_t;
 
-// Imported Functions from `sprag:handler/state@0.1.4`
+// Imported Functions from `sprag:handler/state@0.1.5`
 extern bool sprag_handler_state_get(bindings_string_t *key, bindings_option_list_u8_t *ret, sprag_handler_state_state_error_t *err);
 // Removes any time to live that the key had, as `compare-and-set` does.
 extern bool sprag_handler_state_set(bindings_string_t *key, bindings_list_u8_t *value, sprag_handler_state_state_error_t *err);
@@ -763,7 +763,7 @@ extern bool sprag_handler_state_compare_and_set(bindings_string_t *key, bindings
 // Entries whose key starts with `prefix`, in byte order of the keys, after the key `after`, at most `limit` (1 to 1,000).
 extern bool sprag_handler_state_scan(bindings_string_t *prefix, bindings_string_t *maybe_after, uint32_t limit, sprag_handler_state_list_entry_t *ret, sprag_handler_state_state_error_t *err);
 
-// Imported Functions from `sprag:handler/sql@0.1.4`
+// Imported Functions from `sprag:handler/sql@0.1.5`
 // Rows of one statement. Parameters are written `$1`, `$2` on the embedded engine and PostgreSQL, `@P1`, `@P2` on SQL Server.
 extern bool sprag_handler_sql_query(bindings_string_t *database, bindings_string_t *statement, sprag_handler_sql_list_value_t *parameters, sprag_handler_sql_rows_t *ret, sprag_handler_sql_sql_error_t *err);
 // Executes a statement and returns the number of affected rows.
@@ -772,12 +772,12 @@ extern bool sprag_handler_sql_execute(bindings_string_t *database, bindings_stri
 // types, column names and error codes, and refuses a statement for which it cannot. SQL Server has no arrays.
 extern bool sprag_handler_sql_query_typed(bindings_string_t *database, bindings_string_t *statement, sprag_handler_sql_list_typed_value_t *parameters, sprag_handler_sql_typed_rows_t *ret, sprag_handler_sql_sql_error_t *err);
 
-// Imported Functions from `sprag:handler/config@0.1.4`
+// Imported Functions from `sprag:handler/config@0.1.5`
 // Returns a string unchanged, and any other value as JSON.
 extern bool sprag_handler_config_get(bindings_string_t *key, bindings_string_t *ret);
 extern void sprag_handler_config_all(bindings_list_tuple2_string_string_t *ret);
 
-// Imported Functions from `sprag:handler/context@0.1.4`
+// Imported Functions from `sprag:handler/context@0.1.5`
 // The endpoint's configured name.
 extern void sprag_handler_context_endpoint(bindings_string_t *ret);
 // The handler's configured name.
@@ -791,16 +791,16 @@ extern uint32_t sprag_handler_context_delivery_count(void);
 extern uint64_t sprag_handler_context_remaining(void);
 extern bool sprag_handler_context_trace(sprag_handler_context_trace_context_t *ret);
 
-// Imported Functions from `sprag:handler/envelope@0.1.4`
+// Imported Functions from `sprag:handler/envelope@0.1.5`
 // The business payload without its envelope. None: `message.body` is the payload.
 extern bool sprag_handler_envelope_payload(bindings_list_u8_t *ret);
 extern void sprag_handler_envelope_get_metadata(sprag_handler_envelope_metadata_t *ret);
 
-// Imported Functions from `sprag:handler/log@0.1.4`
+// Imported Functions from `sprag:handler/log@0.1.5`
 // Lines beyond `limits.log` are dropped, and the host logs their number.
 extern void sprag_handler_log_write(sprag_handler_log_level_t level, bindings_string_t *text);
 
-// Imported Functions from `sprag:handler/outgoing@0.1.4`
+// Imported Functions from `sprag:handler/outgoing@0.1.5`
 // Publishes the message when the run commits. Returns its message id.
 extern bool sprag_handler_outgoing_publish(sprag_handler_outgoing_outgoing_message_t *message, bindings_string_t *ret, sprag_handler_outgoing_publish_error_t *err);
 // Like `publish`, but delivered at a time given in milliseconds since 1970-01-01T00:00:00Z.
@@ -817,7 +817,7 @@ extern bool sprag_handler_outgoing_set_timer(bindings_string_t *name, uint64_t d
 // Cancels the session's timer of this name, if there is one. After the commit it cannot fire, even if it was due.
 extern bool sprag_handler_outgoing_cancel_timer(bindings_string_t *name, sprag_handler_outgoing_publish_error_t *err);
 
-// Imported Functions from `sprag:handler/workflow@0.1.4`
+// Imported Functions from `sprag:handler/workflow@0.1.5`
 // Makes an event type start a workflow. Call it from `describe`. The handler then also claims `receives`.
 extern void sprag_handler_workflow_declare(bindings_string_t *event_type, bindings_list_string_t *receives);
 extern void sprag_handler_workflow_next(sprag_handler_workflow_list_command_t *commands, sprag_handler_workflow_instruction_t *ret);

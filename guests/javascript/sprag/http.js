@@ -13,7 +13,7 @@
 //
 // `fetch` also works in an `async` handler, and its uncaught errors have the same results.
 
-import { send, stageBody } from 'sprag:handler/http@0.1.4';
+import { send, stageBody } from 'sprag:handler/http@0.1.5';
 
 import * as check from './arguments.js';
 import { charsetOf, decodeText, decodeValue, encodeValue, findValues, parseLines, retryDelay } from './http-fields.js';

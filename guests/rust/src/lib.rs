@@ -85,10 +85,10 @@ pub mod bindings {
         inline: "
             package sprag:sdk;
             world guest {
-                include sprag:handler/handler@0.1.4;
-                import sprag:handler/state@0.1.4;
-                import sprag:handler/sql@0.1.4;
-                import sprag:handler/config@0.1.4;
+                include sprag:handler/handler@0.1.5;
+                import sprag:handler/state@0.1.5;
+                import sprag:handler/sql@0.1.5;
+                import sprag:handler/config@0.1.5;
             }
         ",
         world: "sprag:sdk/guest",

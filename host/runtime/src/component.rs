@@ -12,7 +12,7 @@ use wit_component::ComponentEncoder;
 use crate::config::HandlerConfig;
 
 /// The contract's versions that this host speaks.
-const CONTRACT: &str = "sprag:handler@0.1.0 to 0.1.4";
+const CONTRACT: &str = "sprag:handler@0.1.0 to 0.1.5";
 
 /// Why a file does not become a handler. Each is one line that names what to do.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -295,7 +295,7 @@ mod tests {
         let error = checked(&["sprag:handler/sql@0.1.0"], &config).unwrap_err().to_string();
         assert!(error.contains(r#"grant = ["state", "sql:NAME"]"#), "{error}");
 
-        for import in ["wasi:http/outgoing-handler@0.2.0", "sprag:handler/http@0.1.4"] {
+        for import in ["wasi:http/outgoing-handler@0.2.0", "sprag:handler/http@0.1.5"] {
             let error = checked(&[import], &config).unwrap_err().to_string();
             assert!(error.contains(r#"grant = ["state", "http:HOST"], where"#), "{error}");
             assert!(imports(&[import]).imports_http() && imports(&[import]).imports_wasi(), "{import}");
