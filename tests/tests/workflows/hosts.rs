@@ -7,63 +7,16 @@
 use std::fs;
 
 use serde_json::{Value, json};
-use sprag_core::ids::Digest;
 use sprag_testkit::databases::migrated_database;
 use sprag_tests::{
     flow,
-    host::{Answer, Ended, Host, PATIENCE, Place, guest, until},
+    host::{Host, PATIENCE, Place, guest, until},
 };
 
-const HANDLER: &str = "workflows-rust";
-const COMMON: &str = r#"
-host.console = "127.0.0.1:0"
-handler.work = { limits.time = "1h", grant = ["state", "sql:embedded", "http:127.0.0.1"] }
-"#;
-/// The handler imports SQL, and that grant needs this inbox.
-const ENDPOINT: &str = "endpoint = [{ name = 'work', queries = ['Progress'], inbox.mode = 'transaction' }]\n";
-
-pub(super) fn project(settings: &str) -> Place {
-    Place::new(&format!("{COMMON}{ENDPOINT}{settings}"), &[(HANDLER, "work")])
-}
-
-fn postgres_config(sql_role: &str) -> String {
-    let store = format!("store.db = {{ kind = 'postgres', url = 'file:database.txt', sql_role = '{sql_role}' }}");
-    format!("{COMMON}{ENDPOINT}host.engine = 'db'\n{store}").replace("sql:embedded", "sql:db")
-}
-
-pub(super) fn sprag(place: &Place, line: &str) -> Ended {
-    place.sprag(&Vec::from_iter(line.split(' ')))
-}
-
-fn original() -> Vec<u8> {
-    fs::read(guest(HANDLER)).unwrap()
-}
-
-/// A version whose `random` node names its second step `recall` instead of `record`.
-fn renamed() -> Vec<u8> {
-    let mut component = original();
-    for start in 0..component.len() {
-        if component[start..].starts_with(b"record") {
-            component[start..start + 6].copy_from_slice(b"recall");
-        }
-    }
-    component
-}
-
-/// The same code with another digest, because a custom section is appended.
-fn with_section(mut component: Vec<u8>, number: u8) -> Vec<u8> {
-    component.extend([0, 3, 1, b'v', number]);
-    component
-}
-
-fn digest(component: &[u8]) -> String {
-    Digest::of(component).to_string()
-}
-
-fn deploy(place: &Place, component: &[u8], flags: &[&str]) -> Ended {
-    fs::write(place.path().join("work.wasm"), component).unwrap();
-    place.sprag(&[&["deploy", "work.wasm"][..], flags].concat())
-}
+use super::fixture::{
+    COMMON, ENDPOINT, call, deploy, digest, finish, go, is_on_disk, on_postgres, original, progress, project, renamed,
+    signal, sprag, start, with_section,
+};
 
 /// The numbers of the stored versions, newest first.
 fn stored_versions(host: &Host) -> Vec<u64> {
@@ -71,50 +24,9 @@ fn stored_versions(host: &Host) -> Vec<u64> {
     history["versions"].as_array().unwrap().iter().map(|version| version["number"].as_u64().unwrap()).collect()
 }
 
-pub(super) fn go() -> Value {
-    json!({ "receive": ["Go"] })
-}
-
 /// Its journal fits only the versions that give the `random` node's steps the same names.
 fn fragile() -> Value {
     json!({ "seq": [{ "random": true }, go()] })
-}
-
-/// The call's id is the session, so a repeat waits for the same workflow.
-pub(super) fn call(host: &Host, session: &str, script: &Value, timeout: &str) -> Answer {
-    let path = format!("/api/call/work?type=Script&session={session}&timeout={timeout}");
-    host.api().post(&path, session, script).unwrap()
-}
-
-fn progress(host: &Host, session: &str) -> Value {
-    host.api().post(&format!("/api/query/work?type=Progress&session={session}"), session, &json!({})).unwrap().ok()
-}
-
-/// Starts the workflows with calls, and returns when all of them wait for `Go`.
-pub(super) fn start(host: &Host, workflows: &[(&str, Value)]) {
-    for (session, script) in workflows {
-        assert_eq!(call(host, session, script, "1ms").status, 202, "{}", host.log());
-    }
-    for (session, _) in workflows {
-        until(&format!("{session} waits for Go"), PATIENCE, || {
-            (progress(host, session)["waitingFor"] == json!(["receive Go"])).then_some(())
-        });
-    }
-}
-
-/// Returns when the signal is stored in its workflow.
-fn signal(host: &Host, session: &str, event_type: &str, body: &str) {
-    let id = format!("{session}-{event_type}-{}", &digest(body.as_bytes())[..8]);
-    host.send("work", &[json!({ "id": id, "session": session, "type": event_type, "body": { "text": body } })]);
-    host.outcome(&id, "completed");
-}
-
-/// Sends `Go`, and returns the result that the starting call gets.
-fn finish(host: &Host, session: &str) -> Value {
-    signal(host, session, "Go", "go");
-    let answer = call(host, session, &json!({}), "50s");
-    assert_eq!(answer.status, 200, "{answer:?}\n{}", host.log());
-    answer.json
 }
 
 /// Sends `Go`, and returns the digest of the version on which the workflow ends.
@@ -347,7 +259,7 @@ fn a_move_to_postgresql_keeps_waiting_workflows_with_their_signals_and_versions(
     assert_eq!(host.stop(), Some(0));
 
     let sql_role = runtime.block_on(database.role());
-    fs::write(place.path().join("sprag.toml"), postgres_config(&sql_role)).unwrap();
+    fs::write(place.path().join("sprag.toml"), on_postgres(&format!("{COMMON}{ENDPOINT}"), &sql_role)).unwrap();
     flow::set_url(&place, database.url());
     sprag(&place, "move").done();
     fs::remove_dir_all(place.path().join(".sprag")).unwrap();
@@ -355,12 +267,6 @@ fn a_move_to_postgresql_keeps_waiting_workflows_with_their_signals_and_versions(
     let host = place.run();
     assert_finishes_with_kept_signals(&host, "a", "some text");
     assert_eq!(finishing_version(&host, "unfit"), digest(&original()));
-}
-
-/// Whether a file of the data directory contains the text.
-pub(super) fn is_on_disk(place: &Place, text: &str) -> bool {
-    let paths = fs::read_dir(place.path().join(".sprag")).unwrap().map(|entry| entry.unwrap().path());
-    paths.filter(|path| path.is_file()).any(|path| String::from_utf8_lossy(&fs::read(path).unwrap()).contains(text))
 }
 
 #[test]

@@ -19,7 +19,7 @@ use sprag_tests::{
 };
 use tokio::{net::TcpListener, runtime::Runtime};
 
-use super::hosts::{call, go, is_on_disk, project, sprag, start};
+use super::fixture::{call, go, is_on_disk, project, sprag, start};
 
 const CARD: &str = "visa4111secret";
 const API_KEY: &str = "k3y";

@@ -8,7 +8,7 @@ use sprag_tests::{
     host::{Host, PATIENCE, Place, until},
 };
 
-use super::hosts::call;
+use super::fixture::call;
 
 #[test]
 fn in_javascript() {

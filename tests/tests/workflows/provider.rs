@@ -1,0 +1,90 @@
+//! A fake payment provider, which records the idempotency key of every request.
+
+#![allow(clippy::unwrap_used, reason = "a failing helper fails its test")]
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use axum::{
+    Router,
+    extract::State,
+    http::{HeaderMap, StatusCode, Uri},
+};
+use parking_lot::Mutex;
+use sprag_tests::{
+    flow,
+    host::{PATIENCE, until},
+};
+use tokio::{net::TcpListener, runtime::Runtime, sync::watch};
+
+#[derive(PartialEq)]
+enum Fault {
+    Hold,
+    Refuse,
+}
+
+/// Both maps are by path, without the leading slash.
+#[derive(Default)]
+struct Shared {
+    keys: Mutex<BTreeMap<String, Vec<String>>>,
+    faults: watch::Sender<BTreeMap<String, Fault>>,
+}
+
+/// Responds with 200, unless a path is held or refused.
+pub(super) struct Provider {
+    pub(super) address: String,
+    shared: Arc<Shared>,
+    _runtime: Runtime,
+}
+
+impl Provider {
+    pub(super) fn start() -> Self {
+        let runtime = flow::runtime();
+        let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let shared = Arc::new(Shared::default());
+        let router = Router::new().fallback(respond).with_state(Arc::clone(&shared));
+        runtime.spawn(axum::serve(listener, router).into_future());
+        Self { address, shared, _runtime: runtime }
+    }
+
+    pub(super) fn url(&self, path: &str) -> String {
+        format!("http://{}/{path}", self.address)
+    }
+
+    /// Delays the responses until [`Provider::accept`].
+    pub(super) fn hold(&self, path: &str) {
+        self.shared.faults.send_modify(|faults| _ = faults.insert(path.to_owned(), Fault::Hold));
+    }
+
+    /// Responds with 503 until [`Provider::accept`].
+    pub(super) fn refuse(&self, path: &str) {
+        self.shared.faults.send_modify(|faults| _ = faults.insert(path.to_owned(), Fault::Refuse));
+    }
+
+    pub(super) fn accept(&self, path: &str) {
+        self.shared.faults.send_modify(|faults| _ = faults.remove(path));
+    }
+
+    /// One key per request, in order.
+    pub(super) fn keys(&self, path: &str) -> Vec<String> {
+        self.shared.keys.lock().get(path).cloned().unwrap_or_default()
+    }
+
+    pub(super) fn wait_for_requests(&self, path: &str, count: usize) {
+        until(&format!("{path} has {count} requests"), PATIENCE, || (self.keys(path).len() >= count).then_some(()));
+    }
+}
+
+async fn respond(State(shared): State<Arc<Shared>>, uri: Uri, headers: HeaderMap) -> StatusCode {
+    let path = uri.path().trim_start_matches('/');
+    let key = headers["idempotency-key"].to_str().unwrap();
+    let mut faults = shared.faults.subscribe();
+    // Decided before the request is recorded, so that a test which has seen it cannot change its response.
+    let is_refused = faults.borrow().get(path) == Some(&Fault::Refuse);
+    shared.keys.lock().entry(path.to_owned()).or_default().push(key.to_owned());
+    if is_refused {
+        return StatusCode::SERVICE_UNAVAILABLE;
+    }
+    faults.wait_for(|faults| faults.get(path) != Some(&Fault::Hold)).await.unwrap();
+    StatusCode::OK
+}
