@@ -6,6 +6,7 @@
 mod binary;
 pub(crate) mod faults;
 pub(crate) mod handles;
+pub(crate) mod hash_order;
 pub(crate) mod memory;
 mod reset;
 #[cfg(test)]

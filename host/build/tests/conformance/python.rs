@@ -80,6 +80,15 @@ fn generators_are_reseeded_and_frozen_values_are_reported() {
     assert_eq!(warnings.len(), marked.count(), "{warnings:#?}");
 }
 
+#[test]
+fn hash_order_depends_on_neither_the_interpreter_nor_addresses() {
+    let parent = tempfile::tempdir().unwrap();
+    let Outcome { runs: [results, _], .. } =
+        build_and_run(&project(parent.path(), include_str!("cases/python_hash_order.py")));
+    // CPython uses FNV on WASI. This is its 32-bit hash of "a" with a seed of zero.
+    assert_eq!(results, [json!(-468_864_544), json!([])]);
+}
+
 /// Takes minutes with an empty toolbox, so only the soak runs it.
 #[test]
 fn extensions_are_compiled_from_source_or_taken_from_a_wheel() {

@@ -19,7 +19,7 @@ TIME_ZONES, STDLIB = "/3", "/python"
 UNUSED_STDLIB = {"test", "idlelib", "tkinter", "turtledemo", "ensurepip", "pydoc_data", "venv"}
 PATH_FUNCTIONS = {"open", "Path", "join", "joinpath", "with_name", "listdir", "files", "FileSystemLoader"}
 # Compiling a module takes much longer than the rest of a build, so those that the SDK needs are loaded in advance.
-PRELOADED = "_strptime asyncio base64 dataclasses datetime decimal json logging pathlib urllib.parse uuid"
+PRELOADED = "_strptime asyncio base64 dataclasses datetime decimal hashlib json logging pathlib urllib.parse uuid"
 
 
 def prepare() -> None:
@@ -62,6 +62,15 @@ def source_files(entry: str) -> set[str]:
     return {path for path in loaded if path and path.endswith(".py") and os.path.exists(path)} | _scan(entry)[2]
 
 
+def imports_workflows(entry: str) -> bool:
+    """Whether one of the project's modules imports `sprag.workflow`. It runs none of them."""
+    try:
+        return "sprag.workflow" in _scan(entry)[0]
+    except SyntaxError:
+        # `load` reports this error, with the chain of imports that leads to it.
+        return False
+
+
 def _walk(path: str) -> Iterator[str]:
     if os.path.isfile(path):
         yield path
@@ -80,6 +89,8 @@ def _scan(entry: str) -> tuple[set[str], set[str], set[str]]:
     while pending:
         module = pending.pop()
         top = module.partition(".")[0]
+        if module == "sprag.workflow":
+            libraries.add(module)
         if top in seen:
             continue
         files = [path for end in ("", ".py") for path in _walk(f"{PROJECT}/{top}{end}") if path.endswith(".py")]

@@ -15,6 +15,7 @@ from typing import Any, NoReturn
 import _sprag_bundle
 import _sprag_extensions
 import _sprag_freeze
+import _sprag_hashes
 import _sprag_packages
 import _sprag_stdlib
 import _sprag_top_level
@@ -29,6 +30,7 @@ _SEED_BYTES = 24
 sys.dont_write_bytecode = True
 _sprag_bundle.prepare()
 _sprag_extensions.install()
+_sprag_hashes.install()
 _sprag_stdlib.install()
 _sprag_unavailable.install()
 
@@ -84,7 +86,11 @@ class WitWorld:
         # Libraries read both when they are imported.
         sys.argv[:], os.environ["HOME"] = [f"{entry}.py"], "/nonexistent"
         observer = _sprag_top_level.Observer(request["native_generators"])
+        hashes = _sprag_hashes.InstanceHashes()
         try:
+            # Hashing is slower with it, and only a replay needs it.
+            if _sprag_bundle.imports_workflows(entry):
+                hashes.install()
             with observer.watching():
                 module = _sprag_bundle.load(entry)
             sources = filter(_sprag_top_level.is_own, _sprag_bundle.source_files(entry))
@@ -96,6 +102,7 @@ class WitWorld:
         if workflows := sys.modules.get("sprag._workflow_loop"):
             # Smaller seeds are safe only because the SDK keeps each of these generators apart from a workflow's steps.
             workflows.generators.extend(it for it in WitWorld._unseeded if it not in workflows.generators)
+            vars(workflows)["run_step"] = hashes.run_step
         _sprag_packages.installed.cache_clear()
         _sprag_unavailable.unload()
         _sprag_freeze.freeze()
