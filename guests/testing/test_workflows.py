@@ -122,9 +122,9 @@ def test_the_function_can_catch_the_failure_of_a_step(code: Callable[[str], obje
         try:
             return await w.step("pay", code)
         except Failure as failure:
-            return [failure.kind, str(failure)[:10]]
+            return failure.kind
 
-    assert flow(start(function)).output == [kind, "step pay: "]
+    assert flow(start(function)).output == kind
 
 
 def test_a_resubmission_continues_at_the_uncaught_failure() -> None:
@@ -210,7 +210,7 @@ def test_calls_return_json_bytes_or_nothing_and_can_fail_or_wait() -> None:
     late = flow(host).calls[-1]
     assert (flow(host).waiting_for, late.json(), late.session_id) == (["call Late at shipping"], ["Late"], "p-1")
     host.answer(late, 5)
-    assert flow(host).output == ["{'a': 1}", "b'\\xff'", "None", "Failure('call Fail at shipping: no')", "5"]
+    assert flow(host).output == ["{'a': 1}", "b'\\xff'", "None", "Failure('no')", "5"]
 
 
 def test_a_resubmission_repeats_a_failed_call() -> None:

@@ -116,7 +116,7 @@ class WitWorld(wit_world.WitWorld):
         try:
             if _workflows and (definition := _find_workflow(message.event_type)):
                 with _Traffic(), _session.Scope(message.session_id):
-                    return definition.run(Message(message, envelope.payload()))
+                    return definition.run(message, envelope.payload())
             function = _functions.get(message.event_type) or _functions.get("*")
             if function is None:
                 raise failed("no-handler", f"this handler does not claim {message.event_type}")
@@ -233,6 +233,10 @@ def _success(value: Optional[Success]) -> types.Success:
 
 class Failure(Exception):
     """The exception that a handler raises to fail."""
+
+    details: Any = None
+    """Data for the workflow that catches this failure of a step or a called workflow. Other public attributes are
+    passed on too, as JSON of at most 16 KiB in total."""
 
     def __init__(self, failure: types.Failure, text: str):
         super().__init__(text)

@@ -54,6 +54,14 @@ def to_json(name: str, value: object, *, allow_nan: bool = False) -> bytes:
         raise type(error)(f"{name} cannot be written as JSON: {error}") from error
 
 
+def to_compact_json(name: str, value: object) -> bytes:
+    """Without spaces and needless escapes, so that a value that fits into a message also fits into a result."""
+    try:
+        return _json.dumps(value, _COMPACT_ENCODER).encode(errors="backslashreplace")
+    except (TypeError, ValueError) as error:
+        raise type(error)(f"{name} cannot be written as JSON: {error}") from error
+
+
 def _json_value(value: object) -> object:
     # A decimal becomes a string because most JSON readers round a number to a float.
     if isinstance(value, (Decimal, UUID)):
@@ -70,6 +78,7 @@ def _json_value(value: object) -> object:
 
 
 _ENCODER = json.JSONEncoder(default=_json_value, allow_nan=False)
+_COMPACT_ENCODER = json.JSONEncoder(default=_json_value, allow_nan=False, ensure_ascii=False, separators=(",", ":"))
 # NaN and Infinity are not JSON, but `state.get_json` reads them back unchanged.
 _STATE_ENCODER = json.JSONEncoder(default=_json_value)
 

@@ -7,8 +7,10 @@ import asyncio
 import contextvars
 import inspect
 import itertools
+import operator
 import os
 import random
+import sys
 import traceback
 from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator
 from contextlib import contextmanager
@@ -17,9 +19,14 @@ from typing import Any, NoReturn
 from wit_world.imports import types
 from wit_world.imports import workflow as host
 
-from . import Failure, Message, Success, _asyncio, _json, _text, failed, log, transient
+from . import Failure, Success, _asyncio, _json, _text, failed, log, transient
 from . import _arguments as _check
+from . import _workflow_errors as _errors
 from ._net.traffic import Traffic
+from ._workflow_attention import AttentionGraph
+from ._workflow_cancellation import Cancellation
+from ._workflow_errors import Cancelled, WorkflowMessage, leaves
+from ._workflow_inputs import StepCode
 
 # The host drops an instance that draws 32 bytes at once, and then replays the whole journal after every step.
 _SEED_BYTES = 24
@@ -30,20 +37,12 @@ _NESTED_OPERATION = (
 #: The generators that the function and its steps share. `sprag build` adds those that top-level code left unseeded.
 generators: list[random.Random] = [random._inst]  # type: ignore[attr-defined]
 
+#: Calls a step. `sprag build` replaces it, to keep steps from changing the hashes of the function's objects.
+run_step: Callable[[Callable[[], object]], object] = operator.call
+
 #: Freeing a suspended function would run its `finally` blocks, so an execution stays here until the host restores the
 #: instance's memory. The test host removes and closes it instead.
 executions: list["Execution"] = []
-
-
-class Cancelled(Exception):
-    """The workflow was cancelled while it waited for this operation. Catch it to run compensating steps.
-
-    It is unrelated to `asyncio.CancelledError`."""
-
-    def __init__(self, reason: str) -> None:
-        super().__init__(reason)
-        self.reason = reason
-        """The reason that the cancellation gave."""
 
 
 class Restart:
@@ -54,7 +53,7 @@ class Restart:
 
 
 def to_document(name: str, value: object) -> host.Document | None:
-    return None if value is None else host.Document("application/json", _check.to_json(name, value))
+    return None if value is None else host.Document("application/json", _check.to_compact_json(name, value))
 
 
 def from_document(document: host.Document | None) -> Any:
@@ -64,6 +63,28 @@ def from_document(document: host.Document | None) -> Any:
     if media_type and not media_type.endswith(("/json", "+json")):
         return document.body
     return _json.loads(_text.decode(document.body))
+
+
+def _add_done_callback(future: Any, callback: Any, /, *, context: contextvars.Context | None = None) -> None:
+    asyncio.Future.add_done_callback(
+        future, callback, context=contextvars.copy_context() if context is None else context
+    )
+    if graph := getattr(future.get_loop(), "attention", None):
+        graph.invalidate(future)
+
+
+def _remove_done_callback(future: Any, callback: Any, /) -> int:
+    """`asyncio.wait` calls this on the losers of a race."""
+    if graph := getattr(future.get_loop(), "attention", None):
+        future._has_lost = True
+        graph.invalidate(future)
+    return asyncio.Future.remove_done_callback(future, callback)
+
+
+def _track_callbacks(future_class: Any) -> None:
+    future_class._has_lost = False
+    future_class.add_done_callback = _add_done_callback
+    future_class.remove_done_callback = _remove_done_callback
 
 
 class _Future(asyncio.Future[Any]):
@@ -87,6 +108,16 @@ class _Task(asyncio.Task[Any]):
     def __hash__(self) -> int:
         return self._number
 
+    def cancel(self, msg: Any = None) -> bool:
+        loop: Any = self.get_loop()
+        if loop.cancellation:
+            # A task group has no hook for its abort, so it is recognised as the caller.
+            caller = sys._getframe(1)
+            is_abort = caller.f_globals is vars(asyncio.taskgroups)
+            if is_abort and loop.cancellation.protects(self, caller.f_locals["self"]):
+                return False
+        return super().cancel(msg)
+
 
 def _ordered_set(items: Iterable[Any] = ()) -> set[Any]:
     """`asyncio.as_completed` puts coroutines into a set before it starts them, so start them first, in their order."""
@@ -99,6 +130,9 @@ def _ordered_set(items: Iterable[Any] = ()) -> set[Any]:
 vars(asyncio.tasks)["set"] = _ordered_set
 # `asyncio.gather` creates this future without asking the loop.
 vars(asyncio.tasks)["_GatheringFuture"].__hash__ = lambda future: hash(future._children[0])
+_track_callbacks(vars(asyncio.tasks)["_GatheringFuture"])
+_track_callbacks(_Future)
+_track_callbacks(_Task)
 
 
 class Operation(_Future):
@@ -111,8 +145,15 @@ class Operation(_Future):
         self._is_polled = False
 
     def done(self) -> bool:
-        self._is_polled = True
+        # The joins of asyncio also ask, but their callbacks show whether they still wait.
+        if sys._getframe(1).f_globals is not vars(asyncio.tasks):
+            self._is_polled = True
+            self._execution.loop.attention.invalidate(self)
         return super().done()
+
+    def set_exception(self, exception: Any, /) -> None:
+        self._execution.abandon(self._id)
+        super().set_exception(exception)
 
     def _is_observed(self) -> bool:
         """Whether anything waits for it, or has asked whether it is done."""
@@ -142,6 +183,8 @@ class WorkflowLoop(_asyncio.Loop):
     def __init__(self) -> None:
         super().__init__()
         self.numbers = itertools.count()
+        self.attention = AttentionGraph()
+        self.cancellation: Cancellation | None = None
         #: Unfinished tasks. Without a reference, the garbage collector would end one at an arbitrary moment.
         self.tasks: dict[asyncio.Future[Any], None] = {}
         self._starts: list[asyncio.Handle] = []
@@ -210,8 +253,12 @@ class Execution:
         self.loop = WorkflowLoop()
         self._ids = itertools.count()
         self._commands: list[host.Command] = []
+        self._notes: list[host.Note] = []
         self._operations: dict[int, Operation] = {}
-        self._steps: dict[int, tuple[Callable[[str], Any], contextvars.Context]] = {}
+        #: The open sleeps and receives.
+        self._waits: dict[int, Operation] = {}
+        self._steps: dict[int, tuple[StepCode, contextvars.Context]] = {}
+        self._has_received = False
         self._is_in_step = False
         self._nested_use: Failure | None = None
 
@@ -219,6 +266,7 @@ class Execution:
         """Follows the host's instructions. Raises the function's error if it fails."""
         executions.append(self)
         self._main = self.loop.create_task(_call_function(function))
+        self.loop.attention.main = self._main
         instruction = self._continue()
         while not isinstance(instruction, host.Instruction_Stop):
             if isinstance(instruction, host.Instruction_RunStep):
@@ -228,20 +276,34 @@ class Execution:
                 instruction = self._continue()
         return types.Success_Done()
 
-    def open(self, operation: host.Operation, code: Callable[[str], Any] | None = None) -> Operation:
+    def open(self, operation: host.Operation) -> Operation:
         operation_id = next(self._ids)
         self._commands.append(host.Command_Open(host.Opening(operation_id, operation)))
-        if code is not None:
-            self._steps[operation_id] = (code, contextvars.copy_context())
         future = Operation(self, operation_id)
         self._operations[operation_id] = future
+        if isinstance(operation, host.Operation_Sleep | host.Operation_Receive):
+            self._waits[operation_id] = future
+        self.loop.attention.add(future, operation_id)
+        return future
+
+    def open_step(self, step: host.Step, code: StepCode) -> Operation:
+        future = self.open(host.Operation_Step(step))
+        self._steps[future._id] = (code, contextvars.copy_context())
+        if code.digest is not None:
+            self._notes.append(host.Note_Arguments((future._id, code.digest)))
+        return future
+
+    def open_receive(self, receive: host.Receive, key: str | None) -> Operation:
+        future = self.open(host.Operation_Receive(receive))
+        if key is not None:
+            self._notes.append(host.Note_Key((future._id, key)))
         return future
 
     def abandon(self, operation_id: int) -> None:
         self.check_outside_step()
-        del self._operations[operation_id]
-        self._steps.pop(operation_id, None)
-        self._commands.append(host.Command_Abandon(operation_id))
+        if operation_id in self._operations:
+            self._close(operation_id)
+            self._commands.append(host.Command_Abandon(operation_id))
 
     def set_status(self, status: host.Document | None) -> None:
         self._commands.append(host.Command_SetStatus(status))
@@ -251,32 +313,65 @@ class Execution:
             self._nested_use = failed("nested-operation", _NESTED_OPERATION)
             raise self._nested_use
 
+    def _close(self, operation_id: int) -> None:
+        self.loop.attention.remove(self._operations.pop(operation_id))
+        self._waits.pop(operation_id, None)
+        self._steps.pop(operation_id, None)
+
     def _continue(self) -> host.Instruction:
-        self.loop.run_until_idle(self._main)
+        self._run_function()
         if self._main.done():
-            self._commands.append(host.Command_End(_to_ending(self._main)))
+            self._commands.append(host.Command_End(self._end()))
+        else:
+            self._notes += self.loop.attention.take_notes()
         commands = self._commands
+        notes = self._notes
         self._commands = []
-        return host.next(commands)
+        self._notes = []
+        return host.report(commands, notes)
+
+    def _run_function(self) -> None:
+        loop = self.loop
+        loop.run_until_idle(self._main)
+        if self._main.done():
+            return
+        loop.attention.update()
+        if loop.cancellation and loop.cancellation.raise_if_unobserved(self._waits.values(), loop.tasks):
+            self._run_function()
+
+    def _end(self) -> host.Ending:
+        try:
+            return _to_ending(self._main)
+        except Exception as error:
+            _errors.describe(error)
+            # The host would reject a valid signal for a dead letter that names none.
+            if self._has_received and isinstance(error, Failure) and _errors.is_from_start_message(error):
+                raise failed(error.kind or "bad-body", str(error)) from error
+            raise
 
     def _resume(self, resumption: host.Resumption) -> None:
-        self._steps.pop(resumption.id, None)
-        operation = self._operations.pop(resumption.id, None)
+        operation = self._operations.get(resumption.id)
         if operation is None:
             return
         outcome = resumption.outcome
+        if isinstance(outcome, host.Outcome_Cancelled):
+            loop = self.loop
+            loop.cancellation = loop.cancellation or Cancellation(outcome.value, loop.attention, self._waits.values())
+            loop.cancellation.record_delivery(operation)
+        self._close(resumption.id)
         if isinstance(outcome, host.Outcome_Returned):
             try:
                 operation.set_result(from_document(outcome.value))
             except ValueError as error:
                 operation.set_exception(failed("bad-reply", f"the reply is not valid JSON: {error}"))
         elif isinstance(outcome, host.Outcome_Received):
-            operation.set_result(Message(outcome.value.message, outcome.value.payload))
+            self._has_received = True
+            operation.set_result(WorkflowMessage(outcome.value.message, outcome.value.payload, resumption.id))
         elif isinstance(outcome, host.Outcome_Failed):
             # The host then leaves a failed callee to an operator, and delivers the failure again later.
             if not operation._is_observed():
                 self._commands.append(host.Command_Abandon(resumption.id))
-            operation.set_exception(failed(outcome.value.kind, outcome.value.text))
+            operation.set_exception(_errors.to_failure(outcome.value))
         elif isinstance(outcome, host.Outcome_Cancelled):
             operation.set_exception(Cancelled(outcome.value))
         else:
@@ -288,19 +383,23 @@ class Execution:
         self._nested_use = None
         try:
             with _separate_generators(), Traffic():
-                value = context.copy().run(self._call_step, code, step_try.key)
-            result = host.StepResult_Returned(_to_result(value))
+                value = run_step(lambda: context.copy().run(self._call_step, code, step_try.key))
+            # The step's own code may have caught this error.
+            if self._nested_use:
+                raise self._nested_use
+            return host.StepResult_Returned(_to_result(value))
         except KeyboardInterrupt:
             raise
         except BaseException as error:
-            result = host.StepResult_Failed(_to_step_failure(error).failure)
+            failure = self._nested_use or _to_step_failure(error)
+            if not isinstance(failure.failure, types.Failure_Transient):
+                _errors.describe(failure)
+            return host.StepResult_Failed(failure.failure)
         finally:
             self._is_in_step = False
-        # The step's own code may have caught the error.
-        return result if self._nested_use is None else host.StepResult_Failed(self._nested_use.failure)
 
-    def _call_step(self, code: Callable[[str], Any], key: str) -> object:
-        value = code(key)
+    def _call_step(self, code: StepCode, key: str) -> object:
+        value = code.call(key)
         if inspect.isawaitable(value):
             value = _asyncio.run(_await(value))
         if isinstance(value, Exception):
@@ -346,7 +445,7 @@ def _to_result(value: object) -> host.Document | None:
 
 def _to_ending(main: asyncio.Task[Any]) -> host.Ending:
     if error := main.exception():
-        others = [leaf for leaf in _leaves(error) if not isinstance(leaf, Cancelled)]
+        others = [leaf for leaf in leaves(error) if not isinstance(leaf, Cancelled)]
         if not others:
             return host.Ending_Cancelled()
         raise others[0]
@@ -360,17 +459,9 @@ def _to_ending(main: asyncio.Task[Any]) -> host.Ending:
 
 def _to_step_failure(error: BaseException) -> Failure:
     """Looks into exception groups, so that a failure keeps its meaning inside a `TaskGroup`."""
-    leaves = list(_leaves(error))
-    for leaf in leaves:
+    errors = list(leaves(error))
+    for leaf in errors:
         if isinstance(leaf, Failure):
             return leaf
     log.error("".join(traceback.format_exception(error)))
-    return transient(f"{type(leaves[0]).__name__}: {leaves[0]}")
-
-
-def _leaves(error: BaseException) -> Iterator[BaseException]:
-    if isinstance(error, BaseExceptionGroup):
-        for member in error.exceptions:
-            yield from _leaves(member)
-    else:
-        yield error
+    return transient(f"{type(errors[0]).__name__}: {errors[0]}")

@@ -8,9 +8,9 @@
     @workflow("PlaceOrder", receives=["Approved"])
     async def place(w, message):
         order = message.json()
-        payment = await w.step("pay", lambda key: pay(order, key))
+        payment = await w.step("pay", pay, order)  # calls pay(key, order)
         if not await w.receive("Approved", timeout=timedelta(hours=1)):
-            return await w.step("refund", lambda key: refund(payment, key))
+            return await w.step("refund", refund, payment)
         return await w.call("shipping", "Ship", json=order)
 
 The host continues a workflow by running its function again from the start, with the recorded results. Outside a step,
@@ -18,17 +18,18 @@ the clock and `random` therefore give the same values in every replay, and state
 must pass its data on by returning it: a change that it makes to a variable is missing in a replay.
 
 Operations are futures, and work with `asyncio.gather`, `TaskGroup`, `wait` and `as_completed`. The timers of `asyncio`
-work only inside a step. `asyncio.wait` leaves the losers of a race open, so cancel them. Otherwise a forgotten receive
-takes the next signal, and a forgotten step is still tried:
+work only inside a step. A receive that loses a race takes no signal until it is awaited again, also inside a task. A
+losing step is still tried unless you cancel it. `asyncio.wait` raises no errors, so read the winner's result:
 
-    done, pending = await asyncio.wait([approval, deadline], return_when=asyncio.FIRST_COMPLETED)
-    for loser in pending:
-        loser.cancel()
+    done, _ = await asyncio.wait([approval, deadline], return_when=asyncio.FIRST_COMPLETED)
+    signal = done.pop().result()
+
+A task that the function has never awaited runs in the background, and gets the signals that no awaited receive takes.
 
 Results, statuses and inputs are JSON by the rules of `sprag`, and None is no value.
 """
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, TypeVar
@@ -36,9 +37,11 @@ from typing import Any, TypeVar
 from wit_world.imports import types
 from wit_world.imports import workflow as _host
 
-from . import Message, _functions, _workflows
 from . import _arguments as _check
-from ._workflow_loop import Cancelled, Execution, Operation, Restart, from_document, to_document
+from . import _functions, _workflows
+from ._workflow_errors import Cancelled, WorkflowMessage
+from ._workflow_inputs import StepCode
+from ._workflow_loop import Execution, Operation, Restart, from_document, to_document
 
 __all__ = [
     "CANCEL_WORKFLOW",
@@ -83,19 +86,29 @@ def workflow(event_type: str, *, receives: str | Iterable[str] = ()) -> Callable
 class Workflow:
     """The first argument of a workflow's function. It cannot be used inside a step.
 
-    An operation that fails raises `sprag.Failure`, with its `kind`. One that a cancellation ends raises `Cancelled`."""
+    An operation that fails raises `sprag.Failure`, with its `kind`, text and `details`. One that a cancellation ends
+    raises `Cancelled`."""
 
     def __init__(self, execution: Execution, receives: list[str]) -> None:
         self._execution = execution
         self._receives = receives
 
     def step(
-        self, name: str, code: Callable[[str], Any], *, give_up_after: timedelta | None = None, cancellable: bool = True
+        self,
+        name: str,
+        code: Callable[..., Any],
+        *args: Any,
+        give_up_after: timedelta | None = None,
+        cancellable: bool = True,
     ) -> Operation:
-        """Runs `code(key)`, which may be sync or async, until it succeeds. The result is its value, read back as JSON.
+        """Runs `code(key, *args)`, sync or async, until it succeeds. The result is its value, read back as JSON.
 
         That value commits together with the step's state, SQL and published messages. `key` is an idempotency key: the
         same for every try of this step, and different for every other step. Names can repeat.
+
+        `args` are copied now, and a replay that gives others is `nondeterministic`. They can be the values that `sprag`
+        writes as JSON, bytes, timedeltas, messages, pydantic models, and top-level classes and functions. If `code` is
+        a closure whose variable is assigned again before a try, the step fails as `rebound-variable` without running.
 
         `failed(...)` and `dead_letter(...)` end the step. Other errors are retried with backoff; a try that fails
         `give_up_after` after the first ends it with the kind `gave-up`. A cancellation ends the wait between two tries
@@ -107,17 +120,24 @@ class Workflow:
         if not isinstance(cancellable, bool):
             raise _check.wrong_type("cancellable", "a bool", cancellable)
         step = _host.Step(name, _to_optional_millis("give_up_after", give_up_after), cancellable)
-        return self._execution.open(_host.Operation_Step(step), code)
+        return self._execution.open_step(step, StepCode(name, code, args))
 
     def sleep(self, delay: timedelta) -> Operation:
         """Waits for this long. The session's other messages run meanwhile."""
         self._execution.check_outside_step()
         return self._execution.open(_host.Operation_Sleep(_check.to_millis("delay", delay)))
 
-    def receive(self, event_types: str | Iterable[str], *, timeout: timedelta | None = None) -> Operation:
+    def receive(
+        self,
+        event_types: str | Iterable[str],
+        *,
+        timeout: timedelta | None = None,
+        key: Mapping[str, Any] | None = None,
+    ) -> Operation:
         """Waits for a signal of one of these types. The result is its `Message`, or None after `timeout`.
 
-        The types must be among the workflow's `receives`. A signal that arrives early is kept."""
+        The types must be among the workflow's `receives`. A signal that arrives early is kept. With a `key`, such as
+        `{"approver": "legal"}`, it takes only a signal whose JSON payload has these members; the others stay kept."""
         self._execution.check_outside_step()
         names = _to_types("event_types", event_types)
         if not names:
@@ -126,7 +146,10 @@ class Workflow:
             if name not in self._receives:
                 raise ValueError(f"cannot receive {name}: add it to `receives` in @workflow(...)")
         receive = _host.Receive(names, _to_optional_millis("timeout", timeout))
-        return self._execution.open(_host.Operation_Receive(receive))
+        if key is not None and not isinstance(key, Mapping):
+            raise _check.wrong_type("key", "a dict of the members that the signal must have", key)
+        members = None if key is None else _check.to_compact_json("key", dict(key)).decode()
+        return self._execution.open_receive(receive, members)
 
     def call(
         self, entity: str, event_type: str, *, json: Any = None, session_id: str | None = None, cancellable: bool = True
@@ -214,7 +237,8 @@ class _Definition:
     def declare(self) -> None:
         _host.declare(self.event_type, self.receives)
 
-    def run(self, message: Message) -> types.Success:
+    def run(self, raw: types.Message, payload: bytes | None) -> types.Success:
+        message = WorkflowMessage(raw, payload)
         execution = Execution()
         return execution.run(lambda: self.function(Workflow(execution, self.receives), message))
 
@@ -223,7 +247,7 @@ def _to_types(name: str, value: object) -> list[str]:
     if isinstance(value, str | bytes) or not isinstance(value, Iterable):
         return [_check.to_text(name, value)]
     names = [_check.to_text(f"a type in {name}", item) for item in value]
-    # The journal records the order, and a set's order can differ between builds.
+    # The journal records the order, and equal sets can have different orders.
     return sorted(names) if isinstance(value, set | frozenset) else list(dict.fromkeys(names))
 
 

@@ -14,10 +14,10 @@ async def sql_script(w: Workflow, message: Message) -> Any:
     if node.get("outside") == "sql":
         sql.database("embedded").execute("SELECT 1")
         return None
-    return await w.step(node["step"], lambda _: run_actions(node))
+    return await w.step(node["step"], run_actions, node)
 
 
-def run_actions(node: dict[str, Any]) -> Any:
+def run_actions(_key: str, node: dict[str, Any]) -> Any:
     sql.database("embedded").execute(node["sql"])
     if "publish" in node:
         sprag.publish("out", node["publish"], body=json.dumps(node.get("value")), content_type="application/json")

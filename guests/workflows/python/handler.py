@@ -5,6 +5,7 @@ import json
 import random
 import time
 from datetime import timedelta
+from functools import partial
 from typing import Any
 
 import sprag
@@ -64,6 +65,7 @@ class Interpreter:
     def __init__(self, w: Workflow) -> None:
         self.w = w
         self.began = now_millis()
+        self.opened: dict[str, tuple[Node, asyncio.Future[Any]]] = {}
 
     async def evaluate(self, node: Node) -> Any:
         w = self.w
@@ -71,19 +73,24 @@ class Interpreter:
             case {"step": name}:
                 return await w.step(
                     name,
-                    lambda key: run_actions(node, key),
+                    partial(run_actions, node),
+                    *node.get("args", []),
                     give_up_after=to_delay(node.get("giveUpAfter")),
                     cancellable=node.get("cancellable", True),
                 )
-            case {"sleep": millis}:
-                return await w.sleep(timedelta(milliseconds=millis))
-            case {"receive": event_types}:
-                signal = await w.receive(event_types, timeout=to_delay(node.get("timeout")))
-                return signal.json() if signal and signal.payload() else None
-            case {"call": _}:
-                return await self.open_call(node)
+            case {"sleep": _} | {"receive": _} | {"call": _}:
+                return to_value(node, await self.open(node))
+            case {"parseLater": event_types}:
+                signals = await asyncio.gather(*(w.receive(event_type) for event_type in event_types))
+                return [signal.json() for signal in signals]
+            case {"open": operation, "as": name}:
+                self.opened[name] = (operation, self.open(operation))
+                return None
+            case {"await": name}:
+                operation, future = self.opened.pop(name)
+                return to_value(operation, await future)
             case {"later": later, "after": after}:
-                call = self.open_call(later)
+                call = self.open(later)
                 await self.evaluate(after)
                 return await call
             case {"seq": nodes}:
@@ -91,6 +98,16 @@ class Interpreter:
                 return values[-1] if values and isinstance(values[-1], sprag.Success | Restart) else values
             case {"all": nodes}:
                 return await asyncio.gather(*(self.evaluate(child) for child in nodes))
+            case {"settle": nodes}:
+                tasks = [asyncio.create_task(self.evaluate(child)) for child in nodes]
+                await asyncio.gather(*tasks, return_exceptions=True)
+                return [task.result() for task in tasks]
+            case {"set": texts}:
+                return await self.pay_each(set(texts))
+            case {"race": nodes, "wrapped": True}:
+                tasks = [asyncio.create_task(self.evaluate(child)) for child in nodes]
+                done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+                return next(task for task in tasks if task in done).result()
             case {"race": nodes}:
                 return await self.race(nodes)
             case {"repeat": count, "do": body}:
@@ -98,8 +115,8 @@ class Interpreter:
                 for _ in range(count):
                     value = await self.evaluate(body)
                 return value
-            case {"try": body, "catch": fallback}:
-                return await self.attempt(body, fallback, rethrow=node.get("rethrow", False))
+            case {"try": _, "catch": _}:
+                return await self.attempt(node)
             case {"status": status}:
                 w.set_status(status)
                 return None
@@ -122,7 +139,11 @@ class Interpreter:
                 return w.restart(body)
         raise sprag.dead_letter("bad-body", f"unknown node: {json.dumps(node)}")
 
-    def open_call(self, node: Node) -> asyncio.Future[Any]:
+    def open(self, node: Node) -> asyncio.Future[Any]:
+        if "sleep" in node:
+            return self.w.sleep(timedelta(milliseconds=node["sleep"]))
+        if "receive" in node:
+            return self.w.receive(node["receive"], timeout=to_delay(node.get("timeout")), key=node.get("key"))
         return self.w.call(
             node["call"],
             node["type"],
@@ -142,17 +163,27 @@ class Interpreter:
                     await asyncio.wait([task])
         return next(task for task in tasks if task in done).result()
 
-    async def attempt(self, body: Node, fallback: Node, *, rethrow: bool) -> Any:
+    async def attempt(self, node: Node) -> Any:
         try:
-            return await self.evaluate(body)
+            return await self.evaluate(node["try"])
         except (Cancelled, Failure) as error:
             kind = "cancelled" if isinstance(error, Cancelled) else error.kind
-            if kind is None:
+            if kind is None or (node.get("only") == "cancelled" and not isinstance(error, Cancelled)):
                 raise
-            then = await self.evaluate(fallback)
-            if rethrow:
+            value = {"error": kind, "then": await self.evaluate(node["catch"])}
+            if node.get("rethrow"):
                 raise
-            return {"error": kind, "then": then}
+            if node.get("inspect"):
+                value |= {"text": str(error), "details": getattr(error, "details", None)}
+            return value
+
+    async def pay_each(self, sellers: set[str]) -> None:
+        await self.w.step("prepare", lambda key: len({key: True}))
+        for count, seller in enumerate(sellers, start=1):
+            # Without arguments, so that only the set's order keeps a replay right.
+            await self.w.step("pay", partial(run_actions, {"count": seller}))
+            if count == len(sellers) // 2:
+                await self.w.sleep(timedelta(seconds=1))
 
     async def make_mistake(self, mistake: str) -> Any:
         w = self.w
@@ -177,7 +208,16 @@ class Interpreter:
         return bool(recorded == values)
 
 
-def run_actions(node: Node, key: str) -> Any:
+def to_value(node: Node, outcome: Any) -> Any:
+    if not isinstance(outcome, Message):
+        return outcome
+    body = outcome.json() if outcome.payload() else None
+    if "member" in node and node["member"] not in (body or {}):
+        raise KeyError(node["member"])
+    return body
+
+
+def run_actions(node: Node, key: str, *args: Any) -> Any:
     if "post" in node:
         status = http.post(node["post"], headers={"Idempotency-Key": key}, body=b"").status
         if status != 200:
@@ -191,8 +231,11 @@ def run_actions(node: Node, key: str) -> Any:
     if context.attempt() <= node.get("errors", 0):
         raise RuntimeError(f"try {context.attempt()} fails")
     if "fail" in node:
-        raise sprag.failed(node["fail"], "the script asked for it")
-    return node.get("value")
+        failure = sprag.failed(node["fail"], node.get("text", "the script asked for it"))
+        if "details" in node:
+            failure.details = node["details"]
+        raise failure
+    return node.get("value", list(args) if "args" in node else None)
 
 
 def use_effect(effect: str) -> None:

@@ -44,7 +44,8 @@ pub(crate) const RUST: &[File] = files!("rust":
     "src/json/finite.rs", "src/json/numbers.rs", "src/json/unrounded.rs",
     "src/http/fields.rs", "src/state.rs", "src/content.rs", "src/typed_sql.rs", "wit/handler.wit",
     "src/workflow.rs", "src/workflow/executor.rs", "src/workflow/operations.rs", "src/workflow/combinators.rs",
-    "src/session.rs", "src/state/session.rs",
+    "src/session.rs", "src/state/session.rs", "src/annotations.rs", "src/workflow/arguments.rs",
+    "src/workflow/attention.rs",
 );
 
 /// A new Rust project starts from the dependency versions that the SDK is tested with. Cargo adds the project itself.
@@ -53,13 +54,16 @@ pub(crate) const RUST_LOCK: &str = include_str!("../../../guests/rust/Cargo.lock
 pub(crate) const JAVASCRIPT: &[File] = files!("javascript/sprag":
     "index.js", "index.d.ts", "http.js", "http.d.ts", "sql.js", "sql.d.ts", "state.js", "state.d.ts", "config.js", "config.d.ts",
     "arguments.js", "json.js", "exact-json.js", "http-fields.js", "sql-values.js", "session.js",
-    "workflow.js", "workflow.d.ts", "workflow-execution.js", "workflow-operation.js",
+    "workflow.js", "workflow.d.ts", "workflow-execution.js", "workflow-operation.js", "message-errors.js",
+    "workflow-arguments.js", "workflow-attention.js", "workflow-combinators.js", "workflow-errors.js",
+    "workflow-promises.js", "workflow-report.js", "workflow-scheduler.js",
 );
 
 pub(crate) const PYTHON: &[File] = files!("python/sprag":
     "__init__.py", "context.py", "log.py", "config.py", "http.py", "sql.py", "_sql_values.py", "state.py", "_arguments.py",
     "_asyncio.py", "_json.py", "_logging.py", "_session.py", "_text.py",
-    "_http_fields.py", "workflow.py", "_workflow_loop.py",
+    "_http_fields.py", "workflow.py", "_workflow_loop.py", "_workflow_attention.py", "_workflow_cancellation.py",
+    "_workflow_errors.py", "_workflow_inputs.py",
     "_net/__init__.py", "_net/clients.py", "_net/connection.py", "_net/errors.py", "_net/exchange.py", "_net/openssl.py",
     "_net/outcome.py", "_net/parser.py", "_net/setup.py", "_net/sockets.py", "_net/tls.py", "_net/traffic.py",
     "_net/transport.py", "_net/warm_up.py",
@@ -93,19 +97,20 @@ fn test_host(language: Language) -> &'static [File] {
     match language {
         Language::Rust => test_host!("rust", "src/testing":
             "http.rs", "imports.rs", "mod.rs", "outgoing.rs", "run.rs", "sql.rs", "state.rs",
-            "session_state.rs", "workflow.rs", "workflow_host.rs", "workflow_turn.rs",
+            "session_state.rs", "workflow.rs", "workflow_host.rs", "workflow_turn.rs", "workflow_agenda.rs",
+            "workflow_record.rs",
         ),
         Language::JavaScript => test_host!("javascript/sprag", "testing":
             "http.js", "imports.js", "index.d.ts", "index.js", "outgoing.js", "register.js", "resolve.js", "run.js",
             "sql.js", "state.js", "values.js", "content-coding.js", "bundle.js", "esbuild.js", "fetch.js", "network.js",
             "resolution.js", "workflow-agenda.js", "workflow-globals.js", "workflow-record.js", "workflow-turn.js",
-            "workflows.js", "wasi-http.js",
+            "workflows.js", "wasi-http.js", "promise-hooks.js", "workflow-recovery.js",
         ),
         Language::Python => test_host!("python/sprag", "testing":
             "__init__.py", "_context.py", "_http.py", "_outgoing.py", "_run.py", "_sql.py", "_state.py", "_values.py",
             "_isolation.py",
             "bindings/componentize_py_async_support.py", "bindings/componentize_py_types.py", "bindings/wit_world.py",
-            "_content_coding.py", "_workflow.py", "_workflow_host.py", "_wasi_http.py",
+            "_content_coding.py", "_workflow.py", "_workflow_host.py", "_workflow_mailbox.py", "_wasi_http.py",
         ),
         Language::C => test_host!("c/sprag", "testing": "host.c", "testing.h",),
     }

@@ -33,6 +33,7 @@ from ._run import Run
 from ._values import (
     NO_ANSWER,
     Call,
+    DeadLetter,
     Limits,
     LogLine,
     Published,
@@ -51,6 +52,7 @@ from ._values import (
 __all__ = [
     "NO_ANSWER",
     "Call",
+    "DeadLetter",
     "Limits",
     "LogLine",
     "Published",
@@ -93,13 +95,15 @@ class TestHost:
     crash_in_steps: bool = False
     """Crashes once in every step: drops its result and effects, replays, and runs it again with the same key."""
     destinations: list[str] | None = None
-    """The queues and topics that the handler may publish to. Default: any."""
+    """The queues and topics that the handler may publish to or call. Default: any."""
     limits: Limits = field(default_factory=Limits)
     endpoint: str = "test"
     state: State = field(default_factory=State, init=False)
     """Committed state."""
     timers: list[Timer] = field(default_factory=list, init=False)
     """Pending timers, earliest first."""
+    dead_letters: list[DeadLetter] = field(default_factory=list, init=False)
+    """The signals that workflows have refused or not received. One that precedes its workflow is kept for 7 days."""
     _expiries: dict[str, int] = field(default_factory=dict, init=False)
     _deliveries: int = field(default=0, init=False)
 
@@ -189,6 +193,7 @@ class TestHost:
                 runs.append(self._workflows.run_due())
         self.now = end
         self._expire_keys()
+        self._workflows.expire_signals()
         return runs
 
     def workflow(self, event_type: str, session_id: str | None = None) -> WorkflowState | None:
@@ -196,10 +201,16 @@ class TestHost:
         return self._workflows.inspect(event_type, session_id)
 
     def cancel(
-        self, session_id: str | None = None, *, workflow: str | None = None, reason: str | None = None
+        self,
+        session_id: str | None = None,
+        *,
+        workflow: str | None = None,
+        reason: str | None = None,
+        force: bool = False,
     ) -> RunResult:
-        """Cancels the session's workflows, or only that of this type."""
-        return self.deliver(CANCEL_WORKFLOW, session_id=session_id, json={"workflow": workflow, "reason": reason})
+        """Cancels the session's workflows, or only that of this type. `force` ends them without their compensation."""
+        request = {"workflow": workflow, "reason": reason, "force": force}
+        return self.deliver(CANCEL_WORKFLOW, session_id=session_id, json=request)
 
     def answer(self, call: Call, reply: Any = None) -> RunResult:
         """Answers an open call with a JSON value, bytes or `sprag.failed(...)`, and continues its workflow."""

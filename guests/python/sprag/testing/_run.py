@@ -66,7 +66,7 @@ class Run:
     #: Expiry times in milliseconds, with this run's changes.
     expiries: dict[str, int]
     delivery_count: int = 1
-    #: The workflow turn that answers the run's `next` and `end-step`.
+    #: The workflow turn that answers the run's `report` and `end-step`.
     turn: Any = None
     is_outside_step: bool = False
     #: The first action that needed a step. Fails the run, whatever the function does next.

@@ -196,6 +196,13 @@ NO_ANSWER = _NoAnswer.NO_ANSWER
 """A call stub returns this to leave the call open, until the test passes it to `TestHost.answer`."""
 
 
+class DeadLetter(NamedTuple):
+    """A signal that a workflow has refused, or has not received."""
+
+    message: Message
+    reason: str
+
+
 class StepTry(NamedTuple):
     """One try of a workflow's step."""
 
@@ -216,4 +223,4 @@ class WorkflowState(Progress):
     tries: list[StepTry]
     calls: list[Call]
     dead_letters: list[Message]
-    """The signals that the function refused with `dead_letter`."""
+    """The signals that the function refused with `dead_letter`. `TestHost.dead_letters` has all others too."""

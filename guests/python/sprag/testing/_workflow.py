@@ -1,7 +1,7 @@
 """The fake of the `workflow` interface. `Workflows` routes messages, and a `Turn` runs a function once.
 
-A turn replays the journal, takes due operations from the agenda, and stops after one step. It needs no thread: `next`
-and `end_step` resume the generator `Turn._instruct`.
+A turn replays the journal, takes due operations from the agenda, and stops after one step. It needs no thread:
+`report` and `end_step` resume the generator `Turn._instruct`.
 """
 
 import os
@@ -18,18 +18,21 @@ from unittest.mock import patch
 from wit_world.imports import types
 from wit_world.imports import workflow as wit
 
-from .. import Failure, Message, _time
+from .. import Failure, Message, _time, failed
 from .._net import traffic
+from .._workflow_errors import to_data
 from .._workflow_loop import WorkflowLoop, executions, to_document
 from ..workflow import CANCEL_WORKFLOW, _to_progress
 from ._run import Run, current, current_for
-from ._values import NO_ANSWER, Call, RunResult, StepTry, WorkflowState
-from ._workflow_host import Arrival, Due, OpenOperation, Record, derive, name_of, summarize
+from ._values import NO_ANSWER, Call, DeadLetter, RunResult, StepTry, WorkflowState
+from ._workflow_host import Due, Entry, OpenOperation, Record, Report, derive, name_of
+from ._workflow_mailbox import Arrival, FailedOutcome, SignalOutcome, has_room
 
 if TYPE_CHECKING:
     from . import TestHost
 
 _MAX_TURNS = 25_000
+_RETENTION_MILLIS = 7 * 86_400_000
 _REDELIVERY_DELAY = timedelta(seconds=1)
 # A function can catch every cancellation and wait again, so unwinding it may never end.
 _MAX_UNWIND_ROUNDS = 100
@@ -41,11 +44,20 @@ def declare(event_type: str, receives: list[str]) -> None:
     _declarations.get()[event_type] = receives
 
 
-def next(commands: list[Any]) -> Any:
-    return current().turn.respond(commands)
+def report(commands: list[Any], notes: list[Any]) -> Any:
+    return current().turn.respond(Report(commands, notes))
 
 
-end_step = next
+def end_step(tried: Any) -> Any:
+    return current().turn.respond(tried)
+
+
+def describe_error(details: wit.ErrorDetails) -> None:
+    current().turn.error_details = details
+
+
+def error_data() -> str | None:
+    return current().turn.last_outcome.data
 
 
 def get_progress(event_type: str) -> wit.Progress | None:
@@ -126,14 +138,35 @@ class Workflows:
         record = self.records.get((event_type, session_id))
         if record is None or not record.is_suspended:
             raise ValueError(f"workflow {event_type} has no failed event in the session {session_id}")
-        record.is_suspended = False
-        record.problem = None
+        record.resume()
         due = record.next_due()
         if due and due.operation.call and isinstance(due.cause.outcome, wit.Outcome_Failed):
             due.operation.call = replace(due.operation.call)
             due.operation.answer = None
             self._send(record, due.operation)
         return self.run_due()
+
+    def expire_signals(self) -> None:
+        for record in self.records.values():
+            while record.phase != "running" and record.signals and self._has_expired(record.signals[0].time):
+                signal = record.signals.pop(0)
+                if not signal.outcome.is_accounted_for:
+                    self._dead_letter(signal, "not-received")
+
+    def _has_expired(self, time: int) -> bool:
+        return time + _RETENTION_MILLIS <= self.host._millis()
+
+    def _dead_letter(self, signal: Arrival, reason: str) -> None:
+        signal.outcome.is_accounted_for = True
+        self.host.dead_letters.append(DeadLetter(Message(signal.outcome.value.message), reason))
+
+    def _finish_turn(self, record: Record, calls: list[OpenOperation]) -> None:
+        for operation in calls:
+            self._send(record, operation)
+        if record.phase != "running":
+            for signal in record.signals:
+                self._dead_letter(signal, "not-received")
+            record.signals = []
 
     def _arrive(self, outcome: Any) -> Arrival:
         self._arrivals += 1
@@ -143,38 +176,58 @@ class Workflows:
         key = (message.event_type, message.session_id)
         early_signals = self.records[key].signals if key in self.records else []
         record = Record(*key, metadata=metadata, signals=list(early_signals))
-        record.begin(message, derive(*key, message.event_id, self.host._deliveries), message.enqueued_at)
+        record.begin(message, derive(*key, message.event_id), message.enqueued_at)
         effects = RunResult("done")
         turn = Turn(self.host, record, effects, takes_operations=False)
         if failure := turn.execute():
             return replace(failure, logs=effects.logs)
         self.records[key] = record
-        for operation in turn.calls:
-            self._send(record, operation)
+        for signal in early_signals:
+            signal.outcome.is_accounted_for = True
+        self._finish_turn(record, turn.calls)
         return effects
 
     def _keep_signal(self, message: types.Message) -> RunResult:
-        for event_type, signals in self._receives.items():
-            if message.event_type in signals:
-                key = (event_type, message.session_id)
-                record = self.records.setdefault(key, Record(*key))
-                record.signals.append(self._arrive(wit.Outcome_Received(wit.Signal(message, None))))
-        return RunResult("done")
+        signal = self._arrive(SignalOutcome(wit.Signal(message, None)))
+        keys = [(name, message.session_id) for name, signals in self._receives.items() if message.event_type in signals]
+        records = [self.records.setdefault(key, Record(*key)) for key in keys]
+        recipients = [it for it in records if it.phase in (None, "running") or self._has_expired(it.clock)]
+        reason = None if recipients else "not-received"
+        for record in recipients:
+            if has_room(record.signals, message):
+                record.signals.append(signal)
+                signal.outcome.is_accounted_for |= record.phase == "running"
+            else:
+                reason = "workflow-limit"
+        if reason is None:
+            return RunResult("done")
+        self._dead_letter(signal, reason)
+        return RunResult("dead-letter", reason=reason)
 
     def _cancel(self, message: types.Message) -> RunResult:
         request = Message(message).json() if message.body else {}
+        outcome = wit.Outcome_Cancelled(request.get("reason") or "the workflow was cancelled")
         result = RunResult("discard", reason="the session has no running workflow that has not been cancelled")
         for record in self.records.values():
             is_named = record.session_id == message.session_id and request.get("workflow") in (None, record.event_type)
-            if is_named and record.phase == "running" and record.cancellation is None:
-                record.cancel(
-                    self._arrive(wit.Outcome_Cancelled(request.get("reason") or "the workflow was cancelled"))
-                )
-                result = RunResult("done")
+            if not is_named or record.phase != "running" or (record.cancellation and not request.get("force")):
+                continue
+            record.cancel(self._arrive(outcome))
+            record.interrupt(self.host._millis())
+            record.resume()
+            if request.get("force"):
+                record.clock = self.host._millis()
+                record.end(wit.Ending_Cancelled())
+                self._finish_turn(record, [])
+            result = RunResult("done")
         return result
 
     def _send(self, record: Record, operation: OpenOperation) -> None:
         assert operation.call
+        entity = operation.call.entity
+        if self.host.destinations is not None and entity.partition("/")[0] not in self.host.destinations:
+            self._keep_answer(operation, failed("call-refused", f"{entity} is not among the test host's destinations"))
+            return
         record.calls.append(operation.call)
         reply = self.host.call(operation.call) if self.host.call else NO_ANSWER
         if reply is not NO_ANSWER:
@@ -184,7 +237,7 @@ class Workflows:
         if isinstance(reply, Failure):
             if reply.kind is None:
                 raise TypeError("a call can fail only with sprag.failed(...); use NO_ANSWER for a callee that retries")
-            outcome = wit.Outcome_Failed(wit.Problem(reply.kind, f"{name_of(operation.operation)}: {reply}"))
+            outcome = FailedOutcome(wit.Problem(reply.kind, str(reply)), to_data(reply))
         elif isinstance(reply, bytes):
             outcome = wit.Outcome_Returned(wit.Document("application/octet-stream", reply))
         else:
@@ -211,22 +264,68 @@ class Workflows:
         failure = turn.execute()
         if turn.has_finished_step and failure is None:
             failure = Turn(self.host, record, effects, takes_operations=False).execute()
-        for operation in turn.calls:
-            self._send(record, operation)
+        self._finish_turn(record, turn.calls)
         if failure is None:
-            return None
-        offered = turn.offered.cause if turn.offered else None
-        if failure.result == "dead-letter" and offered and isinstance(offered.outcome, wit.Outcome_Received):
-            record.signals.remove(offered)
-            record.dead_letters.append(offered.outcome.value.message)
             return None
         if failure.result == "transient":
             delay = max(failure.retry_after or _REDELIVERY_DELAY, _REDELIVERY_DELAY)
             record.redeliver_at = self.host._millis() + delay // timedelta(milliseconds=1)
-        else:
-            record.is_suspended = True
-            record.problem = wit.Problem(failure.kind or failure.reason, failure.text)
+            return failure
+        if failure.result == "dead-letter" and (signal := self._reject_signal(record, turn)):
+            record.dead_letters.append(signal.outcome.value.message)
+            self._dead_letter(signal, failure.reason or "")
+            return None
+        record.failed_on = turn.offered
+        if turn.offered and _is_same_failure(turn.last_outcome, failure):
+            if failure.kind != "gave-up":
+                failure.text = f"{name_of(turn.offered.operation.operation)}: {failure.text}"
+        elif quoted := self._retract_failure(record, failure):
+            record.failed_on = quoted
+        if record.interrupt(self.host._millis()):
+            record.resume()
+            return None
+        record.is_suspended = True
+        record.problem = wit.Problem(failure.kind or failure.reason, failure.text)
         return failure
+
+    def _reject_signal(self, record: Record, turn: "Turn") -> Arrival | None:
+        """Removes the signal that the function's error names, or else the one that it has just got."""
+        named = turn.error_details.signal
+        offered = turn.offered
+        if offered and offered.cause in record.signals and named in (None, offered.operation.id):
+            record.signals.remove(offered.cause)
+            return offered.cause
+        for entry in record.journal:
+            if entry.due and entry.due.operation.id == named and self._retract(record, entry, entry.due.operation):
+                return entry.due.cause
+        return None
+
+    def _retract_failure(self, record: Record, failure: RunResult) -> Due | None:
+        """Reopens the operation whose failure a join has held back, and which the function has now raised."""
+        for entry in record.journal:
+            is_raised = entry.due is not None and _is_same_failure(entry.resumption.outcome, failure)
+            if entry.due and is_raised and self._retract(record, entry, entry.due.operation):
+                return entry.due
+        return None
+
+    def _retract(self, record: Record, entry: Entry, operation: OpenOperation) -> bool:
+        """Removes an outcome and reopens its operation, if the journal fits without it."""
+        if any(command != f"abandon #{operation.id}" for command in entry.commands or ()):
+            return False
+        journal = record.journal
+        record.journal = [other for other in journal if other is not entry]
+        record.operations[operation.id] = operation
+        turn = Turn(self.host, record, RunResult("done"), takes_operations=False)
+        if turn.execute() is None:
+            self._finish_turn(record, turn.calls)
+            return True
+        record.journal = journal
+        del record.operations[operation.id]
+        return False
+
+
+def _is_same_failure(outcome: Any, failure: RunResult) -> bool:
+    return isinstance(outcome, FailedOutcome) and outcome.value == wit.Problem(failure.kind, failure.text)
 
 
 class Turn:
@@ -243,6 +342,8 @@ class Turn:
         #: The operation whose outcome the function has not accepted yet.
         self.offered: Due | None = None
         self.has_finished_step = False
+        self.last_outcome: Any = None
+        self.error_details = wit.ErrorDetails(None, None)
         #: The calls that the function has opened, to be sent after the turn.
         self.calls: list[OpenOperation] = []
 
@@ -292,19 +393,24 @@ class Turn:
     def _instruct(self) -> Generator[Any, Any, None]:
         record = self._record
         journal = record.journal
+        # The journal has no attention, so every replay reports it again.
+        for operation in record.operations.values():
+            operation.attention = wit.Attention.AWAITED
         for entry in journal:
+            is_new = entry.commands is None
             self._set_clock(entry.time)
-            self._run.is_muted = entry.commands is not None
-            commands = yield entry.resumption and wit.Instruction_Resume(entry.resumption)
-            if entry.commands is None:
-                self._problem = record.check(commands, None)
-            elif summarize(commands) != entry.commands:
-                text = f"a replay gave {summarize(commands)}, but the journal has {entry.commands}"
-                self._problem = wit.Problem("nondeterministic", text)
+            self._run.is_muted = not is_new
+            self.offered = entry.due if is_new else None
+            self.last_outcome = entry.resumption and entry.resumption.outcome
+            response = yield entry.resumption and wit.Instruction_Resume(entry.resumption)
+            self._problem = record.check(response.commands, None) if is_new else entry.compare(response)
             if self._problem:
                 return
-            if entry.commands is None:
-                self.calls += record.apply(commands)
+            if is_new:
+                self.calls += record.apply(response)
+            else:
+                record.attend(response.notes)
+        self.offered = None
         self._run.is_muted = False
         # A restart begins another journal, and calls are answered between turns.
         while self._takes_operations and record.journal is journal and not self.calls:
@@ -322,19 +428,20 @@ class Turn:
         """Passes an outcome to the function, and records it unless the function fails."""
         self.offered = due
         self._set_clock(at)
-        commands = yield wit.Instruction_Resume(wit.Resumption(due.operation.id, outcome))
-        self._problem = self._record.check(commands, due.operation)
+        self.last_outcome = outcome
+        response = yield wit.Instruction_Resume(wit.Resumption(due.operation.id, outcome))
+        self._problem = self._record.check(response.commands, due.operation)
         if self._problem is None:
             self.offered = None
             if due.operation.id in self._record.operations:
                 self._record.finish(due, outcome, at)
-            self.calls += self._record.apply(commands)
+            self.calls += self._record.apply(response)
 
     def _try_step(self, due: Due) -> Generator[Any, Any, None]:
         run = self._run
         step = due.operation
         name = step.operation.value.name
-        key = derive(self._record.seed, step.id)
+        key = step.key
         number = step.failed_tries + 1
         # The ids of published messages follow from `event_id`, and timers and expiries count from `enqueued_at`.
         run.message = replace(run.message, event_id=key, enqueued_at=self._now)
@@ -344,6 +451,8 @@ class Turn:
         run.is_outside_step = False
         tried = yield wit.Instruction_RunStep(wit.StepTry(step.id, key))
         run.is_outside_step = True
+        data = self.error_details.data
+        self.error_details = wit.ErrorDetails(None, None)
         result = run.conclude(types.Success_Done() if isinstance(tried, wit.StepResult_Returned) else tried.value)
         run.exceeded_limit = None
         run.denied_destination = None
@@ -356,12 +465,12 @@ class Turn:
             self._host._commit(run, self._effects)
             self._record.finish(due, outcome, self._now)
         elif result.result in ("failed", "dead-letter"):
-            outcome = wit.Outcome_Failed(wit.Problem(result.kind or result.reason, f"step {name}: {result.text}"))
+            outcome = FailedOutcome(wit.Problem(result.kind or result.reason, result.text), data)
         elif result.result == "crashed" or self._record.retry(step, tried.value.value.retry_after, self._now):
             return
         else:
             text = f"step {name}: gave up at try {number}: {result.text}"
-            outcome = wit.Outcome_Failed(wit.Problem("gave-up", text))
+            outcome = FailedOutcome(wit.Problem("gave-up", text))
         journal = self._record.journal
         yield from self._offer(due, outcome, self._now)
         self.has_finished_step = self._record.journal is journal

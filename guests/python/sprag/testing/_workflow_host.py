@@ -5,13 +5,16 @@ Times are milliseconds since 1970.
 
 import hashlib
 import math
+from collections import Counter
 from dataclasses import dataclass, field, replace
+from itertools import islice
 from typing import Any, NamedTuple
 
 from wit_world.imports import types
 from wit_world.imports import workflow as wit
 
 from ._values import Call, StepTry
+from ._workflow_mailbox import Arrival, read_json
 
 _FIRST_BACKOFF = 1_000
 _LONGEST_BACKOFF = 30_000
@@ -19,14 +22,17 @@ _MAX_OPEN = 1_000
 _MAX_OPERATIONS = 20_000
 
 
-class Arrival(NamedTuple):
-    """The cause of an operation's end. Virtual time stands still between messages, so `order` tells which was first."""
+class Report(NamedTuple):
+    """The arguments of `report`."""
 
-    time: int
-    #: A timer or a try counts as later than any message of the same time.
-    order: float = math.inf
-    #: None for a step's try.
-    outcome: Any = None
+    commands: list[Any]
+    notes: list[Any]
+
+    def inputs(self) -> dict[int, Any]:
+        """By operation, a step's arguments or a receive's key."""
+        arguments = dict(note.value for note in self.notes if isinstance(note, wit.Note_Arguments))
+        keys = dict(note.value for note in self.notes if isinstance(note, wit.Note_Key))
+        return arguments | {operation_id: read_json(key) for operation_id, key in keys.items()}
 
 
 @dataclass
@@ -34,6 +40,9 @@ class OpenOperation:
     id: int
     operation: Any
     opened_at: int
+    attention: Any = wit.Attention.AWAITED
+    #: A step's idempotency key, or the members by which a receive selects its signal.
+    key: Any = None
     #: The cancellation has been raised at this wait, or passed on to this call's callee.
     is_cancelled: bool = False
     #: A call stays open when it is abandoned, because its outcome is still delivered.
@@ -68,6 +77,21 @@ class Entry:
     resumption: Any = None
     #: The function's response. None if it failed after a step, whose result is recorded anyway.
     commands: list[str] | None = None
+    inputs: dict[int, Any] = field(default_factory=dict)
+    #: The operation that has ended, and its cause.
+    due: Due | None = None
+
+    def compare(self, report: Report) -> wit.Problem | None:
+        """The reason why a replay's response does not fit, if there is one."""
+        commands = summarize(report.commands)
+        if commands != self.commands:
+            return wit.Problem("nondeterministic", f"a replay gave {commands}, but the journal has {self.commands}")
+        for operation_id, value in report.inputs().items():
+            if self.inputs.get(operation_id, value) != value:
+                opening = next(command for command in commands if command.startswith(f"open #{operation_id} "))
+                what = "other arguments" if isinstance(value, bytes) else "another key"
+                return wit.Problem("nondeterministic", f"a replay gave {opening!r} {what} than the journal has")
+        return None
 
 
 @dataclass
@@ -85,11 +109,14 @@ class Record:
     clock: int = 0
     journal: list[Entry] = field(default_factory=list)
     operations: dict[int, OpenOperation] = field(default_factory=dict)
+    step_counts: Counter[str] = field(default_factory=Counter)
     signals: list[Arrival] = field(default_factory=list)
     cancellation: Arrival | None = None
     is_cancellation_raised: bool = False
     #: The last wake failed, and the workflow waits for its resubmission.
     is_suspended: bool = False
+    #: The operation on whose outcome the function has failed.
+    failed_on: Due | None = None
     #: The function returned `transient`, and its wake is redelivered at this time.
     redeliver_at: int = 0
     status: Any = None
@@ -114,6 +141,10 @@ class Record:
         self.clock = now
         self.journal = [Entry(now)]
         self.operations = {}
+        self.step_counts = Counter()
+        if self.is_cancellation_raised:
+            self.cancellation = None
+            self.is_cancellation_raised = False
 
     def progress(self) -> wit.Progress:
         waiting_for = [name_of(operation.operation) for operation in self.awaited]
@@ -124,6 +155,37 @@ class Record:
     def cancel(self, cancellation: Arrival) -> None:
         self.cancellation = cancellation
         self._cancel_calls()
+
+    def interrupt(self, now: int) -> bool:
+        """Raises a pending cancellation at the await on which the function has failed. Returns whether it could."""
+        due = self.failed_on
+        if due is None or self.cancellation is None or self.is_cancellation_raised:
+            return False
+        outcome = self.cancellation.outcome
+        if self.journal[-1].commands is None:
+            self.journal[-1].resumption = wit.Resumption(due.operation.id, outcome)
+        elif getattr(due.operation.operation.value, "cancellable", True):
+            self.finish(due, outcome, now)
+        else:
+            return False
+        self._raise_cancellation()
+        # A failed function must not go on to the steps that it has not tried yet.
+        for operation in self.operations.values():
+            if isinstance(operation.operation, wit.Operation_Step):
+                operation.is_cancelled |= operation.operation.value.cancellable
+        return True
+
+    def resume(self) -> None:
+        self.is_suspended = False
+        self.failed_on = None
+        self.problem = None
+
+    def _raise_cancellation(self) -> None:
+        self.is_cancellation_raised = True
+        for operation in self.operations.values():
+            is_idle = operation.attention == wit.Attention.IDLE
+            is_exempt = is_idle and isinstance(operation.operation, wit.Operation_Sleep | wit.Operation_Receive)
+            operation.is_cancelled |= operation.is_interruptible and not is_exempt
 
     def _cancel_calls(self) -> None:
         for operation in self.operations.values():
@@ -141,23 +203,33 @@ class Record:
         return None if due is None else max(due.time, self.redeliver_at)
 
     def next_due(self) -> Due | None:
-        """The earliest operation on the agenda."""
-        agenda = []
-        for operation in self.operations.values():
-            if causes := self._causes(operation):
-                cause = min(causes, key=lambda cause: (cause.time, cause.order))
-                agenda.append(Due(max(cause.time, operation.opened_at), cause, operation))
-        return min(agenda, key=lambda due: (due.time, due.cause.time, due.cause.order, due.operation.id), default=None)
+        """The next operation on the agenda. Messages keep their order, and only then are times compared."""
+        foreground = self._foreground()
+        agenda = [
+            Due(max(cause.time, operation.opened_at), cause, operation)
+            for operation in self.operations.values()
+            for cause in self._causes(operation, foreground)
+        ]
+        candidates = [due for due in agenda if due.cause.outcome is None]
+        if waits := [due for due in agenda if due.cause.outcome is not None]:
+            candidates.append(min(waits, key=_wait_order))
+        return min(candidates, key=lambda due: (due.time, *due.cause[:2], due.operation.id), default=None)
 
-    def _causes(self, operation: OpenOperation) -> list[Arrival]:
+    def _causes(self, operation: OpenOperation, foreground: Any) -> list[Arrival]:
+        if self.cancellation and operation.is_cancelled and operation.call is None:
+            return [self.cancellation]
         causes = []
         match operation.operation:
             case wit.Operation_Step():
                 causes.append(Arrival(operation.opened_at if operation.next_try_at is None else operation.next_try_at))
+            case wit.Operation_Sleep() | wit.Operation_Receive() if (
+                operation.attention == wit.Attention.IDLE and self.signals
+            ):
+                pass  # A kept signal can still win a later race against this timer.
             case wit.Operation_Sleep(delay):
                 causes.append(Arrival(operation.opened_at + delay, outcome=wit.Outcome_Elapsed()))
             case wit.Operation_Receive(wit.Receive(event_types, timeout)):
-                causes += [signal for signal in self.signals if signal.outcome.value.message.event_type in event_types]
+                causes += islice((it for it in self.signals if it.outcome.fits(event_types, operation.key)), 1)
                 if timeout is not None:
                     causes.append(Arrival(operation.opened_at + timeout, outcome=wit.Outcome_Elapsed()))
             case wit.Operation_Call() if operation.answer:
@@ -165,7 +237,7 @@ class Record:
                 if self.cancellation and operation.is_cancelled and isinstance(answer.outcome, wit.Outcome_Failed):
                     answer = answer._replace(outcome=self.cancellation.outcome)
                 causes.append(answer)
-        is_affected = operation.is_cancelled or not self.is_cancellation_raised
+        is_affected = self.is_cancellation_pending and operation.attention == foreground
         if self.cancellation and is_affected and operation.is_interruptible:
             causes.append(self.cancellation)
         return causes
@@ -185,15 +257,24 @@ class Record:
 
     def finish(self, due: Due, outcome: Any, time: int) -> None:
         """Ends an operation, and adds its outcome to the journal."""
-        del self.operations[due.operation.id]
         if isinstance(outcome, wit.Outcome_Received):
             self.signals.remove(due.cause)
-        if isinstance(outcome, wit.Outcome_Cancelled) and self.is_cancellation_pending:
-            self.is_cancellation_raised = not due.operation.is_abandoned
-            for operation in self.operations.values():
-                operation.is_cancelled |= self.is_cancellation_raised and operation.is_interruptible
+        is_in_foreground = not due.operation.is_abandoned and due.operation.attention == self._foreground()
+        if isinstance(outcome, wit.Outcome_Cancelled) and self.is_cancellation_pending and is_in_foreground:
+            self._raise_cancellation()
+        del self.operations[due.operation.id]
         self.clock = time
-        self.journal.append(Entry(time, wit.Resumption(due.operation.id, outcome)))
+        self.journal.append(Entry(time, wit.Resumption(due.operation.id, outcome), due=due))
+
+    def _foreground(self) -> Any:
+        """The attention of the operations at which a cancellation counts as raised."""
+        attentions = (operation.attention for operation in self.awaited)
+        return min(attentions, key=lambda attention: attention.value, default=wit.Attention.AWAITED)
+
+    def attend(self, notes: list[Any]) -> None:
+        for note in notes:
+            if isinstance(note, wit.Note_Attention) and (operation := self.operations.get(note.value[0])):
+                operation.attention = note.value[1]
 
     def check(self, commands: list[Any], finished: OpenOperation | None) -> wit.Problem | None:
         """The reason why the host would refuse the response to the end of `finished`, if there is one."""
@@ -217,14 +298,20 @@ class Record:
             return wit.Problem("workflow-limit", f"at most {_MAX_OPEN} operations can be open at a time")
         return None
 
-    def apply(self, commands: list[Any]) -> list[OpenOperation]:
+    def apply(self, report: Report) -> list[OpenOperation]:
         """Follows the function's response to the journal's last entry. Returns the calls to send."""
-        self.journal[-1].commands = summarize(commands)
+        self.journal[-1].commands = summarize(report.commands)
+        inputs = report.inputs()
+        self.journal[-1].inputs = inputs
         calls = []
-        for command in commands:
+        for command in report.commands:
             match command:
                 case wit.Command_Open(wit.Opening(operation_id, operation)):
-                    opened = OpenOperation(operation_id, operation, self.clock)
+                    opened = OpenOperation(operation_id, operation, self.clock, key=inputs.get(operation_id))
+                    if isinstance(operation, wit.Operation_Step):
+                        name = operation.value.name
+                        self.step_counts[name] += 1
+                        opened.key = derive(self.seed, name, self.step_counts[name])
                     self.operations[operation_id] = opened
                     is_call = isinstance(operation, wit.Operation_Call)
                     if is_call and not (operation.value.cancellable and self.is_cancellation_pending):
@@ -239,10 +326,11 @@ class Record:
                 case wit.Command_SetStatus(status):
                     self.status = status
                 case wit.Command_End(ending):
-                    self._end(ending)
+                    self.end(ending)
+        self.attend(report.notes)
         return calls
 
-    def _end(self, ending: Any) -> None:
+    def end(self, ending: Any) -> None:
         match ending:
             case wit.Ending_Restarted(document):
                 content = document or wit.Document(None, b"")
@@ -261,7 +349,11 @@ class Record:
         if self.phase != "completed":
             self._cancel_calls()
         self.operations = {}
-        self.signals = []
+
+
+def _wait_order(due: Due) -> tuple[float, ...]:
+    """Virtual time never moves back, so the times of messages agree with their order."""
+    return (due.cause.time, due.cause.order, due.operation.attention.value, due.operation.id)
 
 
 def derive(*parts: object) -> str:

@@ -81,7 +81,7 @@ _add_variant(_outgoing, "PublishError", "NotAllowed Invalid TooMuch")
 _workflow = _add_interface(
     "workflow",
     "_workflow",
-    "declare next end_step get_progress",
+    "declare report describe_error error_data end_step get_progress",
     Document="content_type body",
     Step="name give_up_after cancellable",
     Receive="event_types timeout",
@@ -90,11 +90,15 @@ _workflow = _add_interface(
     Signal="message payload",
     Problem="kind text",
     Resumption="id outcome",
+    ErrorDetails="data signal",
     StepTry="id key",
     Progress="phase status output problem waiting_for",
 )
 Phase = Enum("Phase", "RUNNING COMPLETED CANCELLED FAILED", start=0)
 _workflow.Phase = Phase
+Attention = Enum("Attention", "AWAITED BACKGROUND IDLE", start=0)
+_workflow.Attention = Attention
+_add_variant(_workflow, "Note", "Arguments Key Attention")
 _add_variant(_workflow, "Operation", "Step Sleep Receive Call")
 _add_variant(_workflow, "Ending", "Returned Discarded Restarted", empty="Cancelled")
 _add_variant(_workflow, "Command", "Open Abandon SetStatus End")

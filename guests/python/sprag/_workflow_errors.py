@@ -1,0 +1,113 @@
+"""Carries an error's attributes, and the signal that caused it, between a workflow's code and the host."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from wit_world.imports import types
+from wit_world.imports import workflow as host
+
+from . import Failure, Message, _json, failed, log
+from ._arguments import to_compact_json
+
+_MAX_DATA_BYTES = 16 << 10
+
+
+class Cancelled(Exception):
+    """The workflow was cancelled while it waited for this operation. Catch it to run compensating steps.
+
+    It is unrelated to `asyncio.CancelledError`."""
+
+    def __init__(self, reason: str) -> None:
+        super().__init__(reason)
+        self.reason = reason
+        """The reason that the cancellation gave."""
+
+
+class WorkflowMessage(Message):
+    """Marks the errors of its payload, because a function can parse it long after it has received it."""
+
+    def __init__(self, raw: types.Message, payload: bytes | None, receive_id: int | None = None) -> None:
+        super().__init__(raw, payload)
+        #: None for the start message.
+        self._receive_id = receive_id
+
+    def text(self) -> str:
+        with self._marking_errors():
+            return super().text()
+
+    def json(self, **options: Any) -> Any:
+        with self._marking_errors():
+            return super().json(**options)
+
+    @contextmanager
+    def _marking_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except Exception as error:
+            vars(error)["_sprag_message"] = self
+            raise
+
+
+def is_from_start_message(error: BaseException) -> bool:
+    message = _find_message(error)
+    return message is not None and message._receive_id is None
+
+
+def describe(error: BaseException) -> None:
+    """Call this just before the error is passed to the host."""
+    message = _find_message(error)
+    data = to_data(error) if isinstance(error, Failure) else None
+    if message or data:
+        host.describe_error(host.ErrorDetails(data, message._receive_id if message else None))
+
+
+def to_failure(problem: host.Problem) -> Failure:
+    """The exception for the `failed` outcome that the host has just delivered."""
+    failure = failed(problem.kind, problem.text)
+    data = _json.loads(host.error_data() or "{}")
+    # A callee in another language can attach any JSON value.
+    members = data if isinstance(data, dict) else {"details": data}
+    vars(failure).update({name: value for name, value in members.items() if _is_data(name)})
+    return failure
+
+
+def leaves(error: BaseException) -> Iterator[BaseException]:
+    if isinstance(error, BaseExceptionGroup):
+        for member in error.exceptions:
+            yield from leaves(member)
+    else:
+        yield error
+
+
+def _find_message(error: BaseException | None) -> WorkflowMessage | None:
+    seen = set()
+    while error is not None and id(error) not in seen:
+        if message := vars(error).get("_sprag_message"):
+            return message
+        seen.add(id(error))
+        error = error.__cause__
+    return None
+
+
+def _is_data(name: str) -> bool:
+    return not name.startswith("_") and name not in ("failure", "kind") and not hasattr(Exception, name)
+
+
+def to_data(failure: Failure) -> str | None:
+    kept: dict[str, object] = {}
+    data = None
+    for name, value in vars(failure).items():
+        if not _is_data(name):
+            continue
+        try:
+            extended = to_compact_json("it", kept | {name: value})
+        except (TypeError, ValueError, RecursionError) as error:
+            log.warn(f"the error's attribute `{name}` is not passed on: {error}")
+            continue
+        if len(extended) > _MAX_DATA_BYTES:
+            log.warn(f"the error's attribute `{name}` is not passed on: all together may have {_MAX_DATA_BYTES} bytes")
+            continue
+        kept[name] = value
+        data = extended.decode()
+    return data
