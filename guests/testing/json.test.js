@@ -82,3 +82,8 @@ test("half of a character is refused in data, but not in a failure's text", asyn
   assert.match((await deliver(() => state.set("k", "\ud83d"))).text, /value contains an unpaired surrogate/);
   assert.equal((await deliver(() => failed("late", "\ud83d"))).kind, "late");
 });
+
+test("a long string is written as JSON.stringify writes it", () => {
+  const value = ["😀".repeat(5000), "\0", `a${"😀".repeat(5000)}`, { text: '"\n\0$&\ud800'.repeat(2000) }];
+  assert.equal(stringifyJson(value), JSON.stringify(value));
+});

@@ -15,6 +15,9 @@ const PLACEHOLDER = "\0";
 const QUOTED_PLACEHOLDER = '"\\u0000"';
 // The time to create a BigInt grows with the square of its length.
 const MAX_BIGINT_DIGITS = 1000;
+// In a handler's engine, JSON.stringify reserves six characters for each of a string's, and then grows its buffer at
+// least eightfold: 64 MiB for a string of 800 KB. Longer strings than this are therefore quoted in parts.
+const MAX_QUOTED_LENGTH = 4096;
 
 /** A JSON number with all its digits. Arithmetic uses the nearest double. */
 export class JsonNumber extends Number {
@@ -141,6 +144,20 @@ function convertInstance(item, refuse) {
   return item;
 }
 
+/** @type {(text: string) => string} */
+function quoteInParts(text) {
+  let quoted = "";
+  let start = 0;
+  while (start < text.length) {
+    let end = start + MAX_QUOTED_LENGTH;
+    // The halves of a split surrogate pair would be escaped.
+    if ((text.codePointAt(end - 1) ?? 0) > 0xffff) end++;
+    quoted += JSON.stringify(text.slice(start, end)).slice(1, -1);
+    start = end;
+  }
+  return `"${quoted}"`;
+}
+
 /**
  * Throws a TypeError where JSON.stringify would lose a value. Properties that are undefined or functions are omitted.
  * @param {string} name The value's name in errors.
@@ -183,6 +200,7 @@ export function stringify(name, value, keepsForm, marksDoubles = false) {
     }
     switch (typeof item) {
       case "string":
+        if (item.length > MAX_QUOTED_LENGTH) return literal(quoteInParts(item));
         return item === PLACEHOLDER ? literal(QUOTED_PLACEHOLDER) : item;
       case "number":
         if (!Number.isFinite(item)) refuse(`${item}, which JSON cannot hold`);
