@@ -1,4 +1,4 @@
-// Builds JavaScript handlers, and checks their `fetch` and top-level code: SPRAG=BINARY node component.test.mjs
+// Builds JavaScript handlers, and checks `fetch`, top-level code and workflows: SPRAG=BINARY node component.test.mjs
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
@@ -8,6 +8,7 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { promisify } from "node:util";
 
+import { cases as attentionCases } from "./test_attention_cases.js";
 import { runCases } from "./test_fetch_cases.js";
 import { listen } from "./test_fetch_server.js";
 
@@ -144,4 +145,53 @@ test("a package's generator is seeded for each message, and a clock reading gets
   assert.match(await invoke(""), /handler.js:4/);
   const hasFetch = readFileSync(join(directory, "handlers/app.wasm")).includes("redirect count exceeded");
   assert.equal(hasFetch, false, "a handler that does not use fetch must not contain it");
+});
+
+/** Runs workflows in the format of test_attention_cases.js as scenarios. `topLevel` must define them as `cases`. */
+async function checkWorkflows(t, topLevel, cases) {
+  const { directory, sprag, build } = await createProject(t);
+  const settings = `[handler.app]\ngrant = ["state", "http:api.invalid"]\nconfig = {}\nlimits.time = "60s"`;
+  writeFileSync(join(directory, "sprag.toml"), `[[endpoint]]\nname = "work"\n${settings}`);
+  copyFileSync(new URL("test_attention_cases.js", import.meta.url), join(directory, "cases.js"));
+  const built = await build(
+    `import { workflow } from "./sprag/workflow.js"; ${topLevel}`,
+    `Flow: workflow({ receives: ["A", "B"] }, (w, message) => cases[message.sessionId].run(w)),
+     Echo: (message) => void sdk.reply({ eventType: "Reply", json: message.json() }),`,
+  );
+  assert.equal(built.code, undefined, built.stderr);
+
+  const quote = (value) => JSON.stringify(JSON.stringify(value));
+  const lines = ["faults = []"];
+  for (const [name, { events, result, phase = "completed" }] of Object.entries(cases)) {
+    const send = ([type, body]) => `send = { type = "${type}", session = "${name}", body = ${quote(body)} }`;
+    for (const event of [["Flow", {}], ...events]) {
+      lines.push("[[step]]", typeof event === "number" ? `advance = "${event}ms"` : send(event));
+    }
+    const expected = result === undefined ? "" : `, result = ${JSON.stringify(result)}`;
+    lines.push(`expect.workflows = [{ session = "${name}", phase = "${phase}"${expected} }]`);
+  }
+  writeFileSync(join(directory, "cases.toml"), lines.join("\n"));
+  const { code, stdout, stderr } = await sprag("test", "--no-build", "cases.toml");
+  assert.equal(code, undefined, stdout + stderr);
+}
+
+for (const [variant, code] of Object.entries({
+  "native promises": "",
+  "an alias of Promise": "globalThis.Alias = Promise;",
+  "top-level await": "await null;",
+})) {
+  test(`a workflow reports what it awaits, with ${variant}`, (t) =>
+    checkWorkflows(t, `import { cases } from "./cases.js"; ${code}`, attentionCases));
+}
+
+test("a string of nearly 1 MiB passes through signals, steps and calls within the default memory", (t) => {
+  async function run(w) {
+    const original = (await w.receive("A")).json();
+    let text = original;
+    for (let round = 0; round < 10; round++) text = await w.step("copy", (key, value) => value, { args: [text] });
+    return original === (await w.call("work", { type: "Echo", json: text }));
+  }
+  const send = (text) => ({ events: [["A", text]], result: true });
+  const cases = { ascii: send("x".repeat(1_040_000)), wide: send(`€${"x".repeat(1_040_000)}`) };
+  return checkWorkflows(t, `${run}; const cases = { ascii: { run }, wide: { run } };`, cases);
 });

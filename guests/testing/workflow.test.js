@@ -115,7 +115,7 @@ test("an unhandled rejection fails a try or the function, but a failed operation
   });
   const [{ logs }] = await host.advance(1);
   assert.deepEqual([flow().output, logs.length], ["declined", 1]);
-  assert.match(logs[0].text, /without awaiting .* step ignored/);
+  assert.match(logs[0].text, /without awaiting the step ignored/);
 });
 
 test("signals are kept in order, and a receive times out on the workflow's clock", async () => {
@@ -340,5 +340,100 @@ test("a plain handler sets a reply address and reads its delivery count", async 
     [{ properties: { SpragWorkflow: 1 } }, /reserved/],
   ]) {
     assert.match((await deliver(() => publish({ entity: "q", eventType: "T", ...fields }))).text, expected);
+  }
+});
+
+test("each try gets a copy of the arguments as they were when the step was opened", async () => {
+  const { host, flow } = await start((w) => {
+    const payment = { at: now, tags: new Set(["x"]), cents: 0 };
+    const pay = (key, own) => {
+      own.cents += 1;
+      return context.attempt() === 1 ? transient("busy") : [own.cents, own.at.getUTCFullYear(), own.tags.has("x")];
+    };
+    return Promise.all([10, 20].map((cents) => w.step("pay", pay, { args: [Object.assign(payment, { cents })] })));
+  });
+  await host.advance(1000);
+  assert.deepEqual(flow().output.flat(), [11, 2030, true, 21, 2030, true]);
+});
+
+test("a replay compares arguments and keys, but not the order of members", async () => {
+  const replay = (...values) => start((w) => w.step("pay", () => 1, { args: [values.shift()] }));
+  const ordered = { a: new Set([1, 2]), b: new Map(Object.entries({ x: 1, y: 2 })) };
+  const reversed = { b: new Map([...ordered.b].reverse()), a: new Set([2, 1]) };
+  assert.equal((await replay(ordered, reversed)).flow().output, 1);
+  await assert.rejects(replay([1, 2], [2, 1]), /expected step pay \(0\) with \[\[1,2\]\], but got .* \[\[2,1\]\]/);
+  await assert.rejects(replay(new Date(1), new Date(2)), /does not fit/);
+  await assert.rejects(replay(new Error("a"), new Error("b")), /does not fit/);
+
+  let id = 0;
+  const { send } = await start((w) => w.receive("A", { key: { id: id++ } }));
+  await assert.rejects(send("A"), /with {"id":0}, but got .* {"id":1}/);
+});
+
+test("arguments and keys without a stable form are refused", async () => {
+  const cycle = [];
+  cycle.push(cycle);
+  const step = (args) => (w) => w.step("it", () => {}, { args });
+  for (const [mistake, expected] of [
+    [step("a"), /args must be an array/],
+    [step([{ pay() {} }]), /args\[0\].pay must be a JSON value/],
+    [step([NaN]), /args\[0\] contains NaN/],
+    [step([cycle]), /contains itself/],
+    [(w) => step([w.sleep(1)])(w), /await it first/],
+    [(w) => w.receive("A", { key: "legal" }), /key must be an object/],
+    [(w) => w.receive("A", { key: { order: { id: undefined } } }), /key.order.id must be a JSON value/],
+  ]) {
+    assert.match((await start(mistake)).started.text, expected);
+  }
+});
+
+test("a caught failure has its text and its JSON members", async () => {
+  const declined = (members) => Object.assign(failed("declined", '{"code":51}'), members, { details: { code: 51 } });
+  const inspect = ({ kind, message, details, large, bytes }) => ({ kind, message, details, large, bytes });
+  const unfit = declined({ large: "x".repeat(16_384), bytes: new Uint8Array(1) });
+  const { flow, started } = await start(
+    (w) => Promise.all([w.step("pay", fail(unfit)).catch(inspect), w.call("q", { type: "T" }).catch(inspect)]),
+    { call: () => declined() },
+  );
+  assert.deepEqual(flow().output, Array(2).fill({ kind: "declined", message: '{"code":51}', details: { code: 51 } }));
+  assert.match(started.logs.map(({ text }) => text).join(), /member large: .*16384 bytes.*member bytes: /);
+});
+
+test("only the message that cannot be read is blamed", async () => {
+  const readText = (signal) => {
+    try {
+      return signal.text();
+    } catch (cause) {
+      throw Object.assign(deadLetter("not-text"), { cause });
+    }
+  };
+  const both = (w) => Promise.all([w.receive("A"), w.receive("B")]);
+  for (const [run, phase, deadLetters] of [
+    [async (w) => (await both(w)).map(readText), "running", ["A"]],
+    [async (w) => [await w.receive("A"), await w.receive("B")].map((signal) => signal.json()), "failed", []],
+    [(w, message) => both(w).then(() => message.json()), "failed", []],
+  ]) {
+    const { host, send, flow } = await start(run);
+    await host.deliver("A", { sessionId: "s", body: Uint8Array.of(0xff) });
+    await send("B", 2);
+    assert.deepEqual([flow().phase, flow().deadLetters.map(({ eventType }) => eventType)], [phase, deadLetters]);
+  }
+});
+
+test("a failure in a join of all parts can be resubmitted or cancelled", async () => {
+  for (const [act, output] of [
+    [({ flow }) => flow().resubmit(), ["paid", "packed"]],
+    [({ send }) => send(CANCEL_WORKFLOW), "refunded"],
+  ]) {
+    let payment = failed("declined", "no funds");
+    const fixture = await start(async (w) => {
+      const parts = [w.step("pay", () => payment), w.step("pack", () => "packed")];
+      await Promise.allSettled(parts);
+      return Promise.all(parts).catch((error) => (error instanceof Cancelled ? "refunded" : error));
+    });
+    assert.equal(fixture.started.text, "step pay: no funds");
+    payment = "paid";
+    await act(fixture);
+    assert.deepEqual(fixture.flow().output, output);
   }
 });

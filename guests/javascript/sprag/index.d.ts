@@ -114,6 +114,11 @@ export type Success = { readonly [ended]: unknown };
 export class Failure extends Error {
   /** The kind that was given to `failed`, or that of a workflow's failed step or call. Other failures have none. */
   readonly kind?: string;
+  /**
+   * Data for the workflow that catches this failure from a step or from a called workflow. Other members that you add
+   * arrive too. Together they can have 16 KiB of JSON; one that does not fit is omitted with a warning.
+   */
+  details?: any;
 }
 
 /** The result of `workflow()` in `./sprag/workflow.js`. Pass it to `handler`. */

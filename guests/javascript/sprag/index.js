@@ -22,6 +22,7 @@ import * as check from './arguments.js';
 import { JsonNumber } from './exact-json.js';
 import { retryDelay as parseRetryAfter } from './http-fields.js';
 import { forgetReadNumbers, parseJson } from './json.js';
+import { attributeError } from './message-errors.js';
 import { enterSession } from './session.js';
 
 // The SDK's JSON, for text that does not pass through it, such as the bodies of `fetch`.
@@ -131,7 +132,11 @@ export class Message {
 
   // The payload as text.
   text() {
-    return new TextDecoder('utf-8', { fatal: true }).decode(this.payload());
+    try {
+      return new TextDecoder('utf-8', { fatal: true }).decode(this.payload());
+    } catch (error) {
+      throw attributeError(error, this);
+    }
   }
 
   // Parses the payload as JSON. If that fails, the message is dead-lettered as `bad-body` unless the handler catches
@@ -140,7 +145,7 @@ export class Message {
     try {
       return parseJson(this.payload());
     } catch (error) {
-      throw deadLetter('bad-body', `${this.eventType}: ${error.message}`);
+      throw attributeError(deadLetter('bad-body', `${this.eventType}: ${error.message}`), this);
     }
   }
 

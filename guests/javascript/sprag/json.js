@@ -51,5 +51,5 @@ export const toStateJson = (name, value) =>
     ? `${value}`
     : stringify(name, value, wasRead, true);
 
-/** For a test's own values, which stand for what a producer sent. @type {(name: string, value: unknown) => string} */
+/** For values that stand for what a producer sent. @type {(name: string, value: unknown) => string} */
 export const toInputJson = (name, value) => stringify(name, value, () => true);

@@ -8,42 +8,25 @@ import * as host from "sprag:handler/workflow@0.1.5";
 
 import { Failure, explicitSuccess, failed, failureOf, log, transient } from "./index.js";
 import { toJson, toStateJson } from "./json.js";
+import { findUnreadableMessage } from "./message-errors.js";
+import { AWAITED, LOST, WaitNode } from "./workflow-attention.js";
+import { installCombinators } from "./workflow-combinators.js";
+import { Cancelled, decodeFailure, encodeErrorData, isCancellation } from "./workflow-errors.js";
 import { Operation } from "./workflow-operation.js";
+import { NativePromise, setContinuation } from "./workflow-promises.js";
+import { Report } from "./workflow-report.js";
+import { hooks, scheduler } from "./workflow-scheduler.js";
 
 /** @import { Completion, Definition, Variant } from "./workflow-operation.js" */
 
-/**
- * @typedef {{ contentType?: string, body: Uint8Array }} Document
- *
- * @typedef {object} Scheduler
- * @property {() => boolean} [isIdle] Whether no promise job, timer or unhandled rejection is left.
- * @property {(callback: () => void) => void} whenIdle Waits until no promise job or timer without a delay is left.
- * @property {(callback: () => void) => void} afterJobs Waits until no promise job is left.
- * @property {() => unknown[]} takeUnhandledRejections Returns their errors, and forgets them.
- * @property {() => void} clearStep Drops the timers and HTTP requests that a step has left behind.
- */
+/** @typedef {{ contentType?: string, body: Uint8Array }} Document */
 
-/** @type {Scheduler} `sprag build` and the test host provide one. Other toolchains get the fallback. */
-const scheduler = Reflect.get(globalThis, Symbol.for("sprag.runtime"))?.scheduler ?? {
-  whenIdle: (callback) => void setTimeout(callback, 0),
-  afterJobs: (callback) => void setTimeout(callback, 0),
-  takeUnhandledRejections: () => [],
-  clearStep() {},
-};
+installCombinators();
 
 // Waiting costs as much as the rest of a step, so an execution continues at once where there is nothing to wait for.
 const isIdle = scheduler.isIdle ?? (() => false);
 
 const encoder = new TextEncoder();
-
-export class Cancelled extends Error {
-  /** @param {string} reason */
-  constructor(reason) {
-    super(reason ? `the workflow was cancelled: ${reason}` : "the workflow was cancelled");
-    this.name = "Cancelled";
-    this.reason = reason;
-  }
-}
 
 /** The value that `w.restart` returns. */
 export class Restart {
@@ -60,11 +43,12 @@ export function toDocument(name, value, write = toJson) {
 }
 
 export class Execution {
+  report = new Report();
   #nextId = 0;
-  /** @type {Map<number, Operation>} The operations whose outcomes the host can still deliver. */
-  #open = new Map();
-  /** @type {Variant[]} The commands that the host has not seen yet. */
-  #commands = [];
+  /** @type {WeakMap<object, number> | undefined} The receive that has taken each signal. */
+  #signals;
+  /** @type {unknown} A cancellation that has ended code which nothing awaits. */
+  #unhandledCancellation;
   /** @type {Map<Operation, unknown>} The errors of failed operations that the function has not awaited. */
   #earlyFailures = new Map();
   /** @type {Completion | undefined} */
@@ -81,13 +65,14 @@ export class Execution {
    * @type {(run: () => unknown) => Promise<Variant>}
    */
   start(run) {
-    return new Promise((resolve, reject) => {
+    return new NativePromise((resolve, reject) => {
       this.#resolve = resolve;
       this.#reject = reject;
       // An earlier run of a reused instance may have left some.
       scheduler.takeUnhandledRejections();
+      hooks.setActive(true);
       this.#completion = complete(run, (completion) => (this.#completion = completion));
-      this.#follow(this.#report());
+      this.#createFollower(() => this.#reportWhenIdle())();
     });
   }
 
@@ -95,26 +80,8 @@ export class Execution {
   open(definition) {
     if (this.#step) throw this.misuseInStep();
     const operation = new Operation(this, this.#nextId++, definition);
-    this.#sendOpening(operation);
+    this.report.add(operation);
     return /** @type {any} */ (operation);
-  }
-
-  /** @param {Operation} operation */
-  abandon(operation) {
-    if (!operation.definition.isCall) this.#open.delete(operation.id);
-    this.#commands.push({ tag: "abandon", val: operation.id });
-  }
-
-  /** @param {Operation} operation */
-  reopen(operation) {
-    const unsent = this.#commands.findIndex(({ tag, val }) => tag === "abandon" && val === operation.id);
-    if (unsent < 0) {
-      this.#sendOpening(operation);
-      return;
-    }
-    // For the host it stays open, so a step that is raced in a loop keeps its backoff and its deadline.
-    this.#commands.splice(unsent, 1);
-    this.#open.set(operation.id, operation);
   }
 
   /** @param {Operation} operation */
@@ -125,7 +92,7 @@ export class Execution {
   /** @param {Document | undefined} status */
   setStatus(status) {
     this.refuseInStep();
-    this.#commands.push({ tag: "set-status", val: status });
+    this.report.commands.push({ tag: "set-status", val: status });
   }
 
   refuseInStep() {
@@ -140,51 +107,79 @@ export class Execution {
     return this.#step.misuse;
   }
 
-  /** @param {Operation} operation */
-  #sendOpening(operation) {
-    this.#open.set(operation.id, operation);
-    this.#commands.push({ tag: "open", val: { id: operation.id, operation: operation.definition.describe() } });
-  }
-
   /**
-   * Returns a callback for the scheduler, in which an exception would not reach the host.
-   * @type {(getInstruction: () => Variant) => () => void}
+   * Returns a callback that passes its exception to the host, which the scheduler would not do.
+   * @type {(getInstruction: () => Variant | undefined) => () => void}
    */
-  #followLater(getInstruction) {
+  #createFollower(getInstruction) {
     return () => {
       try {
         this.#follow(getInstruction());
       } catch (error) {
-        this.#reject(error);
+        this.#fail(error);
       }
     };
+  }
+
+  /** @param {unknown} error */
+  #fail(error) {
+    hooks.setActive(false);
+    this.#describeError(error);
+    const message = findUnreadableMessage(error);
+    const failure = error instanceof Failure ? /** @type {Variant} */ (failureOf(error)) : undefined;
+    // The host would reject the latest signal for a start message that the function parses late.
+    const concernsStart = failure?.tag === "dead-letter" && message && this.#signals?.has(message) === false;
+    this.#reject(concernsStart ? failed(failure.val.reason, failure.val.text) : error);
+  }
+
+  /** @param {unknown} error */
+  #describeError(error) {
+    const message = findUnreadableMessage(error);
+    const signal = message && this.#signals?.get(message);
+    const data = encodeErrorData(error);
+    if (data !== undefined || signal !== undefined) host.describeError({ data, signal });
   }
 
   /**
    * Reports the commands when the function cannot continue. If that is now, returns the host's next instruction.
    * @returns {Variant | undefined}
    */
-  #report() {
+  #reportWhenIdle() {
     if (isIdle()) return this.#sendCommands(this.#completion);
-    scheduler.whenIdle(this.#followLater(() => this.#sendCommands(withUnhandledRejection(this.#completion))));
+    scheduler.whenIdle(this.#createFollower(() => this.#sendCommands(this.#checkRejections())));
     return undefined;
+  }
+
+  /** A cancellation of background code does not end the function, which may be compensating. */
+  #checkRejections() {
+    const errors = scheduler.takeUnhandledRejections();
+    if (errors.length === 0) return this.#completion;
+    this.#unhandledCancellation ??= errors.find(isCancellation);
+    const failures = errors.filter((error) => !isCancellation(error));
+    return withUnhandledRejection(this.#completion, failures);
   }
 
   /** @type {(completion: Completion | undefined) => Variant} */
   #sendCommands(completion) {
-    const commands = this.#commands;
-    this.#commands = [];
+    const { report } = this;
+    // The function awaits a promise that only the cancelled code would have resolved.
+    if (this.#unhandledCancellation && report.isStalled()) completion ??= { error: this.#unhandledCancellation };
     if (completion) {
-      commands.push({ tag: "end", val: endingOf(completion) });
+      report.commands.push({ tag: "end", val: endingOf(completion) });
       this.#warnOfIgnoredFailures();
+    } else {
+      report.addAttention();
     }
-    return host.next(commands);
+    const { commands, notes } = report;
+    report.clear();
+    return host.report(commands, notes);
   }
 
   #warnOfIgnoredFailures() {
     if (this.#earlyFailures.size === 0) return;
-    for (const error of this.#earlyFailures.values()) {
-      log.warn(`the workflow ended without awaiting an operation that failed: ${error}`);
+    for (const [operation, error] of this.#earlyFailures) {
+      const { tag, val } = operation.definition.describe();
+      log.warn(`the workflow ended without awaiting the ${tag} ${val.name ?? val.eventType}, which failed: ${error}`);
     }
   }
 
@@ -196,6 +191,7 @@ export class Execution {
     while (instruction !== undefined) {
       const { tag, val } = instruction;
       if (tag === "stop") {
+        hooks.setActive(false);
         this.#resolve({ tag: "done" });
         return;
       }
@@ -203,21 +199,29 @@ export class Execution {
         instruction = this.#runStep(val.id, val.key);
       } else {
         this.#resume(val.id, val.outcome);
-        instruction = this.#report();
+        instruction = this.#reportWhenIdle();
       }
     }
   }
 
   /** @type {(id: number, outcome: Variant) => void} */
   #resume(id, outcome) {
-    const operation = this.#open.get(id);
+    const operation = this.report.open.get(id);
     if (!operation) return;
-    this.#open.delete(id);
+    this.report.finish(operation);
     const completion = decodeOutcome(operation.definition, outcome);
-    if ("error" in completion && !operation.isObserved && !(completion.error instanceof Cancelled)) {
-      this.#earlyFailures.set(operation, completion.error);
+    if ("error" in completion) {
+      if (!operation.isObserved && !(completion.error instanceof Cancelled)) {
+        this.#earlyFailures.set(operation, completion.error);
+      }
+      const hasLost = operation.node.level === LOST && operation.attention === "idle" && !operation.isAbandoned;
       // The host then leaves a failed callee to an operator, and delivers the failure again later.
-      if (outcome.tag === "failed") this.#commands.push({ tag: "abandon", val: id });
+      if (outcome.tag === "failed" && (!operation.isObserved || hasLost)) {
+        this.report.commands.push({ tag: "abandon", val: id });
+      }
+    } else if (outcome.tag === "received") {
+      this.#signals ??= new WeakMap();
+      this.#signals.set(/** @type {object} */ (completion.value), id);
     }
     operation.settle(completion);
   }
@@ -227,9 +231,10 @@ export class Execution {
    * @type {(id: number, key: string) => Variant | undefined}
    */
   #runStep(id, key) {
-    const code = this.#open.get(id)?.definition.code;
+    const code = this.report.open.get(id)?.definition.code;
     if (!code) throw new Error(`the host asked for step ${id}, which the workflow is not waiting for`);
     this.#step = {};
+    hooks.setActive(false);
     const completion = complete(code, this.#endStepAfterJobs, key);
     if (completion === undefined) return undefined;
     if (isIdle()) return this.#endStep(completion);
@@ -239,8 +244,9 @@ export class Execution {
 
   /** @param {Completion} completion */
   #endStepAfterJobs = (completion) => {
-    const endStep = () => this.#endStep(withUnhandledRejection(completion) ?? completion);
-    scheduler.afterJobs(this.#followLater(endStep));
+    const endStep = () =>
+      this.#endStep(withUnhandledRejection(completion, scheduler.takeUnhandledRejections()) ?? completion);
+    scheduler.afterJobs(this.#createFollower(endStep));
   };
 
   /** @type {(completion: Completion) => Variant} */
@@ -248,7 +254,9 @@ export class Execution {
     const misuse = this.#step?.misuse;
     // Classifying an HTTP error needs the step's requests, so they are dropped afterwards.
     const result = stepResultOf(misuse ? { error: misuse } : completion);
+    if (!misuse && "error" in completion && result.val.tag !== "transient") this.#describeError(completion.error);
     scheduler.clearStep();
+    hooks.setActive(true);
     this.#step = undefined;
     return host.endStep(result);
   }
@@ -256,7 +264,7 @@ export class Execution {
 
 /** @type {(definition: Definition, outcome: Variant) => Completion} */
 function decodeOutcome({ decode }, outcome) {
-  if (outcome.tag === "failed") return { error: failed(outcome.val.kind, outcome.val.text) };
+  if (outcome.tag === "failed") return { error: decodeFailure(outcome.val, host.errorData()) };
   if (outcome.tag === "cancelled") return { error: new Cancelled(outcome.val) };
   try {
     return { value: decode?.(outcome) };
@@ -273,10 +281,9 @@ function complete(code, callback, key) {
   try {
     const result = code(key);
     if (typeof result?.then !== "function") return completionOf(result);
-    Promise.resolve(result).then(
-      (value) => callback(completionOf(value)),
-      (error) => callback({ error }),
-    );
+    const onFulfilled = (/** @type {unknown} */ value) => callback(completionOf(value));
+    if (hooks.isActive) setContinuation(onFulfilled, new WaitNode(AWAITED));
+    Promise.resolve(result).then(onFulfilled, (error) => callback({ error }));
     return undefined;
   } catch (error) {
     return { error };
@@ -293,17 +300,11 @@ function completionOf(value) {
 
 /**
  * An unhandled rejection fails code that has not failed by itself.
- * @type {(completion: Completion | undefined) => Completion | undefined}
+ * @type {(completion: Completion | undefined, errors: unknown[]) => Completion | undefined}
  */
-function withUnhandledRejection(completion) {
-  const errors = scheduler.takeUnhandledRejections();
+function withUnhandledRejection(completion, errors) {
   if (errors.length === 0 || (completion && "error" in completion)) return completion;
   return { error: errors[0] };
-}
-
-/** @type {(error: unknown) => boolean} */
-function isCancellation(error) {
-  return error instanceof Cancelled || (error instanceof AggregateError && error.errors.some(isCancellation));
 }
 
 /**

@@ -1,10 +1,14 @@
 // The promise of a step, a sleep, a receive or a call.
 //
-// A promise cannot be cancelled, but the host must stop waiting for the losers of a race. So an operation counts its
-// subscribers, and `Promise.race` and `Promise.any` unsubscribe from it when they are decided.
+// A promise cannot be cancelled, but the host must stop waiting for the losers of a race. `Promise.race` and
+// `Promise.any` unsubscribe from their own operations. An operation's node shows whether a derived promise has lost.
 //
 // Each promise job adds to the cost of a replay, so awaiting a pending operation creates only the promise that `then`
 // must return.
+
+import { AWAITED, DETACHED, WaitNode } from "./workflow-attention.js";
+import { NativePromise, nativeThen, trackThen } from "./workflow-promises.js";
+import { hooks } from "./workflow-scheduler.js";
 
 /**
  * @typedef {{ tag: string, val?: any }} Variant
@@ -18,20 +22,16 @@
  *
  * @typedef {object} Owner The execution that opened an operation.
  * @property {() => Error | undefined} misuseInStep Fails the running step, if there is one, and returns that error.
- * @property {(operation: Operation) => void} abandon
- * @property {(operation: Operation) => void} reopen
+ * @property {Record<"abandon" | "reopen" | "review", (operation: Operation) => void>} report
  * @property {(operation: Operation) => void} observeFailure
  *
  * @typedef {object} Definition
  * @property {() => Variant} describe The host's `operation`. A sleep or a timeout has its remaining time.
  * @property {(outcome: Variant) => unknown} [decode] The value of a successful outcome.
  * @property {(key: string) => unknown} [code] A step's code.
+ * @property {Variant} [note] A step's `arguments` or a receive's `key`, without the operation's id.
  * @property {boolean} [isCall] A call continues when it is abandoned, and its outcome is still delivered.
  */
-
-// The build counts each `new Promise` to warn a plain handler of pending work, and any other use of that name as a
-// value makes all promises slower. This form avoids both.
-const NativePromise = globalThis.Promise;
 
 /** It is not a real promise, so its failure is not an unhandled rejection while the function waits for another. */
 export class Operation {
@@ -39,10 +39,14 @@ export class Operation {
   isObserved = false;
   #owner;
   /** @type {Subscriber[]} */
-  #subscribers = [];
-  #isAbandoned = false;
+  subscribers = [];
+  isAbandoned = false;
   /** @type {Completion | undefined} */
-  #completion;
+  completion;
+  node = new WaitNode(DETACHED);
+  /** As the host knows it. */
+  attention = "awaited";
+  needsReview = false;
 
   /**
    * @param {Owner} owner
@@ -53,13 +57,25 @@ export class Operation {
     this.#owner = owner;
     this.id = id;
     this.definition = definition;
+    this.node.operation = this;
+  }
+
+  reviewAttention() {
+    this.#owner.report.review(this);
   }
 
   /** @type {Promise<any>["then"]} */
   then(onFulfilled, onRejected) {
+    if (hooks.isActive) return trackThen(this, this.node, this.#then, onFulfilled, onRejected);
+    return this.#then(onFulfilled, onRejected);
+  }
+
+  /** @type {(onFulfilled: any, onRejected: any) => Promise<any>} */
+  #then(onFulfilled, onRejected) {
     // A callback must not run before `then` returns.
-    if (this.#completion) {
-      return new Promise((resolve, reject) => this.subscribe({ resolve, reject })).then(onFulfilled, onRejected);
+    if (this.completion) {
+      const settled = new Promise((resolve, reject) => this.subscribe({ resolve, reject }));
+      return nativeThen.call(settled, onFulfilled, onRejected);
     }
     return new NativePromise((resolve, reject) => this.subscribe({ resolve, reject, onFulfilled, onRejected }));
   }
@@ -76,10 +92,10 @@ export class Operation {
 
   /** @param {Subscriber} subscriber */
   subscribe(subscriber) {
-    if (this.#completion) {
+    if (this.completion) {
       this.isObserved = true;
-      if ("error" in this.#completion) this.#owner.observeFailure(this);
-      notify(subscriber, this.#completion);
+      if ("error" in this.completion) this.#owner.observeFailure(this);
+      notify(subscriber, this.completion);
       return;
     }
     // No outcome arrives during a step, so the step would never end.
@@ -89,19 +105,17 @@ export class Operation {
       return;
     }
     this.isObserved = true;
-    this.#subscribers.push(subscriber);
-    if (this.#isAbandoned) this.#owner.reopen(this);
-    this.#isAbandoned = false;
+    this.subscribers.push(subscriber);
+    if (this.isAbandoned) this.#owner.report.reopen(this);
+    if (!hooks.isActive) new WaitNode(AWAITED).waitFor(this.node);
   }
 
   /** @param {Subscriber} subscriber */
   unsubscribe(subscriber) {
-    const index = this.#subscribers.indexOf(subscriber);
+    const index = this.subscribers.indexOf(subscriber);
     if (index < 0) return;
-    this.#subscribers.splice(index, 1);
-    if (this.#subscribers.length > 0) return;
-    this.#isAbandoned = true;
-    this.#owner.abandon(this);
+    this.subscribers.splice(index, 1);
+    if (this.subscribers.length === 0) this.#owner.report.abandon(this);
   }
 
   /**
@@ -109,9 +123,9 @@ export class Operation {
    * @param {Completion} completion
    */
   settle(completion) {
-    this.#completion = completion;
-    const subscribers = this.#subscribers;
-    this.#subscribers = [];
+    this.completion = completion;
+    const subscribers = this.subscribers;
+    this.subscribers = [];
     for (let index = 0; index < subscribers.length; index++) notify(subscribers[index], completion);
   }
 }
@@ -133,47 +147,3 @@ function notify({ resolve, reject, onFulfilled, onRejected }, completion) {
 
 // Libraries use `instanceof Promise` to decide whether to await a value.
 Object.setPrototypeOf(Operation.prototype, Promise.prototype);
-
-/**
- * Replaces each operation with a promise, and adds the function that ends its subscription to `unsubscribes`.
- * @param {Iterable<unknown>} values
- * @param {(() => void)[]} unsubscribes
- */
-function* subscribeToOperations(values, unsubscribes) {
-  for (const value of values) {
-    if (!(value instanceof Operation)) {
-      yield value;
-      continue;
-    }
-    yield new Promise((resolve, reject) => {
-      const subscriber = { resolve, reject };
-      value.subscribe(subscriber);
-      unsubscribes.push(() => value.unsubscribe(subscriber));
-    });
-  }
-}
-
-const resolvePromise = /** @type {(value: unknown) => Promise<unknown>} */ (Promise.resolve);
-
-// The build compiles `await` into a call of this function, which returns a real promise unchanged too.
-Object.defineProperty(NativePromise, "resolve", {
-  /** @type {(this: PromiseConstructor, value: unknown) => unknown} */
-  value(value) {
-    return value instanceof Operation ? value : resolvePromise.call(this, value);
-  },
-  configurable: true,
-  writable: true,
-});
-
-for (const name of /** @type {const} */ (["race", "any"])) {
-  const original = /** @type {(values: Iterable<unknown>) => Promise<unknown>} */ (Promise[name]);
-  /** @type {(this: PromiseConstructor, values: Iterable<unknown>) => Promise<unknown>} */
-  const value = function (values) {
-    /** @type {(() => void)[]} */
-    const unsubscribes = [];
-    const winner = original.call(this, subscribeToOperations(values, unsubscribes));
-    if (unsubscribes.length === 0) return winner;
-    return winner.finally(() => unsubscribes.forEach((unsubscribe) => unsubscribe()));
-  };
-  Object.defineProperty(NativePromise, name, { value, configurable: true, writable: true });
-}

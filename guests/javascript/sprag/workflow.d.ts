@@ -45,12 +45,15 @@ export function workflow<const Signal extends string = never>(
 /**
  * The operations of a workflow. Each starts when it is called, so `Promise.all` runs several concurrently.
  *
- * An operation that is passed directly to `Promise.race` or `Promise.any` is abandoned when it loses, unless other code
- * is waiting for it: a `receive` takes no signal, and a step is not tried again. A call continues. Awaiting the
- * operation again resumes it. A promise that is derived from an operation, by `then` or by an async function, is not
- * abandoned.
+ * The loser of a `Promise.race` or `Promise.any` is suspended, also behind `then`, an async function or another join,
+ * unless other code is waiting for it: it takes no signal and no cancellation, and its steps are not tried. A call that
+ * has been sent continues. Awaiting the loser again resumes it.
  *
- * A failed operation rejects with a `Failure` that has a `kind`, and a cancelled one with {@link Cancelled}.
+ * A `receive` takes a signal only once it is awaited or has a callback. Code that the function does not await, such as
+ * a loop that collects signals, gets those that no awaited `receive` takes.
+ *
+ * A failed operation rejects with a `Failure` that has the original's `kind`, `message` and JSON members, such as
+ * `details`. A cancelled one rejects with {@link Cancelled}.
  */
 export interface WorkflowContext<Signal extends string = string> {
   /**
@@ -62,12 +65,24 @@ export interface WorkflowContext<Signal extends string = string> {
    * and using `w` inside it with `nested-operation`. Names can repeat.
    */
   step<T>(name: string, code: (key: string) => T, options?: StepOptions): Promise<Recorded<Awaited<T>>>;
+  /**
+   * Runs a step whose code gets `args` after its key. A replay with other arguments fails as `nondeterministic`, so a
+   * recorded result cannot go to the wrong item of a loop.
+   *
+   * Arguments are JSON values, dates, sets, maps or bytes. Each try gets a copy of them as they were at this call; only
+   * instances of other classes are shared. The order of keys, and of a set's or a map's entries, is not compared.
+   */
+  step<T, Args extends unknown[]>(
+    name: string,
+    code: (key: string, ...args: Args) => T,
+    options: StepOptions & { args: readonly [...Args] },
+  ): Promise<Recorded<Awaited<T>>>;
   /** Waits for this many milliseconds. */
   sleep(milliseconds: number): Promise<void>;
   /** Waits for the next signal of one of these types. A signal that arrived earlier is kept. */
-  receive(types: Signal | readonly Signal[], options?: { timeout?: undefined }): Promise<Message>;
+  receive(types: Signal | readonly Signal[], options?: ReceiveOptions & { timeout?: undefined }): Promise<Message>;
   /** Waits for the next signal of one of these types. Gives undefined after `timeout` milliseconds. */
-  receive(types: Signal | readonly Signal[], options: { timeout?: number }): Promise<Message | undefined>;
+  receive(types: Signal | readonly Signal[], options: ReceiveOptions): Promise<Message | undefined>;
   /**
    * Sends a message to a queue, a topic or `topic/subscription`, and waits for its handler's reply or its workflow's
    * result. Gives the reply's JSON, undefined if there is no reply or body, or bytes if its content type is set and is
@@ -86,6 +101,17 @@ export interface StepOptions {
   giveUpAfter?: number;
   /** Whether a cancellation ends the wait between two tries. Default: true. */
   cancellable?: boolean;
+}
+
+/** The options of a `receive`. */
+export interface ReceiveOptions {
+  /** In milliseconds. */
+  timeout?: number;
+  /**
+   * Takes only a signal whose JSON has these members with equal values, such as `{ approver: "legal" }`. Nested objects
+   * match in the same way. Other signals stay kept, in order.
+   */
+  key?: object;
 }
 
 /** The message of a call. */
@@ -139,7 +165,7 @@ export class Cancelled extends Error {
   readonly reason: string;
 }
 
-/** The message type that cancels a session's workflows. Its optional JSON body is `{ workflow, reason }`. */
+/** The message type that cancels a session's workflows. Its optional JSON body is `{ workflow, reason, force }`. */
 export const CANCEL_WORKFLOW: "sprag.CancelWorkflow";
 
 /** The state of a workflow. */

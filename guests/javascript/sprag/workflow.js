@@ -5,8 +5,10 @@ import * as host from "sprag:handler/workflow@0.1.5";
 
 import * as check from "./arguments.js";
 import { Message, WorkflowDefinition, failed, handler } from "./index.js";
-import { parseJson, toStateJson } from "./json.js";
-import { Cancelled, Execution, Restart, toDocument } from "./workflow-execution.js";
+import { parseJson, toInputJson, toStateJson } from "./json.js";
+import { copyArgument, encodeArguments } from "./workflow-arguments.js";
+import { Cancelled } from "./workflow-errors.js";
+import { Execution, Restart, toDocument } from "./workflow-execution.js";
 
 /** @import { Document } from "./workflow-execution.js" */
 /** @import { Variant } from "./workflow-operation.js" */
@@ -81,12 +83,22 @@ class WorkflowContext {
     this.#receives = receives;
   }
 
-  /** @type {(name: string, code: (key: string) => unknown, options?: object) => Promise<unknown>} */
+  /** @type {(name: string, code: (key: string, ...args: any[]) => unknown, options?: object) => Promise<unknown>} */
   step(name, code, options) {
-    const { giveUpAfter, cancellable } = options === undefined ? DEFAULT_STEP_OPTIONS : toStepOptions(options);
+    const { giveUpAfter, cancellable, args } = options === undefined ? DEFAULT_STEP_OPTIONS : toStepOptions(options);
     const val = { name: toName("name", name), giveUpAfter, cancellable };
     if (typeof code !== "function") throw check.wrongType("a step's code", "a function", code);
-    return this.#execution.open({ describe: () => ({ tag: "step", val }), decode: decodeResult, code });
+    const describe = () => ({ tag: "step", val });
+    if (args === undefined) return this.#execution.open({ describe, decode: decodeResult, code });
+    const note = { tag: "arguments", val: encodeArguments(args) };
+    // The function may change the values before the step runs, and a try may change them before the next.
+    const values = copyArgument(args);
+    return this.#execution.open({
+      describe,
+      decode: decodeResult,
+      note,
+      code: (key) => code(key, ...copyArgument(values)),
+    });
   }
 
   /** @type {(milliseconds: number) => Promise<void>} */
@@ -102,14 +114,12 @@ class WorkflowContext {
     const undeclared = eventTypes.find((type) => !this.#receives.includes(type));
     if (undeclared !== undefined)
       throw new TypeError(`cannot receive ${undeclared}; add it to the workflow's receives`);
-    const timeout = check.optional(
-      check.toDuration,
-      "timeout",
-      check.toOptions("options", options, ["timeout"]).timeout,
-    );
+    const checked = check.toOptions("options", options, ["timeout", "key"]);
+    const timeout = check.optional(check.toDuration, "timeout", checked.timeout);
+    const note = checked.key === undefined ? undefined : { tag: "key", val: toKey(checked.key) };
     const remaining = timeout === undefined ? undefined : countdown(timeout);
     const describe = () => ({ tag: "receive", val: { eventTypes, timeout: remaining?.() } });
-    return this.#execution.open({ describe, decode: decodeSignal });
+    return this.#execution.open({ describe, decode: decodeSignal, note });
   }
 
   /** @type {(entity: string, request: object) => Promise<unknown>} */
@@ -148,11 +158,32 @@ class WorkflowContext {
   }
 }
 
-/** @type {(options: object) => { giveUpAfter: bigint | undefined, cancellable: boolean }} */
+/** @type {(options: object) => { giveUpAfter: bigint | undefined, cancellable: boolean, args?: unknown[] }} */
 function toStepOptions(options) {
-  const { giveUpAfter, cancellable = true } = check.toOptions("options", options, ["giveUpAfter", "cancellable"]);
+  const fields = ["giveUpAfter", "cancellable", "args"];
+  const { giveUpAfter, cancellable = true, args } = check.toOptions("options", options, fields);
+  if (args !== undefined && !Array.isArray(args)) throw check.wrongType("args", "an array", args);
   if (typeof cancellable !== "boolean") throw check.wrongType("cancellable", "a boolean", cancellable);
-  return { giveUpAfter: check.optional(check.toDuration, "giveUpAfter", giveUpAfter), cancellable };
+  return { giveUpAfter: check.optional(check.toDuration, "giveUpAfter", giveUpAfter), cancellable, args };
+}
+
+/** @type {(key: unknown) => string} */
+function toKey(key) {
+  const json = toInputJson("key", key);
+  if (!json.startsWith("{")) throw check.wrongType("key", "an object with members of the signal's JSON", key);
+  refuseOmittedMembers("key", key);
+  return json;
+}
+
+/**
+ * JSON omits such a member, and the receive would then take signals that are meant for another.
+ * @type {(path: string, value: any) => void}
+ */
+function refuseOmittedMembers(path, value) {
+  if (value === undefined || typeof value === "function") throw check.wrongType(path, "a JSON value", value);
+  if (typeof value !== "object" || value === null || typeof value.toJSON === "function") return;
+  const members = value instanceof Map ? value : Object.entries(value);
+  for (const [name, member] of members) refuseOmittedMembers(`${path}.${name}`, member);
 }
 
 /** @type {(name: string, value: unknown) => string} */

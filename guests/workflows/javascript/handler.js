@@ -24,6 +24,7 @@ import { Cancelled, workflow, workflowProgress } from "./sprag/workflow.js";
  * @typedef {object} Scope
  * @property {WorkflowContext} w
  * @property {number} began
+ * @property {Map<string, Promise<unknown>>} opened The operations of `open` nodes.
  * @property {Promise<never>[]} races Each rejects when a race around the node is decided.
  */
 
@@ -63,30 +64,34 @@ export const { describe, handle } = handler({
 
 /** @type {WorkflowFunction} */
 function runScript(w, message) {
-  return evaluate({ w, began: Date.now(), races: [] }, message.json());
+  return evaluate({ w, began: Date.now(), opened: new Map(), races: [] }, message.json());
 }
 
 /** @type {(scope: Scope, node: Node) => Promise<unknown>} */
 async function evaluate(scope, node) {
   const { w } = scope;
-  if ("step" in node) {
-    const { giveUpAfter, cancellable } = node;
-    return wait(
-      scope,
-      w.step(node.step, (key) => runActions(node, key), { giveUpAfter, cancellable }),
-    );
+  if ("step" in node || "sleep" in node || "call" in node) return wait(scope, open(scope, node));
+  if ("receive" in node) return wait(scope, open(scope, node), node.member);
+  if ("parseLater" in node) return parseLater(scope, node.parseLater);
+  if ("open" in node) {
+    scope.opened.set(node.as, open(scope, node.open));
+    return null;
   }
-  if ("sleep" in node) return wait(scope, w.sleep(node.sleep));
-  if ("receive" in node) return wait(scope, w.receive(node.receive, { timeout: node.timeout }));
-  if ("call" in node) return wait(scope, openCall(scope, node));
+  if ("await" in node) {
+    const operation = scope.opened.get(node.await);
+    if (!operation) throw failed("bad-node", `no operation is open as ${node.await}`);
+    return wait(scope, operation);
+  }
   if ("later" in node) {
-    const call = openCall(scope, node.later);
+    const call = open(scope, node.later);
     await evaluate(scope, node.after);
     return wait(scope, call);
   }
   if ("seq" in node) return evaluateInOrder(scope, node.seq);
   if ("all" in node) return Promise.all(node.all.map((/** @type {Node} */ child) => evaluate(scope, child)));
-  if ("race" in node) return race(scope, node.race);
+  if ("race" in node) return node.wrapped ? raceWrapped(scope, node.race) : race(scope, node.race);
+  if ("settle" in node) return settle(scope, node.settle);
+  if ("set" in node) return payEach(scope, node.set);
   if ("repeat" in node) return repeat(scope, node.repeat, node.do);
   if ("try" in node) return evaluate(scope, node.try).catch((error) => recover(scope, error, node));
   if ("status" in node) return w.setStatus(node.status) ?? null;
@@ -102,18 +107,68 @@ async function evaluate(scope, node) {
 }
 
 /** @type {(scope: Scope, node: Node) => Promise<unknown>} */
-function openCall({ w }, { call, type, session, json, cancellable }) {
-  return w.call(call, { type, session, json, cancellable });
+function open({ w }, node) {
+  const { giveUpAfter, cancellable, args, timeout, type, session, json } = node;
+  if ("step" in node) {
+    /** @type {(key: string, ...values: unknown[]) => unknown} */
+    const code = (key, ...values) => runActions(node, key, node.value ?? (args ? values : null));
+    return w.step(node.step, code, { giveUpAfter, cancellable, args });
+  }
+  if ("sleep" in node) return w.sleep(node.sleep);
+  if ("receive" in node) return w.receive(node.receive, { timeout, key: node.key });
+  return w.call(node.call, { type, session, json, cancellable });
 }
 
 /**
- * An async function cannot be cancelled, so each operation races against the decisions of the races around it.
- * @type {(scope: Scope, operation: Promise<unknown>) => Promise<unknown>}
+ * The losers of a `race` node must end, so each operation races against the decisions of the races around it.
+ * @type {<T>(scope: Scope, operation: Promise<T>) => Promise<T>}
  */
-async function wait({ races }, operation) {
-  const value = await (races.length === 0 ? operation : Promise.race([operation, ...races]));
-  if (value instanceof Message) return value.payload().length === 0 ? null : value.json();
-  return value ?? null;
+function untilDecided({ races }, operation) {
+  return races.length === 0 ? operation : Promise.race([operation, ...races]);
+}
+
+/** @type {(scope: Scope, operation: Promise<unknown>, member?: string) => Promise<unknown>} */
+async function wait(scope, operation, member) {
+  const value = await untilDecided(scope, operation);
+  if (!(value instanceof Message)) return value ?? null;
+  const body = parse(value);
+  if (member !== undefined && body?.[member] === undefined) throw new TypeError(`the signal has no ${member}`);
+  return body;
+}
+
+/** @type {(signal: Message) => any} */
+function parse(signal) {
+  return signal.payload().length === 0 ? null : signal.json();
+}
+
+/** @type {(scope: Scope, types: string[]) => Promise<unknown>} */
+async function parseLater(scope, types) {
+  const signals = await Promise.all(types.map((type) => untilDecided(scope, scope.w.receive(type))));
+  return signals.map(parse);
+}
+
+/** @type {(scope: Scope, nodes: Node[]) => Promise<unknown>} */
+function raceWrapped(scope, nodes) {
+  return Promise.race(nodes.map((node) => evaluate(scope, node).then((value) => value)));
+}
+
+/** @type {(scope: Scope, nodes: Node[]) => Promise<unknown>} */
+async function settle(scope, nodes) {
+  const parts = nodes.map((node) => evaluate(scope, node));
+  await Promise.allSettled(parts);
+  return Promise.all(parts);
+}
+
+/** @type {(scope: Scope, texts: string[]) => Promise<null>} */
+async function payEach(scope, texts) {
+  const prepare = scope.w.step("prepare", () => new Map(texts.entries()).size);
+  await wait(scope, prepare);
+  const members = [...new Set(texts)];
+  for (const [index, count] of members.entries()) {
+    if (index === Math.floor(members.length / 2)) await evaluate(scope, { sleep: 1000 });
+    await evaluate(scope, { step: "pay", count });
+  }
+  return null;
 }
 
 /** @type {(scope: Scope, nodes: Node[]) => Promise<unknown>} */
@@ -152,10 +207,12 @@ async function race(scope, nodes) {
 /** @type {(scope: Scope, error: unknown, node: Node) => Promise<unknown>} */
 async function recover(scope, error, node) {
   const kind = error instanceof Cancelled ? "cancelled" : error instanceof Failure && error.kind;
-  if (!kind) throw error;
+  if (!kind || (node.only === "cancelled" && !(error instanceof Cancelled))) throw error;
   const then = await evaluate(scope, node.catch);
   if (node.rethrow) throw error;
-  return { error: kind, then };
+  if (!node.inspect) return { error: kind, then };
+  const { message, details = null } = /** @type {Failure} */ (error);
+  return { error: kind, then, text: error instanceof Cancelled ? error.reason : message, details };
 }
 
 /** @type {(scope: Scope, count: number) => Promise<number>} */
@@ -210,9 +267,8 @@ function useOutsideStep(what) {
   return null;
 }
 
-/** @type {(node: Node, key: string) => unknown} */
-function runActions(node, key) {
-  const { value = null } = node;
+/** @type {(node: Node, key: string, value: unknown) => unknown} */
+function runActions(node, key, value) {
   if ("post" in node) {
     const { status } = http.post(node.post, { headers: { "Idempotency-Key": key } });
     if (status !== 200) throw transient(`HTTP status ${status}`);
@@ -223,6 +279,6 @@ function runActions(node, key) {
   }
   if ("publish" in node) publish({ entity: "out", eventType: node.publish, json: value });
   if (context.attempt() <= (node.errors ?? 0)) throw new Error(`try ${context.attempt()} fails`);
-  if ("fail" in node) throw failed(node.fail);
+  if ("fail" in node) throw Object.assign(failed(node.fail, node.text), { details: node.details });
   return value;
 }

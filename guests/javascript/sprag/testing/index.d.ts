@@ -60,12 +60,22 @@ export interface TestWorkflow extends WorkflowProgress {
   tries: StepTry[];
   /** The calls that the workflow has sent, in order. */
   calls: Call[];
+  /** The signals that it has rejected, or had not received when it ended. */
+  deadLetters: DeadSignal[];
   /** The messages that its steps have committed. */
   published: Published[];
   /** The statements that its steps have committed. */
   statements: Statement[];
   /** Continues a failed workflow at the step or call that failed, as an operator's resubmission does. */
   resubmit(): Promise<RunResult>;
+}
+
+/** A signal that has become a dead letter. */
+export interface DeadSignal extends Content {
+  eventType: string;
+  messageId: string;
+  /** For example, `not-received` or `bad-body`. */
+  reason: string;
 }
 
 /** One try of a workflow's step. */
@@ -92,7 +102,7 @@ export interface Call extends Content {
   respond(response: CallResponse): Promise<RunResult>;
 }
 
-/** A reply, `{}` for a success without one, or `failed(kind, text)`. */
+/** A reply, `{}` for a success without one, or `failed(kind, text)` with any further members. */
 export type CallResponse = Pick<Delivery, "json" | "body" | "contentType"> | Failure;
 
 export interface State extends Map<string, Uint8Array> {

@@ -2,6 +2,7 @@
 
 import { webcrypto } from "node:crypto";
 
+import { promiseHooks } from "./promise-hooks.js";
 import { Run } from "./run.js";
 
 /** @import { Turn } from "./workflow-turn.js" */
@@ -28,8 +29,9 @@ function currentTasks() {
   return tasks;
 }
 
-/** @type {import("../workflow-execution.js").Scheduler} */
+/** @type {import("../workflow-scheduler.js").Scheduler} */
 export const scheduler = {
+  promiseHooks,
   whenIdle(callback) {
     node.setImmediate(() => {
       const tasks = currentTasks();

@@ -3,9 +3,10 @@
 import { createHash } from "node:crypto";
 
 import { MAX_MILLIS } from "./run.js";
-import { isInterruptible, nameOf } from "./workflow-agenda.js";
+import { Content } from "./values.js";
+import { isInterruptible, nameOf, raisesCancellation } from "./workflow-agenda.js";
 
-/** @import { Call, StepTry } from "./index.js" */
+/** @import { Call, DeadSignal, StepTry } from "./index.js" */
 /** @import { Run } from "./run.js" */
 /** @import { Variant } from "./values.js" */
 /** @import { Arrival, Due, OpenOperation } from "./workflow-agenda.js" */
@@ -13,24 +14,37 @@ import { isInterruptible, nameOf } from "./workflow-agenda.js";
 /**
  * @typedef {{ kind: string, text: string }} Problem
  * @typedef {{ contentType?: string, body: Uint8Array }} Document
+ * @typedef {{ commands: Variant[], notes: Variant[] }} Report
  *
  * @typedef {object} Entry The start or an outcome.
  * @property {number} at
- * @property {{ id: number, outcome: Variant }} [resumption]
+ * @property {Due} [due] The operation and its outcome.
  * @property {string} [commands] How the function responded. Absent until it has.
  */
 
 const MAX_STATUS = 64 << 10;
 const MAX_OPEN = 1000;
 const MAX_OPERATIONS = 20_000;
+const MAX_SIGNALS = 20_000;
+const MAX_SIGNAL_BYTES = 256 << 20;
 const FIRST_RETRY = 1000;
 const LONGEST_RETRY = 30_000;
 
-/** @type {(commands: Variant[]) => string} The part of the commands that a replay must repeat. */
-export function describeCommands(commands) {
+/** @type {(notes: Variant[]) => Map<number, string>} The arguments of steps and the keys of receives, as JSON. */
+function inputsOf(notes) {
+  const inputs = notes.filter(({ tag }) => tag !== "attention");
+  return new Map(inputs.map(({ val: [id, input] }) => [id, Buffer.from(input).toString()]));
+}
+
+/** @type {(report: Report) => string} The part of a report that a replay must repeat. */
+export function describeCommands({ commands, notes }) {
+  const inputs = inputsOf(notes);
   const texts = [];
   for (const { tag, val } of commands) {
-    if (tag === "open") texts.push(`${nameOf(val.operation)} (${val.id})`);
+    if (tag === "open") {
+      const input = inputs.has(val.id) ? ` with ${inputs.get(val.id)}` : "";
+      texts.push(`${nameOf(val.operation)} (${val.id})${input}`);
+    }
     if (tag === "abandon") texts.push(`abandon (${val})`);
     if (tag === "end") texts.push("the end");
   }
@@ -42,6 +56,10 @@ export class WorkflowRecord {
   phase = "unstarted";
   /** @type {Problem | undefined} A running workflow with a problem waits for a resubmission. */
   problem;
+  /** @type {Due | undefined} The outcome on which the function last failed, unless the journal has it. */
+  failedOn;
+  /** @type {DeadSignal[]} */
+  deadLetters = [];
   /** @type {Document | undefined} */
   status;
   /** @type {Document | undefined} */
@@ -107,6 +125,36 @@ export class WorkflowRecord {
     this.#cancelCalls();
   }
 
+  raiseCancellation() {
+    if (this.cancellation?.isRaised !== false) return;
+    this.cancellation.isRaised = true;
+    for (const open of this.operations.values()) {
+      const isIdleWait = open.attention === "idle" && ["sleep", "receive"].includes(open.operation.tag);
+      open.isCancelled ||= isInterruptible(open) && !isIdleWait;
+    }
+  }
+
+  /**
+   * Returns false if the signal has become a dead letter, because too many of its type are kept.
+   * @type {(signal: Variant, now: number) => boolean}
+   */
+  keep(signal, now) {
+    const { eventType, body } = signal.val.message;
+    const kept = this.signals.map(({ outcome }) => outcome.val.message).filter((it) => it.eventType === eventType);
+    const bytes = kept.reduce((sum, message) => sum + message.body.length, body.length);
+    const fits = kept.length < MAX_SIGNALS && bytes <= MAX_SIGNAL_BYTES;
+    if (fits) this.signals.push({ ...this.arrive(now), outcome: signal });
+    else this.deadLetter(signal, "workflow-limit");
+    return fits;
+  }
+
+  /** @type {(signal: Variant, reason: string) => void} */
+  deadLetter(signal, reason) {
+    const { eventType, messageId, body } = signal.val.message;
+    this.signals = this.signals.filter(({ outcome }) => outcome !== signal);
+    this.deadLetters.push(Object.assign(new Content(body), { eventType, messageId, reason }));
+  }
+
   /**
    * The reason why the host would refuse these commands, which respond to the outcome of the operation `endedId`.
    * @type {(commands: Variant[], endedId?: number) => Problem | undefined}
@@ -150,23 +198,23 @@ export class WorkflowRecord {
    * Ends an operation. The function's response follows with `apply`.
    * @type {(due: Due, outcome: Variant) => void}
    */
-  finish({ open, at }, outcome) {
+  finish(due, outcome) {
+    const { open, at } = due;
     this.operations.delete(open.id);
     this.signals = this.signals.filter((signal) => signal.outcome !== outcome);
-    if (outcome.tag === "cancelled" && !open.isAbandoned && this.cancellation?.isRaised === false) {
-      this.cancellation.isRaised = true;
-      for (const other of this.operations.values()) other.isCancelled ||= isInterruptible(other);
-    }
+    if (outcome.tag === "cancelled" && raisesCancellation(this, open)) this.raiseCancellation();
     this.clock = Math.max(this.clock, at);
-    this.journal.push({ at: this.clock, resumption: { id: open.id, outcome } });
+    this.journal.push({ at: this.clock, due: { ...due, outcome } });
   }
 
   /**
    * Follows checked commands. Returns the function's ending, which the caller has to apply.
-   * @type {(commands: Variant[], sendCall: (open: OpenOperation) => void) => Variant | undefined}
+   * @type {(report: Report, sendCall: (open: OpenOperation) => void) => Variant | undefined}
    */
-  apply(commands, sendCall) {
-    this.journal[this.journal.length - 1].commands = describeCommands(commands);
+  apply(report, sendCall) {
+    const { commands, notes } = report;
+    const inputs = inputsOf(notes);
+    this.journal[this.journal.length - 1].commands = describeCommands(report);
     this.hasAcceptedStart = true;
     const opened = this.arrive(this.clock);
     for (const { tag, val } of commands) {
@@ -180,12 +228,28 @@ export class WorkflowRecord {
         abandonedCall.isAbandoned = false;
         continue;
       }
-      const open = { id: val.id, operation: val.operation, name: nameOf(val.operation), opened, tries: 0 };
+      /** @type {OpenOperation} */
+      const open = { ...val, name: nameOf(val.operation), opened, tries: 0, attention: "awaited" };
+      if (open.operation.tag === "receive") open.key = inputs.get(open.id);
       this.operations.set(open.id, open);
       if (open.operation.tag !== "call") continue;
       if (!open.operation.val.cancellable || this.cancellation?.isRaised !== false) sendCall(open);
     }
+    this.applyAttention(report);
     return undefined;
+  }
+
+  /**
+   * The journal does not hold attention, so a replay applies it again.
+   * @param {Report} report
+   */
+  applyAttention({ commands, notes }) {
+    const opened = commands.filter(({ tag }) => tag === "open").map(({ val }) => [val.id, "awaited"]);
+    const changed = notes.filter(({ tag }) => tag === "attention").map(({ val }) => val);
+    for (const [id, attention] of [...opened, ...changed]) {
+      const open = this.operations.get(id);
+      if (open) open.attention = attention;
+    }
   }
 
   /** @type {(ending: Variant, now: number) => void} */
@@ -194,10 +258,11 @@ export class WorkflowRecord {
     this.operations.clear();
     if (tag === "restarted") {
       this.seed += "/restart";
+      if (this.cancellation?.isRaised) this.cancellation = undefined;
       this.begin({ ...this.raw, contentType: val?.contentType, body: val?.body ?? new Uint8Array() }, now);
       return;
     }
-    this.signals = [];
+    for (const { outcome } of this.signals.splice(0)) this.deadLetter(outcome, "not-received");
     if (tag === "returned") {
       this.phase = "completed";
       this.output = val;

@@ -1,5 +1,5 @@
 // One execution of a workflow's function: replays the journal, delivers the outcomes that are due, and tries at most
-// one step. The fake cannot block in `next`, so it stops the function wherever the host would wait.
+// one step. The fake cannot block in `report`, so it stops the function wherever the host would wait.
 
 import { nextDue } from "./workflow-agenda.js";
 import { describeCommands } from "./workflow-record.js";
@@ -8,7 +8,7 @@ import { describeCommands } from "./workflow-record.js";
 /** @import { Run } from "./run.js" */
 /** @import { Variant } from "./values.js" */
 /** @import { Due, OpenOperation } from "./workflow-agenda.js" */
-/** @import { Problem, WorkflowRecord } from "./workflow-record.js" */
+/** @import { Entry, Problem, Report, WorkflowRecord } from "./workflow-record.js" */
 /** @import { Host } from "./workflows.js" */
 
 /** @typedef {Generator<Variant, void, any>} Instructions Yields each instruction, and gets the SDK's response. */
@@ -31,6 +31,12 @@ export class Turn {
   offered;
   /** Whether the workflow needs another turn now. */
   hasMore = false;
+  /** @type {{ data?: string, signal?: number }} Set by `describe-error`. */
+  errorDetails = {};
+  /** @type {string | undefined} The result of `error-data`. */
+  errorData;
+  /** @type {{ fits: boolean } | undefined} Set if the turn only tests the journal. */
+  #trial;
   #host;
   #record;
   #sendCall;
@@ -65,17 +71,25 @@ export class Turn {
     this.#setClock(start.at);
     this.#isReplaying = start.commands !== undefined;
     const result = await this.run.execute(() => this.#host.handler.handle(structuredClone(this.#record.raw)));
-    if (this.#isReplaying) throw this.#misfit(`the function failed: ${this.problem?.text ?? result.val?.text}`);
+    if (this.#isReplaying && !this.#trial)
+      throw this.#misfit(`the function failed: ${this.problem?.text ?? result.val?.text}`);
     return this.problem ? { tag: "failed", val: this.problem } : (this.#discard ?? result);
   }
 
+  /** Only replays the journal, and returns whether the function fits it. */
+  async fits() {
+    this.#trial = { fits: false };
+    await this.execute();
+    return this.#trial.fits;
+  }
+
   /**
-   * The fake of `next` and of `end-step`.
-   * @type {(response: Variant[] | Variant) => Variant}
+   * The fake of `report` and of `end-step`.
+   * @type {(response: Report | Variant) => Variant}
    */
   instruct(response) {
     if (this.problem) return STOP;
-    this.#instructions ??= this.#drive(/** @type {Variant[]} */ (response));
+    this.#instructions ??= this.#drive(/** @type {Report} */ (response));
     // A replay gets its own copy, as the function may change a message.
     return structuredClone(this.#instructions.next(response).value ?? STOP);
   }
@@ -85,15 +99,23 @@ export class Turn {
     return this.#record.derive(`random/${this.#draws++}`);
   }
 
-  /** @type {(commands: Variant[]) => Instructions} */
-  *#drive(commands) {
+  /** @type {(due: Due) => Variant} */
+  #resume({ open, outcome }) {
+    this.errorData = outcome?.val?.data;
+    return { tag: "resume", val: { id: open.id, outcome } };
+  }
+
+  /** @type {(first: Report) => Instructions} */
+  *#drive(first) {
     const record = this.#record;
-    const [start, ...outcomes] = record.journal;
-    if (!this.#replayed(start.commands, commands)) return;
-    for (const entry of outcomes) {
+    for (const entry of record.journal) {
       this.#setClock(entry.at);
       this.#isReplaying = entry.commands !== undefined;
-      if (!this.#replayed(entry.commands, yield { tag: "resume", val: entry.resumption })) return;
+      if (!this.#replayed(entry, entry.due ? yield this.#resume(entry.due) : first)) return;
+    }
+    if (this.#trial) {
+      this.#trial.fits = true;
+      return;
     }
     for (let due = nextDue(record); due && due.at <= this.#now; due = nextDue(record)) {
       let outcome = due.outcome;
@@ -107,7 +129,7 @@ export class Turn {
       }
       this.offered = { ...due, outcome };
       this.#setClock(Math.max(record.clock, due.at));
-      if (!this.#accept(yield { tag: "resume", val: { id: due.open.id, outcome } })) return;
+      if (!this.#accept(yield this.#resume(this.offered))) return;
       if (!due.outcome) {
         this.hasMore = true;
         return;
@@ -117,12 +139,15 @@ export class Turn {
 
   /**
    * Compares the function's response with the recorded one, or accepts it if there is none. False ends the turn.
-   * @type {(recorded: string | undefined, commands: Variant[]) => boolean}
+   * @type {(entry: Entry, report: Report) => boolean}
    */
-  #replayed(recorded, commands) {
-    if (recorded === undefined) return this.#accept(commands);
-    const actual = describeCommands(commands);
+  #replayed(entry, report) {
+    const recorded = entry.commands;
+    const actual = describeCommands(report);
+    if (this.#trial) return recorded === undefined || actual === recorded;
+    if (recorded === undefined) return this.#accept(report);
     if (actual !== recorded) this.run.failTest(this.#misfit(`expected ${recorded}, but got ${actual}`));
+    this.#record.applyAttention(report);
     this.#isReplaying = false;
     return true;
   }
@@ -137,9 +162,10 @@ export class Turn {
 
   /**
    * Records the offered outcome and the function's response. False ends the turn.
-   * @type {(commands: Variant[]) => boolean}
+   * @type {(report: Report) => boolean}
    */
-  #accept(commands) {
+  #accept(report) {
+    const { commands } = report;
     const record = this.#record;
     this.problem = record.check(commands, this.offered?.open.id);
     if (this.problem) return false;
@@ -150,7 +176,7 @@ export class Turn {
     }
     if (this.offered?.outcome) record.finish(this.offered, this.offered.outcome);
     this.offered = undefined;
-    const ending = record.apply(commands, (open) => this.#sendCall(open, this.run));
+    const ending = record.apply(report, (open) => this.#sendCall(open, this.run));
     if (!ending) return true;
     record.end(ending, this.#now);
     this.hasMore = ending.tag === "restarted";
@@ -174,6 +200,8 @@ export class Turn {
     this.stepRun = run;
     const result = yield { tag: "run-step", val: { id: open.id, key } };
     this.stepRun = undefined;
+    const { data } = this.errorDetails;
+    this.errorDetails = {};
 
     const failure = failureOfStep(run, result);
     /** @type {StepTry} */
@@ -191,11 +219,8 @@ export class Turn {
       return undefined;
     }
     Object.assign(stepTry, { result: failure.tag, text: failure.val.text });
-    const { kind, text } = problemOf(failure);
     const problem =
-      failure.tag === "transient"
-        ? record.retry(open, failure.val, this.#now)
-        : { kind, text: `${open.name}: ${text}` };
+      failure.tag === "transient" ? record.retry(open, failure.val, this.#now) : { ...problemOf(failure), data };
     return problem && { tag: "failed", val: problem };
   }
 

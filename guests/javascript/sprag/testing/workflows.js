@@ -1,11 +1,12 @@
 // The fake of sprag:handler/workflow, and the workflows of a test host: routes their messages and runs their turns.
 
 import { toBody, toOptions } from "../arguments.js";
-import { parseJson, toInputJson } from "../json.js";
+import { parseJson, toInputJson, toStateJson } from "../json.js";
 import { Run } from "./run.js";
 import { Content } from "./values.js";
 import { nextDue } from "./workflow-agenda.js";
 import { WorkflowRecord } from "./workflow-record.js";
+import { describeFailure, interrupt, rejectSignal, retractFailures } from "./workflow-recovery.js";
 import { Turn, problemOf } from "./workflow-turn.js";
 
 /** @import { Call, CallResponse, Handler, HostOptions, RunResult, TestWorkflow } from "./index.js" */
@@ -22,6 +23,7 @@ import { Turn, problemOf } from "./workflow-turn.js";
  */
 
 const CANCEL_WORKFLOW = "sprag.CancelWorkflow";
+const CANCEL_FIELDS = ["workflow", "reason", "force"];
 const DONE = { tag: "done" };
 /** Stops a workflow that never waits, and would never return control to the test. */
 const MAX_TURNS = 10_000;
@@ -29,18 +31,25 @@ const MAX_TURNS = 10_000;
 /** @type {Map<string, string[]> | undefined} Set during `describe`. */
 let declarations;
 
-/** @type {(response: Variant[] | Variant) => Variant} */
-function instruct(response) {
+/** @type {() => Turn} */
+function currentTurn() {
   const { turn } = Run.current();
   if (!turn) throw new Error("this run is not a workflow's");
-  return turn.instruct(response);
+  return turn;
 }
 
 export const workflowImport = {
   /** @type {(eventType: string, receives: string[]) => void} */
   declare: (eventType, receives) => void declarations?.set(eventType, receives),
-  next: instruct,
-  endStep: instruct,
+  /** @type {(commands: Variant[], notes: Variant[]) => Variant} */
+  report: (commands, notes) => currentTurn().instruct({ commands, notes }),
+  /** @type {(result: Variant) => Variant} */
+  endStep: (result) => currentTurn().instruct(result),
+  /** @param {Turn["errorDetails"]} details */
+  describeError(details) {
+    currentTurn().errorDetails = details;
+  },
+  errorData: () => currentTurn().errorData,
   /** @param {string} eventType */
   getProgress(eventType) {
     const run = Run.current();
@@ -89,16 +98,24 @@ export class Workflows {
   async deliver(message, raw) {
     const { eventType, sessionId } = message;
     if (eventType === CANCEL_WORKFLOW) return this.#cancel(sessionId, raw.body);
-    const starts = this.#declared.has(eventType) && this.find(eventType, sessionId)?.phase !== "running";
-    const records = starts ? [this.#start(message, raw)] : [];
-    for (const [type, receives] of this.#declared) {
-      if (!receives.includes(eventType) || (starts && type === eventType)) continue;
-      const record = this.#records.get(keyOf(type, sessionId)) ?? this.#create({ eventType: type, sessionId });
-      record.signals.push({ ...record.arrive(this.#now), outcome: { tag: "received", val: { message: raw } } });
-      records.push(record);
+    const types = [...this.#declared].filter(([, receives]) => receives.includes(eventType)).map(([type]) => type);
+    const isRunning = (/** @type {string} */ type) => this.find(type, sessionId)?.phase === "running";
+    if (this.#declared.has(eventType) && !types.some(isRunning)) {
+      if (isRunning(eventType)) return discarded(`workflow ${eventType} is already running in this session`);
+      return this.#continue([this.#start(message, raw)]);
     }
-    if (records.length === 0) return discarded(`workflow ${eventType} is already running in this session`);
-    return this.#continue(records);
+    const signal = { tag: "received", val: { message: raw } };
+    const records = types.map(
+      (type) => this.#records.get(keyOf(type, sessionId)) ?? this.#create({ eventType: type, sessionId }),
+    );
+    const recipients = records.filter(({ phase }) => phase === "running" || phase === "unstarted");
+    if (recipients.length === 0) {
+      for (const record of records) record.deadLetter(signal, "not-received");
+      return deadLettered("not-received", `the workflow that receives ${eventType} has ended`);
+    }
+    const keepers = recipients.filter((record) => record.keep(signal, this.#now));
+    if (keepers.length === 0) return deadLettered("workflow-limit", `too many signals of type ${eventType} are kept`);
+    return this.#continue(keepers);
   }
 
   /** When the next sleep, timeout or retry is due. */
@@ -124,6 +141,7 @@ export class Workflows {
       waitingFor,
       tries: [...record.tries],
       calls: [...record.calls],
+      deadLetters: [...record.deadLetters],
       published: record.commits.flatMap((run) => run.published),
       statements: record.commits.flatMap((run) => run.statements),
       resubmit: () => this.#host.enqueue(() => this.#resubmit(record)),
@@ -164,12 +182,16 @@ export class Workflows {
   /** @type {(sessionId: string | undefined, body: Uint8Array) => Promise<RunResult>} */
   async #cancel(sessionId, body) {
     const request = body.length === 0 ? {} : parseJson(body);
-    const { workflow, reason } = toOptions(`the body of ${CANCEL_WORKFLOW}`, request, ["workflow", "reason"]);
+    const { workflow, reason, force } = toOptions(`the body of ${CANCEL_WORKFLOW}`, request, CANCEL_FIELDS);
     const records = [];
     for (const type of workflow ? [workflow] : this.#declared.keys()) {
       const record = this.find(type, sessionId);
-      if (record?.phase !== "running" || record.cancellation) continue;
+      if (record?.phase !== "running" || (record.cancellation && !force)) continue;
+      const { problem } = record;
+      record.problem = undefined;
       record.cancel(reason ?? "", this.#now);
+      if (force) record.end({ tag: "cancelled" }, this.#now);
+      else if (problem) await interrupt(record, problem, this.#now, () => this.#createTurn(record).fits());
       records.push(record);
     }
     return records.length === 0 ? discarded("the session has no workflow to cancel") : this.#continue(records);
@@ -178,6 +200,7 @@ export class Workflows {
   /** @type {(record: WorkflowRecord) => Promise<RunResult>} */
   async #resubmit(record) {
     if (record.phase !== "running" || !record.problem) throw new Error("the workflow has no failure to resubmit");
+    await retractFailures(record, record.problem, () => this.#createTurn(record).fits());
     record.problem = undefined;
     const run = this.#host.createRun(record.message);
     for (const open of record.operations.values()) {
@@ -198,12 +221,12 @@ export class Workflows {
     for (const record of records) {
       for (let turns = 0; record.canContinue; turns++) {
         if (turns === MAX_TURNS) throw new Error(`the workflow ran ${MAX_TURNS} steps or restarts without waiting`);
-        const turn = new Turn(this.#host, record, (open, run) => this.#sendCall(record, open, run));
+        const turn = this.#createTurn(record);
         const result = await turn.execute();
         runs.push(...turn.runs);
         if (result.tag !== "done") {
-          failure ??= result;
-          this.#fail(record, turn, result);
+          const reported = await this.#fail(record, turn, result);
+          failure ??= reported;
         } else if (!turn.hasMore) {
           break;
         }
@@ -212,14 +235,36 @@ export class Workflows {
     return Run.summarize(failure ?? DONE, runs);
   }
 
-  /** @type {(record: WorkflowRecord, turn: Turn, failure: Variant) => void} */
-  #fail(record, { offered }, failure) {
-    if (failure.tag === "dead-letter" && offered?.outcome?.tag === "received") {
-      record.signals = record.signals.filter(({ outcome }) => outcome !== offered.outcome);
-      return;
+  /** @type {(record: WorkflowRecord) => Turn} */
+  #createTurn(record) {
+    return new Turn(this.#host, record, (open, run) => this.#sendCall(record, open, run));
+  }
+
+  /**
+   * Returns the delivery's result, or undefined if a pending cancellation has replaced the failure.
+   * @type {(record: WorkflowRecord, turn: Turn, failure: Variant) => Promise<Variant | undefined>}
+   */
+  async #fail(record, { offered, errorDetails }, failure) {
+    const problem = problemOf(failure);
+    if (!record.hasAcceptedStart) {
+      record.problem = problem;
+      this.#undoStart(record);
+      return failure;
     }
-    record.problem = problemOf(failure);
-    if (record.hasAcceptedStart) return;
+    const fits = () => this.#createTurn(record).fits();
+    const text = describeFailure(record, offered, problem);
+    record.failedOn = offered;
+    if (failure.tag === "dead-letter" && (await rejectSignal(record, errorDetails.signal, problem.kind, fits))) {
+      return failure;
+    }
+    if (record.cancellation?.isRaised === false && (await interrupt(record, problem, this.#now, fits)))
+      return undefined;
+    record.problem = { ...problem, text };
+    return { tag: failure.tag, val: { ...failure.val, text } };
+  }
+
+  /** @param {WorkflowRecord} record */
+  #undoStart(record) {
     // A start that fails or is discarded stores nothing.
     const key = keyOf(record.message.eventType, record.message.sessionId);
     if (record.previous) this.#records.set(key, record.previous);
@@ -232,7 +277,7 @@ export class Workflows {
     /** @param {CallResponse} response */
     const answer = (response) => {
       if (open.call !== call || open.answer) throw new Error(`the ${open.name} already has an answer`);
-      const outcome = outcomeOfCall(open, response);
+      const outcome = outcomeOfCall(response);
       const cancelled = open.isCancelled && outcome.tag === "failed" ? record.cancellation?.outcome : undefined;
       open.answer = { ...record.arrive(this.#now), outcome: cancelled ?? outcome };
     };
@@ -264,14 +309,18 @@ const keyOf = (eventType, sessionId) => JSON.stringify([eventType, sessionId]);
 /** @type {(reason: string) => RunResult} */
 const discarded = (reason) => Run.summarize({ tag: "discard", val: reason }, []);
 
-/** @type {(open: OpenOperation, response: any) => Variant} */
-function outcomeOfCall(open, response) {
+/** @type {(reason: string, text: string) => RunResult} */
+const deadLettered = (reason, text) => Run.summarize({ tag: "dead-letter", val: { reason, text } }, []);
+
+/** @type {(response: any) => Variant} */
+function outcomeOfCall(response) {
   if (response instanceof Promise) throw new TypeError("the call stub must not be async; use call.respond later");
   if (response instanceof Error) {
     const { failure } = /** @type {{ failure?: Variant }} */ (response);
     if (!failure || failure.tag === "transient") throw new TypeError("to fail a call, respond with failed(kind, text)");
-    const { kind, text } = problemOf(failure);
-    return { tag: "failed", val: { kind, text: `${open.name}: ${text}` } };
+    // The SDK ignores the members that every Failure has.
+    const data = toStateJson("the failure", { ...response });
+    return { tag: "failed", val: { ...problemOf(failure), data } };
   }
   const { json, body, contentType } = toOptions("response", response, ["json", "body", "contentType"]);
   const bytes = toBody(json, body, toInputJson);

@@ -12,8 +12,9 @@ import fetchExtension from "./fetch/extension.mjs";
 import { intl } from "./intl/extension.mjs";
 import { node } from "./node/extension.mjs";
 import { rejectSecondSdk, sdkPlugin } from "./one-sdk.mjs";
-import { promisePlugin } from "./promise-plugin.mjs";
+import { hasWorkflows, hookAsyncFunctions, promisePlugin } from "./promise-plugin.mjs";
 import { RESOLUTION, SDK_DIRECTORY, resolutionPlugin } from "./resolution.mjs";
+import { compileAsyncFunctions } from "./top-level/compile-async.mjs";
 
 const TOOLS = dirname(fileURLToPath(import.meta.url));
 /** Contains the scripts and every package that is installed for them. */
@@ -33,7 +34,7 @@ const MISSING_SDK_EXPORT = new RegExp(String.raw`^No matching export in "(.*/)?$
 /** @type {Extension[]} */
 const EXTENSIONS = [
   // Polyfills are evaluated in this order. The scheduler needs the engine's own timers, which `node` may replace.
-  { polyfills: (code) => (code.includes('"sprag:handler/workflow@') ? ["./workflow-scheduler.mjs"] : []) },
+  { polyfills: (code) => (hasWorkflows(code) ? ["./workflow-scheduler.mjs"] : []) },
   { plugins: [promisePlugin] },
   intl,
   node,
@@ -100,8 +101,25 @@ async function buildWithPrelude({ entryPoints: [entry], ...base }) {
     console.error(
       "warning: with top-level await, an async function that nobody awaits may be cut off without a warning",
     );
-    return buildAs(true);
+    const result = await buildAs(true);
+    return hasWorkflows(result.outputFiles[1].text) ? withCompiledAsync(result) : result;
   }
+}
+
+/** @type {(result: any) => Promise<any>} */
+async function withCompiledAsync(result) {
+  const [map, code] = result.outputFiles;
+  const compiled = await compileAsyncFunctions(
+    code.text.replace(/(SPRAG_HAS_NATIVE_ASYNC = )true/, "$1false"),
+    map.text,
+  );
+  if (compiled)
+    return { ...result, outputFiles: [{ text: compiled.map }, { text: hookAsyncFunctions(compiled.code) }] };
+  console.error(
+    "warning: with a top-level `for await`, a workflow cannot suspend a race's loser behind `then` or an async " +
+      "function; move that loop into an async function, and await the function",
+  );
+  return result;
 }
 
 /** @type {(entry: string, options: Record<string, any>) => Promise<any>} */

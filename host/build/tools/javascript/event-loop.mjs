@@ -6,7 +6,8 @@ export const engine = Reflect.get(globalThis, Symbol.for("sprag.host")).engine;
 
 const { hasJobs, hasTimers, isCalled } = engine;
 const startTimer = setTimeout;
-const SETTLED = Promise.resolve();
+// Bound before the SDK's workflows replace `then`.
+const queueJob = Promise.prototype.then.bind(Promise.resolve());
 
 /** @type {(() => void)[]} */
 const tasks = [];
@@ -14,7 +15,7 @@ let isScheduled = false;
 
 function schedule() {
   isScheduled = true;
-  SETTLED.then(waitForJobs);
+  queueJob(waitForJobs);
 }
 
 function waitForJobs() {

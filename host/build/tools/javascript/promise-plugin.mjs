@@ -1,4 +1,4 @@
-// Lets rejections.mjs count the promises that a bundle constructs.
+// Lets rejections.mjs count the promises that a bundle constructs, and workflows follow their async functions.
 //
 // Usually each `new Promise(executor)` becomes a call, and the promises stay native. That would miss the promises of an
 // alias or a subclass, so in a bundle that can have one, `Promise` is a slower subclass that counts its instances.
@@ -9,9 +9,20 @@ const MARKED = /\b(new )?spragPromise\b(\()?/g;
 const ALIAS = /\bspragPromise\b(?<!(?:\b(?:new|instanceof|typeof)|[=!]=) spragPromise)(?!\??\.|\[| [=!]=| &&| \? )/;
 /** esbuild does not apply `define` to the helper that runs compiled async functions. */
 const ASYNC_HELPER = /^(var __async = .*\s+return )new Promise\(/m;
+const ASYNC_HELPER_HEAD = /^var __async\d* = \((\w+), (\w+), (\w+)\) => \{$/gm;
+/** It stays on the helper's first line, so that the source map remains valid. */
+const RUN_IN_WORKFLOW =
+  "$& if (spragPromiseHooks.isActive) return spragPromiseHooks.runAsync(Promise, () => $3.apply($1, $2));";
+
+/** @type {(code: string) => boolean} */
+export const hasWorkflows = (code) => code.includes('"sprag:handler/workflow@');
+
+/** @type {(code: string) => string} */
+export const hookAsyncFunctions = (code) => code.replace(ASYNC_HELPER_HEAD, RUN_IN_WORKFLOW);
 
 /** @type {(code: string) => string} */
 function countPromises(code) {
+  if (hasWorkflows(code)) code = hookAsyncFunctions(code);
   if (ALIAS.test(code)) {
     return `${code.replace(MARKED, "$1Promise$2")}function spragOfferPromiseClass(value) { Promise = value; }\n`;
   }

@@ -14,6 +14,15 @@ const toPromise = NativePromise.resolve.bind(NativePromise);
 const { then } = Promise.prototype;
 let pending = 0;
 
+/** @type {any} The SDK's workflow-scheduler.js documents these, and its workflows add the remaining members. */
+export const promiseHooks = {
+  isActive: false,
+  /** @param {boolean} isActive */
+  setActive(isActive) {
+    promiseHooks.isActive = isActive;
+  },
+};
+
 /** @typedef {ConstructorParameters<PromiseConstructor>[0]} Executor */
 
 /**
@@ -46,15 +55,24 @@ function countPending(executor) {
 }
 
 /** @type {(executor: Executor) => Promise<unknown>} */
-const createCountedPromise = (executor) => new NativePromise(countPending(executor));
+function createCountedPromise(executor) {
+  if (!promiseHooks.isActive || typeof executor !== "function") return new NativePromise(countPending(executor));
+  const tracked = promiseHooks.trackExecutor(executor);
+  const promise = new NativePromise(tracked.executor);
+  tracked.bind(promise);
+  return promise;
+}
 
 Object.defineProperty(globalThis, "spragNewPromise", { value: createCountedPromise });
+Object.defineProperty(globalThis, "spragPromiseHooks", { value: promiseHooks });
 
 /** @extends {NativePromise<any>} */
 class CountedPromise extends NativePromise {
   /** @param {Executor} executor */
   constructor(executor) {
-    super(countPending(executor));
+    const tracked = promiseHooks.isActive && typeof executor === "function" && promiseHooks.trackExecutor(executor);
+    super(tracked ? tracked.executor : countPending(executor));
+    if (tracked) tracked.bind(this);
   }
 
   /** @param {any} value */

@@ -37,6 +37,7 @@ function createFakes(memory, realloc) {
   /** @type {Record<string, (...values: number[]) => number>} */
   const responses = {
     next: instruct,
+    report: instruct,
     endStep: instruct,
     start: (id) => ((requestId = id), words()),
     // One part, with the head and the whole body.

@@ -2,8 +2,10 @@
 //
 // Timer ids are consecutive, which reveals the timers that other code has started.
 
+/* global SPRAG_HAS_NATIVE_ASYNC */
+
 import { engine, hasTasks, queueTask } from "./event-loop.mjs";
-import { beforeEachRun, forgetUnhandledRejections, takeUnhandledRejections } from "./rejections.mjs";
+import { beforeEachRun, forgetUnhandledRejections, promiseHooks, takeUnhandledRejections } from "./rejections.mjs";
 
 const { hasJobs, hasTimers, rejectedPromises } = engine;
 const startTimer = /** @type {(callback: () => void, delay: number) => number} */ (setTimeout);
@@ -37,8 +39,11 @@ function afterTimers(callback) {
   lastTimer = startTimer(check, 0);
 }
 
-// The SDK's workflow-execution.js documents these functions.
+// The SDK's workflow-scheduler.js documents these functions.
 Reflect.get(globalThis, Symbol.for("sprag.runtime")).scheduler = {
+  // @ts-expect-error: the driver defines this constant.
+  promiseHooks: SPRAG_HAS_NATIVE_ASYNC ? undefined : promiseHooks,
+
   isIdle: () => !hasJobs() && !hasTasks() && rejectedPromises.size === 0,
 
   takeUnhandledRejections() {

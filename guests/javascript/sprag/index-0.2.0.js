@@ -1,0 +1,445 @@
+// Message handlers for Sprag, in JavaScript. `sprag new --lang javascript` writes a copy of this directory into the new project.
+//
+//   import { handler, discard, failed, publish } from './sprag/index.js';
+//
+//   export const { describe, handle } = handler({
+//     PaymentRequested(message) {
+//       const payment = message.json();
+//       if (payment.cents > 50000) throw failed('card-declined', `card of ${payment.customer} was declined`);
+//       publish({ entity: 'shipping', eventType: 'ShipmentRequested', json: { order: payment.order } });
+//     },
+//   });
+//
+// Published messages, timers, state writes and SQL take effect only if the run succeeds, in one commit with the record
+// that the message was processed. A failed run has nothing to undo, and the same message may be run again.
+
+import * as contextImport from 'sprag:handler/context@0.1.5';
+import * as envelope from 'sprag:handler/envelope@0.1.5';
+import { write } from 'sprag:handler/log@0.1.5';
+import * as outgoing from 'sprag:handler/outgoing@0.1.5';
+
+import * as check from './arguments.js';
+import { JsonNumber } from './exact-json.js';
+import { retryDelay as parseRetryAfter } from './http-fields.js';
+import { forgetReadNumbers, parseJson } from './json.js';
+import { attributeError } from './message-errors.js';
+import { enterSession } from './session.js';
+
+// The SDK's JSON, for text that does not pass through it, such as the bodies of `fetch`.
+export { JsonNumber, parseJson };
+export const stringifyJson = (value) => check.toJson('value', value);
+
+// `sprag build` provides Node's formatting and detects unhandled rejections. Other toolchains get the fallback.
+const provided = globalThis[Symbol.for('sprag.runtime')];
+const runtime = provided ?? { format: (...values) => values.join(' '), run: (f) => f() };
+// An earlier SDK's test host, which has neither field, loads this SDK beside its own and misreads this one's results.
+if (provided && !provided.warmUps && !provided.resolvesOneSdk) {
+  throw new Error("the handler's copy of the SDK is too old to test code that imports sprag-handler; run `sprag build --update-sdk`");
+}
+
+// The base of what `workflow()` returns. A handler without workflows bundles none of their code.
+export class WorkflowDefinition {}
+
+// Builds the component's exports from one function or workflow per event type. `'*'` matches types that no other
+// handler claims.
+export function handler(functions) {
+  if (typeof functions !== 'object') throw check.wrongType('the argument of handler()', 'an object', functions);
+  const workflows = new Map(Object.entries(functions).filter(([, value]) => value instanceof WorkflowDefinition));
+  const signals = signalTypes(functions, workflows);
+  const eventTypes = [...Object.keys(functions), ...signals];
+  return {
+    describe() {
+      for (const [eventType, workflow] of workflows) workflow.declare(eventType);
+      return { eventTypes };
+    },
+    handle(raw) {
+      forgetReadNumbers();
+      enterSession(raw.sessionId);
+      const message = new Message(raw, envelope.payload());
+      const run = Object.hasOwn(functions, message.eventType) ? functions[message.eventType] : functions['*'];
+      try {
+        if (run instanceof WorkflowDefinition) return run.execute(message).catch(fail);
+        if (signals.has(message.eventType)) {
+          throw failed('no-handler', `${message.eventType} is a workflow's signal, which needs an endpoint with sessions`);
+        }
+        if (run === undefined) throw failed('no-handler', `this handler does not claim ${message.eventType}`);
+        const value = runtime.run(() => run(message));
+        // An `async` one ends when its promise does.
+        return typeof value?.then === 'function' ? value.then(succeed, fail) : successOf(value);
+      } catch (error) {
+        return fail(error);
+      }
+    },
+  };
+}
+
+/** @type {(error: unknown) => never} */
+function fail(error) {
+  throw failureOf(error);
+}
+
+/** @param {unknown} value */
+function succeed(value) {
+  try {
+    return successOf(value);
+  } catch (error) {
+    return fail(error);
+  }
+}
+
+// The types that workflows receive, except those that also start one.
+function signalTypes(functions, workflows) {
+  if (workflows.has('*')) throw new TypeError("a workflow needs its own event type; '*' can only be a plain function");
+  const signals = new Set();
+  for (const [eventType, workflow] of workflows) {
+    for (const signal of workflow.receives) {
+      if (workflows.has(signal)) continue;
+      if (Object.hasOwn(functions, signal)) {
+        throw new TypeError(`${signal} has a plain function and is also a signal of the workflow ${eventType}; remove one`);
+      }
+      signals.add(signal);
+    }
+  }
+  return signals;
+}
+
+// A message, as the handler sees it. Absent fields are undefined.
+export class Message {
+  #payload;
+
+  constructor(raw, payload) {
+    this.#payload = payload;
+    this.messageId = raw.messageId;
+    this.eventId = raw.eventId;
+    this.eventType = raw.eventType;
+    this.sessionId = raw.sessionId;
+    this.correlationId = raw.correlationId;
+    this.contentType = raw.contentType;
+    this.subject = raw.subject;
+    this.replyTo = raw.replyTo;
+    this.enqueuedAt = new Date(Number(raw.enqueuedAt));
+    // Each with its AMQP type: `[{ name, value: { tag, val } }]`. `property(name)` is simpler.
+    this.properties = raw.properties;
+    // The raw body, including any envelope.
+    this.body = raw.body;
+    this.bodyKind = raw.bodyKind;
+  }
+
+  // The business payload, without its envelope.
+  payload() {
+    return this.#payload ?? this.body;
+  }
+
+  // The payload as text.
+  text() {
+    try {
+      return new TextDecoder('utf-8', { fatal: true }).decode(this.payload());
+    } catch (error) {
+      throw attributeError(error, this);
+    }
+  }
+
+  // Parses the payload as JSON. If that fails, the message is dead-lettered as `bad-body` unless the handler catches
+  // the error.
+  json() {
+    try {
+      return parseJson(this.payload());
+    } catch (error) {
+      throw attributeError(deadLetter('bad-body', `${this.eventType}: ${error.message}`), this);
+    }
+  }
+
+  // The application property of this name, as the nearest JavaScript value; integers past 2^53 are BigInts.
+  property(name) {
+    const found = this.properties.find((property) => property.name === name);
+    return found && plainValue(found.value);
+  }
+}
+
+function plainValue({ tag, val }) {
+  switch (tag) {
+    case 'null':
+      return null;
+    case 'integer':
+    case 'unsigned':
+      return Number.isSafeInteger(Number(val)) ? Number(val) : val;
+    case 'timestamp':
+      return new Date(Number(val));
+    default:
+      return val;
+  }
+}
+
+// Successful results: return nothing (done), or one of these.
+
+const ended = Symbol('ended');
+let lastPublishedId;
+
+// Skips the message with a reason. Its outcome is `skipped`, and the run's effects are dropped.
+export function discard(reason) {
+  return { [ended]: { tag: 'discard', val: check.toDisplay('reason', reason ?? '') } };
+}
+
+// An external system continues the work and settles it later; the session waits until then.
+// `expectedBy`, a Date or milliseconds, is when it fails as `handoff-expired`.
+export function handoff(reason, options = {}) {
+  const { externalId, expectedBy } = check.toOptions('options', options, ['externalId', 'expectedBy']);
+  const val = {
+    reason: check.toDisplay('reason', reason),
+    externalId: check.optional(check.toText, 'externalId', externalId),
+    expectedBy: check.optional(check.toTime, 'expectedBy', expectedBy),
+  };
+  return { [ended]: { tag: 'handoff', val } };
+}
+
+// The host's result for a value of `discard` or `handoff`. Undefined for any other value.
+export function explicitSuccess(value) {
+  return value?.[ended];
+}
+
+function successOf(value) {
+  if (value === undefined || value === null) return { tag: 'done' };
+  if (value[ended] !== undefined) return value[ended];
+  if (value instanceof Error) throw value;
+  // `() => publish(...)` returns the id of the message.
+  if (value === lastPublishedId) return { tag: 'done' };
+  throw check.wrongType("a handler's return value", 'undefined, discard(...) or handoff(...)', value);
+}
+
+// Failures: throw one of these. Any other exception is a failure of the kind `exception`, unless `fetch` caused it.
+
+// The exception that a handler throws to fail.
+export class Failure extends Error {
+  constructor(tag, val, text) {
+    super(text);
+    this.name = 'Failure';
+    this.failure = { tag, val };
+    // Not enumerable, so that the JSON of the error does not repeat it.
+    if (tag === 'failed') Object.defineProperty(this, 'kind', { value: val.kind, writable: true, configurable: true });
+  }
+}
+
+// A temporary failure, such as an outage: the message is redelivered after at least `retryAfter` milliseconds.
+export function transient(text, options = {}) {
+  return new Failure('transient', { text: check.toDisplay('text', text), retryAfter: retryDelay(options) }, text);
+}
+
+// Fails the event and blocks its session. `kind` is a short, stable name that retry rules can match.
+export function failed(kind, text = kind, options = {}) {
+  const val = { kind: check.toText('kind', kind), text: check.toDisplay('text', text), retryAfter: retryDelay(options) };
+  return new Failure('failed', val, text);
+}
+
+function retryDelay(options) {
+  return check.optional(check.toDuration, 'retryAfter', check.toOptions('options', options, ['retryAfter']).retryAfter);
+}
+
+// Moves the message to the dead-letter queue without a retry.
+export function deadLetter(reason, text = reason) {
+  return new Failure('dead-letter', { reason: check.toDisplay('reason', reason), text: check.toDisplay('text', text) }, text);
+}
+
+// Rethrows an HTTP library's error: as a transient failure if its status is 408, 425, 429 or 5xx, otherwise unchanged.
+//
+//   await stripe.paymentIntents.create(payment).catch(rethrowHttpError);
+export function rethrowHttpError(error) {
+  const sources = [error, error?.response, error?.$response, error?.$metadata];
+  const statuses = sources.flatMap((source) => [source?.status, source?.statusCode, source?.httpStatusCode]);
+  const status = statuses.find(Number.isInteger);
+  if (![408, 425, 429].includes(status) && !(status >= 500 && status <= 599)) throw error;
+  const headers = sources.find((source) => source?.headers)?.headers;
+  const header = (name) => (typeof headers?.get === 'function' ? headers.get(name) : headers?.[name]) ?? undefined;
+  const retryAfter = parseRetryAfter(header('retry-after'), header('date'));
+  // The text is stored, and all of a URL but its host may be secret.
+  const detail = error.message ? `: ${error.message}`.replace(/https?:\/\/(?:[^\s/]*@)?([^\s/?#]*)\S*/g, '$1') : '';
+  throw transient(`HTTP status ${status}${detail}`, { retryAfter });
+}
+
+const exception = (text) => ({ tag: 'failed', val: { kind: 'exception', text } });
+
+// The host's result for an error. `unexpected` gives it for an error that is neither a Failure nor caused by a request.
+export function failureOf(error, unexpected = exception) {
+  if (error instanceof Failure) return error.failure;
+  const request = runtime.classifyHttpError?.(error);
+  if (request) return (request.kind ? failed(request.kind, request.text) : transient(request.text)).failure;
+  if (!(error instanceof Error)) return unexpected(runtime.format(error));
+  log.error(error);
+  return unexpected(`${error.name}: ${error.message}`);
+}
+
+// Outgoing messages.
+
+// Publishes the message when the run commits. Returns its id.
+//
+// `{ entity, eventType, messageId, sessionId, correlationId, contentType, replyTo, properties, json | body }`: `json` is any value, `body` a string or bytes,
+// `properties` an object, or a list of `{ name, value: { tag, val } }` where the AMQP type matters.
+export function publish(message) {
+  return send(outgoingMessage(message), replyAddress(message));
+}
+
+// Like `publish`, but delivered at a Date, or at milliseconds since 1970.
+export function schedule(message, at) {
+  return send(outgoingMessage(message), replyAddress(message), check.toTime('at', at));
+}
+
+function send(message, replyTo, at) {
+  lastPublishedId = answered('publish', () => {
+    if (replyTo !== undefined) return outgoing.publishRequest(message, replyTo, at);
+    return at === undefined ? outgoing.publish(message) : outgoing.schedule(message, at);
+  });
+  return lastPublishedId;
+}
+
+function replyAddress({ replyTo, bodyKind }) {
+  if (replyTo === undefined || replyTo === null) return undefined;
+  if (typeof replyTo === 'string') {
+    // A forwarded message has its sender's address as a string, which is not passed on.
+    return bodyKind === undefined ? { entity: check.toText('replyTo', replyTo) } : undefined;
+  }
+  const { entity, sessionId } = check.toOptions('replyTo', replyTo, ['entity', 'sessionId']);
+  return {
+    entity: check.toText('replyTo.entity', entity),
+    sessionId: check.optional(check.toText, 'replyTo.sessionId', sessionId),
+  };
+}
+
+// Publishes to the handled message's reply-to address and reply-to session, and returns the reply's id.
+export function reply(content) {
+  lastPublishedId = answered('publish', () => outgoing.reply(outgoingContent(content)));
+  return lastPublishedId;
+}
+
+// Delivers a message to this endpoint and session after `delay` milliseconds. Replaces the session's timer of that name.
+export function setTimer(name, delay, content) {
+  const checked = [check.toText('name', name), check.toDuration('delay', delay), outgoingContent(content)];
+  answered('publish', () => outgoing.setTimer(...checked));
+}
+
+// Cancels the session's timer of this name, if there is one.
+export function cancelTimer(name) {
+  answered('publish', () => outgoing.cancelTimer(check.toText('name', name)));
+}
+
+const CONTENT_KEYS = ['eventType', 'json', 'body', 'properties', 'correlationId', 'contentType'];
+
+// The bindings ignore the members that a `content` record lacks.
+function outgoingContent(content) {
+  return convertMessage(check.toOptions('content', content, CONTENT_KEYS), '', false);
+}
+
+const OPTIONAL_TEXTS = ['messageId', 'sessionId', 'correlationId', 'contentType'];
+const OUTGOING_KEYS = ['entity', 'eventType', 'json', 'body', 'properties', ...OPTIONAL_TEXTS, 'replyTo'];
+const RECEIVED_KEYS = ['eventId', 'subject', 'enqueuedAt', 'bodyKind'];
+
+function outgoingMessage(message) {
+  // `{ ...received, entity }` forwards a message, and `json` then replaces its body.
+  const isForwarded = message?.bodyKind !== undefined;
+  const keys = isForwarded ? [...OUTGOING_KEYS, ...RECEIVED_KEYS] : OUTGOING_KEYS;
+  return convertMessage(check.toOptions('message', message, keys), check.toText('entity', message.entity), isForwarded);
+}
+
+/** @type {(message: Record<string, any>, entity: string, isForwarded: boolean) => object} */
+function convertMessage(message, entity, isForwarded) {
+  const { eventType, json, body, properties } = message;
+  const checked = {
+    entity,
+    eventType: check.toText('eventType', eventType),
+    properties: properties === undefined ? [] : convertProperties(properties),
+    body: check.toBody(json, isForwarded && json !== undefined ? undefined : body) ?? new Uint8Array(),
+    messageId: check.optional(check.toText, 'messageId', message.messageId),
+    sessionId: check.optional(check.toText, 'sessionId', message.sessionId),
+    correlationId: check.optional(check.toText, 'correlationId', message.correlationId),
+    contentType: check.optional(check.toText, 'contentType', message.contentType),
+  };
+  if (json !== undefined) checked.contentType ??= 'application/json';
+  return checked;
+}
+
+/** @type {(properties: any) => object[]} */
+function convertProperties(properties) {
+  const pairs = Array.isArray(properties) ? properties.map((item) => [item?.name, item?.value]) : properties;
+  return check.toEntries('properties', pairs).map(([name, value]) => {
+    const label = `properties.${name}`;
+    return { name, value: check.toTagged(label, propertyValue(label, value), ['unsigned']) };
+  });
+}
+
+function propertyValue(name, value) {
+  if (value === null) return { tag: 'null' };
+  if (value instanceof Date) return { tag: 'timestamp', val: check.dateMillis(name, value) };
+  if (value instanceof Uint8Array) return { tag: 'bytes', val: value };
+  if (value instanceof JsonNumber) return { tag: 'text', val: value.text };
+  switch (typeof value) {
+    case 'boolean':
+      return { tag: 'boolean', val: value };
+    case 'bigint':
+      return value < 2n ** 63n ? { tag: 'integer', val: value } : { tag: 'unsigned', val: value };
+    case 'number':
+      return Number.isSafeInteger(value) ? { tag: 'integer', val: BigInt(value) } : { tag: 'float', val: value };
+    case 'string':
+      return { tag: 'text', val: value };
+    default:
+      return value;
+  }
+}
+
+// Information about the current run, and the host's log.
+
+export const context = {
+  // The endpoint's configured name.
+  endpoint: () => contextImport.endpoint(),
+  // The handler's configured name.
+  handler: () => contextImport.handler(),
+  // The event's attempt number, counted from 1.
+  attempt: () => contextImport.attempt(),
+  // How often the message has been delivered, counted from 1.
+  deliveryCount: () => contextImport.deliveryCount(),
+  // Milliseconds that are left before the run is stopped as `timeout`.
+  remaining: () => Number(contextImport.remaining()),
+  // W3C trace context of the message: `{ traceparent, tracestate }` or undefined.
+  trace: () => contextImport.trace(),
+  // The format, envelope attributes, system properties and annotations of the message being handled.
+  metadata() {
+    const metadata = envelope.getMetadata();
+    for (const key of ['attributes', 'systemProperties', 'annotations', 'footer']) {
+      metadata[key] = Object.fromEntries(metadata[key].map(({ name, value }) => [name, plainValue(value)]));
+    }
+    return metadata;
+  },
+};
+
+// Writes to the host's log, which adds the message's ids.
+export const log = {
+  debug: (...values) => write('debug', runtime.format(...values)),
+  info: (...values) => write('info', runtime.format(...values)),
+  warn: (...values) => write('warn', runtime.format(...values)),
+  error: (...values) => write('error', runtime.format(...values)),
+};
+
+// Runs a host call. An error becomes a Failure whose `cause` is the host's `{ tag, val }`.
+export function answered(what, call) {
+  try {
+    return call();
+  } catch (error) {
+    const answer = error?.payload;
+    if (answer === undefined) throw error;
+    const text = answer.val?.text ?? answer.val ?? `${what}: ${answer.tag}`;
+    const failure = answer.tag === 'unavailable' ? transient(text) : failed(`${what}-${answer.tag}`, text);
+    failure.cause = answer;
+    throw failure;
+  }
+}
+
+// `sprag build` runs this against a fake host, so that messages start with the common code paths initialised.
+const warmUp = handler({
+  '*'(message) {
+    publish({ entity: 'a', eventType: 'b', json: message.json(), properties: { c: 'd', e: 1 } });
+    reply({ eventType: 'f', json: parseJson('12') });
+    log.info(`${message.property('c') ?? message.text()}`);
+    lastPublishedId = undefined;
+  },
+});
+runtime.warmUps?.push((raw) => warmUp.handle(Object.assign(raw, { body: check.toBody({ a: [1, 'b'] }) })));
+// The same for an `async` function.
+const asyncWarmUp = handler({ '*': async () => void (await undefined) });
+runtime.warmUps?.push(asyncWarmUp.handle);

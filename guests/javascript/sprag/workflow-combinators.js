@@ -1,0 +1,120 @@
+// Makes `await` and the static methods of `Promise` aware of a workflow's operations.
+
+import { BACKGROUND, DETACHED, LOST, WaitNode } from "./workflow-attention.js";
+import { Operation } from "./workflow-operation.js";
+import {
+  NativePromise,
+  adopt,
+  levelAfter,
+  setContinuation,
+  setNode,
+  toPromise,
+  trackJoin,
+} from "./workflow-promises.js";
+import { hooks } from "./workflow-scheduler.js";
+
+/** @import { Join } from "./workflow-promises.js" */
+/** @typedef {(this: PromiseConstructor, values: Iterable<unknown>) => Promise<unknown>} Combinator */
+
+/** @type {Record<string, (node: WaitNode) => Join>} When each combinator ends before all of its parts have. */
+const JOINS = {
+  all: (node) => ({ node, onRejected: (error) => node.decide(levelAfter(error, DETACHED)) }),
+  allSettled: (node) => ({ node }),
+  any: (node) => ({ node, onFulfilled: () => node.decide(LOST) }),
+  race: (node) => ({ ...JOINS.any(node), onRejected: (error) => node.decide(levelAfter(error, LOST)) }),
+};
+
+/**
+ * Replaces an operation with a promise, and adds the function that ends its subscription to `unsubscribes`.
+ * @type {(value: unknown, unsubscribes: (() => void)[]) => unknown}
+ */
+function enterRace(value, unsubscribes) {
+  if (!(value instanceof Operation)) return value;
+  const promise = new Promise((resolve, reject) => {
+    const subscriber = { resolve, reject };
+    value.subscribe(subscriber);
+    unsubscribes.push(() => value.unsubscribe(subscriber));
+  });
+  setNode(promise, value.node);
+  return promise;
+}
+
+/** @type {(name: string) => Combinator} */
+function trackCombinator(name) {
+  /** @type {Combinator} */
+  const original = Reflect.get(NativePromise, name);
+  const isRace = name === "race" || name === "any";
+  return function (values) {
+    if (!isRace && !hooks.isActive) return original.call(this, values);
+    /** @type {(() => void)[]} */
+    const unsubscribes = [];
+    /** @type {unknown[]} */
+    const parts = [];
+    // An iterator can run the author's code, whose calls of `then` are not parts of the join.
+    try {
+      for (const value of values) parts.push(isRace ? enterRace(value, unsubscribes) : value);
+    } catch (error) {
+      unsubscribes.forEach((unsubscribe) => unsubscribe());
+      return this.reject(error);
+    }
+    const combine = () => original.call(this, parts);
+    const result = hooks.isActive ? trackJoin(JOINS[name](new WaitNode(BACKGROUND)), combine) : combine();
+    if (unsubscribes.length === 0) return result;
+    return result.finally(() => unsubscribes.forEach((unsubscribe) => unsubscribe()));
+  };
+}
+
+/**
+ * Runs a compiled async function, with the same promise jobs as the bundler's own helper.
+ * @type {NonNullable<typeof hooks.runAsync>}
+ */
+function runAsync(type, start) {
+  const node = new WaitNode(BACKGROUND);
+  /** @type {(value: unknown) => void} */
+  let resolve;
+  /** @type {(error: unknown) => void} */
+  let reject;
+  const promise = new type((fulfil, fail) => {
+    resolve = fulfil;
+    reject = fail;
+  });
+  /** @type {Generator | undefined} */
+  let generator;
+  /** @type {(input: unknown, isError?: boolean) => void} */
+  const resume = (input, isError) => {
+    try {
+      generator ??= start();
+      const { done, value } = isError ? generator.throw(input) : generator.next(input);
+      if (done) {
+        resolve(adopt(value, node));
+      } else if (value instanceof Operation && value.completion === undefined) {
+        // The usual `await` needs no promise.
+        node.waitFor(value.node);
+        value.subscribe(subscriber);
+      } else {
+        setContinuation(resume, node);
+        type.resolve(value).then(resume, subscriber.reject);
+      }
+    } catch (error) {
+      reject(error);
+    }
+  };
+  const subscriber = { resolve: resume, reject: (/** @type {unknown} */ error) => resume(error, true) };
+  setNode(promise, node);
+  resume(undefined);
+  return promise;
+}
+
+/**
+ * The build compiles `await` into a call of `Promise.resolve`, which returns a real promise unchanged too.
+ * @type {(this: PromiseConstructor, value: unknown) => unknown}
+ */
+function resolveUnlessOperation(value) {
+  return value instanceof Operation ? value : toPromise(this, value);
+}
+
+export function installCombinators() {
+  hooks.runAsync = runAsync;
+  Reflect.set(NativePromise, "resolve", resolveUnlessOperation);
+  for (const name of Object.keys(JOINS)) Reflect.set(NativePromise, name, trackCombinator(name));
+}

@@ -1,0 +1,62 @@
+// The errors that a workflow's function can catch, and the data that they carry through the journal.
+
+import { Failure, failed, log } from "./index.js";
+import { parseJson, toStateJson } from "./json.js";
+
+const MAX_DATA_BYTES = 16 << 10;
+/** Every Failure has these members. */
+const BUILT_IN_MEMBERS = ["name", "message", "stack", "failure", "kind"];
+
+const encoder = new TextEncoder();
+
+export class Cancelled extends Error {
+  /** @param {string} reason */
+  constructor(reason) {
+    super(reason ? `the workflow was cancelled: ${reason}` : "the workflow was cancelled");
+    this.name = "Cancelled";
+    this.reason = reason;
+  }
+}
+
+/** @type {(error: unknown) => boolean} */
+export function isCancellation(error) {
+  return error instanceof Cancelled || (error instanceof AggregateError && error.errors.some(isCancellation));
+}
+
+/**
+ * A Failure's own members, as a JSON object. A member that does not fit is omitted with a warning, because the code
+ * that compensates still needs the failure's kind and text.
+ * @type {(error: unknown) => string | undefined}
+ */
+export function encodeErrorData(error) {
+  if (!(error instanceof Failure)) return undefined;
+  const members = [];
+  let size = 1;
+  for (const [name, value] of Object.entries(error)) {
+    if (BUILT_IN_MEMBERS.includes(name) || value === undefined) continue;
+    try {
+      const member = `${JSON.stringify(name)}:${toStateJson("it", value)}`;
+      const total = size + encoder.encode(member).length + 1;
+      if (total > MAX_DATA_BYTES) throw new RangeError(`a failure's members can have ${MAX_DATA_BYTES} bytes of JSON`);
+      members.push(member);
+      size = total;
+    } catch (problem) {
+      log.warn(`the code that catches this failure will not get its member ${name}: ${problem}`);
+    }
+  }
+  return members.length === 0 ? undefined : `{${members.join()}}`;
+}
+
+/** @type {(problem: { kind: string, text: string }, data: string | undefined) => Failure} */
+export function decodeFailure({ kind, text }, data) {
+  const failure = failed(kind, text);
+  if (data === undefined) return failure;
+  const parsed = parseJson(data);
+  // A callee in another language can send any JSON value.
+  const members = data.trimStart().startsWith("{") ? parsed : { details: parsed };
+  for (const [name, value] of Object.entries(members)) {
+    if (BUILT_IN_MEMBERS.includes(name)) continue;
+    Object.defineProperty(failure, name, { value, configurable: true, enumerable: true, writable: true });
+  }
+  return failure;
+}

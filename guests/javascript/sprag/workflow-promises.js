@@ -1,0 +1,241 @@
+// Records which promise waits for which while a workflow's function runs: through `then`, `finally`, `new Promise`, and
+// the resolution of one promise with another.
+//
+// A journal depends on the order of promise jobs, so nothing here adds or removes a job.
+
+import { BACKGROUND, DETACHED, LOST, WaitNode } from "./workflow-attention.js";
+import { isCancellation } from "./workflow-errors.js";
+import { hooks } from "./workflow-scheduler.js";
+
+/**
+ * @typedef {(this: any, onFulfilled: any, onRejected: any) => Promise<any>} Then
+ *
+ * @typedef {object} Join A call of `Promise.all`, `allSettled`, `race` or `any`.
+ * @property {WaitNode} node
+ * @property {() => void} [onFulfilled] Called when a part is fulfilled.
+ * @property {(error: unknown) => void} [onRejected]
+ */
+
+// The build counts each `new Promise` to warn a plain handler of pending work, and any other use of that name as a
+// value makes all promises slower. This form avoids both.
+export const NativePromise = globalThis.Promise;
+
+export const nativeThen = NativePromise.prototype.then;
+const nativeFinally = NativePromise.prototype.finally;
+const nativeResolve = /** @type {(value: unknown) => Promise<unknown>} */ (NativePromise.resolve);
+
+/** @type {WeakMap<object, WaitNode>} */
+const nodes = new WeakMap();
+/** @type {WeakMap<Function, WaitNode>} The callbacks with which a node continues. */
+const continuations = new WeakMap();
+/** @type {WeakMap<Function, WaitNode>} For an executor's `resolve`, the race among the promises that get it. */
+const resolvers = new WeakMap();
+/** @type {WeakMap<WaitNode, WaitNode>} The race or join of `new Promise` that a chain of callbacks is part of. */
+const owners = new WeakMap();
+
+/** @type {Join | undefined} Set while a combinator subscribes to its parts. */
+let currentJoin;
+/** @type {WaitNode | undefined} Set while an executor, or a callback that it has registered, is running. */
+let currentOwner;
+
+/** @type {(promise: object) => WaitNode} */
+function nodeOf(promise) {
+  let node = nodes.get(promise);
+  if (node === undefined) {
+    node = new WaitNode(BACKGROUND);
+    nodes.set(promise, node);
+  }
+  return node;
+}
+
+/** @type {(promise: object, node: WaitNode) => void} */
+export function setNode(promise, node) {
+  nodes.set(promise, node);
+}
+
+/**
+ * Makes `node` wait for each promise that gets this callback as the first argument of `then`.
+ * @type {(callback: Function, node: WaitNode) => void}
+ */
+export function setContinuation(callback, node) {
+  continuations.set(callback, node);
+}
+
+/** The engine resolves a promise with another through `then`, but does not show on whose behalf. */
+class Adoption {
+  /**
+   * @param {PromiseLike<unknown>} thenable
+   * @param {WaitNode} node
+   */
+  constructor(thenable, node) {
+    this.thenable = thenable;
+    this.node = node;
+  }
+
+  /** @type {(resolve: (value: unknown) => void, reject: (error: unknown) => void) => void} */
+  then(resolve, reject) {
+    continuations.set(resolve, this.node);
+    this.thenable.then(resolve, reject);
+  }
+}
+
+/** @type {(value: any) => boolean} */
+const needsAdoption = (value) => typeof value?.then === "function" && !(value instanceof Adoption);
+
+/**
+ * Returns the value with which to resolve the promise of `node`.
+ * @type {(value: any, node: WaitNode) => unknown}
+ */
+export function adopt(value, node) {
+  return needsAdoption(value) ? new Adoption(value, node) : value;
+}
+
+/**
+ * As the built-in `type.resolve(value)`.
+ * @type {(type: Function, value: any) => Promise<unknown>}
+ */
+export function toPromise(type, value) {
+  if (!hooks.isActive || !needsAdoption(value) || value.constructor === type) return nativeResolve.call(type, value);
+  const node = new WaitNode(BACKGROUND);
+  const promise = nativeResolve.call(type, new Adoption(value, node));
+  nodes.set(promise, node);
+  return promise;
+}
+
+/**
+ * Calls a built-in combinator, whose calls of `then` then add parts to the join.
+ * @type {(join: Join, combine: () => Promise<unknown>) => Promise<unknown>}
+ */
+export function trackJoin(join, combine) {
+  const outer = currentJoin;
+  currentJoin = join;
+  try {
+    const promise = combine();
+    nodes.set(promise, join.node);
+    return promise;
+  } finally {
+    currentJoin = outer;
+  }
+}
+
+/** @type {(observe: ((result: unknown) => void) | undefined, callback: Function) => Function} */
+function withObserver(observe, callback) {
+  if (observe === undefined) return callback;
+  return (/** @type {unknown} */ result) => {
+    observe(result);
+    return callback(result);
+  };
+}
+
+/** @type {(owner: WaitNode | undefined, code: () => unknown) => unknown} */
+function withOwner(owner, code) {
+  const outer = currentOwner;
+  currentOwner = owner;
+  try {
+    return code();
+  } finally {
+    currentOwner = outer;
+  }
+}
+
+/** @type {(callback: unknown, node: WaitNode) => unknown} */
+function trackCallback(callback, node) {
+  if (typeof callback !== "function") return undefined;
+  const owner = currentOwner;
+  return (/** @type {unknown} */ result) => {
+    const value = owner === undefined || owner.isDecided ? callback(result) : withOwner(owner, () => callback(result));
+    return adopt(value, node);
+  };
+}
+
+/** @type {(source: WaitNode, onFulfilled: any) => WaitNode | undefined} */
+function findOwner(source, onFulfilled) {
+  const race = resolvers.get(onFulfilled);
+  if (race !== undefined || currentOwner === undefined) return race;
+  // `task().catch(reject)` starts background work.
+  return owners.get(source) ?? (typeof onFulfilled === "function" ? currentOwner : undefined);
+}
+
+/**
+ * Calls `then` on a promise whose node is `source`, and records what waits for it.
+ * @type {(promise: object, source: WaitNode, then: Then, onFulfilled: any, onRejected: any) => Promise<any>}
+ */
+export function trackThen(promise, source, then, onFulfilled, onRejected) {
+  if (currentJoin !== undefined) {
+    currentJoin.node.waitAlsoFor(source);
+    const fulfil = withObserver(currentJoin.onFulfilled, onFulfilled);
+    return then.call(promise, fulfil, withObserver(currentJoin.onRejected, onRejected));
+  }
+  const caller = hooks.findAsyncCaller?.(onFulfilled, onRejected);
+  const waiter = continuations.get(onFulfilled) ?? (caller && nodeOf(caller));
+  if (waiter !== undefined) {
+    waiter.waitFor(source);
+    return then.call(promise, onFulfilled, onRejected);
+  }
+  const node = new WaitNode(BACKGROUND);
+  node.waitFor(source);
+  const owner = findOwner(source, onFulfilled);
+  if (owner !== undefined) {
+    owners.set(node, owner);
+    owner.waitAlsoFor(node);
+  }
+  const derived = then.call(promise, trackCallback(onFulfilled, node), trackCallback(onRejected, node));
+  nodes.set(derived, node);
+  return derived;
+}
+
+/**
+ * The level of a join's other parts after one has failed. After a cancellation, they may have to compensate.
+ * @type {(error: unknown, level: number) => number}
+ */
+export function levelAfter(error, level) {
+  return isCancellation(error) ? BACKGROUND : level;
+}
+
+// `new Promise` is a race among the promises that get its `resolve` as their callback. It also waits for the other
+// callbacks that its executor registers. These may do more than resolve it, so their steps continue afterwards.
+hooks.trackExecutor = (executor) => {
+  const node = new WaitNode(BACKGROUND);
+  const race = new WaitNode(BACKGROUND);
+  const callbacks = new WaitNode(BACKGROUND);
+  node.waitAlsoFor(race);
+  node.waitAlsoFor(callbacks);
+  return {
+    bind: (promise) => nodes.set(promise, node),
+    executor(resolve, reject) {
+      /** @param {unknown} value */
+      const fulfil = (value) => {
+        race.decide(LOST);
+        callbacks.decide(DETACHED);
+        resolve(adopt(value, node));
+      };
+      /** @param {unknown} error */
+      const fail = (error) => {
+        race.decide(levelAfter(error, LOST));
+        callbacks.decide(levelAfter(error, DETACHED));
+        reject(error);
+      };
+      resolvers.set(fulfil, race);
+      withOwner(callbacks, () => executor(fulfil, fail));
+    },
+  };
+};
+
+/** @type {(this: Promise<unknown>, onFulfilled: any, onRejected: any) => Promise<any>} */
+NativePromise.prototype.then = function (onFulfilled, onRejected) {
+  if (!hooks.isActive) return nativeThen.call(this, onFulfilled, onRejected);
+  return trackThen(this, nodeOf(this), nativeThen, onFulfilled, onRejected);
+};
+
+/** @type {(this: Promise<unknown>, onFinally: any) => Promise<any>} */
+NativePromise.prototype.finally = function (onFinally) {
+  if (!hooks.isActive || typeof onFinally !== "function") return nativeFinally.call(this, onFinally);
+  const finish = () => toPromise(this.constructor, onFinally());
+  return this.then(
+    (value) => finish().then(() => value),
+    (error) =>
+      finish().then(() => {
+        throw error;
+      }),
+  );
+};

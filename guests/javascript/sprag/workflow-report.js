@@ -1,0 +1,159 @@
+// The open operations of one execution, and the commands and notes that the host has not seen yet.
+
+import { AWAITED, BACKGROUND, LOST } from "./workflow-attention.js";
+
+/** @import { Operation, Variant } from "./workflow-operation.js" */
+
+/** By level. */
+const ATTENTION = ["idle", "idle", "background", "awaited"];
+/** A loop leaves a losing wait in each round, and the host limits the open operations. Older ones are abandoned. */
+const MAX_IDLE_LOSERS = 100;
+
+export class Report {
+  /** @type {Map<number, Operation>} The operations whose outcomes the host can still deliver. */
+  open = new Map();
+  /** @type {Variant[]} */
+  commands = [];
+  /** @type {Variant[]} */
+  notes = [];
+  /** @type {Operation[]} Those whose attention may have changed. */
+  #changed = [];
+  /** @type {Set<Operation>} Those that have callbacks, although nothing waits for the callbacks' results. */
+  #unattended = new Set();
+  /** @type {Set<Operation>} The open sleeps and receives among them that have lost a race, oldest first. */
+  #idleLosers = new Set();
+  #wasStalled = false;
+  #respondsToLoser = false;
+
+  /** @param {Operation} operation */
+  add(operation) {
+    const { id, definition } = operation;
+    this.open.set(id, operation);
+    this.commands.push({ tag: "open", val: { id, operation: definition.describe() } });
+    if (definition.note) this.notes.push({ tag: definition.note.tag, val: [id, definition.note.val] });
+    operation.attention = "awaited";
+    this.review(operation);
+  }
+
+  /** @param {Operation} operation */
+  abandon(operation) {
+    if (operation.isAbandoned) return;
+    operation.isAbandoned = true;
+    if (!operation.definition.isCall) this.open.delete(operation.id);
+    this.#idleLosers.delete(operation);
+    this.commands.push({ tag: "abandon", val: operation.id });
+  }
+
+  /** @param {Operation} operation */
+  reopen(operation) {
+    operation.isAbandoned = false;
+    const unsent = this.commands.findIndex(({ tag, val }) => tag === "abandon" && val === operation.id);
+    if (unsent < 0) {
+      this.add(operation);
+      return;
+    }
+    // For the host it stays open, so a step that is raced in a loop keeps its backoff and its deadline.
+    this.commands.splice(unsent, 1);
+    this.open.set(operation.id, operation);
+    this.review(operation);
+  }
+
+  /**
+   * Removes an operation whose outcome the host has delivered.
+   * @param {Operation} operation
+   */
+  finish(operation) {
+    this.open.delete(operation.id);
+    this.#respondsToLoser = operation.node.level === LOST;
+    if (operation.node.level >= BACKGROUND) return;
+    this.#unattended.delete(operation);
+    this.#idleLosers.delete(operation);
+  }
+
+  /** @param {Operation} operation */
+  review(operation) {
+    if (operation.needsReview) return;
+    operation.needsReview = true;
+    this.#changed.push(operation);
+  }
+
+  /** Whether neither the function nor background code is known to wait for an operation. */
+  isStalled() {
+    for (let index = 0; index < this.#changed.length; index++) {
+      if (isAttended(this.#changed[index])) return false;
+    }
+    for (const operation of this.open.values()) {
+      if (isAttended(operation)) return false;
+    }
+    return true;
+  }
+
+  /** Adds the notes and commands for what has changed. Call it when the function cannot continue. */
+  addAttention() {
+    // A stalled function awaits a promise that only a loser's callback can resolve, so losers count as background code.
+    const isStalled = this.isStalled();
+    if (isStalled !== this.#wasStalled) this.#unattended.forEach((operation) => this.review(operation));
+    this.#wasStalled = isStalled;
+    const changed = this.#changed;
+    for (let index = 0; index < changed.length; index++) {
+      if (changed[index].completion === undefined) this.#attend(changed[index]);
+      changed[index].needsReview = false;
+    }
+    this.#changed = [];
+    if (this.#idleLosers.size <= MAX_IDLE_LOSERS) return;
+    for (const operation of [...this.#idleLosers].slice(0, -MAX_IDLE_LOSERS)) {
+      this.notes = this.notes.filter(({ tag, val }) => tag !== "attention" || val[0] !== operation.id);
+      this.abandon(operation);
+    }
+  }
+
+  clear() {
+    this.commands = [];
+    this.notes = [];
+  }
+
+  /** @param {Operation} operation */
+  #attend(operation) {
+    let { level } = operation.node;
+    if (level === AWAITED && operation.attention === "awaited" && !operation.isAbandoned) return;
+    this.#idleLosers.delete(operation);
+    this.#unattended.delete(operation);
+    if (operation.subscribers.length > 0) {
+      if (level < BACKGROUND) this.#unattended.add(operation);
+      if (this.#wasStalled) level = BACKGROUND;
+      if (level === LOST) this.#suspend(operation);
+      else if (operation.isAbandoned) this.reopen(operation);
+    }
+    if (operation.isAbandoned || operation.attention === ATTENTION[level]) return;
+    operation.attention = ATTENTION[level];
+    this.notes.push({ tag: "attention", val: [operation.id, operation.attention] });
+  }
+
+  /**
+   * Stops an operation that has lost a race behind `then` or an async function. A wait only becomes idle, which is not
+   * journaled, so the function still fits the journals of SDKs that do not report attention.
+   * @param {Operation} operation
+   */
+  #suspend(operation) {
+    if (operation.isAbandoned) return;
+    const { code, isCall } = operation.definition;
+    if (!code && !isCall) {
+      this.#idleLosers.add(operation);
+      return;
+    }
+    const opening = this.commands.findIndex(({ tag, val }) => tag === "open" && val.id === operation.id);
+    if (opening >= 0 && this.#respondsToLoser) {
+      // A loser has continued after its sleep or its call. The host would send a new call as soon as it saw it.
+      this.commands.splice(opening, 1);
+      this.notes = this.notes.filter(({ val }) => val[0] !== operation.id);
+      operation.isAbandoned = true;
+    } else if (code) {
+      this.abandon(operation);
+    }
+  }
+}
+
+/** @type {(operation: Operation) => boolean} */
+function isAttended({ node, subscribers }) {
+  return node.level >= BACKGROUND && subscribers.length > 0;
+}

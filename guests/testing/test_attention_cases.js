@@ -1,0 +1,208 @@
+// Workflows that depend on what their function awaits. The test host and the build follow promises in different ways,
+// so workflow-attention.test.js and component.test.mjs both run these.
+//
+// An event is a number of milliseconds that pass, CANCEL, or a signal as [type, body].
+
+const CANCEL = ["sprag.CancelWorkflow", {}];
+const HOUR = 3_600_000;
+
+const identity = (value) => value;
+const rethrow = (error) => Promise.reject(error);
+const next = async (w, type) => (await w.receive(type)).json();
+const nameOf = (error) => error.name;
+
+/** Ways to derive a promise from an operation. */
+const wrappers = {
+  direct: (open) => open(),
+  then: (open) => open().then(identity).then(identity),
+  catch: (open) => open().catch(rethrow),
+  finally: (open) => open().finally(identity),
+  helper: async (open) => await open(),
+  "returning helper": async (open) => open(),
+  "nested helpers": async (open) => (await null) ?? (await wrappers.helper(open)),
+  callback: (open) => Promise.resolve().then(open),
+  "finally callback": (open) => {
+    let operation;
+    const finished = Promise.resolve().finally(() => (operation = open()));
+    return finished.then(() => operation);
+  },
+  all: (open) => Promise.all([open(), 1]).then(([value]) => value),
+  allSettled: (open) => Promise.allSettled([open()]).then(([{ value }]) => value),
+  race: (open) => Promise.race([open()]),
+  any: (open) => Promise.any([wrappers.helper(open)]),
+  resolve: (open) => new Promise((resolve) => resolve(open())),
+  executor: (open) => new Promise((resolve, reject) => open().then((value) => resolve(value), reject)),
+  thenable: (open) => ({ then: (resolve, reject) => open().then(identity).then(resolve, reject) }),
+};
+
+/** Ways to limit an operation to half a second. */
+const timeouts = {
+  "Promise.any": (w, open) => Promise.any([wrappers.helper(open), w.sleep(500)]),
+  "new Promise": (w, open) =>
+    new Promise((resolve, reject) => {
+      open().then(resolve).catch(reject);
+      w.sleep(500).then(resolve, reject);
+    }),
+};
+for (const [name, wrap] of Object.entries(wrappers)) {
+  timeouts[name] = (w, open) => Promise.race([wrap(open), wrap(() => w.sleep(500))]);
+}
+
+/** A step whose tries fail for the first second, and which returns the time of its last one. */
+function slowStep(w, options) {
+  const began = Date.now();
+  const code = () => {
+    if (Date.now() < began + 1000) throw "busy";
+    return Date.now() - began;
+  };
+  return w.step("slow", code, options);
+}
+
+async function collect(w, items) {
+  for (;;) items.push(await next(w, "A"));
+}
+
+export const cases = {
+  "a collector gets the signals that no awaited receive takes": {
+    async run(w) {
+      const items = [];
+      collect(w, items);
+      const first = await next(w, "A");
+      await Promise.race([next(w, "B"), w.sleep(HOUR)]);
+      return [first, items];
+    },
+    events: [
+      ["A", 1],
+      ["A", 2],
+      ["A", 3],
+      ["B", 4],
+    ],
+    result: [1, [2, 3]],
+  },
+  "a loser with another callback continues": {
+    async run(w) {
+      const items = [];
+      const collector = collect(w, items);
+      collector.catch(identity);
+      await Promise.race([collector, w.sleep(10)]);
+      await w.receive("B");
+      return items;
+    },
+    events: [10, ["A", 1], ["B", 2]],
+    result: [1],
+  },
+  "a loser is raced again": {
+    async run(w) {
+      const approval = next(w, "A");
+      for (let round = 0; ; round++) {
+        const value = await Promise.race([approval, w.sleep(100)]);
+        if (value) return [round, value];
+        await w.sleep(100);
+      }
+    },
+    events: [350, ["A", 7], 50],
+    result: [2, 7],
+  },
+  "a loser starts no step until it is awaited again": {
+    async run(w) {
+      const began = Date.now();
+      const late = w.sleep(200).then(() => w.step("late", () => Date.now() - began, { args: [] }));
+      await Promise.race([late, w.sleep(100)]);
+      await w.sleep(400);
+      await w.sleep(500);
+      return late;
+    },
+    events: [1000],
+    result: 1000,
+  },
+  "a loser continues if only its callback can resume the function": {
+    async run(w) {
+      let finish;
+      const finished = new Promise((resolve) => (finish = resolve));
+      await Promise.race([next(w, "A").then((value) => finish(value)), w.sleep(10)]);
+      const first = await finished;
+      return [first, await next(w, "A")];
+    },
+    events: [10, ["A", 1], ["A", 2]],
+    result: [1, 2],
+  },
+  "a failed join's steps continue, and its receives take no signal": {
+    async run(w) {
+      const step = slowStep(w);
+      await Promise.all([step, next(w, "A"), Promise.reject(new Error("no"))]).catch(identity);
+      await w.sleep(5000);
+      return [await step, await next(w, "A")];
+    },
+    events: [["A", 1], 5000],
+    result: [1000, 1],
+  },
+  "an async generator gets signals and the cancellation": {
+    async run(w) {
+      async function* signals() {
+        for (;;) yield next(w, "A");
+      }
+      const items = [];
+      try {
+        for await (const item of signals()) items.push(item);
+      } catch (error) {
+        return [items, error.name];
+      }
+    },
+    events: [["A", 1], ["A", 2], CANCEL],
+    result: [[1, 2], "Cancelled"],
+  },
+  "only an awaited wait raises the cancellation, and background code does not end the compensation": {
+    async run(w) {
+      w.sleep(HOUR);
+      w.sleep(HOUR).then(identity);
+      collect(w, []);
+      await Promise.race([w.sleep(HOUR).then(identity), w.step("quote", () => 1)]);
+      await slowStep(w, { cancellable: false });
+      const error = await w.sleep(2000).catch(nameOf);
+      await w.sleep(10);
+      return [error, await w.step("refund", () => "refunded")];
+    },
+    events: [CANCEL, 1010],
+    result: ["Cancelled", "refunded"],
+  },
+  "the parts of a cancelled race compensate": {
+    async run(w) {
+      let refund = "none";
+      const order = w.receive("A").catch(async () => (refund = await w.step("refund", () => "refunded")));
+      await Promise.race([order, w.sleep(HOUR)]).catch(() => w.sleep(10));
+      return refund;
+    },
+    events: [CANCEL, 10],
+    result: "refunded",
+  },
+  "a cancellation ends a function whose promise has no rejection callback": {
+    run: (w) => new Promise((resolve) => w.sleep(HOUR).then(resolve)),
+    events: [CANCEL],
+    phase: "cancelled",
+  },
+  "a chain can be longer than the stack is deep": {
+    async run(w) {
+      let chain = next(w, "A");
+      for (let link = 0; link < 3000; link++) chain = chain.then(identity);
+      await Promise.race([chain, w.sleep(10)]);
+      return next(w, "A");
+    },
+    events: [10, ["A", 1]],
+    result: 1,
+  },
+};
+
+for (const [name, withTimeout] of Object.entries(timeouts)) {
+  cases[`a losing receive takes no signal, and a losing step is not retried: ${name}`] = {
+    async run(w) {
+      let step;
+      await withTimeout(w, () => w.receive("A"));
+      await withTimeout(w, () => (step = slowStep(w)));
+      await w.sleep(4500);
+      const approval = await withTimeout(w, () => w.receive("A"));
+      return [approval?.json(), await step];
+    },
+    events: [2000, ["A", "approved"], 3500],
+    result: ["approved", 5000],
+  };
+}

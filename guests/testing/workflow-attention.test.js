@@ -1,0 +1,49 @@
+// What a workflow awaits, on the test host. `run` copies this into a new project.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import { handler } from "./sprag/index.js";
+import { TestHost } from "./sprag/testing/index.js";
+import { workflow } from "./sprag/workflow.js";
+import { cases } from "./test_attention_cases.js";
+
+async function play(run, events) {
+  const host = new TestHost(handler({ Flow: workflow({ receives: ["A", "B"] }, run) }));
+  for (const event of [["Flow"], ...events]) {
+    if (typeof event === "number") await host.advance(event);
+    else await host.deliver(event[0], { json: event[1] });
+  }
+  return host.workflow("Flow");
+}
+
+test("the shared cases, on concurrent hosts", { concurrency: true }, async (t) => {
+  const check = async ({ run, events, result, phase = "completed" }) => {
+    const flow = await play(run, events);
+    assert.deepEqual([flow.phase, flow.output], [phase, result], flow.error?.text);
+  };
+  await Promise.all(Object.entries(cases).map(([name, it]) => t.test(name, () => check(it))));
+});
+
+test("a loser sends no further call until it is awaited again", async () => {
+  const run = async (w) => {
+    const escalation = w.sleep(200).then(() => w.call("q", { type: "Escalate" }));
+    await Promise.race([escalation, w.sleep(100)]);
+    await w.receive("A");
+    await escalation;
+  };
+  assert.equal((await play(run, [1000])).calls.length, 0);
+  assert.equal((await play(run, [1000, ["A"]])).calls.length, 1);
+});
+
+test("the losers of a long loop stay within the limit of open operations, and an old one still works", async () => {
+  const run = async (w) => {
+    const losers = [];
+    for (let round = 0; round < 1100; round++) {
+      losers.push(w.receive("A").then((signal) => signal.json()));
+      await Promise.race([losers[round], w.sleep(0)]);
+    }
+    return losers[0];
+  };
+  assert.equal((await play(run, [["A", 7]])).output, 7);
+});
