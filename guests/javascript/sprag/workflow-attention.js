@@ -11,38 +11,48 @@ export const DETACHED = 1;
 export const BACKGROUND = 2;
 export const AWAITED = 3;
 
-/** A promise, an async function's call or an operation. */
+/**
+ * @typedef {object} Source A node or an operation.
+ * @property {number} level
+ * @property {number[]} waiters How many nodes of each level wait for it.
+ * @property {Source[]} [sources] What it waits for.
+ * @property {boolean} [isDecided]
+ * @property {boolean} [needsReview] Whether an operation is due to have its level reported.
+ * @property {() => void} [requestReview]
+ */
+
+/** A promise, or the call of an async function. */
 export class WaitNode {
   /** @param {number} level Applies until another node waits for this one. */
   constructor(level) {
     this.level = level;
-    /** How many nodes of each level wait for this one. */
     this.waiters = [0, 0, 0, 0];
-    /** @type {WaitNode[]} The nodes that this one waits for. */
-    this.sources = [];
+    /** @type {Source[] | undefined} */
+    this.sources = undefined;
     this.isDecided = false;
-    /** @type {{ reviewAttention(): void } | undefined} */
-    this.operation = undefined;
   }
 
   /**
    * Adds a part to a race or a join.
-   * @param {WaitNode} source
+   * @param {Source} source
    */
   waitAlsoFor(source) {
+    this.sources ??= [];
     this.sources.push(source);
     source.waiters[this.level]++;
-    update(source);
+    propagate(source);
   }
 
   /**
    * Replaces the earlier sources, which must have settled.
-   * @param {WaitNode} source
+   * @param {Source} source
    */
   waitFor(source) {
     this.sources = [source];
     source.waiters[this.level]++;
-    update(source);
+    // The usual source is an operation that has just been opened.
+    if (source.needsReview && this.level > source.level) source.level = this.level;
+    else if (this.level !== source.level) propagate(source);
   }
 
   /**
@@ -52,42 +62,38 @@ export class WaitNode {
   decide(level) {
     if (this.isDecided) return;
     this.isDecided = true;
-    if (level < this.level) propagate(this, level);
-    this.sources = [];
+    const { level: previous, sources = [] } = this;
+    this.sources = undefined;
+    if (level >= previous) return;
+    this.level = level;
+    for (let index = 0; index < sources.length; index++) {
+      sources[index].waiters[previous]--;
+      sources[index].waiters[level]++;
+      propagate(sources[index]);
+    }
   }
 }
 
-/** @type {(node: WaitNode) => number} */
-function levelOf({ isDecided, level, waiters }) {
-  if (isDecided) return level;
-  let highest = AWAITED;
-  while (highest > LOST && waiters[highest] === 0) highest--;
-  return highest;
-}
-
-/** @param {WaitNode} node */
-function update(node) {
-  const level = levelOf(node);
-  if (level !== node.level) propagate(node, level);
-}
-
 /**
- * A loop, because a chain of promises can be longer than the stack is deep.
- * @type {(first: WaitNode, firstLevel: number) => void}
+ * Updates the level of a node and of its sources. A loop, because a chain can be longer than the stack is deep.
+ * @param {Source} first
  */
-function propagate(first, firstLevel) {
+function propagate(first) {
   const queue = [first];
   for (let next = 0; next < queue.length; next++) {
     const node = queue[next];
-    const level = next === 0 ? firstLevel : levelOf(node);
-    if (level === node.level) continue;
-    for (let index = 0; index < node.sources.length; index++) {
-      const source = node.sources[index];
-      source.waiters[node.level]--;
+    const { level: previous, waiters, sources } = node;
+    let level = AWAITED;
+    while (level > LOST && waiters[level] === 0) level--;
+    if (level === previous || node.isDecided) continue;
+    node.level = level;
+    if (node.needsReview === false) node.requestReview?.();
+    if (sources === undefined) continue;
+    for (let index = 0; index < sources.length; index++) {
+      const source = sources[index];
+      source.waiters[previous]--;
       source.waiters[level]++;
       queue.push(source);
     }
-    node.level = level;
-    node.operation?.reviewAttention();
   }
 }

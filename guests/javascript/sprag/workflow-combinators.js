@@ -3,11 +3,13 @@
 import { BACKGROUND, DETACHED, LOST, WaitNode } from "./workflow-attention.js";
 import { Operation } from "./workflow-operation.js";
 import {
+  NODE,
   NativePromise,
   adopt,
   levelAfter,
+  nativeResolve,
+  nativeThen,
   setContinuation,
-  setNode,
   toPromise,
   trackJoin,
 } from "./workflow-promises.js";
@@ -21,21 +23,39 @@ const JOINS = {
   all: (node) => ({ node, onRejected: (error) => node.decide(levelAfter(error, DETACHED)) }),
   allSettled: (node) => ({ node }),
   any: (node) => ({ node, onFulfilled: () => node.decide(LOST) }),
-  race: (node) => ({ ...JOINS.any(node), onRejected: (error) => node.decide(levelAfter(error, LOST)) }),
+  race: (node) => ({
+    node,
+    onFulfilled: () => node.decide(LOST),
+    onRejected: (error) => node.decide(levelAfter(error, LOST)),
+  }),
 };
 
 /**
  * Replaces an operation with a promise, and adds the function that ends its subscription to `unsubscribes`.
- * @type {(value: unknown, unsubscribes: (() => void)[]) => unknown}
+ * @type {(type: PromiseConstructor, value: unknown, unsubscribes: (() => void)[]) => unknown}
  */
-function enterRace(value, unsubscribes) {
+function enterRace(type, value, unsubscribes) {
   if (!(value instanceof Operation)) return value;
-  const promise = new Promise((resolve, reject) => {
+  const promise = new type((resolve, reject) => {
     const subscriber = { resolve, reject };
     value.subscribe(subscriber);
     unsubscribes.push(() => value.unsubscribe(subscriber));
   });
-  setNode(promise, value.node);
+  Reflect.set(promise, NODE, value);
+  return promise;
+}
+
+/**
+ * Unsubscribes when the race is decided. It takes the same promise jobs as `finally`, but adds no nodes.
+ * @type {(race: Promise<unknown>, unsubscribes: (() => void)[]) => Promise<unknown>}
+ */
+function leaveRace(race, unsubscribes) {
+  const leave = () => {
+    for (let index = 0; index < unsubscribes.length; index++) unsubscribes[index]();
+    return { then: nativeThen.bind(race) };
+  };
+  const promise = nativeThen.call(race, leave, leave);
+  Reflect.set(promise, NODE, Reflect.get(race, NODE));
   return promise;
 }
 
@@ -52,7 +72,7 @@ function trackCombinator(name) {
     const parts = [];
     // An iterator can run the author's code, whose calls of `then` are not parts of the join.
     try {
-      for (const value of values) parts.push(isRace ? enterRace(value, unsubscribes) : value);
+      for (const value of values) parts.push(isRace ? enterRace(this, value, unsubscribes) : value);
     } catch (error) {
       unsubscribes.forEach((unsubscribe) => unsubscribe());
       return this.reject(error);
@@ -60,7 +80,7 @@ function trackCombinator(name) {
     const combine = () => original.call(this, parts);
     const result = hooks.isActive ? trackJoin(JOINS[name](new WaitNode(BACKGROUND)), combine) : combine();
     if (unsubscribes.length === 0) return result;
-    return result.finally(() => unsubscribes.forEach((unsubscribe) => unsubscribe()));
+    return leaveRace(result, unsubscribes);
   };
 }
 
@@ -74,11 +94,12 @@ function runAsync(type, start) {
   let resolve;
   /** @type {(error: unknown) => void} */
   let reject;
+  /** @type {any} */
   const promise = new type((fulfil, fail) => {
     resolve = fulfil;
     reject = fail;
   });
-  /** @type {Generator | undefined} */
+  /** @type {Generator<any> | undefined} */
   let generator;
   /** @type {(input: unknown, isError?: boolean) => void} */
   const resume = (input, isError) => {
@@ -89,8 +110,11 @@ function runAsync(type, start) {
         resolve(adopt(value, node));
       } else if (value instanceof Operation && value.completion === undefined) {
         // The usual `await` needs no promise.
-        node.waitFor(value.node);
+        node.waitFor(value);
         value.subscribe(subscriber);
+      } else if (value?.[NODE] !== undefined && value.constructor === type) {
+        node.waitFor(/** @type {any} */ (value)[NODE]);
+        nativeThen.call(value, resume, subscriber.reject);
       } else {
         setContinuation(resume, node);
         type.resolve(value).then(resume, subscriber.reject);
@@ -100,7 +124,7 @@ function runAsync(type, start) {
     }
   };
   const subscriber = { resolve: resume, reject: (/** @type {unknown} */ error) => resume(error, true) };
-  setNode(promise, node);
+  promise[NODE] = node;
   resume(undefined);
   return promise;
 }
@@ -110,7 +134,8 @@ function runAsync(type, start) {
  * @type {(this: PromiseConstructor, value: unknown) => unknown}
  */
 function resolveUnlessOperation(value) {
-  return value instanceof Operation ? value : toPromise(this, value);
+  if (value instanceof Operation) return value;
+  return hooks.isActive ? toPromise(this, value) : nativeResolve.call(this, value);
 }
 
 export function installCombinators() {

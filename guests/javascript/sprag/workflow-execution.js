@@ -26,6 +26,10 @@ installCombinators();
 // Waiting costs as much as the rest of a step, so an execution continues at once where there is nothing to wait for.
 const isIdle = scheduler.isIdle ?? (() => false);
 
+const hasHooks = scheduler.promiseHooks !== undefined;
+/** Of a signal: the id of the receive that has taken it. */
+const RECEIVE = Symbol("receive");
+
 const encoder = new TextEncoder();
 
 /** The value that `w.restart` returns. */
@@ -45,8 +49,7 @@ export function toDocument(name, value, write = toJson) {
 export class Execution {
   report = new Report();
   #nextId = 0;
-  /** @type {WeakMap<object, number> | undefined} The receive that has taken each signal. */
-  #signals;
+  #hasReceived = false;
   /** @type {unknown} A cancellation that has ended code which nothing awaits. */
   #unhandledCancellation;
   /** @type {Map<Operation, unknown>} The errors of failed operations that the function has not awaited. */
@@ -70,7 +73,7 @@ export class Execution {
       this.#reject = reject;
       // An earlier run of a reused instance may have left some.
       scheduler.takeUnhandledRejections();
-      hooks.setActive(true);
+      hooks.isActive = hasHooks;
       this.#completion = complete(run, (completion) => (this.#completion = completion));
       this.#createFollower(() => this.#reportWhenIdle())();
     });
@@ -123,19 +126,19 @@ export class Execution {
 
   /** @param {unknown} error */
   #fail(error) {
-    hooks.setActive(false);
+    hooks.isActive = false;
     this.#describeError(error);
     const message = findUnreadableMessage(error);
     const failure = error instanceof Failure ? /** @type {Variant} */ (failureOf(error)) : undefined;
     // The host would reject the latest signal for a start message that the function parses late.
-    const concernsStart = failure?.tag === "dead-letter" && message && this.#signals?.has(message) === false;
+    const concernsStart = failure?.tag === "dead-letter" && this.#hasReceived && message && !(RECEIVE in message);
     this.#reject(concernsStart ? failed(failure.val.reason, failure.val.text) : error);
   }
 
   /** @param {unknown} error */
   #describeError(error) {
     const message = findUnreadableMessage(error);
-    const signal = message && this.#signals?.get(message);
+    const signal = message && Reflect.get(message, RECEIVE);
     const data = encodeErrorData(error);
     if (data !== undefined || signal !== undefined) host.describeError({ data, signal });
   }
@@ -171,7 +174,8 @@ export class Execution {
       report.addAttention();
     }
     const { commands, notes } = report;
-    report.clear();
+    report.commands = [];
+    report.notes = [];
     return host.report(commands, notes);
   }
 
@@ -191,7 +195,7 @@ export class Execution {
     while (instruction !== undefined) {
       const { tag, val } = instruction;
       if (tag === "stop") {
-        hooks.setActive(false);
+        hooks.isActive = false;
         this.#resolve({ tag: "done" });
         return;
       }
@@ -214,14 +218,14 @@ export class Execution {
       if (!operation.isObserved && !(completion.error instanceof Cancelled)) {
         this.#earlyFailures.set(operation, completion.error);
       }
-      const hasLost = operation.node.level === LOST && operation.attention === "idle" && !operation.isAbandoned;
+      const hasLost = operation.level === LOST && operation.attention === "idle" && !operation.isAbandoned;
       // The host then leaves a failed callee to an operator, and delivers the failure again later.
       if (outcome.tag === "failed" && (!operation.isObserved || hasLost)) {
         this.report.commands.push({ tag: "abandon", val: id });
       }
     } else if (outcome.tag === "received") {
-      this.#signals ??= new WeakMap();
-      this.#signals.set(/** @type {object} */ (completion.value), id);
+      this.#hasReceived = true;
+      Object.defineProperty(completion.value, RECEIVE, { value: id });
     }
     operation.settle(completion);
   }
@@ -234,7 +238,7 @@ export class Execution {
     const code = this.report.open.get(id)?.definition.code;
     if (!code) throw new Error(`the host asked for step ${id}, which the workflow is not waiting for`);
     this.#step = {};
-    hooks.setActive(false);
+    hooks.isActive = false;
     const completion = complete(code, this.#endStepAfterJobs, key);
     if (completion === undefined) return undefined;
     if (isIdle()) return this.#endStep(completion);
@@ -256,7 +260,7 @@ export class Execution {
     const result = stepResultOf(misuse ? { error: misuse } : completion);
     if (!misuse && "error" in completion && result.val.tag !== "transient") this.#describeError(completion.error);
     scheduler.clearStep();
-    hooks.setActive(true);
+    hooks.isActive = hasHooks;
     this.#step = undefined;
     return host.endStep(result);
   }

@@ -1,7 +1,7 @@
 // The promise of a step, a sleep, a receive or a call.
 //
 // A promise cannot be cancelled, but the host must stop waiting for the losers of a race. `Promise.race` and
-// `Promise.any` unsubscribe from their own operations. An operation's node shows whether a derived promise has lost.
+// `Promise.any` unsubscribe from their own operations. An operation's level shows whether a derived promise has lost.
 //
 // Each promise job adds to the cost of a replay, so awaiting a pending operation creates only the promise that `then`
 // must return.
@@ -43,7 +43,8 @@ export class Operation {
   isAbandoned = false;
   /** @type {Completion | undefined} */
   completion;
-  node = new WaitNode(DETACHED);
+  level = DETACHED;
+  waiters = [0, 0, 0, 0];
   /** As the host knows it. */
   attention = "awaited";
   needsReview = false;
@@ -57,16 +58,15 @@ export class Operation {
     this.#owner = owner;
     this.id = id;
     this.definition = definition;
-    this.node.operation = this;
   }
 
-  reviewAttention() {
+  requestReview() {
     this.#owner.report.review(this);
   }
 
   /** @type {Promise<any>["then"]} */
   then(onFulfilled, onRejected) {
-    if (hooks.isActive) return trackThen(this, this.node, this.#then, onFulfilled, onRejected);
+    if (hooks.isActive) return trackThen(this, this, this.#then, onFulfilled, onRejected);
     return this.#then(onFulfilled, onRejected);
   }
 
@@ -107,7 +107,7 @@ export class Operation {
     this.isObserved = true;
     this.subscribers.push(subscriber);
     if (this.isAbandoned) this.#owner.report.reopen(this);
-    if (!hooks.isActive) new WaitNode(AWAITED).waitFor(this.node);
+    if (!hooks.isActive) new WaitNode(AWAITED).waitFor(this);
   }
 
   /** @param {Subscriber} subscriber */

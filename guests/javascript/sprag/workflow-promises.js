@@ -7,6 +7,8 @@ import { BACKGROUND, DETACHED, LOST, WaitNode } from "./workflow-attention.js";
 import { isCancellation } from "./workflow-errors.js";
 import { hooks } from "./workflow-scheduler.js";
 
+/** @import { Source } from "./workflow-attention.js" */
+
 /**
  * @typedef {(this: any, onFulfilled: any, onRejected: any) => Promise<any>} Then
  *
@@ -22,43 +24,39 @@ export const NativePromise = globalThis.Promise;
 
 export const nativeThen = NativePromise.prototype.then;
 const nativeFinally = NativePromise.prototype.finally;
-const nativeResolve = /** @type {(value: unknown) => Promise<unknown>} */ (NativePromise.resolve);
+export const nativeResolve = /** @type {(value: unknown) => Promise<unknown>} */ (NativePromise.resolve);
 
-/** @type {WeakMap<object, WaitNode>} */
-const nodes = new WeakMap();
-/** @type {WeakMap<Function, WaitNode>} The callbacks with which a node continues. */
-const continuations = new WeakMap();
-/** @type {WeakMap<Function, WaitNode>} For an executor's `resolve`, the race among the promises that get it. */
-const resolvers = new WeakMap();
-/** @type {WeakMap<WaitNode, WaitNode>} The race or join of `new Promise` that a chain of callbacks is part of. */
-const owners = new WeakMap();
+// Properties hold the graph. The engine keeps a WeakMap's entries until a full collection, so a long replay would run
+// out of memory.
+/** Of a promise: its node. */
+export const NODE = Symbol("node");
+/** Of a callback: the node that continues with it. */
+const WAITER = Symbol("waiter");
+/** Of an executor's `resolve`: the race among the promises that get it. */
+const RACE = Symbol("race");
+/** Of a node: the race or join of `new Promise` that its chain of callbacks is part of. */
+const OWNER = Symbol("owner");
 
 /** @type {Join | undefined} Set while a combinator subscribes to its parts. */
 let currentJoin;
 /** @type {WaitNode | undefined} Set while an executor, or a callback that it has registered, is running. */
 let currentOwner;
 
-/** @type {(promise: object) => WaitNode} */
+/** @type {(promise: any) => WaitNode} */
 function nodeOf(promise) {
-  let node = nodes.get(promise);
-  if (node === undefined) {
-    node = new WaitNode(BACKGROUND);
-    nodes.set(promise, node);
-  }
+  if (promise[NODE] !== undefined) return promise[NODE];
+  const node = new WaitNode(BACKGROUND);
+  // An assignment would throw for a frozen promise.
+  Reflect.set(promise, NODE, node);
   return node;
-}
-
-/** @type {(promise: object, node: WaitNode) => void} */
-export function setNode(promise, node) {
-  nodes.set(promise, node);
 }
 
 /**
  * Makes `node` wait for each promise that gets this callback as the first argument of `then`.
- * @type {(callback: Function, node: WaitNode) => void}
+ * @type {(callback: any, node: WaitNode) => void}
  */
 export function setContinuation(callback, node) {
-  continuations.set(callback, node);
+  callback[WAITER] = node;
 }
 
 /** The engine resolves a promise with another through `then`, but does not show on whose behalf. */
@@ -74,20 +72,17 @@ class Adoption {
 
   /** @type {(resolve: (value: unknown) => void, reject: (error: unknown) => void) => void} */
   then(resolve, reject) {
-    continuations.set(resolve, this.node);
+    setContinuation(resolve, this.node);
     this.thenable.then(resolve, reject);
   }
 }
-
-/** @type {(value: any) => boolean} */
-const needsAdoption = (value) => typeof value?.then === "function" && !(value instanceof Adoption);
 
 /**
  * Returns the value with which to resolve the promise of `node`.
  * @type {(value: any, node: WaitNode) => unknown}
  */
 export function adopt(value, node) {
-  return needsAdoption(value) ? new Adoption(value, node) : value;
+  return typeof value?.then === "function" && !(value instanceof Adoption) ? new Adoption(value, node) : value;
 }
 
 /**
@@ -95,10 +90,11 @@ export function adopt(value, node) {
  * @type {(type: Function, value: any) => Promise<unknown>}
  */
 export function toPromise(type, value) {
-  if (!hooks.isActive || !needsAdoption(value) || value.constructor === type) return nativeResolve.call(type, value);
+  const needsAdoption = hooks.isActive && typeof value?.then === "function" && value.constructor !== type;
+  if (!needsAdoption) return nativeResolve.call(type, value);
   const node = new WaitNode(BACKGROUND);
   const promise = nativeResolve.call(type, new Adoption(value, node));
-  nodes.set(promise, node);
+  Reflect.set(promise, NODE, node);
   return promise;
 }
 
@@ -111,7 +107,7 @@ export function trackJoin(join, combine) {
   currentJoin = join;
   try {
     const promise = combine();
-    nodes.set(promise, join.node);
+    Reflect.set(promise, NODE, join.node);
     return promise;
   } finally {
     currentJoin = outer;
@@ -148,17 +144,17 @@ function trackCallback(callback, node) {
   };
 }
 
-/** @type {(source: WaitNode, onFulfilled: any) => WaitNode | undefined} */
+/** @type {(source: Source, onFulfilled: any) => WaitNode | undefined} */
 function findOwner(source, onFulfilled) {
-  const race = resolvers.get(onFulfilled);
+  const race = onFulfilled?.[RACE];
   if (race !== undefined || currentOwner === undefined) return race;
   // `task().catch(reject)` starts background work.
-  return owners.get(source) ?? (typeof onFulfilled === "function" ? currentOwner : undefined);
+  return Reflect.get(source, OWNER) ?? (typeof onFulfilled === "function" ? currentOwner : undefined);
 }
 
 /**
  * Calls `then` on a promise whose node is `source`, and records what waits for it.
- * @type {(promise: object, source: WaitNode, then: Then, onFulfilled: any, onRejected: any) => Promise<any>}
+ * @type {(promise: object, source: Source, then: Then, onFulfilled: any, onRejected: any) => Promise<any>}
  */
 export function trackThen(promise, source, then, onFulfilled, onRejected) {
   if (currentJoin !== undefined) {
@@ -167,7 +163,7 @@ export function trackThen(promise, source, then, onFulfilled, onRejected) {
     return then.call(promise, fulfil, withObserver(currentJoin.onRejected, onRejected));
   }
   const caller = hooks.findAsyncCaller?.(onFulfilled, onRejected);
-  const waiter = continuations.get(onFulfilled) ?? (caller && nodeOf(caller));
+  const waiter = onFulfilled?.[WAITER] ?? (caller && nodeOf(caller));
   if (waiter !== undefined) {
     waiter.waitFor(source);
     return then.call(promise, onFulfilled, onRejected);
@@ -176,11 +172,11 @@ export function trackThen(promise, source, then, onFulfilled, onRejected) {
   node.waitFor(source);
   const owner = findOwner(source, onFulfilled);
   if (owner !== undefined) {
-    owners.set(node, owner);
+    Reflect.set(node, OWNER, owner);
     owner.waitAlsoFor(node);
   }
   const derived = then.call(promise, trackCallback(onFulfilled, node), trackCallback(onRejected, node));
-  nodes.set(derived, node);
+  Reflect.set(derived, NODE, node);
   return derived;
 }
 
@@ -201,7 +197,7 @@ hooks.trackExecutor = (executor) => {
   node.waitAlsoFor(race);
   node.waitAlsoFor(callbacks);
   return {
-    bind: (promise) => nodes.set(promise, node),
+    bind: (promise) => Reflect.set(promise, NODE, node),
     executor(resolve, reject) {
       /** @param {unknown} value */
       const fulfil = (value) => {
@@ -215,7 +211,7 @@ hooks.trackExecutor = (executor) => {
         callbacks.decide(levelAfter(error, DETACHED));
         reject(error);
       };
-      resolvers.set(fulfil, race);
+      Reflect.set(fulfil, RACE, race);
       withOwner(callbacks, () => executor(fulfil, fail));
     },
   };

@@ -31,7 +31,6 @@ export class Report {
     this.open.set(id, operation);
     this.commands.push({ tag: "open", val: { id, operation: definition.describe() } });
     if (definition.note) this.notes.push({ tag: definition.note.tag, val: [id, definition.note.val] });
-    operation.attention = "awaited";
     this.review(operation);
   }
 
@@ -49,6 +48,7 @@ export class Report {
     operation.isAbandoned = false;
     const unsent = this.commands.findIndex(({ tag, val }) => tag === "abandon" && val === operation.id);
     if (unsent < 0) {
+      operation.attention = "awaited";
       this.add(operation);
       return;
     }
@@ -64,8 +64,8 @@ export class Report {
    */
   finish(operation) {
     this.open.delete(operation.id);
-    this.#respondsToLoser = operation.node.level === LOST;
-    if (operation.node.level >= BACKGROUND) return;
+    this.#respondsToLoser = operation.level === LOST;
+    if (operation.level >= BACKGROUND) return;
     this.#unattended.delete(operation);
     this.#idleLosers.delete(operation);
   }
@@ -90,32 +90,34 @@ export class Report {
 
   /** Adds the notes and commands for what has changed. Call it when the function cannot continue. */
   addAttention() {
+    const changed = this.#changed;
+    const first = changed[0];
+    // Usually the function has opened one operation, and awaits it.
+    if (changed.length === 1 && isAwaitedAsReported(first) && !this.#wasStalled) {
+      first.needsReview = false;
+      this.#changed = [];
+      return;
+    }
     // A stalled function awaits a promise that only a loser's callback can resolve, so losers count as background code.
     const isStalled = this.isStalled();
     if (isStalled !== this.#wasStalled) this.#unattended.forEach((operation) => this.review(operation));
     this.#wasStalled = isStalled;
-    const changed = this.#changed;
     for (let index = 0; index < changed.length; index++) {
       if (changed[index].completion === undefined) this.#attend(changed[index]);
       changed[index].needsReview = false;
     }
     this.#changed = [];
-    if (this.#idleLosers.size <= MAX_IDLE_LOSERS) return;
-    for (const operation of [...this.#idleLosers].slice(0, -MAX_IDLE_LOSERS)) {
+    while (this.#idleLosers.size > MAX_IDLE_LOSERS) {
+      const [operation] = this.#idleLosers;
       this.notes = this.notes.filter(({ tag, val }) => tag !== "attention" || val[0] !== operation.id);
       this.abandon(operation);
     }
   }
 
-  clear() {
-    this.commands = [];
-    this.notes = [];
-  }
-
   /** @param {Operation} operation */
   #attend(operation) {
-    let { level } = operation.node;
-    if (level === AWAITED && operation.attention === "awaited" && !operation.isAbandoned) return;
+    let { level } = operation;
+    if (isAwaitedAsReported(operation)) return;
     this.#idleLosers.delete(operation);
     this.#unattended.delete(operation);
     if (operation.subscribers.length > 0) {
@@ -154,6 +156,11 @@ export class Report {
 }
 
 /** @type {(operation: Operation) => boolean} */
-function isAttended({ node, subscribers }) {
-  return node.level >= BACKGROUND && subscribers.length > 0;
+function isAttended({ level, subscribers }) {
+  return level >= BACKGROUND && subscribers.length > 0;
+}
+
+/** @type {(operation: Operation) => boolean} */
+function isAwaitedAsReported({ level, attention, isAbandoned, completion }) {
+  return level === AWAITED && attention === "awaited" && !isAbandoned && completion === undefined;
 }

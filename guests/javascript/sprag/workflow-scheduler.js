@@ -5,7 +5,7 @@
  *
  * @typedef {object} PromiseHooks Shows the SDK the waits that do not pass through a method of `Promise`.
  * @property {boolean} isActive Whether the running code belongs to a workflow's function, outside its steps.
- * @property {(isActive: boolean) => void} setActive
+ *   The SDK sets it.
  * @property {(onFulfilled: unknown, onRejected: unknown) => object | undefined} [findAsyncCaller] If a native async
  *   function has passed these callbacks to `then`, returns that function's promise.
  * @property {(executor: Executor) => { executor: Executor, bind(promise: object): void }} [trackExecutor] The SDK sets
@@ -31,4 +31,4 @@ export const scheduler = Reflect.get(globalThis, Symbol.for("sprag.runtime"))?.s
 };
 
 /** @type {PromiseHooks} Without hooks, every operation that has a callback counts as awaited. */
-export const hooks = scheduler.promiseHooks ?? { isActive: false, setActive() {} };
+export const hooks = scheduler.promiseHooks ?? { isActive: false };

@@ -26,8 +26,8 @@ export const promiseHooks = {
   get isActive() {
     return Run.isolated()?.isOutsideStep ?? false;
   },
-  setActive() {
-    if (!isInstalled) install();
+  set isActive(isActive) {
+    if (isActive && !isInstalled) install();
   },
   findAsyncCaller(onFulfilled, onRejected) {
     if (!currentJob || !isBuiltIn(onFulfilled) || !isBuiltIn(onRejected)) return undefined;

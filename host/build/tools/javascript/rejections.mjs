@@ -15,13 +15,7 @@ const { then } = Promise.prototype;
 let pending = 0;
 
 /** @type {any} The SDK's workflow-scheduler.js documents these, and its workflows add the remaining members. */
-export const promiseHooks = {
-  isActive: false,
-  /** @param {boolean} isActive */
-  setActive(isActive) {
-    promiseHooks.isActive = isActive;
-  },
-};
+export const promiseHooks = { isActive: false };
 
 /** @typedef {ConstructorParameters<PromiseConstructor>[0]} Executor */
 
