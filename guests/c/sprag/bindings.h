@@ -702,6 +702,61 @@ typedef struct sprag_handler_workflow_step_result_t {
 // `transient` is retried. `failed` and `dead-letter` end the step.
 #define SPRAG_HANDLER_WORKFLOW_STEP_RESULT_FAILED 1
 
+// What waits for an open operation. It is `awaited` until a note says otherwise, also when it is opened again.
+typedef uint8_t sprag_handler_workflow_attention_t;
+
+// The function cannot continue without it, or without a race or join that it is part of.
+#define SPRAG_HANDLER_WORKFLOW_ATTENTION_AWAITED 0
+// Only code that the function does not await, such as a task that collects signals. It gets the signals that no
+// awaited `receive` takes, and a cancellation only together with the awaited operations.
+#define SPRAG_HANDLER_WORKFLOW_ATTENTION_BACKGROUND 1
+// Nothing. It takes no signal and no cancellation. A step still runs, and a timeout still counts.
+#define SPRAG_HANDLER_WORKFLOW_ATTENTION_IDLE 2
+
+typedef struct {
+  uint32_t f0;
+  bindings_list_u8_t f1;
+} bindings_tuple2_u32_list_u8_t;
+
+typedef struct {
+  uint32_t f0;
+  bindings_string_t f1;
+} bindings_tuple2_u32_string_t;
+
+typedef struct {
+  uint32_t f0;
+  sprag_handler_workflow_attention_t f1;
+} sprag_handler_workflow_tuple2_u32_attention_t;
+
+// Adds to the commands that it is reported with. Each `u32` is an operation's id.
+typedef struct sprag_handler_workflow_note_t {
+  uint8_t tag;
+  union {
+    bindings_tuple2_u32_list_u8_t     arguments;
+    bindings_tuple2_u32_string_t     key;
+    sprag_handler_workflow_tuple2_u32_attention_t     attention;
+  } val;
+} sprag_handler_workflow_note_t;
+
+// Of a step that these commands open: its arguments, as bytes that are the same in every replay.
+#define SPRAG_HANDLER_WORKFLOW_NOTE_ARGUMENTS 0
+// Of a `receive` that these commands open: a JSON object. It takes only a signal whose payload has these members.
+#define SPRAG_HANDLER_WORKFLOW_NOTE_KEY 1
+// Applies after the commands.
+#define SPRAG_HANDLER_WORKFLOW_NOTE_ATTENTION 2
+
+typedef struct {
+  bool is_some;
+  uint32_t val;
+} bindings_option_u32_t;
+
+typedef struct sprag_handler_workflow_error_details_t {
+  // JSON for the code that catches the error. At most 16 KiB.
+  bindings_option_string_t   data;
+  // The `receive` whose signal has caused the error.
+  bindings_option_u32_t   signal;
+} sprag_handler_workflow_error_details_t;
+
 typedef uint8_t sprag_handler_workflow_phase_t;
 
 #define SPRAG_HANDLER_WORKFLOW_PHASE_RUNNING 0
@@ -728,6 +783,11 @@ typedef struct {
   sprag_handler_workflow_command_t *ptr;
   size_t len;
 } sprag_handler_workflow_list_command_t;
+
+typedef struct {
+  sprag_handler_workflow_note_t *ptr;
+  size_t len;
+} sprag_handler_workflow_list_note_t;
 
 typedef struct {
   bool is_some;
@@ -821,6 +881,12 @@ extern bool sprag_handler_outgoing_cancel_timer(bindings_string_t *name, sprag_h
 // Makes an event type start a workflow. Call it from `describe`. The handler then also claims `receives`.
 extern void sprag_handler_workflow_declare(bindings_string_t *event_type, bindings_list_string_t *receives);
 extern void sprag_handler_workflow_next(sprag_handler_workflow_list_command_t *commands, sprag_handler_workflow_instruction_t *ret);
+// As `next`, for a function that reports what it awaits. A function uses only one of the two.
+extern void sprag_handler_workflow_report(sprag_handler_workflow_list_command_t *commands, sprag_handler_workflow_list_note_t *notes, sprag_handler_workflow_instruction_t *ret);
+// Adds to the failure that follows, in `end-step` or as the result of `handle`.
+extern void sprag_handler_workflow_describe_error(sprag_handler_workflow_error_details_t *details);
+// The `data` of the `failed` outcome that the function has just got.
+extern bool sprag_handler_workflow_error_data(bindings_string_t *ret);
 extern void sprag_handler_workflow_end_step(sprag_handler_workflow_step_result_t *tried, sprag_handler_workflow_instruction_t *ret);
 // The workflow of this type in the session of the message or query. None if it has not started, or has expired.
 extern bool sprag_handler_workflow_get_progress(bindings_string_t *event_type, sprag_handler_workflow_progress_t *ret);
