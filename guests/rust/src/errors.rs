@@ -27,7 +27,7 @@ macro_rules! known_errors {
                     return Some(error.to_failure());
                 }
             )*
-            error.downcast_ref::<Failure>().cloned()
+            error.downcast_ref::<Failure>().map(crate::annotations::clone)
         }
     };
 }
@@ -46,7 +46,7 @@ mod any_error {
 
     use super::known_failure;
     use crate::workflow::is_in_step;
-    use crate::{DeadLetter, Failed, Failure, Transient};
+    use crate::{DeadLetter, Failed, Failure, Transient, annotations};
 
     // `Failure` is an error itself, so the conversion below would overlap with `From<T> for T`. It therefore requires
     // `Unpin`, which practically every error has, and this impl, whose condition never holds, takes it from `Failure`.
@@ -74,10 +74,11 @@ mod any_error {
             return if is_in_step() { Failure::transient(text) } else { Failure::failed("error", text) };
         };
         let mut failure = classify(source);
+        let annotation = annotations::find(&failure);
         let (Failure::Transient(Transient { text, .. })
         | Failure::Failed(Failed { text, .. })
         | Failure::DeadLetter(DeadLetter { text, .. })) = &mut failure;
         *text = format!("{error}: {text}");
-        failure
+        annotations::attach(failure, annotation)
     }
 }

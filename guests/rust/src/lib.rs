@@ -33,6 +33,7 @@
 //! The features `state`, `sql`, `config` and `http` add the modules of those names, and with them the import that `sprag.toml`
 //! must grant. A component only imports what it calls.
 
+mod annotations;
 mod content;
 mod errors;
 mod json;

@@ -4,6 +4,7 @@ use std::ops::Deref;
 
 use serde::de::DeserializeOwned;
 
+use crate::annotations::{self, Annotation};
 use crate::bindings::{self, sprag::handler::envelope};
 use crate::{BodyKind, Failure, Property, PropertyValue};
 
@@ -96,7 +97,13 @@ impl Message {
     /// the error.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, Failure> {
         crate::json::from_slice(self.payload())
-            .map_err(|error| Failure::dead_letter("bad-body", format!("{}: {error}", self.event_type)))
+            .map_err(|error| self.bad_body(format!("{}: {error}", self.event_type)))
+    }
+
+    /// In a workflow, the failure applies to this signal even if others were received after it.
+    fn bad_body(&self, text: String) -> Failure {
+        let annotation = Annotation { data: None, cause: annotations::origin_of(&self.event_id) };
+        annotations::attach(Failure::dead_letter("bad-body", text), annotation)
     }
 
     /// The message with its payload read as JSON.

@@ -2,8 +2,11 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use crate::annotations::{self, Annotation};
 use crate::errors::ToFailure;
 use crate::{DeadLetter, Failed, Failure, Handoff, PublishError, Success, Transient};
+
+const MAX_ERROR_DATA: usize = 16 << 10;
 
 impl Success {
     /// Skips the message with a reason. Its outcome is `skipped`, and the run's effects are dropped.
@@ -49,6 +52,25 @@ impl Failure {
         Failure::DeadLetter(DeadLetter { reason: reason.into(), text: text.into() })
     }
 
+    /// Adds a JSON value of at most 16 KiB, which a workflow that catches this failure from a step or a called workflow
+    /// reads with [`Error::details`](crate::workflow::Error::details). Any other value is omitted with a warning,
+    /// because the code that compensates still needs the failure's kind.
+    ///
+    /// A transient failure and a plain handler's failure have no details. Neither has a clone of a `Failure`, or one
+    /// whose kind or text was changed.
+    pub fn with_details(self, details: &impl serde::Serialize) -> Failure {
+        match to_error_data(details) {
+            Ok(data) => {
+                let annotation = Annotation { data: Some(data), ..annotations::find(&self) };
+                annotations::attach(self, annotation)
+            }
+            Err(error) => {
+                crate::log::warn(format_args!("the code that catches this failure will not get its details: {error}"));
+                self
+            }
+        }
+    }
+
     /// Sets the minimum delay before the next attempt. A dead letter ignores it.
     pub fn retry_after(self, delay: Duration) -> Failure {
         let retry_after = Some(millis(delay));
@@ -58,6 +80,15 @@ impl Failure {
             Failure::DeadLetter(_) => self,
         }
     }
+}
+
+fn to_error_data(details: &impl serde::Serialize) -> serde_json::Result<String> {
+    let data = format!(r#"{{"details":{}}}"#, String::from_utf8_lossy(&crate::json::to_vec(details)?));
+    if data.len() > MAX_ERROR_DATA {
+        let text = format!("they have {} bytes of JSON; the limit is {MAX_ERROR_DATA}", data.len());
+        return Err(serde::ser::Error::custom(text));
+    }
+    Ok(data)
 }
 
 /// Something that should have become JSON did not: a bug of the handler.

@@ -31,7 +31,8 @@
 //! those outcomes, so the function must open the same operations in the same order. Outside a step, clocks and random
 //! numbers are the same in every replay, and state, SQL, HTTP and publishing stop the run.
 //!
-//! - The iteration order of a `HashMap` or `HashSet` is not stable across replays. Use a `BTreeMap`, or sort.
+//! - A `HashMap` or `HashSet` has the same order in every replay, but a new version that creates another map before it
+//!   changes that order. Give the steps of a loop their [`args`](Step::args), or use a `BTreeMap`.
 //! - A finished step's code does not run in a replay. Pass data out of a step only through its result.
 //! - A destructor does not run when the host suspends the function. Compensate in a step.
 //!
@@ -42,9 +43,13 @@
 //! with the `futures` crate. Use its `select` function or `select_biased!`. Its `select!` macro polls the branches in a
 //! random order, so a replay fails as `nondeterministic`.
 //!
-//! A wait stays open until it is dropped, even if nothing polls it. Drop the loser of a `select`, or its `receive`
-//! takes the next signal.
+//! A wait that the function holds without polling it, such as the loser of a `select` by reference, is idle: its time
+//! runs, but it takes no signal and no cancellation until it is awaited again. The waits in a `FuturesUnordered` are
+//! background work, whether or not the function polls it. They get the signals that no other `receive` awaits, and a
+//! cancellation together with the function's other waits.
 
+mod arguments;
+mod attention;
 mod combinators;
 mod executor;
 mod operations;
@@ -61,7 +66,7 @@ pub(crate) use self::executor::is_in_step;
 pub use self::operations::{Call, Context, Receive, ReceiveTimeout, Sleep, Step};
 use crate::bindings::sprag::handler::workflow as wit;
 pub use crate::bindings::sprag::handler::workflow::{Phase, Problem};
-use crate::{DeadLetter, Failed, Failure, Handler, Message, Success, Transient, imports};
+use crate::{DeadLetter, Failed, Failure, Handler, Message, Success, Transient, annotations, imports};
 
 /// The message type that cancels a session's workflows. Its optional JSON body is `{"workflow": TYPE, "reason": TEXT}`.
 pub const CANCEL_WORKFLOW: &str = "sprag.CancelWorkflow";
@@ -109,7 +114,7 @@ impl Workflow {
 }
 
 /// The error of an operation or a workflow. `?` converts a [`Failure`], and every error that converts to one.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 #[non_exhaustive]
 pub enum Error {
     /// A step, a call or the function itself failed. If the function returns this error, its event fails.
@@ -152,9 +157,34 @@ impl Error {
         }
     }
 
+    /// The value that a step or a called workflow passed to [`Failure::with_details`], or the `details` of an error in
+    /// another language. A value that does not fit the type is a failure of kind `bad-result`.
+    pub fn details<T: DeserializeOwned>(&self) -> Result<Option<T>, Failure> {
+        #[derive(serde::Deserialize)]
+        struct Data<T> {
+            details: Option<T>,
+        }
+
+        let Self::Failure(failure) = self else { return Ok(None) };
+        let Some(json) = annotations::find(failure).data else { return Ok(None) };
+        let data: Data<T> = crate::json::from_slice(json.as_bytes())
+            .map_err(|error| Failure::failed("bad-result", format!("cannot read the details of `{self}`: {error}")))?;
+        Ok(data.details)
+    }
+
     /// Whether this is [`Error::Cancelled`].
     pub fn is_cancelled(&self) -> bool {
         matches!(self, Self::Cancelled(_))
+    }
+}
+
+impl Clone for Error {
+    fn clone(&self) -> Self {
+        match self {
+            Self::Failure(failure) => Self::Failure(annotations::clone(failure)),
+            Self::Cancelled(reason) => Self::Cancelled(reason.clone()),
+            Self::Exit(exit) => Self::Exit(exit.clone()),
+        }
     }
 }
 

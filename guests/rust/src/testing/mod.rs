@@ -50,12 +50,14 @@
 //! ```
 //!
 //! The function is replayed for every outcome, and fails as `nondeterministic` if it does not repeat its journal. This
-//! differs from the real host in three ways:
+//! differs from the real host in these ways:
 //!
 //! - Only [`context::now`](crate::context::now) follows the workflow's clock. `SystemTime::now`, `Instant` and random
-//!   generators are the machine's, so use them only in steps.
+//!   generators are the machine's, so use them only in steps. A `HashMap` has another order in each replay.
 //! - The function's destructors run after each replay. Their state, SQL, HTTP and publishing calls are refused.
-//! - A failed wake is not retried automatically, and an ended workflow does not expire.
+//! - A failed wake is not retried automatically, and neither an ended workflow nor a kept signal expires.
+//! - A callee is a stub, so its failure is final: it is neither repaired nor cancelled.
+//! - A signal with the default event id gets a numbered one, such as `test-1`.
 
 #[cfg(feature = "http")]
 pub(crate) mod http;
@@ -69,7 +71,10 @@ pub(crate) mod sql;
 #[cfg(feature = "state")]
 pub(crate) mod state;
 pub(crate) mod workflow;
+mod workflow_agenda;
+mod workflow_failures;
 mod workflow_host;
+mod workflow_record;
 mod workflow_turn;
 
 use std::collections::BTreeMap;
@@ -86,7 +91,7 @@ use self::run::Run;
 pub use self::session_state::SessionState;
 #[cfg(feature = "sql")]
 pub use self::sql::{SqlResult, Statement};
-pub use self::workflow_host::{Call, CallResult, StepTry};
+pub use self::workflow_host::{Call, CallResult, DeadSignal, StepTry};
 pub use crate::bindings::sprag::handler::log::Level;
 use crate::workflow::Workflow;
 use crate::{Failure, Handler, Message, Metadata, Property, Success};
@@ -116,6 +121,8 @@ pub struct TestHost {
     pub crash_in_steps: bool,
     /// The tries of all workflows' steps, in order.
     pub tries: Vec<StepTry>,
+    /// The signals that workflows have rejected or have not received, in order.
+    pub dead_signals: Vec<DeadSignal>,
     /// Default: the metadata of a message without an envelope.
     pub metadata: Option<Metadata>,
     /// The reply-to-session-id of delivered messages.
@@ -123,9 +130,11 @@ pub struct TestHost {
     expiries: BTreeMap<String, SystemTime>,
     event_types: Vec<String>,
     workflows: &'static [Workflow],
-    records: Vec<workflow::Record>,
+    records: Vec<workflow_record::Record>,
     /// Counts the starts and restarts of workflows.
     generation: u32,
+    /// Counts signals, answers and cancellations.
+    arrivals: u64,
     calls: Vec<Call>,
     call: Option<workflow_host::Stub>,
     handle: fn(Message) -> Result<Success, Failure>,
@@ -157,6 +166,7 @@ impl TestHost {
             delivery_count: 1,
             crash_in_steps: false,
             tries: Vec::new(),
+            dead_signals: Vec::new(),
             metadata: None,
             reply_to_session_id: None,
             expiries: BTreeMap::new(),
@@ -164,6 +174,7 @@ impl TestHost {
             workflows: H::WORKFLOWS,
             records: Vec::new(),
             generation: 0,
+            arrivals: 0,
             calls: Vec::new(),
             call: None,
             handle: crate::workflow::dispatch::<H>,

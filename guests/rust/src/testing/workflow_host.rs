@@ -6,10 +6,10 @@ use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 
-use super::workflow::{Cancellation, Record};
+use super::workflow_record::{Answer, Arrival, Cancellation, Delivery, Record};
 use super::{RunResult, TestHost};
 use crate::bindings::sprag::handler::workflow::{self as wit, Operation, Outcome};
-use crate::workflow::{CANCEL_WORKFLOW, Document, Phase, Problem, Progress, to_document};
+use crate::workflow::{CANCEL_WORKFLOW, Document, Error, Phase, Problem, Progress, to_document};
 use crate::{Failure, Message, Success};
 
 pub(super) type Stub = Rc<RefCell<dyn FnMut(&Call) -> CallResult>>;
@@ -35,29 +35,53 @@ pub struct Call {
 
 /// The answer to a [`Call`].
 #[derive(Debug, Clone)]
-pub struct CallResult(Option<Outcome>);
+pub struct CallResult {
+    outcome: Option<Outcome>,
+    data: Option<String>,
+}
 
 impl CallResult {
     /// A JSON reply, or no reply for `&()`. Panics if JSON cannot hold the value.
     pub fn json(value: &impl Serialize) -> Self {
-        Self(Some(Outcome::Returned(to_document(value).expect("the value must serialize as JSON"))))
+        Self::new(Some(Outcome::Returned(to_document(value).expect("the value must serialize as JSON"))))
     }
 
     /// A reply with this body and content type.
     pub fn body(body: impl Into<Vec<u8>>, content_type: impl Into<String>) -> Self {
         let document = wit::Document { content_type: Some(content_type.into()), body: body.into() };
-        Self(Some(Outcome::Returned(Some(document))))
+        Self::new(Some(Outcome::Returned(Some(document))))
     }
 
     /// The callee has failed.
     pub fn failed(kind: impl Into<String>, text: impl Into<String>) -> Self {
-        Self(Some(Outcome::Failed(Problem { kind: kind.into(), text: text.into() })))
+        Self::new(Some(Outcome::Failed(Problem { kind: kind.into(), text: text.into() })))
+    }
+
+    /// Adds [details](Failure::with_details) to a failure. Panics if JSON cannot hold the value.
+    pub fn with_details(self, details: &impl Serialize) -> Self {
+        Self { data: Some(serde_json::json!({ "details": details }).to_string()), ..self }
     }
 
     /// No answer yet. Give it later with [`TestHost::answer`].
     pub fn pending() -> Self {
-        Self(None)
+        Self::new(None)
     }
+
+    fn new(outcome: Option<Outcome>) -> Self {
+        Self { outcome, data: None }
+    }
+}
+
+/// A signal that has become a dead letter.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct DeadSignal {
+    /// The type of the workflow that it was for.
+    pub workflow: String,
+    /// The signal.
+    pub message: Message,
+    /// `not-received`, `workflow-limit`, or the reason for which the function rejected it, such as `bad-body`.
+    pub reason: String,
 }
 
 /// One try of a step. A try that [`TestHost::crash_in_steps`] interrupts is not listed.
@@ -80,12 +104,15 @@ pub struct StepTry {
 struct CancelRequest {
     workflow: Option<String>,
     reason: Option<String>,
+    #[serde(default)]
+    force: bool,
 }
 
 impl TestHost {
     /// The workflow of this type that was started last. Panics if there is none.
     ///
-    /// A workflow whose function has failed has the phase `Failed` until [`resubmit`](Self::resubmit).
+    /// A workflow whose function has failed has the phase `Failed` until [`resubmit`](Self::resubmit) or a
+    /// cancellation.
     #[track_caller]
     pub fn workflow(&self, event_type: &str) -> Progress {
         let records = self.records.iter().filter(|record| record.event_type == event_type);
@@ -128,10 +155,12 @@ impl TestHost {
         let mut result = RunResult::new();
         for index in 0..self.records.len() {
             let record = &mut self.records[index];
-            if !record.is_running() || record.problem.take().is_none() {
-                continue;
+            let is_running = record.is_running();
+            let Some(error) = record.problem.take_if(|_| is_running) else { continue };
+            if let Some(Delivery { id, outcome: Outcome::Failed(_), .. }) = record.failed_on.take() {
+                self.send_call(index, id);
             }
-            if let Some(id) = record.failed_call.take() {
+            for id in self.retract_failures(index, &error, &mut result) {
                 self.send_call(index, id);
             }
             self.catch_up(index, &mut result);
@@ -147,24 +176,57 @@ impl TestHost {
     }
 
     pub(super) fn deliver_to_workflows(&mut self, message: Message) -> RunResult {
-        let now = *self.now.get_or_insert_with(SystemTime::now);
+        self.now.get_or_insert_with(SystemTime::now);
         let mut output = RunResult::new();
         let event_type = message.event_type.as_str();
         let started = self.workflows.iter().find(|workflow| workflow.event_type == event_type);
         let receivers = self.workflows.iter().filter(|workflow| workflow.receives.contains(&event_type));
         let receivers: Vec<usize> = receivers.map(|it| self.record_for(it.event_type, &message)).collect();
-        let running: Vec<usize> = receivers.iter().copied().filter(|it| self.records[*it].is_running()).collect();
+        let is_awaited = receivers.iter().any(|index| self.records[*index].is_running());
         if event_type == CANCEL_WORKFLOW {
-            output.result = self.cancel_workflows(&message);
-        } else if let Some(workflow) = started.filter(|_| running.is_empty()) {
+            output.result = self.cancel_workflows(&message, &mut output);
+        } else if let Some(workflow) = started.filter(|_| !is_awaited) {
             let index = self.record_for(workflow.event_type, &message);
             output.result = self.start(index, message, &mut output);
         } else {
-            for index in if running.is_empty() { receivers } else { running } {
-                self.records[index].signals.push((message.clone(), now));
-            }
+            output.result = self.keep_signal(&receivers, message);
         }
         self.continue_workflows(output)
+    }
+
+    fn keep_signal(&mut self, receivers: &[usize], mut signal: Message) -> Result<Success, Failure> {
+        let arrival = self.next_arrival();
+        // As on the real host, the function tells its messages apart by their event ids.
+        if signal.event_id == "test" {
+            signal.event_id = format!("test-{}", arrival.number);
+        }
+        let mut recipients = receivers.to_vec();
+        recipients.retain(|index| matches!(self.records[*index].phase, None | Some(Phase::Running)));
+        if recipients.is_empty() {
+            self.dead_letter(receivers[0], &signal, &not_received());
+            return Err(not_received());
+        }
+        let mut result = Ok(Success::Done);
+        for index in recipients {
+            if let Err(failure) = self.records[index].keep_signal(&signal, arrival) {
+                self.dead_letter(index, &signal, &failure);
+                result = Err(failure);
+            }
+        }
+        result
+    }
+
+    pub(super) fn dead_letter(&mut self, index: usize, signal: &Message, failure: &Failure) {
+        self.dead_signals.push(DeadSignal {
+            workflow: self.records[index].event_type.to_owned(),
+            message: signal.clone(),
+            reason: Error::Failure(failure.clone()).kind().to_owned(),
+        });
+    }
+
+    fn next_arrival(&mut self) -> Arrival {
+        self.arrivals += 1;
+        Arrival { number: self.arrivals, at: self.time() }
     }
 
     fn find_record(&self, session: Option<&str>, event_type: &str) -> Option<usize> {
@@ -190,7 +252,7 @@ impl TestHost {
             signals: previous.signals.clone(),
             ..Record::new(previous.event_type, message, self.time())
         };
-        if let Err(failure) = self.respond(index, None, output) {
+        if let Err(failure) = self.respond(index, None, None, output) {
             self.records[index] = previous;
             return Err(failure);
         }
@@ -198,23 +260,37 @@ impl TestHost {
         std::mem::replace(&mut output.result, Ok(Success::Done))
     }
 
-    fn cancel_workflows(&mut self, message: &Message) -> Result<Success, Failure> {
+    fn cancel_workflows(&mut self, message: &Message, output: &mut RunResult) -> Result<Success, Failure> {
         let request: Option<CancelRequest> = if message.payload().is_empty() { None } else { message.json()? };
         let request = request.unwrap_or_default();
         let mut result = Success::discard("the session has no workflow to cancel");
         for index in 0..self.records.len() {
-            let at = self.time();
-            let record = &mut self.records[index];
+            let record = &self.records[index];
             let is_named = request.workflow.as_ref().is_none_or(|name| name == record.event_type);
-            let can_cancel = record.is_running() && record.cancellation.is_none();
+            let can_cancel = record.is_running() && (request.force || record.cancellation.is_none());
             if is_named && can_cancel && record.session == message.session_id {
-                let reason = request.reason.clone().unwrap_or_default();
-                record.cancellation = Some(Cancellation { at, reason, is_raised: false });
-                self.cancel_calls(index);
+                self.cancel_workflow(index, &request, output);
                 result = Success::Done;
             }
         }
-        Ok(result)
+        output.result.clone().and(Ok(result))
+    }
+
+    fn cancel_workflow(&mut self, index: usize, request: &CancelRequest, output: &mut RunResult) {
+        let arrival = self.next_arrival();
+        let reason = request.reason.clone().unwrap_or_default();
+        let record = &mut self.records[index];
+        // A function that has failed right after its restart has no await to be cancelled at.
+        if request.force || record.journal.responses.is_empty() {
+            return self.end(index, Phase::Cancelled, Some(Problem { kind: "cancelled".to_owned(), text: reason }));
+        }
+        record.cancellation = Some(Cancellation { arrival, reason, is_raised: false, is_substituted: false });
+        if record.problem.take().is_some_and(|error| !self.interrupt(index, &error, output)) {
+            // The operation is still due, so a step is tried again.
+            self.records[index].failed_on = None;
+        }
+        self.cancel_calls(index);
+        self.catch_up(index, output);
     }
 
     pub(super) fn cancel_calls(&mut self, index: usize) {
@@ -252,12 +328,16 @@ impl TestHost {
     }
 
     fn keep_answer(&mut self, position: usize, result: CallResult) {
-        let Some(outcome) = result.0 else { return };
-        let now = self.time();
+        let Some(outcome) = result.outcome else { return };
+        let arrival = self.next_arrival();
         let call = &mut self.calls[position];
         call.is_answered = true;
         if let Some(open) = self.records[call.record].open.values_mut().find(|open| open.call == Some(position)) {
-            open.answer = Some((outcome, now));
+            open.answer = Some(Answer { outcome, data: result.data, arrival });
         }
     }
+}
+
+pub(super) fn not_received() -> Failure {
+    Failure::dead_letter("not-received", "the workflow has ended without receiving this signal")
 }

@@ -3,11 +3,13 @@
 use std::time::{Duration, SystemTime};
 
 use super::run::Run;
-use super::workflow::{Cause, Due, Journal, OpenOperation, Record, Replay, Retry, name_of, summarize};
+use super::workflow::{Directive, Replay, parse_key, summarize};
+use super::workflow_agenda::{Cause, Due, next_due};
+use super::workflow_failures::problem_of;
+use super::workflow_host::not_received;
+use super::workflow_record::{Answer, Delivery, Journal, OpenOperation, Retry, name_of};
 use super::{MAX_MILLIS, RunResult, StepTry, TestHost};
-use crate::bindings::sprag::handler::workflow::{
-    self as wit, Command, Ending, Instruction, Operation, Outcome, Resumption, StepResult,
-};
+use crate::bindings::sprag::handler::workflow::{self as wit, Command, Ending, Note, Operation, Outcome, StepResult};
 use crate::outcome::unix_millis;
 use crate::workflow::{Document, Error, Phase, Problem};
 use crate::{Failure, Message};
@@ -15,13 +17,13 @@ use crate::{Failure, Message};
 impl TestHost {
     /// When the next operation of any workflow is ready.
     pub(super) fn next_wake(&self) -> Option<SystemTime> {
-        self.records.iter().filter_map(Record::next_due).map(|due| due.at).min()
+        self.records.iter().filter_map(next_due).map(|due| due.at).min()
     }
 
     /// Takes operations until none is due, and adds their effects to `output`.
     pub(super) fn continue_workflows(&mut self, mut output: RunResult) -> RunResult {
         for _ in 0..100_000 {
-            let agenda = self.records.iter().enumerate().filter_map(|(index, it)| Some((index, it.next_due()?)));
+            let agenda = self.records.iter().enumerate().filter_map(|(index, it)| Some((index, next_due(it)?)));
             let earliest = agenda.min_by_key(|(_, due)| due.at).filter(|(_, due)| due.at <= self.time());
             let Some((index, due)) = earliest else { return output };
             if let Err(failure) = self.take(index, &due, &mut output) {
@@ -32,11 +34,6 @@ impl TestHost {
         panic!("100000 operations ended without any time passing; does a workflow restart without a wait?");
     }
 
-    fn suspend(&mut self, index: usize, failure: Failure, output: &mut RunResult) {
-        self.records[index].problem = Some(problem_of(&failure));
-        output.result = Err(failure);
-    }
-
     /// Runs the function after a restart or a committed step, which precede the agenda.
     pub(super) fn catch_up(&mut self, index: usize, output: &mut RunResult) {
         for _ in 0..100_000 {
@@ -45,7 +42,7 @@ impl TestHost {
             if !is_behind || !record.is_running() || record.problem.is_some() {
                 return;
             }
-            if let Err(failure) = self.respond(index, record.committed.clone(), output) {
+            if let Err(failure) = self.respond(index, record.committed.clone(), None, output) {
                 self.suspend(index, failure, output);
             }
         }
@@ -56,35 +53,24 @@ impl TestHost {
         let record = &self.records[index];
         let open = &record.open[&due.id];
         let reason = record.cancellation.as_ref().map(|cancellation| cancellation.reason.clone());
+        let mut kept = None;
         let outcome = match (due.cause, &open.answer) {
             (Cause::Try, _) => return self.try_step(index, due.id, output),
             (Cause::Timer, _) => Outcome::Elapsed,
-            (Cause::Signal(position), _) => Outcome::Received(to_signal(record.signals[position].0.clone())),
-            (Cause::Answer, Some((Outcome::Failed(problem), _))) if !open.is_cancelled => {
-                Outcome::Failed(named(&open.operation, problem))
+            (Cause::Signal(position), _) => {
+                kept = Some(position);
+                Outcome::Received(to_signal(Message::clone(&record.signals[position].0)))
             }
-            (Cause::Answer, Some((reply @ Outcome::Returned(_), _))) => reply.clone(),
+            (Cause::Answer, Some(Answer { outcome: reply @ Outcome::Returned(_), .. })) => reply.clone(),
+            (Cause::Answer, Some(answer)) if !open.is_cancelled => answer.outcome.clone(),
             (Cause::Answer | Cause::Cancellation, _) => Outcome::Cancelled(reason.unwrap_or_default()),
         };
-        let is_failure = matches!(outcome, Outcome::Failed(_));
-        let at = record.clock.max(due.at);
-        let result = self.respond(index, Some((Resumption { id: due.id, outcome }, at)), output);
-        let record = &mut self.records[index];
-        match (due.cause, &result) {
-            (Cause::Signal(position), Ok(()) | Err(Failure::DeadLetter(_))) => {
-                // A workflow that has just ended has no signals.
-                if record.is_running() {
-                    record.signals.remove(position);
-                }
-                if let Err(dead_letter) = result {
-                    output.result = Err(dead_letter);
-                }
-                return Ok(());
-            }
-            (Cause::Answer, Err(_)) if is_failure => record.failed_call = Some(due.id),
-            _ => {}
+        let data = open.answer.as_ref().and_then(|answer| answer.data.clone());
+        let delivery = Delivery { id: due.id, outcome, data, at: record.clock.max(due.at) };
+        if matches!(delivery.outcome, Outcome::Cancelled(_)) && record.can_raise_at(open) {
+            self.records[index].raise_cancellation();
         }
-        result
+        self.respond(index, Some(delivery), kept, output)
     }
 
     fn try_step(&mut self, index: usize, id: u32, output: &mut RunResult) -> Result<(), Failure> {
@@ -94,14 +80,15 @@ impl TestHost {
         let Operation::Step(step) = &open.operation else { unreachable!("only steps are tried") };
         let number = open.retry.as_ref().map_or(1, |retry| retry.tries + 1);
         let key = format!("step-{}-{id}", record.generation);
-        let instruction = Some((Instruction::RunStep(wit::StepTry { id, key: key.clone() }), now));
+        let directive = Some(Directive::RunStep(wit::StepTry { id, key: key.clone() }, now));
         if self.crash_in_steps && number == 1 {
-            self.run_function(index, instruction.clone(), number, output);
+            self.run_function(index, directive.clone(), number, output);
         }
-        let (run, replay) = self.run_function(index, instruction, number, output);
+        let (run, replay) = self.run_function(index, directive, number, output);
         let result = match (run.output.result.clone(), replay.step_result) {
             (Err(failure), _) if !replay.is_in_step => return Err(failure),
-            // A panic or an exceeded limit.
+            (Err(failure), _) if run.exceeded_limit.is_some() => Err(failure),
+            // A panic.
             (Err(failure), _) => Err(Failure::transient(Error::Failure(failure).to_string())),
             (Ok(_), Some(StepResult::Failed(failure))) => Err(failure),
             (Ok(_), Some(StepResult::Returned(document))) => Ok(document),
@@ -113,7 +100,8 @@ impl TestHost {
         let problem = match result {
             Ok(document) => {
                 self.commit_step(run, output);
-                self.records[index].committed = Some((Resumption { id, outcome: Outcome::Returned(document) }, now));
+                self.records[index].committed =
+                    Some(Delivery { id, outcome: Outcome::Returned(document), data: None, at: now });
                 return Ok(());
             }
             Err(Failure::Transient(transient)) if deadline.is_none_or(|deadline| now < deadline) => {
@@ -125,12 +113,13 @@ impl TestHost {
                 return Ok(());
             }
             Err(Failure::Transient(transient)) => {
-                Problem { kind: "gave-up".to_owned(), text: format!("gave up at try {number}: {}", transient.text) }
+                let text = format!("{}: gave up at try {number}: {}", name_of(&open.operation), transient.text);
+                Problem { kind: "gave-up".to_owned(), text }
             }
             Err(failure) => problem_of(&failure),
         };
-        let outcome = Outcome::Failed(named(&open.operation, &problem));
-        self.respond(index, Some((Resumption { id, outcome }, now)), output)
+        let data = replay.raised.and_then(|details| details.data);
+        self.respond(index, Some(Delivery { id, outcome: Outcome::Failed(problem), data, at: now }), None, output)
     }
 
     fn commit_step(&mut self, run: Run, output: &mut RunResult) {
@@ -143,17 +132,17 @@ impl TestHost {
     }
 
     /// Replays the function, and gives it one instruction. Only its logs and HTTP requests reach `output`.
-    fn run_function(
+    pub(super) fn run_function(
         &self,
         index: usize,
-        instruction: Option<(Instruction, SystemTime)>,
+        directive: Option<Directive>,
         try_number: u32,
         output: &mut RunResult,
     ) -> (Run, Replay) {
         let record = &self.records[index];
         let host =
             Self { now: Some(record.started_at), attempt: try_number, delivery_count: try_number, ..self.clone() };
-        let mut run = Run::execute(host, record.message.clone(), Some(Replay::new(&record.journal, instruction)));
+        let mut run = Run::execute(host, record.message.clone(), Some(Replay::new(&record.journal, directive)));
         output.logs.append(&mut run.output.logs);
         #[cfg(feature = "http")]
         output.requests.append(&mut run.output.requests);
@@ -161,35 +150,62 @@ impl TestHost {
         (run, replay)
     }
 
-    /// Gives the function an outcome, or starts it, and follows its commands. A failure changes nothing.
+    /// Gives the function an outcome, or starts it, and follows its commands. `kept` is the index of a signal.
     pub(super) fn respond(
         &mut self,
         index: usize,
-        outcome: Option<(Resumption, SystemTime)>,
+        delivery: Option<Delivery>,
+        kept: Option<usize>,
         output: &mut RunResult,
     ) -> Result<(), Failure> {
-        let instruction = outcome.clone().map(|(resumption, at)| (Instruction::Resume(resumption), at));
-        let (run, replay) = self.run_function(index, instruction, 1, output);
-        run.output.result?;
+        let id = delivery.as_ref().map(|delivery| delivery.id);
+        let (run, replay) = self.run_function(index, delivery.clone().map(Box::new).map(Directive::Resume), 1, output);
+        let Err(failure) = run.output.result.and_then(|_| self.records[index].check(&replay.commands, id)) else {
+            self.accept(index, delivery, kept, replay);
+            return Ok(());
+        };
+        let named = replay.raised.and_then(|details| details.signal);
         let record = &mut self.records[index];
-        record.check(&replay.commands, outcome.as_ref().map(|(resumption, _)| resumption.id))?;
-        if let Some((resumption, at)) = outcome {
-            record.open.remove(&resumption.id);
-            if matches!(resumption.outcome, Outcome::Cancelled(_)) {
-                record.raise_cancellation();
-            }
-            record.committed = None;
-            record.clock = at;
-            record.journal.outcomes.push((resumption, at));
-        }
-        record.journal.responses.push(summarize(&replay.commands));
-        for command in replay.commands {
-            self.follow(index, command);
-        }
+        let rejected = match (&failure, named) {
+            (Failure::DeadLetter(_), Some(named)) if Some(named) != id => self.retract_signal(index, named, output),
+            (Failure::DeadLetter(_), None) if record.journal.holds_signal() => None,
+            (Failure::DeadLetter(_), _) => kept.map(|kept| Message::clone(&record.signals.remove(kept).0)),
+            _ => None,
+        };
+        let Some(signal) = rejected else {
+            self.records[index].failed_on = delivery;
+            return Err(failure);
+        };
+        self.dead_letter(index, &signal, &failure);
+        output.result = Err(failure);
         Ok(())
     }
 
-    fn follow(&mut self, index: usize, command: Command) {
+    fn accept(&mut self, index: usize, delivery: Option<Delivery>, kept: Option<usize>, replay: Replay) {
+        let record = &mut self.records[index];
+        if let Some(position) = kept {
+            record.signals.remove(position);
+        }
+        if let Some(delivery) = delivery {
+            let open = record.open.remove(&delivery.id).expect("only an open operation has an outcome");
+            record.committed = None;
+            record.clock = delivery.at;
+            record.journal.outcomes.push((delivery, open));
+        }
+        record.journal.responses.push(summarize(&replay.commands, &replay.notes));
+        for command in replay.commands {
+            self.follow(index, command);
+        }
+        let record = &mut self.records[index];
+        record.set_attention(&replay.attention);
+        for note in replay.notes {
+            if let Note::Key((id, key)) = note {
+                record.open.entry(id).and_modify(|open| open.key = Some(parse_key(&key)));
+            }
+        }
+    }
+
+    pub(super) fn follow(&mut self, index: usize, command: Command) {
         let record = &mut self.records[index];
         match command {
             Command::Open(wit::Opening { id, operation }) => {
@@ -205,17 +221,28 @@ impl TestHost {
             Command::End(Ending::Restarted(input)) => self.restart(index, Document(input)),
             Command::End(Ending::Returned(output)) => {
                 record.output = output;
-                record.end(Phase::Completed, None);
+                self.end(index, Phase::Completed, None);
             }
             Command::End(Ending::Discarded(text)) => {
-                record.end(Phase::Failed, Some(Problem { kind: "discarded".to_owned(), text }));
-                self.cancel_calls(index);
+                self.end(index, Phase::Failed, Some(Problem { kind: "discarded".to_owned(), text }));
             }
             Command::End(Ending::Cancelled) => {
                 let text = record.cancellation.take().map(|cancellation| cancellation.reason).unwrap_or_default();
-                record.end(Phase::Cancelled, Some(Problem { kind: "cancelled".to_owned(), text }));
-                self.cancel_calls(index);
+                self.end(index, Phase::Cancelled, Some(Problem { kind: "cancelled".to_owned(), text }));
             }
+        }
+    }
+
+    pub(super) fn end(&mut self, index: usize, phase: Phase, problem: Option<Problem>) {
+        let record = &mut self.records[index];
+        record.phase = Some(phase);
+        record.problem = problem;
+        record.open.clear();
+        for (signal, _) in std::mem::take(&mut record.signals) {
+            self.dead_letter(index, &signal, &not_received());
+        }
+        if phase != Phase::Completed {
+            self.cancel_calls(index);
         }
     }
 
@@ -228,6 +255,7 @@ impl TestHost {
         record.clock = now;
         record.journal = Journal::default();
         record.open.clear();
+        record.cancellation.take_if(|cancellation| cancellation.is_raised);
         record.message = Message {
             session_id: record.session.clone(),
             content_type: input.content_type().map(str::to_owned),
@@ -235,15 +263,6 @@ impl TestHost {
             ..Message::new(record.event_type, input.bytes())
         };
     }
-}
-
-fn problem_of(failure: &Failure) -> Problem {
-    let error = Error::Failure(failure.clone());
-    Problem { kind: error.kind().to_owned(), text: error.text().to_owned() }
-}
-
-fn named(operation: &Operation, problem: &Problem) -> Problem {
-    Problem { kind: problem.kind.clone(), text: format!("{}: {}", name_of(operation), problem.text) }
 }
 
 fn to_signal(message: Message) -> wit::Signal {

@@ -4,8 +4,13 @@
 use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
+
+use super::attention::{self, Scope, Waiter};
+
+static NEXT_GROUP_ID: AtomicUsize = AtomicUsize::new(0);
 
 /// Runs the futures concurrently until all have ended, and returns their outputs in the futures' order.
 ///
@@ -74,6 +79,7 @@ fn in_order<T>(mut outputs: Vec<(usize, T)>) -> Vec<T> {
 }
 
 struct Group<F> {
+    id: usize,
     /// `None` once the future has ended.
     members: Vec<Option<Member<F>>>,
     queue: Arc<WakeQueue>,
@@ -93,16 +99,23 @@ impl<F: Future> Group<F> {
             waker.wake_by_ref();
             members.push(Some(Member { future: Box::pin(future), waker }));
         }
-        Self { members, queue }
+        Self { id: NEXT_GROUP_ID.fetch_add(1, Ordering::Relaxed), members, queue }
     }
 
     /// Waits until at least one more future has ended. Returns the indexes and outputs, lowest index first.
     async fn next_outputs(&mut self) -> Vec<(usize, F::Output)> {
         poll_fn(|context| {
             let mut outputs = Vec::new();
-            for index in self.queue.take_woken(context.waker()) {
+            let mut woken = self.queue.take_woken(context.waker());
+            if attention::record_poll(Waiter::Group(self.id), context.waker()) {
+                // A poll passes the group's new attention on to its operations.
+                woken.extend(0..self.members.len());
+            }
+            for index in woken {
                 let Some(member) = &mut self.members[index] else { continue };
-                if let Poll::Ready(output) = member.future.as_mut().poll(&mut Context::from_waker(&member.waker)) {
+                let scope = Scope::Member { group: self.id, index };
+                let poll = || member.future.as_mut().poll(&mut Context::from_waker(&member.waker));
+                if let Poll::Ready(output) = attention::poll_scope(scope, &member.waker, poll) {
                     self.members[index] = None;
                     outputs.push((index, output));
                 }
@@ -110,6 +123,12 @@ impl<F: Future> Group<F> {
             if outputs.is_empty() { Poll::Pending } else { Poll::Ready(outputs) }
         })
         .await
+    }
+}
+
+impl<F> Drop for Group<F> {
+    fn drop(&mut self) {
+        attention::remove(Waiter::Group(self.id));
     }
 }
 

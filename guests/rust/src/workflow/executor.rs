@@ -13,8 +13,12 @@ use std::task::{self, Poll, Wake, Waker};
 
 use serde::Serialize;
 
-use super::wit::{Command, Document, Ending, Instruction, Opening, Operation, Outcome, StepResult, StepTry};
+use super::attention::{self, Scope, Tracking, Waiter};
+use super::wit::{
+    Command, Document, Ending, ErrorDetails, Instruction, Note, Opening, Operation, Outcome, StepResult, StepTry,
+};
 use super::{Context, Error, Exit, Workflow, to_result};
+use crate::annotations::{self, Annotation, AnnotationScope, Origin};
 use crate::{Failure, Message, Success, imports};
 
 type Output = Result<Option<Document>, Error>;
@@ -42,11 +46,15 @@ where
 
 /// Runs the function until it fails or the host stops it.
 pub(super) fn run(workflow: &Workflow, message: Message) -> Result<Success, Failure> {
+    let _tracking = Tracking::start();
+    let _annotations = AnnotationScope::enter();
+    annotations::record_origin(&message.event_id, Origin::Start);
     let scheduler = Rc::new(Scheduler::default());
     let context = Context::new(Rc::clone(&scheduler), workflow.receives);
     let mut executor = Executor {
         task: workflow.function.start(context, message),
         output: None,
+        has_signal: false,
         is_woken: Arc::new(WakeFlag(AtomicBool::new(true))),
         scheduler,
     };
@@ -75,16 +83,30 @@ pub(crate) fn is_in_step() -> bool {
 struct Executor {
     task: Task,
     output: Option<Output>,
+    /// The last outcome was a signal.
+    has_signal: bool,
     is_woken: Arc<WakeFlag>,
     scheduler: Rc<Scheduler>,
 }
 
 impl Executor {
     fn resume(&mut self, id: u32, outcome: Outcome) {
-        self.scheduler.resume(id, outcome);
+        self.has_signal = matches!(outcome, Outcome::Received(_));
+        if let Outcome::Received(signal) = &outcome {
+            annotations::record_origin(&signal.message.event_id, Origin::Receive(id));
+        }
+        let result = match outcome {
+            Outcome::Failed(problem) => {
+                let annotation = Annotation { data: imports::workflow::error_data(), cause: None };
+                Err(Error::Failure(annotations::attach(Failure::failed(problem.kind, problem.text), annotation)))
+            }
+            Outcome::Cancelled(reason) => Err(Error::Cancelled(reason)),
+            outcome => Ok(outcome),
+        };
+        self.scheduler.resume(id, result);
         self.poll_until_idle();
         // If the function holds the operation without polling it, the host leaves a failed callee to an operator.
-        let is_unawaited = matches!(self.scheduler.outcomes.borrow().get(&id), Some(Outcome::Failed(_)));
+        let is_unawaited = matches!(self.scheduler.outcomes.borrow().get(&id), Some(Err(Error::Failure(_))));
         if is_unawaited {
             self.scheduler.push(Command::Abandon(id));
         }
@@ -94,22 +116,44 @@ impl Executor {
     fn advance(&mut self) -> Result<Instruction, Failure> {
         self.poll_until_idle();
         self.suspend_unpolled_steps();
+        attention::probe(|| {
+            let known = self.scheduler.commands.borrow().len();
+            self.poll_until_idle();
+            self.scheduler.commands.borrow().len() > known
+        });
         let mut commands = self.scheduler.commands.take();
         if let Some(output) = self.output.clone() {
             commands.push(Command::End(match output {
                 Ok(document) => Ending::Returned(document),
                 Err(Error::Cancelled(_)) => Ending::Cancelled,
                 Err(Error::Exit(Exit(ending))) => ending,
-                Err(Error::Failure(failure)) => return Err(failure),
+                Err(Error::Failure(failure)) => return Err(self.fail(failure)),
             }));
         }
-        Ok(imports::workflow::next(&commands))
+        let mut notes = self.scheduler.notes.take();
+        notes.extend(attention::take_changes().into_iter().map(Note::Attention));
+        Ok(imports::workflow::report(&commands, &notes))
+    }
+
+    /// Describes the function's failure to the host, and returns the result of `handle`.
+    fn fail(&self, failure: Failure) -> Failure {
+        let annotation = annotations::find(&failure);
+        let is_about_start = annotation.cause == Some(Origin::Start);
+        describe_error(annotation);
+        match failure {
+            // The host would reject the signal, which is valid.
+            Failure::DeadLetter(letter) if is_about_start && self.has_signal => {
+                Failure::failed(letter.reason, letter.text)
+            }
+            failure => failure,
+        }
     }
 
     fn poll_until_idle(&mut self) {
         let waker = Waker::from(Arc::clone(&self.is_woken));
         while self.output.is_none() && self.is_woken.0.swap(false, Ordering::Relaxed) {
-            if let Poll::Ready(output) = self.task.as_mut().poll(&mut task::Context::from_waker(&waker)) {
+            let poll = || self.task.as_mut().poll(&mut task::Context::from_waker(&waker));
+            if let Poll::Ready(output) = attention::poll_scope(Scope::Function, &waker, poll) {
                 self.output = Some(output);
             }
         }
@@ -143,6 +187,14 @@ impl Executor {
     }
 }
 
+fn describe_error(annotation: Annotation) {
+    let signal = match annotation.cause {
+        Some(Origin::Receive(id)) => Some(id),
+        Some(Origin::Start) | None => None,
+    };
+    imports::workflow::describe_error(&ErrorDetails { data: annotation.data, signal });
+}
+
 struct WakeFlag(AtomicBool);
 
 impl Wake for WakeFlag {
@@ -156,11 +208,12 @@ impl Wake for WakeFlag {
 pub(super) struct Scheduler {
     next_id: Cell<u32>,
     commands: RefCell<Vec<Command>>,
+    notes: RefCell<Vec<Note>>,
     /// The open operations.
     wakers: RefCell<BTreeMap<u32, Waker>>,
     open_steps: RefCell<BTreeSet<u32>>,
     /// Outcomes that their futures have not taken yet.
-    outcomes: RefCell<BTreeMap<u32, Outcome>>,
+    outcomes: RefCell<BTreeMap<u32, Result<Outcome, Error>>>,
     /// Cleared when this operation is polled.
     probed: Cell<Option<u32>>,
     requested_try: RefCell<Option<StepTry>>,
@@ -177,8 +230,15 @@ impl Scheduler {
         self.commands.borrow_mut().push(command);
     }
 
-    /// Returns the operation's outcome, or opens the operation unless it is open.
-    pub fn poll(&self, id: u32, operation: &Operation, waker: &Waker) -> Poll<Outcome> {
+    /// Returns the operation's outcome, or opens the operation unless it is open. `input` is a step's arguments or a
+    /// receive's key.
+    pub fn poll(
+        &self,
+        id: u32,
+        operation: &Operation,
+        input: Option<&str>,
+        waker: &Waker,
+    ) -> Poll<Result<Outcome, Error>> {
         if let Some(outcome) = self.outcomes.borrow_mut().remove(&id) {
             return Poll::Ready(outcome);
         }
@@ -191,7 +251,12 @@ impl Scheduler {
                 self.open_steps.borrow_mut().insert(id);
             }
             self.push(Command::Open(Opening { id, operation: operation.clone() }));
+            self.notes.borrow_mut().extend(input.map(|input| match operation {
+                Operation::Step(_) => Note::Arguments((id, input.into())),
+                _ => Note::Key((id, input.into())),
+            }));
         }
+        attention::record_poll(Waiter::Operation(id), waker);
         Poll::Pending
     }
 
@@ -206,6 +271,7 @@ impl Scheduler {
     /// Calls `code` with the step's key if the host has asked for a try of this step.
     pub fn run_requested_try(&self, id: u32, code: &dyn Fn(&str) -> Result<Option<Document>, Failure>) {
         let Some(step) = self.requested_try.borrow_mut().take_if(|step| step.id == id) else { return };
+        let _annotations = AnnotationScope::enter();
         let scope = StepScope::enter();
         let mut result = code(&step.key);
         drop(scope);
@@ -214,7 +280,10 @@ impl Scheduler {
         }
         self.step_result.replace(Some(match result {
             Ok(document) => StepResult::Returned(document),
-            Err(failure) => StepResult::Failed(failure),
+            Err(failure) => {
+                describe_error(annotations::find(&failure));
+                StepResult::Failed(failure)
+            }
         }));
     }
 
@@ -227,7 +296,7 @@ impl Scheduler {
         Ok(())
     }
 
-    fn resume(&self, id: u32, outcome: Outcome) {
+    fn resume(&self, id: u32, outcome: Result<Outcome, Error>) {
         if let Some(waker) = self.close(id) {
             self.outcomes.borrow_mut().insert(id, outcome);
             waker.wake();
@@ -235,6 +304,7 @@ impl Scheduler {
     }
 
     fn close(&self, id: u32) -> Option<Waker> {
+        attention::remove(Waiter::Operation(id));
         self.open_steps.borrow_mut().remove(&id);
         self.wakers.borrow_mut().remove(&id)
     }

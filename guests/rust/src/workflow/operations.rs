@@ -8,6 +8,7 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::arguments::to_canonical;
 use super::executor::Scheduler;
 use super::wit::{self, Command, Ending, Operation, Outcome};
 use super::{Document, Error, Exit, to_document, to_result};
@@ -103,7 +104,7 @@ impl Context {
 
     fn create(&self, operation: Operation) -> Handle {
         let failure = self.scheduler.require_outside_step().and_then(|()| self.validate(&operation)).err();
-        Handle { scheduler: Rc::clone(&self.scheduler), operation, id: None, failure, is_finished: false }
+        Handle { scheduler: Rc::clone(&self.scheduler), operation, input: None, id: None, failure, is_finished: false }
     }
 
     fn validate(&self, operation: &Operation) -> Result<(), Failure> {
@@ -132,6 +133,15 @@ pub struct Step<F> {
 }
 
 impl<F> Step<F> {
+    /// Declares the values that the step acts on, such as `&(seller, amount)`. A replay compares them, so a recorded
+    /// result never goes to another item of a loop. The order within maps and sets does not count.
+    ///
+    /// If the value cannot be serialized, the step fails as `workflow-invalid` and does not run.
+    pub fn args(mut self, args: &(impl Serialize + ?Sized)) -> Self {
+        self.handle.set_input("a step's arguments", to_canonical(args));
+        self
+    }
+
     /// Limits the retries. A try that fails this long after the first one ends the step with the kind `gave-up`.
     pub fn give_up_after(mut self, duration: Duration) -> Self {
         if let Operation::Step(step) = &mut self.handle.operation {
@@ -190,6 +200,13 @@ impl Future for Sleep {
 pub struct Receive(Handle);
 
 impl Receive {
+    /// Takes only a signal whose JSON payload has this object's members, such as `&json!({ "approver": "legal" })`.
+    /// Other signals stay kept, in order. If the key is not an object, the receive fails as `workflow-invalid`.
+    pub fn key(mut self, key: &impl Serialize) -> Self {
+        self.0.set_input("a receive's key", to_key(key));
+        self
+    }
+
     /// Waits at most this long, and then returns `None`.
     pub fn timeout(mut self, duration: Duration) -> ReceiveTimeout {
         if let Operation::Receive(receive) = &mut self.0.operation {
@@ -213,6 +230,13 @@ impl Future for Receive {
 /// The future of [`Receive::timeout`].
 #[must_use = "a receive starts only when it is awaited"]
 pub struct ReceiveTimeout(Handle);
+
+impl ReceiveTimeout {
+    /// As [`Receive::key`].
+    pub fn key(self, key: &impl Serialize) -> Self {
+        Self(Receive(self.0).key(key).0)
+    }
+}
 
 impl Future for ReceiveTimeout {
     type Output = Result<Option<Message>, Error>;
@@ -275,6 +299,8 @@ impl Future for Call {
 struct Handle {
     scheduler: Rc<Scheduler>,
     operation: Operation,
+    /// A step's arguments or a receive's key.
+    input: Option<String>,
     id: Option<u32>,
     /// Returned in place of opening the operation.
     failure: Option<Failure>,
@@ -282,6 +308,15 @@ struct Handle {
 }
 
 impl Handle {
+    fn set_input(&mut self, subject: &str, input: serde_json::Result<String>) {
+        match input {
+            Ok(input) => self.input = Some(input),
+            Err(error) => {
+                self.failure = Some(Failure::failed("workflow-invalid", format!("cannot use {subject}: {error}")));
+            }
+        }
+    }
+
     fn poll(&mut self, context: &task::Context<'_>) -> Poll<Result<Outcome, Error>> {
         assert!(!self.is_finished, "a workflow operation was polled after it finished");
         self.scheduler.require_outside_step()?;
@@ -290,13 +325,9 @@ impl Handle {
             return Poll::Ready(Err(Error::Failure(failure)));
         }
         let id = *self.id.get_or_insert_with(|| self.scheduler.allocate_id());
-        let outcome = ready!(self.scheduler.poll(id, &self.operation, context.waker()));
+        let outcome = ready!(self.scheduler.poll(id, &self.operation, self.input.as_deref(), context.waker()));
         self.is_finished = true;
-        Poll::Ready(match outcome {
-            Outcome::Failed(problem) => Err(Error::Failure(Failure::failed(problem.kind, problem.text))),
-            Outcome::Cancelled(reason) => Err(Error::Cancelled(reason)),
-            outcome => Ok(outcome),
-        })
+        Poll::Ready(outcome)
     }
 }
 
@@ -309,6 +340,14 @@ impl Drop for Handle {
             self.scheduler.abandon(id);
         }
     }
+}
+
+fn to_key(key: &impl Serialize) -> serde_json::Result<String> {
+    let json = crate::json::to_vec(key)?;
+    if !json.starts_with(b"{") {
+        return Err(serde::ser::Error::custom("it must be a struct, a map or a JSON object"));
+    }
+    String::from_utf8(json).map_err(serde::ser::Error::custom)
 }
 
 /// A replay does not compare timeouts, so a new version that removes one can still get its recorded expiry.

@@ -66,3 +66,28 @@ fn a_sent_call_passes_it_on_and_waits_for_the_callee() {
         assert_eq!(host.calls().len(), sent);
     }
 }
+
+#[test]
+fn a_join_that_has_failed_is_cancelled_or_retried_at_its_failed_step() {
+    let mut host = host!(async |w: Context, _| {
+        let ship = |_: &str| sprag_handler::state::get("courier")?.map(drop).ok_or(Failure::failed("no-courier", ""));
+        let branches: [Branch<()>; 2] = [Box::pin(w.step("ship", ship)), Box::pin(w.sleep(seconds(1)))];
+        let result = join_all(branches).await.remove(0);
+        if result.as_ref().is_err_and(Error::is_cancelled) {
+            w.step("refund", |_| Ok(())).await?;
+            return Err(Failure::failed("refunded", "").into());
+        }
+        result
+    });
+    start(&mut host);
+    assert_eq!(failure(host.advance(seconds(1)).remove(0)).kind(), "no-courier");
+
+    let mut repaired = host.clone();
+    repaired.state.set_json("courier", &1);
+    repaired.resubmit();
+    assert_eq!(repaired.workflow("Flow").phase, Phase::Completed);
+
+    host.cancel("withdrawn");
+    assert_eq!(Vec::from_iter(host.tries.iter().map(|tried| &tried.name)), ["ship", "refund"]);
+    assert_eq!(host.workflow("Flow").phase, Phase::Cancelled);
+}

@@ -1,6 +1,8 @@
 //! The workflow API on the test host.
 
+mod attention;
 mod cancellation;
+mod errors;
 mod steps;
 mod waits;
 

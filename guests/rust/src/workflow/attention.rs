@@ -1,0 +1,194 @@
+//! Finds out which open operations the function awaits.
+//!
+//! A future is not told that it has lost a `select` by reference. So the executor *probes* it: it wakes the future and
+//! polls the function, and a future that this poll does not reach is idle. A *scope* is the function, or one member of
+//! the SDK's joins and races. Only scopes that have been polled are probed, which keeps a large join linear.
+//!
+//! A combinator with wakers of its own, such as `FuturesUnordered`, yields its results in the order of the wakes, which
+//! a probe would change. Its operations are never probed, and count as background work.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::task::Waker;
+
+use crate::bindings::sprag::handler::workflow::Attention;
+
+thread_local! {
+    static TRACKER: RefCell<Option<Tracker>> = const { RefCell::new(None) };
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Waiter {
+    Operation(u32),
+    /// A join or a race.
+    Group(usize),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Scope {
+    Function,
+    Member { group: usize, index: usize },
+}
+
+/// Tracks this thread's polls until it is dropped. Without one, this module's functions record nothing.
+pub(super) struct Tracking {
+    outer: Option<Tracker>,
+}
+
+impl Tracking {
+    pub fn start() -> Self {
+        Self { outer: TRACKER.replace(Some(Tracker::default())) }
+    }
+}
+
+impl Drop for Tracking {
+    fn drop(&mut self) {
+        TRACKER.set(self.outer.take());
+    }
+}
+
+/// Calls `poll`, which polls the scope's future with `waker`.
+pub(super) fn poll_scope<T>(scope: Scope, waker: &Waker, poll: impl FnOnce() -> T) -> T {
+    let outer = with_tracker(|tracker| {
+        tracker.polled_scopes.insert(scope);
+        tracker.current.replace((scope, waker.data()))
+    });
+    let output = poll();
+    with_tracker(|tracker| tracker.current = outer);
+    output
+}
+
+/// Records that a waiter is pending on `waker`. Returns whether its attention has changed.
+pub(super) fn record_poll(waiter: Waiter, waker: &Waker) -> bool {
+    with_tracker(|tracker| tracker.record_poll(waiter, waker))
+}
+
+/// Forgets a waiter that has ended or has been dropped.
+pub(super) fn remove(waiter: Waiter) {
+    with_tracker(|tracker| {
+        // A group's members can be references to futures that outlive it.
+        tracker.set_idle(waiter);
+        tracker.entries.remove(&waiter);
+    });
+}
+
+/// Probes the scopes that were polled since the last probe. `poll` polls the function, and returns whether it advanced.
+pub(super) fn probe(mut poll: impl FnMut() -> bool) {
+    loop {
+        with_tracker(Tracker::begin_probe).into_iter().for_each(Waker::wake);
+        let has_advanced = poll();
+        with_tracker(Tracker::end_probe);
+        if !has_advanced {
+            break;
+        }
+    }
+    with_tracker(|tracker| tracker.polled_scopes.clear());
+}
+
+/// The open operations whose attention differs from the one that the host knows.
+pub(super) fn take_changes() -> Vec<(u32, Attention)> {
+    with_tracker(|tracker| {
+        let mut changes = Vec::new();
+        for waiter in std::mem::take(&mut tracker.changed) {
+            let (Waiter::Operation(id), Some(entry)) = (waiter, tracker.entries.get_mut(&waiter)) else { continue };
+            if entry.reported != entry.attention {
+                entry.reported = entry.attention;
+                changes.push((id, entry.attention));
+            }
+        }
+        changes
+    })
+}
+
+fn with_tracker<T: Default>(action: impl FnOnce(&mut Tracker) -> T) -> T {
+    TRACKER.with_borrow_mut(|tracker| tracker.as_mut().map(action).unwrap_or_default())
+}
+
+#[derive(Default)]
+struct Tracker {
+    /// The scope that is being polled, and the address that identifies its waker.
+    current: Option<(Scope, *const ())>,
+    polled_scopes: BTreeSet<Scope>,
+    entries: BTreeMap<Waiter, Entry>,
+    awaited: BTreeMap<(Scope, Waiter), Waker>,
+    /// Woken by the probe, and not polled since.
+    probed: BTreeSet<Waiter>,
+    changed: BTreeSet<Waiter>,
+}
+
+struct Entry {
+    /// The scope that polled it last.
+    scope: Scope,
+    attention: Attention,
+    reported: Attention,
+}
+
+impl Tracker {
+    fn record_poll(&mut self, waiter: Waiter, waker: &Waker) -> bool {
+        let Some((scope, scope_waker)) = self.current else { return false };
+        let attention = if waker.data() == scope_waker {
+            self.attention_of(scope)
+        } else if waker.data().is_null() {
+            // A no-op waker, as in `now_or_never`.
+            Attention::Idle
+        } else {
+            Attention::Background
+        };
+        self.probed.remove(&waiter);
+        let opened = Entry { scope, attention: Attention::Awaited, reported: Attention::Awaited };
+        let entry = self.entries.entry(waiter).or_insert(opened);
+        self.awaited.remove(&(entry.scope, waiter));
+        if attention == Attention::Awaited {
+            self.awaited.insert((scope, waiter), waker.clone());
+        }
+        let has_changed = entry.attention != attention;
+        entry.scope = scope;
+        entry.attention = attention;
+        if has_changed {
+            self.changed.insert(waiter);
+        }
+        has_changed
+    }
+
+    fn attention_of(&self, scope: Scope) -> Attention {
+        let Scope::Member { group, .. } = scope else { return Attention::Awaited };
+        self.entries.get(&Waiter::Group(group)).map_or(Attention::Awaited, |entry| entry.attention)
+    }
+
+    fn begin_probe(&mut self) -> Vec<Waker> {
+        let mut wakers = Vec::new();
+        for scope in std::mem::take(&mut self.polled_scopes) {
+            for (waiter, waker) in self.awaited_in(scope, scope) {
+                self.probed.insert(waiter);
+                wakers.push(waker);
+            }
+        }
+        wakers
+    }
+
+    fn end_probe(&mut self) {
+        for waiter in std::mem::take(&mut self.probed) {
+            self.set_idle(waiter);
+        }
+    }
+
+    /// Also applies to everything that is awaited within a group.
+    fn set_idle(&mut self, waiter: Waiter) {
+        let Some(entry) = self.entries.get_mut(&waiter) else { return };
+        entry.attention = Attention::Idle;
+        self.awaited.remove(&(entry.scope, waiter));
+        self.changed.insert(waiter);
+        if let Waiter::Group(group) = waiter {
+            let first = Scope::Member { group, index: 0 };
+            let last = Scope::Member { group, index: usize::MAX };
+            for (inner, _) in self.awaited_in(first, last) {
+                self.set_idle(inner);
+            }
+        }
+    }
+
+    fn awaited_in(&self, first: Scope, last: Scope) -> Vec<(Waiter, Waker)> {
+        let range = (first, Waiter::Operation(0))..=(last, Waiter::Group(usize::MAX));
+        self.awaited.range(range).map(|((_, waiter), waker)| (*waiter, waker.clone())).collect()
+    }
+}

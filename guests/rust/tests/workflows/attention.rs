@@ -1,0 +1,112 @@
+//! Waits that the function holds without awaiting them.
+
+use std::cell::Cell;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+
+use futures_util::future::select;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
+use serde_json::json;
+use sprag_handler::Failure;
+use sprag_handler::workflow::{join_all, race, try_join_all};
+
+use super::*;
+
+fn send_numbers(host: &mut TestHost, count: u32) {
+    for number in 1..=count {
+        host.deliver(Message::new("Go", number.to_string()));
+    }
+}
+
+#[test]
+fn the_loser_of_a_select_takes_no_signal_until_it_is_awaited_again() {
+    let mut host = host!(async |w: Context, _| {
+        let mut bare = pin!(receive_number(&w, "Go"));
+        let mut nested = pin!(try_join_all([race([receive_number(&w, "Go")])]));
+        drop(select(select(&mut bare, &mut nested), w.sleep(seconds(1))).await);
+        w.sleep(seconds(1)).await?;
+        Ok((receive_number(&w, "Go").await?, nested.await?, bare.await?))
+    });
+    start(&mut host);
+    host.advance(seconds(1));
+    send_numbers(&mut host, 3);
+    host.advance(seconds(1));
+    assert_eq!(output(&host), json!([1, [2], 3]));
+}
+
+#[test]
+fn a_wait_that_was_polled_without_a_waker_is_idle() {
+    let mut host = host!(async |w: Context, _| {
+        let mut early = pin!(race([receive_number(&w, "Go")]));
+        assert!(early.as_mut().now_or_never().is_none());
+        w.sleep(seconds(1)).await?;
+        Ok([receive_number(&w, "Go").await?, early.await?])
+    });
+    start(&mut host);
+    send_numbers(&mut host, 2);
+    host.advance(seconds(1));
+    assert_eq!(output(&host), json!([1, 2]));
+}
+
+#[test]
+fn an_unordered_set_keeps_the_order_of_its_outcomes_while_its_loop_is_busy() {
+    let mut host = host!(async |w: Context, _| {
+        let sleeps = [4, 3, 2, 1].map(|delay| race([w.sleep(seconds(delay))]).map(move |_| delay));
+        let mut sleeps = FuturesUnordered::from_iter(sleeps);
+        let mut order = Vec::new();
+        while let Some(delay) = sleeps.next().await {
+            order.push(delay);
+            w.sleep(seconds(10)).await?;
+        }
+        Ok(order)
+    });
+    start(&mut host);
+    host.advance(seconds(60));
+    assert_eq!(output(&host), json!([1, 2, 3, 4]));
+}
+
+#[test]
+fn an_unordered_set_leaves_signals_and_the_cancellation_to_its_loop() {
+    let mut host = host!(async |w: Context, _| {
+        let mut set = FuturesUnordered::from_iter([receive_number(&w, "Go"), receive_number(&w, "Go")]);
+        let numbers = [set.select_next_some().await?, receive_number(&w, "Go").await?];
+        let fail_once = |_: &str| if context::attempt() == 1 { Err(Failure::transient("down")) } else { Ok(()) };
+        w.step("reserve", fail_once).cancellable(false).await?;
+        Ok((numbers, kind(w.sleep(seconds(1)).await), kind(set.select_next_some().await)))
+    });
+    start(&mut host);
+    send_numbers(&mut host, 2);
+    host.cancel("withdrawn");
+    host.advance(seconds(2));
+    assert_eq!(output(&host), json!([[1, 2], "cancelled", "cancelled"]));
+}
+
+#[test]
+fn an_awaited_unordered_set_is_cancelled() {
+    let mut host =
+        host!(async |w: Context, _| FuturesUnordered::from_iter([w.sleep(seconds(1))]).select_next_some().await);
+    start(&mut host);
+    host.cancel("withdrawn");
+    assert_eq!(host.workflow("Flow").phase, Phase::Cancelled);
+}
+
+#[test]
+fn an_outcome_does_not_poll_the_other_members_of_a_join() {
+    let mut host = host!(async |w: Context, _| {
+        let polls = &Cell::new(0);
+        let members = (1..=50).map(|delay| {
+            let mut sleep = w.sleep(seconds(delay));
+            poll_fn(move |context| {
+                polls.set(polls.get() + 1);
+                Pin::new(&mut sleep).poll(context)
+            })
+        });
+        race([join_all(members)]).await;
+        Ok(polls.get())
+    });
+    start(&mut host);
+    host.advance(seconds(50));
+    // One poll opens a sleep, one probes it, and one takes its outcome.
+    assert_eq!(output(&host), 3 * 50);
+}
