@@ -52,6 +52,7 @@ test_guests() {
   local cargo_test=(cargo test --release --quiet --config guests/testing/unoptimized.toml)
   cargo_test+=(--target-dir "$SPRAG_GUEST_TARGET" ${SPRAG_PREPARE_ONLY:+--no-run})
   "${cargo_test[@]}" --manifest-path guests/rust/Cargo.toml --all-features
+  "${cargo_test[@]}" --manifest-path guests/workflows/rust/Cargo.toml
   "${cargo_test[@]}" --manifest-path samples/shop/src/orders/Cargo.toml
   guests/testing/run "$sprag"
 }

@@ -1,6 +1,9 @@
 //! The workflow suite's handler in Rust. `../README.md` specifies it.
 
+#[cfg(test)]
+mod scenarios;
 mod script;
+mod wait;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -62,19 +65,22 @@ fn plain(request: Plain) -> Result<Success, Failure> {
 
 fn progress() -> Result<Value, Failure> {
     let Some(progress) = workflow::progress("Script") else { return Ok(Value::Null) };
-    let phase = match progress.phase {
-        Phase::Running => "running",
-        Phase::Completed => "completed",
-        Phase::Cancelled => "cancelled",
-        Phase::Failed => "failed",
-    };
     Ok(json!({
-        "phase": phase,
+        "phase": phase_name(progress.phase),
         "status": progress.status.json::<Value>()?,
         "output": progress.output.json::<Value>()?,
         "error": progress.error.map(|problem| problem.kind),
         "waitingFor": progress.waiting_for,
     }))
+}
+
+fn phase_name(phase: Phase) -> &'static str {
+    match phase {
+        Phase::Running => "running",
+        Phase::Completed => "completed",
+        Phase::Cancelled => "cancelled",
+        Phase::Failed => "failed",
+    }
 }
 
 fn reply(value: &Value) -> Result<Success, Failure> {

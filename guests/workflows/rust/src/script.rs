@@ -1,36 +1,49 @@
 //! Evaluates the nodes of a script.
 
-use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet};
-use std::future::poll_fn;
-use std::pin::Pin;
-use std::task::Poll;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::Deserialize;
 use serde_json::{Value, json};
-use sprag_handler::workflow::{Context, Error, race, try_join_all};
+use sprag_handler::workflow::{Context, Error, join_all, race, try_join_all};
 use sprag_handler::{Failure, Message, Outgoing, context, http, sql, state};
 
+use crate::wait::{Evaluation, Wait};
+
 #[derive(Deserialize)]
-#[serde(untagged)]
+#[serde(untagged, rename_all_fields = "camelCase")]
 enum Node {
     Step(Step),
-    Sleep { sleep: u64 },
-    Receive { receive: Vec<String>, timeout: Option<u64> },
-    Call { call: String, r#type: String, session: Option<String>, json: Option<Value>, cancellable: Option<bool> },
-    Later { later: Box<Node>, after: Box<Node> },
+    Wait(Wait),
+    Later { later: Wait, after: Box<Node> },
+    Open { open: Wait, r#as: String },
+    Await { r#await: String },
+    ParseLater { parse_later: Vec<String> },
+    Settle { settle: Vec<Node> },
+    Set { set: Vec<String> },
     Seq { seq: Vec<Node> },
     All { all: Vec<Node> },
-    Race { race: Vec<Node> },
+    Race { race: Vec<Node>, wrapped: Option<bool> },
     Repeat { repeat: u32, r#do: Box<Node> },
-    Try { r#try: Box<Node>, catch: Box<Node>, rethrow: Option<bool> },
+    Try(Box<Try>),
     Keys { keys: u32 },
     Mistake { mistake: Mistake },
     Outside { outside: Effect },
     Throw { throw: String },
     Discard { discard: String },
     Single(Single),
+}
+
+#[derive(Deserialize)]
+struct Try {
+    r#try: Node,
+    catch: Node,
+    only: Option<String>,
+    #[serde(default)]
+    rethrow: bool,
+    #[serde(default)]
+    inspect: bool,
 }
 
 /// Nodes whose only member can have any value.
@@ -75,23 +88,26 @@ struct Step {
     publish: Option<String>,
     errors: Option<u32>,
     fail: Option<String>,
-    #[serde(default)]
-    value: Value,
+    text: Option<String>,
+    details: Option<Value>,
+    args: Option<Value>,
+    value: Option<Value>,
 }
 
 pub(crate) async fn run(w: Context, message: Message) -> Result<Value, Error> {
     let root: Node = message.json()?;
-    Script { w, began: context::now() }.evaluate(&root).await
+    Script { w, began: context::now(), opened: RefCell::default() }.evaluate(&root).await
 }
 
 struct Script {
     w: Context,
     began: SystemTime,
+    opened: RefCell<BTreeMap<String, Evaluation<'static>>>,
 }
 
 impl Script {
     /// Boxes the recursion.
-    fn evaluate<'a>(&'a self, node: &'a Node) -> Pin<Box<dyn Future<Output = Result<Value, Error>> + 'a>> {
+    fn evaluate<'a>(&'a self, node: &'a Node) -> Evaluation<'a> {
         Box::pin(self.evaluate_node(node))
     }
 
@@ -99,27 +115,26 @@ impl Script {
         let w = &self.w;
         match node {
             Node::Step(step) => self.step(step).await,
-            Node::Sleep { sleep } => w.sleep(Duration::from_millis(*sleep)).await.map(|()| Value::Null),
-            Node::Receive { receive, timeout } => self.receive(receive, *timeout).await,
-            Node::Call { call, r#type, session, json, cancellable } => {
-                let mut call = w.call(call, r#type).json(json);
-                if let Some(session) = session {
-                    call = call.session(session);
-                }
-                if let Some(cancellable) = cancellable {
-                    call = call.cancellable(*cancellable);
-                }
-                Ok(call.await?.json()?)
-            }
+            Node::Wait(wait) => wait.clone().evaluate(w.clone()).await,
             Node::Later { later, after } => {
-                let mut call = self.evaluate(later);
-                // The first poll opens the call.
-                if let Poll::Ready(result) = poll_fn(|context| Poll::Ready(call.as_mut().poll(context))).await {
-                    return result;
-                }
+                let call = later.open(w).await;
                 self.evaluate(after).await?;
                 call.await
             }
+            Node::Open { open, r#as } => {
+                let wait = open.open(w).await;
+                self.opened.borrow_mut().insert(r#as.clone(), wait);
+                Ok(Value::Null)
+            }
+            Node::Await { r#await: name } => {
+                let wait = self.opened.borrow_mut().remove(name);
+                wait.ok_or_else(|| format!("no operation is open as {name}"))?.await
+            }
+            Node::ParseLater { parse_later } => {
+                let signals = try_join_all(parse_later.iter().map(|event_type| w.receive(event_type))).await?;
+                signals.iter().map(|signal| Ok(signal.json::<Value>()?)).collect()
+            }
+            Node::Set { set } => self.pay_each(set).await.map(|()| Value::Null),
             Node::Seq { seq } => {
                 let mut values = Vec::new();
                 for node in seq {
@@ -128,7 +143,14 @@ impl Script {
                 Ok(Value::Array(values))
             }
             Node::All { all } => try_join_all(all.iter().map(|node| self.evaluate(node))).await.map(Value::Array),
-            Node::Race { race: nodes } => race(nodes.iter().map(|node| self.evaluate(node))).await,
+            Node::Settle { settle } => {
+                join_all(settle.iter().map(|node| self.evaluate(node))).await.into_iter().collect()
+            }
+            Node::Race { race: nodes, wrapped: Some(true) } => {
+                // The losers are never dropped, so they stay open.
+                race(Vec::from_iter(nodes.iter().map(|node| self.evaluate(node))).leak()).await
+            }
+            Node::Race { race: nodes, .. } => race(nodes.iter().map(|node| self.evaluate(node))).await,
             Node::Repeat { repeat, r#do } => {
                 let mut value = Value::Null;
                 for _ in 0..*repeat {
@@ -136,16 +158,7 @@ impl Script {
                 }
                 Ok(value)
             }
-            Node::Try { r#try, catch, rethrow } => match self.evaluate(r#try).await {
-                Err(error @ (Error::Failure(Failure::Failed(_)) | Error::Cancelled(_))) => {
-                    let then = self.evaluate(catch).await?;
-                    if *rethrow == Some(true) {
-                        return Err(error);
-                    }
-                    Ok(json!({ "error": error.kind(), "then": then }))
-                }
-                result => result,
-            },
+            Node::Try(node) => self.try_catch(node).await,
             Node::Keys { keys } => self.count_keys(*keys).await,
             Node::Mistake { mistake } => self.make_mistake(mistake).await.map(|()| Value::Null),
             Node::Outside { outside } => Ok(perform(outside).map(|()| Value::Null)?),
@@ -160,6 +173,9 @@ impl Script {
 
     async fn step(&self, node: &Step) -> Result<Value, Error> {
         let mut step = self.w.step(&node.step, |key| act(node, key));
+        if let Some(args) = &node.args {
+            step = step.args(args);
+        }
         if let Some(limit) = node.give_up_after {
             step = step.give_up_after(Duration::from_millis(limit));
         }
@@ -169,16 +185,33 @@ impl Script {
         step.await
     }
 
-    async fn receive(&self, event_types: &[String], timeout: Option<u64>) -> Result<Value, Error> {
-        let receive = self.w.receive_any(event_types);
-        let signal = match timeout {
-            Some(timeout) => receive.timeout(Duration::from_millis(timeout)).await?,
-            None => Some(receive.await?),
+    async fn try_catch(&self, node: &Try) -> Result<Value, Error> {
+        let error = match self.evaluate(&node.r#try).await {
+            Err(error @ Error::Cancelled(_)) => error,
+            Err(error @ Error::Failure(Failure::Failed(_))) if node.only.is_none() => error,
+            result => return result,
         };
-        match signal {
-            Some(signal) if !signal.payload().is_empty() => Ok(signal.json()?),
-            _ => Ok(Value::Null),
+        let mut value = json!({ "error": error.kind(), "then": self.evaluate(&node.catch).await? });
+        if node.rethrow {
+            return Err(error);
         }
+        if node.inspect {
+            value["text"] = error.text().into();
+            value["details"] = error.details()?.unwrap_or(Value::Null);
+        }
+        Ok(value)
+    }
+
+    async fn pay_each(&self, names: &[String]) -> Result<(), Error> {
+        self.w.step("prepare", |_| Ok(names.iter().zip(0..).collect::<HashMap<_, u32>>().len())).await?;
+        let names: HashSet<&String> = names.iter().collect();
+        for (index, name) in names.iter().enumerate() {
+            if index == names.len() / 2 {
+                self.w.sleep(Duration::from_secs(1)).await?;
+            }
+            self.w.step("pay", |_| increment(name)).await?;
+        }
+        Ok(())
     }
 
     async fn count_keys(&self, count: u32) -> Result<Value, Error> {
@@ -224,8 +257,7 @@ fn act(step: &Step, key: &str) -> Result<Value, Failure> {
         }
     }
     if let Some(name) = &step.count {
-        let count: u64 = state::get_json(name)?.unwrap_or(0);
-        state::set_json(name, &(count + 1))?;
+        increment(name)?;
     }
     if let Some(name) = &step.session_count {
         let count: u64 = state::session::get_json(name)?.unwrap_or(0);
@@ -241,9 +273,18 @@ fn act(step: &Step, key: &str) -> Result<Value, Failure> {
         return Err(std::io::Error::other(format!("try {} has an error", context::attempt())).into());
     }
     if let Some(kind) = &step.fail {
-        return Err(Failure::failed(kind, "the step asked for a failure"));
+        let failure = Failure::failed(kind, step.text.as_deref().unwrap_or("the step asked for a failure"));
+        return Err(match &step.details {
+            Some(details) => failure.with_details(details),
+            None => failure,
+        });
     }
-    Ok(step.value.clone())
+    Ok(json!(step.value.as_ref().or(step.args.as_ref())))
+}
+
+fn increment(key: &str) -> Result<(), Failure> {
+    let count: u64 = state::get_json(key)?.unwrap_or(0);
+    state::set_json(key, &(count + 1))
 }
 
 fn perform(effect: &Effect) -> Result<(), Failure> {

@@ -1,0 +1,75 @@
+//! The nodes that a script can open without awaiting them.
+
+use std::future::{poll_fn, ready};
+use std::pin::Pin;
+use std::task::Poll;
+use std::time::Duration;
+
+use serde::Deserialize;
+use serde_json::Value;
+use sprag_handler::workflow::{Context, Error};
+
+pub(crate) type Evaluation<'a> = Pin<Box<dyn Future<Output = Result<Value, Error>> + 'a>>;
+
+#[derive(Clone, Deserialize)]
+#[serde(untagged)]
+pub(crate) enum Wait {
+    Sleep { sleep: u64 },
+    Receive(Receive),
+    Call { call: String, r#type: String, session: Option<String>, json: Option<Value>, cancellable: Option<bool> },
+}
+
+#[derive(Clone, Deserialize)]
+pub(crate) struct Receive {
+    receive: Vec<String>,
+    timeout: Option<u64>,
+    key: Option<Value>,
+    member: Option<String>,
+}
+
+impl Wait {
+    /// Polls the operation once, which opens it.
+    pub(crate) async fn open(&self, w: &Context) -> Evaluation<'static> {
+        let mut wait = Box::pin(self.clone().evaluate(w.clone()));
+        match poll_fn(|context| Poll::Ready(wait.as_mut().poll(context))).await {
+            Poll::Ready(result) => Box::pin(ready(result)),
+            Poll::Pending => wait,
+        }
+    }
+
+    pub(crate) async fn evaluate(self, w: Context) -> Result<Value, Error> {
+        match self {
+            Self::Sleep { sleep } => w.sleep(Duration::from_millis(sleep)).await.map(|()| Value::Null),
+            Self::Receive(receive) => receive.evaluate(&w).await,
+            Self::Call { call, r#type, session, json, cancellable } => {
+                let mut call = w.call(call, r#type).json(&json);
+                if let Some(session) = session {
+                    call = call.session(session);
+                }
+                if let Some(cancellable) = cancellable {
+                    call = call.cancellable(cancellable);
+                }
+                Ok(call.await?.json()?)
+            }
+        }
+    }
+}
+
+impl Receive {
+    async fn evaluate(self, w: &Context) -> Result<Value, Error> {
+        let mut receive = w.receive_any(self.receive);
+        if let Some(key) = &self.key {
+            receive = receive.key(key);
+        }
+        let signal = match self.timeout {
+            Some(timeout) => receive.timeout(Duration::from_millis(timeout)).await?,
+            None => Some(receive.await?),
+        };
+        let Some(signal) = signal else { return Ok(Value::Null) };
+        let body = if signal.payload().is_empty() { Value::Null } else { signal.json()? };
+        match self.member {
+            Some(member) if body.get(&member).is_none() => Err(format!("the signal has no member {member}").into()),
+            _ => Ok(body),
+        }
+    }
+}
