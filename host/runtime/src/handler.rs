@@ -41,11 +41,13 @@ use crate::{
     input::{RunInput, RunOutput, nothing},
     instances::{Kept, Key, Live, Restored},
     log::{Pipe, Sink, Stdio},
+    random::HiddenHashKeys,
     recording::Redactor,
     run_state::{MAX_HANDLES, RunState, Wasi},
     shared::Shared,
     snapshot::{
         faults::{PageFaults, watch_faults},
+        hash_order::hash_order,
         memory::Image,
     },
 };
@@ -82,6 +84,8 @@ pub struct Handler {
     took: Duration,
     cached: bool,
     reads_envelopes: bool,
+    /// Set only for a handler with workflows.
+    hidden_hash_keys: Option<HiddenHashKeys>,
     pre: EverythingPre<RunState>,
     image: Option<Arc<Image>>,
     kept: Kept,
@@ -118,6 +122,17 @@ impl Runtime {
         let started = sprag_clock::real::instant();
         let mut handler = self.prepare(bytes, config, component::check, false, &progress)?;
         handler.info = handler.describe()?;
+        if !handler.info.workflows.is_empty() {
+            let component = component::from_file(bytes)?;
+            handler.hidden_hash_keys = HiddenHashKeys::find(&component).map_err(|error| invalid(&error.into()))?;
+            let order = match handler.hidden_hash_keys {
+                Some(keys) => Some(keys.hash_order(handler.digest)),
+                None => hash_order(bytes).map_err(|error| invalid(&error))?,
+            };
+            for workflow in &mut handler.info.workflows {
+                workflow.hash_order.clone_from(&order);
+            }
+        }
         handler.took = started.elapsed();
         Ok(Arc::new_cyclic(|this| Handler { this: this.clone(), ..handler }))
     }
@@ -160,6 +175,7 @@ impl Runtime {
             took: Duration::ZERO,
             cached,
             reads_envelopes: outside.reads_envelopes(),
+            hidden_hash_keys: None,
             pre: link(component.engine(), &component, &outside)?,
             image,
             kept: Kept::new(self.inner.kept.clone()),

@@ -3,6 +3,7 @@
 //! Recordings store only the seed, so the derivation is part of their format.
 
 mod generator;
+mod hash_keys;
 
 use wasmtime::{Result, ensure};
 use wasmtime_wasi::{
@@ -10,8 +11,8 @@ use wasmtime_wasi::{
     p2::bindings::random::{insecure, insecure_seed, random},
 };
 
-pub(crate) use self::generator::Generator;
 use self::generator::Stream;
+pub(crate) use self::{generator::Generator, hash_keys::HiddenHashKeys};
 use crate::run_state::RunState;
 
 /// Bytes per call. The host generates them before it knows whether the guest has room for them.
@@ -72,6 +73,9 @@ impl insecure::Host for RunState {
 
 impl insecure_seed::Host for RunState {
     fn insecure_seed(&mut self) -> Result<(u64, u64)> {
+        if let Some(workflow) = &mut self.workflow {
+            workflow.note_hash_seed();
+        }
         Ok((self.random_u64(Stream::HashSeed)?, self.random_u64(Stream::HashSeed)?))
     }
 }
