@@ -21,13 +21,17 @@ def pay(_key: str, account: str) -> None:
     state.set_json(account, state.get_json(account, 0) + 100)
 
 
-def test_every_try_gets_the_arguments_as_they_were_at_the_opening() -> None:
+@pytest.mark.parametrize("has_local_class", [False, True])
+def test_every_try_gets_the_arguments_as_they_were_at_the_opening(has_local_class: bool) -> None:
+    class Batch(list[int]):
+        pass
+
     def code(_key: str, batch: list[int]) -> object:
         batch.append(0)
         return batch if context.attempt() > 1 else sprag.transient("again")
 
     async def function(w: Workflow, _: Message) -> object:
-        batch = []
+        batch = Batch() if has_local_class else []
         steps = []
         for number in (1, 2):
             batch.append(number)

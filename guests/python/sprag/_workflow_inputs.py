@@ -5,6 +5,7 @@ import dataclasses
 import dis
 import gc
 import hashlib
+import pickle
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Set
 from datetime import date, time, timedelta
@@ -18,6 +19,10 @@ from uuid import UUID
 from . import Message, failed, log
 
 _UNBOUND = object()
+# Building a union, or asking an abstract class, would take most of the time for a large argument.
+_NUMBERS = (int, float)
+_SEQUENCES = (list, tuple, deque, range)
+_MAPPINGS = (dict, Mapping)
 
 
 class StepCode:
@@ -28,7 +33,7 @@ class StepCode:
         self._function = function
         #: The same for equal arguments in every build and replay. None if there are no arguments.
         self.digest = _digest(name, arguments) if arguments else None
-        self._arguments = copy.deepcopy(arguments)
+        self._copy_arguments = _snapshot(arguments) if arguments else tuple
         self._closures = _find_closures(function)
         self._variables = [
             (variable, cell, _read(cell)) for closure in self._closures for variable, cell in _cells(closure)
@@ -38,7 +43,7 @@ class StepCode:
         for variable, cell, value in self._variables:
             if value is not _UNBOUND and not _is_same(value, _read(cell)):
                 self._report_rebinding(variable, cell)
-        return self._function(key, *copy.deepcopy(self._arguments))
+        return self._function(key, *self._copy_arguments())
 
     def _report_rebinding(self, variable: str, cell: CellType) -> None:
         if _is_assigned_by(self._closures, cell):
@@ -58,6 +63,15 @@ class StepCode:
 
 def closure_values(function: object) -> list[Any]:
     return [_read(cell) for cell in getattr(function, "__closure__", None) or ()]
+
+
+def _snapshot(arguments: tuple[Any, ...]) -> Callable[[], tuple[Any, ...]]:
+    """A function that returns a new copy of the arguments as they are now."""
+    try:
+        return partial(pickle.loads, pickle.dumps(arguments))
+    except (pickle.PicklingError, AttributeError):
+        # This is much slower, but also copies instances of local classes.
+        return partial(copy.deepcopy, copy.deepcopy(arguments))
 
 
 def _read(cell: CellType) -> object:
@@ -131,11 +145,11 @@ def _canonical(value: Any) -> str:
         return _canonical(value.value)
     if isinstance(value, str):
         return f"s{len(value)}:{value}"
-    if value is None or isinstance(value, int | float):
+    if value is None or isinstance(value, _NUMBERS):
         return str(value)
-    if isinstance(value, list | tuple | deque | range):
+    if isinstance(value, _SEQUENCES):
         return f"[{','.join([_canonical(item) for item in value])}]"
-    if isinstance(value, Mapping):
+    if isinstance(value, _MAPPINGS):
         members = [f"{_canonical(key)}:{_canonical(member)}" for key, member in value.items()]
         return f"{{{','.join(sorted(members))}}}"
     if isinstance(value, Set):
