@@ -21,6 +21,7 @@ pub mod machine;
 pub mod message;
 mod named_enum;
 pub mod outcome;
+mod problem;
 pub mod reserved_ids;
 pub mod retry;
 pub mod run;

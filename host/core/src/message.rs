@@ -215,6 +215,9 @@ pub struct Message {
     pub time_to_live: Option<Duration>,
     /// Not visible to receivers before this time.
     pub scheduled_for: Option<Timestamp>,
+    /// When the message was first stored, if its enqueue time does not show that: it came through `sprag_send`, a
+    /// connector or the outbox, or was scheduled for the past. Only the host sets it, and no wire format has it.
+    pub first_stored_at: Option<Timestamp>,
     pub properties: Properties,
     pub body: Body,
     /// What few messages carry. None, not an empty one, for a message that carries none of it.

@@ -78,8 +78,19 @@ pub struct TurnReport {
     pub superseded_wakes: Vec<MessageId>,
     /// A step's try has failed. The event completes, but keeps its message and recording as a failed one does.
     pub keeps_recording: bool,
-    /// Set only by a turn that has failed, and so commits nothing: the step whose error the function did not catch.
-    pub failed_step: Option<String>,
+    /// Set only by a turn that has failed, and so commits nothing.
+    pub failure: Option<TurnFailure>,
+}
+
+/// The causes of a turn's failure, as far as they are known.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct TurnFailure {
+    /// The step whose error the function did not catch.
+    pub step: Option<String>,
+    /// The signal that the error names, or else the last one that the function got.
+    pub signal: Option<crate::ids::EventId>,
+    /// The error, if the function itself has raised it.
+    pub raised: Option<crate::problem::Problem>,
 }
 
 impl UnitOfWork {

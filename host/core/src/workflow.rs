@@ -1,17 +1,22 @@
 //! Workflows: functions that continue across deliveries. `docs/internals/workflows.md` states the rules.
 //!
-//! Start at [`Turn`], which changes a workflow's [`Workflow`] record within one delivery. The worker runs the function
-//! and reads the store; every decision is made here.
+//! A [`Turn`] changes a workflow's [`Workflow`] record within one delivery. For a start or a wake, a [`TurnRun`] chooses
+//! what happens next. The worker runs the function and reads the store; every decision is made here.
 
 mod agenda;
 mod calls;
+mod cancellation;
 pub mod control;
+mod history;
 mod journal;
 pub mod keys;
+mod mailbox;
 mod messages;
 mod operations;
 mod protocol;
 mod record;
+mod recovery;
+mod run;
 #[cfg(test)]
 mod tests;
 mod tries;
@@ -20,14 +25,23 @@ mod turn;
 pub use self::{
     agenda::{Due, Source},
     calls::{CallAnswer, CallRoutes},
+    cancellation::CancelRequest,
+    history::History,
     journal::{Details, Entry, Journal, Mismatch, ReplayCheck, SentCall, StepTry},
+    mailbox::{KeptSignal, SignalSlot},
     messages::Start,
     operations::{MAX_JOURNAL_BYTES, MAX_OPEN, MAX_OPERATIONS, notes_failed_try, quotes_error},
     protocol::{
-        Blob, CANCEL_TYPE, Call, Command, Definition, Document, Ending, Operation, OperationId, Resolution,
-        StoredMessage, kind,
+        Attention, Blob, CANCEL_TYPE, Call, Command, Definition, Document, Ending, ErrorDetails, Operation,
+        OperationId, Resolution, StoredMessage, kind,
     },
     record::{Caller, OpenOperation, Phase, PinnedVersion, StoredWorkflow, Wait, Workflow, WorkflowStatus},
+    recovery::{CALL_REMOVED, answered_call},
+    run::{
+        Action, Event, FunctionError, InputBacklog, JournalPart, Repair, Replayed, StepTicket, Trial, Trigger,
+        TryResult, TurnContext, TurnRun,
+    },
     tries::FAILING_TRIES,
     turn::Turn,
 };
+pub use crate::problem::Problem;

@@ -10,4 +10,6 @@ mod host;
 pub(crate) mod section;
 mod steps;
 
-pub use self::function::{FunctionError, Moment, Response, Signal, StepResult, WorkflowFunction};
+pub use sprag_core::workflow::FunctionError;
+
+pub use self::function::{Moment, Response, Signal, StepResult, WorkflowFunction};

@@ -10,12 +10,13 @@ use sprag_core::{
     workflow::Definition,
 };
 use sprag_macros::async_trait;
+use sprag_replay::stub::Stub;
 use sprag_runtime::{
     Environment, Isolation, Registry, RunInput, RunOutput, RunSql, http_after_write_warning,
     recording::{HttpError, HttpRequest, HttpResponse},
     workflow::WorkflowFunction,
 };
-use sprag_worker::handlers::{Handler, Handlers, Registered, Resolved};
+use sprag_worker::handlers::{Handler, Handlers, Registered, Resolved, RunObserver};
 use tokio::sync::watch;
 
 use crate::{Problem, file::Scenario, journal::Probe, schedule::Schedule};
@@ -59,6 +60,7 @@ impl ProbedHandlers {
     }
 }
 
+#[async_trait]
 impl Handlers for ProbedHandlers {
     fn resolve(&self, endpoint: &EndpointName, names: &[EventType]) -> Resolved {
         match self.inner.resolve(endpoint, names) {
@@ -87,8 +89,8 @@ impl Handlers for ProbedHandlers {
         (!definitions.is_empty()).then(|| definitions.into())
     }
 
-    fn wrap_turn(&self, turn: Arc<dyn Handler>) -> Arc<dyn Handler> {
-        Arc::new(ProbedHandler { inner: turn, probe: Arc::clone(&self.probe) })
+    async fn observe_turn(&self, handler: &HandlerName, input: &mut RunInput) -> Option<Box<dyn RunObserver>> {
+        Some(ProbedRun::begin(&self.probe, handler, input).await)
     }
 }
 
@@ -127,35 +129,65 @@ impl Handler for ProbedHandler {
                 None => self.inner.run(input).await,
             };
         }
+        let run = ProbedRun::begin(&self.probe, self.name(), &mut input).await;
+        let output = self.inner.run(input).await;
+        run.finish(&output.end).await;
+        output
+    }
+}
+
+/// A handler's run or a workflow's turn.
+struct ProbedRun {
+    environment: Arc<RunEnvironment>,
+    label: String,
+    /// As they were before the run.
+    stubs: Vec<Stub>,
+    sequences: Option<String>,
+}
+
+impl ProbedRun {
+    async fn begin(probe: &Arc<Probe>, handler: &HandlerName, input: &mut RunInput) -> Box<Self> {
+        let postgres = probe.postgres.as_ref();
         // Scenario files may expect the ids of published messages.
         input.id_seed = None;
-        let label = format!("{} on {} (attempt {})", self.name(), input.event_type, input.attempt);
-        let environment = Arc::new(RunEnvironment::begin(&self.probe, &input, &label));
+        let label = format!("{handler} on {} (attempt {})", input.event_type, input.attempt);
+        let environment = Arc::new(RunEnvironment::begin(probe, input, &label));
         input.environment = Some(Arc::clone(&environment) as _);
-        input.sql = input.sql.map(|inner| {
+        input.sql = input.sql.take().map(|inner| {
             let inner = postgres.map_or_else(|| Arc::clone(&inner), |postgres| postgres.redirect(Arc::clone(&inner)));
-            let warning = (input.endpoint.clone(), http_after_write_warning(self.name(), &input.event_type));
-            Arc::new(ProbedSql { inner, probe: Arc::clone(&self.probe), warning }) as _
+            let warning = (input.endpoint.clone(), http_after_write_warning(handler, &input.event_type));
+            Arc::new(ProbedSql { inner, probe: Arc::clone(probe), warning }) as _
         });
-        let stubs = self.probe.journal.lock().http.stubs.clone();
-        let output = match postgres {
-            Some(postgres) => postgres.run(&*self.inner, input, environment.crash_after.is_some()).await,
-            None => self.inner.run(input).await,
+        let stubs = probe.journal.lock().http.stubs.clone();
+        let sequences = match postgres {
+            Some(postgres) => postgres.begin_run(environment.crash_after.is_some()).await,
+            None => None,
         };
+        Box::new(Self { environment, label, stubs, sequences })
+    }
+}
+
+#[async_trait]
+impl RunObserver for ProbedRun {
+    async fn finish(self: Box<Self>, end: &End) {
+        let Self { environment, label, stubs, sequences } = *self;
+        let probe = &environment.probe;
+        if let Some((postgres, sequences)) = probe.postgres.as_ref().zip(sequences) {
+            postgres.undo_run(&sequences).await;
+        }
         if environment.crash_after.is_some() {
             // The repeat gets the same responses, so that it continues the scenario as it was written.
-            self.probe.journal.lock().http.stubs = stubs;
-            self.probe.crash().await;
+            probe.journal.lock().http.stubs = stubs;
+            probe.crash().await;
         }
-        let mut journal = self.probe.journal.lock();
-        journal.trace.push(format!("  {}", describe(&output.end)));
+        let mut journal = probe.journal.lock();
+        journal.trace.push(format!("  {}", describe(end)));
         let (run, requests) = (journal.runs, journal.http.requests.len() - environment.earlier_requests);
         for requests in 1..requests {
             let when = format!("after HTTP request {requests} of {label}");
             journal.add_crash_point(Schedule::CrashInRun { run, requests }, &when);
         }
         journal.add_crash_point(Schedule::CrashInRun { run, requests }, &format!("before the commit of {label}"));
-        output
     }
 }
 

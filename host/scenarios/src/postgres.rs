@@ -49,18 +49,21 @@ impl Postgres {
 
     /// A rollback does not reset sequences. As with random numbers, only a run that crashes gets other values than the
     /// baseline's, so an id is a difference only if it outlives that run.
-    pub(crate) async fn run(&self, handler: &dyn Handler, input: RunInput, will_crash: bool) -> RunOutput {
+    ///
+    /// For such a run, this returns the argument of [`Self::undo_run`].
+    pub(crate) async fn begin_run(&self, will_crash: bool) -> Option<String> {
         self.tables.roll_back().await;
         if !will_crash {
-            return handler.run(input).await;
+            return None;
         }
-        let sequences = self.tables.shift_sequences().await;
-        let output = handler.run(input).await;
+        self.tables.shift_sequences().await.map_err(|error| self.fail(error)).ok()
+    }
+
+    pub(crate) async fn undo_run(&self, sequences: &str) {
         self.tables.roll_back().await;
-        if let Err(error) = async { self.tables.restore_sequences(&sequences?).await }.await {
+        if let Err(error) = self.tables.restore_sequences(sequences).await {
             self.fail(error);
         }
-        output
     }
 
     pub(crate) async fn run_query(self: &Arc<Self>, handler: &dyn Handler, mut input: RunInput) -> RunOutput {

@@ -13,7 +13,9 @@ use sprag_store::{Store, calls::CallRecords, inbox::Inbox};
 use sprag_transport::Transport;
 use tokio::sync::{Semaphore, watch};
 
-use crate::{intake::Intake, limits::Limiter, session_changes::SessionChanges, unreadable::Unreadable};
+use crate::{
+    intake::Intake, limits::Limiter, readers::Readers, session_changes::SessionChanges, unreadable::Unreadable,
+};
 
 /// A store or an inbox under the name that configuration has for the place. Two of one name are one: endpoints that have it in common share its rows.
 pub struct Named<T: ?Sized> {
@@ -63,6 +65,8 @@ pub fn once<'a, T: ?Sized + 'a>(all: impl IntoIterator<Item = &'a Named<T>>) -> 
 pub struct EndpointConfig {
     pub name: EndpointName,
     pub source: EntityName,
+    /// A connector fills the source from a remote broker.
+    pub has_connector: bool,
     /// Claims, fetches and commits its messages.
     pub engine: Arc<dyn Engine>,
     /// For the outbox relay, dead letters and operators.
@@ -95,6 +99,8 @@ pub struct EndpointConfig {
     pub nimbus: NimbusConfig,
     /// Where its handlers may send.
     pub destinations: Arc<dyn Destinations>,
+    /// Checks the destinations of its workflows' calls. `None` accepts every entity of the engine.
+    pub readers: Option<Arc<dyn Readers>>,
     /// The largest body its transport takes.
     pub max_body: usize,
     /// First pause before a delivery that ended transiently comes again; doubles with each, up to 30 s.

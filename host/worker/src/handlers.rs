@@ -28,14 +28,6 @@ pub trait Handler: Send + Sync + 'static {
     async fn run(&self, input: RunInput) -> RunOutput;
     /// Receives each result that is about to be committed, including a failure that the host imposed after the run.
     fn note_result(&self, _event: &EventId, _end: &End) {}
-    /// What the last run's `end` says about the services that it uses, for the circuit breaker. `None`: nothing.
-    fn observed_end<'a>(&self, end: &'a End) -> Option<Cow<'a, End>> {
-        Some(Cow::Borrowed(end))
-    }
-    /// The steps that the last run has tried, if that was a workflow's turn. Only the last can have failed.
-    fn tried_steps(&self) -> Vec<TriedStep> {
-        Vec::new()
-    }
     /// The workflows that it declares. Their messages are not passed to [`Self::run`].
     fn workflows(&self) -> &[Definition] {
         &[]
@@ -43,6 +35,50 @@ pub trait Handler: Send + Sync + 'static {
     /// A new instance for one of its workflows.
     fn workflow_function(&self) -> Option<Box<dyn WorkflowFunction>> {
         None
+    }
+}
+
+/// What a run returns besides its result.
+pub struct RunSummary {
+    pub handler: HandlerName,
+    pub digest: Digest,
+    /// `None` if no code has run.
+    pub(crate) version: Option<Arc<dyn Handler>>,
+    /// Those that a workflow's turn has tried. Only the last can have failed.
+    pub steps: Vec<TriedStep>,
+    pub(crate) kind: RunKind,
+}
+
+pub(crate) enum RunKind {
+    Handler,
+    Start,
+    /// Any other turn. `retried` is the error of a try that may be repeated.
+    Turn {
+        retried: Option<String>,
+    },
+}
+
+impl RunSummary {
+    /// What `end` says about the services that the code uses. In a turn, only a try says something: a failed one
+    /// commits, and a turn without one succeeds whatever the services do.
+    pub(crate) fn observed_end<'a>(&self, end: &'a End) -> Option<Cow<'a, End>> {
+        self.version.as_ref()?;
+        match (&self.kind, end) {
+            (RunKind::Turn { retried: Some(error) }, End::Done) => Some(Cow::Owned(End::transient(error))),
+            (RunKind::Turn { .. } | RunKind::Start, End::Done) if self.steps.is_empty() => None,
+            _ => Some(Cow::Borrowed(end)),
+        }
+    }
+
+    /// Rate limits count a workflow's start and its steps.
+    pub(crate) fn counts_for_limits(&self) -> bool {
+        !matches!(self.kind, RunKind::Turn { .. }) || !self.steps.is_empty()
+    }
+
+    pub(crate) fn note_result(&self, event: &EventId, end: &End) {
+        if let Some(version) = &self.version {
+            version.note_result(event, self.observed_end(end).as_deref().unwrap_or(end));
+        }
     }
 }
 
@@ -141,10 +177,16 @@ pub trait Handlers: Send + Sync + 'static {
         Err(VersionError::Unloadable("this host keeps no earlier versions".to_owned()))
     }
 
-    /// Lets a scenario observe a workflow's turn as it does a run.
-    fn wrap_turn(&self, turn: Arc<dyn Handler>) -> Arc<dyn Handler> {
-        turn
+    /// Lets a scenario observe a workflow's turn as it does a handler's run. It may change the input.
+    async fn observe_turn(&self, _handler: &HandlerName, _input: &mut RunInput) -> Option<Box<dyn RunObserver>> {
+        None
     }
+}
+
+#[async_trait]
+pub trait RunObserver: Send {
+    /// Called before the result is committed.
+    async fn finish(self: Box<Self>, end: &End);
 }
 
 /// The type names under which [`route`] looks for the handler of a well-formed message.

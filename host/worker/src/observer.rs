@@ -23,7 +23,7 @@ use crate::{
     dead_letters,
     endpoint::Endpoint,
     fence::Fence,
-    handlers::{Handler, TriedStep},
+    handlers::{RunSummary, TriedStep},
     identify::Identified,
     signal::{Counters, Signal, SignalKind},
     trace::{self, Ending, Stopped, Trail},
@@ -128,12 +128,12 @@ impl<'a> DeliveryObserver<'a> {
         self.span.as_ref().map(|span| span.context())
     }
 
-    pub(crate) fn ran(&mut self, handler: &dyn Handler, attempt: u32, took: Duration) {
-        self.span.iter().for_each(|span| span.has_run(handler, attempt, took));
-        (self.attempt, self.run) = (attempt, Some((handler.name().clone(), took)));
+    pub(crate) fn ran(&mut self, run: &RunSummary, attempt: u32, took: Duration) {
+        self.span.iter().for_each(|span| span.has_run(run, attempt, took));
+        (self.attempt, self.run) = (attempt, Some((run.handler.clone(), took)));
         self.failing_step = None;
         if let Some(TriedStep { name, number, error: Some(error), retry_in: Some(retry_in), .. }) =
-            handler.tried_steps().pop()
+            run.steps.last().cloned()
             && number >= FAILING_TRIES
         {
             let failure = Failure::new(STEP_FAILING, clip(&format!("{name}: {error}")));

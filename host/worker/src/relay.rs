@@ -35,7 +35,7 @@ use sprag_core::{
     effect::{ActionResult, ActionWrite, StoreWrite},
     ids::{ActionId, EndpointName, EntityName},
     limits,
-    message::property,
+    message::{Message, property},
 };
 use sprag_store::{ClaimFilter, OutboxRow, Store, Try};
 use sprag_transport::{Error, Transport};
@@ -350,6 +350,12 @@ impl Relay {
         }
     }
 
+    /// The host's own engines keep the time of the commit, which a workflow compares with its timers.
+    fn message_of(&self, row: &OutboxRow) -> Message {
+        let first_stored_at = self.transport.call_support().map(|_| row.created_at);
+        Message { first_stored_at, ..row.message.clone() }
+    }
+
     /// Sends all or none.
     async fn send_rows(&self, target: &Target, rows: &[OutboxRow]) -> Result<(), Error> {
         let span = |row: &OutboxRow| self.signals.tracer()?.relays(&row.endpoint, &row.entity, &row.message);
@@ -357,9 +363,9 @@ impl Relay {
         let began = Instant::now();
         let sent = match (rows, &target.sink) {
             ([row], Some(sink)) => sink.send(&row.message).await,
-            ([row], None) if is_for_source(row) => self.transport.enqueue(&row.entity, row.message.clone()).await,
+            ([row], None) if is_for_source(row) => self.transport.enqueue(&row.entity, self.message_of(row)).await,
             _ => {
-                let messages = rows.iter().map(|row| row.message.clone()).collect();
+                let messages = rows.iter().map(|row| self.message_of(row)).collect();
                 self.transport.send(&rows[0].entity, messages).await.map(drop)
             }
         };

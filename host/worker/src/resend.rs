@@ -37,6 +37,7 @@ pub(crate) async fn replace(config: &EndpointConfig, dead: &Peeked, arrival: &Ar
     }
     let mut message = dead.message.clone();
     message.scheduled_for = None;
+    message.first_stored_at = None;
     message.rare_mut().dead_letter_source = None;
     for name in ["DeadLetterReason", "DeadLetterErrorDescription"] {
         message.properties.remove(name);

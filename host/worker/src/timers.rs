@@ -3,33 +3,45 @@
 use std::time::Duration;
 
 use sprag_core::{
-    run::{End, StateRead, StateWrite, UnitOfWork},
+    run::{End, StateRead, StateWrite, UnitOfWork, Version},
     timer::{self, Timer},
 };
 use sprag_runtime::{RunInput, RunOutput};
 
-use crate::{fence::Fence, handlers::Handler};
+use crate::fence::Fence;
 
-/// Runs the handler, unless the message belongs to a timer that is no longer set.
-pub(crate) async fn run(handler: &dyn Handler, fence: Fence<'_>, input: RunInput) -> RunOutput {
-    let Some(Timer { id, name }) = Timer::of(&input.message) else { return handler.run(input).await };
+/// A timer's state key, as it was read before the run.
+pub(crate) struct SetTimer {
+    key: String,
+    version: Version,
+}
+
+/// `None` for a message that is no timer. The error takes the place of the run if the timer is no longer set.
+pub(crate) async fn check(fence: Fence<'_>, input: &RunInput) -> Result<Option<SetTimer>, Box<RunOutput>> {
+    let Some(Timer { id, name }) = Timer::of(&input.message) else { return Ok(None) };
     let key = timer::key(input.session.as_ref(), name);
     let version = match input.state.get(&input.endpoint, &key).await {
         Ok(Some((current, version))) if current == id => version,
-        Ok(Some(_)) => return not_run(End::Discard { reason: format!("timer {name:?} was replaced") }),
+        Ok(Some(_)) => return Err(Box::new(not_run(End::Discard { reason: format!("timer {name:?} was replaced") }))),
         Ok(None) => {
-            return not_run(End::Discard { reason: format!("timer {name:?} was cancelled or has already fired") });
+            return Err(Box::new(not_run(End::Discard {
+                reason: format!("timer {name:?} was cancelled or has already fired"),
+            })));
         }
         Err(error) => {
             let end = End::transient(format!("cannot read timer {name:?}: {error}"));
-            return RunOutput { store_failed: true, ..not_run(end) };
+            return Err(Box::new(RunOutput { store_failed: true, ..not_run(end) }));
         }
     };
     // The message may have been erased during the read.
     if let Err(error) = fence.confirm().await {
-        return not_run(End::transient(format!("cannot run timer {name:?}: {error}")));
+        return Err(Box::new(not_run(End::transient(format!("cannot run timer {name:?}: {error}")))));
     }
-    let mut output = handler.run(input).await;
+    Ok(Some(SetTimer { key, version }))
+}
+
+/// Adds the end of the timer to its run's effects.
+pub(crate) fn finish(SetTimer { key, version }: SetTimer, output: &mut RunOutput) {
     // After any other result the key stays, so that a retry or resubmission still runs. A handoff can fail later.
     let is_finished = matches!(output.end, End::Done | End::Discard { .. });
     if is_finished && output.unit.writes.iter().all(|write| write.key != key) {
@@ -41,7 +53,6 @@ pub(crate) async fn run(handler: &dyn Handler, fence: Fence<'_>, input: RunInput
         // Without sessions, another run can cancel the timer before this one commits.
         output.unit.reads.push(StateRead::Key { key, version });
     }
-    output
 }
 
 pub(crate) fn not_run(end: End) -> RunOutput {

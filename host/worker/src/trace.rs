@@ -15,7 +15,7 @@ use sprag_core::{
 pub use sprag_runtime::Trace;
 use sprag_transport::CommitError;
 
-use crate::handlers::Handler;
+use crate::handlers::RunSummary;
 
 /// What spans say about an endpoint.
 pub struct TracedEndpoint {
@@ -64,7 +64,7 @@ pub trait Trail: Send + Sync {
     fn context(&self) -> Trace;
 
     /// A run has ended; nothing is decided yet.
-    fn has_run(&self, handler: &dyn Handler, attempt: u32, took: Duration);
+    fn has_run(&self, run: &RunSummary, attempt: u32, took: Duration);
 
     /// A decision is about to be committed; the messages that leave with it get a context of their own here.
     fn commits(&self, endpoint: &TracedEndpoint, state: &SessionState, commit: &mut Commit);

@@ -206,7 +206,7 @@ impl Record {
                 let event = FailedEvent { event_id: event_id.clone(), attempts: *attempts };
                 // A dead letter and an unsupported event can be resubmitted too.
                 let repairable = (*outcome != Outcome::Skipped).then_some(event);
-                Err(CallFailure { failure: failure.clone(), repairable })
+                Err(CallFailure { has_begun: self.is_workflow, ..CallFailure::new(failure.clone(), repairable) })
             }
         };
         Some(address.answer(result, &format!("{event_id} {attempts} {} {:?}", at.0, self.progress)))

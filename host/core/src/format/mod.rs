@@ -46,6 +46,13 @@ use crate::{
 
 /// Reads a wire message.
 pub fn decode(message: &Message, config: &FormatConfig) -> Decoded {
+    if let Some(signal) = crate::workflow::control::RejectedSignal::of(message) {
+        let mut original = message.clone();
+        original.properties.remove(property::WORKFLOW);
+        let decoded = if signal.may_have_envelope { decode(&original, config) } else { Decoded::default() };
+        // Under the envelope's ids it would be a duplicate of the signal.
+        return Decoded { event_types: vec![signal.event_type], event_id: None, deduplication_id: None, ..decoded };
+    }
     // The host creates the messages of timers, workflows and schedules, so the producers' format and selectors do not
     // apply. A cancellation has one form at every endpoint.
     let is_cancellation = message.subject.as_deref() == Some(crate::workflow::CANCEL_TYPE)

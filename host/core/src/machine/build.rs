@@ -16,6 +16,7 @@ use crate::{
     run::UnitOfWork,
     session_state::{Block, BlockKind, SessionState},
     time::Timestamp,
+    workflow::control::SignalRepair,
 };
 
 pub(super) fn commit(rules: &Rules, effects: Vec<Effect>) -> Commit {
@@ -342,13 +343,16 @@ pub fn without_delivery_fields(mut message: Message) -> Message {
     }
     message.clear_expiry();
     message.scheduled_for = None;
+    message.first_stored_at = None;
     message
 }
 
 /// The same, for an operator to resubmit.
 pub(super) fn kept(arrival: &Arrival) -> Option<Box<Message>> {
     // The handoff has kept the message already, and its settlement may not carry the body.
-    (arrival.kind != MessageType::HandoffFailed).then(|| Box::new(plain(arrival)))
+    let mut message = (arrival.kind != MessageType::HandoffFailed).then(|| Box::new(plain(arrival)))?;
+    SignalRepair::remove(&mut message);
+    Some(message)
 }
 
 /// Puts the delivery aside behind the session's block: outcome, state, copy, complete (P16).

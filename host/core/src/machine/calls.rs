@@ -7,7 +7,7 @@
 use super::{Answer, Arrival, Known, Rules, build};
 use crate::{
     call::{CallStatus, Progress, Record, Reply, StoredCall, Ticket},
-    effect::{Commit, HistoryKind, HistoryLine, OutcomeGuard, StoreWrite},
+    effect::{AnswerCause, Commit, HistoryKind, HistoryLine, OutcomeGuard, StoreWrite},
     message::{MessageType, Origin},
     outcome::Outcome,
     run::StateRead,
@@ -73,7 +73,13 @@ pub(super) fn drop_repeat(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -
         reason: Some(build::DUPLICATE.into()),
         ..build::history(arrival, known, HistoryKind::Duplicate, None, stored.attempts)
     });
-    build::complete_with(rules, arrival, known, StoreWrite { history: line, ..StoreWrite::default() })
+    let mut write = StoreWrite { history: line, ..StoreWrite::default() };
+    // A workflow that a reused id has started repeats the ids of its predecessor's calls, and must choose others.
+    if known.call.is_some_and(|call| is_other_request(arrival, call)) {
+        let cause = AnswerCause { event_id: arrival.event_id.clone(), attempts: 0, at: known.now };
+        write.unit.outgoing.extend(new_record(arrival).and_then(|record| record.refused().answer_for_workflow(&cause)));
+    }
+    build::complete_with(rules, arrival, known, write)
 }
 
 /// Whether an earlier try of a repeat has left a pending event that is not the winner's, and that nothing else would end.

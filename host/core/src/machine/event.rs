@@ -3,6 +3,7 @@
 use super::{
     Arrival, Claim, Known, Lease, Next, Rules, build,
     facts::{is_backing_off, is_drainable},
+    workflows,
 };
 use crate::{
     effect::{Commit, Effect, HistoryKind, HistoryLine, OutcomeGuard, OutcomeWrite, StoreWrite},
@@ -32,7 +33,9 @@ pub(super) fn decide(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Nex
             // A drain stops at a block; what is parked stays so.
             Next::PutBack
         } else {
-            Next::Commit(build::park(rules, arrival, known))
+            let mut commit = build::park(rules, arrival, known);
+            commit.effects.splice(1..1, workflows::interruption(rules, arrival, known, block));
+            Next::Commit(commit)
         };
     }
     if is_backing_off(arrival, known) {

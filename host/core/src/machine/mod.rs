@@ -107,7 +107,7 @@ fn is_decided_elsewhere(arrival: &Arrival, known: &Known<'_>) -> bool {
 pub fn conclude(rules: &Rules, arrival: &Arrival, known: &Known<'_>, mut ended: Ended<'_>) -> Concluded {
     let recording = ended.unit.recording.take();
     let reply = ended.reply.take();
-    let failed_turn = ended.unit.workflow.take_if(|turn| turn.failed_step.is_some());
+    let failed_turn = ended.unit.workflow.take_if(|turn| turn.failure.is_some());
     match end::conclude(rules, arrival, known, ended) {
         Concluded::Commit(mut commit) => {
             if let Some(Effect::Store(write)) = commit.effects.first_mut() {
@@ -147,7 +147,7 @@ fn finish(mut commit: Commit, rules: &Rules, arrival: &Arrival, known: &Known<'_
             calls::record_decision(write, arrival, known.answer, call, reply);
         }
     }
-    workflows::record_decision(&mut commit, rules, known);
+    workflows::record_decision(&mut commit, rules, arrival, known);
     lease::ended_by(commit, arrival, known)
 }
 

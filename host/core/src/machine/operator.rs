@@ -18,6 +18,9 @@ pub(super) fn decide(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Nex
     if workflows::is_dismissal(arrival) {
         return Next::Commit(dismiss(rules, arrival, known));
     }
+    if workflows::is_interruption(arrival) {
+        return Next::Commit(interrupt(rules, arrival, known));
+    }
     let Some(action) = open_action(known).filter(|action| belongs(action, arrival)) else {
         // Carried out before, or nobody's wish: a message alone has no authority.
         return if arrival.kind == MessageType::Resubmission && known.answer.own_recorded {
@@ -145,7 +148,18 @@ fn dismiss(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Commit {
     if !is_unchanged {
         return build::ignore(rules, arrival, known, "the event has changed since its caller saw it fail");
     }
+    if workflows::woken_by(&arrival.event_id, known).is_some_and(|workflow| !workflow.can_be_interrupted()) {
+        return build::ignore(rules, arrival, known, "the workflow has failed during its compensation");
+    }
     resolve(rules, arrival, known, Outcome::Skipped, Some(workflows::DISMISSED.to_owned()), "dismissed")
+}
+
+/// Skips a failed wake, so that its workflow gets the cancellation that is parked behind it.
+fn interrupt(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Commit {
+    if stored(known) != Some(Outcome::Failed) || workflows::woken_by(&arrival.event_id, known).is_none() {
+        return build::ignore(rules, arrival, known, &now_is(known));
+    }
+    resolve(rules, arrival, known, Outcome::Skipped, Some(workflows::INTERRUPTED.to_owned()), "interrupted")
 }
 
 /// A late completion is accepted while the event still blocks (P14).

@@ -1,12 +1,13 @@
 //! The order in which a workflow's open operations end. It depends only on stored data, never on the present time.
 
-use std::collections::BTreeMap;
+use std::cmp::Ordering;
 
 use super::{
-    protocol::OperationId,
-    record::{OpenOperation, Wait, Workflow},
+    mailbox::SignalSlot,
+    protocol::{Attention, OperationId},
+    record::{OpenOperation, Receipt, Wait, Workflow},
 };
-use crate::{ids::EventType, time::Timestamp};
+use crate::time::Timestamp;
 
 /// Where an operation's resolution comes from.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -14,8 +15,7 @@ pub enum Source {
     FirstTry,
     Retry,
     Timer,
-    /// The oldest kept signal of this type.
-    Signal(EventType),
+    Signal(SignalSlot),
     Answer,
     Cancellation,
 }
@@ -27,13 +27,31 @@ pub struct Due {
     /// Never before the operation was opened.
     pub at: Timestamp,
     /// When its cause arrived, which can be earlier.
-    arrived_at: Timestamp,
+    pub(super) arrived_at: Timestamp,
+    /// Of a message, as in its [`Receipt`].
+    position: u64,
+    attention: Attention,
     pub source: Source,
 }
 
 impl Due {
-    fn new(id: OperationId, operation: &OpenOperation, arrived_at: Timestamp, source: Source) -> Self {
-        Self { id, at: arrived_at.max(operation.opened_at), arrived_at, source }
+    pub(super) fn new(id: OperationId, operation: &OpenOperation, arrived_at: Timestamp, source: Source) -> Self {
+        let at = arrived_at.max(operation.opened_at);
+        Self { id, at, arrived_at, position: 0, attention: operation.attention, source }
+    }
+
+    fn of_message(id: OperationId, operation: &OpenOperation, receipt: Receipt, source: Source) -> Self {
+        Self { position: receipt.position, ..Self::new(id, operation, receipt.at, source) }
+    }
+
+    /// The session's order of two messages. For the same message, the precedence of the operations that can take it.
+    fn compare_messages(&self, other: &Self) -> Ordering {
+        let order = if self.position == 0 || other.position == 0 {
+            self.arrived_at.cmp(&other.arrived_at)
+        } else {
+            self.position.cmp(&other.position)
+        };
+        order.then((self.attention, self.id).cmp(&(other.attention, other.id)))
     }
 
     fn order(&self) -> (Timestamp, Timestamp, OperationId) {
@@ -55,26 +73,26 @@ impl Due {
 }
 
 impl Workflow {
-    /// The types that an open receive could take a signal of, each with the key of the oldest.
-    pub fn awaited_signals(&self) -> BTreeMap<EventType, String> {
-        let mut awaited = BTreeMap::new();
-        for operation in self.operations.values() {
-            let Wait::Receive { event_types, .. } = &operation.wait else { continue };
-            for event_type in event_types {
-                if let Some(numbers) = self.signals.get(event_type) {
-                    let key = || self.data_keys().signal(event_type, numbers.start);
-                    awaited.entry(event_type.clone()).or_insert_with(key);
-                }
-            }
-        }
-        awaited
+    /// The next operation, if it is due by `horizon`. Every receive must have searched the mailbox.
+    pub fn next_due(&self, horizon: Timestamp) -> Option<Due> {
+        let all = self.all_due();
+        let step = all.iter().filter(|due| due.is_step()).min_by_key(|due| due.order());
+        let timer = all.iter().filter(|due| due.source == Source::Timer).min_by_key(|due| due.order());
+        let messages = || all.iter().filter(|due| !due.is_step() && due.source != Source::Timer);
+        let timer = timer.filter(|timer| messages().all(|message| message.arrived_at > timer.at));
+        let wait = timer.or_else(|| messages().min_by(|a, b| a.compare_messages(b)));
+        let earliest = step.into_iter().chain(wait).min_by_key(|due| due.order());
+        earliest.filter(|due| due.has_arrived(horizon)).cloned().or_else(|| self.failure_to_offer_again())
     }
 
-    /// The next operation, if it is due by `horizon`. `arrival` tells when one of the [`Self::awaited_signals`] arrived.
-    pub fn next_due(&self, horizon: Timestamp, arrival: impl Fn(&EventType) -> Timestamp) -> Option<Due> {
-        let all = self.operations.iter().filter_map(|(id, operation)| self.due(*id, operation, &arrival));
-        let earliest = all.min_by_key(Due::order).filter(|due| due.has_arrived(horizon));
-        earliest.or_else(|| self.failure_to_offer_again())
+    /// Whether the function waits for the dismissal of a callee on whose failure it is about to act.
+    pub(super) fn is_held(&self) -> bool {
+        self.operations.values().any(OpenOperation::holds_function)
+    }
+
+    /// The attention that an operation needs to take a pending cancellation.
+    pub(super) fn foremost_attention(&self) -> Attention {
+        self.awaited().map(|operation| operation.attention).min().unwrap_or_default()
     }
 
     /// The step that may be tried before the turn so far has committed, if its try has no outside effect.
@@ -84,7 +102,7 @@ impl Workflow {
     pub fn next_step_ahead(&self) -> Option<Due> {
         let is_untried =
             |operation: &OpenOperation| matches!(&operation.wait, Wait::Step(step) if step.retry.is_none());
-        if self.journal.is_behind || !self.operations.values().all(is_untried) {
+        if self.journal.is_behind || self.is_interrupted || !self.operations.values().all(is_untried) {
             return None;
         }
         let all = self.operations.iter().map(|(id, it)| Due::new(*id, it, it.opened_at, Source::FirstTry));
@@ -100,10 +118,11 @@ impl Workflow {
                 && !call.is_abandoned
                 && let Some(answered_at) = call.answered_at
             {
-                failures.push(Due::new(*id, operation, answered_at, Source::Answer));
+                let receipt = Receipt { at: answered_at, position: call.position };
+                failures.push(Due::of_message(*id, operation, receipt, Source::Answer));
             }
         }
-        failures.sort_by_key(Due::order);
+        failures.sort_by_key(|due| (due.position, due.order()));
         failures
     }
 
@@ -118,45 +137,63 @@ impl Workflow {
 
     /// When a running workflow needs its next turn. `None`: only a message can continue it.
     pub(super) fn next_wake(&self, now: Timestamp) -> Option<Timestamp> {
-        if self.journal.is_behind || self.failure_to_offer_again().is_some() {
+        if self.is_held() {
+            return None;
+        }
+        if self.journal.is_behind || self.next_unsearched().is_some() || self.failure_to_offer_again().is_some() {
             return Some(now);
         }
-        let all = self.operations.iter().filter_map(|(id, operation)| self.due(*id, operation, &|_| now));
-        all.map(|due| if due.is_timed() { due.at.max(now) } else { now }).min()
+        self.all_due().iter().map(|due| if due.is_timed() { due.at.max(now) } else { now }).min()
     }
 
-    fn due(
-        &self,
-        id: OperationId,
-        operation: &OpenOperation,
-        arrival: &impl Fn(&EventType) -> Timestamp,
-    ) -> Option<Due> {
-        // The first of equal times wins, so a signal precedes a timeout and a result precedes a cancellation.
-        let mut causes = Vec::new();
-        match &operation.wait {
-            Wait::Step(step) => causes.push(match &step.retry {
-                Some(retry) => (retry.next_try_at, Source::Retry),
-                None => (operation.opened_at, Source::FirstTry),
+    fn all_due(&self) -> Vec<Due> {
+        let foremost = self.foremost_attention();
+        let due =
+            |(id, operation): (&OperationId, &OpenOperation)| self.due(*id, operation, operation.attention <= foremost);
+        self.operations.iter().filter_map(due).collect()
+    }
+
+    fn due(&self, id: OperationId, operation: &OpenOperation, takes_cancellation: bool) -> Option<Due> {
+        let is_idle = operation.attention == Attention::Idle;
+        let timed = |at, source| Due::new(id, operation, at, source);
+        let message = |receipt, source| Due::of_message(id, operation, receipt, source);
+        let mut messages = Vec::new();
+        let mut own_time = match &operation.wait {
+            Wait::Step(step) => Some(match &step.retry {
+                Some(retry) => timed(retry.next_try_at, Source::Retry),
+                None => timed(operation.opened_at, Source::FirstTry),
             }),
-            Wait::Sleep { until } => causes.push((*until, Source::Timer)),
-            Wait::Receive { event_types, until } => {
-                for event_type in event_types.iter().filter(|event_type| self.signals.contains_key(*event_type)) {
-                    causes.push((arrival(event_type), Source::Signal(event_type.clone())));
+            Wait::Sleep { until } => Some(timed(*until, Source::Timer)),
+            Wait::Receive { until, cursors, .. } => {
+                for (event_type, cursor) in cursors.iter().filter(|_| !is_idle) {
+                    let slot = SignalSlot { event_type: event_type.clone(), number: cursor.number };
+                    messages.extend(cursor.found.map(|receipt| message(receipt, Source::Signal(slot))));
                 }
-                causes.extend(until.map(|until| (until, Source::Timer)));
+                until.map(|until| timed(until, Source::Timer))
             }
-            // Its callee is dismissed only once the function waits for it.
-            Wait::Call(call) if call.is_repairable() && (call.is_abandoned || call.ignored_at.is_some()) => {}
-            Wait::Call(call) => causes.extend(call.answered_at.map(|at| (at, Source::Answer))),
+            Wait::Call(call) => {
+                // Its callee is dismissed only once the function waits for it.
+                let is_postponed = call.is_repairable() && (call.is_abandoned || call.ignored_at.is_some());
+                let raises = operation.is_cancelled && call.failure.is_some() && self.pending_cancellation().is_some();
+                let answered_at = call.answered_at.filter(|_| !is_postponed && (takes_cancellation || !raises));
+                messages.extend(answered_at.map(|at| message(Receipt { at, position: call.position }, Source::Answer)));
+                None
+            }
+        };
+        // The function may yet race it with a receive, and a signal that was in time must win then.
+        own_time.take_if(|due| is_idle && due.source == Source::Timer && !self.signals.is_empty());
+        if let Some(cancellation) = &self.cancellation {
+            let due = message(Receipt { at: cancellation.at, position: cancellation.position }, Source::Cancellation);
+            if operation.is_cancelled && (operation.wait.is_interruptible() || matches!(operation.wait, Wait::Step(_)))
+            {
+                return Some(due);
+            }
+            if !cancellation.is_raised && takes_cancellation && operation.wait.is_interruptible() {
+                messages.push(due);
+            }
         }
-        if let Some(cancellation) = &self.cancellation
-            && (operation.is_cancelled || !cancellation.is_raised)
-            && operation.wait.is_interruptible()
-        {
-            causes.push((cancellation.at, Source::Cancellation));
-        }
-        let (arrived_at, source) = causes.into_iter().min_by_key(|(at, _)| *at)?;
-        Some(Due::new(id, operation, arrived_at, source))
+        messages.retain(|message| own_time.as_ref().is_none_or(|due| message.arrived_at <= due.at));
+        messages.into_iter().min_by(Due::compare_messages).or(own_time)
     }
 }
 

@@ -3,30 +3,36 @@
 //! A function acts only on a failure that nobody can repair any more. Otherwise it could refund an order whose shipment
 //! an operator then resubmits. So a repairable failure is only offered to the function. If the function would handle
 //! it, the callee's event is dismissed first. While the function does not await the call, the event stays repairable.
+//!
+//! A join takes a failure without acting on it, and may raise it later. A called workflow's failure is then recorded
+//! as *provisional*: a repair retracts it, and it is dismissed only before a command that depends on it.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use super::{
-    control::{self, CallFailure, Control, FailedEvent, ReturnAddress},
+    agenda::Due,
+    control::{self, CallFailure, Control, ReturnAddress},
     journal::SentCall,
-    keys,
     protocol::{CANCEL_TYPE, Call, Document, OperationId, Resolution, kind},
-    record::{CallWait, OpenOperation, Wait},
+    record::{CallWait, OpenOperation, Wait, Workflow},
     turn::Turn,
 };
 use crate::{
     call::{self, Ticket},
     ids::EntityName,
-    message::{Message, MessageType, Value, property},
-    outcome::{Failure, clip},
+    message::MessageType,
+    outcome::{self, Failure},
+    problem::Problem,
     seal::Seal,
     time::Timestamp,
 };
 
 /// As for published messages, so that endless recursion is stopped.
 const MAX_HOPS: i64 = 32;
+/// They say nothing about the callee's work, so they are no answer.
+const HOST_FAILURES: [&str; 2] = [outcome::kind::HOST_ENDED, outcome::kind::STORE_ERROR];
 
 /// Where the calls among a function's commands go.
 pub struct CallRoutes<'a> {
@@ -41,6 +47,41 @@ pub struct CallAnswer {
     pub reply: Option<Document>,
 }
 
+impl Workflow {
+    pub(super) fn calls(&self) -> impl Iterator<Item = (OperationId, &CallWait)> {
+        self.operations.iter().filter_map(|(id, operation)| match &operation.wait {
+            Wait::Call(call) => Some((*id, call)),
+            _ => None,
+        })
+    }
+
+    pub(super) fn call(&self, id: OperationId) -> Option<&CallWait> {
+        match &self.operations.get(&id)?.wait {
+            Wait::Call(call) => Some(call),
+            _ => None,
+        }
+    }
+
+    /// The calls with provisional failures, each with its position in the journal.
+    pub(super) fn provisional_failures(&self) -> Vec<(OperationId, u64)> {
+        self.calls().filter_map(|(id, call)| Some((id, call.provisional?))).collect()
+    }
+
+    /// Whether a call's failure is that of a workflow whose blocked session holds up no other open call.
+    pub(super) fn can_leave_failed(&self, id: OperationId) -> bool {
+        let Some(call @ CallWait { sent: Some(sent), .. }) = self.call(id) else { return false };
+        let is_held_up =
+            |other: &SentCall| other.id != sent.id && other.entity == sent.entity && other.session == sent.session;
+        call.failed_wake().is_some() && !self.calls().any(|(_, other)| other.sent.as_ref().is_some_and(is_held_up))
+    }
+}
+
+impl CallWait {
+    pub(super) fn failed_wake(&self) -> Option<&control::FailedEvent> {
+        self.failure.as_ref()?.failed_wake()
+    }
+}
+
 impl Turn {
     pub(super) fn call_mut(&mut self, id: OperationId) -> Option<&mut CallWait> {
         match &mut self.workflow.operations.get_mut(&id)?.wait {
@@ -49,8 +90,14 @@ impl Turn {
         }
     }
 
-    /// Sends an open call under a new id, or fails it. During a cancellation, a cancellable call raises that instead.
-    pub fn send_call(&mut self, id: OperationId, call: &Call, routes: &CallRoutes<'_>) {
+    /// Sends an open call once more, under a new id.
+    pub(super) fn repeat_call(&mut self, id: OperationId, call: &Call, routes: &CallRoutes<'_>) {
+        let token = self.workflow.next_id();
+        self.send_call(id, call, token, routes);
+    }
+
+    /// Sends an open call, or fails it. During a cancellation, a cancellable call raises that instead.
+    pub(super) fn send_call(&mut self, id: OperationId, call: &Call, token: String, routes: &CallRoutes<'_>) {
         let destination = match routes.destinations.get(&id) {
             _ if self.workflow.hops >= MAX_HOPS => {
                 Err(format!("the message has passed through {MAX_HOPS} handlers, which indicates a loop"))
@@ -61,10 +108,11 @@ impl Turn {
         let mut wait = CallWait { is_cancellable: call.is_cancellable, ..CallWait::default() };
         match destination {
             _ if call.is_cancellable && self.workflow.pending_cancellation().is_some() => {}
-            Ok(entity) => wait.sent = Some(self.send_to(entity, call, routes.seal)),
+            Ok(entity) => wait.sent = Some(self.send_to(entity, call, token, routes.seal)),
             Err(text) => {
                 wait.answered_at = Some(self.workflow.clock);
-                wait.failure = Some(CallFailure { failure: Failure::new(kind::CALL_REFUSED, text), repairable: None });
+                wait.position = self.workflow.next_position();
+                wait.failure = Some(CallFailure::new(Failure::new(kind::CALL_REFUSED, text), None));
             }
         }
         if let Some(call) = self.call_mut(id) {
@@ -72,8 +120,8 @@ impl Turn {
         }
     }
 
-    fn send_to(&mut self, entity: EntityName, call: &Call, seal: &Seal) -> SentCall {
-        let token = self.workflow.next_id();
+    fn send_to(&mut self, entity: EntityName, call: &Call, token: String, seal: &Seal) -> SentCall {
+        let nonce = self.workflow.next_id();
         let id = control::call_id(&token);
         let workflow = &self.workflow;
         let session = call.session.as_ref().unwrap_or(&workflow.session).clone();
@@ -83,15 +131,25 @@ impl Turn {
             ReturnAddress::new(seal, source, workflow.session.clone(), event_type, token, workflow.return_address());
         let mut message =
             Control::Call(address).message(id.clone(), &session, call.event_type.as_str(), call.input.as_ref());
-        Ticket::attach(&mut message, &id, id.as_str());
+        Ticket::attach(&mut message, &id, &nonce);
         self.send(entity.clone(), message, 1);
-        SentCall { id, entity, session, event_type: call.event_type.clone() }
+        SentCall { id, entity, session, event_type: call.event_type.clone(), has_begun: false }
     }
 
     /// Keeps an answer until the function receives it. It replaces an earlier one, which a repair has outdated.
     pub fn keep_answer(&mut self, id: OperationId, result: Result<Option<Document>, CallFailure>, at: Timestamp) {
+        if self.workflow.call(id).is_some_and(|call| call.answered_at.is_some() && !call.is_repairable()) {
+            return self.note("the call has its final answer already".to_owned());
+        }
         let at = at.min(self.now);
         let key = self.workflow.data_keys().answer(id);
+        let position = self.workflow.next_position();
+        let is_final_failure = result.as_ref().is_err_and(|answer| answer.repairable.is_none());
+        if is_final_failure && self.workflow.call(id).is_some_and(|call| call.provisional.is_some()) {
+            self.workflow.operations.remove(&id);
+            return self.note("the failure of a called workflow is final".to_owned());
+        }
+        self.retract_provisional(id);
         let Some(OpenOperation { name, is_cancelled, wait: Wait::Call(call), .. }) =
             self.workflow.operations.get_mut(&id)
         else {
@@ -99,7 +157,12 @@ impl Turn {
         };
         let mut note = format!("the answer to `{name}` has arrived");
         let was_dismissing = std::mem::take(&mut call.is_dismissing);
-        call.answered_at = Some(at);
+        // A dismissed failure keeps its place among the workflow's messages.
+        call.answered_at = call.failed_at.take().filter(|_| is_final_failure);
+        if call.answered_at.is_none() {
+            call.answered_at = Some(at);
+            call.position = position;
+        }
         call.ignored_at = None;
         match result {
             Ok(reply) => {
@@ -114,6 +177,13 @@ impl Turn {
                     call.answered_at = None;
                     note = format!("`{name}` has failed during the cancellation");
                 }
+                if answer.repairable.is_some() && HOST_FAILURES.contains(&answer.failure.kind.as_str()) {
+                    call.answered_at = None;
+                    note = format!("`{name}` has failed as {}, and waits for its repair", answer.failure.kind);
+                }
+                if let Some(sent) = &mut call.sent {
+                    sent.has_begun |= answer.has_begun || answer.failed_wake().is_some();
+                }
                 call.failure = Some(CallFailure { failure: original.unwrap_or(answer.failure), ..answer });
             }
         }
@@ -122,10 +192,31 @@ impl Turn {
 
     /// Forgets a call's repairable failure, because its callee continues.
     pub fn withdraw_answer(&mut self, id: OperationId) {
+        self.retract_provisional(id);
         let Some(call) = self.call_mut(id).filter(|call| call.is_repairable()) else { return };
         call.answered_at = None;
+        call.failed_at = None;
         call.failure = None;
         self.note("a failed callee has been repaired, and continues".to_owned());
+    }
+
+    /// Records a repairable failure that the function has taken without acting on it. The call stays open.
+    pub(super) fn record_provisionally(&mut self, due: &Due, resolution: Resolution) {
+        let Some(mut operation) = self.workflow.operations.get(&due.id).cloned() else { return };
+        self.record(due, resolution);
+        if let Wait::Call(call) = &mut operation.wait {
+            call.provisional = Some(self.workflow.journal.entries);
+            call.answered_at = None;
+            call.is_abandoned = true;
+        }
+        self.workflow.operations.insert(due.id, operation);
+    }
+
+    pub(super) fn retract_provisional(&mut self, id: OperationId) {
+        let Some(call) = self.call_mut(id) else { return };
+        let Some(position) = call.provisional.take() else { return };
+        call.is_abandoned = false;
+        self.workflow.journal.retract(position);
     }
 
     /// How an answered call ends, or else the key of its [`CallAnswer`].
@@ -134,9 +225,8 @@ impl Turn {
             Some(OpenOperation { is_cancelled: true, wait: Wait::Call(CallWait { failure: Some(_), .. }), .. }) => {
                 Ok(Resolution::Cancelled(self.cancellation_reason()))
             }
-            Some(OpenOperation { name, wait: Wait::Call(CallWait { failure: Some(answer), .. }), .. }) => {
-                let Failure { kind, text } = &answer.failure;
-                Ok(Resolution::Failed(Failure::new(kind, clip(&format!("{name}: {text}")))))
+            Some(OpenOperation { wait: Wait::Call(CallWait { failure: Some(answer), .. }), .. }) => {
+                Ok(Resolution::Failed(Problem { data: answer.data.clone(), ..answer.failure.clone().into() }))
             }
             _ => Err(self.workflow.data_keys().answer(id)),
         }
@@ -144,10 +234,7 @@ impl Turn {
 
     /// Whether a call has failed, and an operator can still repair its callee.
     pub fn is_repairable(&self, id: OperationId) -> bool {
-        let Some(OpenOperation { wait: Wait::Call(call), .. }) = self.workflow.operations.get(&id) else {
-            return false;
-        };
-        call.is_repairable()
+        self.workflow.call(id).is_some_and(CallWait::is_repairable)
     }
 
     /// Keeps a repairable failure that the function does not await, until the function has continued.
@@ -158,12 +245,26 @@ impl Turn {
         }
     }
 
-    /// Withdraws a repairable failure, and waits for the call's next answer.
-    pub fn await_repair(&mut self, id: OperationId) {
-        let now = self.now;
-        if let Some(call) = self.call_mut(id) {
-            call.answered_at = None;
-            call.resubmitted_at = Some(now);
+    /// Withdraws a repairable failure, and waits for the call's next answer. A called workflow is retried.
+    pub(super) fn await_repair(&mut self, id: OperationId, seal: &Seal) {
+        self.retract_provisional(id);
+        let Some(call) = self.call_mut(id) else { return };
+        call.answered_at = None;
+        let Some((sent, event)) = call.sent.clone().zip(call.failed_wake().cloned()) else { return };
+        let id = format!("retry-{}", self.workflow.next_id()).into();
+        let mark = Control::Wake { has_caller: true, limit_key: None, repair: None, is_requested: true };
+        let mut message = mark.message(id, &sent.session, &format!("{}.continue", sent.event_type), None);
+        event.sign(&mut message, MessageType::Retry, event.event_id.as_str(), event.attempts, seal);
+        self.note(format!("retrying the failed event {} of {}", event.event_id, sent.entity));
+        self.send(sent.entity, message, 1);
+    }
+
+    /// The resubmission also applies to the answers that are parked behind it.
+    pub(super) fn note_resubmission(&mut self) {
+        for operation in self.workflow.operations.values_mut() {
+            if let Wait::Call(call) = &mut operation.wait {
+                call.resubmitted_at = Some(self.now);
+            }
         }
     }
 
@@ -179,19 +280,19 @@ impl Turn {
     /// Asks the callee's endpoint to skip its failed event. The call's next answer tells whether a repair came first.
     pub fn dismiss(&mut self, id: OperationId, seal: &Seal) {
         let Some(call) = self.call_mut(id) else { return };
-        call.answered_at = None;
+        call.failed_at = call.answered_at.take();
         call.is_dismissing = true;
         let call = call.clone();
         self.send_dismissal(&call, seal);
     }
 
-    /// Dismisses the failed plain handlers among the cancelled calls. A failed workflow waits for its repair instead,
-    /// because it may have to compensate.
+    /// Dismisses the failed plain handlers among the cancelled calls. A failed workflow gets the cancellation.
     pub fn dismiss_cancelled(&mut self, seal: &Seal) {
         let mut failed = Vec::new();
         for (id, operation) in self.workflow.operations.iter().filter(|(_, operation)| operation.is_cancelled) {
             if let Wait::Call(CallWait { failure: Some(failure), is_dismissing: false, .. }) = &operation.wait
-                && failure.repairable.as_ref().is_some_and(|event| keys::slot_in(event.event_id.as_str()).is_none())
+                && failure.repairable.is_some()
+                && failure.failed_wake().is_none()
             {
                 failed.push(*id);
             }
@@ -214,27 +315,20 @@ impl Turn {
 
     fn send_dismissal(&mut self, call: &CallWait, seal: &Seal) {
         let Some(sent) = &call.sent else { return };
-        let Some(CallFailure { repairable: Some(FailedEvent { event_id, attempts }), .. }) = &call.failure else {
-            return;
-        };
-        let mut message = Message {
-            message_id: Some(format!("dismiss-{}", self.workflow.next_id()).into()),
-            session_id: Some(sent.session.clone()),
-            ..Message::default()
-        };
-        message.set_property(property::MESSAGE_TYPE, Value::string(MessageType::Skip.name()));
-        message.set_property(property::EVENT_ID, Value::string(event_id.as_str()));
-        message.set_property(property::INBOX_MESSAGE_ID, Value::string(sent.id.as_str()));
-        // The attempt that must not have happened. Zero would mean that the message has no such property.
-        message.set_property(property::RETRY_COUNT, Value::Long(i64::from(*attempts) + 1));
-        Control::Dismiss.mark(&mut message);
-        seal.sign(&mut message);
-        self.note(format!("dismissing the failed event {event_id} of {}", sent.entity));
+        let Some(CallFailure { repairable: Some(event), .. }) = &call.failure else { return };
+        let id = format!("dismiss-{}", self.workflow.next_id()).into();
+        let message = event.skip(&Control::Dismiss, id, &sent.session, sent.id.as_str(), seal);
+        self.note(format!("dismissing the failed event {} of {}", event.event_id, sent.entity));
         self.send(sent.entity.clone(), message, 1);
     }
 
     /// Passes the cancellation on to the callees that have not answered, or that a repair could still continue.
     pub(super) fn cancel_calls(&mut self) {
+        for (id, _) in self.workflow.provisional_failures() {
+            if self.workflow.call(id).is_some_and(|call| call.is_cancellable && !call.is_dismissing) {
+                self.retract_provisional(id);
+            }
+        }
         let mut callees = Vec::new();
         for operation in self.workflow.operations.values_mut() {
             let Wait::Call(call) = &mut operation.wait else { continue };

@@ -6,7 +6,7 @@ use super::{keys, protocol::Document};
 use crate::{
     identity,
     ids::{EntityName, EventId, EventType, MessageId, SessionId},
-    message::{Body, Message, Value, property},
+    message::{Body, Message, MessageType, Value, property},
     outcome::Failure,
     run::Outgoing,
     seal::Seal,
@@ -27,6 +27,12 @@ pub enum Control {
         /// The key under which the endpoint's per-key limits count it.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         limit_key: Option<String>,
+        /// Counts only in an operator's resubmission.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        repair: Option<SignalRepair>,
+        /// Its caller has been resubmitted. Counts only in a signed retry.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_requested: bool,
     },
     /// A call whose answer is sent to a workflow.
     Call(ReturnAddress),
@@ -38,14 +44,74 @@ pub enum Control {
     Cancel { call: MessageId },
     /// A signed skip of a failed call, whose caller is about to handle the failure.
     Dismiss,
-    /// A kept signal that the function has refused. It becomes a dead letter.
-    Rejected(Failure),
+    /// A signed skip of a failed wake, behind which its workflow's cancellation is parked.
+    Interrupt,
+    /// A signal that its workflow has refused or has not received. It becomes a dead letter.
+    Rejected(Rejection),
     /// An operator's request to try the failed steps now. It counts only while the workflow still has this wake.
     RetryNow { wake: MessageId },
     /// An operator's signal or cancellation. It reaches only the workflow that the operator has selected.
     Operator { workflow: EventType, started_at: Timestamp },
     /// The start message of a restarted workflow. It is only stored.
     Restarted,
+    /// A signal whose payload an operator has replaced. It is only stored.
+    Corrected,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rejection {
+    #[serde(flatten)]
+    pub failure: Failure,
+    /// `None` in a message of release 0.4.0.
+    #[serde(default)]
+    pub original: Option<RejectedSignal>,
+}
+
+/// What a resubmission needs to deliver a signal as it was.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RejectedSignal {
+    /// Its only recipient.
+    pub workflow: EventType,
+    pub event_type: EventType,
+    pub event_id: EventId,
+    pub message_id: Option<MessageId>,
+    /// The endpoint's format applies to it.
+    pub may_have_envelope: bool,
+}
+
+impl RejectedSignal {
+    pub fn of(message: &Message) -> Option<Self> {
+        let Control::Rejected(rejection) = Control::of(message)? else { return None };
+        rejection.original
+    }
+}
+
+/// Selects the signal that the resubmission of a failed wake changes. The wake's body is the new payload.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SignalRepair {
+    pub event_id: EventId,
+    pub is_dropped: bool,
+}
+
+impl SignalRepair {
+    /// Leaves a message unchanged that is not a wake.
+    pub fn mark(&self, wake: &mut Message) {
+        set_repair(wake, Some(self.clone()));
+    }
+
+    /// Restores a wake, so that its next resubmission does not repeat a repair that was refused.
+    pub(crate) fn remove(message: &mut Message) {
+        if set_repair(message, None) {
+            message.body = Body::None;
+        }
+    }
+}
+
+/// Returns whether the message is a wake.
+fn set_repair(message: &mut Message, repair: Option<SignalRepair>) -> bool {
+    let Some(Control::Wake { has_caller, limit_key, .. }) = Control::of(message) else { return false };
+    Control::Wake { has_caller, limit_key, repair, is_requested: false }.mark(message);
+    true
 }
 
 impl Control {
@@ -109,12 +175,57 @@ pub struct CallFailure {
     pub failure: Failure,
     /// Set while an operator can still repair the callee.
     pub repairable: Option<FailedEvent>,
+    /// The callee is a workflow that has started.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_begun: bool,
+    /// As [`super::Problem::data`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data: Option<String>,
+}
+
+impl CallFailure {
+    /// Of a call that has started no workflow.
+    pub fn new(failure: Failure, repairable: Option<FailedEvent>) -> Self {
+        Self { failure, repairable, has_begun: false, data: None }
+    }
+
+    /// The failed wake of a called workflow.
+    pub(super) fn failed_wake(&self) -> Option<&FailedEvent> {
+        self.repairable.as_ref().filter(|event| keys::slot_in(event.event_id.as_str()).is_some())
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailedEvent {
     pub event_id: EventId,
     pub attempts: u32,
+}
+
+impl FailedEvent {
+    /// The signed message that skips this event. `mark` is [`Control::Dismiss`] or [`Control::Interrupt`], and `source`
+    /// is the id of the call or the wake.
+    pub(crate) fn skip(
+        &self,
+        mark: &Control,
+        id: MessageId,
+        session: &SessionId,
+        source: &str,
+        seal: &Seal,
+    ) -> Message {
+        let mut message = Message { message_id: Some(id), session_id: Some(session.clone()), ..Message::default() };
+        mark.mark(&mut message);
+        // The attempt that must not have happened. Zero would mean that the message has no such property.
+        self.sign(&mut message, MessageType::Skip, source, self.attempts.saturating_add(1), seal);
+        message
+    }
+
+    pub(super) fn sign(&self, message: &mut Message, kind: MessageType, source: &str, attempt: u32, seal: &Seal) {
+        message.set_property(property::MESSAGE_TYPE, Value::string(kind.name()));
+        message.set_property(property::EVENT_ID, Value::string(self.event_id.as_str()));
+        message.set_property(property::INBOX_MESSAGE_ID, Value::string(source));
+        message.set_property(property::RETRY_COUNT, Value::Long(attempt.into()));
+        seal.sign(message);
+    }
 }
 
 /// The workflow that waits for a call's answer.

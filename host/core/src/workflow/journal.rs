@@ -13,8 +13,8 @@ use crate::{
 
 /// A longer tail becomes a part with its own key. Every turn rewrites the tail, and a short workflow has only that.
 const MAX_TAIL: usize = 4 << 10;
-/// How many characters identify a failure within another error, which may have cut off the rest.
-const QUOTED_LENGTH: usize = 200;
+/// A part ends with the entry that reaches this size, because a replay holds several parts at a time.
+const FULL_PART: usize = 512 << 10;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -26,6 +26,9 @@ pub enum Entry {
     Opened {
         id: OperationId,
         name: String,
+        /// The digest of a step's arguments, or of a receive's key.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        arguments: Option<String>,
     },
     Abandoned {
         id: OperationId,
@@ -67,23 +70,31 @@ pub struct SentCall {
     pub entity: EntityName,
     pub session: SessionId,
     pub event_type: EventType,
+    /// It has started a workflow, whose steps a second call would repeat.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_begun: bool,
 }
 
 impl Entry {
+    fn size(&self) -> usize {
+        serde_json::to_vec(self).expect("an entry has only texts and numbers").len()
+    }
+
     /// The entry that records a command, if replays compare it.
     pub(super) fn of(command: &Command) -> Option<Self> {
         match command {
-            Command::Open(id, operation) => Some(Self::Opened { id: *id, name: operation.name() }),
+            Command::Open(id, operation) => {
+                Some(Self::Opened { id: *id, name: operation.name(), arguments: operation.arguments() })
+            }
             Command::Abandon(id) => Some(Self::Abandoned { id: *id }),
-            Command::SetStatus(_) | Command::End(_) => None,
+            Command::Attend(..) | Command::SetStatus(_) | Command::End(_) => None,
         }
     }
 
     /// The operation whose failure this entry records, if the function's error repeats that failure.
     pub fn failure_quoted_by(&self, error: &Failure) -> Option<OperationId> {
         let Self::Finished { id, resolution: Resolution::Failed(failure), .. } = self else { return None };
-        let beginning: String = failure.text.chars().take(QUOTED_LENGTH).collect();
-        error.text.contains(&beginning).then_some(*id)
+        failure.is_quoted_by(error).then_some(*id)
     }
 }
 
@@ -100,14 +111,14 @@ pub struct Journal {
     pub operations: u32,
     /// The function's response to the last entry is not recorded yet.
     pub is_behind: bool,
-    /// The positions, from 1, of the failures that replays skip, because a resubmission has reopened their operations.
+    /// The positions, from 1, of the outcomes that replays skip, because a repair has reopened their operations.
     #[serde(default)]
     pub retracted: BTreeSet<u64>,
 }
 
 impl Journal {
     pub(super) fn push(&mut self, entry: Entry) {
-        let bytes = serde_json::to_vec(&entry).expect("an entry has only texts and numbers").len();
+        let bytes = entry.size();
         self.tail_bytes += bytes;
         self.bytes += bytes;
         self.entries += 1;
@@ -119,14 +130,26 @@ impl Journal {
         self.tail.push(entry);
     }
 
-    /// Moves a long tail into a new part. Returns the part's number and entries.
+    pub(super) fn retract(&mut self, position: u64) {
+        self.retracted.insert(position);
+        self.is_behind &= position != self.entries;
+    }
+
+    /// Moves the beginning of a long tail into a new part. Returns the part's number and entries.
     pub(super) fn split_tail(&mut self) -> Option<(u32, Vec<Entry>)> {
         if self.tail_bytes < MAX_TAIL {
             return None;
         }
-        self.tail_bytes = 0;
+        let mut bytes = 0;
+        let fills_part = |entry: &Entry| {
+            bytes += entry.size();
+            bytes >= FULL_PART
+        };
+        let last = if self.tail_bytes > FULL_PART { self.tail.iter().position(fills_part) } else { None };
+        let rest = self.tail.split_off(last.map_or(self.tail.len(), |index| index + 1));
+        self.tail_bytes = if rest.is_empty() { 0 } else { self.tail_bytes.saturating_sub(bytes) };
         self.parts += 1;
-        Some((self.parts - 1, std::mem::take(&mut self.tail)))
+        Some((self.parts - 1, std::mem::replace(&mut self.tail, rest)))
     }
 }
 
@@ -165,17 +188,26 @@ impl ReplayCheck {
             Entry::Opened { .. } | Entry::Abandoned { .. } => {}
         }
         let found = self.unmatched.pop_front();
-        if found.as_ref().and_then(Entry::of).as_ref() != Some(entry) {
-            return Err(self.mismatch(Some(entry), found.as_ref()));
-        }
-        if let Entry::Opened { id, name } = entry {
-            self.names.insert(*id, name.clone());
+        match (entry, found.as_ref().and_then(Entry::of)) {
+            (
+                Entry::Opened { id, name, arguments },
+                Some(Entry::Opened { id: new_id, name: new_name, arguments: new }),
+            ) if *id == new_id && *name == new_name => {
+                // A version may begin or cease to declare them.
+                if arguments.is_some() && new.is_some() && *arguments != new {
+                    let found = format!("`{name}` with other arguments");
+                    return Err(Mismatch { found, ..self.mismatch(Some(entry), None) });
+                }
+                self.names.insert(*id, new_name);
+            }
+            (_, Some(same)) if same == *entry => {}
+            _ => return Err(self.mismatch(Some(entry), found.as_ref())),
         }
         Ok(())
     }
 
     pub fn respond(&mut self, commands: Vec<Command>) {
-        self.unmatched = commands.into_iter().filter(|command| !matches!(command, Command::SetStatus(_))).collect();
+        self.unmatched = commands.into_iter().filter(Command::is_action).collect();
     }
 
     /// Fails if the function has given more commands than the journal has.

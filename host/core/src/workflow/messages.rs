@@ -1,10 +1,10 @@
-//! What a start, a signal, a cancellation, a wake and an operator's decision do to a workflow.
+//! What a start, a wake and an operator's decision do to a workflow.
 
 use super::{
+    control::FailedEvent,
     journal::Entry,
-    operations::MAX_OPERATIONS,
-    protocol::{StoredMessage, kind},
-    record::{Caller, Cancellation, Phase, PinnedVersion, StoredWorkflow, Workflow},
+    protocol::StoredMessage,
+    record::{Caller, Phase, PinnedVersion, StoredWorkflow, Workflow},
     turn::Turn,
 };
 use crate::{
@@ -13,7 +13,7 @@ use crate::{
     identity::derived,
     ids::{EventType, SessionId},
     outcome::{Failure, Outcome, clip},
-    seal::Seal,
+    run::TurnFailure,
     time::Timestamp,
 };
 
@@ -23,6 +23,8 @@ pub struct Start<'a> {
     pub message: StoredMessage,
     /// A text that the message's sender cannot predict.
     pub seed: &'a str,
+    /// Its event has completed before, and the inbox is off or has forgotten it.
+    pub is_repeated: bool,
     pub version: PinnedVersion,
     pub caller: Option<Caller>,
     pub hops: i64,
@@ -41,11 +43,21 @@ impl Turn {
         }
         turn.delete_journal();
         turn.clear_wake();
-        // A message can start a workflow again once the inbox has forgotten it, and must not get the same ids.
-        let secret = derived(&[&turn.workflow.secret, start.seed, &now.0.to_string()]).to_string();
+        if turn.workflow.phase != Phase::NotStarted {
+            turn.close_mailbox();
+        }
+        // It depends only on the message's identity, so a start that runs again after a restore has the same keys.
+        let mut secret = derived(&["start", start.seed, event_type.as_str(), start.session.as_str()]).to_string();
+        let origin = derived(&["origin", &secret]).as_str()[..16].to_owned();
+        if start.is_repeated || turn.workflow.origin == origin {
+            secret = derived(&[&secret, &turn.workflow.secret, &start.message.enqueued_at.0.to_string()]).to_string();
+        }
         turn.workflow = Workflow {
             phase: Phase::Running,
+            ids: turn.workflow.ids,
+            origin,
             signals: std::mem::take(&mut turn.workflow.signals),
+            queues: std::mem::take(&mut turn.workflow.queues),
             version: Some(start.version),
             caller: start.caller,
             hops: start.hops,
@@ -68,50 +80,9 @@ impl Turn {
         now: Timestamp,
     ) -> Self {
         Self::resume(stored, now).unwrap_or_else(|| {
-            let secret = derived(&[seed, event_type.as_str(), &now.0.to_string()]).to_string();
+            let secret = derived(&[seed, event_type.as_str(), session.as_str()]).to_string();
             Self::new(stored.clone(), Workflow::new(event_type.clone(), session.clone(), secret, now), now)
         })
-    }
-
-    /// Keeps a signal until the function receives it.
-    pub fn keep_signal(&mut self, mut signal: StoredMessage) -> Result<(), Failure> {
-        let workflow = &mut self.workflow;
-        let kept: u64 = workflow.signals.values().map(|numbers| numbers.end - numbers.start).sum();
-        if kept >= u64::from(MAX_OPERATIONS) {
-            let text = format!("workflow {} has {kept} signals that it has not received yet", workflow.event_type);
-            return Err(Failure::new(kind::LIMIT, text));
-        }
-        signal.enqueued_at = signal.enqueued_at.min(self.now);
-        let keys = workflow.data_keys();
-        let numbers = workflow.signals.entry(signal.event_type.clone()).or_default();
-        let key = keys.signal(&signal.event_type, numbers.end);
-        numbers.end += 1;
-        let until = if workflow.is_running() { "" } else { " until it starts" };
-        let note = format!("kept for workflow {}{until}", workflow.event_type);
-        self.put(key, &signal);
-        self.note(note);
-        Ok(())
-    }
-
-    /// Returns false if the workflow has been cancelled before.
-    pub fn cancel(&mut self, reason: &str, arrived_at: Timestamp) -> bool {
-        if self.workflow.cancellation.is_some() {
-            return false;
-        }
-        let at = arrived_at.min(self.now);
-        self.workflow.cancellation = Some(Cancellation { at, reason: clip(reason), is_raised: false });
-        self.cancel_calls();
-        self.note(format!("cancelling workflow {}", self.workflow.event_type));
-        // A new wake also continues a workflow whose wake an operator has removed from the queue.
-        self.send_wake(self.now);
-        true
-    }
-
-    /// Ends a running workflow without compensation, for one that waits for a callee which will never answer.
-    pub fn terminate(&mut self, reason: &str, seal: &Seal) {
-        self.dismiss_all(seal);
-        self.workflow.cancellation = Some(Cancellation { at: self.now, reason: clip(reason), is_raised: true });
-        self.end_as_cancelled();
     }
 
     /// Begins the turn of the valid wake. Returns the time up to which timers count.
@@ -119,14 +90,22 @@ impl Turn {
         let horizon = self.workflow.wake.take().map_or(self.now, |wake| wake.at);
         // The broker's clock may be slightly ahead.
         self.advance_to(horizon);
-        if self.workflow.failure.take().is_some() {
-            self.workflow.failed_step = None;
-            let cause = self.new_cause();
-            let caller = self.workflow.caller.as_ref();
-            self.outgoing.extend(caller.and_then(|caller| caller.record.withdrawal_for_workflow(&cause)));
-            self.keep_caller_waiting();
-        }
+        // An operator may have skipped the cancellation while it was parked.
+        self.workflow.is_interrupted &= self.workflow.cancellation.is_some();
+        self.withdraw_failure();
         horizon
+    }
+
+    /// Tells the caller of a failed workflow that it continues.
+    pub(super) fn withdraw_failure(&mut self) {
+        if self.workflow.failure.is_none() {
+            return;
+        }
+        self.clear_failure();
+        let cause = self.new_cause();
+        let caller = self.workflow.caller.as_ref();
+        self.outgoing.extend(caller.and_then(|caller| caller.record.withdrawal_for_workflow(&cause)));
+        self.keep_caller_waiting();
     }
 
     /// Records the version that has replayed the journal.
@@ -138,17 +117,33 @@ impl Turn {
     }
 
     /// The wake has failed, and waits for an operator. It stays valid, so that its resubmission continues.
-    pub(crate) fn suspend(&mut self, failure: &Failure, step: Option<String>, cause: &AnswerCause) {
+    ///
+    /// A calling workflow gets only an error that the function has raised. It keeps waiting after any other.
+    pub(crate) fn suspend(&mut self, failure: &Failure, details: TurnFailure, cause: &AnswerCause) {
+        match details.raised.clone() {
+            Some(error) => {
+                let event = FailedEvent { event_id: cause.event_id.clone(), attempts: cause.attempts };
+                self.answer_with_error(error, Some(event));
+            }
+            None => self.withdraw_failure(),
+        }
         let failure = Failure::new(&failure.kind, clip(&format!("{} (event {})", failure.text, cause.event_id)));
         self.workflow.failure = Some(failure.clone());
-        self.workflow.failed_step = step;
-        self.tell_caller(Progress::Failed { failure, outcome: Outcome::Failed }, None, cause);
+        self.workflow.failed_step = details.step;
+        self.workflow.suspect_signal = details.signal;
+        self.workflow.raised_error = details.raised;
+        self.update_call_record(Progress::Failed { failure, outcome: Outcome::Failed }, None);
     }
 
     /// An event that the workflow depends on has ended without running.
     pub(crate) fn abort(&mut self, failure: Failure, cause: &AnswerCause) {
+        self.clear_wake();
         if !self.workflow.is_running() {
-            return self.expire();
+            // A new wake turns the kept signals into dead letters, unless the skipped one has failed at that.
+            if self.workflow.signals.is_empty() || cause.attempts > 0 {
+                self.expire();
+            }
+            return;
         }
         self.end(Phase::Failed(failure.clone()));
         self.tell_caller(Progress::Failed { failure, outcome: Outcome::Skipped }, None, cause);

@@ -1,13 +1,16 @@
 //! Follows a function's commands, and records how its operations end.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use super::{
     agenda::{Due, Source},
     calls::CallRoutes,
-    control::Control,
+    history::History,
     journal::{Details, Entry},
-    protocol::{Command, Document, Ending, Operation, OperationId, Resolution, StoredMessage, kind},
+    protocol::{Attention, Call, Command, Document, Ending, Operation, OperationId, Resolution, StoredMessage, kind},
     record::{CallWait, OpenOperation, Phase, StepRetry, StepWait, Wait},
     turn::Turn,
 };
@@ -15,8 +18,8 @@ use crate::{
     call::{self, Progress, Reply},
     excerpt::excerpt,
     identity::derived,
-    ids::EventType,
     outcome::{Failure, Outcome, clip},
+    problem::Problem,
     time::{Timestamp, doubled},
 };
 
@@ -26,6 +29,8 @@ pub const MAX_JOURNAL_BYTES: usize = 64 << 20;
 /// How many operations can be open at a time. Every turn rewrites their list.
 pub const MAX_OPEN: usize = 1_000;
 const MAX_STATUS: usize = 64 << 10;
+/// Every turn rewrites the keys of the open receives.
+const MAX_KEY: usize = 1 << 10;
 const MAX_NAME: usize = 500;
 const MAX_DELAY: Duration = Duration::from_secs(3_650 * 86_400);
 const FIRST_RETRY: Duration = Duration::from_secs(1);
@@ -53,8 +58,7 @@ impl Turn {
     /// that is not recorded yet.
     pub fn check(&self, commands: &[Command], ending: Option<OperationId>) -> Result<(), Failure> {
         let workflow = &self.workflow;
-        let is_awaited = |operation: &OpenOperation| !matches!(&operation.wait, Wait::Call(call) if call.is_abandoned);
-        let awaited = workflow.operations.iter().filter(|(id, it)| Some(**id) != ending && is_awaited(it));
+        let awaited = workflow.operations.iter().filter(|(id, it)| Some(**id) != ending && !it.is_abandoned());
         let mut awaited: BTreeSet<OperationId> = awaited.map(|(id, _)| *id).collect();
         let mut operations = workflow.journal.operations;
         for (index, command) in commands.iter().enumerate() {
@@ -71,7 +75,7 @@ impl Turn {
                     let text = format!("the status has {} bytes; the limit is {MAX_STATUS}", status.body.0.len());
                     return Err(Failure::new(kind::LIMIT, text));
                 }
-                Command::SetStatus(_) => {}
+                Command::SetStatus(_) | Command::Attend(..) => {}
                 Command::End(_) if index + 1 == commands.len() => return Ok(()),
                 Command::End(_) => return Err(invalid("the function gave a command after its end")),
             }
@@ -103,7 +107,10 @@ impl Turn {
             Operation::Receive { event_types, .. } if event_types.is_empty() => {
                 return Err(invalid("a receive needs a type"));
             }
-            Operation::Receive { event_types, timeout } => {
+            Operation::Receive { key: Some(key), .. } if !key.is_object() || key.to_string().len() > MAX_KEY => {
+                return Err(invalid(format!("the key of `{name}` must be a JSON object of at most {MAX_KEY} bytes")));
+            }
+            Operation::Receive { event_types, timeout, .. } => {
                 let receives = self.workflow.version.as_ref().map_or(&[][..], |version| &version.receives);
                 if let Some(other) = event_types.iter().find(|event_type| !receives.contains(event_type)) {
                     return Err(invalid(format!("cannot receive {other}: add it to the workflow's `receives`")));
@@ -121,16 +128,23 @@ impl Turn {
         Ok(())
     }
 
-    /// Follows checked commands. Returns the function's ending, which the caller has to apply.
-    pub fn apply(&mut self, commands: Vec<Command>, routes: &CallRoutes<'_>) -> Option<Ending> {
+    /// Follows checked commands, which `history` has already. Returns the function's ending, which the caller has to
+    /// apply.
+    pub fn apply(&mut self, commands: Vec<Command>, routes: &CallRoutes<'_>, history: &History) -> Option<Ending> {
         self.workflow.journal.is_behind = false;
         for command in commands {
             if let Some(entry) = Entry::of(&command) {
                 self.workflow.journal.push(entry);
             }
             match command {
-                Command::Open(id, operation) => self.open(id, operation, routes),
+                Command::Open(id, operation) => {
+                    if let Some(call) = self.open(id, operation) {
+                        let token = history.call_token(&self.workflow, id);
+                        self.send_call(id, &call, token, routes);
+                    }
+                }
                 Command::Abandon(id) => self.abandon(id),
+                Command::Attend(id, attention) => self.attend(id, attention),
                 Command::SetStatus(status) => self.workflow.status = status,
                 Command::End(ending) => return Some(ending),
             }
@@ -138,19 +152,35 @@ impl Turn {
         None
     }
 
-    /// Takes back the failure at a position of the journal. `operation` is `None` if the function has abandoned it.
-    pub fn retract(&mut self, position: u64, id: OperationId, operation: Option<Operation>, routes: &CallRoutes<'_>) {
-        self.workflow.journal.retracted.insert(position);
-        if let Some(operation) = operation {
-            self.note(format!("{}: reopened", operation.name()));
-            self.open(id, operation, routes);
+    /// Takes from a replay what the journal does not record, and another version may have changed.
+    pub(super) fn adopt(&mut self, history: &History) {
+        for (id, open) in &mut self.workflow.operations {
+            open.attention = history.attention(*id);
+            if let Wait::Receive { key, cursors, .. } = &mut open.wait
+                && let Some(Operation::Receive { key: replayed, .. }) = history.operation(*id)
+                && key != replayed
+            {
+                key.clone_from(replayed);
+                cursors.clear();
+            }
         }
     }
 
-    fn open(&mut self, id: OperationId, operation: Operation, routes: &CallRoutes<'_>) {
-        if let Some(call) = self.call_mut(id) {
+    /// Takes back the outcome at a position of the journal. `operation` is `None` if the function has abandoned it.
+    /// Returns a call that has to be sent.
+    pub(super) fn retract(&mut self, position: u64, id: OperationId, operation: Option<Operation>) -> Option<Call> {
+        self.workflow.journal.retract(position);
+        let operation = operation?;
+        self.note(format!("{}: reopened", operation.name()));
+        self.open(id, operation)
+    }
+
+    /// Returns a call that has to be sent.
+    fn open(&mut self, id: OperationId, operation: Operation) -> Option<Call> {
+        if let Some(OpenOperation { attention, wait: Wait::Call(call), .. }) = self.workflow.operations.get_mut(&id) {
+            *attention = Attention::Awaited;
             call.is_abandoned = false;
-            return;
+            return None;
         }
         let name = operation.name();
         let opened_at = self.workflow.clock;
@@ -161,17 +191,25 @@ impl Turn {
                 Wait::Step(StepWait { give_up_after, is_cancellable, ..StepWait::default() })
             }
             Operation::Sleep(delay) => Wait::Sleep { until: opened_at.after(delay) },
-            Operation::Receive { event_types, timeout } => {
-                Wait::Receive { event_types, until: timeout.map(|timeout| opened_at.after(timeout)) }
+            Operation::Receive { event_types, timeout, key } => {
+                let until = timeout.map(|timeout| opened_at.after(timeout));
+                Wait::Receive { event_types, until, key, cursors: BTreeMap::new() }
             }
             Operation::Call(opened) => {
                 call = Some(opened);
                 Wait::Call(CallWait::default())
             }
         };
-        self.workflow.operations.insert(id, OpenOperation { name, opened_at, is_cancelled: false, wait });
-        if let Some(call) = call {
-            self.send_call(id, &call, routes);
+        let opened = OpenOperation { name, opened_at, is_cancelled: false, attention: Attention::Awaited, wait };
+        self.workflow.operations.insert(id, opened);
+        call
+    }
+
+    fn attend(&mut self, id: OperationId, attention: Attention) {
+        let Some(operation) = self.workflow.operations.get_mut(&id) else { return };
+        operation.attention = attention;
+        if let Wait::Call(call) = &mut operation.wait {
+            call.ignored_at.take_if(|_| attention != Attention::Idle);
         }
     }
 
@@ -187,18 +225,15 @@ impl Turn {
         self.workflow.clock.max(if due.is_step() { self.now } else { due.at })
     }
 
-    pub fn cancellation_reason(&self) -> String {
-        self.workflow.cancellation.as_ref().map(|cancellation| cancellation.reason.clone()).unwrap_or_default()
-    }
-
     /// Ends an operation. The function's response follows with [`Self::apply`], in this turn or the next.
     pub fn record(&mut self, due: &Due, resolution: Resolution) {
         let at = self.time_of(due);
         let Some(operation) = self.workflow.operations.remove(&due.id) else { return };
-        match &due.source {
-            Source::Signal(event_type) => self.remove_signal(event_type),
-            Source::Answer => self.delete(self.workflow.data_keys().answer(due.id)),
-            Source::FirstTry | Source::Retry | Source::Timer | Source::Cancellation => {}
+        if let (Source::Signal(slot), Resolution::Received(signal)) = (&due.source, &resolution) {
+            self.remove_signal(slot, signal);
+        }
+        if matches!(operation.wait, Wait::Call(CallWait { answered_at: Some(_), .. })) {
+            self.delete(self.workflow.data_keys().answer(due.id));
         }
         let result = match &resolution {
             Resolution::Returned(_) | Resolution::Received(_) => "done".to_owned(),
@@ -208,10 +243,7 @@ impl Turn {
             Resolution::Cancelled(_) => "cancelled".to_owned(),
         };
         self.note(format!("{}: {result}", operation.name));
-        let is_abandoned = matches!(&operation.wait, Wait::Call(call) if call.is_abandoned);
-        if matches!(resolution, Resolution::Cancelled(_)) && !is_abandoned {
-            self.raise_cancellation();
-        }
+        self.workflow.awaits_input_since = None;
         self.workflow.clock = at;
         self.keeps_recording |= due.is_step() && matches!(resolution, Resolution::Failed(_));
         let details = match operation.wait {
@@ -220,41 +252,6 @@ impl Turn {
             Wait::Sleep { .. } | Wait::Receive { .. } => None,
         };
         self.workflow.journal.push(Entry::Finished { id: due.id, at, resolution, details });
-    }
-
-    fn raise_cancellation(&mut self) {
-        let Some(cancellation) = self.workflow.cancellation.as_mut().filter(|it| !it.is_raised) else { return };
-        cancellation.is_raised = true;
-        for operation in self.workflow.operations.values_mut() {
-            operation.is_cancelled |= operation.wait.is_interruptible();
-        }
-    }
-
-    fn remove_signal(&mut self, event_type: &EventType) {
-        let keys = self.workflow.data_keys();
-        let Some(numbers) = self.workflow.signals.get_mut(event_type) else { return };
-        let key = keys.signal(event_type, numbers.start);
-        numbers.start += 1;
-        if numbers.is_empty() {
-            self.workflow.signals.remove(event_type);
-        }
-        self.delete(key);
-    }
-
-    /// Takes a signal that the function has refused out of the workflow, and sends its payload to become a dead letter.
-    pub fn reject_signal(&mut self, signal: &StoredMessage, payload: &Document, failure: Failure) {
-        self.remove_signal(&signal.event_type);
-        let id = format!("rejected-{}", self.workflow.next_id()).into();
-        let event_type = signal.event_type.as_str();
-        let message = Control::Rejected(failure).message(id, &self.workflow.session, event_type, Some(payload));
-        self.note(format!("signal {} becomes a dead letter", signal.event_id));
-        self.send(self.stored.source.clone(), message, 0);
-    }
-
-    /// The failure that the function gets for a step's own.
-    pub fn step_failure(&self, id: OperationId, failure: &Failure) -> Failure {
-        let name = self.workflow.operations.get(&id).map_or("a step", |operation| &operation.name);
-        Failure::new(&failure.kind, clip(&format!("{name}: {}", failure.text)))
     }
 
     /// Schedules the next try of a step whose try, begun at `began`, has failed. Returns the step's failure instead if
@@ -310,6 +307,15 @@ impl Turn {
         self.end_without_result(Phase::Cancelled(reason.clone()), Failure::new(kind::CANCELLED, reason));
     }
 
+    /// Ends a workflow that has compensated for the error that its caller has caught.
+    pub(super) fn end_as_dismissed(&mut self, error: Problem) {
+        let failure = Failure::from(error.clone());
+        self.note(format!("{ENDED_AS}{}: {}", failure.kind, failure.text));
+        self.end(Phase::Failed(failure.clone()));
+        self.update_call_record(Progress::Failed { failure, outcome: Outcome::Skipped }, None);
+        self.answer_with_error(error, None);
+    }
+
     fn end_without_result(&mut self, phase: Phase, failure: Failure) {
         self.note(format!("{ENDED_AS}{}: {}", failure.kind, failure.text));
         self.end(phase);
@@ -317,11 +323,13 @@ impl Turn {
         self.tell_caller(Progress::Failed { failure, outcome: Outcome::Skipped }, None, &cause);
     }
 
-    /// Begins a new journal. The caller, the status, kept signals and a cancellation stay.
+    /// Begins a new journal. The caller, the status, kept signals and a cancellation that is still pending stay.
     pub fn restart(&mut self, message: StoredMessage) {
         self.close_operations(false);
         self.delete_journal();
         let workflow = &mut self.workflow;
+        workflow.cancellation.take_if(|cancellation| cancellation.is_raised);
+        workflow.is_interrupted &= workflow.cancellation.is_some();
         workflow.secret = derived(&["restart", &workflow.secret]).to_string();
         workflow.clock = workflow.clock.max(self.now);
         workflow.journal.push(Entry::Started { at: workflow.clock, message });

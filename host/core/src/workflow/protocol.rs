@@ -7,8 +7,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
 use crate::{
-    ids::{EventId, EventType, MessageId, SessionId},
-    outcome::Failure,
+    ids::{Digest, EventId, EventType, MessageId, SessionId},
+    problem::Problem,
     time::Timestamp,
 };
 
@@ -29,8 +29,12 @@ pub mod kind {
     /// The function gave a command that cannot be followed.
     pub const INVALID: &str = "workflow-invalid";
     pub const LIMIT: &str = "workflow-limit";
-    /// The workflow has ended without a signal that could also have started it.
+    /// The workflow has ended, or has never started, without receiving a signal.
     pub const NOT_RECEIVED: &str = "not-received";
+    /// An operator has taken a signal out of a failed workflow.
+    pub const DROPPED: &str = "dropped";
+    /// An operator's change to a signal cannot be applied.
+    pub const REPAIR_REFUSED: &str = "repair-refused";
     /// A call has no destination, or several.
     pub const CALL_REFUSED: &str = "call-refused";
     /// The endpoint cannot run workflows, or the workflow's stored version or data cannot be loaded.
@@ -47,6 +51,9 @@ pub struct Definition {
     pub event_type: EventType,
     /// The types of its signals.
     pub receives: Vec<EventType>,
+    /// Stands for the order in which the component iterates over a set, if that depends on its build.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hash_order: Option<String>,
 }
 
 /// Bytes within JSON: a string if they are UTF-8, and Base64 otherwise.
@@ -112,9 +119,20 @@ pub struct Call {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Operation {
-    Step { name: String, give_up_after: Option<Duration>, is_cancellable: bool },
+    /// `arguments` is a digest.
+    Step {
+        name: String,
+        give_up_after: Option<Duration>,
+        is_cancellable: bool,
+        arguments: Option<String>,
+    },
     Sleep(Duration),
-    Receive { event_types: Vec<EventType>, timeout: Option<Duration> },
+    /// `key` has the members that a signal's payload must have.
+    Receive {
+        event_types: Vec<EventType>,
+        timeout: Option<Duration>,
+        key: Option<serde_json::Value>,
+    },
     Call(Call),
 }
 
@@ -131,6 +149,49 @@ impl Operation {
             Self::Call(call) => format!("call {} at {}", call.event_type, call.entity),
         }
     }
+
+    /// A digest of what replays compare besides the name.
+    pub(super) fn arguments(&self) -> Option<String> {
+        match self {
+            Self::Step { arguments, .. } => arguments.clone(),
+            Self::Receive { key: Some(key), .. } => {
+                let mut key = key.clone();
+                key.sort_all_objects();
+                Some(Self::digest_arguments(key.to_string().as_bytes()))
+            }
+            _ => None,
+        }
+    }
+
+    pub fn digest_arguments(bytes: &[u8]) -> String {
+        crate::hex::hex(&Digest::of(bytes).0[..12])
+    }
+
+    pub(super) fn is_cancellable(&self) -> bool {
+        match self {
+            Self::Step { is_cancellable, .. } | Self::Call(Call { is_cancellable, .. }) => *is_cancellable,
+            Self::Sleep(_) | Self::Receive { .. } => true,
+        }
+    }
+}
+
+/// What waits for an open operation, in the order of precedence.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Attention {
+    #[default]
+    Awaited,
+    /// Only code that the function does not await.
+    Background,
+    Idle,
+}
+
+/// What a function or a step says about an error that it raises.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ErrorDetails {
+    pub data: Option<String>,
+    /// The receive whose signal has caused it.
+    pub signal: Option<OperationId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -145,11 +206,17 @@ pub enum Ending {
 pub enum Command {
     Open(OperationId, Operation),
     Abandon(OperationId),
+    Attend(OperationId, Attention),
     SetStatus(Option<Document>),
     End(Ending),
 }
 
 impl Command {
+    /// Whether replays compare it. A function that gives no such command has not acted on its last outcome.
+    pub(super) fn is_action(&self) -> bool {
+        matches!(self, Self::Open(..) | Self::Abandon(_) | Self::End(_))
+    }
+
     /// Removes the command with which a function says that nothing awaits the operation that has just failed. Returns
     /// whether there was one. Journals do not record it.
     pub fn take_unawaited(commands: &mut Vec<Self>, failed: OperationId) -> bool {
@@ -164,7 +231,7 @@ pub enum Resolution<M = StoredMessage> {
     Returned(Option<Document>),
     Received(M),
     Elapsed,
-    Failed(Failure),
+    Failed(Problem),
     Cancelled(String),
 }
 

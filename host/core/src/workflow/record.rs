@@ -1,4 +1,7 @@
 //! What an endpoint stores about one workflow of one session. This is a stored format.
+//!
+//! During a rolling upgrade, a host of release 0.4.0 rewrites a record without the fields that it does not know. The
+//! default of each such field must therefore be valid at any time.
 
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 
@@ -9,7 +12,7 @@ use super::{
     control::{self, CallFailure, ReturnAddress},
     journal::{Journal, SentCall, StepTry},
     keys::DataKeys,
-    protocol::{Document, OperationId},
+    protocol::{Attention, Document, OperationId},
 };
 use crate::{
     call,
@@ -17,6 +20,7 @@ use crate::{
     ids::{Digest, EntityName, EventId, EventType, HandlerName, MessageId, SessionId},
     named_enum::named_enum,
     outcome::Failure,
+    problem::Problem,
     run::Version,
     time::Timestamp,
 };
@@ -64,6 +68,9 @@ pub struct PinnedVersion {
     pub receives: Vec<EventType>,
     /// The digest of the last version that did not fit, which is not tried again.
     pub unfit: Option<String>,
+    /// As in its definition.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub hash_order: Option<String>,
 }
 
 /// The call that has started the workflow. Its record is the workflow's to change from then on.
@@ -85,6 +92,42 @@ pub struct Cancellation {
     pub reason: String,
     /// The function has received it, so later waits are unaffected.
     pub is_raised: bool,
+    /// As in a [`Receipt`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub position: u64,
+    /// The error that its caller has caught, which has caused the cancellation.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub dismissed: Option<Problem>,
+}
+
+/// When a signal, an answer or a cancellation arrived.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Receipt {
+    /// Of its first durable write.
+    pub at: Timestamp,
+    /// Rises in the session's order. Zero if release 0.4.0 has stored the message.
+    pub position: u64,
+}
+
+/// How far a receive has searched the kept signals of one type.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cursor {
+    /// It takes no signal with a lower number.
+    pub number: u64,
+    /// Set if it takes the signal with that number.
+    pub found: Option<Receipt>,
+}
+
+/// What is known about the kept signals of one type, besides the range of their numbers.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct SignalQueue {
+    pub(super) bytes: usize,
+    /// The numbers that were taken out of order. Sorted, and never adjacent.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) gaps: Vec<Range<u64>>,
+    /// Signals with lower numbers are left from a workflow that has ended, and become dead letters.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) unreceived_below: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -93,6 +136,8 @@ pub struct OpenOperation {
     pub opened_at: Timestamp,
     /// The cancellation applies to this operation, even once another has raised it.
     pub is_cancelled: bool,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub attention: Attention,
     pub wait: Wait,
 }
 
@@ -100,8 +145,17 @@ pub struct OpenOperation {
 #[serde(rename_all = "kebab-case")]
 pub enum Wait {
     Step(StepWait),
-    Sleep { until: Timestamp },
-    Receive { event_types: Vec<EventType>, until: Option<Timestamp> },
+    Sleep {
+        until: Timestamp,
+    },
+    Receive {
+        event_types: Vec<EventType>,
+        until: Option<Timestamp>,
+        #[serde(default, skip_serializing_if = "is_default")]
+        key: Option<serde_json::Value>,
+        #[serde(default, skip_serializing_if = "is_default")]
+        cursors: BTreeMap<EventType, Cursor>,
+    },
     Call(CallWait),
 }
 
@@ -137,16 +191,37 @@ pub struct CallWait {
     pub sent: Option<SentCall>,
     /// When the answer arrived that is stored for the function.
     pub answered_at: Option<Timestamp>,
+    /// As in that answer's [`Receipt`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub position: u64,
     /// The callee's last failure.
     pub failure: Option<CallFailure>,
     /// The callee's failed event is being dismissed, and `failure` stands for the skip that follows.
     pub is_dismissing: bool,
+    /// When the failure arrived that is being dismissed.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub failed_at: Option<Timestamp>,
     /// The journal's length when the function was last offered a repairable `failure`, and did not await it.
     pub ignored_at: Option<u64>,
     pub is_abandoned: bool,
     pub is_cancellable: bool,
     /// When an operator last resubmitted the workflow after this call's failure.
     pub resubmitted_at: Option<Timestamp>,
+    /// The journal's position of a repairable `failure` that the function has got, but has not acted on.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub provisional: Option<u64>,
+}
+
+impl OpenOperation {
+    pub(super) fn is_abandoned(&self) -> bool {
+        matches!(&self.wait, Wait::Call(call) if call.is_abandoned)
+    }
+
+    /// Whether the function waits for this call's failure to become final. No later outcome may overtake that.
+    pub(super) fn holds_function(&self) -> bool {
+        let Wait::Call(call) = &self.wait else { return false };
+        call.is_dismissing && (call.provisional.is_some() || call.failed_at.is_some())
+    }
 }
 
 impl CallWait {
@@ -161,8 +236,14 @@ pub struct Workflow {
     pub session: SessionId,
     /// Differs for each start and restart. Keys, ids and random numbers are hashes of it, and it is never shown.
     pub(super) secret: String,
-    /// How many ids have been derived from `secret`.
+    /// How many ids and positions have been given out.
     pub(super) ids: u64,
+    /// A hash of the start message's identity.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) origin: String,
+    /// A step's key derives from its name. Otherwise it derives from its position, as in release 0.4.0.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) has_named_keys: bool,
     pub phase: Phase,
     /// `None` until it starts.
     pub version: Option<PinnedVersion>,
@@ -175,7 +256,18 @@ pub struct Workflow {
     pub operations: BTreeMap<OperationId, OpenOperation>,
     /// The numbers of the kept signals. No range is empty.
     pub signals: BTreeMap<EventType, Range<u64>>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) queues: BTreeMap<EventType, SignalQueue>,
+    /// Input that was durable by this time precedes the valid wake.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) input_complete_until: Timestamp,
+    /// Since when a due timer has waited for earlier input.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) awaits_input_since: Option<Timestamp>,
     pub cancellation: Option<Cancellation>,
+    /// It had failed, so its cancellation does not wait for the next wait.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) is_interrupted: bool,
     pub wake: Option<Wake>,
     pub status: Option<Document>,
     /// Why its wake has failed and awaits an operator.
@@ -183,6 +275,12 @@ pub struct Workflow {
     /// The step whose error has caused that. It is not among the operations if the failed turn had only just opened it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed_step: Option<String>,
+    /// The signal that the error names, or else the last one that the function got.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub suspect_signal: Option<EventId>,
+    /// The error as a calling workflow gets it, if the function itself has raised it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub raised_error: Option<Problem>,
     pub caller: Option<Caller>,
     /// Of the start message. Steps add none.
     pub hops: i64,
@@ -202,6 +300,8 @@ impl Workflow {
             session,
             secret,
             ids: 0,
+            origin: String::new(),
+            has_named_keys: false,
             phase: Phase::NotStarted,
             version: None,
             started_at: now,
@@ -209,11 +309,17 @@ impl Workflow {
             clock: now,
             operations: BTreeMap::new(),
             signals: BTreeMap::new(),
+            queues: BTreeMap::new(),
+            input_complete_until: Timestamp::default(),
+            awaits_input_since: None,
             cancellation: None,
+            is_interrupted: false,
             wake: None,
             status: None,
             failure: None,
             failed_step: None,
+            suspect_signal: None,
+            raised_error: None,
             caller: None,
             hops: 0,
             correlation_id: None,
@@ -245,12 +351,19 @@ impl Workflow {
         self.wake.as_ref().is_some_and(|wake| wake.id.as_str() == event_id)
     }
 
+    /// Identifies the answer that a host gives in place of a removed callee, which had the call's own token.
+    pub(super) fn substitute_token(&self, call: &MessageId) -> String {
+        format!("s{}", &derived(&["substitute", &self.secret, call.as_str()]).as_str()[..24])
+    }
+
     /// The open call that the event answers.
     pub fn call_answered_by(&self, event_id: &str) -> Option<OperationId> {
         let token = event_id.split('-').nth(2)?;
         let call = control::call_id(token);
         let is_answered = |operation: &OpenOperation| match &operation.wait {
-            Wait::Call(CallWait { sent: Some(sent), .. }) => sent.id == call,
+            Wait::Call(CallWait { sent: Some(sent), .. }) => {
+                sent.id == call || (token.starts_with('s') && self.substitute_token(&sent.id) == token)
+            }
             _ => false,
         };
         self.operations.iter().find(|(_, operation)| is_answered(operation)).map(|(id, _)| *id)
@@ -263,7 +376,7 @@ impl Workflow {
 
     /// The open operations, without the calls that the function has abandoned.
     pub fn awaited(&self) -> impl Iterator<Item = &OpenOperation> {
-        self.operations.values().filter(|operation| !matches!(&operation.wait, Wait::Call(call) if call.is_abandoned))
+        self.operations.values().filter(|operation| !operation.is_abandoned() || operation.holds_function())
     }
 
     /// The address of the workflow that has called this one.
@@ -280,18 +393,8 @@ impl Workflow {
 
     /// Whether the function waits for a call that has failed. A resubmission may send that call again.
     pub fn has_failed_call(&self) -> bool {
-        let has_failed = |call: &CallWait| call.failure.is_some() && !call.is_abandoned;
+        let has_failed = |call: &CallWait| call.failure.is_some() && (!call.is_abandoned || call.provisional.is_some());
         self.operations.values().any(|operation| matches!(&operation.wait, Wait::Call(call) if has_failed(call)))
-    }
-
-    /// The idempotency key of a step.
-    pub fn step_key(&self, id: OperationId) -> String {
-        derived(&["step", &self.secret, &id.to_string()]).as_str()[..32].to_owned()
-    }
-
-    /// Stands for the source id in the ids of the messages that a step publishes. Unlike the key, it is never shown.
-    pub fn step_seed(&self, id: OperationId) -> String {
-        derived(&["publish", &self.secret, &id.to_string()]).to_string()
     }
 
     /// The number of a step's next try, from 1.
@@ -316,25 +419,28 @@ impl Workflow {
         Digest::of(format!("random {}", self.secret).as_bytes()).0
     }
 
-    /// The keys of the kept signals of a type, oldest first.
-    pub fn signal_keys(&self, event_type: &EventType) -> Vec<String> {
-        let numbers = self.signals.get(event_type).cloned().unwrap_or_default();
-        numbers.map(|number| self.data_keys().signal(event_type, number)).collect()
-    }
-
     /// The prefix of the keys of the journal's parts.
     pub fn journal_prefix(&self) -> String {
         self.data_keys().journal_prefix()
+    }
+
+    pub fn journal_key(&self, part: u32) -> String {
+        self.data_keys().journal(part)
     }
 
     pub(super) fn data_keys(&self) -> DataKeys {
         DataKeys::new(&self.session, &self.event_type)
     }
 
-    /// A new hash that no sender can predict.
+    /// A new hash that no sender can predict. With the time, because an expired workflow may have had the same secret.
     pub(super) fn next_id(&mut self) -> String {
+        let number = self.next_position().to_string();
+        derived(&["id", &self.secret, &self.started_at.0.to_string(), &number]).as_str()[..24].to_owned()
+    }
+
+    pub(super) fn next_position(&mut self) -> u64 {
         self.ids += 1;
-        derived(&["id", &self.secret, &self.ids.to_string()]).as_str()[..24].to_owned()
+        self.ids
     }
 
     pub(super) fn pending_cancellation(&self) -> Option<&Cancellation> {
@@ -352,4 +458,8 @@ pub struct StoredWorkflow {
     pub source: EntityName,
     /// How long the endpoint keeps ended workflows and answers.
     pub retention: Duration,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }

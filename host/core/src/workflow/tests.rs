@@ -28,12 +28,18 @@ fn stored(workflow: Option<Workflow>) -> StoredWorkflow {
 }
 
 fn start(stored: &StoredWorkflow) -> Result<Turn, String> {
-    let version =
-        PinnedVersion { handler: "h".into(), digest: "1".into(), receives: vec!["A".into(), "B".into()], unfit: None };
+    let version = PinnedVersion {
+        handler: "h".into(),
+        digest: "1".into(),
+        receives: vec!["A".into(), "B".into()],
+        unfit: None,
+        hash_order: None,
+    };
     let start = Start {
         session: "s".into(),
         message: message("Order", 0),
         seed: "seed",
+        is_repeated: false,
         version,
         caller: None,
         hops: 0,
@@ -47,7 +53,7 @@ fn apply(turn: &mut Turn, commands: Vec<Command>) {
     turn.check(&commands, None).unwrap();
     let seal = Seal::new(b"key");
     let destinations = BTreeMap::from_iter((0..10).map(|id| (id, Ok("shipping".into()))));
-    turn.apply(commands, &CallRoutes { seal: &seal, destinations });
+    turn.apply(commands, &CallRoutes { seal: &seal, destinations }, &History::default());
 }
 
 /// A workflow that has opened these operations at time zero.
@@ -64,21 +70,47 @@ fn commit(turn: Turn, now: i64) -> (Turn, UnitOfWork) {
     (Turn::resume(&stored(Some(workflow)), Timestamp(now)).unwrap(), unit)
 }
 
-fn next(turn: &Turn, horizon: i64, signal_at: i64) -> Option<(OperationId, Source)> {
-    turn.workflow().next_due(Timestamp(horizon), |_| Timestamp(signal_at)).map(|due| (due.id, due.source))
+fn next(turn: &Turn, horizon: i64) -> Option<(OperationId, Source)> {
+    turn.workflow().next_due(Timestamp(horizon)).map(|due| (due.id, due.source))
 }
 
 fn finish_next(turn: &mut Turn, resolution: Resolution) {
-    let due = turn.workflow().next_due(Timestamp(i64::MAX), |_| Timestamp(0)).unwrap();
+    let due = turn.workflow().next_due(Timestamp(i64::MAX)).unwrap();
+    if matches!(resolution, Resolution::Cancelled(_)) {
+        turn.raise_cancellation();
+    }
     turn.record(&due, resolution);
 }
 
+fn keep(turn: &mut Turn, event_type: &str, at: i64) {
+    turn.keep_signal(message(event_type, at), Timestamp(at), BTreeMap::new()).unwrap();
+}
+
+/// Lets the receives look at the signals that this turn has kept. A signal's payload has its number.
+fn search(turn: &mut Turn) {
+    let unit = commit(turn.clone(), 0).1;
+    while let Some(slot) = turn.workflow().next_unsearched() {
+        let write = unit.writes.iter().find(|write| write.key == turn.workflow().signal_key(&slot)).unwrap();
+        let signal = serde_json::from_slice(write.value.as_ref().unwrap()).unwrap();
+        turn.search_signal(&slot, &signal, Some(&serde_json::json!({ "number": slot.number, "other": true })));
+    }
+}
+
+fn signal(event_type: &str, number: u64) -> Source {
+    Source::Signal(SignalSlot { event_type: event_type.into(), number })
+}
+
 fn step(name: &str, give_up_after: Option<u64>) -> Operation {
-    Operation::Step { name: name.into(), give_up_after: give_up_after.map(Duration::from_secs), is_cancellable: true }
+    Operation::Step {
+        name: name.into(),
+        give_up_after: give_up_after.map(Duration::from_secs),
+        is_cancellable: true,
+        arguments: None,
+    }
 }
 
 fn receive(timeout: u64) -> Operation {
-    Operation::Receive { event_types: vec!["A".into()], timeout: Some(Duration::from_millis(timeout)) }
+    Operation::Receive { event_types: vec!["A".into()], timeout: Some(Duration::from_millis(timeout)), key: None }
 }
 
 fn call() -> Operation {
@@ -97,17 +129,16 @@ fn controls(unit: &UnitOfWork) -> Vec<Control> {
 
 fn call_failure(kind: &str, is_repairable: bool) -> CallFailure {
     let event = FailedEvent { event_id: "shipment".into(), attempts: 2 };
-    CallFailure { failure: Failure::new(kind, "text"), repairable: is_repairable.then_some(event) }
+    CallFailure::new(Failure::new(kind, "text"), is_repairable.then_some(event))
 }
 
 #[test]
 fn a_signal_wins_if_it_arrived_by_the_timeout() {
-    for (arrived_at, expected) in
-        [(999, Source::Signal("A".into())), (1_000, Source::Signal("A".into())), (1_001, Source::Timer)]
-    {
+    for (arrived_at, expected) in [(999, signal("A", 0)), (1_000, signal("A", 0)), (1_001, Source::Timer)] {
         let (mut turn, _) = commit(waiting_for(vec![receive(1_000)]), 9_000);
-        turn.keep_signal(message("A", arrived_at)).unwrap();
-        assert_eq!(next(&turn, 9_000, arrived_at), Some((0, expected)));
+        keep(&mut turn, "A", arrived_at);
+        search(&mut turn);
+        assert_eq!(next(&turn, 9_000), Some((0, expected)));
     }
 }
 
@@ -115,29 +146,29 @@ fn a_signal_wins_if_it_arrived_by_the_timeout() {
 fn a_timer_waits_for_a_wake_that_was_sent_after_its_time() {
     let (mut turn, _) = commit(waiting_for(vec![receive(1_000), step("a", None)]), 9_000);
     let horizon = turn.wake();
-    assert_eq!(next(&turn, horizon.0, 0), Some((1, Source::FirstTry)));
+    assert_eq!(next(&turn, horizon.0), Some((1, Source::FirstTry)));
     finish_next(&mut turn, Resolution::Returned(None));
     apply(&mut turn, vec![]);
     // A signal from before the timeout may still be in the queue.
-    assert_eq!(next(&turn, horizon.0, 0), None);
+    assert_eq!(next(&turn, horizon.0), None);
     let (mut turn, unit) = commit(turn, 9_000);
     assert_eq!(unit.outgoing[0].message.scheduled_for, None);
     let horizon = turn.wake();
-    assert_eq!(next(&turn, horizon.0, 0), Some((0, Source::Timer)));
+    assert_eq!(next(&turn, horizon.0), Some((0, Source::Timer)));
 }
 
 #[test]
 fn signals_replace_only_a_wake_that_comes_too_late() {
     let (mut turn, first) = commit(waiting_for(vec![receive(1_000)]), 10);
     assert_eq!(first.outgoing[0].message.scheduled_for, Some(Timestamp(1_000)));
-    turn.keep_signal(message("B", 10)).unwrap();
+    keep(&mut turn, "B", 10);
     let (mut turn, unit) = commit(turn, 20);
     assert_eq!(unit.outgoing, []);
-    turn.keep_signal(message("A", 20)).unwrap();
+    keep(&mut turn, "A", 20);
     let (mut turn, unit) = commit(turn, 30);
     assert_eq!(unit.outgoing.len(), 1);
     assert_eq!(unit.workflow.unwrap().superseded_wakes, Vec::from_iter(first.outgoing[0].message.message_id.clone()));
-    turn.keep_signal(message("A", 30)).unwrap();
+    keep(&mut turn, "A", 30);
     assert_eq!(commit(turn, 40).1.outgoing, []);
 }
 
@@ -160,32 +191,32 @@ fn tries_back_off_and_the_last_is_at_the_deadline() {
 #[test]
 fn a_cancellation_is_raised_at_the_open_waits_and_spares_later_ones() {
     let mut turn = waiting_for(vec![Operation::Sleep(HOUR), receive(5_000), step("untried", None)]);
-    assert!(turn.cancel("no", Timestamp(0)));
-    assert!(!turn.cancel("again", Timestamp(0)));
-    assert_eq!(next(&turn, 0, 0), Some((0, Source::Cancellation)));
+    assert!(turn.cancel("no", Timestamp(0), &Seal::new(b"key")));
+    assert!(!turn.cancel("again", Timestamp(0), &Seal::new(b"key")));
+    assert_eq!(next(&turn, 0), Some((0, Source::Cancellation)));
     finish_next(&mut turn, Resolution::Cancelled("no".into()));
     apply(&mut turn, vec![Command::Open(3, Operation::Sleep(HOUR))]);
-    assert_eq!(next(&turn, 0, 0), Some((1, Source::Cancellation)));
+    assert_eq!(next(&turn, 0), Some((1, Source::Cancellation)));
     finish_next(&mut turn, Resolution::Cancelled("no".into()));
-    assert_eq!(next(&turn, 0, 0), Some((2, Source::FirstTry)));
+    assert_eq!(next(&turn, 0), Some((2, Source::FirstTry)));
     finish_next(&mut turn, Resolution::Returned(None));
-    assert_eq!(next(&turn, 0, 0), None);
+    assert_eq!(next(&turn, 0), None);
 }
 
 #[test]
 fn a_cancelled_call_waits_for_its_callee_and_keeps_a_success() {
     let (mut turn, _) = commit(waiting_for(vec![call()]), 10);
-    turn.cancel("no", Timestamp(10));
-    assert_eq!(next(&turn, 10, 0), None);
+    turn.cancel("no", Timestamp(10), &Seal::new(b"key"));
+    assert_eq!(next(&turn, 10), None);
     let (mut turn, unit) = commit(turn, 20);
     assert!(matches!(controls(&unit)[..], [Control::Cancel { .. }, Control::Wake { .. }]));
     turn.keep_answer(0, Err(call_failure("exception", true)), Timestamp(20));
-    assert_eq!(next(&turn, 20, 0), None, "its compensation may need a repair");
+    assert_eq!(next(&turn, 20), None, "its compensation may need a repair");
     turn.keep_answer(0, Ok(None), Timestamp(20));
     assert!(turn.call_resolution(0).is_err(), "the reply is stored");
     finish_next(&mut turn, Resolution::Returned(None));
     apply(&mut turn, vec![Command::Open(1, call())]);
-    assert_eq!(next(&turn, 20, 0), Some((1, Source::Cancellation)));
+    assert_eq!(next(&turn, 20), Some((1, Source::Cancellation)));
     assert!(!controls(&commit(turn, 30).1).iter().any(|control| matches!(control, Control::Call(_))));
 }
 
@@ -196,24 +227,21 @@ fn a_dismissed_call_fails_with_its_own_error() {
     turn.keep_answer(0, Err(call_failure("no-address", true)), Timestamp(10));
     assert!(turn.is_repairable(0));
     turn.dismiss(0, &seal);
-    assert_eq!(next(&turn, 10, 0), None);
+    assert_eq!(next(&turn, 10), None);
     let (mut turn, unit) = commit(turn, 20);
     let dismissal = &unit.outgoing[0].message;
     assert!(seal.holds(dismissal) && dismissal.message_type() == MessageType::Skip);
     assert_eq!(dismissal.property(property::RETRY_COUNT), Some(&Value::Long(3)));
     turn.keep_answer(0, Err(call_failure("skipped", false)), Timestamp(20));
     assert!(!turn.is_repairable(0));
-    assert_eq!(
-        turn.call_resolution(0),
-        Ok(Resolution::Failed(Failure::new("no-address", "call Ship at shipping: text")))
-    );
+    assert_eq!(turn.call_resolution(0), Ok(Resolution::Failed(Failure::new("no-address", "text").into())));
 }
 
 #[test]
 fn a_compensating_call_is_sent_during_a_cancellation() {
     let Operation::Call(ordinary) = call() else { unreachable!() };
     let mut turn = waiting_for(vec![step("pay", None)]);
-    turn.cancel("no", Timestamp(0));
+    turn.cancel("no", Timestamp(0), &Seal::new(b"key"));
     apply(&mut turn, vec![Command::Open(1, Operation::Call(Call { is_cancellable: false, ..ordinary }))]);
     assert!(matches!(controls(&commit(turn, 0).1)[..], [Control::Wake { .. }, Control::Call(_)]));
 }
@@ -223,9 +251,9 @@ fn a_repairable_failure_waits_until_its_abandoned_call_is_awaited_again() {
     let mut turn = waiting_for(vec![call(), receive(5_000)]);
     apply(&mut turn, vec![Command::Abandon(0)]);
     turn.keep_answer(0, Err(call_failure("no-address", true)), Timestamp(0));
-    assert_eq!(next(&turn, 0, 0), None);
+    assert_eq!(next(&turn, 0), None);
     apply(&mut turn, vec![Command::Open(0, call())]);
-    assert_eq!(next(&turn, 0, 0), Some((0, Source::Answer)));
+    assert_eq!(next(&turn, 0), Some((0, Source::Answer)));
     assert!(turn.is_repairable(0));
 }
 
@@ -236,15 +264,15 @@ fn an_ignored_failure_is_offered_again_once_the_function_has_continued_and_is_id
     turn.postpone(0);
     finish_next(&mut turn, Resolution::Returned(None));
     apply(&mut turn, vec![Command::Open(2, step("b", None))]);
-    assert_eq!(next(&turn, 0, 0), Some((2, Source::FirstTry)));
+    assert_eq!(next(&turn, 0), Some((2, Source::FirstTry)));
     finish_next(&mut turn, Resolution::Returned(None));
     apply(&mut turn, vec![]);
-    assert_eq!(next(&turn, 0, 0), Some((0, Source::Answer)));
+    assert_eq!(next(&turn, 0), Some((0, Source::Answer)));
     assert_eq!(turn.workflow().next_wake(Timestamp(5)), Some(Timestamp(5)));
     turn.postpone(0);
     assert_eq!(turn.workflow().next_wake(Timestamp(5)), None);
     turn.keep_answer(0, Ok(None), Timestamp(0));
-    assert_eq!(next(&turn, 0, 0), Some((0, Source::Answer)));
+    assert_eq!(next(&turn, 0), Some((0, Source::Answer)));
 }
 
 #[test]
@@ -252,10 +280,10 @@ fn a_call_is_not_sent_again_during_a_cancellation() {
     let Operation::Call(ship) = call() else { unreachable!() };
     let (mut turn, _) = commit(waiting_for(vec![call()]), 10);
     turn.keep_answer(0, Err(call_failure("skipped", false)), Timestamp(10));
-    turn.cancel("no", Timestamp(10));
+    turn.cancel("no", Timestamp(10), &Seal::new(b"key"));
     let destinations = BTreeMap::from([(0, Ok("shipping".into()))]);
-    turn.send_call(0, &ship, &CallRoutes { seal: &Seal::new(b"key"), destinations });
-    assert_eq!(next(&turn, 10, 0), Some((0, Source::Cancellation)));
+    turn.repeat_call(0, &ship, &CallRoutes { seal: &Seal::new(b"key"), destinations });
+    assert_eq!(next(&turn, 10), Some((0, Source::Cancellation)));
     assert!(matches!(controls(&commit(turn, 20).1)[..], [Control::Wake { .. }]));
 }
 
@@ -279,11 +307,11 @@ fn a_return_address_counts_only_with_its_signature() {
 #[test]
 fn a_second_start_is_refused_and_a_later_one_gets_other_keys() {
     let (mut turn, _) = commit(waiting_for(vec![step("a", None)]), 0);
-    let key = turn.workflow().step_key(0);
+    let key = History::default().step_key(turn.workflow(), 0);
     assert!(start(&stored(Some(turn.workflow().clone()))).is_err());
     turn.complete(None);
     let again = start(&stored(Some(turn.workflow().clone()))).unwrap();
-    assert_ne!(again.workflow().step_key(0), key);
+    assert_ne!(History::default().step_key(again.workflow(), 0), key);
 }
 
 #[test]
@@ -294,7 +322,7 @@ fn commands_beyond_the_limits_are_refused() {
     assert_eq!(kind(&turn, &sleeps(1_000)), None);
     assert_eq!(kind(&turn, &sleeps(1_001)).as_deref(), Some("workflow-limit"));
     assert_eq!(kind(&turn, &[]).as_deref(), Some("workflow-invalid"));
-    let undeclared = Operation::Receive { event_types: vec!["C".into()], timeout: None };
+    let undeclared = Operation::Receive { event_types: vec!["C".into()], timeout: None, key: None };
     assert_eq!(kind(&turn, &[Command::Open(0, undeclared)]).as_deref(), Some("workflow-invalid"));
     for id in 0..MAX_OPERATIONS {
         apply(&mut turn, vec![Command::Open(id, Operation::Sleep(HOUR))]);
@@ -306,7 +334,7 @@ fn commands_beyond_the_limits_are_refused() {
 
 #[test]
 fn a_replay_names_its_first_difference() {
-    let opened = |id, name: &str| Entry::Opened { id, name: format!("step {name}") };
+    let opened = |id, name: &str| Entry::Opened { id, name: format!("step {name}"), arguments: None };
     let finished = Entry::Finished { id: 0, at: Timestamp(0), resolution: Resolution::Returned(None), details: None };
     let replay = |second: Vec<Command>| {
         let mut check = ReplayCheck::default();
@@ -393,6 +421,75 @@ fn a_retry_now_replaces_the_wake_and_keeps_the_count_of_tries() {
     assert_eq!(unit.outgoing[0].message.scheduled_for, None);
     assert_eq!(unit.workflow.unwrap().superseded_wakes, [scheduled.id]);
     let horizon = turn.wake();
-    assert_eq!(next(&turn, horizon.0, 0), Some((0, Source::Retry)));
+    assert_eq!(next(&turn, horizon.0), Some((0, Source::Retry)));
     assert_eq!(turn.workflow().next_try(0), 2);
+}
+
+#[test]
+fn signals_can_be_taken_by_key_in_any_order() {
+    for stride in 1..7 {
+        let mut turn = start(&stored(None)).unwrap();
+        for _ in 0..7 {
+            keep(&mut turn, "A", 0);
+        }
+        for id in 0..7 {
+            let number = u64::from((id + 1) * stride % 7);
+            let key = Some(serde_json::json!({ "number": number as f64 }));
+            apply(
+                &mut turn,
+                vec![Command::Open(id, Operation::Receive { event_types: vec!["A".into()], timeout: None, key })],
+            );
+            search(&mut turn);
+            assert_eq!(next(&turn, 0), Some((id, signal("A", number))));
+            finish_next(&mut turn, Resolution::Received(message("A", 0)));
+            assert_eq!(turn.workflow().kept_signals().values().sum::<u64>(), u64::from(6 - id));
+            assert_eq!(turn.workflow().signal_keys(&"A".into()).len(), 6 - id as usize);
+        }
+    }
+}
+
+#[test]
+fn a_full_queue_refuses_only_its_own_type() {
+    let mut turn = waiting_for(vec![receive(1_000)]);
+    keep(&mut turn, "B", 0);
+    let large = StoredMessage { body: Blob(vec![b' '; 1_000].into()), ..message("B", 0) };
+    let mut by_count = turn.clone();
+    by_count.workflow.signals.insert("B".into(), 0..20_000);
+    turn.workflow.queues.get_mut(&EventType::from("B")).unwrap().bytes = (256 << 20) - 999;
+    for mut full in [turn, by_count] {
+        assert_eq!(full.keep_signal(large.clone(), Timestamp(0), BTreeMap::new()).unwrap_err().kind, "workflow-limit");
+        keep(&mut full, "A", 0);
+        search(&mut full);
+        assert_eq!(next(&full, 0), Some((0, signal("A", 0))));
+    }
+}
+
+#[test]
+fn a_key_follows_its_step_when_another_is_inserted() {
+    let mut workflow = start(&stored(None)).unwrap().workflow;
+    workflow.has_named_keys = true;
+    let keys = |names: &[&str]| {
+        let mut history = History::default();
+        history.note_commands(&Vec::from_iter((0..).zip(names).map(|(id, name)| Command::Open(id, step(name, None)))));
+        Vec::from_iter((0..).zip(names).map(|(id, _)| history.step_key(&workflow, id)))
+    };
+    let before = keys(&["charge", "charge"]);
+    let after = keys(&["screen", "charge", "charge"]);
+    assert_eq!(before, after[1..]);
+    assert!(before[0] != before[1] && !before.contains(&after[0]));
+}
+
+#[test]
+fn a_replay_compares_arguments_if_both_versions_have_them() {
+    let fits = |recorded: Option<&str>, found: Option<&str>| {
+        let arguments = found.map(str::to_owned);
+        let mut check = ReplayCheck::default();
+        check.respond(vec![Command::Open(
+            0,
+            Operation::Step { name: "pay".into(), give_up_after: None, is_cancellable: true, arguments },
+        )]);
+        check.entry(&Entry::Opened { id: 0, name: "step pay".into(), arguments: recorded.map(str::to_owned) }).is_ok()
+    };
+    assert!(fits(Some("a"), Some("a")) && fits(None, Some("a")) && fits(Some("a"), None));
+    assert!(!fits(Some("a"), Some("b")));
 }

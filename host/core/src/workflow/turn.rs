@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde::Serialize;
 
 use super::{
-    control::{Control, ReturnAddress},
+    control::{CallFailure, Control, FailedEvent, ReturnAddress},
     keys,
     record::{Phase, StoredWorkflow, Wake, Workflow, WorkflowStatus},
 };
@@ -17,11 +17,14 @@ use crate::{
     effect::AnswerCause,
     ids::{EntityName, MessageId},
     message::{Message, Value, property},
+    outcome::Failure,
+    problem::Problem,
     run::{Outgoing, StateRead, StateWrite, UnitOfWork},
     session_keys,
     time::Timestamp,
 };
 
+#[derive(Clone)]
 pub struct Turn {
     /// Without its workflow, which has moved to the next field.
     pub(super) stored: StoredWorkflow,
@@ -37,6 +40,8 @@ pub struct Turn {
     is_expired: bool,
     stored_status: WorkflowStatus,
     pub(super) keeps_recording: bool,
+    /// The next wake is sent for no earlier time.
+    pub(super) not_before: Timestamp,
 }
 
 /// More notes than this are only counted.
@@ -54,6 +59,7 @@ impl Turn {
         Self {
             stored_status: workflow.overall_status(),
             keeps_recording: false,
+            not_before: now,
             stored,
             workflow,
             now,
@@ -83,20 +89,17 @@ impl Turn {
         self.now = self.now.max(now);
     }
 
-    /// The value that this turn has written under a key, which the store does not have yet.
-    pub fn written(&self, key: &str) -> Option<&Bytes> {
-        self.writes.get(key)?.value.as_ref()
-    }
-
     /// Adds the turn to a unit of work, with the wake that continues the workflow. Returns the workflow as it is stored.
     pub fn finish(mut self, unit: &mut UnitOfWork) -> Workflow {
-        if let Some((part, entries)) = self.workflow.journal.split_tail() {
-            self.put(self.workflow.data_keys().journal(part), &entries);
+        while let Some((part, entries)) = self.workflow.journal.split_tail() {
+            self.put(self.workflow.journal_key(part), &entries);
         }
         let has_data = self.workflow.journal.parts > 0 || !self.workflow.signals.is_empty();
         let mut ttl = None;
         if self.is_expired {
             self.clear_wake();
+        } else if self.workflow.next_unreceived().is_some() {
+            self.wake_by(self.now);
         } else if self.workflow.is_running() {
             self.arrange_wake();
         } else if has_data {
@@ -162,7 +165,7 @@ impl Turn {
         self.workflow.is_linked_to_callers = true;
     }
 
-    /// Deletes an ended workflow, or the signals of one that never started.
+    /// Deletes a workflow that has ended or has never started.
     pub fn expire(&mut self) {
         self.note(format!("workflow {} has expired", self.workflow.event_type));
         self.delete_signals();
@@ -173,9 +176,16 @@ impl Turn {
     pub(super) fn end(&mut self, phase: Phase) {
         let is_completed = matches!(phase, Phase::Completed(_));
         self.close_operations(!is_completed);
-        self.delete_signals();
-        self.workflow.failure = None;
+        self.close_mailbox();
+        self.clear_failure();
         self.workflow.phase = phase;
+    }
+
+    pub(super) fn clear_failure(&mut self) {
+        self.workflow.failure = None;
+        self.workflow.failed_step = None;
+        self.workflow.suspect_signal = None;
+        self.workflow.raised_error = None;
     }
 
     pub(super) fn delete_journal(&mut self) {
@@ -185,19 +195,14 @@ impl Turn {
         }
     }
 
-    fn delete_signals(&mut self) {
-        let keys = self.workflow.data_keys();
-        for (event_type, numbers) in std::mem::take(&mut self.workflow.signals) {
-            self.note(format!("signals of type {event_type} that it never received: {}", numbers.end - numbers.start));
-            for number in numbers {
-                self.delete(keys.signal(&event_type, number));
-            }
+    fn arrange_wake(&mut self) {
+        if let Some(needed) = self.workflow.next_wake(self.now) {
+            self.wake_by(needed.max(self.not_before));
         }
     }
 
     /// A wake that comes early enough stays, so that a stream of signals cannot keep moving it to the end of the queue.
-    fn arrange_wake(&mut self) {
-        let Some(needed) = self.workflow.next_wake(self.now) else { return };
+    fn wake_by(&mut self, needed: Timestamp) {
         if self.workflow.wake.as_ref().is_none_or(|wake| wake.at > needed) {
             self.send_wake(needed);
         }
@@ -208,7 +213,12 @@ impl Turn {
         let hash = self.workflow.next_id();
         let workflow = &self.workflow;
         let id = MessageId::from(keys::event_id(&keys::slot(&workflow.event_type), &hash));
-        let control = Control::Wake { has_caller: workflow.caller.is_some(), limit_key: workflow.limit_key.clone() };
+        let control = Control::Wake {
+            has_caller: workflow.caller.is_some(),
+            limit_key: workflow.limit_key.clone(),
+            repair: None,
+            is_requested: false,
+        };
         let event_type = format!("{}.continue", workflow.event_type);
         let mut message = control.message(id.clone(), &workflow.session, &event_type, None);
         message.scheduled_for = (at > self.now).then_some(at);
@@ -229,12 +239,26 @@ impl Turn {
         self.outgoing.push(Outgoing { entity, message });
     }
 
-    /// Changes the record of the call that started the workflow, if one did.
+    /// Changes the record of the call that started the workflow, if one did, and answers a calling workflow.
     pub(super) fn tell_caller(&mut self, progress: Progress, reply: Option<Reply>, cause: &AnswerCause) {
-        let Some(caller) = &self.workflow.caller else { return };
+        if let Some(record) = self.update_call_record(progress, reply) {
+            self.outgoing.extend(record.answer_for_workflow(cause));
+        }
+    }
+
+    pub(super) fn update_call_record(&mut self, progress: Progress, reply: Option<Reply>) -> Option<Record> {
+        let caller = self.workflow.caller.as_ref()?;
         let record = Record { progress, reply, ..caller.record.clone() };
-        self.outgoing.extend(record.answer_for_workflow(cause));
         self.writes.insert(caller.key.clone(), record.to_write(caller.key.clone(), self.stored.retention));
+        Some(record)
+    }
+
+    /// Gives a calling workflow an error of the function, with its data.
+    pub(super) fn answer_with_error(&mut self, error: Problem, repairable: Option<FailedEvent>) {
+        let occasion = self.workflow.next_id();
+        let Problem { kind, text, data } = error;
+        let failure = CallFailure { failure: Failure { kind, text }, repairable, has_begun: true, data };
+        self.outgoing.extend(self.workflow.return_address().map(|address| address.answer(Err(failure), &occasion)));
     }
 
     /// A cause that differs from that of every other answer of this workflow.
@@ -243,8 +267,7 @@ impl Turn {
     }
 
     pub(super) fn keep_caller_waiting(&mut self) {
-        let cause = self.new_cause();
-        self.tell_caller(Progress::Waiting(CallStatus::Pending), None, &cause);
+        self.update_call_record(Progress::Waiting(CallStatus::Pending), None);
     }
 
     pub(super) fn put(&mut self, key: String, value: &impl Serialize) {

@@ -40,6 +40,7 @@ impl Handler {
             has_run_step: false,
             has_drawn_bulk: false,
             was_try_local: false,
+            reports_attention: false,
             recording: None,
         })
     }
@@ -59,6 +60,7 @@ struct ComponentFunction {
     has_run_step: bool,
     has_drawn_bulk: bool,
     was_try_local: bool,
+    reports_attention: bool,
     recording: Option<Bytes>,
 }
 
@@ -108,6 +110,7 @@ impl ComponentFunction {
             return Err(Some(Box::new(guest.call.await)));
         };
         self.has_drawn_bulk = report.has_drawn_bulk;
+        self.reports_attention = report.reports_attention;
         self.guest = Some(guest);
         Ok(report.yielded)
     }
@@ -117,13 +120,19 @@ impl ComponentFunction {
         let mut returned = match self.advance(directive).await {
             Ok(Yielded::Commands(commands)) => return Ok(commands),
             Ok(Yielded::Step(_)) | Err(None) => {
-                return Err(FunctionError { end: invalid("the function's instance has ended"), log_tail: None });
+                return Err(FunctionError {
+                    end: invalid("the function's instance has ended"),
+                    log_tail: None,
+                    raised: None,
+                });
             }
             Err(Some(returned)) => returned,
         };
         let is_healthy = matches!(returned.came, Came::Answered(_));
         let state = returned.store.data_mut();
         state.sink.end();
+        let is_raised = matches!(returned.came, Came::Answered(Err(_))) && state.limiter.denied.is_none();
+        let raised = is_raised.then(|| state.take_error_details());
         let came = std::mem::replace(&mut returned.came, Came::TimedOut);
         let end = match ends::name(came, state, self.handler.config().limits.time) {
             End::Done | End::Discard { .. } | End::Handoff { .. } => {
@@ -135,7 +144,7 @@ impl ComponentFunction {
         if is_healthy {
             self.handler.restore_function(*returned).await;
         }
-        Err(FunctionError { end, log_tail })
+        Err(FunctionError { end, log_tail, raised })
     }
 }
 
@@ -155,7 +164,7 @@ impl WorkflowFunction for ComponentFunction {
                 Ok(store) => (store, None, 0),
                 Err(stop) => {
                     let end = End::failed(kind::HOST_CAPABILITY, stop.to_string());
-                    return Err(FunctionError { end, log_tail: None });
+                    return Err(FunctionError { end, log_tail: None, raised: None });
                 }
             },
         };
@@ -170,8 +179,11 @@ impl WorkflowFunction for ComponentFunction {
             at: moment.at,
             started_at: moment.at,
             generator: Generator::new(seed),
-            has_drawn_bulk: false,
+            has_drawn_bulk: handler.hidden_hash_keys.is_some(),
             drawn_words: 0,
+            reports_attention: false,
+            error_details: workflow::ErrorDetails::default(),
+            outcome_data: None,
             reports: report_sender,
             directives: directive_receiver,
         }));
@@ -214,6 +226,10 @@ impl WorkflowFunction for ComponentFunction {
 
     fn was_try_local(&self) -> bool {
         self.was_try_local
+    }
+
+    fn reports_attention(&self) -> bool {
+        self.reports_attention
     }
 
     fn take_recording(&mut self) -> Option<Bytes> {

@@ -1,10 +1,10 @@
 //! Converts between the `workflow` interface and the core's types.
 
-use std::time::Duration;
+use std::{collections::HashMap, time::Duration};
 
 use sprag_core::{
     outcome::Failure,
-    workflow::{Blob, Call, Command, Document, Ending, Operation, Phase, Resolution, Workflow},
+    workflow::{Attention, Blob, Call, Command, Document, Ending, Operation, Phase, Resolution, Workflow},
 };
 
 use super::function::Signal;
@@ -34,17 +34,50 @@ pub(super) fn from_command(command: wit::Command) -> Command {
     }
 }
 
+/// Fails if a key is not JSON.
+pub(super) fn add_notes(commands: &mut Vec<Command>, notes: Vec<wit::Note>) -> Result<(), serde_json::Error> {
+    let mut digests = HashMap::new();
+    let mut keys = HashMap::<_, serde_json::Value>::new();
+    let has_ended = matches!(commands.last(), Some(Command::End(_)));
+    for note in notes {
+        match note {
+            wit::Note::Arguments((id, bytes)) => _ = digests.insert(id, Operation::digest_arguments(&bytes)),
+            wit::Note::Key((id, text)) => _ = keys.insert(id, serde_json::from_str(&text)?),
+            wit::Note::Attention(_) if has_ended => {}
+            wit::Note::Attention((id, attention)) => commands.push(Command::Attend(id, from_attention(attention))),
+        }
+    }
+    for command in commands {
+        match command {
+            Command::Open(id, Operation::Step { arguments, .. }) => *arguments = digests.get(id).cloned(),
+            Command::Open(id, Operation::Receive { key, .. }) => *key = keys.get(id).cloned(),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+fn from_attention(attention: wit::Attention) -> Attention {
+    match attention {
+        wit::Attention::Awaited => Attention::Awaited,
+        wit::Attention::Background => Attention::Background,
+        wit::Attention::Idle => Attention::Idle,
+    }
+}
+
 fn from_operation(operation: wit::Operation) -> Operation {
     match operation {
         wit::Operation::Step(step) => Operation::Step {
             name: step.name,
             give_up_after: step.give_up_after.map(Duration::from_millis),
             is_cancellable: step.cancellable,
+            arguments: None,
         },
         wit::Operation::Sleep(delay) => Operation::Sleep(Duration::from_millis(delay)),
         wit::Operation::Receive(receive) => Operation::Receive {
             event_types: receive.event_types.into_iter().map(Into::into).collect(),
             timeout: receive.timeout.map(Duration::from_millis),
+            key: None,
         },
         wit::Operation::Call(call) => Operation::Call(Call {
             entity: call.entity,
@@ -64,7 +97,7 @@ pub(super) fn to_outcome(resolution: Resolution<Signal>) -> wit::Outcome {
             payload: signal.decoded.payload.as_deref().map(<[u8]>::to_vec),
         }),
         Resolution::Elapsed => wit::Outcome::Elapsed,
-        Resolution::Failed(failure) => wit::Outcome::Failed(to_problem(failure)),
+        Resolution::Failed(failure) => wit::Outcome::Failed(to_problem(failure.into())),
         Resolution::Cancelled(reason) => wit::Outcome::Cancelled(reason),
     }
 }

@@ -4,10 +4,9 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use sprag_core::{
-    outcome::Failure,
-    run::{End, UnitOfWork},
+    run::UnitOfWork,
     time::Timestamp,
-    workflow::{Command, Document, OperationId, Resolution},
+    workflow::{Command, Document, FunctionError, OperationId, Problem, Resolution},
 };
 use sprag_macros::async_trait;
 
@@ -27,13 +26,6 @@ pub struct Moment {
     pub is_replay: bool,
 }
 
-/// The function has failed, trapped or timed out. Its instance cannot be continued.
-#[derive(Debug, Clone)]
-pub struct FunctionError {
-    pub end: End,
-    pub log_tail: Option<String>,
-}
-
 pub type Response = Result<Vec<Command>, FunctionError>;
 
 #[derive(Debug, Clone)]
@@ -41,7 +33,7 @@ pub enum StepResult {
     /// `unit` lacks the SQL transaction, which belongs to the caller.
     Returned { value: Option<Document>, unit: UnitOfWork },
     /// The step has ended, and is not tried again.
-    Failed(Failure),
+    Failed(Problem),
     /// The try has failed.
     Error { text: String, retry_after: Option<Duration> },
     /// The store has failed or found a conflict, so this does not count as a try.
@@ -73,6 +65,11 @@ pub trait WorkflowFunction: Send {
     /// Whether the last try has attempted neither HTTP nor SQL. An instance that can tell this also ends a
     /// [speculative](RunInput::speculative) try before either takes effect.
     fn was_try_local(&self) -> bool {
+        false
+    }
+
+    /// Whether the function says which of its operations it awaits.
+    fn reports_attention(&self) -> bool {
         false
     }
 

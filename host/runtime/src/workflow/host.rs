@@ -5,7 +5,7 @@ use std::sync::Arc;
 use sprag_core::{
     ids::EventType,
     time::Timestamp,
-    workflow::{Command, Definition, Ending, Operation, Workflow, keys, kind},
+    workflow::{Command, Definition, Ending, ErrorDetails, Operation, Resolution, Workflow, keys, kind},
 };
 use wasmtime::{Error, Result, bail, ensure};
 
@@ -23,25 +23,42 @@ use crate::{
 
 /// Bounds the host's memory during `describe`.
 const MAX_DEFINITIONS: usize = 1_000;
+/// A called workflow's error travels in a header.
+const MAX_ERROR_DATA: usize = 16 << 10;
 
 impl wit::Host for RunState {
     async fn declare(&mut self, event_type: String, receives: Vec<String>) -> Result<()> {
         ensure!(self.definitions.len() < MAX_DEFINITIONS, "a handler can have at most {MAX_DEFINITIONS} workflows");
         let receives = receives.into_iter().map(EventType::from).collect();
-        self.definitions.push(Definition { event_type: event_type.into(), receives });
+        self.definitions.push(Definition { event_type: event_type.into(), receives, hash_order: None });
         Ok(())
     }
 
     async fn next(&mut self, commands: Vec<wit::Command>) -> Result<wit::Instruction> {
-        match self.section()? {
-            Section::Function => {}
-            Section::Step { .. } => bail!("`next` was called during a step"),
-            Section::Stopping => return Ok(wit::Instruction::Stop),
+        self.pass_commands(commands, Vec::new()).await
+    }
+
+    async fn report(&mut self, commands: Vec<wit::Command>, notes: Vec<wit::Note>) -> Result<wit::Instruction> {
+        if let Some(workflow) = &mut self.workflow {
+            workflow.reports_attention = true;
         }
-        let commands: Vec<Command> = commands.into_iter().map(convert::from_command).collect();
-        commands.iter().try_for_each(|command| self.check_size(command))?;
-        self.sink.end();
-        self.exchange(Yielded::Commands(commands)).await
+        self.pass_commands(commands, notes).await
+    }
+
+    async fn describe_error(&mut self, details: wit::ErrorDetails) -> Result<()> {
+        let length = details.data.as_ref().map_or(0, String::len);
+        if length > MAX_ERROR_DATA {
+            let text = format!("the error's data has {}; the limit is {}", size(length), size(MAX_ERROR_DATA));
+            return Err(Error::new(Stop::Output(text)));
+        }
+        if let Some(workflow) = &mut self.workflow {
+            workflow.error_details = ErrorDetails { data: details.data, signal: details.signal };
+        }
+        Ok(())
+    }
+
+    async fn error_data(&mut self) -> Result<Option<String>> {
+        Ok(self.workflow.as_ref().and_then(|workflow| workflow.outcome_data.clone()))
     }
 
     async fn end_step(&mut self, tried: wit::StepResult) -> Result<wit::Instruction> {
@@ -66,6 +83,21 @@ impl wit::Host for RunState {
 }
 
 impl RunState {
+    async fn pass_commands(&mut self, commands: Vec<wit::Command>, notes: Vec<wit::Note>) -> Result<wit::Instruction> {
+        match self.section()? {
+            Section::Function => {}
+            Section::Step { .. } => bail!("`next` was called during a step"),
+            Section::Stopping => return Ok(wit::Instruction::Stop),
+        }
+        let mut commands: Vec<Command> = commands.into_iter().map(convert::from_command).collect();
+        convert::add_notes(&mut commands, notes).map_err(|error| {
+            Error::new(Stop::Workflow(kind::INVALID, format!("the key of a receive is not JSON: {error}")))
+        })?;
+        commands.iter().try_for_each(|command| self.check_size(command))?;
+        self.sink.end();
+        self.exchange(Yielded::Commands(commands)).await
+    }
+
     fn section(&self) -> Result<Section> {
         let Some(workflow) = &self.workflow else {
             let text = format!(
@@ -98,10 +130,16 @@ impl RunState {
     async fn exchange(&mut self, yielded: Yielded) -> Result<wit::Instruction> {
         let Some(workflow) = &mut self.workflow else { bail!("no workflow is running") };
         workflow.drawn_words = 0;
-        let report = Report { yielded, has_drawn_bulk: workflow.has_drawn_bulk };
+        workflow.error_details = ErrorDetails::default();
+        workflow.outcome_data = None;
+        let report =
+            Report { yielded, reports_attention: workflow.reports_attention, has_drawn_bulk: workflow.has_drawn_bulk };
         ensure!(workflow.reports.send(report).is_ok(), "the workflow's turn has ended");
         Ok(match workflow.directives.recv().await.unwrap_or(Directive::Stop) {
             Directive::Resume { moment, id, resolution } => {
+                if let Resolution::Failed(problem) = &resolution {
+                    workflow.outcome_data.clone_from(&problem.data);
+                }
                 self.begin_section(Section::Function, moment.input, moment.at);
                 self.sink.set_muted(moment.is_replay);
                 wit::Instruction::Resume(wit::Resumption { id, outcome: convert::to_outcome(resolution) })

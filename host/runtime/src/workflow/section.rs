@@ -6,7 +6,7 @@ use bytes::Bytes;
 use sprag_core::{
     ids::Digest,
     time::Timestamp,
-    workflow::{Command, OperationId, Resolution},
+    workflow::{Command, ErrorDetails, OperationId, Resolution},
 };
 use tokio::sync::mpsc;
 
@@ -36,6 +36,7 @@ pub(crate) struct FinishedTry {
 
 pub(crate) struct Report {
     pub(crate) yielded: Yielded,
+    pub(crate) reports_attention: bool,
     /// A generator in the guest's memory may have a state that a replay would not reach.
     pub(crate) has_drawn_bulk: bool,
 }
@@ -62,6 +63,12 @@ pub(crate) struct WorkflowState {
     pub(crate) has_drawn_bulk: bool,
     /// The secure 64-bit numbers that the present section has drawn.
     pub(crate) drawn_words: usize,
+    /// The function uses `report`.
+    pub(crate) reports_attention: bool,
+    /// What the guest has said about the error that ends the present section.
+    pub(crate) error_details: ErrorDetails,
+    /// The data of the failed outcome that began the present section.
+    pub(crate) outcome_data: Option<String>,
     pub(crate) reports: mpsc::UnboundedSender<Report>,
     pub(crate) directives: mpsc::UnboundedReceiver<Directive>,
 }
@@ -82,6 +89,11 @@ impl WorkflowState {
 
     pub(crate) fn note_random(&mut self, bytes: usize) {
         self.has_drawn_bulk |= bytes >= BULK_BYTES;
+    }
+
+    /// Rust keeps this seed and increments it for each hash map, so it is a generator too.
+    pub(crate) fn note_hash_seed(&mut self) {
+        self.has_drawn_bulk = true;
     }
 
     /// Rust's `getrandom` fills a seed one word at a time.

@@ -4,7 +4,7 @@ use sprag_core::{
     outcome::{Failure, kind},
     run::{End, UnitOfWork},
     sql::StatementError,
-    workflow::Document,
+    workflow::{Document, ErrorDetails, Problem},
 };
 
 use super::{function::StepResult, section::FinishedTry};
@@ -15,6 +15,10 @@ use crate::{
 };
 
 impl RunState {
+    pub(crate) fn take_error_details(&mut self) -> ErrorDetails {
+        self.workflow.as_mut().map(|workflow| std::mem::take(&mut workflow.error_details)).unwrap_or_default()
+    }
+
     /// Ends a step. `value` is what it returned, if `came` is a success.
     pub(crate) fn finish_step(&mut self, came: Came, value: Option<Document>) -> FinishedTry {
         let proxy_failure = self.end_http();
@@ -44,6 +48,7 @@ impl RunState {
         let store_failed = self.faults.store_failed();
         let limit = self.shared.config.limits.body;
         let length = value.as_ref().map_or(0, |value| value.body.0.len());
+        let data = self.take_error_details().data;
         let result = match end {
             End::Transient { text, .. }
                 if store_failed || self.faults.transaction == Some(StatementError::Conflict) =>
@@ -53,15 +58,15 @@ impl RunState {
             End::Transient { text, retry_after } => StepResult::Error { text, retry_after },
             // Another try would repeat the step's requests, and exceed the limit again.
             End::Failed { failure, .. } if is_deliberate || failure.kind == kind::OUTPUT_LIMIT => {
-                StepResult::Failed(failure)
+                StepResult::Failed(Problem { data, ..failure.into() })
             }
             End::Failed { failure, retry_after } => {
                 StepResult::Error { text: format!("{}: {}", failure.kind, failure.text), retry_after }
             }
-            End::DeadLetter { reason, text } => StepResult::Failed(Failure::new(reason, text)),
+            End::DeadLetter { reason, text } => StepResult::Failed(Problem { kind: reason, text, data }),
             _ if length > limit => {
                 let text = format!("its result has {}; the limit is {} (limits.body)", size(length), size(limit));
-                StepResult::Failed(Failure::new(kind::OUTPUT_LIMIT, text))
+                StepResult::Failed(Failure::new(kind::OUTPUT_LIMIT, text).into())
             }
             End::Done | End::Discard { .. } | End::Handoff { .. } => StepResult::Returned { value, unit },
         };

@@ -21,9 +21,7 @@ use super::{
 use crate::{
     calls,
     context::{Live, Step, decided},
-    erasure,
-    handlers::Resolved,
-    observer, resolver, session_changes,
+    erasure, observer, resolver, session_changes,
 };
 
 /// `run` is the run that led to `concluded`, if there was one.
@@ -34,11 +32,8 @@ pub(super) async fn commit(
 ) -> Result<Step, CommitError> {
     let (endpoint, arrival) = (context.claim.endpoint, context.facts.arrival());
     let (config, output) = (&endpoint.config, run.map(|run| &run.output));
-    let verdict = output.map(|output| match context.handler {
-        Resolved::Handler(handler) => {
-            handler.observed_end(&output.end).map_or(Verdict::Nothing, |end| config.intake.verdict(&end))
-        }
-        Resolved::Nobody | Resolved::NotReady => Verdict::Nothing,
+    let verdict = run.map(|run| {
+        run.summary.observed_end(&run.output.end).map_or(Verdict::Nothing, |end| config.intake.verdict(&end))
     });
     if let Some(batch) = context.batch.take_if(|_| !Batch::accepts(&concluded, output))
         && !batch.commit_before(&concluded).await

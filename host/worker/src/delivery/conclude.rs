@@ -9,15 +9,9 @@ use sprag_runtime::RunOutput;
 use tracing::warn;
 
 use super::{context::DeliveryContext, run::Run};
-use crate::handlers::Handler;
 
 /// Moves the run's unit of work into the result. Its recording stays, in case the run is concluded again.
-pub(super) fn conclude(
-    context: &DeliveryContext<'_, '_>,
-    run: &mut Run,
-    handler: &dyn Handler,
-    attempt: u32,
-) -> Concluded {
+pub(super) fn conclude(context: &DeliveryContext<'_, '_>, run: &mut Run, attempt: u32) -> Concluded {
     let (endpoint, arrival) = (context.claim.endpoint, context.facts.arrival());
     let RunOutput { end, unit, took, .. } = &mut run.output;
     let rest = UnitOfWork { recording: unit.recording.clone(), ..UnitOfWork::default() };
@@ -26,8 +20,8 @@ pub(super) fn conclude(
         unit: std::mem::replace(unit, rest),
         reply: run.reply.clone(),
         attempt,
-        handler: handler.name(),
-        digest: handler.digest(),
+        handler: &run.summary.handler,
+        digest: run.summary.digest,
         started_at: run.started_at,
         took: *took,
         random: if matches!(end, End::Failed { .. }) { random() } else { 0.5 },

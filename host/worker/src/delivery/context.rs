@@ -40,6 +40,8 @@ pub(super) struct DeliveryContext<'a, 'm> {
     /// Taken for the first run, and kept for its repeats.
     pub(super) admission: Option<Admission<'a>>,
     pub(super) conflicts: u32,
+    /// How often the message has run in this delivery.
+    pub(super) runs: u32,
 }
 
 impl<'a, 'm> DeliveryContext<'a, 'm> {
@@ -74,6 +76,7 @@ impl<'a, 'm> DeliveryContext<'a, 'm> {
             observer,
             admission: None,
             conflicts: 0,
+            runs: 0,
         }
     }
 

@@ -6,18 +6,14 @@ use sprag_core::{
 };
 use sprag_engine::{CommitError, Note, commit_error};
 
-use super::context::DeliveryContext;
-use crate::{
-    context::Step,
-    endpoint::Endpoint,
-    handlers::{Handler, Resolved},
-};
+use super::{context::DeliveryContext, runner::Runner};
+use crate::{context::Step, endpoint::Endpoint};
 
 pub(super) enum Decision<'m> {
     /// Decided without a run, such as a duplicate or a message to park.
     Commit(Commit),
     Run {
-        handler: &'m dyn Handler,
+        runner: Runner<'m>,
         attempt: u32,
     },
     /// The message cannot be decided now.
@@ -33,9 +29,9 @@ pub(super) async fn decide<'m>(context: &mut DeliveryContext<'_, 'm>) -> Result<
     }
     loop {
         let known = Known { call: context.call(), ..context.known.clone() };
-        let run = match (machine::decide(rules, arrival, &known), context.handler) {
+        let run = match (machine::decide(rules, arrival, &known), Runner::of(context)) {
             (Next::Commit(commit), _) => return Ok(Decision::Commit(commit)),
-            (Next::Run { attempt }, Resolved::Handler(handler)) => Decision::Run { handler: &**handler, attempt },
+            (Next::Run { attempt }, Some(runner)) => Decision::Run { runner, attempt },
             (Next::Run { .. } | Next::PutBack, _) => return Ok(Decision::Stop(Step::release(config.back_off))),
             (Next::Drain, _) => return Ok(Decision::Stop(Step::Drain)),
         };

@@ -1,7 +1,7 @@
 //! The path of one message, in four steps with a file each:
 //!
 //! 1. [`decide`] asks the machine whether the message needs a run.
-//! 2. [`run`] runs its handler.
+//! 2. [`run`] runs its handler, or its workflow's turn.
 //! 3. [`conclude`] asks the machine what the run's result means.
 //! 4. [`commit`] applies the decision, or stages it in a [`Batch`].
 //!
@@ -15,6 +15,7 @@ mod context;
 mod decide;
 mod recover;
 mod run;
+mod runner;
 mod store_errors;
 
 use std::{sync::Arc, time::Duration};
@@ -51,16 +52,13 @@ pub(crate) async fn process<'a>(
 ) -> Processed {
     let (endpoint, before) = (claim.endpoint, live.clone());
     let arrival = facts.arrival();
-    let mut handler = handlers::select(&*endpoint.handlers, &endpoint.config.name, &endpoint.config.formats, arrival);
+    let handler = handlers::select(&*endpoint.handlers, &endpoint.config.name, &endpoint.config.formats, arrival);
     let mut workflow = None;
     if workflows::may_concern(&endpoint.workflows, arrival, &before.state, &handler) {
         let warm = claim.warm.get_or_init(Arc::default);
-        let call = facts.call.as_deref();
-        match Box::pin(workflows::route(&endpoint.workflows, warm, arrival, &before.state, call, handler)).await {
-            Ok((turn, found)) => {
-                handler = turn;
-                workflow = Some(found);
-            }
+        let known = facts.known(endpoint.now(), &before, &handler, too_large);
+        match Box::pin(workflows::route(&endpoint.workflows, warm, arrival, &known, &handler)).await {
+            Ok(found) => workflow = Some(found),
             Err(error) => {
                 endpoint.wait_for_store(&error).await;
                 facts.lease.release().await;
@@ -70,6 +68,8 @@ pub(crate) async fn process<'a>(
     }
     let mut known = facts.known(endpoint.now(), &before, &handler, too_large);
     known.workflow = workflow.as_ref().and_then(WorkflowFacts::decided);
+    known.claim =
+        workflow.as_ref().and_then(|workflow| workflow.turn.as_ref()).map_or(known.claim, |turn| turn.claim());
     let mut context = DeliveryContext::new(claim, delivery, facts, known, &handler, live, batch);
     context.workflow = workflow.as_ref();
     let mut last_run = None;
@@ -92,11 +92,11 @@ async fn attempt(context: &mut DeliveryContext<'_, '_>, last_run: &mut Option<Ru
     let concluded = match decide(context).await? {
         Decision::Stop(step) => return Ok(step),
         Decision::Commit(commit) => Concluded::Commit(commit),
-        Decision::Run { handler, attempt } => match run(context, last_run, handler, attempt).await? {
+        Decision::Run { runner, attempt } => match run(context, last_run, runner, attempt).await? {
             Ran::Stop(step) => return Ok(step),
             Ran::Finished(run) => {
-                handler.note_result(&context.facts.arrival().event_id, &run.output.end);
-                conclude(context, run, handler, attempt)
+                run.summary.note_result(&context.facts.arrival().event_id, &run.output.end);
+                conclude(context, run, attempt)
             }
         },
     };

@@ -8,7 +8,7 @@ use sprag_engine::CommitError;
 use tracing::debug;
 
 use super::{context::DeliveryContext, run::Run, store_errors};
-use crate::{context::Step, handlers::Resolved, workflows::WorkflowRecords};
+use crate::{context::Step, workflows::WorkflowRecords};
 
 pub(super) enum Recovery {
     TryAgain,
@@ -50,7 +50,8 @@ pub(super) async fn recover(
             }
         }
         // The repeat tries at most one step, so the failure is that of the step which causes it.
-        (CommitError::Refused(_) | CommitError::TooLarge(_), Some(_)) if has_run_steps_ahead(context) => {}
+        (CommitError::Refused(_) | CommitError::TooLarge(_), Some(run))
+            if run.summary.steps.iter().any(|step| step.is_ahead) => {}
         (CommitError::Refused(text), Some(run)) if !matches!(run.output.end, End::Failed { .. }) => {
             *last_run = Some(run.refused(text.clone()));
         }
@@ -60,10 +61,6 @@ pub(super) async fn recover(
         }
     }
     Recovery::TryAgain
-}
-
-fn has_run_steps_ahead(context: &DeliveryContext<'_, '_>) -> bool {
-    matches!(context.handler, Resolved::Handler(handler) if handler.tried_steps().iter().any(|step| step.is_ahead))
 }
 
 /// Whether the facts that the message was decided on no longer hold, so that another run with them would be wrong.

@@ -1,4 +1,4 @@
-//! Step 2: runs the handler.
+//! Step 2: runs the handler, or the workflow's turn.
 
 use std::{pin::pin, sync::Arc};
 
@@ -13,9 +13,9 @@ use sprag_engine::CommitError;
 use sprag_runtime::{RequestGate, RunInput, RunOutput, RunSql};
 use tracing::warn;
 
-use super::{admission, context::DeliveryContext, store_errors};
+use super::{admission, context::DeliveryContext, runner::Runner, store_errors};
 use crate::{
-    context::Step, handlers::Handler, limits::Permit, outgoing, shared_commit, signal::Counters, sql::Transaction,
+    context::Step, handlers::RunSummary, limits::Permit, outgoing, shared_commit, signal::Counters, sql::Transaction,
     timers,
 };
 
@@ -29,12 +29,11 @@ pub(super) enum Ran<'r> {
 pub(super) async fn run<'r>(
     context: &mut DeliveryContext<'_, '_>,
     last_run: &'r mut Option<Run>,
-    handler: &dyn Handler,
+    runner: Runner<'_>,
     attempt: u32,
 ) -> Result<Ran<'r>, CommitError> {
     if context.admission.is_none() {
-        let is_limited = context.workflow.is_none_or(|workflow| !workflow.runs_no_code);
-        if is_limited && !context.claim.try_admit(context.facts.arrival()).await {
+        if runner.runs_code() && !context.claim.try_admit(context.facts.arrival()).await {
             return Ok(Ran::Stop(Step::Limited));
         }
         match admission::admit(context.claim, context.facts, &context.observer).await {
@@ -44,7 +43,7 @@ pub(super) async fn run<'r>(
     }
     if last_run.is_none() {
         context.claim.endpoint.rollout.wait_until_announced().await;
-        *last_run = execute(context, handler, attempt).await?;
+        *last_run = execute(context, runner, attempt).await?;
     }
     let Some(run) = last_run else { return Ok(Ran::Stop(Step::Repeat)) };
     run.store_error().map_or(Ok(Ran::Finished(run)), Err)
@@ -53,17 +52,17 @@ pub(super) async fn run<'r>(
 /// `None`: the run could not finish ahead of the batch's commit, and had no effect.
 async fn execute(
     context: &mut DeliveryContext<'_, '_>,
-    handler: &dyn Handler,
+    runner: Runner<'_>,
     attempt: u32,
 ) -> Result<Option<Run>, CommitError> {
     let (endpoint, batch) = (context.claim.endpoint, context.batch.as_deref());
     let (config, arrival, started_at) = (&endpoint.config, context.facts.arrival(), endpoint.now());
     if let Some(failure) = store_errors::verdict(endpoint, context.facts.provenance.key).await {
         let output = timers::not_run(End::Failed { failure, retry_after: None });
-        return Ok(Some(Run { output, reply: None, started_at, transaction: None }));
+        return Ok(Some(Run { output, summary: runner.summary(), reply: None, started_at, transaction: None }));
     }
     let speculative = batch.is_some_and(|batch| !batch.is_empty());
-    if speculative && !handler.can_run_ahead() {
+    if speculative && !runner.can_run_ahead() {
         return Ok(None);
     }
     // After every wait, because the message may have been erased meanwhile.
@@ -73,9 +72,10 @@ async fn execute(
     let transaction = config.sql.clone().map(begin);
     Counters::add(&endpoint.counters.runs);
     let request_gate = fence.claim.is_unflushed().then(Arc::<RequestGate>::default);
-    let running = pin!(timers::run(
-        handler,
+    context.runs += 1;
+    let running = pin!(runner.run(
         fence,
+        context.runs > 1,
         RunInput {
             endpoint: config.name.clone(),
             decoded: Arc::clone(&arrival.decoded),
@@ -103,9 +103,9 @@ async fn execute(
             request_gate: request_gate.clone(),
         },
     ));
-    let mut output = match &request_gate {
+    let (mut output, summary) = match &request_gate {
         _ if speculative => match tokio::time::timeout(shared_commit::MAX_WAIT, running).await {
-            Ok(output) if !output.external => output,
+            Ok((output, summary)) if !output.external => (output, summary),
             _ => return Ok(None),
         },
         Some(gate) => {
@@ -114,16 +114,16 @@ async fn execute(
         }
         None => running.await,
     };
-    if config.limiter.is_some() && context.workflow.is_none_or(|workflow| !workflow.runs_no_code) {
+    if config.limiter.is_some() && summary.counts_for_limits() {
         context.claim.permit.lock().iter_mut().for_each(Permit::count_run);
     }
-    context.observer.ran(handler, attempt, output.took);
+    context.observer.ran(&summary, attempt, output.took);
     if output.log_dropped > 0 {
         let log_dropped = output.log_dropped;
-        warn!(handler = %handler.name(), event = %arrival.event_id, log_dropped, "log lines over the handler's limit were dropped");
+        warn!(handler = %summary.handler, event = %arrival.event_id, log_dropped, "log lines over the handler's limit were dropped");
     }
     let reply = Reply::take(&mut output.unit);
-    let mut run = Run { output, reply, started_at, transaction };
+    let mut run = Run { output, summary, reply, started_at, transaction };
     if !matches!(run.output.end, End::Done | End::Handoff { .. }) {
         // At once, because on the embedded engine the transaction holds the writer.
         run.transaction.iter().for_each(|transaction| transaction.end());
@@ -137,6 +137,7 @@ async fn execute(
 /// A finished run. Dropping it rolls back SQL that no commit has ended.
 pub(super) struct Run {
     pub(super) output: RunOutput,
+    pub(super) summary: RunSummary,
     /// The reply to `$caller`, which is not among the outgoing messages.
     pub(super) reply: Option<Reply>,
     pub(super) started_at: Timestamp,

@@ -33,7 +33,7 @@ impl From<FunctionError> for WorkflowError {
 
 impl From<Failure> for WorkflowError {
     fn from(failure: Failure) -> Self {
-        FunctionError { end: End::Failed { failure, retry_after: None }, log_tail: None }.into()
+        FunctionError::from(failure).into()
     }
 }
 

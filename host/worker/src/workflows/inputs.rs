@@ -8,7 +8,10 @@ use sprag_core::{
     ids::{EventType, MessageId},
     machine::without_delivery_fields,
     message::{Body, Message, property},
-    workflow::{Blob, Document, StoredMessage, control::Control},
+    workflow::{
+        Blob, Document, StoredMessage,
+        control::{Control, RejectedSignal},
+    },
 };
 use sprag_runtime::RunInput;
 use sprag_store::codec;
@@ -18,10 +21,14 @@ pub(super) fn store(delivery: &RunInput, event_type: &EventType) -> Result<Store
     let first_id = delivery.message.text_property(property::INBOX_MESSAGE_ID).map(MessageId::from);
     let message = without_delivery_fields(Message::clone(&delivery.message));
     let (header, body) = codec::encode(&message)?;
+    let (event_id, message_id) = match RejectedSignal::of(&message) {
+        Some(original) => (original.event_id, original.message_id),
+        None => (delivery.event_id.clone(), first_id.or_else(|| delivery.message_id.clone())),
+    };
     Ok(StoredMessage {
         event_type: event_type.clone(),
-        event_id: delivery.event_id.clone(),
-        message_id: first_id.or_else(|| delivery.message_id.clone()),
+        event_id,
+        message_id,
         enqueued_at: delivery.enqueued_at,
         header: Blob(header.into()),
         body: Blob(Bytes::copy_from_slice(&body)),
@@ -35,8 +42,7 @@ pub(super) fn restore(
     delivery: &RunInput,
     formats: &FormatConfig,
 ) -> Result<RunInput, codec::Error> {
-    let session = delivery.session.as_ref().map(|session| session.as_str());
-    let message = codec::decode(&stored.header.0, &stored.body.0, session)?;
+    let message = decode(stored, delivery)?;
     let base = RunInput {
         decoded: Arc::new(format::decode(&message, formats)),
         message: Arc::new(message),
@@ -67,17 +73,31 @@ pub(super) fn for_delivery(stored: &RunInput, delivery: &RunInput) -> RunInput {
     }
 }
 
-/// The start message with a new payload.
-pub(super) fn restarted(start: &RunInput, payload: Option<Document>) -> Result<StoredMessage, codec::Error> {
-    let payload = payload.unwrap_or_default();
+pub(super) fn decode(stored: &StoredMessage, delivery: &RunInput) -> Result<Message, codec::Error> {
+    codec::decode(&stored.header.0, &stored.body.0, delivery.session.as_ref().map(|session| session.as_str()))
+}
+
+/// The mark keeps the endpoint's format from looking for an envelope.
+pub(super) fn with_payload(
+    stored: &StoredMessage,
+    delivery: &RunInput,
+    payload: Document,
+    mark: &Control,
+) -> Result<StoredMessage, codec::Error> {
     let mut message = Message {
         content_type: payload.content_type.map(Into::into),
         body: Body::Data(payload.body.0),
-        ..Message::clone(&start.message)
+        ..decode(stored, delivery)?
     };
-    // The mark keeps the endpoint's format from looking for an envelope.
-    Control::Restarted.mark(&mut message);
-    store(&RunInput { message: Arc::new(message), ..start.clone() }, &start.event_type)
+    mark.mark(&mut message);
+    let (header, body) = codec::encode(&message)?;
+    Ok(StoredMessage { header: Blob(header.into()), body: Blob(Bytes::copy_from_slice(&body)), ..stored.clone() })
+}
+
+/// The body of a message that the host has sent.
+pub(super) fn data_of(message: &Message) -> Option<Document> {
+    let Body::Data(body) = &message.body else { return None };
+    Some(Document { content_type: message.content_type.as_deref().map(str::to_owned), body: Blob(body.clone()) })
 }
 
 /// A signal without its envelope.

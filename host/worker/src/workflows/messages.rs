@@ -1,36 +1,22 @@
 //! The turns that run no code: they store a signal, an answer or a cancellation, and send a wake if one is needed.
 
-use serde::Deserialize;
+use std::collections::BTreeMap;
+
 use sprag_core::{
     ids::{EventType, MessageId},
-    message::Body,
     run::{End, UnitOfWork},
-    workflow::{
-        Blob, CANCEL_TYPE, Document, OperationId, StoredWorkflow, Turn, Workflow,
-        control::{CallFailure, Control},
-    },
+    workflow::{CANCEL_TYPE, CancelRequest, OperationId, StoredWorkflow, Turn, Workflow, control::CallFailure},
 };
 use sprag_runtime::RunInput;
 
 use super::{error::WorkflowError, inputs, services::WorkflowServices};
+use crate::input_backlog::durable_at;
 
 /// A workflow that gets a signal.
 pub(super) struct Recipient {
     pub(super) workflow: EventType,
     /// The name under which it receives the message.
     pub(super) signal: EventType,
-}
-
-/// The optional body of a cancellation.
-#[derive(Default, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct CancelRequest {
-    /// `None`: all of the session's workflows.
-    workflow: Option<EventType>,
-    reason: Option<String>,
-    /// Ends the workflow at once, without running its function.
-    #[serde(default)]
-    force: bool,
 }
 
 /// An error is the end of a delivery that changes no workflow.
@@ -50,11 +36,22 @@ impl WorkflowServices {
         let Some(session) = &delivery.session else { return Ok(Err(discard("a signal needs a session"))) };
         let seed = delivery.id_seed.as_ref().unwrap_or(&delivery.source);
         let mut unit = UnitOfWork::default();
+        let is_running = records.iter().map(|stored| stored.workflow.as_ref().is_some_and(Workflow::is_running));
+        let all: BTreeMap<_, _> = recipients.iter().map(|it| it.workflow.clone()).zip(is_running).collect();
         for (stored, recipient) in records.iter().zip(recipients) {
             let mut turn = Turn::resume_or_create(stored, &recipient.workflow, session, seed, self.now(delivery));
-            // As a failure it would block the session, and the workflow could never catch up.
-            if let Err(failure) = turn.keep_signal(inputs::store(delivery, &recipient.signal)?) {
-                return Ok(Err(End::DeadLetter { reason: failure.kind, text: failure.text }));
+            let signal = inputs::store(delivery, &recipient.signal)?;
+            let mut others = all.clone();
+            others.remove(&recipient.workflow);
+            let is_spare = !turn.workflow().is_running() && others.values().any(|is_running| *is_running);
+            match turn.keep_signal(signal.clone(), durable_at(delivery), others) {
+                // As a failure it would block the session, and the workflow could never catch up.
+                Err(failure) if all.len() == 1 => {
+                    return Ok(Err(End::DeadLetter { reason: failure.kind, text: failure.text }));
+                }
+                Err(failure) if !is_spare => turn.reject_signal(&signal, inputs::decode(&signal, delivery)?, failure),
+                // The turn has noted it for the event.
+                Err(_) | Ok(()) => {}
             }
             turn.finish(&mut unit);
         }
@@ -68,14 +65,7 @@ impl WorkflowServices {
         delivery: &RunInput,
     ) -> Stored {
         let (mut turn, id) = self.answered_call(stored, delivery)?;
-        let reply = match &delivery.message.body {
-            Body::Data(body) => {
-                let content_type = delivery.message.content_type.as_deref().map(str::to_owned);
-                Some(Document { content_type, body: Blob(body.clone()) })
-            }
-            _ => None,
-        };
-        turn.keep_answer(id, failure.map_or(Ok(reply), Err), delivery.enqueued_at);
+        turn.keep_answer(id, failure.map_or(Ok(inputs::data_of(&delivery.message)), Err), durable_at(delivery));
         turn.dismiss_cancelled(&self.seal);
         let mut unit = UnitOfWork::default();
         turn.finish(&mut unit);
@@ -110,13 +100,8 @@ impl WorkflowServices {
 
     /// `records` are all of the session's.
     pub(super) fn cancel(&self, records: &[StoredWorkflow], delivery: &RunInput) -> Stored {
-        let mut request = read_request(delivery)?;
-        let mut call = None;
-        if let Some(Control::Cancel { call: id }) = Control::of(&delivery.message) {
-            request.reason = Some("the workflow that called it was cancelled or has failed".to_owned());
-            call = Some(id);
-        }
-        let reason = request.reason.as_deref().unwrap_or("the workflow was cancelled");
+        let request = read_request(delivery)?;
+        let reason = request.reason();
         let mut unit = UnitOfWork::default();
         let mut refusal = match &request.workflow {
             Some(event_type) => format!("no workflow {event_type} is running in this session"),
@@ -124,16 +109,13 @@ impl WorkflowServices {
         };
         for stored in records {
             let Some(mut turn) = Turn::resume(stored, self.now(delivery)) else { continue };
-            let workflow = turn.workflow();
-            let is_named = request.workflow.as_ref().is_none_or(|event_type| *event_type == workflow.event_type);
-            if !workflow.is_running() || !is_named || call.as_ref().is_some_and(|call| !is_called_by(workflow, call)) {
+            if !request.selects(turn.workflow()) {
                 continue;
             }
             if request.force {
                 turn.terminate(reason, &self.seal);
                 turn.finish(&mut unit);
-            } else if turn.cancel(reason, delivery.enqueued_at) {
-                turn.dismiss_cancelled(&self.seal);
+            } else if turn.cancel(reason, durable_at(delivery), &self.seal) {
                 turn.finish(&mut unit);
             } else {
                 refusal = format!("workflow {} has been cancelled already", turn.workflow().event_type);
@@ -143,18 +125,9 @@ impl WorkflowServices {
     }
 }
 
-fn is_called_by(workflow: &Workflow, call: &MessageId) -> bool {
-    workflow.return_address().is_some_and(|address| address.call() == *call)
-}
-
 fn read_request(delivery: &RunInput) -> Result<CancelRequest, End> {
-    let body = inputs::payload(delivery).body.0;
-    if body.trim_ascii().is_empty() {
-        return Ok(CancelRequest::default());
-    }
-    let request: Option<CancelRequest> = serde_json::from_slice(&body).map_err(|error| End::DeadLetter {
+    CancelRequest::read(&delivery.message, &inputs::payload(delivery).body.0).map_err(|error| End::DeadLetter {
         reason: "bad-body".to_owned(),
         text: format!("{CANCEL_TYPE} takes no body, or a JSON object with `workflow`, `reason` and `force`: {error}"),
-    })?;
-    Ok(request.unwrap_or_default())
+    })
 }

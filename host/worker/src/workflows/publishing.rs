@@ -5,6 +5,7 @@ use sprag_core::{
     outcome::Failure,
     run::UnitOfWork,
     time::Timestamp,
+    workflow::control::RejectedSignal,
 };
 use sprag_runtime::RunInput;
 
@@ -27,9 +28,10 @@ pub(super) fn finish_step_messages(
     prepare_messages(config, &Cause { message: &start.message, decoded: &start.decoded, now }, &mut unit.outgoing)
 }
 
-/// Wakes, calls and answers have no envelope, and the workflow has counted their hops.
+/// Wakes, calls and answers have no envelope, and the workflow has counted their hops. A rejected signal stays as it was.
 pub(super) fn finish_own_messages(unit: &mut UnitOfWork, delivery: &RunInput) {
-    for outgoing in unit.outgoing.iter_mut().filter(|outgoing| outgoing.message.is_for_workflow()) {
+    let is_own = |message: &Message| message.is_for_workflow() && RejectedSignal::of(message).is_none();
+    for outgoing in unit.outgoing.iter_mut().filter(|outgoing| is_own(&outgoing.message)) {
         link_to_delivery(&mut outgoing.message, delivery);
     }
 }

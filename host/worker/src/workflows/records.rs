@@ -4,7 +4,7 @@ use serde::de::DeserializeOwned;
 use sprag_core::{
     ids::SessionId,
     run::Version,
-    workflow::{Entry, StoredWorkflow, Workflow, keys},
+    workflow::{Entry, JournalPart, StoredWorkflow, Workflow, keys},
 };
 use sprag_store::{Error, Versioned};
 
@@ -56,6 +56,19 @@ impl WorkflowRecords<'_> {
         })
     }
 
+    /// The part of a journal that has the entry at this position, from 1.
+    pub(super) async fn journal_part(self, workflow: &Workflow, position: u64) -> Result<JournalPart, WorkflowError> {
+        let mut index = position as usize - 1;
+        for number in 0..workflow.journal.parts {
+            let entries: Vec<Entry> = self.data(&workflow.journal_key(number)).await?;
+            if index < entries.len() {
+                return Ok(JournalPart { number: Some(number), entries, index });
+            }
+            index -= entries.len();
+        }
+        Ok(JournalPart { number: None, entries: workflow.journal.tail.clone(), index })
+    }
+
     /// A signal or an answer.
     pub async fn data<T: DeserializeOwned>(self, key: &str) -> Result<T, WorkflowError> {
         let found = self.0.store.state_get(&self.0.name, key).await?;
@@ -63,8 +76,23 @@ impl WorkflowRecords<'_> {
     }
 }
 
-pub(super) fn parse<T: DeserializeOwned>(key: &str, value: &[u8]) -> Result<T, WorkflowError> {
+fn parse<T: DeserializeOwned>(key: &str, value: &[u8]) -> Result<T, WorkflowError> {
     serde_json::from_slice(value).map_err(|source| WorkflowError::Unreadable { key: key.to_owned(), source })
+}
+
+/// Whether resubmitting a failed workflow could send a call again, or reopen another operation that has ended.
+pub async fn may_repeat_operation(config: &EndpointConfig, workflow: &Workflow) -> Result<bool, WorkflowError> {
+    if workflow.has_failed_call() {
+        return Ok(true);
+    }
+    let Some(error) = &workflow.failure else { return Ok(false) };
+    let mut reader = JournalReader::new(WorkflowRecords(config), workflow);
+    while let Some(entries) = reader.next().await? {
+        if entries.iter().any(|(_, entry)| entry.failure_quoted_by(error).is_some()) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Reads a journal in order, without holding all of it.

@@ -1,14 +1,14 @@
 //! Brings a new instance of a function to the end of its journal.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use sprag_core::{
     run::End,
-    workflow::{Call, Command, Entry, Mismatch, Operation, OperationId, ReplayCheck, Workflow},
+    workflow::{Command, Entry, History, Mismatch, ReplayCheck, Workflow},
 };
 use sprag_runtime::{
     RunInput,
-    workflow::{Moment, WorkflowFunction},
+    workflow::{Moment, Response, WorkflowFunction},
 };
 
 use super::{
@@ -22,23 +22,17 @@ pub(super) struct Instance {
     pub(super) function: Box<dyn WorkflowFunction>,
     /// Has the start message, and the services of the current delivery.
     pub(super) input: Arc<RunInput>,
-    pub(super) operations: OpenOperations,
-}
-
-/// The operations that a function waits for. The journal has only their names, and a resubmission may need the rest.
-pub(super) type OpenOperations = BTreeMap<OperationId, Operation>;
-
-pub(super) struct Replayed {
-    pub(super) instance: Instance,
+    pub(super) history: History,
     /// The function's response to the last entry, if the journal does not have it yet.
-    pub(super) unrecorded: Option<Vec<Command>>,
+    pub(super) unrecorded: Option<Response>,
 }
 
 /// Whether the function's log is shown once it has passed what the journal records.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Purpose {
+pub(super) enum Purpose<'a> {
     Continue,
-    Check,
+    /// Optionally with another entry at one position.
+    Check(Option<&'a (u64, Entry)>),
 }
 
 /// The inner error means that this version does not fit the journal.
@@ -47,11 +41,11 @@ pub(super) async fn replay(
     workflow: &Workflow,
     function: Box<dyn WorkflowFunction>,
     delivery: &RunInput,
-    purpose: Purpose,
-) -> Result<Result<Replayed, Mismatch>, WorkflowError> {
-    let mut instance = Instance { function, input: Arc::default(), operations: BTreeMap::new() };
+    purpose: Purpose<'_>,
+) -> Result<Result<Instance, Mismatch>, WorkflowError> {
+    let mut instance = Instance { function, input: Arc::default(), history: History::default(), unrecorded: None };
     match instance.follow(records, workflow, delivery, purpose).await {
-        Ok(Ok(unrecorded)) => Ok(Ok(Replayed { instance, unrecorded })),
+        Ok(Ok(unrecorded)) => Ok(Ok(Instance { unrecorded, ..instance })),
         Ok(Err(mismatch)) => {
             instance.function.close().await;
             Ok(Err(mismatch))
@@ -69,18 +63,23 @@ impl Instance {
         records: WorkflowRecords<'_>,
         workflow: &Workflow,
         delivery: &RunInput,
-        purpose: Purpose,
-    ) -> Result<Result<Option<Vec<Command>>, Mismatch>, WorkflowError> {
+        purpose: Purpose<'_>,
+    ) -> Result<Result<Option<Response>, Mismatch>, WorkflowError> {
         let formats = &records.0.formats;
         let mut reader = JournalReader::new(records, workflow);
         let mut check = ReplayCheck::default();
         while let Some(entries) = reader.next().await? {
             for (position, entry) in entries {
+                let entry = match purpose {
+                    Purpose::Check(Some((replaced, other))) if *replaced == position => other.clone(),
+                    _ => entry,
+                };
+                self.history.note_entry(position, &entry);
                 if let Err(mismatch) = check.entry(&entry) {
                     return Ok(Err(mismatch));
                 }
                 let is_new = workflow.journal.is_behind && position == workflow.journal.entries;
-                let is_replay = !is_new || purpose == Purpose::Check;
+                let is_replay = !is_new || purpose != Purpose::Continue;
                 let response = match entry {
                     Entry::Opened { .. } | Entry::Abandoned { .. } => continue,
                     Entry::Started { at, message } => {
@@ -91,7 +90,6 @@ impl Instance {
                     Entry::Finished { id, at, resolution, .. } => {
                         let resolution =
                             resolution.convert(|signal| inputs::restore(signal, delivery, formats).map(Box::new))?;
-                        self.operations.remove(&id);
                         let moment = Moment { input: Arc::clone(&self.input), at, is_replay };
                         let mut response = self.function.resume(moment, id, resolution).await;
                         if let Ok(commands) = &mut response {
@@ -101,36 +99,16 @@ impl Instance {
                     }
                 };
                 match response {
-                    Ok(commands) if is_new => return Ok(Ok(Some(commands))),
+                    Err(error) if matches!(error.end, End::Transient { .. }) => return Err(error.into()),
+                    response if is_new => return Ok(Ok(Some(response))),
                     Ok(commands) => {
-                        self.remember_operations(&commands);
+                        self.history.note_commands(&commands);
                         check.respond(commands);
                     }
-                    Err(error) if is_new || matches!(error.end, End::Transient { .. }) => return Err(error.into()),
                     Err(error) => return Ok(Err(check.failed(&describe(&error.end)))),
                 }
             }
         }
         Ok(check.finish().map(|()| None))
     }
-
-    pub(super) fn remember_operations(&mut self, commands: &[Command]) {
-        for command in commands {
-            match command {
-                Command::Open(id, operation) => _ = self.operations.insert(*id, operation.clone()),
-                Command::Abandon(id) => _ = self.operations.remove(id),
-                Command::SetStatus(_) | Command::End(_) => {}
-            }
-        }
-    }
-}
-
-pub(super) fn calls_in(commands: &[Command]) -> Vec<(OperationId, &Call)> {
-    let mut calls = Vec::new();
-    for command in commands {
-        if let Command::Open(id, Operation::Call(call)) = command {
-            calls.push((*id, call));
-        }
-    }
-    calls
 }

@@ -3,21 +3,26 @@
 use std::sync::Arc;
 
 use sprag_core::{
-    call::StoredCall,
     ids::{Digest, EventType, SessionId},
-    machine::{self, Arrival},
+    machine::{self, Arrival, Known},
     message::MessageType,
+    outcome::Outcome,
     run::End,
     session_state::SessionState,
     time::Timestamp,
-    workflow::{CANCEL_TYPE, Definition, Phase, StoredWorkflow, control::Control, keys, kind},
+    workflow::{
+        CANCEL_TYPE, Definition, Phase, Repair, StoredWorkflow, Trigger, Workflow,
+        control::{Control, RejectedSignal, SignalRepair},
+        keys, kind,
+    },
 };
 use sprag_store::Error;
 
 use super::{
-    handler::{Role, StartRole, TurnHandler},
+    inputs,
     messages::Recipient,
     services::WorkflowServices,
+    turn::{PlannedTurn, Role, StartRole},
     warm::WarmInstances,
 };
 use crate::handlers::{self, Resolved};
@@ -28,8 +33,8 @@ pub(crate) struct WorkflowFacts {
     pub(crate) records: Arc<[StoredWorkflow]>,
     /// The first record is that of the delivery's [`machine::workflow_slot`].
     has_slot: bool,
-    /// The turn only stores its message, so the endpoint's rate and concurrency limits do not apply.
-    pub(crate) runs_no_code: bool,
+    /// Runs in place of the handler that claims the message's type.
+    pub(crate) turn: Option<PlannedTurn>,
 }
 
 impl WorkflowFacts {
@@ -49,8 +54,8 @@ pub(crate) fn may_concern(
     let is_cancellation = arrival.event_type.as_str() == CANCEL_TYPE;
     // Only a handler that claims its type can get a cancellation, and never one from a calling workflow.
     let may_be_ordinary = matches!(handler, Resolved::Handler(_)) && !arrival.message.is_for_workflow();
-    let is_operators = matches!(Control::of(&arrival.message), Some(Control::Operator { .. }));
-    if machine::workflow_slot(arrival, state).is_some() || is_operators || (is_cancellation && !may_be_ordinary) {
+    let is_addressed = matches!(Control::of(&arrival.message), Some(Control::Operator { .. } | Control::Rejected(_)));
+    if machine::workflow_slot(arrival, state).is_some() || is_addressed || (is_cancellation && !may_be_ordinary) {
         return true;
     }
     let own = own_definitions(handler);
@@ -73,17 +78,20 @@ fn own_definitions(handler: &Resolved) -> &[Definition] {
     }
 }
 
-/// Returns the handler that takes the delivery in place of `selected`, which is the one that claims its type.
+/// `selected` is the handler that claims the delivery's type.
 pub(crate) async fn route(
     services: &Arc<WorkflowServices>,
     warm: &Arc<WarmInstances>,
     arrival: &Arrival,
-    state: &SessionState,
-    call: Option<&StoredCall>,
-    selected: Resolved,
-) -> Result<(Resolved, WorkflowFacts), Error> {
+    known: &Known<'_>,
+    selected: &Resolved,
+) -> Result<WorkflowFacts, Error> {
+    let state = known.state;
     let control = Control::of(&arrival.message);
-    let may_run = matches!(arrival.kind, MessageType::Event | MessageType::Retry | MessageType::Resubmission);
+    let may_run = match arrival.kind {
+        MessageType::Event => state.block.is_none(),
+        kind => matches!(kind, MessageType::Retry | MessageType::Resubmission),
+    };
     let is_for_slot = !may_run || control.as_ref().is_some_and(Control::is_for_slot);
     let slot = machine::workflow_slot(arrival, state).filter(|_| is_for_slot);
     let session = arrival.session.as_ref().filter(|_| services.unsupported.is_none());
@@ -96,15 +104,15 @@ pub(crate) async fn route(
         _ if !may_run || arrival.decoded.malformed.is_some() => None,
         // It must stay repairable, because its workflow continues once the configuration is restored.
         (Some(control), None) if control.is_for_slot() => Some(unavailable(services)),
-        (Some(Control::Wake { .. }), _) => {
-            Some(Role::Wake { is_resubmission: arrival.kind == MessageType::Resubmission })
+        (Some(Control::Wake { repair, is_requested, .. }), _) => {
+            Some(Role::Wake(trigger_of(arrival, repair, is_requested)))
         }
         (Some(Control::Answer { failure, .. }), _) => Some(Role::Answer(failure)),
         (Some(Control::Withdrawal), _) => Some(Role::Withdrawal),
         (Some(Control::RetryNow { wake }), _) => Some(Role::RetryNow { wake }),
         // Its resubmission, which may have a corrected body, is a signal again.
-        (Some(Control::Rejected(failure)), _) if arrival.kind == MessageType::Event => {
-            Some(Role::Ended(End::DeadLetter { reason: failure.kind, text: failure.text }))
+        (Some(Control::Rejected(rejection)), _) if arrival.kind == MessageType::Event => {
+            Some(Role::Ended(End::DeadLetter { reason: rejection.failure.kind, text: rejection.failure.text }))
         }
         (Some(Control::Operator { .. }), None) => Some(unavailable(services)),
         (Some(Control::Operator { workflow, started_at }), Some(session)) => {
@@ -120,51 +128,63 @@ pub(crate) async fn route(
             Some(Role::Cancel)
         }
         (_, session) => {
-            let message = Ordinary { services, arrival, call, selected: &selected };
+            let message = Ordinary { services, arrival, known, selected };
             message.role(session, &mut records).await?
         }
     };
-    let runs_no_code = !matches!(role, None | Some(Role::Start(_) | Role::Wake { .. }));
-    let facts = WorkflowFacts { records: records.into(), has_slot, runs_no_code };
-    let Some(role) = role else { return Ok((selected, facts)) };
-    // A workflow must not depend on a component that a deployment could take away.
-    if let Role::Start(start) = &role
-        && !services.handlers.is_stored(start.handler.name(), start.handler.digest())
-    {
-        return Ok((Resolved::NotReady, facts));
-    }
+    let facts = WorkflowFacts { records: records.into(), has_slot, turn: None };
+    let Some(role) = role else { return Ok(facts) };
     let pinned = facts.records.iter().find_map(|stored| stored.workflow.as_ref()?.version.as_ref());
-    let (name, digest) = match (&selected, pinned) {
+    let (name, digest) = match (selected, pinned) {
         (Resolved::Handler(handler), _) if !has_slot => (handler.name().clone(), handler.digest()),
         (_, Some(version)) => (version.handler.clone(), Digest::parse(&version.digest).unwrap_or(Digest([0; 32]))),
         (_, None) => ("workflows".into(), Digest([0; 32])),
     };
     // A limit counts each step. A redelivered message may be the one that crashed a host.
     let may_run_ahead = services.config.limiter.is_none() && machine::may_run_ahead(arrival, state);
-    let turn = TurnHandler {
+    let turn = PlannedTurn {
         services: Arc::clone(services),
         warm: Arc::clone(warm),
         records: Arc::clone(&facts.records),
         role,
         name,
         digest,
-        may_run_ahead: may_run_ahead.into(),
-        last_run: Default::default(),
+        may_run_ahead,
     };
-    Ok((Resolved::Handler(services.handlers.wrap_turn(Arc::new(turn))), facts))
+    Ok(WorkflowFacts { turn: Some(turn), ..facts })
+}
+
+fn trigger_of(wake: &Arrival, repair: Option<SignalRepair>, is_requested: bool) -> Trigger {
+    match wake.kind {
+        MessageType::Resubmission => {
+            let is_dropped = repair.as_ref().is_some_and(|repair| repair.is_dropped);
+            let payload =
+                inputs::data_of(&wake.message).filter(|it| !is_dropped && (repair.is_some() || !it.body.0.is_empty()));
+            let event_id = repair.map(|repair| repair.event_id);
+            Trigger::Resubmission((is_dropped || payload.is_some()).then_some(Repair { event_id, payload }))
+        }
+        MessageType::Retry if is_requested => Trigger::Resubmission(None),
+        _ => Trigger::Wake,
+    }
+}
+
+fn not_received(text: impl Into<String>) -> Role {
+    Role::Ended(End::DeadLetter { reason: kind::NOT_RECEIVED.to_owned(), text: text.into() })
 }
 
 fn role_of_operators_message(arrival: &Arrival, stored: &StoredWorkflow, started_at: Timestamp) -> Role {
-    let discard = |reason: &str| Role::Ended(End::Discard { reason: reason.to_owned() });
-    let Some(workflow) = stored.workflow.as_ref().filter(|it| it.is_running() && it.started_at == started_at) else {
-        return discard("the workflow that the operator selected has ended meanwhile");
-    };
+    const ENDED: &str = "the workflow that the operator selected has ended meanwhile";
+    // The resubmission of its dead letter is for the workflow that runs now.
+    let is_selected =
+        |it: &&Workflow| it.is_running() && (it.started_at == started_at || arrival.kind == MessageType::Resubmission);
+    let workflow = stored.workflow.as_ref().filter(is_selected);
     if arrival.event_type.as_str() == CANCEL_TYPE {
-        return Role::Cancel;
+        return if workflow.is_some() { Role::Cancel } else { Role::Ended(End::Discard { reason: ENDED.to_owned() }) };
     }
+    let Some(workflow) = workflow else { return not_received(ENDED) };
     match workflow.signal_in(std::slice::from_ref(&arrival.event_type)) {
         Some(signal) => Role::Signal(vec![Recipient { workflow: workflow.event_type.clone(), signal: signal.clone() }]),
-        None => discard("the workflow has moved to a version that does not receive this signal"),
+        None => not_received("the workflow has moved to a version that does not receive this signal"),
     }
 }
 
@@ -172,12 +192,12 @@ fn role_of_operators_message(arrival: &Arrival, stored: &StoredWorkflow, started
 struct Ordinary<'a> {
     services: &'a WorkflowServices,
     arrival: &'a Arrival,
-    call: Option<&'a StoredCall>,
+    known: &'a Known<'a>,
     selected: &'a Resolved,
 }
 
 impl Ordinary<'_> {
-    /// A running workflow that receives the message comes first, then a start, and then a workflow that may still
+    /// A message starts a workflow unless a running one receives it. A signal is also kept for those that may still
     /// start. `None` leaves the message to its plain handler.
     async fn role(
         &self,
@@ -187,7 +207,10 @@ impl Ordinary<'_> {
         let config = &self.services.config;
         let names = handlers::names(&config.formats, self.arrival);
         let own = own_definitions(self.selected);
-        let started = names.iter().find_map(|name| own.iter().find(|definition| definition.event_type == *name));
+        let only = RejectedSignal::of(&self.arrival.message).map(|signal| signal.workflow);
+        let is_allowed = |workflow: &EventType| only.as_ref().is_none_or(|only| only == workflow);
+        let started =
+            names.iter().filter(|name| is_allowed(name)).find_map(|name| own.iter().find(|it| it.event_type == *name));
         let signal_of = |definition: &Definition| names.iter().find(|name| definition.receives.contains(name));
         let Some(session) = session else {
             let is_workflows = started.is_some() || own.iter().any(|definition| signal_of(definition).is_some());
@@ -196,6 +219,7 @@ impl Ordinary<'_> {
         let stored = self.services.handlers.stored_workflows(&config.name);
         let known = own.iter().chain(stored.iter().flat_map(|stored| stored.iter()));
         let mut types: Vec<&EventType> = known.filter(|it| signal_of(it).is_some()).map(|it| &it.event_type).collect();
+        types.retain(|workflow| is_allowed(workflow));
         types.sort();
         types.dedup();
 
@@ -217,20 +241,29 @@ impl Ordinary<'_> {
                 return Ok(Some(Role::Start(Box::new(StartRole {
                     handler: Arc::clone(handler),
                     event_type: definition.event_type.clone(),
-                    caller: self.call.and_then(|call| machine::workflow_caller(self.arrival, call)),
+                    is_repeated: self.known.answer.outcome.as_ref().is_some_and(|it| it.outcome == Outcome::Completed),
+                    caller: self.known.call.and_then(|call| machine::workflow_caller(self.arrival, call)),
                     limit_key: config.limiter.as_ref().and_then(|it| it.key_of(&self.arrival.message, &config.formats)),
                 }))));
             }
-            let Some((_, first)) = others.first() else { return Ok(None) };
-            let reason = format!("workflow {} has ended in this session", first.workflow);
-            // A signal for an ended workflow must not reach the next one.
-            others.retain(|(record, _)| {
-                record.workflow.as_ref().is_none_or(|it| matches!(it.phase, Phase::NotStarted | Phase::Running))
-            });
             if others.is_empty() {
-                return Ok(Some(Role::Ended(End::Discard { reason })));
+                return Ok(
+                    only.map(|workflow| not_received(format!("workflow {workflow} no longer receives this type")))
+                );
             }
-            running = others;
+        }
+        let first_other = others.first().map(|(_, recipient)| recipient.workflow.clone());
+        // A signal for an ended workflow must not reach the next one, nor may a start become its own workflow's signal.
+        others.retain(|(record, recipient)| {
+            let has_ended =
+                record.workflow.as_ref().is_some_and(|it| !matches!(it.phase, Phase::NotStarted | Phase::Running));
+            !has_ended && recipient.signal != recipient.workflow
+        });
+        running.append(&mut others);
+        if running.is_empty() {
+            return Ok(
+                first_other.map(|workflow| not_received(format!("workflow {workflow} has ended in this session")))
+            );
         }
         let (concerned, recipients): (Vec<_>, Vec<_>) = running.into_iter().unzip();
         *records = concerned;

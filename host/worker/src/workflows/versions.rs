@@ -5,8 +5,7 @@ use std::sync::Arc;
 use sprag_core::{
     ids::{EndpointName, EventType},
     outcome::Failure,
-    run::End,
-    workflow::{Mismatch, PinnedVersion, Turn, Workflow, kind},
+    workflow::{Mismatch, PinnedVersion, Workflow, kind},
 };
 use sprag_runtime::RunInput;
 
@@ -14,7 +13,7 @@ use super::{
     error::WorkflowError,
     inputs,
     records::WorkflowRecords,
-    replay::{Instance, Purpose, Replayed, replay},
+    replay::{Instance, Purpose, replay},
     services::WorkflowServices,
 };
 use crate::{
@@ -40,14 +39,19 @@ pub async fn check_fit(
     else {
         return Ok(Fit::Differs(format!("it has no workflow {}", workflow.event_type)));
     };
+    if workflow.version.as_ref().is_some_and(|own| own.hash_order != version.hash_order) {
+        return Ok(Fit::Differs("its interpreter iterates over sets in another order".to_owned()));
+    }
     let delivery =
         RunInput { endpoint: config.name.clone(), session: Some(workflow.session.clone()), ..RunInput::default() };
-    match replay(WorkflowRecords(config), workflow, function, &delivery, Purpose::Check).await {
-        Ok(Ok(replayed)) => replayed.instance.function.close().await,
-        Ok(Err(mismatch)) => return Ok(Fit::Differs(mismatch.to_string())),
-        // It has passed all that the journal records.
-        Err(WorkflowError::Function(error)) if !matches!(error.end, End::Transient { .. }) => {}
-        Err(error) => return Err(error),
+    let instance = match replay(WorkflowRecords(config), workflow, function, &delivery, Purpose::Check(None)).await? {
+        Ok(instance) => instance,
+        Err(mismatch) => return Ok(Fit::Differs(mismatch.to_string())),
+    };
+    instance.function.close().await;
+    // Without a turn, nothing would send the wake for that operation.
+    if !instance.history.waits_like(workflow) {
+        return Ok(Fit::Differs("it awaits an open operation that the workflow does not await yet".to_owned()));
     }
     Ok(Fit::Fits(version))
 }
@@ -60,59 +64,66 @@ pub(super) fn version_of(handler: &dyn Handler, event_type: &EventType) -> Optio
         digest: handler.digest().to_string(),
         receives: definition.receives.clone(),
         unfit: None,
+        hash_order: definition.hash_order.clone(),
     })
 }
 
-/// The handler and the instance of one turn. The handler is known even if its replay has failed.
+/// The version of one turn, and its instance. The version is known even if its replay has failed.
 pub(super) struct Loaded {
-    pub(super) handler: Option<Arc<dyn Handler>>,
-    pub(super) replayed: Result<Replayed, WorkflowError>,
+    pub(super) handler: Arc<dyn Handler>,
+    pub(super) version: PinnedVersion,
+    pub(super) instance: Result<Instance, WorkflowError>,
 }
 
 impl WorkflowServices {
-    /// `warm` is an instance of the workflow's own version.
-    pub(super) async fn load(&self, turn: &mut Turn, mut warm: Option<Instance>, delivery: &RunInput) -> Loaded {
-        let Some(mut own) = turn.workflow().version.clone() else {
-            return Loaded { handler: None, replayed: Err(WorkflowError::Missing("`version`".to_owned())) };
-        };
+    /// `warm` is an instance of the workflow's own version. `needs_repair`: it has failed, or its step keeps failing.
+    pub(super) async fn load(
+        &self,
+        workflow: &Workflow,
+        mut warm: Option<Instance>,
+        needs_repair: bool,
+        delivery: &RunInput,
+    ) -> Result<Loaded, WorkflowError> {
+        let mut own = workflow.version.clone().ok_or_else(|| WorkflowError::Missing("`version`".to_owned()))?;
         let mut handler = None;
-        if let Some((serving, version)) = serving_version(&*self.handlers, &self.config.name, turn.workflow()) {
-            let is_new = version.digest != own.digest && own.unfit.as_ref() != Some(&version.digest);
+        if let Some((serving, version)) = serving_version(&*self.handlers, &self.config.name, workflow) {
+            let has_same_order = version.hash_order == own.hash_order || workflow.journal.operations == 0;
+            // A corrected function must be able to reach a workflow whose interpreter no build has any more.
+            let may_fit = needs_repair || (has_same_order && own.unfit.as_ref() != Some(&version.digest));
             if version.digest == own.digest {
+                own.hash_order = version.hash_order;
                 handler = Some(serving);
-            } else if is_new && self.handlers.is_stored(serving.name(), serving.digest()) {
+            } else if may_fit && self.handlers.is_stored(serving.name(), serving.digest()) {
                 // Two instances of one workflow could use up the pool.
                 if let Some(instance) = warm.take() {
                     instance.function.close().await;
                 }
-                match self.replay_on(&*serving, turn.workflow(), delivery, Purpose::Continue).await {
-                    Ok(Ok(replayed)) => {
-                        turn.pin(version);
-                        return Loaded { handler: Some(serving), replayed: Ok(replayed) };
+                match self.replay_on(&*serving, workflow, delivery, Purpose::Continue).await {
+                    Ok(Ok(instance)) if has_same_order || !instance.history.has_repeated_names() => {
+                        return Ok(Loaded { handler: serving, version, instance: Ok(instance) });
                     }
-                    Ok(Err(_)) => {
-                        own.unfit = Some(version.digest);
-                        turn.pin(own.clone());
-                    }
-                    Err(error) => return Loaded { handler: Some(serving), replayed: Err(error) },
+                    Ok(Ok(instance)) => instance.function.close().await,
+                    Ok(Err(_)) => {}
+                    Err(error) => return Ok(Loaded { handler: serving, version, instance: Err(error) }),
                 }
+                own.unfit = Some(version.digest);
             }
         }
         let handler = match handler {
             Some(handler) => handler,
-            None => match self.handlers.stored_version(&own.handler, &own.digest).await {
-                Ok(handler) => handler,
-                Err(error) => return Loaded { handler: None, replayed: Err(unavailable(&own, error)) },
-            },
+            None => self
+                .handlers
+                .stored_version(&own.handler, &own.digest)
+                .await
+                .map_err(|error| unavailable(&own, error))?,
         };
-        let replayed = match warm {
-            Some(mut instance) => {
-                instance.input = Arc::new(inputs::for_delivery(&instance.input, delivery));
-                Ok(Replayed { instance, unrecorded: None })
+        let instance = match warm {
+            Some(instance) => {
+                Ok(Instance { input: Arc::new(inputs::for_delivery(&instance.input, delivery)), ..instance })
             }
-            None => self.replay_own(&*handler, turn.workflow(), delivery).await,
+            None => self.replay_own(&*handler, workflow, delivery).await,
         };
-        Loaded { handler: Some(handler), replayed }
+        Ok(Loaded { handler, version: own, instance })
     }
 
     /// Replays on the version that wrote the journal, where a difference is the function's fault.
@@ -121,7 +132,7 @@ impl WorkflowServices {
         handler: &dyn Handler,
         workflow: &Workflow,
         delivery: &RunInput,
-    ) -> Result<Replayed, WorkflowError> {
+    ) -> Result<Instance, WorkflowError> {
         self.replay_on(handler, workflow, delivery, Purpose::Continue).await?.map_err(|mismatch| {
             let text = format!(
                 "the function did not repeat its journal: {mismatch}. Outside its steps, it may depend only on its \
@@ -136,8 +147,8 @@ impl WorkflowServices {
         handler: &dyn Handler,
         workflow: &Workflow,
         delivery: &RunInput,
-        purpose: Purpose,
-    ) -> Result<Result<Replayed, Mismatch>, WorkflowError> {
+        purpose: Purpose<'_>,
+    ) -> Result<Result<Instance, Mismatch>, WorkflowError> {
         let missing = || Failure::new(kind::UNAVAILABLE, format!("handler {} cannot run workflows", handler.name()));
         let function = handler.workflow_function().ok_or_else(missing)?;
         replay(self.records(), workflow, function, delivery, purpose).await

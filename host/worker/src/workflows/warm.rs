@@ -21,6 +21,7 @@ struct WarmInstance {
 struct Position {
     wake: Option<MessageId>,
     entries: u64,
+    retracted: usize,
     digest: Option<String>,
 }
 
@@ -29,6 +30,7 @@ impl Position {
         Self {
             wake: workflow.wake.as_ref().map(|wake| wake.id.clone()),
             entries: workflow.journal.entries,
+            retracted: workflow.journal.retracted.len(),
             digest: workflow.version.as_ref().map(|version| version.digest.clone()),
         }
     }

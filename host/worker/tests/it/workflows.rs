@@ -1,6 +1,8 @@
 //! Rules of workflows that depend on an operator's actions, on restarts or on limits.
 
 mod calls;
+mod cells;
+mod children;
 mod fixture;
 mod joins;
 mod shared_commits;
@@ -301,7 +303,7 @@ async fn a_refused_message_fails_its_step() {
     let mut start = message("o", "start", ORDER, "");
     start.set_property(property::HOP_COUNT, Value::Long(32));
     fixture.world.send(vec![start]).await;
-    let refusal = "step notify: the message has passed through 32 handlers, which indicates a loop";
+    let refusal = "the message has passed through 32 handlers, which indicates a loop";
     assert_eq!(fixture.until_ended("o").await, completed(refusal));
     assert_eq!(fixture.tries(), ["notify"]);
     assert!(fixture.published().await.is_empty());
@@ -359,7 +361,7 @@ async fn assert_refused(bench: Bench, setup: Setup, reason: &str) {
     assert!(failure.text.contains(reason), "{failure:?}");
     // A wake from before the configuration changed must stay repairable.
     let mut wake = message("other", WAKE, "Order.continue", "");
-    Control::Wake { has_caller: false, limit_key: None }.mark(&mut wake);
+    Control::Wake { has_caller: false, limit_key: None, repair: None, is_requested: false }.mark(&mut wake);
     fixture.world.send(vec![wake]).await;
     fixture.world.until_outcome(WAKE, outcome).await;
     assert_eq!(fixture.starts(), 0);

@@ -24,7 +24,7 @@ use sprag_core::{
     session_state::SessionState,
 };
 use sprag_worker::{
-    handlers::Handler,
+    handlers::RunSummary,
     trace::{Ending, Stopped, Trace, TracedEndpoint, Tracer, Trail, settlement},
 };
 
@@ -330,17 +330,17 @@ impl Trail for Way {
         to_carry(&self.context)
     }
 
-    fn has_run(&self, handler: &dyn Handler, attempt: u32, took: Duration) {
+    fn has_run(&self, run: &RunSummary, attempt: u32, took: Duration) {
         let mut facts = self.facts.lock();
         if facts.span.is_some() {
-            for step in handler.tried_steps() {
+            for step in run.steps.iter().cloned() {
                 let took = step.took;
                 let begun = Begun::of_step(self.of.below(&self.context), step).below(Some(self.context.clone()));
                 let mut span = begun.end(self.of.scope.clone());
                 span.end_time = span.start_time + took;
                 self.of.queue.put(span);
             }
-            let (handler, digest) = (handler.name().to_string(), handler.digest().to_string());
+            let (handler, digest) = (run.handler.to_string(), run.digest.to_string());
             facts.run = Some(Ran { handler, digest, attempt, took });
         }
     }

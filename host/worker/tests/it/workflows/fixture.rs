@@ -103,7 +103,7 @@ impl Program for Recorder {
     async fn step(&self, step: StepTry) -> StepResult {
         match self.run(&step.name, step.key.clone(), &step.input).await {
             Ok(unit) => StepResult::Returned { value: Some(document(&step.name)), unit },
-            Err(failure) => StepResult::Failed(failure),
+            Err(failure) => StepResult::Failed(failure.into()),
         }
     }
 }

@@ -155,7 +155,6 @@ async fn a_failed_callee_stays_repairable_until_it_is_awaited(bench: Bench) {
 
     fixture.repair_step("pack");
     fixture.resubmit(&order).await;
-    fixture.resubmit(&fixture.until_event("shipment", Outcome::Failed).await).await;
     assert_eq!(fixture.until_ended("o").await, completed("delivered"));
     assert_eq!(fixture.published().await, ["label", "pack", "hand over"]);
     fixture.world.end().await;
@@ -177,12 +176,10 @@ async fn a_repair_withdraws_a_failure_that_is_not_awaited_yet(bench: Bench) {
 
 async fn a_cancellation_reaches_a_failed_callee_that_is_not_awaited(bench: Bench) {
     let fixture = start_with_ignored_failure(bench).await;
+    // The step is not cancellable, so the cancellation tries it again.
+    fixture.repair_step("pack");
     fixture.send("o", "cancel", CANCEL_TYPE, "{}").await;
     assert!(matches!(fixture.until_ended("o").await, Phase::Cancelled(_)));
-    fixture.until_event("shipment", Outcome::Deferred).await;
-
-    fixture.repair_step("pack");
-    fixture.resubmit(&fixture.until_event("shipment", Outcome::Failed).await).await;
     assert!(matches!(fixture.until_ended("shipment").await, Phase::Cancelled(_)));
     assert_eq!(fixture.published().await, ["label", "pack"]);
     fixture.world.end().await;

@@ -1,0 +1,140 @@
+//! How a cancellation reaches a workflow, also one that has failed.
+
+use serde::Deserialize;
+
+use super::{
+    control::Control,
+    protocol::{Attention, OperationId},
+    record::{Cancellation, Wait, Workflow},
+    turn::Turn,
+};
+use crate::{ids::EventType, message::Message, outcome::clip, problem::Problem, seal::Seal, time::Timestamp};
+
+/// A message that cancels workflows. Its body is optional.
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct CancelRequest {
+    /// `None`: all of the session's workflows.
+    pub workflow: Option<EventType>,
+    reason: Option<String>,
+    /// Ends the workflow at once, without running its function.
+    #[serde(default)]
+    pub force: bool,
+    #[serde(skip)]
+    mark: Option<Control>,
+}
+
+impl CancelRequest {
+    pub fn read(message: &Message, payload: &[u8]) -> Result<Self, serde_json::Error> {
+        let body: Option<Self> = if payload.trim_ascii().is_empty() { None } else { serde_json::from_slice(payload)? };
+        Ok(Self { mark: Control::of(message), ..body.unwrap_or_default() })
+    }
+
+    pub fn reason(&self) -> &str {
+        match self.mark {
+            Some(Control::Cancel { .. }) => "the workflow that called it was cancelled or has failed",
+            _ => self.reason.as_deref().unwrap_or("the workflow was cancelled"),
+        }
+    }
+
+    pub fn selects(&self, workflow: &Workflow) -> bool {
+        let is_addressed = match &self.mark {
+            Some(Control::Cancel { call }) => workflow.return_address().is_some_and(|address| address.call() == *call),
+            Some(Control::Operator { started_at, .. }) => *started_at == workflow.started_at,
+            _ => true,
+        };
+        is_addressed && workflow.is_running() && self.workflow.as_ref().is_none_or(|name| *name == workflow.event_type)
+    }
+}
+
+impl Workflow {
+    /// Whether a cancellation passes this workflow's failure. It must not pass a compensation that has failed.
+    pub fn can_be_interrupted(&self) -> bool {
+        self.cancellation.as_ref().is_none_or(|cancellation| !cancellation.is_raised && !self.is_interrupted)
+    }
+
+    /// The error that its caller has caught.
+    pub(super) fn dismissed_error(&self) -> Option<&Problem> {
+        self.cancellation.as_ref()?.dismissed.as_ref()
+    }
+
+    /// Whether a function that gets the cancellation at this operation has seen it, even if it gives no command.
+    pub(super) fn observes_cancellation(&self, id: OperationId, reports_attention: bool) -> bool {
+        let Some(operation) = self.operations.get(&id).filter(|operation| !operation.is_abandoned()) else {
+            return false;
+        };
+        if reports_attention {
+            operation.attention == Attention::Awaited
+        } else {
+            // Sleeps and receives are the operations that functions leave open.
+            matches!(operation.wait, Wait::Step(_) | Wait::Call(_))
+        }
+    }
+}
+
+impl Turn {
+    /// Returns false if the workflow has been cancelled before.
+    pub fn cancel(&mut self, reason: &str, durable_at: Timestamp, seal: &Seal) -> bool {
+        if self.workflow.cancellation.is_some() {
+            return false;
+        }
+        self.set_cancellation(reason, durable_at.min(self.now));
+        self.cancel_calls();
+        self.dismiss_cancelled(seal);
+        self.note(format!("cancelling workflow {}", self.workflow.event_type));
+        // A new wake also continues a workflow whose wake an operator has removed from the queue.
+        self.send_wake(self.now);
+        true
+    }
+
+    /// Ends a running workflow without compensation.
+    pub fn terminate(&mut self, reason: &str, seal: &Seal) {
+        self.dismiss_all(seal);
+        self.set_cancellation(reason, self.now);
+        self.end_as_cancelled();
+    }
+
+    fn set_cancellation(&mut self, reason: &str, at: Timestamp) {
+        let position = self.workflow.next_position();
+        self.workflow.cancellation =
+            Some(Cancellation { at, reason: clip(reason), is_raised: false, position, dismissed: None });
+    }
+
+    /// Replaces the failed wake of a workflow whose cancellation is about to arrive.
+    pub(crate) fn interrupt(&mut self) {
+        self.workflow.is_interrupted = true;
+        self.withdraw_failure();
+        self.send_wake(self.now);
+    }
+
+    /// Cancels a failed workflow whose caller catches its error. That error remains the answer.
+    pub(crate) fn cancel_for_caller(&mut self, seal: &Seal) {
+        let error = self.workflow.raised_error.take().or(self.workflow.failure.take().map(Problem::from));
+        self.clear_failure();
+        self.keep_caller_waiting();
+        self.workflow.is_interrupted = true;
+        if !self.cancel("the workflow that called it handles its failure", self.now, seal) {
+            self.send_wake(self.now);
+        }
+        if let Some(cancellation) = &mut self.workflow.cancellation {
+            cancellation.dismissed = error;
+        }
+    }
+
+    pub fn cancellation_reason(&self) -> String {
+        self.workflow.cancellation.as_ref().map(|cancellation| cancellation.reason.clone()).unwrap_or_default()
+    }
+
+    /// The function has seen the cancellation. It applies to the waits that are open now, and to no later one.
+    pub(super) fn raise_cancellation(&mut self) {
+        let Some(cancellation) = self.workflow.cancellation.as_mut().filter(|it| !it.is_raised) else { return };
+        cancellation.is_raised = true;
+        for operation in self.workflow.operations.values_mut() {
+            operation.is_cancelled |= match &operation.wait {
+                Wait::Sleep { .. } | Wait::Receive { .. } => operation.attention != Attention::Idle,
+                Wait::Step(step) if self.workflow.is_interrupted => step.is_cancellable,
+                other => other.is_interruptible(),
+            };
+        }
+    }
+}

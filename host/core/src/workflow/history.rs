@@ -1,0 +1,162 @@
+//! What one instance of a function has done and seen. A replay builds it, so the record does not have to store it.
+
+use std::collections::BTreeMap;
+
+use super::{
+    journal::{Details, Entry},
+    protocol::{Attention, Command, Operation, OperationId, Resolution, StoredMessage},
+    record::Workflow,
+};
+use crate::{identity::derived, ids::EventId, problem::Problem};
+
+#[derive(Debug, Clone, Default)]
+pub struct History {
+    pub(super) start: Option<StoredMessage>,
+    open: BTreeMap<OperationId, (Operation, Attention)>,
+    /// How many steps and calls of each name the function has opened.
+    counts: BTreeMap<String, u32>,
+    /// Of the steps and calls that have not finished: the name, and which of its occurrences this is.
+    identities: BTreeMap<OperationId, String>,
+    pub(super) failures: Vec<RecordedFailure>,
+    pub(super) signals: Vec<ReceivedSignal>,
+    /// The operation that finished last.
+    pub(super) last: Option<(OperationId, Operation)>,
+    /// The function has got a signal, and has not acted since.
+    pub(super) holds_signal: bool,
+    has_cancellation: bool,
+    /// An operation that may be part of its compensation has failed.
+    pub(super) has_failed_since_cancellation: bool,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct RecordedFailure {
+    /// In the journal, from 1.
+    pub(super) position: u64,
+    pub(super) id: OperationId,
+    pub(super) name: String,
+    pub(super) error: Problem,
+    /// It is the failure of a called workflow.
+    pub(super) has_begun: bool,
+    pub(super) is_cancellable: bool,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct ReceivedSignal {
+    /// In the journal, from 1.
+    pub(super) position: u64,
+    pub(super) id: OperationId,
+    pub(super) event_id: EventId,
+}
+
+impl History {
+    /// Adds an entry of the journal that is not retracted.
+    pub fn note_entry(&mut self, position: u64, entry: &Entry) {
+        if let Entry::Started { message, .. } = entry {
+            self.start = Some(message.clone());
+        }
+        let Entry::Finished { id, resolution, details, .. } = entry else { return };
+        let id = *id;
+        self.identities.remove(&id);
+        self.last = self.open.remove(&id).map(|(operation, _)| (id, operation));
+        match resolution {
+            Resolution::Received(signal) => {
+                self.holds_signal = true;
+                self.signals.push(ReceivedSignal { position, id, event_id: signal.event_id.clone() });
+            }
+            Resolution::Failed(error) => {
+                self.has_failed_since_cancellation |= self.has_cancellation;
+                // In release 0.4.0, only the text shows that the callee's wake has failed.
+                let has_begun =
+                    matches!(details, Some(Details::Call(call)) if call.has_begun || error.text.contains("(event wf-"));
+                let name = self.last.as_ref().map_or_else(|| "call".to_owned(), |(_, operation)| operation.name());
+                let is_cancellable = self.last.as_ref().is_some_and(|(_, operation)| operation.is_cancellable());
+                self.failures.push(RecordedFailure {
+                    position,
+                    id,
+                    name,
+                    error: error.beginning(),
+                    has_begun,
+                    is_cancellable,
+                });
+            }
+            Resolution::Cancelled(_) => self.has_cancellation = true,
+            Resolution::Returned(_) | Resolution::Elapsed => {}
+        }
+    }
+
+    /// Adds a response of the function that the journal records.
+    pub fn note_commands(&mut self, commands: &[Command]) {
+        for command in commands {
+            self.holds_signal &= !command.is_action();
+            match command {
+                Command::Open(id, operation) => {
+                    self.identify(*id, operation);
+                    self.open.insert(*id, (operation.clone(), Attention::Awaited));
+                }
+                Command::Abandon(id) => _ = self.open.remove(id),
+                Command::Attend(id, attention) => _ = self.open.entry(*id).and_modify(|open| open.1 = *attention),
+                Command::SetStatus(_) | Command::End(_) => {}
+            }
+        }
+    }
+
+    /// An operation that is opened again keeps its identity.
+    fn identify(&mut self, id: OperationId, operation: &Operation) {
+        let name = match operation {
+            _ if self.identities.contains_key(&id) => return,
+            Operation::Step { .. } => operation.name(),
+            Operation::Call(call) => {
+                format!("{}\n{}", operation.name(), call.session.as_ref().map_or("", |session| session.as_str()))
+            }
+            Operation::Sleep(_) | Operation::Receive { .. } => return,
+        };
+        let count = self.counts.entry(name.clone()).or_default();
+        *count += 1;
+        self.identities.insert(id, format!("{name}\n{count}"));
+    }
+
+    pub(super) fn operation(&self, id: OperationId) -> Option<&Operation> {
+        self.open.get(&id).map(|(operation, _)| operation)
+    }
+
+    pub(super) fn attention(&self, id: OperationId) -> Attention {
+        self.open.get(&id).map(|(_, attention)| *attention).unwrap_or_default()
+    }
+
+    /// Whether two steps or calls have the same name, so that a replay could confuse them.
+    pub fn has_repeated_names(&self) -> bool {
+        let names = self.counts.keys().map(|name| name.lines().next());
+        self.counts.values().any(|count| *count > 1) || names.clone().zip(names.skip(1)).any(|(one, next)| one == next)
+    }
+
+    /// Whether the function waits for its open operations as the stored workflow does.
+    pub fn waits_like(&self, workflow: &Workflow) -> bool {
+        let is_idle = |attention| attention == Attention::Idle;
+        workflow
+            .operations
+            .iter()
+            .all(|(id, it)| it.is_abandoned() || !is_idle(it.attention) || is_idle(self.attention(*id)))
+    }
+
+    /// The idempotency key of an open step.
+    pub fn step_key(&self, workflow: &Workflow, id: OperationId) -> String {
+        self.derive("step", workflow, id)[..32].to_owned()
+    }
+
+    /// Stands for the source id in the ids of the messages that a step publishes. Unlike the key, it is never shown.
+    pub(super) fn step_seed(&self, workflow: &Workflow, id: OperationId) -> String {
+        self.derive("publish", workflow, id)
+    }
+
+    /// Determines a call's id, and thereby the keys of a workflow that it starts.
+    pub(super) fn call_token(&self, workflow: &Workflow, id: OperationId) -> String {
+        self.derive("token", workflow, id)[..24].to_owned()
+    }
+
+    /// Providers and inboxes remember these values: do not change how they are derived.
+    fn derive(&self, purpose: &str, workflow: &Workflow, id: OperationId) -> String {
+        let position = id.to_string();
+        let identity = self.identities.get(&id).filter(|_| workflow.has_named_keys).unwrap_or(&position);
+        derived(&[purpose, &workflow.secret, identity]).to_string()
+    }
+}

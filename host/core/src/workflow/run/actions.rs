@@ -1,0 +1,206 @@
+//! What a [`TurnRun`](super::TurnRun) and the worker tell each other.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use bytes::Bytes;
+
+use crate::{
+    ids::{EntityName, EventId, EventType},
+    message::Message,
+    outcome::Failure,
+    problem::Problem,
+    run::{End, TurnFailure},
+    seal::Seal,
+    time::Timestamp,
+    workflow::{
+        agenda::Due,
+        control::Control,
+        history::History,
+        journal::Entry,
+        mailbox::{KeptSignal, SignalSlot},
+        protocol::{Call, Command, Document, ErrorDetails, OperationId, Resolution, StoredMessage},
+        record::{PinnedVersion, Workflow},
+    },
+};
+
+/// What began the turn.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Trigger {
+    Start,
+    Wake,
+    /// An operator has resubmitted the wake, or that of the calling workflow.
+    Resubmission(Option<Repair>),
+}
+
+/// An operator's change to a signal.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Repair {
+    /// `None`: the workflow's suspect signal.
+    pub event_id: Option<EventId>,
+    /// `None` drops the signal.
+    pub payload: Option<Document>,
+}
+
+/// Facts and conversions that need no I/O.
+pub trait TurnContext {
+    fn seal(&self) -> &Seal;
+    /// Whether the function's instance is alive, and would continue exactly as a replay would.
+    fn can_continue(&self) -> bool;
+    /// False for an SDK of release 0.4.0, all of whose operations count as awaited.
+    fn reports_attention(&self) -> bool;
+    /// Whether the commit has room for another step, and the one with this name is likely to have no outside effect.
+    fn may_share_commit(&self, step: &str) -> bool;
+    /// Whether another workflow of the session has started. Only asked for one that has not.
+    fn has_started(&self, workflow: &EventType) -> bool;
+    fn decode(&self, stored: &StoredMessage) -> Result<Message, Failure>;
+    /// The body without its envelope.
+    fn payload(&self, stored: &StoredMessage) -> Result<Bytes, Failure>;
+    /// The same message with another body, and a mark that says that it has no envelope.
+    fn with_payload(&self, stored: &StoredMessage, payload: Document, mark: &Control)
+    -> Result<StoredMessage, Failure>;
+}
+
+#[derive(Debug, Clone)]
+pub enum Action {
+    /// Bring an instance to the end of the journal. The first such action also chooses the version.
+    Replay,
+    Resume {
+        id: OperationId,
+        at: Timestamp,
+        resolution: Resolution,
+    },
+    TryStep(StepTicket),
+    ReadSignal(SignalSlot),
+    ReadAnswer {
+        key: String,
+    },
+    /// Read the part of the journal that has this position.
+    ReadJournal {
+        position: u64,
+    },
+    /// Find out whether input that was durable by this time has yet to be delivered.
+    CheckInput {
+        until: Timestamp,
+    },
+    RouteCalls(Vec<(OperationId, Call)>),
+    /// Replay a changed journal on another instance. `replacement` is an entry with its position.
+    Trial {
+        workflow: Box<Workflow>,
+        replacement: Option<(u64, Entry)>,
+    },
+    Commit,
+    /// Commit nothing, and end the delivery with this error.
+    Fail(FunctionError, TurnFailure),
+}
+
+/// The result of the [`Action`] in the same place of its list.
+#[derive(Debug, Clone)]
+pub enum Event {
+    Replayed(Box<Replayed>),
+    Responded(Result<Vec<Command>, FunctionError>),
+    /// It has its ticket, so the run needs no notion of a current try.
+    Tried {
+        ticket: StepTicket,
+        began: Timestamp,
+        ended: Timestamp,
+        result: TryResult,
+    },
+    SignalRead(SignalSlot, KeptSignal),
+    AnswerRead(Option<Document>),
+    JournalRead(JournalPart),
+    InputChecked(InputBacklog),
+    /// The queue or subscription of each call, or why it cannot be sent.
+    CallsRouted(BTreeMap<OperationId, Result<EntityName, String>>),
+    TrialEnded(Trial),
+}
+
+#[derive(Debug, Clone)]
+pub struct Replayed {
+    pub version: PinnedVersion,
+    pub history: History,
+    /// The function's response to the last entry, if the journal does not have it yet.
+    pub unrecorded: Option<Result<Vec<Command>, FunctionError>>,
+}
+
+/// Everything that identifies one try of one step.
+#[derive(Debug, Clone)]
+pub struct StepTicket {
+    pub due: Due,
+    /// Such as `step pay`.
+    pub name: String,
+    /// From 1.
+    pub number: u32,
+    pub key: String,
+    /// Determines the ids of its published messages.
+    pub seed: String,
+    /// The turn has uncommitted changes, so the try must end before its first outside effect.
+    pub is_ahead: bool,
+}
+
+#[derive(Debug, Clone)]
+pub enum TryResult {
+    Returned(Option<Document>),
+    Failed(Problem),
+    Error {
+        text: String,
+        retry_after: Option<Duration>,
+    },
+    /// A try ahead has not returned, and does not count.
+    Discarded,
+}
+
+/// The function has failed, trapped or timed out. Its instance cannot be continued.
+#[derive(Debug, Clone)]
+pub struct FunctionError {
+    pub end: End,
+    pub log_tail: Option<String>,
+    /// Set if the function itself has raised the error.
+    pub raised: Option<ErrorDetails>,
+}
+
+impl From<Failure> for FunctionError {
+    fn from(failure: Failure) -> Self {
+        Self { end: End::Failed { failure, retry_after: None }, log_tail: None, raised: None }
+    }
+}
+
+impl FunctionError {
+    /// `None` if it is transient.
+    pub fn failure(&self) -> Option<Failure> {
+        match &self.end {
+            End::Failed { failure, .. } => Some(failure.clone()),
+            End::DeadLetter { reason, text } => Some(Failure::new(reason, text)),
+            _ => None,
+        }
+    }
+}
+
+#[derive(Debug, Clone)]
+pub struct JournalPart {
+    /// `None` for the tail.
+    pub number: Option<u32>,
+    pub entries: Vec<Entry>,
+    /// Of the requested entry.
+    pub index: usize,
+}
+
+/// Where a session's input is that was durable by a certain time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum InputBacklog {
+    /// All of it has been delivered.
+    None,
+    /// Some may be in the session's queue, behind the wake.
+    Queued,
+    /// Some may not have reached that queue.
+    Upstream,
+}
+
+#[derive(Debug, Clone)]
+pub enum Trial {
+    Differs,
+    /// `has_failed`: in response to the last entry, which the journal has no response to.
+    Fits {
+        history: Box<History>,
+        has_failed: bool,
+    },
+}

@@ -1,0 +1,321 @@
+//! The ordinary path: takes due operations from the agenda, and follows the function's responses.
+
+use std::{collections::BTreeMap, ops::Range, time::Duration};
+
+use super::{
+    actions::{Action, FunctionError, InputBacklog, Replayed, StepTicket, Trigger, TryResult, TurnContext},
+    state::{Next, Offer, Progress, Stage, TurnRun},
+};
+use crate::{
+    ids::EntityName,
+    outcome::Failure,
+    time::Timestamp,
+    workflow::{
+        agenda::{Due, Source},
+        calls::CallRoutes,
+        control::Control,
+        protocol::{Command, Ending, Operation, OperationId, Resolution, kind},
+        record::{Phase, Wait},
+    },
+};
+
+/// A turn commits after this much work, so that it holds neither its session nor much memory.
+const MAX_WORK: usize = 8 << 20;
+/// What each read and each outcome counts, besides its bytes.
+const WORK_PER_ITEM: usize = 4 << 10;
+/// How long a due timer waits for earlier input while a receive is open.
+const SIGNAL_WAIT: Duration = Duration::from_secs(600);
+/// The same without a receive, when that input matters only if it is a cancellation.
+const CANCELLATION_WAIT: Duration = Duration::from_secs(10);
+const INPUT_POLL: Range<Duration> = Duration::from_millis(250)..Duration::from_secs(5);
+
+impl TurnRun {
+    pub(super) fn count_work(&mut self, bytes: usize) {
+        self.work += bytes + WORK_PER_ITEM;
+    }
+
+    pub(super) fn replayed(
+        &mut self,
+        stage: Stage,
+        replayed: Replayed,
+        context: &dyn TurnContext,
+    ) -> Result<Stage, Failure> {
+        self.turn.pin(replayed.version);
+        self.turn.adopt(&replayed.history);
+        if self.turn.workflow.journal.operations == 0 {
+            // Release 0.4.0 can run any other component, and must then find the same keys.
+            self.turn.workflow.has_named_keys = context.reports_attention();
+        }
+        self.history = replayed.history;
+        self.is_spent = false;
+        if matches!(stage, Stage::Load)
+            && let Some(repair) = self.begin_repair(context)
+        {
+            return Ok(repair);
+        }
+        match (stage, replayed.unrecorded) {
+            (stage @ Stage::Offer(_), _) => Ok(stage),
+            _ if self.turn.workflow.is_held() => Ok(Stage::Close),
+            (_, Some(response)) => self.responded(None, response, context),
+            (_, None) => Ok(Stage::Agenda),
+        }
+    }
+
+    pub(super) fn take_from_agenda(&mut self, context: &dyn TurnContext) -> Result<Next, Failure> {
+        let workflow = &self.turn.workflow;
+        let is_full = self.work >= MAX_WORK;
+        if let Some(slot) = workflow.next_unsearched() {
+            let Some(signal) = self.cached(&slot).cloned() else {
+                return Ok(if is_full { Next::Enter(Stage::Close) } else { Next::Act(Action::ReadSignal(slot)) });
+            };
+            let payload = workflow.selects_by_key().then(|| context.payload(&signal.message)).transpose()?;
+            // A payload that is not JSON matches no key.
+            let payload = payload
+                .and_then(|bytes| serde_json::from_slice(bytes.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(&bytes)).ok());
+            self.turn.search_signal(&slot, &signal, payload.as_ref());
+            return Ok(Next::Enter(Stage::Agenda));
+        }
+        let Some(due) = workflow.next_due(self.horizon).filter(|_| !is_full || self.progress == Progress::None) else {
+            return Ok(Next::Enter(Stage::Close));
+        };
+        if let Some(stage) = self.interrupt_at(&due, context) {
+            return Ok(Next::Enter(stage));
+        }
+        let resolution = match &due.source {
+            Source::FirstTry | Source::Retry => return Ok(self.try_step(due, context)),
+            Source::Answer => return Ok(Next::Enter(self.take_answer(due))),
+            Source::Signal(slot) => match self.cached(slot) {
+                Some(signal) => Resolution::Received(signal.message.clone()),
+                None => return Ok(Next::Act(Action::ReadSignal(slot.clone()))),
+            },
+            Source::Timer if self.may_fire(&due) => Resolution::Elapsed,
+            // Only a wake follows the messages that were queued with the start.
+            Source::Timer if self.trigger == Trigger::Start => return Ok(Next::Enter(Stage::Close)),
+            // Each further wake has a later horizon, which a connector might never catch up with.
+            Source::Timer if self.turn.workflow.awaits_input_since.is_some() => {
+                return Ok(Next::Enter(Stage::CheckInput(due.at)));
+            }
+            Source::Timer => return Ok(Next::Enter(Stage::CheckInput(self.horizon))),
+            Source::Cancellation => Resolution::Cancelled(self.turn.cancellation_reason()),
+        };
+        Ok(Next::Enter(Stage::Offer(Offer { due, resolution })))
+    }
+
+    /// Whether no message can still arrive that would precede this timer.
+    fn may_fire(&self, timer: &Due) -> bool {
+        let workflow = &self.turn.workflow;
+        let operation = &workflow.operations[&timer.id];
+        let has_no_delay = matches!(operation.wait, Wait::Sleep { until } if until == operation.opened_at);
+        // Such a sleep only lets in a cancellation that precedes the wake, and must not slow a loop down.
+        let only_yields = has_no_delay && self.trigger != Trigger::Start && !self.is_receiving();
+        only_yields || timer.at <= workflow.input_complete_until
+    }
+
+    fn is_receiving(&self) -> bool {
+        self.turn.workflow.operations.values().any(|operation| matches!(operation.wait, Wait::Receive { .. }))
+    }
+
+    pub(super) fn input_checked(&mut self, until: Timestamp, backlog: InputBacklog) -> Stage {
+        let now = self.turn.now;
+        if backlog == InputBacklog::Upstream {
+            let limit = if self.is_receiving() { SIGNAL_WAIT } else { CANCELLATION_WAIT };
+            let waited = now.since(*self.turn.workflow.awaits_input_since.get_or_insert(now));
+            if waited < limit {
+                self.turn.not_before = now.after(waited.clamp(INPUT_POLL.start, INPUT_POLL.end).min(limit - waited));
+                self.turn.note("a timer is due, and waits for earlier input".to_owned());
+                return Stage::Close;
+            }
+            self.turn.note(format!("earlier input has not arrived within {} s, so the timer fires", limit.as_secs()));
+        }
+        self.turn.workflow.input_complete_until = until;
+        // The next wake is queued behind that input.
+        if backlog == InputBacklog::None { Stage::Agenda } else { Stage::Close }
+    }
+
+    /// A try may have outside effects only if everything that led to it has committed. Whichever version continues
+    /// after a crash then has the same step, with the same key.
+    fn try_step(&self, due: Due, context: &dyn TurnContext) -> Next {
+        let workflow = &self.turn.workflow;
+        let name = workflow.operations[&due.id].name.clone();
+        let is_ahead = self.progress != Progress::None;
+        if is_ahead && (workflow.next_step_ahead().is_none() || !context.may_share_commit(&name)) {
+            return Next::Enter(Stage::Close);
+        }
+        Next::Act(Action::TryStep(StepTicket {
+            name,
+            number: workflow.next_try(due.id),
+            key: self.history.step_key(workflow, due.id),
+            seed: self.history.step_seed(workflow, due.id),
+            is_ahead,
+            due,
+        }))
+    }
+
+    pub(super) fn tried(&mut self, ticket: StepTicket, time: Range<Timestamp>, result: TryResult) -> Stage {
+        let due = ticket.due;
+        self.turn.advance_to(time.end);
+        let mut note_try = |error: Option<&str>| self.turn.note_try(due.id, time.start, self.event_id.clone(), error);
+        let problem = match result {
+            TryResult::Discarded => {
+                // It may have changed the function's variables.
+                self.is_spent = true;
+                return Stage::Close;
+            }
+            TryResult::Returned(value) => {
+                note_try(None);
+                let offer = Offer { due, resolution: Resolution::Returned(value) };
+                self.record(offer.clone());
+                self.has_run_ahead |= ticket.is_ahead;
+                return Stage::Deliver(offer);
+            }
+            TryResult::Failed(problem) => {
+                note_try(Some(&format!("{}: {}", problem.kind, problem.text)));
+                problem
+            }
+            TryResult::Error { text, retry_after } => {
+                note_try(Some(&text));
+                let Err(failure) = self.turn.retry_step(due.id, time.start, &text, retry_after) else {
+                    self.progress = Progress::Tried;
+                    return Stage::Agenda;
+                };
+                failure.into()
+            }
+        };
+        // It is recorded only if the function handles it, so that a resubmission tries the step again.
+        Stage::Offer(Offer { due, resolution: Resolution::Failed(problem) })
+    }
+
+    fn record(&mut self, offer: Offer) {
+        self.progress = self.progress.max(if offer.due.is_step() { Progress::Tried } else { Progress::Repeatable });
+        self.count_work(0);
+        self.turn.record(&offer.due, offer.resolution);
+        let journal = &self.turn.workflow.journal;
+        if let Some(entry) = journal.tail.last() {
+            self.history.note_entry(journal.entries, entry);
+        }
+    }
+
+    /// `offer` is `None` if the journal has the outcome already.
+    pub(super) fn responded(
+        &mut self,
+        offer: Option<Offer>,
+        response: Result<Vec<Command>, FunctionError>,
+        context: &dyn TurnContext,
+    ) -> Result<Stage, Failure> {
+        let mut commands = match self.check(offer.as_ref(), response) {
+            Ok(commands) => commands,
+            Err(error) => return self.function_failed(offer, error, context),
+        };
+        if let Some(stage) = self.review_substitution(&commands, context) {
+            return Ok(stage);
+        }
+        if let Some(offer) = offer {
+            let id = offer.due.id;
+            Command::take_unawaited(&mut commands, id);
+            let is_observed = commands.iter().any(Command::is_action)
+                || self.turn.workflow.observes_cancellation(id, context.reports_attention());
+            if matches!(offer.resolution, Resolution::Cancelled(_)) && is_observed {
+                self.turn.raise_cancellation();
+            }
+            self.record(offer);
+        }
+        let may_depend =
+            commands.iter().any(Command::is_action) && !self.turn.workflow.provisional_failures().is_empty();
+        Ok(if may_depend { Stage::Verify(commands) } else { Stage::Follow(commands) })
+    }
+
+    pub(super) fn check(
+        &self,
+        offer: Option<&Offer>,
+        response: Result<Vec<Command>, FunctionError>,
+    ) -> Result<Vec<Command>, FunctionError> {
+        let commands = response?;
+        self.turn.check(&commands, offer.map(|offer| offer.due.id))?;
+        Ok(commands)
+    }
+
+    pub(super) fn route_or_follow(
+        &mut self,
+        commands: &mut Vec<Command>,
+        context: &dyn TurnContext,
+    ) -> Result<Next, Failure> {
+        let mut calls = Vec::new();
+        for command in commands.iter() {
+            if let Command::Open(id, Operation::Call(call)) = command {
+                calls.push((*id, call.clone()));
+            }
+        }
+        if calls.is_empty() {
+            return self.follow(std::mem::take(commands), BTreeMap::new(), context).map(Next::Enter);
+        }
+        Ok(Next::Act(Action::RouteCalls(calls)))
+    }
+
+    /// After an error, the workflow has not changed.
+    pub(super) fn follow(
+        &mut self,
+        commands: Vec<Command>,
+        destinations: BTreeMap<OperationId, Result<EntityName, String>>,
+        context: &dyn TurnContext,
+    ) -> Result<Stage, Failure> {
+        let restart = match (commands.last(), &self.history.start) {
+            (Some(Command::End(Ending::Restarted(input))), Some(start)) => {
+                Some(context.with_payload(start, input.clone().unwrap_or_default(), &Control::Restarted)?)
+            }
+            _ => None,
+        };
+        if commands.iter().any(Command::is_action) {
+            self.progress = self.progress.max(Progress::Repeatable);
+        }
+        self.history.note_commands(&commands);
+        let routes = CallRoutes { seal: context.seal(), destinations };
+        let Some(ending) = self.turn.apply(commands, &routes, &self.history) else {
+            self.dismiss_blocking_callees(context);
+            let workflow = &self.turn.workflow;
+            // A wait after a try ahead is left to the next wake, which sees the messages that have arrived meanwhile.
+            let is_over = workflow.is_held() || (self.has_run_ahead && workflow.next_step_ahead().is_none());
+            return Ok(if is_over { Stage::Close } else { Stage::Agenda });
+        };
+        match (ending, restart) {
+            _ if self.turn.workflow.dismissed_error().is_some() => return Ok(self.end_interrupted(context)),
+            (_, Some(message)) => self.turn.restart(message),
+            (Ending::Returned(output) | Ending::Restarted(output), None) => self.turn.complete(output),
+            (Ending::Discarded(reason), None) => self.turn.discard(&reason),
+            (Ending::Cancelled, None) => self.turn.end_as_cancelled(),
+        }
+        Ok(Stage::Close)
+    }
+
+    /// Turns the oldest unreceived signal into a dead letter. Further wakes take those that do not fit into this turn.
+    pub(super) fn return_unreceived(&mut self, context: &dyn TurnContext) -> Result<Next, Failure> {
+        let workflow = &self.turn.workflow;
+        let has_started = workflow.phase != Phase::NotStarted;
+        let mut oldest = Vec::new();
+        for slot in workflow.unreceived() {
+            match self.cached(&slot) {
+                Some(signal) => oldest.push((slot, signal.clone())),
+                None if self.work >= MAX_WORK && self.progress != Progress::None => {
+                    return Ok(Next::Enter(Stage::Commit));
+                }
+                None => return Ok(Next::Act(Action::ReadSignal(slot))),
+            }
+        }
+        let Some((slot, signal)) = oldest.into_iter().min_by_key(|(_, signal)| signal.receipt().position) else {
+            if !has_started && workflow.signals.is_empty() {
+                self.turn.expire();
+            }
+            return Ok(Next::Enter(Stage::Commit));
+        };
+        let is_taken =
+            signal.other_recipients.iter().any(|(other, was_running)| *was_running || context.has_started(other));
+        if has_started || !is_taken {
+            let what = if has_started { "has ended without receiving" } else { "has not started in time for" };
+            let failure =
+                Failure::new(kind::NOT_RECEIVED, format!("workflow {} {what} this signal", workflow.event_type));
+            self.turn.reject_signal(&signal.message, context.decode(&signal.message)?, failure);
+        }
+        self.turn.remove_signal(&slot, &signal.message);
+        self.progress = self.progress.max(Progress::Repeatable);
+        Ok(Next::Enter(Stage::Close))
+    }
+}

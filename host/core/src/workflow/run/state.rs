@@ -1,0 +1,282 @@
+//! The stages of a run, and the transitions between them.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    ops::Range,
+};
+
+use super::actions::{Action, Event, FunctionError, JournalPart, Trigger, TurnContext};
+use crate::{
+    ids::{EventId, EventType},
+    outcome::Failure,
+    run::TurnFailure,
+    time::Timestamp,
+    workflow::{
+        agenda::Due,
+        history::{History, ReceivedSignal, RecordedFailure},
+        mailbox::{KeptSignal, SignalSlot},
+        protocol::{Call, Command, Document, OperationId, Resolution, kind},
+        turn::Turn,
+    },
+};
+
+#[derive(Clone)]
+pub struct TurnRun {
+    pub(super) turn: Turn,
+    pub(super) trigger: Trigger,
+    pub(super) event_id: EventId,
+    /// Timers count up to this time.
+    pub(super) horizon: Timestamp,
+    /// How the workflow had failed before this turn.
+    pub(super) earlier_failure: Option<(Failure, TurnFailure)>,
+    pub(super) history: History,
+    pub(super) progress: Progress,
+    pub(super) has_run_ahead: bool,
+    /// It has reopened the failed operations that a pending cancellation can end.
+    pub(super) has_reopened: bool,
+    /// The instance has seen something that the journal does not have.
+    pub(super) is_spent: bool,
+    /// Set while the function is offered its cancellation in place of the outcome that it has failed on.
+    pub(super) fallback: Option<Box<Fallback>>,
+    /// The signal of each type that was read last, with its number.
+    pub(super) signals: BTreeMap<EventType, (u64, KeptSignal)>,
+    /// The bytes of the signals and answers that it has read, plus a share for each outcome.
+    pub(super) work: usize,
+    stage: Stage,
+}
+
+/// What would be lost if the turn did not commit.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Progress {
+    None,
+    /// Outcomes and commands that the next turn would reach again.
+    Repeatable,
+    Tried,
+}
+
+/// An outcome that is recorded only if the function accepts it.
+#[derive(Clone)]
+pub(super) struct Offer {
+    pub(super) due: Due,
+    pub(super) resolution: Resolution,
+}
+
+#[derive(Clone)]
+pub(super) struct Fallback {
+    pub(super) turn: Turn,
+    pub(super) history: History,
+    pub(super) offer: Option<Offer>,
+    pub(super) error: FunctionError,
+    pub(super) is_cancellable: bool,
+}
+
+/// A change to a signal that the journal has.
+#[derive(Clone)]
+pub(super) struct Revision {
+    pub(super) signal: ReceivedSignal,
+    /// Its new payload, or the reason of its dead letter.
+    pub(super) change: Result<Document, Failure>,
+    /// What follows if the function has already acted on the signal.
+    pub(super) otherwise: Stage,
+}
+
+/// Looks for the longest run of recorded failures, up to the last, that the journal fits without.
+#[derive(Clone)]
+pub(super) struct Bisection {
+    pub(super) failures: Vec<RecordedFailure>,
+    pub(super) bounds: Range<usize>,
+    pub(super) longest: Option<(usize, Box<History>)>,
+}
+
+#[derive(Clone)]
+pub(super) enum Stage {
+    /// The first replay.
+    Load,
+    /// A replay after a repair has changed the journal.
+    Reload,
+    Agenda,
+    CheckInput(Timestamp),
+    ReadAnswer(Due, String),
+    Offer(Offer),
+    /// Passes a step's result, which is recorded already.
+    Deliver(Offer),
+    /// Offers repairable failures in order, to find out what the function would do.
+    Probe(VecDeque<Offer>),
+    /// Finds out whether these commands depend on provisional failures.
+    Verify(Vec<Command>),
+    Follow(Vec<Command>),
+    RepeatCalls(Vec<(OperationId, Call)>),
+    Bisect(Bisection),
+    /// Searches the mailbox for the signal that an operator changes, from this slot on.
+    FindSignal(SignalSlot, EventId, Option<Document>),
+    ReadSignalEntry(Box<Revision>),
+    Revise(Box<Revision>, JournalPart),
+    /// Turns unreceived signals into dead letters.
+    Close,
+    Commit,
+    Fail(FunctionError, TurnFailure),
+}
+
+pub(super) enum Next {
+    /// The stage stays, and gets the action's event.
+    Act(Action),
+    Enter(Stage),
+}
+
+impl TurnRun {
+    /// `event_id` is that of the delivery, which is the workflow's start or its valid wake.
+    pub fn new(mut turn: Turn, trigger: Trigger, event_id: EventId) -> Self {
+        let workflow = turn.workflow();
+        let details = TurnFailure {
+            step: workflow.failed_step.clone(),
+            signal: workflow.suspect_signal.clone(),
+            raised: workflow.raised_error.clone(),
+        };
+        let earlier_failure = workflow.failure.clone().map(|failure| (failure, details));
+        let horizon = if trigger == Trigger::Start { turn.now() } else { turn.wake() };
+        let stage = if turn.workflow.is_running() {
+            Stage::Load
+        } else if turn.workflow.signals.is_empty() {
+            turn.expire();
+            Stage::Commit
+        } else {
+            if turn.workflow.next_unreceived().is_none() {
+                turn.close_mailbox();
+            }
+            Stage::Close
+        };
+        Self {
+            turn,
+            trigger,
+            event_id,
+            horizon,
+            earlier_failure,
+            history: History::default(),
+            progress: Progress::None,
+            has_run_ahead: false,
+            has_reopened: false,
+            is_spent: false,
+            fallback: None,
+            signals: BTreeMap::new(),
+            work: 0,
+            stage,
+        }
+    }
+
+    pub fn turn(&self) -> &Turn {
+        &self.turn
+    }
+
+    /// Whether the turn has recorded a try.
+    pub fn has_tried(&self) -> bool {
+        self.progress == Progress::Tried
+    }
+
+    /// Call this after [`Action::Commit`]. It returns a history if the instance can take the next turn.
+    pub fn into_turn(self) -> (Turn, Option<History>) {
+        let is_current = !self.is_spent && self.turn.workflow.is_running() && !self.turn.workflow.journal.is_behind;
+        (self.turn, is_current.then_some(self.history))
+    }
+
+    pub fn next_action(&mut self, context: &dyn TurnContext) -> Action {
+        loop {
+            let mut stage = std::mem::replace(&mut self.stage, Stage::Commit);
+            match self.choose(&mut stage, context) {
+                Ok(Next::Act(action)) => {
+                    self.stage = stage;
+                    return action;
+                }
+                Ok(Next::Enter(next)) => self.stage = next,
+                Err(failure) => self.stage = self.stop(None, failure.into()),
+            }
+        }
+    }
+
+    fn choose(&mut self, stage: &mut Stage, context: &dyn TurnContext) -> Result<Next, Failure> {
+        let is_live = !self.is_spent && context.can_continue();
+        Ok(match stage {
+            Stage::Load | Stage::Reload => Next::Act(Action::Replay),
+            Stage::Agenda | Stage::Deliver(_) if !is_live => Next::Enter(Stage::Close),
+            Stage::Agenda => self.take_from_agenda(context)?,
+            Stage::CheckInput(until) => Next::Act(Action::CheckInput { until: *until }),
+            Stage::ReadAnswer(_, key) => Next::Act(Action::ReadAnswer { key: key.clone() }),
+            Stage::Offer(_) if !is_live => Next::Act(Action::Replay),
+            Stage::Offer(offer) | Stage::Deliver(offer) => Next::Act(self.resume_with(offer)),
+            Stage::Probe(offers) => match offers.front() {
+                Some(offer) => Next::Act(self.resume_with(offer)),
+                None => Next::Enter(self.postpone_failures()),
+            },
+            Stage::Verify(commands) => self.verify(commands, context),
+            Stage::Follow(commands) => self.route_or_follow(commands, context)?,
+            Stage::RepeatCalls(calls) => Next::Act(Action::RouteCalls(calls.clone())),
+            Stage::Bisect(bisection) => self.bisect(bisection),
+            Stage::FindSignal(slot, event_id, payload) => {
+                self.find_signal(slot, event_id, payload.as_ref(), context)?
+            }
+            Stage::ReadSignalEntry(revision) => Next::Act(Action::ReadJournal { position: revision.signal.position }),
+            Stage::Revise(revision, part) => Next::Act(self.trial_of(revision, part)),
+            Stage::Close => self.return_unreceived(context)?,
+            Stage::Commit => Next::Act(Action::Commit),
+            Stage::Fail(error, details) => Next::Act(Action::Fail(error.clone(), details.clone())),
+        })
+    }
+
+    pub fn handle(&mut self, event: Event, context: &dyn TurnContext) {
+        let stage = std::mem::replace(&mut self.stage, Stage::Commit);
+        self.stage = self.transition(stage, event, context).unwrap_or_else(|failure| self.stop(None, failure.into()));
+    }
+
+    fn transition(&mut self, stage: Stage, event: Event, context: &dyn TurnContext) -> Result<Stage, Failure> {
+        Ok(match (stage, event) {
+            (stage, Event::Replayed(replayed)) => self.replayed(stage, *replayed, context)?,
+            (stage, Event::SignalRead(slot, signal)) => {
+                self.count_work(signal.message.size());
+                self.signals.insert(slot.event_type, (slot.number, signal));
+                stage
+            }
+            (Stage::Agenda, Event::Tried { ticket, began, ended, result }) => self.tried(ticket, began..ended, result),
+            (Stage::CheckInput(until), Event::InputChecked(backlog)) => self.input_checked(until, backlog),
+            (Stage::ReadAnswer(due, _), Event::AnswerRead(reply)) => {
+                self.count_work(reply.as_ref().map_or(0, |reply| reply.body.0.len()));
+                Stage::Offer(Offer { due, resolution: Resolution::Returned(reply) })
+            }
+            (Stage::Offer(offer), Event::Responded(response)) => self.responded(Some(offer), response, context)?,
+            (Stage::Deliver(_), Event::Responded(response)) => self.responded(None, response, context)?,
+            (Stage::Probe(offers), Event::Responded(response)) => self.probed(offers, response, context)?,
+            (Stage::Verify(commands), Event::TrialEnded(trial)) => self.verified(commands, &trial, context),
+            (Stage::Follow(commands), Event::CallsRouted(routes)) => self.follow(commands, routes, context)?,
+            (Stage::RepeatCalls(calls), Event::CallsRouted(routes)) => self.repeat_calls(&calls, routes, context),
+            (Stage::Bisect(bisection), Event::TrialEnded(trial)) => Stage::Bisect(bisection.narrow(trial)),
+            (Stage::ReadSignalEntry(revision), Event::JournalRead(part)) => revision.prepare(part, context)?,
+            (Stage::Revise(revision, part), Event::TrialEnded(trial)) => {
+                self.revise(*revision, part, trial, context)?
+            }
+            _ => return Err(Failure::new(kind::UNAVAILABLE, "the turn got a result that it had not asked for")),
+        })
+    }
+
+    /// The worker could not perform the last action. Returns whether the turn commits all the same, as it must once it
+    /// has recorded a try. The next wake then meets the same error with nothing to lose.
+    pub fn commits_despite_error(&mut self) -> bool {
+        self.fall_back();
+        self.is_spent = true;
+        self.has_tried()
+    }
+
+    /// Takes back a cancellation that was offered in place of an outcome. Returns that outcome and its error.
+    pub(super) fn fall_back(&mut self) -> Option<(Option<Offer>, FunctionError)> {
+        let fallback = self.fallback.take()?;
+        self.turn = fallback.turn;
+        self.history = fallback.history;
+        self.is_spent = true;
+        Some((fallback.offer, fallback.error))
+    }
+
+    pub(super) fn cached(&self, slot: &SignalSlot) -> Option<&KeptSignal> {
+        self.signals.get(&slot.event_type).filter(|(number, _)| *number == slot.number).map(|(_, signal)| signal)
+    }
+
+    fn resume_with(&self, offer: &Offer) -> Action {
+        Action::Resume { id: offer.due.id, at: self.turn.time_of(&offer.due), resolution: offer.resolution.clone() }
+    }
+}

@@ -1,0 +1,21 @@
+//! What a workflow must know about the endpoint that would receive its call.
+
+use sprag_core::ids::{EndpointName, EntityName, SessionId};
+use sprag_macros::async_trait;
+use sprag_transport::Error;
+
+/// Where a session's messages in a queue or subscription are processed.
+pub enum Reader {
+    /// No endpoint of any host reads the entity.
+    Missing,
+    /// An endpoint of this installation, on any host.
+    Local,
+    /// This endpoint reads the entity, but Kafka delivers the session's records to another cell.
+    OtherCell { endpoint: EndpointName, topic: String, partition: i32 },
+}
+
+#[async_trait]
+pub trait Readers: Send + Sync + 'static {
+    /// `entity` is on the host's engine.
+    async fn find(&self, entity: &EntityName, session: &SessionId) -> Result<Reader, Error>;
+}

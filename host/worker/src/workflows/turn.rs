@@ -1,0 +1,187 @@
+//! The run of a delivery that is a workflow's turn.
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use sprag_core::{
+    ids::{Digest, EventType, HandlerName, MessageId},
+    machine::Claim,
+    message::{Value, property},
+    run::End,
+    workflow::{Caller, Phase, Start, StoredWorkflow, Trigger, Turn, control::CallFailure, kind},
+};
+use sprag_runtime::{RunInput, RunOutput};
+
+use super::{
+    driver::Driver,
+    error::WorkflowError,
+    inputs,
+    messages::{Recipient, Stored},
+    publishing,
+    services::WorkflowServices,
+    versions::version_of,
+    warm::WarmInstances,
+};
+use crate::{
+    handlers::{Handler, RunKind, RunSummary},
+    timers::not_run,
+};
+
+/// What a message is to its workflows.
+pub(super) enum Role {
+    Start(Box<StartRole>),
+    /// One recipient for each record.
+    Signal(Vec<Recipient>),
+    Wake(Trigger),
+    Answer(Option<CallFailure>),
+    /// Of an earlier answer.
+    Withdrawal,
+    Cancel,
+    /// An operator's request, made while the workflow had this wake.
+    RetryNow {
+        wake: MessageId,
+    },
+    /// It changes no workflow, and has this result.
+    Ended(End),
+}
+
+pub(super) struct StartRole {
+    pub(super) handler: Arc<dyn Handler>,
+    pub(super) event_type: EventType,
+    /// As [`Start::is_repeated`].
+    pub(super) is_repeated: bool,
+    pub(super) caller: Option<Caller>,
+    pub(super) limit_key: Option<String>,
+}
+
+pub(crate) struct PlannedTurn {
+    pub(super) services: Arc<WorkflowServices>,
+    pub(super) warm: Arc<WarmInstances>,
+    /// A start, a wake and an answer have exactly one.
+    pub(super) records: Arc<[StoredWorkflow]>,
+    pub(super) role: Role,
+    pub(super) name: HandlerName,
+    /// The version for the event's history, unless the turn runs another.
+    pub(super) digest: Digest,
+    pub(super) may_run_ahead: bool,
+}
+
+type Finished = (RunOutput, RunSummary);
+
+impl PlannedTurn {
+    pub(crate) fn claim(&self) -> Claim {
+        match &self.role {
+            // A workflow must not depend on a component that a deployment could take away.
+            Role::Start(start) if !self.services.handlers.is_stored(start.handler.name(), start.handler.digest()) => {
+                Claim::NotReady
+            }
+            _ => Claim::Handler,
+        }
+    }
+
+    pub(crate) fn runs_code(&self) -> bool {
+        matches!(self.role, Role::Start(_) | Role::Wake(_))
+    }
+
+    pub(crate) fn summary(&self) -> RunSummary {
+        let kind = if matches!(self.role, Role::Start(_)) { RunKind::Start } else { RunKind::Turn { retried: None } };
+        RunSummary { handler: self.name.clone(), digest: self.digest, version: None, steps: Vec::new(), kind }
+    }
+
+    /// Boxed, so that the future of every other message stays small.
+    pub(crate) fn run(&self, mut input: RunInput, is_repeated: bool) -> BoxFuture<'_, Finished> {
+        Box::pin(async move {
+            let began = sprag_clock::real::instant();
+            let observer = self.services.handlers.observe_turn(&self.name, &mut input).await;
+            // A turn that is repeated after a conflict or a refusal is as small as possible. An event has one
+            // recording, and a scenario crashes around each step.
+            let may_run_ahead =
+                self.may_run_ahead && !is_repeated && !input.record_success && input.environment.is_none();
+            let finished = self.take(&input, may_run_ahead).await;
+            let (mut output, summary) = finished.unwrap_or_else(|error| (error.into_output(), self.summary()));
+            publishing::finish_own_messages(&mut output.unit, &input);
+            if let Some(observer) = observer {
+                observer.finish(&output.end).await;
+            }
+            // It commits alone.
+            (RunOutput { took: began.elapsed(), external: true, ..output }, summary)
+        })
+    }
+
+    async fn take(&self, delivery: &RunInput, may_run_ahead: bool) -> Result<Finished, WorkflowError> {
+        let services = &self.services;
+        let driver = || Driver::new(services, &self.warm, delivery, self.summary(), may_run_ahead);
+        let stored = match (&self.role, self.records.first()) {
+            (Role::Start(start), Some(stored)) => return self.start(stored, start, driver()).await,
+            (Role::Wake(trigger), Some(stored)) => return self.wake(stored, trigger, driver()).await,
+            (Role::Ended(end), _) => Err(end.clone()),
+            (Role::Cancel, _) => services.cancel(&self.records, delivery),
+            (Role::Signal(recipients), _) => services.keep_signal(&self.records, recipients, delivery)?,
+            (Role::Answer(failure), Some(stored)) => services.keep_answer(stored, failure.clone(), delivery),
+            (Role::Withdrawal, Some(stored)) => services.withdraw_answer(stored, delivery),
+            (Role::RetryNow { wake }, Some(stored)) => services.retry_now(stored, wake, delivery),
+            (_, None) => Err(End::Discard { reason: "the message belongs to no workflow".to_owned() }),
+        };
+        Ok(self.without_code(stored))
+    }
+
+    fn without_code(&self, stored: Stored) -> Finished {
+        (stored.map_or_else(not_run, |unit| RunOutput { unit, ..not_run(End::Done) }), self.summary())
+    }
+
+    async fn start(
+        &self,
+        stored: &StoredWorkflow,
+        role: &StartRole,
+        mut driver: Driver<'_>,
+    ) -> Result<Finished, WorkflowError> {
+        let delivery = driver.delivery;
+        let (Some(session), Some(version)) = (delivery.session.clone(), version_of(&*role.handler, &role.event_type))
+        else {
+            return Ok(
+                self.without_code(Err(End::failed(kind::UNAVAILABLE, "a workflow's start message needs a session")))
+            );
+        };
+        let correlation_id = delivery.decoded.correlation_id.as_deref().or(delivery.message.correlation_id.as_deref());
+        // Two endpoints can get the same message from a topic.
+        let seed = format!("{}\n{}", delivery.endpoint, delivery.id_seed.as_ref().unwrap_or(&delivery.source));
+        let start = Start {
+            session,
+            message: inputs::store(delivery, &role.event_type)?,
+            seed: &seed,
+            is_repeated: role.is_repeated,
+            version,
+            caller: role.caller.clone(),
+            hops: delivery.message.property(property::HOP_COUNT).and_then(Value::as_i64).unwrap_or(0).max(0),
+            correlation_id: correlation_id.map(str::to_owned),
+            limit_key: role.limit_key.clone(),
+        };
+        let turn = match Turn::start(stored, start, self.services.now(delivery)) {
+            Ok(turn) => turn,
+            Err(reason) => return Ok(self.without_code(Err(End::Discard { reason }))),
+        };
+        driver.summary.version = Some(Arc::clone(&role.handler));
+        Ok(driver.run(turn, Trigger::Start).await)
+    }
+
+    async fn wake(
+        &self,
+        stored: &StoredWorkflow,
+        trigger: &Trigger,
+        mut driver: Driver<'_>,
+    ) -> Result<Finished, WorkflowError> {
+        let delivery = driver.delivery;
+        let turn = Turn::resume(stored, self.services.now(delivery));
+        let Some(turn) = turn.filter(|turn| turn.workflow().is_woken_by(delivery.event_id.as_str())) else {
+            let reason = "the workflow has continued or ended meanwhile".to_owned();
+            return Ok(self.without_code(Err(End::Discard { reason })));
+        };
+        if turn.workflow().phase == Phase::NotStarted {
+            let all = self.services.records().of_session(&turn.workflow().session).await?;
+            let started =
+                all.into_iter().filter_map(|stored| stored.workflow).filter(|it| it.phase != Phase::NotStarted);
+            driver.started = started.map(|workflow| workflow.event_type).collect();
+        }
+        Ok(driver.run(turn, trigger.clone()).await)
+    }
+}
