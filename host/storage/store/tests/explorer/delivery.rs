@@ -1,12 +1,12 @@
 //! A model of the worker's loop: every way in which one delivery, with the drain before it, can end.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use sprag_core::{
     effect::{Commit, Effect, StoreWrite},
-    ids::{Digest, SequenceNumber},
+    ids::Digest,
     machine::{self, Arrival, Claim, Concluded, Ended, Known, Lease, Next},
-    message::{Delivery, LockToken, Message, MessageType, Origin},
+    message::{Message, MessageType, Origin},
     outcome::Outcome,
     run::{End, Outgoing, StateRead, StateWrite, UnitOfWork},
     session_state::SessionState,
@@ -31,7 +31,7 @@ impl Search<'_> {
 
     fn handle(&mut self, mut world: World, state: &SessionState, state_changed: bool, origin: Origin) {
         assert!(world.schedule.len() < 4_000, "processing does not terminate{}", world.schedule);
-        let arrival = self.receive(&world, origin);
+        let arrival = world.receive(origin, &self.rules.seal);
         world.note(format_args!("receive {:?} {:.8} from {origin:?}", arrival.kind, arrival.event_id.as_str()));
         world.ids.extend(arrival.message_id.clone());
         let event = arrival.event_id.as_str();
@@ -70,26 +70,6 @@ impl Search<'_> {
             }
             Next::PutBack => panic!("a message waits although its handler is loaded{}", world.schedule),
         }
-    }
-
-    fn receive(&self, world: &World, origin: Origin) -> Arrival {
-        let (queued, parked_as) = match origin {
-            Origin::Main => (&world.broker.queue[0], None),
-            // A copy carries its position in a property.
-            Origin::Parked => (&world.broker.parked[0].1, world.atomic.then_some(world.broker.parked[0].0)),
-        };
-        let delivery = Delivery {
-            sequence: SequenceNumber(queued.sequence),
-            origin,
-            lock: LockToken(1),
-            delivery_count: queued.deliveries,
-            max_delivery_count: 100,
-            enqueued_at: Timestamp(1),
-            parked_as,
-            id_assigned: false,
-            message: Arc::new(Message::clone(&queued.message)),
-        };
-        Arrival::read(&"q".into(), &delivery, &self.rules.seal, &Default::default())
     }
 
     /// Leases expire at once, which is the worst case: the other host can always take one over.

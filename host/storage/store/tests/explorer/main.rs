@@ -5,6 +5,7 @@
 
 mod delivery;
 mod search;
+mod workflows;
 mod world;
 
 use search::Scope;

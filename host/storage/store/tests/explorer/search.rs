@@ -9,18 +9,17 @@ use sprag_core::{
     action::{Action, ActionKind, ActionState},
     call::{Progress, Ticket},
     effect::Effect,
-    ids::ActionId,
-    machine::{self, Answer, Arrival, Rules},
+    machine::{Answer, Arrival, Rules},
     message::{Message, MessageType, Origin, Value, property},
     outcome::Outcome,
     retry::{Jitter, RetryPolicy, Schedule, Strategy},
     seal::Seal,
 };
 
-use crate::world::{Incident, NOW, World, endpoint};
+use crate::world::{Incident, World, endpoint};
 
 /// Far more than any scope reaches, so that an endless search fails before it exhausts memory.
-const MAX_WORLDS: usize = 200_000;
+pub(crate) const MAX_WORLDS: usize = 200_000;
 
 pub(crate) struct Scope {
     /// One letter per message, which is its id. First occurrences are in alphabetical order.
@@ -74,7 +73,7 @@ impl Scope {
         message
     }
 
-    fn rules(&self) -> Rules {
+    pub(crate) fn rules(&self) -> Rules {
         let base = Duration::from_millis(1);
         let schedule = Schedule { strategy: Strategy::Fixed, base, max: None, attempts: 2, jitter: Jitter::None };
         Rules {
@@ -197,35 +196,14 @@ impl Search<'_> {
     }
 
     fn act(&mut self, mut world: World, kind: ActionKind, event: &str) {
-        world.note(format_args!("request {kind:?} of {event}"));
-        let id = ActionId(world.actions.last().map_or(1, |last| last.id.0 + 1));
         let event = Some(event).filter(|_| kind != ActionKind::SkipSession);
-        let mut control = self.scope.message(&format!("action-{id}"));
+        let mut control = self.scope.message("action");
         // A resubmission is a copy of the event's kept message.
         let record = event.and_then(|event| world.call(event).record).filter(|_| kind == ActionKind::Resubmit);
         if let Some(record) = record {
             Ticket::attach(&mut control, &record.event_id.as_str().into(), &record.nonce);
-            control.message_id = Some(format!("action-{id}").into());
         }
-        machine::set_kind(&mut control, kind.message_type());
-        control.set_property(property::ACTION_ID, Value::Long(id.0));
-        if let Some(event) = event {
-            control.set_property(property::EVENT_ID, Value::string(event));
-            control.set_property(property::INBOX_MESSAGE_ID, Value::string(event));
-        }
-        self.rules.seal.sign(&mut control);
-        world.actions.push(Action {
-            id,
-            kind,
-            endpoint: endpoint(),
-            event_id: event.map(Into::into),
-            session: control.session_id.clone(),
-            reason: Some("reason".into()),
-            by: "operator".into(),
-            at: NOW,
-            state: ActionState::Open,
-        });
-        world.broker.enqueue(control);
+        world.request(kind, event, control, &self.rules.seal);
         self.visit(world);
     }
 

@@ -4,22 +4,25 @@ use std::{
     collections::BTreeSet,
     hash::{DefaultHasher, Hash, Hasher},
     rc::Rc,
+    sync::Arc,
     time::Duration,
 };
 
 use futures_util::FutureExt as _;
 use sprag_core::{
-    action::{Action, ActionState},
+    action::{Action, ActionKind, ActionState},
     call::{self, Record, StoredCall},
     effect::{Commit, Effect, StoreWrite},
-    ids::{EndpointName, EventId, LeaseOwner, MessageId},
-    message::{Message, Origin},
+    ids::{ActionId, EndpointName, EventId, LeaseOwner, MessageId, SequenceNumber},
+    machine::{self, Arrival},
+    message::{Delivery, LockToken, Message, Origin, Value, property},
     outcome::Outcome,
     run::Version,
+    seal::Seal,
     session_state::SessionState,
     time::Timestamp,
 };
-use sprag_store::{Answer, Error, Question, lease::Leases as _, memory::MemoryStore, prelude::*};
+use sprag_store::{Answer, Error, Question, Versioned, lease::Leases as _, memory::MemoryStore, prelude::*};
 
 pub(crate) const NOW: Timestamp = Timestamp(10);
 /// The state key to which each successful run appends its event's name.
@@ -44,6 +47,10 @@ pub(crate) enum Incident {
     FrozenHost,
     /// Without sessions, other messages are processed between a run and its commit.
     Overlap,
+    /// A workflow's second version begins to serve.
+    Deploy,
+    /// A message is durable before it reaches its session's queue.
+    LateInput,
 }
 
 #[derive(Debug, Clone)]
@@ -167,6 +174,56 @@ impl World {
             inbox: self.inbox,
             outcome: true,
         }))
+    }
+
+    pub(crate) fn receive(&self, origin: Origin, seal: &Seal) -> Arrival {
+        let (queued, parked_as) = match origin {
+            Origin::Main => (&self.broker.queue[0], None),
+            // A copy carries its position in a property.
+            Origin::Parked => (&self.broker.parked[0].1, self.atomic.then_some(self.broker.parked[0].0)),
+        };
+        let delivery = Delivery {
+            sequence: SequenceNumber(queued.sequence),
+            origin,
+            lock: LockToken(1),
+            delivery_count: queued.deliveries,
+            max_delivery_count: 100,
+            enqueued_at: Timestamp(1),
+            parked_as,
+            id_assigned: false,
+            message: Arc::new(Message::clone(&queued.message)),
+        };
+        Arrival::read(&"q".into(), &delivery, seal, &Default::default())
+    }
+
+    /// Opens an operator's action, and sends `control` as its message.
+    pub(crate) fn request(&mut self, kind: ActionKind, event: Option<&str>, mut control: Message, seal: &Seal) {
+        self.note(format_args!("request {kind:?} of {}", event.unwrap_or("the session")));
+        let id = ActionId(self.actions.last().map_or(1, |last| last.id.0 + 1));
+        control.message_id = Some(format!("action-{id}").into());
+        machine::set_kind(&mut control, kind.message_type());
+        control.set_property(property::ACTION_ID, Value::Long(id.0));
+        if let Some(event) = event {
+            control.set_property(property::EVENT_ID, Value::string(event));
+            control.set_property(property::INBOX_MESSAGE_ID, Value::string(event));
+        }
+        seal.sign(&mut control);
+        self.actions.push(Action {
+            id,
+            kind,
+            endpoint: endpoint(),
+            event_id: event.map(Into::into),
+            session: control.session_id.clone(),
+            reason: Some("reason".into()),
+            by: "operator".into(),
+            at: NOW,
+            state: ActionState::Open,
+        });
+        self.broker.enqueue(control);
+    }
+
+    pub(crate) fn state(&self, key: &str) -> Option<Versioned> {
+        ready(self.store.state_get(&endpoint(), key))
     }
 
     pub(crate) fn call(&self, id: &str) -> StoredCall {
