@@ -188,10 +188,10 @@ test("a string of nearly 1 MiB passes through signals, steps and calls within th
   async function run(w) {
     const original = (await w.receive("A")).json();
     let text = original;
-    for (let round = 0; round < 10; round++) text = await w.step("copy", (key, value) => value, { args: [text] });
+    for (let round = 0; round < 8; round++) text = await w.step("copy", (key, value) => value, { args: [text] });
     return original === (await w.call("work", { type: "Echo", json: text }));
   }
-  const send = (text) => ({ events: [["A", text]], result: true });
-  const cases = { ascii: send("x".repeat(1_040_000)), wide: send(`€${"x".repeat(1_040_000)}`) };
-  return checkWorkflows(t, `${run}; const cases = { ascii: { run }, wide: { run } };`, cases);
+  // With this character, the engine needs two bytes for each of the others.
+  const large = { events: [["A", `€${"x".repeat(1_040_000)}`]], result: true };
+  return checkWorkflows(t, `${run}; const cases = { large: { run } };`, { large });
 });

@@ -63,6 +63,21 @@ const RESOURCE_REPLACEMENTS = [
   [/throw (new ComponentError\(retCopy\.val\))/g, 'throw retCopy.val?.tag === "closed" ? STREAM_CLOSED : $1'],
 ];
 
+const IMPORT_FUNCTION = /^function import_[^]*?^\}/gm;
+const BYTES_ALLOCATION = /^\s*var (ptr\d+) = \$realloc\(0, 0, 1, (len\d+) \* 1\);/gm;
+
+/**
+ * The engine frees an import's arguments only when `handle` returns, which for a workflow is after many steps.
+ * @type {(importFunction: string) => string}
+ */
+function freeLargeArguments(importFunction) {
+  const recording = importFunction.replace(BYTES_ALLOCATION, "$& if ($2 > 256) (large ??= []).push($1);");
+  if (recording === importFunction) return importFunction;
+  return recording
+    .replace("{", "{ let large;")
+    .replace(/^.*\$import_[\w$]+\(.*$/m, "$& if (large) for (let i = 0; i < large.length; i++) $$dealloc(large[i]);");
+}
+
 /** The engine expects a promise from every export. */
 const CALL_HANDLER = `
   const FINISHED = Promise.resolve();
@@ -126,6 +141,7 @@ export function tuneBindings(bindings) {
     if (bindings.search(pattern) < 0) throw new Error(`the generated bindings do not contain ${pattern}`);
     bindings = bindings.replace(pattern, replacement);
   }
+  bindings = bindings.replace(IMPORT_FUNCTION, freeLargeArguments);
   const imports = [...new Set(bindings.match(/\$import_[\w$]+/g))];
   const destructors = new Set(bindings.match(/\$resource_import\$[\w$]+/g));
   return (

@@ -26,6 +26,8 @@ export const LAYOUT = {
   /** The offset of the runtime in the context, and of its byte `internalDispatchQueueClosed_`, in `internalDrain`. */
   runtimeOffset: 108,
   dispatchClosedOffset: 236,
+  /** The offset of `mallocThresholdBase_` in the runtime. It is the only word there with the value 38 MiB. */
+  mallocThresholdOffset: 3336,
 };
 
 /**
@@ -35,6 +37,8 @@ export const LAYOUT = {
  * @property {() => boolean} hasTimers Whether the event loop has a timer, or another task of a web API.
  * @property {() => boolean} isCalled Whether the host is still waiting for an export's result.
  * @property {() => void} disableAsyncStacks Stops capturing a stack whenever a promise is created or settled.
+ * @property {(bytes: number) => void} setCollectionThreshold The engine collects garbage when its strings and buffers
+ *   have grown to between 1.5 and 3 times this size, or that of the live ones if it is larger.
  */
 
 /**
@@ -80,6 +84,9 @@ export function openEngineState(global, memory, layout) {
   check(bytes[dispatchClosed] === 0, "dispatchClosedOffset");
   bytes[dispatchClosed] = 1;
 
+  const mallocThreshold = (words[(context + layout.runtimeOffset) / 4] + layout.mallocThresholdOffset) / 4;
+  check(words[mallocThreshold] === 38 << 20, "mallocThresholdOffset");
+
   return {
     rejectedPromises,
     hasJobs: () => words[jobCount] !== 0,
@@ -87,6 +94,9 @@ export function openEngineState(global, memory, layout) {
     isCalled: () => words[activeCalls] !== 0,
     disableAsyncStacks() {
       bytes[context + layout.asyncStackOffset] &= ~1;
+    },
+    setCollectionThreshold(size) {
+      words[mallocThreshold] = size;
     },
   };
 }

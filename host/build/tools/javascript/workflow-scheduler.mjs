@@ -11,6 +11,9 @@ const { hasJobs, hasTimers, rejectedPromises } = engine;
 const startTimer = /** @type {(callback: () => void, delay: number) => number} */ (setTimeout);
 const stopTimer = clearTimeout;
 
+// One instance reads a whole journal. By default, the engine would reach the memory limit before it freed a result.
+engine.setCollectionThreshold(4 << 20);
+
 /** No timer up to this id belongs to a running step. */
 let lastTimer = 0;
 /** @type {unknown[]} The errors of unhandled rejections, as they were when the current callback started. */
