@@ -5,6 +5,7 @@ import dataclasses
 import dis
 import gc
 import hashlib
+import json
 import pickle
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Set
@@ -19,10 +20,6 @@ from uuid import UUID
 from . import Message, failed, log
 
 _UNBOUND = object()
-# Building a union, or asking an abstract class, would take most of the time for a large argument.
-_NUMBERS = (int, float)
-_SEQUENCES = (list, tuple, deque, range)
-_MAPPINGS = (dict, Mapping)
 
 
 class StepCode:
@@ -129,8 +126,8 @@ def _assigns(code: CodeType, variable: str) -> bool:
 
 def _digest(name: str, arguments: tuple[Any, ...]) -> bytes:
     try:
-        return hashlib.sha256(_canonical(arguments).encode(errors="surrogatepass")).digest()
-    except RecursionError as error:
+        return hashlib.sha256(_canonical(arguments).encode()).digest()
+    except (RecursionError, ValueError) as error:
         raise ValueError(f"an argument of step {name!r} contains itself, or is nested too deeply") from error
     except TypeError as error:
         raise TypeError(
@@ -141,25 +138,29 @@ def _digest(name: str, arguments: tuple[Any, ...]) -> bytes:
 
 def _canonical(value: Any) -> str:
     """Journals hold digests of this text, so it must never change. It omits class names, which a version may change."""
-    if isinstance(value, Enum):
-        return _canonical(value.value)
-    if isinstance(value, str):
-        return f"s{len(value)}:{value}"
-    if value is None or isinstance(value, _NUMBERS):
-        return str(value)
-    if isinstance(value, _SEQUENCES):
-        return f"[{','.join([_canonical(item) for item in value])}]"
-    if isinstance(value, _MAPPINGS):
-        members = [f"{_canonical(key)}:{_canonical(member)}" for key, member in value.items()]
-        return f"{{{','.join(sorted(members))}}}"
-    if isinstance(value, Set):
-        return f"<{','.join(sorted([_canonical(item) for item in value]))}>"
-    if isinstance(value, bytes | bytearray):
-        return f"b{value.hex()}"
+    try:
+        return _ENCODER.encode(value)
+    except TypeError:
+        # The encoder is much faster than this recursion, but refuses keys such as tuples, and keys of mixed types.
+        if isinstance(value, dict):
+            members = [f"{_canonical(key)}:{_canonical(member)}" for key, member in value.items()]
+            return f"{{{','.join(sorted(members))}}}"
+        if isinstance(value, list | tuple):
+            return f"[{','.join(map(_canonical, value))}]"
     return _canonical(_to_plain_data(value))
 
 
 def _to_plain_data(value: Any) -> object:
+    if isinstance(value, Enum):
+        return value.value
+    if isinstance(value, Mapping):
+        return dict(value)
+    if isinstance(value, Set):
+        return sorted(map(_canonical, value))
+    if isinstance(value, deque | range):
+        return list(value)
+    if isinstance(value, bytes | bytearray):
+        return value.hex()
     if isinstance(value, Decimal | UUID | date | time | timedelta):
         return str(value)
     if isinstance(value, Message):
@@ -173,3 +174,6 @@ def _to_plain_data(value: Any) -> object:
         if hasattr(value, "model_dump"):
             return value.model_dump()
     raise TypeError(f"a value of type {type(value).__name__} has no stable form")
+
+
+_ENCODER = json.JSONEncoder(default=_to_plain_data, sort_keys=True, separators=(",", ":"))
