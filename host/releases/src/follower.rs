@@ -19,6 +19,8 @@ use crate::{
 
 /// The delay after the store has failed to record a file, because each attempt may send it large components.
 const RECORDING_DELAY: Duration = Duration::from_secs(10);
+/// The age at which an unfinished upload counts as abandoned, and the interval between searches for such uploads.
+const UPLOAD_LIFETIME: Duration = Duration::from_secs(3_600);
 
 pub(crate) struct RecordFollower {
     pub(crate) registry: Arc<Registry>,
@@ -36,6 +38,7 @@ impl RecordFollower {
     pub(crate) async fn run(mut self) {
         let mut changes = self.registry.changes();
         let mut next_recording = Instant::now();
+        let mut next_cleanup = Instant::now();
         let mut offered_files = BTreeMap::new();
         loop {
             changes.mark_unchanged();
@@ -51,6 +54,12 @@ impl RecordFollower {
             if self.loader.has_switched {
                 offered_files.retain(|name, digest| self.registry.file(name).is_some_and(|it| it.digest() == *digest));
                 self.notices.update(&self.loader.status.record(), &offered_files);
+            }
+            if next_cleanup <= Instant::now() {
+                let cutoff = self.recorder.clock.now().before(UPLOAD_LIFETIME);
+                let result = self.recorder.store.delete_abandoned_uploads(cutoff).await;
+                next_cleanup = Instant::now() + if result.is_ok() { UPLOAD_LIFETIME } else { RECORDING_DELAY };
+                self.errors.note("delete partly stored components", result);
             }
             let unchecked = self.unchecked.take();
             if !unchecked.is_empty() {

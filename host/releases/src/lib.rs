@@ -8,6 +8,7 @@ mod cache;
 mod canary;
 mod catalog;
 mod checks;
+mod chunks;
 mod claims;
 mod components;
 mod folder;
@@ -44,6 +45,7 @@ pub use self::{
     retirement::Retirement,
     service::ReleaseService,
     shadow::erase::{erase_event_examples, erase_examples},
+    store::workflow_endpoints,
     tasks::ReleaseTasks,
     versions::{HandlerVersions, ReleaseContext, VersionsConfig},
 };

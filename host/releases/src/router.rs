@@ -104,7 +104,11 @@ impl Handlers for VersionRouter {
     }
 
     fn is_stored(&self, name: &HandlerName, digest: Digest) -> bool {
-        self.pinned.is_stored(name, digest)
+        let is_stored = self.pinned.is_stored(name, digest);
+        if !is_stored {
+            self.pinned.note_awaited(name, digest);
+        }
+        is_stored
     }
 
     async fn stored_version(&self, name: &HandlerName, digest: &str) -> Result<Arc<dyn Handler>, VersionError> {

@@ -183,6 +183,9 @@ impl ReleaseService {
         for error in self.errors.describe() {
             checks.push(failing("releases".to_owned(), error));
         }
+        for (name, reason) in self.results.router.pinned.waiting_starts() {
+            checks.push(failing(format!("workflows {name}"), reason));
+        }
         for (name, status) in self.status.applied().statuses {
             for error in status.error.into_iter().chain(status.candidate_error) {
                 checks.push(failing(format!("release {name}"), error));

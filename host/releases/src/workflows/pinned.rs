@@ -1,7 +1,7 @@
 //! The stored versions that have workflows, and their components for the workflows that stay on them.
 
 use std::{
-    collections::{BTreeSet, HashMap, HashSet},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     sync::Arc,
     time::Duration,
 };
@@ -33,6 +33,8 @@ pub(crate) struct PinnedVersions {
     components: Arc<ComponentLoader>,
     index: RwLock<WorkflowIndex>,
     loaded: Mutex<HashMap<VersionKey, (Arc<Handler>, Instant)>>,
+    /// For each handler, the last version that a workflow needed before it was stored.
+    awaited: Mutex<BTreeMap<HandlerName, Digest>>,
     /// Held during a load, so that the workflows of one version compile it once.
     loading: tokio::sync::Mutex<()>,
 }
@@ -45,7 +47,15 @@ struct WorkflowIndex {
 
 impl PinnedVersions {
     pub(crate) fn new(registry: Arc<Registry>, store: ReleaseStore, components: Arc<ComponentLoader>) -> Self {
-        Self { registry, store, components, index: RwLock::default(), loaded: Mutex::default(), loading: ().into() }
+        Self {
+            registry,
+            store,
+            components,
+            index: RwLock::default(),
+            loaded: Mutex::default(),
+            awaited: Mutex::default(),
+            loading: ().into(),
+        }
     }
 
     /// `record` must include the handlers that no endpoint lists any more, because their workflows still run.
@@ -78,6 +88,22 @@ impl PinnedVersions {
 
     pub(crate) fn is_stored(&self, name: &HandlerName, digest: Digest) -> bool {
         self.index.read().versions.contains(&(name.clone(), digest.to_string()))
+    }
+
+    /// Notes that a workflow needs a version that is not stored, and logs it once.
+    pub(crate) fn note_awaited(&self, name: &HandlerName, digest: Digest) {
+        if self.awaited.lock().insert(name.clone(), digest) != Some(digest) {
+            tracing::info!(handler = %name, "{}", describe_wait(digest));
+        }
+    }
+
+    /// The handlers whose workflows cannot start yet, each with the reason.
+    pub(crate) fn waiting_starts(&self) -> Vec<(HandlerName, String)> {
+        let mut awaited = self.awaited.lock().clone();
+        awaited.retain(|name, digest| {
+            !self.is_stored(name, *digest) && self.registry.get(name).is_some_and(|it| it.digest() == *digest)
+        });
+        awaited.into_iter().map(|(name, digest)| (name, describe_wait(digest))).collect()
     }
 
     pub(crate) async fn get(&self, name: &HandlerName, digest: &str) -> Result<Arc<Handler>, VersionError> {
@@ -121,4 +147,8 @@ impl PinnedVersions {
         let loaded = self.components.load(name, bytes.ok_or_else(|| unloadable(DAMAGED))?).await;
         loaded.map_err(|error| VersionError::Unloadable(error.to_string()))
     }
+}
+
+fn describe_wait(digest: Digest) -> String {
+    format!("new workflows wait until component {} is stored in the database", digest.short())
 }
