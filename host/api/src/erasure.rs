@@ -3,7 +3,7 @@
 use clap::Args;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use sprag_core::ids::{EndpointName, EntityName, SessionId};
+use sprag_core::ids::{EndpointName, EntityName, EventType, SessionId};
 use sprag_macros::async_trait;
 
 use crate::{Caller, Result, args::parse_id};
@@ -50,6 +50,9 @@ pub struct ForgetReport {
     /// The other sessions in which the requested ones have called workflows, directly or not.
     #[serde(default)]
     pub called: Vec<SessionId>,
+    /// The open calls from other sessions' workflows. Each fails as `call-removed`, unless it has been answered.
+    #[serde(default)]
+    pub callers: Vec<WaitingCaller>,
     pub counts: ErasureCounts,
     /// The keys behind `counts.state_keys`.
     pub state: Vec<ErasedKeys>,
@@ -96,6 +99,16 @@ pub struct ErasureCounts {
     pub state_keys: u64,
     pub shadow_examples: u64,
     pub live_events: u64,
+}
+
+/// A workflow that waits for its call to an erased session.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct WaitingCaller {
+    pub endpoint: EndpointName,
+    pub session: SessionId,
+    #[serde(rename = "type")]
+    pub event_type: EventType,
+    pub called_session: SessionId,
 }
 
 /// The keys under one prefix at one endpoint.

@@ -54,7 +54,8 @@ pub(crate) async fn assemble(
     let handlers = LoadedHandlers::load(plan, persistent, &foundation).await?;
     let config = &plan.config;
     resources::refuse_unsafe_topology(config).await?;
-    let stores = EndpointStores::open(plan, persistent, &foundation, lifecycle.stop_signal()).await?;
+    let stores =
+        EndpointStores::open(plan, persistent, &foundation, kafka.monitors.clone(), lifecycle.stop_signal()).await?;
     let observers = Observers::subscribe(plan, &stores, &handlers, kafka.monitors.clone())?;
     let connectors = Connectors::new(config, foundation.engine.ingress())?;
     foundation.engine.set_external(config.remote_destinations().cloned().collect());
@@ -101,6 +102,7 @@ pub(crate) async fn assemble(
         Box::new(services.releases),
         Box::new(engine.clone()),
         Box::new(services.watchdog),
+        Box::new(services.recovery),
         Box::new(ClusterPart(services.cluster)),
         Box::new(TelemetryPart { telemetry: observers.telemetry, operations: services.operations }),
         Box::new(GatewayPart { network, engine: engine.embedded().cloned() }),

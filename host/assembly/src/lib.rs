@@ -31,6 +31,7 @@ mod persistent;
 mod plan;
 pub mod proxy;
 pub mod rabbitmq;
+mod readers;
 mod reload;
 mod reserved_ids;
 pub mod resources;

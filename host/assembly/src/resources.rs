@@ -16,6 +16,7 @@ use sprag_core::{
     message::Message,
 };
 use sprag_embedded::Tier;
+use sprag_kafka::Monitor;
 use sprag_runtime::{Destinations, Runtime, RuntimeConfig, registry::EndpointHandlers};
 use sprag_servicebus::{administration, topology::Severity};
 use sprag_split::SplitEngine;
@@ -35,6 +36,7 @@ use crate::{
     engine::HostEngine,
     failure::{Exit, Failure},
     git_ignore, namespaces,
+    readers::HostReaders,
 };
 
 /// First pause before a delivery that ended transiently comes again.
@@ -53,6 +55,7 @@ pub struct Resources {
     remote: BTreeMap<String, Arc<dyn ReceivingTransport>>,
     memory: Arc<dyn Store>,
     databases: BTreeMap<String, Opened>,
+    kafka_monitors: Vec<Arc<Monitor>>,
     /// Told by every endpoint and every operator who leaves something in an outbox.
     outbox: watch::Sender<()>,
 }
@@ -80,8 +83,14 @@ impl Resources {
             membership,
             remote,
             databases,
+            kafka_monitors: Vec::new(),
             outbox: watch::Sender::default(),
         })
+    }
+
+    /// Lets workflows recognise the sessions of other Kafka cells.
+    pub(crate) fn with_kafka(self, kafka_monitors: Vec<Arc<Monitor>>) -> Self {
+        Self { kafka_monitors, ..self }
     }
 
     /// Reuses the in-memory store of an earlier start, or leaves this one in `kept` for the next.
@@ -129,6 +138,7 @@ impl Resources {
         EndpointConfig {
             name: endpoint.name.clone(),
             source: endpoint.source.clone(),
+            has_connector: endpoint.rabbitmq.is_some() || endpoint.kafka.is_some(),
             limiter: sprag_worker::limits::Limiter::new(
                 &endpoint.name,
                 &endpoint.limits,
@@ -175,6 +185,7 @@ impl Resources {
                 }),
             },
             destinations: self.destinations(endpoint, config),
+            readers: Some(Arc::new(HostReaders::new(config, self.engine.shared_state(), self.kafka_monitors.clone()))),
             max_body: largest_body(endpoint, config),
             back_off: BACK_OFF,
             intake: Intake::new(endpoint.circuit.clone()),

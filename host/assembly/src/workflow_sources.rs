@@ -3,13 +3,12 @@
 //! A workflow is stored under its endpoint's name, and its timers and answers go to that endpoint's source. The engine
 //! remembers each name's source, so that workflows are searched only when either has changed.
 
-use std::collections::BTreeMap;
-
 use sprag_api::shared::SharedState;
 use sprag_core::{
     ids::{EndpointName, EntityName},
     workflow::{Workflow, keys},
 };
+use sprag_operations::sources::{ATOMIC_SOURCES, Sources, record_other_sources};
 use sprag_worker::EndpointConfig;
 
 use crate::{
@@ -18,16 +17,15 @@ use crate::{
     terminal,
 };
 
-const KEY: &str = "endpoint-sources";
 const PAGE: u32 = 200;
-
-/// Of the endpoints whose source and store are the engine.
-type Sources = BTreeMap<EndpointName, EntityName>;
 
 /// `state` is in the engine. `is_shared`: other hosts may serve the endpoints that this one lacks.
 pub(crate) async fn record(state: &SharedState, endpoints: &[EndpointConfig], is_shared: bool) -> Result<(), Failure> {
+    if is_shared {
+        record_other_sources(state, endpoints).await.map_err(unavailable)?;
+    }
     loop {
-        let (stored, version) = state.get::<Sources>(KEY).await.map_err(unavailable)?;
+        let (stored, version) = state.get::<Sources>(ATOMIC_SOURCES).await.map_err(unavailable)?;
         let stored = stored.unwrap_or_default();
         let mut sources = Sources::new();
         for (name, source) in &stored {
@@ -40,7 +38,9 @@ pub(crate) async fn record(state: &SharedState, endpoints: &[EndpointConfig], is
         }
         let atomic = endpoints.iter().filter(|endpoint| endpoint.is_atomic());
         sources.extend(atomic.map(|endpoint| (endpoint.name.clone(), endpoint.source.clone())));
-        if sources == stored || state.compare_and_set(KEY, version, &sources, None).await.map_err(unavailable)? {
+        if sources == stored
+            || state.compare_and_set(ATOMIC_SOURCES, version, &sources, None).await.map_err(unavailable)?
+        {
             return Ok(());
         }
     }

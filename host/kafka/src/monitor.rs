@@ -12,6 +12,7 @@ use std::{
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use sprag_api::offsets::{OffsetChange, Seek, SourceOffsets};
+use sprag_core::ids::SessionId;
 use sprag_store::Store;
 use tokio::{
     sync::watch,
@@ -22,6 +23,7 @@ use tracing::{info, warn};
 use crate::{
     client::{Partition, TopicClient},
     error::Error,
+    mapping,
     options::SourceOptions,
     problem::Problem,
     report::report,
@@ -77,6 +79,22 @@ impl Monitor {
     /// The result of the last survey. Before the first one, it has no partitions and no problems.
     pub fn report(&self) -> SourceOffsets {
         self.latest.lock().clone().unwrap_or_else(|| report(self.options(), None, &[]))
+    }
+
+    /// The partition of a session's records, if another cell reads it. Asks Kafka only if no host ever has.
+    pub async fn foreign_partition(&self, session: &SessionId) -> Result<Option<Partition>, Error> {
+        if self.options().partitions.is_none() {
+            return Ok(None);
+        }
+        let mut count = self.assignment.borrow().partition_count;
+        if count == 0 {
+            count = match self.topic.positions.load().await?.0 {
+                Some(position) => position.initial_partitions,
+                None => self.topic.survey().await?.position.initial_partitions,
+            };
+        }
+        let partition = (count > 0).then(|| self.topic.client.partition_of(&mapping::session_key(session), count));
+        Ok(partition.filter(|partition| !self.options().includes(*partition)))
     }
 
     /// Surveys the source until `shutdown` completes.

@@ -112,7 +112,9 @@ impl Host {
                 membership: sprag_store::membership::Membership::generate(),
                 endpoints: vec![EndpointConfig {
                     intake: sprag_worker::Intake::new(None),
+                    has_connector: false,
                     unreadable: Arc::default(),
+                    readers: None,
                     outbox: tokio::sync::watch::Sender::default(),
                     name: endpoint(),
                     source: source(),

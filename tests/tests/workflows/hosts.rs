@@ -278,7 +278,8 @@ fn forget_leaves_no_trace_of_a_workflow() {
     assert!(is_on_disk(&place, "ada@example.com"));
 
     let report = sprag(&place, "forget --session ada --reason request --yes").done().stdout;
-    assert!(report.contains("workflows: 1"), "{report}");
+    // The signals are also kept for `Other`, which has not started.
+    assert!(report.contains("workflows: 2"), "{report}");
     assert!(!is_on_disk(&place, "ada@example.com"));
     for range in ["workflow", "workflow-data"] {
         assert!(!is_on_disk(&place, &format!("$sprag/call/{range}/ada/")), "{range}");

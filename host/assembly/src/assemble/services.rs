@@ -6,7 +6,7 @@ use sprag_api::Operations;
 use sprag_applications::{ApplicationServices, CallService, QueryService, ScheduleService, Scheduler, SendService};
 use sprag_config::Config;
 use sprag_endpoints::{AuditWriter, EndpointDirectory, MessageMasking};
-use sprag_operations::{Cluster, OperationsConfig, Watchdog};
+use sprag_operations::{Cluster, OperationsConfig, Watchdog, WorkflowEngine, WorkflowRecovery};
 use sprag_releases::ReleaseContext;
 use sprag_server::{HealthSource, RouteSet};
 use sprag_worker::{Running, handlers::Handlers};
@@ -30,6 +30,7 @@ pub(super) struct Services {
     pub operations: Operations,
     pub releases: ReleasesPart,
     pub watchdog: Watchdog,
+    pub recovery: WorkflowRecovery,
     pub cluster: Option<Arc<Cluster>>,
     pub scheduler: Arc<Scheduler>,
     pub routes: RouteSet,
@@ -67,6 +68,11 @@ impl Services {
         let rates = Arc::clone(&observers.rates);
         let watchdog =
             Watchdog::new(directory.clone(), Arc::clone(&handlers), rates.clone(), running, config.host.stall_after);
+        let recovery = WorkflowRecovery {
+            engine: WorkflowEngine { directory: directory.clone(), store: engine.store() },
+            handlers: Arc::clone(&handlers),
+            interval: config.host.stall_after,
+        };
         let backup = backup::Folder { engine: engine.embedded().cloned(), data: config.host.data.clone() };
         let operations = sprag_operations::build(OperationsConfig {
             directory,
@@ -88,7 +94,7 @@ impl Services {
         let routes = sprag_console::routes(server, operations.clone(), releases.service.clone(), schedules, offsets)
             .merge(sprag_applications::routes(applications, server.shutdown().clone()));
         let health = health_source(&operations);
-        Ok(Self { operations, releases, watchdog, cluster, scheduler, routes, health })
+        Ok(Self { operations, releases, watchdog, recovery, cluster, scheduler, routes, health })
     }
 }
 

@@ -112,13 +112,14 @@ impl EndpointStores {
         plan: &Plan,
         persistent: &mut Persistent,
         foundation: &Foundation,
+        kafka_monitors: Vec<Arc<Monitor>>,
         stop: Stop,
     ) -> Result<Self, Failure> {
         let config = &plan.config;
         let engine_state = SharedState::new(foundation.engine.store());
         let seal = shared::seal(config, foundation.shared_state.as_ref(), &engine_state).await?;
         let resources = Resources::build(&foundation.engine, foundation.membership.clone(), config).await?;
-        let resources = resources.keep_memory(&mut persistent.memory_store);
+        let resources = resources.keep_memory(&mut persistent.memory_store).with_kafka(kafka_monitors);
         if plan.show.is_some() {
             migrations::apply_and_watch(config, foundation.engine.embedded()).await?;
         }

@@ -1,9 +1,9 @@
-//! The parts that supervise a host: handler releases, the watchdog, and its membership of a cluster.
+//! The parts that supervise a host: handler releases, the watchdog, workflow recovery, and its membership of a cluster.
 
 use std::{sync::Arc, time::Duration};
 
 use sprag_api::Actions;
-use sprag_operations::{Cluster, Watchdog};
+use sprag_operations::{Cluster, Watchdog, WorkflowRecovery};
 use sprag_releases::{ReleaseService, ReleaseTasks};
 use sprag_worker::Stop;
 use tokio::{sync::oneshot, task::JoinHandle};
@@ -35,6 +35,14 @@ impl Part for ReleasesPart {
 
 /// Its health checks are among those of `operations`, which holds its report.
 impl Part for Watchdog {
+    fn start(self: Box<Self>, stop: &Stop) -> Result<Vec<StopStep>, Failure> {
+        let stop = stop.clone();
+        tokio::spawn(self.run(async move { stop.wait().await }));
+        Ok(Vec::new())
+    }
+}
+
+impl Part for WorkflowRecovery {
     fn start(self: Box<Self>, stop: &Stop) -> Result<Vec<StopStep>, Failure> {
         let stop = stop.clone();
         tokio::spawn(self.run(async move { stop.wait().await }));

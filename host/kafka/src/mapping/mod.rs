@@ -7,7 +7,7 @@ mod outbound;
 mod tests;
 
 pub(crate) use inbound::inbound;
-pub(crate) use outbound::{key_of, outbound};
+pub(crate) use outbound::{key_of, outbound, session_key};
 
 /// Starts the names of the properties that describe a record. They are neither taken from headers nor published.
 const PREFIX: &str = "kafka.";

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use sprag_connector::{REPLY_SESSION_HEADER, redirects_reply};
 use sprag_core::{
     format::{self, Format, FormatConfig, scalar_text},
+    ids::SessionId,
     message::{Body, Message, Value, property},
 };
 
@@ -49,7 +50,11 @@ pub(crate) fn outbound(message: &Message) -> Result<OutgoingRecord, MappingError
 }
 
 pub(crate) fn key_of(message: &Message) -> Option<Bytes> {
-    message.session_id.as_ref().map(|session| identifier::to_bytes(session.as_str()))
+    message.session_id.as_ref().map(session_key)
+}
+
+pub(crate) fn session_key(session: &SessionId) -> Bytes {
+    identifier::to_bytes(session.as_str())
 }
 
 /// The endpoint's `publish_format` may have put an envelope around the empty body.

@@ -1,6 +1,7 @@
 //! The rules of a source, without a broker. `tests/kafka` checks them against Apache Kafka.
 
 mod assessment;
+mod cells;
 mod fake_kafka;
 mod faulty_feed;
 mod simulation;

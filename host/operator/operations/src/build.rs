@@ -26,6 +26,7 @@ use crate::{
     queues::QueueService,
     rates::Rates,
     record::RecordService,
+    recovery::engine::WorkflowEngine,
     replay::ReplayService,
     scheduled::ScheduledMessageService,
     session_detail::SessionDetailService,
@@ -100,6 +101,10 @@ pub fn build(config: OperationsConfig) -> Operations {
         directory: directory.clone(),
         audit: audit.clone(),
         store: config.entities,
+        workflows: config
+            .erasure
+            .as_ref()
+            .map(|erasure| WorkflowEngine { directory: directory.clone(), store: Arc::clone(&erasure.store.it) }),
         cluster: config.cluster.clone(),
     });
     let events =

@@ -38,6 +38,14 @@ const RATES: &str = "rates/";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const RATES_TTL: Duration = Duration::from_secs(3_600);
 
+/// The endpoints of all hosts whose status has not expired.
+pub(crate) async fn running_endpoints(
+    state: &SharedState,
+) -> std::result::Result<Vec<EndpointName>, sprag_store::Error> {
+    let statuses = state.list::<HostStatus>(HOSTS, None).await?;
+    Ok(statuses.into_iter().flat_map(|(_, status)| status.endpoints.into_keys()).collect())
+}
+
 /// This host's view of the others.
 pub struct Cluster {
     state: SharedState,

@@ -14,7 +14,10 @@ use sprag_endpoints::{AuditWriter, EndpointDirectory};
 use sprag_entities::{EntityKind, StoredEntity};
 use sprag_macros::async_trait;
 
-use crate::cluster::Cluster;
+use crate::{
+    cluster::Cluster,
+    recovery::{engine::WorkflowEngine, pass::RecoveryPass},
+};
 
 /// Other checks report an engine that does not respond.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -83,6 +86,7 @@ pub(crate) struct EntityService {
     pub(crate) directory: EndpointDirectory,
     pub(crate) audit: AuditWriter,
     pub(crate) store: Option<Arc<dyn EntityStore>>,
+    pub(crate) workflows: Option<WorkflowEngine>,
     pub(crate) cluster: Option<Arc<Cluster>>,
 }
 
@@ -120,6 +124,34 @@ impl EntityService {
         ];
         let failing = reasons.into_iter().filter(|(_, reason)| reason.is_some());
         failing.map(|(name, reason)| HealthCheck { name: name.to_owned(), ok: false, needed: false, reason }).collect()
+    }
+
+    /// Deleting a workflow's queue would leave it without its signals, and its callers without an answer.
+    async fn refuse_if_workflows_run(&self, entities: &Declared) -> Result<()> {
+        let Some(engine) = &self.workflows else { return Ok(()) };
+        let mut sources = engine.sources().await?;
+        sources.retain(|_, source| entities.contains(source));
+        let Some(running) = engine.scan(sources).next().await? else { return Ok(()) };
+        Err(Error::Conflict(format!(
+            "cannot delete {:?}: endpoint {} has running workflows, such as {} in session {:?}; declare the endpoint \
+             again and cancel them, or erase them with `sprag forget`",
+            running.source, running.endpoint, running.workflow.event_type, running.workflow.session
+        )))
+    }
+
+    async fn answer_callers(&self, deleted: &Declared) -> Result<()> {
+        let Some(engine) = &self.workflows else { return Ok(()) };
+        let sources = engine.sources().await?;
+        let mut pass = RecoveryPass::new(engine, &sources);
+        let mut scan = engine.scan(sources.clone());
+        while let Some(caller) = scan.next().await? {
+            for sent in caller.workflow.unanswered_calls() {
+                if deleted.contains(&sent.entity) {
+                    pass.recover_call(&caller, sent).await?;
+                }
+            }
+        }
+        Ok(())
     }
 
     /// The entities as the engine stores them. Empty if the host has no engine.
@@ -179,6 +211,8 @@ impl Entities for EntityService {
         if let Some(problem) = entities.iter().find_map(|entity| obstacle(entity, &remaining, has_old_host)) {
             return Err(Error::Conflict(format!("cannot delete {name:?}: {problem}")));
         }
+        let names = Declared::from_iter(entities.iter().map(|entity| &entity.entity));
+        self.refuse_if_workflows_run(&names).await?;
         let mut audit_error = None;
         if !dry_run {
             self.entity_store()?.delete(name).await?;
@@ -186,6 +220,9 @@ impl Entities for EntityService {
             let target = entities[0].entity.to_string();
             audit_error =
                 self.audit.record_done(None, caller, "delete-entity", target, reason, messages).await.audit_error;
+            if let Err(error) = self.answer_callers(&names).await {
+                tracing::warn!(entity = %name, %error, "cannot answer the calls to a deleted entity; retrying later");
+            }
         }
         Ok(EntityDeletion { entities, dry_run, audit_error })
     }

@@ -5,6 +5,7 @@
 //! one has left.
 
 mod callees;
+mod callers;
 mod calls;
 mod events;
 mod queues;
@@ -24,13 +25,13 @@ use sprag_api::{
 };
 use sprag_core::{
     effect::Published,
-    ids::{EndpointName, EntityName, EventId, SessionId},
+    ids::{EndpointName, EntityName, EventId, MessageId, SessionId},
     session_keys,
 };
 use sprag_endpoints::{AuditWriter, EndpointDirectory, recent_erasures::RecentErasure};
 use sprag_engine::{Eraser, Selection};
 use sprag_macros::async_trait;
-use sprag_releases::erase_examples;
+use sprag_releases::{erase_examples, workflow_endpoints};
 use sprag_store::Store;
 use sprag_worker::{
     config::{Named, once},
@@ -39,7 +40,9 @@ use sprag_worker::{
 };
 
 use self::callees::{CalleeSearch, Callees};
-use crate::{cluster::erase_live_events, reason::needs_reason};
+use crate::{
+    cluster::erase_live_events, reason::needs_reason, recovery::engine::WorkflowEngine, sources::atomic_sources,
+};
 
 /// How long running handlers are awaited, and then readers of the old file.
 pub const PATIENCE: Duration = Duration::from_secs(60);
@@ -79,7 +82,7 @@ pub(crate) struct ErasureService {
 impl Erasure for ErasureService {
     async fn forget(&self, request: Forget, caller: &Caller) -> Result<ForgetReport> {
         let config = self.config.as_ref().ok_or_else(|| Error::Conflict("this host cannot erase sessions".into()))?;
-        let mut job = Job::new(&self.directory, config, &request)?;
+        let mut job = Job::new(self, config, &request)?;
         let mut not_reached = config.remnants.not_reached()?;
         let room = config.remnants.check_room();
         let requested = job.selection.sessions.clone();
@@ -102,6 +105,7 @@ impl Erasure for ErasureService {
             not_reached.extend(room.err().map(|error| NotReached::new("no-room", error.to_string())));
             job.note_callees(&self.search().find(&requested).await?, request.follow_calls, &mut not_reached);
             job.count_queues(&job.selection.clone(), &[]).await?;
+            job.visit_callers().await?;
             job.visit_records().await?;
         }
         Ok(job.into_report(not_reached))
@@ -125,7 +129,7 @@ impl ErasureService {
     async fn stop_callees(&self, job: &mut Job<'_>, reason: &str, caller: &Caller) -> Result<Callees> {
         let requested = job.selection.sessions.clone();
         loop {
-            job.empty_queues(&job.selection.clone(), &[]).await?;
+            job.stop_sessions().await?;
             let callees = self.search().find(&requested).await?;
             let found = &callees.called() - &job.selection.sessions;
             if found.is_empty() {
@@ -146,6 +150,12 @@ fn incomplete(error: Error) -> Error {
 struct Job<'a> {
     directory: &'a EndpointDirectory,
     config: &'a ErasureConfig,
+    handlers: &'a dyn Handlers,
+    workflows: WorkflowEngine,
+    /// The calls to the sessions whose callers have been found.
+    open_calls: BTreeSet<MessageId>,
+    /// The keys of the calls' records. Both an event and a scan can lead to one.
+    call_answers: BTreeSet<(EndpointName, String)>,
     erases: bool,
     stores: Vec<Named<dyn Store>>,
     shared: SharedState,
@@ -160,15 +170,20 @@ struct Job<'a> {
 }
 
 impl<'a> Job<'a> {
-    fn new(directory: &'a EndpointDirectory, config: &'a ErasureConfig, request: &Forget) -> Result<Self> {
+    fn new(service: &'a ErasureService, config: &'a ErasureConfig, request: &Forget) -> Result<Self> {
         if request.sessions.is_empty() || request.sessions.iter().any(|session| session.as_str().is_empty()) {
             return Err(Error::Invalid("name at least one session; a session id cannot be empty".into()));
         }
         let sessions = BTreeSet::from_iter(request.sessions.iter().cloned());
+        let directory = &service.directory;
         let sources = directory.endpoints().iter().map(|endpoint| endpoint.source.clone()).collect();
         Ok(Self {
             directory,
             config,
+            handlers: &*service.handlers,
+            workflows: WorkflowEngine { directory: directory.clone(), store: Arc::clone(&config.store.it) },
+            open_calls: BTreeSet::new(),
+            call_answers: BTreeSet::new(),
             erases: request.confirm,
             stores: once(directory.stores().iter().chain([&config.store])),
             shared: SharedState::new(Arc::clone(&config.store.it)),
@@ -205,7 +220,9 @@ impl<'a> Job<'a> {
 
     async fn erase_selection(&mut self) -> Result<()> {
         let selection = self.selection.clone();
-        self.empty_queues(&selection, &[]).await?;
+        self.stop_sessions().await?;
+        // Before the records, which tell whether a callee has begun or has answered.
+        self.visit_callers().await?;
         for _ in 0..ROUNDS {
             let actions_before = self.report.counts.actions;
             self.visit_records().await?;
@@ -213,7 +230,8 @@ impl<'a> Job<'a> {
             let has_found_actions = self.report.counts.actions > actions_before;
             // A message that has arrived meanwhile may have blocked its session with an event that is now gone.
             let has_found_messages = self.empty_queues(&selection, &[]).await?;
-            if !has_found_actions && !has_found_messages {
+            let has_found_callers = self.visit_callers().await?;
+            if !has_found_actions && !has_found_messages && !has_found_callers {
                 return Ok(());
             }
         }
@@ -242,6 +260,11 @@ impl<'a> Job<'a> {
             let configured = self.directory.endpoints().iter().filter(|it| it.records.name == store.name);
             let served = BTreeSet::from_iter(configured.map(|it| it.name.clone()));
             let mut endpoints = served.clone();
+            // Workflows outlast the events that would lead to other hosts' endpoints, and to removed ones.
+            if store.name == self.config.store.name {
+                endpoints.extend(atomic_sources(&self.shared).await?.into_keys());
+                endpoints.extend(workflow_endpoints(&self.shared).await?);
+            }
             for endpoint in &endpoints {
                 self.visit_state(&*store, endpoint).await?;
             }
@@ -281,7 +304,8 @@ impl<'a> Job<'a> {
         Ok(())
     }
 
-    fn into_report(self, mut not_reached: Vec<NotReached>) -> ForgetReport {
+    fn into_report(mut self, mut not_reached: Vec<NotReached>) -> ForgetReport {
+        self.report.counts.call_answers = self.call_answers.len() as u64;
         if self.requested_prefixes.is_empty() {
             let text = "State keys that were not written with `state.session`. Select them with --state-prefix.";
             not_reached.insert(0, NotReached::new("state", text));

@@ -35,6 +35,7 @@ use crate::{
     queues::QueueService,
     race::{RaceGuard, Snapshots},
     reason::needs_reason,
+    recovery::callees::answer_dead_letter,
 };
 
 /// The suffix of a dead-letter queue's address.
@@ -132,7 +133,7 @@ impl DeadLetters for DeadLetterService {
         }
     }
 
-    /// Their events stay dead-lettered, with their history.
+    /// Their events stay dead-lettered, with their history, except that a workflow's call is skipped.
     async fn drop_dead_letters(&self, request: DropDeadLetters, caller: &Caller) -> Result<view::Done> {
         let entity = &request.entity;
         let sequences = &request.sequence_numbers[..];
@@ -140,7 +141,7 @@ impl DeadLetters for DeadLetterService {
         let transport = &**self.directory.transport_of(entity).await?;
         let queue = DeadLetterQueue { transport, entity, cancellation: &caller.cancellation };
         let mut count = 0;
-        let result = remove(&queue, sequences, &mut count).await;
+        let result = self.remove(&queue, sequences, &mut count).await;
         if count == 0 {
             result.clone()?;
             if !sequences.is_empty() {
@@ -162,6 +163,27 @@ impl DeadLetters for DeadLetterService {
 }
 
 impl DeadLetterService {
+    async fn remove(&self, queue: &DeadLetterQueue<'_>, requested: &[SequenceNumber], count: &mut u64) -> Result<()> {
+        let selected = queue.select(requested).await?;
+        // The answers come first, so that an interrupted request can be repeated.
+        let reader = self.directory.reader_of(&owner_of(queue.entity));
+        if let Some(endpoint) = reader.filter(|endpoint| endpoint.transport.call_support().is_some()) {
+            let mut remaining = selected.items.clone();
+            while let Some(letters) = queue.next(&mut remaining).await? {
+                for letter in letters {
+                    answer_dead_letter(endpoint, &letter.message, self.directory.now()).await?;
+                }
+            }
+        }
+        if !requested.is_empty() {
+            return take(queue, requested, DeadLetterAction::Remove, count).await;
+        }
+        for numbers in Vec::from_iter(selected.items.iter().copied()).chunks(BATCH_SIZE) {
+            take(queue, numbers, DeadLetterAction::Remove, count).await?;
+        }
+        check_complete(&selected)
+    }
+
     async fn replay(
         &self,
         queue: &DeadLetterQueue<'_>,
@@ -353,17 +375,6 @@ struct ReplayProgress {
     resubmitted: u64,
     /// Why each of the others remains a dead letter.
     kept_reasons: Vec<String>,
-}
-
-async fn remove(queue: &DeadLetterQueue<'_>, requested: &[SequenceNumber], count: &mut u64) -> Result<()> {
-    if !requested.is_empty() {
-        return take(queue, requested, DeadLetterAction::Remove, count).await;
-    }
-    let selected = queue.select(&[]).await?;
-    for numbers in Vec::from_iter(selected.items.iter().copied()).chunks(BATCH_SIZE) {
-        take(queue, numbers, DeadLetterAction::Remove, count).await?;
-    }
-    check_complete(&selected)
 }
 
 async fn was_dead_lettered(endpoint: &EndpointConfig, event: &EventId) -> Result<bool> {

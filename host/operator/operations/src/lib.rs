@@ -9,7 +9,6 @@ mod audit;
 mod build;
 mod cluster;
 mod convert;
-mod data_mask;
 mod detail;
 mod draft;
 pub mod entities;
@@ -22,7 +21,6 @@ mod handlers;
 mod history;
 mod inbox;
 mod intake;
-mod journal;
 mod labels;
 mod letters;
 mod listings;
@@ -35,11 +33,14 @@ mod rates;
 mod reason;
 mod record;
 mod recorded;
+mod recovery;
 mod replay;
 mod scheduled;
 mod sent_messages;
 mod session_detail;
 mod sessions;
+mod signal_repair;
+pub mod sources;
 mod state;
 mod storage;
 mod watchdog;
@@ -51,6 +52,7 @@ pub use self::{
     live::{event as live_event, missed as missed_event},
     monitoring::HealthChecks,
     rates::Rates,
+    recovery::{engine::WorkflowEngine, task::WorkflowRecovery},
     storage::Backup,
     watchdog::{Watchdog, WatchdogReport, describe_skew, measure_skew},
 };

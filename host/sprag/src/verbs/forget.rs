@@ -78,6 +78,18 @@ fn print(report: &ForgetReport) -> Result<(), Failure> {
             ],
         )?;
     }
+    if !report.callers.is_empty() {
+        output::line("\nNot erased: workflows that wait for these sessions. The erasure fails their calls.")?;
+        output::table(
+            &report.callers,
+            &[
+                ("endpoint", |it| id_cell(&it.endpoint)),
+                ("session", |it| id_cell(&it.session)),
+                ("type", |it| id_cell(&it.event_type)),
+                ("called session", |it| id_cell(&it.called_session)),
+            ],
+        )?;
+    }
     if !report.related.is_empty() {
         output::line("\nNot erased: messages that were published to other sessions.")?;
         output::table(

@@ -165,7 +165,9 @@ pub(crate) fn endpoint(
         max_body: 1 << 20,
         back_off: Duration::from_millis(20),
         intake: Intake::new(setup.circuit.clone()),
+        has_connector: false,
         unreadable: Arc::default(),
+        readers: None,
         outbox: watch::Sender::default(),
     }
 }

@@ -4,6 +4,7 @@ mod calls;
 mod cells;
 mod children;
 mod fixture;
+mod interruptions;
 mod joins;
 mod shared_commits;
 

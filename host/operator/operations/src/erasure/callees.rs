@@ -106,7 +106,7 @@ impl CalleeSearch<'_> {
             for (key, _) in endpoint.store.state_scan(&endpoint.name, &prefix, None, u32::MAX).await? {
                 called.insert(key[prefix.len()..].into());
             }
-            // An interrupted erasure leaves a record without its journal, and that must not prevent the repeat.
+            // A record without its journal must not prevent its erasure.
             for workflow in read_workflows(endpoint, session).await? {
                 let Some(workflow) = workflow else {
                     unreadable.insert(session.clone());

@@ -1,9 +1,12 @@
-//! The records of calls that were erased before they had an event.
+//! The records of calls that no event leads to, because it has been purged or does not exist yet.
+
+use std::collections::BTreeSet;
 
 use sprag_api::Result;
 use sprag_core::{
     call::{self, Record},
     ids::EndpointName,
+    workflow::{Workflow, control::unmarked_message, keys},
 };
 use sprag_store::Store;
 
@@ -13,26 +16,75 @@ use super::{
 };
 
 impl Job<'_> {
-    /// Only an endpoint without sessions reserves a record before a run. Events lead to all other records.
+    /// Most records do not name their session, but each has a fingerprint of its session and type. This must precede
+    /// the erasure of the sessions' workflows, whose types may no longer have a handler.
+    pub(super) async fn visit_call_answers(&mut self, store: &dyn Store, endpoint: &EndpointName) -> Result<()> {
+        let mut types = BTreeSet::from_iter(self.handlers.event_types(endpoint));
+        if let Some(definitions) = self.handlers.stored_workflows(endpoint) {
+            types.extend(definitions.iter().flat_map(|it| it.receives.iter().chain([&it.event_type])).cloned());
+        }
+        let mut fingerprints = BTreeSet::new();
+        for session in &self.selection.sessions {
+            let rows = store.state_scan(endpoint, &keys::records_of(session), None, u32::MAX).await?;
+            // An unreadable record is erased all the same.
+            for workflow in rows.iter().filter_map(|(_, row)| Workflow::decode(&row.value).ok()) {
+                fingerprints.extend(workflow.caller.map(|caller| caller.record.fingerprint));
+                types.insert(workflow.event_type);
+            }
+            for event_type in &types {
+                fingerprints.insert(call::fingerprint(&unmarked_message(
+                    "".into(),
+                    session,
+                    event_type.as_str(),
+                    None,
+                )));
+            }
+        }
+        let is_selected = |record: &Record| {
+            fingerprints.contains(&record.fingerprint) || self.selection.has_session(record.session.as_ref())
+        };
+        let found = visit_records(store, endpoint, &is_selected, self.erases).await?;
+        self.call_answers.extend(found.into_iter().map(|key| (endpoint.clone(), key)));
+        Ok(())
+    }
+
+    /// An endpoint without sessions can reserve a record until the erasure has fenced its writes.
     pub(super) async fn erase_reserved_calls(&self, store: &dyn Store, endpoint: &EndpointName) -> Result<()> {
         let config = self.directory.endpoint(endpoint)?;
         if config.transport.call_support().is_none() || config.engine.settings().await?.requires_session {
             return Ok(());
         }
-        let mut after = None;
-        loop {
-            let mut rows = store.state_scan(endpoint, call::KEY_PREFIX, after.as_deref(), SCAN_STEP).await?;
+        let is_selected = |record: &Record| self.selection.has_session(record.session.as_ref());
+        visit_records(store, endpoint, &is_selected, true).await.map(drop)
+    }
+}
+
+/// Returns the keys of the selected records.
+async fn visit_records(
+    store: &dyn Store,
+    endpoint: &EndpointName,
+    is_selected: &(dyn Fn(&Record) -> bool + Sync),
+    erases: bool,
+) -> Result<Vec<String>> {
+    let mut found = Vec::new();
+    let mut after = None;
+    loop {
+        let mut rows = store.state_scan(endpoint, call::KEY_PREFIX, after.as_deref(), SCAN_STEP).await?;
+        let mut erased = Vec::new();
+        for (key, row) in &rows {
             // Not every key under the prefix is a record.
-            let is_erased =
-                |value| Record::decode(value).is_ok_and(|it| self.selection.has_session(it.session.as_ref()));
-            let keys = Vec::from_iter(rows.iter().filter(|(_, row)| is_erased(&row.value)).map(|(key, _)| key.clone()));
-            if !keys.is_empty() {
-                delete_keys(store, endpoint, keys).await?;
+            if Record::decode(&row.value).is_ok_and(|record| is_selected(&record)) {
+                found.push(key.clone());
+                erased.extend([key.clone(), call::acceptance::key(key)]);
             }
-            after = rows.pop().map(|(key, _)| key);
-            if after.is_none() {
-                return Ok(());
-            }
+        }
+        if erases && !erased.is_empty() {
+            delete_keys(store, endpoint, erased).await?;
+        }
+        // The keys of workflows sort after those of records, which are hexadecimal.
+        after = rows.pop().map(|(key, _)| key).filter(|key| !keys::is_key(key));
+        if after.is_none() {
+            return Ok(found);
         }
     }
 }

@@ -10,6 +10,7 @@ use sprag_core::{
     call,
     effect::{Effect, HistoryLine},
     ids::{EndpointName, EventId, MessageId, SessionId},
+    workflow::keys,
 };
 use sprag_engine::{Caused, Selection};
 use sprag_releases::erase_event_examples;
@@ -77,7 +78,7 @@ impl Job<'_> {
         let events = Vec::from_iter(rows.iter().map(|row| row.outcome.event_id.clone()));
         let counts = &mut self.report.counts;
         counts.events += events.len() as u64;
-        counts.call_answers += calls.len() as u64;
+        self.call_answers.extend(calls.iter().map(|key| (endpoint.clone(), key.clone())));
         counts.decisions += decisions.len() as u64;
         counts.shadow_examples += erase_event_examples(&self.shared, endpoint, &events, self.erases).await?;
         if !self.erases {
@@ -111,7 +112,9 @@ impl Job<'_> {
             .endpoint(endpoint)
             .is_ok_and(|it| engine.is_none_or(|engine| !Arc::ptr_eq(engine, &it.transport)));
         for message in published.first.iter().filter(|it| !self.selection.has_session(it.session.as_ref())) {
-            let mut is_kept = is_remote || self.selection.reaches_endpoint(&message.entity);
+            // The calling workflow needs its answer, also at an endpoint that only other hosts serve.
+            let is_answer = message.message_id.as_ref().is_some_and(|id| keys::slot_in(id.as_str()).is_some());
+            let mut is_kept = is_remote || is_answer || self.selection.reaches_endpoint(&message.entity);
             if !is_kept && let Some(id) = &message.message_id {
                 // It may have been forwarded to an endpoint, or read by one that only other hosts serve.
                 let events = self.directory.stores().find_events(id.as_str()).await?;
@@ -121,7 +124,7 @@ impl Job<'_> {
                 *self.related.entry((message.entity.clone(), message.session.clone())).or_default() += 1;
             }
             let caused = Caused { session: message.session.clone(), parent: line.message_id.clone() };
-            replies.caused.extend(message.message_id.clone().map(|id| (id, caused)));
+            replies.caused.extend(message.message_id.clone().filter(|_| !is_answer).map(|id| (id, caused)));
         }
         Ok(())
     }

@@ -8,8 +8,7 @@ use sprag_core::{
     effect::StoreWrite,
     ids::{EndpointName, SessionId},
     run::{StateWrite, UnitOfWork},
-    timer,
-    workflow::{self, Workflow},
+    timer, workflow,
 };
 use sprag_store::{Retention, Store, Versioned};
 use sprag_worker::erasure::Marker;
@@ -21,6 +20,7 @@ pub(super) const SCAN_STEP: u32 = 64;
 
 impl Job<'_> {
     pub(super) async fn visit_state(&mut self, store: &dyn Store, endpoint: &EndpointName) -> Result<()> {
+        self.visit_call_answers(store, endpoint).await?;
         for session in &self.selection.sessions {
             let timers = visit_prefix(store, endpoint, &timer::key(Some(session), ""), self.erases).await?;
             self.report.counts.timers += timers.map_or(0, |it| it.keys);
@@ -64,21 +64,14 @@ impl Job<'_> {
     }
 }
 
-/// Counts a session's workflows. Their records go last, because they lead to the records of their callers.
+/// Counts a session's workflows. Their data goes last, because it includes the marker that keeps them from continuing.
 async fn visit_workflows(store: &dyn Store, endpoint: &EndpointName, session: &SessionId, erases: bool) -> Result<u64> {
-    let prefix = workflow::keys::records_of(session);
-    let records = store.state_scan(endpoint, &prefix, None, u32::MAX).await?;
-    if erases && !records.is_empty() {
-        // An unreadable record is erased all the same. The event of its call also leads to the call's record.
-        let workflows = records.iter().filter_map(|(_, row)| Workflow::decode(&row.value).ok());
-        // The id of a call that an ended workflow has answered may be another session's by now.
-        let callers = workflows.filter(Workflow::is_running).filter_map(|workflow| Some(workflow.caller?.key));
-        delete_keys(store, endpoint, Vec::from_iter(BTreeSet::from_iter(callers))).await?;
-        visit_prefix(store, endpoint, &workflow::keys::data_of(session), true).await?;
+    let records = visit_prefix(store, endpoint, &workflow::keys::records_of(session), erases).await?;
+    if erases {
         visit_prefix(store, endpoint, &workflow::keys::failing_of(session), true).await?;
-        visit_prefix(store, endpoint, &prefix, true).await?;
+        visit_prefix(store, endpoint, &workflow::keys::data_of(session), true).await?;
     }
-    Ok(records.len() as u64)
+    Ok(records.map_or(0, |found| found.keys))
 }
 
 /// For each workflow that has called into the session and led to session state there: its session and its callers'.

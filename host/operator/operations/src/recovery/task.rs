@@ -1,0 +1,77 @@
+//! Periodically checks this host's workflows for removed messages.
+
+use std::{sync::Arc, time::Duration};
+
+use sprag_api::{Error, Result};
+use sprag_worker::handlers::Handlers;
+use tokio::time::{Instant, sleep};
+
+use super::{
+    engine::{RunningWorkflow, WorkflowEngine},
+    pass::RecoveryPass,
+};
+
+/// A pass reads every workflow's record, so the pause after it is at least this many times its duration.
+const PAUSE_FACTOR: u32 = 50;
+
+pub struct WorkflowRecovery {
+    pub engine: WorkflowEngine,
+    pub handlers: Arc<dyn Handlers>,
+    /// The shortest pause between passes. Younger workflows and wakes are not checked.
+    pub interval: Duration,
+}
+
+impl WorkflowRecovery {
+    pub async fn run(self, stop: impl Future) {
+        tokio::select! {
+            _ = stop => {}
+            () = self.repeat() => {}
+        }
+    }
+
+    async fn repeat(&self) {
+        let mut durations = [Duration::ZERO; 2];
+        loop {
+            // The faster of two passes, so that one stall of the store does not postpone the next.
+            sleep(self.interval.max(durations[0].min(durations[1]) * PAUSE_FACTOR)).await;
+            let began = Instant::now();
+            match self.check_all().await {
+                Ok(()) => durations = [durations[1], began.elapsed()],
+                Err(error) => tracing::warn!(%error, "cannot check workflows for removed messages; retrying"),
+            }
+        }
+    }
+
+    async fn check_all(&self) -> Result<()> {
+        let sources = self.engine.sources().await?;
+        let mut own = sources.clone();
+        own.retain(|name, _| {
+            self.engine.directory.endpoint(name).is_ok() && self.handlers.stored_workflows(name).is_some()
+        });
+        let mut pass = RecoveryPass::new(&self.engine, &sources);
+        let mut scan = self.engine.scan(own);
+        while let Some(running) = scan.next().await? {
+            match self.check(&mut pass, &running).await {
+                Ok(()) => {}
+                Err(outage @ Error::Unavailable(_)) => return Err(outage),
+                Err(error) => {
+                    let session = &running.workflow.session;
+                    tracing::warn!(endpoint = %running.endpoint, %session, %error, "cannot recover a workflow");
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn check(&self, pass: &mut RecoveryPass<'_>, running: &RunningWorkflow) -> Result<()> {
+        let cutoff = self.engine.directory.now().before(self.interval);
+        if running.workflow.started_at > cutoff {
+            return Ok(());
+        }
+        pass.recover_wake(running, cutoff).await?;
+        for sent in running.workflow.unanswered_calls() {
+            pass.recover_call(running, sent).await?;
+        }
+        Ok(())
+    }
+}
