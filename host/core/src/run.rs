@@ -91,6 +91,8 @@ pub struct TurnFailure {
     pub signal: Option<crate::ids::EventId>,
     /// The error, if the function itself has raised it.
     pub raised: Option<crate::problem::Problem>,
+    /// It has raised that error on purpose, and no operation of a compensation has failed.
+    pub has_concluded: bool,
 }
 
 impl UnitOfWork {

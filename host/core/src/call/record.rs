@@ -135,6 +135,8 @@ pub struct Record {
 }
 
 impl Record {
+    pub(crate) const REFUSAL: &str = "a message that was not this call has used its id";
+
     /// `original` is the message as its caller sent it, if that is available.
     pub fn new(ticket: Ticket<'_>, event_id: EventId, original: Option<&Message>) -> Self {
         Self {
@@ -156,7 +158,7 @@ impl Record {
     /// The record of a call whose id another message has used.
     #[must_use]
     pub fn refused(self) -> Self {
-        let failure = Failure::new(kind::ID_USED, "a message that was not this call has used its id");
+        let failure = Failure::new(kind::ID_USED, Self::REFUSAL);
         let progress = Progress::Failed { failure, outcome: Outcome::Skipped };
         Self { progress, reply: None, queued_since: None, is_refused: true, ..self }
     }

@@ -148,7 +148,7 @@ fn dismiss(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Commit {
     if !is_unchanged {
         return build::ignore(rules, arrival, known, "the event has changed since its caller saw it fail");
     }
-    if workflows::woken_by(&arrival.event_id, known).is_some_and(|workflow| !workflow.can_be_interrupted()) {
+    if workflows::woken_by(&arrival.event_id, known).is_some_and(|workflow| !workflow.can_be_dismissed()) {
         return build::ignore(rules, arrival, known, "the workflow has failed during its compensation");
     }
     resolve(rules, arrival, known, Outcome::Skipped, Some(workflows::DISMISSED.to_owned()), "dismissed")

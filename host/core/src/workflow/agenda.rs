@@ -164,10 +164,11 @@ impl Workflow {
                 None => timed(operation.opened_at, Source::FirstTry),
             }),
             Wait::Sleep { until } => Some(timed(*until, Source::Timer)),
-            Wait::Receive { until, cursors, .. } => {
+            Wait::Receive { until, cursors, key, .. } => {
                 for (event_type, cursor) in cursors.iter().filter(|_| !is_idle) {
                     let slot = SignalSlot { event_type: event_type.clone(), number: cursor.number };
-                    messages.extend(cursor.found.map(|receipt| message(receipt, Source::Signal(slot))));
+                    let found = cursor.found.map(|it| if key.is_none() { self.backdate(&slot, it) } else { it });
+                    messages.extend(found.map(|receipt| message(receipt, Source::Signal(slot))));
                 }
                 until.map(|until| timed(until, Source::Timer))
             }

@@ -21,6 +21,7 @@ use super::{
 };
 use crate::{
     call::{self, Ticket},
+    identity::derived,
     ids::EntityName,
     message::MessageType,
     outcome::{self, Failure},
@@ -90,9 +91,12 @@ impl Turn {
         }
     }
 
-    /// Sends an open call once more, under a new id.
+    /// Sends an open call once more, under a new id that a restore does not change.
     pub(super) fn repeat_call(&mut self, id: OperationId, call: &Call, routes: &CallRoutes<'_>) {
-        let token = self.workflow.next_id();
+        let workflow = &self.workflow;
+        let previous = workflow.call(id).and_then(|call| call.sent.as_ref()).map_or("", |sent| sent.id.as_str());
+        let occasion = format!("{id} {} {previous}", workflow.journal.retracted.len());
+        let token = derived(&["repeat", &workflow.secret, &occasion]).as_str()[..24].to_owned();
         self.send_call(id, call, token, routes);
     }
 

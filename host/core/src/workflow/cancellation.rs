@@ -53,6 +53,11 @@ impl Workflow {
         self.cancellation.as_ref().is_none_or(|cancellation| !cancellation.is_raised && !self.is_interrupted)
     }
 
+    /// Whether a caller may catch this workflow's failure, and thereby end it.
+    pub(crate) fn can_be_dismissed(&self) -> bool {
+        self.can_be_interrupted() || self.has_concluded
+    }
+
     /// The error that its caller has caught.
     pub(super) fn dismissed_error(&self) -> Option<&Problem> {
         self.cancellation.as_ref()?.dismissed.as_ref()
@@ -110,6 +115,12 @@ impl Turn {
     /// Cancels a failed workflow whose caller catches its error. That error remains the answer.
     pub(crate) fn cancel_for_caller(&mut self, seal: &Seal) {
         let error = self.workflow.raised_error.take().or(self.workflow.failure.take().map(Problem::from));
+        if let Some(error) = error.clone().filter(|_| !self.workflow.can_be_interrupted()) {
+            // It has had its cancellation.
+            self.dismiss_all(seal);
+            self.clear_wake();
+            return self.end_as_dismissed(error);
+        }
         self.clear_failure();
         self.keep_caller_waiting();
         self.workflow.is_interrupted = true;

@@ -7,12 +7,14 @@ use super::{
     protocol::{Attention, Command, Operation, OperationId, Resolution, StoredMessage},
     record::Workflow,
 };
-use crate::{identity::derived, ids::EventId, problem::Problem};
+use crate::{identity::derived, ids::EventId, problem::Problem, time::Timestamp};
 
 #[derive(Debug, Clone, Default)]
 pub struct History {
     pub(super) start: Option<StoredMessage>,
-    open: BTreeMap<OperationId, (Operation, Attention)>,
+    /// The time that the function sees.
+    clock: Timestamp,
+    open: BTreeMap<OperationId, Opened>,
     /// How many steps and calls of each name the function has opened.
     counts: BTreeMap<String, u32>,
     /// Of the steps and calls that have not finished: the name, and which of its occurrences this is.
@@ -26,6 +28,13 @@ pub struct History {
     has_cancellation: bool,
     /// An operation that may be part of its compensation has failed.
     pub(super) has_failed_since_cancellation: bool,
+}
+
+#[derive(Debug, Clone)]
+struct Opened {
+    operation: Operation,
+    attention: Attention,
+    at: Timestamp,
 }
 
 #[derive(Debug, Clone)]
@@ -51,13 +60,15 @@ pub(super) struct ReceivedSignal {
 impl History {
     /// Adds an entry of the journal that is not retracted.
     pub fn note_entry(&mut self, position: u64, entry: &Entry) {
-        if let Entry::Started { message, .. } = entry {
+        if let Entry::Started { message, at } = entry {
+            self.clock = *at;
             self.start = Some(message.clone());
         }
-        let Entry::Finished { id, resolution, details, .. } = entry else { return };
+        let Entry::Finished { id, resolution, details, at } = entry else { return };
+        self.clock = *at;
         let id = *id;
         self.identities.remove(&id);
-        self.last = self.open.remove(&id).map(|(operation, _)| (id, operation));
+        self.last = self.open.remove(&id).map(|opened| (id, opened.operation));
         match resolution {
             Resolution::Received(signal) => {
                 self.holds_signal = true;
@@ -91,10 +102,15 @@ impl History {
             match command {
                 Command::Open(id, operation) => {
                     self.identify(*id, operation);
-                    self.open.insert(*id, (operation.clone(), Attention::Awaited));
+                    self.open.insert(
+                        *id,
+                        Opened { operation: operation.clone(), attention: Attention::Awaited, at: self.clock },
+                    );
                 }
                 Command::Abandon(id) => _ = self.open.remove(id),
-                Command::Attend(id, attention) => _ = self.open.entry(*id).and_modify(|open| open.1 = *attention),
+                Command::Attend(id, attention) => {
+                    _ = self.open.entry(*id).and_modify(|open| open.attention = *attention)
+                }
                 Command::SetStatus(_) | Command::End(_) => {}
             }
         }
@@ -116,11 +132,17 @@ impl History {
     }
 
     pub(super) fn operation(&self, id: OperationId) -> Option<&Operation> {
-        self.open.get(&id).map(|(operation, _)| operation)
+        self.open.get(&id).map(|opened| &opened.operation)
+    }
+
+    /// When an open receive times out.
+    pub(super) fn deadline(&self, id: OperationId) -> Option<Timestamp> {
+        let Opened { operation: Operation::Receive { timeout, .. }, at, .. } = self.open.get(&id)? else { return None };
+        timeout.map(|timeout| at.after(timeout))
     }
 
     pub(super) fn attention(&self, id: OperationId) -> Attention {
-        self.open.get(&id).map(|(_, attention)| *attention).unwrap_or_default()
+        self.open.get(&id).map(|opened| opened.attention).unwrap_or_default()
     }
 
     /// Whether two steps or calls have the same name, so that a replay could confuse them.

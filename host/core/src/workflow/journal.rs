@@ -130,6 +130,13 @@ impl Journal {
         self.tail.push(entry);
     }
 
+    pub(super) fn push_response(&mut self, commands: &[Command]) {
+        for entry in commands.iter().filter_map(Entry::of) {
+            self.push(entry);
+        }
+        self.is_behind = false;
+    }
+
     pub(super) fn retract(&mut self, position: u64) {
         self.retracted.insert(position);
         self.is_behind &= position != self.entries;

@@ -133,6 +133,18 @@ impl Workflow {
         later.any(|it| matches!(&it.wait, Wait::Receive { event_types, .. } if event_types.contains(event_type)))
     }
 
+    /// A signal counts as in time if one behind it was, because that one cannot be received first.
+    pub(super) fn backdate(&self, slot: &SignalSlot, receipt: Receipt) -> Receipt {
+        let overtaken = self.queues.get(&slot.event_type).and_then(|queue| queue.overtaken);
+        let earlier = overtaken.filter(|(number, _)| *number > slot.number).map_or(receipt.at, |(_, at)| at);
+        Receipt { at: receipt.at.min(earlier), ..receipt }
+    }
+
+    /// The oldest signal of each type.
+    pub(super) fn oldest_signals(&self) -> Vec<SignalSlot> {
+        self.signals.keys().filter_map(|event_type| self.kept_from(event_type, 0)).collect()
+    }
+
     pub(super) fn selects_by_key(&self) -> bool {
         self.operations.values().any(|operation| matches!(operation.wait, Wait::Receive { key: Some(_), .. }))
     }
@@ -175,10 +187,15 @@ impl Turn {
         }
         message.enqueued_at = message.enqueued_at.min(self.now);
         let receipt = Some(Receipt { at: durable_at.min(self.now), position: workflow.next_position() });
-        workflow.queues.entry(event_type.clone()).or_default().bytes = bytes;
+        let queue = workflow.queues.entry(event_type.clone()).or_default();
+        queue.bytes = bytes;
         let numbers = workflow.signals.entry(event_type.clone()).or_default();
         let slot = SignalSlot { event_type, number: numbers.end };
         numbers.end += 1;
+        if durable_at < queue.latest && queue.overtaken.is_none_or(|(_, at)| durable_at < at) {
+            queue.overtaken = Some((slot.number, durable_at));
+        }
+        queue.latest = queue.latest.max(durable_at);
         let until = if workflow.is_running() { "" } else { " until it starts" };
         let note = format!("kept for workflow {}{until}", workflow.event_type);
         self.put(self.workflow.signal_key(&slot), &KeptSignal { message, receipt, other_recipients });
@@ -212,6 +229,7 @@ impl Turn {
         let Some(numbers) = workflow.signals.get_mut(event_type) else { return };
         let queue = workflow.queues.entry(event_type.clone()).or_default();
         queue.bytes = queue.bytes.saturating_sub(signal.size());
+        queue.overtaken.take_if(|(overtaken, _)| overtaken == number);
         let mut gap = *number..number + 1;
         for adjacent in queue.gaps.extract_if(.., |other| other.end == *number || other.start == number + 1) {
             gap = gap.start.min(adjacent.start)..gap.end.max(adjacent.end);

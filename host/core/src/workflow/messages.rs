@@ -96,6 +96,13 @@ impl Turn {
         horizon
     }
 
+    /// Moves the wake to the end of the session's queue. If it failed among the parked messages, it would block a
+    /// cancellation that is parked behind it.
+    pub fn requeue_wake(&mut self) {
+        self.note("the session's parked messages go first".to_owned());
+        self.send_wake(self.now);
+    }
+
     /// Tells the caller of a failed workflow that it continues.
     pub(super) fn withdraw_failure(&mut self) {
         if self.workflow.failure.is_none() {
@@ -118,9 +125,10 @@ impl Turn {
 
     /// The wake has failed, and waits for an operator. It stays valid, so that its resubmission continues.
     ///
-    /// A calling workflow gets only an error that the function has raised. It keeps waiting after any other.
+    /// A calling workflow gets only an error that the function has raised. It keeps waiting after any other, and after
+    /// a failed compensation.
     pub(crate) fn suspend(&mut self, failure: &Failure, details: TurnFailure, cause: &AnswerCause) {
-        match details.raised.clone() {
+        match details.raised.clone().filter(|_| details.has_concluded || self.workflow.can_be_interrupted()) {
             Some(error) => {
                 let event = FailedEvent { event_id: cause.event_id.clone(), attempts: cause.attempts };
                 self.answer_with_error(error, Some(event));
@@ -132,6 +140,7 @@ impl Turn {
         self.workflow.failed_step = details.step;
         self.workflow.suspect_signal = details.signal;
         self.workflow.raised_error = details.raised;
+        self.workflow.has_concluded = details.has_concluded;
         self.update_call_record(Progress::Failed { failure, outcome: Outcome::Failed }, None);
     }
 

@@ -131,11 +131,8 @@ impl Turn {
     /// Follows checked commands, which `history` has already. Returns the function's ending, which the caller has to
     /// apply.
     pub fn apply(&mut self, commands: Vec<Command>, routes: &CallRoutes<'_>, history: &History) -> Option<Ending> {
-        self.workflow.journal.is_behind = false;
+        self.workflow.journal.push_response(&commands);
         for command in commands {
-            if let Some(entry) = Entry::of(&command) {
-                self.workflow.journal.push(entry);
-            }
             match command {
                 Command::Open(id, operation) => {
                     if let Some(call) = self.open(id, operation) {

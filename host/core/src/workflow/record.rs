@@ -1,7 +1,7 @@
 //! What an endpoint stores about one workflow of one session. This is a stored format.
 //!
-//! During a rolling upgrade, a host of release 0.4.0 rewrites a record without the fields that it does not know. The
-//! default of each such field must therefore be valid at any time.
+//! During a rolling upgrade, a host of release 0.4.0 rewrites a record without the fields that it does not know. With
+//! the default of each such field, the workflow must be able to continue, if only by the rules of that release.
 
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 
@@ -122,6 +122,12 @@ pub struct Cursor {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SignalQueue {
     pub(super) bytes: usize,
+    /// The latest time at which one of them was durable.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) latest: Timestamp,
+    /// The number and the time of the earliest one that a later signal has overtaken on its way to the session.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) overtaken: Option<(u64, Timestamp)>,
     /// The numbers that were taken out of order. Sorted, and never adjacent.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) gaps: Vec<Range<u64>>,
@@ -281,6 +287,9 @@ pub struct Workflow {
     /// The error as a calling workflow gets it, if the function itself has raised it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub raised_error: Option<Problem>,
+    /// As in [`crate::run::TurnFailure`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) has_concluded: bool,
     pub caller: Option<Caller>,
     /// Of the start message. Steps add none.
     pub hops: i64,
@@ -320,6 +329,7 @@ impl Workflow {
             failed_step: None,
             suspect_signal: None,
             raised_error: None,
+            has_concluded: false,
             caller: None,
             hops: 0,
             correlation_id: None,

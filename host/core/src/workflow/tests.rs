@@ -493,3 +493,13 @@ fn a_replay_compares_arguments_if_both_versions_have_them() {
     assert!(fits(Some("a"), Some("a")) && fits(None, Some("a")) && fits(Some("a"), None));
     assert!(!fits(Some("a"), Some("b")));
 }
+
+#[test]
+fn a_late_signal_does_not_hide_one_that_was_in_time() {
+    let (mut turn, _) = commit(waiting_for(vec![receive(1_000)]), 9_000);
+    keep(&mut turn, "A", 8_000);
+    search(&mut turn);
+    assert_eq!(next(&turn, 9_000), Some((0, Source::Timer)));
+    keep(&mut turn, "A", 900);
+    assert_eq!(next(&turn, 9_000), Some((0, signal("A", 0))));
+}

@@ -102,6 +102,8 @@ impl Turn {
             self.wake_by(self.now);
         } else if self.workflow.is_running() {
             self.arrange_wake();
+        } else if has_data && self.workflow.phase == Phase::NotStarted {
+            self.wake_by(self.now.after(self.stored.retention));
         } else if has_data {
             // Only a turn can delete the other keys.
             self.send_wake(self.now.after(self.stored.retention));
@@ -186,6 +188,7 @@ impl Turn {
         self.workflow.failed_step = None;
         self.workflow.suspect_signal = None;
         self.workflow.raised_error = None;
+        self.workflow.has_concluded = false;
     }
 
     pub(super) fn delete_journal(&mut self) {

@@ -81,14 +81,26 @@ impl WorkflowServices {
     }
 
     pub(super) fn retry_now(&self, stored: &StoredWorkflow, wake: &MessageId, delivery: &RunInput) -> Stored {
-        let turn = Turn::resume(stored, self.now(delivery)).filter(|turn| turn.workflow().is_woken_by(wake.as_str()));
-        let mut turn = turn.ok_or_else(|| discard("the workflow has continued or ended meanwhile"))?;
+        let mut turn = self.woken_by(stored, wake.as_str(), delivery)?;
         if !turn.retry_now() {
             return Err(discard("no step waits for its next try"));
         }
         let mut unit = UnitOfWork::default();
         turn.finish(&mut unit);
         Ok(unit)
+    }
+
+    pub(super) fn requeue_wake(&self, stored: &StoredWorkflow, delivery: &RunInput) -> Stored {
+        let mut turn = self.woken_by(stored, delivery.event_id.as_str(), delivery)?;
+        turn.requeue_wake();
+        let mut unit = UnitOfWork::default();
+        turn.finish(&mut unit);
+        Ok(unit)
+    }
+
+    pub(super) fn woken_by(&self, stored: &StoredWorkflow, wake: &str, delivery: &RunInput) -> Result<Turn, End> {
+        let turn = Turn::resume(stored, self.now(delivery)).filter(|turn| turn.workflow().is_woken_by(wake));
+        turn.ok_or_else(|| discard("the workflow has continued or ended meanwhile"))
     }
 
     fn answered_call(&self, stored: &StoredWorkflow, delivery: &RunInput) -> Result<(Turn, OperationId), End> {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use sprag_core::{
     ids::{Digest, EventType, SessionId},
     machine::{self, Arrival, Known},
-    message::MessageType,
+    message::{MessageType, Origin},
     outcome::Outcome,
     run::End,
     session_state::SessionState,
@@ -100,10 +100,13 @@ pub(crate) async fn route(
         records.push(services.records().read(keys::record(session, slot)).await?);
     }
     let has_slot = !records.is_empty();
+    let precedes_parked = arrival.kind == MessageType::Event && arrival.origin == Origin::Parked && state.parked > 1;
+    let is_running = records.iter().any(|stored| stored.workflow.as_ref().is_some_and(Workflow::is_running));
     let role = match (control, session) {
         _ if !may_run || arrival.decoded.malformed.is_some() => None,
         // It must stay repairable, because its workflow continues once the configuration is restored.
         (Some(control), None) if control.is_for_slot() => Some(unavailable(services)),
+        (Some(Control::Wake { .. }), _) if precedes_parked && is_running => Some(Role::ParkedWake),
         (Some(Control::Wake { repair, is_requested, .. }), _) => {
             Some(Role::Wake(trigger_of(arrival, repair, is_requested)))
         }

@@ -33,6 +33,8 @@ pub(super) enum Role {
     /// One recipient for each record.
     Signal(Vec<Recipient>),
     Wake(Trigger),
+    /// A wake with further parked messages behind it.
+    ParkedWake,
     Answer(Option<CallFailure>),
     /// Of an earlier answer.
     Withdrawal,
@@ -118,6 +120,7 @@ impl PlannedTurn {
             (Role::Cancel, _) => services.cancel(&self.records, delivery),
             (Role::Signal(recipients), _) => services.keep_signal(&self.records, recipients, delivery)?,
             (Role::Answer(failure), Some(stored)) => services.keep_answer(stored, failure.clone(), delivery),
+            (Role::ParkedWake, Some(stored)) => services.requeue_wake(stored, delivery),
             (Role::Withdrawal, Some(stored)) => services.withdraw_answer(stored, delivery),
             (Role::RetryNow { wake }, Some(stored)) => services.retry_now(stored, wake, delivery),
             (_, None) => Err(End::Discard { reason: "the message belongs to no workflow".to_owned() }),
@@ -171,10 +174,9 @@ impl PlannedTurn {
         mut driver: Driver<'_>,
     ) -> Result<Finished, WorkflowError> {
         let delivery = driver.delivery;
-        let turn = Turn::resume(stored, self.services.now(delivery));
-        let Some(turn) = turn.filter(|turn| turn.workflow().is_woken_by(delivery.event_id.as_str())) else {
-            let reason = "the workflow has continued or ended meanwhile".to_owned();
-            return Ok(self.without_code(Err(End::Discard { reason })));
+        let turn = match self.services.woken_by(stored, delivery.event_id.as_str(), delivery) {
+            Ok(turn) => turn,
+            Err(end) => return Ok(self.without_code(Err(end))),
         };
         if turn.workflow().phase == Phase::NotStarted {
             let all = self.services.records().of_session(&turn.workflow().session).await?;

@@ -27,6 +27,9 @@ const WORK_PER_ITEM: usize = 4 << 10;
 const SIGNAL_WAIT: Duration = Duration::from_secs(600);
 /// The same without a receive, when that input matters only if it is a cancellation.
 const CANCELLATION_WAIT: Duration = Duration::from_secs(10);
+const OVERDUE: Duration = Duration::from_secs(1);
+/// Signals before a start expire in groups.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 const INPUT_POLL: Range<Duration> = Duration::from_millis(250)..Duration::from_secs(5);
 
 impl TurnRun {
@@ -82,6 +85,9 @@ impl TurnRun {
             return Ok(Next::Enter(stage));
         }
         let resolution = match &due.source {
+            Source::Retry if self.may_have_missed_cancellation(&due) => {
+                return Ok(Next::Enter(Stage::CheckInput(due.at)));
+            }
             Source::FirstTry | Source::Retry => return Ok(self.try_step(due, context)),
             Source::Answer => return Ok(Next::Enter(self.take_answer(due))),
             Source::Signal(slot) => match self.cached(slot) {
@@ -111,6 +117,15 @@ impl TurnRun {
         only_yields || timer.at <= workflow.input_complete_until
     }
 
+    /// After downtime, a cancellation from before a step's next try can still be on its way.
+    fn may_have_missed_cancellation(&self, retry: &Due) -> bool {
+        let workflow = &self.turn.workflow;
+        self.trigger == Trigger::Wake
+            && workflow.operations[&retry.id].wait.is_interruptible()
+            && retry.at > workflow.input_complete_until
+            && self.turn.now.since(retry.at) > OVERDUE
+    }
+
     fn is_receiving(&self) -> bool {
         self.turn.workflow.operations.values().any(|operation| matches!(operation.wait, Wait::Receive { .. }))
     }
@@ -128,6 +143,7 @@ impl TurnRun {
             self.turn.note(format!("earlier input has not arrived within {} s, so the timer fires", limit.as_secs()));
         }
         self.turn.workflow.input_complete_until = until;
+        self.turn.workflow.awaits_input_since = None;
         // The next wake is queued behind that input.
         if backlog == InputBacklog::None { Stage::Agenda } else { Stage::Close }
     }
@@ -202,13 +218,21 @@ impl TurnRun {
         response: Result<Vec<Command>, FunctionError>,
         context: &dyn TurnContext,
     ) -> Result<Stage, Failure> {
-        let mut commands = match self.check(offer.as_ref(), response) {
+        let commands = match self.check(offer.as_ref(), response) {
             Ok(commands) => commands,
             Err(error) => return self.function_failed(offer, error, context),
         };
-        if let Some(stage) = self.review_substitution(&commands, context) {
-            return Ok(stage);
-        }
+        let review = offer.as_ref().and_then(|offer| self.review_substitution(offer, &commands, context));
+        Ok(review.unwrap_or_else(|| self.accept(offer, commands, context)))
+    }
+
+    pub(super) fn accept(
+        &mut self,
+        offer: Option<Offer>,
+        mut commands: Vec<Command>,
+        context: &dyn TurnContext,
+    ) -> Stage {
+        self.fallback = None;
         if let Some(offer) = offer {
             let id = offer.due.id;
             Command::take_unawaited(&mut commands, id);
@@ -219,9 +243,11 @@ impl TurnRun {
             }
             self.record(offer);
         }
-        let may_depend =
-            commands.iter().any(Command::is_action) && !self.turn.workflow.provisional_failures().is_empty();
-        Ok(if may_depend { Stage::Verify(commands) } else { Stage::Follow(commands) })
+        if self.turn.workflow.provisional_failures().is_empty() {
+            Stage::Follow(commands)
+        } else {
+            Stage::Verify(commands)
+        }
     }
 
     pub(super) fn check(
@@ -291,10 +317,12 @@ impl TurnRun {
         let workflow = &self.turn.workflow;
         let has_started = workflow.phase != Phase::NotStarted;
         let mut oldest = Vec::new();
-        for slot in workflow.unreceived() {
+        let slots = if has_started { workflow.unreceived().collect() } else { workflow.oldest_signals() };
+        for slot in slots {
             match self.cached(&slot) {
                 Some(signal) => oldest.push((slot, signal.clone())),
                 None if self.work >= MAX_WORK && self.progress != Progress::None => {
+                    self.turn.send_wake(self.turn.now);
                     return Ok(Next::Enter(Stage::Commit));
                 }
                 None => return Ok(Next::Act(Action::ReadSignal(slot))),
@@ -306,6 +334,11 @@ impl TurnRun {
             }
             return Ok(Next::Enter(Stage::Commit));
         };
+        let expires_at = signal.message.enqueued_at.after(self.turn.stored.retention);
+        if !has_started && expires_at > self.turn.now {
+            self.turn.send_wake(expires_at.max(self.turn.now.after(EXPIRY_INTERVAL)));
+            return Ok(Next::Enter(Stage::Commit));
+        }
         let is_taken =
             signal.other_recipients.iter().any(|(other, was_running)| *was_running || context.has_started(other));
         if has_started || !is_taken {

@@ -13,8 +13,6 @@ use crate::{
     workflow::{
         agenda::Due,
         calls::CallRoutes,
-        control,
-        journal::Entry,
         protocol::{Call, Command, Operation, OperationId, Resolution},
     },
 };
@@ -31,19 +29,12 @@ impl TurnRun {
             Err(key) => return Stage::ReadAnswer(due, key),
         };
         // An earlier workflow, which a message with the same id had started, has made the same call.
-        if matches!(&resolution, Resolution::Failed(error) if error.kind == call::kind::ID_USED)
-            && self.is_first_call(due.id)
+        if matches!(&resolution, Resolution::Failed(error) if error.kind == call::kind::ID_USED && error.text == call::Record::REFUSAL)
             && let Some(stage) = self.call_again(due.id)
         {
             return stage;
         }
         Stage::Offer(Offer { due, resolution })
-    }
-
-    fn is_first_call(&self, id: OperationId) -> bool {
-        let workflow = &self.turn.workflow;
-        let first = control::call_id(&self.history.call_token(workflow, id));
-        workflow.call(id).and_then(|call| call.sent.as_ref()).is_some_and(|sent| sent.id == first)
     }
 
     pub(super) fn has_callee_begun(&self, id: OperationId) -> bool {
@@ -132,10 +123,7 @@ impl TurnRun {
         for (_, position) in workflow.provisional_failures() {
             workflow.journal.retract(position);
         }
-        for entry in commands.iter().filter_map(Entry::of) {
-            workflow.journal.push(entry);
-        }
-        workflow.journal.is_behind = false;
+        workflow.journal.push_response(commands);
         Next::Act(Action::Trial { workflow, replacement: None })
     }
 

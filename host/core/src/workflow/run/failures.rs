@@ -1,7 +1,7 @@
 //! What follows an error of the function: a rejected signal, a cancellation in place of the outcome, or a failed event.
 
 use super::{
-    actions::{FunctionError, Trigger, TurnContext},
+    actions::{Action, FunctionError, Trial, Trigger, TurnContext},
     state::{Fallback, Offer, Progress, Revision, Stage, TurnRun},
 };
 use crate::{
@@ -51,14 +51,24 @@ impl TurnRun {
         if let Some(stage) = self.reopen_for_cancellation(&failure) {
             return Ok(stage);
         }
+        // The record has no failure while the endpoint still retries the wake.
+        if self.trigger == Trigger::Resubmission(None)
+            && self.earlier_failure.is_none()
+            && offer.as_ref().is_none_or(|it| !it.due.is_step())
+        {
+            self.earlier_failure = Some((failure, TurnFailure::default()));
+            if let Some(stage) = self.begin_repair(context) {
+                return Ok(stage);
+            }
+        }
         if is_pending {
             return Ok(self.substitute_cancellation(offer, error, context));
         }
-        // It has had its cancellation, no operation of its compensation has failed, and it ends with its own error.
-        let is_deliberate = error.raised.is_some() && !ACCIDENTAL.contains(&failure.kind.as_str());
-        let has_compensated =
-            !matches!(resolution, Some(Resolution::Failed(_))) && !self.history.has_failed_since_cancellation;
-        if self.turn.workflow.is_interrupted && is_deliberate && has_compensated {
+        // It turns its cancellation into an error of its own, and has nothing to compensate.
+        if self.turn.workflow.is_interrupted
+            && is_deliberate(&error)
+            && matches!(resolution, Some(Resolution::Cancelled(_)))
+        {
             self.fall_back();
             return Ok(self.end_interrupted(context));
         }
@@ -137,12 +147,14 @@ impl TurnRun {
             return self.end_or_stop(offer.as_ref(), error, context);
         };
         let is_recorded = offer.is_none();
+        let has_succeeded = offer.as_ref().is_none_or(|offer| matches!(offer.resolution, Resolution::Returned(_)));
         self.fallback = Some(Box::new(Fallback {
             turn: self.turn.clone(),
             history: self.history.clone(),
             offer,
             error,
-            is_cancellable: operation.is_cancellable(),
+            operation: operation.clone(),
+            has_succeeded,
         }));
         self.turn.workflow.is_interrupted = true;
         if is_recorded {
@@ -152,21 +164,52 @@ impl TurnRun {
     }
 
     /// Looks at the function's response to a substituted cancellation. `None` accepts it.
-    pub(super) fn review_substitution(&mut self, commands: &[Command], context: &dyn TurnContext) -> Option<Stage> {
-        let fallback = self.fallback.as_ref()?;
-        let opens = commands.iter().any(|command| matches!(command, Command::Open(..)));
-        if fallback.offer.is_none() && !opens && commands.last() == Some(&Command::End(Ending::Cancelled)) {
+    pub(super) fn review_substitution(
+        &mut self,
+        offer: &Offer,
+        commands: &[Command],
+        context: &dyn TurnContext,
+    ) -> Option<Stage> {
+        let fallback = self.fallback.as_ref().filter(|fallback| fallback.has_succeeded)?;
+        let opened = Vec::from_iter(commands.iter().filter_map(|command| match command {
+            Command::Open(_, operation) => Some(operation.name()),
+            _ => None,
+        }));
+        if opened.is_empty() && commands.last() == Some(&Command::End(Ending::Cancelled)) {
             // Nothing is left to compensate, so the journal keeps the step's result.
             self.fall_back();
             return Some(self.end_interrupted(context));
         }
-        if fallback.is_cancellable {
-            self.fallback = None;
-            return None;
+        if !fallback.operation.is_cancellable() || opened.contains(&fallback.operation.name()) {
+            // The function would repeat the operation, or the compensation that it was part of.
+            let (offer, error) = self.fall_back()?;
+            return Some(self.end_or_stop(offer.as_ref(), error, context));
         }
-        // The step may have been a compensation, which the function would now repeat.
-        let (offer, error) = self.fall_back()?;
-        Some(self.end_or_stop(offer.as_ref(), error, context))
+        let has_finished = is_deliberate(&fallback.error) || self.turn.workflow.dismissed_error().is_some();
+        let failure = fallback.error.failure().filter(|_| has_finished && !opened.is_empty())?;
+        Some(Stage::Compare(offer.clone(), commands.to_vec(), failure))
+    }
+
+    pub(super) fn compare(&self, offer: &Offer, commands: &[Command], failure: &Failure) -> Action {
+        let mut turn = self.turn.clone();
+        turn.record(&offer.due, Resolution::Failed(failure.clone().into()));
+        turn.workflow.journal.push_response(commands);
+        Action::Trial { workflow: Box::new(turn.workflow), replacement: None }
+    }
+
+    /// Code that also handles the operation's failure is an alternative to it, and must not run after its success.
+    pub(super) fn compared(
+        &mut self,
+        offer: Offer,
+        commands: Vec<Command>,
+        trial: &Trial,
+        context: &dyn TurnContext,
+    ) -> Stage {
+        if matches!(trial, Trial::Differs) {
+            return self.accept(Some(offer), commands, context);
+        }
+        self.fall_back();
+        self.end_interrupted(context)
     }
 
     /// The function cannot be given its cancellation. An error that its caller has caught still ends it.
@@ -205,7 +248,10 @@ impl TurnRun {
         let signals = &self.history.signals;
         let named = signals.iter().rfind(|signal| Some(signal.id) == named_signal(&error));
         let signal = named.map(|it| &it.event_id).or(offered_signal).or(signals.last().map(|it| &it.event_id));
+        let follows_failure = self.history.has_failed_since_cancellation
+            || offer.is_some_and(|offer| matches!(offer.resolution, Resolution::Failed(_)));
         let details = TurnFailure {
+            has_concluded: is_deliberate(&error) && !follows_failure,
             step: offer.filter(|offer| offer.due.is_step()).and_then(|offer| self.name_of(offer)),
             signal: signal.cloned(),
             raised: error.raised.as_ref().map(|raised| Problem { data: raised.data.clone(), ..failure.clone().into() }),
@@ -241,6 +287,10 @@ impl TurnRun {
         }
         clip(&text)
     }
+}
+
+fn is_deliberate(error: &FunctionError) -> bool {
+    error.raised.is_some() && error.failure().is_some_and(|failure| !ACCIDENTAL.contains(&failure.kind.as_str()))
 }
 
 fn named_signal(error: &FunctionError) -> Option<OperationId> {

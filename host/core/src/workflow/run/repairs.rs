@@ -17,6 +17,7 @@ use crate::{
         journal::Entry,
         mailbox::SignalSlot,
         protocol::{Document, Resolution, StoredMessage, kind},
+        record::{OpenOperation, Wait},
     },
 };
 
@@ -146,6 +147,10 @@ impl TurnRun {
             let message = part.signal()?;
             self.turn.reject_signal(message, context.decode(message)?, failure);
             self.turn.retract(signal.position, signal.id, history.operation(signal.id).cloned());
+            let reopened = self.turn.workflow.operations.get_mut(&signal.id);
+            if let Some(OpenOperation { wait: Wait::Receive { until, .. }, .. }) = reopened {
+                *until = history.deadline(signal.id);
+            }
         } else {
             match part.number {
                 Some(number) => self.turn.put(self.turn.workflow.journal_key(number), &part.entries),

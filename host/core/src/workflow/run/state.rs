@@ -15,7 +15,8 @@ use crate::{
         agenda::Due,
         history::{History, ReceivedSignal, RecordedFailure},
         mailbox::{KeptSignal, SignalSlot},
-        protocol::{Call, Command, Document, OperationId, Resolution, kind},
+        protocol::{Call, Command, Document, Operation, OperationId, Resolution, kind},
+        record::Phase,
         turn::Turn,
     },
 };
@@ -67,7 +68,9 @@ pub(super) struct Fallback {
     pub(super) history: History,
     pub(super) offer: Option<Offer>,
     pub(super) error: FunctionError,
-    pub(super) is_cancellable: bool,
+    pub(super) operation: Operation,
+    /// The operation has succeeded, and its effects have committed.
+    pub(super) has_succeeded: bool,
 }
 
 /// A change to a signal that the journal has.
@@ -104,6 +107,8 @@ pub(super) enum Stage {
     Probe(VecDeque<Offer>),
     /// Finds out whether these commands depend on provisional failures.
     Verify(Vec<Command>),
+    /// Finds out whether the function would respond to this failure as it has to a substituted cancellation.
+    Compare(Offer, Vec<Command>, Failure),
     Follow(Vec<Command>),
     RepeatCalls(Vec<(OperationId, Call)>),
     Bisect(Bisection),
@@ -131,6 +136,7 @@ impl TurnRun {
             step: workflow.failed_step.clone(),
             signal: workflow.suspect_signal.clone(),
             raised: workflow.raised_error.clone(),
+            has_concluded: workflow.has_concluded,
         };
         let earlier_failure = workflow.failure.clone().map(|failure| (failure, details));
         let horizon = if trigger == Trigger::Start { turn.now() } else { turn.wake() };
@@ -140,7 +146,7 @@ impl TurnRun {
             turn.expire();
             Stage::Commit
         } else {
-            if turn.workflow.next_unreceived().is_none() {
+            if turn.workflow.phase != Phase::NotStarted {
                 turn.close_mailbox();
             }
             Stage::Close
@@ -207,6 +213,7 @@ impl TurnRun {
                 None => Next::Enter(self.postpone_failures()),
             },
             Stage::Verify(commands) => self.verify(commands, context),
+            Stage::Compare(offer, commands, failure) => Next::Act(self.compare(offer, commands, failure)),
             Stage::Follow(commands) => self.route_or_follow(commands, context)?,
             Stage::RepeatCalls(calls) => Next::Act(Action::RouteCalls(calls.clone())),
             Stage::Bisect(bisection) => self.bisect(bisection),
@@ -244,6 +251,9 @@ impl TurnRun {
             (Stage::Deliver(_), Event::Responded(response)) => self.responded(None, response, context)?,
             (Stage::Probe(offers), Event::Responded(response)) => self.probed(offers, response, context)?,
             (Stage::Verify(commands), Event::TrialEnded(trial)) => self.verified(commands, &trial, context),
+            (Stage::Compare(offer, commands, _), Event::TrialEnded(trial)) => {
+                self.compared(offer, commands, &trial, context)
+            }
             (Stage::Follow(commands), Event::CallsRouted(routes)) => self.follow(commands, routes, context)?,
             (Stage::RepeatCalls(calls), Event::CallsRouted(routes)) => self.repeat_calls(&calls, routes, context),
             (Stage::Bisect(bisection), Event::TrialEnded(trial)) => Stage::Bisect(bisection.narrow(trial)),

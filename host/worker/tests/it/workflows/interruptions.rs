@@ -1,0 +1,116 @@
+//! Cancellations of workflows that fail, and signals that no workflow takes.
+
+use std::time::Duration;
+
+use sprag_core::{
+    action::ActionKind,
+    outcome::{Failure, Outcome},
+    workflow::{CANCEL_TYPE, Ending, Phase, kind},
+};
+use sprag_worker::InboxConfig;
+
+use super::fixture::{Fixture, PLAIN, completed, error_kind};
+use crate::{
+    fake_workflow::{Context, DECISION, INVOICE, ORDER, Raised, SHIPMENT, message, returned},
+    world::{Bench, HOUR, Setup, simulated},
+};
+
+simulated! {
+    the_alternative_to_a_step_does_not_run_after_its_success
+    a_failure_after_a_step_is_compensated_and_a_refused_compensation_is_shown
+    a_parked_cancellation_passes_a_wake_that_fails_later
+    a_caller_catches_the_error_of_a_child_that_was_cancelled
+    each_early_signal_expires_after_its_own_retention
+}
+
+fn fail(kind: &str) -> Result<Ending, Raised> {
+    Err(Raised::Failed(Failure::new(kind, "on purpose")))
+}
+
+async fn cancel_after_failure(fixture: &Fixture) {
+    fixture.send("o", "start", ORDER, "").await;
+    fixture.until_event("o", Outcome::Failed).await;
+    fixture.send("o", "cancel", CANCEL_TYPE, "{}").await;
+}
+
+async fn the_alternative_to_a_step_does_not_run_after_its_success() {
+    let fixture = Fixture::start(Bench::Embedded, |context| async move {
+        if context.limited_step("refund", HOUR).await.is_err() {
+            context.step("refund by transfer").await?;
+        }
+        fail("no-stock")
+    })
+    .await;
+    cancel_after_failure(&fixture).await;
+    assert!(matches!(fixture.until_ended("o").await, Phase::Cancelled(_)));
+    assert_eq!(fixture.tries(), ["refund"]);
+    fixture.world.end().await;
+}
+
+async fn a_failure_after_a_step_is_compensated_and_a_refused_compensation_is_shown() {
+    let fixture = Fixture::start(Bench::Embedded, |context| async move {
+        if matches!(context.limited_step("charge", HOUR).await, Err(Raised::Cancelled)) {
+            context.step("refund").await?;
+            return fail("refund-declined");
+        }
+        fail("no-stock")
+    })
+    .await;
+    cancel_after_failure(&fixture).await;
+    fixture.until_workflow("o", |it| it.failure.as_ref().is_some_and(|it| it.kind == "refund-declined")).await;
+    assert_eq!(fixture.tries(), ["charge", "refund"]);
+    fixture.world.end().await;
+}
+
+async fn a_parked_cancellation_passes_a_wake_that_fails_later() {
+    let fixture = Fixture::start(Bench::Embedded, |context| async move {
+        context.receive(None).await?;
+        fail("exception")
+    })
+    .await;
+    fixture.break_step(PLAIN);
+    let messages = [("start", ORDER), ("decision", DECISION), ("invoice", INVOICE)];
+    fixture.world.send(messages.map(|(id, event_type)| message("o", id, event_type, "")).into()).await;
+    fixture.until_event("o", Outcome::Deferred).await;
+    fixture.send("o", "cancel", CANCEL_TYPE, "{}").await;
+    fixture.world.act_and_wait(ActionKind::Skip, "invoice").await;
+    assert!(matches!(fixture.until_ended("o").await, Phase::Cancelled(_)));
+    fixture.world.end().await;
+}
+
+async fn a_caller_catches_the_error_of_a_child_that_was_cancelled() {
+    let fixture = Fixture::start(Bench::Embedded, |context: Context| async move {
+        if context.event_type == SHIPMENT {
+            context.sleep(HOUR).await.expect_err("it is cancelled");
+            context.step("release").await?;
+            return fail("recalled");
+        }
+        match context.call(SHIPMENT, "shipment", "").await {
+            Err(Raised::Failed(error)) => Ok(returned(&error.kind)),
+            other => other.map(|_| returned("shipped")),
+        }
+    })
+    .await;
+    fixture.send("o", "start", ORDER, "").await;
+    fixture.until_waiting("shipment", "sleep").await;
+    fixture.send("shipment", "cancel", CANCEL_TYPE, "{}").await;
+    assert_eq!(fixture.until_ended("o").await, completed("recalled"));
+    assert_eq!(fixture.tries(), ["release"]);
+    fixture.world.end().await;
+}
+
+async fn each_early_signal_expires_after_its_own_retention() {
+    const RETENTION: Duration = Duration::from_secs(15);
+    let setup = Setup { remembers: InboxConfig { retention: RETENTION, ..InboxConfig::default() }, ..Setup::default() };
+    let fixture = Fixture::start_with(Bench::Embedded, setup, |context| async move {
+        Ok(returned(&context.receive(None).await?.unwrap_or_default()))
+    })
+    .await;
+    fixture.send("o", "old", DECISION, "old").await;
+    tokio::time::sleep(RETENTION / 2).await;
+    fixture.send("o", "new", DECISION, "new").await;
+    assert_eq!(error_kind(&fixture.until_event("o", Outcome::DeadLettered).await), kind::NOT_RECEIVED);
+    fixture.send("o", "start", ORDER, "").await;
+    assert_eq!(fixture.until_ended("o").await, completed("new"));
+    fixture.world.end().await;
+}
