@@ -142,12 +142,13 @@ pub(super) fn resubmission(kept: Option<Message>, row: &query::EventRow, request
     message.session_id = row.outcome.session.clone().or(message.session_id);
     // A resubmission is due at once and does not expire.
     message.scheduled_for = None;
+    message.first_stored_at = None;
     message.clear_expiry();
     Ok(message)
 }
 
 /// The reason for the audit log and the event's history, with a note on what was edited.
-pub(super) fn reason_of(request: &EventAction) -> Option<String> {
+fn reason_of(request: &EventAction) -> Option<String> {
     let headers: Vec<&str> = request.headers.keys().map(String::as_str).collect();
     let changed = match (request.body.is_some(), headers.is_empty()) {
         (false, true) if request.original => "the original message".to_owned(),

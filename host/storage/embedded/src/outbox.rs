@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use sprag_core::ids::EndpointName;
+use sprag_core::{ids::EndpointName, time::Timestamp};
 use sprag_store::{ClaimFilter, ClaimSelector, OutboxRow, Try};
 
 use crate::{codec, error::Stop, writer::Tx};
@@ -37,14 +37,16 @@ pub(crate) fn claim(
     for id in ids {
         tx.execute("UPDATE outbox SET claimed_until = ?2 WHERE id = ?1", (id, until))?;
         let row = tx.first(
-            "SELECT p.name, o.entity, o.session, o.header, o.body, o.tries FROM outbox o JOIN endpoint p ON p.id = o.endpoint WHERE o.id = ?1",
+            "SELECT p.name, o.entity, o.session, o.header, o.body, o.tries, o.created_at \
+             FROM outbox o JOIN endpoint p ON p.id = o.endpoint WHERE o.id = ?1",
             [id],
             |row| {
                 let session = row.get_ref(2)?.as_str_or_null()?;
                 let message = codec::decode(row.get_ref(3)?.as_blob()?, row.get_ref(4)?.as_blob()?, session);
                 let (endpoint, entity) = (row.get::<_, String>(0)?.into(), row.get::<_, String>(1)?.into());
                 let tries = row.get(5)?;
-                Ok(message.map(|message| OutboxRow { id, endpoint, entity, message, tries }))
+                let created_at = Timestamp(row.get(6)?);
+                Ok(message.map(|message| OutboxRow { id, endpoint, entity, message, created_at, tries }))
             },
         )?;
         match row {

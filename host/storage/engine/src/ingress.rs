@@ -33,6 +33,9 @@ pub trait Feed: Send + Sync {
     /// position has another version. So a batch that is repeated after an error with an unknown result is stored once.
     async fn store_with_position(&self, batch: Vec<Inbound>, position: PositionWrite) -> Result<bool, Error>;
 
+    /// Records that every message that the broker had `age` ago is stored. An age is independent of this host's clock.
+    async fn set_watermark(&self, age: Duration) -> Result<(), Error>;
+
     /// The number of active messages in the queue. The cost does not depend on that number.
     async fn backlog(&self) -> Result<u64, Error>;
 

@@ -7,6 +7,7 @@ use sha2::{Digest as _, Sha256};
 use sprag_core::{
     ids::MessageId,
     message::{Body, Message, Value, property},
+    time::Timestamp,
 };
 use sprag_store::codec;
 use sprag_transport::Error;
@@ -53,10 +54,17 @@ impl Prepared {
             Body::Data(bytes) => bytes.clone(),
             _ => Bytes::from(body.into_owned()),
         };
-        let size = u32::try_from(header.len() + body.len())
+        // The host adds this time after the message has passed its size limit.
+        let uncounted = message.first_stored_at.map_or(0, |_| codec::FIRST_STORED_BYTES);
+        let size = u32::try_from(header.len() + body.len() - uncounted)
             .map_err(|_| Error::Refused("the message has more than 4 GiB".to_owned()))?;
         let id_hash = message.message_id.as_ref().map_or(0, |id| hash8(id.as_str()));
         Ok(Self { message, header, body, id_hash, id_assigned: false, enqueue_seq: None, size })
+    }
+
+    pub(crate) fn with_first_stored_at(&self, at: Timestamp) -> Result<Self, Error> {
+        let message = Message { first_stored_at: Some(at), ..Message::clone(&self.message) };
+        Ok(Self { id_assigned: self.id_assigned, enqueue_seq: self.enqueue_seq, ..Self::exact(message)? })
     }
 
     /// For the bound of a group.

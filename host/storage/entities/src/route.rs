@@ -95,6 +95,11 @@ impl<'a> Router<'a> {
 
     /// Routes a producer's message, which the caller has validated for `entity`.
     pub fn send<S: Sink>(self, sink: &mut S, entity: EntityIndex, message: &Prepared) -> Numbered<S> {
+        // A scheduled message counts as arrived when it was due, so a due time in the past would backdate it.
+        let is_overdue = message.message.scheduled_for.is_some_and(|due| due < self.now);
+        if is_overdue && self.hops == 0 && message.message.first_stored_at.is_none() {
+            return self.send(sink, entity, &message.with_first_stored_at(self.now)?);
+        }
         let route = |sink: &mut S| self.place(sink, entity, message, false);
         let spec = self.spec(entity);
         let Some(window) = spec.duplicate_detection.filter(|_| !message.id_assigned) else { return route(sink) };
@@ -256,7 +261,7 @@ impl<'a> Router<'a> {
         if source.forward_dead_letters_to.is_none() {
             return Ok(false);
         }
-        let mut message = Message { scheduled_for: None, ..message.clone() };
+        let mut message = Message { scheduled_for: None, first_stored_at: None, ..message.clone() };
         // The handler of the target must not answer a workflow's call in the callee's place.
         message.properties.remove(property::WORKFLOW);
         name_the_reason(&mut message, reason, description);

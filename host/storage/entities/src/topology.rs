@@ -181,6 +181,22 @@ impl Topology {
         self.find(name.as_str())
     }
 
+    /// The entity, and all others whose messages can reach it through subscriptions and forwarding.
+    pub fn upstream_of(&self, entity: EntityIndex) -> Vec<EntityIndex> {
+        let mut found = vec![entity];
+        let mut unvisited = vec![entity];
+        while let Some(target) = unvisited.pop() {
+            for (index, other) in self.entities.iter().enumerate() {
+                let leads_to_target = other.forward_to == Some(target) || other.subscriptions.contains(&target);
+                if leads_to_target && !found.contains(&index) {
+                    found.push(index);
+                    unvisited.push(index);
+                }
+            }
+        }
+        found
+    }
+
     fn find(&self, name: &str) -> Option<EntityIndex> {
         let found = self.by_name.get(name).or_else(|| self.by_lower_name.get(&name.to_lowercase())).copied();
         found.filter(|at| !self.entities[*at].is_gone())

@@ -39,8 +39,8 @@ const CLAIM_AGAIN: &str = claim!("o.tries > 0");
 const LOCK_AND_READ_IN_ORDER: &str = "SELECT pg_advisory_xact_lock($1), set_config('enable_sort', 'off', true)";
 const LOCK: &str = "SELECT pg_advisory_xact_lock($1)";
 /// Runs after the claim has committed: a frozen host must not hold its lock while the server sends the bodies.
-const READ: &str =
-    "SELECT id, endpoint, entity, session, header, body, tries FROM sprag_outbox WHERE id = ANY($1::bigint[])";
+const READ: &str = "SELECT id, endpoint, entity, session, header, body, tries, created_at \
+     FROM sprag_outbox WHERE id = ANY($1::bigint[])";
 pub(crate) const SENT: &str = "DELETE FROM sprag_outbox WHERE id = ANY($1::bigint[])";
 pub(crate) const RELEASE: &str = "UPDATE sprag_outbox SET claimed_until = 0 WHERE id = ANY($1::bigint[])";
 /// Without a pause there is no time for another try either.

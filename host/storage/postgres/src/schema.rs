@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// The version that this binary writes.
-pub const VERSION: i32 = 9;
+pub const VERSION: i32 = 10;
 
 /// The oldest version whose binaries can go on with tables of [`VERSION`]. It stays while steps add what these can leave alone. It becomes the step's own
 /// number when one changes what is there, when a column or table must be kept up by all who write, and when messages are stored in a new form.
@@ -40,6 +40,7 @@ const STEPS: [&str; VERSION as usize] = [
     concat!(include_str!("schema_v7.sql"), include_str!("sequences.sql")),
     include_str!("schema_v8.sql"),
     concat!(include_str!("schema_v9.sql"), include_str!("engine/send.sql")),
+    include_str!("schema_v10.sql"),
 ];
 
 /// `sprag_schema`, which tells the version of the rest.

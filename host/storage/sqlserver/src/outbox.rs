@@ -40,7 +40,8 @@ fn claim_sql(endpoints: &str, entities: &str, which: Try) -> String {
 pub(crate) const SENT: &str = "DELETE FROM #outbox WHERE id IN (...)";
 pub(crate) const RELEASE: &str = "UPDATE #outbox SET claimed_until = 0 WHERE id IN (...)";
 const SIZES: &str = "SELECT id, CAST(DATALENGTH(header) AS bigint) + DATALENGTH(body) FROM #outbox WHERE id IN (...);";
-const CLAIMED: &str = "SELECT id, endpoint, entity, session_id, header, body, tries FROM #outbox WHERE id IN (...);";
+const CLAIMED: &str =
+    "SELECT id, endpoint, entity, session_id, header, body, tries, created_at FROM #outbox WHERE id IN (...);";
 
 /// Without a pause there is no time for another try either.
 pub(crate) const FAILED: &str = concat!(

@@ -17,6 +17,9 @@ const VERSION: u8 = 2;
 const OLDEST: u8 = 1;
 /// The bit that says that rare parts follow.
 const RARE: u32 = 10;
+/// The size of [`Message::first_stored_at`]. It ends the header and has no presence bit, so that earlier releases,
+/// which ignore trailing bytes, can read the message.
+pub const FIRST_STORED_BYTES: usize = size_of::<i64>();
 /// How deep lists and maps may lie in each other.
 const MAX_DEPTH: u32 = 32;
 
@@ -94,6 +97,9 @@ pub fn encode(message: &Message) -> Result<(Vec<u8>, Cow<'_, [u8]>), Error> {
             Cow::Owned(body.0)
         }
     };
+    if let Some(at) = message.first_stored_at {
+        out.0.extend(at.0.to_le_bytes());
+    }
     Ok((out.0, body))
 }
 
@@ -148,6 +154,7 @@ pub fn decode(header: &[u8], body: &[u8], session: Option<&str>) -> Result<Messa
         }
         _ => return Err(Error::Corrupt("kind of body")),
     };
+    message.first_stored_at = input.0.first_chunk().map(|bytes| Timestamp(i64::from_le_bytes(*bytes)));
     Ok(message)
 }
 
@@ -515,6 +522,14 @@ mod tests {
             dead_letter_source: Some("orders".into()),
         };
         round_trip(&Message { rare: Some(Box::new(rare)), ..Message::default() });
+    }
+
+    #[test]
+    fn the_first_stored_time_follows_the_header_that_earlier_releases_read() {
+        let plain = Message { body: Body::Sections(vec!["a".into()]), ..Message::default() };
+        let stamped = Message { first_stored_at: Some(Timestamp(258)), ..plain.clone() };
+        round_trip(&stamped);
+        assert_eq!(encode(&stamped).unwrap().0, [encode(&plain).unwrap().0, vec![2, 1, 0, 0, 0, 0, 0, 0]].concat());
     }
 
     /// A row that version 1 wrote, byte by byte: message id "m", subject "s", property n = int 7, body "{}".

@@ -24,6 +24,7 @@ pub struct OutboxRow {
     pub endpoint: EndpointName,
     pub entity: EntityName,
     pub message: Message,
+    pub created_at: Timestamp,
     /// Failed attempts so far, as passed to [`Outbox::outbox_failed`].
     pub tries: u32,
 }

@@ -9,6 +9,7 @@ mod calls;
 mod cancellation;
 mod error;
 mod head;
+mod pending_input;
 mod receipt;
 
 use std::{sync::Arc, time::Duration};
@@ -18,6 +19,7 @@ pub use calls::{CallSupport, Callers, Destination, SentCall, Subscription, Volat
 pub use cancellation::{CancelOnDrop, Cancellation};
 pub use error::Error;
 pub use head::{Head, HeadState, Upkeep};
+pub use pending_input::{PendingInput, Watermark};
 pub use receipt::Receipt;
 use sprag_core::{
     ids::{EntityName, MessageId, SequenceNumber, SessionId},
@@ -424,6 +426,17 @@ pub trait EntityMonitor: MessageBrowser {
 
     /// `None` unless hosts do the broker's background work.
     async fn upkeep(&self) -> Result<Option<Upkeep>, Error> {
+        Ok(None)
+    }
+
+    /// Looks for a held session's other input that was durable by `until`. The cost does not depend on any backlog.
+    /// `None` for a remote broker.
+    async fn pending_input(
+        &self,
+        _source: &EntityName,
+        _session: &SessionId,
+        _until: Timestamp,
+    ) -> Result<Option<PendingInput>, Error> {
         Ok(None)
     }
 

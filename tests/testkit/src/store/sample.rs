@@ -130,6 +130,7 @@ pub fn full_message(id: &str) -> Message {
         partition_key: Some("customer-1".into()),
         time_to_live: Some(Duration::from_secs(86_400)),
         scheduled_for: None,
+        first_stored_at: None,
         properties: Default::default(),
         body: Body::Data(Bytes::from_static(b"{\"total\":12}")),
         rare: Some(Box::new(rare())),

@@ -7,7 +7,9 @@ use sprag_core::{
 };
 use sprag_entities::{EntityIndex, Letters, TRANSFER_DEAD_LETTER_SUFFIX, Topology};
 use sprag_macros::async_trait;
-use sprag_transport::{EntityInfo, EntityMonitor, Error, Head, MessageBrowser, Part, Peeked, SessionInfo};
+use sprag_transport::{
+    EntityInfo, EntityMonitor, Error, Head, MessageBrowser, Part, Peeked, PendingInput, SessionInfo,
+};
 
 use crate::{
     Engine,
@@ -105,6 +107,15 @@ impl MessageBrowser for Engine {
 impl EntityMonitor for Engine {
     fn unmatched(&self) -> Vec<(EntityName, u64)> {
         self.shared.unmatched.totals(&self.shared.topology())
+    }
+
+    async fn pending_input(
+        &self,
+        source: &EntityName,
+        session: &SessionId,
+        until: Timestamp,
+    ) -> Result<Option<PendingInput>, Error> {
+        super::pending_input::read(&self.shared, source, session, until).map(Some)
     }
 
     async fn describe(&self, entity: &EntityName) -> Result<EntityInfo, Error> {

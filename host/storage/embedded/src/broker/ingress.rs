@@ -8,6 +8,7 @@ use sprag_core::ids::EntityName;
 use sprag_engine::{Error, Feed, Inbound, Ingress, POSITIONS, PositionWrite};
 use sprag_entities::{EntityIndex, Prepared};
 use sprag_macros::async_trait;
+use sprag_transport::Watermark;
 
 use crate::{
     Engine,
@@ -99,6 +100,14 @@ impl Feed for QueueFeed {
             Err(Stop::Store(sprag_store::Error::StateConflict)) => Ok(false),
             Err(stop) => Err(stop.into()),
         }
+    }
+
+    async fn set_watermark(&self, age: Duration) -> Result<(), Error> {
+        if !is_held(&self.lease) {
+            return Err(Error::LockLost);
+        }
+        self.shared.index.lock().entities[self.queue].watermark = Watermark::At(sprag_clock::now().before(age));
+        Ok(())
     }
 
     async fn backlog(&self) -> Result<u64, Error> {

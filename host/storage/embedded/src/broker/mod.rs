@@ -6,5 +6,6 @@ mod commit;
 mod guarded_send;
 mod ingress;
 mod note;
+mod pending_input;
 mod receive;
 mod send;

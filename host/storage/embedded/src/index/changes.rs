@@ -58,7 +58,10 @@ impl Index {
                     None => counts.bytes -= u64::from(it.size),
                 }
             }
-            Change::NotActivated { seqs } => self.reschedule(&seqs, self.wall + ACTIVATION_RETRY),
+            Change::NotActivated { seqs } => {
+                self.activation_retry_at = self.wall + ACTIVATION_RETRY;
+                self.reschedule(&seqs, self.activation_retry_at);
+            }
             Change::Declared { topology } => self.declare(&topology),
         }
     }

@@ -9,6 +9,8 @@ use sprag_entities::{Address, EntityIndex, Letters, Topology};
 
 /// A wall time that is never reached.
 pub(crate) const NEVER: i64 = i64::MAX;
+/// The time under which a scheduled message is listed while the writer activates it.
+pub(super) const ACTIVATING: i64 = NEVER - 1;
 
 /// A message in the index: 24 bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

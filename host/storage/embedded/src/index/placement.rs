@@ -8,6 +8,7 @@ use std::{
 use sprag_clock::Instant;
 use sprag_core::ids::SessionId;
 use sprag_entities::{Address, Entity, EntityIndex, Letters};
+use sprag_transport::Watermark;
 use tokio::sync::Notify;
 
 use super::{
@@ -27,6 +28,8 @@ pub(crate) struct Index {
     /// By due time and sequence number.
     pub(super) scheduled: BTreeMap<(i64, i64), Scheduled>,
     pub(super) due_of: HashMap<i64, i64>,
+    /// The latest time under which a message is listed because its activation has failed.
+    pub(super) activation_retry_at: i64,
     /// The ends of locks and pauses, by time and token.
     pub(super) deadlines: BTreeMap<(Instant, u64), Deadline>,
     /// Messages with a time to live, by its end and their sequence number.
@@ -36,6 +39,8 @@ pub(crate) struct Index {
 
 #[derive(Debug)]
 pub(super) struct Scheduled {
+    /// Unlike the time in its key, this does not change during activation.
+    pub(super) due: i64,
     pub(super) entity: EntityIndex,
     pub(super) session: Option<SessionId>,
     pub(super) size: u32,
@@ -57,6 +62,7 @@ pub(crate) struct EntityState {
     /// An endpoint enforces the delivery limit itself.
     pub(crate) keeps_exhausted: bool,
     pub(crate) counts: Counts,
+    pub(crate) watermark: Watermark,
     pub(crate) sessions: HashMap<SessionId, Session>,
     /// Free sessions with active messages, longest waiting first.
     pub(super) ready: VecDeque<SessionId>,
@@ -117,7 +123,17 @@ impl Queue {
 impl EntityState {
     pub(super) fn new(entity: Arc<Entity>) -> Self {
         let (counts, sessions, ready, session_ready, queues) = Default::default();
-        Self { entity, is_gone: false, keeps_exhausted: false, counts, sessions, ready, session_ready, queues }
+        Self {
+            entity,
+            is_gone: false,
+            keeps_exhausted: false,
+            counts,
+            watermark: Watermark::Unknown,
+            sessions,
+            ready,
+            session_ready,
+            queues,
+        }
     }
 
     /// Whether messages in `place` go on to another entity.
@@ -135,7 +151,19 @@ impl Index {
         // Tokens start from the wall time, so that a token of an earlier process names no lock of this one.
         let next_token = u64::try_from(wall).unwrap_or(0) << 20;
         let (entities, expires_sessions, maintenance, scheduled, due_of, deadlines, expiry) = Default::default();
-        Self { entities, expires_sessions, maintenance, now, wall, scheduled, due_of, deadlines, expiry, next_token }
+        Self {
+            entities,
+            expires_sessions,
+            maintenance,
+            now,
+            wall,
+            scheduled,
+            due_of,
+            activation_retry_at: 0,
+            deadlines,
+            expiry,
+            next_token,
+        }
     }
 
     pub(super) fn token(&mut self) -> u64 {
@@ -156,7 +184,7 @@ impl Index {
         }
         if let Place::Scheduled(due) = place {
             self.due_of.insert(slot.seq, due);
-            self.scheduled.insert((due, slot.seq), Scheduled { entity, session, size: slot.size });
+            self.scheduled.insert((due, slot.seq), Scheduled { due, entity, session, size: slot.size });
             return;
         }
         if slot.expires_at != NEVER && place.part() == Letters::Own {

@@ -8,7 +8,7 @@ use sprag_entities::{Address, EntityIndex};
 use sprag_transport::Error;
 
 use super::{
-    model::{Detached, Maintenance, NEVER, Place, Scope},
+    model::{ACTIVATING, Detached, Maintenance, Place, Scope},
     placement::{Deadline, Index},
 };
 
@@ -16,6 +16,8 @@ use super::{
 const WALL_CHECK: Duration = Duration::from_secs(5);
 /// The most messages that one tick activates, and the most that it expires. All receivers wait for a tick.
 const TICK_BATCH: usize = 256;
+/// The most due messages that a search for one session examines.
+const MAX_EXAMINED: usize = 4_096;
 
 impl Index {
     /// Returns whether messages are left for another tick.
@@ -43,8 +45,20 @@ impl Index {
 
     /// The wall time at which the next message is due or expires.
     pub(crate) fn next_due(&self) -> Option<i64> {
-        let first_due = self.scheduled.first_key_value().map(|(key, _)| key.0).filter(|due| *due != NEVER);
+        let first_due = self.scheduled.first_key_value().map(|(key, _)| key.0).filter(|due| *due < ACTIVATING);
         first_due.into_iter().chain(self.expiry.first_key_value().map(|(key, _)| key.0)).min()
+    }
+
+    /// Whether one of `entities` may have a scheduled message of the session that was due by `until`. Behind more than
+    /// [`MAX_EXAMINED`] due messages, it is assumed to have one.
+    pub(crate) fn has_overdue(&self, entities: &[EntityIndex], session: &SessionId, until: i64) -> bool {
+        let activating = self.scheduled.range((ACTIVATING, i64::MIN)..=(ACTIVATING, i64::MAX));
+        let waiting = self.scheduled.range(..=(until.max(self.activation_retry_at), i64::MAX));
+        let mut messages = activating.chain(waiting).map(|(_, message)| message);
+        let is_found = messages.by_ref().take(MAX_EXAMINED).any(|message| {
+            message.due <= until && message.session.as_ref() == Some(session) && entities.contains(&message.entity)
+        });
+        is_found || messages.next().is_some()
     }
 
     pub(crate) fn next_tick(&self) -> Option<Instant> {
@@ -80,7 +94,7 @@ impl Index {
         for batch in due.chunk_by(|a, b| a.1 == b.1) {
             let seqs: Vec<_> = batch.iter().map(|(seq, _)| *seq).collect();
             // They count as scheduled until the writer has moved them, but the next tick must not find them.
-            self.reschedule(&seqs, NEVER);
+            self.reschedule(&seqs, ACTIVATING);
             self.maintenance.push(Maintenance::Activate { entity: batch[0].1, seqs });
         }
     }

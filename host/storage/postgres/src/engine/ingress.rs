@@ -10,13 +10,18 @@ use sprag_sql::common::write;
 use sprag_store::{Error as StoreError, prelude::*};
 
 use super::{
+    calls::without_flush,
     catalog::{Catalog, Entity},
     change::Change,
     handle::PostgresEngine,
-    lane::{Lane, part},
+    lane::part,
     lease::Lease,
     queues::transport_error,
 };
+use crate::connections::Step;
+
+const SET_WATERMARK: &str =
+    "UPDATE sprag_lane SET state = int8send(token) || int8send($3) WHERE lane = $1 AND token = $2 RETURNING 1";
 
 struct QueueFeed(Lease);
 
@@ -24,7 +29,7 @@ struct QueueFeed(Lease);
 impl Ingress for PostgresEngine {
     async fn acquire(&self, queue: &EntityName) -> Result<Option<Arc<dyn Feed>>, Error> {
         let queue = self.queues.entity(queue).await?;
-        let lease = self.queues.acquire(&queue, Lane::session(0, &format!("feed:{}", queue.id).into())).await?;
+        let lease = self.queues.acquire_feed(&queue).await?;
         Ok(lease.map(|lease| Arc::new(QueueFeed(lease)) as _))
     }
 }
@@ -70,6 +75,16 @@ impl Feed for QueueFeed {
 
     async fn store_with_position(&self, batch: Vec<Inbound>, position: PositionWrite) -> Result<bool, Error> {
         self.route_and_commit(batch, |change| self.commit_with_position(change, &position)).await
+    }
+
+    /// Does not wait for the disk: a lost watermark only delays timers until the next one.
+    async fn set_watermark(&self, age: Duration) -> Result<(), Error> {
+        let Lease { queues, lane, token, .. } = &self.0;
+        let at = queues.catalog().observed.now().before(age);
+        let update =
+            Step { sql: SET_WATERMARK, values: vec![Box::new(lane.0.clone()), Box::new(*token), Box::new(at.0)] };
+        let results = queues.transaction(vec![without_flush(), update]).await.map_err(transport_error)?;
+        if results[1].is_empty() { Err(Error::LockLost) } else { Ok(()) }
     }
 
     async fn backlog(&self) -> Result<u64, Error> {

@@ -24,6 +24,12 @@ impl Lane {
         Self([&entity.to_be_bytes(), session.as_str().as_bytes()].concat())
     }
 
+    /// The lane that the connector of a queue leases. Its state is a token and then the watermark, if there is one,
+    /// each in eight big-endian bytes. A holder with another token is of a release that reports no watermarks.
+    pub(super) fn feed(queue: i32) -> Self {
+        Self::session(0, &format!("feed:{queue}").into())
+    }
+
     /// A new lane for one message. The byte 255 does not occur in UTF-8, so no session has this key.
     pub(super) fn single(entity: i32) -> Self {
         Self([&entity.to_be_bytes()[..], &[255], &unique().to_be_bytes()].concat())

@@ -52,7 +52,7 @@ pub(super) struct Lease {
     pub(super) entity: Arc<Entity>,
     pub(super) session: Option<SessionId>,
     pub(super) lane: Lane,
-    token: i64,
+    pub(super) token: i64,
     single_until: i64,
     held: Mutex<Held>,
 }

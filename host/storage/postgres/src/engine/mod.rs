@@ -26,6 +26,7 @@ mod lane;
 mod lease;
 mod liveness;
 mod monitor;
+mod pending_input;
 mod queues;
 mod routing;
 mod send;

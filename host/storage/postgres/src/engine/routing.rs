@@ -264,7 +264,7 @@ const INSERT: &str = concat!(
     " AS now FROM sprag_check_routes($1, $2), sprag_check_sequence($9::int[], $20::bytea[])), \
      inserted AS (INSERT INTO sprag_message (entity, part, id_assigned, seq, enqueued_at, size, due_at, expires_at, \
      moved_at, lane, id_hash, session, reason, description, header, body) \
-     SELECT entity, part, id_assigned, numbers[n], now, length(header) + length(body), CASE WHEN part = 1 THEN due END, \
+     SELECT entity, part, id_assigned, numbers[n], now, size, CASE WHEN part = 1 THEN due END, \
      least(coalesce(due, now), 1::bigint << 62) + ttl, CASE WHEN part > 2 THEN now END, lane, \
      id_hash, session, reason, description, header, body \
      FROM drawn, (SELECT unnest((SELECT $6::bigint[])) AS n, unnest((SELECT $7::bytea[])) AS id_hash, \
@@ -273,7 +273,8 @@ const INSERT: &str = concat!(
      unnest((SELECT $12::bigint[])) AS due, unnest((SELECT $13::bigint[])) AS ttl, \
      unnest((SELECT $14::bytea[])) AS lane, unnest((SELECT $15::text[])) AS session, \
      unnest((SELECT $16::text[])) AS reason, unnest((SELECT $17::text[])) AS description, \
-     unnest((SELECT $18::bytea[])) AS header, unnest((SELECT $19::bytea[])) AS body) q \
+     unnest((SELECT $18::bytea[])) AS header, unnest((SELECT $19::bytea[])) AS body, \
+     unnest((SELECT $21::bigint[])) AS size) q \
      WHERE numbers[n] > 0 AND (NOT is_unique \
      OR (SELECT 1 FROM sprag_message WHERE id_hash = q.id_hash AND part + 0 <= 2 LIMIT 1) IS NULL)) \
      SELECT numbers FROM drawn"
@@ -312,6 +313,7 @@ pub(super) fn steps<'a>(sent: &[&'a Routed]) -> Vec<Step<'a>> {
             column(&rows, |it| it.message.parts().0),
             column(&rows, |it| it.message.parts().1),
             Box::new(Vec::from_iter(BTreeSet::from_iter(rows.iter().map(|it| &it.lane.0)))),
+            column(&rows, |it| i64::from(it.message.size)),
         ],
     }]
 }

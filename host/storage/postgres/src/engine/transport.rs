@@ -10,12 +10,13 @@ use parking_lot::Mutex;
 use sprag_core::{
     ids::{EntityName, MessageId, SequenceNumber, SessionId},
     message::{Delivery, LockToken, Message},
+    time::Timestamp,
 };
 use sprag_entities::{TRANSFER_DEAD_LETTER_SUFFIX, check_session};
 use sprag_macros::async_trait;
 use sprag_transport::{
     EntityInfo, EntityMonitor, EntitySettings, Error, MessageBrowser, MessageReceiver, MessageSender, Parked, Part,
-    Peeked, Place, Receipt, Session, SessionInfo, Settlement,
+    Peeked, PendingInput, Place, Receipt, Session, SessionInfo, Settlement,
 };
 use tokio::time::{Instant, sleep, timeout};
 
@@ -264,6 +265,15 @@ impl EntityMonitor for PostgresEngine {
 
     async fn upkeep(&self) -> Result<Option<sprag_transport::Upkeep>, Error> {
         super::monitor::upkeep(&self.queues).await.map(Some)
+    }
+
+    async fn pending_input(
+        &self,
+        source: &EntityName,
+        session: &SessionId,
+        until: Timestamp,
+    ) -> Result<Option<PendingInput>, Error> {
+        super::pending_input::read(&self.queues, source, session, until).await.map(Some)
     }
 
     async fn describe(&self, entity: &EntityName) -> Result<EntityInfo, Error> {

@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "test helpers fail by panicking")]
 
 mod deletion;
+mod pending_input;
 mod sequences;
 mod staged;
 mod unmatched;
@@ -87,7 +88,10 @@ impl Engines {
         for place in self.embedded.names().await.unwrap().iter().flat_map(|name| self.embedded.places(name)) {
             let contents = async |engine: &dyn ReceivingTransport| {
                 let found = peek(engine, place.entity.as_str(), place.part).await.into_iter();
-                Vec::from_iter(found.map(|it| (it.message, it.dead_letter_reason, it.dead_letter_description)))
+                let without_time = |message| Message { first_stored_at: None, ..message };
+                Vec::from_iter(
+                    found.map(|it| (without_time(it.message), it.dead_letter_reason, it.dead_letter_description)),
+                )
             };
             let expected = contents(&self.embedded).await;
             assert_eq!(contents(&self.postgres).await, expected, "{place:?}");
@@ -466,5 +470,7 @@ async fn sprag_send_needs_only_execute_and_validates_its_arguments() {
         properties: properties.map(|(name, value)| (name.into(), value)).into(),
         ..message("m", Some("s"))
     };
-    assert_eq!(peek(&engine, "q", Part::Scheduled).await[0].message, expected);
+    let mut scheduled = peek(&engine, "q", Part::Scheduled).await.remove(0).message;
+    assert!(scheduled.first_stored_at.take() > from_now(-3_600_000));
+    assert_eq!(scheduled, expected);
 }

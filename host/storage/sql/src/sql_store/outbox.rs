@@ -37,6 +37,7 @@ fn read(row: &Row) -> Result<OutboxRow, Fault> {
         entity: text(row, 2)?.into(),
         message: codec::decode(bytes(row, 4)?, bytes(row, 5)?, session.as_deref())?,
         tries: count(row, 6)?,
+        created_at: Timestamp(number(row, 7)?),
     })
 }
 

@@ -42,7 +42,7 @@ impl Outbox for MemoryStore {
             if selector.select(entity.as_str(), session, is_due, row.tries, message.body.len() + header_size(message)) {
                 row.claimed_until = Some(now.after(lease));
                 let (endpoint, entity, message) = (row.endpoint.clone(), entity.clone(), message.clone());
-                claimed.push(OutboxRow { id, endpoint, entity, message, tries: row.tries });
+                claimed.push(OutboxRow { id, endpoint, entity, message, created_at: row.created_at, tries: row.tries });
             }
         }
         Ok(claimed)

@@ -38,7 +38,7 @@ const HAS_RUNNING_HOSTS: &str = "SELECT EXISTS (SELECT FROM pg_locks WHERE lockt
      AND EXISTS (SELECT FROM sprag_state WHERE endpoint = $2 AND key = 'database-id')";
 
 const HAS_MESSAGES: &str = "SELECT EXISTS (SELECT FROM sprag_message) OR EXISTS (SELECT FROM sprag_staged) \
-     OR EXISTS (SELECT FROM sprag_lane WHERE state IS NOT NULL)";
+     OR EXISTS (SELECT FROM sprag_lane WHERE entity > 0 AND state IS NOT NULL)";
 
 const PUT_SHARED: &str = "INSERT INTO sprag_state (endpoint, key, version, value) \
      VALUES ($1, $2, nextval('sprag_version'), $3) \

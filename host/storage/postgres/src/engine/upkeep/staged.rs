@@ -15,6 +15,7 @@ use sprag_clock::{Backoff, Instant};
 use sprag_core::{
     message::{Body, Message},
     reserved_ids::mark_unverified,
+    time::Timestamp,
 };
 use sprag_engine::Rejection;
 use sprag_entities::Prepared;
@@ -47,9 +48,10 @@ macro_rules! session {
 /// `send.sql` refuses what `fits` excludes, but the function of schema 6 did not.
 const READ: &str = concat!(
     "SELECT id, entity, tries, size, fits, CASE WHEN fits THEN header ELSE left(header, 300) END, \
-     CASE WHEN fits THEN body END FROM (SELECT *, sum(size) OVER (ORDER BY id) - size AS before, \
+     CASE WHEN fits THEN body END, staged_at FROM (SELECT *, sum(size) OVER (ORDER BY id) - size AS before, \
      size <= (SELECT max_message_size FROM sprag_entity WHERE id = s.entity) + 4194304 AS fits \
-     FROM (SELECT id, entity, tries, header, body, octet_length(header)::bigint + coalesce(length(body), 0) AS size \
+     FROM (SELECT id, entity, tries, header, body, staged_at, \
+     octet_length(header)::bigint + coalesce(length(body), 0) AS size \
      FROM sprag_staged s WHERE coalesce(retry_at, 0) <= ",
     now!(once),
     " AND ((SELECT 1 FROM sprag_staged WHERE retry_at IS NOT NULL AND session IS NOT NULL \
@@ -156,6 +158,7 @@ fn prepare(catalog: &Catalog, row: &Row) -> Result<Staged, Fault> {
         }
     };
     mark_unverified(&mut message);
+    message.first_stored_at = row.read::<Option<i64>>(7)?.map(Timestamp);
     let routed = Prepared::new(message).and_then(|it| catalog.route_inbound(entity, &it, rejection.as_ref()));
     let change = routed.map(|routed| Change { sends: vec![routed], ..Change::default() }).map_err(store_error);
     Ok(Staged { id, tries, change, too_large })
