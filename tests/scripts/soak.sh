@@ -3,10 +3,12 @@
 # The part NAME is the function soak_NAME. `planted-bugs` is last, because the next build has to undo its edits.
 soak_descriptions='
 simulation    thousands of seeds of the fault simulation
+model         20,000 generated workflows under faults, against the reference model
 engines       long forms of the tests of the worker, the engines, the runtime and the AMQP codec
 kills         hundreds of kills, reloads and database outages of the real process
 cluster       several hosts under hundreds of faults, and idle hosts on Service Bus
-workflows     the workflow suite in each language, with duplicates and a crash at every point
+workflows     the workflow suite in each language, with duplicates and a crash at every point; full mailboxes
+upgrade       workflows that a build of release 0.4.0 shares with this one
 back-ends     scenarios and conformance suites that CI runs on another back end
 compilers     Intl in many locales, Python extensions, and pnpm, Cargo and uv workspaces
 samples       the demo in all languages, and the scenarios of the shop
@@ -37,6 +39,7 @@ add_soak_filter() {
   soak_tests+=" + ($2)"
 }
 
+add_soak_filter model 'binary(worker) & test(/^simulation::model_/)'
 add_soak_filter simulation 'binary(worker) & test(/^simulation::[a-z_]+$/)'
 add_soak_filter engines '
   binary(worker) & test(/^(accounting|scale)::|::sessions_run_side_by_side|::batches_read_and_write/)
@@ -60,7 +63,7 @@ add_soak_filter cluster '
 add_soak_filter compilers "
   binary(guests) & test(/^intl::(results_equal|the_sort_order)/)
   + ($repeated_tests) & (binary(guests) + binary(process) & test(/^(demo|dev_loop|first_handler|repositories)::/))"
-add_soak_filter workflows 'binary(process) & test(/^workflows::suite::/)'
+add_soak_filter workflows 'binary(process) & test(/^workflows::(suite|signals)::/)'
 add_soak_filter back-ends "($repeated_tests) + ($long_tests)"
 
 # conda-forge's build has no translated messages.
@@ -84,6 +87,10 @@ soak_simulation() {
   run_long_forms "${soak_filters[simulation]}" --test worker "$@"
 }
 
+soak_model() {
+  run_long_forms "${soak_filters[model]}" --test worker "$@"
+}
+
 soak_engines() {
   prepare_needs postgresql handlers example
   run_long_forms "${soak_filters[engines]}" "$@"
@@ -103,6 +110,25 @@ soak_cluster() {
 soak_workflows() {
   prepare_needs handlers samples
   run_long_forms "${soak_filters[workflows]}" --test process "$@"
+}
+
+# The commit of release 0.4.0. A shallow clone lacks it.
+released_commit=fa7de66d6464ecae88236c18857541a7adbec080
+
+# build_released_sprag DIRECTORY
+build_released_sprag() {
+  mkdir -p "$1"
+  git archive "$released_commit" | tar -x -C "$1"
+  (cd "$1" && RUSTC_WORKSPACE_WRAPPER='' cargo build --locked --bin sprag --target-dir target)
+}
+
+soak_upgrade() {
+  prepare_needs postgresql handlers
+  if [ -z "${SPRAG_RELEASED_BINARY:-}" ]; then
+    step 'Compile release 0.4.0' build_released_sprag "$work/released"
+    export SPRAG_RELEASED_BINARY=$work/released/target/debug/sprag
+  fi
+  nextest soak --test process --run-ignored only -E 'test(/^compatibility::rolling::/)' "$@"
 }
 
 soak_back_ends() {
@@ -231,7 +257,7 @@ run_soak() {
     return
   fi
   for part in "${parts[@]}"; do
-    [[ $# -eq 0 || " ${!soak_filters[*]} rabbitmq postgresql " == *" $part "* ]] ||
+    [[ $# -eq 0 || " ${!soak_filters[*]} rabbitmq postgresql upgrade " == *" $part "* ]] ||
       die "soak: '$1' is not a part, and '$part' takes no nextest arguments; see ./x soak --list"
   done
   [ "${#parts[@]}" -gt 0 ] || parts=("${all_parts[@]}")

@@ -1,4 +1,4 @@
-//! Runs the scenarios in `guests/workflows` against the handlers of each SDK.
+//! Runs the scenarios in `guests/workflows`, and generated ones, against the handlers of each SDK.
 
 use std::{
     fs,
@@ -31,12 +31,30 @@ fn run_suite(components: &[&str]) {
     let handlers: Vec<_> = components.iter().map(|name| (*name, *name)).collect();
     let place = Place::new(&config, &handlers);
     let scenarios = suite.join("scenarios");
+    let generated = generate_scenarios(&place);
     if is_soak() {
         run_scenarios(&place, &[scenarios], &[]);
+        run_scenarios(&place, &[generated], &["--no-faults"]);
         return;
     }
     run_scenarios(&place, &WITH_FAULTS.map(|file| scenarios.join(file)), &[]);
-    run_scenarios(&place, &[scenarios], &["--no-faults"]);
+    run_scenarios(&place, &[scenarios, generated], &["--no-faults"]);
+}
+
+/// Returns a folder of the reference model's scenarios, named after their seeds. `SPRAG_SEED` selects and prints one.
+fn generate_scenarios(place: &Place) -> PathBuf {
+    let folder = place.path().join("generated");
+    fs::create_dir(&folder).expect("the project is writable");
+    let selected = sprag_testkit::seed();
+    let count = if selected.is_some() { 1 } else { sprag_testkit::soak_rounds(10, 500) };
+    let scenarios = (selected.unwrap_or(0)..).filter_map(|seed| Some((seed, sprag_model::scenario::generate(seed)?)));
+    for (seed, text) in scenarios.take(count) {
+        if selected.is_some() {
+            println!("{text}");
+        }
+        fs::write(folder.join(format!("seed-{seed}.toml")), text).expect("the project is writable");
+    }
+    folder
 }
 
 /// `sprag test` fails if a scenario does, or if a path has none.

@@ -1,7 +1,7 @@
 //! The operations of a fake function. Each opens when it is created, and is abandoned if it is dropped unfinished.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     pin::Pin,
     sync::Arc,
     task::{self, Poll},
@@ -12,7 +12,8 @@ use futures_util::future::select;
 use parking_lot::Mutex;
 use sprag_core::{
     outcome::Failure,
-    workflow::{Call, Command, Operation, OperationId, Resolution},
+    time::Timestamp,
+    workflow::{Call, Command, ErrorDetails, Operation, OperationId, Resolution},
 };
 
 use super::{DECISION, document, text_of};
@@ -38,6 +39,15 @@ pub(super) struct Exchange {
     /// An operation's id is its index.
     pub(super) operations: Vec<Operation>,
     pub(super) resolutions: BTreeMap<OperationId, Resolution<String>>,
+    /// Neither finished nor abandoned.
+    pub(super) open: BTreeSet<OperationId>,
+    /// The operations that the last poll has reached.
+    pub(super) awaited: BTreeSet<OperationId>,
+    pub(super) clock: Timestamp,
+    pub(super) is_replay: bool,
+    pub(super) error_details: ErrorDetails,
+    error_data: Option<String>,
+    captures: BTreeMap<OperationId, String>,
 }
 
 #[derive(Clone, Default)]
@@ -54,12 +64,22 @@ pub(crate) struct Context {
 impl Context {
     /// A step that is retried until it ends, even during a cancellation.
     pub(crate) fn step(&self, name: &str) -> Pending {
-        self.open(Operation::Step { name: name.to_owned(), give_up_after: None, is_cancellable: false })
+        self.open(Operation::Step {
+            name: name.to_owned(),
+            give_up_after: None,
+            is_cancellable: false,
+            arguments: None,
+        })
     }
 
     /// A step whose retries end with the limit or with a cancellation.
     pub(crate) fn limited_step(&self, name: &str, limit: Duration) -> Pending {
-        self.open(Operation::Step { name: name.to_owned(), give_up_after: Some(limit), is_cancellable: true })
+        self.open(Operation::Step {
+            name: name.to_owned(),
+            give_up_after: Some(limit),
+            is_cancellable: true,
+            arguments: None,
+        })
     }
 
     pub(crate) fn sleep(&self, delay: Duration) -> Pending {
@@ -68,7 +88,7 @@ impl Context {
 
     /// Waits for a [`DECISION`].
     pub(crate) fn receive(&self, timeout: Option<Duration>) -> Pending {
-        self.open(Operation::Receive { event_types: vec![DECISION.into()], timeout })
+        self.open(Operation::Receive { event_types: vec![DECISION.into()], timeout, key: None })
     }
 
     /// Calls the workflow's own endpoint.
@@ -91,34 +111,70 @@ impl Context {
         }))
     }
 
-    fn open(&self, operation: Operation) -> Pending {
+    /// Opens a step whose tries can read `value`, as a closure would. The host does not see the value.
+    pub(crate) fn open_capturing(&self, step: Operation, value: String) -> Pending {
+        let pending = self.open(step);
+        self.exchange.lock().captures.insert(pending.id, value);
+        pending
+    }
+
+    pub(crate) fn captured(&self, step: OperationId) -> String {
+        self.exchange.lock().captures[&step].clone()
+    }
+
+    pub(crate) fn now(&self) -> Timestamp {
+        self.exchange.lock().clock
+    }
+
+    pub(crate) fn is_replay(&self) -> bool {
+        self.exchange.lock().is_replay
+    }
+
+    pub(crate) fn set_status(&self, status: &str) {
+        self.exchange.lock().commands.push(Command::SetStatus(Some(document(status))));
+    }
+
+    /// The data of the failure that an operation has raised last.
+    pub(crate) fn error_data(&self) -> Option<String> {
+        self.exchange.lock().error_data.clone()
+    }
+
+    /// Adds to the error that the function is about to return.
+    pub(crate) fn describe_error(&self, details: ErrorDetails) {
+        self.exchange.lock().error_details = details;
+    }
+
+    pub(crate) fn open(&self, operation: Operation) -> Pending {
         let mut exchange = self.exchange.lock();
         let id = OperationId::try_from(exchange.operations.len()).expect("a test has few operations");
         exchange.operations.push(operation.clone());
+        exchange.open.insert(id);
         exchange.commands.push(Command::Open(id, operation));
-        Pending { id, exchange: Arc::clone(&self.exchange), is_finished: false }
+        Pending { id, exchange: Arc::clone(&self.exchange) }
     }
 }
 
 /// An open operation. It never uses its waker, so it works with `join` but not with `FuturesUnordered`.
 pub(crate) struct Pending {
-    id: OperationId,
+    pub(crate) id: OperationId,
     exchange: Arc<Mutex<Exchange>>,
-    is_finished: bool,
 }
 
 impl Future for Pending {
     type Output = Finished;
 
-    fn poll(mut self: Pin<&mut Self>, _: &mut task::Context<'_>) -> Poll<Finished> {
-        let resolution = self.exchange.lock().resolutions.remove(&self.id);
-        let Some(resolution) = resolution else { return Poll::Pending };
-        self.is_finished = true;
+    fn poll(self: Pin<&mut Self>, _: &mut task::Context<'_>) -> Poll<Finished> {
+        let mut exchange = self.exchange.lock();
+        exchange.awaited.insert(self.id);
+        let Some(resolution) = exchange.resolutions.remove(&self.id) else { return Poll::Pending };
         Poll::Ready(match resolution {
             Resolution::Returned(value) => Ok(value.as_ref().map(text_of)),
             Resolution::Received(body) => Ok(Some(body)),
             Resolution::Elapsed => Ok(None),
-            Resolution::Failed(failure) => Err(Raised::Failed(failure)),
+            Resolution::Failed(problem) => {
+                exchange.error_data.clone_from(&problem.data);
+                Err(Raised::Failed(problem.into()))
+            }
             Resolution::Cancelled(_) => Err(Raised::Cancelled),
         })
     }
@@ -127,7 +183,7 @@ impl Future for Pending {
 impl Drop for Pending {
     fn drop(&mut self) {
         let mut exchange = self.exchange.lock();
-        if !self.is_finished && !exchange.resolutions.contains_key(&self.id) {
+        if exchange.open.remove(&self.id) {
             exchange.commands.push(Command::Abandon(self.id));
         }
     }

@@ -1,6 +1,7 @@
 //! One instance of a program's function, which is polled once for each outcome.
 
 use std::{
+    collections::BTreeSet,
     mem::take,
     sync::Arc,
     task::{self, Poll, Waker},
@@ -10,7 +11,7 @@ use futures_util::future::BoxFuture;
 use sprag_core::{
     run::End,
     time::Timestamp,
-    workflow::{Command, Ending, Operation, OperationId, Resolution},
+    workflow::{Attention, Command, Ending, Operation, OperationId, Resolution},
 };
 use sprag_macros::async_trait;
 use sprag_runtime::{
@@ -27,6 +28,8 @@ pub(super) struct FakeFunction {
     future: Option<BoxFuture<'static, Result<Ending, Raised>>>,
     seen: Vec<Seen>,
     was_try_local: bool,
+    /// The operations that the host knows to be idle.
+    idle: BTreeSet<OperationId>,
 }
 
 impl FakeFunction {
@@ -37,6 +40,7 @@ impl FakeFunction {
             future: None,
             seen: Vec::new(),
             was_try_local: false,
+            idle: BTreeSet::new(),
         }
     }
 
@@ -44,15 +48,39 @@ impl FakeFunction {
         self.context.exchange.lock().operations.get(id as usize).cloned().expect("the function has opened it")
     }
 
+    fn poll(&mut self) -> Poll<Result<Ending, Raised>> {
+        self.context.exchange.lock().awaited.clear();
+        let future = self.future.as_mut().expect("the host continues only a live instance");
+        future.as_mut().poll(&mut task::Context::from_waker(Waker::noop()))
+    }
+
+    fn attention_changes(&mut self) -> Vec<Command> {
+        // The poll that decides a race can also reach its losers. A second one reaches only the awaited operations.
+        assert!(self.poll().is_pending(), "a function continues only with an outcome");
+        let exchange = self.context.exchange.lock();
+        let idle = &exchange.open - &exchange.awaited;
+        let mut changes = Vec::from_iter(idle.difference(&self.idle).map(|id| Command::Attend(*id, Attention::Idle)));
+        changes.extend(self.idle.intersection(&exchange.awaited).map(|id| Command::Attend(*id, Attention::Awaited)));
+        self.idle = idle;
+        changes
+    }
+
     fn advance(&mut self, seen: Seen, is_replay: bool) -> Response {
+        self.context.exchange.lock().clock = seen.at;
+        self.context.exchange.lock().is_replay = is_replay;
         self.seen.push(seen);
         self.program.observe(&self.context, &self.seen, is_replay);
-        let future = self.future.as_mut().expect("the host continues only a live instance");
-        let polled = future.as_mut().poll(&mut task::Context::from_waker(Waker::noop()));
+        let polled = self.poll();
         let mut commands = take(&mut self.context.exchange.lock().commands);
-        let Poll::Ready(result) = polled else { return Ok(commands) };
+        let Poll::Ready(result) = polled else {
+            if self.program.reports_attention() {
+                commands.extend(self.attention_changes());
+            }
+            return Ok(commands);
+        };
         self.future = None;
-        let failed = |end| FunctionError { end, log_tail: None };
+        let raised = Some(take(&mut self.context.exchange.lock().error_details));
+        let failed = |end| FunctionError { end, log_tail: None, raised };
         let ending = match result {
             Ok(ending) => ending,
             Err(Raised::Cancelled) => Ending::Cancelled,
@@ -85,6 +113,7 @@ impl WorkflowFunction for FakeFunction {
             Resolution::Failed(failure) => Resolution::Failed(failure),
             Resolution::Cancelled(reason) => Resolution::Cancelled(reason),
         };
+        self.context.exchange.lock().open.remove(&id);
         self.context.exchange.lock().resolutions.insert(id, resolution.clone());
         let operation = self.operation(id).name();
         let mut commands = self.advance(Seen { operation, at: moment.at, resolution }, moment.is_replay)?;
@@ -110,6 +139,10 @@ impl WorkflowFunction for FakeFunction {
             self.future = None;
         }
         result
+    }
+
+    fn reports_attention(&self) -> bool {
+        self.program.reports_attention()
     }
 
     fn was_try_local(&self) -> bool {

@@ -55,18 +55,29 @@ pub(crate) struct FakeHandlers {
     program: Arc<dyn Program>,
     definitions: Arc<[Definition]>,
     plain: Scripts,
-    serving: Arc<AtomicU8>,
+    route: Box<dyn Fn(&str) -> u8 + Send + Sync>,
+}
+
+pub(crate) fn definition(event_type: &str, receives: &[&str]) -> Definition {
+    let receives = receives.iter().map(|name| (*name).into()).collect();
+    Definition { event_type: event_type.into(), receives, hash_order: None }
 }
 
 impl FakeHandlers {
     /// `serving` is the number of the version that new workflows start on: 1 or 2.
     pub(crate) fn new(program: Arc<dyn Program>, plain: Arc<Script>, serving: Arc<AtomicU8>) -> Self {
-        let definitions = vec![
-            Definition { event_type: ORDER.into(), receives: vec![DECISION.into()] },
-            Definition { event_type: SHIPMENT.into(), receives: Vec::new() },
-            Definition { event_type: BATCH.into(), receives: vec![BATCH.into()] },
-        ];
-        Self { program, definitions: definitions.into(), plain: Scripts(plain), serving }
+        let definitions = vec![definition(ORDER, &[DECISION]), definition(SHIPMENT, &[]), definition(BATCH, &[BATCH])];
+        Self::with_definitions(program, plain, definitions, move |_| serving.load(Ordering::SeqCst))
+    }
+
+    /// `route` returns the number of the version that serves a session.
+    pub(crate) fn with_definitions(
+        program: Arc<dyn Program>,
+        plain: Arc<Script>,
+        definitions: Vec<Definition>,
+        route: impl Fn(&str) -> u8 + Send + Sync + 'static,
+    ) -> Self {
+        Self { program, definitions: definitions.into(), plain: Scripts(plain), route: Box::new(route) }
     }
 
     fn version(&self, number: u8) -> Arc<dyn Handler> {
@@ -83,19 +94,20 @@ impl FakeHandlers {
 impl Handlers for FakeHandlers {
     fn resolve(&self, endpoint: &EndpointName, names: &[EventType]) -> Resolved {
         for name in names {
-            match name.as_str() {
-                ORDER | DECISION | SHIPMENT | BATCH => return Resolved::Handler(self.version(1)),
-                INVOICE => return self.plain.resolve(endpoint, names),
-                _ => {}
+            if self.definitions.iter().any(|it| it.event_type == *name || it.receives.contains(name)) {
+                return Resolved::Handler(self.version(1));
+            }
+            if name.as_str() == INVOICE {
+                return self.plain.resolve(endpoint, names);
             }
         }
         Resolved::Nobody
     }
 
-    fn select_version(&self, _: &EndpointName, resolved: Resolved, _: Subject<'_>) -> Resolved {
+    fn select_version(&self, _: &EndpointName, resolved: Resolved, subject: Subject<'_>) -> Resolved {
         match resolved {
             Resolved::Handler(handler) if !handler.workflows().is_empty() => {
-                Resolved::Handler(self.version(self.serving.load(Ordering::SeqCst)))
+                Resolved::Handler(self.version((self.route)(subject.key)))
             }
             other => other,
         }

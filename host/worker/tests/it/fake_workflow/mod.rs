@@ -15,8 +15,8 @@ use sprag_macros::async_trait;
 use sprag_runtime::{RunInput, workflow::StepResult};
 
 pub(crate) use self::{
-    context::{Context, Raised, race},
-    handlers::FakeHandlers,
+    context::{Context, Pending, Raised, race},
+    handlers::{FakeHandlers, definition},
 };
 use crate::world::OUT;
 
@@ -39,6 +39,11 @@ pub(crate) trait Program: Send + Sync + 'static {
 
     /// Whether the step sends no request. Any other is ended if it is speculative, as in the runtime.
     fn is_local(&self, context: &Context, name: &str) -> bool;
+
+    /// Whether the host is told which operations are idle, as it is from contract 0.1.5 on.
+    fn reports_attention(&self) -> bool {
+        false
+    }
 
     /// Called for a step that is ended before its request.
     fn observe_abort(&self) {}

@@ -177,6 +177,22 @@ impl Cluster {
         self.setup.latency
     }
 
+    /// Kills the embedded engine's host, which then starts from the backup.
+    pub(super) async fn restore(&self, backup: File) {
+        let host = self.any_host().await;
+        host.process.kill(Duration::from_millis(100));
+        host.storage.broker.crash();
+        let folder = self.dir.path().join("engine");
+        let present = sprag_embedded::Present::SetAside(&[]);
+        sprag_embedded::restore(backup, "backup".as_ref(), &folder, present, sprag_clock::now(), |_| Ok(()))
+            .expect("the backup is valid");
+        // Like `sprag restore`, this discards the flight recorder. The killed host may still have the file open.
+        let files = fs::read_dir(self.dir.path().join(host.process.machine)).expect("the folder is readable");
+        for path in Vec::from_iter(files.map(|file| file.expect("the folder is readable").path())) {
+            fs::remove_file(&path).and_then(|()| File::create(&path)).expect("the folder is writable");
+        }
+    }
+
     pub(super) fn live_hosts(&self) -> Vec<Arc<Host>> {
         let mut hosts = self.hosts.lock();
         hosts.retain(|host| host.process.is_alive());

@@ -11,6 +11,7 @@ mod erasure;
 mod faults;
 mod faulty_engine;
 mod logs;
+mod model;
 mod ordering;
 mod random;
 mod requests;
@@ -22,7 +23,7 @@ mod trace;
 mod workflows;
 
 use self::{
-    canaries::Canaries, cluster::Topology, erasure::Erasure, ordering::Ordering, requests::Requests,
+    canaries::Canaries, cluster::Topology, erasure::Erasure, model::Model, ordering::Ordering, requests::Requests,
     retention::Retention, runner::Suite, schedules::Schedules, workflows::Workflows,
 };
 
@@ -53,6 +54,8 @@ suites! {
     retention_service_bus: Retention, ServiceBus, 4, 100;
     workflows_embedded: Workflows, Embedded, 8, 300;
     workflows_shared: Workflows, Shared, 12, 400;
+    model_embedded: Model, Embedded, 4, 1_000;
+    model_shared: Model, Shared, 3, 1_000;
 }
 
 #[test]

@@ -7,7 +7,7 @@ use sprag_core::workflow::{Phase, Resolution};
 
 use super::{
     evidence::Evidence,
-    plan::{BILL, Order, PAY, Plan, RELEASE, SHIP, TryResult},
+    plan::{BILL, Order, PAY, Plan, RELEASE, RESERVE, SHIP, TryResult},
     program::{COMPENSATED, SHIPPED},
     record::Try,
 };
@@ -60,11 +60,9 @@ fn check_keys(evidence: &Evidence) -> Check {
     let tries = Vec::from_iter(evidence.record.tries.iter().filter(counts));
     for (index, one) in tries.iter().enumerate() {
         for other in &tries[..index] {
-            let (Some((id, key)), Some((other_id, other_key))) = (&one.key, &other.key) else { continue };
+            let (Some(key), Some(other_key)) = (&one.key, &other.key) else { continue };
             let is_same_step = one.is_of(&other.session, &other.step);
-            // After a turn that did not commit, another version may reach the step as a different operation.
-            let is_renumbered = is_same_step && one.version != other.version && id != other_id;
-            if !is_renumbered && is_same_step != (key == other_key) {
+            if is_same_step != (key == other_key) {
                 return Err(format!("keys: {} has {key}, and {} has {other_key}", one.label(), other.label()));
             }
         }
@@ -73,19 +71,28 @@ fn check_keys(evidence: &Evidence) -> Check {
 }
 
 fn check_replays(evidence: &Evidence, session: &str) -> Check {
-    let history = evidence.history(session);
+    let history = without_child_failure(evidence.history(session));
     for seen in evidence.committed_views(session) {
-        if let Some((one, other)) = seen.iter().zip(history).find(|(one, other)| one != other) {
+        if let Some((one, other)) = without_child_failure(seen).iter().zip(&history).find(|(one, other)| one != other) {
             return Err(format!("replay: one instance of {session} saw {one:?} where another saw {other:?}"));
         }
     }
     let views: Vec<_> = evidence.record.views.iter().filter(|view| view.session == session).collect();
     for replay in views.iter().filter(|view| view.is_replay) {
-        if !views.iter().any(|view| !view.is_replay && view.seen == replay.seen) {
+        let replayed = without_child_failure(&replay.seen);
+        if !views.iter().any(|view| !view.is_replay && without_child_failure(&view.seen) == replayed) {
             return Err(format!("replay: {session} replayed {:?}, which no first run saw", replay.seen.last()));
         }
     }
     Ok(())
+}
+
+/// In a join, a child's failure can be retracted until the function acts on it.
+fn without_child_failure(seen: &[Seen]) -> Vec<&Seen> {
+    let call = format!("call {SHIPMENT} ");
+    seen.iter()
+        .filter(|it| !(it.operation.starts_with(&call) && matches!(it.resolution, Resolution::Failed(_))))
+        .collect()
 }
 
 /// A step that returned has the effects of that very try, and any other has none.
@@ -116,7 +123,9 @@ fn check_end(evidence: &Evidence, order: &Order, answer: Option<&CallState>) -> 
     // A skip can end the workflow between its last step and its return.
     let result = end.filter(|end| phase == Some(&Phase::Completed(Some(document(end)))));
     let is_skipped = evidence.record.skipped.contains(id) && !matches!(phase, Some(Phase::Completed(_)));
-    if result.is_none() && !is_skipped {
+    // The function does not catch an error of its first step, before which it has nothing to compensate.
+    let is_cancelled = matches!(phase, Some(Phase::Cancelled(_))) && evidence.commit_of(id, RESERVE).is_none();
+    if result.is_none() && !is_skipped && !is_cancelled {
         return Err(format!("end: the steps of {id} have left it {end:?}, and its workflow is {phase:?}"));
     }
     let is_right = match (answer, result) {

@@ -64,7 +64,7 @@ impl Evidence {
     }
 }
 
-pub(super) async fn workflows(storage: &Storage) -> Vec<Workflow> {
+pub(in crate::simulation) async fn workflows(storage: &Storage) -> Vec<Workflow> {
     let records = storage.state().await.into_iter().filter(|(key, _)| key.starts_with(keys::RECORDS));
     records.map(|(_, value)| Workflow::decode(value.as_bytes()).expect("the record is valid")).collect()
 }
@@ -82,7 +82,7 @@ pub(super) async fn check_failing_index(storage: &Storage) -> Option<String> {
     (indexed != failing).then(|| format!("index: it has {indexed:?}, but {failing:?} are failing"))
 }
 
-pub(super) async fn events(storage: &Storage, outcomes: Vec<Outcome>) -> Vec<EventRow> {
+pub(in crate::simulation) async fn events(storage: &Storage, outcomes: Vec<Outcome>) -> Vec<EventRow> {
     let filter = EventFilter { outcomes, ..EventFilter::default() };
     storage.store.events(&filter, &Page::default()).await.expect(READABLE).items
 }

@@ -2,8 +2,8 @@
 
 mod checks;
 mod clients;
-mod evidence;
-mod mover;
+pub(super) mod evidence;
+pub(super) mod mover;
 mod occurrences;
 mod operator;
 mod plan;

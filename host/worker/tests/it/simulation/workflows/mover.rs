@@ -12,12 +12,12 @@ use tokio::time::sleep;
 
 use crate::simulation::trace::Trace;
 
-pub(super) const OCCURRENCES: [&str; 2] = [MOVED, KEPT];
+pub(in crate::simulation) const OCCURRENCES: [&str; 2] = [MOVED, KEPT];
 const MOVED: &str = "waiting workflow that moved";
 const KEPT: &str = "waiting workflow that kept its version";
 const INTERVAL: Duration = Duration::from_millis(700);
 
-pub(super) async fn run(config: EndpointConfig, handlers: Arc<dyn Handlers>, trace: Arc<Trace>) {
+pub(in crate::simulation) async fn run(config: EndpointConfig, handlers: Arc<dyn Handlers>, trace: Arc<Trace>) {
     loop {
         sleep(INTERVAL).await;
         if let Err(error) = move_all(&config, &*handlers, &trace).await {

@@ -127,7 +127,7 @@ impl Program for Orders {
     }
 
     async fn step(&self, step: StepTry) -> StepResult {
-        let StepTry { context, name, id, key, input, seen } = step;
+        let StepTry { context, name, key, input, seen, .. } = step;
         let length = self.scenario.plan.order(&context.session).result_length;
         let version = context.version;
         let seen = lasting(&seen);
@@ -135,7 +135,7 @@ impl Program for Orders {
             self.check_durable(&context.session, &name, &seen).await;
         }
         let is_ahead = input.speculative;
-        let key = Some((id, key));
+        let key = Some(key);
         let begun = Try { session: context.session, step: name, key, version, seen, is_ahead, ..Try::default() };
         let (result, label) = self.run(begun).await;
         match result {
@@ -144,7 +144,7 @@ impl Program for Orders {
                 StepResult::Returned { value, unit: effects(&input, &label) }
             }
             TryResult::Error => StepResult::Error { text: label, retry_after: None },
-            TryResult::Failed => StepResult::Failed(Failure::new(FAILURE_KIND, label)),
+            TryResult::Failed => StepResult::Failed(Failure::new(FAILURE_KIND, label).into()),
         }
     }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use sprag_api::call::Request;
-use sprag_core::{time::Timestamp, workflow::OperationId};
+use sprag_core::time::Timestamp;
 
 use super::plan::TryResult;
 use crate::fake_workflow::Seen;
@@ -31,8 +31,8 @@ pub(super) struct Try {
     pub(super) step: String,
     /// Among the tries of its step, from 1.
     pub(super) number: usize,
-    /// The step's operation and idempotency key. `None` for the plain handler.
-    pub(super) key: Option<(OperationId, String)>,
+    /// The step's idempotency key. `None` for the plain handler.
+    pub(super) key: Option<String>,
     /// For the plain handler, the version that has called it.
     pub(super) version: u8,
     pub(super) serving: u8,

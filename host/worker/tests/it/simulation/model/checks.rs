@@ -1,0 +1,160 @@
+//! Compares the end of a simulation with the model.
+
+use std::collections::BTreeSet;
+
+use sprag_core::{
+    call,
+    workflow::{Phase, Workflow},
+};
+use sprag_model::{
+    case::ITEM,
+    reference::{self, Outcome},
+    timing::Timing,
+};
+use sprag_transport::{Part, Peeked};
+
+use super::{
+    Model,
+    function::Observations,
+    session::{Record, Session, is_child},
+};
+use crate::{
+    fake_workflow::text_of,
+    simulation::{
+        storage::{Storage, body_text},
+        workflows::evidence,
+    },
+    world::{OUT, SOURCE},
+};
+
+pub(super) const OCCURRENCES: [&str; 5] =
+    ["cancelled workflow", "restarted workflow", "edited code", "dead letter", "second workflow"];
+
+/// The error is the violation.
+type Check = Result<(), String>;
+
+struct Evidence {
+    workflows: Vec<Workflow>,
+    /// The labels in the state.
+    written: BTreeSet<String>,
+    dead_letters: Vec<Peeked>,
+}
+
+pub(super) async fn violations(scenario: &Model, storage: &Storage) -> Vec<String> {
+    let evidence = Evidence {
+        workflows: evidence::workflows(storage).await,
+        written: storage.state().await.into_keys().filter(|key| !call::is_key(key)).collect(),
+        dead_letters: storage.peek(SOURCE, Part::DeadLetters).await,
+    };
+    let published = storage.peek(OUT, Part::Active).await;
+    let mut ids = Vec::new();
+    for Peeked { message, .. } in scenario.published_before_restore.lock().iter().chain(&published) {
+        ids.push((body_text(message), message.message_id.as_ref().expect("it has an id").to_string()));
+    }
+    let mut checks = vec![check_commits(&evidence.written, &published), check_one_to_one("ids", &ids)];
+    let mut keys = Vec::new();
+    for session in &scenario.plan.sessions {
+        checks.extend(check_session(scenario, session, &evidence));
+        let requests = session.record.lock().provider.requests.clone();
+        keys.extend(requests.into_iter().map(|(step, key)| (session.label(step), key)));
+    }
+    checks.push(check_one_to_one("keys", &keys));
+    checks.into_iter().filter_map(Result::err).collect()
+}
+
+fn check_session(scenario: &Model, session: &Session, evidence: &Evidence) -> [Check; 2] {
+    let is_own = |peeked: &&Peeked| peeked.message.session_id.as_ref().is_none_or(|id| session.includes(id.as_str()));
+    let dead_letters = Vec::from_iter(evidence.dead_letters.iter().filter(is_own).map(|it| body_text(&it.message)));
+    let commits = (1..=session.case.last_id).filter(|step| evidence.written.contains(&session.label(*step))).collect();
+    let mut record = session.record.lock().clone();
+    let mut actual = Outcome { requests: record.provider.effects(), commits, ..Outcome::default() };
+    let mut kept = 0;
+    for workflow in evidence.workflows.iter().filter(|workflow| session.includes(workflow.session.as_str())) {
+        read_end(workflow, &mut actual, &mut record.timing);
+        if workflow.phase == Phase::NotStarted {
+            kept += workflow.kept_signals().values().sum::<u64>();
+        }
+    }
+    let occurred = [
+        actual.results.values().any(Option::is_none),
+        !record.timing.restarted_by.is_empty(),
+        !record.timing.edits.is_empty(),
+        !dead_letters.is_empty(),
+        actual.results.len() > 1,
+    ];
+    for (name, _) in OCCURRENCES.iter().zip(occurred).filter(|(_, has_occurred)| *has_occurred) {
+        scenario.trace.count(name);
+    }
+    [check_outcome(session, &record, &actual), check_signals(session, &actual, &dead_letters, kept)]
+}
+
+fn read_end(workflow: &Workflow, outcome: &mut Outcome, timing: &mut Timing) {
+    if let Some(status) = &workflow.status {
+        let observations: Observations = serde_json::from_str(&text_of(status)).expect("the function has set it");
+        timing.clocks.extend(observations.clocks);
+        timing.edits.extend(observations.edits);
+        outcome.received.extend(observations.received);
+    }
+    let result = match &workflow.phase {
+        Phase::Completed(Some(result)) => Some(text_of(result).parse().expect("a result is JSON")),
+        Phase::Cancelled(_) => None,
+        _ => return,
+    };
+    if !is_child(workflow.session.as_str()) {
+        outcome.results.insert(workflow.event_type.to_string(), result);
+    }
+}
+
+fn check_outcome(Session { id, case, .. }: &Session, record: &Record, actual: &Outcome) -> Check {
+    let mut allowed = BTreeSet::new();
+    for mut run in reference::runs(case, &record.timing) {
+        run.outcome.requests.extend(&record.effects_before_restore);
+        if run.outcome == *actual {
+            return Ok(());
+        }
+        allowed.insert(format!("\n  allowed: {}", run.outcome));
+    }
+    Err(format!("model: the outcome of {id} is not allowed\n  actual:  {actual}{}", String::from_iter(allowed)))
+}
+
+/// Each step has one value, and each value one step.
+fn check_one_to_one(name: &str, pairs: &[(String, String)]) -> Check {
+    for (step, value) in pairs {
+        if let Some((other, other_value)) = pairs.iter().find(|other| (other.0 == *step) != (other.1 == *value)) {
+            return Err(format!("{name}: effect {step} has {value}, and effect {other} has {other_value}"));
+        }
+    }
+    Ok(())
+}
+
+fn check_commits(written: &BTreeSet<String>, published: &[Peeked]) -> Check {
+    let mut steps = Vec::from_iter(published.iter().map(|peeked| body_text(&peeked.message)));
+    steps.sort_unstable();
+    if !steps.iter().eq(written) {
+        return Err(format!("effects: the state has {written:?}, but the published messages are {steps:?}"));
+    }
+    Ok(())
+}
+
+/// `kept` signals still wait for the start of the session's second workflow.
+fn check_signals(
+    Session { id, case, .. }: &Session,
+    actual: &Outcome,
+    dead_letters: &[String],
+    mut kept: u64,
+) -> Check {
+    for signal in case.signals() {
+        let recipients = if signal.event_type == ITEM && case.has_second_workflow() { 2 } else { 1 };
+        let received = actual.received.values().filter(|id| **id == signal.id).count();
+        let dead = dead_letters.iter().filter(|body| **body == signal.body()).count();
+        if received + dead == 0 && signal.event_type == ITEM && kept > 0 {
+            kept -= 1;
+        } else if !(1..=recipients).contains(&(received + dead)) {
+            return Err(format!("signals: {id} has received {} {received} times, with {dead} dead letters", signal.id));
+        }
+    }
+    match dead_letters.iter().find(|body| case.signals().all(|signal| signal.body() != **body)) {
+        Some(body) => Err(format!("signals: the dead letter {body:?} of {id} is not a signal")),
+        None => Ok(()),
+    }
+}

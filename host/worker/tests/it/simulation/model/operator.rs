@@ -1,0 +1,71 @@
+//! The operator, who applies each case's remedy to its main workflow and resubmits events after repeated crashes.
+
+use std::time::Duration;
+
+use sprag_api::workflows::{CancelWorkflows, WorkflowAction, WorkflowFilter, WorkflowSelection};
+use sprag_core::{action::ActionKind, effect::OutcomeWrite, outcome::Outcome, workflow::WorkflowStatus};
+use sprag_model::case::{BROKEN, Remedy};
+use tokio::time::sleep;
+
+use super::Model;
+use crate::{
+    simulation::{
+        cluster::{Cluster, Host},
+        random::millis,
+        workflows::evidence,
+    },
+    world::{operator, wish_for},
+};
+
+pub(super) const OCCURRENCES: [&str; 3] = [RETRY, CANCELLATION, RESUBMISSION];
+const RETRY: &str = "retry of a failed workflow";
+const CANCELLATION: &str = "cancellation of a failed workflow";
+const RESUBMISSION: &str = "resubmission after crashes";
+
+pub(super) async fn resolve(scenario: &Model, cluster: &Cluster) {
+    loop {
+        // The interval grows, which keeps long outages cheap and the trace of a stuck workflow short.
+        sleep(millis(&[(1, 800)]) + Duration::from_millis(scenario.elapsed().unsigned_abs() / 4)).await;
+        let failed = cluster.read(async |storage| evidence::events(storage, vec![Outcome::Failed]).await).await;
+        for row in failed.iter().filter(|row| row.open_action.is_none()) {
+            let host = cluster.any_host().await;
+            let text = match host.process.run(act(scenario, &host, &row.outcome)).await {
+                Ok(Ok(None)) => continue,
+                Ok(Ok(Some(action))) => {
+                    scenario.trace.count(action);
+                    action.to_owned()
+                }
+                Ok(Err(error)) => format!("the action fails: {error}"),
+                Err(_) => "the action gets no response".to_owned(),
+            };
+            scenario
+                .trace
+                .log("operator", format_args!("{} in {:?}: {text}", row.outcome.event_id, row.outcome.session));
+        }
+    }
+}
+
+/// Returns the action's name. A child's failure is left to its parent, and an unplanned one fails the seed.
+async fn act(scenario: &Model, host: &Host, event: &OutcomeWrite) -> sprag_api::Result<Option<&'static str>> {
+    let kind = &event.error.as_ref().expect("a failed event has an error").kind;
+    if kind == "host-ended" {
+        host.operations.actions.act(wish_for(ActionKind::Resubmit, event.event_id.as_str(), None), &operator()).await?;
+        return Ok(Some(RESUBMISSION));
+    }
+    let id = event.session.as_ref().expect("every message has a session").as_str();
+    let session = scenario.plan.session(id);
+    if kind != BROKEN || id != session.id {
+        return Ok(None);
+    }
+    let status = Some(WorkflowStatus::Failed);
+    let filter = WorkflowFilter { session: Some(id.into()), status, ..WorkflowFilter::default() };
+    let selection = WorkflowSelection { filter, reason: Some("planned".to_owned()), confirm: true };
+    let (name, action) = if session.case.remedy == Remedy::Cancel {
+        (CANCELLATION, WorkflowAction::Cancel(CancelWorkflows { force: false, selection }))
+    } else {
+        session.record.lock().provider.is_repaired = true;
+        (RETRY, WorkflowAction::Retry(selection))
+    };
+    let result = host.operations.workflows.act_on_workflows(action, &operator()).await?;
+    Ok((result.count > 0).then_some(name))
+}

@@ -1,0 +1,195 @@
+//! Programs in the node language of `guests/workflows/README.md`, and the messages that their session gets.
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+/// The type of a case's main workflow.
+pub const SCRIPT: &str = "Script";
+/// The type of child workflows, and of a second workflow in the session. It receives only [`ITEM`].
+pub const OTHER: &str = "Other";
+pub const ITEM: &str = "Item";
+pub const SIGNAL_TYPES: [&str; 3] = ["Go", "Stop", ITEM];
+/// Part of the name of each step without a request.
+pub const LOCAL_STEP: &str = "note";
+/// The member of a signal that keys select by.
+pub const GROUP: &str = "group";
+/// The kind of a step's failure that lasts, and that a `catch` handles.
+pub const DECLINED: &str = "declined";
+/// The kind of a step's failure that nothing catches, and that an operator can repair.
+pub const BROKEN: &str = "broken";
+
+/// Identifies an operation, a deployment's edit or a signal within a case.
+pub type Id = u32;
+/// An index into [`Case::programs`].
+pub type ProgramId = usize;
+pub type Millis = i64;
+
+#[derive(Debug, Clone)]
+pub struct Case {
+    pub programs: Vec<Program>,
+    /// In the session's order, each with the time at which it is to be sent.
+    pub messages: Vec<(Millis, Message)>,
+    /// The kind of its failure, if it has one.
+    pub failure: Option<&'static str>,
+    pub remedy: Remedy,
+    pub last_id: Id,
+}
+
+/// An operator's response to a failed workflow.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Remedy {
+    None,
+    /// Repairs the provider, and retries the main workflow.
+    Retry,
+    Cancel,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Message {
+    Start { workflow: &'static str, program: ProgramId },
+    Signal(Signal),
+    Cancel,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Signal {
+    pub id: Id,
+    pub event_type: &'static str,
+    pub group: Option<u32>,
+    pub is_json: bool,
+}
+
+#[derive(Debug, Clone)]
+pub struct Program {
+    pub body: Node,
+    /// The input with which it restarts after its body.
+    pub restart: Option<ProgramId>,
+}
+
+#[derive(Debug, Clone)]
+pub enum Node {
+    Run(Operation),
+    Open(Operation),
+    Await(Id),
+    Seq(Vec<Node>),
+    All(Vec<Node>),
+    Settle(Vec<Node>),
+    Race {
+        parts: Vec<Node>,
+        is_wrapped: bool,
+    },
+    ParseLater(Vec<Receive>),
+    /// Catches a cancellation, and with `catches_failures` also an operation's failure.
+    Try {
+        body: Box<Node>,
+        catch: Box<Node>,
+        catches_failures: bool,
+        rethrows: bool,
+    },
+    /// Code that a deployment changes.
+    Edit {
+        id: Id,
+        old: Box<Node>,
+        new: Box<Node>,
+    },
+}
+
+#[derive(Debug, Clone)]
+pub enum Operation {
+    Step(Step),
+    Sleep { id: Id, delay: Millis },
+    Receive(Receive),
+    Call(Call),
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Step {
+    /// Names the intended effect, so it stays when the step is renamed or moved. It is also the step's result.
+    pub id: Id,
+    pub name: String,
+    /// It takes its id as an argument.
+    pub has_arguments: bool,
+    /// Each try begins with a request to the provider.
+    pub has_request: bool,
+    /// Its first try ends with an ordinary error.
+    pub is_flaky: bool,
+    pub is_cancellable: bool,
+    /// The kind with which it fails.
+    pub failure: Option<String>,
+}
+
+#[derive(Debug, Clone, Default)]
+pub struct Receive {
+    pub id: Id,
+    pub event_types: Vec<&'static str>,
+    pub timeout: Option<Millis>,
+    /// The group that it selects.
+    pub key: Option<u32>,
+    /// A signal without a group causes an ordinary error.
+    pub needs_group: bool,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct Call {
+    pub id: Id,
+    pub program: ProgramId,
+    pub is_cancellable: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Failure {
+    pub kind: String,
+    pub text: String,
+    pub details: Value,
+}
+
+impl Case {
+    pub fn signals(&self) -> impl Iterator<Item = Signal> {
+        self.messages.iter().filter_map(|(_, message)| match message {
+            Message::Signal(signal) => Some(*signal),
+            _ => None,
+        })
+    }
+
+    pub fn has_second_workflow(&self) -> bool {
+        self.messages.iter().any(|(_, message)| matches!(message, Message::Start { workflow: OTHER, .. }))
+    }
+
+    pub fn has_cancellation(&self) -> bool {
+        self.remedy == Remedy::Cancel || self.messages.iter().any(|(_, message)| *message == Message::Cancel)
+    }
+}
+
+impl Signal {
+    pub fn body(&self) -> String {
+        match self.group {
+            _ if !self.is_json => format!("signal {}", self.id),
+            Some(group) => json!({ "id": self.id, GROUP: group }).to_string(),
+            None => json!({ "id": self.id }).to_string(),
+        }
+    }
+}
+
+impl Operation {
+    pub fn id(&self) -> Id {
+        match self {
+            Self::Step(step) => step.id,
+            Self::Sleep { id, .. } => *id,
+            Self::Receive(receive) => receive.id,
+            Self::Call(call) => call.id,
+        }
+    }
+}
+
+impl Step {
+    pub fn error(&self) -> Option<Failure> {
+        let kind = self.failure.clone()?;
+        Some(Failure { kind, text: format!("code {}", self.id), details: json!({ "code": self.id }) })
+    }
+}
+
+impl Call {
+    pub fn session(&self) -> String {
+        format!("child{}", self.id)
+    }
+}

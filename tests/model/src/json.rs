@@ -1,0 +1,79 @@
+//! Writes a program as the input of the workflow suite's handlers.
+
+use serde_json::{Value, json};
+
+use crate::case::{Case, GROUP, Node, OTHER, Operation, ProgramId};
+
+impl Case {
+    /// The program before any deployment. Each step counts its commits under the state key `effectID`.
+    pub fn program_json(&self, program: ProgramId) -> Value {
+        let program = &self.programs[program];
+        let body = self.node_json(&program.body);
+        match program.restart {
+            Some(next) => json!({ "seq": [body, { "restart": self.program_json(next) }] }),
+            None => body,
+        }
+    }
+
+    fn node_json(&self, node: &Node) -> Value {
+        let list = |nodes: &[Node]| Vec::from_iter(nodes.iter().map(|node| self.node_json(node)));
+        match node {
+            Node::Run(operation) => self.operation_json(operation),
+            Node::Open(operation) => {
+                json!({ "open": self.operation_json(operation), "as": operation.id().to_string() })
+            }
+            Node::Await(id) => json!({ "await": id.to_string() }),
+            Node::Seq(nodes) => json!({ "seq": list(nodes) }),
+            Node::All(nodes) => json!({ "all": list(nodes) }),
+            Node::Settle(nodes) => json!({ "settle": list(nodes) }),
+            Node::Race { parts, is_wrapped } => json!({ "race": list(parts), "wrapped": is_wrapped }),
+            Node::ParseLater(receives) => {
+                json!({ "parseLater": Vec::from_iter(receives.iter().flat_map(|receive| &receive.event_types)) })
+            }
+            Node::Try { body, catch, catches_failures, rethrows } => without_nulls(json!({
+                "try": self.node_json(body),
+                "catch": self.node_json(catch),
+                "only": (!catches_failures).then_some("cancelled"),
+                "inspect": catches_failures.then_some(true),
+                "rethrow": rethrows.then_some(true),
+            })),
+            Node::Edit { old, .. } => self.node_json(old),
+        }
+    }
+
+    fn operation_json(&self, operation: &Operation) -> Value {
+        without_nulls(match operation {
+            Operation::Step(step) => json!({
+                "step": step.name,
+                "value": step.id,
+                "count": format!("effect{}", step.id),
+                "args": step.has_arguments.then_some([step.id]),
+                "post": step.has_request.then(|| format!("https://api.invalid/{}", step.id)),
+                "errors": step.is_flaky.then_some(1),
+                "cancellable": (!step.is_cancellable).then_some(false),
+                "fail": step.failure,
+                "text": step.error().map(|failure| failure.text),
+                "details": step.error().map(|failure| failure.details),
+            }),
+            Operation::Sleep { delay, .. } => json!({ "sleep": delay }),
+            Operation::Receive(receive) => json!({
+                "receive": receive.event_types,
+                "timeout": receive.timeout,
+                "key": receive.key.map(|group| json!({ GROUP: group })),
+                "member": receive.needs_group.then_some(GROUP),
+            }),
+            Operation::Call(call) => json!({
+                "call": "work",
+                "type": OTHER,
+                "session": call.session(),
+                "json": self.program_json(call.program),
+                "cancellable": (!call.is_cancellable).then_some(false),
+            }),
+        })
+    }
+}
+
+fn without_nulls(mut node: Value) -> Value {
+    node.as_object_mut().expect("a node is an object").retain(|_, value| !value.is_null());
+    node
+}
