@@ -239,7 +239,10 @@ async fn what_runs_again_is_the_message_as_it_was(bench: Bench) {
         }
         assert_eq!(again.rare.as_ref().and_then(|rare| rare.dead_letter_source.clone()), None, "{id}");
         let (id, properties) = (sent.message_id.clone(), sent.properties.clone());
-        assert_eq!(Message { message_id: id, properties, rare: sent.rare.clone(), ..again }, sent);
+        assert_eq!(
+            Message { message_id: id, properties, rare: sent.rare.clone(), first_stored_at: None, ..again },
+            sent
+        );
     }
     world.end().await;
 }
