@@ -326,6 +326,13 @@ fn order_survives_a_frozen_connector_on_postgresql() {
     backlog_limit_pauses_consuming(&server, &second, &host);
     unreadable_messages_become_dead_letters(&server, &second, &host);
     an_alarm_blocks_only_publishing(&server, &second, &host);
+    let client = runtime.block_on(database.client());
+    let now = sprag_clock::now().0;
+    let passed =
+        format!("SELECT count(*) FROM sprag_lane WHERE entity = 0 AND substring(state FROM 9) > int8send({now})");
+    until("the watermark of each kind of queue advances", PATIENCE, || {
+        (flow::number(&runtime, &client, &passed) == QUEUES.len() as i64).then_some(())
+    });
     assert_eq!(host.stop(), Some(0));
 }
 

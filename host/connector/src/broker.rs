@@ -26,6 +26,7 @@ pub trait BrokerSource: Send + Sync + 'static {
 pub trait BrokerConnection: Send + Sync {
     type Error: Send;
     type Subscription: BrokerSubscription<Error = Self::Error>;
+    type Probe: BrokerProbe;
 
     /// Fails if the source is missing or inaccessible. Standby hosts call it too, so it must take no messages.
     fn check_source(&self) -> impl Future<Output = Result<(), Self::Error>> + Send;
@@ -37,6 +38,9 @@ pub trait BrokerConnection: Send + Sync {
     /// and still hold the oldest messages. Returns when it can no longer disturb their order.
     fn take_over(&mut self) -> impl Future<Output = Result<(), Self::Error>> + Send;
 
+    /// The probe runs concurrently with the following calls, also during a pause.
+    fn probe(&self) -> Self::Probe;
+
     /// Waits until subscribing is safe. Unlike [`Self::subscribe`], it is cancelled at shutdown.
     fn wait_until_ready(&mut self) -> impl Future<Output = Result<(), Self::Error>> + Send;
 
@@ -45,6 +49,15 @@ pub trait BrokerConnection: Send + Sync {
 
     /// Must return soon even if the broker does not respond, because the lease is released afterwards.
     fn close(&self) -> impl Future<Output = ()> + Send;
+}
+
+/// Compares the stored messages with those on the broker.
+pub trait BrokerProbe: Send {
+    type Error: std::error::Error + Send;
+
+    /// Returns once every message that the source had at the time of the call is stored, even if newer ones keep
+    /// arriving. An error does not end the connection, and the call is repeated.
+    fn wait_until_caught_up(&mut self) -> impl Future<Output = Result<(), Self::Error>> + Send;
 }
 
 /// Deliveries until the next pause. The connector stores each batch and returns its receipt before any other call.

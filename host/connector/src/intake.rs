@@ -8,7 +8,7 @@ use tracing::{debug, info};
 
 use crate::{
     BrokerConnection, BrokerSubscription, ConnectorStatus, SourceBatch, error::ConnectorError, queue::TargetQueue,
-    shutdown::StopSignal,
+    shutdown::StopSignal, watermark,
 };
 
 const BACKLOG_POLL: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
@@ -30,6 +30,15 @@ impl SourceIntake<'_> {
             None => return Ok(()),
         }
         info!(queue = self.source_name, "{} is active on this host", self.status.name());
+        let probe = connection.probe();
+        tokio::select! {
+            biased;
+            result = self.read(connection) => result,
+            never = watermark::report(probe, self.target.feed) => match never {},
+        }
+    }
+
+    async fn read<C: BrokerConnection>(&self, connection: &mut C) -> Result<(), ConnectorError<C::Error>> {
         loop {
             let room = match self.shutdown.interrupt(self.wait_for_room(connection)).await {
                 Some(room) => room?,

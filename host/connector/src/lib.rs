@@ -14,8 +14,9 @@ mod shutdown;
 mod status;
 #[cfg(test)]
 mod tests;
+mod watermark;
 
-pub use broker::{BrokerConnection, BrokerSource, BrokerSubscription, SourceBatch};
+pub use broker::{BrokerConnection, BrokerProbe, BrokerSource, BrokerSubscription, SourceBatch};
 pub use connector::{Connector, ConnectorOptions, RECONNECT};
 pub use headers::{REPLY_SESSION_HEADER, is_reserved_header, redirects_reply};
 pub use status::ConnectorStatus;

@@ -13,6 +13,7 @@ mod options;
 mod partitions;
 mod placement;
 mod position;
+mod probe;
 mod problem;
 mod publisher;
 mod reading;

@@ -17,7 +17,7 @@ use tokio::{
 };
 use tracing::debug;
 
-use crate::{error::Error, monitor::Monitor, reading::Reader};
+use crate::{error::Error, monitor::Monitor, probe::TopicProbe, reading::Reader};
 
 const FINAL_COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -62,6 +62,7 @@ pub struct TopicConnection {
 impl BrokerConnection for TopicConnection {
     type Error = Error;
     type Subscription = TopicSubscription;
+    type Probe = TopicProbe;
 
     async fn check_source(&self) -> Result<(), Error> {
         self.monitor.topic.client.topic_id().await.map(drop)
@@ -78,6 +79,10 @@ impl BrokerConnection for TopicConnection {
         self.reader = Some(Arc::new(Mutex::new(reader)));
         self.monitor.is_active.store(true, Relaxed);
         Ok(())
+    }
+
+    fn probe(&self) -> TopicProbe {
+        TopicProbe(Arc::clone(&self.monitor))
     }
 
     async fn wait_until_ready(&mut self) -> Result<(), Error> {

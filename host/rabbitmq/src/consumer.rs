@@ -68,6 +68,10 @@ impl OrderedConsumer {
         })
     }
 
+    pub(crate) fn channel(&self) -> &Channel {
+        &self.channel
+    }
+
     /// Waits for one delivery and adds those that have arrived. Cancelling the call loses nothing.
     pub(crate) async fn next_batch(&mut self) -> Result<Vec<SizedDelivery>, Error> {
         if self.ready.is_empty() {

@@ -12,6 +12,7 @@ mod frames;
 pub mod mapping;
 mod options;
 mod oversized;
+mod probe;
 mod publisher;
 mod socket;
 mod source;

@@ -53,6 +53,11 @@ impl SocketControl {
         self.reader.wake();
     }
 
+    /// How many messages have begun to arrive and are not taken yet. `None` while they are not counted.
+    pub(crate) fn messages_ahead(&self) -> Option<u64> {
+        self.read_ahead.lock().as_ref().map(|ahead| ahead.sizes.len() as u64)
+    }
+
     /// Takes the oldest message out of the read-ahead, and returns the size of its properties and body.
     pub(crate) fn take_message(&self) -> Option<u64> {
         let mut guard = self.read_ahead.lock();

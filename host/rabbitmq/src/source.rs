@@ -5,10 +5,16 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use sprag_connector::{BrokerConnection, BrokerSource, Connector, ConnectorStatus};
 use sprag_engine::Ingress;
+use tokio::sync::watch;
 
 use crate::{
-    Broker, Error, SourceOptions, connection::Connection, converter::DeliveryConverter, exclusion::Exclusion,
-    subscription::QueueSubscription, topology,
+    Broker, Error, SourceOptions,
+    connection::Connection,
+    converter::DeliveryConverter,
+    exclusion::Exclusion,
+    probe::{ConsumerProgress, QueueProbe},
+    subscription::QueueSubscription,
+    topology,
 };
 
 pub struct QueueSource {
@@ -56,6 +62,7 @@ impl BrokerSource for QueueSource {
             status: status.clone(),
             connection,
             exclusion,
+            progress: watch::Sender::default(),
         })
     }
 }
@@ -68,11 +75,13 @@ pub struct QueueConnection {
     connection: Arc<Connection>,
     /// `None`: the messages have no order to preserve, so other consumers do no harm.
     exclusion: Option<Exclusion>,
+    progress: watch::Sender<ConsumerProgress>,
 }
 
 impl BrokerConnection for QueueConnection {
     type Error = Error;
     type Subscription = QueueSubscription;
+    type Probe = QueueProbe;
 
     async fn check_source(&self) -> Result<(), Error> {
         topology::inspect_queue(&self.connection, &self.options.queue).await?;
@@ -90,6 +99,10 @@ impl BrokerConnection for QueueConnection {
         }
     }
 
+    fn probe(&self) -> QueueProbe {
+        QueueProbe::new(Arc::clone(&self.connection), Arc::clone(&self.options), self.progress.clone())
+    }
+
     async fn wait_until_ready(&mut self) -> Result<(), Error> {
         match &mut self.exclusion {
             Some(exclusion) => exclusion.wait_for_other_consumers().await,
@@ -98,7 +111,8 @@ impl BrokerConnection for QueueConnection {
     }
 
     async fn subscribe(&self) -> Result<QueueSubscription, Error> {
-        QueueSubscription::open(&self.broker, &self.connection, &self.options, &self.converter, &self.status).await
+        let Self { broker, connection, options, converter, status, progress, .. } = self;
+        QueueSubscription::open(broker, connection, options, converter, status, progress.clone()).await
     }
 
     async fn close(&self) {

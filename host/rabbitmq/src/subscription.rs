@@ -16,7 +16,10 @@ use std::{
 use futures_util::future::BoxFuture;
 use sprag_connector::{BrokerSubscription, ConnectorStatus, SourceBatch};
 use sprag_engine::Inbound;
-use tokio::task::{JoinError, JoinSet};
+use tokio::{
+    sync::watch,
+    task::{JoinError, JoinSet},
+};
 use tracing::warn;
 
 use crate::{
@@ -24,7 +27,9 @@ use crate::{
     connection::Connection,
     consumer::{OrderedConsumer, SizedDelivery},
     converter::DeliveryConverter,
-    oversized, starvation,
+    oversized,
+    probe::ConsumerProgress,
+    starvation,
 };
 
 /// An oversized message, and the result of copying it to the side queue.
@@ -45,6 +50,7 @@ pub struct QueueSubscription {
     starvation: BoxFuture<'static, Infallible>,
     has_received: Arc<AtomicBool>,
     consumer: OrderedConsumer,
+    progress: watch::Sender<ConsumerProgress>,
     /// Has at most one task, which is aborted with the subscription.
     moving: JoinSet<OversizedCopy>,
     broker: Broker,
@@ -59,8 +65,10 @@ impl QueueSubscription {
         options: &Arc<SourceOptions>,
         converter: &Arc<DeliveryConverter>,
         status: &ConnectorStatus,
+        progress: watch::Sender<ConsumerProgress>,
     ) -> Result<Self, Error> {
         let consumer = OrderedConsumer::open(Arc::clone(connection), &options.queue, options.prefetch).await?;
+        progress.send_modify(|progress| progress.channel = Some(consumer.channel().clone()));
         let has_received = Arc::new(AtomicBool::new(false));
         let starvation =
             starvation::watch(Arc::clone(connection), Arc::clone(options), status.clone(), Arc::clone(&has_received));
@@ -68,6 +76,7 @@ impl QueueSubscription {
             starvation: Box::pin(starvation),
             has_received,
             consumer,
+            progress,
             moving: JoinSet::new(),
             broker: broker.clone(),
             options: Arc::clone(options),
@@ -78,11 +87,15 @@ impl QueueSubscription {
     /// Converts the deliveries that are within the size limit, and leaves the others in the receipt.
     fn batch(&self, deliveries: Vec<SizedDelivery>) -> QueueBatch {
         let received = deliveries.len() as u64;
+        self.progress.send_modify(|progress| progress.taken += received);
         let mut messages = Vec::with_capacity(deliveries.len());
         let mut oversized = VecDeque::new();
         for message in deliveries {
             if message.size <= self.options.max_message_size {
-                messages.push(self.converter.convert(message.delivery));
+                let mut inbound = self.converter.convert(message.delivery);
+                // Without a timestamp, it counts from the earliest time possible, so that it cannot miss a timeout.
+                Arc::make_mut(&mut inbound.message).first_stored_at.get_or_insert(self.progress.borrow().caught_up_at);
+                messages.push(inbound);
             } else {
                 oversized.push_back(message);
             }
@@ -142,6 +155,7 @@ impl BrokerSubscription for QueueSubscription {
 
     async fn mark_stored(&mut self, receipt: QueueReceipt) -> Result<Option<QueueBatch>, Error> {
         let QueueReceipt { ends_hold, mut oversized } = receipt;
+        self.progress.send_modify(|progress| progress.stored = progress.taken);
         if ends_hold {
             self.consumer.end_hold().await?;
         }
@@ -176,6 +190,7 @@ impl BrokerSubscription for QueueSubscription {
     }
 
     async fn pause(self) -> Result<(), Error> {
+        self.progress.send_modify(|progress| progress.channel = None);
         self.consumer.close().await
     }
 }

@@ -3,7 +3,7 @@
 use std::{fmt, time::Duration};
 
 use lapin::{
-    ExchangeKind,
+    Channel, ExchangeKind,
     options::{ExchangeDeclareOptions, QueueBindOptions, QueueDeclareOptions},
     types::{AMQPValue, FieldTable},
 };
@@ -164,7 +164,10 @@ impl TopologyClient {
 }
 
 pub(crate) async fn inspect_queue(connection: &Connection, name: &str) -> Result<QueueCounts, Error> {
-    let channel = connection.channel().await?;
+    count_queue(&connection.channel().await?, name).await
+}
+
+pub(crate) async fn count_queue(channel: &Channel, name: &str) -> Result<QueueCounts, Error> {
     let options = QueueDeclareOptions::default().passive();
     let queue = request(channel.queue_declare(short(name)?, options, FieldTable::default())).await?;
     Ok(QueueCounts { messages: queue.message_count(), consumers: queue.consumer_count() })

@@ -6,9 +6,9 @@ use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use sprag_core::{ids::EntityName, message::Message};
 use sprag_engine::{Error as EngineError, Feed, Inbound, Ingress, PositionWrite};
 use sprag_macros::async_trait;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
-use crate::{BrokerConnection, BrokerSource, BrokerSubscription, ConnectorStatus, SourceBatch};
+use crate::{BrokerConnection, BrokerProbe, BrokerSource, BrokerSubscription, ConnectorStatus, SourceBatch};
 
 pub(super) const LEASE: Duration = Duration::from_secs(3);
 const BATCH_SIZE: usize = 2;
@@ -47,6 +47,8 @@ pub(super) struct FakeBroker {
     pub(super) follow_up: Option<u32>,
     /// Returned as the next withheld batch.
     pub(super) withheld: Option<u32>,
+    pub(super) last_published: Option<u32>,
+    pub(super) refuses_probes: bool,
 }
 
 #[derive(Default)]
@@ -58,6 +60,8 @@ pub(super) struct FakeEngine {
     pub(super) is_down: bool,
     pub(super) is_disk_full: bool,
     pub(super) store_time: Duration,
+    pub(super) watermark: Option<Instant>,
+    last_stored: Option<u32>,
 }
 
 #[derive(Default)]
@@ -118,6 +122,7 @@ impl BrokerSource for Fakes {
 impl BrokerConnection for Fakes {
     type Error = FakeError;
     type Subscription = FakeSubscription;
+    type Probe = Self;
 
     async fn check_source(&self) -> Result<(), FakeError> {
         if self.broker().is_source_missing { Err(FakeError("no such source")) } else { Ok(()) }
@@ -135,6 +140,10 @@ impl BrokerConnection for Fakes {
         Ok(())
     }
 
+    fn probe(&self) -> Self {
+        self.clone()
+    }
+
     async fn wait_until_ready(&mut self) -> Result<(), FakeError> {
         Ok(())
     }
@@ -146,6 +155,21 @@ impl BrokerConnection for Fakes {
 
     async fn close(&self) {
         self.record(Effect::Closed);
+    }
+}
+
+impl BrokerProbe for Fakes {
+    type Error = FakeError;
+
+    async fn wait_until_caught_up(&mut self) -> Result<(), FakeError> {
+        if self.broker().refuses_probes {
+            return Err(FakeError("the probe is refused"));
+        }
+        let end = self.broker().last_published;
+        while self.engine().last_stored < end {
+            sleep(DELIVERY_POLL).await;
+        }
+        Ok(())
     }
 }
 
@@ -261,12 +285,19 @@ impl Feed for Fakes {
         }
         self.engine().backlog += batch.len() as u64;
         let number = |inbound: &Inbound| inbound.message.subject.as_ref().unwrap().parse().unwrap();
+        self.engine().last_stored = batch.last().map(number);
         self.record(Effect::Stored(batch.iter().map(number).collect()));
         Ok(())
     }
 
     async fn store_with_position(&self, _: Vec<Inbound>, _: PositionWrite) -> Result<bool, EngineError> {
         unreachable!("the fake broker is a queue; the simulation of sprag-kafka reads a log")
+    }
+
+    async fn set_watermark(&self, age: Duration) -> Result<(), EngineError> {
+        self.check_lease()?;
+        self.engine().watermark = Some(Instant::now() - age);
+        Ok(())
     }
 
     async fn backlog(&self) -> Result<u64, EngineError> {

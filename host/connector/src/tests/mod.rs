@@ -51,7 +51,12 @@ impl Fixture {
     }
 
     fn publish(&self, numbers: RangeInclusive<u32>) {
+        self.fakes.broker().last_published = Some(*numbers.end());
         self.fakes.broker().ready.extend(numbers);
+    }
+
+    fn watermark_age(&self) -> Duration {
+        self.fakes.engine().watermark.expect("a watermark was reported").elapsed()
     }
 
     /// Advances virtual time, and returns the effects since the previous call.
@@ -313,4 +318,35 @@ fn shutdown_interrupts_every_wait() {
             assert_eq!(fixture.shut_down().await, expected);
         });
     }
+}
+
+#[test]
+fn the_watermark_passes_a_message_only_after_it_is_stored() {
+    simulate(async {
+        let fixture = Fixture::subscribed(NO_LIMIT).await;
+        assert!(fixture.watermark_age() < SECOND, "an idle connector keeps reporting");
+        fixture.fakes.engine().store_time = MINUTE;
+        fixture.publish(1..=1);
+        fixture.run_for(MINUTE / 2).await;
+        assert!(fixture.watermark_age() >= MINUTE / 2);
+        fixture.publish(2..=2);
+        assert_eq!(fixture.run_for(MINUTE).await, [Stored(vec![1]), Acknowledged(vec![1])]);
+        assert!(fixture.watermark_age() >= MINUTE, "the second message is not stored yet");
+        fixture.run_for(MINUTE).await;
+        assert!(fixture.watermark_age() < SECOND);
+    });
+}
+
+#[test]
+fn a_failing_probe_holds_the_watermark_but_not_the_messages() {
+    simulate(async {
+        let fixture = Fixture::subscribed(NO_LIMIT).await;
+        fixture.fakes.broker().refuses_probes = true;
+        fixture.publish(1..=1);
+        assert_eq!(fixture.run_for(MINUTE).await, [Stored(vec![1]), Acknowledged(vec![1])]);
+        assert!(fixture.watermark_age() >= MINUTE);
+        fixture.fakes.broker().refuses_probes = false;
+        fixture.run_for(SECOND).await;
+        assert!(fixture.watermark_age() < SECOND);
+    });
 }

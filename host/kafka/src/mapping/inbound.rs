@@ -48,7 +48,7 @@ pub(crate) fn inbound(
     if generation > 0 {
         record_id += &format!(".{generation}");
     }
-    let mut message = Message::default();
+    let mut message = Message { first_stored_at: timestamp, ..Message::default() };
     let header_fault = add_headers(&mut message, headers).err();
     read_standard_headers(&mut message, &record_id);
     message.set_property("kafka.topic", Value::string(topic.as_str()));

@@ -194,3 +194,10 @@ fn every_session_of_a_cell_is_published_to_its_own_partition() {
     assert_eq!(session(Some("ada".into()), Some("0-3")), "ada");
     assert_eq!(session(Some(Bytes::from_static(b"\xff")), Some("0-3")), "hex:ff");
 }
+
+#[test]
+fn a_record_was_first_stored_at_its_timestamp() {
+    for timestamp in [None, Some(Timestamp(1_700_000_000_123))] {
+        assert_eq!(accepted(Record { timestamp, ..record(b"{}", &[]) }, &options(None)).first_stored_at, timestamp);
+    }
+}

@@ -62,6 +62,10 @@ impl Feed for Faulty<Arc<dyn Feed>> {
         }
     }
 
+    async fn set_watermark(&self, age: Duration) -> Result<(), Error> {
+        self.inner.set_watermark(age).await
+    }
+
     /// No worker empties the queue, so it is only full now and then.
     async fn backlog(&self) -> Result<u64, Error> {
         Ok(if self.roll(2) == Some(0) { u64::MAX } else { 0 })

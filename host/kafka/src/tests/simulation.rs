@@ -22,10 +22,11 @@ use sprag_connector::{Connector, ConnectorOptions, ConnectorStatus};
 use sprag_core::{
     ids::SequenceNumber,
     message::{Body, Message},
+    time::Timestamp,
 };
 use sprag_embedded::{Engine, Options};
 use sprag_entities::EntitySpec;
-use sprag_transport::{MessageBrowser as _, Part};
+use sprag_transport::{EntityMonitor as _, MessageBrowser as _, Part, Watermark};
 use tempfile::TempDir;
 use tokio::{
     sync::oneshot,
@@ -108,6 +109,12 @@ impl Cell {
     async fn stored(&self) -> Vec<Arc<Message>> {
         let peeked = self.engine.inner.peek(&QUEUE.into(), Part::Active, None, SequenceNumber(0), 10_000).await;
         peeked.unwrap().into_iter().map(|it| it.message.into()).collect()
+    }
+
+    async fn has_read_past(&self, time: Timestamp) -> bool {
+        let pending = self.engine.inner.pending_input(&QUEUE.into(), &"0".into(), time).await;
+        let watermark = pending.expect("the queue exists").map(|pending| pending.watermark);
+        matches!(watermark, Some(Watermark::At(at)) if at > time)
     }
 
     fn problems(&self) -> Vec<String> {
@@ -331,5 +338,46 @@ fn seeds() -> Range<u64> {
 fn cells_store_each_record_once_and_in_order() {
     for seed in seeds() {
         sprag_clock::simulate(seed, run(seed));
+    }
+}
+
+/// Records keep arriving, and no cell reads partition 1.
+async fn follow_watermark(seed: u64) {
+    let log = Arc::new(Mutex::new(FakeLog {
+        incarnation: 0,
+        created_at: Instant::now(),
+        epoch: 0,
+        partitions: vec![Vec::new(); 2],
+        committed: BTreeMap::new(),
+        has_faults: true,
+        misplaces_a_key: false,
+    }));
+    let produce = || {
+        for entries in &mut log.lock().partitions {
+            entries.push(Entry { value: Some("signal".to_owned()), epoch: 0 });
+        }
+    };
+    let mut cell = Cell::start("0", &log, &Arc::new(AtomicBool::new(true))).await;
+    for _ in 0..5 {
+        produce();
+        let produced = log.lock().partitions[0].len();
+        let timer = sprag_clock::now();
+        cell.disturb().await;
+        while !cell.has_read_past(timer).await {
+            assert!(sprag_clock::now().since(timer) < PATIENCE, "seed {seed}: the watermark does not advance");
+            // Slower than the faulty reader, whose lag would otherwise grow without limit.
+            if below(6) == 0 {
+                produce();
+            }
+            sleep(Duration::from_millis(200)).await;
+        }
+        assert!(cell.stored().await.len() >= produced, "seed {seed}: the watermark has passed an unread record");
+    }
+}
+
+#[test]
+fn the_watermark_advances_but_never_passes_an_unread_record() {
+    for seed in seeds() {
+        sprag_clock::simulate(seed, follow_watermark(seed));
     }
 }

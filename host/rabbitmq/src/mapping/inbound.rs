@@ -9,6 +9,7 @@ use sprag_core::{
     ids::{MessageId, SessionId},
     message::{Body, Message, Rare, Value},
     reserved_ids::mark_unverified,
+    time::Timestamp,
 };
 use sprag_engine::{Inbound, Rejection};
 
@@ -49,11 +50,20 @@ pub fn inbound(
     message.reply_to_session_id = message.text_property(REPLY_SESSION_HEADER).map(Arc::from);
     restore_barewire_headers(&mut message, properties, formats);
     mark_unverified(&mut message);
+    message.first_stored_at = published_at(&message);
     match session_from.map(|selector| find_session(&message, selector, formats)).transpose() {
         Ok(session) => message.session_id = session,
         Err(description) => rejection = rejection.or(Some(Rejection { reason: "NoSessionId".into(), description })),
     }
     Inbound { message: message.into(), rejection }
+}
+
+/// RabbitMQ's timestamp interceptor sets the property, in whole seconds, and the header `timestamp_in_ms`. A header
+/// that disagrees with the property was copied from another message.
+fn published_at(message: &Message) -> Option<Timestamp> {
+    let second = message.rare.as_ref()?.creation_time?;
+    let exact = message.property("timestamp_in_ms").and_then(Value::as_i64);
+    Some(exact.filter(|millis| millis / 1_000 == second.0 / 1_000).map_or(second, Timestamp))
 }
 
 fn non_empty(text: &Option<ShortString>) -> Option<&str> {

@@ -193,3 +193,16 @@ fn a_request_keeps_its_reply_session_and_a_copy_of_its_properties_does_not() {
     let next_request = Message { reply_to: Some("billing".into()), ..copy };
     assert_eq!(through_rabbitmq(&next_request).reply_to_session_id, None);
 }
+
+#[test]
+fn a_message_was_first_stored_at_its_timestamp() {
+    let exact = headers(&[("timestamp_in_ms", "7250")]);
+    for (properties, expected) in [
+        (exact.clone(), None),
+        (headers(&[]).with_timestamp(7), Some(7_000)),
+        (exact.clone().with_timestamp(7), Some(7_250)),
+        (exact.with_timestamp(9), Some(9_000)),
+    ] {
+        assert_eq!(receive(&properties, PAYLOAD, None).message.first_stored_at, expected.map(Timestamp));
+    }
+}
