@@ -12,7 +12,7 @@ use crate::{
     limit::Limits,
     oidc::{self, Provider, Refused},
     problem::{FORBIDDEN, Problem, UNAUTHORIZED, too_many},
-    tokens::{APP_PREFIX, PREFIX, TokenStore},
+    tokens::{APP_PREFIX, PREFIX, TokenStore, Tokens},
 };
 
 pub(crate) struct Authenticator {
@@ -24,6 +24,10 @@ pub(crate) struct Authenticator {
 impl Authenticator {
     pub(crate) fn new(tokens: Arc<TokenStore>, provider: Option<Provider>) -> Self {
         Self { tokens, provider, limits: Limits::default() }
+    }
+
+    pub(crate) fn tokens(&self) -> &Arc<Tokens> {
+        self.tokens.local()
     }
 
     /// The error is the response that refuses the request.

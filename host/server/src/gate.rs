@@ -1,6 +1,6 @@
 //! The checks before each API route, in this order: host name, authentication, rate, role and idempotency key.
 
-use std::sync::Arc;
+use std::{pin::pin, sync::Arc};
 
 use axum::{
     extract::{Request, State},
@@ -17,6 +17,7 @@ use crate::{
     authentication::Authenticator,
     body::{self, MAX_REQUEST},
     headers::{add_etag, add_security_headers},
+    held::respond_while_valid,
     host_names::HostNames,
     idempotency::{KeyPolicy, SavedResponses},
     problem,
@@ -41,6 +42,8 @@ pub(crate) struct GateRules {
     pub keys: KeyPolicy,
     /// See [`crate::Route::max_body`].
     pub max_body: usize,
+    /// See [`crate::Route::held`].
+    pub is_held: bool,
 }
 
 /// An API handler with its checks. It also adds the ETag and the security headers.
@@ -64,7 +67,10 @@ impl Gate {
         H: Handler<T, (), Future = ResponseFuture>,
     {
         let call = move |request: Request| <H as Handler<T, ()>>::call(handler.clone(), request, ());
-        Self::new(Arc::new(call), GateRules { role: None, alternative_role: None, keys, max_body: MAX_REQUEST })
+        Self::new(
+            Arc::new(call),
+            GateRules { role: None, alternative_role: None, keys, max_body: MAX_REQUEST, is_held: false },
+        )
     }
 
     pub(crate) fn for_any_host(self) -> Self {
@@ -89,6 +95,7 @@ impl Gate {
         }
         let is_application = access.role == Role::App && rules.role.is_some();
         let max_body = if access.endpoint.is_none() { rules.max_body } else { MAX_REQUEST };
+        let held_access = rules.is_held.then(|| access.clone());
         request.extensions_mut().insert(access);
         // The server drops this future when the client disconnects, but a change runs in a task of its own.
         let cancellation = Cancellation::default();
@@ -100,7 +107,11 @@ impl Gate {
             let running = handler(request);
             async move { if is_application { problem::redact(running.await) } else { running.await } }
         };
-        let response = state.responses.run_once(rules.keys, max_body, request, run).await.into_response();
+        let responding = pin!(state.responses.run_once(rules.keys, max_body, request, run).map(Result::into_response));
+        let response = match held_access {
+            Some(access) => respond_while_valid(state.authenticator.tokens(), access, responding).await,
+            None => responding.await,
+        };
         if is_get { add_etag(response, if_none_match).await } else { response }
     }
 }

@@ -14,6 +14,7 @@ mod error;
 pub mod extract;
 mod gate;
 pub mod headers;
+mod held;
 mod hex;
 mod host_names;
 pub mod idempotency;

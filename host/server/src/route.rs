@@ -26,6 +26,7 @@ pub(crate) struct RouteSpec {
     pub alternative_role: Option<Role>,
     pub keys: KeyPolicy,
     pub max_body: usize,
+    pub is_held: bool,
     pub id: &'static str,
     pub summary: &'static str,
     pub query: Option<fn(&mut SchemaGenerator) -> Schema>,
@@ -45,6 +46,7 @@ impl<S> Route<S> {
         H: Handler<T, S, Future = ResponseFuture>,
     {
         let spec = RouteSpec {
+            is_held: method == Method::GET,
             method,
             path,
             role,
@@ -77,6 +79,13 @@ impl<S> Route<S> {
     /// [`MAX_REQUEST`], for callers that have the route's role and are not restricted to an endpoint.
     pub fn max_body(mut self, bytes: usize) -> Self {
         self.spec.max_body = bytes;
+        self
+    }
+
+    /// Marks a route that can wait, so that its requests end when their token does. Every GET route has this mark.
+    /// A request to any other route gets its response, because the caller has to learn that its change was made.
+    pub fn held(mut self) -> Self {
+        self.spec.is_held = true;
         self
     }
 

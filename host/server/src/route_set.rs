@@ -51,7 +51,7 @@ pub(crate) struct BoundRoute {
 
 impl BoundRoute {
     pub(crate) fn gate(&self) -> Gate {
-        let RouteSpec { role, alternative_role, keys, max_body, .. } = self.spec;
-        Gate::new(Arc::clone(&self.handler), GateRules { role: Some(role), alternative_role, keys, max_body })
+        let RouteSpec { role, alternative_role, keys, max_body, is_held, .. } = self.spec;
+        Gate::new(Arc::clone(&self.handler), GateRules { role: Some(role), alternative_role, keys, max_body, is_held })
     }
 }

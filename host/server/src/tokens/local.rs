@@ -5,6 +5,7 @@ use std::{io, num::NonZeroU32, path::PathBuf, time::Duration};
 use parking_lot::Mutex;
 use sprag_api::time::Time;
 use sprag_core::ids::{EndpointName, EntityName};
+use tokio::sync::Notify;
 
 use super::{
     credentials::{BrowserSession, CreatedToken, Credentials, SignInTicket},
@@ -54,6 +55,8 @@ pub struct Tokens {
     credentials: Mutex<Credentials>,
     /// A copy of the sessions that are valid on every host.
     shared_browsers: Mutex<Vec<BrowserSession>>,
+    /// Wakes the held requests when a token may have been revoked.
+    revocations: Notify,
 }
 
 impl Tokens {
@@ -69,6 +72,7 @@ impl Tokens {
             file,
             credentials: Mutex::new(Credentials { entries, ..Credentials::default() }),
             shared_browsers: Mutex::default(),
+            revocations: Notify::new(),
         })
     }
 
@@ -119,6 +123,24 @@ impl Tokens {
                 Origin::Host | Origin::Provider => true,
                 Origin::Created(hash) => self.credentials.lock().entries.iter().any(|entry| entry.hash == hash),
             }
+    }
+
+    /// Returns when the access expires or is revoked.
+    pub(crate) async fn wait_until_invalid(&self, access: &Access) {
+        loop {
+            // Subscribing before the check leaves no gap in which a revocation could be missed.
+            let revocation = self.revocations.notified();
+            if !self.is_valid(access) {
+                return;
+            }
+            match access.expires_at {
+                Some(expiry) => tokio::select! {
+                    () = revocation => {}
+                    () = tokio::time::sleep(expiry.0.since(sprag_clock::now())) => {}
+                },
+                None => revocation.await,
+            }
+        }
     }
 
     pub fn list(&self) -> Vec<TokenLine> {
@@ -176,6 +198,7 @@ impl Tokens {
             entries.insert(index, revoked);
             return Err(error);
         }
+        self.revocations.notify_waiters();
         let created = entries.iter().filter(|entry| entry.line.created_by == name);
         Ok(Some(created.map(|entry| entry.line.name.clone()).collect()))
     }
@@ -223,8 +246,12 @@ impl Tokens {
 
     /// Replaces this host's copy of the shared tokens and sessions.
     pub(super) fn copy_from(&self, shared: Credentials) {
-        self.credentials.lock().entries = shared.entries;
         *self.shared_browsers.lock() = shared.browsers;
+        let entries = &mut self.credentials.lock().entries;
+        if *entries != shared.entries {
+            *entries = shared.entries;
+            self.revocations.notify_waiters();
+        }
     }
 
     /// Applies `change` to `credentials` instead of this host's own. Returns its result and the changed credentials.
@@ -235,6 +262,7 @@ impl Tokens {
             file: None,
             credentials: Mutex::new(credentials),
             shared_browsers: Mutex::default(),
+            revocations: Notify::new(),
         };
         let result = change(&draft);
         (result, draft.credentials.into_inner())

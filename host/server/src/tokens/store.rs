@@ -52,7 +52,7 @@ impl TokenStore {
         .await
     }
 
-    /// Keeps the copy current without requests, so that a revocation reaches applications and open event streams.
+    /// Keeps the copy current without requests, so that a revocation reaches applications and held requests.
     pub(crate) async fn poll(&self) -> Infallible {
         while self.state.is_some() {
             if let Err(error) = self.refresh().await {

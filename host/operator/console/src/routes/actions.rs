@@ -51,6 +51,7 @@ pub(super) fn routes() -> Vec<ConsoleRoute> {
             .doc("skipSession", "Skip all waiting messages of a session")
             .returns::<SessionSkip>(),
         route(Method::POST, "/sessions/{session}/mend", Role::Operator, repair_session)
+            .held()
             .doc("mendSession", "Rebuild a session's unreadable state")
             .returns::<Action>(),
         route(Method::GET, "/actions/{number}", Role::Reader, action).doc("getAction", "Get an action's status"),
@@ -77,7 +78,7 @@ fn on_event(path: &'static str, kind: ActionKind) -> ConsoleRoute {
     let handler = move |context, PathParams(event), QueryParams(wait), JsonBody(input): JsonBody<_>| {
         act(context, kind, event, input, wait)
     };
-    route(Method::POST, path, Role::Operator, handler).returns::<Action>()
+    route(Method::POST, path, Role::Operator, handler).held().returns::<Action>()
 }
 
 fn on_group(path: &'static str, kind: ActionKind) -> ConsoleRoute {

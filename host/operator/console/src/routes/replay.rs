@@ -27,14 +27,18 @@ type Rehearsed = Result<(Extension<NotSaved>, Json<Rehearsal>), Problem>;
 pub(super) fn routes() -> Vec<ConsoleRoute> {
     vec![
         route(Method::POST, "/replay", Role::Operator, deployed)
+            .held()
             .doc("replayEvents", "Replay recorded attempts on the deployed version, committing nothing"),
         // An uploaded component reads unmasked data and can re-encode it, so no mask can restrict its author.
         route(Method::POST, "/replay/component", Role::Owner, uploaded)
+            .held()
             .doc("replayOnComponent", "Replay recorded attempts on an uploaded component, committing nothing")
             .binary_body(),
         route(Method::POST, "/replay/session", Role::Operator, rehearse_deployed)
+            .held()
             .doc("rehearseSession", "Rehearse the repair of a session on the deployed version, committing nothing"),
         route(Method::POST, "/replay/session/component", Role::Owner, rehearse_uploaded)
+            .held()
             .doc("rehearseOnComponent", "Rehearse the repair of a session on an uploaded component, committing nothing")
             .binary_body(),
     ]
