@@ -43,6 +43,16 @@ pub struct ExportedEvent {
     pub masked: Vec<String>,
 }
 
+impl ExportedEvent {
+    /// Replaces the body with a form in which the `masked` paths are hidden.
+    pub fn mask_body(&mut self, body: Option<String>, masked: Vec<String>) {
+        self.message.body = body;
+        self.message.body_base64 = None;
+        self.message.body_value = None;
+        self.masked = masked;
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ExportedFrom {

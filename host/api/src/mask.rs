@@ -2,6 +2,7 @@
 
 pub mod errors;
 pub mod log;
+pub mod workflows;
 
 use std::{ops::Range, sync::Arc};
 
@@ -109,7 +110,7 @@ impl Masks {
             }
             // The envelope holds the payload escaped or encoded, so only the payload can be shown safely.
             Some((masked, paths)) if view.masked.is_empty() => (view.body, view.masked) = (Some(masked), paths),
-            _ => hide_body(&mut view),
+            _ => view.hide_body(),
         }
         view
     }
@@ -129,7 +130,7 @@ impl Masks {
         match bytes.and_then(|bytes| self.apply(&text::decode(&bytes).ok()?)) {
             Some((_, paths)) if paths.is_empty() => {}
             Some((masked, paths)) => (view.body, view.body_base64, view.masked) = (Some(masked), None, paths),
-            None => hide_body(view),
+            None => view.hide_body(),
         }
     }
 
@@ -158,8 +159,14 @@ impl Masks {
     }
 }
 
-fn hide_body(view: &mut MessageView) {
-    (view.body, view.body_base64, view.masked) = (None, None, vec!["$".to_owned()]);
+impl MessageView {
+    pub fn hide_body(&mut self) {
+        if self.body.is_some() || self.body_base64.is_some() {
+            self.body = None;
+            self.body_base64 = None;
+            self.masked = vec!["$".to_owned()];
+        }
+    }
 }
 
 impl Step {

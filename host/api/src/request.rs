@@ -34,6 +34,7 @@ pub struct Viewer {
     pub endpoint: Option<EndpointName>,
     /// State values and the results of steps, which can hold credentials.
     pub sees_values: bool,
+    /// Also covers the names of steps.
     pub sees_unmasked_errors: bool,
 }
 

@@ -56,6 +56,10 @@ pub struct WorkflowFilter {
     #[arg(long, value_name = "TIME", value_parser = ago)]
     #[arg(help = "Started by this time, or this long ago (2d). With --status or --waiting-for: has waited since then")]
     pub until: Option<Time>,
+    /// Set by the route. Step names are masked before they are matched, so a filter cannot confirm a guessed value.
+    #[serde(skip)]
+    #[arg(skip)]
+    pub masks_names: bool,
 }
 
 fn status_parser() -> impl TypedValueParser<Value = WorkflowStatus> {

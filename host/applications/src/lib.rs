@@ -2,6 +2,7 @@
 //!
 //! Each has a small service, and [`routes()`] gives the HTTP server their routes. Start at [`CallService`].
 
+mod audit;
 mod calls;
 pub mod ingress;
 mod queries;

@@ -10,17 +10,18 @@ use sprag_core::{
     run::StateWrite,
     time::Skew,
 };
-use sprag_endpoints::{AuditWriter, EndpointDirectory, messages::refuse_reserved};
+use sprag_endpoints::{EndpointDirectory, messages::refuse_reserved};
 use sprag_macros::async_trait;
 use sprag_server::idempotency::PendingKey;
 use sprag_store::shared::SharedState;
 use sprag_transport::{Receipt, Transport};
 use sprag_worker::signal::Signals;
 
-use crate::sender::{TracedSender, confirm};
+use crate::{
+    audit::PendingAudit,
+    sender::{TracedSender, confirm},
+};
 
-/// How long a send waits for its audit entry.
-const AUDIT_WAIT: Duration = Duration::from_secs(1);
 /// How long the engine remembers the idempotency key of a send.
 const KEY_RETENTION: Duration = Duration::from_secs(3_600);
 
@@ -41,19 +42,13 @@ pub trait SendEngine: Send + Sync + 'static {
 pub struct SendService {
     pub(crate) directory: EndpointDirectory,
     pub(crate) sender: TracedSender,
-    audit: AuditWriter,
     engine: Option<Arc<dyn SendEngine>>,
 }
 
 impl SendService {
     /// Without an `engine`, idempotency keys are not committed with the messages.
     pub fn new(directory: EndpointDirectory, signals: Signals, engine: Option<Arc<dyn SendEngine>>) -> Self {
-        Self {
-            sender: TracedSender::new(directory.clone(), signals),
-            audit: AuditWriter::new(directory.clone()),
-            directory,
-            engine,
-        }
+        Self { sender: TracedSender::new(directory.clone(), signals), directory, engine }
     }
 
     /// Accepts all of the messages or none. `parent` is the sender's trace context, for messages that carry none.
@@ -65,8 +60,9 @@ impl SendService {
         caller: &Caller,
     ) -> Result<view::AllSent> {
         admit(&mut messages)?;
+        let audit = PendingAudit::new(&self.directory, entity, &messages, caller);
         let sent = self.sender.send(entity, messages, parent).await?;
-        Ok(self.finish_send(entity, sent, caller).await)
+        Ok(self.finish_send(sent, audit).await)
     }
 
     /// Like [`Self::send`], but stores the caller's idempotency key in the messages' transaction, and stores nothing
@@ -84,13 +80,14 @@ impl SendService {
             return self.send(entity, messages, parent, caller).await.map(Some);
         };
         admit(&mut messages)?;
+        let audit = PendingAudit::new(&self.directory, entity, &messages, caller);
         let ids = message_ids(&messages);
         let key = record.key.clone();
         let span = self.sender.begin(transport, entity, &mut messages, parent);
         let result = engine.send_if_new(entity, messages, vec![record]).await;
         span.end(result.as_ref().err());
         let refusal = match result {
-            Ok(Some(receipts)) => return Ok(Some(self.finish_send(entity, confirm(ids, receipts), caller).await)),
+            Ok(Some(receipts)) => return Ok(Some(self.finish_send(confirm(ids, receipts), audit).await)),
             Ok(None) => Error::Unavailable("the idempotency key expired during the send; try again".to_owned()),
             Err(error @ sprag_transport::Error::Unavailable(_)) => return Err(error.into()),
             // The first attempt may be the one that has filled the queue.
@@ -119,6 +116,7 @@ impl SendService {
         let record = record_of_send(caller, Digest(key.request()));
         let Some((engine, record)) = self.engine_of(&**transport).zip(record) else { return Ok(None) };
         admit(&mut messages)?;
+        let audit = PendingAudit::new(&self.directory, entity, &messages, caller);
         let ids = message_ids(&messages);
         let response = key.to_write(&without_receipts(ids.clone()));
         let response = response.map_err(|error| Error::Unavailable(format!("cannot encode the response: {error}")))?;
@@ -126,7 +124,7 @@ impl SendService {
         let result = engine.send_if_new(entity, messages, vec![response, record]).await;
         span.end(result.as_ref().err());
         match result {
-            Ok(Some(receipts)) => Ok(Some(self.finish_send(entity, confirm(ids, receipts), caller).await)),
+            Ok(Some(receipts)) => Ok(Some(self.finish_send(confirm(ids, receipts), audit).await)),
             Err(error @ sprag_transport::Error::Unavailable(_)) => Err(error.into()),
             Ok(None) | Err(_) => Ok(None),
         }
@@ -147,29 +145,8 @@ impl SendService {
         self.directory.transport_of(entity).await.map_or(skew, |transport| transport.clock_skew())
     }
 
-    async fn finish_send(&self, entity: &EntityName, sent: Vec<view::Sent>, caller: &Caller) -> view::AllSent {
-        // A send without a reason is ordinary traffic, which would flood the audit log.
-        let audit_error = match caller.reason {
-            Some(_) => self.audit_send(entity, sent.len() as u64, caller).await,
-            None => None,
-        };
-        view::AllSent { messages: view::Listing::whole(sent), audit_error }
-    }
-
-    /// Writes the audit entry in the background, because a queue accepts messages while the store is unavailable. A
-    /// failure is logged, and also returned if it happens within [`AUDIT_WAIT`].
-    async fn audit_send(&self, entity: &EntityName, count: u64, caller: &Caller) -> Option<String> {
-        let reader = self.directory.reader_of(entity);
-        let store = reader.map(|endpoint| &endpoint.records).or(self.directory.stores().first())?.clone();
-        let entry = self.audit.entry(reader.map(|it| &it.name), caller, "send", entity.to_string(), None, count);
-        let written = tokio::spawn(async move {
-            let by = entry.by.clone();
-            let target = entry.target.clone();
-            let error = Error::from(store.add_audit(entry).await.err()?);
-            tracing::error!(%by, %target, %error, "messages were sent, but the audit entry could not be written");
-            Some(error.to_string())
-        });
-        tokio::time::timeout(AUDIT_WAIT, written).await.ok()?.ok()?
+    async fn finish_send(&self, sent: Vec<view::Sent>, audit: PendingAudit) -> view::AllSent {
+        view::AllSent { messages: view::Listing::whole(sent), audit_error: audit.write(&self.directory).await }
     }
 }
 

@@ -5,9 +5,11 @@
 
 mod audit;
 mod clock;
+mod data_mask;
 pub mod dead_letters;
 mod directory;
 pub mod events;
+pub mod journal;
 pub mod kept;
 mod masking;
 pub mod messages;
@@ -15,8 +17,9 @@ pub mod recent_erasures;
 mod report_mask;
 mod scan;
 mod stores;
+mod workflow_values;
 
 pub use self::{
-    audit::AuditWriter, clock::EngineClock, directory::EndpointDirectory, masking::MessageMasking,
+    audit::AuditWriter, clock::EngineClock, data_mask::DataMask, directory::EndpointDirectory, masking::MessageMasking,
     report_mask::ReportMask, scan::ScanBudget, stores::RecordStores,
 };

@@ -11,8 +11,10 @@ use sprag_core::{
     format::FormatConfig,
     ids::{EndpointName, EventId, MessageId},
     message::{Message, property},
-    workflow::control::Control,
+    outcome::Outcome,
+    workflow::{control::Control, kind},
 };
+use sprag_store::query::EventRow;
 
 use crate::directory::EndpointDirectory;
 
@@ -49,8 +51,7 @@ impl MessageMasking {
         if self.masks.is_empty() {
             return ErrorMask(Some(LogMask::default()));
         }
-        // A workflow's error can quote its start message or any signal, and its wake has neither.
-        if matches!(Control::of(message), Some(Control::Wake { .. } | Control::Answer { failure: Some(_), .. })) {
+        if Control::of(message).is_some_and(|control| has_workflow_error(&control)) {
             return ErrorMask(None);
         }
         ErrorMask(self.masks.for_log(message, self.formats()))
@@ -72,12 +73,18 @@ impl MessageMasking {
 
     /// The mask for the failure of a call. It hides the whole text if the call's message is not stored.
     pub async fn call_mask(&self, endpoint: &EndpointName, call: &MessageId) -> Result<ErrorMask> {
-        let mut events = self.directory.stores().find_events(call.as_str()).await?.into_iter().map(|(_, row)| row);
-        let mask = match events.find(|row| row.endpoint == *endpoint && row.outcome.source_id.as_ref() == Some(call)) {
+        // A call that fails after its event has completed has started a workflow, whose error can quote other data.
+        let event = self.find_call_event(endpoint, call).await?.filter(|row| row.outcome.outcome != Outcome::Completed);
+        let mask = match event {
             Some(row) => self.stored_mask(endpoint, &row.outcome.event_id).await?,
             None => None,
         };
         Ok(mask.unwrap_or(ErrorMask(None)))
+    }
+
+    pub async fn find_call_event(&self, endpoint: &EndpointName, call: &MessageId) -> Result<Option<EventRow>> {
+        let mut events = self.directory.stores().find_events(call.as_str()).await?.into_iter().map(|(_, row)| row);
+        Ok(events.find(|row| row.endpoint == *endpoint && row.outcome.source_id.as_ref() == Some(call)))
     }
 
     /// Masks the description of a dead letter. Owners get it masked too, like the message that it comes with.
@@ -87,7 +94,22 @@ impl MessageMasking {
         }
     }
 
-    fn formats(&self) -> impl Iterator<Item = &FormatConfig> {
+    pub(crate) fn directory(&self) -> &EndpointDirectory {
+        &self.directory
+    }
+
+    pub(crate) fn formats(&self) -> impl Iterator<Item = &FormatConfig> {
         self.directory.endpoints().iter().map(|endpoint| &endpoint.formats)
+    }
+}
+
+/// Whether the error of such a message comes from a workflow's function, which can quote any message that it has had.
+fn has_workflow_error(control: &Control) -> bool {
+    match control {
+        Control::Wake { .. } | Control::Answer { failure: Some(_), .. } => true,
+        Control::Rejected(rejection) => {
+            ![kind::NOT_RECEIVED, kind::DROPPED, kind::LIMIT].contains(&rejection.failure.kind.as_str())
+        }
+        _ => false,
     }
 }

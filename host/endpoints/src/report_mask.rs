@@ -13,6 +13,8 @@ use sprag_core::{
 };
 use sprag_replay::{Data, Report, RunResult};
 
+use crate::workflow_values::MaskedValues;
+
 const MAX_TEXT: usize = 64 << 10;
 
 pub struct ReportMask {
@@ -29,8 +31,12 @@ impl ReportMask {
             return Self { words: Some(LogMask::default()), bodies };
         }
         let as_message = |data: &Data| Message { body: Body::Data(data.0.clone()), ..Message::default() };
-        let documents = report.documents.iter().filter_map(|data| masks.for_log(&as_message(data), [formats]));
-        let words = masks.for_log(message, [formats]).map(|words| documents.fold(words, LogMask::union));
+        let mut values = MaskedValues::new(masks, vec![formats]);
+        values.add_message(message);
+        for data in &report.documents {
+            values.add_recorded(data.0.clone());
+        }
+        let words = (!values.is_incomplete).then_some(values.words);
         for effects in &report.effects {
             let values = effects.state.iter().filter_map(|change| change.value.as_ref());
             let sent = effects.published.iter().map(|it| &it.body).chain(effects.http.iter().map(|it| &it.body));

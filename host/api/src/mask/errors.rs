@@ -28,7 +28,7 @@ impl ErrorMask {
 pub trait ErrorMasks {
     fn has_masks(&self) -> bool;
     async fn event_mask(&self, endpoint: &EndpointName, event: &EventId) -> Result<ErrorMask>;
-    async fn mask_event(&self, event: &mut Event) -> Result<()>;
+    async fn mask_events(&self, events: Vec<&mut Event>) -> Result<()>;
     async fn mask_detail(&self, detail: &mut EventDetail) -> Result<()>;
     /// Returns the masked error text of one of the group's events.
     async fn mask_group(&self, group: &mut Group) -> Result<String>;

@@ -18,10 +18,12 @@ use sprag_api::{
     mask::{HIDDEN, Masks},
 };
 use sprag_core::{
+    ids::{EndpointName, SessionId},
     input::json,
     message::{Body, Message, Trace, property},
     outcome::{Failure, Outcome},
 };
+use sprag_endpoints::{DataMask, MessageMasking};
 use sprag_server::{
     access::{Access, Role},
     problem::{BAD_REQUEST, Problem},
@@ -87,12 +89,27 @@ pub(super) fn respond(answer: Answer) -> Response {
 }
 
 /// An operator could otherwise read masked fields with a query, or in the answer to an application's call.
-pub(super) fn mask(access: &Access, masks: &Masks, answer: Answer) -> Answer {
+pub(super) fn is_masked_for(access: &Access, masking: &MessageMasking) -> bool {
+    access.role == Role::Operator && !masking.masks().is_empty()
+}
+
+/// A reply can be the result or the progress of a workflow, so the values of the session's workflows are hidden too.
+pub(super) async fn mask(
+    access: &Access,
+    masking: &MessageMasking,
+    endpoint: &EndpointName,
+    session: Option<&SessionId>,
+    answer: Answer,
+) -> Result<Answer, Problem> {
     match answer {
-        Answer::Completed(Some(reply)) if access.role == Role::Operator => {
-            Answer::Completed(Some(mask_reply(masks, reply)))
+        Answer::Completed(Some(reply)) if is_masked_for(access, masking) => {
+            let mut reply = mask_reply(masking.masks(), reply);
+            if let Some(body) = DataMask::of_session(masking, endpoint, session).await?.hide_copies(&reply.body) {
+                reply.body = body.into();
+            }
+            Ok(Answer::Completed(Some(reply)))
         }
-        answer => answer,
+        answer => Ok(answer),
     }
 }
 

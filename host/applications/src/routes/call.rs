@@ -40,7 +40,7 @@ use super::{
     origin::ReservedOrigins,
     waiting::Slots,
 };
-use crate::calls::CallService;
+use crate::{audit::PendingAudit, calls::CallService};
 
 /// How long the read after the timeout may take before the response is 202.
 const LAST_READ: Duration = Duration::from_secs(1);
@@ -58,6 +58,7 @@ pub(super) struct CallRoutes {
 pub(super) fn routes() -> Vec<Route<Arc<CallRoutes>>> {
     vec![
         route(Method::POST, "/call/{entity}", Role::App, call)
+            .held()
             // A call's key is its message id, and the endpoint stores its answer.
             .key_policy(KeyPolicy::Validate)
             .doc("call", "Send a message and wait for the reply")
@@ -83,7 +84,7 @@ async fn call(
     let limit = state.calls.max_message_size(&entity).await;
     let content = body::read_message(&headers, content, limit, format!("{entity} (`max_message_size`)")).await?;
     let deadline = deadline(request.timeout.as_deref())?;
-    request.id = request.id.or(caller.idempotency_key);
+    request.id = request.id.or_else(|| caller.idempotency_key.clone());
     let mut message = answer::read_message(request, &headers, content)?;
     state.origins.authorize(&access, &message)?;
     mark_unverified(&mut message);
@@ -91,7 +92,12 @@ async fn call(
     let is_allowed = |endpoint: &_| access.authorize_endpoint(&state.calls.directory, endpoint).is_ok();
     let endpoint = state.calls.route(&entity, endpoint.as_ref(), &is_allowed, &message).await?;
     let _slot = endpoint.as_ref().map(|endpoint| state.post_slots.acquire(endpoint)).transpose()?;
+    let audit = PendingAudit::new(&state.calls.directory, &entity, std::slice::from_ref(&message), &caller);
     let call = state.calls.call(&entity, endpoint.as_ref(), &is_allowed, message, trace.as_ref()).await?;
+    if call.repeat().is_none() {
+        // The response is the handler's reply, so a failure of the audit is only logged.
+        audit.write(&state.calls.directory).await;
+    }
     Ok(state.respond(&access, &entity, call, deadline, |status| status == CallStatus::Pending).await)
 }
 
@@ -187,7 +193,7 @@ impl CallRoutes {
         match call.state().await {
             Ok(CallState::Answered(answer)) => {
                 let answer = self.mask_failure(access, call, answer).await;
-                return Some(answer::respond(answer::mask(access, self.masking.masks(), answer)));
+                return Some(self.mask_reply(access, call, answer).await.map(answer::respond).into_response());
             }
             Ok(CallState::Waiting(latest)) => *status = latest,
             // The message is stored, so its answer can still come once the store recovers.
@@ -195,6 +201,15 @@ impl CallRoutes {
             Err(error) => return Some(Problem::from(error).into_response()),
         }
         None
+    }
+
+    async fn mask_reply(&self, access: &Access, call: &dyn OpenCall, answer: Answer) -> Result<Answer, Problem> {
+        if !answer::is_masked_for(access, &self.masking) {
+            return Ok(answer);
+        }
+        let event = self.masking.find_call_event(call.endpoint(), call.message_id()).await?;
+        let session = event.and_then(|row| row.outcome.session);
+        answer::mask(access, &self.masking, call.endpoint(), session.as_ref(), answer).await
     }
 
     /// An operator can wait for an application's call. Applications and owners get the whole failure.

@@ -45,6 +45,7 @@ pub(super) struct QueryRoutes {
 pub(super) fn routes() -> Vec<Route<Arc<QueryRoutes>>> {
     vec![
         route(Method::POST, "/query/{endpoint}", Role::App, query)
+            .held()
             // A repeated query must see the current data.
             .key_policy(KeyPolicy::Ignore)
             .doc("query", "Run a read-only query and return the handler's reply")
@@ -71,16 +72,19 @@ async fn query(
     state.origins.authorize(&access, &message)?;
     let trace = answer::read_trace(&parts.headers);
     let known = KnownTags::read(&parts.headers);
-    let respond = |answer: Answer| respond_unless_known(answer::mask(&access, state.masking.masks(), answer), &known);
+    let session = message.session_id.clone();
+    let mask = |answer: Answer| answer::mask(&access, &state.masking, &endpoint, session.as_ref(), answer);
     if wait.is_zero() || known.is_empty() {
-        return Ok(respond(state.queries.query(&endpoint, message, trace).await?).unwrap_or_else(not_modified));
+        let answer = mask(state.queries.query(&endpoint, message, trace).await?).await?;
+        return Ok(respond_unless_known(answer, &known).unwrap_or_else(not_modified));
     }
 
     let deadline = Instant::now() + wait;
     let _slot = state.live_slots.acquire(message.body.len())?;
     let mut live = state.queries.watch(&endpoint, message, trace)?;
     loop {
-        let tag = match respond(live.run(deadline).await?) {
+        let answer = mask(live.run(deadline).await?).await?;
+        let tag = match respond_unless_known(answer, &known) {
             Ok(response) => return Ok(response),
             Err(tag) => tag,
         };

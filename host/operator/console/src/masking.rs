@@ -1,11 +1,18 @@
-//! Hides masked values in error texts from every caller who is not an owner.
+//! Hides masked values in error texts and step names from every caller who is not an owner.
 
 use sprag_api::{
     EventFilter, Page,
-    mask::errors::{ErrorMask, ErrorMasks},
+    mask::{
+        errors::{ErrorMask, ErrorMasks},
+        workflows::{is_answer, mask_notes},
+    },
     view::{Action, Event, Group, Listing, LiveEvent, Stall, StallKind},
 };
-use sprag_core::{action::FAILED_AGAIN, outcome::Outcome};
+use sprag_core::{
+    action::FAILED_AGAIN,
+    ids::{EventId, EventType},
+    outcome::Outcome,
+};
 use sprag_server::{access::Role, problem::Problem};
 
 use crate::context::Context;
@@ -15,11 +22,14 @@ impl Context {
         self.access.role != Role::Owner && self.operations.error_masks.has_masks()
     }
 
+    /// Whether the event's body is the result of a workflow's call, and the caller lacks the role to see results.
+    pub(crate) fn withholds_body(&self, event_id: &EventId, event_type: &EventType) -> bool {
+        is_answer(event_id, event_type) && self.access.require_role(Role::Operator).is_err()
+    }
+
     pub(crate) async fn mask_events(&self, events: Vec<&mut Event>) -> Result<(), Problem> {
         if self.masks_errors() {
-            for event in events {
-                self.operations.error_masks.mask_event(event).await?;
-            }
+            self.operations.error_masks.mask_events(events).await?;
         }
         Ok(())
     }
@@ -31,9 +41,10 @@ impl Context {
             return Ok(list(page).await?);
         }
         let search = filter.error.as_deref();
-        let mask = |mut event: Event| async move {
-            self.operations.error_masks.mask_event(&mut event).await?;
-            Ok(matches(event.error.as_ref().map_or("", |error| &error.text), search).then_some(event))
+        let mask = |mut events: Vec<Event>| async move {
+            self.operations.error_masks.mask_events(Vec::from_iter(&mut events)).await?;
+            events.retain(|event| matches(event.error.as_ref().map_or("", |error| &error.text), search));
+            Ok(events)
         };
         Ok(fill_page(page, search.is_some(), list, mask).await?)
     }
@@ -45,9 +56,14 @@ impl Context {
             return Ok(list(page).await?);
         }
         let search = filter.error.as_deref();
-        let mask = |mut group: Group| async move {
-            let text = self.operations.error_masks.mask_group(&mut group).await?;
-            Ok(matches(&text, search).then_some(group))
+        let mask = |groups: Vec<Group>| async move {
+            let mut matching = Vec::new();
+            for mut group in groups {
+                if matches(&self.operations.error_masks.mask_group(&mut group).await?, search) {
+                    matching.push(group);
+                }
+            }
+            Ok(matching)
         };
         Ok(fill_page(page, search.is_some(), list, mask).await?)
     }
@@ -81,20 +97,18 @@ async fn fill_page<T, Listed, Masked>(
     mut page: Page,
     is_search: bool,
     list: impl Fn(Page) -> Listed,
-    mask: impl Fn(T) -> Masked,
+    mask: impl Fn(Vec<T>) -> Masked,
 ) -> sprag_api::Result<Listing<T>>
 where
     Listed: Future<Output = sprag_api::Result<Listing<T>>>,
-    Masked: Future<Output = sprag_api::Result<Option<T>>>,
+    Masked: Future<Output = sprag_api::Result<Vec<T>>>,
 {
     let mut items = Vec::new();
     loop {
         let mut listing = list(page.clone()).await?;
-        for item in std::mem::take(&mut listing.items) {
-            if let Some(masked) = mask(item).await? {
-                items.push(masked);
-                page.limit = page.limit.saturating_sub(1);
-            }
+        for item in mask(std::mem::take(&mut listing.items)).await? {
+            items.push(item);
+            page.limit = page.limit.saturating_sub(1);
         }
         if !is_search || page.limit == 0 || listing.next.is_none() {
             return Ok(Listing { items, ..listing });
@@ -105,6 +119,10 @@ where
 
 pub(crate) async fn mask_live_event(masks: &(dyn ErrorMasks + Send + Sync), event: &mut LiveEvent) {
     let Some((endpoint, id)) = event.endpoint.as_ref().zip(event.event_id.as_ref()) else { return };
+    if let Some(notes) = event.text.as_mut().filter(|_| event.kind == Outcome::Completed.name()) {
+        // Reading a journal for every turn would make the stream fall behind.
+        mask_notes(notes, |_| None);
+    }
     // The text of the other kinds is the host's own.
     let outcomes = [Outcome::Failed, Outcome::Skipped, Outcome::DeadLettered, Outcome::Handoff];
     let is_of_run =

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use sprag_api::{Cancellation, Error, Result, view};
+use sprag_api::{Cancellation, Error, Result, mask::workflows::is_answer, view};
 use sprag_core::{
     effect::HistoryLine,
     ids::{ActionId, EndpointName, MessageId},
@@ -11,7 +11,7 @@ use sprag_core::{
     seal::Seal,
     time::Timestamp,
 };
-use sprag_endpoints::{EndpointDirectory, MessageMasking};
+use sprag_endpoints::{DataMask, EndpointDirectory, MessageMasking};
 use sprag_store::query::{EventRow, FailureGroup};
 
 use crate::{listings, record, recorded};
@@ -80,11 +80,30 @@ pub(super) async fn event(
         elsewhere,
         retry_at: retry_at.map(Into::into),
         history,
-        original: original.as_ref().map(|message| masking.view(message)),
-        message: message.as_ref().map(|message| masking.view(message)),
+        original: match &original {
+            Some(original) => Some(view_message(masking, &row, original).await?),
+            None => None,
+        },
+        message: match &message {
+            Some(message) => Some(view_message(masking, &row, message).await?),
+            None => None,
+        },
         why_no_message,
         event: row.into(),
     })
+}
+
+/// An event's message with masks applied.
+pub(super) async fn view_message(
+    masking: &MessageMasking,
+    row: &EventRow,
+    message: &Message,
+) -> Result<view::MessageView> {
+    let mut view = masking.view(message);
+    if is_answer(&row.outcome.event_id, &row.outcome.event_type) {
+        DataMask::of_session(masking, &row.endpoint, row.outcome.session.as_ref()).await?.mask_answer(&mut view);
+    }
+    Ok(view)
 }
 
 /// Masking a log needs the message that its attempt processed. After an edit, only the last one is known.

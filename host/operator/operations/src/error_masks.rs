@@ -1,17 +1,21 @@
 //! Masks error texts with the values of the message that failed.
 
+use std::collections::BTreeMap;
+
 use sprag_api::{
     Result,
-    mask::errors::{ErrorMask, ErrorMasks},
+    mask::{
+        errors::{ErrorMask, ErrorMasks},
+        workflows::has_function_text,
+    },
     view::{Event, EventDetail, Group},
 };
 use sprag_core::{
-    ids::{EndpointName, EventId},
+    ids::{EndpointName, EventId, SessionId},
     outcome::Outcome,
     seal::Seal,
-    workflow,
 };
-use sprag_endpoints::{EndpointDirectory, MessageMasking};
+use sprag_endpoints::{DataMask, EndpointDirectory, MessageMasking};
 use sprag_macros::async_trait;
 use sprag_store::query::{EventFilter, FailureGroup, Page};
 
@@ -33,9 +37,19 @@ impl ErrorMasks for ErrorMaskService {
         Ok(self.masking.stored_mask(endpoint, event).await?.unwrap_or(ErrorMask(None)))
     }
 
-    async fn mask_event(&self, event: &mut Event) -> Result<()> {
-        if event.error.is_some() || has_handler_reason(event) {
-            apply_to_event(&self.event_mask(&event.endpoint, &event.event_id).await?, event);
+    async fn mask_events(&self, events: Vec<&mut Event>) -> Result<()> {
+        // Grouping the notes reads each session's journals once.
+        let mut turns = BTreeMap::<_, Vec<&mut String>>::new();
+        for event in events {
+            if event.error.is_some() || has_handler_reason(event) {
+                apply_to_event(&self.event_mask(&event.endpoint, &event.event_id).await?, event);
+            }
+            if let Some(notes) = turn_notes(Some(event.outcome), &mut event.reason) {
+                turns.entry((event.endpoint.clone(), event.session.clone())).or_default().push(notes);
+            }
+        }
+        for ((endpoint, session), notes) in turns {
+            self.mask_notes(&endpoint, session.as_ref(), notes).await?;
         }
         Ok(())
     }
@@ -69,7 +83,10 @@ impl ErrorMasks for ErrorMaskService {
                 mask.apply(reason);
             }
         }
-        Ok(())
+        let mut notes =
+            Vec::from_iter(history.iter_mut().filter_map(|entry| turn_notes(entry.outcome, &mut entry.reason)));
+        notes.extend(turn_notes(Some(event.outcome), &mut event.reason));
+        self.mask_notes(&event.endpoint, event.session.as_ref(), notes).await
     }
 
     async fn mask_group(&self, group: &mut Group) -> Result<String> {
@@ -93,6 +110,26 @@ impl ErrorMasks for ErrorMaskService {
     }
 }
 
+impl ErrorMaskService {
+    async fn mask_notes(
+        &self,
+        endpoint: &EndpointName,
+        session: Option<&SessionId>,
+        notes: Vec<&mut String>,
+    ) -> Result<()> {
+        if !notes.is_empty() {
+            let mask = DataMask::of_session(&self.masking, endpoint, session).await?;
+            notes.into_iter().for_each(|text| mask.mask_notes(text));
+        }
+        Ok(())
+    }
+}
+
+/// The reason of a completed event, if it has notes of a workflow's turn that need masking.
+fn turn_notes(outcome: Option<Outcome>, reason: &mut Option<String>) -> Option<&mut String> {
+    reason.as_mut().filter(|reason| outcome == Some(Outcome::Completed) && has_function_text(reason))
+}
+
 fn apply_to_event(mask: &ErrorMask, event: &mut Event) {
     if has_handler_reason(event)
         && let Some(reason) = &mut event.reason
@@ -113,7 +150,7 @@ fn has_handler_reason(event: &Event) -> bool {
     event.reason.as_deref().is_some_and(|reason| is_of_run || quotes_transient_error(reason))
 }
 
-/// The reason of a message that waits out its backoff delay among the parked ones, or of a workflow's failed try.
+/// The reason of a message that waits out its backoff delay among the parked ones.
 fn quotes_transient_error(reason: &str) -> bool {
-    reason.starts_with("transient failure") || workflow::quotes_error(reason)
+    reason.starts_with("transient failure")
 }

@@ -21,7 +21,7 @@ use sprag_macros::async_trait;
 use sprag_store::codec;
 use sprag_worker::config::EndpointConfig;
 
-use crate::{history, listings, record};
+use crate::{detail, history, listings, record};
 
 /// The longest event id or type that an import copies into a header, in bytes.
 const MAX_EVENT_TEXT: usize = 16 << 10;
@@ -56,21 +56,12 @@ impl Exchange for ExchangeService {
                 row.outcome.event_id.as_str()
             )));
         };
-        let mut message = ExportedMessage::from(&kept);
-        let masked = match unmasked {
-            true => Vec::new(),
-            false => self.masking.view(&kept).masked,
-        };
-        if !masked.is_empty() {
-            message.body = self.masking.view(&kept).body;
-            message.body_base64 = None;
-            message.body_value = None;
-        }
+        let view = detail::view_message(&self.masking, &row, &kept).await?;
         // Audited first, because a disclosure cannot be undone.
         let target = row.outcome.event_id.to_string();
         let verb = if unmasked { "export-unmasked" } else { "export" };
         self.audit.record(Some(&row.endpoint), caller, verb, target).await?;
-        Ok(ExportedEvent {
+        let mut exported = ExportedEvent {
             sprag_event: VERSION,
             exported_at: self.directory.now().into(),
             event: ExportedFrom {
@@ -80,9 +71,13 @@ impl Exchange for ExchangeService {
                 outcome: row.outcome.outcome,
                 enqueued_at: row.outcome.enqueued_at.into(),
             },
-            message,
-            masked,
-        })
+            message: ExportedMessage::from(&kept),
+            masked: Vec::new(),
+        };
+        if !unmasked && !view.masked.is_empty() {
+            exported.mask_body(view.body, view.masked);
+        }
+        Ok(exported)
     }
 
     async fn import(&self, request: Import, caller: &Caller) -> Result<Imported> {

@@ -1,13 +1,16 @@
 //! Lists the messages in queues.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
-use sprag_api::{Error, Page, Part, PeekFilter, PlaceFilter, Queues, Result, view};
+use sprag_api::{Error, Page, Part, PeekFilter, PlaceFilter, Queues, Result, mask::workflows::is_answer, view};
 use sprag_core::{
     ids::{EndpointName, EntityName, SequenceNumber},
     seal::Seal,
 };
-use sprag_endpoints::{EndpointDirectory, MessageMasking};
+use sprag_endpoints::{DataMask, EndpointDirectory, MessageMasking};
 use sprag_macros::async_trait;
 use sprag_transport::{Peeked, SCAN_LIMIT, Scan, Transport};
 use sprag_worker::config::EndpointConfig;
@@ -105,8 +108,9 @@ pub(crate) struct QueueService {
 impl Queues for QueueService {
     async fn peek(&self, filter: PeekFilter, page: Page) -> Result<view::Listing<view::PeekedMessage>> {
         let PeekFilter { entity, part, session } = filter;
+        let reader = self.directory.reader_of(&entity);
         let filter = PlaceFilter { entity: Some(entity), session, ..PlaceFilter::default() };
-        self.peek_places(&filter, false, part, page, MAX_PEEK_BYTES, |entity, _, label, peeked| {
+        let describe = |entity: &EntityName, _: Option<&EndpointName>, label: Label, peeked: Peeked| {
             Some(view::PeekedMessage {
                 event_id: Some(label.event_id),
                 event_type: Some(label.event_type),
@@ -118,8 +122,12 @@ impl Queues for QueueService {
                 delivery_count: peeked.delivery_count,
                 message: self.masking.view(&peeked.message),
             })
-        })
-        .await
+        };
+        let mut listing = self.peek_places(&filter, false, part, page, MAX_PEEK_BYTES, describe).await?;
+        if let Some(endpoint) = reader {
+            self.mask_answers(&endpoint.name, &mut listing.items).await?;
+        }
+        Ok(listing)
     }
 
     async fn parked(&self, filter: PlaceFilter, page: Page) -> Result<view::Listing<view::ParkedMessage>> {
@@ -192,6 +200,20 @@ impl Queues for QueueService {
 }
 
 impl QueueService {
+    async fn mask_answers(&self, endpoint: &EndpointName, messages: &mut [view::PeekedMessage]) -> Result<()> {
+        let mut by_session = BTreeMap::<_, Vec<&mut view::MessageView>>::new();
+        for peeked in messages {
+            if peeked.event_id.as_ref().zip(peeked.event_type.as_ref()).is_some_and(|(id, name)| is_answer(id, name)) {
+                by_session.entry(peeked.message.session.clone()).or_default().push(&mut peeked.message);
+            }
+        }
+        for (session, answers) in by_session {
+            let mask = DataMask::of_session(&self.masking, endpoint, session.as_ref()).await?;
+            answers.into_iter().for_each(|answer| mask.mask_answer(answer));
+        }
+        Ok(())
+    }
+
     /// Lists one part of each selected entity, by sequence number.
     pub(super) async fn peek_places<T>(
         &self,

@@ -7,17 +7,17 @@ use sprag_api::{
     view::{Content, RecordedHttp, RecordedRead, RecordedResponse, RecordedRun, RecordedSql},
 };
 use sprag_core::{
+    call,
     ids::EventType,
     message::Message,
     workflow::{Entry, Workflow, keys},
 };
-use sprag_endpoints::{EndpointDirectory, MessageMasking};
+use sprag_endpoints::{DataMask, EndpointDirectory, MessageMasking, journal};
 use sprag_replay::{Data, HttpCall, HttpError, REDACTED, Recording, RunResult, Scalar, SqlCall};
 use sprag_store::{Store, query::EventRow};
 use sprag_worker::{EndpointConfig, workflows::WorkflowRecords};
 
 use self::credentials::{hide_credentials, is_credential};
-use crate::{data_mask::DataMask, journal};
 
 /// The parts of an event's page that come from its recording.
 #[derive(Default)]
@@ -59,15 +59,25 @@ pub(crate) async fn of_event(
         mask = DataMask::of_workflow(masking, endpoint, &workflow).await?;
     }
     if !masking.masks().is_empty() {
-        recording.for_each_data(&mut |data| mask.add_document(data.0.clone()));
+        recording.for_each_data(&mut |data| mask.add_recorded(data.0.clone()));
         for result in recording.sql.iter().filter_map(|call| call.outcome().ok()) {
             for (column, cell) in result.rows.iter().flat_map(|row| result.columns.iter().zip(row)) {
                 mask.add_cell(column, &cell.value.to_string());
             }
         }
     }
+    remove_internal_reads(&mut recording);
     recorded.run = Some(describe(recording, &mask));
     Ok(recorded)
+}
+
+/// A replay needs the host's own records that the run has read, such as the workflow behind a progress. They are not
+/// shown, because paths do not apply to them and they contain secrets.
+fn remove_internal_reads(recording: &mut Recording) {
+    recording.reads.retain(|(key, _)| !call::is_key(key));
+    for scan in &mut recording.scans {
+        scan.entries.retain(|(key, _)| !call::is_key(key));
+    }
 }
 
 async fn continued_workflow<'a>(

@@ -10,11 +10,9 @@ use sprag_core::{
     ids::{EndpointName, EntityName, EventType, MessageId, SessionId},
     workflow::{Details, Entry, SentCall, Wait, Workflow, control::is_call_id, keys},
 };
-use sprag_endpoints::EndpointDirectory;
+use sprag_endpoints::{EndpointDirectory, journal};
 use sprag_store::query::{EventFilter, Page};
 use sprag_worker::EndpointConfig;
-
-use crate::journal;
 
 const EVENTS_STEP: u32 = 250;
 
@@ -27,7 +25,7 @@ pub(crate) struct SentMessage {
 }
 
 impl From<SentCall> for SentMessage {
-    fn from(SentCall { id, entity, session, event_type }: SentCall) -> Self {
+    fn from(SentCall { id, entity, session, event_type, .. }: SentCall) -> Self {
         Self { id: Some(id), entity, session, event_type, is_call: true }
     }
 }

@@ -84,9 +84,7 @@ impl SessionDetailService {
         let filter =
             EventFilter { endpoint: endpoint.clone(), session: Some(session.clone()), ..EventFilter::default() };
         let mut events = self.events.events(filter, Page::default()).await?;
-        for event in &mut events.items {
-            reader.mask(event).await?;
-        }
+        reader.mask(&mut events.items).await?;
         let state_prefix = session_keys::prefix(session);
         let filter = StateFilter { endpoint: endpoint.clone(), prefix: Some(state_prefix.clone()) };
         let mut state = self.state.list_state(filter, Page::default()).await?;

@@ -3,6 +3,7 @@
 mod actions;
 mod counts;
 mod line;
+mod remedies;
 mod scan;
 mod timeline;
 
@@ -15,16 +16,15 @@ use sprag_api::{
 };
 use sprag_core::{
     ids::SessionId,
-    workflow::{Workflow, keys},
+    workflow::{Phase, Workflow, keys},
 };
-use sprag_endpoints::{AuditWriter, EndpointDirectory, MessageMasking};
+use sprag_endpoints::{AuditWriter, DataMask, EndpointDirectory, MessageMasking};
 use sprag_macros::async_trait;
 use sprag_worker::EndpointConfig;
 
 use self::{actions::ActionRunner, scan::WorkflowScan};
 use crate::{
     actions::ActionService,
-    data_mask::DataMask,
     listings::{self, ListingCursor},
 };
 
@@ -42,7 +42,7 @@ pub(crate) struct WorkflowService {
 impl Workflows for WorkflowService {
     async fn workflows(&self, filter: WorkflowFilter, page: Page, viewer: &Viewer) -> Result<Listing<WorkflowLine>> {
         let ListingCursor { place, within } = listings::cursor(&page)?;
-        let mut scan = WorkflowScan::new(&self.directory, &filter)?.resume(place, within);
+        let mut scan = WorkflowScan::new(&self.directory, &self.masking, &filter)?.resume(place, within);
         let mut listing = Listing::whole(Vec::new());
         let mut cursor = None;
         while let Some((endpoint, workflow)) = scan.next().await? {
@@ -56,7 +56,7 @@ impl Workflows for WorkflowService {
     }
 
     async fn count_workflows(&self, filter: WorkflowFilter) -> Result<WorkflowCounts> {
-        counts::count(&self.directory, &filter).await
+        counts::count(&self.directory, &self.masking, &filter).await
     }
 
     async fn failing_workflows(&self) -> Result<Vec<FailingWorkflows>> {
@@ -81,7 +81,11 @@ impl Workflows for WorkflowService {
     async fn workflow(&self, request: GetWorkflow, viewer: &Viewer) -> Result<WorkflowDetail> {
         let GetWorkflow { session, event_type, endpoint, before } = request;
         let filter = WorkflowFilter { endpoint, session: Some(session.clone()), event_type, ..Default::default() };
-        let found = WorkflowScan::new(&self.directory, &filter)?.collect().await?;
+        let mut found = WorkflowScan::new(&self.directory, &self.masking, &filter)?.collect().await?;
+        // A signal is also kept for the other types that receive it, which may never start.
+        if found.iter().any(|(_, workflow)| workflow.phase != Phase::NotStarted) {
+            found.retain(|(_, workflow)| workflow.phase != Phase::NotStarted);
+        }
         let (endpoint, workflow) = match &found[..] {
             [one] => one,
             [] => return Err(not_found(&session, &filter)),
@@ -92,9 +96,8 @@ impl Workflows for WorkflowService {
     }
 
     async fn act_on_workflows(&self, action: WorkflowAction, caller: &Caller) -> Result<WorkflowActionResult> {
-        ActionRunner { directory: &self.directory, audit: &self.audit, actions: &self.actions, action: &action, caller }
-            .run()
-            .await
+        let Self { directory, audit, masking, actions } = self;
+        ActionRunner { directory, audit, masking, actions, action: &action, caller }.run().await
     }
 }
 
@@ -105,8 +108,13 @@ impl WorkflowService {
         viewer: &Viewer,
     ) -> Result<Vec<(&EndpointConfig, Workflow)>> {
         let endpoint = viewer.endpoint.clone();
-        let filter = WorkflowFilter { endpoint, session: Some(session.clone()), ..WorkflowFilter::default() };
-        WorkflowScan::new(&self.directory, &filter)?.collect().await
+        let filter = WorkflowFilter {
+            endpoint,
+            session: Some(session.clone()),
+            masks_names: !viewer.sees_unmasked_errors,
+            ..WorkflowFilter::default()
+        };
+        WorkflowScan::new(&self.directory, &self.masking, &filter)?.collect().await
     }
 
     pub(crate) async fn line(

@@ -57,7 +57,10 @@ async fn export(
         context.access.require_role(Role::Owner)?;
     }
     input.endpoint = context.access.scope_endpoint(input.endpoint)?;
-    let exported = context.operations.exchange.export(&id, input, &context.caller).await?;
+    let mut exported = context.operations.exchange.export(&id, input, &context.caller).await?;
+    if context.withholds_body(&exported.event.event_id, &exported.event.event_type) {
+        exported.mask_body(None, vec!["$".to_owned()]);
+    }
     Ok((Extension(NotSaved), Json(exported)))
 }
 

@@ -6,7 +6,7 @@ use sprag_api::{
     SessionFilter,
     view::{
         AuditLine, BlockedSessions, DeadLetter, Endpoint, Event, EventDetail, Flow, Group, Handler, Health, InboxLine,
-        Listing, OutboxLine, Overview, ParkedMessage, PeekedMessage, ScheduledMessage, SessionLine,
+        Listing, MessageView, OutboxLine, Overview, ParkedMessage, PeekedMessage, ScheduledMessage, SessionLine,
     },
 };
 use sprag_server::{
@@ -99,6 +99,9 @@ async fn event(
             event.why_no_recording = Some("it requires the operator role".to_owned());
         }
     }
+    if context.withholds_body(&event.event.event_id, &event.event.event_type) {
+        event.message.iter_mut().chain(&mut event.original).for_each(MessageView::hide_body);
+    }
     let related = event.cause.iter_mut().map(|cause| &mut cause.events);
     let published = event.history.iter_mut().flat_map(|line| &mut line.published).map(|sending| &mut sending.events);
     for events in related.chain(published).flatten().chain([&mut event.elsewhere]) {
@@ -141,7 +144,15 @@ async fn endpoints(context: Context) -> JsonResult<Listing<Endpoint>> {
 
 async fn peek(context: Context, query: ListQuery<PeekFilter>) -> JsonResult<Listing<PeekedMessage>> {
     context.access.authorize_source(&*context.operations.sources, &query.filter.entity)?;
-    Ok(Json(context.operations.queues.peek(query.filter, query.page).await?))
+    let mut listing = context.operations.queues.peek(query.filter, query.page).await?;
+    for peeked in &mut listing.items {
+        if let (Some(event_id), Some(event_type)) = (&peeked.event_id, &peeked.event_type)
+            && context.withholds_body(event_id, event_type)
+        {
+            peeked.message.hide_body();
+        }
+    }
+    Ok(Json(listing))
 }
 
 async fn overview(context: Context, QueryParams(asked): QueryParams<Scope>) -> JsonResult<Overview> {

@@ -60,18 +60,25 @@ fn viewer(context: &Context) -> Viewer {
     }
 }
 
+/// Limits a filter to the endpoint and the names that the caller may see.
+fn restrict(context: &Context, filter: &mut WorkflowFilter) -> Result<(), Problem> {
+    filter.endpoint = context.access.scope_endpoint(filter.endpoint.take())?;
+    filter.masks_names = context.masks_errors();
+    Ok(())
+}
+
 async fn session(context: Context, QueryParams(request): QueryParams<GetSession>) -> JsonResult<SessionDetail> {
     let viewer = Viewer { endpoint: context.access.scope_endpoint(request.endpoint)?, ..viewer(&context) };
     Ok(Json(context.operations.session_details.session(&request.session, &viewer).await?))
 }
 
 async fn list(context: Context, mut query: ListQuery<WorkflowFilter>) -> JsonResult<Listing<WorkflowLine>> {
-    query.filter.endpoint = context.access.scope_endpoint(query.filter.endpoint)?;
+    restrict(&context, &mut query.filter)?;
     Ok(Json(context.operations.workflows.workflows(query.filter, query.page, &viewer(&context)).await?))
 }
 
 async fn count(context: Context, QueryParams(mut filter): QueryParams<WorkflowFilter>) -> JsonResult<WorkflowCounts> {
-    filter.endpoint = context.access.scope_endpoint(filter.endpoint)?;
+    restrict(&context, &mut filter)?;
     Ok(Json(context.operations.workflows.count_workflows(filter).await?))
 }
 
@@ -93,7 +100,7 @@ async fn act(context: Context, mut action: WorkflowAction) -> Result<Response, P
     if (WorkflowFilter { digest, ..filter.clone() }) == WorkflowFilter::default() {
         return Err(invalid_body("the filter needs at least one condition, such as a session or a type"));
     }
-    filter.endpoint = context.access.scope_endpoint(filter.endpoint.take())?;
+    restrict(&context, filter)?;
     let result =
         finish(async move { context.operations.workflows.act_on_workflows(action, &context.caller).await }).await?;
     Ok(if result.applied { result.into_response() } else { (Extension(NotSaved), result).into_response() })

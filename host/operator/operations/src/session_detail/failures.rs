@@ -72,9 +72,9 @@ impl<'a> FailureReader<'a> {
         Ok(SessionFailures { stored, lines, failures, note })
     }
 
-    pub(super) async fn mask(&self, event: &mut Event) -> Result<()> {
+    pub(super) async fn mask(&self, events: &mut [Event]) -> Result<()> {
         if self.error_masks.has_masks() && !self.viewer.sees_unmasked_errors {
-            self.error_masks.mask_event(event).await?;
+            self.error_masks.mask_events(Vec::from_iter(events)).await?;
         }
         Ok(())
     }
@@ -92,7 +92,7 @@ impl<'a> FailureReader<'a> {
         let since =
             history.iter().find(|line| line.outcome == Some(row.outcome.outcome)).map_or(row.outcome.at, |it| it.at);
         let mut event = Event::from(row);
-        self.mask(&mut event).await?;
+        self.mask(std::slice::from_mut(&mut event)).await?;
         let workflow = workflows
             .iter()
             .find(|it| it.id.endpoint == event.endpoint && it.event_id.as_ref() == Some(&event.event_id));

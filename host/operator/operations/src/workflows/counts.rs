@@ -8,17 +8,21 @@ use sprag_api::{
     workflows::WorkflowFilter,
 };
 use sprag_core::{time::Timestamp, workflow::Workflow};
-use sprag_endpoints::EndpointDirectory;
+use sprag_endpoints::{EndpointDirectory, MessageMasking};
 
 use super::scan::{WorkflowScan, current_operations};
 
 /// Names that contain ids give each workflow a group of its own.
 const MAX_GROUPS: usize = 200;
 
-pub(super) async fn count(directory: &EndpointDirectory, filter: &WorkflowFilter) -> Result<WorkflowCounts> {
+pub(super) async fn count(
+    directory: &EndpointDirectory,
+    masking: &MessageMasking,
+    filter: &WorkflowFilter,
+) -> Result<WorkflowCounts> {
     let mut counts = WorkflowCounts::default();
     let mut groups = BTreeMap::new();
-    let mut scan = WorkflowScan::new(directory, filter)?;
+    let mut scan = WorkflowScan::new(directory, masking, filter)?;
     while let Some((endpoint, workflow)) = scan.next().await? {
         let status = workflow.overall_status();
         counts.total += 1;

@@ -8,13 +8,14 @@ use sprag_core::{
     time::Timestamp,
     workflow::{OpenOperation, Wait, Workflow, WorkflowStatus, keys},
 };
-use sprag_endpoints::EndpointDirectory;
+use sprag_endpoints::{DataMask, EndpointDirectory, MessageMasking};
 use sprag_worker::{EndpointConfig, workflows::WorkflowRecords};
 
 const FAILING_STEP: u32 = 100;
 
 pub(super) struct WorkflowScan<'a, 'f> {
     endpoints: &'a [EndpointConfig],
+    masking: &'a MessageMasking,
     filter: &'f WorkflowFilter,
     /// The index of the endpoint that is being read.
     place: usize,
@@ -25,9 +26,13 @@ pub(super) struct WorkflowScan<'a, 'f> {
 }
 
 impl<'a, 'f> WorkflowScan<'a, 'f> {
-    pub(super) fn new(directory: &'a EndpointDirectory, filter: &'f WorkflowFilter) -> Result<Self> {
+    pub(super) fn new(
+        directory: &'a EndpointDirectory,
+        masking: &'a MessageMasking,
+        filter: &'f WorkflowFilter,
+    ) -> Result<Self> {
         let endpoints = directory.selected(filter.endpoint.as_ref())?;
-        Ok(Self { endpoints, filter, place: 0, after: None, unread: VecDeque::new() })
+        Ok(Self { endpoints, masking, filter, place: 0, after: None, unread: VecDeque::new() })
     }
 
     pub(super) fn resume(self, place: usize, after: Option<String>) -> Self {
@@ -50,7 +55,13 @@ impl<'a, 'f> WorkflowScan<'a, 'f> {
                 continue;
             };
             self.after = Some(key);
-            if let Some(workflow) = workflow.filter(|workflow| matches(self.filter, workflow)) {
+            let Some(mut workflow) = workflow.filter(|workflow| matches_record(self.filter, workflow)) else {
+                continue;
+            };
+            if self.filter.masks_names {
+                self.mask_names(endpoint, &mut workflow).await?;
+            }
+            if matches_wait(self.filter, &workflow) {
                 return Ok(Some((endpoint, workflow)));
             }
         }
@@ -63,6 +74,17 @@ impl<'a, 'f> WorkflowScan<'a, 'f> {
             found.push(item);
         }
         Ok(found)
+    }
+
+    /// Changes the copy of the record from which listings, counts and a session's waits take their names.
+    async fn mask_names(&self, endpoint: &EndpointConfig, workflow: &mut Workflow) -> Result<()> {
+        let has_open_step = workflow.operations.values().any(|operation| matches!(operation.wait, Wait::Step(_)));
+        if has_open_step || workflow.failed_step.is_some() {
+            let mask = DataMask::of_workflow(self.masking, endpoint, workflow).await?;
+            let names = workflow.operations.values_mut().map(|operation| &mut operation.name);
+            names.chain(&mut workflow.failed_step).for_each(|name| mask.mask_name(name));
+        }
+        Ok(())
     }
 
     async fn read(&self, endpoint: &EndpointConfig) -> Result<VecDeque<(String, Option<Workflow>)>> {
@@ -81,8 +103,14 @@ impl<'a, 'f> WorkflowScan<'a, 'f> {
     }
 }
 
-fn matches(filter: &WorkflowFilter, workflow: &Workflow) -> bool {
+fn matches_record(filter: &WorkflowFilter, workflow: &Workflow) -> bool {
     let digest = workflow.version.as_ref().map_or("", |version| &version.digest);
+    filter.event_type.as_ref().is_none_or(|wanted| *wanted == workflow.event_type)
+        && filter.status.is_none_or(|wanted| wanted == workflow.overall_status())
+        && filter.digest.as_ref().is_none_or(|wanted| digest.starts_with(wanted))
+}
+
+fn matches_wait(filter: &WorkflowFilter, workflow: &Workflow) -> bool {
     let opened_at = current_operations(workflow, filter.waiting_for.as_deref()).first().map(|(_, at)| *at);
     let since = match (&filter.waiting_for, filter.status) {
         (Some(_), Some(_)) => opened_at.map(|at| at.max(workflow.status_since)),
@@ -90,10 +118,7 @@ fn matches(filter: &WorkflowFilter, workflow: &Workflow) -> bool {
         (None, Some(_)) => Some(workflow.status_since),
         (None, None) => Some(workflow.started_at),
     };
-    filter.event_type.as_ref().is_none_or(|wanted| *wanted == workflow.event_type)
-        && filter.status.is_none_or(|wanted| wanted == workflow.overall_status())
-        && filter.digest.as_ref().is_none_or(|wanted| digest.starts_with(wanted))
-        && since.is_some_and(|since| filter.until.is_none_or(|until| since <= until.0))
+    since.is_some_and(|since| filter.until.is_none_or(|until| since <= until.0))
 }
 
 /// The name and the opening of each operation that the workflow is at, oldest first. `wanted` selects among them.

@@ -12,7 +12,7 @@ use sprag_worker::{
 };
 
 /// Passes each entry with its position from 1, including the retracted ones.
-pub(crate) async fn visit(
+pub async fn visit(
     endpoint: &EndpointConfig,
     workflow: &Workflow,
     mut visit: impl FnMut(u64, Entry) -> Result<()>,
@@ -28,11 +28,11 @@ pub(crate) async fn visit(
     Ok(())
 }
 
-pub(crate) fn decode(stored: &StoredMessage) -> Result<Message> {
+pub fn decode(stored: &StoredMessage) -> Result<Message> {
     codec::decode(&stored.header.0, &stored.body.0, None).map_err(|error| unreadable(error.into()))
 }
 
-pub(crate) fn unreadable(error: WorkflowError) -> Error {
+pub fn unreadable(error: WorkflowError) -> Error {
     match error {
         WorkflowError::Store(error) => error.into(),
         WorkflowError::Missing(_) => Error::Conflict(format!("{error}; the workflow may have just changed")),
