@@ -216,6 +216,26 @@ export function workflows(world) {
       await page.keyboard.press("Escape");
     });
 
+    await t.test("a failed workflow names its suspect signal, which can be dropped or corrected", async () => {
+      const approval = (id) => ({ id, ...script("approval", {}, "Go") });
+      const notice = page.getByRole("group", { name: "Suspect signal" });
+      await host.send("work", script("approval", { receive: ["Go"], member: "by" }), approval("first-approval"));
+      await reached(host, { session: "approval", status: "failed" }, 1);
+      await go(page, host, "workflows/approval");
+      await notice.getByRole("button", { name: "Drop the signal…" }).click();
+      await confirm(page, "Drop the signal");
+      await notice.waitFor({ state: "detached" });
+
+      await host.send("work", approval("second-approval"));
+      await reached(host, { session: "approval", status: "failed" }, 1);
+      const { event_id: wake } = await host.get("workflows/detail?session=approval");
+      await go(page, host, `events/${wake}`);
+      assert.match(await notice.getByRole("link").getAttribute("href"), /second-approval/);
+      await notice.getByRole("button", { name: "Correct the signal…" }).click();
+      await confirm(page, "Correct the signal", { Body: '{"by":"legal"}' });
+      await reached(host, { session: "approval", status: "completed" }, 1);
+    });
+
     await t.test("the pages fit a narrow window", async () => {
       await page.setViewportSize({ width: 360, height: 740 });
       const [failedTry] = (await host.get("workflows/detail?session=sql")).timeline[0].tries;

@@ -21,7 +21,7 @@ pub use self::{
     session::{LinkedSession, SessionDetail, SessionTimer, SessionWait, WaitKind},
     stall::{Stall, StallKind},
     workflow::{
-        CalledWorkflow, FailingWorkflows, OperationKind, OperationState, StepTry, WorkflowActionItem,
+        CalledWorkflow, FailingWorkflows, OperationKind, OperationState, Remedy, StepTry, WorkflowActionItem,
         WorkflowActionResult, WorkflowCounts, WorkflowDetail, WorkflowGroup, WorkflowLine, WorkflowOperation,
         WorkflowRef,
     },

@@ -170,7 +170,7 @@ fn a_timeline_has_every_kind_of_operation_and_is_paged() {
         "receive Go, completed, [1], -",
         "sleep, abandoned, -, -",
         "step pack, completed, -, -",
-        "sleep, open, -, -",
+        "sleep, completed, -, -",
         "step ship, failed, -, no-courier",
     ];
     assert_eq!(Vec::from_iter(timeline.as_array().unwrap().iter().map(describe)), expected);

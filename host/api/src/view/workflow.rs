@@ -46,6 +46,17 @@ pub struct WorkflowLine {
     pub error_summary: Option<String>,
     /// The failed event, or that of the failing step's last recorded try.
     pub event_id: Option<EventId>,
+    /// The event of the signal that may have caused its failure. Resubmitting that event with a body corrects the
+    /// signal, and skipping it drops the signal.
+    pub suspect_signal: Option<EventId>,
+}
+
+/// A way to resolve a failed workflow.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Remedy {
+    pub text: String,
+    /// A shell command, in which `BODY` and `TEXT` are placeholders.
+    pub command: String,
 }
 
 /// A workflow with its timeline.
@@ -68,6 +79,9 @@ pub struct WorkflowDetail {
     pub receives: Vec<EventType>,
     /// The number of signals of each type that it has not received yet.
     pub kept_signals: BTreeMap<EventType, u64>,
+    /// Empty unless it has failed.
+    #[serde(default)]
+    pub remedies: Vec<Remedy>,
     /// Up to 1,000 operations, in the order in which they were opened.
     pub timeline: Vec<WorkflowOperation>,
     /// Pass it as `before` for the operations that precede these. Null if there are none.
@@ -116,7 +130,15 @@ pub struct WorkflowOperation {
     pub due_at: Option<Time>,
     /// What a step or a call returned, or the body of the received signal. Up to 4 KiB.
     pub result: Option<Content>,
+    /// A completed operation has one if the function got a cancellation in place of the result.
     pub error: Option<Failure>,
+    /// The data that came with the error. Like `key`, it requires the operator role.
+    pub error_data: Option<Content>,
+    /// The members that a signal must have for this open receive.
+    pub key: Option<Content>,
+    /// The events of the signals that this receive had first, and that were corrected, dropped or rejected.
+    #[serde(default)]
+    pub retracted_signals: Vec<EventId>,
     /// The type of the received signal.
     pub signal: Option<EventType>,
     /// The event of the received signal, of a failure that can be repaired, or of a step's last try. While a step is

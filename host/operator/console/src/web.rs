@@ -57,6 +57,7 @@ const FILES: &[File] = files! {
     "preview.js" SCRIPT,
     "recording.js" SCRIPT,
     "storage.js" SCRIPT,
+    "suspect-signal.js" SCRIPT,
     "table.js" SCRIPT,
     "timeline.js" SCRIPT,
     "waits.js" SCRIPT,

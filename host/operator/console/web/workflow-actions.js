@@ -39,7 +39,7 @@ export const RETRY = {
   path: "workflows/retry",
   verb: "Retry",
   done: "Requested a retry of",
-  about: "A step that waits for its next try is tried now. A failed workflow's event is resubmitted.",
+  about: "A step that waits for its next try is tried now. A failed workflow continues, as do its failed children.",
 };
 
 /** @type {Action} */

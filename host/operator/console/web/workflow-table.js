@@ -17,6 +17,7 @@ import { address, badge, breakable, digest, h, number, segment, sessionLink, sho
  * @property {Failure | null} error
  * @property {string | null} error_summary
  * @property {string | null} event_id
+ * @property {string | null} suspect_signal
  */
 /** @typedef {WorkflowRef & WorkflowState} WorkflowLine */
 

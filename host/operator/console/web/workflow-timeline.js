@@ -39,6 +39,9 @@ import { table } from "./table.js";
  * @property {string | null} due_at
  * @property {Content | null} result
  * @property {Failure | null} error
+ * @property {Content | null} error_data
+ * @property {Content | null} key
+ * @property {string[]} retracted_signals
  * @property {string | null} signal
  * @property {string | null} event_id
  * @property {StepTry[]} tries
@@ -78,7 +81,8 @@ function track({ kind, state, opened_at: openedAt, ended_at: endedAt, duration_m
  * One line on the result. A signal's body is a message body, so it is shown only in the opened row.
  * @param {Operation} operation
  */
-function resultPreview({ error, signal, result, call }) {
+function resultPreview({ state, error, signal, result, call }) {
+  if (error && state === "completed") return h("span", { class: "result" }, excerpt(`then cancelled: ${error.text}`));
   if (error) return h("span", { class: "result bad-text" }, excerpt(`${error.kind}: ${error.text}`));
   if (signal) return h("span", { class: "result" }, `received ${signal}`);
   if (result?.text) return h("code", { class: "result" }, excerpt(result.text));
@@ -132,9 +136,12 @@ function rowDetails(operation, endpoint) {
       endedAt && ["Ended", timestamp(endedAt)],
       dueAt && [DUE_LABELS[operation.kind] ?? "Due", time(dueAt)],
       event && !isTryEvent && ["Event", eventLink(event, endpoint)],
+      ...operation.retracted_signals.map((signal) => ["Retracted signal", eventLink(signal, endpoint)]),
       ...(call ? calleeFacts(call) : []),
     ]),
     error && h("pre", { class: "error", tabindex: "0", "aria-label": "Error" }, `${error.kind}: ${error.text}`),
+    operation.error_data && contentBlock("Error data", operation.error_data),
+    operation.key && contentBlock("Key", operation.key),
     result && contentBlock("Result", result),
     tries.length > 0 && tryTable(tries, endpoint),
   ];

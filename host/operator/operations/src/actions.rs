@@ -26,10 +26,11 @@ use sprag_worker::config::EndpointConfig;
 use tokio::time::Instant;
 
 use crate::{
-    draft::{Draft, idempotency_key, not_kept, reason_of, resubmission},
+    draft::{Draft, idempotency_key, not_kept, resubmission},
     exchange, listings,
     race::{self, RaceGuard, Snapshots},
     reason::needs_reason,
+    signal_repair,
 };
 
 /// A group's messages stay in memory until they are written, so a larger group takes several transactions.
@@ -61,18 +62,16 @@ impl Actions for ActionService {
         let guard = snapshots.at(&self.directory, endpoint)?;
         guard.check_event(&row).await?;
         guard.check_seen(&row, request.seen_attempts).await?;
-        match check_state(&self.masking, request.kind, &row, request.again) {
-            Err(Error::Conflict(_)) if ends_a_stuck_block(endpoint, request.kind, &row).await? => {
-                guard.check_unblocking(&row).await?
+        let new = match signal_repair::draft(&guard, &self.seal, &row, &request, caller).await? {
+            Some(repair) => repair,
+            None => {
+                self.check_request(&guard, &row, &request).await?;
+                let draft = Draft { guard: &guard, seal: &self.seal, row: &row, request: &request, caller };
+                draft.complete(&*self.directory.stores()[index]).await?
             }
-            Err(Error::Conflict(text)) => return Err(Error::Conflict(text + &guard.last_on_event(&row).await?)),
-            checked => checked?,
-        }
-        let new = Draft { guard: &guard, seal: &self.seal, row: &row, request: &request, caller }
-            .complete(&*self.directory.stores()[index])
-            .await?;
+        };
         let target = row.outcome.event_id.to_string();
-        let entry = self.audit.entry(Some(&endpoint.name), caller, request.kind.name(), target, reason_of(&request), 1);
+        let entry = self.audit.entry(Some(&endpoint.name), caller, request.kind.name(), target, new.reason.clone(), 1);
         self.action(guard.accept_one(new, entry).await?, Duration::ZERO).await
     }
 
@@ -228,6 +227,17 @@ impl Actions for ActionService {
 }
 
 impl ActionService {
+    async fn check_request(&self, guard: &RaceGuard<'_>, row: &query::EventRow, request: &EventAction) -> Result<()> {
+        match check_state(&self.masking, request.kind, row, request.again) {
+            Err(Error::Conflict(_)) if ends_a_stuck_block(guard.endpoint, request.kind, row).await? => {
+                guard.check_unblocking(row).await
+            }
+            Err(Error::Conflict(text)) => Err(Error::Conflict(text + &guard.last_on_event(row).await?)),
+            Ok(()) if request.body.is_some() => signal_repair::check_new_body(guard.endpoint, row).await,
+            checked => checked,
+        }
+    }
+
     /// The events of a group that last changed at or before `until`.
     async fn group_events(
         &self,

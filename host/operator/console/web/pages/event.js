@@ -11,6 +11,7 @@ import { message } from "../message.js";
 import { eventTitle } from "../names.js";
 import { preview } from "../preview.js";
 import { recordingSection } from "../recording.js";
+import { suspectSignalNotice } from "../suspect-signal.js";
 import { table } from "../table.js";
 import { became, timeline } from "../timeline.js";
 import { failedTryNotice } from "../workflow-event.js";
@@ -248,7 +249,7 @@ export function event(main, { id, query }, life) {
       flow.load(found),
       get("endpoints").then(({ items }) => { endpoints = items.map((it) => it.endpoint); }, () => {}).then(draw),
       found.session && get("sessions", { session: found.session, endpoint: found.endpoint, limit: 1 }).then(({ items }) => { session = items[0] ?? null; }, (error) => { session = error; }).then(draw),
-      found.failed_try && found.workflow && get("workflows", { session: found.session, endpoint: found.endpoint, type: found.workflow }).then(({ items }) => { [workflow] = items; }).then(draw),
+      (found.failed_try || found.outcome === "failed") && found.workflow && get("workflows", { session: found.session, endpoint: found.endpoint, type: found.workflow }).then(({ items }) => { [workflow] = items; }).then(draw),
     ]);
   };
   const content = (found) => {
@@ -259,6 +260,7 @@ export function event(main, { id, query }, life) {
     return [
       found.failed_try && keep("try", [found.reason, workflow?.status, workflow?.waiting_for], () => failedTryNotice(found, workflow, life.again)),
       keep("standing", [found, session === undefined, session], () => standing(found, session)),
+      found.outcome === "failed" && workflow && keep("suspect", workflow.suspect_signal, () => suspectSignalNotice(workflow, life.again)),
       open !== null && keep("open", open, () => h("p", { class: "standing warn", role: "status" }, `Action ${open} is open and will be applied when the session is next processed.`)),
       !may("operator") && keep("role", null, () => h("p", { class: "hint" }, `Your role is ${me.role}: actions require the operator role.`)),
       keep("actions", [found, blocks, endpoints], () => actions(found, blocks, endpoints, life.again)),

@@ -23,6 +23,7 @@ import {
   timestamp,
   timestampAndAge,
 } from "../dom.js";
+import { suspectSignalNotice } from "../suspect-signal.js";
 import { CANCEL, RETRY, SIGNAL, actionButton, oneWorkflow } from "../workflow-actions.js";
 import { errorLine, operationNames, statusBadges, workflowAddress, workflowLink } from "../workflow-table.js";
 import { operationTimeline } from "../workflow-timeline.js";
@@ -178,6 +179,7 @@ export function workflow(main, { id: session, query }, life) {
     redraw(
       content,
       keep("standing", summary, () => standing(detail)),
+      keep("suspect", detail.suspect_signal, () => suspectSignalNotice(detail, life.again)),
       keep("actions", [detail.status, detail.receives, canRetry(detail)], () => actions(detail, life.again)),
       keep("facts", summary, () => workflowFacts(detail)),
       values,

@@ -14,11 +14,12 @@ use sprag_core::{
     message::Message,
     time::Timestamp,
     workflow::{
-        Blob, CANCEL_TYPE, Document, Workflow, WorkflowStatus,
+        Blob, CANCEL_TYPE, Document, Wait, Workflow, WorkflowStatus,
         control::{self, Control},
+        keys,
     },
 };
-use sprag_endpoints::{AuditWriter, EndpointDirectory, messages::fresh_id};
+use sprag_endpoints::{AuditWriter, EndpointDirectory, MessageMasking, messages::fresh_id};
 use sprag_worker::EndpointConfig;
 
 use super::{line, scan::WorkflowScan};
@@ -32,6 +33,8 @@ const JSON: &str = "application/json";
 enum Effect {
     Signal,
     Cancel,
+    /// A cancellation that passes this failed event.
+    CancelFailed(EventId),
     RetryNow {
         wake: MessageId,
     },
@@ -46,13 +49,14 @@ struct Target<'a> {
     id: WorkflowRef,
     status: WorkflowStatus,
     started_at: Timestamp,
-    /// The event that blocks its session. A message is parked behind it.
-    blocker: Option<EventId>,
+    /// What the effect does to this workflow. Empty for a refusal.
+    description: String,
 }
 
 pub(super) struct ActionRunner<'a> {
     pub(super) directory: &'a EndpointDirectory,
     pub(super) audit: &'a AuditWriter,
+    pub(super) masking: &'a MessageMasking,
     pub(super) actions: &'a ActionService,
     pub(super) action: &'a WorkflowAction,
     pub(super) caller: &'a Caller,
@@ -83,12 +87,12 @@ impl<'a> ActionRunner<'a> {
                     Err(error) => return Err(interrupted(&error, result.count)),
                 }
             }
-            let Target { effect, id, status, blocker, .. } = target;
+            let Target { effect, id, status, description, .. } = target;
             let refused = effect.is_err();
             let count = if refused { &mut result.refused } else { &mut result.count };
             *count += 1;
             if *count <= MAX_ITEMS {
-                let text = effect.map_or_else(|why| why, |effect| self.describe(&effect, blocker));
+                let text = effect.err().unwrap_or(description);
                 result.items.push(WorkflowActionItem { id, status, refused, text, action });
             }
         }
@@ -112,19 +116,22 @@ impl<'a> ActionRunner<'a> {
 
     async fn find_targets(&self) -> Result<Vec<Target<'a>>> {
         let filter = &self.action.selection().filter;
-        let mut scan = WorkflowScan::new(self.directory, filter)?;
+        let mut scan = WorkflowScan::new(self.directory, self.masking, filter)?;
         let mut targets = Vec::new();
         while let Some((endpoint, workflow)) = scan.next().await? {
             // A week's ended workflows would hide the refusals that matter.
             if workflow.is_running() || filter.session.is_some() || filter.status.is_some() {
                 let blocker = find_blocker(endpoint, &workflow).await?;
+                let effect = self.choose_effect(endpoint, &workflow, blocker.as_ref());
+                let description =
+                    effect.as_ref().map(|effect| self.describe(effect, &workflow, blocker)).unwrap_or_default();
                 targets.push(Target {
                     endpoint,
-                    effect: self.choose_effect(endpoint, &workflow, blocker.as_ref()),
+                    effect,
                     id: line::identify(endpoint, &workflow),
                     status: workflow.overall_status(),
                     started_at: workflow.started_at,
-                    blocker,
+                    description,
                 });
             }
         }
@@ -154,9 +161,14 @@ impl<'a> ActionRunner<'a> {
                 Err(format!("its endpoint accepts bodies of at most {} bytes", endpoint.max_body))
             }
             (WorkflowAction::Signal(_), _) => Ok(Effect::Signal),
-            // A message would be parked behind the failed event.
             (WorkflowAction::Cancel(request), Some(event)) if request.force => {
                 Ok(Effect::OnEvent(ActionKind::Skip, event))
+            }
+            (WorkflowAction::Cancel(_), Some(event)) if workflow.can_be_interrupted() => {
+                Ok(Effect::CancelFailed(event))
+            }
+            (WorkflowAction::Cancel(_), Some(_)) => {
+                Err("it has failed after its cancellation; retry it, or end it with a forced cancellation".to_owned())
             }
             (WorkflowAction::Cancel(request), _) if workflow.cancellation.is_some() && !request.force => {
                 Err("it has been cancelled already; only a forced cancellation ends it sooner".to_owned())
@@ -170,12 +182,13 @@ impl<'a> ActionRunner<'a> {
         }
     }
 
-    fn describe(&self, effect: &Effect, blocker: Option<EventId>) -> String {
+    fn describe(&self, effect: &Effect, workflow: &Workflow, blocker: Option<EventId>) -> String {
         let text = match (effect, self.action) {
             (Effect::OnEvent(ActionKind::Skip, event), _) => {
-                return format!("its failed event {event} is skipped, which ends it");
+                return format!("its failed event {event} is skipped, which ends it without compensation");
             }
-            (Effect::OnEvent(_, event), _) => return format!("its failed event {event} is resubmitted"),
+            (Effect::OnEvent(_, event), _) => return describe_resubmission(event, workflow),
+            (Effect::CancelFailed(event), _) => return describe_cancellation(event, workflow),
             (Effect::RetryNow { .. }, _) => "its step is tried now".to_owned(),
             (_, WorkflowAction::Signal(request)) => format!("it gets the signal {}", request.signal),
             (_, WorkflowAction::Cancel(request)) if request.force => "it ends without compensation".to_owned(),
@@ -238,6 +251,30 @@ impl<'a> ActionRunner<'a> {
         };
         endpoint.transport.enqueue(&endpoint.source, message).await?;
         Ok(None)
+    }
+}
+
+fn describe_resubmission(event: &EventId, workflow: &Workflow) -> String {
+    let has_failed_child = workflow.operations.values().any(|operation| {
+        let Wait::Call(call) = &operation.wait else { return false };
+        let failed = call.failure.as_ref().and_then(|failure| failure.repairable.as_ref());
+        failed.is_some_and(|failed| keys::slot_in(failed.event_id.as_str()).is_some())
+    });
+    let text = format!("its failed event {event} is resubmitted");
+    match &workflow.suspect_signal {
+        _ if has_failed_child => format!("{text}, and its failed child workflows continue where they failed"),
+        Some(signal) if workflow.failed_step.is_none() => format!("{text}; signal {signal} is unchanged"),
+        _ => text,
+    }
+}
+
+fn describe_cancellation(event: &EventId, workflow: &Workflow) -> String {
+    let text = format!("its failed event {event} is skipped, and it gets a cancellation");
+    let mut failed =
+        workflow.operations.values().filter(|operation| Some(&operation.name) == workflow.failed_step.as_ref());
+    match failed.find(|operation| matches!(&operation.wait, Wait::Step(step) if !step.is_cancellable)) {
+        Some(step) => format!("{text}; {} is not cancellable, and is tried again first", step.name),
+        None => text,
     }
 }
 

@@ -6,10 +6,10 @@ use sprag_core::{
     outcome::Failure,
     workflow::{Phase, Wait, Workflow, kind},
 };
+use sprag_endpoints::DataMask;
 use sprag_worker::EndpointConfig;
 
 use super::scan::current_operations;
-use crate::data_mask::DataMask;
 
 pub(super) fn identify(endpoint: &EndpointConfig, workflow: &Workflow) -> WorkflowRef {
     WorkflowRef {
@@ -40,6 +40,7 @@ pub(super) fn describe(endpoint: &EndpointConfig, workflow: &Workflow) -> Workfl
         error_summary: error.as_ref().map(Failure::summary),
         error,
         event_id,
+        suspect_signal: workflow.suspect_signal.clone().filter(|_| workflow.failure.is_some()),
     }
 }
 

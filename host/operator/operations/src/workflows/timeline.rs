@@ -19,11 +19,10 @@ use sprag_core::{
         Wait, Workflow, control::Control, kind,
     },
 };
-use sprag_endpoints::EndpointDirectory;
+use sprag_endpoints::{DataMask, EndpointDirectory, journal};
 use sprag_worker::EndpointConfig;
 
-use super::line;
-use crate::{data_mask::DataMask, journal};
+use super::{line, remedies};
 
 const PAGE_SIZE: u32 = 1_000;
 const MAX_RESULT_BYTES: usize = 4 << 10;
@@ -52,7 +51,13 @@ pub(super) async fn describe(
         operations: Vec::new(),
         unfinished: BTreeMap::new(),
     };
-    let retracted = &workflow.journal.retracted;
+    let mut retracted = workflow.journal.retracted.clone();
+    // A provisional failure can still be repaired, so its call is shown as unfinished.
+    for operation in workflow.operations.values() {
+        if let Wait::Call(call) = &operation.wait {
+            retracted.extend(call.provisional);
+        }
+    }
     journal::visit(endpoint, workflow, |position, entry| builder.add(entry, retracted.contains(&position))).await?;
     let failed_runs = match line::failed_event(workflow) {
         Some(event) => endpoint.store.history(&endpoint.name, &event).await?,
@@ -63,6 +68,7 @@ pub(super) async fn describe(
     let mut line = line::describe(endpoint, workflow);
     if !viewer.sees_unmasked_errors {
         line::mask_error(&mut line, mask);
+        line.waiting_for.iter_mut().for_each(|name| mask.mask_name(name));
     }
     let start = builder.start.take();
     let message = start.as_ref().map(|(_, stored)| journal::decode(stored)).transpose()?;
@@ -77,7 +83,8 @@ pub(super) async fn describe(
         custom_status: builder.value(workflow.status.as_ref(), MAX_DOCUMENT_BYTES),
         called_by: builder.caller_of(workflow),
         receives: workflow.version.as_ref().map(|version| version.receives.clone()).unwrap_or_default(),
-        kept_signals: workflow.signals.iter().map(|(name, kept)| (name.clone(), kept.end - kept.start)).collect(),
+        kept_signals: workflow.kept_signals(),
+        remedies: remedies::list(&endpoint.name, workflow),
         timeline: builder.finish(),
         earlier: (first > 1).then_some(first),
     })
@@ -106,7 +113,7 @@ impl TimelineBuilder<'_> {
                 self.clock = at;
                 self.start = Some((at, message));
             }
-            Entry::Opened { id, name } => {
+            Entry::Opened { id, name, .. } => {
                 self.opened += 1;
                 // An abandoned call keeps its id until it ends, or until the function uses that id again.
                 self.operations.extend(self.unfinished.remove(&id));
@@ -129,6 +136,7 @@ impl TimelineBuilder<'_> {
                     None => {}
                 }
                 if is_retracted {
+                    self.retract(&mut operation, resolution)?;
                     self.unfinished.insert(id, operation);
                 } else {
                     self.resolve(&mut operation, resolution)?;
@@ -139,7 +147,22 @@ impl TimelineBuilder<'_> {
         Ok(())
     }
 
+    /// Shows an outcome that replays skip. A retracted failure is already among the operation's tries.
+    fn retract(&self, operation: &mut WorkflowOperation, resolution: Resolution) -> Result<()> {
+        match resolution {
+            Resolution::Received(signal) => operation.retracted_signals.push(signal.event_id),
+            // The step or the call has taken effect, whatever the function gets in place of its result.
+            Resolution::Returned(_) => self.resolve(operation, resolution)?,
+            Resolution::Elapsed | Resolution::Failed(_) | Resolution::Cancelled(_) => {}
+        }
+        Ok(())
+    }
+
     fn resolve(&self, operation: &mut WorkflowOperation, resolution: Resolution) -> Result<()> {
+        if let (OperationState::Completed, Resolution::Cancelled(reason)) = (operation.state, &resolution) {
+            operation.error = Some(Failure::new(kind::CANCELLED, reason));
+            return Ok(());
+        }
         operation.ended_at = Some(self.clock.into());
         operation.state = OperationState::Completed;
         match resolution {
@@ -151,9 +174,10 @@ impl TimelineBuilder<'_> {
             }
             Resolution::Elapsed if operation.kind == OperationKind::Sleep => {}
             Resolution::Elapsed => operation.state = OperationState::TimedOut,
-            Resolution::Failed(failure) => {
+            Resolution::Failed(mut problem) => {
                 operation.state = OperationState::Failed;
-                operation.error = Some(failure);
+                operation.error_data = self.error_data(problem.data.take());
+                operation.error = Some(problem.into());
             }
             Resolution::Cancelled(reason) => {
                 operation.state = OperationState::Cancelled;
@@ -169,6 +193,7 @@ impl TimelineBuilder<'_> {
         for (id, mut operation) in std::mem::take(&mut self.unfinished) {
             let has_failed = operation.state == OperationState::Open && failed_step == Some(&operation.name);
             match workflow.operations.get(&id) {
+                _ if operation.state == OperationState::Completed => {}
                 Some(open) => self.describe_open(&mut operation, open),
                 None => {
                     operation.state = OperationState::Abandoned;
@@ -177,6 +202,8 @@ impl TimelineBuilder<'_> {
             }
             if has_failed {
                 mark_failed(&mut operation, workflow, failed_runs);
+                operation.error_data =
+                    self.error_data(workflow.raised_error.as_ref().and_then(|error| error.data.clone()));
                 failed_step = None;
             }
             self.operations.push(operation);
@@ -204,12 +231,17 @@ impl TimelineBuilder<'_> {
                 }
             }
             Wait::Sleep { until } => operation.due_at = Some((*until).into()),
-            Wait::Receive { until, .. } => operation.due_at = until.map(Into::into),
+            Wait::Receive { until, key, .. } => {
+                operation.due_at = until.map(Into::into);
+                let key = key.as_ref().filter(|_| self.viewer.sees_values);
+                operation.key = key.map(|key| self.mask.content(key.to_string().into(), MAX_RESULT_BYTES));
+            }
             Wait::Call(call) => {
                 operation.call = call.sent.clone().map(|sent| self.callee(sent));
                 if let Some(failed) = &call.failure {
                     operation.state = OperationState::Failed;
                     operation.error = Some(failed.failure.clone());
+                    operation.error_data = self.error_data(failed.data.clone());
                     operation.event_id = failed.repairable.as_ref().map(|event| event.event_id.clone());
                 }
             }
@@ -222,6 +254,7 @@ impl TimelineBuilder<'_> {
         for operation in &mut self.operations {
             operation.duration_ms = millis(operation.ended_at.map_or(now, |at| at.0).since(operation.opened_at.0));
             if !self.viewer.sees_unmasked_errors {
+                self.mask.mask_name(&mut operation.name);
                 let errors = operation.tries.iter_mut().filter_map(|tried| tried.error.as_mut());
                 for text in errors.chain(operation.error.as_mut().map(|error| &mut error.text)) {
                     self.mask.mask_error(text);
@@ -236,6 +269,10 @@ impl TimelineBuilder<'_> {
         document.filter(|_| self.viewer.sees_values).map(|it| self.mask.content(it.body.0.clone(), max_bytes))
     }
 
+    fn error_data(&self, data: Option<String>) -> Option<Content> {
+        data.filter(|_| self.viewer.sees_values).map(|data| self.mask.error_data(data, MAX_RESULT_BYTES))
+    }
+
     /// The body of a start message or a signal, without its envelope.
     fn payload(&self, stored: &StoredMessage, max_bytes: usize) -> Result<Option<Content>> {
         let message = journal::decode(stored)?;
@@ -244,7 +281,7 @@ impl TimelineBuilder<'_> {
         Ok(payload.filter(|payload| !payload.is_empty()).map(|payload| self.mask.content(payload, max_bytes)))
     }
 
-    fn callee(&self, SentCall { id, entity, session, event_type }: SentCall) -> CalledWorkflow {
+    fn callee(&self, SentCall { id, entity, session, event_type, .. }: SentCall) -> CalledWorkflow {
         let endpoint = self.directory.reader_of(&entity).map(|it| it.name.clone()).filter(|it| self.viewer.can_see(it));
         CalledWorkflow { entity, endpoint, session, event_type, message_id: id }
     }
@@ -274,6 +311,9 @@ fn new_operation(position: u32, name: String, opened_at: Timestamp) -> WorkflowO
         due_at: None,
         result: None,
         error: None,
+        error_data: None,
+        key: None,
+        retracted_signals: Vec::new(),
         signal: None,
         event_id: None,
         tries: Vec::new(),

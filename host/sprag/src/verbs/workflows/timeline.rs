@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use sprag_api::{
-    view::{OperationState, WorkflowDetail, WorkflowOperation},
+    view::{OperationState, Remedy, WorkflowDetail, WorkflowOperation},
     workflows::GetWorkflow,
 };
 use sprag_assembly::{
@@ -44,6 +44,12 @@ pub(super) fn show(request: &GetWorkflow, plain: &PlainArgs) -> Outcome {
     if let Some(earlier) = detail.earlier {
         anstream::eprintln!("for earlier operations: --before {earlier}");
     }
+    if !detail.remedies.is_empty() {
+        output::line("")?;
+    }
+    for Remedy { text, command } in &detail.remedies {
+        output::line(&format!("{FAINT}{:<25}{FAINT:#} {}", terminal::safe(text), terminal::safe(command)))?;
+    }
     Ok(Exit::Done)
 }
 
@@ -64,6 +70,7 @@ fn print_facts(detail: &WorkflowDetail) -> Result<(), Failure> {
         ("status", Some(format!("{style}{status}{style:#}{cancelling}"))),
         ("error", workflow.error.as_ref().map(|error| text(format!("{}: {}", error.kind, error.text)))),
         ("failed event", workflow.event_id.as_ref().map(|event| terminal::id(event.as_str()))),
+        ("suspect", workflow.suspect_signal.as_ref().map(|event| format!("signal {}", terminal::id(event.as_str())))),
         ("started", Some(workflow.started_at.to_string())),
         ("restarted", detail.journal_started_at.filter(|at| *at != workflow.started_at).map(|at| at.to_string())),
         (
@@ -84,7 +91,7 @@ fn print_facts(detail: &WorkflowDetail) -> Result<(), Failure> {
     Ok(())
 }
 
-/// An operation's row, and one for each try if any has failed.
+/// An operation's row, one for each of its details, and one for each try if any has failed.
 fn rows_of(operation: &WorkflowOperation) -> Vec<Vec<Cell>> {
     let took = |millis| cell(output::duration(Duration::from_millis(millis)));
     let name = match &operation.call {
@@ -99,6 +106,9 @@ fn rows_of(operation: &WorkflowOperation) -> Vec<Vec<Cell>> {
         took(operation.duration_ms),
         result_cell(operation),
     ]];
+    for (label, text) in details_of(operation) {
+        rows.push(vec![cell(""), cell(""), cell(format!("  {label}")), cell(""), cell(""), cell(text)]);
+    }
     if operation.tries.iter().all(|tried| tried.error.is_none()) {
         return rows;
     }
@@ -113,6 +123,16 @@ fn rows_of(operation: &WorkflowOperation) -> Vec<Vec<Cell>> {
         ]);
     }
     rows
+}
+
+fn details_of(operation: &WorkflowOperation) -> Vec<(&'static str, String)> {
+    let mut details = Vec::from_iter(operation.key.as_ref().map(|key| ("key", content_text(key))));
+    details.extend(operation.retracted_signals.iter().map(|event| ("retracted signal", terminal::id(event.as_str()))));
+    details.extend(operation.error_data.as_ref().map(|data| ("error data", content_text(data))));
+    if let Some(error) = operation.error.as_ref().filter(|_| operation.state == OperationState::Completed) {
+        details.push(("then cancelled", error.summary()));
+    }
+    details
 }
 
 fn error_summary(text: &str) -> String {
@@ -133,7 +153,8 @@ fn state_cell(state: OperationState) -> Cell {
 }
 
 fn result_cell(operation: &WorkflowOperation) -> Cell {
-    match (operation.due_at, &operation.error, &operation.result) {
+    let error = operation.error.as_ref().filter(|_| operation.state != OperationState::Completed);
+    match (operation.due_at, error, &operation.result) {
         (Some(due), Some(_), _) => cell(format!("next try at {}", time(due).0)),
         (Some(due), None, _) => cell(format!("until {}", time(due).0)),
         (None, Some(error), _) => cell(format!("{}: {}", error.kind, error.summary())),

@@ -1,0 +1,116 @@
+//! Turns an action on a signal of a failed workflow into a resubmission of that workflow's failed wake.
+//!
+//! The signal's own event completed when its workflow stored it, so only the workflow's next turn can change it.
+
+use sprag_api::{Caller, Error, EventAction, Result};
+use sprag_core::{
+    action::ActionKind,
+    outcome::Outcome,
+    seal::Seal,
+    workflow::{Entry, Resolution, StoredMessage, Workflow, control::SignalRepair, keys},
+};
+use sprag_endpoints::{events::find_row, journal};
+use sprag_store::{NewAction, query::EventRow};
+use sprag_worker::{EndpointConfig, workflows::WorkflowRecords};
+
+use crate::{
+    draft::{Draft, idempotency_key},
+    race::RaceGuard,
+};
+
+/// The action that corrects or drops `signal`. `None` unless a failed workflow has that event as a signal.
+pub(crate) async fn draft(
+    guard: &RaceGuard<'_>,
+    seal: &Seal,
+    signal: &EventRow,
+    request: &EventAction,
+    caller: &Caller,
+) -> Result<Option<NewAction>> {
+    let endpoint = guard.endpoint;
+    let is_dropped = request.kind == ActionKind::Skip;
+    let is_corrected = request.kind == ActionKind::Resubmit && !request.again;
+    if !(is_dropped || is_corrected) || signal.outcome.outcome != Outcome::Completed {
+        return Ok(None);
+    }
+    let Some(wake) = find_failed_wake(endpoint, signal).await? else { return Ok(None) };
+    let event_id = &signal.outcome.event_id;
+    if is_corrected && (request.body.is_none() || !request.headers.is_empty() || request.original) {
+        return Err(Error::Conflict(format!(
+            "event {:?} is a signal of a failed workflow, and only its body can be changed; correct it with --body, \
+             drop it with `sprag skip`, or run `sprag workflows retry`",
+            event_id.as_str()
+        )));
+    }
+    guard.check_event(&wake).await?;
+    let Some(mut message) = endpoint.store.kept_message(&endpoint.name, &wake.outcome.event_id).await? else {
+        let wake = wake.outcome.event_id.as_str();
+        return Err(Error::Conflict(format!(
+            "the message of the workflow's failed event {wake:?} is no longer stored"
+        )));
+    };
+    SignalRepair { event_id: event_id.clone(), is_dropped }.mark(&mut message);
+    let resubmission = EventAction { kind: ActionKind::Resubmit, ..request.clone() };
+    let action = Draft { guard, seal, row: &wake, request: &resubmission, caller }.resubmit(Some(message))?;
+    let change = format!("{} signal {event_id}", if is_dropped { "drops" } else { "corrects" });
+    let reason = match &request.reason {
+        Some(reason) => format!("{reason} ({change})"),
+        None => change,
+    };
+    let idempotency_key = idempotency_key(request.kind, endpoint, event_id.as_str(), caller);
+    Ok(Some(NewAction { reason: Some(reason), idempotency_key, ..action }))
+}
+
+/// Refuses a new body for a failed wake if its workflow has no suspect signal to take it.
+pub(crate) async fn check_new_body(endpoint: &EndpointConfig, row: &EventRow) -> Result<()> {
+    let event = row.outcome.event_id.as_str();
+    let (Some(session), Some(slot)) = (&row.outcome.session, keys::slot_in(event)) else { return Ok(()) };
+    let workflow = WorkflowRecords(endpoint).read(keys::record(session, slot)).await?.workflow;
+    if workflow.is_some_and(|workflow| workflow.is_woken_by(event) && workflow.suspect_signal.is_none()) {
+        return Err(Error::Conflict(format!(
+            "event {event:?} continues a workflow, and no signal is known to have caused its failure; resubmit it \
+             without --body, or give the body to the event of the signal that you want to correct"
+        )));
+    }
+    Ok(())
+}
+
+async fn find_failed_wake(endpoint: &EndpointConfig, signal: &EventRow) -> Result<Option<EventRow>> {
+    let Some(session) = signal.outcome.session.as_ref().filter(|_| endpoint.is_atomic()) else { return Ok(None) };
+    for stored in WorkflowRecords(endpoint).of_session(session).await? {
+        let Some(workflow) = stored.workflow.filter(Workflow::is_running) else { continue };
+        let Some(wake) = &workflow.wake else { continue };
+        // The record has no failure while the endpoint's retry policy still retries the wake.
+        if let Some(row) = find_row(endpoint, &wake.id.as_str().into()).await?
+            && row.outcome.outcome == Outcome::Failed
+            && has_signal(endpoint, &workflow, signal).await?
+        {
+            return Ok(Some(row));
+        }
+    }
+    Ok(None)
+}
+
+/// Whether the workflow has received the event, or keeps it.
+async fn has_signal(endpoint: &EndpointConfig, workflow: &Workflow, signal: &EventRow) -> Result<bool> {
+    let event_id = &signal.outcome.event_id;
+    let mut is_received = workflow.suspect_signal.as_ref() == Some(event_id);
+    journal::visit(endpoint, workflow, |position, entry| {
+        if let Entry::Finished { resolution: Resolution::Received(received), .. } = entry {
+            is_received |= received.event_id == *event_id && !workflow.journal.retracted.contains(&position);
+        }
+        Ok(())
+    })
+    .await?;
+    if is_received {
+        return Ok(true);
+    }
+    for event_type in workflow.signals.keys() {
+        for key in workflow.signal_keys(event_type) {
+            let kept: StoredMessage = WorkflowRecords(endpoint).data(&key).await.map_err(journal::unreadable)?;
+            if kept.event_id == *event_id {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
+}

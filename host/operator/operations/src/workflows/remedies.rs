@@ -1,0 +1,37 @@
+//! The commands that resolve a failed workflow.
+
+use sprag_api::view::Remedy;
+use sprag_core::{ids::EndpointName, workflow::Workflow};
+
+pub(super) fn list(endpoint: &EndpointName, workflow: &Workflow) -> Vec<Remedy> {
+    let mut remedies = Vec::new();
+    if workflow.failure.is_none() {
+        return remedies;
+    }
+    let endpoint = quote(endpoint.as_str());
+    let mut add = |text: &str, arguments: String| {
+        remedies.push(Remedy { text: text.to_owned(), command: format!("sprag {arguments} --endpoint {endpoint}") });
+    };
+    if let Some(signal) = &workflow.suspect_signal {
+        let signal = quote(signal.as_str());
+        add("Correct the signal", format!("resubmit {signal} --body BODY"));
+        add("Drop the signal", format!("skip {signal} --reason TEXT"));
+    }
+    let selection =
+        format!("--session {} --type {}", quote(workflow.session.as_str()), quote(workflow.event_type.as_str()));
+    add("Retry after a fix", format!("workflows retry {selection}"));
+    if workflow.can_be_interrupted() {
+        add("Cancel with compensation", format!("workflows cancel {selection} --reason TEXT"));
+    } else {
+        add("End without compensation", format!("workflows cancel {selection} --force --reason TEXT"));
+    }
+    remedies
+}
+
+/// Senders choose ids, and operators paste these commands into a shell.
+fn quote(argument: &str) -> String {
+    if argument.chars().all(|character| character.is_ascii_alphanumeric() || "-_./:@".contains(character)) {
+        return argument.to_owned();
+    }
+    format!("'{}'", argument.replace('\'', r"'\''"))
+}
