@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::{
-    case::{BROKEN, Case, ITEM, Message, Millis},
+    case::{Case, ITEM, Message, Millis},
     generate::{self, Options},
     reference::{self, Run},
     timing::Timing,
@@ -50,7 +50,7 @@ fn send(case: &Case, message: Message) -> Value {
 fn expected_events(case: &Case, run: &Run) -> Option<Vec<(Millis, Value)>> {
     let mut events = Vec::new();
     if let Some(failed_at) = run.failed_at {
-        events.push((failed_at, json!({ "outcome": "failed", "error": BROKEN })));
+        events.push((failed_at, json!({ "outcome": "failed" })));
     }
     for (time, message) in &case.messages {
         let Message::Signal(signal) = message else { continue };
