@@ -26,9 +26,11 @@ INAPPLICABLE = {
         "calls/child-fails-at-the-start",
         "calls/child-is-nondeterministic",
         "calls/dead-lettered",
+        "calls/child-fails-to-compensate",
         "calls/failed-child",
         "calls/failed-grandchild",
         "calls/failed-handler",
+        "calls/same-child-twice",
         "calls/settled-child-is-caught",
         "cancellation/failed-parent-and-child",
     ],
@@ -73,7 +75,8 @@ class Runner:
         self.callers: dict[str, Any] = {}
         self.callees: dict[int, Any] = {}
         self.cancelled_calls: set[int] = set()
-        self.failed: set[tuple[str, str]] = set()
+        #: The error kind of each failed workflow.
+        self.failed: dict[tuple[str, str], str] = {}
         self.runs: list[RunResult] = []
         self.events: list[Table] = []
         for key, value in scenario.get("given", {}).get("state", {}).get("work", {}).items():
@@ -162,11 +165,11 @@ class Runner:
         self.host.dead_letters.clear()
         for key, record in self.host._workflows.records.items():
             wake = {"type": f"{record.event_type}.continue", "session": record.session_id, "attempts": 1}
-            if record.is_suspended and key not in self.failed:
-                self.failed.add(key)
+            if record.is_suspended and self.failed.get(key) != record.problem.kind:
+                self.failed[key] = record.problem.kind
                 events.append(wake | {"outcome": "failed", "error": record.problem.kind})
             elif not record.is_suspended and key in self.failed:
-                self.failed.remove(key)
+                del self.failed[key]
                 events.append(wake | {"outcome": "skipped"})
         return events
 

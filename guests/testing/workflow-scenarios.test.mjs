@@ -16,8 +16,10 @@ import * as handler from "../workflows/javascript/handler.js";
 /** What the test host lacks, and the scenarios that need it. */
 const INAPPLICABLE = {
   "a caller that cancels its failed callee; calls are stubs": [
+    "calls/child-fails-to-compensate",
     "calls/failed-child",
     "calls/failed-grandchild",
+    "calls/same-child-twice",
     "calls/settled-child-is-caught",
     "cancellation/failed-parent-and-child",
   ],
