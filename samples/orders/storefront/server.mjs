@@ -14,7 +14,7 @@ import { RequestError, readCancellation, readDecision, readOrder } from "./reque
  * @typedef {object} Progress The reply to `OrderStatus`.
  * @property {"running" | "completed" | "cancelled" | "failed"} phase
  * @property {{ stage: string, missing?: string[] }} [status]
- * @property {{ tracking?: string[], reason?: string }} [output]
+ * @property {{ tracking?: string[], kind?: string, reason?: string }} [output]
  *
  * @typedef {ReturnType<typeof toView>} OrderView
  */
@@ -76,16 +76,14 @@ function toView(progress) {
     stage: progress?.status?.stage,
     missing: progress?.status?.missing ?? [],
     tracking: progress?.output?.tracking ?? [],
-    reason: toCustomerReason(progress?.output?.reason),
+    reason: toCustomerReason(progress?.output),
   };
 }
 
-/** The error of a step or a call names the provider's address. @param {string | undefined} reason */
-function toCustomerReason(reason) {
-  if (reason?.startsWith("step charge card")) return "the card was declined";
-  if (reason?.startsWith("step ")) return "the items could not be reserved";
-  if (reason?.startsWith("call ")) return "the carrier could not ship the order";
-  return reason;
+/** Shows only the order's own texts, because others name a provider's address. @param {Progress["output"]} output */
+function toCustomerReason({ kind = "", reason } = {}) {
+  if (!reason || ["sold-out", "undecided", "declined", "card-declined"].includes(kind)) return reason;
+  return kind === "discarded" ? "the carrier could not ship the order" : "the order could not be processed";
 }
 
 /** @param {IncomingMessage} request @param {ServerResponse} response */

@@ -260,7 +260,9 @@ fn every_order_is_shipped_or_refunded_once_on_two_postgresql_hosts() {
                 assert_eq!(progress["output"], json!({ "outcome": "shipped", "tracking": tracking }));
             }
             Case::Cancelled => assert_eq!(progress["phase"], "cancelled", "{progress}"),
-            _ => assert_eq!(progress["output"]["outcome"], "abandoned", "{progress}"),
+            Case::CardDeclined => assert_eq!(progress["output"]["reason"], "the card was declined", "{progress}"),
+            Case::PartDeclined => assert_eq!(progress["output"]["kind"], "declined", "{progress}"),
+            Case::ParcelRefused => assert_eq!(progress["output"]["kind"], "discarded", "{progress}"),
         }
     }
     let problems = cluster.hosts[0].items("/api/events?outcome=failed,dead-lettered,unsupported");

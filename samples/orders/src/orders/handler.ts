@@ -34,7 +34,7 @@ async function placeOrder(w: OrderContext, message: Message) {
     for (const { name, run } of compensations.reverse()) await w.step(name, run, UNTIL_ANSWERED);
     w.setStatus({ stage: "abandoned" });
     if (error instanceof Cancelled) throw error;
-    return { outcome: "abandoned", reason: error.message };
+    return { outcome: "abandoned", kind: error.kind, reason: error.message };
   }
 }
 

@@ -2,6 +2,7 @@
 
 import * as config from "./sprag/config.js";
 import * as http from "./sprag/http.js";
+import { failed } from "./sprag/index.js";
 
 export type Order = { id: string; items: string[]; card: string; country: string };
 export type Parcel = { id: string; items: string[] };
@@ -34,5 +35,6 @@ export const carrier = {
 /** The step is retried after a connection error or a status such as 503. A refusal, such as 402, fails it. */
 function post<Response>(provider: string, path: string, json: object, key: string): Response {
   const response = http.post(`${config.get(provider)}/${path}`, { headers: { "Idempotency-Key": key }, json });
+  if (response.status === 402) throw failed("card-declined", "the card was declined");
   return response.success().json();
 }
