@@ -68,6 +68,13 @@ impl Project {
         fs::write(path, config.replace(old, new)).unwrap();
     }
 
+    /// A step node that posts to the provider's path `SESSION/NAME`, and counts its commits under the same text. It
+    /// gives up after one failed try.
+    pub(super) fn step(&self, session: &str, name: &str) -> Value {
+        let path = format!("{session}/{name}");
+        json!({ "step": name, "post": self.provider.url(&path), "count": path, "giveUpAfter": 0 })
+    }
+
     /// Kills the host, and starts another that does not have to wait for its leases.
     pub(super) fn crash(&self, host: Host) -> Host {
         host.kill();
@@ -107,10 +114,15 @@ pub(super) fn original() -> Vec<u8> {
 
 /// A version whose `random` node names its second step `recall` instead of `record`.
 pub(super) fn renamed() -> Vec<u8> {
+    patched(b"record", b"recall")
+}
+
+/// A version of the Rust handler with one string constant replaced.
+pub(super) fn patched<const N: usize>(old: &[u8; N], new: &[u8; N]) -> Vec<u8> {
     let mut component = original();
     for start in 0..component.len() {
-        if component[start..].starts_with(b"record") {
-            component[start..start + 6].copy_from_slice(b"recall");
+        if component[start..].starts_with(old) {
+            component[start..start + N].copy_from_slice(new);
         }
     }
     component
@@ -207,4 +219,17 @@ pub(super) fn count(host: &Host, key: &str) -> u64 {
         return 0;
     }
     answer.ok()["value"].as_str().unwrap().parse().unwrap()
+}
+
+/// A string is sent as the body's text, and any other value as JSON.
+pub(super) fn message(session: &str, event_type: &str, body: Value) -> Value {
+    json!({ "session": session, "type": event_type, "body": body })
+}
+
+/// Waits until the session has exactly this many dead letters.
+pub(super) fn dead_letters(host: &Host, session: &str, count: usize) -> Vec<Value> {
+    let path = format!("/api/dead-letters?session={session}");
+    until(&format!("{session} has {count} dead letters"), PATIENCE, || {
+        Some(host.items(&path)).filter(|letters| letters.len() == count)
+    })
 }

@@ -16,10 +16,10 @@ use sprag_tests::{
 };
 use tokio::{net::TcpListener, runtime::Runtime, sync::watch};
 
-#[derive(PartialEq)]
+#[derive(Clone, Copy, PartialEq)]
 enum Fault {
     Hold,
-    Refuse,
+    Status(StatusCode),
 }
 
 /// Both maps are by path, without the leading slash.
@@ -29,15 +29,15 @@ struct Shared {
     faults: watch::Sender<BTreeMap<String, Fault>>,
 }
 
-/// Responds with 200, unless a path is held or refused.
-pub(super) struct Provider {
-    pub(super) address: String,
+/// Responds with 200, unless the test has set a fault for the path.
+pub(crate) struct Provider {
+    pub(crate) address: String,
     shared: Arc<Shared>,
     _runtime: Runtime,
 }
 
 impl Provider {
-    pub(super) fn start() -> Self {
+    pub(crate) fn start() -> Self {
         let runtime = flow::runtime();
         let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
         let address = listener.local_addr().unwrap().to_string();
@@ -47,30 +47,39 @@ impl Provider {
         Self { address, shared, _runtime: runtime }
     }
 
-    pub(super) fn url(&self, path: &str) -> String {
+    pub(crate) fn url(&self, path: &str) -> String {
         format!("http://{}/{path}", self.address)
     }
 
     /// Delays the responses until [`Provider::accept`].
-    pub(super) fn hold(&self, path: &str) {
-        self.shared.faults.send_modify(|faults| _ = faults.insert(path.to_owned(), Fault::Hold));
+    pub(crate) fn hold(&self, path: &str) {
+        self.set_fault(path, Fault::Hold);
     }
 
     /// Responds with 503 until [`Provider::accept`].
-    pub(super) fn refuse(&self, path: &str) {
-        self.shared.faults.send_modify(|faults| _ = faults.insert(path.to_owned(), Fault::Refuse));
+    pub(crate) fn refuse(&self, path: &str) {
+        self.set_fault(path, Fault::Status(StatusCode::SERVICE_UNAVAILABLE));
     }
 
-    pub(super) fn accept(&self, path: &str) {
+    /// Responds with 402 until [`Provider::accept`].
+    pub(crate) fn decline(&self, path: &str) {
+        self.set_fault(path, Fault::Status(StatusCode::PAYMENT_REQUIRED));
+    }
+
+    fn set_fault(&self, path: &str, fault: Fault) {
+        self.shared.faults.send_modify(|faults| _ = faults.insert(path.to_owned(), fault));
+    }
+
+    pub(crate) fn accept(&self, path: &str) {
         self.shared.faults.send_modify(|faults| _ = faults.remove(path));
     }
 
     /// One key per request, in order.
-    pub(super) fn keys(&self, path: &str) -> Vec<String> {
+    pub(crate) fn keys(&self, path: &str) -> Vec<String> {
         self.shared.keys.lock().get(path).cloned().unwrap_or_default()
     }
 
-    pub(super) fn wait_for_requests(&self, path: &str, count: usize) {
+    pub(crate) fn wait_for_requests(&self, path: &str, count: usize) {
         until(&format!("{path} has {count} requests"), PATIENCE, || (self.keys(path).len() >= count).then_some(()));
     }
 }
@@ -80,10 +89,10 @@ async fn respond(State(shared): State<Arc<Shared>>, uri: Uri, headers: HeaderMap
     let key = headers["idempotency-key"].to_str().unwrap();
     let mut faults = shared.faults.subscribe();
     // Decided before the request is recorded, so that a test which has seen it cannot change its response.
-    let is_refused = faults.borrow().get(path) == Some(&Fault::Refuse);
+    let fault = faults.borrow().get(path).copied();
     shared.keys.lock().entry(path.to_owned()).or_default().push(key.to_owned());
-    if is_refused {
-        return StatusCode::SERVICE_UNAVAILABLE;
+    if let Some(Fault::Status(status)) = fault {
+        return status;
     }
     faults.wait_for(|faults| faults.get(path) != Some(&Fault::Hold)).await.unwrap();
     StatusCode::OK

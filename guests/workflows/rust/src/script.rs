@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::hint::black_box;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::Deserialize;
@@ -26,6 +27,7 @@ enum Node {
     All { all: Vec<Node> },
     Race { race: Vec<Node>, wrapped: Option<bool> },
     Repeat { repeat: u32, r#do: Box<Node> },
+    Version { version: String, r#do: Box<Node> },
     Try(Box<Try>),
     Keys { keys: u32 },
     Mistake { mistake: Mistake },
@@ -158,6 +160,9 @@ impl Script {
                 }
                 Ok(value)
             }
+            // `black_box` keeps the text in the component's data, where a test can replace it.
+            Node::Version { version, r#do } if version == black_box("version-1") => self.evaluate(r#do).await,
+            Node::Version { .. } => Ok(Value::Null),
             Node::Try(node) => self.try_catch(node).await,
             Node::Keys { keys } => self.count_keys(*keys).await,
             Node::Mistake { mistake } => self.make_mistake(mistake).await.map(|()| Value::Null),
