@@ -6,6 +6,7 @@ mod fixtures;
 mod interface;
 mod moving;
 mod operator;
+mod rolling;
 mod schedules;
 mod sessions;
 mod versions;
