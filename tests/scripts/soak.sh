@@ -7,7 +7,8 @@ model         20,000 generated workflows under faults, against the reference mod
 engines       long forms of the tests of the worker, the engines, the runtime and the AMQP codec
 kills         hundreds of kills, reloads and database outages of the real process
 cluster       several hosts under hundreds of faults, and idle hosts on Service Bus
-workflows     the workflow suite in each language, with duplicates and a crash at every point; full mailboxes
+workflows     the workflow suite in each language, with duplicates and a crash at every point
+signals       workflows that are sent more signals than they may keep
 upgrade       workflows that a build of release 0.4.0 shares with this one
 back-ends     scenarios and conformance suites that CI runs on another back end
 compilers     Intl in many locales, Python extensions, and pnpm, Cargo and uv workspaces
@@ -63,7 +64,8 @@ add_soak_filter cluster '
 add_soak_filter compilers "
   binary(guests) & test(/^intl::(results_equal|the_sort_order)/)
   + ($repeated_tests) & (binary(guests) + binary(process) & test(/^(demo|dev_loop|first_handler|repositories)::/))"
-add_soak_filter workflows 'binary(process) & test(/^workflows::(suite|signals)::/)'
+add_soak_filter workflows 'binary(process) & test(/^workflows::suite::/)'
+add_soak_filter signals 'binary(process) & test(/^workflows::signals::/)'
 add_soak_filter back-ends "($repeated_tests) + ($long_tests)"
 
 # conda-forge's build has no translated messages.
@@ -110,6 +112,11 @@ soak_cluster() {
 soak_workflows() {
   prepare_needs handlers samples
   run_long_forms "${soak_filters[workflows]}" --test process "$@"
+}
+
+soak_signals() {
+  prepare_needs postgresql handlers samples
+  run_long_forms "${soak_filters[signals]}" --test process "$@"
 }
 
 # The commit of release 0.4.0. A shallow clone lacks it.

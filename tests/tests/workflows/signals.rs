@@ -152,7 +152,7 @@ fn drain(host: &Host, session: &str, total: usize) {
 
 /// How many of the session's signals were kept until the end, and how many were refused.
 fn count_reasons(host: &Host, session: &str) -> [usize; 2] {
-    let letters = host.all_items(&format!("/api/dead-letters?session={session}&limit=1000"));
+    let letters = host.all_items(&format!("/api/dead-letters?session={session}&limit=100"));
     ["not-received", "workflow-limit"].map(|reason| letters.iter().filter(|letter| letter["reason"] == reason).count())
 }
 
