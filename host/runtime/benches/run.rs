@@ -261,6 +261,13 @@ mod bare {
         fn next(&mut self, _: Vec<workflow::Command>) -> workflow::Instruction {
             panic!("the bare benchmark host runs no workflows")
         }
+        fn report(&mut self, commands: Vec<workflow::Command>, _: Vec<workflow::Note>) -> workflow::Instruction {
+            self.next(commands)
+        }
+        fn describe_error(&mut self, _: workflow::ErrorDetails) {}
+        fn error_data(&mut self) -> Option<String> {
+            None
+        }
         fn end_step(&mut self, _: workflow::StepResult) -> workflow::Instruction {
             panic!("the bare benchmark host runs no workflows")
         }

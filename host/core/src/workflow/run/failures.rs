@@ -56,13 +56,19 @@ impl TurnRun {
             && self.earlier_failure.is_none()
             && offer.as_ref().is_none_or(|it| !it.due.is_step())
         {
-            self.earlier_failure = Some((failure, TurnFailure::default()));
+            self.earlier_failure = Some((failure.clone(), TurnFailure::default()));
             if let Some(stage) = self.begin_repair(context) {
                 return Ok(stage);
             }
         }
         if is_pending {
             return Ok(self.substitute_cancellation(offer, error, context));
+        }
+        // A join raises the failure of an operation that no cancellation may end.
+        if self.turn.workflow.is_interrupted
+            && self.history.failures.iter().any(|it| !it.is_cancellable && it.error.is_quoted_by(&failure))
+        {
+            return Ok(self.end_or_stop(offer.as_ref(), error, context));
         }
         // It turns its cancellation into an error of its own, and has nothing to compensate.
         if self.turn.workflow.is_interrupted
@@ -214,7 +220,11 @@ impl TurnRun {
 
     /// The function cannot be given its cancellation. An error that its caller has caught still ends it.
     fn end_or_stop(&mut self, offer: Option<&Offer>, error: FunctionError, context: &dyn TurnContext) -> Stage {
-        if self.turn.workflow.dismissed_error().is_some() && error.raised.is_some() {
+        if self.turn.workflow.dismissed_error().is_some()
+            && error.raised.is_some()
+            && !self.history.has_failed_since_cancellation
+        {
+            self.fall_back();
             return self.end_interrupted(context);
         }
         self.stop(offer, error)

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::join;
 use sprag_core::{
     action::ActionKind,
     outcome::{Failure, Outcome},
@@ -18,6 +19,7 @@ use crate::{
 simulated! {
     the_alternative_to_a_step_does_not_run_after_its_success
     a_failure_after_a_step_is_compensated_and_a_refused_compensation_is_shown
+    a_cancellation_does_not_pass_a_protected_step_that_failed_in_a_join
     a_parked_cancellation_passes_a_wake_that_fails_later
     a_caller_catches_the_error_of_a_child_that_was_cancelled
     each_early_signal_expires_after_its_own_retention
@@ -59,6 +61,22 @@ async fn a_failure_after_a_step_is_compensated_and_a_refused_compensation_is_sho
     cancel_after_failure(&fixture).await;
     fixture.until_workflow("o", |it| it.failure.as_ref().is_some_and(|it| it.kind == "refund-declined")).await;
     assert_eq!(fixture.tries(), ["charge", "refund"]);
+    fixture.world.end().await;
+}
+
+async fn a_cancellation_does_not_pass_a_protected_step_that_failed_in_a_join() {
+    let fixture = Fixture::start(Bench::Embedded, |context| async move {
+        let (refunded, slept) = join(context.step("refund"), context.sleep(Duration::from_secs(1))).await;
+        refunded.and(slept).map(|_| returned("refunded"))
+    })
+    .await;
+    fixture.break_step("refund");
+    cancel_after_failure(&fixture).await;
+    fixture.until_workflow("o", |it| it.cancellation.is_some() && it.failure.is_some()).await;
+    fixture.repair_step("refund");
+    fixture.resubmit(&fixture.until_event("o", Outcome::Failed).await).await;
+    assert!(matches!(fixture.until_ended("o").await, Phase::Cancelled(_)));
+    assert_eq!(fixture.published().await, ["refund"]);
     fixture.world.end().await;
 }
 
