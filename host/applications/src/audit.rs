@@ -69,8 +69,7 @@ impl PendingAudit {
 
 /// A quick test that spares ordinary messages the decoding of their envelope.
 fn may_cancel(message: &Message) -> bool {
-    let mut headers =
-        message.properties.iter().filter_map(|(_, value)| value.as_str()).chain(message.subject.as_deref());
+    let mut headers = message.properties.values().filter_map(|value| value.as_str()).chain(message.subject.as_deref());
     if headers.any(|text| text.contains(CANCEL_NAME)) {
         return true;
     }

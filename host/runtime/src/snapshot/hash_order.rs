@@ -65,8 +65,10 @@ fn read_seed(module: &[u8], index: u32) -> Result<[u8; SEED_BYTES]> {
     // A snapshot omits runs of zeros, so the seed can be in any number of segments.
     let mut seed = [0; SEED_BYTES];
     for (offset, bytes) in data.segments {
-        for address in start.max(offset)..(start + SEED_BYTES).min(offset + bytes.len()) {
-            seed[address - start] = bytes[address - offset];
+        let first = start.max(offset);
+        let end = (start + SEED_BYTES).min(offset + bytes.len());
+        if first < end {
+            seed[first - start..end - start].copy_from_slice(&bytes[first - offset..end - offset]);
         }
     }
     Ok(seed)
