@@ -53,7 +53,7 @@ pub struct Run {
     pub failed_at: Option<Millis>,
     /// A workflow has failed, and nothing continues it. The outcome is then meaningless.
     pub is_stuck: bool,
-    /// A child compensates only once a join has ended, which is later than this run assumes.
+    /// A child compensates for some time or only once a join has ended, so the run ends later than it assumes.
     pub has_late_compensation: bool,
     /// The outcome may differ in JavaScript and Python.
     pub depends_on_language: bool,
@@ -92,6 +92,8 @@ struct Workflow {
     is_caught: bool,
     /// The error that its caller gets after it has compensated.
     failure: Option<Error>,
+    /// When that error was raised, which gives the answer its place among the caller's messages.
+    failed_at: Option<Millis>,
     /// In the order of opening.
     waits: Vec<Wait>,
     replies: BTreeMap<Id, Reply>,
@@ -228,9 +230,9 @@ impl World<'_> {
             callee.mailbox.push((self.timing.after(time.earliest), Message::Cancel));
         }
         let result = self.run_program(&mut callee, call.program);
-        self.run.has_late_compensation |= scope.is_settled && callee.failure.is_some();
+        self.run.has_late_compensation |= callee.failed_at.is_some_and(|at| scope.is_settled || at < callee.clock);
         let answer = callee.failure.map_or(result, Err).map(|value| value.to_string());
-        (WaitKind::Call(call, answer), Some(self.timing.after(callee.clock)))
+        (WaitKind::Call(call, answer), Some(self.timing.after(callee.failed_at.unwrap_or(callee.clock))))
     }
 
     /// An event can be next unless another one certainly precedes it. Only the first message that fits is a candidate.
@@ -319,6 +321,7 @@ impl World<'_> {
         }
         if workflow.is_caught {
             workflow.failure = Some(error);
+            workflow.failed_at.get_or_insert(workflow.clock);
             return Err(Error::Cancelled);
         }
         match (self.case.remedy, workflow.next_cancellation()) {

@@ -112,11 +112,14 @@ impl TurnRun {
         }))
     }
 
-    /// A workflow that had failed gets its cancellation in place of whatever is due. Only an answer is passed first,
-    /// because the function may have to undo the callee's work.
+    /// A workflow that had failed gets its cancellation in place of whatever is due. Earlier messages are still
+    /// offered first, and it replaces only the one that the function fails on.
     pub(super) fn interrupt_at(&mut self, due: &Due, context: &dyn TurnContext) -> Option<Stage> {
         let workflow = &self.turn.workflow;
-        if !workflow.is_interrupted || workflow.pending_cancellation().is_none() || due.source == Source::Answer {
+        if !workflow.is_interrupted
+            || workflow.pending_cancellation().is_none()
+            || matches!(due.source, Source::Answer | Source::Signal(_))
+        {
             return None;
         }
         let operation = &workflow.operations[&due.id];

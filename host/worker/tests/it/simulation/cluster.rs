@@ -193,6 +193,15 @@ impl Cluster {
         }
     }
 
+    pub(super) async fn resume(&self) {
+        let endpoint = crate::world::ENDPOINT.into();
+        let caller = crate::world::operator();
+        let resume = async |host: &Host| {
+            host.operations.endpoints.resume_endpoint(&endpoint, sprag_api::Reason::default(), &caller).await
+        };
+        self.insist("resume", resume).await;
+    }
+
     pub(super) fn live_hosts(&self) -> Vec<Arc<Host>> {
         let mut hosts = self.hosts.lock();
         hosts.retain(|host| host.process.is_alive());

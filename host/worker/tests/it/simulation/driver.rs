@@ -3,14 +3,14 @@
 use std::{future::pending, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use sprag_api::{Pause, Reason};
+use sprag_api::Pause;
 use tokio::{
     sync::mpsc,
     time::{sleep, timeout},
 };
 
 use super::{
-    cluster::{Application, Cluster, Environment, Host, Topology},
+    cluster::{Application, Cluster, Environment, Topology},
     faults::{FaultKind, Schedule, Triggered},
     storage::Storage,
     trace::Trace,
@@ -128,9 +128,7 @@ impl<S: Scenario> Driver<'_, S> {
             self.trace.log("operator", "has paused the endpoint");
         }
         sleep(duration).await;
-        let resume =
-            async |host: &Host| host.operations.endpoints.resume_endpoint(&endpoint, Reason::default(), &caller).await;
-        self.cluster.insist("resume", resume).await;
+        self.cluster.resume().await;
     }
 
     async fn backlog(&self) -> Option<String> {

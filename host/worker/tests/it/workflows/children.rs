@@ -22,6 +22,7 @@ crate::bench::on_bench! { virtual_time Embedded:
     a_repair_during_a_join_replaces_the_failure
     a_child_compensates_before_its_caller_acts_on_its_failure
     a_cancellation_reaches_a_child_that_has_failed_in_a_join
+    the_cancellation_of_a_failed_join_does_not_overtake_a_signal
     a_skipped_child_is_not_started_again
     a_later_signal_does_not_overtake_a_failure
     a_failed_compensation_stays_for_an_operator
@@ -103,6 +104,27 @@ async fn a_cancellation_reaches_a_child_that_has_failed_in_a_join(bench: Bench) 
     fixture.send("o", "cancel", CANCEL_TYPE, "{}").await;
     assert!(matches!(fixture.until_ended("o").await, Phase::Cancelled(_)));
     assert_eq!(fixture.tries(), ["charge", "ship", "log", "release"]);
+    fixture.world.end().await;
+}
+
+async fn the_cancellation_of_a_failed_join_does_not_overtake_a_signal(bench: Bench) {
+    let fixture = Fixture::start(bench, |context| async move {
+        if context.event_type == SHIPMENT {
+            return shipment(context).await;
+        }
+        match join(context.call(SHIPMENT, "shipment", ""), context.receive(None)).await {
+            (Err(Raised::Cancelled), decision) => Ok(returned(&decision?.unwrap_or_default())),
+            (shipped, _) => shipped.map(|_| returned("shipped")),
+        }
+    })
+    .await;
+    fixture.break_step("ship");
+    fixture.send("o", "start", ORDER, "").await;
+    fixture.until_workflow("o", |order| order.waiting_for() == ["receive Decision"]).await;
+    fixture.send("o", "decision", DECISION, "yes").await;
+    fixture.until_event("o", Outcome::Failed).await;
+    fixture.send("o", "cancel", CANCEL_TYPE, "{}").await;
+    assert_eq!(fixture.until_ended("o").await, completed("yes"));
     fixture.world.end().await;
 }
 

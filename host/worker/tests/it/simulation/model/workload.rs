@@ -55,6 +55,8 @@ async fn restore(scenario: &Model, cluster: &Cluster, backup: File) {
     for (session, end) in scenario.plan.sessions.iter().zip(sent) {
         send_until(scenario, cluster, session, end).await;
     }
+    // The backup may have been taken during a pause.
+    cluster.resume().await;
 }
 
 async fn send_until(scenario: &Model, cluster: &Cluster, session: &Session, end: usize) {
