@@ -35,6 +35,15 @@ announce_compilers() {
   [ -d "$SPRAG_TOOLS" ] || log "Building handlers downloads compilers from npm and PyPI into $SPRAG_TOOLS (up to 2 GB)."
 }
 
+# load_released_workflows LANGUAGE: its interpreter has an older contract, and so needs native code of its own.
+load_released_workflows() {
+  local project=$work/released-workflows/$1
+  mkdir -p "$project/handlers"
+  tar -xOf "tests/compatibility/0.4.0/workflows-$1.tar.xz" postgres/component.wasm >"$project/handlers/checkout.wasm"
+  sed 's/PROVIDER/provider.invalid/' tests/compatibility/workflows.toml >"$project/sprag.toml"
+  "$sprag" check --config "$project/sprag.toml"
+}
+
 # Loading a JavaScript handler compiles its engine to native code. That is done here, so that no test has to do it.
 # Building a Python handler has the same effect.
 build_core_handlers() {
@@ -42,11 +51,13 @@ build_core_handlers() {
   "$sprag" build guests/conformance/{rust,javascript} --out guests/out
   "$sprag" invoke guests/out/conformance-javascript.wasm --config guests/conformance/invoke.toml \
     --type Conformance --body '{}'
+  load_released_workflows javascript
 }
 
 build_test_handlers() {
   build_core_handlers
   "$sprag" build guests/conformance --out guests/out
+  load_released_workflows python
 }
 
 build_sample() { "$sprag" build "$1/src" --out "$1/handlers"; }
