@@ -21,28 +21,8 @@ SUITE = Path(os.environ["WORKFLOW_SUITE"])
 SCENARIOS = {f"{path.parent.name}/{path.stem}": path for path in sorted(SUITE.glob("scenarios/*/*.toml"))}
 WORKFLOWS = ("Script", "Other")
 UNITS = {"ms": "milliseconds", "s": "seconds", "m": "minutes", "h": "hours", "d": "days"}
-INAPPLICABLE = {
-    "a test answers calls itself, so no failed callee is dismissed, cancelled or left for repair": [
-        "calls/child-fails-at-the-start",
-        "calls/child-is-nondeterministic",
-        "calls/dead-lettered",
-        "calls/child-fails-to-compensate",
-        "calls/failed-child",
-        "calls/failed-grandchild",
-        "calls/failed-handler",
-        "calls/same-child-twice",
-        "calls/settled-child-is-caught",
-        "cancellation/failed-parent-and-child",
-    ],
-    "the test host neither redelivers nor routes plain messages": [
-        "calls/transient-handler",
-        "plain/delivery-count",
-        "plain/reply-address",
-    ],
-    "the test host has no retry policy": ["steps/failed-event-continues"],
-    "the test host has no database": ["sql/failed-step", "sql/failed-try", "sql/outside-a-step"],
-}
-REASONS = {name: reason for reason, names in INAPPLICABLE.items() for name in names}
+SKIPS = tomllib.loads((SUITE / "skipped-scenarios.toml").read_text(encoding="utf-8"))["skip"]
+REASONS = {name: skip["reason"] for skip in SKIPS if "python" in skip["languages"] for name in skip["scenarios"]}
 
 
 def matches(expected: Any, actual: Any) -> bool:

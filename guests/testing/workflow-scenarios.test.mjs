@@ -13,38 +13,16 @@ import { TestHost } from "../javascript/sprag/testing/index.js";
 import { CANCEL_WORKFLOW } from "../javascript/sprag/workflow.js";
 import * as handler from "../workflows/javascript/handler.js";
 
-/** What the test host lacks, and the scenarios that need it. */
-const INAPPLICABLE = {
-  "a caller that cancels its failed callee; calls are stubs": [
-    "calls/child-fails-to-compensate",
-    "calls/failed-child",
-    "calls/failed-grandchild",
-    "calls/same-child-twice",
-    "calls/settled-child-is-caught",
-    "cancellation/failed-parent-and-child",
-  ],
-  "an instance that outlasts a step; the function is replayed after each": [
-    "calls/child-is-nondeterministic",
-    "determinism/variable-set-in-a-step",
-  ],
-  "queues and redelivery": [
-    "calls/no-destination",
-    "calls/transient-handler",
-    "plain/delivery-count",
-    "plain/reply-address",
-  ],
-  "an endpoint's retention or retry rules": ["signals/never-started", "steps/failed-event-continues"],
-  "a database": ["sql/failed-step", "sql/failed-try", "sql/outside-a-step"],
-};
-
 const WORKFLOWS = ["Script", "Other"];
 const SIGNALS = ["Go", "Stop", "Item"];
 const UNITS = { ms: 1, s: 1000, m: 60_000, h: 3_600_000, d: 86_400_000 };
 
 /** Node.js has no TOML parser. */
-function readScenarios() {
+function readSuite() {
   const script = `import json, pathlib, tomllib
-print(json.dumps({str(p)[:-5]: tomllib.loads(p.read_text("utf-8")) for p in sorted(pathlib.Path().rglob("*.toml"))}))`;
+read = lambda path: tomllib.loads(pathlib.Path(path).read_text("utf-8"))
+scenarios = {str(path)[:-5]: read(path) for path in sorted(pathlib.Path().rglob("*.toml"))}
+print(json.dumps({"scenarios": scenarios, "skips": read("../skipped-scenarios.toml")["skip"]}))`;
   const cwd = new URL("../workflows/scenarios", import.meta.url);
   return JSON.parse(execFileSync("python3", ["-c", script], { cwd }));
 }
@@ -193,15 +171,15 @@ function replyOf({ phase, output, error }) {
   return { status: "failed", error: error.kind, text: error.text };
 }
 
-const scenarios = readScenarios();
+const { scenarios, skips } = readSuite();
 
-test("every inapplicable scenario exists", () => {
-  for (const name of Object.values(INAPPLICABLE).flat()) assert.ok(name in scenarios, name);
+test("every skipped scenario exists", () => {
+  for (const name of skips.flatMap((skip) => skip.scenarios)) assert.ok(name in scenarios, name);
 });
 
 for (const [name, file] of Object.entries(scenarios)) {
-  const missing = Object.keys(INAPPLICABLE).find((reason) => INAPPLICABLE[reason].includes(name));
-  test(name, { skip: missing && `needs ${missing}` }, async () => {
+  const skip = skips.find((it) => it.languages.includes("javascript") && it.scenarios.includes(name));
+  test(name, { skip: skip?.reason }, async () => {
     const scenario = new Scenario(file);
     for (const step of file.step) await scenario.play(step);
   });
