@@ -40,7 +40,7 @@ pub(crate) trait Program: Send + Sync + 'static {
     /// Whether the step sends no request. Any other is ended if it is speculative, as in the runtime.
     fn is_local(&self, context: &Context, name: &str) -> bool;
 
-    /// Whether the host is told which operations are idle, as it is from contract 0.1.5 on.
+    /// Whether the function reports its idle operations, as the SDKs do from contract 0.1.5 on.
     fn reports_attention(&self) -> bool {
         false
     }
