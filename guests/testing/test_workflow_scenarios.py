@@ -55,8 +55,8 @@ class Runner:
         self.callers: dict[str, Any] = {}
         self.callees: dict[int, Any] = {}
         self.cancelled_calls: set[int] = set()
-        #: The error kind of each failed workflow.
-        self.failed: dict[tuple[str, str], str] = {}
+        #: The error of each failed workflow.
+        self.failed: dict[tuple[str, str], object] = {}
         self.runs: list[RunResult] = []
         self.events: list[Table] = []
         for key, value in scenario.get("given", {}).get("state", {}).get("work", {}).items():
@@ -145,8 +145,8 @@ class Runner:
         self.host.dead_letters.clear()
         for key, record in self.host._workflows.records.items():
             wake = {"type": f"{record.event_type}.continue", "session": record.session_id, "attempts": 1}
-            if record.is_suspended and self.failed.get(key) != record.problem.kind:
-                self.failed[key] = record.problem.kind
+            if record.is_suspended and self.failed.get(key) is not record.problem:
+                self.failed[key] = record.problem
                 events.append(wake | {"outcome": "failed", "error": record.problem.kind})
             elif not record.is_suspended and key in self.failed:
                 del self.failed[key]

@@ -221,6 +221,22 @@ def test_a_resubmission_repeats_a_failed_call() -> None:
     assert (flow(host).output, len(flow(host).calls)) == ("shipped", 2)
 
 
+def test_a_resubmission_repeats_all_failures_that_the_error_quotes() -> None:
+    async def function(w: Workflow, _: Message) -> object:
+        step = w.step("pay", lambda _: state.get_json("paid") or sprag.failed("declined", "no funds"))
+        results = await asyncio.gather(step, w.call("shipping", "Ship"), w.sleep(SECOND), return_exceptions=True)
+        if any(isinstance(result, Failure) for result in results):
+            raise sprag.failed("incomplete", str(results))
+        return results
+
+    host = start(function, call=lambda _: sprag.failed("lost", "no parcel"))
+    assert host.advance(SECOND)[-1].kind == "incomplete"
+    host.state.set_json("paid", 7)
+    host.call = lambda _: "shipped"
+    host.resubmit("Flow")
+    assert flow(host).output == [7, "shipped", None]
+
+
 def test_a_cancellation_is_raised_once_at_all_waits() -> None:
     async def function(w: Workflow, _: Message) -> object:
         waits = [w.sleep(HOUR), w.receive("Go"), w.step("flaky", raising(OSError()))]
@@ -322,6 +338,9 @@ def test_a_plain_handler_reads_the_progress() -> None:
         (lambda w, _: w.sleep(5), "delay must be a timedelta"),
         (lambda w, _: w.step("pay", 5), "code must be a function"),
         (lambda w, _: w.receive("Other"), "add it to `receives`"),
+        (lambda w, _: w.sleep(timedelta(days=3651)), "more than 3650 days"),
+        (lambda w, _: w.step("two\nlines", print), "control characters"),
+        (lambda w, _: w.receive("Go", key={"id": "x" * 1024}), "at most 1024 bytes"),
         (lambda w, _: w.receive([]), "must not be empty"),
         (lambda w, _: w.set_status("x" * 65_535), "the limit is 65536"),
         (lambda w, _: sprag.handoff("job"), "cannot return handoff"),

@@ -111,6 +111,7 @@ fn test_host(language: Language) -> &'static [File] {
             "_isolation.py",
             "bindings/componentize_py_async_support.py", "bindings/componentize_py_types.py", "bindings/wit_world.py",
             "_content_coding.py", "_workflow.py", "_workflow_host.py", "_workflow_mailbox.py", "_wasi_http.py",
+            "_workflow_recovery.py",
         ),
         Language::C => test_host!("c/sprag", "testing": "host.c", "testing.h",),
     }

@@ -25,8 +25,9 @@ from .._workflow_loop import WorkflowLoop, executions, to_document
 from ..workflow import CANCEL_WORKFLOW, _to_progress
 from ._run import Run, current, current_for
 from ._values import NO_ANSWER, Call, DeadLetter, RunResult, StepTry, WorkflowState
-from ._workflow_host import Due, Entry, OpenOperation, Record, Report, derive, name_of
+from ._workflow_host import Due, OpenOperation, Record, Report, derive
 from ._workflow_mailbox import Arrival, FailedOutcome, SignalOutcome, has_room
+from ._workflow_recovery import Recovery
 
 if TYPE_CHECKING:
     from . import TestHost
@@ -138,8 +139,12 @@ class Workflows:
         record = self.records.get((event_type, session_id))
         if record is None or not record.is_suspended:
             raise ValueError(f"workflow {event_type} has no failed event in the session {session_id}")
+        reopened = self._recovery(record).reopen_failures(record.problem)
         record.resume()
-        due = record.next_due()
+        for operation in reopened:
+            if record.prepare_call(operation):
+                self._send(record, operation)
+        due = None if reopened else record.next_due()
         if due and due.operation.call and isinstance(due.cause.outcome, wit.Outcome_Failed):
             due.operation.call = replace(due.operation.call)
             due.operation.answer = None
@@ -213,7 +218,7 @@ class Workflows:
             if not is_named or record.phase != "running" or (record.cancellation and not request.get("force")):
                 continue
             record.cancel(self._arrive(outcome))
-            record.interrupt(self.host._millis())
+            record.is_interrupted = record.is_suspended
             record.resume()
             if request.get("force"):
                 record.clock = self.host._millis()
@@ -262,70 +267,32 @@ class Workflows:
     def _wake(self, record: Record, effects: RunResult) -> RunResult | None:
         turn = Turn(self.host, record, effects, takes_operations=True)
         failure = turn.execute()
+        calls = turn.calls
         if turn.has_finished_step and failure is None:
-            failure = Turn(self.host, record, effects, takes_operations=False).execute()
-        self._finish_turn(record, turn.calls)
+            turn = Turn(self.host, record, effects, takes_operations=False)
+            failure = turn.execute()
+        self._finish_turn(record, calls)
         if failure is None:
             return None
         if failure.result == "transient":
             delay = max(failure.retry_after or _REDELIVERY_DELAY, _REDELIVERY_DELAY)
             record.redeliver_at = self.host._millis() + delay // timedelta(milliseconds=1)
             return failure
-        if failure.result == "dead-letter" and (signal := self._reject_signal(record, turn)):
+        recovery = self._recovery(record)
+        if failure.result == "dead-letter" and (signal := recovery.reject(turn.offered, turn.error_details.signal)):
             record.dead_letters.append(signal.outcome.value.message)
             self._dead_letter(signal, failure.reason or "")
             return None
-        record.failed_on = turn.offered
-        if turn.offered and _is_same_failure(turn.last_outcome, failure):
-            if failure.kind != "gave-up":
-                failure.text = f"{name_of(turn.offered.operation.operation)}: {failure.text}"
-        elif quoted := self._retract_failure(record, failure):
-            record.failed_on = quoted
-        if record.interrupt(self.host._millis()):
-            record.resume()
-            return None
-        record.is_suspended = True
-        record.problem = wit.Problem(failure.kind or failure.reason, failure.text)
+        failure = recovery.handle_failure(failure, turn.offered, turn.last_outcome if turn.offered else None)
+        self._finish_turn(record, [])
         return failure
 
-    def _reject_signal(self, record: Record, turn: "Turn") -> Arrival | None:
-        """Removes the signal that the function's error names, or else the one that it has just got."""
-        named = turn.error_details.signal
-        offered = turn.offered
-        if offered and offered.cause in record.signals and named in (None, offered.operation.id):
-            record.signals.remove(offered.cause)
-            return offered.cause
-        for entry in record.journal:
-            if entry.due and entry.due.operation.id == named and self._retract(record, entry, entry.due.operation):
-                return entry.due.cause
-        return None
+    def _recovery(self, record: Record) -> Recovery:
+        return Recovery(record, self.host._millis(), self._run_trial)
 
-    def _retract_failure(self, record: Record, failure: RunResult) -> Due | None:
-        """Reopens the operation whose failure a join has held back, and which the function has now raised."""
-        for entry in record.journal:
-            is_raised = entry.due is not None and _is_same_failure(entry.resumption.outcome, failure)
-            if entry.due and is_raised and self._retract(record, entry, entry.due.operation):
-                return entry.due
-        return None
-
-    def _retract(self, record: Record, entry: Entry, operation: OpenOperation) -> bool:
-        """Removes an outcome and reopens its operation, if the journal fits without it."""
-        if any(command != f"abandon #{operation.id}" for command in entry.commands or ()):
-            return False
-        journal = record.journal
-        record.journal = [other for other in journal if other is not entry]
-        record.operations[operation.id] = operation
+    def _run_trial(self, record: Record) -> RunResult | list[Any]:
         turn = Turn(self.host, record, RunResult("done"), takes_operations=False)
-        if turn.execute() is None:
-            self._finish_turn(record, turn.calls)
-            return True
-        record.journal = journal
-        del record.operations[operation.id]
-        return False
-
-
-def _is_same_failure(outcome: Any, failure: RunResult) -> bool:
-    return isinstance(outcome, FailedOutcome) and outcome.value == wit.Problem(failure.kind, failure.text)
+        return turn.execute() or turn.new_commands
 
 
 class Turn:
@@ -343,6 +310,8 @@ class Turn:
         self.offered: Due | None = None
         self.has_finished_step = False
         self.last_outcome: Any = None
+        #: The function's response to the journal's last entry, if the journal did not have it.
+        self.new_commands: list[Any] = []
         self.error_details = wit.ErrorDetails(None, None)
         #: The calls that the function has opened, to be sent after the turn.
         self.calls: list[OpenOperation] = []
@@ -403,10 +372,11 @@ class Turn:
             self.offered = entry.due if is_new else None
             self.last_outcome = entry.resumption and entry.resumption.outcome
             response = yield entry.resumption and wit.Instruction_Resume(entry.resumption)
-            self._problem = record.check(response.commands, None) if is_new else entry.compare(response)
+            self._problem = record.check(response, None) if is_new else entry.compare(response)
             if self._problem:
                 return
             if is_new:
+                self.new_commands = response.commands
                 self.calls += record.apply(response)
             else:
                 record.attend(response.notes)
@@ -417,6 +387,7 @@ class Turn:
             due = record.next_due()
             if due is None or due.time > self._now:
                 return
+            due = record.interrupt(due, self._now)
             if due.cause.outcome is None:
                 yield from self._try_step(due)
                 return
@@ -430,11 +401,11 @@ class Turn:
         self._set_clock(at)
         self.last_outcome = outcome
         response = yield wit.Instruction_Resume(wit.Resumption(due.operation.id, outcome))
-        self._problem = self._record.check(response.commands, due.operation)
+        self._problem = self._record.check(response, due.operation)
         if self._problem is None:
             self.offered = None
             if due.operation.id in self._record.operations:
-                self._record.finish(due, outcome, at)
+                self._record.finish(due, outcome, at, response.commands)
             self.calls += self._record.apply(response)
 
     def _try_step(self, due: Due) -> Generator[Any, Any, None]:
@@ -463,7 +434,7 @@ class Turn:
         if result.result == "done":
             outcome = wit.Outcome_Returned(tried.value)
             self._host._commit(run, self._effects)
-            self._record.finish(due, outcome, self._now)
+            self._record.finish(due, outcome, self._now, [])
         elif result.result in ("failed", "dead-letter"):
             outcome = FailedOutcome(wit.Problem(result.kind or result.reason, result.text), data)
         elif result.result == "crashed" or self._record.retry(step, tried.value.value.retry_after, self._now):

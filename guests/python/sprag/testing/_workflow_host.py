@@ -5,6 +5,7 @@ Times are milliseconds since 1970.
 
 import hashlib
 import math
+import re
 from collections import Counter
 from dataclasses import dataclass, field, replace
 from itertools import islice
@@ -20,6 +21,9 @@ _FIRST_BACKOFF = 1_000
 _LONGEST_BACKOFF = 30_000
 _MAX_OPEN = 1_000
 _MAX_OPERATIONS = 20_000
+_MAX_DELAY = 3_650 * 86_400_000
+_MAX_NAME_BYTES = 500
+_MAX_KEY_BYTES = 1 << 10
 
 
 class Report(NamedTuple):
@@ -53,6 +57,10 @@ class OpenOperation:
     first_try_at: int | None = None
     next_try_at: int | None = None
     has_crashed: bool = False
+
+    @property
+    def is_cancellable(self) -> bool:
+        return getattr(self.operation.value, "cancellable", True)
 
     @property
     def is_interruptible(self) -> bool:
@@ -115,8 +123,8 @@ class Record:
     is_cancellation_raised: bool = False
     #: The last wake failed, and the workflow waits for its resubmission.
     is_suspended: bool = False
-    #: The operation on whose outcome the function has failed.
-    failed_on: Due | None = None
+    #: It has failed, and gets its cancellation in place of the next outcome.
+    is_interrupted: bool = False
     #: The function returned `transient`, and its wake is redelivered at this time.
     redeliver_at: int = 0
     status: Any = None
@@ -145,9 +153,14 @@ class Record:
         if self.is_cancellation_raised:
             self.cancellation = None
             self.is_cancellation_raised = False
+            self.is_interrupted = False
 
     def progress(self) -> wit.Progress:
-        waiting_for = [name_of(operation.operation) for operation in self.awaited]
+        waiting_for = [
+            name_of(operation.operation)
+            for operation in self.awaited
+            if operation.attention != wit.Attention.IDLE or isinstance(operation.operation, wit.Operation_Step)
+        ]
         if self.is_suspended:
             return wit.Progress(wit.Phase.FAILED, self.status, None, self.problem, waiting_for)
         return wit.Progress(wit.Phase[str(self.phase).upper()], self.status, self.output, self.problem, waiting_for)
@@ -156,28 +169,17 @@ class Record:
         self.cancellation = cancellation
         self._cancel_calls()
 
-    def interrupt(self, now: int) -> bool:
-        """Raises a pending cancellation at the await on which the function has failed. Returns whether it could."""
-        due = self.failed_on
-        if due is None or self.cancellation is None or self.is_cancellation_raised:
-            return False
-        outcome = self.cancellation.outcome
-        if self.journal[-1].commands is None:
-            self.journal[-1].resumption = wit.Resumption(due.operation.id, outcome)
-        elif getattr(due.operation.operation.value, "cancellable", True):
-            self.finish(due, outcome, now)
-        else:
-            return False
-        self._raise_cancellation()
-        # A failed function must not go on to the steps that it has not tried yet.
-        for operation in self.operations.values():
-            if isinstance(operation.operation, wit.Operation_Step):
-                operation.is_cancelled |= operation.operation.value.cancellable
-        return True
+    def interrupt(self, due: Due, now: int) -> Due:
+        """In a workflow that has failed, replaces a timer or a try with the cancellation. Messages still go first."""
+        if self.cancellation is None or self.is_cancellation_raised or not self.is_interrupted:
+            return due
+        operation = due.operation
+        is_try = due.cause.outcome is None and operation.is_cancellable
+        is_timer = isinstance(due.cause.outcome, wit.Outcome_Elapsed) and operation.attention == self._foreground()
+        return Due(now, self.cancellation, operation) if is_try or is_timer else due
 
     def resume(self) -> None:
         self.is_suspended = False
-        self.failed_on = None
         self.problem = None
 
     def _raise_cancellation(self) -> None:
@@ -186,6 +188,9 @@ class Record:
             is_idle = operation.attention == wit.Attention.IDLE
             is_exempt = is_idle and isinstance(operation.operation, wit.Operation_Sleep | wit.Operation_Receive)
             operation.is_cancelled |= operation.is_interruptible and not is_exempt
+            # A failed function must not go on to the steps that it has not tried yet.
+            if self.is_interrupted and isinstance(operation.operation, wit.Operation_Step):
+                operation.is_cancelled |= operation.is_cancellable
 
     def _cancel_calls(self) -> None:
         for operation in self.operations.values():
@@ -235,6 +240,8 @@ class Record:
             case wit.Operation_Call() if operation.answer:
                 answer = operation.answer
                 if self.cancellation and operation.is_cancelled and isinstance(answer.outcome, wit.Outcome_Failed):
+                    if self.is_cancellation_pending and operation.attention.value > foreground.value:
+                        return []
                     answer = answer._replace(outcome=self.cancellation.outcome)
                 causes.append(answer)
         is_affected = self.is_cancellation_pending and operation.attention == foreground
@@ -255,19 +262,20 @@ class Record:
         step.failed_tries += 1
         return True
 
-    def finish(self, due: Due, outcome: Any, time: int) -> None:
-        """Ends an operation, and adds its outcome to the journal."""
+    def finish(self, due: Due, outcome: Any, time: int, commands: list[Any]) -> None:
+        """Ends an operation, and adds its outcome to the journal. `apply` then follows the function's `commands`."""
         if isinstance(outcome, wit.Outcome_Received):
             self.signals.remove(due.cause)
-        is_in_foreground = not due.operation.is_abandoned and due.operation.attention == self._foreground()
-        if isinstance(outcome, wit.Outcome_Cancelled) and self.is_cancellation_pending and is_in_foreground:
+        is_awaited = not due.operation.is_abandoned and due.operation.attention == wit.Attention.AWAITED
+        is_observed = is_awaited or bool(summarize(commands))
+        if isinstance(outcome, wit.Outcome_Cancelled) and self.is_cancellation_pending and is_observed:
             self._raise_cancellation()
         del self.operations[due.operation.id]
         self.clock = time
         self.journal.append(Entry(time, wit.Resumption(due.operation.id, outcome), due=due))
 
     def _foreground(self) -> Any:
-        """The attention of the operations at which a cancellation counts as raised."""
+        """The attention of the operations that take a pending cancellation."""
         attentions = (operation.attention for operation in self.awaited)
         return min(attentions, key=lambda attention: attention.value, default=wit.Attention.AWAITED)
 
@@ -276,14 +284,16 @@ class Record:
             if isinstance(note, wit.Note_Attention) and (operation := self.operations.get(note.value[0])):
                 operation.attention = note.value[1]
 
-    def check(self, commands: list[Any], finished: OpenOperation | None) -> wit.Problem | None:
+    def check(self, report: Report, finished: OpenOperation | None) -> wit.Problem | None:
         """The reason why the host would refuse the response to the end of `finished`, if there is one."""
         awaited = {operation.id for operation in self.awaited if operation is not finished}
-        for command in commands:
+        if any(isinstance(it, wit.Note_Key) and len(it.value[1].encode()) > _MAX_KEY_BYTES for it in report.notes):
+            return wit.Problem("workflow-invalid", f"a receive's key must have at most {_MAX_KEY_BYTES} bytes")
+        for command in report.commands:
             match command:
                 case wit.Command_Open(wit.Opening(operation_id, operation)):
-                    if isinstance(operation, wit.Operation_Step) and not operation.value.name.strip():
-                        return wit.Problem("workflow-invalid", "a step needs a name")
+                    if reason := _check_operation(operation):
+                        return wit.Problem("workflow-invalid", reason)
                     if operation_id >= _MAX_OPERATIONS:
                         return wit.Problem("workflow-limit", f"a journal holds at most {_MAX_OPERATIONS} operations")
                     awaited.add(operation_id)
@@ -313,9 +323,7 @@ class Record:
                         self.step_counts[name] += 1
                         opened.key = derive(self.seed, name, self.step_counts[name])
                     self.operations[operation_id] = opened
-                    is_call = isinstance(operation, wit.Operation_Call)
-                    if is_call and not (operation.value.cancellable and self.is_cancellation_pending):
-                        opened.call = _to_call(operation.value, self.session_id)
+                    if self.prepare_call(opened):
                         calls.append(opened)
                 case wit.Command_Abandon(operation_id) if operation_id not in self.operations:
                     pass  # Nothing awaits the operation that has just failed.
@@ -329,6 +337,13 @@ class Record:
                     self.end(ending)
         self.attend(report.notes)
         return calls
+
+    def prepare_call(self, opened: OpenOperation) -> bool:
+        """Returns whether the operation is a call that has to be sent."""
+        is_call = isinstance(opened.operation, wit.Operation_Call)
+        if is_call and not (opened.is_cancellable and self.is_cancellation_pending):
+            opened.call = _to_call(opened.operation.value, self.session_id)
+        return opened.call is not None
 
     def end(self, ending: Any) -> None:
         match ending:
@@ -349,6 +364,24 @@ class Record:
         if self.phase != "completed":
             self._cancel_calls()
         self.operations = {}
+
+
+def _check_operation(operation: Any) -> str | None:
+    name = name_of(operation)
+    if len(name.encode()) > _MAX_NAME_BYTES or re.search("[\x00-\x1f\x7f-\x9f]", name):
+        return f"the name {name[:100]!r} has control characters, or more than {_MAX_NAME_BYTES} bytes"
+    match operation:
+        case wit.Operation_Step(step) if not step.name.strip():
+            return "a step needs a name"
+        case wit.Operation_Call(call) if not call.event_type.strip():
+            return "a call needs a type"
+        case (
+            wit.Operation_Sleep(delay)
+            | wit.Operation_Receive(wit.Receive(timeout=delay))
+            | wit.Operation_Step(wit.Step(give_up_after=delay))
+        ) if (delay or 0) > _MAX_DELAY:
+            return f"`{name}` cannot wait for more than 3650 days"
+    return None
 
 
 def _wait_order(due: Due) -> tuple[float, ...]:

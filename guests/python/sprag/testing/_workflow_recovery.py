@@ -1,0 +1,182 @@
+"""The host's rules for a function that has failed: rejecting a signal, reopening operations, and cancelling it."""
+
+from collections.abc import Callable
+from copy import copy
+from dataclasses import replace
+from typing import Any
+
+from wit_world.imports import workflow as wit
+
+from ._values import RunResult
+from ._workflow_host import Due, Entry, OpenOperation, Record, name_of, summarize
+from ._workflow_mailbox import Arrival, FailedOutcome
+
+#: The kinds of the errors that an author has not raised on purpose.
+_ACCIDENTAL = {
+    *("exception", "error", "json", "bad-body", "bad-result", "component-error"),
+    *("needs-step", "nondeterministic", "output-limit", "workflow-invalid", "workflow-limit"),
+}
+_QUOTED_LENGTH = 200
+#: A shorter text can be part of another by chance.
+_DISTINCT_LENGTH = 4
+
+
+class Recovery:
+    """`replay` runs the function on a record, and returns its failure or its response to the journal's last entry."""
+
+    def __init__(self, record: Record, now: int, replay: Callable[[Record], RunResult | list[Any]]) -> None:
+        self._record = record
+        self._now = now
+        self._replay = replay
+
+    def reject(self, offered: Due | None, receive_id: int | None) -> Arrival | None:
+        """Removes the signal that the function's error names, or else the only one that it can mean."""
+        record = self._record
+        if offered and offered.cause in record.signals:
+            is_meant = not self._holds_signal() if receive_id is None else receive_id == offered.operation.id
+            if is_meant:
+                record.signals.remove(offered.cause)
+                return offered.cause
+        if record.is_cancellation_pending:
+            return None
+        for entry in record.journal:
+            if entry.due and entry.due.operation.id == receive_id and self._retract([entry.due.operation]):
+                return entry.due.cause
+        return None
+
+    def reopen_failures(self, error: wit.Problem, *, only_cancellable: bool = False) -> list[OpenOperation]:
+        """Reopens the operations whose failures a join has held back, and which the error quotes."""
+        quoted = [it for it in self._quoted_operations(error) if it.is_cancellable or not only_cancellable]
+        reopened = [OpenOperation(it.id, it.operation, self._record.clock, it.attention, it.key) for it in quoted]
+        # A loop can repeat an error, and the function has then acted on the older ones.
+        while reopened and not self._retract(reopened):
+            del reopened[0]
+        return reopened
+
+    def handle_failure(self, failure: RunResult, offered: Due | None, outcome: Any) -> RunResult | None:
+        """Cancels the workflow, or suspends it and returns its failure. The function has failed on `outcome`."""
+        record = self._record
+        error = _to_problem(failure)
+        if record.is_cancellation_pending and self.reopen_failures(error, only_cancellable=True):
+            record.is_interrupted = True
+            return None
+        if isinstance(outcome, wit.Outcome_Cancelled):
+            if record.is_interrupted and self._is_conclusion(error):
+                record.end(wit.Ending_Cancelled())
+                return None
+        elif record.is_cancellation_pending and offered:
+            remaining = self._substitute_cancellation(failure, offered, outcome)
+            if remaining is None:
+                return None
+            failure = remaining
+        elif record.is_cancellation_pending and record.journal[0].commands is None:
+            # It has restarted, and has done nothing since.
+            record.end(wit.Ending_Cancelled())
+            return None
+        return self._suspend(failure, offered, outcome)
+
+    def _suspend(self, failure: RunResult, offered: Due | None, outcome: Any) -> RunResult:
+        error = _to_problem(failure)
+        origins = [offered.operation] if offered and _quotes(error, outcome) else self._quoted_operations(error)
+        prefix = f"{name_of(origins[-1].operation)}: " if origins else ""
+        if prefix not in error.text:
+            failure = replace(failure, text=prefix + error.text)
+        self._record.is_suspended = True
+        self._record.problem = _to_problem(failure)
+        return failure
+
+    def _substitute_cancellation(self, failure: RunResult, offered: Due, outcome: Any) -> RunResult | None:
+        """Raises the cancellation in place of the outcome. Returns the failure that remains if that is not possible."""
+        record = self._record
+        assert record.cancellation
+        operation = offered.operation
+        if operation.id in record.operations and not operation.is_cancellable:
+            return failure
+        commands = self._try_outcome(operation, record.cancellation.outcome)
+        if isinstance(commands, RunResult):
+            if not self._is_conclusion(_to_problem(commands)):
+                return commands
+            record.end(wit.Ending_Cancelled())
+            return None
+        if isinstance(outcome, wit.Outcome_Returned):
+            opened = [name_of(it.value.operation) for it in commands if isinstance(it, wit.Command_Open)]
+            only_ends = not opened and commands[-1:] == [wit.Command_End(wit.Ending_Cancelled())]
+            # The function would repeat the operation, or the compensation that it was part of.
+            if not only_ends and (not operation.is_cancellable or name_of(operation.operation) in opened):
+                return failure
+            if only_ends or (opened and self._is_alternative(operation, commands, _to_problem(failure))):
+                record.end(wit.Ending_Cancelled())
+                return None
+        record.is_interrupted = True
+        record.journal = self._journal_without([operation])
+        record.operations[operation.id] = operation
+        record.finish(Due(self._now, record.cancellation, operation), record.cancellation.outcome, self._now, commands)
+        return None
+
+    def _is_alternative(self, operation: OpenOperation, commands: list[Any], error: wit.Problem) -> bool:
+        """Code that also handles the operation's failure is no compensation, and must not run after its success."""
+        if error.kind in _ACCIDENTAL:
+            return False
+        response = self._try_outcome(operation, FailedOutcome(error))
+        return not isinstance(response, RunResult) and summarize(response) == summarize(commands)
+
+    def _is_conclusion(self, error: wit.Problem) -> bool:
+        """Whether the function has turned its cancellation into this error on purpose."""
+        is_deliberate = error.kind is not None and error.kind not in _ACCIDENTAL
+        return is_deliberate and all(it.is_cancellable for it in self._quoted_operations(error))
+
+    def _holds_signal(self) -> bool:
+        """Whether the function has got a signal, and has not acted since."""
+        for entry in reversed(self._record.journal):
+            if entry.commands:
+                break
+            if entry.due and isinstance(entry.resumption.outcome, wit.Outcome_Received):
+                return True
+        return False
+
+    def _quoted_operations(self, error: wit.Problem) -> list[OpenOperation]:
+        return [it.due.operation for it in self._record.journal if it.due and _quotes(error, it.resumption.outcome)]
+
+    def _journal_without(self, operations: list[OpenOperation]) -> list[Entry]:
+        ids = {operation.id for operation in operations}
+        return [entry for entry in self._record.journal if entry.due is None or entry.due.operation.id not in ids]
+
+    def _retract(self, operations: list[OpenOperation]) -> bool:
+        """Removes these operations' outcomes and reopens them, if the journal fits without them."""
+        record = self._record
+        reopened = {operation.id: operation for operation in operations}
+        removed = [entry for entry in record.journal if entry.due and entry.due.operation.id in reopened]
+        if any(entry.commands not in (None, [], [f"abandon #{entry.resumption.id}"]) for entry in removed):
+            return False
+        journal = self._journal_without(operations)
+        if isinstance(self._try_journal(journal, [*record.operations.values(), *operations]), RunResult):
+            return False
+        record.journal = journal
+        record.operations |= reopened
+        return True
+
+    def _try_outcome(self, operation: OpenOperation, outcome: Any) -> RunResult | list[Any]:
+        journal = [*self._journal_without([operation]), Entry(self._now, wit.Resumption(operation.id, outcome))]
+        return self._try_journal(journal, [it for it in self._record.operations.values() if it is not operation])
+
+    def _try_journal(self, journal: list[Entry], operations: list[OpenOperation]) -> RunResult | list[Any]:
+        """Replays a copy, so that the workflow does not change."""
+        trial = replace(
+            self._record,
+            journal=list(map(copy, journal)),
+            operations={it.id: replace(it, call=copy(it.call)) for it in operations},
+            step_counts=copy(self._record.step_counts),
+        )
+        return self._replay(trial)
+
+
+def _to_problem(failure: RunResult) -> wit.Problem:
+    return wit.Problem(failure.kind or failure.reason, failure.text)
+
+
+def _quotes(error: wit.Problem, outcome: Any) -> bool:
+    """Whether the error is this outcome's failure, or wraps it."""
+    if not isinstance(outcome, FailedOutcome):
+        return False
+    is_distinct = len(outcome.value.text.encode()) >= _DISTINCT_LENGTH or outcome.value.kind == error.kind
+    return is_distinct and outcome.value.text[:_QUOTED_LENGTH] in error.text
