@@ -6,8 +6,9 @@ from contextlib import suppress
 from typing import Any
 
 import pytest
-from sprag import Message
+from sprag import Message, context
 from sprag.workflow import Cancelled, Workflow
+from test_cancellation_cases import CASES
 from test_workflows import HOUR, SECOND, empty_handler, flow, start  # noqa: F401 (a fixture)
 
 
@@ -204,3 +205,25 @@ def test_each_task_of_a_group_finishes_its_compensation() -> None:
     host.cancel()
     host.advance(SECOND)
     assert (flow(host).phase, [it.name for it in flow(host).tries]) == ("cancelled", ["hotel", "car"])
+
+
+@pytest.mark.parametrize("name", CASES)
+def test_a_cancelled_workflow_runs_only_its_compensation(name: str) -> None:
+    function, steps = CASES[name]
+    host = start(function)
+    host.cancel()
+    host.advance(SECOND)
+    assert (flow(host).phase, flow(host).status, flow(host).calls) == ("cancelled", steps, [])
+    assert sorted(it.name for it in flow(host).tries if it.result == "done") == steps
+
+
+def test_a_step_that_is_pending_after_asyncio_wait_continues() -> None:
+    async def function(w: Workflow, _: Message) -> object:
+        export = w.step("export", lambda _: 1 / (context.attempt() - 1))
+        await race(export, w.sleep(SECOND / 2))
+        await w.sleep(SECOND)
+        return export.result()
+
+    host = start(function)
+    host.advance(HOUR)
+    assert flow(host).output == 1

@@ -90,6 +90,8 @@ def test_a_task_group_takes_operations_and_passes_on_their_failure_or_cancellati
     assert flow(failing).error.kind == "lost"
     cancelled = start(function)
     cancelled.cancel()
+    assert flow(cancelled).waiting_for == ["call Ship at shipping"]
+    cancelled.answer(flow(cancelled).calls[0], "shipped")
     assert flow(cancelled).phase == "cancelled"
 
 
@@ -129,6 +131,7 @@ async def time_out(w: Workflow) -> None:
         lambda _: time.sleep(1),
         lambda w: asyncio.wait_for(w.receive("Go"), 1),
         lambda w: asyncio.wait([w.receive("Go")], timeout=1),
+        lambda _: asyncio.wait([asyncio.create_task(asyncio.sleep(1))]),
         time_out,
     ],
 )

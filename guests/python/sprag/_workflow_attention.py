@@ -79,6 +79,13 @@ class AttentionGraph:
     def level(self, operation: object) -> Level:
         return self._operations[id(operation)].level
 
+    def paths_to_main(self, operation: object) -> list[list[Any]]:
+        """The chains of waiters from an awaited operation to the function's task."""
+        paths = [[self._operations[id(operation)]]]
+        for path in paths:
+            paths += [[*path, it] for it in path[-1].waiters.values() if it.level == Level.AWAITED and it not in path]
+        return [[node.subject for node in path] for path in paths if path[-1].subject is self.main]
+
     def is_stalled(self) -> bool:
         """Whether the function waits for something, such as a queue, while no running code waits for an operation."""
         return all(node.level < Level.BACKGROUND for node in self._operations.values())

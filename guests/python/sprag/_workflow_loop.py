@@ -111,10 +111,13 @@ class _Task(asyncio.Task[Any]):
     def cancel(self, msg: Any = None) -> bool:
         loop: Any = self.get_loop()
         if loop.cancellation:
+            # asyncio would mark a finished task's `Cancelled` as read.
+            if self.done():
+                return False
             # A task group has no hook for its abort, so it is recognised as the caller.
             caller = sys._getframe(1)
             is_abort = caller.f_globals is vars(asyncio.taskgroups)
-            if is_abort and loop.cancellation.protects(self, caller.f_locals["self"]):
+            if is_abort and loop.cancellation.intercept_abort(self, caller.f_locals["self"]):
                 return False
         return super().cancel(msg)
 
@@ -138,11 +141,22 @@ _track_callbacks(_Task)
 class Operation(_Future):
     """A step, a sleep, a receive or a call. It is an `asyncio.Future` that is open from its creation."""
 
-    def __init__(self, execution: "Execution", operation_id: int) -> None:
+    def __init__(self, execution: "Execution", operation_id: int, operation: host.Operation) -> None:
         super().__init__(execution.loop)
         self._execution = execution
         self._id = operation_id
         self._is_polled = False
+        self._is_reported = False
+        self._is_wait = isinstance(operation, host.Operation_Sleep | host.Operation_Receive)
+        self._is_call = isinstance(operation, host.Operation_Call)
+        self._is_cancellable = self._is_wait or operation.value.cancellable
+        error = sys.exception()
+        self._is_compensation = error is not None and any(isinstance(it, Cancelled) for it in leaves(error))
+
+    @property
+    def _is_interruptible(self) -> bool:
+        """Whether the SDK may raise a cancellation here that the host has raised elsewhere."""
+        return self._is_cancellable and not self._is_compensation and not (self._is_call and self._is_reported)
 
     def done(self) -> bool:
         # The joins of asyncio also ask, but their callbacks show whether they still wait.
@@ -152,7 +166,7 @@ class Operation(_Future):
         return super().done()
 
     def set_exception(self, exception: Any, /) -> None:
-        self._execution.abandon(self._id)
+        self._execution.withdraw(self)
         super().set_exception(exception)
 
     def _is_observed(self) -> bool:
@@ -185,6 +199,8 @@ class WorkflowLoop(_asyncio.Loop):
         self.numbers = itertools.count()
         self.attention = AttentionGraph()
         self.cancellation: Cancellation | None = None
+        #: Fails the function even if it is caught. In a race, a refused timer would look like one that has elapsed.
+        self.refusal: Exception | None = None
         #: Unfinished tasks. Without a reference, the garbage collector would end one at an arbitrary moment.
         self.tasks: dict[asyncio.Future[Any], None] = {}
         self._starts: list[asyncio.Handle] = []
@@ -229,14 +245,16 @@ class WorkflowLoop(_asyncio.Loop):
 
     def call_at(self, when: float, callback: Any, *args: Any, context: Any = None) -> Any:  # type: ignore[override]
         if when > 0:
-            raise RuntimeError(
+            self.refusal = RuntimeError(
                 "a workflow function cannot wait with asyncio.sleep, asyncio.timeout or the timeout of asyncio.wait or "
                 "wait_for. Use w.sleep or the timeout of w.receive, or move this code into w.step"
             )
+            raise self.refusal
         return self.call_soon(callback, *args, context=context)
 
     def _refuse_network(self, *_: object, **__: object) -> NoReturn:
-        raise failed("needs-step", "a workflow function cannot use the network; move this code into w.step")
+        self.refusal = failed("needs-step", "a workflow function cannot use the network; move this code into w.step")
+        raise self.refusal
 
     getaddrinfo = sock_connect = create_connection = _refuse_network  # type: ignore[assignment]
 
@@ -255,8 +273,6 @@ class Execution:
         self._commands: list[host.Command] = []
         self._notes: list[host.Note] = []
         self._operations: dict[int, Operation] = {}
-        #: The open sleeps and receives.
-        self._waits: dict[int, Operation] = {}
         self._steps: dict[int, tuple[StepCode, contextvars.Context]] = {}
         self._has_received = False
         self._is_in_step = False
@@ -279,10 +295,8 @@ class Execution:
     def open(self, operation: host.Operation) -> Operation:
         operation_id = next(self._ids)
         self._commands.append(host.Command_Open(host.Opening(operation_id, operation)))
-        future = Operation(self, operation_id)
+        future = Operation(self, operation_id, operation)
         self._operations[operation_id] = future
-        if isinstance(operation, host.Operation_Sleep | host.Operation_Receive):
-            self._waits[operation_id] = future
         self.loop.attention.add(future, operation_id)
         return future
 
@@ -305,6 +319,16 @@ class Execution:
             self._close(operation_id)
             self._commands.append(host.Command_Abandon(operation_id))
 
+    def withdraw(self, operation: Operation) -> None:
+        """Like `abandon`, but the host does not learn of a new call, which it would still send."""
+        if operation._is_call and not operation._is_reported:
+            self._close(operation._id)
+            self._commands = [
+                it for it in self._commands if not (isinstance(it, host.Command_Open) and it.value.id == operation._id)
+            ]
+        else:
+            self.abandon(operation._id)
+
     def set_status(self, status: host.Document | None) -> None:
         self._commands.append(host.Command_SetStatus(status))
 
@@ -315,7 +339,6 @@ class Execution:
 
     def _close(self, operation_id: int) -> None:
         self.loop.attention.remove(self._operations.pop(operation_id))
-        self._waits.pop(operation_id, None)
         self._steps.pop(operation_id, None)
 
     def _continue(self) -> host.Instruction:
@@ -328,19 +351,33 @@ class Execution:
         notes = self._notes
         self._commands = []
         self._notes = []
+        for command in commands:
+            if isinstance(command, host.Command_Open) and command.value.id in self._operations:
+                self._operations[command.value.id]._is_reported = True
         return host.report(commands, notes)
 
     def _run_function(self) -> None:
         loop = self.loop
-        loop.run_until_idle(self._main)
-        if self._main.done():
-            return
-        loop.attention.update()
-        if loop.cancellation and loop.cancellation.raise_if_unobserved(self._waits.values(), loop.tasks):
-            self._run_function()
+        operations = self._operations.values()
+        while True:
+            loop.run_until_idle(self._main)
+            if loop.refusal:
+                raise loop.refusal
+            if self._main.done():
+                return
+            loop.attention.update()
+            if loop.cancellation is None:
+                return
+            if loop.cancellation.raise_in_aborted_tasks(operations):
+                continue
+            if not loop.cancellation.raise_if_unobserved(operations, loop.tasks):
+                return
 
     def _end(self) -> host.Ending:
+        cancellation = self.loop.cancellation
         try:
+            if cancellation and self._main.exception() is None and cancellation.is_ignored():
+                return host.Ending_Cancelled()
             return _to_ending(self._main)
         except Exception as error:
             _errors.describe(error)
@@ -356,7 +393,8 @@ class Execution:
         outcome = resumption.outcome
         if isinstance(outcome, host.Outcome_Cancelled):
             loop = self.loop
-            loop.cancellation = loop.cancellation or Cancellation(outcome.value, loop.attention, self._waits.values())
+            if loop.cancellation is None:
+                loop.cancellation = Cancellation(outcome.value, loop.attention, self._operations.values())
             loop.cancellation.record_delivery(operation)
         self._close(resumption.id)
         if isinstance(outcome, host.Outcome_Returned):
