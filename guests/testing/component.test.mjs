@@ -184,14 +184,17 @@ for (const [variant, code] of Object.entries({
     checkWorkflows(t, `import { cases } from "./cases.js"; ${code}`, attentionCases));
 }
 
-test("a string of nearly 1 MiB passes through signals, steps and calls within the default memory", (t) => {
+test("values of nearly 1 MiB pass through signals, steps, calls and JSON.stringify within the default memory", (t) => {
   async function run(w) {
     const original = (await w.receive("A")).json();
-    let text = original;
-    for (let round = 0; round < 8; round++) text = await w.step("copy", (key, value) => value, { args: [text] });
-    return original === (await w.call("work", { type: "Echo", json: text }));
+    let value = original;
+    for (let round = 0; round < (Array.isArray(original) ? 1 : 8); round++) {
+      value = await w.step("copy", (key, own) => JSON.parse(JSON.stringify(own)), { args: [value] });
+    }
+    return JSON.stringify(original) === JSON.stringify(await w.call("work", { type: "Echo", json: value }));
   }
-  // With this character, the engine needs two bytes for each of the others.
-  const large = { events: [["A", `€${"x".repeat(1_040_000)}`]], result: true };
-  return checkWorkflows(t, `${run}; const cases = { large: { run } };`, { large });
+  // With the euro sign, the engine needs two bytes for each of the other characters.
+  const text = { events: [["A", `€${"x".repeat(1_040_000)}`]], result: true };
+  const list = { events: [["A", Array(20_000).fill({ id: 1, name: "€".padEnd(30) })]], result: true };
+  return checkWorkflows(t, `${run}; const cases = { text: { run }, list: { run } };`, { text, list });
 });

@@ -87,3 +87,13 @@ test("a long string is written as JSON.stringify writes it", () => {
   const value = ["😀".repeat(5000), "\0", `a${"😀".repeat(5000)}`, { text: '"\n\0$&\ud800'.repeat(2000) }];
   assert.equal(stringifyJson(value), JSON.stringify(value));
 });
+
+test("the last item of a long array is as exact as a single value", () => {
+  const items = Array(300).fill('{"a":0.30000000000000004,"b":"12345678901234567 "}').join();
+  for (const last of ["1", "-0", "10000000000000000", "0.1234567890123456789", "1e-400", '"\\u0000"']) {
+    const text = `{"\\u0000":"\\"\\u0000","list":[${items},${last}]}`;
+    assert.deepEqual(parseJson(text).list.at(-1), parseJson(last));
+    assert.equal(stringifyJson(parseJson(text)), text);
+  }
+  assert.throws(() => stringifyJson([...Array(300).fill(1), NaN]), /contains NaN/);
+});

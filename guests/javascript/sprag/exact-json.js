@@ -7,17 +7,23 @@ const NUMBER = /^-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][+-]?\d+)?$/;
 const LONG_DIGITS = new RegExp(`${"[\\d.]".repeat(16)}[eE\\s,\\]}]`);
 const LONG_EXPONENT = /\d[eE][-+\d]\d\d+[\s,\]}]/;
 const NEGATIVE_ZERO = /-0[.0]*[\s,\]}]/;
-const STRING_OR_NUMBER = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
-// Includes the colon, so that a key is never taken for a placeholder.
-const STRING_OR_KEY = /"[^"\\]*(?:\\.[^"\\]*)*":?/g;
+const STRING = /"[^"\\]*(?:\\.[^"\\]*)*"/;
+const ORDINARY_NUMBER = /(?!-0[.0]*(?![\d.]))-?[\d.]{1,15}(?![\d.eE])/;
+// Captures each other number. A callback is slow in a handler's engine, so one match also skips many tokens.
+const NEXT_NUMBER = new RegExp(
+  `((?:[^"\\d-]+|${STRING.source}|${ORDINARY_NUMBER.source}){0,256})(-?\\d[\\d.eE+-]*)?`,
+  "g",
+);
 // Node.js 20 has no JSON.rawJSON, so the text of a number replaces this string after JSON.stringify.
 const PLACEHOLDER = "\0";
 const QUOTED_PLACEHOLDER = '"\\u0000"';
 // The time to create a BigInt grows with the square of its length.
 const MAX_BIGINT_DIGITS = 1000;
-// In a handler's engine, JSON.stringify reserves six characters for each of a string's, and then grows its buffer at
-// least eightfold: 64 MiB for a string of 800 KB. Longer strings than this are therefore quoted in parts.
-const MAX_QUOTED_LENGTH = 4096;
+// In a handler's engine, JSON.stringify reserves six characters for each one, so longer strings are quoted in parts.
+export const MAX_QUOTED_LENGTH = 4096;
+// From this length, checking an array's items takes less time and memory than passing each to a replacer.
+const LONG_ARRAY = 16;
+const MAX_PLAIN_DEPTH = 32;
 
 /** A JSON number with all its digits. Arithmetic uses the nearest double. */
 export class JsonNumber extends Number {
@@ -52,6 +58,10 @@ function significantDigits(number) {
 /** @type {(text: string) => number | bigint | JsonNumber} */
 function readNumber(text) {
   const double = Number(text);
+  if (double % 1 !== 0 && String(double) === text) return double;
+  // Other languages write 0.00001 as 1e-05.
+  const mantissa = text.slice(0, text.indexOf("e") + 1);
+  if (mantissa !== "" && double.toExponential().startsWith(mantissa)) return double;
   if (!/[.eE]/.test(text)) {
     if (Number.isSafeInteger(double)) return double;
     return text.length <= MAX_BIGINT_DIGITS ? BigInt(text) : new JsonNumber(text);
@@ -66,6 +76,9 @@ function readNumber(text) {
   return digits === shortest || isPadded ? double : new JsonNumber(text);
 }
 
+/** @param {string} text */
+const removeSpaces = (text) => text.replaceAll(" ", "").replaceAll("\n", "");
+
 /**
  * An integer beyond 2^53 becomes a BigInt, and any other number that a double would change becomes a JsonNumber.
  * @param {string} text
@@ -78,26 +91,34 @@ export function parse(text, onRead) {
   const hasNegativeZero = text.includes("-0") && NEGATIVE_ZERO.test(text);
   const isUnusual = hasNegativeZero || LONG_DIGITS.test(text) || LONG_EXPONENT.test(text);
   if (!isUnusual && typeof value !== "number") return value;
+  // Computed doubles have up to 17 digits. In a long text, one comparison takes less time than examining each.
+  const canCompare = text.length > MAX_QUOTED_LENGTH && isPlainJson([value]);
+  if (canCompare && removeSpaces(JSON.stringify(value)) === removeSpaces(text)) return value;
 
   /** @type {(bigint | JsonNumber)[]} */
   const exact = [];
-  const marked = text.replace(STRING_OR_NUMBER, (token) => {
-    if (token[0] === '"') return token;
+  const marked = text.replace(NEXT_NUMBER, (match, skipped, token) => {
+    if (token === undefined) return match;
     const number = readNumber(token);
     if (typeof number === "bigint" || Object.is(number, -0)) onRead?.(/** @type {number | bigint} */ (number));
-    return typeof number === "number" ? token : `"${exact.push(number) - 1}"`;
+    return typeof number === "number" ? match : `${skipped}"${exact.push(number) - 1}"`;
   });
   if (exact.length === 0) return value;
 
   // The two trees have one shape. Where the first has a number and the second a string, that is an index of `exact`.
   const root = [value];
-  /** @type {[any, any][]} */
-  const pending = [[root, [JSON.parse(marked)]]];
-  for (const [target, marks] of pending) {
-    for (const key of Object.keys(target)) {
+  /** @type {any[]} Pairs of nodes. */
+  const pending = [root, [JSON.parse(marked)]];
+  while (pending.length > 0) {
+    const marks = pending.pop();
+    const target = pending.pop();
+    const keys = Array.isArray(target) ? undefined : Object.keys(target);
+    const { length } = keys ?? target;
+    for (let index = 0; index < length; index++) {
+      const key = keys ? keys[index] : index;
       const item = target[key];
       if (typeof item === "number" && typeof marks[key] === "string") target[key] = exact[Number(marks[key])];
-      else if (typeof item === "object" && item !== null) pending.push([item, marks[key]]);
+      else if (typeof item === "object" && item !== null) pending.push(item, marks[key]);
     }
   }
   return root[0];
@@ -159,6 +180,35 @@ function quoteInParts(text) {
 }
 
 /**
+ * Whether the built-in JSON functions write and read this array or object unchanged. False for long strings and for
+ * deep nesting, which includes cycles.
+ * @param {any} value
+ * @param {Record<string, true>} [names] Gets the names of its members, at any depth.
+ * @returns {boolean}
+ */
+export function isPlainJson(value, names, depth = 0) {
+  if (depth > MAX_PLAIN_DEPTH || value.toJSON !== undefined) return false;
+  const type = Object.getPrototypeOf(value);
+  if (type !== Object.prototype && type !== Array.prototype) return false;
+  const keys = type === Object.prototype ? Object.keys(value) : undefined;
+  const { length } = keys ?? value;
+  for (let index = 0; index < length; index++) {
+    const item = value[keys ? keys[index] : index];
+    if (names && keys) names[keys[index]] = true;
+    if (typeof item === "number") {
+      if (!(item === 0 ? 1 / item > 0 : item < 2 ** 53 && item > -(2 ** 53))) return false;
+    } else if (typeof item === "string") {
+      if (item.length > MAX_QUOTED_LENGTH) return false;
+    } else if (typeof item === "object") {
+      if (item !== null && !isPlainJson(item, names, depth + 1)) return false;
+    } else if (typeof item !== "boolean") {
+      return false;
+    }
+  }
+  return true;
+}
+
+/**
  * Throws a TypeError where JSON.stringify would lose a value. Properties that are undefined or functions are omitted.
  * @param {string} name The value's name in errors.
  * @param {unknown} value
@@ -192,7 +242,10 @@ export function stringify(name, value, keepsForm, marksDoubles = false) {
       return literal(String(original));
     }
     if (typeof item === "object") {
-      if (item === null || Array.isArray(item)) return item;
+      if (item === null) return item;
+      if (Array.isArray(item)) {
+        return item.length >= LONG_ARRAY && isPlainJson(item) ? literal(JSON.stringify(item)) : item;
+      }
       const type = Object.getPrototypeOf(item);
       if (type === Object.prototype || type === null) return item;
       if (item instanceof JsonNumber) return literal(item.text);
@@ -220,5 +273,9 @@ export function stringify(name, value, keepsForm, marksDoubles = false) {
   if (text === undefined) throw new TypeError(`${name} must be a JSON value; got ${typeof value}`);
   if (literals.length === 0) return text;
   let next = 0;
-  return text.replace(STRING_OR_KEY, (token) => (token === QUOTED_PLACEHOLDER ? literals[next++] : token));
+  return text.replaceAll(QUOTED_PLACEHOLDER, (token, offset) => {
+    // The same characters can be the end of a longer string, or a key.
+    const isValue = text[offset - 1] !== "\\" && text[offset + token.length] !== ":";
+    return isValue ? literals[next++] : token;
+  });
 }

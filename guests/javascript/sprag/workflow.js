@@ -6,7 +6,7 @@ import * as host from "sprag:handler/workflow@0.1.5";
 import * as check from "./arguments.js";
 import { Message, WorkflowDefinition, failed, handler } from "./index.js";
 import { parseJson, toInputJson, toStateJson } from "./json.js";
-import { copyArgument, encodeArguments } from "./workflow-arguments.js";
+import { captureArguments } from "./workflow-arguments.js";
 import { Cancelled } from "./workflow-errors.js";
 import { Execution, Restart, toDocument } from "./workflow-execution.js";
 
@@ -90,15 +90,9 @@ class WorkflowContext {
     if (typeof code !== "function") throw check.wrongType("a step's code", "a function", code);
     const describe = () => ({ tag: "step", val });
     if (args === undefined) return this.#execution.open({ describe, decode: decodeResult, code });
-    const note = { tag: "arguments", val: encodeArguments(args) };
-    // The function may change the values before the step runs, and a try may change them before the next.
-    const values = copyArgument(args);
-    return this.#execution.open({
-      describe,
-      decode: decodeResult,
-      note,
-      code: (key) => code(key, ...copyArgument(values)),
-    });
+    const { encoded, copy } = captureArguments(args);
+    const note = { tag: "arguments", val: encoded };
+    return this.#execution.open({ describe, decode: decodeResult, note, code: (key) => code(key, ...copy()) });
   }
 
   /** @type {(milliseconds: number) => Promise<void>} */

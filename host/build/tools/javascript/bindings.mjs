@@ -32,6 +32,8 @@ const REPLACEMENTS = [
     /^\s*(valData\d+) = new Uint8Array\((val\d+)\.buffer .*\s+const (out\d+) = new Uint8Array\(\$memory\.buffer, (\w+), .*\s+\3\.set\(\1\);$/gm,
     "if ($2.BYTES_PER_ELEMENT === 1) heap.set($2, $4); else { $& }",
   ],
+  // An empty list needs no allocation, only an aligned address.
+  [/(var result\d+ = )(\$realloc\(0, 0, (\d), (len\d+) \* \d+\))/g, "$1$4 === 0 ? $3 : $2"],
   // An address is always aligned to one byte.
   [/^\s*if \(\w+ % 1 !== 0\) throw .*$/gm, ""],
   // The original measures the string one character at a time.

@@ -28,6 +28,11 @@ export const LAYOUT = {
   dispatchClosedOffset: 236,
   /** The offset of `mallocThresholdBase_` in the runtime. It is the only word there with the value 38 MiB. */
   mallocThresholdOffset: 3336,
+  /** Near it are `gcZoneAllocThresholdBase_`, which is 27 MiB, and `highFrequencySmallHeapGrowth_`, the double 3. */
+  objectThresholdOffset: 3276,
+  heapGrowthOffset: 3320,
+  /** `gcMaxBytes_`, which is 32 MiB. */
+  maxHeapOffset: 3264,
 };
 
 /**
@@ -37,8 +42,8 @@ export const LAYOUT = {
  * @property {() => boolean} hasTimers Whether the event loop has a timer, or another task of a web API.
  * @property {() => boolean} isCalled Whether the host is still waiting for an export's result.
  * @property {() => void} disableAsyncStacks Stops capturing a stack whenever a promise is created or settled.
- * @property {(bytes: number) => void} setCollectionThreshold The engine collects garbage when its strings and buffers
- *   have grown to between 1.5 and 3 times this size, or that of the live ones if it is larger.
+ * @property {(bytes: number) => void} setCollectionThreshold The engine collects garbage when its objects, or its
+ *   strings and buffers, have grown to 1.5 times this size, or that of the live ones if it is larger.
  */
 
 /**
@@ -68,6 +73,7 @@ export function openEngineState(global, memory, layout) {
   check(rejectedPromises instanceof global.Set, "rejectedPromises");
 
   const context = words[layout.context / 4];
+  const runtime = words[(context + layout.runtimeOffset) / 4];
   const jobCount = (words[(context + layout.jobQueueOffset) / 4] + layout.jobCountOffset) / 4;
   const tasksStart = layout.tasksStart / 4;
   const tasksEnd = layout.tasksEnd / 4;
@@ -80,12 +86,18 @@ export function openEngineState(global, memory, layout) {
   check((bytes[context + layout.asyncStackOffset] & 1) === 1, "asyncStackOffset");
 
   // Before each job the engine asks the host for the time, to dispatch the results of threads that it does not have.
-  const dispatchClosed = words[(context + layout.runtimeOffset) / 4] + layout.dispatchClosedOffset;
+  const dispatchClosed = runtime + layout.dispatchClosedOffset;
   check(bytes[dispatchClosed] === 0, "dispatchClosedOffset");
   bytes[dispatchClosed] = 1;
 
-  const mallocThreshold = (words[(context + layout.runtimeOffset) / 4] + layout.mallocThresholdOffset) / 4;
+  const mallocThreshold = (runtime + layout.mallocThresholdOffset) / 4;
   check(words[mallocThreshold] === 38 << 20, "mallocThresholdOffset");
+  const objectThreshold = (runtime + layout.objectThresholdOffset) / 4;
+  check(words[objectThreshold] === 27 << 20, "objectThresholdOffset");
+  const heapGrowth = new Float64Array(bytes.buffer, runtime + layout.heapGrowthOffset, 1);
+  check(heapGrowth[0] === 3, "heapGrowthOffset");
+  const maxHeap = (runtime + layout.maxHeapOffset) / 4;
+  check(words[maxHeap] === 32 << 20, "maxHeapOffset");
 
   return {
     rejectedPromises,
@@ -97,6 +109,10 @@ export function openEngineState(global, memory, layout) {
     },
     setCollectionThreshold(size) {
       words[mallocThreshold] = size;
+      words[objectThreshold] = size;
+      heapGrowth[0] = 1.5;
+      // This cap forces a collection, but would also apply with a higher `limits.memory`.
+      words[maxHeap] = 2 ** 32 - 1;
     },
   };
 }

@@ -46,12 +46,32 @@ function renameImport(module, from, to) {
   return bytes;
 }
 
+/**
+ * The engine grows a string's buffer 8 to 16 times, up to 2^27 characters, and only then doubles it. A WebAssembly
+ * memory counts the unused part too, so `JSON.stringify` of a 1 MB string would need 128 MiB. This lowers that bound,
+ * `AggressiveLimit` in SpiderMonkey's StringBuilder.h, to 2^16.
+ * @param {Buffer} module
+ */
+function limitStringGrowth(module) {
+  // `i32.const LIMIT + 1; i32.lt_u; br_if`
+  const original = Buffer.from("41818080c000490d", "hex");
+  const replacement = Buffer.from("418180848000490d", "hex");
+  let count = 0;
+  for (let position = module.indexOf(original); position >= 0; position = module.indexOf(original, position)) {
+    replacement.copy(module, position);
+    count++;
+  }
+  // Twice for each of the two character sizes.
+  if (count !== 4) throw new Error(`the engine has its string growth limit ${count} times, not 4; update engine.mjs`);
+}
+
 const [wit, world, ...optionalFeatures] = process.argv.slice(2);
 const target = [["stdio", "random", "clocks", ...optionalFeatures], undefined, wit, world];
 const library = new URL("../node_modules/@bytecodealliance/componentize-js/lib/", import.meta.url);
 const { splicer } = await import(`${library}spidermonkey-embedding-splicer.js`);
 
 const engine = await readFile(new URL("starlingmonkey_embedding.wasm", library));
+limitStringGrowth(engine);
 const { wasm, jsBindings, exports, imports } = splicer.spliceBindings(engine, ...target, false);
 await writeFile("engine.wasm", wasm);
 await writeFile("bindings.js", jsBindings);

@@ -9,6 +9,9 @@ import { failOnUnhandledRejection } from "./rejections.mjs";
 // @ts-expect-error: the driver defines this constant.
 if (!SPRAG_HAS_NATIVE_ASYNC) engine.disableAsyncStacks();
 
+// With its own thresholds, the engine would reach the default memory limit before it collected any garbage.
+engine.setCollectionThreshold(8 << 20);
+
 /**
  * Node's own formatter. It is evaluated from source because it inspects native async functions, which bundling removes.
  * @type {() => { format(...values: unknown[]): string }}

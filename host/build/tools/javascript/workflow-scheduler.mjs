@@ -11,7 +11,7 @@ const { hasJobs, hasTimers, rejectedPromises } = engine;
 const startTimer = /** @type {(callback: () => void, delay: number) => number} */ (setTimeout);
 const stopTimer = clearTimeout;
 
-// One instance reads a whole journal. By default, the engine would reach the memory limit before it freed a result.
+// One instance reads a whole journal. It can hold several large values, which leaves less room for garbage.
 engine.setCollectionThreshold(4 << 20);
 
 /** No timer up to this id belongs to a running step. */
