@@ -11,6 +11,27 @@ const rethrow = (error) => Promise.reject(error);
 const next = async (w, type) => (await w.receive(type)).json();
 const nameOf = (error) => error.name;
 
+async function* generate(open) {
+  yield await open();
+}
+
+async function* delegate(open) {
+  yield* generate(open);
+}
+
+async function firstOf(items) {
+  for await (const item of items) return item;
+}
+
+/** Runs tasks one at a time, each from the end of the previous one. */
+function createQueue() {
+  const jobs = [];
+  async function drain() {
+    for (; jobs.length > 0; jobs.shift()) jobs[0].resolve(await jobs[0].task());
+  }
+  return (task) => new Promise((resolve) => jobs.push({ task, resolve }) === 1 && drain());
+}
+
 /** Ways to derive a promise from an operation. */
 const wrappers = {
   direct: (open) => open(),
@@ -32,6 +53,11 @@ const wrappers = {
   any: (open) => Promise.any([wrappers.helper(open)]),
   resolve: (open) => new Promise((resolve) => resolve(open())),
   executor: (open) => new Promise((resolve, reject) => open().then((value) => resolve(value), reject)),
+  // eslint-disable-next-line no-async-promise-executor
+  "async executor": (open) => new Promise(async (resolve) => resolve(await open())),
+  generator: (open) => firstOf(generate(open)),
+  "delegating generator": (open) => firstOf(delegate(open)),
+  "for await": (open) => firstOf([open()]),
   thenable: (open) => ({ then: (resolve, reject) => open().then(identity).then(resolve, reject) }),
 };
 
@@ -102,6 +128,32 @@ export const cases = {
     },
     events: [350, ["A", 7], 50],
     result: [2, 7],
+  },
+  "a timeout that awaits its promise inside an executor leaves a late signal": {
+    async run(w) {
+      const withTimeout = (promise) =>
+        new Promise((resolve) => {
+          const forward = async () => resolve(await promise);
+          w.sleep(100).then(() => resolve("late"));
+          forward();
+        });
+      const results = [await withTimeout(next(w, "A")), await withTimeout(w.receive("A"))];
+      await w.sleep(100);
+      return [...results, await withTimeout(next(w, "A"))];
+    },
+    events: [250, ["A", 7], 150],
+    result: ["late", "late", 7],
+  },
+  "a queue's loop outlasts the executor that has started it": {
+    run(w) {
+      const enqueue = createQueue();
+      return Promise.race([Promise.all(["A", "B"].map((type) => enqueue(() => next(w, type)))), w.sleep(HOUR)]);
+    },
+    events: [
+      ["A", 1],
+      ["B", 2],
+    ],
+    result: [1, 2],
   },
   "a loser starts no step until it is awaited again": {
     async run(w) {

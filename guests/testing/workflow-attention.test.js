@@ -22,7 +22,9 @@ test("the shared cases, on concurrent hosts", { concurrency: true }, async (t) =
     const flow = await play(run, events);
     assert.deepEqual([flow.phase, flow.output], [phase, result], flow.error?.text);
   };
-  await Promise.all(Object.entries(cases).map(([name, it]) => t.test(name, () => check(it))));
+  // Node.js does not show what a `for await` over an array waits for.
+  const visible = Object.entries(cases).filter(([name]) => !name.endsWith(": for await"));
+  await Promise.all(visible.map(([name, it]) => t.test(name, () => check(it))));
 });
 
 test("a loser sends no further call until it is awaited again", async () => {

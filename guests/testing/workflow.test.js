@@ -356,11 +356,25 @@ test("each try gets a copy of the arguments as they were when the step was opene
   assert.deepEqual(flow().output.flat(), [11, 2030, true, 21, 2030, true]);
 });
 
+test("a step gets its arguments with their types and their order", async () => {
+  const plain = { b: 1, a: [2] };
+  for (const create of [() => plain, () => [new Map([[1, now]]), 2n ** 70n, -0, undefined], () => Buffer.from("a")]) {
+    let received;
+    await start((w) => w.step("it", (key, value) => void (received = value), { args: [create()] }));
+    assert.deepEqual([received, Object.keys(received)], [create(), Object.keys(create())]);
+    assert.notEqual(received, plain);
+  }
+});
+
 test("a replay compares arguments and keys, but not the order of members", async () => {
   const replay = (...values) => start((w) => w.step("pay", () => 1, { args: [values.shift()] }));
   const ordered = { a: new Set([1, 2]), b: new Map(Object.entries({ x: 1, y: 2 })) };
   const reversed = { b: new Map([...ordered.b].reverse()), a: new Set([2, 1]) };
   assert.equal((await replay(ordered, reversed)).flow().output, 1);
+  assert.equal(
+    (await replay({ b: [1], 10: "x", 9: null }, { 9: null, 10: "x", a: undefined, b: [1n] })).flow().output,
+    1,
+  );
   await assert.rejects(replay([1, 2], [2, 1]), /expected step pay \(0\) with \[\[1,2\]\], but got .* \[\[2,1\]\]/);
   await assert.rejects(replay(new Date(1), new Date(2)), /does not fit/);
   await assert.rejects(replay(new Error("a"), new Error("b")), /does not fit/);
@@ -435,5 +449,23 @@ test("a failure in a join of all parts can be resubmitted or cancelled", async (
     payment = "paid";
     await act(fixture);
     assert.deepEqual(fixture.flow().output, output);
+  }
+});
+
+test("a resubmission tries a step again whose failure the function has wrapped in another error", async () => {
+  for (const wrap of [
+    (cause) => new Error("no order", { cause }),
+    (cause) => new AggregateError([cause], "no order"),
+  ]) {
+    let payment = failed("declined", "no funds");
+    const { started, flow } = await start(async (w) => {
+      const [paid] = await Promise.allSettled([w.step("pay", () => payment), w.step("pack", () => "packed")]);
+      if (paid.reason) throw wrap(paid.reason);
+      return paid.value;
+    });
+    assert.match(started.text, /^step pay: \w+: no order\ncaused by: no funds$/);
+    payment = "paid";
+    await flow().resubmit();
+    assert.equal(flow().output, "paid");
   }
 });

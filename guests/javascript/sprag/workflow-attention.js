@@ -14,12 +14,16 @@ export const AWAITED = 3;
 /**
  * @typedef {object} Source A node or an operation.
  * @property {number} level
+ * @property {number} epoch The value of `executors.count` at its creation.
  * @property {number[]} waiters How many nodes of each level wait for it.
  * @property {Source[]} [sources] What it waits for.
  * @property {boolean} [isDecided]
  * @property {boolean} [needsReview] Whether an operation is due to have its level reported.
  * @property {() => void} [requestReview]
  */
+
+/** Counts the calls of `new Promise`, which shows whether a promise is older than one of them. */
+export const executors = { count: 0 };
 
 /** A promise, or the call of an async function. */
 export class WaitNode {
@@ -30,6 +34,9 @@ export class WaitNode {
     /** @type {Source[] | undefined} */
     this.sources = undefined;
     this.isDecided = false;
+    this.epoch = executors.count;
+    /** @type {WaitNode | undefined} Of an async function: the executor that has called it. */
+    this.executor = undefined;
   }
 
   /**
@@ -48,6 +55,12 @@ export class WaitNode {
    * @param {Source} source
    */
   waitFor(source) {
+    // A function that awaits a promise from outside its executor forwards that promise, as a timeout helper does. Any
+    // other may serve later promises too, as a queue's loop does.
+    if (this.executor !== undefined && source.epoch < this.executor.epoch) {
+      if (!this.executor.isDecided) this.executor.waitAlsoFor(this);
+      this.executor = undefined;
+    }
     this.sources = [source];
     source.waiters[this.level]++;
     // The usual source is an operation that has just been opened.

@@ -6,6 +6,7 @@ import {
   NODE,
   NativePromise,
   adopt,
+  createAsyncNode,
   levelAfter,
   nativeResolve,
   nativeThen,
@@ -89,7 +90,7 @@ function trackCombinator(name) {
  * @type {NonNullable<typeof hooks.runAsync>}
  */
 function runAsync(type, start) {
-  const node = new WaitNode(BACKGROUND);
+  const node = createAsyncNode();
   /** @type {(value: unknown) => void} */
   let resolve;
   /** @type {(error: unknown) => void} */

@@ -24,6 +24,19 @@ export function isCancellation(error) {
 }
 
 /**
+ * The failures among an error's causes and the parts of an AggregateError, at any depth.
+ * @type {(error: unknown) => Failure[]}
+ */
+export function findWrappedFailures(error) {
+  const errors = new Set([error]);
+  for (const link of errors) {
+    if (link instanceof Error) errors.add(link.cause);
+    if (link instanceof AggregateError) link.errors.forEach((part) => errors.add(part));
+  }
+  return [...errors].slice(1).filter((link) => link instanceof Failure);
+}
+
+/**
  * A Failure's own members, as a JSON object. A member that does not fit is omitted with a warning, because the code
  * that compensates still needs the failure's kind and text.
  * @type {(error: unknown) => string | undefined}

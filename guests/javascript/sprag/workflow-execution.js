@@ -11,7 +11,7 @@ import { toJson, toStateJson } from "./json.js";
 import { findUnreadableMessage } from "./message-errors.js";
 import { AWAITED, LOST, WaitNode } from "./workflow-attention.js";
 import { installCombinators } from "./workflow-combinators.js";
-import { Cancelled, decodeFailure, encodeErrorData, isCancellation } from "./workflow-errors.js";
+import { Cancelled, decodeFailure, encodeErrorData, findWrappedFailures, isCancellation } from "./workflow-errors.js";
 import { Operation } from "./workflow-operation.js";
 import { NativePromise, setContinuation } from "./workflow-promises.js";
 import { Report } from "./workflow-report.js";
@@ -132,7 +132,7 @@ export class Execution {
     const failure = error instanceof Failure ? /** @type {Variant} */ (failureOf(error)) : undefined;
     // The host would reject the latest signal for a start message that the function parses late.
     const concernsStart = failure?.tag === "dead-letter" && this.#hasReceived && message && !(RECEIVE in message);
-    this.#reject(concernsStart ? failed(failure.val.reason, failure.val.text) : error);
+    this.#reject(concernsStart ? failed(failure.val.reason, failure.val.text) : withQuotedCauses(error));
   }
 
   /** @param {unknown} error */
@@ -264,6 +264,18 @@ export class Execution {
     this.#step = undefined;
     return host.endStep(result);
   }
+}
+
+/**
+ * The host finds the operations that a resubmission must try again by the texts that the function's error quotes.
+ * @type {(error: unknown) => unknown}
+ */
+function withQuotedCauses(error) {
+  const causes = error instanceof Failure ? [] : findWrappedFailures(error);
+  if (causes.length === 0) return error;
+  const { text } = /** @type {Variant} */ (failureOf(error)).val;
+  const unquoted = new Set(causes.map(({ message }) => message).filter((message) => !text.includes(message)));
+  return failed("exception", [text, ...unquoted].join("\ncaused by: "));
 }
 
 /** @type {(definition: Definition, outcome: Variant) => Completion} */

@@ -6,7 +6,7 @@
 // Each promise job adds to the cost of a replay, so awaiting a pending operation creates only the promise that `then`
 // must return.
 
-import { AWAITED, DETACHED, WaitNode } from "./workflow-attention.js";
+import { AWAITED, DETACHED, WaitNode, executors } from "./workflow-attention.js";
 import { NativePromise, nativeThen, trackThen } from "./workflow-promises.js";
 import { hooks } from "./workflow-scheduler.js";
 
@@ -44,6 +44,7 @@ export class Operation {
   /** @type {Completion | undefined} */
   completion;
   level = DETACHED;
+  epoch = executors.count;
   waiters = [0, 0, 0, 0];
   /** As the host knows it. */
   attention = "awaited";

@@ -3,7 +3,7 @@
 //
 // A journal depends on the order of promise jobs, so nothing here adds or removes a job.
 
-import { BACKGROUND, DETACHED, LOST, WaitNode } from "./workflow-attention.js";
+import { BACKGROUND, DETACHED, LOST, WaitNode, executors } from "./workflow-attention.js";
 import { isCancellation } from "./workflow-errors.js";
 import { hooks } from "./workflow-scheduler.js";
 
@@ -37,6 +37,9 @@ const RACE = Symbol("race");
 /** Of a node: the race or join of `new Promise` that its chain of callbacks is part of. */
 const OWNER = Symbol("owner");
 
+/** The beginning of an async function, as written or as the build has compiled it. */
+const ASYNC_SOURCE = /^async\b|^[^(]*\([^)]*\) (?:=>|\{\s*return) __async\d*\(/;
+
 /** @type {Join | undefined} Set while a combinator subscribes to its parts. */
 let currentJoin;
 /** @type {WaitNode | undefined} Set while an executor, or a callback that it has registered, is running. */
@@ -50,6 +53,22 @@ function nodeOf(promise) {
   Reflect.set(promise, NODE, node);
   return node;
 }
+
+/** The node for a call of an async function. */
+export function createAsyncNode() {
+  const node = new WaitNode(BACKGROUND);
+  node.executor = currentOwner;
+  return node;
+}
+
+hooks.trackNativePromise = (promise) => Reflect.set(promise, NODE, createAsyncNode());
+
+// The generator only orders its requests with this promise, so it must not count as background code.
+hooks.afterGeneratorRequest = (request, callback) => {
+  const promise = nativeThen.call(request, callback, callback);
+  Reflect.set(promise, NODE, nodeOf(request));
+  return promise;
+};
 
 /**
  * Makes `node` wait for each promise that gets this callback as the first argument of `then`.
@@ -189,8 +208,10 @@ export function levelAfter(error, level) {
 }
 
 // `new Promise` is a race among the promises that get its `resolve` as their callback. It also waits for the other
-// callbacks that its executor registers. These may do more than resolve it, so their steps continue afterwards.
+// callbacks that its executor registers, and for an async executor. These may do more than resolve it, so their steps
+// continue afterwards.
 hooks.trackExecutor = (executor) => {
+  executors.count++;
   const node = new WaitNode(BACKGROUND);
   const race = new WaitNode(BACKGROUND);
   const callbacks = new WaitNode(BACKGROUND);
@@ -212,7 +233,9 @@ hooks.trackExecutor = (executor) => {
         reject(error);
       };
       Reflect.set(fulfil, RACE, race);
-      withOwner(callbacks, () => executor(fulfil, fail));
+      const result = /** @type {any} */ (withOwner(callbacks, () => executor(fulfil, fail)));
+      const isAsync = result?.[NODE]?.executor === callbacks && ASYNC_SOURCE.test(`${executor}`);
+      if (isAsync && !callbacks.isDecided) callbacks.waitAlsoFor(result[NODE]);
     },
   };
 };

@@ -12,6 +12,10 @@
  *   it. While the hooks are active, `new Promise` uses the returned executor, and passes its result to `bind`.
  * @property {(type: PromiseConstructor, start: () => Generator) => Promise<unknown>} [runAsync] The SDK sets it. While
  *   the hooks are active, it runs the async functions that the build has compiled into generators.
+ * @property {(promise: object) => void} [trackNativePromise] The SDK sets it. Where async functions are native, it gets
+ *   each new promise without a parent while the hooks are active.
+ * @property {(request: Promise<unknown>, callback: () => void) => Promise<unknown>} [afterGeneratorRequest] The SDK
+ *   sets it. While the hooks are active, a compiled async generator uses it for `request.then(callback, callback)`.
  *
  * @typedef {object} Scheduler
  * @property {() => boolean} [isIdle] Whether no promise job, timer or unhandled rejection is left.

@@ -66,7 +66,10 @@ function install() {
   replaceInWorkflows(globalThis, "Promise");
   replaceInWorkflows(NodePromise.prototype, "constructor");
   v8Hooks.createHook({
-    init: (promise, parent) => parent && parents.set(promise, parent),
+    init(promise, parent) {
+      if (parent) parents.set(promise, parent);
+      else if (promiseHooks.isActive) promiseHooks.trackNativePromise?.(promise);
+    },
     before: (promise) => (currentJob = promise),
     after: () => (currentJob = undefined),
   });

@@ -13,12 +13,22 @@ const ASYNC_HELPER_HEAD = /^var __async\d* = \((\w+), (\w+), (\w+)\) => \{$/gm;
 /** It stays on the helper's first line, so that the source map remains valid. */
 const RUN_IN_WORKFLOW =
   "$& if (spragPromiseHooks.isActive) return spragPromiseHooks.runAsync(Promise, () => $3.apply($1, $2));";
+/** In the helper that runs compiled async generators. esbuild adds digits to names that the bundle uses. */
+const GENERATOR_QUEUE = /(?<=\bq\d* = wait\d* = )(call\d*)\.then\((clear\d*), \2\)/g;
+const QUEUE_IN_WORKFLOW = "spragPromiseHooks.isActive && spragPromiseHooks.afterGeneratorRequest?.($1, $2) || $&";
+/** The executors in that helper, and in those for `for await` and `yield*`. */
+const HELPER_PROMISE = /new Promise\((?=\(yes\d*, no\d*, (?:run|done)\d*\))|(?<=new __await\d*\()new Promise\(/g;
+const TRACK_IN_WORKFLOW = "spragPromiseHooks.construct(Promise, ";
 
 /** @type {(code: string) => boolean} */
 export const hasWorkflows = (code) => code.includes('"sprag:handler/workflow@');
 
 /** @type {(code: string) => string} */
-export const hookAsyncFunctions = (code) => code.replace(ASYNC_HELPER_HEAD, RUN_IN_WORKFLOW);
+export const hookAsyncFunctions = (code) =>
+  code
+    .replace(ASYNC_HELPER_HEAD, RUN_IN_WORKFLOW)
+    .replace(GENERATOR_QUEUE, QUEUE_IN_WORKFLOW)
+    .replace(HELPER_PROMISE, TRACK_IN_WORKFLOW);
 
 /** @type {(code: string) => string} */
 function countPromises(code) {

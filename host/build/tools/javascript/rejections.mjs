@@ -57,6 +57,10 @@ function createCountedPromise(executor) {
   return promise;
 }
 
+/** @type {(type: PromiseConstructor, executor: Executor) => Promise<unknown>} For the bundler's own helpers. */
+promiseHooks.construct = (type, executor) =>
+  promiseHooks.isActive && type === NativePromise ? createCountedPromise(executor) : new type(executor);
+
 Object.defineProperty(globalThis, "spragNewPromise", { value: createCountedPromise });
 Object.defineProperty(globalThis, "spragPromiseHooks", { value: promiseHooks });
 
