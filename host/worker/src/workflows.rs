@@ -4,6 +4,7 @@
 //! no code. For a start or a wake, the `driver` performs the actions that the core chooses, with a function from
 //! `replay`, which `versions` has chosen.
 
+mod audit;
 mod destinations;
 mod driver;
 mod error;
