@@ -3,25 +3,18 @@
 use bytes::Bytes;
 use serde_json::Value;
 use sprag_api::{
-    Error, Result,
+    Result,
     mask::{HIDDEN, errors::ErrorMask, log::LogMask, workflows},
     view::{Content, MessageView},
 };
 use sprag_core::{
     ids::{EndpointName, SessionId},
     message::Message,
-    workflow::{CallAnswer, Wait, Workflow},
+    workflow::{Workflow, control::ReturnAddress},
 };
 use sprag_worker::{EndpointConfig, workflows::WorkflowRecords};
 
-use crate::{
-    journal::{self, unreadable},
-    masking::MessageMasking,
-    workflow_values::MaskedValues,
-};
-
-/// If a failed workflow can have seen more kept signals than this, its errors are hidden whole.
-const MAX_OFFERED_SIGNALS: usize = 100;
+use crate::{mask_budget::MaskBudget, masking::MessageMasking, workflow_values::MaskedValues};
 
 /// The view through which operators get a workflow's names, values and errors, and a run's recording.
 pub struct DataMask<'a> {
@@ -31,27 +24,39 @@ pub struct DataMask<'a> {
 
 impl<'a> DataMask<'a> {
     fn new(masking: &'a MessageMasking) -> Self {
-        Self { masking, values: MaskedValues::new(masking.masks(), masking.formats().collect()) }
+        Self { masking, values: masking.empty_values() }
     }
 
-    pub fn of_message(masking: &'a MessageMasking, message: Option<&Message>) -> Self {
+    pub async fn of_message(masking: &'a MessageMasking, message: Option<&Message>) -> Result<Self> {
         let mut mask = Self::new(masking);
         match message {
-            Some(message) => mask.add_message(message),
+            Some(message) => mask.add_message(message).await?,
             None => mask.values.is_incomplete = !masking.masks().is_empty(),
         }
-        mask
+        Ok(mask)
     }
 
-    /// Covers everything that the function has received, or is about to. This reads the whole journal.
+    /// Covers the values that a workflow may have copied into its call.
+    pub async fn of_caller(
+        masking: &'a MessageMasking,
+        caller: &ReturnAddress,
+        budget: &mut MaskBudget,
+    ) -> Result<Self> {
+        let mut mask = Self::new(masking);
+        mask.values.add_words(masking.caller_words(Some(caller), budget).await?);
+        Ok(mask)
+    }
+
+    /// Covers everything that the function has received or is about to, and the values of its callers.
     pub async fn of_workflow(
         masking: &'a MessageMasking,
         endpoint: &EndpointConfig,
         workflow: &Workflow,
+        budget: &mut MaskBudget,
     ) -> Result<Self> {
         let mut mask = Self::new(masking);
         if !masking.masks().is_empty() {
-            mask.add_workflow(endpoint, workflow).await?;
+            budget.add_workflow(masking.directory(), endpoint, workflow, &mut mask.values).await?;
         }
         Ok(mask)
     }
@@ -61,6 +66,7 @@ impl<'a> DataMask<'a> {
         masking: &'a MessageMasking,
         endpoint: &EndpointName,
         session: Option<&SessionId>,
+        budget: &mut MaskBudget,
     ) -> Result<Self> {
         let mut mask = Self::new(masking);
         // Events outlive the configuration of their endpoint.
@@ -70,47 +76,17 @@ impl<'a> DataMask<'a> {
         {
             for stored in WorkflowRecords(endpoint).of_session(session).await? {
                 if let Some(workflow) = &stored.workflow {
-                    mask.add_workflow(endpoint, workflow).await?;
+                    budget.add_workflow(masking.directory(), endpoint, workflow, &mut mask.values).await?;
                 }
             }
         }
         Ok(mask)
     }
 
-    /// A turn can delete data while it is being read, and that must not fail a whole listing.
-    async fn add_workflow(&mut self, endpoint: &EndpointConfig, workflow: &Workflow) -> Result<()> {
-        match self.read_values(endpoint, workflow).await {
-            Err(Error::Conflict(error)) => {
-                tracing::debug!(error, "cannot read a workflow's data to mask it; its texts are hidden whole");
-                self.values.is_incomplete = true;
-                Ok(())
-            }
-            result => result,
-        }
-    }
-
-    async fn read_values(&mut self, endpoint: &EndpointConfig, workflow: &Workflow) -> Result<()> {
-        let values = &mut self.values;
-        values.add_record(workflow);
-        journal::visit(endpoint, workflow, |_, entry| values.add_entry(entry)).await?;
-        // A failed turn commits nothing, so its error can quote input that the journal lacks.
-        let records = WorkflowRecords(endpoint);
-        let signals = offered_signals(workflow);
-        values.hides_errors |= signals.len() > MAX_OFFERED_SIGNALS;
-        for key in signals.iter().take(MAX_OFFERED_SIGNALS) {
-            let signal = journal::decode(&records.data(key).await.map_err(unreadable)?)?;
-            values.add_message(&signal);
-        }
-        for key in workflow.answer_keys() {
-            if let Some(reply) = records.data::<CallAnswer>(&key).await.map_err(unreadable)?.reply {
-                values.add_document(reply.body.0);
-            }
-        }
+    pub async fn add_message(&mut self, message: &Message) -> Result<()> {
+        let mask = self.masking.message_mask(message, &mut MaskBudget::for_detail()).await?;
+        self.values.add_words(mask.0);
         Ok(())
-    }
-
-    pub fn add_message(&mut self, message: &Message) {
-        self.values.add_words(self.masking.message_mask(message).0);
     }
 
     /// Also hides the copies of the masked values in a text or a value from a recording.
@@ -127,7 +103,7 @@ impl<'a> DataMask<'a> {
 
     /// `None` if everything has to be hidden.
     fn words(&self) -> Option<&LogMask> {
-        (!self.values.is_incomplete).then_some(&self.values.words)
+        self.values.has_all_words().then_some(&self.values.words)
     }
 
     /// A URL, a key, a header or an SQL value.
@@ -183,27 +159,29 @@ impl<'a> DataMask<'a> {
     /// Replaces the known masked values in a JSON document, which stays valid JSON. `None` if it contains none.
     pub fn hide_copies(&self, document: &[u8]) -> Option<String> {
         let original: Value = serde_json::from_slice(document).ok()?;
-        let masked = mask_json(&original, &self.values.words);
+        let masked = if self.values.is_truncated { HIDDEN.into() } else { mask_json(&original, &self.values.words) };
         (masked != original).then(|| masked.to_string())
     }
 
-    /// Hides the body of a call's answer if it has a copy of a masked value. A view can only report masked paths.
-    pub fn mask_answer(&self, answer: &mut MessageView) {
-        if answer.body.as_ref().is_some_and(|body| self.text(body) != *body) {
-            answer.hide_body();
+    /// Hides the copies of masked values in a workflow's call or its answer, and reports the members that had one.
+    pub fn mask_body(&self, view: &mut MessageView) {
+        let Some(body) = view.body.as_ref().filter(|_| !self.masking.masks().is_empty()) else { return };
+        let (Some(words), Ok(original)) = (self.words(), serde_json::from_str::<Value>(body)) else {
+            return view.hide_body();
+        };
+        let masked = mask_json(&original, words);
+        if masked == original {
+            return;
         }
+        let Some(members) = masked.as_object() else { return view.hide_body() };
+        for (name, member) in members {
+            let path = format!("$.{name}");
+            if original.get(name) != Some(member) && !view.masked.contains(&path) {
+                view.masked.push(path);
+            }
+        }
+        view.body = Some(masked.to_string());
     }
-}
-
-/// The keys of the kept signals that a failed turn can have given to the function.
-fn offered_signals(workflow: &Workflow) -> Vec<String> {
-    if workflow.failure.is_none() {
-        return Vec::new();
-    }
-    let selects_by_key =
-        workflow.operations.values().any(|open| matches!(open.wait, Wait::Receive { key: Some(_), .. }));
-    let per_type = if selects_by_key { usize::MAX } else { 1 };
-    workflow.signals.keys().flat_map(|event_type| workflow.signal_keys(event_type).into_iter().take(per_type)).collect()
 }
 
 fn hidden(bytes: u64) -> Content {

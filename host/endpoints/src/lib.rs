@@ -11,6 +11,7 @@ mod directory;
 pub mod events;
 pub mod journal;
 pub mod kept;
+mod mask_budget;
 mod masking;
 pub mod messages;
 pub mod recent_erasures;
@@ -20,6 +21,13 @@ mod stores;
 mod workflow_values;
 
 pub use self::{
-    audit::AuditWriter, clock::EngineClock, data_mask::DataMask, directory::EndpointDirectory, masking::MessageMasking,
-    report_mask::ReportMask, scan::ScanBudget, stores::RecordStores,
+    audit::AuditWriter,
+    clock::EngineClock,
+    data_mask::DataMask,
+    directory::EndpointDirectory,
+    mask_budget::MaskBudget,
+    masking::{MessageMasking, caller_of},
+    report_mask::ReportMask,
+    scan::ScanBudget,
+    stores::RecordStores,
 };

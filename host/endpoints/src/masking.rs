@@ -12,11 +12,14 @@ use sprag_core::{
     ids::{EndpointName, EventId, MessageId},
     message::{Message, property},
     outcome::Outcome,
-    workflow::{control::Control, kind},
+    workflow::{
+        control::{Control, ReturnAddress},
+        kind,
+    },
 };
 use sprag_store::query::EventRow;
 
-use crate::directory::EndpointDirectory;
+use crate::{directory::EndpointDirectory, mask_budget::MaskBudget, workflow_values::MaskedValues};
 
 /// Applies the configured masks. A message may be in any endpoint's format, so all of them are tried.
 #[derive(Clone)]
@@ -47,7 +50,28 @@ impl MessageMasking {
     }
 
     /// The mask for texts about this message.
-    pub fn message_mask(&self, message: &Message) -> ErrorMask {
+    pub async fn message_mask(&self, message: &Message, budget: &mut MaskBudget) -> Result<ErrorMask> {
+        let inherited = self.caller_words(caller_of(message).as_ref(), budget).await?;
+        Ok(ErrorMask(inherited.zip(self.own_mask(message).0).map(|(inherited, own)| inherited.union(own))))
+    }
+
+    /// The masked values that a calling workflow may have copied into its call. `None` if they could not all be read.
+    pub async fn caller_words(
+        &self,
+        caller: Option<&ReturnAddress>,
+        budget: &mut MaskBudget,
+    ) -> Result<Option<LogMask>> {
+        match caller.filter(|_| !self.masks.is_empty()) {
+            Some(address) => budget.caller_words(&self.directory, address, self.empty_values()).await,
+            None => Ok(Some(LogMask::default())),
+        }
+    }
+
+    pub(crate) fn empty_values(&self) -> MaskedValues<'_> {
+        MaskedValues::new(&self.masks, self.formats().collect())
+    }
+
+    fn own_mask(&self, message: &Message) -> ErrorMask {
         if self.masks.is_empty() {
             return ErrorMask(Some(LogMask::default()));
         }
@@ -58,13 +82,18 @@ impl MessageMasking {
     }
 
     /// The mask for texts about an event. `None` if its message is not stored.
-    pub async fn stored_mask(&self, endpoint: &EndpointName, event: &EventId) -> Result<Option<ErrorMask>> {
+    pub async fn stored_mask(
+        &self,
+        endpoint: &EndpointName,
+        event: &EventId,
+        budget: &mut MaskBudget,
+    ) -> Result<Option<ErrorMask>> {
         // Events outlive the configuration of their endpoint, so every store is asked.
         for store in self.directory.stores().iter() {
             let Some(kept) = store.kept_message(endpoint, event).await? else { continue };
-            let mut words = self.message_mask(&kept).0;
+            let mut words = self.message_mask(&kept, budget).await?.0;
             if let Some(original) = store.original_message(endpoint, event).await? {
-                words = words.zip(self.message_mask(&original).0).map(|(kept, original)| kept.union(original));
+                words = words.zip(self.own_mask(&original).0).map(|(kept, original)| kept.union(original));
             }
             return Ok(Some(ErrorMask(words)));
         }
@@ -76,7 +105,7 @@ impl MessageMasking {
         // A call that fails after its event has completed has started a workflow, whose error can quote other data.
         let event = self.find_call_event(endpoint, call).await?.filter(|row| row.outcome.outcome != Outcome::Completed);
         let mask = match event {
-            Some(row) => self.stored_mask(endpoint, &row.outcome.event_id).await?,
+            Some(row) => self.stored_mask(endpoint, &row.outcome.event_id, &mut MaskBudget::for_detail()).await?,
             None => None,
         };
         Ok(mask.unwrap_or(ErrorMask(None)))
@@ -90,7 +119,9 @@ impl MessageMasking {
     /// Masks the description of a dead letter. Owners get it masked too, like the message that it comes with.
     pub fn mask_description(&self, message: &Message, description: &mut String) {
         if !self.masks.is_empty() {
-            self.message_mask(message).apply(description);
+            // The description of a call can quote the values of its caller. Its event has the same text, masked.
+            let mask = if caller_of(message).is_some() { ErrorMask(None) } else { self.own_mask(message) };
+            mask.apply(description);
         }
     }
 
@@ -98,8 +129,16 @@ impl MessageMasking {
         &self.directory
     }
 
-    pub(crate) fn formats(&self) -> impl Iterator<Item = &FormatConfig> {
+    fn formats(&self) -> impl Iterator<Item = &FormatConfig> {
         self.directory.endpoints().iter().map(|endpoint| &endpoint.formats)
+    }
+}
+
+/// The workflow that has sent this message as a call. Its signature is not checked, because it can only hide more.
+pub fn caller_of(message: &Message) -> Option<ReturnAddress> {
+    match Control::of(message)? {
+        Control::Call(address) => Some(address),
+        _ => None,
     }
 }
 

@@ -36,7 +36,7 @@ impl ReportMask {
         for data in &report.documents {
             values.add_recorded(data.0.clone());
         }
-        let words = (!values.is_incomplete).then_some(values.words);
+        let words = values.has_all_words().then_some(values.words);
         for effects in &report.effects {
             let values = effects.state.iter().filter_map(|change| change.value.as_ref());
             let sent = effects.published.iter().map(|it| &it.body).chain(effects.http.iter().map(|it| &it.body));
@@ -51,7 +51,12 @@ impl ReportMask {
     /// Also hides the masked values of earlier messages, which may have reached this one through the state.
     pub fn after(self, earlier: Option<Self>) -> Self {
         let Some(earlier) = earlier else { return self };
-        Self { words: earlier.words.zip(self.words).map(|(earlier, own)| earlier.union(own)), ..self }
+        self.with_words(earlier.words)
+    }
+
+    /// Also hides these words. `None` hides everything.
+    pub fn with_words(self, words: Option<LogMask>) -> Self {
+        Self { words: words.zip(self.words).map(|(words, own)| words.union(own)), ..self }
     }
 
     pub fn apply(&self, report: &Report, recorded_digest: String, digest: Digest) -> ReplayReport {

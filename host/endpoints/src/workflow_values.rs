@@ -16,12 +16,17 @@ use sprag_core::{
 
 use crate::journal;
 
+/// Limits the memory of one mask.
+const MAX_WORD_BYTES: usize = 16 << 20;
+
 pub(crate) struct MaskedValues<'a> {
     masks: &'a Masks,
     formats: Vec<&'a FormatConfig>,
     pub(crate) words: LogMask,
     /// A message is not stored or is not JSON, so `words` lacks its values.
     pub(crate) is_incomplete: bool,
+    /// Stored values are missing from `words`, because of a limit or because they were deleted during the read.
+    pub(crate) is_truncated: bool,
     /// An error can quote values that `words` lacks, such as those of a failed callee. Any later error can repeat it.
     pub(crate) hides_errors: bool,
     /// The operations that were opened with these values.
@@ -35,13 +40,23 @@ impl<'a> MaskedValues<'a> {
             formats,
             words: LogMask::default(),
             is_incomplete: false,
+            is_truncated: false,
             hides_errors: false,
             operation_names: BTreeSet::new(),
         }
     }
 
+    pub(crate) fn empty_copy(&self) -> Self {
+        Self::new(self.masks, self.formats.clone())
+    }
+
+    pub(crate) fn has_all_words(&self) -> bool {
+        !self.is_incomplete && !self.is_truncated
+    }
+
     pub(crate) fn add_words(&mut self, words: Option<LogMask>) {
         match words {
+            Some(_) if self.words.bytes() > MAX_WORD_BYTES => self.is_truncated = true,
             Some(words) => self.words = std::mem::take(&mut self.words).union(words),
             None => self.is_incomplete = true,
         }

@@ -18,7 +18,7 @@ use sprag_api::{
     releases::{ShadowReport, ShadowType},
     shared::SharedState,
 };
-use sprag_endpoints::{EndpointDirectory, MessageMasking, ReportMask};
+use sprag_endpoints::{EndpointDirectory, MaskBudget, MessageMasking, ReportMask, caller_of};
 use sprag_replay::{NotHandled, Recording, Replay, Report, Sandbox};
 use sprag_runtime::{LoadError, RunInput, RunOutput, recording::DecodeError};
 use sprag_worker::handlers::Handler;
@@ -163,7 +163,12 @@ impl ShadowRunner {
             Ok(report) => {
                 let endpoint = self.directory.endpoint(&origin.endpoint);
                 let formats = endpoint.map(|endpoint| endpoint.formats.clone()).unwrap_or_default();
-                origin.compare(&report, &ReportMask::new(self.masking.masks(), &formats, &sample.message, &report))
+                let mask = ReportMask::new(self.masking.masks(), &formats, &sample.message, &report);
+                let caller = caller_of(&sample.message);
+                match self.masking.caller_words(caller.as_ref(), &mut MaskBudget::for_item()).await {
+                    Ok(inherited) => origin.compare(&report, &mask.with_words(inherited)),
+                    Err(error) => origin.not_replayed(&error.to_string()),
+                }
             }
             Err(error) => origin.not_replayed(&error.to_string()),
         }

@@ -104,6 +104,15 @@ fn plant_in_ended_workflows(project: &Project, host: &Host) {
     wait_for_item(host, "workflows?session=restarted&waiting_for=Go");
 }
 
+/// The calls have the value of the first workflow's `card` under paths that no mask covers.
+fn plant_in_callees(project: &Project, host: &Host) {
+    let plain = json!({ "call": "work", "type": "Plain", "session": "helper", "json": { "discard": "no zqxstart" } });
+    let grandchild = json!({ "all": [{ "step": "text zqxstart", "errors": 1_000 }, go()] });
+    let child = json!({ "seq": [{ "try": plain, "catch": { "sleep": 0 } }, call_node("grandchild", &grandchild)] });
+    start(project, "grandparent", &json!([call_node("middle", &child)]));
+    wait_for_item(host, "workflows?session=grandchild&waiting_for=Go");
+}
+
 /// Parks a child's answer, and returns its event.
 fn plant_in_parked_answer(project: &Project, host: &Host, session: &str, result: &str) -> String {
     let child = format!("{session}-child");
@@ -123,6 +132,11 @@ fn check_masked_views(host: &Host, operator: &str) {
     assert!(timeline[2]["error_data"]["text"].as_str().unwrap().contains("***"), "{timeline}");
     assert_eq!(timeline[3]["key"]["text"], r#"{"payer":"***","role":"legal"}"#);
     assert!(get("events?session=running").to_string().contains("step mail ***: done; "));
+    assert_eq!(get("workflows?session=grandchild")["items"][0]["waiting_for"][0], "step text ***");
+    let discarded = &get("events?session=helper")["items"][0];
+    assert_eq!(discarded["reason"], "no ***");
+    let message = &get(&format!("events/{}", discarded["event_id"].as_str().unwrap()))["message"];
+    assert_eq!([&message["body"], &message["masked"][0]], [r#"{"discard":"no ***"}"#, "$.discard"]);
     assert_eq!(get("events/progress")["recording"]["state"], json!([]));
     let progress = api.post("/api/query/work?type=Progress&session=ended", "query", &json!({})).unwrap().ok();
     assert_eq!([&progress["output"][1], &get("call/work?id=ended")[1]], ["***", "***"]);
@@ -148,6 +162,7 @@ fn no_route_shows_a_marker(engine: Engine) {
     plant_in_running_workflow(&project, &host);
     plant_in_failed_workflows(&project, &host);
     plant_in_ended_workflows(&project, &host);
+    plant_in_callees(&project, &host);
     plant_in_parked_answer(&project, &host, "copied", "zqxstart");
     let answer = plant_in_parked_answer(&project, &host, "parked", RESULT);
     send(&host, "last-event", "last", "Plain", &json!({}));
@@ -162,6 +177,23 @@ fn no_route_shows_a_marker(engine: Engine) {
     let found = [crawler.search(&reader, &[MASKED, RESULT]), crawler.search(&operator, &[MASKED])].concat();
     assert!(found.is_empty(), "{}", found.join("\n"));
     assert!(!host.scrape().text.contains(MASKED));
+
+    sprag(&project, "purge-events --history --reason test --yes").done();
+    assert_eq!(host.api().with_token(&operator).get("/api/call/work?id=ended").unwrap().ok(), "***");
+}
+
+/// The caller's journal is larger than the budget of a failure group, and smaller than that of a listing.
+#[test]
+fn a_text_is_hidden_if_its_mask_exceeds_the_budget() {
+    let project = Project::new(Engine::Embedded, RUST, MASKS);
+    let host = project.run();
+    let reader = host.api().with_token(&create_token(&project, "reader --role reader"));
+    let plain = json!({ "call": "work", "type": "Plain", "session": "helper", "json": { "fail": "bug" } });
+    call(&host, "large", &json!({ "seq": [{ "step": "load", "value": "x".repeat(600_000) }, plain] }), "1ms");
+    let failed = wait_for_item(&host, "events?session=helper&outcome=failed");
+    let first = |listing: &str| reader.get(&format!("/api/{listing}?type=Plain")).unwrap().ok()["items"][0].take();
+    assert!(first("groups")["first_line"].as_str().unwrap().starts_with("***"));
+    assert_eq!(first("events")["error"], failed["error"]);
 }
 
 #[test]
@@ -234,11 +266,29 @@ fn cancellations_are_audited(project: &Project, host: &Host) {
     assert_eq!(entries, expected);
 }
 
+fn a_forced_cancellation_from_a_handler_is_audited(project: &Project, host: &Host) {
+    start_at(host, "target", &go(), "receive Go");
+    let body = json!({ "force": true, "reason": "personal" });
+    let cancel = json!({ "call": "work", "type": "sprag.CancelWorkflow", "session": "target", "json": body });
+    call(host, "sender", &cancel, "1ms");
+    until_status(host, "target", "cancelled");
+    until_status(host, "forced", "cancelled");
+    // This command has its own entry.
+    sprag(project, "workflows cancel --session watched --force --reason stuck --yes").done();
+    until_status(host, "watched", "cancelled");
+    let entries = host.items("/api/audit?verb=workflow-terminated");
+    let mut targets = Vec::from_iter(entries.iter().map(|entry| entry["target"].as_str().unwrap()));
+    targets.sort_unstable();
+    assert_eq!(targets, ["workflow Script, session forced", "workflow Script, session target"]);
+    assert!(entries.iter().all(|entry| entry["reason"].as_str().unwrap().starts_with("forced by event ")));
+}
+
 fn tokens_are_enforced_and_audited(engine: Engine) {
     let project = Project::new(engine, RUST, "");
     let host = project.run();
     held_requests_end_with_their_token(&project, &host);
     cancellations_are_audited(&project, &host);
+    a_forced_cancellation_from_a_handler_is_audited(&project, &host);
 }
 
 #[test]

@@ -5,7 +5,9 @@
 use serde_json::{Value, json};
 use sprag_tests::host::{Host, PATIENCE, until};
 
-use super::fixture::{Engine, Project, RUST, answer, call, call_node, count, go, sprag, start_at, until_status};
+use super::fixture::{
+    Engine, Project, RUST, answer, call, call_node, count, go, progress, sprag, start_at, until_status,
+};
 
 const APPROVAL: &str = r#"{"by":"legal"}"#;
 
@@ -139,6 +141,15 @@ fn previews_name_the_work_that_runs_again(project: &Project, host: &Host) {
     assert!(preview(project, "cancel --session child").contains("step ship is not cancellable"));
 }
 
+fn a_wait_that_nothing_awaits_selects_no_workflow(host: &Host) {
+    let script = json!({ "seq": [{ "open": { "receive": ["Stop"] }, "as": "stop" }, go(), { "await": "stop" }] });
+    start_at(host, "idle", &script, "receive Go");
+    assert_eq!(progress(host, "idle")["waitingFor"], json!(["receive Go"]));
+    assert_eq!(host.get("/api/workflows/counts?waiting_for=Stop")["total"], 0);
+    send(host, "idle", "Go", "idle-go", "{}");
+    until("it waits for Stop", PATIENCE, || host.items("/api/workflows?waiting_for=Stop").pop());
+}
+
 fn repair_workflows(engine: Engine) {
     let project = Project::new(engine, RUST, "");
     let host = project.run();
@@ -149,6 +160,7 @@ fn repair_workflows(engine: Engine) {
     a_failed_compensation_is_not_cancelled(&project, &host);
     previews_name_the_work_that_runs_again(&project, &host);
     an_earlier_signal_can_be_dropped(&project, &host);
+    a_wait_that_nothing_awaits_selects_no_workflow(&host);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Applies masks to a handler's log. A log has no JSON paths, so the masked values are searched for. They are matched
 //! word by word, because each language quotes, escapes and wraps text differently.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, ops::Bound};
 
 use super::{HIDDEN, Masks};
 use crate::view::{MessageView, base64_decode};
@@ -15,8 +15,11 @@ use sprag_core::{
 const MIN_SUBSTRING: usize = 4;
 
 /// The words of one message's masked values, in lower case.
-#[derive(Debug, Default)]
-pub struct LogMask(BTreeSet<String>);
+#[derive(Debug, Clone, Default)]
+pub struct LogMask {
+    words: BTreeSet<String>,
+    bytes: usize,
+}
 
 impl Masks {
     /// None if the message is not JSON, so that nothing derived from it may be shown.
@@ -45,12 +48,26 @@ impl Masks {
 
 impl LogMask {
     pub fn union(mut self, other: Self) -> Self {
-        self.0.extend(other.0);
+        other.words.into_iter().for_each(|word| self.insert(word));
         self
     }
 
     pub fn add(&mut self, text: &str) {
-        self.0.extend(text.split(is_separator).filter(|word| !word.is_empty()).map(str::to_lowercase));
+        for word in text.split(is_separator).filter(|word| !word.is_empty()) {
+            self.insert(word.to_lowercase());
+        }
+    }
+
+    /// An estimate of the memory that the words use.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    fn insert(&mut self, word: String) {
+        let bytes = size_of::<String>() + word.len();
+        if self.words.insert(word) {
+            self.bytes += bytes;
+        }
     }
 
     fn add_decoded(&mut self, value: &serde_json::Value) {
@@ -79,17 +96,30 @@ impl LogMask {
     }
 
     pub fn apply(&self, log: &str) -> String {
-        let lower = log.to_lowercase();
-        let present: Vec<_> =
-            self.0.iter().filter(|word| word.len() >= MIN_SUBSTRING && lower.contains(*word)).collect();
         let mut masked = String::new();
         for piece in log.split_inclusive(is_separator) {
             let (word, separator) = piece.split_at(piece.trim_end_matches(is_separator).len());
             let lower = word.to_lowercase();
-            let is_masked = self.0.contains(&lower) || present.iter().any(|secret| lower.contains(*secret));
+            let is_masked = self.words.contains(&lower)
+                || lower.char_indices().any(|(start, _)| self.has_prefix_of(&lower[start..]));
             masked.extend([if is_masked { HIDDEN } else { word }, separator]);
         }
         masked
+    }
+
+    /// Whether `text` starts with a word of at least [`MIN_SUBSTRING`] bytes. A journal can have too many words to try
+    /// each. The longest such word is either the closest one that sorts before `text`, or a prefix of both.
+    fn has_prefix_of(&self, mut text: &str) -> bool {
+        while text.len() >= MIN_SUBSTRING {
+            let mut before = self.words.range::<str, _>((Bound::Unbounded, Bound::Included(text)));
+            let Some(closest) = before.next_back() else { return false };
+            let common = closest.bytes().zip(text.bytes()).take_while(|(left, right)| left == right).count();
+            if common == closest.len() {
+                return common >= MIN_SUBSTRING;
+            }
+            text = &text[..text.floor_char_boundary(common)];
+        }
+        false
     }
 }
 
@@ -118,6 +148,12 @@ mod tests {
         ] {
             assert_eq!(masked(body, log).unwrap(), expected);
         }
+    }
+
+    #[test]
+    fn a_word_is_found_among_others_with_its_prefix() {
+        let body = r#"{"card": "ann anna annab annaä"}"#;
+        assert_eq!(masked(body, "xannaz annaö annex ann").unwrap(), "*** *** annex ***");
     }
 
     #[test]

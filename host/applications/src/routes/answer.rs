@@ -23,7 +23,7 @@ use sprag_core::{
     message::{Body, Message, Trace, property},
     outcome::{Failure, Outcome},
 };
-use sprag_endpoints::{DataMask, MessageMasking};
+use sprag_endpoints::{DataMask, MaskBudget, MessageMasking};
 use sprag_server::{
     access::{Access, Role},
     problem::{BAD_REQUEST, Problem},
@@ -104,7 +104,8 @@ pub(super) async fn mask(
     match answer {
         Answer::Completed(Some(reply)) if is_masked_for(access, masking) => {
             let mut reply = mask_reply(masking.masks(), reply);
-            if let Some(body) = DataMask::of_session(masking, endpoint, session).await?.hide_copies(&reply.body) {
+            let mask = DataMask::of_session(masking, endpoint, session, &mut MaskBudget::for_detail()).await?;
+            if let Some(body) = mask.hide_copies(&reply.body) {
                 reply.body = body.into();
             }
             Ok(Answer::Completed(Some(reply)))

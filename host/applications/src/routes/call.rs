@@ -203,13 +203,25 @@ impl CallRoutes {
         None
     }
 
-    async fn mask_reply(&self, access: &Access, call: &dyn OpenCall, answer: Answer) -> Result<Answer, Problem> {
+    async fn mask_reply(&self, access: &Access, call: &dyn OpenCall, mut answer: Answer) -> Result<Answer, Problem> {
         if !answer::is_masked_for(access, &self.masking) {
             return Ok(answer);
         }
         let event = self.masking.find_call_event(call.endpoint(), call.message_id()).await?;
+        // Only the event leads to the workflow, and to the masked values that its result may have copied.
+        if let (None, Answer::Completed(Some(reply))) = (&event, &mut answer)
+            && self.has_started_workflow(call).await?
+        {
+            reply.body = format!("\"{}\"", sprag_api::mask::HIDDEN).into();
+        }
         let session = event.and_then(|row| row.outcome.session);
         answer::mask(access, &self.masking, call.endpoint(), session.as_ref(), answer).await
+    }
+
+    async fn has_started_workflow(&self, call: &dyn OpenCall) -> sprag_api::Result<bool> {
+        let endpoint = self.calls.directory.endpoint(call.endpoint())?;
+        let stored = endpoint.call_records().read(call.message_id().as_str()).await?;
+        Ok(stored.record.is_some_and(|record| record.is_workflow))
     }
 
     /// An operator can wait for an application's call. Applications and owners get the whole failure.

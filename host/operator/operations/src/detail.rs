@@ -11,7 +11,7 @@ use sprag_core::{
     seal::Seal,
     time::Timestamp,
 };
-use sprag_endpoints::{DataMask, EndpointDirectory, MessageMasking};
+use sprag_endpoints::{DataMask, EndpointDirectory, MaskBudget, MessageMasking, caller_of};
 use sprag_store::query::{EventRow, FailureGroup};
 
 use crate::{listings, record, recorded};
@@ -60,7 +60,7 @@ pub(super) async fn event(
     };
     let retry_at = retry_at(&row, &history);
     let mut history: Vec<view::History> = history.into_iter().map(Into::into).collect();
-    mask_logs(masking, &mut history, message.as_ref(), was_edited);
+    mask_logs(masking, &mut history, message.as_ref(), was_edited).await?;
     for sending in history.iter_mut().flat_map(|line| &mut line.published) {
         if let Some(id) = &sending.message_id {
             sending.events = relations.of(id.as_str()).await?;
@@ -100,18 +100,29 @@ pub(super) async fn view_message(
     message: &Message,
 ) -> Result<view::MessageView> {
     let mut view = masking.view(message);
-    if is_answer(&row.outcome.event_id, &row.outcome.event_type) {
-        DataMask::of_session(masking, &row.endpoint, row.outcome.session.as_ref()).await?.mask_answer(&mut view);
+    let budget = &mut MaskBudget::for_detail();
+    if let Some(caller) = caller_of(message) {
+        DataMask::of_caller(masking, &caller, budget).await?.mask_body(&mut view);
+    } else if is_answer(&row.outcome.event_id, &row.outcome.event_type) {
+        DataMask::of_session(masking, &row.endpoint, row.outcome.session.as_ref(), budget).await?.mask_body(&mut view);
     }
     Ok(view)
 }
 
 /// Masking a log needs the message that its attempt processed. After an edit, only the last one is known.
-fn mask_logs(masking: &MessageMasking, history: &mut [view::History], message: Option<&Message>, was_edited: bool) {
+async fn mask_logs(
+    masking: &MessageMasking,
+    history: &mut [view::History],
+    message: Option<&Message>,
+    was_edited: bool,
+) -> Result<()> {
     if masking.masks().is_empty() {
-        return;
+        return Ok(());
     }
-    let mask = message.and_then(|message| masking.message_mask(message).0);
+    let mask = match message {
+        Some(message) => masking.message_mask(message, &mut MaskBudget::for_detail()).await?.0,
+        None => None,
+    };
     let last_run = history.iter().rposition(|entry| entry.started_at.is_some() && entry.outcome.is_some());
     for (index, entry) in history.iter_mut().enumerate() {
         match mask.as_ref().filter(|_| !was_edited || Some(index) == last_run) {
@@ -119,6 +130,7 @@ fn mask_logs(masking: &MessageMasking, history: &mut [view::History], message: O
             None => entry.withhold_log("it cannot be masked, because the message was edited, deleted or is not JSON"),
         }
     }
+    Ok(())
 }
 
 /// Whether the message is unedited: the edit was refused, or the original has run since. The parent id is ignored,

@@ -15,7 +15,7 @@ use sprag_core::{
     outcome::Outcome,
     seal::Seal,
 };
-use sprag_endpoints::{DataMask, EndpointDirectory, MessageMasking};
+use sprag_endpoints::{DataMask, EndpointDirectory, MaskBudget, MessageMasking};
 use sprag_macros::async_trait;
 use sprag_store::query::{EventFilter, FailureGroup, Page};
 
@@ -34,36 +34,40 @@ impl ErrorMasks for ErrorMaskService {
     }
 
     async fn event_mask(&self, endpoint: &EndpointName, event: &EventId) -> Result<ErrorMask> {
-        Ok(self.masking.stored_mask(endpoint, event).await?.unwrap_or(ErrorMask(None)))
+        Ok(self.masking.stored_mask(endpoint, event, &mut MaskBudget::for_item()).await?.unwrap_or(ErrorMask(None)))
     }
 
     async fn mask_events(&self, events: Vec<&mut Event>) -> Result<()> {
+        let budget = &mut MaskBudget::for_listing();
         // Grouping the notes reads each session's journals once.
         let mut turns = BTreeMap::<_, Vec<&mut String>>::new();
         for event in events {
             if event.error.is_some() || has_handler_reason(event) {
-                apply_to_event(&self.event_mask(&event.endpoint, &event.event_id).await?, event);
+                let mask = self.masking.stored_mask(&event.endpoint, &event.event_id, budget).await?;
+                apply_to_event(&mask.unwrap_or(ErrorMask(None)), event);
             }
             if let Some(notes) = turn_notes(Some(event.outcome), &mut event.reason) {
                 turns.entry((event.endpoint.clone(), event.session.clone())).or_default().push(notes);
             }
         }
         for ((endpoint, session), notes) in turns {
-            self.mask_notes(&endpoint, session.as_ref(), notes).await?;
+            self.mask_notes(&endpoint, session.as_ref(), notes, budget).await?;
         }
         Ok(())
     }
 
     async fn mask_detail(&self, detail: &mut EventDetail) -> Result<()> {
         let EventDetail { event, history, .. } = detail;
-        let mask = match self.masking.stored_mask(&event.endpoint, &event.event_id).await? {
+        let budget = &mut MaskBudget::for_detail();
+        let mask = match self.masking.stored_mask(&event.endpoint, &event.event_id, budget).await? {
             Some(mask) => mask,
             // After a transient result, the message is still in its queue.
             None if !event.outcome.is_final() && history.iter().any(|entry| entry.started_at.is_some()) => {
                 let (_, row) = listings::find(&self.directory, event.event_id.as_str(), Some(&event.endpoint)).await?;
-                detail::waiting(&self.directory, &self.seal, &row)
-                    .await
-                    .map_or(ErrorMask(None), |message| self.masking.message_mask(&message))
+                match detail::waiting(&self.directory, &self.seal, &row).await {
+                    Ok(message) => self.masking.message_mask(&message, budget).await?,
+                    Err(_) => ErrorMask(None),
+                }
             }
             None => ErrorMask(None),
         };
@@ -86,7 +90,7 @@ impl ErrorMasks for ErrorMaskService {
         let mut notes =
             Vec::from_iter(history.iter_mut().filter_map(|entry| turn_notes(entry.outcome, &mut entry.reason)));
         notes.extend(turn_notes(Some(event.outcome), &mut event.reason));
-        self.mask_notes(&event.endpoint, event.session.as_ref(), notes).await
+        self.mask_notes(&event.endpoint, event.session.as_ref(), notes, budget).await
     }
 
     async fn mask_group(&self, group: &mut Group) -> Result<String> {
@@ -116,9 +120,10 @@ impl ErrorMaskService {
         endpoint: &EndpointName,
         session: Option<&SessionId>,
         notes: Vec<&mut String>,
+        budget: &mut MaskBudget,
     ) -> Result<()> {
         if !notes.is_empty() {
-            let mask = DataMask::of_session(&self.masking, endpoint, session).await?;
+            let mask = DataMask::of_session(&self.masking, endpoint, session, budget).await?;
             notes.into_iter().for_each(|text| mask.mask_notes(text));
         }
         Ok(())

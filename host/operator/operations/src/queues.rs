@@ -10,7 +10,7 @@ use sprag_core::{
     ids::{EndpointName, EntityName, SequenceNumber},
     seal::Seal,
 };
-use sprag_endpoints::{DataMask, EndpointDirectory, MessageMasking};
+use sprag_endpoints::{DataMask, EndpointDirectory, MaskBudget, MessageMasking, caller_of};
 use sprag_macros::async_trait;
 use sprag_transport::{Peeked, SCAN_LIMIT, Scan, Transport};
 use sprag_worker::config::EndpointConfig;
@@ -111,7 +111,7 @@ impl Queues for QueueService {
         let reader = self.directory.reader_of(&entity);
         let filter = PlaceFilter { entity: Some(entity), session, ..PlaceFilter::default() };
         let describe = |entity: &EntityName, _: Option<&EndpointName>, label: Label, peeked: Peeked| {
-            Some(view::PeekedMessage {
+            let line = view::PeekedMessage {
                 event_id: Some(label.event_id),
                 event_type: Some(label.event_type),
                 entity: entity.clone(),
@@ -121,11 +121,20 @@ impl Queues for QueueService {
                 due_at: peeked.message.scheduled_for.map(Into::into),
                 delivery_count: peeked.delivery_count,
                 message: self.masking.view(&peeked.message),
-            })
+            };
+            Some((line, caller_of(&peeked.message)))
         };
-        let mut listing = self.peek_places(&filter, false, part, page, MAX_PEEK_BYTES, describe).await?;
+        let found = self.peek_places(&filter, false, part, page, MAX_PEEK_BYTES, describe).await?;
+        let budget = &mut MaskBudget::for_listing();
+        let mut listing = view::Listing { items: Vec::new(), next: found.next };
+        for (mut line, caller) in found.items {
+            if let Some(caller) = caller {
+                DataMask::of_caller(&self.masking, &caller, budget).await?.mask_body(&mut line.message);
+            }
+            listing.items.push(line);
+        }
         if let Some(endpoint) = reader {
-            self.mask_answers(&endpoint.name, &mut listing.items).await?;
+            self.mask_answers(&endpoint.name, &mut listing.items, budget).await?;
         }
         Ok(listing)
     }
@@ -200,7 +209,12 @@ impl Queues for QueueService {
 }
 
 impl QueueService {
-    async fn mask_answers(&self, endpoint: &EndpointName, messages: &mut [view::PeekedMessage]) -> Result<()> {
+    async fn mask_answers(
+        &self,
+        endpoint: &EndpointName,
+        messages: &mut [view::PeekedMessage],
+        budget: &mut MaskBudget,
+    ) -> Result<()> {
         let mut by_session = BTreeMap::<_, Vec<&mut view::MessageView>>::new();
         for peeked in messages {
             if peeked.event_id.as_ref().zip(peeked.event_type.as_ref()).is_some_and(|(id, name)| is_answer(id, name)) {
@@ -208,8 +222,8 @@ impl QueueService {
             }
         }
         for (session, answers) in by_session {
-            let mask = DataMask::of_session(&self.masking, endpoint, session.as_ref()).await?;
-            answers.into_iter().for_each(|answer| mask.mask_answer(answer));
+            let mask = DataMask::of_session(&self.masking, endpoint, session.as_ref(), budget).await?;
+            answers.into_iter().for_each(|answer| mask.mask_body(answer));
         }
         Ok(())
     }

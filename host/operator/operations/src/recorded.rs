@@ -12,7 +12,7 @@ use sprag_core::{
     message::Message,
     workflow::{Entry, Workflow, keys},
 };
-use sprag_endpoints::{DataMask, EndpointDirectory, MessageMasking, journal};
+use sprag_endpoints::{DataMask, EndpointDirectory, MaskBudget, MessageMasking, journal};
 use sprag_replay::{Data, HttpCall, HttpError, REDACTED, Recording, RunResult, Scalar, SqlCall};
 use sprag_store::{Store, query::EventRow};
 use sprag_worker::{EndpointConfig, workflows::WorkflowRecords};
@@ -49,14 +49,14 @@ pub(crate) async fn of_event(
             return Ok(Recorded { why_not: row.outcome.handler.as_ref().map(|_| why.to_owned()), ..recorded });
         }
     };
-    let mut mask = DataMask::of_message(masking, message);
+    let mut mask = DataMask::of_message(masking, message).await?;
     if let Some(original) = original {
-        mask.add_message(original);
+        mask.add_message(original).await?;
     }
     if let Some((endpoint, workflow)) = continued.filter(|_| !masking.masks().is_empty())
         && has_journal_of(endpoint, &workflow, &recording).await?
     {
-        mask = DataMask::of_workflow(masking, endpoint, &workflow).await?;
+        mask = DataMask::of_workflow(masking, endpoint, &workflow, &mut MaskBudget::for_detail()).await?;
     }
     if !masking.masks().is_empty() {
         recording.for_each_data(&mut |data| mask.add_recorded(data.0.clone()));

@@ -22,7 +22,7 @@ use sprag_core::{
     seal::Seal,
     workflow::keys,
 };
-use sprag_endpoints::{AuditWriter, EndpointDirectory, MessageMasking, ReportMask};
+use sprag_endpoints::{AuditWriter, EndpointDirectory, MaskBudget, MessageMasking, ReportMask, caller_of};
 use sprag_macros::async_trait;
 use sprag_releases::HandlerCatalog;
 use sprag_replay::{Recording, Replay, RunContext, Sandbox, stub::Stubs};
@@ -223,7 +223,9 @@ impl Replayer<'_> {
         };
         let replayed = sandbox.replay_with_stubs(replay, self.stubs.fork()).await;
         let (report, _) = replayed.map_err(|error| Error::Conflict(error.to_string()))?;
-        let mask = ReportMask::new(self.service.masking.masks(), &endpoint.formats, &message, &report);
+        let masking = &self.service.masking;
+        let inherited = masking.caller_words(caller_of(&message).as_ref(), &mut MaskBudget::for_item()).await?;
+        let mask = ReportMask::new(masking.masks(), &endpoint.formats, &message, &report).with_words(inherited);
         Ok(mask.apply(&report, recorded_digest, sandbox.digest()))
     }
 }

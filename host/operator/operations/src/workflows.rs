@@ -18,7 +18,7 @@ use sprag_core::{
     ids::SessionId,
     workflow::{Phase, Workflow, keys},
 };
-use sprag_endpoints::{AuditWriter, DataMask, EndpointDirectory, MessageMasking};
+use sprag_endpoints::{AuditWriter, DataMask, EndpointDirectory, MaskBudget, MessageMasking};
 use sprag_macros::async_trait;
 use sprag_worker::EndpointConfig;
 
@@ -49,7 +49,7 @@ impl Workflows for WorkflowService {
             if listing.items.len() == page.limit as usize {
                 return Ok(Listing { next: cursor, ..listing });
             }
-            listing.items.push(self.line(endpoint, &workflow, viewer).await?);
+            listing.items.push(self.line(endpoint, &workflow, viewer, &mut scan.budget).await?);
             cursor = Some(scan.cursor());
         }
         Ok(listing)
@@ -91,7 +91,7 @@ impl Workflows for WorkflowService {
             [] => return Err(not_found(&session, &filter)),
             several => return Err(ambiguous(&session, several)),
         };
-        let mask = DataMask::of_workflow(&self.masking, endpoint, workflow).await?;
+        let mask = DataMask::of_workflow(&self.masking, endpoint, workflow, &mut MaskBudget::for_detail()).await?;
         timeline::describe(&self.directory, endpoint, workflow, before, viewer, &mask).await
     }
 
@@ -122,10 +122,11 @@ impl WorkflowService {
         endpoint: &EndpointConfig,
         workflow: &Workflow,
         viewer: &Viewer,
+        budget: &mut MaskBudget,
     ) -> Result<WorkflowLine> {
         let mut line = line::describe(endpoint, workflow);
         if line.error.is_some() && !viewer.sees_unmasked_errors {
-            line::mask_error(&mut line, &DataMask::of_workflow(&self.masking, endpoint, workflow).await?);
+            line::mask_error(&mut line, &DataMask::of_workflow(&self.masking, endpoint, workflow, budget).await?);
         }
         Ok(line)
     }

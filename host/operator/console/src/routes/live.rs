@@ -1,7 +1,7 @@
 //! Streams live events as server-sent events.
 //!
-//! A slow client misses events and is told how many, so it never delays processing. An idle stream gets a comment every
-//! 15 seconds, which keeps proxies from closing it. The server's gate ends the stream with its token.
+//! A slow client never delays processing: it gets a count of the events that it has missed. An idle stream gets a
+//! comment every 15 seconds, which keeps proxies from closing it. The server's gate ends the stream with its token.
 
 use std::{sync::Arc, time::Duration};
 

@@ -21,7 +21,7 @@ use sprag_core::{
     timer::{self, Timer},
     workflow::control::Control,
 };
-use sprag_endpoints::{ReportMask, kept::as_first_delivery};
+use sprag_endpoints::{MaskBudget, ReportMask, caller_of, kept::as_first_delivery};
 use sprag_replay::{NotHandled, Recording, Replay, Report, RunContext, Sandbox, StateChange, Status, stub::Stubs};
 use sprag_runtime::StateReader as _;
 use sprag_store::Question;
@@ -261,7 +261,9 @@ impl Rehearser<'_> {
         }
 
         let mask = ReportMask::new(service.masking.masks(), &endpoint.formats, &arrival.message, &report);
-        let mask = mask.after(self.mask.take());
+        let caller = caller_of(&arrival.message);
+        let inherited = service.masking.caller_words(caller.as_ref(), &mut MaskBudget::for_item()).await?;
+        let mask = mask.with_words(inherited).after(self.mask.take());
         let mut shown = mask.apply(&report, recording.digest, digest);
         self.mask = Some(mask);
         if !is_recorded {

@@ -10,7 +10,7 @@ use sprag_core::{
     outcome::Outcome,
     workflow::{Wait, Workflow},
 };
-use sprag_endpoints::EndpointDirectory;
+use sprag_endpoints::{EndpointDirectory, MaskBudget};
 use sprag_store::{
     Store,
     query::{EventFilter, EventRow, FailureGroup, Page},
@@ -47,8 +47,9 @@ impl<'a> FailureReader<'a> {
         let stored = self.workflows.of_session(session, self.viewer).await?;
         let mut lines = Vec::new();
         let mut failures = Vec::new();
+        let budget = &mut MaskBudget::for_listing();
         for (endpoint, workflow) in &stored {
-            let line = self.workflows.line(endpoint, workflow, self.viewer).await?;
+            let line = self.workflows.line(endpoint, workflow, self.viewer, budget).await?;
             failures.extend(failing_steps(endpoint, workflow, &line));
             lines.push(line);
         }

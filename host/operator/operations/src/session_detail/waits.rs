@@ -38,7 +38,8 @@ pub(super) fn of_workflow(endpoint: &EndpointConfig, workflow: &Workflow) -> Vec
         return vec![SessionWait { since, workflow: Some(workflow.event_type.clone()), ..wait }];
     }
     let is_failing = |operation: &OpenOperation| matches!(&operation.wait, Wait::Step(step) if step.is_failing());
-    let awaited = workflow.awaited().filter(|operation| workflow.failure.is_none() && !is_failing(operation));
+    let awaited =
+        workflow.current_operations().filter(|operation| workflow.failure.is_none() && !is_failing(operation));
     awaited.map(|operation| of_operation(endpoint, workflow, operation)).collect()
 }
 

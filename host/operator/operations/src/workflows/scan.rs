@@ -2,13 +2,13 @@
 
 use std::collections::VecDeque;
 
-use sprag_api::{Result, workflows::WorkflowFilter};
+use sprag_api::{Result, mask::HIDDEN, workflows::WorkflowFilter};
 use sprag_core::{
     ids::EventType,
     time::Timestamp,
     workflow::{OpenOperation, Wait, Workflow, WorkflowStatus, keys},
 };
-use sprag_endpoints::{DataMask, EndpointDirectory, MessageMasking};
+use sprag_endpoints::{DataMask, EndpointDirectory, MaskBudget, MessageMasking};
 use sprag_worker::{EndpointConfig, workflows::WorkflowRecords};
 
 const FAILING_STEP: u32 = 100;
@@ -17,6 +17,7 @@ pub(super) struct WorkflowScan<'a, 'f> {
     endpoints: &'a [EndpointConfig],
     masking: &'a MessageMasking,
     filter: &'f WorkflowFilter,
+    pub(super) budget: MaskBudget,
     /// The index of the endpoint that is being read.
     place: usize,
     /// The last key that was taken from `unread`.
@@ -32,7 +33,15 @@ impl<'a, 'f> WorkflowScan<'a, 'f> {
         filter: &'f WorkflowFilter,
     ) -> Result<Self> {
         let endpoints = directory.selected(filter.endpoint.as_ref())?;
-        Ok(Self { endpoints, masking, filter, place: 0, after: None, unread: VecDeque::new() })
+        Ok(Self {
+            endpoints,
+            masking,
+            filter,
+            budget: MaskBudget::for_listing(),
+            place: 0,
+            after: None,
+            unread: VecDeque::new(),
+        })
     }
 
     pub(super) fn resume(self, place: usize, after: Option<String>) -> Self {
@@ -59,6 +68,11 @@ impl<'a, 'f> WorkflowScan<'a, 'f> {
                 continue;
             };
             if self.filter.masks_names {
+                // Masking cannot make a name match, unless the filter has a placeholder.
+                let has_placeholder = self.filter.waiting_for.as_ref().is_some_and(|name| name.contains(HIDDEN));
+                if !has_placeholder && !matches_wait(self.filter, &workflow) {
+                    continue;
+                }
                 self.mask_names(endpoint, &mut workflow).await?;
             }
             if matches_wait(self.filter, &workflow) {
@@ -77,10 +91,13 @@ impl<'a, 'f> WorkflowScan<'a, 'f> {
     }
 
     /// Changes the copy of the record from which listings, counts and a session's waits take their names.
-    async fn mask_names(&self, endpoint: &EndpointConfig, workflow: &mut Workflow) -> Result<()> {
+    async fn mask_names(&mut self, endpoint: &EndpointConfig, workflow: &mut Workflow) -> Result<()> {
         let has_open_step = workflow.operations.values().any(|operation| matches!(operation.wait, Wait::Step(_)));
         if has_open_step || workflow.failed_step.is_some() {
-            let mask = DataMask::of_workflow(self.masking, endpoint, workflow).await?;
+            // Whether a filter selects a workflow must not depend on the journals that were read before it.
+            let mut own_budget = MaskBudget::for_detail();
+            let budget = if self.filter.waiting_for.is_some() { &mut own_budget } else { &mut self.budget };
+            let mask = DataMask::of_workflow(self.masking, endpoint, workflow, budget).await?;
             let names = workflow.operations.values_mut().map(|operation| &mut operation.name);
             names.chain(&mut workflow.failed_step).for_each(|name| mask.mask_name(name));
         }
@@ -129,7 +146,8 @@ pub(super) fn current_operations<'w>(workflow: &'w Workflow, wanted: Option<&str
             wanted.is_none_or(|wanted| has_name(step, wanted)).then_some((step, workflow.status_since)),
         );
     }
-    let selected = workflow.awaited().filter(|operation| wanted.is_none_or(|wanted| is_named(operation, wanted)));
+    let selected =
+        workflow.current_operations().filter(|operation| wanted.is_none_or(|wanted| is_named(operation, wanted)));
     let mut operations = Vec::from_iter(selected.map(|operation| (operation.name.as_str(), operation.opened_at)));
     operations.sort_by_key(|(_, opened_at)| *opened_at);
     operations

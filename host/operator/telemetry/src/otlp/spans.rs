@@ -340,7 +340,8 @@ impl Trail for Way {
                 span.end_time = span.start_time + took;
                 self.of.queue.put(span);
             }
-            let (handler, digest) = (run.handler.to_string(), run.digest.to_string());
+            let handler = run.handler.to_string();
+            let digest = run.digest.to_string();
             facts.run = Some(Ran { handler, digest, attempt, took });
         }
     }
