@@ -129,6 +129,20 @@ export const cases = {
     events: [350, ["A", 7], 50],
     result: [2, 7],
   },
+  "a deadline that is raced again precedes a later signal": {
+    async run(w) {
+      const deadline = w.sleep(250);
+      const items = [];
+      for (;;) {
+        const signal = await Promise.race([w.receive("A"), deadline]);
+        if (!signal) return items;
+        items.push(signal.json());
+        await w.sleep(300);
+      }
+    },
+    events: [["A", 1], ["A", 2], 400, ["A", 3], 600],
+    result: [1, 2],
+  },
   "a timeout that awaits its promise inside an executor leaves a late signal": {
     async run(w) {
       const withTimeout = (promise) =>

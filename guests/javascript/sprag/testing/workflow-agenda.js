@@ -15,7 +15,8 @@ import { parse } from "../exact-json.js";
  * @property {string} name
  * @property {Arrival} opened
  * @property {"awaited" | "background" | "idle"} attention
- * @property {string} [key] The JSON that selects a receive's signal.
+ * @property {string} [input] The JSON of a step's arguments, or of a receive's key.
+ * @property {number} [deadline] Of a sleep or a timeout.
  * @property {number} tries A step's failed tries.
  * @property {number} [firstTryAt]
  * @property {number} [retryAt]
@@ -30,6 +31,7 @@ import { parse } from "../exact-json.js";
  */
 
 const ELAPSED = { tag: "elapsed" };
+const PRECEDENCE = { awaited: 0, background: 1, idle: 2 };
 
 /** @type {(operation: Variant) => string} */
 export function nameOf({ tag, val }) {
@@ -47,14 +49,25 @@ export function isInterruptible({ operation, tries, call }) {
   return call === undefined;
 }
 
+/** @type {(open: OpenOperation) => boolean} */
+export const isCancellable = ({ operation }) => operation.val.cancellable ?? true;
+
 /**
- * Whether a pending cancellation counts as raised when this operation gets it.
+ * Whether a pending cancellation can be raised at this operation, because no other precedes it.
  * @type {(record: WorkflowRecord, open: OpenOperation) => boolean}
  */
-export function raisesCancellation({ operations }, open) {
-  const isAwaited = (/** @type {OpenOperation} */ it) => it.attention === "awaited" && !it.isAbandoned;
-  if (open.isAbandoned || open.attention === "idle") return false;
-  return isAwaited(open) || ![...operations.values()].some(isAwaited);
+function takesCancellation({ operations }, { attention }) {
+  if (attention === "awaited") return true;
+  return [...operations.values()].every((it) => it.isAbandoned || PRECEDENCE[it.attention] >= PRECEDENCE[attention]);
+}
+
+/**
+ * A workflow that had failed gets its cancellation in place of a try or a timer. Earlier messages are offered first.
+ * @type {(record: WorkflowRecord, due: Due) => Variant | undefined}
+ */
+export function outcomeToOffer(record, { open, outcome }) {
+  const isReplaceable = outcome ? outcome === ELAPSED && takesCancellation(record, open) : isCancellable(open);
+  return record.isInterrupted && isReplaceable ? (record.pendingCancellation ?? outcome) : outcome;
 }
 
 /**
@@ -65,44 +78,77 @@ export function nextDue(record) {
   const operations = [...record.operations.values()].sort((a, b) => a.id - b.id);
   const interrupted = operations.find((open) => open.isInterrupted);
   if (interrupted && record.cancellation) return { ...record.cancellation, open: interrupted };
-  const rank = (/** @type {Due} */ { open }) => Number(open.attention !== "awaited");
-  const messages = operations.flatMap((open) => messagesFor(record, open));
-  const [message] = messages.sort((a, b) => a.order - b.order || rank(a) - rank(b));
-  const [timer] = operations.flatMap((open) => timerOf(record, open) ?? []).sort(byTime);
-  const isMessageFirst = message && !(timer?.at < message.at);
-  const wait = isMessageFirst ? { ...message, at: Math.max(message.at, message.open.opened.at) } : timer;
-  const steps = operations.filter(({ operation }) => operation.tag === "step");
-  const tries = steps.map((open) => ({ open, at: open.retryAt ?? open.opened.at, order: open.opened.order }));
-  return [...tries, ...(wait ? [wait] : [])].sort(byTime)[0];
+  let all = operations.flatMap((open) => dueOf(record, open) ?? []);
+  if (awaitsCancelledCallee(record)) all = all.filter((due) => !raisesCancellation(record, due));
+  const messages = all.filter(({ outcome }) => outcome && outcome !== ELAPSED).sort(byPosition);
+  const [timer] = all.filter(({ outcome }) => outcome === ELAPSED).sort(byTime);
+  const wait = timer && !messages.some((message) => precedes(message, timer)) ? timer : messages[0];
+  const [first] = all.filter((due) => !due.outcome || due === wait).sort(byTime);
+  return first && { ...first, at: readyAt(first) };
 }
 
+/** @type {(due: Due) => number} */
+const readyAt = ({ at, open }) => Math.max(at, open.opened.at);
+
 /** @type {(a: Due, b: Due) => number} */
-const byTime = (a, b) => a.at - b.at || a.order - b.order || a.open.id - b.open.id;
+const byTime = (a, b) => readyAt(a) - readyAt(b) || a.at - b.at || a.order - b.order || a.open.id - b.open.id;
+
+/** @type {(a: Due, b: Due) => number} */
+const byPosition = (a, b) => a.order - b.order || PRECEDENCE[a.open.attention] - PRECEDENCE[b.open.attention];
+
+/**
+ * Whether a message goes before a timer or a try. A cancellation also ends a wait that was over when it opened.
+ * @type {(message: Due, timed: Due) => boolean}
+ */
+const precedes = ({ at, outcome }, timed) => at <= (outcome?.tag === "cancelled" ? readyAt(timed) : timed.at);
+
+/**
+ * The function must not compensate while a callee is still at work, or before it has got that callee's success.
+ * @param {WorkflowRecord} record
+ */
+function awaitsCancelledCallee(record) {
+  if (!record.pendingCancellation) return false;
+  const calls = [...record.operations.values()].filter((open) => open.call && open.isCancelled && !open.isAbandoned);
+  return calls.some((open) => open.answer?.outcome.tag !== "cancelled" && takesCancellation(record, open));
+}
+
+/** @type {(record: WorkflowRecord, due: Due) => boolean} */
+function raisesCancellation({ isInterrupted }, { open, outcome }) {
+  return outcome ? outcome.tag === "cancelled" : isInterrupted && isCancellable(open);
+}
 
 /** @type {(record: WorkflowRecord, open: OpenOperation) => Due | undefined} */
-function timerOf({ signals }, open) {
-  const { tag, val } = open.operation;
-  const delay = tag === "sleep" ? val : val.timeout;
+function dueOf(record, open) {
+  if (record.cancellation && open.isCancelled && !open.call) return { ...record.cancellation, open };
+  const timed = timedOf(record, open);
+  const messages = messagesFor(record, open).filter((message) => !timed || precedes(message, timed));
+  return messages.sort(byPosition)[0] ?? timed;
+}
+
+/** @type {(record: WorkflowRecord, open: OpenOperation) => Due | undefined} Its next try, or its timer. */
+function timedOf({ signals }, open) {
+  const { operation, opened, retryAt, deadline } = open;
+  if (operation.tag === "step") return { open, at: retryAt ?? opened.at, order: opened.order };
   // A kept signal may have arrived in time for a race that the function has not begun yet.
-  if (delay === undefined || (open.attention === "idle" && signals.length > 0)) return undefined;
-  return { open, at: open.opened.at + Number(delay), order: open.opened.order, outcome: ELAPSED };
+  if (deadline === undefined || (open.attention === "idle" && signals.length > 0)) return undefined;
+  return { open, at: deadline, order: opened.order, outcome: ELAPSED };
 }
 
 /** @type {(record: WorkflowRecord, open: OpenOperation) => Due[]} */
 function messagesFor(record, open) {
   const { signals, cancellation } = record;
+  const isPending = record.pendingCancellation !== undefined;
+  if (isPending && open.answer?.outcome.tag === "cancelled" && !takesCancellation(record, open)) return [];
   const messages = [open.answer];
   if (open.operation.tag === "receive" && open.attention !== "idle") {
     messages.push(signals.find(({ outcome }) => accepts(open, outcome.val.message)));
   }
-  if (cancellation && isInterruptible(open)) {
-    if (cancellation.isRaised ? open.isCancelled : raisesCancellation(record, open)) messages.push(cancellation);
-  }
+  if (isPending && isInterruptible(open) && takesCancellation(record, open)) messages.push(cancellation);
   return messages.flatMap((message) => (message ? { ...message, open } : []));
 }
 
 /** @type {(receive: OpenOperation, message: { eventType: string, body: Uint8Array }) => boolean} */
-function accepts({ operation, key }, { eventType, body }) {
+function accepts({ operation, input: key }, { eventType, body }) {
   if (!operation.val.eventTypes.includes(eventType)) return false;
   if (key === undefined) return true;
   try {

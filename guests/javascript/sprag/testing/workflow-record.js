@@ -4,7 +4,7 @@ import { createHash } from "node:crypto";
 
 import { MAX_MILLIS } from "./run.js";
 import { Content } from "./values.js";
-import { isInterruptible, nameOf, raisesCancellation } from "./workflow-agenda.js";
+import { isCancellable, isInterruptible, nameOf } from "./workflow-agenda.js";
 
 /** @import { Call, DeadSignal, StepTry } from "./index.js" */
 /** @import { Run } from "./run.js" */
@@ -31,7 +31,7 @@ const FIRST_RETRY = 1000;
 const LONGEST_RETRY = 30_000;
 
 /** @type {(notes: Variant[]) => Map<number, string>} The arguments of steps and the keys of receives, as JSON. */
-function inputsOf(notes) {
+export function inputsOf(notes) {
   const inputs = notes.filter(({ tag }) => tag !== "attention");
   return new Map(inputs.map(({ val: [id, input] }) => [id, Buffer.from(input).toString()]));
 }
@@ -56,8 +56,8 @@ export class WorkflowRecord {
   phase = "unstarted";
   /** @type {Problem | undefined} A running workflow with a problem waits for a resubmission. */
   problem;
-  /** @type {Due | undefined} The outcome on which the function last failed, unless the journal has it. */
-  failedOn;
+  /** Whether its cancellation has met a failure of the function. */
+  isInterrupted = false;
   /** @type {DeadSignal[]} */
   deadLetters = [];
   /** @type {Document | undefined} */
@@ -86,6 +86,8 @@ export class WorkflowRecord {
   hasAcceptedStart = false;
   #arrivals = 0;
   #openings = 0;
+  /** @type {Map<number, number>} By id, because an operation that is opened again keeps its deadline. */
+  #deadlines = new Map();
 
   /**
    * @param {Run["message"]} message
@@ -98,6 +100,11 @@ export class WorkflowRecord {
 
   get canContinue() {
     return this.phase === "running" && !this.problem;
+  }
+
+  /** The outcome of a cancellation that the function has not seen yet. */
+  get pendingCancellation() {
+    return this.cancellation?.isRaised === false ? this.cancellation.outcome : undefined;
   }
 
   /** @type {(at: number) => Arrival} */
@@ -117,6 +124,7 @@ export class WorkflowRecord {
     this.clock = now;
     this.journal = [{ at: now }];
     this.#openings = 0;
+    this.#deadlines.clear();
   }
 
   /** @type {(reason: string, now: number) => void} */
@@ -130,7 +138,8 @@ export class WorkflowRecord {
     this.cancellation.isRaised = true;
     for (const open of this.operations.values()) {
       const isIdleWait = open.attention === "idle" && ["sleep", "receive"].includes(open.operation.tag);
-      open.isCancelled ||= isInterruptible(open) && !isIdleWait;
+      if (open.operation.tag === "step") open.isCancelled ||= isCancellable(open);
+      else open.isCancelled ||= isInterruptible(open) && !isIdleWait;
     }
   }
 
@@ -186,7 +195,9 @@ export class WorkflowRecord {
     if (awaited.size > MAX_OPEN) {
       return limit(`at most ${MAX_OPEN} operations can be open at a time; start them in groups`);
     }
-    if (this.#openings + commands.filter(({ tag }) => tag === "open").length > MAX_OPERATIONS) {
+    // A workflow that has failed at the limit needs room for its compensation.
+    const maxOperations = this.cancellation ? 2 * MAX_OPERATIONS : MAX_OPERATIONS;
+    if (this.#openings + commands.filter(({ tag }) => tag === "open").length > maxOperations) {
       return limit(
         `a journal holds at most ${MAX_OPERATIONS} operations; restart the workflow before it has that many`,
       );
@@ -202,7 +213,6 @@ export class WorkflowRecord {
     const { open, at } = due;
     this.operations.delete(open.id);
     this.signals = this.signals.filter((signal) => signal.outcome !== outcome);
-    if (outcome.tag === "cancelled" && raisesCancellation(this, open)) this.raiseCancellation();
     this.clock = Math.max(this.clock, at);
     this.journal.push({ at: this.clock, due: { ...due, outcome } });
   }
@@ -230,10 +240,15 @@ export class WorkflowRecord {
       }
       /** @type {OpenOperation} */
       const open = { ...val, name: nameOf(val.operation), opened, tries: 0, attention: "awaited" };
-      if (open.operation.tag === "receive") open.key = inputs.get(open.id);
+      open.input = inputs.get(open.id);
+      const delay = open.operation.tag === "sleep" ? open.operation.val : open.operation.val.timeout;
+      if (delay !== undefined) {
+        open.deadline = this.#deadlines.get(open.id) ?? this.clock + Number(delay);
+        this.#deadlines.set(open.id, open.deadline);
+      }
       this.operations.set(open.id, open);
       if (open.operation.tag !== "call") continue;
-      if (!open.operation.val.cancellable || this.cancellation?.isRaised !== false) sendCall(open);
+      if (!open.operation.val.cancellable || !this.pendingCancellation) sendCall(open);
     }
     this.applyAttention(report);
     return undefined;
@@ -259,6 +274,7 @@ export class WorkflowRecord {
     if (tag === "restarted") {
       this.seed += "/restart";
       if (this.cancellation?.isRaised) this.cancellation = undefined;
+      this.isInterrupted &&= this.cancellation !== undefined;
       this.begin({ ...this.raw, contentType: val?.contentType, body: val?.body ?? new Uint8Array() }, now);
       return;
     }
@@ -296,7 +312,9 @@ export class WorkflowRecord {
       status: this.status,
       output: this.output,
       problem: this.problem,
-      waitingFor: this.#awaited().map(({ name }) => name),
+      waitingFor: this.#awaited()
+        .filter(({ attention, operation }) => attention !== "idle" || operation.tag === "step")
+        .map(({ name }) => name),
     };
   }
 

@@ -1,85 +1,264 @@
 // What follows when a workflow's function fails: the rejection of a signal, a cancellation or a resubmission.
 
+import { isDeepStrictEqual } from "node:util";
+
+import { isCancellable, nameOf } from "./workflow-agenda.js";
+import { describeCommands, inputsOf } from "./workflow-record.js";
+import { problemOf } from "./workflow-turn.js";
+
 /** @import { Variant } from "./values.js" */
 /** @import { Due } from "./workflow-agenda.js" */
-/** @import { Entry, Problem, WorkflowRecord } from "./workflow-record.js" */
+/** @import { Entry, Problem, Report, WorkflowRecord } from "./workflow-record.js" */
+/** @import { Trial, Turn } from "./workflow-turn.js" */
 
-/** @typedef {() => Promise<boolean>} Fits Replays the record's journal, and tells whether the function fits it. */
+/** The kinds of errors that the author has not raised on purpose. */
+const ACCIDENTAL = [
+  "exception",
+  "error",
+  "json",
+  "transient",
+  "bad-body",
+  "bad-result",
+  "component-error",
+  "workflow-invalid",
+  "workflow-limit",
+  "needs-step",
+];
+/** A shorter text can be part of another error's by chance. */
+const DISTINCT_LENGTH = 4;
+const QUOTED_LENGTH = 200;
+/** A `catch` with more operations than this is no retry. */
+const MAX_REHEARSED = 16;
+const REFUSAL = "The cancellation is pending, because the function would respond to it by repeating finished work";
+
+/** @type {(report: Report) => { id: number, operation: Variant }[]} */
+const openedBy = ({ commands }) => commands.filter(({ tag }) => tag === "open").map(({ val }) => val);
+
+/** @type {(report: Report) => string | undefined} */
+const endingOf = ({ commands }) => commands.find(({ tag }) => tag === "end")?.val.tag;
+
+/** @type {(operation: Variant, input: string | undefined) => string} */
+const identify = (operation, input) => JSON.stringify([nameOf(operation), operation.val.sessionId, input]);
+
+/** @type {(failure: Variant) => boolean} */
+const isDeliberate = (failure) => !ACCIDENTAL.includes(problemOf(failure).kind);
 
 /** @type {(problem: Problem, outcome: Variant | undefined) => boolean} */
-const quotes = (problem, outcome) => outcome?.tag === "failed" && problem.text.includes(outcome.val.text);
+function quotes(problem, outcome) {
+  if (outcome?.tag !== "failed") return false;
+  const { kind, text } = outcome.val;
+  const isDistinct = text.length >= DISTINCT_LENGTH || kind === problem.kind;
+  return isDistinct && problem.text.includes(text.slice(0, QUOTED_LENGTH));
+}
 
 /**
  * The function gets an operation's exact error, but an operator also needs the operation's name.
  * @type {(record: WorkflowRecord, offered: Due | undefined, problem: Problem) => string}
  */
-export function describeFailure(record, offered, { kind, text }) {
+export function describeFailure(record, offered, problem) {
+  const { text } = problem;
   const ended = [...record.journal.map(({ due }) => due), offered];
-  const source = ended.findLast((due) => due?.outcome?.val?.kind === kind && due.outcome.val.text === text);
-  return source && !text.startsWith(`${source.open.name}: `) ? `${source.open.name}: ${text}` : text;
+  const source = ended.findLast((due) => quotes(problem, due?.outcome));
+  return source && !text.includes(`${source.open.name}: `) ? `${source.open.name}: ${text}` : text;
 }
 
-/**
- * Removes an outcome from the journal and opens its operation again, unless the function has acted on it.
- * @type {(record: WorkflowRecord, entry: Entry, fits: Fits) => Promise<boolean>}
- */
-async function retract(record, entry, fits) {
-  const { journal } = record;
-  const open = entry.due?.open;
-  if (!open || open.isAbandoned || !["nothing", `abandon (${open.id})`].includes(entry.commands ?? "")) return false;
-  record.journal = journal.filter((other) => other !== entry);
-  if (!(await fits())) {
-    record.journal = journal;
-    return false;
+export class Recovery {
+  #record;
+  #now;
+  #replay;
+
+  /**
+   * @param {WorkflowRecord} record
+   * @param {number} now
+   * @param {(journal: Entry[]) => Promise<Trial>} replay
+   */
+  constructor(record, now, replay) {
+    this.#record = record;
+    this.#now = now;
+    this.#replay = replay;
   }
-  record.operations.set(open.id, open);
-  return true;
-}
 
-/**
- * Opens the operations again whose recorded failures the function has raised later, as after `Promise.allSettled`.
- * @type {(record: WorkflowRecord, problem: Problem, fits: Fits) => Promise<Due[]>}
- */
-export async function retractFailures(record, problem, fits) {
-  const retracted = [];
-  for (const entry of record.journal.toReversed()) {
-    if (!entry.due || !quotes(problem, entry.due.outcome)) continue;
-    if (await retract(record, entry, fits)) retracted.unshift(entry.due);
+  /**
+   * Reopens the operations whose recorded failures the function has raised later, as after `Promise.allSettled`.
+   * @param {Problem} problem
+   */
+  async retractFailures(problem) {
+    for (const due of this.#findQuoted(problem)) await this.#retract(due);
   }
-  return retracted;
-}
 
-/**
- * Makes the signal of the receive `id`, or else the offered one, a dead letter. False if the workflow has to fail.
- * @type {(record: WorkflowRecord, id: number | undefined, reason: string, fits: Fits) => Promise<boolean>}
- */
-export async function rejectSignal(record, id, reason, fits) {
-  let outcome = record.failedOn?.outcome;
-  if (id !== undefined && id !== record.failedOn?.open.id) {
-    const entry = record.journal.find(({ due }) => due?.open.id === id);
-    outcome = entry && (await retract(record, entry, fits)) ? entry.due?.outcome : undefined;
-  }
-  if (outcome?.tag !== "received") return false;
-  record.deadLetter(outcome, reason);
-  return true;
-}
-
-/**
- * Throws a pending cancellation at the await on which the function has failed. False if that is a failed step which is
- * not cancellable.
- * @type {(record: WorkflowRecord, problem: Problem, now: number, fits: Fits) => Promise<boolean>}
- */
-export async function interrupt(record, problem, now, fits) {
-  const retracted = await retractFailures(record, problem, fits);
-  const due = retracted[0] ?? record.failedOn ?? record.journal.at(-1)?.due;
-  if (!due) {
-    record.end({ tag: "cancelled" }, now);
+  /**
+   * Makes the signal that the function has refused a dead letter. False if the workflow has to fail.
+   * @type {(turn: Turn, reason: string) => Promise<boolean>}
+   */
+  async rejectSignal({ offered, errorDetails: { signal: id } }, reason) {
+    const record = this.#record;
+    if (offered?.outcome?.tag === "received" && (id === undefined ? !this.#holdsSignal() : id === offered.open.id)) {
+      record.deadLetter(offered.outcome, reason);
+      return true;
+    }
+    if (id === undefined || (record.pendingCancellation && offered?.outcome?.tag !== "cancelled")) return false;
+    const due = record.journal.find((entry) => entry.due?.open.id === id)?.due;
+    if (!due?.outcome || !(await this.#retract(due))) return false;
+    record.deadLetter(due.outcome, reason);
     return true;
   }
-  const { tag, val } = due.open.operation;
-  if (tag === "step" && !val.cancellable && due.outcome?.tag === "failed") return false;
-  record.journal = record.journal.filter((entry) => entry.due !== due);
-  record.operations.set(due.open.id, { ...due.open, isInterrupted: true });
-  record.raiseCancellation();
-  return true;
+
+  /**
+   * Lets a cancellation replace the function's failure. Returns the failure that remains, if any.
+   * @type {(offered: Due | undefined, failure: Variant) => Promise<Variant | undefined>}
+   */
+  async interrupt(offered, failure) {
+    const record = this.#record;
+    const cancellation = record.pendingCancellation;
+    if (cancellation && (await this.#reopenForCancellation(problemOf(failure)))) return undefined;
+    if (offered?.outcome?.tag === "cancelled") return record.isInterrupted ? this.#endIfDeliberate(failure) : failure;
+    return cancellation ? this.#substitute(cancellation, offered, failure) : failure;
+  }
+
+  /**
+   * A join that raises a recorded failure would hide the cancellation.
+   * @param {Problem} problem
+   */
+  async #reopenForCancellation(problem) {
+    let hasReopened = false;
+    for (const due of this.#findQuoted(problem).filter(({ open }) => isCancellable(open))) {
+      this.#record.isInterrupted = true;
+      if (!(await this.#retract(due))) continue;
+      Object.assign(due.open, { call: undefined, answer: undefined });
+      hasReopened = true;
+    }
+    return hasReopened;
+  }
+
+  /**
+   * Raises the cancellation at the operation on whose outcome the function has failed.
+   * @type {(cancellation: Variant, offered: Due | undefined, failure: Variant) => Promise<Variant | undefined>}
+   */
+  async #substitute(cancellation, offered, failure) {
+    const record = this.#record;
+    const due = offered ?? record.journal.at(-1)?.due;
+    if (!due) return this.#endAsCancelled();
+    const hasSucceeded = due.outcome?.tag === "returned";
+    if (!hasSucceeded && !isCancellable(due.open)) return failure;
+    const earlier = record.journal.filter((entry) => entry.due !== due);
+    const entry = { at: this.#now, due: { ...due, outcome: cancellation } };
+    const trial = await this.#replay([...earlier, entry]);
+    if (trial.failure) return this.#endIfDeliberate(trial.failure);
+    if (trial.response && hasSucceeded) {
+      const decision = await this.#review(due, [...earlier, entry], trial.response, failure);
+      if (decision === "end") return this.#endAsCancelled();
+      if (decision === "refuse")
+        return { ...failure, val: { ...failure.val, text: `${failure.val.text}\n${REFUSAL}` } };
+    }
+    record.journal = earlier;
+    record.isInterrupted = true;
+    record.operations.set(due.open.id, { ...due.open, isInterrupted: true });
+    return undefined;
+  }
+
+  /**
+   * The cancellation, which is the journal's last entry, hides a success. A `catch` that retries, or that tries an
+   * alternative, would then repeat an effect. So the response is accepted only if it is a compensation.
+   * @type {(replaced: Due, journal: Entry[], response: Report, failure: Variant) =>
+   *   Promise<"accept" | "refuse" | "end">}
+   */
+  async #review(replaced, journal, response, failure) {
+    const opensNothing = openedBy(response).length === 0;
+    if (opensNothing && endingOf(response) === "cancelled") return "end";
+    if (!isCancellable(replaced.open) || this.#repeats(replaced, response)) return "refuse";
+    if (opensNothing) return "accept";
+    // Code that only a cancellation reaches is a compensation. Code that also handles failures may be anything.
+    const outcome = { tag: "failed", val: { kind: "gave-up", text: this.#record.pendingCancellation?.val } };
+    const entry = { at: this.#now, due: { ...replaced, outcome }, commands: describeCommands(response) };
+    if (!(await this.#replay(journal.with(-1, entry))).fits) return "accept";
+    const verdict = await this.#rehearse(replaced, journal, failure);
+    if (verdict !== "rethrows" && isDeliberate(failure)) return "end";
+    return verdict === "repeats" ? "refuse" : "accept";
+  }
+
+  /**
+   * Replays the `catch` as if its operations had succeeded, without running them.
+   * @type {(replaced: Due, journal: Entry[], failure: Variant) => Promise<"rethrows" | "repeats" | "unknown">}
+   */
+  async #rehearse(replaced, journal, failure) {
+    /** @type {Map<number, Variant | undefined>} */
+    const outcomes = new Map();
+    for (let round = 0; round <= MAX_REHEARSED; round++) {
+      const { response, failure: error } = await this.#replay(journal);
+      if (error || !response) return isDeepStrictEqual(error, failure) ? "repeats" : "unknown";
+      if (this.#repeats(replaced, response)) return "repeats";
+      if (endingOf(response) === "cancelled") return "rethrows";
+      for (const { id, operation } of openedBy(response)) {
+        if (operation.tag === "step" || operation.tag === "call") outcomes.set(id, replaced.outcome);
+        else if (operation.tag === "sleep" || operation.val.timeout !== undefined) outcomes.set(id, { tag: "elapsed" });
+      }
+      for (const { tag, val } of response.commands) {
+        if (tag === "abandon") outcomes.delete(val);
+      }
+      if (outcomes.size === 0 || endingOf(response)) break;
+      const [[id, outcome]] = outcomes;
+      outcomes.delete(id);
+      journal = [...journal, { at: this.#now, due: { ...replaced, open: { ...replaced.open, id }, outcome } }];
+    }
+    return "unknown";
+  }
+
+  /**
+   * Whether a response opens the replaced operation again, or a compensation that has already run.
+   * @type {(replaced: Due, response: Report) => boolean}
+   */
+  #repeats(replaced, response) {
+    const completed = new Set();
+    for (const { due } of this.#record.journal) {
+      if (due?.outcome?.tag !== "returned" || isCancellable(due.open)) continue;
+      completed.add(identify(due.open.operation, due.open.input));
+    }
+    const inputs = inputsOf(response.notes);
+    return openedBy(response).some(
+      ({ id, operation }) =>
+        nameOf(operation) === replaced.open.name || completed.has(identify(operation, inputs.get(id))),
+    );
+  }
+
+  /**
+   * A function that turns its cancellation into an error of its own has nothing to compensate.
+   * @type {(failure: Variant) => Variant | undefined}
+   */
+  #endIfDeliberate(failure) {
+    const isProtected = this.#findQuoted(problemOf(failure)).some(({ open }) => !isCancellable(open));
+    return isDeliberate(failure) && !isProtected ? this.#endAsCancelled() : failure;
+  }
+
+  #endAsCancelled() {
+    this.#record.end({ tag: "cancelled" }, this.#now);
+    return undefined;
+  }
+
+  /** Whether the function has got a signal, and has not acted since. */
+  #holdsSignal() {
+    const { journal } = this.#record;
+    const lastAction = journal.findLastIndex(({ commands }) => commands !== "nothing");
+    return journal.slice(lastAction + 1).some(({ due }) => due?.outcome?.tag === "received");
+  }
+
+  /** @type {(problem: Problem) => Due[]} The recorded failures that an error quotes, latest first. */
+  #findQuoted(problem) {
+    return this.#record.journal.flatMap(({ due }) => (due && quotes(problem, due.outcome) ? due : [])).reverse();
+  }
+
+  /**
+   * Removes an outcome from the journal and opens its operation again, unless the function has acted on it.
+   * @param {Due} due
+   */
+  async #retract(due) {
+    const record = this.#record;
+    const { open } = due;
+    const commands = record.journal.find((entry) => entry.due === due)?.commands;
+    if (open.isAbandoned || (commands !== "nothing" && commands !== `abandon (${open.id})`)) return false;
+    const journal = record.journal.filter((entry) => entry.due !== due);
+    if (!(await this.#replay(journal)).fits) return false;
+    record.journal = journal;
+    record.operations.set(open.id, open);
+    return true;
+  }
 }

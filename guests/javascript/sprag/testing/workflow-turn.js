@@ -1,7 +1,7 @@
 // One execution of a workflow's function: replays the journal, delivers the outcomes that are due, and tries at most
 // one step. The fake cannot block in `report`, so it stops the function wherever the host would wait.
 
-import { nextDue } from "./workflow-agenda.js";
+import { nextDue, outcomeToOffer } from "./workflow-agenda.js";
 import { describeCommands } from "./workflow-record.js";
 
 /** @import { StepTry } from "./index.js" */
@@ -12,6 +12,14 @@ import { describeCommands } from "./workflow-record.js";
 /** @import { Host } from "./workflows.js" */
 
 /** @typedef {Generator<Variant, void, any>} Instructions Yields each instruction, and gets the SDK's response. */
+
+/**
+ * @typedef {object} Trial A replay that changes nothing.
+ * @property {Entry[]} journal
+ * @property {boolean} fits Whether the function has repeated the journal without an error.
+ * @property {Report} [response] Its response to the last entry that it has got.
+ * @property {Variant} [failure]
+ */
 
 const STOP = { tag: "stop" };
 
@@ -35,7 +43,7 @@ export class Turn {
   errorDetails = {};
   /** @type {string | undefined} The result of `error-data`. */
   errorData;
-  /** @type {{ fits: boolean } | undefined} Set if the turn only tests the journal. */
+  /** @type {Trial | undefined} */
   #trial;
   #host;
   #record;
@@ -76,11 +84,11 @@ export class Turn {
     return this.problem ? { tag: "failed", val: this.problem } : (this.#discard ?? result);
   }
 
-  /** Only replays the journal, and returns whether the function fits it. */
-  async fits() {
-    this.#trial = { fits: false };
-    await this.execute();
-    return this.#trial.fits;
+  /** @type {(journal: Entry[]) => Promise<Trial>} */
+  async replay(journal) {
+    this.#trial = { journal, fits: false };
+    const result = await this.execute();
+    return { ...this.#trial, failure: result.tag === "done" ? undefined : result };
   }
 
   /**
@@ -108,7 +116,7 @@ export class Turn {
   /** @type {(first: Report) => Instructions} */
   *#drive(first) {
     const record = this.#record;
-    for (const entry of record.journal) {
+    for (const entry of (this.#trial ?? record).journal) {
       this.#setClock(entry.at);
       this.#isReplaying = entry.commands !== undefined;
       if (!this.#replayed(entry, entry.due ? yield this.#resume(entry.due) : first)) return;
@@ -118,11 +126,8 @@ export class Turn {
       return;
     }
     for (let due = nextDue(record); due && due.at <= this.#now; due = nextDue(record)) {
-      let outcome = due.outcome;
-      if (!outcome) {
-        due.at = this.#now;
-        outcome = yield* this.#tryStep(due);
-      }
+      if (!due.outcome) due.at = this.#now;
+      const outcome = outcomeToOffer(record, due) ?? (yield* this.#tryStep(due));
       if (!outcome) {
         this.hasMore = true;
         return;
@@ -144,7 +149,10 @@ export class Turn {
   #replayed(entry, report) {
     const recorded = entry.commands;
     const actual = describeCommands(report);
-    if (this.#trial) return recorded === undefined || actual === recorded;
+    if (this.#trial) {
+      this.#trial.response = report;
+      return recorded === undefined || actual === recorded;
+    }
     if (recorded === undefined) return this.#accept(report);
     if (actual !== recorded) this.run.failTest(this.#misfit(`expected ${recorded}, but got ${actual}`));
     this.#record.applyAttention(report);
@@ -173,6 +181,11 @@ export class Turn {
     if (!record.hasAcceptedStart && last?.tag === "end" && last.val.tag === "discarded") {
       this.#discard = { tag: "discard", val: last.val.val };
       return false;
+    }
+    if (this.offered?.outcome?.tag === "cancelled") {
+      const { attention, isAbandoned } = this.offered.open;
+      const hasActed = commands.some(({ tag }) => tag !== "set-status");
+      if (hasActed || (attention === "awaited" && !isAbandoned)) record.raiseCancellation();
     }
     if (this.offered?.outcome) record.finish(this.offered, this.offered.outcome);
     this.offered = undefined;

@@ -6,7 +6,7 @@ import { Run } from "./run.js";
 import { Content } from "./values.js";
 import { nextDue } from "./workflow-agenda.js";
 import { WorkflowRecord } from "./workflow-record.js";
-import { describeFailure, interrupt, rejectSignal, retractFailures } from "./workflow-recovery.js";
+import { Recovery, describeFailure } from "./workflow-recovery.js";
 import { Turn, problemOf } from "./workflow-turn.js";
 
 /** @import { Call, CallResponse, Handler, HostOptions, RunResult, TestWorkflow } from "./index.js" */
@@ -187,11 +187,10 @@ export class Workflows {
     for (const type of workflow ? [workflow] : this.#declared.keys()) {
       const record = this.find(type, sessionId);
       if (record?.phase !== "running" || (record.cancellation && !force)) continue;
-      const { problem } = record;
+      record.isInterrupted = record.problem !== undefined;
       record.problem = undefined;
       record.cancel(reason ?? "", this.#now);
       if (force) record.end({ tag: "cancelled" }, this.#now);
-      else if (problem) await interrupt(record, problem, this.#now, () => this.#createTurn(record).fits());
       records.push(record);
     }
     return records.length === 0 ? discarded("the session has no workflow to cancel") : this.#continue(records);
@@ -200,7 +199,7 @@ export class Workflows {
   /** @type {(record: WorkflowRecord) => Promise<RunResult>} */
   async #resubmit(record) {
     if (record.phase !== "running" || !record.problem) throw new Error("the workflow has no failure to resubmit");
-    await retractFailures(record, record.problem, () => this.#createTurn(record).fits());
+    await this.#createRecovery(record).retractFailures(record.problem);
     record.problem = undefined;
     const run = this.#host.createRun(record.message);
     for (const open of record.operations.values()) {
@@ -240,27 +239,29 @@ export class Workflows {
     return new Turn(this.#host, record, (open, run) => this.#sendCall(record, open, run));
   }
 
+  /** @type {(record: WorkflowRecord) => Recovery} */
+  #createRecovery(record) {
+    return new Recovery(record, this.#now, (journal) => this.#createTurn(record).replay(journal));
+  }
+
   /**
    * Returns the delivery's result, or undefined if a pending cancellation has replaced the failure.
    * @type {(record: WorkflowRecord, turn: Turn, failure: Variant) => Promise<Variant | undefined>}
    */
-  async #fail(record, { offered, errorDetails }, failure) {
+  async #fail(record, turn, failure) {
     const problem = problemOf(failure);
     if (!record.hasAcceptedStart) {
       record.problem = problem;
       this.#undoStart(record);
       return failure;
     }
-    const fits = () => this.#createTurn(record).fits();
-    const text = describeFailure(record, offered, problem);
-    record.failedOn = offered;
-    if (failure.tag === "dead-letter" && (await rejectSignal(record, errorDetails.signal, problem.kind, fits))) {
-      return failure;
-    }
-    if (record.cancellation?.isRaised === false && (await interrupt(record, problem, this.#now, fits)))
-      return undefined;
-    record.problem = { ...problem, text };
-    return { tag: failure.tag, val: { ...failure.val, text } };
+    const recovery = this.#createRecovery(record);
+    if (failure.tag === "dead-letter" && (await recovery.rejectSignal(turn, problem.kind))) return failure;
+    const remaining = await recovery.interrupt(turn.offered, failure);
+    if (!remaining) return undefined;
+    const text = describeFailure(record, turn.offered, problemOf(remaining));
+    record.problem = { ...problemOf(remaining), text };
+    return { tag: remaining.tag, val: { ...remaining.val, text } };
   }
 
   /** @param {WorkflowRecord} record */
