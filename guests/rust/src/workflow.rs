@@ -31,8 +31,8 @@
 //! those outcomes, so the function must open the same operations in the same order. Outside a step, clocks and random
 //! numbers are the same in every replay, and state, SQL, HTTP and publishing stop the run.
 //!
-//! - A `HashMap` or `HashSet` has the same order in every replay, but a new version that creates another map before it
-//!   changes that order. Give the steps of a loop their [`args`](Step::args), or use a `BTreeMap`.
+//! - A `HashMap` or `HashSet` has the same order in every replay and every build. Give the steps of a loop their
+//!   [`args`](Step::args), so that a replay also notices a version that changes the collection itself.
 //! - A finished step's code does not run in a replay. Pass data out of a step only through its result.
 //! - A destructor does not run when the host suspends the function. Compensate in a step.
 //!
@@ -40,13 +40,13 @@
 //!
 //! The SDK polls the function itself, so it needs no runtime and cannot use Tokio's. An operation opens when it is
 //! first polled, and dropping it abandons it. Combine operations with [`join_all`], [`try_join_all`] and [`race`], or
-//! with the `futures` crate. Use its `select` function or `select_biased!`. Its `select!` macro polls the branches in a
-//! random order, so a replay fails as `nondeterministic`.
+//! with the `futures` crate. Prefer its `select_biased!` to `select!`, whose order of polling is repeated by the host's
+//! replays, but not by those of a unit test.
 //!
 //! A wait that the function holds without polling it, such as the loser of a `select` by reference, is idle: its time
 //! runs, but it takes no signal and no cancellation until it is awaited again. The waits in a `FuturesUnordered` are
-//! background work, whether or not the function polls it. They get the signals that no other `receive` awaits, and a
-//! cancellation together with the function's other waits.
+//! background work. They get a cancellation together with the function's other waits. While the function polls the set,
+//! they get the signals that no other `receive` awaits.
 
 mod arguments;
 mod attention;

@@ -41,7 +41,7 @@ use crate::{
     input::{RunInput, RunOutput, nothing},
     instances::{Kept, Key, Live, Restored},
     log::{Pipe, Sink, Stdio},
-    random::HiddenHashKeys,
+    random::HashKeys,
     recording::Redactor,
     run_state::{MAX_HANDLES, RunState, Wasi},
     shared::Shared,
@@ -84,8 +84,8 @@ pub struct Handler {
     took: Duration,
     cached: bool,
     reads_envelopes: bool,
-    /// Set only for a handler with workflows.
-    hidden_hash_keys: Option<HiddenHashKeys>,
+    /// Set only for a Rust handler with workflows.
+    rust_hash_keys: Option<HashKeys>,
     pre: EverythingPre<RunState>,
     image: Option<Arc<Image>>,
     kept: Kept,
@@ -123,10 +123,8 @@ impl Runtime {
         let mut handler = self.prepare(bytes, config, component::check, false, &progress)?;
         handler.info = handler.describe()?;
         if !handler.info.workflows.is_empty() {
-            let component = component::from_file(bytes)?;
-            handler.hidden_hash_keys = HiddenHashKeys::find(&component).map_err(|error| invalid(&error.into()))?;
-            let order = match handler.hidden_hash_keys {
-                Some(keys) => Some(keys.hash_order(handler.digest)),
+            let order = match handler.rust_hash_keys {
+                Some(keys) => keys.hash_order(handler.digest),
                 None => hash_order(bytes).map_err(|error| invalid(&error))?,
             };
             for workflow in &mut handler.info.workflows {
@@ -163,6 +161,9 @@ impl Runtime {
         });
         shared.config.folders.iter().try_for_each(check_folder)?;
 
+        let prepared = if outside.imports("workflow") { HashKeys::prepare(&whole) } else { Ok(None) };
+        let (rust_hash_keys, rewritten) = prepared.map_err(|error| invalid(&error))?.unzip();
+        let whole = rewritten.flatten().map_or(whole, Into::into);
         let Compiled { component, image, cached } = self.compile(&whole, &shared.config, needs_snapshot, progress)?;
         progress(Compile::Ready { took: started.elapsed(), cached });
 
@@ -175,7 +176,7 @@ impl Runtime {
             took: Duration::ZERO,
             cached,
             reads_envelopes: outside.reads_envelopes(),
-            hidden_hash_keys: None,
+            rust_hash_keys,
             pre: link(component.engine(), &component, &outside)?,
             image,
             kept: Kept::new(self.inner.kept.clone()),

@@ -3,6 +3,7 @@
 //! Recordings store only the seed, so the derivation is part of their format.
 
 mod generator;
+mod hash_counter;
 mod hash_keys;
 
 use wasmtime::{Result, ensure};
@@ -11,8 +12,8 @@ use wasmtime_wasi::{
     p2::bindings::random::{insecure, insecure_seed, random},
 };
 
-use self::generator::Stream;
-pub(crate) use self::{generator::Generator, hash_keys::HiddenHashKeys};
+pub(crate) use self::{generator::Generator, hash_keys::HashKeys};
+use self::{generator::Stream, hash_counter::MARKED_KEY};
 use crate::run_state::RunState;
 
 /// Bytes per call. The host generates them before it knows whether the guest has room for them.
@@ -75,6 +76,11 @@ impl insecure_seed::Host for RunState {
     fn insecure_seed(&mut self) -> Result<(u64, u64)> {
         if let Some(workflow) = &mut self.workflow {
             workflow.note_hash_seed();
+            if workflow.has_fixed_hash_key {
+                // The function and its steps get the same key, whichever creates the first map.
+                let secret = Generator::new(workflow.generator.seed).bytes(Stream::HashSeed, 8);
+                return Ok((MARKED_KEY.cast_unsigned(), u64::from_le_bytes(secret[..].try_into()?)));
+            }
         }
         Ok((self.random_u64(Stream::HashSeed)?, self.random_u64(Stream::HashSeed)?))
     }

@@ -3,7 +3,7 @@
 //! Owning the memory lets the host restore a used instance, which is much cheaper than creating a new one. Editing a
 //! JavaScript or Python handler changes only the snapshot of its interpreter, so all versions share one cache entry.
 
-mod binary;
+pub(crate) mod binary;
 pub(crate) mod faults;
 pub(crate) mod handles;
 pub(crate) mod hash_order;
@@ -201,7 +201,7 @@ fn inspect(component: &[u8]) -> Result<(wasmparser::types::Types, usize)> {
     bail!("the component is truncated")
 }
 
-fn map_modules(component: &[u8], map: impl Fn(&[u8]) -> Result<Cow<'_, [u8]>>) -> Result<Vec<u8>> {
+pub(crate) fn map_modules(component: &[u8], map: impl Fn(&[u8]) -> Result<Cow<'_, [u8]>>) -> Result<Vec<u8>> {
     let mut output = wasm_encoder::Component::new();
     for (id, section) in sections(component)? {
         let data = if id == ComponentSectionId::CoreModule as u8 { map(section)? } else { section.into() };

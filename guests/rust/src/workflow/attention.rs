@@ -5,7 +5,8 @@
 //! the SDK's joins and races. Only scopes that have been polled are probed, which keeps a large join linear.
 //!
 //! A combinator with wakers of its own, such as `FuturesUnordered`, yields its results in the order of the wakes, which
-//! a probe would change. Its operations are never probed, and count as background work.
+//! a probe would change. Its operations count as background work, and only its receives are probed: a receive that it
+//! has stopped polling must leave its signals in the mailbox, which keeps their order.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -63,12 +64,31 @@ pub(super) fn record_poll(waiter: Waiter, waker: &Waker) -> bool {
     with_tracker(|tracker| tracker.record_poll(waiter, waker))
 }
 
+/// Follows [`record_poll`] for a receive.
+pub(super) fn record_receive(id: u32, waker: &Waker) {
+    with_tracker(|tracker| {
+        let waiter = Waiter::Operation(id);
+        if tracker.attention(waiter) == Some(Attention::Background) {
+            tracker.background_receives.insert(waiter, waker.clone());
+        } else {
+            tracker.background_receives.remove(&waiter);
+        }
+    });
+}
+
+/// Whether this is a receive in a combinator with its own wakers, which the function has stopped polling.
+pub(super) fn is_paused(id: u32) -> bool {
+    let waiter = Waiter::Operation(id);
+    with_tracker(|it| it.background_receives.contains_key(&waiter) && it.attention(waiter) == Some(Attention::Idle))
+}
+
 /// Forgets a waiter that has ended or has been dropped.
 pub(super) fn remove(waiter: Waiter) {
     with_tracker(|tracker| {
         // A group's members can be references to futures that outlive it.
         tracker.set_idle(waiter);
         tracker.entries.remove(&waiter);
+        tracker.background_receives.remove(&waiter);
     });
 }
 
@@ -111,6 +131,7 @@ struct Tracker {
     polled_scopes: BTreeSet<Scope>,
     entries: BTreeMap<Waiter, Entry>,
     awaited: BTreeMap<(Scope, Waiter), Waker>,
+    background_receives: BTreeMap<Waiter, Waker>,
     /// Woken by the probe, and not polled since.
     probed: BTreeSet<Waiter>,
     changed: BTreeSet<Waiter>,
@@ -150,9 +171,13 @@ impl Tracker {
         has_changed
     }
 
+    fn attention(&self, waiter: Waiter) -> Option<Attention> {
+        self.entries.get(&waiter).map(|entry| entry.attention)
+    }
+
     fn attention_of(&self, scope: Scope) -> Attention {
         let Scope::Member { group, .. } = scope else { return Attention::Awaited };
-        self.entries.get(&Waiter::Group(group)).map_or(Attention::Awaited, |entry| entry.attention)
+        self.attention(Waiter::Group(group)).unwrap_or(Attention::Awaited)
     }
 
     fn begin_probe(&mut self) -> Vec<Waker> {
@@ -163,6 +188,8 @@ impl Tracker {
                 wakers.push(waker);
             }
         }
+        self.probed.extend(self.background_receives.keys());
+        wakers.extend(self.background_receives.values().cloned());
         wakers
     }
 

@@ -55,6 +55,7 @@ pub(super) fn run(workflow: &Workflow, message: Message) -> Result<Success, Fail
         task: workflow.function.start(context, message),
         output: None,
         has_signal: false,
+        tried_steps: BTreeSet::new(),
         is_woken: Arc::new(WakeFlag(AtomicBool::new(true))),
         scheduler,
     };
@@ -62,7 +63,7 @@ pub(super) fn run(workflow: &Workflow, message: Message) -> Result<Success, Fail
     loop {
         instruction = match instruction {
             Instruction::Resume(resumption) => {
-                executor.resume(resumption.id, resumption.outcome);
+                executor.resume(resumption.id, resumption.outcome)?;
                 executor.advance()?
             }
             Instruction::RunStep(step) => imports::workflow::end_step(&executor.run_step(step)),
@@ -85,13 +86,25 @@ struct Executor {
     output: Option<Output>,
     /// The last outcome was a signal.
     has_signal: bool,
+    /// The steps that this instance has tried, and whose outcomes it has not got yet.
+    tried_steps: BTreeSet<u32>,
     is_woken: Arc<WakeFlag>,
     scheduler: Rc<Scheduler>,
 }
 
 impl Executor {
-    fn resume(&mut self, id: u32, outcome: Outcome) {
+    fn resume(&mut self, id: u32, outcome: Outcome) -> Result<(), Failure> {
         self.has_signal = matches!(outcome, Outcome::Received(_));
+        if self.has_signal && attention::is_paused(id) {
+            // Only another version's journal can have this, and the set would yield its results in another order.
+            return Err(Failure::failed("nondeterministic", "a `receive` that is not being polled has taken a signal"));
+        }
+        let is_step = self.scheduler.open_steps.borrow().contains(&id);
+        if is_step && !self.tried_steps.remove(&id) {
+            // Repeats the poll of the step's try, because `select!` draws a pseudorandom number in every poll.
+            self.scheduler.wake(id);
+            self.poll_until_idle();
+        }
         if let Outcome::Received(signal) = &outcome {
             annotations::record_origin(&signal.message.event_id, Origin::Receive(id));
         }
@@ -110,6 +123,7 @@ impl Executor {
         if is_unawaited {
             self.scheduler.push(Command::Abandon(id));
         }
+        Ok(())
     }
 
     /// Runs the function until it cannot continue, and reports its commands.
@@ -177,6 +191,7 @@ impl Executor {
 
     fn run_step(&mut self, step: StepTry) -> StepResult {
         let id = step.id;
+        self.tried_steps.insert(id);
         self.scheduler.requested_try.replace(Some(step));
         self.scheduler.wake(id);
         self.poll_until_idle();
@@ -257,6 +272,9 @@ impl Scheduler {
             }));
         }
         attention::record_poll(Waiter::Operation(id), waker);
+        if matches!(operation, Operation::Receive(_)) {
+            attention::record_receive(id, waker);
+        }
         Poll::Pending
     }
 

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 
-use futures_util::future::select;
+use futures_util::future::{Either, select};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use serde_json::json;
@@ -33,6 +33,25 @@ fn the_loser_of_a_select_takes_no_signal_until_it_is_awaited_again() {
     send_numbers(&mut host, 3);
     host.advance(seconds(1));
     assert_eq!(output(&host), json!([1, [2], 3]));
+}
+
+#[test]
+fn a_reused_deadline_precedes_only_the_signals_that_are_late() {
+    let mut host = host!(async |w: Context, _| {
+        let mut deadline = w.sleep(seconds(2));
+        let mut count = 0;
+        while matches!(select(w.receive("Go"), &mut deadline).await, Either::Left(_)) {
+            count += 1;
+            w.sleep(seconds(3)).await?;
+        }
+        Ok(count)
+    });
+    start(&mut host);
+    send_numbers(&mut host, 2);
+    host.advance(seconds(4));
+    send_numbers(&mut host, 1);
+    host.advance(seconds(9));
+    assert_eq!(output(&host), 2);
 }
 
 #[test]
@@ -73,13 +92,28 @@ fn an_unordered_set_leaves_signals_and_the_cancellation_to_its_loop() {
         let numbers = [set.select_next_some().await?, receive_number(&w, "Go").await?];
         let fail_once = |_: &str| if context::attempt() == 1 { Err(Failure::transient("down")) } else { Ok(()) };
         w.step("reserve", fail_once).cancellable(false).await?;
-        Ok((numbers, kind(w.sleep(seconds(1)).await), kind(set.select_next_some().await)))
+        Ok((numbers, kind(w.sleep(seconds(1)).await), set.select_next_some().await?))
     });
     start(&mut host);
-    send_numbers(&mut host, 2);
+    send_numbers(&mut host, 3);
     host.cancel("withdrawn");
     host.advance(seconds(2));
-    assert_eq!(output(&host), json!([[1, 2], "cancelled", "cancelled"]));
+    assert_eq!(output(&host), json!([[1, 2], "cancelled", 3]));
+}
+
+#[test]
+fn the_loser_in_an_unordered_set_takes_no_signal() {
+    let mut host = host!(async |w: Context, _| {
+        let mut set = FuturesUnordered::from_iter(["Stop", "Go"].map(|name| race([receive_number(&w, name)])));
+        let winner = set.select_next_some().await?;
+        w.sleep(seconds(1)).await?;
+        Ok([winner, receive_number(&w, "Go").await?, set.select_next_some().await?])
+    });
+    start(&mut host);
+    host.deliver(Message::new("Stop", "0"));
+    send_numbers(&mut host, 2);
+    host.advance(seconds(1));
+    assert_eq!(output(&host), json!([0, 1, 2]));
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::future::poll_fn;
 use std::hint::black_box;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -23,6 +24,8 @@ enum Node {
     ParseLater { parse_later: Vec<String> },
     Settle { settle: Vec<Node> },
     Set { set: Vec<String> },
+    Order { order: Vec<String> },
+    Polls { polls: Box<Node> },
     Seq { seq: Vec<Node> },
     All { all: Vec<Node> },
     Race { race: Vec<Node>, wrapped: Option<bool> },
@@ -137,6 +140,8 @@ impl Script {
                 signals.iter().map(|signal| Ok(signal.json::<Value>()?)).collect()
             }
             Node::Set { set } => self.pay_each(set).await.map(|()| Value::Null),
+            Node::Order { order } => Ok(json!(order.iter().collect::<HashSet<_>>())),
+            Node::Polls { polls } => self.count_polls(polls).await,
             Node::Seq { seq } => {
                 let mut values = Vec::new();
                 for node in seq {
@@ -217,6 +222,17 @@ impl Script {
             self.w.step("pay", |_| increment(name)).await?;
         }
         Ok(())
+    }
+
+    async fn count_polls(&self, node: &Node) -> Result<Value, Error> {
+        let mut evaluation = self.evaluate(node);
+        let mut polls = 0;
+        let counted = poll_fn(|context| {
+            polls += 1;
+            evaluation.as_mut().poll(context)
+        });
+        counted.await?;
+        self.w.step("polls", |_| Ok(Value::Null)).args(&polls).await
     }
 
     async fn count_keys(&self, count: u32) -> Result<Value, Error> {

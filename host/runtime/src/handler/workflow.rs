@@ -20,7 +20,7 @@ use crate::{
     ends::{self, Came},
     input::RunInput,
     instances::Live,
-    random::Generator,
+    random::{Generator, HashKeys},
     run_state::RunState,
     snapshot::faults::PageFaults,
     workflow::{
@@ -39,6 +39,8 @@ impl Handler {
             place: None,
             has_run_step: false,
             has_drawn_bulk: false,
+            has_drawn_hash_seed: false,
+            has_unrecorded_poll: false,
             was_try_local: false,
             reports_attention: false,
             recording: None,
@@ -59,6 +61,9 @@ struct ComponentFunction {
     place: Option<Place>,
     has_run_step: bool,
     has_drawn_bulk: bool,
+    has_drawn_hash_seed: bool,
+    /// Rust's SDK polls the function for each try, and a replay repeats only the poll of a step's last try.
+    has_unrecorded_poll: bool,
     was_try_local: bool,
     reports_attention: bool,
     recording: Option<Bytes>,
@@ -110,6 +115,7 @@ impl ComponentFunction {
             return Err(Some(Box::new(guest.call.await)));
         };
         self.has_drawn_bulk = report.has_drawn_bulk;
+        self.has_drawn_hash_seed = report.has_drawn_hash_seed;
         self.reports_attention = report.reports_attention;
         self.guest = Some(guest);
         Ok(report.yielded)
@@ -179,7 +185,9 @@ impl WorkflowFunction for ComponentFunction {
             at: moment.at,
             started_at: moment.at,
             generator: Generator::new(seed),
-            has_drawn_bulk: handler.hidden_hash_keys.is_some(),
+            has_drawn_bulk: handler.rust_hash_keys == Some(HashKeys::Hidden),
+            has_drawn_hash_seed: false,
+            has_fixed_hash_key: matches!(handler.rust_hash_keys, Some(HashKeys::Fixed(_))),
             drawn_words: 0,
             reports_attention: false,
             error_details: workflow::ErrorDetails::default(),
@@ -221,6 +229,8 @@ impl WorkflowFunction for ComponentFunction {
         };
         self.recording = finished.recording;
         self.was_try_local = finished.is_local;
+        let has_ended = matches!(finished.result, StepResult::Returned { .. } | StepResult::Failed(_));
+        self.has_unrecorded_poll |= !has_ended && self.handler.rust_hash_keys.is_some();
         finished.result
     }
 
@@ -232,12 +242,16 @@ impl WorkflowFunction for ComponentFunction {
         self.reports_attention
     }
 
+    fn is_free_of_hash_maps(&self) -> bool {
+        matches!(self.handler.rust_hash_keys, Some(HashKeys::Fixed(_) | HashKeys::Counted)) && !self.has_drawn_hash_seed
+    }
+
     fn take_recording(&mut self) -> Option<Bytes> {
         self.recording.take()
     }
 
     fn can_continue(&self) -> bool {
-        self.guest.is_some() && !(self.has_run_step && self.has_drawn_bulk)
+        self.guest.is_some() && !self.has_unrecorded_poll && !(self.has_run_step && self.has_drawn_bulk)
     }
 
     fn park(&mut self) -> bool {

@@ -1,30 +1,93 @@
-//! Finds the Rust components whose hash maps get their keys without `wasi:random/insecure-seed`.
-//!
-//! Rust's standard library draws a key for its first hash map, and adds 1 to it for each further map. A map in a step
-//! therefore changes the order of the function's later maps, but not in a replay, where the step does not run. So an
-//! instance that may have such a key must not continue after a step.
+//! Determines where a Rust component's hash maps get their keys, and gives workflows a fixed key where it can.
 
 use sprag_core::ids::Digest;
-use wasm_encoder::{Encode as _, Instruction};
-use wasmparser::{Parser, Payload, Result};
+use wasm_encoder::{ComponentSectionId, Encode as _, Instruction};
+use wasmparser::{Parser, Payload};
+use wasmtime::Result;
 
-/// The first word of SipHash's initial state. The linker keeps it only if the module hashes something.
-const SIPHASH_CONSTANT: i64 = 0x736f_6d65_7073_6575;
+use super::hash_counter::{SIPHASH_CONSTANTS, remove_counter};
+use crate::snapshot::{
+    binary::{contains, sections},
+    map_modules,
+};
 
-/// A source of hash keys whose use the host cannot recognise at run time.
+/// Parts of the names of the functions that seed `foldhash` and `ahash` from addresses. They are never inlined.
+const ADDRESS_SEEDERS: [&[u8]; 3] = [b"GlobalSeed9init_slow", b"GlobalSeed::init_slow", b"gen_hasher_seed"];
+/// The standard library's source paths have this prefix, and then the compiler's commit. Stripping keeps them.
+const SOURCE_PREFIX: &[u8] = b"/rustc/";
+const COMMIT_LENGTH: usize = 40;
+
+/// The source of the hash keys in a Rust component with workflows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum HiddenHashKeys {
-    /// WASI 0.1's `random_get`, which older compilers also use for `wasm32-wasip2`.
-    RandomBytes,
-    /// A stack address and a heap address, on `wasm32-unknown-unknown`.
-    Addresses,
+pub(crate) enum HashKeys {
+    Unused,
+    /// All maps of a workflow have one key, so their order changes only with the compiler, which this identifies.
+    Fixed(Digest),
+    /// `wasi:random/insecure-seed`, plus the number of earlier maps.
+    Counted,
+    /// Memory addresses or WASI 0.1's `random_get`, whose use the host cannot recognise at run time.
+    Hidden,
 }
 
-impl HiddenHashKeys {
-    /// Inspects the module that exports `handle`.
-    pub(crate) fn find(component: &[u8]) -> Result<Option<Self>> {
-        let mut module = Module::default();
-        for payload in Parser::new(0).parse_all(component) {
+impl HashKeys {
+    /// `None` for other components. Fixed keys come with the rewritten component, which must run in its place.
+    pub(crate) fn prepare(component: &[u8]) -> Result<Option<(Self, Option<Vec<u8>>)>> {
+        let Some(module) = Module::find_handler(component)? else { return Ok(None) };
+        let keys = module.hash_keys();
+        // Release 0.4.0's SDK lacks this import. Its workflows must keep the order that they have started with.
+        if keys != Self::Counted || !module.imports.contains(&"report") {
+            return Ok(Some((keys, None)));
+        }
+        let rewritten = map_modules(component, |bytes| {
+            Ok(if bytes == module.bytes { remove_counter(bytes)?.into() } else { bytes.into() })
+        });
+        Ok(Some(match rewritten {
+            Ok(component) => (Self::Fixed(module.compiler()), Some(component)),
+            Err(reason) => {
+                tracing::warn!("a Rust workflow that creates a hash map will not move to another build: {reason:#}");
+                (keys, None)
+            }
+        }))
+    }
+
+    /// A value that is equal for two components if a workflow's maps have the same order in both.
+    pub(crate) fn hash_order(self, component: Digest) -> Option<String> {
+        match self {
+            Self::Unused => None,
+            Self::Fixed(compiler) => Some(format!("rust-compiler-{compiler}")),
+            Self::Counted | Self::Hidden => Some(format!("rust-build-{component}")),
+        }
+    }
+}
+
+#[derive(Default)]
+struct Module<'a> {
+    bytes: &'a [u8],
+    exports_handle: bool,
+    imports: Vec<&'a str>,
+    producers: &'a [u8],
+    names: &'a [u8],
+}
+
+impl<'a> Module<'a> {
+    fn find_handler(component: &'a [u8]) -> Result<Option<Self>> {
+        for (id, bytes) in sections(component)? {
+            if id != ComponentSectionId::CoreModule as u8 {
+                continue;
+            }
+            let module = Self::parse(bytes)?;
+            // The JavaScript engine also contains Rust, but its bindings are in C.
+            let is_rust = contains(module.producers, b"wit-bindgen-rust");
+            if is_rust && module.exports_handle && module.imports.contains(&"declare") {
+                return Ok(Some(module));
+            }
+        }
+        Ok(None)
+    }
+
+    fn parse(bytes: &'a [u8]) -> Result<Self> {
+        let mut module = Self { bytes, ..Self::default() };
+        for payload in Parser::new(0).parse_all(bytes) {
             match payload? {
                 Payload::ImportSection(section) => {
                     for import in section.into_imports() {
@@ -33,94 +96,121 @@ impl HiddenHashKeys {
                 }
                 Payload::ExportSection(section) => {
                     for export in section {
-                        module.is_handler |= export?.name == "handle";
+                        module.exports_handle |= export?.name == "handle";
                     }
                 }
-                Payload::CodeSectionEntry(body) => module.functions.push(body.as_bytes()),
-                // The JavaScript engine also contains Rust, but its bindings are in C.
-                Payload::CustomSection(section) if section.name() == "producers" => {
-                    module.is_rust |= contains(section.data(), b"wit-bindgen-rust");
-                }
-                Payload::End(_) if module.is_handler && module.is_rust => return Ok(module.hidden_hash_keys()),
-                Payload::End(_) => module = Module::default(),
+                Payload::CustomSection(section) if section.name() == "producers" => module.producers = section.data(),
+                Payload::CustomSection(section) if section.name() == "name" => module.names = section.data(),
                 _ => {}
             }
         }
-        Ok(None)
+        Ok(module)
     }
 
-    /// A value that is equal for two components if a workflow gets the same keys in both.
-    pub(crate) fn hash_order(self, component: Digest) -> String {
-        match self {
-            Self::RandomBytes => "rust-random-bytes".to_owned(),
-            Self::Addresses => format!("rust-addresses-{component}"),
+    fn hash_keys(&self) -> HashKeys {
+        if ADDRESS_SEEDERS.iter().any(|name| contains(self.names, name)) {
+            return HashKeys::Hidden;
         }
-    }
-}
-
-#[derive(Default)]
-struct Module<'a> {
-    is_handler: bool,
-    is_rust: bool,
-    imports: Vec<&'a str>,
-    functions: Vec<&'a [u8]>,
-}
-
-impl Module<'_> {
-    fn hidden_hash_keys(&self) -> Option<HiddenHashKeys> {
-        let mut constant = Vec::new();
-        Instruction::I64Const(SIPHASH_CONSTANT).encode(&mut constant);
-        if self.imports.contains(&"insecure-seed") || !self.functions.iter().any(|code| contains(code, &constant)) {
-            return None;
-        }
-        if self.imports.contains(&"random_get") {
-            return Some(HiddenHashKeys::RandomBytes);
+        if self.imports.contains(&"insecure-seed") {
+            return HashKeys::Counted;
         }
         // Only a standard library for WASI reads the environment. Without a source of keys, its hashers are unkeyed.
         let is_wasi = self.imports.contains(&"environ_get") || self.imports.contains(&"get-environment");
-        (!is_wasi).then_some(HiddenHashKeys::Addresses)
+        let has_keys = !is_wasi || self.imports.contains(&"random_get");
+        let mut constant = Vec::new();
+        Instruction::I64Const(SIPHASH_CONSTANTS[0]).encode(&mut constant);
+        let forms = [&constant[..], &SIPHASH_CONSTANTS[0].to_le_bytes()];
+        if has_keys && forms.iter().any(|it| contains(self.bytes, it)) { HashKeys::Hidden } else { HashKeys::Unused }
     }
-}
 
-fn contains(bytes: &[u8], part: &[u8]) -> bool {
-    bytes.windows(part.len()).any(|window| window == part)
+    /// An unknown compiler equals no other.
+    fn compiler(&self) -> Digest {
+        let paths = self.bytes.windows(SOURCE_PREFIX.len() + COMMIT_LENGTH);
+        let mut commits = paths.filter_map(|path| path.strip_prefix(SOURCE_PREFIX));
+        let commit = commits.find(|commit| commit.iter().all(u8::is_ascii_hexdigit));
+        // A distribution's compiler has other paths.
+        let versions = contains(self.producers, b"rustc").then_some(self.producers);
+        Digest::of(commit.or(versions).unwrap_or(self.bytes))
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use wasm_encoder::{
-        CodeSection, Component, EntityType, ExportKind, ExportSection, Function, FunctionSection, ImportSection,
-        Module, ModuleSection, ProducersField, ProducersSection,
+        CodeSection, Component, CustomSection, EntityType, ExportKind, ExportSection, Function, FunctionSection,
+        ImportSection, Module, ModuleSection, TypeSection, ValType,
     };
+    use wasmtime::{Engine, Instance, Store};
 
-    use super::{HiddenHashKeys, Instruction, SIPHASH_CONSTANT};
+    use super::{Digest, HashKeys, Instruction, SIPHASH_CONSTANTS, remove_counter};
+    use crate::random::hash_counter::MARKED_KEY;
 
-    fn module(export: &str, bindings: &str, import: &str, constant: i64) -> Module {
-        let mut tools = ProducersField::new();
-        tools.value(&format!("wit-bindgen-{bindings}"), "1");
+    const RUST: &str = "rustc wit-bindgen-rust";
+
+    /// Its function applies `operator` to its argument and each constant in turn.
+    fn module(producers: &str, imports: &[&str], constants: &[i64], operator: &Instruction<'_>) -> Module {
+        let mut types = TypeSection::new();
+        types.ty().function([ValType::I64], [ValType::I64]);
+        let mut section = ImportSection::new();
+        for name in imports {
+            section.import("host", name, EntityType::Function(0));
+        }
+        let mut function = Function::new([]);
+        function.instructions().local_get(0);
+        for constant in constants {
+            function.instruction(&Instruction::I64Const(*constant)).instruction(operator);
+        }
         let mut module = Module::new();
-        module.section(ImportSection::new().import("host", import, EntityType::Function(0)));
-        module.section(FunctionSection::new().function(0));
-        module.section(ExportSection::new().export(export, ExportKind::Func, 1));
-        module.section(CodeSection::new().function(Function::new([]).instruction(&Instruction::I64Const(constant))));
-        module.section(ProducersSection::new().field("processed-by", &tools));
+        module.section(&types).section(&section).section(FunctionSection::new().function(0));
+        module.section(ExportSection::new().export("handle", ExportKind::Func, section.len()));
+        module.section(CodeSection::new().function(function.instruction(&Instruction::End)));
+        module.section(&CustomSection { name: "producers".into(), data: producers.as_bytes().into() });
         module
     }
 
+    fn keys_of(module: &Module) -> Option<HashKeys> {
+        let prepared = HashKeys::prepare(Component::new().section(&ModuleSection(module)).as_slice());
+        prepared.expect("the component is valid").map(|(keys, _)| keys)
+    }
+
     #[test]
-    fn only_rust_handlers_that_hash_without_the_seed_import_have_hidden_keys() {
-        for (bindings, import, constant, expected) in [
-            ("rust", "next", SIPHASH_CONSTANT, Some(HiddenHashKeys::Addresses)),
-            ("rust", "random_get", SIPHASH_CONSTANT, Some(HiddenHashKeys::RandomBytes)),
-            ("rust", "insecure-seed", SIPHASH_CONSTANT, None),
-            ("rust", "get-environment", SIPHASH_CONSTANT, None),
-            ("rust", "random_get", 1, None),
-            ("c", "random_get", SIPHASH_CONSTANT, None),
+    fn the_imports_and_the_code_show_the_source_of_keys() {
+        let both = &SIPHASH_CONSTANTS[..];
+        for (producers, imports, constants, expected) in [
+            (RUST, "declare report insecure-seed", both, Some(HashKeys::Fixed(Digest::of(RUST.as_bytes())))),
+            (RUST, "declare report insecure-seed", &both[..1], Some(HashKeys::Counted)),
+            (RUST, "declare next insecure-seed", both, Some(HashKeys::Counted)),
+            (RUST, "declare report", both, Some(HashKeys::Hidden)),
+            (RUST, "declare environ_get random_get", both, Some(HashKeys::Hidden)),
+            (RUST, "declare get-environment", both, Some(HashKeys::Unused)),
+            (RUST, "declare random_get", &[], Some(HashKeys::Unused)),
+            (RUST, "insecure-seed", both, None),
+            ("wit-bindgen-c", "declare random_get", both, None),
         ] {
-            let mut component = Component::new();
-            component.section(&ModuleSection(&module("adapt", "rust", "insecure-seed", 0)));
-            component.section(&ModuleSection(&module("handle", bindings, import, constant)));
-            assert_eq!(HiddenHashKeys::find(&component.finish()).unwrap(), expected, "{bindings} with {import}");
+            let module = module(producers, &Vec::from_iter(imports.split(' ')), constants, &Instruction::I64Xor);
+            assert_eq!(keys_of(&module), expected, "{producers} with {imports}");
+        }
+    }
+
+    #[test]
+    fn unknown_code_and_other_hashers_are_not_rewritten() {
+        let imports = ["declare", "report", "insecure-seed"];
+        let mut module = module(RUST, &imports, &SIPHASH_CONSTANTS, &Instruction::LocalSet(0));
+        assert_eq!(keys_of(&module), Some(HashKeys::Counted));
+        let name = b"_ZN8foldhash4seed6global10GlobalSeed9init_slow";
+        module.section(&CustomSection { name: "name".into(), data: name.into() });
+        assert_eq!(keys_of(&module), Some(HashKeys::Hidden));
+    }
+
+    #[test]
+    fn only_a_marked_key_loses_its_counter() {
+        let rewritten = remove_counter(module(RUST, &[], &SIPHASH_CONSTANTS, &Instruction::I64Xor).as_slice()).unwrap();
+        let mut store = Store::new(&Engine::default(), ());
+        let module = wasmtime::Module::from_binary(store.engine(), &rewritten).unwrap();
+        let instance = Instance::new(&mut store, &module, &[]).unwrap();
+        let function = instance.get_typed_func::<i64, i64>(&mut store, "handle").unwrap();
+        for (key, used) in [(MARKED_KEY + 70_000, MARKED_KEY), (MARKED_KEY - 1, MARKED_KEY - 1), (7, 7)] {
+            assert_eq!(function.call(&mut store, key).unwrap(), used ^ SIPHASH_CONSTANTS[0] ^ SIPHASH_CONSTANTS[1]);
         }
     }
 }

@@ -12,7 +12,7 @@ pub(super) fn memory_type(size: usize) -> wasm_encoder::MemoryType {
 }
 
 /// The id and contents of each top-level section of a module or component.
-pub(super) fn sections(binary: &[u8]) -> Result<Vec<(u8, &[u8])>> {
+pub(crate) fn sections(binary: &[u8]) -> Result<Vec<(u8, &[u8])>> {
     let mut reader = BinaryReader::new(binary, 0);
     reader.read_bytes(HEADER)?;
     let mut sections = Vec::new();
@@ -30,4 +30,8 @@ pub(super) fn constant<'a>(expression: &wasmparser::ConstExpr<'a>) -> Result<Ope
     let operator = reader.read()?;
     ensure!(matches!(reader.read()?, Operator::End), "computed constant");
     Ok(operator)
+}
+
+pub(crate) fn contains(bytes: &[u8], part: &[u8]) -> bool {
+    bytes.windows(part.len()).any(|window| window == part)
 }

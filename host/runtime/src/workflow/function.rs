@@ -73,6 +73,11 @@ pub trait WorkflowFunction: Send {
         false
     }
 
+    /// Whether the instance is known to have created no hash map, so that its component's hash order has had no effect.
+    fn is_free_of_hash_maps(&self) -> bool {
+        false
+    }
+
     /// The recording of the last try, if it is to be stored.
     fn take_recording(&mut self) -> Option<Bytes> {
         None

@@ -132,8 +132,12 @@ impl RunState {
         workflow.drawn_words = 0;
         workflow.error_details = ErrorDetails::default();
         workflow.outcome_data = None;
-        let report =
-            Report { yielded, reports_attention: workflow.reports_attention, has_drawn_bulk: workflow.has_drawn_bulk };
+        let report = Report {
+            yielded,
+            reports_attention: workflow.reports_attention,
+            has_drawn_bulk: workflow.has_drawn_bulk,
+            has_drawn_hash_seed: workflow.has_drawn_hash_seed,
+        };
         ensure!(workflow.reports.send(report).is_ok(), "the workflow's turn has ended");
         Ok(match workflow.directives.recv().await.unwrap_or(Directive::Stop) {
             Directive::Resume { moment, id, resolution } => {

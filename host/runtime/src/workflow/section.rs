@@ -39,6 +39,7 @@ pub(crate) struct Report {
     pub(crate) reports_attention: bool,
     /// A generator in the guest's memory may have a state that a replay would not reach.
     pub(crate) has_drawn_bulk: bool,
+    pub(crate) has_drawn_hash_seed: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -61,6 +62,8 @@ pub(crate) struct WorkflowState {
     /// Serves the function. Each step has the run's own generator.
     pub(crate) generator: Generator,
     pub(crate) has_drawn_bulk: bool,
+    pub(crate) has_drawn_hash_seed: bool,
+    pub(crate) has_fixed_hash_key: bool,
     /// The secure 64-bit numbers that the present section has drawn.
     pub(crate) drawn_words: usize,
     /// The function uses `report`.
@@ -91,9 +94,10 @@ impl WorkflowState {
         self.has_drawn_bulk |= bytes >= BULK_BYTES;
     }
 
-    /// Rust keeps this seed and increments it for each hash map, so it is a generator too.
+    /// Rust keeps this seed and increments it for each hash map, so it is a generator too, unless the key is fixed.
     pub(crate) fn note_hash_seed(&mut self) {
-        self.has_drawn_bulk = true;
+        self.has_drawn_hash_seed = true;
+        self.has_drawn_bulk |= !self.has_fixed_hash_key;
     }
 
     /// Rust's `getrandom` fills a seed one word at a time.
