@@ -53,7 +53,8 @@
 //! differs from the real host in these ways:
 //!
 //! - Only [`context::now`](crate::context::now) follows the workflow's clock. `SystemTime::now`, `Instant` and random
-//!   generators are the machine's, so use them only in steps. A `HashMap` has another order in each replay.
+//!   generators are the machine's, so use them only in steps. A `HashMap` and `select!` have another order in each
+//!   replay.
 //! - The function's destructors run after each replay. Their state, SQL, HTTP and publishing calls are refused.
 //! - A failed wake is not retried automatically, and neither an ended workflow nor a kept signal expires.
 //! - A callee is a stub, so its failure is final: it is neither repaired nor cancelled.
@@ -75,6 +76,7 @@ mod workflow_agenda;
 mod workflow_failures;
 mod workflow_host;
 mod workflow_record;
+mod workflow_substitution;
 mod workflow_turn;
 
 use std::collections::BTreeMap;

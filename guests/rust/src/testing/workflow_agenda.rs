@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::workflow_record::{Arrival, OpenOperation, Record};
 use crate::Message;
-use crate::bindings::sprag::handler::workflow::{Attention, Operation};
+use crate::bindings::sprag::handler::workflow::{Attention, Operation, Outcome};
 
 /// What ends an operation, or runs it.
 #[derive(Clone, Copy)]
@@ -36,23 +36,68 @@ pub(super) fn next_due(record: &Record) -> Option<Due> {
     let mut messages = Vec::new();
     let mut timers = Vec::new();
     let mut steps = Vec::new();
+    let is_held = awaits_cancelled_callee(record);
     for (&id, open) in &record.open {
-        let due = |arrived_at: SystemTime, cause| Due { id, at: arrived_at.max(open.opened_at), arrived_at, cause };
-        for (arrival, cause) in messages_for(record, open) {
-            messages.push(((arrival.number, open.attention != Attention::Awaited), due(arrival.at, cause)));
-        }
-        if open.is_cancelled && open.call.is_none() {
-            continue;
-        }
-        timers.extend(timer_of(record, open).map(|at| due(at, Cause::Timer)));
-        if matches!(open.operation, Operation::Step(_)) {
-            steps.push(due(open.retry.as_ref().map_or(open.opened_at, |retry| retry.next_try_at), Cause::Try));
+        let Some((due, position)) = due_of(record, id, open) else { continue };
+        match due.cause {
+            cause if is_held && raises_cancellation(record, open, cause) => {}
+            Cause::Try => steps.push(due),
+            Cause::Timer => timers.push(due),
+            _ => messages.push(((position, open.attention != Attention::Awaited), due)),
         }
     }
     // The first of equal entries wins: the lower id, and a message before a timer.
     let message = messages.into_iter().min_by_key(|(order, _)| *order).map(|(_, due)| due);
     let wait = message.into_iter().chain(timers).min_by_key(|due| due.arrived_at);
-    steps.into_iter().chain(wait).min_by_key(|due| (due.at, due.arrived_at, due.id))
+    steps.into_iter().chain(wait).min_by_key(|due| (due.at, due.arrived_at, due.id)).map(|due| interrupt(record, due))
+}
+
+/// What happens to this operation first. A message comes with its position in the session's order.
+fn due_of(record: &Record, id: u32, open: &OpenOperation) -> Option<(Due, Option<u64>)> {
+    let due = |arrived_at: SystemTime, cause| Due { id, at: arrived_at.max(open.opened_at), arrived_at, cause };
+    let timed = match &open.operation {
+        _ if open.is_cancelled => None,
+        Operation::Step(_) => Some(due(open.retry.as_ref().map_or(open.opened_at, |it| it.next_try_at), Cause::Try)),
+        _ => timer_of(record, open).map(|at| due(at, Cause::Timer)),
+    };
+    let mut messages = messages_for(record, open);
+    messages.retain(|(arrival, _)| timed.as_ref().is_none_or(|timed| arrival.at <= timed.at));
+    match messages.into_iter().min_by_key(|(arrival, _)| arrival.number) {
+        Some((arrival, cause)) => Some((due(arrival.at, cause), Some(arrival.number))),
+        None => Some((timed?, None)),
+    }
+}
+
+/// The function must not compensate while a callee is still at work, or before it has got that callee's success.
+fn awaits_cancelled_callee(record: &Record) -> bool {
+    let mut cancelled = record.open.values().filter(|open| open.is_cancelled && open.call.is_some());
+    record.pending_cancellation().is_some() && cancelled.any(|open| record.can_raise_at(open) && !has_failed(open))
+}
+
+fn raises_cancellation(record: &Record, open: &OpenOperation, cause: Cause) -> bool {
+    match cause {
+        Cause::Cancellation => true,
+        Cause::Answer => open.is_cancelled && has_failed(open),
+        Cause::Try => open.is_cancellable() && record.pending_cancellation().is_some_and(|it| it.is_interrupting),
+        Cause::Timer | Cause::Signal(_) => false,
+    }
+}
+
+fn has_failed(call: &OpenOperation) -> bool {
+    call.answer.as_ref().is_some_and(|answer| matches!(answer.outcome, Outcome::Failed(_)))
+}
+
+/// A workflow that had failed gets its cancellation in place of a try or a timer.
+fn interrupt(record: &Record, due: Due) -> Due {
+    let open = &record.open[&due.id];
+    let is_replaceable = match due.cause {
+        Cause::Try => open.is_cancellable(),
+        Cause::Timer => record.can_raise_at(open),
+        Cause::Signal(_) | Cause::Answer | Cause::Cancellation => false,
+    };
+    let pending = record.pending_cancellation().filter(|it| it.is_interrupting && is_replaceable);
+    let Some(cancellation) = pending else { return due };
+    Due { cause: Cause::Cancellation, at: due.at.max(cancellation.arrival.at), ..due }
 }
 
 fn messages_for(record: &Record, open: &OpenOperation) -> Vec<(Arrival, Cause)> {
@@ -62,9 +107,11 @@ fn messages_for(record: &Record, open: &OpenOperation) -> Vec<(Arrival, Cause)> 
     let mut messages = Vec::new();
     let oldest = record.signals.iter().position(|(signal, _)| takes(open, signal));
     messages.extend(oldest.map(|index| (record.signals[index].1, Cause::Signal(index))));
-    messages.extend(open.answer.as_ref().map(|answer| (answer.arrival, Cause::Answer)));
+    let raises = record.pending_cancellation().is_some() && raises_cancellation(record, open, Cause::Answer);
+    let answer = open.answer.as_ref().filter(|_| !raises || record.can_raise_at(open));
+    messages.extend(answer.map(|answer| (answer.arrival, Cause::Answer)));
     if open.is_interruptible() && record.can_raise_at(open) {
-        let pending = record.cancellation.as_ref().filter(|cancellation| !cancellation.is_raised);
+        let pending = record.pending_cancellation();
         messages.extend(pending.map(|cancellation| (cancellation.arrival, Cause::Cancellation)));
     }
     messages
@@ -85,7 +132,8 @@ fn timer_of(record: &Record, open: &OpenOperation) -> Option<SystemTime> {
 
 fn takes(open: &OpenOperation, signal: &Message) -> bool {
     let Operation::Receive(receive) = &open.operation else { return false };
-    let has_key = |key| serde_json::from_slice(signal.payload()).is_ok_and(|payload| matches_key(key, &payload));
+    let json = signal.payload().strip_prefix(b"\xEF\xBB\xBF").unwrap_or(signal.payload());
+    let has_key = |key| serde_json::from_slice(json).is_ok_and(|payload| matches_key(key, &payload));
     open.attention != Attention::Idle
         && receive.event_types.contains(&signal.event_type)
         && open.key.as_ref().is_none_or(has_key)

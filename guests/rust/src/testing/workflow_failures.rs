@@ -1,7 +1,6 @@
 //! What follows an error of the function: a failed wake, a cancellation in its place, or a retracted outcome.
 
-use super::workflow::Directive;
-use super::workflow_record::{Delivery, Record};
+use super::workflow_record::{Delivery, OpenOperation, Record};
 use super::{RunResult, TestHost};
 use crate::bindings::sprag::handler::workflow::{Command, Ending, Outcome};
 use crate::workflow::{Error, Problem};
@@ -9,6 +8,7 @@ use crate::{Failure, Message};
 
 /// The kinds of the errors that a function does not raise on purpose.
 const ACCIDENTAL: &[&str] = &[
+    "bad-body",
     "bad-result",
     "component-error",
     "error",
@@ -16,6 +16,7 @@ const ACCIDENTAL: &[&str] = &[
     "needs-step",
     "nondeterministic",
     "output-limit",
+    "transient",
     "trap",
     "workflow-invalid",
     "workflow-limit",
@@ -24,57 +25,43 @@ const ACCIDENTAL: &[&str] = &[
 impl TestHost {
     /// Fails the workflow's wake, unless a cancellation replaces the failure.
     pub(super) fn suspend(&mut self, index: usize, failure: Failure, output: &mut RunResult) {
-        let problem = problem_of(&failure);
-        if has_compensated(&self.records[index]) && !ACCIDENTAL.contains(&problem.kind.as_str()) {
-            return self.follow(index, Command::End(Ending::Cancelled));
-        }
-        if self.interrupt(index, &problem, output) {
+        let Err(failure) = self.cancel_instead(index, failure, output) else {
+            self.records[index].failed_on = None;
             return;
-        }
+        };
         let record = &mut self.records[index];
         let failure = record.name_failure(failure);
         record.problem = Some(problem_of(&failure));
         output.result = Err(failure);
     }
 
-    /// Throws a pending cancellation at the operations on which the function has failed. Returns whether it could.
-    pub(super) fn interrupt(&mut self, index: usize, error: &Problem, output: &mut RunResult) -> bool {
-        let pending = self.records[index].cancellation.clone().filter(|cancellation| !cancellation.is_raised);
-        let Some(mut cancellation) = pending else { return false };
-        let reopened = self.retract_failures(index, error, output);
-        if reopened.is_empty() {
-            let Some(failed) = self.records[index].failed_on.clone() else { return false };
-            let substitute = Delivery { outcome: Outcome::Cancelled(cancellation.reason.clone()), ..failed };
-            if !self.can_substitute(index, &substitute) {
-                return false;
-            }
-            self.records[index].committed = Some(substitute);
+    /// Raises a cancellation at the operations on which the function has failed, or returns the wake's failure.
+    fn cancel_instead(&mut self, index: usize, failure: Failure, output: &mut RunResult) -> Result<(), Failure> {
+        let Some(cancellation) = self.records[index].cancellation.clone() else { return Err(failure) };
+        if !cancellation.is_raised && !self.retract_failures(index, &problem_of(&failure), output).is_empty() {
+            self.records[index].interrupt();
+            return Ok(());
         }
-        let record = &mut self.records[index];
-        for (_, open) in record.open.iter_mut().filter(|(id, _)| reopened.contains(id)) {
-            open.is_cancelled = true;
-        }
-        cancellation.is_substituted = true;
-        record.cancellation = Some(cancellation);
-        record.failed_on = None;
-        record.raise_cancellation();
-        true
-    }
-
-    /// An operation that is not cancellable may be a compensation, which must be neither skipped nor repeated.
-    fn can_substitute(&self, index: usize, substitute: &Delivery) -> bool {
         let record = &self.records[index];
-        if record.open[&substitute.id].is_cancellable() {
-            return true;
+        match record.failed_on.clone() {
+            Some(Delivery { outcome: Outcome::Cancelled(_), .. }) => {
+                if !cancellation.is_interrupting || !concludes_cancellation(record, &failure) {
+                    return Err(failure);
+                }
+            }
+            _ if cancellation.is_raised => return Err(failure),
+            Some(failed) => return self.substitute(index, failed, cancellation.reason, failure, output),
+            // It has restarted, and has done nothing since.
+            None if record.journal.operations == 0 => {}
+            None => return Err(failure),
         }
-        let directive = Directive::Resume(Box::new(substitute.clone()));
-        let (_, trial) = self.run_function(index, Some(directive), 1, &mut RunResult::new());
-        record.committed.is_some() && matches!(trial.commands.last(), Some(Command::End(Ending::Cancelled)))
+        self.follow(index, Command::End(Ending::Cancelled));
+        Ok(())
     }
 
     /// Retracts the recorded failures that the function's error quotes, and returns their operations.
     pub(super) fn retract_failures(&mut self, index: usize, error: &Problem, output: &mut RunResult) -> Vec<u32> {
-        let is_cancelling = self.records[index].cancellation.as_ref().is_some_and(|it| !it.is_raised);
+        let is_cancelling = self.records[index].pending_cancellation().is_some();
         let mut reopened = Vec::new();
         for position in (0..self.records[index].journal.outcomes.len()).rev() {
             let (delivery, open) = &self.records[index].journal.outcomes[position];
@@ -85,8 +72,11 @@ impl TestHost {
         reopened
     }
 
-    /// Retracts the signal that this receive has taken.
+    /// Retracts the signal that this receive has taken, unless a cancellation is about to replace the failure.
     pub(super) fn retract_signal(&mut self, index: usize, id: u32, output: &mut RunResult) -> Option<Message> {
+        if self.records[index].pending_cancellation().is_some() {
+            return None;
+        }
         let position = self.records[index].journal.outcomes.iter().position(|(delivery, _)| delivery.id == id)?;
         let Outcome::Received(signal) = self.retract(index, position, output)?.outcome else {
             unreachable!("the SDK names only a receive that has taken a signal");
@@ -108,18 +98,22 @@ impl TestHost {
             record.journal = complete;
             return None;
         }
-        record.open.insert(delivery.id, open);
+        record.open.insert(delivery.id, OpenOperation { retry: None, call: None, answer: None, ..open });
         record.set_attention(&replay.attention);
         Some(delivery)
     }
 }
 
-/// Whether a failed function has had its cancellation, and no operation has failed since.
-fn has_compensated(record: &Record) -> bool {
-    let deliveries = record.journal.outcomes.iter().map(|(delivery, _)| delivery).chain(&record.failed_on);
-    let mut since = deliveries.skip_while(|delivery| !matches!(delivery.outcome, Outcome::Cancelled(_)));
-    record.cancellation.as_ref().is_some_and(|cancellation| cancellation.is_substituted)
-        && since.all(|delivery| !matches!(delivery.outcome, Outcome::Failed(_)))
+/// Whether the function has turned its cancellation into an error of its own. A join can instead raise the failure of
+/// an operation that no cancellation may end.
+pub(super) fn concludes_cancellation(record: &Record, failure: &Failure) -> bool {
+    let error = problem_of(failure);
+    let mut protected = record.journal.outcomes.iter().filter(|(_, open)| !open.is_cancellable());
+    is_deliberate(failure) && !protected.any(|(delivery, _)| delivery.is_quoted_by(&error.kind, &error.text))
+}
+
+pub(super) fn is_deliberate(failure: &Failure) -> bool {
+    !ACCIDENTAL.contains(&problem_of(failure).kind.as_str())
 }
 
 pub(super) fn problem_of(failure: &Failure) -> Problem {

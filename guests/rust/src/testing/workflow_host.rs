@@ -101,6 +101,7 @@ pub struct StepTry {
 }
 
 #[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
 struct CancelRequest {
     workflow: Option<String>,
     reason: Option<String>,
@@ -267,7 +268,9 @@ impl TestHost {
         for index in 0..self.records.len() {
             let record = &self.records[index];
             let is_named = request.workflow.as_ref().is_none_or(|name| name == record.event_type);
-            let can_cancel = record.is_running() && (request.force || record.cancellation.is_none());
+            let can_interrupt =
+                record.problem.is_some() && record.pending_cancellation().is_some_and(|it| !it.is_interrupting);
+            let can_cancel = record.is_running() && (request.force || can_interrupt || record.cancellation.is_none());
             if is_named && can_cancel && record.session == message.session_id {
                 self.cancel_workflow(index, &request, output);
                 result = Success::Done;
@@ -278,16 +281,16 @@ impl TestHost {
 
     fn cancel_workflow(&mut self, index: usize, request: &CancelRequest, output: &mut RunResult) {
         let arrival = self.next_arrival();
-        let reason = request.reason.clone().unwrap_or_default();
+        let reason = request.reason.clone().unwrap_or_else(|| "the workflow was cancelled".to_owned());
         let record = &mut self.records[index];
         // A function that has failed right after its restart has no await to be cancelled at.
         if request.force || record.journal.responses.is_empty() {
             return self.end(index, Phase::Cancelled, Some(Problem { kind: "cancelled".to_owned(), text: reason }));
         }
-        record.cancellation = Some(Cancellation { arrival, reason, is_raised: false, is_substituted: false });
-        if record.problem.take().is_some_and(|error| !self.interrupt(index, &error, output)) {
-            // The operation is still due, so a step is tried again.
-            self.records[index].failed_on = None;
+        record.cancellation.get_or_insert(Cancellation { arrival, reason, is_raised: false, is_interrupting: false });
+        if record.problem.take().is_some() {
+            record.failed_on = None;
+            record.interrupt();
         }
         self.cancel_calls(index);
         self.catch_up(index, output);

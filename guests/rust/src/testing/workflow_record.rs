@@ -17,6 +17,10 @@ const MAX_NAME: usize = 500;
 /// Per signal type.
 const MAX_SIGNALS: usize = 20_000;
 const MAX_SIGNAL_BYTES: usize = 256 << 20;
+/// How many characters identify an error within another.
+const QUOTED_LENGTH: usize = 200;
+/// A shorter text can be part of another by chance.
+const DISTINCT_LENGTH: usize = 4;
 
 pub(super) fn name_of(operation: &Operation) -> String {
     match operation {
@@ -56,7 +60,9 @@ pub(super) struct Delivery {
 impl Delivery {
     /// Whether this is a failure that the function's error repeats.
     pub fn is_quoted_by(&self, kind: &str, text: &str) -> bool {
-        matches!(&self.outcome, Outcome::Failed(problem) if problem.kind == kind && text.contains(&problem.text))
+        let Outcome::Failed(problem) = &self.outcome else { return false };
+        let beginning: String = problem.text.chars().take(QUOTED_LENGTH).collect();
+        (problem.kind == kind || problem.text.len() >= DISTINCT_LENGTH) && text.contains(&beginning)
     }
 }
 
@@ -92,7 +98,7 @@ pub(super) struct Record {
     /// Kept signals with their arrival, oldest first.
     pub signals: Vec<(Rc<Message>, Arrival)>,
     pub cancellation: Option<Cancellation>,
-    /// Precedes the agenda until the function accepts it: a step's result, or the cancellation of a failed function.
+    /// A step's result, which precedes the agenda until the function accepts it.
     pub committed: Option<Delivery>,
     pub status: Option<Document>,
     pub output: Option<Document>,
@@ -107,8 +113,8 @@ pub(super) struct Cancellation {
     pub arrival: Arrival,
     pub reason: String,
     pub is_raised: bool,
-    /// It was thrown in place of an outcome on which the function had failed.
-    pub is_substituted: bool,
+    /// The function has failed, so the cancellation also replaces tries and timers.
+    pub is_interrupting: bool,
 }
 
 #[derive(Clone)]
@@ -116,6 +122,8 @@ pub(super) struct OpenOperation {
     pub operation: Operation,
     pub opened_at: SystemTime,
     pub attention: Attention,
+    /// Of a step.
+    pub arguments: Option<Rc<[u8]>>,
     /// Of a receive.
     pub key: Option<serde_json::Value>,
     /// The cancellation applies to this operation, even once another has raised it.
@@ -166,7 +174,12 @@ impl Record {
             status: self.status.clone(),
             output: self.output.clone(),
             problem: self.problem.clone(),
-            waiting_for: self.open.values().map(|open| name_of(&open.operation)).collect(),
+            waiting_for: self
+                .open
+                .values()
+                .filter(|open| open.attention != Attention::Idle || matches!(open.operation, Operation::Step(_)))
+                .map(|open| name_of(&open.operation))
+                .collect(),
         })
     }
 
@@ -196,12 +209,25 @@ impl Record {
         }
     }
 
+    pub fn pending_cancellation(&self) -> Option<&Cancellation> {
+        self.cancellation.as_ref().filter(|cancellation| !cancellation.is_raised)
+    }
+
+    pub fn interrupt(&mut self) {
+        if let Some(cancellation) = &mut self.cancellation {
+            cancellation.is_interrupting = true;
+        }
+    }
+
     pub fn raise_cancellation(&mut self) {
         let Some(cancellation) = self.cancellation.as_mut().filter(|it| !it.is_raised) else { return };
         cancellation.is_raised = true;
         for open in self.open.values_mut() {
-            let is_passive = matches!(open.operation, Operation::Sleep(_) | Operation::Receive(_));
-            open.is_cancelled |= open.is_interruptible() && !(is_passive && open.attention == Attention::Idle);
+            open.is_cancelled |= match &open.operation {
+                Operation::Sleep(_) | Operation::Receive(_) => open.attention != Attention::Idle,
+                Operation::Step(step) => step.cancellable,
+                Operation::Call(_) => open.is_interruptible(),
+            };
         }
     }
 
@@ -245,7 +271,9 @@ impl Record {
         if open > MAX_OPEN {
             return Err(limit(format!("at most {MAX_OPEN} operations can be open at a time; start them in groups")));
         }
-        if operations > MAX_OPERATIONS {
+        // A workflow that has failed at the limit needs room for its compensation.
+        let room = if self.cancellation.is_some() { 2 } else { 1 };
+        if operations > MAX_OPERATIONS * room {
             return Err(limit(format!("a journal holds at most {MAX_OPERATIONS} operations; restart the workflow")));
         }
         Ok(())
@@ -258,6 +286,7 @@ impl OpenOperation {
             operation,
             opened_at,
             attention: Attention::Awaited,
+            arguments: None,
             key: None,
             is_cancelled: false,
             retry: None,

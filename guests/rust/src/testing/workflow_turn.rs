@@ -9,7 +9,9 @@ use super::workflow_failures::problem_of;
 use super::workflow_host::not_received;
 use super::workflow_record::{Answer, Delivery, Journal, OpenOperation, Retry, name_of};
 use super::{MAX_MILLIS, RunResult, StepTry, TestHost};
-use crate::bindings::sprag::handler::workflow::{self as wit, Command, Ending, Note, Operation, Outcome, StepResult};
+use crate::bindings::sprag::handler::workflow::{
+    self as wit, Attention, Command, Ending, Note, Operation, Outcome, StepResult,
+};
 use crate::outcome::unix_millis;
 use crate::workflow::{Document, Error, Phase, Problem};
 use crate::{Failure, Message};
@@ -67,9 +69,6 @@ impl TestHost {
         };
         let data = open.answer.as_ref().and_then(|answer| answer.data.clone());
         let delivery = Delivery { id: due.id, outcome, data, at: record.clock.max(due.at) };
-        if matches!(delivery.outcome, Outcome::Cancelled(_)) && record.can_raise_at(open) {
-            self.records[index].raise_cancellation();
-        }
         self.respond(index, Some(delivery), kept, output)
     }
 
@@ -181,26 +180,35 @@ impl TestHost {
         Ok(())
     }
 
-    fn accept(&mut self, index: usize, delivery: Option<Delivery>, kept: Option<usize>, replay: Replay) {
+    pub(super) fn accept(&mut self, index: usize, delivery: Option<Delivery>, kept: Option<usize>, replay: Replay) {
         let record = &mut self.records[index];
         if let Some(position) = kept {
             record.signals.remove(position);
         }
+        let response = summarize(&replay.commands, &replay.notes);
         if let Some(delivery) = delivery {
             let open = record.open.remove(&delivery.id).expect("only an open operation has an outcome");
+            let is_observed = open.attention == Attention::Awaited || !response.is_empty();
+            if is_observed && matches!(delivery.outcome, Outcome::Cancelled(_)) {
+                record.raise_cancellation();
+            }
             record.committed = None;
             record.clock = delivery.at;
             record.journal.outcomes.push((delivery, open));
         }
-        record.journal.responses.push(summarize(&replay.commands, &replay.notes));
+        record.journal.responses.push(response);
         for command in replay.commands {
             self.follow(index, command);
         }
         let record = &mut self.records[index];
         record.set_attention(&replay.attention);
         for note in replay.notes {
-            if let Note::Key((id, key)) = note {
-                record.open.entry(id).and_modify(|open| open.key = Some(parse_key(&key)));
+            match note {
+                Note::Key((id, key)) => _ = record.open.entry(id).and_modify(|open| open.key = Some(parse_key(&key))),
+                Note::Arguments((id, bytes)) => {
+                    record.open.entry(id).and_modify(|open| open.arguments = Some(bytes.into()));
+                }
+                Note::Attention(_) => {}
             }
         }
     }

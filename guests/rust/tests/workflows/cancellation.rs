@@ -75,7 +75,6 @@ fn a_join_that_has_failed_is_cancelled_or_retried_at_its_failed_step() {
         let result = join_all(branches).await.remove(0);
         if result.as_ref().is_err_and(Error::is_cancelled) {
             w.step("refund", |_| Ok(())).await?;
-            return Err(Failure::failed("refunded", "").into());
         }
         result
     });

@@ -107,6 +107,10 @@ impl Runner {
         message.session_id = Some(session.clone());
         message.reply_to = Some(CALLER.to_owned());
         let run = self.host.deliver(message);
+        if event_type == CANCEL_WORKFLOW && run.result.is_err() {
+            // A new wake has failed, perhaps with the same kind as the last.
+            self.workflows.iter_mut().filter(|(it, _)| it.0 == *session).for_each(|(_, failure)| *failure = None);
+        }
         let is_start = self.workflows.contains_key(&address);
         let has_started = is_start && self.progress(&address).is_some();
         // Other failures belong to wakes and signals, which `observe` finds.
