@@ -1,0 +1,71 @@
+"""The handler of `../python_builds.rs`. It needs no capability, so that it can be built for any world."""
+
+import asyncio
+from dataclasses import dataclass
+from decimal import Decimal
+from enum import Enum
+from typing import Any
+
+from sprag import Message, WitWorld, on, reply  # noqa: F401 (WitWorld is the export)
+from sprag.workflow import Workflow, workflow, workflow_progress
+from test_cancellation_cases import CASES
+
+ITEMS = ["lamp", "desk", "chair", "shelf", "rug", "sofa", "vase", "bed"]
+Kind = Enum("Kind", ITEMS)
+
+
+@dataclass(frozen=True)
+class Line:
+    item: str
+    discount: Decimal | None = None
+
+
+@dataclass(eq=False)
+class Seller:
+    item: str
+
+
+SETS = {
+    "strings": lambda: set(ITEMS),
+    "literal": lambda: {"lamp", "desk", "chair", "shelf", "rug", "sofa", "vase", "bed"},
+    "tuples": lambda: {(item, None) for item in ITEMS},
+    "enums": lambda: set(Kind),
+    "dataclasses": lambda: {Line(item) for item in ITEMS},
+    "objects": lambda: {Seller(item) for item in ITEMS},
+}
+
+
+async def visit(w: Workflow, members: set[Any]) -> list[list[str]]:
+    """Pairs each member with the one that its step has seen. Without arguments, only the order keeps them equal."""
+    pairs = []
+    for member in members:
+        pairs.append([repr(member), await w.step("pay", lambda _: repr(member))])  # noqa: B023 (awaited at once)
+        if len(pairs) == len(members) // 2:
+            await w.receive("Go")
+    return pairs
+
+
+def count_lines(_key: str, lines: set[Line], sellers: dict[Kind, Seller], message: Message) -> list[object]:
+    return [len(lines), sellers[Kind.lamp].item, message.session_id]
+
+
+@workflow("Script", receives=["Go", "Stop"])
+async def script(w: Workflow, message: Message) -> Any:
+    match message.json():
+        case {"set": name}:
+            return await visit(w, SETS[name]())
+        case {"arguments": True}:
+            result = await w.step("count", count_lines, SETS["dataclasses"](), {Kind.lamp: Seller("lamp")}, message)
+            await w.receive("Go")
+            return result
+        case {"closures": accounts}:
+            steps = [w.step(f"pay {account}", lambda _: account) for account in accounts]  # noqa: B023 (the mistake)
+            return await asyncio.gather(*steps)
+        case {"cancel": name}:
+            return await CASES[name][0](w, message)
+    return {name: steps for name, (_, steps) in CASES.items()}
+
+
+@on("Progress")
+def report_progress(_: Message) -> None:
+    reply("Reply", json=workflow_progress("Script"))
