@@ -1,7 +1,8 @@
 //! Decides whether a wake, a call or an answer is missing, and sends its replacement.
 //!
 //! A message leaves its queue only with a change of the record that it concerns. So a message is missing if a search
-//! does not find it, and that record still waits for it afterwards.
+//! does not find it, and that record still waits for it afterwards. A search that finds nothing reads all the queue's
+//! timers, so the record is also read before it: the scan's copy of a busy workflow is usually outdated.
 
 use std::slice;
 
@@ -11,7 +12,7 @@ use sprag_core::{
     ids::EntityName,
     outcome::{Failure, Outcome},
     time::Timestamp,
-    workflow::{CALL_REMOVED, SentCall, control::CallFailure},
+    workflow::{CALL_REMOVED, SentCall, Workflow, control::CallFailure},
 };
 use sprag_store::calls::CallRecords;
 use sprag_worker::InboxConfig;
@@ -48,14 +49,15 @@ impl<'a> RecoveryPass<'a> {
         let Some(wake) = workflow.wake.as_ref().filter(|wake| wake.at <= cutoff) else { return Ok(()) };
         let event = find_event(&*self.engine.store, endpoint, wake.id.as_str()).await?;
         let outcome = event.map(|row| row.outcome.outcome);
+        let needs_wake = |current: &Workflow| current.is_woken_by(wake.id.as_str()) && current.failure.is_none();
         // A failed event blocks its session, where operators see it.
         if outcome == Some(Outcome::Failed)
+            || !self.engine.reread(running).await?.as_ref().is_some_and(needs_wake)
             || self.messages.exists(&Awaited::Wake(wake.id.clone()), slice::from_ref(source), session).await?
         {
             return Ok(());
         }
-        let current = self.engine.reread(running).await?;
-        let current = current.filter(|current| current.is_woken_by(wake.id.as_str()) && current.failure.is_none());
+        let current = self.engine.reread(running).await?.filter(needs_wake);
         let Some(copy) = current.and_then(|current| current.copy_of_wake(source)) else { return Ok(()) };
         if outcome.is_some_and(Outcome::is_final) {
             let event = &wake.id;
@@ -136,13 +138,13 @@ impl<'a> RecoveryPass<'a> {
     ) -> Result<()> {
         let RunningWorkflow { endpoint, source, workflow } = caller;
         let session = &workflow.session;
-        if self.messages.exists(&Awaited::Answer(sent.id.clone()), slice::from_ref(source), session).await? {
+        let needs_answer = |current: &Workflow| current.unanswered_calls().iter().any(|call| call.id == sent.id);
+        if !self.engine.reread(caller).await?.as_ref().is_some_and(needs_answer)
+            || self.messages.exists(&Awaited::Answer(sent.id.clone()), slice::from_ref(source), session).await?
+        {
             return Ok(());
         }
-        let current = self.engine.reread(caller).await?;
-        let Some(current) = current.filter(|it| it.unanswered_calls().iter().any(|call| call.id == sent.id)) else {
-            return Ok(());
-        };
+        let Some(current) = self.engine.reread(caller).await?.filter(needs_answer) else { return Ok(()) };
         let now = self.engine.directory.now();
         let has_begun = record.is_some_and(|record| record.is_workflow);
         let failure = CallFailure { has_begun, ..CallFailure::new(Failure::new(CALL_REMOVED, reason), None) };
