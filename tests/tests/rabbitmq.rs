@@ -15,6 +15,8 @@ use sprag_tests::{
     proxy::{Proxy, Slowness},
 };
 
+use crate::workflows::timeouts;
+
 const EMBEDDED: &str = "[embedded]\nlisten = 'off'\nadministration = 'off'";
 const POSTGRES: &str = "engine = 'db'\n[store.db]\nkind = 'postgres'\nurl = 'file:database.txt'";
 const CERTIFICATES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tls");
@@ -289,6 +291,7 @@ fn the_embedded_engine_consumes_and_publishes_over_tls() {
     assert!(!host.log().contains(PASSWORD));
     assert_eq!(host.stop(), Some(0));
     until("all messages are acknowledged", PATIENCE, || (counts(&server, "work") == (0, 0)).then_some(()));
+    timeouts::check_quorum_queue_on_the_embedded_engine(&server);
 }
 
 #[test]
@@ -326,14 +329,8 @@ fn order_survives_a_frozen_connector_on_postgresql() {
     backlog_limit_pauses_consuming(&server, &second, &host);
     unreadable_messages_become_dead_letters(&server, &second, &host);
     an_alarm_blocks_only_publishing(&server, &second, &host);
-    let client = runtime.block_on(database.client());
-    let now = sprag_clock::now().0;
-    let passed =
-        format!("SELECT count(*) FROM sprag_lane WHERE entity = 0 AND substring(state FROM 9) > int8send({now})");
-    until("the watermark of each kind of queue advances", PATIENCE, || {
-        (flow::number(&runtime, &client, &passed) == QUEUES.len() as i64).then_some(())
-    });
     assert_eq!(host.stop(), Some(0));
+    timeouts::check_classic_queue_on_postgresql(&server);
 }
 
 /// The server's URL with other ports on loopback.

@@ -50,14 +50,15 @@ pub(crate) async fn assemble(
 ) -> Result<AssembledHost, Failure> {
     let began = sprag_clock::real::instant();
     let foundation = Foundation::open(plan, persistent).await?;
-    let kafka = KafkaConnectors::new(&plan.config, &foundation.engine)?;
     let handlers = LoadedHandlers::load(plan, persistent, &foundation).await?;
     let config = &plan.config;
+    let router = handlers.releases.versions.router();
+    let kafka = KafkaConnectors::new(config, &foundation.engine, &router)?;
     resources::refuse_unsafe_topology(config).await?;
     let stores =
         EndpointStores::open(plan, persistent, &foundation, kafka.monitors.clone(), lifecycle.stop_signal()).await?;
     let observers = Observers::subscribe(plan, &stores, &handlers, kafka.monitors.clone())?;
-    let connectors = Connectors::new(config, foundation.engine.ingress())?;
+    let connectors = Connectors::new(config, foundation.engine.ingress(), &router)?;
     foundation.engine.set_external(config.remote_destinations().cloned().collect());
     // As late as possible: a new forwarding rule moves messages at once, which a failed start cannot undo.
     foundation.engine.declare(config).await?;

@@ -1,11 +1,12 @@
-//! The tasks and health checks of a remote broker's connectors and publishers.
+//! The options, tasks and health checks of a remote broker's connectors and publishers.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
 use sprag_api::view::HealthCheck;
-use sprag_connector::ConnectorStatus;
-use sprag_worker::Stop;
+use sprag_config::Endpoint;
+use sprag_connector::{ConnectorOptions, ConnectorStatus};
+use sprag_worker::{Stop, handlers::Handlers};
 use tokio::{sync::watch, task::JoinSet};
 use tracing::warn;
 
@@ -14,6 +15,17 @@ use crate::lifecycle::{StopPhase, StopStep};
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 type Task = BoxFuture<'static, ()>;
+
+pub(crate) fn connector_options(
+    endpoint: &Endpoint,
+    max_backlog: u64,
+    handlers: &Arc<dyn Handlers>,
+) -> ConnectorOptions {
+    let name = endpoint.name.clone();
+    let handlers = Arc::clone(handlers);
+    let has_workflows = Box::new(move || handlers.stored_workflows(&name).is_some());
+    ConnectorOptions { target: endpoint.source.clone(), max_backlog, has_workflows }
+}
 
 /// Readiness does not depend on it: without the broker a host still processes stored messages and serves operators.
 pub(crate) fn health_check(status: &ConnectorStatus) -> HealthCheck {

@@ -4,17 +4,17 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use sprag_config::{Config, RabbitMq, RabbitSource};
-use sprag_connector::{Connector, ConnectorOptions, ConnectorStatus};
+use sprag_connector::{Connector, ConnectorStatus};
 use sprag_core::message::Message;
 use sprag_engine::Ingress;
 use sprag_macros::async_trait;
 use sprag_rabbitmq::{
     Broker, BrokerOptions, Destination, DestinationOptions, Publisher, QueueSource, SourceOptions, Url, run_connector,
 };
-use sprag_worker::{Sink, Sinks, Stop};
+use sprag_worker::{Sink, Sinks, Stop, handlers::Handlers};
 
 use crate::{
-    connector_tasks::{ConnectorTasks, health_check},
+    connector_tasks::{ConnectorTasks, connector_options, health_check},
     failure::{Exit, Failure},
     lifecycle::{HealthProbe, Part, StopStep},
 };
@@ -73,7 +73,11 @@ pub(crate) struct Connectors {
 
 impl Connectors {
     /// Does not connect yet.
-    pub(crate) fn new(config: &Config, ingress: Arc<dyn Ingress>) -> Result<Self, Failure> {
+    pub(crate) fn new(
+        config: &Config,
+        ingress: Arc<dyn Ingress>,
+        handlers: &Arc<dyn Handlers>,
+    ) -> Result<Self, Failure> {
         let mut this = Self {
             sources: Vec::new(),
             publishers: Vec::new(),
@@ -94,7 +98,7 @@ impl Connectors {
                     formats: endpoint.formats.clone(),
                 };
                 let queue = QueueSource::new(broker.clone(), options);
-                let options = ConnectorOptions { target: endpoint.source.clone(), max_backlog: source.max_backlog };
+                let options = connector_options(endpoint, source.max_backlog, handlers);
                 let status = this.health.add(&format!("connector {}", endpoint.name));
                 this.sources.push(Connector::new(queue, options, status));
             }

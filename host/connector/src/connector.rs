@@ -16,12 +16,13 @@ use crate::{
 /// The delays between attempts to connect to a broker.
 pub const RECONNECT: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(3));
 
-#[derive(Debug, Clone)]
 pub struct ConnectorOptions {
     /// The engine's queue.
     pub target: EntityName,
     /// Consuming pauses while `target` has this many active messages.
     pub max_backlog: u64,
+    /// Whether the endpoint has workflows at present. Only they need watermarks, so the broker is not probed otherwise.
+    pub has_workflows: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
 /// Every host runs one per source. The holder of the lease reads, and the others stand by.
@@ -74,7 +75,13 @@ impl<S: BrokerSource> Connector<S> {
             }
         };
         let target = TargetQueue { feed: &*feed, max_backlog: self.options.max_backlog, status: &self.status };
-        let intake = SourceIntake { source_name: self.source.name(), target, status: &self.status, shutdown };
+        let intake = SourceIntake {
+            source_name: self.source.name(),
+            target,
+            status: &self.status,
+            shutdown,
+            has_workflows: &*self.options.has_workflows,
+        };
         let result = tokio::select! {
             biased;
             error = lease::keep(&*feed) => Err(ConnectorError::Feed(error)),

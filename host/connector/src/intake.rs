@@ -20,6 +20,7 @@ pub(crate) struct SourceIntake<'a> {
     pub(crate) target: TargetQueue<'a>,
     pub(crate) status: &'a ConnectorStatus,
     pub(crate) shutdown: &'a StopSignal,
+    pub(crate) has_workflows: &'a (dyn Fn() -> bool + Sync),
 }
 
 impl SourceIntake<'_> {
@@ -34,7 +35,7 @@ impl SourceIntake<'_> {
         tokio::select! {
             biased;
             result = self.read(connection) => result,
-            never = watermark::report(probe, self.target.feed) => match never {},
+            never = watermark::report(probe, self.target.feed, self.has_workflows) => match never {},
         }
     }
 
@@ -124,7 +125,8 @@ impl SourceIntake<'_> {
         batch: SourceBatch<S::Receipt>,
     ) -> Result<(), ConnectorError<S::Error>> {
         let mut next = Some(batch);
-        while let Some(SourceBatch { messages, position, receipt, .. }) = next {
+        while let Some(SourceBatch { mut messages, position, receipt, .. }) = next {
+            watermark::limit_backdating(&mut messages, self.target.feed);
             if !messages.is_empty() || position.is_some() {
                 self.target.store(messages, position).await.map_err(ConnectorError::Feed)?;
             }

@@ -28,6 +28,9 @@ pub trait TopicClient: Send + Sync {
 
     async fn describe(&self) -> Result<TopicState, Error>;
 
+    /// Like [`Self::describe`], but the ranges include open transactions and the records behind them.
+    async fn describe_uncommitted(&self) -> Result<TopicState, Error>;
+
     /// The first offset of each partition with a timestamp of `time` or later. Omits the partitions that have none.
     async fn offsets_at(&self, partitions: Vec<Partition>, time: Timestamp) -> Result<BTreeMap<Partition, i64>, Error>;
 
@@ -79,7 +82,7 @@ impl TopicState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OffsetRange {
     pub start: i64,
-    /// The last stable offset: no transaction before it is open.
+    /// From [`TopicClient::describe`], the last stable offset: no transaction before it is open.
     pub end: i64,
     /// The leader's epoch. `None` if the brokers have no epochs.
     pub epoch: Option<i32>,

@@ -1,4 +1,6 @@
 //! Waits until the stored position has reached the ends that the partitions had at one moment.
+//!
+//! These ends include open transactions, because another producer's committed record can wait behind one.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -25,7 +27,7 @@ impl BrokerProbe for TopicProbe {
         let mut backoff = POLL;
         loop {
             // Each round keeps the lowest end, because a partition can get its leader late or be truncated.
-            let state = topic.client.describe().await?;
+            let state = topic.client.describe_uncommitted().await?;
             ends.retain(|partition, _| state.partitions.contains_key(partition));
             for (partition, range) in state.partitions.iter().filter(|(it, _)| topic.options.includes(**it)) {
                 let end = ends.entry(*partition).or_insert(i64::MAX);

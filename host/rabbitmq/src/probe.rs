@@ -1,12 +1,12 @@
 //! Waits until the messages that a queue had at one moment are stored.
 //!
 //! A queue has no offsets, so its end is a number of deliveries: those taken, those in transit and those still ready.
+//! A newer message with a priority can overtake the ready ones, so it does not count towards an end that includes them.
 
 use std::{sync::Arc, time::Duration};
 
 use lapin::{Channel, options::BasicQosOptions};
 use sprag_connector::BrokerProbe;
-use sprag_core::time::Timestamp;
 use tokio::{sync::watch, time::timeout};
 
 use crate::{
@@ -18,16 +18,39 @@ use crate::{
 /// More than twice the silence after which a draining consumer stops, because the replies interrupt that silence.
 const RECOUNT_AFTER: Duration = Duration::from_millis(500);
 
+#[derive(Clone, Copy, Default)]
+pub(crate) struct DeliveryCounts {
+    pub(crate) all: u64,
+    pub(crate) unprioritised: u64,
+}
+
+/// Upper bounds of the queue's end. Reaching either is enough.
+struct QueueEnd(DeliveryCounts);
+
+impl QueueEnd {
+    const UNKNOWN: Self = Self(DeliveryCounts { all: u64::MAX, unprioritised: u64::MAX });
+
+    fn narrow(&mut self, taken: DeliveryCounts, in_transit: u64, ready: u64) {
+        if ready == 0 {
+            self.0.all = self.0.all.min(taken.all + in_transit);
+        } else {
+            self.0.unprioritised = self.0.unprioritised.min(taken.unprioritised + in_transit + ready);
+        }
+    }
+
+    fn is_reached(&self, stored: DeliveryCounts) -> bool {
+        stored.all >= self.0.all || stored.unprioritised >= self.0.unprioritised
+    }
+}
+
 /// The deliveries of all subscriptions on one connection.
 #[derive(Default)]
 pub(crate) struct ConsumerProgress {
     /// The consumer's channel. `None` during a pause.
     pub(crate) channel: Option<Channel>,
-    pub(crate) taken: u64,
+    pub(crate) taken: DeliveryCounts,
     /// Includes oversized messages, which never reach a handler.
-    pub(crate) stored: u64,
-    /// Every message from before this time is stored. Zero until the probe has first seen that.
-    pub(crate) caught_up_at: Timestamp,
+    pub(crate) stored: DeliveryCounts,
 }
 
 pub struct QueueProbe {
@@ -56,8 +79,8 @@ impl QueueProbe {
         Ok(counts.messages.into())
     }
 
-    /// An upper bound, which is exact for an idle queue with an open consumer.
-    async fn estimate_end(&mut self) -> Result<u64, Error> {
+    /// The result is exact for an idle queue with an open consumer.
+    async fn estimate_end(&mut self, end: &mut QueueEnd) -> Result<(), Error> {
         let prefetch = self.options.prefetch;
         let consumer = self.progress.borrow().channel.clone();
         let ready = self.count_ready().await?;
@@ -68,7 +91,12 @@ impl QueueProbe {
             in_transit = self.connection.socket().messages_ahead();
         }
         let taken = self.progress.borrow().taken;
-        Ok(taken + in_transit.unwrap_or(prefetch.into()) + ready)
+        match in_transit {
+            Some(in_transit) => end.narrow(taken, in_transit, ready),
+            // A closed consumer's deliveries can still be on their way back to the queue.
+            None => end.narrow(taken, 0, ready + u64::from(prefetch)),
+        }
+        Ok(())
     }
 }
 
@@ -76,16 +104,31 @@ impl BrokerProbe for QueueProbe {
     type Error = Error;
 
     async fn wait_until_caught_up(&mut self) -> Result<(), Error> {
-        let began = sprag_clock::now();
         let mut changes = self.progress.subscribe();
-        let mut end = u64::MAX;
+        let mut end = QueueEnd::UNKNOWN;
         loop {
             // Counted messages may never arrive: they can expire, or be purged.
-            end = end.min(self.estimate_end().await?);
-            if timeout(RECOUNT_AFTER, changes.wait_for(|progress| progress.stored >= end)).await.is_ok() {
-                self.progress.send_modify(|progress| progress.caught_up_at = began);
+            self.estimate_end(&mut end).await?;
+            if timeout(RECOUNT_AFTER, changes.wait_for(|progress| end.is_reached(progress.stored))).await.is_ok() {
                 return Ok(());
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deliveries_with_a_priority_count_only_once_no_message_is_ready() {
+        let counts = |all, unprioritised| DeliveryCounts { all, unprioritised };
+        let mut end = QueueEnd::UNKNOWN;
+        end.narrow(counts(0, 0), 1, 2);
+        assert!(end.is_reached(counts(3, 3)));
+        assert!(!end.is_reached(counts(50, 2)));
+        end.narrow(counts(50, 2), 1, 0);
+        assert!(!end.is_reached(counts(50, 2)));
+        assert!(end.is_reached(counts(51, 2)));
     }
 }

@@ -87,15 +87,16 @@ impl QueueSubscription {
     /// Converts the deliveries that are within the size limit, and leaves the others in the receipt.
     fn batch(&self, deliveries: Vec<SizedDelivery>) -> QueueBatch {
         let received = deliveries.len() as u64;
-        self.progress.send_modify(|progress| progress.taken += received);
+        let unprioritised = deliveries.iter().filter(|it| it.delivery.properties.priority().unwrap_or(0) == 0);
+        self.progress.send_modify(|progress| {
+            progress.taken.all += received;
+            progress.taken.unprioritised += unprioritised.count() as u64;
+        });
         let mut messages = Vec::with_capacity(deliveries.len());
         let mut oversized = VecDeque::new();
         for message in deliveries {
             if message.size <= self.options.max_message_size {
-                let mut inbound = self.converter.convert(message.delivery);
-                // Without a timestamp, it counts from the earliest time possible, so that it cannot miss a timeout.
-                Arc::make_mut(&mut inbound.message).first_stored_at.get_or_insert(self.progress.borrow().caught_up_at);
-                messages.push(inbound);
+                messages.push(self.converter.convert(message.delivery));
             } else {
                 oversized.push_back(message);
             }

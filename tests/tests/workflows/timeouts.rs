@@ -1,18 +1,20 @@
 //! A signal that was durable before its timeout wins, even if no host was running.
 //!
-//! Signals that are in time are sent before their workflows start, so the results do not depend on the machine's speed.
+//! Scheduled and staged signals that are in time are sent before their workflows start, so that the results do not
+//! depend on the machine's speed. The RabbitMQ cases run on the servers of `rabbitmq.rs`.
 
-use std::time::Duration;
+use std::{fs, time::Duration};
 
 use serde_json::{Value, json};
 use sprag_clock::now;
 use sprag_core::time::Timestamp;
+use sprag_testkit::databases::rabbitmq::RabbitMq;
 use sprag_tests::{
     flow,
     host::{Host, PATIENCE, until},
 };
 
-use super::fixture::{Engine, Project, RUST, answer, call, sprag};
+use super::fixture::{Engine, Project, RUST, answer, call, sprag, until_status};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -95,4 +97,61 @@ fn a_staged_signal_counts_from_sprag_send_on_postgresql() {
     assert_result(&host, "late", &Value::Null);
     execute("UPDATE sprag_staged SET retry_at = NULL");
     assert_result(&host, "delayed", &approval());
+}
+
+pub(crate) fn check_quorum_queue_on_the_embedded_engine(server: &RabbitMq) {
+    check_rabbitmq_signals(server, Engine::Embedded, "'x-queue-type': 'quorum', 'x-single-active-consumer': True");
+}
+
+pub(crate) fn check_classic_queue_on_postgresql(server: &RabbitMq) {
+    check_rabbitmq_signals(server, Engine::Postgres, "'x-queue-type': 'classic'");
+}
+
+fn check_rabbitmq_signals(server: &RabbitMq, engine: Engine, queue_arguments: &str) {
+    // The host has to stop within this time.
+    const TIMEOUT_MILLIS: u64 = 4_000;
+    let project = Project::new(engine, RUST, "rabbitmq.main = { url = 'file:url.txt', prefetch = 2 }");
+    let source = "source = { transport = 'main', queue = 'signals', session_from = 'key', max_backlog = 2 }";
+    project.configure("name = 'work',", &format!("name = 'work', {source},"));
+    fs::write(project.path().join("url.txt"), server.url()).expect("write the URL");
+    server.pika(&format!("channel.queue_declare('signals', durable=True, arguments={{{queue_arguments}}})"));
+    let publish = |code: &str| {
+        server.pika(&format!(
+            "def go(key, **more): channel.basic_publish('', 'signals', '7', \
+             pika.BasicProperties(type='Go', headers={{'key': key}}, **more))\n{code}"
+        ))
+    };
+    let output = |host: &Host, session: &str| -> Value {
+        until_status(host, session, "completed");
+        let detail = host.get(&format!("/api/workflows/detail?session={session}&type=Script"));
+        serde_json::from_str(detail["output"]["text"].as_str().expect("it has an output")).expect("JSON")
+    };
+    let host = project.run();
+    let start = |sessions: &[&str], nodes: Value| {
+        let message = |session| json!({ "session": session, "type": "Script", "body": { "seq": nodes } });
+        host.send("work.inbound", &Vec::from_iter(sessions.iter().map(|session| message(session.to_string()))));
+        sessions.iter().for_each(|session| until_status(&host, session, "waiting"));
+    };
+    start(&["slow-clock", "no-clock"], json!([{ "receive": ["Go"] }, { "elapsed": true }]));
+    let in_time = now().0 / 1_000;
+    start(&["in-time", "undated", "late"], json!([{ "receive": ["Go"], "timeout": TIMEOUT_MILLIS }]));
+    let too_late = now().after(Duration::from_millis(TIMEOUT_MILLIS));
+    assert_eq!(host.stop(), Some(0));
+    // The first messages make the connector pause before it reaches the signals.
+    publish(&format!(
+        "for _ in range(10): go('other')\ngo('late', timestamp={})\ngo('in-time', timestamp={in_time})\ngo('undated')",
+        too_late.0 / 1_000 + 1
+    ));
+    wait_until(too_late);
+
+    let host = project.run();
+    for (session, expected) in [("in-time", json!([7])), ("undated", json!([7])), ("late", json!([null]))] {
+        assert_eq!(output(&host, session), expected, "{session}");
+    }
+    // The next sleep or timeout would count from the workflow's clock.
+    publish("go('slow-clock', timestamp=1)\ngo('no-clock')");
+    for session in ["slow-clock", "no-clock"] {
+        let output = output(&host, session);
+        assert!(output[1].as_u64() >= Some(TIMEOUT_MILLIS), "{session}: {output}");
+    }
 }

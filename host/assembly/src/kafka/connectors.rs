@@ -4,16 +4,16 @@ use std::sync::Arc;
 
 use sprag_api::view::HealthCheck;
 use sprag_config::Config;
-use sprag_connector::{Connector, ConnectorOptions, ConnectorStatus};
+use sprag_connector::{Connector, ConnectorStatus};
 use sprag_core::message::Message;
 use sprag_engine::Ingress;
 use sprag_kafka::{Destination, Monitor, Publisher, TopicSource, run_connector};
 use sprag_macros::async_trait;
-use sprag_worker::{Sink, Sinks, Stop};
+use sprag_worker::{Sink, Sinks, Stop, handlers::Handlers};
 
 use super::{cluster, source_options, sources};
 use crate::{
-    connector_tasks::{ConnectorTasks, health_check},
+    connector_tasks::{ConnectorTasks, connector_options, health_check},
     engine::HostEngine,
     failure::Failure,
     lifecycle::{HealthProbe, Part, StopStep},
@@ -48,7 +48,7 @@ pub(crate) struct KafkaConnectors {
 
 impl KafkaConnectors {
     /// Does not connect yet.
-    pub(crate) fn new(config: &Config, engine: &HostEngine) -> Result<Self, Failure> {
+    pub(crate) fn new(config: &Config, engine: &HostEngine, handlers: &Arc<dyn Handlers>) -> Result<Self, Failure> {
         let mut this = Self {
             monitors: Vec::new(),
             sinks: Sinks::new(),
@@ -62,7 +62,7 @@ impl KafkaConnectors {
             for (endpoint, source) in sources(config, name) {
                 let client = cluster.topic(&source.topic, &source.group);
                 let monitor = Monitor::new(source_options(endpoint, source), client, engine.store());
-                let options = ConnectorOptions { target: endpoint.source.clone(), max_backlog: source.max_backlog };
+                let options = connector_options(endpoint, source.max_backlog, handlers);
                 let status = this.add_status(&format!("connector {}", endpoint.name));
                 this.sources.push(Connector::new(TopicSource::new(Arc::clone(&monitor)), options, status));
                 this.monitors.push(monitor);

@@ -3,10 +3,10 @@
 use std::{collections::VecDeque, mem, sync::Arc, time::Duration};
 
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
-use sprag_core::{ids::EntityName, message::Message};
+use sprag_core::{ids::EntityName, message::Message, time::Timestamp};
 use sprag_engine::{Error as EngineError, Feed, Inbound, Ingress, PositionWrite};
 use sprag_macros::async_trait;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use crate::{BrokerConnection, BrokerProbe, BrokerSource, BrokerSubscription, ConnectorStatus, SourceBatch};
 
@@ -60,7 +60,8 @@ pub(super) struct FakeEngine {
     pub(super) is_down: bool,
     pub(super) is_disk_full: bool,
     pub(super) store_time: Duration,
-    pub(super) watermark: Option<Instant>,
+    pub(super) watermark: Option<Timestamp>,
+    pub(super) lacks_workflows: bool,
     last_stored: Option<u32>,
 }
 
@@ -296,8 +297,12 @@ impl Feed for Fakes {
 
     async fn set_watermark(&self, age: Duration) -> Result<(), EngineError> {
         self.check_lease()?;
-        self.engine().watermark = Some(Instant::now() - age);
+        self.engine().watermark = Some(sprag_clock::now().before(age));
         Ok(())
+    }
+
+    fn watermark(&self) -> Option<Timestamp> {
+        self.engine().watermark
     }
 
     async fn backlog(&self) -> Result<u64, EngineError> {

@@ -36,7 +36,9 @@ impl Fixture {
         let fakes = Fakes::default();
         fakes.broker().prefetch = 4;
         let status = ConnectorStatus::new("connector billing", "the fake broker");
-        let options = ConnectorOptions { target: "billing.inbound".into(), max_backlog };
+        let host = fakes.clone();
+        let has_workflows = Box::new(move || !host.engine().lacks_workflows);
+        let options = ConnectorOptions { target: "billing.inbound".into(), max_backlog, has_workflows };
         let connector = Connector::new(fakes.clone(), options, status.clone());
         let (stop, stopped) = oneshot::channel();
         let shutdown = Box::pin(async move { stopped.await.unwrap_or_default() });
@@ -56,7 +58,7 @@ impl Fixture {
     }
 
     fn watermark_age(&self) -> Duration {
-        self.fakes.engine().watermark.expect("a watermark was reported").elapsed()
+        sprag_clock::now().since(self.fakes.engine().watermark.expect("a watermark was reported"))
     }
 
     /// Advances virtual time, and returns the effects since the previous call.
@@ -346,6 +348,19 @@ fn a_failing_probe_holds_the_watermark_but_not_the_messages() {
         assert_eq!(fixture.run_for(MINUTE).await, [Stored(vec![1]), Acknowledged(vec![1])]);
         assert!(fixture.watermark_age() >= MINUTE);
         fixture.fakes.broker().refuses_probes = false;
+        fixture.run_for(SECOND).await;
+        assert!(fixture.watermark_age() < SECOND);
+    });
+}
+
+#[test]
+fn the_broker_is_probed_only_once_the_endpoint_has_workflows() {
+    simulate(async {
+        let fixture = Fixture::new(NO_LIMIT);
+        fixture.fakes.engine().lacks_workflows = true;
+        assert_eq!(fixture.run_for(MINUTE).await, STARTED);
+        assert_eq!(fixture.fakes.engine().watermark, None);
+        fixture.fakes.engine().lacks_workflows = false;
         fixture.run_for(SECOND).await;
         assert!(fixture.watermark_age() < SECOND);
     });

@@ -1,6 +1,6 @@
 //! Which cell a session belongs to. The fake puts the key N into partition N.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use sprag_store::memory::MemoryStore;
@@ -14,15 +14,7 @@ use crate::monitor::Monitor;
 
 #[tokio::test(start_paused = true)]
 async fn a_cell_knows_the_sessions_of_other_cells_during_an_outage() {
-    let log = FakeLog {
-        incarnation: 0,
-        created_at: Instant::now(),
-        epoch: 0,
-        partitions: vec![Vec::new(); 4],
-        committed: BTreeMap::new(),
-        has_faults: false,
-        misplaces_a_key: false,
-    };
+    let log = FakeLog::new(4);
     let client =
         Arc::new(FakeClient { log: Arc::new(Mutex::new(log)), cut_until: Arc::new(Mutex::new(Instant::now())) });
     let store = Arc::new(MemoryStore::new());

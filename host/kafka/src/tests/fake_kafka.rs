@@ -44,6 +44,30 @@ pub(super) struct FakeLog {
     pub(super) has_faults: bool,
     /// A record's key is the number of its partition. With this, Sprag would publish the key 0 to partition 3.
     pub(super) misplaces_a_key: bool,
+    /// The offset at which an open transaction begins in every partition.
+    pub(super) open_transaction: Option<usize>,
+}
+
+impl FakeLog {
+    pub(super) fn new(partitions: usize) -> Self {
+        Self {
+            incarnation: 0,
+            created_at: Instant::now(),
+            epoch: 0,
+            partitions: vec![Vec::new(); partitions],
+            committed: BTreeMap::new(),
+            has_faults: false,
+            misplaces_a_key: false,
+            open_transaction: None,
+        }
+    }
+
+    fn describe(&self, end: Option<usize>) -> TopicState {
+        let ends = self.partitions.iter().map(|entries| end.unwrap_or(entries.len()) as i64);
+        let ranges = ends.map(|end| Some(OffsetRange { start: 0, end, epoch: Some(self.epoch) }));
+        let id = Some(self.incarnation.to_string());
+        TopicState { id, partitions: (0..).zip(ranges).collect(), ..TopicState::default() }
+    }
 }
 
 /// One host's connection.
@@ -73,13 +97,11 @@ impl TopicClient for FakeClient {
     }
 
     async fn describe(&self) -> Result<TopicState, Error> {
-        self.request(|log| {
-            let ends = log.partitions.iter().map(|entries| entries.len() as i64);
-            let ranges = ends.map(|end| Some(OffsetRange { start: 0, end, epoch: Some(log.epoch) }));
-            let id = Some(log.incarnation.to_string());
-            TopicState { id, partitions: (0..).zip(ranges).collect(), ..TopicState::default() }
-        })
-        .await
+        self.request(|log| log.describe(log.open_transaction)).await
+    }
+
+    async fn describe_uncommitted(&self) -> Result<TopicState, Error> {
+        self.request(|log| log.describe(None)).await
     }
 
     async fn offsets_at(&self, _: Vec<Partition>, _: Timestamp) -> Result<BTreeMap<Partition, i64>, Error> {
@@ -126,7 +148,8 @@ impl FakeStream {
                     return Err(Error::Diverged(Divergence { at: Some((partition, end)) }));
                 }
             }
-            let unread = (0..).zip(entries).skip(position.offset as usize);
+            let unread =
+                (0..).zip(entries).take(log.open_transaction.unwrap_or(usize::MAX)).skip(position.offset as usize);
             for (offset, Entry { value, epoch }) in unread.take(below(5) as usize) {
                 let epoch = Some(*epoch);
                 fetched.positions.insert(partition, LogPosition { offset: offset + 1, epoch });

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use sprag_core::ids::EntityName;
+use sprag_core::{ids::EntityName, time::Timestamp};
 use sprag_engine::{Error, Feed, Inbound, Ingress, PositionWrite};
 use sprag_macros::async_trait;
 
@@ -64,6 +64,10 @@ impl Feed for Faulty<Arc<dyn Feed>> {
 
     async fn set_watermark(&self, age: Duration) -> Result<(), Error> {
         self.inner.set_watermark(age).await
+    }
+
+    fn watermark(&self) -> Option<Timestamp> {
+        self.inner.watermark()
     }
 
     /// No worker empties the queue, so it is only full now and then.

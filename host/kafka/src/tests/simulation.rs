@@ -78,7 +78,7 @@ impl Cell {
         let monitor = Monitor::new(options(Some(self.partitions)), Arc::new(client.clone()), store);
         let connector = Connector::new(
             TopicSource::new(Arc::clone(&monitor)),
-            ConnectorOptions { target: QUEUE.into(), max_backlog: 10 },
+            ConnectorOptions { target: QUEUE.into(), max_backlog: 10, has_workflows: Box::new(|| true) },
             ConnectorStatus::new("connector billing", "Kafka"),
         );
         let (stop, stopped) = oneshot::channel();
@@ -292,15 +292,7 @@ impl World {
 }
 
 async fn run(seed: u64) {
-    let log = Arc::new(Mutex::new(FakeLog {
-        incarnation: 0,
-        created_at: Instant::now(),
-        epoch: 0,
-        partitions: vec![Vec::new(); 4],
-        committed: BTreeMap::new(),
-        has_faults: false,
-        misplaces_a_key: seed.is_multiple_of(5),
-    }));
+    let log = Arc::new(Mutex::new(FakeLog { misplaces_a_key: seed.is_multiple_of(5), ..FakeLog::new(4) }));
     let has_faults = Arc::new(AtomicBool::new(false));
     let first = Cell::start("0-1,4", &log, &has_faults).await;
     let mut world = World { seed, log, has_faults, cells: vec![first], seeks: Vec::new(), earlier: BTreeMap::new() };
@@ -343,15 +335,7 @@ fn cells_store_each_record_once_and_in_order() {
 
 /// Records keep arriving, and no cell reads partition 1.
 async fn follow_watermark(seed: u64) {
-    let log = Arc::new(Mutex::new(FakeLog {
-        incarnation: 0,
-        created_at: Instant::now(),
-        epoch: 0,
-        partitions: vec![Vec::new(); 2],
-        committed: BTreeMap::new(),
-        has_faults: true,
-        misplaces_a_key: false,
-    }));
+    let log = Arc::new(Mutex::new(FakeLog { has_faults: true, ..FakeLog::new(2) }));
     let produce = || {
         for entries in &mut log.lock().partitions {
             entries.push(Entry { value: Some("signal".to_owned()), epoch: 0 });
@@ -380,4 +364,21 @@ fn the_watermark_advances_but_never_passes_an_unread_record() {
     for seed in seeds() {
         sprag_clock::simulate(seed, follow_watermark(seed));
     }
+}
+
+#[test]
+fn the_watermark_waits_for_a_record_behind_an_open_transaction() {
+    sprag_clock::simulate(0, async {
+        let mut log = FakeLog { open_transaction: Some(0), ..FakeLog::new(1) };
+        log.partitions[0].extend([None, Some("signal".to_owned())].map(|value| Entry { value, epoch: 0 }));
+        let log = Arc::new(Mutex::new(log));
+        let timer = sprag_clock::now();
+        let cell = Cell::start("0", &log, &Arc::new(AtomicBool::new(false))).await;
+        sleep(Duration::from_secs(20)).await;
+        assert!(!cell.has_read_past(timer).await);
+        log.lock().open_transaction = None;
+        sleep(Duration::from_secs(20)).await;
+        assert!(cell.has_read_past(timer).await);
+        assert_eq!(cell.stored().await.len(), 1);
+    });
 }

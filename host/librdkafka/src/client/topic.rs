@@ -38,19 +38,27 @@ pub(super) struct KafkaTopic {
     options: Arc<ClusterOptions>,
     topic: Arc<str>,
     group: Arc<str>,
-    handle: Arc<SharedHandle<Consumer>>,
+    committed: Arc<SharedHandle<Consumer>>,
+    /// The isolation level is a setting of the client. This one connects only if the endpoint has workflows.
+    uncommitted: Arc<SharedHandle<Consumer>>,
 }
 
 impl KafkaTopic {
     pub(super) fn new(options: Arc<ClusterOptions>, topic: &str, group: &str) -> Self {
-        Self { options, topic: topic.into(), group: group.into(), handle: Arc::new(SharedHandle::new()) }
+        Self {
+            options,
+            topic: topic.into(),
+            group: group.into(),
+            committed: Arc::new(SharedHandle::new()),
+            uncommitted: Arc::new(SharedHandle::new()),
+        }
     }
 
-    fn create_handle(&self) -> Result<Arc<Handle<Consumer>>, Error> {
+    fn create_handle(&self, isolation: &str) -> Result<Arc<Handle<Consumer>>, Error> {
         let settings = [
             ("group.id", &*self.group),
             ("enable.auto.commit", "false"),
-            ("isolation.level", "read_committed"),
+            ("isolation.level", isolation),
             // How long a commit waits for the group's coordinator.
             ("session.timeout.ms", "4000"),
         ];
@@ -69,9 +77,18 @@ impl KafkaTopic {
         &self,
         work: impl FnOnce(&Requests<'_>) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
+        self.request_on(Arc::clone(&self.committed), "read_committed", work).await
+    }
+
+    async fn request_on<T: Send + 'static>(
+        &self,
+        shared: Arc<SharedHandle<Consumer>>,
+        isolation: &'static str,
+        work: impl FnOnce(&Requests<'_>) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
         let this = self.clone();
         unblock(move || {
-            let handle = this.handle.refresh(&this.options, |_| true, || this.create_handle())?;
+            let handle = shared.refresh(&this.options, |_| true, || this.create_handle(isolation))?;
             let Handle { client, context, .. } = &*handle;
             work(&Requests { client, context, topic: &this.topic, group: &this.group })
         })
@@ -87,6 +104,10 @@ impl TopicClient for KafkaTopic {
 
     async fn describe(&self) -> Result<TopicState, Error> {
         self.request(|requests| requests.describe()).await
+    }
+
+    async fn describe_uncommitted(&self) -> Result<TopicState, Error> {
+        self.request_on(Arc::clone(&self.uncommitted), "read_uncommitted", |requests| requests.describe()).await
     }
 
     async fn offsets_at(&self, partitions: Vec<Partition>, time: Timestamp) -> Result<Offsets, Error> {

@@ -16,3 +16,4 @@ mod inline;
 mod sql_conformance;
 mod store_conformance;
 mod transport_conformance;
+mod watermark;

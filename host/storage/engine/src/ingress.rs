@@ -8,6 +8,7 @@ use sprag_core::{
     ids::EntityName,
     message::Message,
     run::{StateRead, StateWrite, UnitOfWork, Version},
+    time::Timestamp,
 };
 use sprag_macros::async_trait;
 
@@ -35,6 +36,9 @@ pub trait Feed: Send + Sync {
 
     /// Records that every message that the broker had `age` ago is stored. An age is independent of this host's clock.
     async fn set_watermark(&self, age: Duration) -> Result<(), Error>;
+
+    /// The last watermark on the engine's clock, also that of an earlier holder. A restart can move it back.
+    fn watermark(&self) -> Option<Timestamp>;
 
     /// The number of active messages in the queue. The cost does not depend on that number.
     async fn backlog(&self) -> Result<u64, Error>;

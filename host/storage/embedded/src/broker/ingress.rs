@@ -4,10 +4,11 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use sprag_clock::Instant;
-use sprag_core::ids::EntityName;
+use sprag_core::{effect::StoreWrite, ids::EntityName, run::StateWrite, time::Timestamp};
 use sprag_engine::{Error, Feed, Inbound, Ingress, POSITIONS, PositionWrite};
 use sprag_entities::{EntityIndex, Prepared};
 use sprag_macros::async_trait;
+use sprag_store::prelude::*;
 use sprag_transport::Watermark;
 
 use crate::{
@@ -17,10 +18,21 @@ use crate::{
     messages,
     shared::Shared,
     tracking::{self, PreparedWrite},
+    writer::Tx,
 };
+
+/// Timers read the watermark from memory. The saved one only dates the messages that are stored after a restart.
+const WATERMARK_SAVE_INTERVAL: Duration = Duration::from_secs(10);
 
 fn is_held(lease: &FeedLease) -> bool {
     lease.lock().is_some_and(|end| end > Instant::now())
+}
+
+fn write_position(tx: &mut Tx<'_>, write: &PreparedWrite) -> Result<(), Stop> {
+    let namespace = POSITIONS.into();
+    let standing = tracking::examine(tx, &namespace, write, false)?;
+    tracking::write(tx, &namespace, write, standing, false)?;
+    Ok(())
 }
 
 struct QueueFeed {
@@ -28,6 +40,9 @@ struct QueueFeed {
     queue: EntityIndex,
     duration: Duration,
     lease: FeedLease,
+    /// In [`POSITIONS`]. Its value has eight big-endian bytes.
+    watermark_key: String,
+    saved_watermark: Mutex<Option<Timestamp>>,
 }
 
 impl Engine {
@@ -41,6 +56,9 @@ impl Engine {
 impl Ingress for Engine {
     async fn acquire(&self, name: &EntityName) -> Result<Option<Arc<dyn Feed>>, Error> {
         let queue = self.position(name)?;
+        let watermark_key = format!("watermark/{name}");
+        let saved = self.state_get(&POSITIONS.into(), &watermark_key).await.map_err(Stop::from)?;
+        let saved = saved.and_then(|row| row.value.first_chunk().map(|bytes| Timestamp(i64::from_be_bytes(*bytes))));
         let mut feeds = self.inner.feeds.lock();
         if feeds.get(&queue).is_some_and(is_held) {
             return Ok(None);
@@ -50,7 +68,14 @@ impl Ingress for Engine {
         if let Some(previous) = feeds.insert(queue, Arc::clone(&lease)) {
             *previous.lock() = None;
         }
-        Ok(Some(Arc::new(QueueFeed { shared: Arc::clone(&self.shared), queue, duration, lease })))
+        Ok(Some(Arc::new(QueueFeed {
+            shared: Arc::clone(&self.shared),
+            queue,
+            duration,
+            lease,
+            watermark_key,
+            saved_watermark: Mutex::new(saved),
+        })))
     }
 }
 
@@ -75,9 +100,7 @@ impl QueueFeed {
             tx.admit(queue, 1)?;
             // The comparison is the last step that can refuse, so it precedes the first write.
             if let Some(position) = &position {
-                let namespace = POSITIONS.into();
-                let standing = tracking::examine(tx, &namespace, position, false)?;
-                tracking::write(tx, &namespace, position, standing, false)?;
+                write_position(tx, position)?;
             }
             batch.iter().try_for_each(|(message, rejection)| {
                 let rejection = rejection.as_ref().map(|it| (it.reason.as_str(), it.description.as_str()));
@@ -85,6 +108,16 @@ impl QueueFeed {
             })
         });
         stored.await
+    }
+
+    async fn save_watermark(&self, at: Timestamp) -> Result<(), Stop> {
+        let mut write = StoreWrite::default();
+        let value = Some(at.0.to_be_bytes().to_vec().into());
+        write.unit.writes.push(StateWrite { key: self.watermark_key.clone(), value, ttl: None });
+        let write = PreparedWrite::new(write, false)?;
+        self.shared.write(write.bytes(), move |tx| write_position(tx, &write)).await?;
+        *self.saved_watermark.lock() = Some(at);
+        Ok(())
     }
 }
 
@@ -106,8 +139,19 @@ impl Feed for QueueFeed {
         if !is_held(&self.lease) {
             return Err(Error::LockLost);
         }
-        self.shared.index.lock().entities[self.queue].watermark = Watermark::At(sprag_clock::now().before(age));
+        let at = sprag_clock::now().before(age);
+        self.shared.index.lock().entities[self.queue].watermark = Watermark::At(at);
+        let saved = *self.saved_watermark.lock();
+        // A watermark moves back if the system's clock does.
+        if saved.is_none_or(|saved| at < saved || at.since(saved) >= WATERMARK_SAVE_INTERVAL) {
+            self.save_watermark(at).await?;
+        }
         Ok(())
+    }
+
+    fn watermark(&self) -> Option<Timestamp> {
+        let reported = self.shared.index.lock().entities[self.queue].watermark;
+        if let Watermark::At(at) = reported { Some(at) } else { *self.saved_watermark.lock() }
     }
 
     async fn backlog(&self) -> Result<u64, Error> {

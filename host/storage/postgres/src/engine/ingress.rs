@@ -2,7 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use sprag_core::ids::EntityName;
+use parking_lot::Mutex;
+use sprag_core::{ids::EntityName, time::Timestamp};
 use sprag_engine::{Error, Feed, Inbound, Ingress, POSITIONS, PositionWrite};
 use sprag_entities::Prepared;
 use sprag_macros::async_trait;
@@ -16,6 +17,7 @@ use super::{
     handle::PostgresEngine,
     lane::part,
     lease::Lease,
+    pending_input::stored_watermark,
     queues::transport_error,
 };
 use crate::connections::Step;
@@ -23,14 +25,18 @@ use crate::connections::Step;
 const SET_WATERMARK: &str =
     "UPDATE sprag_lane SET state = int8send(token) || int8send($3) WHERE lane = $1 AND token = $2 RETURNING 1";
 
-struct QueueFeed(Lease);
+struct QueueFeed {
+    lease: Lease,
+    watermark: Mutex<Option<Timestamp>>,
+}
 
 #[async_trait]
 impl Ingress for PostgresEngine {
     async fn acquire(&self, queue: &EntityName) -> Result<Option<Arc<dyn Feed>>, Error> {
         let queue = self.queues.entity(queue).await?;
-        let lease = self.queues.acquire_feed(&queue).await?;
-        Ok(lease.map(|lease| Arc::new(QueueFeed(lease)) as _))
+        let Some(lease) = self.queues.acquire_feed(&queue).await? else { return Ok(None) };
+        let watermark = Mutex::new(lease.state()?.and_then(|state| stored_watermark(&state)));
+        Ok(Some(Arc::new(QueueFeed { lease, watermark })))
     }
 }
 
@@ -48,17 +54,17 @@ impl QueueFeed {
             catalog.check_room(queue.index(), 1).map_err(Error::Full)?;
             batch.iter().map(|(message, rejection)| catalog.route_inbound(queue, message, rejection.as_ref())).collect()
         };
-        self.0.queues.route_and_commit(&self.0.entity.spec.name, &route, commit).await
+        self.lease.queues.route_and_commit(&self.lease.entity.spec.name, &route, commit).await
     }
 
     async fn commit_with_position(&self, change: Change, position: &PositionWrite) -> Result<bool, StoreError> {
         let namespace = POSITIONS.into();
         let write = write::Prepared::new(&namespace, position.to_store_write())?;
-        match self.0.commit(change, vec![write], None).await {
+        match self.lease.commit(change, vec![write], None).await {
             Ok(_) => Ok(true),
             // A stale route is a conflict too. It leaves the position unchanged, and is repeated with a fresh catalog.
             Err(conflict @ StoreError::StateConflict) => {
-                let stored = self.0.queues.0.store.state_get(&namespace, &position.key).await?;
+                let stored = self.lease.queues.0.store.state_get(&namespace, &position.key).await?;
                 let version = stored.map(|row| row.version).unwrap_or_default();
                 if version == position.version { Err(conflict) } else { Ok(false) }
             }
@@ -70,7 +76,7 @@ impl QueueFeed {
 #[async_trait]
 impl Feed for QueueFeed {
     async fn store(&self, batch: Vec<Inbound>) -> Result<(), Error> {
-        self.route_and_commit(batch, |change| self.0.commit(change, Vec::new(), None)).await.map(drop)
+        self.route_and_commit(batch, |change| self.lease.commit(change, Vec::new(), None)).await.map(drop)
     }
 
     async fn store_with_position(&self, batch: Vec<Inbound>, position: PositionWrite) -> Result<bool, Error> {
@@ -79,24 +85,32 @@ impl Feed for QueueFeed {
 
     /// Does not wait for the disk: a lost watermark only delays timers until the next one.
     async fn set_watermark(&self, age: Duration) -> Result<(), Error> {
-        let Lease { queues, lane, token, .. } = &self.0;
+        let Lease { queues, lane, token, .. } = &self.lease;
         let at = queues.catalog().observed.now().before(age);
         let update =
             Step { sql: SET_WATERMARK, values: vec![Box::new(lane.0.clone()), Box::new(*token), Box::new(at.0)] };
         let results = queues.transaction(vec![without_flush(), update]).await.map_err(transport_error)?;
-        if results[1].is_empty() { Err(Error::LockLost) } else { Ok(()) }
+        if results[1].is_empty() {
+            return Err(Error::LockLost);
+        }
+        *self.watermark.lock() = Some(at);
+        Ok(())
+    }
+
+    fn watermark(&self) -> Option<Timestamp> {
+        *self.watermark.lock()
     }
 
     async fn backlog(&self) -> Result<u64, Error> {
-        self.0.queues.count_through(self.0.entity.id, part::ACTIVE).await.map_err(transport_error)
+        self.lease.queues.count_through(self.lease.entity.id, part::ACTIVE).await.map_err(transport_error)
     }
 
     async fn renew(&self) -> Result<Duration, Error> {
-        self.0.renew().await
+        self.lease.renew().await
     }
 
     async fn release(&self) -> Result<(), Error> {
-        match self.0.release(Duration::ZERO).await {
+        match self.lease.release(Duration::ZERO).await {
             Err(Error::LockLost) => Ok(()),
             result => result,
         }

@@ -79,10 +79,13 @@ fn decode(row: &Row) -> Result<PendingInput, Fault> {
 
 /// See [`Lane::feed`].
 fn decode_watermark(holder: Option<i64>, state: &[u8]) -> Watermark {
-    let mut numbers = state.as_chunks::<8>().0.iter().copied().map(i64::from_be_bytes);
-    let reporter = numbers.next();
+    let reporter = state.first_chunk().copied().map(i64::from_be_bytes);
     if holder.is_some() && holder != reporter {
         return Watermark::Unsupported;
     }
-    numbers.next().map_or(Watermark::Unknown, |at| Watermark::At(Timestamp(at)))
+    stored_watermark(state).map_or(Watermark::Unknown, Watermark::At)
+}
+
+pub(super) fn stored_watermark(feed_state: &[u8]) -> Option<Timestamp> {
+    feed_state.as_chunks::<8>().0.get(1).map(|bytes| Timestamp(i64::from_be_bytes(*bytes)))
 }

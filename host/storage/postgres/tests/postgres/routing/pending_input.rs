@@ -92,6 +92,7 @@ async fn a_watermark_is_set_under_the_lease_and_outlasts_it() {
         let successor = ingress.acquire(&"q".into()).await.unwrap().unwrap();
         let watermark = pending(engine, "s", 0).await.watermark;
         assert!(matches!(watermark, Watermark::At(at) if (in_hours(-3)..in_hours(-1)).contains(&at)), "{watermark:?}");
+        assert_eq!(successor.watermark().map(Watermark::At), Some(watermark));
         successor
     };
     exercise(&engines.embedded, &engines.embedded).await;
