@@ -121,12 +121,12 @@ public class JavaClient {
     return admin.describeTopics(List.of(topic)).allTopicNames().get().get(topic).partitions();
   }
 
-  /** Returns each record's partition and offset. `transaction` is "commit" or "abort". */
+  /** Returns each record's partition and offset. `transaction` is "commit", "abort" or "open". */
   private List<List<Long>> produce(String topic, JsonNode request) throws Exception {
     var settings = new HashMap<String, Object>(strings(request.path("settings")));
     settings.putAll(Map.of("bootstrap.servers", brokers, "max.request.size", 8 << 20, "retry.backoff.ms", 20));
     String transaction = request.path("transaction").asText();
-    if (!transaction.isEmpty()) settings.put("transactional.id", "tests");
+    if (!transaction.isEmpty()) settings.putIfAbsent("transactional.id", "tests");
     var producer = producers.computeIfAbsent(settings.toString(), key -> newProducer(settings));
     if (!transaction.isEmpty()) producer.beginTransaction();
     var sent = new ArrayList<Future<RecordMetadata>>();

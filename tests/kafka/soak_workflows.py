@@ -1,15 +1,22 @@
-"""A workflow's signals keep their order and their times on their way through Kafka."""
+"""A workflow's signals keep their order and their times on their way through Kafka, and its calls respect cells."""
 
 import json
 import time
 from pathlib import Path
 
+from hosts import Host
 from java_client import record, until
 from servers import KafkaTestCase, create_database, sql
 
 SUITE = Path(__file__).resolve().parents[2] / "guests/workflows/rust"
 TIMEOUT_SECONDS = 15
 SIGNALS = ["Item", "Stop", "Item", "Go", "Item"]
+
+
+def output(host: Host, session: str) -> object:
+    host.until(f"{session} completes", lambda: host.items(f"workflows?session={session}&status=completed"))
+    detail = json.loads(host.get(f"/api/workflows/detail?session={session}&type=Script"))
+    return json.loads(detail["output"]["text"])
 
 
 class Workflows(KafkaTestCase):
@@ -22,13 +29,46 @@ class Workflows(KafkaTestCase):
         host.edit('kind = "postgres"', 'kind = "postgres", sql_role = "steps"')
         self.check_downtime(host, "db")
 
-    def check_downtime(self, host, database):
+    def test_a_signal_behind_an_open_transaction_wins(self) -> None:
+        self.java.create(self.name, 1)
+        host = self.with_workflows(self.host()).start()
+        settings = {"transactional.id": self.name}
+        self.produce(record("other"), transaction="open", settings=settings)
+        self.produce(record("order", "7", type="Go"))
+        script = json.dumps({"receive": ["Go"], "timeout": 1000})
+        host.command("send", f"{self.name}.inbound", "--type", "Script", "--session", "order", "--body", script)
+        host.until("it has started", lambda: host.items("workflows?session=order"))
+        overdue = time.time() + 5
+        until("the timeout is overdue", lambda: time.time() > overdue)
+        # A new producer with the same id aborts the open transaction.
+        self.produce(record("other"), transaction="abort", settings=settings | {"client.id": "successor"})
+        self.assertEqual(output(host, "order"), 7)
+
+    def test_a_call_is_refused_if_another_cell_gets_its_signals(self) -> None:
+        self.java.create(self.name, 2)
+        cells = [self.with_workflows(self.host(f'start = "earliest", partitions = "{it}"')).start() for it in range(2)]
+        refusals = 0
+        for order in (f"order-{number}" for number in range(12)):
+            child = f"{order}/north"
+            call = {"call": f"{self.name}.inbound", "type": "Script", "session": child, "json": {"receive": ["Go"]}}
+            start = record(order, json.dumps({"try": call, "catch": {"seq": []}}), type="Script")
+            [(own_cell, _), (signal_cell, _)] = self.produce(start, record(child, "7", type="Go"))
+            expected = 7 if own_cell == signal_cell else {"error": "call-refused", "then": []}
+            self.assertEqual(output(cells[own_cell], order), expected, order)
+            refusals += own_cell != signal_cell
+        self.assertIn(refusals, range(1, 12), "the keys cover both cases")
+
+    def with_workflows(self, host: Host, database: str = "embedded") -> Host:
         (host.directory / "handlers/mirror.wasm").unlink()
         grants = ["state", f"sql:{database}", "http:api.invalid"]
         host.edit('[handler.mirror]\ngrant = ["state"]', f"[handler.workflows-rust]\ngrant = {json.dumps(grants)}")
         host.edit("inbox = false", 'inbox = { mode = "transaction" }')
         built = host.run("build", SUITE, "--out", "handlers")
         self.assertEqual(built.returncode, 0, built.stderr)
+        return host
+
+    def check_downtime(self, host, database):
+        self.with_workflows(host, database)
         # Some partitions stay empty.
         self.java.create(self.name, 4)
         host.start()
@@ -45,7 +85,5 @@ class Workflows(KafkaTestCase):
         self.produce(record("late", "2", type="Go"), transaction="abort")
 
         host.start()
-        host.until("both complete", lambda: len(host.items("workflows?status=completed")) == 2)
-        for key, expected in [("in-time", [0, 1, 2, 3, 4]), ("late", [None])]:
-            detail = json.loads(host.get(f"/api/workflows/detail?session={key}&type=Script"))
-            self.assertEqual(json.loads(detail["output"]["text"]), expected)
+        self.assertEqual(output(host, "in-time"), [0, 1, 2, 3, 4])
+        self.assertEqual(output(host, "late"), [None])

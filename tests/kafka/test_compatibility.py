@@ -35,7 +35,7 @@ class Compatibility(unittest.TestCase):
         self.replace_topic_id(".sprag/engine.db")
         self.resume()
 
-    def test_reading_resumes_after_restoring_and_moving_a_0_4_0_backup(self) -> None:
+    def soak_reading_resumes_after_restoring_and_moving_a_0_4_0_backup(self) -> None:
         self.unpack("backup")
         self.replace_topic_id("backup.db")
         self.run_command("restore", "backup.db")

@@ -51,21 +51,34 @@ class Connections(KafkaTestCase):
         self.assert_works(host)
         self.assertNotIn("hunter", host.log())
 
-    def test_scram_with_a_rotated_password(self):
+    def scram_host(self):
         for mechanism in ("SCRAM-SHA-256", "SCRAM-SHA-512"):
             self.java("set_password", mechanism=mechanism, user="app", password="first")
         host = self.sasl_host('mechanism = "scram-sha-256", username = "app", password = "file:secret"', "first")
         self.assertEqual(host.findings("error"), "")
         host.edit("256", "512")
+        return host
+
+    def test_scram(self):
+        self.assert_works(self.scram_host().start())
+
+    def soak_scram_with_a_rotated_password(self):
+        host = self.scram_host()
         self.assert_works(host.start())
         self.java("set_password", mechanism="SCRAM-SHA-512", user="app", password="second")
         host.until_problem("login-refused")
         self.set_secret(host, "second")
         self.assert_works(host)
 
-    def test_oauth_renews_its_tokens(self):
+    def oauth_host(self, secret):
         keys = f'token_url = "{ISSUER}/token", client_id = "billing", client_secret = "file:secret", scope = "kafka"'
-        host = self.sasl_host(f'mechanism = "oauth", {keys}', "wrong").start()
+        return self.sasl_host(f'mechanism = "oauth", {keys}', secret)
+
+    def test_oauth(self):
+        self.assert_works(self.oauth_host(CLIENT_SECRET).start())
+
+    def soak_oauth_renews_its_tokens(self):
+        host = self.oauth_host("wrong").start()
         self.assertIn("invalid_client", host.until_problem("login-refused"))
         self.set_secret(host, CLIENT_SECRET)
         self.assert_works(host)
@@ -102,7 +115,7 @@ class Connections(KafkaTestCase):
         self.java("reserve", self.name)
         self.assertIn(f'denies access to topic "{self.name}"', host.start().until_problem("access-denied"))
 
-    def test_missing_topics_and_a_dead_broker_are_reported(self):
+    def test_missing_topics_are_reported(self):
         host = self.host(topics=["absent"])
         for topic in (self.name, "absent"):
             self.assertIn(f'topic "{topic}" does not exist', host.findings("error"))
@@ -113,6 +126,10 @@ class Connections(KafkaTestCase):
         self.assert_works(host)
         host.until("all is well", lambda: not host.failing_checks())
 
+    def soak_a_dead_broker_is_reported(self):
+        self.java.create(self.name, 1)
+        host = self.host().start()
+        self.assert_works(host)
         broker = self.kafka.brokers[0].process
         broker.send_signal(signal.SIGSTOP)
         try:

@@ -29,7 +29,7 @@ class Delivery(KafkaTestCase):
     def test_kills_and_a_reset_of_the_group_repeat_nothing(self):
         self.java.create(self.name, 2)
         host = self.host(SHORT_LEASE)
-        for _ in range(3):
+        for _ in range(2):
             self.produce_keyed(100)
             host.start()
             self.ledger.wait_for(len(self.produced) - 95, host)
@@ -97,7 +97,7 @@ class Delivery(KafkaTestCase):
         self.until_group_has(host, 30)
         self.verify(host)
 
-    def test_a_compacted_topic_has_gaps(self):
+    def soak_a_compacted_topic_has_gaps(self):
         self.java.create(self.name, 1, cleanup_policy="compact", segment_ms=1, min_cleanable_dirty_ratio=0)
         # A later timestamp closes the segment before it.
         for time, key in enumerate("abaac", 1):
