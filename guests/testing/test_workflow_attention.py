@@ -227,3 +227,21 @@ def test_a_step_that_is_pending_after_asyncio_wait_continues() -> None:
     host = start(function)
     host.advance(HOUR)
     assert flow(host).output == 1
+
+
+def test_a_reused_deadline_wins_against_a_later_signal() -> None:
+    async def function(w: Workflow, _: Message) -> object:
+        deadline = w.sleep(SECOND)
+        taken = []
+        while signal := await race(w.receive("Go"), deadline):
+            taken.append(signal.json())
+            await w.sleep(2 * SECOND)
+        return taken
+
+    host = start(function)
+    host.deliver("Go", json=1)
+    host.deliver("Go", json=2)
+    host.advance(3 * SECOND)
+    host.deliver("Go", json=3)
+    host.advance(HOUR)
+    assert flow(host).output == [1, 2]

@@ -90,7 +90,7 @@ def test_a_task_group_takes_operations_and_passes_on_their_failure_or_cancellati
     assert flow(failing).error.kind == "lost"
     cancelled = start(function)
     cancelled.cancel()
-    assert flow(cancelled).waiting_for == ["call Ship at shipping"]
+    assert flow(cancelled).phase == "running"
     cancelled.answer(flow(cancelled).calls[0], "shipped")
     assert flow(cancelled).phase == "cancelled"
 

@@ -248,6 +248,7 @@ def test_a_cancellation_is_raised_once_at_all_waits() -> None:
     assert host.cancel(workflow="Other").result == "discard"
     host.cancel(reason="why")
     assert host.cancel().result == "discard"
+    assert host.deliver("Flow").reason == "still-running"
     host.advance(SECOND)
     assert flow(host).output == [["why"] * 3, "refunded"]
 

@@ -100,6 +100,9 @@ class Workflows:
             result = self._start(message, metadata)
         elif message.event_type in self._receives[message.event_type]:
             result = self._keep_signal(message)
+        elif record and record.cancellation:
+            text = f"workflow {message.event_type} has not finished with its cancellation; resubmit this after its end"
+            result = RunResult("dead-letter", reason="still-running", text=text)
         else:
             result = RunResult("discard", reason=f"workflow {message.event_type} is already running in this session")
         self._run_turns(result)
@@ -290,9 +293,9 @@ class Workflows:
     def _recovery(self, record: Record) -> Recovery:
         return Recovery(record, self.host._millis(), self._run_trial)
 
-    def _run_trial(self, record: Record) -> RunResult | list[Any]:
+    def _run_trial(self, record: Record) -> RunResult | Report:
         turn = Turn(self.host, record, RunResult("done"), takes_operations=False)
-        return turn.execute() or turn.new_commands
+        return turn.execute() or turn.new_response
 
 
 class Turn:
@@ -311,7 +314,7 @@ class Turn:
         self.has_finished_step = False
         self.last_outcome: Any = None
         #: The function's response to the journal's last entry, if the journal did not have it.
-        self.new_commands: list[Any] = []
+        self.new_response = Report([], [])
         self.error_details = wit.ErrorDetails(None, None)
         #: The calls that the function has opened, to be sent after the turn.
         self.calls: list[OpenOperation] = []
@@ -376,7 +379,7 @@ class Turn:
             if self._problem:
                 return
             if is_new:
-                self.new_commands = response.commands
+                self.new_response = response
                 self.calls += record.apply(response)
             else:
                 record.attend(response.notes)

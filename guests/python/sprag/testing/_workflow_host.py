@@ -188,8 +188,8 @@ class Record:
             is_idle = operation.attention == wit.Attention.IDLE
             is_exempt = is_idle and isinstance(operation.operation, wit.Operation_Sleep | wit.Operation_Receive)
             operation.is_cancelled |= operation.is_interruptible and not is_exempt
-            # A failed function must not go on to the steps that it has not tried yet.
-            if self.is_interrupted and isinstance(operation.operation, wit.Operation_Step):
+            # An untried step would otherwise run after the compensation has begun.
+            if isinstance(operation.operation, wit.Operation_Step):
                 operation.is_cancelled |= operation.is_cancellable
 
     def _cancel_calls(self) -> None:
@@ -215,10 +215,30 @@ class Record:
             for operation in self.operations.values()
             for cause in self._causes(operation, foreground)
         ]
+        if self._awaits_cancelled_callee(foreground):
+            agenda = self._before_cancellation(agenda)
         candidates = [due for due in agenda if due.cause.outcome is None]
         if waits := [due for due in agenda if due.cause.outcome is not None]:
             candidates.append(min(waits, key=_wait_order))
         return min(candidates, key=lambda due: (due.time, *due.cause[:2], due.operation.id), default=None)
+
+    def _awaits_cancelled_callee(self, foreground: Any) -> bool:
+        """The function must not compensate while a callee is still at work, or before it has got its success."""
+        calls = (it for it in self.awaited if it.call and it.is_cancelled and it.attention == foreground)
+        may_succeed = any(it.answer is None or isinstance(it.answer.outcome, wit.Outcome_Returned) for it in calls)
+        return self.is_cancellation_pending and may_succeed
+
+    def _before_cancellation(self, agenda: list[Due]) -> list[Due]:
+        """Omits whatever would raise the cancellation, and the later causes of the same operations."""
+        raised_at = {
+            it.operation.id: it.cause[:2] for it in agenda if isinstance(it.cause.outcome, wit.Outcome_Cancelled)
+        }
+        kept = []
+        for due in agenda:
+            is_replaced = self.is_interrupted and due.cause.outcome is None and due.operation.is_cancellable
+            if not is_replaced and due.cause[:2] < raised_at.get(due.operation.id, (math.inf,)):
+                kept.append(due)
+        return kept
 
     def _causes(self, operation: OpenOperation, foreground: Any) -> list[Arrival]:
         if self.cancellation and operation.is_cancelled and operation.call is None:
@@ -294,7 +314,8 @@ class Record:
                 case wit.Command_Open(wit.Opening(operation_id, operation)):
                     if reason := _check_operation(operation):
                         return wit.Problem("workflow-invalid", reason)
-                    if operation_id >= _MAX_OPERATIONS:
+                    # A workflow that has failed at the limit needs room for its compensation.
+                    if operation_id >= _MAX_OPERATIONS * (2 if self.cancellation else 1):
                         return wit.Problem("workflow-limit", f"a journal holds at most {_MAX_OPERATIONS} operations")
                     awaited.add(operation_id)
                 case wit.Command_Abandon(operation_id):

@@ -3,12 +3,12 @@
 from collections.abc import Callable
 from copy import copy
 from dataclasses import replace
-from typing import Any
+from typing import Any, Literal
 
 from wit_world.imports import workflow as wit
 
 from ._values import RunResult
-from ._workflow_host import Due, Entry, OpenOperation, Record, name_of, summarize
+from ._workflow_host import Due, Entry, OpenOperation, Record, Report, name_of, summarize
 from ._workflow_mailbox import Arrival, FailedOutcome
 
 #: The kinds of the errors that an author has not raised on purpose.
@@ -19,12 +19,15 @@ _ACCIDENTAL = {
 _QUOTED_LENGTH = 200
 #: A shorter text can be part of another by chance.
 _DISTINCT_LENGTH = 4
+#: An `except` block with more operations than this is no retry.
+_MAX_REHEARSED = 16
+_REFUSAL = "The cancellation is pending, because the function would respond to it by repeating finished work"
 
 
 class Recovery:
     """`replay` runs the function on a record, and returns its failure or its response to the journal's last entry."""
 
-    def __init__(self, record: Record, now: int, replay: Callable[[Record], RunResult | list[Any]]) -> None:
+    def __init__(self, record: Record, now: int, replay: Callable[[Record], RunResult | Report]) -> None:
         self._record = record
         self._now = now
         self._replay = replay
@@ -90,35 +93,91 @@ class Recovery:
         record = self._record
         assert record.cancellation
         operation = offered.operation
-        if operation.id in record.operations and not operation.is_cancellable:
+        has_succeeded = isinstance(outcome, wit.Outcome_Returned)
+        if not has_succeeded and not operation.is_cancellable:
             return failure
-        commands = self._try_outcome(operation, record.cancellation.outcome)
-        if isinstance(commands, RunResult):
-            if not self._is_conclusion(_to_problem(commands)):
-                return commands
+        cancelled = record.cancellation.outcome
+        response = self._try_outcome(operation, cancelled)
+        if isinstance(response, RunResult):
+            if not self._is_conclusion(_to_problem(response)):
+                return response
             record.end(wit.Ending_Cancelled())
             return None
-        if isinstance(outcome, wit.Outcome_Returned):
-            opened = [name_of(it.value.operation) for it in commands if isinstance(it, wit.Command_Open)]
-            only_ends = not opened and commands[-1:] == [wit.Command_End(wit.Ending_Cancelled())]
-            # The function would repeat the operation, or the compensation that it was part of.
-            if not only_ends and (not operation.is_cancellable or name_of(operation.operation) in opened):
-                return failure
-            if only_ends or (opened and self._is_alternative(operation, commands, _to_problem(failure))):
+        match self._review(operation, outcome, response, _to_problem(failure)) if has_succeeded else "follow":
+            case "refuse":
+                return replace(failure, text=f"{failure.text}\n{_REFUSAL}")
+            case "end":
                 record.end(wit.Ending_Cancelled())
-                return None
-        record.is_interrupted = True
-        record.journal = self._journal_without([operation])
-        record.operations[operation.id] = operation
-        record.finish(Due(self._now, record.cancellation, operation), record.cancellation.outcome, self._now, commands)
+            case "follow":
+                record.is_interrupted = True
+                record.journal = self._journal_without([operation])
+                record.operations[operation.id] = operation
+                record.finish(Due(self._now, record.cancellation, operation), cancelled, self._now, response.commands)
         return None
 
-    def _is_alternative(self, operation: OpenOperation, commands: list[Any], error: wit.Problem) -> bool:
-        """Code that also handles the operation's failure is no compensation, and must not run after its success."""
-        if error.kind in _ACCIDENTAL:
-            return False
-        response = self._try_outcome(operation, FailedOutcome(error))
-        return not isinstance(response, RunResult) and summarize(response) == summarize(commands)
+    def _review(
+        self, operation: OpenOperation, success: Any, response: Report, error: wit.Problem
+    ) -> Literal["follow", "end", "refuse"]:
+        """The cancellation hides a success, so the response may be a retry or an alternative."""
+        assert self._record.cancellation
+        if not _openings(response) and _reraises(response):
+            return "end"
+        if not operation.is_cancellable or self._repeats(operation, response):
+            return "refuse"
+        if not _openings(response):
+            return "follow"
+        reason = self._record.cancellation.outcome.value
+        after_failure = self._try_outcome(operation, FailedOutcome(wit.Problem("gave-up", reason)))
+        if isinstance(after_failure, RunResult) or _answered(Entry(self._now), response).compare(after_failure):
+            # Only a cancellation reaches this code.
+            return "follow"
+        verdict = self._rehearse(operation, success, response, error)
+        if verdict != "reraises" and error.kind not in _ACCIDENTAL:
+            return "end"
+        return "refuse" if verdict == "repeats" else "follow"
+
+    def _rehearse(
+        self, replaced: OpenOperation, success: Any, response: Report, error: wit.Problem
+    ) -> Literal["reraises", "repeats", "unknown"]:
+        """Replays the `except` block as if its operations succeeded, without running them."""
+        assert self._record.cancellation
+        journal = self._journal_without([replaced])
+        entry = Entry(self._now, wit.Resumption(replaced.id, self._record.cancellation.outcome))
+        operations = {it.id: it for it in self._record.operations.values() if it is not replaced}
+        outcomes = []
+        for _ in range(_MAX_REHEARSED + 1):
+            if self._repeats(replaced, response):
+                return "repeats"
+            if any(isinstance(command, wit.Command_End) for command in response.commands):
+                return "reraises" if _reraises(response) else "unknown"
+            for opening in _openings(response):
+                operations[opening.id] = OpenOperation(opening.id, opening.operation, self._now)
+                outcomes.append(wit.Resumption(opening.id, _imagine_outcome(opening.operation, success)))
+            outcomes = [it for it in outcomes if it.outcome and wit.Command_Abandon(it.id) not in response.commands]
+            if not outcomes:
+                break
+            journal.append(_answered(entry, response))
+            entry = Entry(self._now, outcomes.pop(0))
+            del operations[entry.resumption.id]
+            following = self._try_journal([*journal, entry], list(operations.values()))
+            if isinstance(following, RunResult):
+                return "repeats" if _to_problem(following) == error else "unknown"
+            response = following
+        return "unknown"
+
+    def _repeats(self, replaced: OpenOperation, response: Report) -> bool:
+        """Whether the response opens the replaced operation again, or a compensation that has already run."""
+        inputs = {}
+        finished = []
+        for entry in self._record.journal:
+            inputs.update(entry.inputs)
+            has_succeeded = entry.resumption and isinstance(entry.resumption.outcome, wit.Outcome_Returned)
+            if entry.due and has_succeeded and not entry.due.operation.is_cancellable:
+                finished.append(_identify(entry.due.operation, inputs))
+        return any(
+            name_of(it.operation) == name_of(replaced.operation) or _identify(it, response.inputs()) in finished
+            for it in _openings(response)
+        )
 
     def _is_conclusion(self, error: wit.Problem) -> bool:
         """Whether the function has turned its cancellation into this error on purpose."""
@@ -155,11 +214,11 @@ class Recovery:
         record.operations |= reopened
         return True
 
-    def _try_outcome(self, operation: OpenOperation, outcome: Any) -> RunResult | list[Any]:
+    def _try_outcome(self, operation: OpenOperation, outcome: Any) -> RunResult | Report:
         journal = [*self._journal_without([operation]), Entry(self._now, wit.Resumption(operation.id, outcome))]
         return self._try_journal(journal, [it for it in self._record.operations.values() if it is not operation])
 
-    def _try_journal(self, journal: list[Entry], operations: list[OpenOperation]) -> RunResult | list[Any]:
+    def _try_journal(self, journal: list[Entry], operations: list[OpenOperation]) -> RunResult | Report:
         """Replays a copy, so that the workflow does not change."""
         trial = replace(
             self._record,
@@ -168,6 +227,32 @@ class Recovery:
             step_counts=copy(self._record.step_counts),
         )
         return self._replay(trial)
+
+
+def _openings(response: Report) -> list[wit.Opening]:
+    return [command.value for command in response.commands if isinstance(command, wit.Command_Open)]
+
+
+def _reraises(response: Report) -> bool:
+    return wit.Command_End(wit.Ending_Cancelled()) in response.commands
+
+
+def _answered(entry: Entry, response: Report) -> Entry:
+    return replace(entry, commands=summarize(response.commands), inputs=response.inputs())
+
+
+def _identify(opened: OpenOperation | wit.Opening, inputs: dict[int, Any]) -> tuple[object, ...]:
+    return name_of(opened.operation), getattr(opened.operation.value, "session_id", None), inputs.get(opened.id)
+
+
+def _imagine_outcome(operation: Any, success: Any) -> Any:
+    """An alternative to the replaced operation is likely to return something similar."""
+    match operation:
+        case wit.Operation_Step() | wit.Operation_Call():
+            return success
+        case wit.Operation_Receive(wit.Receive(timeout=None)):
+            return None
+    return wit.Outcome_Elapsed()
 
 
 def _to_problem(failure: RunResult) -> wit.Problem:
