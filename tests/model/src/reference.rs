@@ -256,7 +256,29 @@ impl World<'_> {
         };
         events.retain(|event| event.time.earliest <= limit || is_cancelling && may_have_ended(event));
         events.sort_by_key(|event| event.time.earliest);
-        events[self.choose(events.len())]
+        let event = events[self.choose(events.len())];
+        self.success_before(workflow, event).unwrap_or(event)
+    }
+
+    /// A cancellation waits for the awaited callees, and the function first gets the results of those that succeed.
+    fn success_before(&mut self, workflow: &Workflow, event: Event) -> Option<Event> {
+        let is_message = event.message.is_some_and(|index| workflow.mailbox[index].1 == Message::Cancel);
+        let kind = &workflow.waits[event.wait].kind;
+        let is_call = matches!(kind, WaitKind::UnsentCall | WaitKind::Call(_, Err(Error::Cancelled)));
+        if workflow.is_cancelled || !(is_message || is_call) {
+            return None;
+        }
+        let mut successes = Vec::new();
+        for (index, wait) in workflow.waits.iter().enumerate().filter(|(_, wait)| wait.is_awaited) {
+            match &wait.kind {
+                WaitKind::Call(call, Ok(_)) if call.is_cancellable => {
+                    successes.extend(wait.due.map(|time| Event { time, wait: index, message: None }));
+                }
+                WaitKind::Call(..) if index != event.wait => self.run.has_late_compensation = true,
+                _ => {}
+            }
+        }
+        (!successes.is_empty()).then(|| successes[self.choose(successes.len())])
     }
 
     fn apply(&mut self, workflow: &mut Workflow, event: Event) {
@@ -281,6 +303,10 @@ impl World<'_> {
         };
         if reply == Err(Error::Cancelled) {
             workflow.raise_cancellation();
+            // The operator cancels the main workflow, whose other waits do not outlast this one's compensation.
+            if self.case.remedy == Remedy::Cancel {
+                workflow.failed_at.get_or_insert(workflow.clock);
+            }
         }
         workflow.replies.insert(wait.id, reply);
     }
@@ -351,7 +377,8 @@ impl Workflow {
         if let Some(index) = self.mailbox.iter().position(|(_, message)| *message == Message::Cancel) {
             self.mailbox.remove(index);
         }
-        for wait in self.waits.extract_if(.., |wait| wait.takes(Message::Cancel)) {
+        let is_untried = |wait: &Wait| matches!(&wait.kind, WaitKind::FirstTry(step) if step.is_cancellable);
+        for wait in self.waits.extract_if(.., |wait| wait.takes(Message::Cancel) || is_untried(wait)) {
             self.replies.insert(wait.id, Err(Error::Cancelled));
         }
     }

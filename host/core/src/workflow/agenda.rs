@@ -54,6 +54,11 @@ impl Due {
         order.then((self.attention, self.id).cmp(&(other.attention, other.id)))
     }
 
+    /// Whether this message goes before a timer or a try. A cancellation also ends a wait that was over when it opened.
+    fn precedes(&self, timed: &Self) -> bool {
+        self.arrived_at <= if self.source == Source::Cancellation { timed.at } else { timed.arrived_at }
+    }
+
     fn order(&self) -> (Timestamp, Timestamp, OperationId) {
         (self.at, self.arrived_at, self.id)
     }
@@ -79,7 +84,7 @@ impl Workflow {
         let step = all.iter().filter(|due| due.is_step()).min_by_key(|due| due.order());
         let timer = all.iter().filter(|due| due.source == Source::Timer).min_by_key(|due| due.order());
         let messages = || all.iter().filter(|due| !due.is_step() && due.source != Source::Timer);
-        let timer = timer.filter(|timer| messages().all(|message| message.arrived_at > timer.at));
+        let timer = timer.filter(|timer| messages().all(|message| !message.precedes(timer)));
         let wait = timer.or_else(|| messages().min_by(|a, b| a.compare_messages(b)));
         let earliest = step.into_iter().chain(wait).min_by_key(|due| due.order());
         earliest.filter(|due| due.has_arrived(horizon)).cloned().or_else(|| self.failure_to_offer_again())
@@ -150,7 +155,30 @@ impl Workflow {
         let foremost = self.foremost_attention();
         let due =
             |(id, operation): (&OperationId, &OpenOperation)| self.due(*id, operation, operation.attention <= foremost);
-        self.operations.iter().filter_map(due).collect()
+        let mut all = Vec::from_iter(self.operations.iter().filter_map(due));
+        if self.awaits_cancelled_callee(foremost) {
+            all.retain(|due| !self.raises_cancellation(due));
+        }
+        all
+    }
+
+    /// The function must not compensate while a callee is still at work, or before it has got that callee's success.
+    fn awaits_cancelled_callee(&self, foremost: Attention) -> bool {
+        let may_succeed = |operation: &OpenOperation| match &operation.wait {
+            Wait::Call(call) => call.sent.is_some() && (call.answered_at.is_none() || call.failure.is_none()),
+            _ => false,
+        };
+        self.pending_cancellation().is_some()
+            && self.awaited().any(|it| it.is_cancelled && it.attention <= foremost && may_succeed(it))
+    }
+
+    fn raises_cancellation(&self, due: &Due) -> bool {
+        let operation = &self.operations[&due.id];
+        match (&due.source, &operation.wait) {
+            (Source::Answer, Wait::Call(call)) => operation.is_cancelled && call.failure.is_some(),
+            (Source::FirstTry | Source::Retry, Wait::Step(step)) => step.is_cancellable && self.is_interrupted,
+            (source, _) => *source == Source::Cancellation,
+        }
     }
 
     fn due(&self, id: OperationId, operation: &OpenOperation, takes_cancellation: bool) -> Option<Due> {
@@ -164,11 +192,10 @@ impl Workflow {
                 None => timed(operation.opened_at, Source::FirstTry),
             }),
             Wait::Sleep { until } => Some(timed(*until, Source::Timer)),
-            Wait::Receive { until, cursors, key, .. } => {
+            Wait::Receive { until, cursors, .. } => {
                 for (event_type, cursor) in cursors.iter().filter(|_| !is_idle) {
                     let slot = SignalSlot { event_type: event_type.clone(), number: cursor.number };
-                    let found = cursor.found.map(|it| if key.is_none() { self.backdate(&slot, it) } else { it });
-                    messages.extend(found.map(|receipt| message(receipt, Source::Signal(slot))));
+                    messages.extend(cursor.found.map(|receipt| message(receipt, Source::Signal(slot))));
                 }
                 until.map(|until| timed(until, Source::Timer))
             }
@@ -193,7 +220,7 @@ impl Workflow {
                 messages.push(due);
             }
         }
-        messages.retain(|message| own_time.as_ref().is_none_or(|due| message.arrived_at <= due.at));
+        messages.retain(|message| own_time.as_ref().is_none_or(|due| message.precedes(due)));
         messages.into_iter().min_by(Due::compare_messages).or(own_time)
     }
 }

@@ -70,14 +70,17 @@ impl Workflow {
 
     /// Whether a call's failure is that of a workflow whose blocked session holds up no other open call.
     pub(super) fn can_leave_failed(&self, id: OperationId) -> bool {
-        let Some(call @ CallWait { sent: Some(sent), .. }) = self.call(id) else { return false };
-        let is_held_up =
-            |other: &SentCall| other.id != sent.id && other.entity == sent.entity && other.session == sent.session;
-        call.failed_wake().is_some() && !self.calls().any(|(_, other)| other.sent.as_ref().is_some_and(is_held_up))
+        let Some(call) = self.call(id) else { return false };
+        call.failed_wake().is_some() && !self.calls().any(|(other, it)| other != id && it.shares_session(call))
     }
 }
 
 impl CallWait {
+    fn shares_session(&self, other: &Self) -> bool {
+        let both = self.sent.as_ref().zip(other.sent.as_ref());
+        both.is_some_and(|(one, other)| one.entity == other.entity && one.session == other.session)
+    }
+
     pub(super) fn failed_wake(&self) -> Option<&control::FailedEvent> {
         self.failure.as_ref()?.failed_wake()
     }
@@ -290,18 +293,38 @@ impl Turn {
         self.send_dismissal(&call, seal);
     }
 
-    /// Dismisses the failed plain handlers among the cancelled calls. A failed workflow gets the cancellation.
-    pub fn dismiss_cancelled(&mut self, seal: &Seal) {
-        let mut failed = Vec::new();
-        for (id, operation) in self.workflow.operations.iter().filter(|(_, operation)| operation.is_cancelled) {
-            if let Wait::Call(CallWait { failure: Some(failure), is_dismissing: false, .. }) = &operation.wait
-                && failure.repairable.is_some()
-                && failure.failed_wake().is_none()
-            {
-                failed.push(*id);
+    /// Dismisses the failed callees that a cancellation or another dismissal would wait for forever. A failed workflow
+    /// gets the cancellation instead, unless it has had one.
+    pub fn dismiss_obstacles(&mut self, seal: &Seal) {
+        let workflow = &self.workflow;
+        let dismissed = Vec::from_iter(workflow.calls().filter(|(_, call)| call.is_dismissing));
+        let mut obstacles = Vec::new();
+        for (id, call) in workflow.calls().filter(|(_, call)| call.is_repairable() && !call.is_dismissing) {
+            let has_had_cancellation = call.failure.as_ref().is_some_and(|failure| failure.follows_cancellation);
+            let blocks_cancellation =
+                workflow.operations[&id].is_cancelled && (call.failed_wake().is_none() || has_had_cancellation);
+            let blocks_dismissal = call.answered_at.is_some()
+                && dismissed.iter().any(|(_, other)| other.failed_wake().is_some() && other.shares_session(call));
+            if blocks_cancellation || blocks_dismissal {
+                obstacles.push(id);
             }
         }
-        for id in failed {
+        for id in obstacles {
+            self.dismiss(id, seal);
+        }
+    }
+
+    /// Passes a dismissal on to the called workflows that have failed. A cancellation could let them succeed after all.
+    pub(super) fn dismiss_failed_workflows(&mut self, seal: &Seal) {
+        let has_failed = |call: &CallWait| call.failed_wake().is_some() && call.is_cancellable && !call.is_dismissing;
+        for id in Vec::from_iter(self.workflow.calls().filter(|(_, call)| has_failed(call)).map(|(id, _)| id)) {
+            self.retract_provisional(id);
+            if let Some(OpenOperation { is_cancelled, wait: Wait::Call(call), .. }) =
+                self.workflow.operations.get_mut(&id)
+            {
+                *is_cancelled = true;
+                call.answered_at = None;
+            }
             self.dismiss(id, seal);
         }
     }

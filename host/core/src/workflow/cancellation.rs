@@ -5,7 +5,7 @@ use serde::Deserialize;
 use super::{
     control::Control,
     protocol::{Attention, OperationId},
-    record::{Cancellation, Wait, Workflow},
+    record::{CallWait, Cancellation, Wait, Workflow},
     turn::Turn,
 };
 use crate::{ids::EventType, message::Message, outcome::clip, problem::Problem, seal::Seal, time::Timestamp};
@@ -44,6 +44,18 @@ impl CancelRequest {
             _ => true,
         };
         is_addressed && workflow.is_running() && self.workflow.as_ref().is_none_or(|name| *name == workflow.event_type)
+    }
+
+    /// Whether a request for a whole session leaves this workflow alone, because its caller in that session would not
+    /// pass a cancellation on to it. It may be that caller's compensation.
+    pub fn spares(&self, workflow: &Workflow, session: &[&Workflow]) -> bool {
+        let is_general = !self.force && self.workflow.is_none() && self.mark.is_none();
+        let Some(address) = workflow.return_address().filter(|_| is_general) else { return false };
+        let is_own = |call: &&CallWait| call.sent.as_ref().is_some_and(|sent| sent.id == address.call());
+        session.iter().any(|caller| {
+            let call = caller.calls().map(|(_, call)| call).find(is_own);
+            call.is_some_and(|it| !it.is_cancellable || caller.cancellation.is_some() || self.spares(caller, session))
+        })
     }
 }
 
@@ -85,7 +97,7 @@ impl Turn {
         }
         self.set_cancellation(reason, durable_at.min(self.now));
         self.cancel_calls();
-        self.dismiss_cancelled(seal);
+        self.dismiss_obstacles(seal);
         self.note(format!("cancelling workflow {}", self.workflow.event_type));
         // A new wake also continues a workflow whose wake an operator has removed from the queue.
         self.send_wake(self.now);
@@ -124,6 +136,7 @@ impl Turn {
         self.clear_failure();
         self.keep_caller_waiting();
         self.workflow.is_interrupted = true;
+        self.dismiss_failed_workflows(seal);
         if !self.cancel("the workflow that called it handles its failure", self.now, seal) {
             self.send_wake(self.now);
         }
@@ -136,14 +149,15 @@ impl Turn {
         self.workflow.cancellation.as_ref().map(|cancellation| cancellation.reason.clone()).unwrap_or_default()
     }
 
-    /// The function has seen the cancellation. It applies to the waits that are open now, and to no later one.
+    /// The function has seen the cancellation. It applies to the operations that are open now, and to no later one.
     pub(super) fn raise_cancellation(&mut self) {
         let Some(cancellation) = self.workflow.cancellation.as_mut().filter(|it| !it.is_raised) else { return };
         cancellation.is_raised = true;
         for operation in self.workflow.operations.values_mut() {
             operation.is_cancelled |= match &operation.wait {
                 Wait::Sleep { .. } | Wait::Receive { .. } => operation.attention != Attention::Idle,
-                Wait::Step(step) if self.workflow.is_interrupted => step.is_cancellable,
+                // An untried one would otherwise run after the compensation has begun.
+                Wait::Step(step) => step.is_cancellable,
                 other => other.is_interruptible(),
             };
         }

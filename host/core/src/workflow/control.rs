@@ -178,6 +178,9 @@ pub struct CallFailure {
     /// The callee is a workflow that has started.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_begun: bool,
+    /// That workflow has failed after its cancellation, so only a dismissal ends it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub follows_cancellation: bool,
     /// As [`super::Problem::data`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<String>,
@@ -186,7 +189,7 @@ pub struct CallFailure {
 impl CallFailure {
     /// Of a call that has started no workflow.
     pub fn new(failure: Failure, repairable: Option<FailedEvent>) -> Self {
-        Self { failure, repairable, has_begun: false, data: None }
+        Self { failure, repairable, has_begun: false, follows_cancellation: false, data: None }
     }
 
     /// The failed wake of a called workflow.

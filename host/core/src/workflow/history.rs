@@ -1,10 +1,10 @@
 //! What one instance of a function has done and seen. A replay builds it, so the record does not have to store it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     journal::{Details, Entry},
-    protocol::{Attention, Command, Operation, OperationId, Resolution, StoredMessage},
+    protocol::{Attention, Command, Document, Operation, OperationId, Resolution, StoredMessage},
     record::Workflow,
 };
 use crate::{identity::derived, ids::EventId, problem::Problem, time::Timestamp};
@@ -16,7 +16,15 @@ pub struct History {
     clock: Timestamp,
     open: BTreeMap<OperationId, Opened>,
     /// How many steps and calls of each name the function has opened.
-    counts: BTreeMap<String, u32>,
+    counts: BTreeMap<String, Occurrences>,
+    /// Of the sleeps and receives that have not finished. One that is opened again keeps its time.
+    deadlines: BTreeMap<OperationId, Timestamp>,
+    /// The names and arguments of the steps and calls that were not cancellable, and have succeeded.
+    protected: BTreeSet<(String, Option<String>)>,
+    /// Of the step or call that succeeded last.
+    pub(super) last_result: Option<Document>,
+    /// As in the workflow's record.
+    pub(super) reordered_until: Option<OperationId>,
     /// Of the steps and calls that have not finished: the name, and which of its occurrences this is.
     identities: BTreeMap<OperationId, String>,
     pub(super) failures: Vec<RecordedFailure>,
@@ -34,7 +42,12 @@ pub struct History {
 struct Opened {
     operation: Operation,
     attention: Attention,
-    at: Timestamp,
+}
+
+#[derive(Debug, Clone)]
+struct Occurrences {
+    count: u32,
+    first: OperationId,
 }
 
 #[derive(Debug, Clone)]
@@ -68,6 +81,7 @@ impl History {
         self.clock = *at;
         let id = *id;
         self.identities.remove(&id);
+        self.deadlines.remove(&id);
         self.last = self.open.remove(&id).map(|opened| (id, opened.operation));
         match resolution {
             Resolution::Received(signal) => {
@@ -91,7 +105,13 @@ impl History {
                 });
             }
             Resolution::Cancelled(_) => self.has_cancellation = true,
-            Resolution::Returned(_) | Resolution::Elapsed => {}
+            Resolution::Returned(result) => {
+                self.last_result.clone_from(result);
+                if let Some((_, operation)) = self.last.as_ref().filter(|(_, operation)| !operation.is_cancellable()) {
+                    self.protected.insert((counted_name(operation), operation.arguments()));
+                }
+            }
+            Resolution::Elapsed => {}
         }
     }
 
@@ -102,10 +122,10 @@ impl History {
             match command {
                 Command::Open(id, operation) => {
                     self.identify(*id, operation);
-                    self.open.insert(
-                        *id,
-                        Opened { operation: operation.clone(), attention: Attention::Awaited, at: self.clock },
-                    );
+                    if let Some(timeout) = operation.timeout() {
+                        self.deadlines.entry(*id).or_insert(self.clock.after(timeout));
+                    }
+                    self.open.insert(*id, Opened { operation: operation.clone(), attention: Attention::Awaited });
                 }
                 Command::Abandon(id) => _ = self.open.remove(id),
                 Command::Attend(id, attention) => {
@@ -118,27 +138,39 @@ impl History {
 
     /// An operation that is opened again keeps its identity.
     fn identify(&mut self, id: OperationId, operation: &Operation) {
-        let name = match operation {
-            _ if self.identities.contains_key(&id) => return,
-            Operation::Step { .. } => operation.name(),
-            Operation::Call(call) => {
-                format!("{}\n{}", operation.name(), call.session.as_ref().map_or("", |session| session.as_str()))
-            }
-            Operation::Sleep(_) | Operation::Receive { .. } => return,
-        };
-        let count = self.counts.entry(name.clone()).or_default();
-        *count += 1;
-        self.identities.insert(id, format!("{name}\n{count}"));
+        if !operation.has_effects() || self.identities.contains_key(&id) {
+            return;
+        }
+        let name = counted_name(operation);
+        let occurrences = self.counts.entry(name.clone()).or_insert(Occurrences { count: 0, first: id });
+        occurrences.count += 1;
+        self.identities.insert(id, format!("{name}\n{}", occurrences.count));
+    }
+
+    pub(super) fn has_completed_protected(&self, operation: &Operation) -> bool {
+        self.protected.contains(&(counted_name(operation), operation.arguments()))
+    }
+
+    /// This replay has had another order of sets than the version that wrote the journal.
+    pub fn note_other_hash_order(&mut self) {
+        self.reordered_until = self.counts.values().map(|occurrences| occurrences.first).max();
+    }
+
+    /// The name of a new operation that repeats that of an operation up to `last`.
+    pub(super) fn first_repeated(&self, commands: &[Command], last: OperationId) -> Option<String> {
+        commands.iter().find_map(|command| {
+            let Command::Open(id, operation) = command else { return None };
+            let first = self.counts.get(&counted_name(operation))?.first;
+            (first <= last && first != *id).then(|| operation.name())
+        })
     }
 
     pub(super) fn operation(&self, id: OperationId) -> Option<&Operation> {
         self.open.get(&id).map(|opened| &opened.operation)
     }
 
-    /// When an open receive times out.
     pub(super) fn deadline(&self, id: OperationId) -> Option<Timestamp> {
-        let Opened { operation: Operation::Receive { timeout, .. }, at, .. } = self.open.get(&id)? else { return None };
-        timeout.map(|timeout| at.after(timeout))
+        self.deadlines.get(&id).copied()
     }
 
     pub(super) fn attention(&self, id: OperationId) -> Attention {
@@ -148,7 +180,7 @@ impl History {
     /// Whether two steps or calls have the same name, so that a replay could confuse them.
     pub fn has_repeated_names(&self) -> bool {
         let names = self.counts.keys().map(|name| name.lines().next());
-        self.counts.values().any(|count| *count > 1) || names.clone().zip(names.skip(1)).any(|(one, next)| one == next)
+        self.counts.values().any(|it| it.count > 1) || names.clone().zip(names.skip(1)).any(|(one, next)| one == next)
     }
 
     /// Whether the function waits for its open operations as the stored workflow does.
@@ -181,4 +213,10 @@ impl History {
         let identity = self.identities.get(&id).filter(|_| workflow.has_named_keys).unwrap_or(&position);
         derived(&[purpose, &workflow.secret, identity]).to_string()
     }
+}
+
+/// Calls to different sessions are counted apart. Keys derive from this text.
+fn counted_name(operation: &Operation) -> String {
+    let Operation::Call(call) = operation else { return operation.name() };
+    format!("{}\n{}", operation.name(), call.session.as_ref().map_or("", |session| session.as_str()))
 }

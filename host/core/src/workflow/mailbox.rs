@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::{
     control::{Control, RejectedSignal, Rejection},
     protocol::{Attention, OperationId, StoredMessage, kind},
-    record::{Cursor, Receipt, Wait, Workflow},
+    record::{Cursor, Overtaken, Receipt, Wait, Workflow},
     turn::Turn,
 };
 use crate::{
@@ -133,11 +133,24 @@ impl Workflow {
         later.any(|it| matches!(&it.wait, Wait::Receive { event_types, .. } if event_types.contains(event_type)))
     }
 
-    /// A signal counts as in time if one behind it was, because that one cannot be received first.
-    pub(super) fn backdate(&self, slot: &SignalSlot, receipt: Receipt) -> Receipt {
-        let overtaken = self.queues.get(&slot.event_type).and_then(|queue| queue.overtaken);
-        let earlier = overtaken.filter(|(number, _)| *number > slot.number).map_or(receipt.at, |(_, at)| at);
-        Receipt { at: receipt.at.min(earlier), ..receipt }
+    /// The next signal to pass to [`Turn::backdate_signal`] before a timer with this time fires.
+    pub(super) fn next_overtaken(&self, timer: Timestamp) -> Option<SignalSlot> {
+        let mut slots = Vec::new();
+        for operation in self.operations.values().filter(|operation| operation.attention != Attention::Idle) {
+            if let Wait::Receive { cursors, .. } = &operation.wait {
+                slots.extend(cursors.iter().filter_map(|(name, cursor)| self.uncompared(name, cursor, timer)));
+            }
+        }
+        slots.into_iter().min()
+    }
+
+    /// A signal that may precede the timer, although the one that the cursor has found does not.
+    fn uncompared(&self, event_type: &EventType, cursor: &Cursor, timer: Timestamp) -> Option<SignalSlot> {
+        let Overtaken { numbers, lag } = self.queues.get(event_type)?.overtaken_signals.as_ref()?;
+        let found = cursor.found.filter(|found| found.at > timer)?;
+        let first = numbers.start.max(cursor.number + 1).max(cursor.compared_below);
+        let may_precede = found.at.since(timer) <= *lag;
+        self.kept_from(event_type, first).filter(|slot| may_precede && slot.number < numbers.end)
     }
 
     /// The oldest signal of each type.
@@ -192,8 +205,11 @@ impl Turn {
         let numbers = workflow.signals.entry(event_type.clone()).or_default();
         let slot = SignalSlot { event_type, number: numbers.end };
         numbers.end += 1;
-        if durable_at < queue.latest && queue.overtaken.is_none_or(|(_, at)| durable_at < at) {
-            queue.overtaken = Some((slot.number, durable_at));
+        if durable_at < queue.latest {
+            let lag = queue.latest.since(durable_at);
+            let overtaken = queue.overtaken_signals.get_or_insert(Overtaken { numbers: slot.number..numbers.end, lag });
+            overtaken.numbers.end = numbers.end;
+            overtaken.lag = overtaken.lag.max(lag);
         }
         queue.latest = queue.latest.max(durable_at);
         let until = if workflow.is_running() { "" } else { " until it starts" };
@@ -211,12 +227,35 @@ impl Turn {
                 && event_types.contains(&slot.event_type)
                 && self.workflow.unsearched(&slot.event_type, cursors).as_ref() == Some(slot)
             {
-                let cursor = if key.as_ref().is_none_or(|key| payload.is_some_and(|payload| matches(key, payload))) {
-                    Cursor { number: slot.number, found: Some(signal.receipt()) }
+                let cursor = if selects(key.as_ref(), payload) {
+                    Cursor { number: slot.number, found: Some(signal.receipt()), ..Cursor::default() }
                 } else {
-                    Cursor { number: slot.number + 1, found: None }
+                    Cursor { number: slot.number + 1, ..Cursor::default() }
                 };
                 cursors.insert(slot.event_type.clone(), cursor);
+            }
+        }
+        self.workflow.operations = operations;
+    }
+
+    /// A signal counts as in time if a matching one behind it was, because that one cannot be received first.
+    pub(super) fn backdate_signal(
+        &mut self,
+        slot: &SignalSlot,
+        signal: &KeptSignal,
+        payload: Option<&Value>,
+        timer: Timestamp,
+    ) {
+        let mut operations = std::mem::take(&mut self.workflow.operations);
+        for operation in operations.values_mut() {
+            if let Wait::Receive { key, cursors, .. } = &mut operation.wait
+                && let Some(cursor) = cursors.get_mut(&slot.event_type)
+                && self.workflow.uncompared(&slot.event_type, cursor, timer).as_ref() == Some(slot)
+            {
+                cursor.compared_below = slot.number + 1;
+                if let Some(found) = cursor.found.as_mut().filter(|_| selects(key.as_ref(), payload)) {
+                    found.at = found.at.min(signal.receipt().at);
+                }
             }
         }
         self.workflow.operations = operations;
@@ -229,7 +268,6 @@ impl Turn {
         let Some(numbers) = workflow.signals.get_mut(event_type) else { return };
         let queue = workflow.queues.entry(event_type.clone()).or_default();
         queue.bytes = queue.bytes.saturating_sub(signal.size());
-        queue.overtaken.take_if(|(overtaken, _)| overtaken == number);
         let mut gap = *number..number + 1;
         for adjacent in queue.gaps.extract_if(.., |other| other.end == *number || other.start == number + 1) {
             gap = gap.start.min(adjacent.start)..gap.end.max(adjacent.end);
@@ -302,6 +340,10 @@ impl Turn {
         self.workflow.signals.clear();
         self.workflow.queues.clear();
     }
+}
+
+fn selects(key: Option<&Value>, payload: Option<&Value>) -> bool {
+    key.is_none_or(|key| payload.is_some_and(|payload| matches(key, payload)))
 }
 
 /// An object may have more members than its key.

@@ -3,8 +3,8 @@
 use super::{
     control::FailedEvent,
     journal::Entry,
-    protocol::StoredMessage,
-    record::{Caller, Phase, PinnedVersion, StoredWorkflow, Workflow},
+    protocol::{StoredMessage, kind},
+    record::{Caller, Phase, PinnedVersion, StoredWorkflow, Workflow, WorkflowStatus},
     turn::Turn,
 };
 use crate::{
@@ -13,7 +13,7 @@ use crate::{
     identity::derived,
     ids::{EventType, SessionId},
     outcome::{Failure, Outcome, clip},
-    run::TurnFailure,
+    run::{End, TurnFailure},
     time::Timestamp,
 };
 
@@ -32,14 +32,29 @@ pub struct Start<'a> {
     pub limit_key: Option<String>,
 }
 
+impl Workflow {
+    /// A second start is a duplicate. But one that follows a cancellation, or input that the function has yet to get, may
+    /// be meant for the next workflow.
+    fn refuse_start(&self, now: Timestamp) -> End {
+        let Self { event_type, started_at, .. } = self;
+        let reason = format!("workflow {event_type} is already running in this session, since {started_at}");
+        let is_due = self.wake.as_ref().is_some_and(|wake| wake.at <= now);
+        let has_input = is_due && (!self.signals.is_empty() || self.overall_status() == WorkflowStatus::Waiting);
+        if self.cancellation.is_none() && !has_input {
+            return End::Discard { reason };
+        }
+        let text = format!("{reason}, and has not finished with earlier messages; resubmit this one after its end");
+        End::DeadLetter { reason: kind::STILL_RUNNING.to_owned(), text }
+    }
+}
+
 impl Turn {
-    /// Fails with the reason if the session already runs a workflow of this type.
-    pub fn start(stored: &StoredWorkflow, start: Start<'_>, now: Timestamp) -> Result<Self, String> {
+    /// Fails with the delivery's end if the session already runs a workflow of this type.
+    pub fn start(stored: &StoredWorkflow, start: Start<'_>, now: Timestamp) -> Result<Self, End> {
         let event_type = start.message.event_type.clone();
         let mut turn = Self::resume_or_create(stored, &event_type, &start.session, start.seed, now);
         if turn.workflow.is_running() {
-            let since = turn.workflow.started_at;
-            return Err(format!("workflow {event_type} is already running in this session, since {since}"));
+            return Err(turn.workflow.refuse_start(now));
         }
         turn.delete_journal();
         turn.clear_wake();
@@ -131,6 +146,7 @@ impl Turn {
         match details.raised.clone().filter(|_| details.has_concluded || self.workflow.can_be_interrupted()) {
             Some(error) => {
                 let event = FailedEvent { event_id: cause.event_id.clone(), attempts: cause.attempts };
+                self.workflow.has_concluded = details.has_concluded;
                 self.answer_with_error(error, Some(event));
             }
             None => self.withdraw_failure(),

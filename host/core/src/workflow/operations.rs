@@ -80,13 +80,15 @@ impl Turn {
                 Command::End(_) => return Err(invalid("the function gave a command after its end")),
             }
         }
+        // A workflow that has failed at a limit needs room for its compensation.
+        let room: u8 = if workflow.cancellation.is_some() { 2 } else { 1 };
         let exceeded = if awaited.is_empty() {
             return Err(invalid("the function waits for something that is not a step, a sleep, a receive or a call"));
         } else if awaited.len() > MAX_OPEN {
             format!("at most {MAX_OPEN} operations can be open at a time; start them in groups")
-        } else if operations > MAX_OPERATIONS {
+        } else if operations > MAX_OPERATIONS * u32::from(room) {
             format!("a journal holds at most {MAX_OPERATIONS} operations; restart the workflow before it has that many")
-        } else if workflow.journal.bytes > MAX_JOURNAL_BYTES {
+        } else if workflow.journal.bytes > MAX_JOURNAL_BYTES * usize::from(room) {
             format!("a journal holds at most {} MiB; restart the workflow, or return less", MAX_JOURNAL_BYTES >> 20)
         } else {
             return Ok(());
@@ -139,6 +141,7 @@ impl Turn {
                         let token = history.call_token(&self.workflow, id);
                         self.send_call(id, &call, token, routes);
                     }
+                    self.restore_deadline(id, history);
                 }
                 Command::Abandon(id) => self.abandon(id),
                 Command::Attend(id, attention) => self.attend(id, attention),
@@ -200,6 +203,17 @@ impl Turn {
         let opened = OpenOperation { name, opened_at, is_cancelled: false, attention: Attention::Awaited, wait };
         self.workflow.operations.insert(id, opened);
         call
+    }
+
+    /// A race's loser that is opened again after its time must not lose to a later message.
+    fn restore_deadline(&mut self, id: OperationId, history: &History) {
+        if let Some(operation) = self.workflow.operations.get_mut(&id)
+            && let Wait::Sleep { until } | Wait::Receive { until: Some(until), .. } = &mut operation.wait
+            && let Some(deadline) = history.deadline(id)
+            && *until == operation.opened_at
+        {
+            *until = deadline.min(*until);
+        }
     }
 
     fn attend(&mut self, id: OperationId, attention: Attention) {
@@ -327,6 +341,7 @@ impl Turn {
         let workflow = &mut self.workflow;
         workflow.cancellation.take_if(|cancellation| cancellation.is_raised);
         workflow.is_interrupted &= workflow.cancellation.is_some();
+        workflow.reordered_until = None;
         workflow.secret = derived(&["restart", &workflow.secret]).to_string();
         workflow.clock = workflow.clock.max(self.now);
         workflow.journal.push(Entry::Started { at: workflow.clock, message });

@@ -31,6 +31,8 @@ pub mod kind {
     pub const LIMIT: &str = "workflow-limit";
     /// The workflow has ended, or has never started, without receiving a signal.
     pub const NOT_RECEIVED: &str = "not-received";
+    /// A start message has met a workflow that earlier messages may be about to end.
+    pub const STILL_RUNNING: &str = "still-running";
     /// An operator has taken a signal out of a failed workflow.
     pub const DROPPED: &str = "dropped";
     /// An operator's change to a signal cannot be applied.
@@ -165,6 +167,19 @@ impl Operation {
 
     pub fn digest_arguments(bytes: &[u8]) -> String {
         crate::hex::hex(&Digest::of(bytes).0[..12])
+    }
+
+    pub(super) fn has_effects(&self) -> bool {
+        matches!(self, Self::Step { .. } | Self::Call(_))
+    }
+
+    /// After how long a sleep or a receive ends by itself.
+    pub(super) fn timeout(&self) -> Option<Duration> {
+        match self {
+            Self::Sleep(delay) => Some(*delay),
+            Self::Receive { timeout, .. } => *timeout,
+            Self::Step { .. } | Self::Call(_) => None,
+        }
     }
 
     pub(super) fn is_cancellable(&self) -> bool {

@@ -116,6 +116,18 @@ pub struct Cursor {
     pub number: u64,
     /// Set if it takes the signal with that number.
     pub found: Option<Receipt>,
+    /// `found` has the earliest time of the matching [`Overtaken`] signals with lower numbers than this.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub compared_below: u64,
+}
+
+/// The kept signals that later ones have overtaken on their way to the session, as a direct send overtakes a connector.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Overtaken {
+    /// From the first to the last of them.
+    pub(super) numbers: Range<u64>,
+    /// None is more than this much older than a signal before it.
+    pub(super) lag: Duration,
 }
 
 /// What is known about the kept signals of one type, besides the range of their numbers.
@@ -125,9 +137,8 @@ pub(super) struct SignalQueue {
     /// The latest time at which one of them was durable.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) latest: Timestamp,
-    /// The number and the time of the earliest one that a later signal has overtaken on its way to the session.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub(super) overtaken: Option<(u64, Timestamp)>,
+    pub(super) overtaken_signals: Option<Overtaken>,
     /// The numbers that were taken out of order. Sorted, and never adjacent.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) gaps: Vec<Range<u64>>,
@@ -250,6 +261,9 @@ pub struct Workflow {
     /// A step's key derives from its name. Otherwise it derives from its position, as in release 0.4.0.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) has_named_keys: bool,
+    /// The steps and calls up to this one were opened by a version with another order of sets.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) reordered_until: Option<OperationId>,
     pub phase: Phase,
     /// `None` until it starts.
     pub version: Option<PinnedVersion>,
@@ -311,6 +325,7 @@ impl Workflow {
             ids: 0,
             origin: String::new(),
             has_named_keys: false,
+            reordered_until: None,
             phase: Phase::NotStarted,
             version: None,
             started_at: now,
@@ -381,7 +396,16 @@ impl Workflow {
 
     /// The names of the operations that the function waits for.
     pub fn waiting_for(&self) -> Vec<String> {
-        self.awaited().map(|operation| operation.name.clone()).collect()
+        self.current_operations().map(|operation| operation.name.clone()).collect()
+    }
+
+    /// Leaves out the waits that nothing awaits, such as a race's losers. A step runs whether or not it is awaited.
+    pub fn current_operations(&self) -> impl Iterator<Item = &OpenOperation> {
+        self.awaited().filter(|operation| {
+            operation.attention != Attention::Idle
+                || matches!(operation.wait, Wait::Step(_))
+                || operation.holds_function()
+        })
     }
 
     /// The open operations, without the calls that the function has abandoned.

@@ -2,7 +2,8 @@
 //!
 //! The worker asks [`TurnRun::next_action`], performs that [`Action`], and reports the [`Event`] that results, until the
 //! action is to commit or to fail. `advance` has the ordinary path, `failures` what follows an error of the function,
-//! `callees` the failures of calls, and `repairs` what an operator's resubmission changes.
+//! `substitution` the cancellation of a failed workflow, `callees` the failures of calls, and `repairs` what an
+//! operator's resubmission changes.
 
 mod actions;
 mod advance;
@@ -10,6 +11,7 @@ mod callees;
 mod failures;
 mod repairs;
 mod state;
+mod substitution;
 
 pub use self::{
     actions::{

@@ -495,11 +495,39 @@ fn a_replay_compares_arguments_if_both_versions_have_them() {
 }
 
 #[test]
-fn a_late_signal_does_not_hide_one_that_was_in_time() {
-    let (mut turn, _) = commit(waiting_for(vec![receive(1_000)]), 9_000);
-    keep(&mut turn, "A", 8_000);
-    search(&mut turn);
-    assert_eq!(next(&turn, 9_000), Some((0, Source::Timer)));
-    keep(&mut turn, "A", 900);
-    assert_eq!(next(&turn, 9_000), Some((0, signal("A", 0))));
+fn a_full_journal_has_room_for_a_compensation() {
+    let mut turn = waiting_for(vec![receive(1_000)]);
+    turn.workflow.journal.operations = MAX_OPERATIONS;
+    turn.workflow.journal.bytes = MAX_JOURNAL_BYTES + 1;
+    let refund = [Command::Open(1, step("refund", None))];
+    assert_eq!(turn.check(&refund, Some(0)).unwrap_err().kind, kind::LIMIT);
+    assert!(turn.cancel("stuck", Timestamp(0), &Seal::new(b"key")));
+    assert_eq!(turn.check(&refund, Some(0)), Ok(()));
+}
+
+#[test]
+fn a_reopened_deadline_precedes_a_later_signal() {
+    for (arrived_at, expected) in [(999, signal("A", 0)), (1_001, Source::Timer)] {
+        let mut history = History::default();
+        history.note_commands(&[Command::Open(1, Operation::Sleep(Duration::from_secs(1))), Command::Abandon(1)]);
+        let (mut turn, _) = commit(waiting_for(vec![receive(60_000)]), 9_000);
+        turn.workflow.clock = Timestamp(5_000);
+        let routes = CallRoutes { seal: &Seal::new(b"key"), destinations: BTreeMap::new() };
+        turn.apply(vec![Command::Open(1, Operation::Sleep(Duration::ZERO))], &routes, &history);
+        keep(&mut turn, "A", arrived_at);
+        search(&mut turn);
+        assert_eq!(next(&turn, 9_000).unwrap().1, expected);
+    }
+}
+
+#[test]
+fn only_a_loop_that_began_under_another_hash_order_is_reported() {
+    let mut history = History::default();
+    history.note_commands(&[Command::Open(0, step("pay", None))]);
+    history.note_other_hash_order();
+    history.note_commands(&[Command::Open(1, step("ship", None))]);
+    let last = history.reordered_until.unwrap();
+    let repeated = |name| history.first_repeated(&[Command::Open(2, step(name, None))], last);
+    assert_eq!(repeated("pay").as_deref(), Some("step pay"));
+    assert_eq!(repeated("ship"), None);
 }

@@ -260,7 +260,9 @@ impl Turn {
     pub(super) fn answer_with_error(&mut self, error: Problem, repairable: Option<FailedEvent>) {
         let occasion = self.workflow.next_id();
         let Problem { kind, text, data } = error;
-        let failure = CallFailure { failure: Failure { kind, text }, repairable, has_begun: true, data };
+        let follows_cancellation = self.workflow.cancellation.is_some() && self.workflow.has_concluded;
+        let failure = Failure { kind, text };
+        let failure = CallFailure { failure, repairable, has_begun: true, follows_cancellation, data };
         self.outgoing.extend(self.workflow.return_address().map(|address| address.answer(Err(failure), &occasion)));
     }
 

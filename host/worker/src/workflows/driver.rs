@@ -192,7 +192,7 @@ impl<'a> Driver<'a> {
             return Ok(Trial::Differs);
         };
         instance.function.close().await;
-        Ok(Trial::Fits { history: Box::new(instance.history), has_failed: matches!(instance.unrecorded, Some(Err(_))) })
+        Ok(Trial::Fits { history: Box::new(instance.history), unrecorded: instance.unrecorded })
     }
 
     async fn resume(

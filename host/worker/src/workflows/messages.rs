@@ -66,7 +66,7 @@ impl WorkflowServices {
     ) -> Stored {
         let (mut turn, id) = self.answered_call(stored, delivery)?;
         turn.keep_answer(id, failure.map_or(Ok(inputs::data_of(&delivery.message)), Err), durable_at(delivery));
-        turn.dismiss_cancelled(&self.seal);
+        turn.dismiss_obstacles(&self.seal);
         let mut unit = UnitOfWork::default();
         turn.finish(&mut unit);
         Ok(unit)
@@ -119,9 +119,10 @@ impl WorkflowServices {
             Some(event_type) => format!("no workflow {event_type} is running in this session"),
             None => "no workflow is running in this session".to_owned(),
         };
+        let session = Vec::from_iter(records.iter().filter_map(|stored| stored.workflow.as_ref()));
         for stored in records {
             let Some(mut turn) = Turn::resume(stored, self.now(delivery)) else { continue };
-            if !request.selects(turn.workflow()) {
+            if !request.selects(turn.workflow()) || request.spares(turn.workflow(), &session) {
                 continue;
             }
             if request.force {

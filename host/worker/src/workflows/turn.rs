@@ -117,7 +117,10 @@ impl PlannedTurn {
             (Role::Start(start), Some(stored)) => return self.start(stored, start, driver()).await,
             (Role::Wake(trigger), Some(stored)) => return self.wake(stored, trigger, driver()).await,
             (Role::Ended(end), _) => Err(end.clone()),
-            (Role::Cancel, _) => services.cancel(&self.records, delivery),
+            (Role::Cancel, _) => {
+                services.audit_forced_cancellation(&self.records, delivery).await?;
+                services.cancel(&self.records, delivery)
+            }
             (Role::Signal(recipients), _) => services.keep_signal(&self.records, recipients, delivery)?,
             (Role::Answer(failure), Some(stored)) => services.keep_answer(stored, failure.clone(), delivery),
             (Role::ParkedWake, Some(stored)) => services.requeue_wake(stored, delivery),
@@ -161,7 +164,7 @@ impl PlannedTurn {
         };
         let turn = match Turn::start(stored, start, self.services.now(delivery)) {
             Ok(turn) => turn,
-            Err(reason) => return Ok(self.without_code(Err(End::Discard { reason }))),
+            Err(end) => return Ok(self.without_code(Err(end))),
         };
         driver.summary.version = Some(Arc::clone(&role.handler));
         Ok(driver.run(turn, Trigger::Start).await)

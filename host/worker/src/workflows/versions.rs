@@ -39,16 +39,18 @@ pub async fn check_fit(
     else {
         return Ok(Fit::Differs(format!("it has no workflow {}", workflow.event_type)));
     };
-    if workflow.version.as_ref().is_some_and(|own| own.hash_order != version.hash_order) {
-        return Ok(Fit::Differs("its interpreter iterates over sets in another order".to_owned()));
-    }
     let delivery =
         RunInput { endpoint: config.name.clone(), session: Some(workflow.session.clone()), ..RunInput::default() };
     let instance = match replay(WorkflowRecords(config), workflow, function, &delivery, Purpose::Check(None)).await? {
         Ok(instance) => instance,
         Err(mismatch) => return Ok(Fit::Differs(mismatch.to_string())),
     };
+    let keeps_order = instance.function.is_free_of_hash_maps()
+        || workflow.version.as_ref().is_none_or(|own| own.hash_order == version.hash_order);
     instance.function.close().await;
+    if !keeps_order {
+        return Ok(Fit::Differs("it iterates over sets in another order".to_owned()));
+    }
     // Without a turn, nothing would send the wake for that operation.
     if !instance.history.waits_like(workflow) {
         return Ok(Fit::Differs("it awaits an open operation that the workflow does not await yet".to_owned()));
@@ -88,8 +90,10 @@ impl WorkflowServices {
         let mut handler = None;
         if let Some((serving, version)) = serving_version(&*self.handlers, &self.config.name, workflow) {
             let has_same_order = version.hash_order == own.hash_order || workflow.journal.operations == 0;
-            // A corrected function must be able to reach a workflow whose interpreter no build has any more.
-            let may_fit = needs_repair || (has_same_order && own.unfit.as_ref() != Some(&version.digest));
+            let keeps_order = |instance: &Instance| has_same_order || instance.function.is_free_of_hash_maps();
+            // A corrected function must be able to reach a workflow whose hash order no build has any more.
+            let is_repair = |instance: &Instance| needs_repair && !instance.history.has_repeated_names();
+            let may_fit = needs_repair || own.unfit.as_ref() != Some(&version.digest);
             if version.digest == own.digest {
                 own.hash_order = version.hash_order;
                 handler = Some(serving);
@@ -99,7 +103,10 @@ impl WorkflowServices {
                     instance.function.close().await;
                 }
                 match self.replay_on(&*serving, workflow, delivery, Purpose::Continue).await {
-                    Ok(Ok(instance)) if has_same_order || !instance.history.has_repeated_names() => {
+                    Ok(Ok(mut instance)) if keeps_order(&instance) || is_repair(&instance) => {
+                        if !keeps_order(&instance) {
+                            instance.history.note_other_hash_order();
+                        }
                         return Ok(Loaded { handler: serving, version, instance: Ok(instance) });
                     }
                     Ok(Ok(instance)) => instance.function.close().await,

@@ -3,9 +3,11 @@
 mod calls;
 mod cells;
 mod children;
+mod compensations;
 mod fixture;
 mod interruptions;
 mod joins;
+mod late_input;
 mod shared_commits;
 
 use std::{

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::{
     ids::{EntityName, EventId, EventType},
     message::Message,
-    outcome::Failure,
+    outcome::{self, Failure},
     problem::Problem,
     run::{End, TurnFailure},
     seal::Seal,
@@ -18,10 +18,22 @@ use crate::{
         history::History,
         journal::Entry,
         mailbox::{KeptSignal, SignalSlot},
-        protocol::{Call, Command, Document, ErrorDetails, OperationId, Resolution, StoredMessage},
+        protocol::{Call, Command, Document, ErrorDetails, OperationId, Resolution, StoredMessage, kind},
         record::{PinnedVersion, Workflow},
     },
 };
+
+/// The kinds that the SDKs give to errors which the author has not raised on purpose.
+const ACCIDENTAL: [&str; 8] = [
+    "exception",
+    "error",
+    "json",
+    "bad-body",
+    outcome::kind::BAD_RESULT,
+    outcome::kind::COMPONENT_ERROR,
+    kind::INVALID,
+    kind::NEEDS_STEP,
+];
 
 /// What began the turn.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -173,6 +185,10 @@ impl FunctionError {
             _ => None,
         }
     }
+
+    pub(super) fn is_deliberate(&self) -> bool {
+        self.raised.is_some() && self.failure().is_some_and(|failure| !ACCIDENTAL.contains(&failure.kind.as_str()))
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -198,9 +214,9 @@ pub enum InputBacklog {
 #[derive(Debug, Clone)]
 pub enum Trial {
     Differs,
-    /// `has_failed`: in response to the last entry, which the journal has no response to.
     Fits {
         history: Box<History>,
-        has_failed: bool,
+        /// As in [`Replayed`].
+        unrecorded: Option<Result<Vec<Command>, FunctionError>>,
     },
 }

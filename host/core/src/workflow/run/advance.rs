@@ -14,6 +14,7 @@ use crate::{
         agenda::{Due, Source},
         calls::CallRoutes,
         control::Control,
+        mailbox::SignalSlot,
         protocol::{Command, Ending, Operation, OperationId, Resolution, kind},
         record::{Phase, Wait},
     },
@@ -50,6 +51,7 @@ impl TurnRun {
             self.turn.workflow.has_named_keys = context.reports_attention();
         }
         self.history = replayed.history;
+        self.note_hash_order();
         self.is_spent = false;
         if matches!(stage, Stage::Load)
             && let Some(repair) = self.begin_repair(context)
@@ -68,19 +70,16 @@ impl TurnRun {
         let workflow = &self.turn.workflow;
         let is_full = self.work >= MAX_WORK;
         if let Some(slot) = workflow.next_unsearched() {
-            let Some(signal) = self.cached(&slot).cloned() else {
-                return Ok(if is_full { Next::Enter(Stage::Close) } else { Next::Act(Action::ReadSignal(slot)) });
-            };
-            let payload = workflow.selects_by_key().then(|| context.payload(&signal.message)).transpose()?;
-            // A payload that is not JSON matches no key.
-            let payload = payload
-                .and_then(|bytes| serde_json::from_slice(bytes.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(&bytes)).ok());
-            self.turn.search_signal(&slot, &signal, payload.as_ref());
-            return Ok(Next::Enter(Stage::Agenda));
+            return self.search_mailbox(slot, None, context);
         }
         let Some(due) = workflow.next_due(self.horizon).filter(|_| !is_full || self.progress == Progress::None) else {
             return Ok(Next::Enter(Stage::Close));
         };
+        if due.source == Source::Timer
+            && let Some(slot) = workflow.next_overtaken(due.arrived_at)
+        {
+            return self.search_mailbox(slot, Some(due.arrived_at), context);
+        }
         if let Some(stage) = self.interrupt_at(&due, context) {
             return Ok(Next::Enter(stage));
         }
@@ -105,6 +104,28 @@ impl TurnRun {
             Source::Cancellation => Resolution::Cancelled(self.turn.cancellation_reason()),
         };
         Ok(Next::Enter(Stage::Offer(Offer { due, resolution })))
+    }
+
+    /// Shows a signal to the receives that have none yet, or to those whose signal is too late for `timer`.
+    fn search_mailbox(
+        &mut self,
+        slot: SignalSlot,
+        timer: Option<Timestamp>,
+        context: &dyn TurnContext,
+    ) -> Result<Next, Failure> {
+        let Some(signal) = self.cached(&slot).cloned() else {
+            let is_full = self.work >= MAX_WORK;
+            return Ok(if is_full { Next::Enter(Stage::Close) } else { Next::Act(Action::ReadSignal(slot)) });
+        };
+        let payload = self.turn.workflow.selects_by_key().then(|| context.payload(&signal.message)).transpose()?;
+        // A payload that is not JSON matches no key.
+        let payload = payload
+            .and_then(|bytes| serde_json::from_slice(bytes.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(&bytes)).ok());
+        match timer {
+            Some(timer) => self.turn.backdate_signal(&slot, &signal, payload.as_ref(), timer),
+            None => self.turn.search_signal(&slot, &signal, payload.as_ref()),
+        }
+        Ok(Next::Enter(Stage::Agenda))
     }
 
     /// Whether no message can still arrive that would precede this timer.
@@ -201,7 +222,7 @@ impl TurnRun {
         Stage::Offer(Offer { due, resolution: Resolution::Failed(problem) })
     }
 
-    fn record(&mut self, offer: Offer) {
+    pub(super) fn record(&mut self, offer: Offer) {
         self.progress = self.progress.max(if offer.due.is_step() { Progress::Tried } else { Progress::Repeatable });
         self.count_work(0);
         self.turn.record(&offer.due, offer.resolution);
@@ -257,6 +278,7 @@ impl TurnRun {
     ) -> Result<Vec<Command>, FunctionError> {
         let commands = response?;
         self.turn.check(&commands, offer.map(|offer| offer.due.id))?;
+        self.check_hash_order(&commands)?;
         Ok(commands)
     }
 

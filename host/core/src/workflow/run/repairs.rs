@@ -16,10 +16,12 @@ use crate::{
         history::RecordedFailure,
         journal::Entry,
         mailbox::SignalSlot,
-        protocol::{Document, Resolution, StoredMessage, kind},
+        protocol::{Command, Document, Resolution, StoredMessage, kind},
         record::{OpenOperation, Wait},
     },
 };
+
+const OTHER_ORDER: &str = "the workflow has moved to a build that iterates over sets in another order";
 
 impl TurnRun {
     /// `None` if the turn continues with the journal as it is.
@@ -41,6 +43,27 @@ impl TurnRun {
         let failures = Vec::from_iter(self.history.failures.iter().filter(is_quoted).cloned());
         let has_changes = !failures.is_empty() || !provisional.is_empty();
         has_changes.then_some(Stage::Bisect(Bisection { bounds: 0..failures.len(), failures, longest: None }))
+    }
+
+    /// Notes a move to a version with another order of sets, until an operator confirms that the order does not matter.
+    pub(super) fn note_hash_order(&mut self) {
+        let is_confirmed = matches!(self.trigger, Trigger::Resubmission(_))
+            && self.earlier_failure.as_ref().is_some_and(|(error, _)| error.text.contains(OTHER_ORDER));
+        let workflow = &mut self.turn.workflow;
+        workflow.reordered_until = workflow.reordered_until.max(self.history.reordered_until).filter(|_| !is_confirmed);
+    }
+
+    /// Such a move may have come in the first round of a loop over a set, whose second could repeat a member.
+    pub(super) fn check_hash_order(&self, commands: &[Command]) -> Result<(), Failure> {
+        let reordered_until = self.turn.workflow.reordered_until;
+        let Some(name) = reordered_until.and_then(|last| self.history.first_repeated(commands, last)) else {
+            return Ok(());
+        };
+        let text = format!(
+            "`{name}` repeats, and {OTHER_ORDER}. If its loop is not over a set, resubmit this event; otherwise cancel \
+             the workflow"
+        );
+        Err(Failure::new(kind::NONDETERMINISTIC, text))
     }
 
     /// A join that raises a recorded failure would hide the pending cancellation, unless that takes the failure's place.
@@ -196,7 +219,7 @@ impl Bisection {
         let first = self.middle();
         match trial {
             Trial::Differs => self.bounds.start = first + 1,
-            Trial::Fits { has_failed: true, .. } => self.bounds.end = first,
+            Trial::Fits { unrecorded: Some(Err(_)), .. } => self.bounds.end = first,
             Trial::Fits { history, .. } => {
                 self.bounds.end = first;
                 self.longest = Some((first, history));

@@ -16,7 +16,7 @@ use crate::{
         history::{History, ReceivedSignal, RecordedFailure},
         mailbox::{KeptSignal, SignalSlot},
         protocol::{Call, Command, Document, Operation, OperationId, Resolution, kind},
-        record::Phase,
+        record::{Phase, Workflow},
         turn::Turn,
     },
 };
@@ -73,6 +73,19 @@ pub(super) struct Fallback {
     pub(super) has_succeeded: bool,
 }
 
+/// Follows the response to a substituted cancellation with imagined outcomes, to see where it leads.
+#[derive(Clone)]
+pub(super) struct Rehearsal {
+    pub(super) offer: Offer,
+    pub(super) commands: Vec<Command>,
+    /// Its journal has the imagined outcomes.
+    pub(super) workflow: Workflow,
+    /// To the last of them.
+    pub(super) response: Result<Vec<Command>, FunctionError>,
+    pub(super) open: VecDeque<(OperationId, Resolution)>,
+    pub(super) rounds: usize,
+}
+
 /// A change to a signal that the journal has.
 #[derive(Clone)]
 pub(super) struct Revision {
@@ -107,8 +120,9 @@ pub(super) enum Stage {
     Probe(VecDeque<Offer>),
     /// Finds out whether these commands depend on provisional failures.
     Verify(Vec<Command>),
-    /// Finds out whether the function would respond to this failure as it has to a substituted cancellation.
-    Compare(Offer, Vec<Command>, Failure),
+    /// Finds out whether the function would respond to a failure as it has to a substituted cancellation.
+    Compare(Offer, Vec<Command>),
+    Rehearse(Box<Rehearsal>),
     Follow(Vec<Command>),
     RepeatCalls(Vec<(OperationId, Call)>),
     Bisect(Bisection),
@@ -213,7 +227,8 @@ impl TurnRun {
                 None => Next::Enter(self.postpone_failures()),
             },
             Stage::Verify(commands) => self.verify(commands, context),
-            Stage::Compare(offer, commands, failure) => Next::Act(self.compare(offer, commands, failure)),
+            Stage::Compare(offer, commands) => Next::Act(self.compare(offer, commands)),
+            Stage::Rehearse(rehearsal) => self.rehearse(rehearsal, context),
             Stage::Follow(commands) => self.route_or_follow(commands, context)?,
             Stage::RepeatCalls(calls) => Next::Act(Action::RouteCalls(calls.clone())),
             Stage::Bisect(bisection) => self.bisect(bisection),
@@ -251,7 +266,8 @@ impl TurnRun {
             (Stage::Deliver(_), Event::Responded(response)) => self.responded(None, response, context)?,
             (Stage::Probe(offers), Event::Responded(response)) => self.probed(offers, response, context)?,
             (Stage::Verify(commands), Event::TrialEnded(trial)) => self.verified(commands, &trial, context),
-            (Stage::Compare(offer, commands, _), Event::TrialEnded(trial)) => {
+            (Stage::Rehearse(rehearsal), Event::TrialEnded(trial)) => rehearsal.take_trial(trial),
+            (Stage::Compare(offer, commands), Event::TrialEnded(trial)) => {
                 self.compared(offer, commands, &trial, context)
             }
             (Stage::Follow(commands), Event::CallsRouted(routes)) => self.follow(commands, routes, context)?,

@@ -39,6 +39,8 @@ pub(super) const PLAIN: &str = "invoice";
 pub(super) const POISON: &str = "poison";
 /// While this step is broken, the plain handler discards its messages.
 pub(super) const DISCARD: &str = "discard";
+/// While this step is broken, it is tried again.
+pub(super) const UNREACHABLE: &str = "unreachable";
 
 type Function = Box<dyn Fn(Context) -> BoxFuture<'static, Result<Ending, Raised>> + Send + Sync>;
 
@@ -103,6 +105,7 @@ impl Program for Recorder {
     async fn step(&self, step: StepTry) -> StepResult {
         match self.run(&step.name, step.key.clone(), &step.input).await {
             Ok(unit) => StepResult::Returned { value: Some(document(&step.name)), unit },
+            Err(failure) if step.name == UNREACHABLE => StepResult::Error { text: failure.text, retry_after: None },
             Err(failure) => StepResult::Failed(failure.into()),
         }
     }

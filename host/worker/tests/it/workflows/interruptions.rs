@@ -8,12 +8,13 @@ use sprag_core::{
     outcome::{Failure, Outcome},
     workflow::{CANCEL_TYPE, Ending, Phase, kind},
 };
+use sprag_transport::Part;
 use sprag_worker::InboxConfig;
 
 use super::fixture::{Fixture, PLAIN, completed, error_kind};
 use crate::{
     fake_workflow::{Context, DECISION, INVOICE, ORDER, Raised, SHIPMENT, message, returned},
-    world::{Bench, HOUR, Setup, simulated},
+    world::{Bench, HOUR, SOURCE, Setup, simulated},
 };
 
 simulated! {
@@ -22,14 +23,15 @@ simulated! {
     a_cancellation_does_not_pass_a_protected_step_that_failed_in_a_join
     a_parked_cancellation_passes_a_wake_that_fails_later
     a_caller_catches_the_error_of_a_child_that_was_cancelled
+    a_refusal_that_the_caller_catches_is_no_dead_letter
     each_early_signal_expires_after_its_own_retention
 }
 
-fn fail(kind: &str) -> Result<Ending, Raised> {
+pub(super) fn fail(kind: &str) -> Result<Ending, Raised> {
     Err(Raised::Failed(Failure::new(kind, "on purpose")))
 }
 
-async fn cancel_after_failure(fixture: &Fixture) {
+pub(super) async fn cancel_after_failure(fixture: &Fixture) {
     fixture.send("o", "start", ORDER, "").await;
     fixture.until_event("o", Outcome::Failed).await;
     fixture.send("o", "cancel", CANCEL_TYPE, "{}").await;
@@ -115,6 +117,32 @@ async fn a_caller_catches_the_error_of_a_child_that_was_cancelled() {
     assert_eq!(fixture.until_ended("o").await, completed("recalled"));
     assert_eq!(fixture.tries(), ["release"]);
     fixture.world.end().await;
+}
+
+async fn a_refusal_that_the_caller_catches_is_no_dead_letter() {
+    for compensation in [None, Some("release")] {
+        let fixture = Fixture::start(Bench::Embedded, move |context: Context| async move {
+            if context.event_type == SHIPMENT {
+                let answer = context.call(ORDER, "approval", "").await;
+                context.sleep(Duration::from_secs(1)).await?;
+                let Err(Raised::Failed(error)) = answer else { return Ok(returned("approved")) };
+                return Ok(returned(&error.kind));
+            }
+            let decision = context.receive(None).await;
+            if let Some(step) = compensation.filter(|_| decision.is_err()) {
+                context.step(step).await?;
+            }
+            decision.and_then(|_| fail("refused"))
+        })
+        .await;
+        fixture.send("o", "start", SHIPMENT, "").await;
+        fixture.until_waiting("approval", "receive Decision").await;
+        fixture.send("approval", "decision", DECISION, "no").await;
+        assert_eq!(fixture.until_ended("o").await, completed("refused"));
+        assert_eq!(fixture.tries(), compensation.as_slice());
+        assert_eq!(fixture.world.peek(SOURCE, Part::DeadLetters).await.len(), 0);
+        fixture.world.end().await;
+    }
 }
 
 async fn each_early_signal_expires_after_its_own_retention() {

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     fake_workflow::{Context, DECISION, INVOICE, ORDER, Raised, SHIPMENT, returned},
-    world::Bench,
+    world::{Bench, HOUR, Setup, retries},
 };
 
 on_atomic_engines! {
@@ -24,6 +24,7 @@ on_atomic_engines! {
 
 crate::bench::on_bench! { virtual_time Embedded:
     a_resubmission_reopens_only_the_last_round_of_a_loop
+    a_resubmission_between_automatic_retries_reopens_a_step
     a_compensated_failure_stays_in_the_journal
     a_resubmission_repeats_a_call_that_was_discarded_in_a_join
     a_join_that_handles_two_failures_dismisses_both
@@ -78,6 +79,24 @@ async fn a_resubmission_reopens_only_the_last_round_of_a_loop(bench: Bench) {
     fixture.resubmit(&wake).await;
     assert_eq!(fixture.until_ended("o").await, completed("paid"));
     assert_eq!(fixture.published().await, ["log", "log", "log", "pay", "pay"]);
+    fixture.world.end().await;
+}
+
+async fn a_resubmission_between_automatic_retries_reopens_a_step(bench: Bench) {
+    let mut retry = retries(2).expect("it is a policy");
+    retry.schedule.base = HOUR;
+    let fixture = Fixture::start_with(bench, Setup { retry: Some(retry), ..Setup::default() }, |context| async move {
+        let (paid, reserved) = join(context.step("pay"), context.step("reserve")).await;
+        paid.and(reserved).map(|_| returned("paid"))
+    })
+    .await;
+    fixture.break_step("pay");
+    fixture.send("o", "start", ORDER, "").await;
+    let wake = fixture.until_event("o", Outcome::Failed).await;
+    fixture.repair_step("pay");
+    fixture.resubmit(&wake).await;
+    assert_eq!(fixture.until_ended("o").await, completed("paid"));
+    assert_eq!(fixture.tries(), ["pay", "reserve", "pay"]);
     fixture.world.end().await;
 }
 
