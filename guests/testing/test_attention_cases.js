@@ -135,13 +135,13 @@ export const cases = {
       const items = [];
       for (;;) {
         const signal = await Promise.race([w.receive("A"), deadline]);
-        if (!signal) return items;
+        if (!signal) return [items, await next(w, "A")];
         items.push(signal.json());
         await w.sleep(300);
       }
     },
     events: [["A", 1], ["A", 2], 400, ["A", 3], 600],
-    result: [1, 2],
+    result: [[1, 2], 3],
   },
   "a timeout that awaits its promise inside an executor leaves a late signal": {
     async run(w) {
