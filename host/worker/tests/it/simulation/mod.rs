@@ -54,8 +54,8 @@ suites! {
     retention_service_bus: Retention, ServiceBus, 4, 100;
     workflows_embedded: Workflows, Embedded, 8, 300;
     workflows_shared: Workflows, Shared, 12, 400;
-    model_embedded: Model, Embedded, 4, 1_000;
-    model_shared: Model, Shared, 3, 1_000;
+    model_embedded: Model, Embedded, 15, 10_000;
+    model_shared: Model, Shared, 15, 10_000;
 }
 
 #[test]

@@ -19,8 +19,10 @@ use crate::{
     world::Setup,
 };
 
-/// Starting a host costs more than running a case, so a seed has several.
-const CASES: usize = 10;
+/// Most seeds have one case, so that all of their faults strike it. The others have this many, which compete for a host.
+const CROWD: u32 = 6;
+/// Roughly how often a case commits.
+const COMMITS_PER_CASE: u32 = 12;
 
 pub(super) struct Plan {
     pub(super) sessions: Vec<Session>,
@@ -76,7 +78,8 @@ impl Plan {
         // After a restore, nothing can tell the host that a step has already run under another name.
         let changes_steps = deploys && !restores;
         let options = Options { has_operator: true, shares_session: one_in(3), inserts_steps: deploys, changes_steps };
-        let sessions = Vec::from_iter((0..CASES).map(|index| draw_session(index, topology, options)));
+        let cases = if one_in(20) { CROWD } else { 1 };
+        let sessions = Vec::from_iter((0..cases as usize).map(|index| draw_session(index, topology, options)));
         let mut actions =
             Vec::from_iter(sessions.iter().enumerate().flat_map(|(index, session)| sends(index, session)));
         if deploys {
@@ -93,7 +96,7 @@ impl Plan {
         let moves_waiting = deploys && one_in(2);
         let plan = Self { sessions, actions, has_second_workflows: options.shares_session, moves_waiting };
         let setup = Setup { deliveries: 30, concurrency: *pick(&[3, 16, 16]), ..Setup::default() };
-        let faults = (0..between(0, 4)).map(|_| Fault::draw(topology, 100)).collect();
+        let faults = (0..between(0, 4)).map(|_| Fault::draw(topology, COMMITS_PER_CASE * cases)).collect();
         (Environment { topology, setup, faults }, plan)
     }
 
@@ -127,7 +130,7 @@ fn draw_session(index: usize, topology: Topology, options: Options) -> Session {
         schedules_messages: one_in(4),
         replays_after_steps: one_in(4),
         has_fatal_child: !case.has_cancellation() && one_in(if case.failure.is_some() { 6 } else { 30 }),
-        interrupted_request: (index == 1 && options.inserts_steps).then(|| between(1, 2) as usize),
+        interrupted_request: (index == 0 && options.inserts_steps && one_in(3)).then(|| between(1, 2) as usize),
         case,
         record: Mutex::default(),
     }
