@@ -33,6 +33,8 @@ export const LAYOUT = {
   heapGrowthOffset: 3320,
   /** `gcMaxBytes_`, which is 32 MiB. */
   maxHeapOffset: 3264,
+  /** `gcMaxNurseryBytes_`, which is 64 MiB. */
+  maxNurseryOffset: 3272,
 };
 
 /**
@@ -98,6 +100,8 @@ export function openEngineState(global, memory, layout) {
   check(heapGrowth[0] === 3, "heapGrowthOffset");
   const maxHeap = (runtime + layout.maxHeapOffset) / 4;
   check(words[maxHeap] === 32 << 20, "maxHeapOffset");
+  const maxNursery = (runtime + layout.maxNurseryOffset) / 4;
+  check(words[maxNursery] === 64 << 20, "maxNurseryOffset");
 
   return {
     rejectedPromises,
@@ -111,6 +115,8 @@ export function openEngineState(global, memory, layout) {
       words[mallocThreshold] = size;
       words[objectThreshold] = size;
       heapGrowth[0] = 1.5;
+      // The nursery grows while its objects survive, as those of a large value do, and counts towards no threshold.
+      words[maxNursery] = 1 << 20;
       // This cap forces a collection, but would also apply with a higher `limits.memory`.
       words[maxHeap] = 2 ** 32 - 1;
     },
