@@ -381,3 +381,21 @@ def test_a_plain_handler_has_a_delivery_count_and_can_ask_for_a_reply() -> None:
         ({"properties": {"SpragWorkflow": ""}}, "reserved"),
     ]:
         assert text in host.deliver("Ask", json=options).text
+
+
+def test_the_cancellation_of_a_failed_workflow_does_not_resume_a_retry_loop() -> None:
+    def charge(_: str) -> None:
+        raise sprag.failed("declined", "no funds")
+
+    async def function(w: Workflow, _: Message) -> None:
+        while True:
+            try:
+                return await w.step("charge", charge)
+            except (Cancelled, Failure) as error:
+                if isinstance(error, Failure) and error.kind == "declined":
+                    raise
+
+    host = start(function)
+    host.deliver("sprag.CancelWorkflow")
+    assert (flow(host).phase, len(flow(host).tries)) == ("failed", 1)
+    assert "The cancellation is pending" in flow(host).error.text

@@ -469,3 +469,18 @@ test("a resubmission tries a step again whose failure the function has wrapped i
     assert.equal(flow().output, "paid");
   }
 });
+
+test("the cancellation of a failed workflow does not resume a retry loop", async () => {
+  const { send, flow } = await start(async (w) => {
+    for (;;) {
+      try {
+        return await w.step("charge", fail(failed("declined", "no funds")));
+      } catch (error) {
+        if (error.kind === "declined") throw error;
+      }
+    }
+  });
+  await send(CANCEL_WORKFLOW);
+  assert.deepEqual([flow().phase, flow().tries.length], ["failed", 1]);
+  assert.match(flow().error.text, /The cancellation is pending/);
+});

@@ -63,11 +63,13 @@ function takesCancellation({ operations }, { attention }) {
 
 /**
  * A workflow that had failed gets its cancellation in place of a try or a timer. Earlier messages are offered first.
+ * A timer also raises a cancellation that has waited for a callee.
  * @type {(record: WorkflowRecord, due: Due) => Variant | undefined}
  */
-export function outcomeToOffer(record, { open, outcome }) {
+export function outcomeToOffer(record, { open, outcome, at }) {
   const isReplaceable = outcome ? outcome === ELAPSED && takesCancellation(record, open) : isCancellable(open);
-  return record.isInterrupted && isReplaceable ? (record.pendingCancellation ?? outcome) : outcome;
+  const isDelayed = outcome === ELAPSED && record.cancellation && record.cancellation.at <= at;
+  return (record.isInterrupted || isDelayed) && isReplaceable ? (record.pendingCancellation ?? outcome) : outcome;
 }
 
 /**
@@ -79,12 +81,24 @@ export function nextDue(record) {
   const interrupted = operations.find((open) => open.isInterrupted);
   if (interrupted && record.cancellation) return { ...record.cancellation, open: interrupted };
   let all = operations.flatMap((open) => dueOf(record, open) ?? []);
-  if (awaitsCancelledCallee(record)) all = all.filter((due) => !raisesCancellation(record, due));
+  if (awaitsCancelledCallee(record)) all = all.flatMap((due) => delayCancellation(record, due) ?? []);
   const messages = all.filter(({ outcome }) => outcome && outcome !== ELAPSED).sort(byPosition);
   const [timer] = all.filter(({ outcome }) => outcome === ELAPSED).sort(byTime);
   const wait = timer && !messages.some((message) => precedes(message, timer)) ? timer : messages[0];
   const [first] = all.filter((due) => !due.outcome || due === wait).sort(byTime);
-  return first && { ...first, at: readyAt(first) };
+  if (!first) return undefined;
+  const untried = yieldsToSteps(record, first) ? all.filter(({ open, outcome }) => !outcome && open.tries === 0) : [];
+  const next = untried.sort(byTime)[0] ?? first;
+  return { ...next, at: readyAt(next) };
+}
+
+/**
+ * After a failure, an untried step may be a compensation, so it runs before the cancellation.
+ * @type {(record: WorkflowRecord, due: Due) => boolean}
+ */
+function yieldsToSteps({ isInterrupted, pendingCancellation, journal }, { outcome }) {
+  if (isInterrupted || !pendingCancellation || outcome?.tag !== "cancelled") return false;
+  return journal.some(({ due }) => due?.outcome?.tag === "failed");
 }
 
 /** @type {(due: Due) => number} */
@@ -106,15 +120,21 @@ const precedes = ({ at, outcome }, timed) => at <= (outcome?.tag === "cancelled"
  * The function must not compensate while a callee is still at work, or before it has got that callee's success.
  * @param {WorkflowRecord} record
  */
-function awaitsCancelledCallee(record) {
+export function awaitsCancelledCallee(record) {
   if (!record.pendingCancellation) return false;
   const calls = [...record.operations.values()].filter((open) => open.call && open.isCancelled && !open.isAbandoned);
   return calls.some((open) => open.answer?.outcome.tag !== "cancelled" && takesCancellation(record, open));
 }
 
-/** @type {(record: WorkflowRecord, due: Due) => boolean} */
-function raisesCancellation({ isInterrupted }, { open, outcome }) {
-  return outcome ? outcome.tag === "cancelled" : isInterrupted && isCancellable(open);
+/**
+ * A timer may be the callee's timeout, so it raises the cancellation at its own time.
+ * @type {(record: WorkflowRecord, due: Due) => Due | undefined}
+ */
+function delayCancellation(record, due) {
+  const { open, outcome } = due;
+  const raises = outcome ? outcome.tag === "cancelled" : record.isInterrupted && isCancellable(open);
+  if (!raises) return due;
+  return open.deadline === undefined ? undefined : timedOf(record, open);
 }
 
 /** @type {(record: WorkflowRecord, open: OpenOperation) => Due | undefined} */

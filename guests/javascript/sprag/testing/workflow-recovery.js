@@ -2,7 +2,7 @@
 
 import { isDeepStrictEqual } from "node:util";
 
-import { isCancellable, nameOf } from "./workflow-agenda.js";
+import { awaitsCancelledCallee, isCancellable, nameOf, nextDue, outcomeToOffer } from "./workflow-agenda.js";
 import { describeCommands, inputsOf } from "./workflow-record.js";
 import { problemOf } from "./workflow-turn.js";
 
@@ -27,9 +27,9 @@ const ACCIDENTAL = [
 /** A shorter text can be part of another error's by chance. */
 const DISTINCT_LENGTH = 4;
 const QUOTED_LENGTH = 200;
-/** A `catch` with more operations than this is no retry. */
-const MAX_REHEARSED = 16;
-const REFUSAL = "The cancellation is pending, because the function would respond to it by repeating finished work";
+/** A `catch` with more operations counts as one that does not rethrow. */
+const MAX_REHEARSED = 200;
+const REFUSAL = "The cancellation is pending, because the function may respond to it by repeating or replacing work";
 
 /** @type {(report: Report) => { id: number, operation: Variant }[]} */
 const openedBy = ({ commands }) => commands.filter(({ tag }) => tag === "open").map(({ val }) => val);
@@ -39,6 +39,12 @@ const endingOf = ({ commands }) => commands.find(({ tag }) => tag === "end")?.va
 
 /** @type {(operation: Variant, input: string | undefined) => string} */
 const identify = (operation, input) => JSON.stringify([nameOf(operation), operation.val.sessionId, input]);
+
+/** @type {(operation: Variant) => boolean} */
+const hasEffects = ({ tag }) => tag === "step" || tag === "call";
+
+/** @type {(failure: Variant) => Variant} */
+const refusalOf = ({ tag, val }) => ({ tag, val: { ...val, text: `${val.text}\n${REFUSAL}` } });
 
 /** @type {(failure: Variant) => boolean} */
 const isDeliberate = (failure) => !ACCIDENTAL.includes(problemOf(failure).kind);
@@ -115,6 +121,19 @@ export class Recovery {
     return cancellation ? this.#substitute(cancellation, offered, failure) : failure;
   }
 
+  /** Reviews a cancellation that is about to replace a failed step or call. Returns the failure if it is refused. */
+  async checkInterruption() {
+    const record = this.#record;
+    const outcome = record.pendingCancellation;
+    const due = outcome && record.isInterrupted && record.journal.at(-1)?.commands ? nextDue(record) : undefined;
+    if (!due || due.open.isInterrupted || outcomeToOffer(record, due) !== outcome) return undefined;
+    const journal = [...record.journal, { at: this.#now, due: { ...due, outcome } }];
+    const trial = await this.#replay(journal);
+    if (trial.failure || !trial.response) return undefined;
+    const failure = { tag: "failed", val: { kind: "repair-refused", text: `\`${due.open.name}\` had failed` } };
+    return (await this.#review(due, journal, trial.response, failure)) === "refuse" ? refusalOf(failure) : undefined;
+  }
+
   /**
    * A join that raises a recorded failure would hide the cancellation.
    * @param {Problem} problem
@@ -140,15 +159,20 @@ export class Recovery {
     if (!due) return this.#endAsCancelled();
     const hasSucceeded = due.outcome?.tag === "returned";
     if (!hasSucceeded && !isCancellable(due.open)) return failure;
+    const canWait = offered?.open.operation.tag === "step" || offered?.outcome?.tag === "received";
+    if (canWait && awaitsCancelledCallee(record)) {
+      due.open.isCancelled = true;
+      record.isInterrupted = true;
+      return undefined;
+    }
     const earlier = record.journal.filter((entry) => entry.due !== due);
     const entry = { at: this.#now, due: { ...due, outcome: cancellation } };
     const trial = await this.#replay([...earlier, entry]);
     if (trial.failure) return this.#endIfDeliberate(trial.failure);
-    if (trial.response && hasSucceeded) {
+    if (trial.response) {
       const decision = await this.#review(due, [...earlier, entry], trial.response, failure);
       if (decision === "end") return this.#endAsCancelled();
-      if (decision === "refuse")
-        return { ...failure, val: { ...failure.val, text: `${failure.val.text}\n${REFUSAL}` } };
+      if (decision === "refuse") return refusalOf(failure);
     }
     record.journal = earlier;
     record.isInterrupted = true;
@@ -157,39 +181,42 @@ export class Recovery {
   }
 
   /**
-   * The cancellation, which is the journal's last entry, hides a success. A `catch` that retries, or that tries an
+   * The cancellation, which is the journal's last entry, hides an outcome. A `catch` that retries, or that tries an
    * alternative, would then repeat an effect. So the response is accepted only if it is a compensation.
    * @type {(replaced: Due, journal: Entry[], response: Report, failure: Variant) =>
    *   Promise<"accept" | "refuse" | "end">}
    */
   async #review(replaced, journal, response, failure) {
     const opensNothing = openedBy(response).length === 0;
-    if (opensNothing && endingOf(response) === "cancelled") return "end";
-    if (!isCancellable(replaced.open) || this.#repeats(replaced, response)) return "refuse";
-    if (opensNothing) return "accept";
+    const hasSucceeded = replaced.outcome?.tag === "returned";
+    if (hasSucceeded && opensNothing && endingOf(response) === "cancelled") return "end";
+    if (hasSucceeded && !isCancellable(replaced.open)) return "refuse";
+    if (opensNothing || !hasEffects(replaced.open.operation)) return "accept";
     // Code that only a cancellation reaches is a compensation. Code that also handles failures may be anything.
-    const outcome = { tag: "failed", val: { kind: "gave-up", text: this.#record.pendingCancellation?.val } };
+    const outcome = { tag: "failed", val: { kind: "unspecified", text: this.#record.pendingCancellation?.val } };
     const entry = { at: this.#now, due: { ...replaced, outcome }, commands: describeCommands(response) };
-    if (!(await this.#replay(journal.with(-1, entry))).fits) return "accept";
-    const verdict = await this.#rehearse(replaced, journal, failure);
-    if (verdict !== "rethrows" && isDeliberate(failure)) return "end";
-    return verdict === "repeats" ? "refuse" : "accept";
+    const { fits: handlesFailures } = await this.#replay(journal.with(-1, entry));
+    if (!handlesFailures && !(hasSucceeded && this.#repeats(replaced, response))) return "accept";
+    const { repeats, rethrows, error } = await this.#rehearse(replaced, journal);
+    if (hasSucceeded ? rethrows && !repeats : rethrows || !repeats) return "accept";
+    return handlesFailures && isDeepStrictEqual(error, failure) && isDeliberate(failure) ? "end" : "refuse";
   }
 
   /**
    * Replays the `catch` as if its operations had succeeded, without running them.
-   * @type {(replaced: Due, journal: Entry[], failure: Variant) => Promise<"rethrows" | "repeats" | "unknown">}
+   * @type {(replaced: Due, journal: Entry[]) => Promise<{ repeats: boolean, rethrows?: boolean, error?: Variant }>}
    */
-  async #rehearse(replaced, journal, failure) {
+  async #rehearse(replaced, journal) {
+    let repeats = false;
     /** @type {Map<number, Variant | undefined>} */
     const outcomes = new Map();
     for (let round = 0; round <= MAX_REHEARSED; round++) {
       const { response, failure: error } = await this.#replay(journal);
-      if (error || !response) return isDeepStrictEqual(error, failure) ? "repeats" : "unknown";
-      if (this.#repeats(replaced, response)) return "repeats";
-      if (endingOf(response) === "cancelled") return "rethrows";
+      if (error || !response) return { repeats, error };
+      if (endingOf(response) === "cancelled") return { repeats, rethrows: true };
+      repeats ||= this.#repeats(replaced, response);
       for (const { id, operation } of openedBy(response)) {
-        if (operation.tag === "step" || operation.tag === "call") outcomes.set(id, replaced.outcome);
+        if (hasEffects(operation)) outcomes.set(id, { tag: "returned" });
         else if (operation.tag === "sleep" || operation.val.timeout !== undefined) outcomes.set(id, { tag: "elapsed" });
       }
       for (const { tag, val } of response.commands) {
@@ -200,7 +227,7 @@ export class Recovery {
       outcomes.delete(id);
       journal = [...journal, { at: this.#now, due: { ...replaced, open: { ...replaced.open, id }, outcome } }];
     }
-    return "unknown";
+    return { repeats };
   }
 
   /**
@@ -209,9 +236,15 @@ export class Recovery {
    */
   #repeats(replaced, response) {
     const completed = new Set();
-    for (const { due } of this.#record.journal) {
-      if (due?.outcome?.tag !== "returned" || isCancellable(due.open)) continue;
-      completed.add(identify(due.open.operation, due.open.input));
+    const names = new Set();
+    for (const due of new Set([...this.#record.journal.map((entry) => entry.due), replaced])) {
+      if (!due || !hasEffects(due.open.operation)) continue;
+      const { open, outcome } = due;
+      const name = identify(open.operation, undefined);
+      // The next round of a loop needs its own compensation.
+      if (isCancellable(open) && names.has(name)) completed.clear();
+      if (!isCancellable(open) && outcome?.tag === "returned") completed.add(identify(open.operation, open.input));
+      names.add(name);
     }
     const inputs = inputsOf(response.notes);
     return openedBy(response).some(

@@ -220,6 +220,12 @@ export class Workflows {
     for (const record of records) {
       for (let turns = 0; record.canContinue; turns++) {
         if (turns === MAX_TURNS) throw new Error(`the workflow ran ${MAX_TURNS} steps or restarts without waiting`);
+        const refusal = await this.#createRecovery(record).checkInterruption();
+        if (refusal) {
+          record.problem = problemOf(refusal);
+          failure ??= refusal;
+          break;
+        }
         const turn = this.#createTurn(record);
         const result = await turn.execute();
         runs.push(...turn.runs);

@@ -268,6 +268,8 @@ class Workflows:
         raise RuntimeError(f"workflows took {_MAX_TURNS} turns without waiting; does one loop or restart forever?")
 
     def _wake(self, record: Record, effects: RunResult) -> RunResult | None:
+        if refusal := self._recovery(record).check_interruption():
+            return refusal
         turn = Turn(self.host, record, effects, takes_operations=True)
         failure = turn.execute()
         calls = turn.calls

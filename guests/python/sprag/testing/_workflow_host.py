@@ -170,13 +170,17 @@ class Record:
         self._cancel_calls()
 
     def interrupt(self, due: Due, now: int) -> Due:
-        """In a workflow that has failed, replaces a timer or a try with the cancellation. Messages still go first."""
-        if self.cancellation is None or self.is_cancellation_raised or not self.is_interrupted:
+        """In a workflow that has failed, replaces a timer or a try with the cancellation. Messages still go first.
+
+        A timer also raises a cancellation that has waited for a callee.
+        """
+        if self.cancellation is None or self.is_cancellation_raised:
             return due
         operation = due.operation
         is_try = due.cause.outcome is None and operation.is_cancellable
         is_timer = isinstance(due.cause.outcome, wit.Outcome_Elapsed) and operation.attention == self._foreground()
-        return Due(now, self.cancellation, operation) if is_try or is_timer else due
+        raises = (is_try or is_timer) if self.is_interrupted else (is_timer and self.cancellation.time <= due.time)
+        return Due(now, self.cancellation, operation) if raises else due
 
     def resume(self) -> None:
         self.is_suspended = False
@@ -215,33 +219,47 @@ class Record:
             for operation in self.operations.values()
             for cause in self._causes(operation, foreground)
         ]
-        if self._awaits_cancelled_callee(foreground):
+        if self.awaits_cancelled_callee():
             agenda = self._before_cancellation(agenda)
         candidates = [due for due in agenda if due.cause.outcome is None]
         if waits := [due for due in agenda if due.cause.outcome is not None]:
             candidates.append(min(waits, key=_wait_order))
-        return min(candidates, key=lambda due: (due.time, *due.cause[:2], due.operation.id), default=None)
+        first = min(candidates, key=_time_order, default=None)
+        if first and isinstance(first.cause.outcome, wit.Outcome_Cancelled) and self._may_be_compensating():
+            untried = (due for due in candidates if due.cause.outcome is None and due.operation.failed_tries == 0)
+            return min(untried, key=_time_order, default=first)
+        return first
 
-    def _awaits_cancelled_callee(self, foreground: Any) -> bool:
+    def _may_be_compensating(self) -> bool:
+        """After a failure, an untried step may be a compensation, so it runs before the cancellation."""
+        has_failure = any(it.due and isinstance(it.resumption.outcome, wit.Outcome_Failed) for it in self.journal)
+        return has_failure and self.is_cancellation_pending and not self.is_interrupted
+
+    def awaits_cancelled_callee(self) -> bool:
         """The function must not compensate while a callee is still at work, or before it has got its success."""
+        foreground = self._foreground()
         calls = (it for it in self.awaited if it.call and it.is_cancelled and it.attention == foreground)
         may_succeed = any(it.answer is None or isinstance(it.answer.outcome, wit.Outcome_Returned) for it in calls)
         return self.is_cancellation_pending and may_succeed
 
     def _before_cancellation(self, agenda: list[Due]) -> list[Due]:
-        """Omits whatever would raise the cancellation, and the later causes of the same operations."""
+        """Omits whatever would raise the cancellation, and the later causes of the same operations, except timers."""
         raised_at = {
             it.operation.id: it.cause[:2] for it in agenda if isinstance(it.cause.outcome, wit.Outcome_Cancelled)
         }
         kept = []
         for due in agenda:
             is_replaced = self.is_interrupted and due.cause.outcome is None and due.operation.is_cancellable
-            if not is_replaced and due.cause[:2] < raised_at.get(due.operation.id, (math.inf,)):
+            is_earlier = due.cause[:2] < raised_at.get(due.operation.id, (math.inf,))
+            if isinstance(due.cause.outcome, wit.Outcome_Elapsed) or (is_earlier and not is_replaced):
                 kept.append(due)
         return kept
 
     def _causes(self, operation: OpenOperation, foreground: Any) -> list[Arrival]:
         if self.cancellation and operation.is_cancelled and operation.call is None:
+            timeout = getattr(operation.operation.value, "timeout", None)
+            if timeout is not None and self.is_cancellation_pending:
+                return [self.cancellation, Arrival(operation.opened_at + timeout, outcome=wit.Outcome_Elapsed())]
             return [self.cancellation]
         causes = []
         match operation.operation:
@@ -403,6 +421,10 @@ def _check_operation(operation: Any) -> str | None:
         ) if (delay or 0) > _MAX_DELAY:
             return f"`{name}` cannot wait for more than 3650 days"
     return None
+
+
+def _time_order(due: Due) -> tuple[float, ...]:
+    return (due.time, due.cause.time, due.cause.order, due.operation.id)
 
 
 def _wait_order(due: Due) -> tuple[float, ...]:

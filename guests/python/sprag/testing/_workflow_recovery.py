@@ -19,9 +19,9 @@ _ACCIDENTAL = {
 _QUOTED_LENGTH = 200
 #: A shorter text can be part of another by chance.
 _DISTINCT_LENGTH = 4
-#: An `except` block with more operations than this is no retry.
-_MAX_REHEARSED = 16
-_REFUSAL = "The cancellation is pending, because the function would respond to it by repeating finished work"
+#: An `except` block with more operations counts as one that does not re-raise.
+_MAX_REHEARSED = 200
+_REFUSAL = "The cancellation is pending, because the function may respond to it by repeating or replacing work"
 
 
 class Recovery:
@@ -78,6 +78,20 @@ class Recovery:
             return None
         return self._suspend(failure, offered, outcome)
 
+    def check_interruption(self) -> RunResult | None:
+        """Reviews a cancellation that is about to replace a failed step or call. A refusal suspends the workflow."""
+        record = self._record
+        is_next = record.is_interrupted and record.is_cancellation_pending and record.journal[-1].commands is not None
+        due = record.next_due() if is_next else None
+        outcome = record.interrupt(due, self._now).cause.outcome if due else None
+        if due is None or not isinstance(outcome, wit.Outcome_Cancelled):
+            return None
+        response = self._try_outcome(due.operation, outcome)
+        error = wit.Problem("repair-refused", f"`{name_of(due.operation.operation)}` had failed")
+        if isinstance(response, RunResult) or self._review(due.operation, None, response, error) == "follow":
+            return None
+        return self._suspend(RunResult("failed", kind=error.kind, text=f"{error.text}\n{_REFUSAL}"), None, None)
+
     def _suspend(self, failure: RunResult, offered: Due | None, outcome: Any) -> RunResult:
         error = _to_problem(failure)
         origins = [offered.operation] if offered and _quotes(error, outcome) else self._quoted_operations(error)
@@ -96,6 +110,11 @@ class Recovery:
         has_succeeded = isinstance(outcome, wit.Outcome_Returned)
         if not has_succeeded and not operation.is_cancellable:
             return failure
+        is_failed_step = isinstance(operation.operation, wit.Operation_Step) and not has_succeeded
+        if (is_failed_step or isinstance(outcome, wit.Outcome_Received)) and record.awaits_cancelled_callee():
+            operation.is_cancelled = True
+            record.is_interrupted = True
+            return None
         cancelled = record.cancellation.outcome
         response = self._try_outcome(operation, cancelled)
         if isinstance(response, RunResult):
@@ -103,7 +122,7 @@ class Recovery:
                 return response
             record.end(wit.Ending_Cancelled())
             return None
-        match self._review(operation, outcome, response, _to_problem(failure)) if has_succeeded else "follow":
+        match self._review(operation, outcome, response, _to_problem(failure)):
             case "refuse":
                 return replace(failure, text=f"{failure.text}\n{_REFUSAL}")
             case "end":
@@ -116,43 +135,45 @@ class Recovery:
         return None
 
     def _review(
-        self, operation: OpenOperation, success: Any, response: Report, error: wit.Problem
+        self, operation: OpenOperation, outcome: Any, response: Report, error: wit.Problem
     ) -> Literal["follow", "end", "refuse"]:
-        """The cancellation hides a success, so the response may be a retry or an alternative."""
+        """The cancellation hides the outcome, so the response may be a retry or an alternative."""
         assert self._record.cancellation
-        if not _openings(response) and _reraises(response):
+        has_succeeded = isinstance(outcome, wit.Outcome_Returned)
+        if has_succeeded and not _openings(response) and _reraises(response):
             return "end"
-        if not operation.is_cancellable or self._repeats(operation, response):
+        if has_succeeded and not operation.is_cancellable:
             return "refuse"
-        if not _openings(response):
+        if not _openings(response) or not _has_effects(operation.operation):
             return "follow"
         reason = self._record.cancellation.outcome.value
-        after_failure = self._try_outcome(operation, FailedOutcome(wit.Problem("gave-up", reason)))
-        if isinstance(after_failure, RunResult) or _answered(Entry(self._now), response).compare(after_failure):
+        after_failure = self._try_outcome(operation, FailedOutcome(wit.Problem("unspecified", reason)))
+        differs = isinstance(after_failure, RunResult) or _answered(Entry(self._now), response).compare(after_failure)
+        if differs and not (has_succeeded and self._repeats(operation, response)):
             # Only a cancellation reaches this code.
             return "follow"
-        verdict = self._rehearse(operation, success, response, error)
-        if verdict != "reraises" and error.kind not in _ACCIDENTAL:
-            return "end"
-        return "refuse" if verdict == "repeats" else "follow"
+        last, repeats = self._rehearse(operation, response)
+        reraises = isinstance(last, Report) and _reraises(last)
+        if (reraises and not repeats) if has_succeeded else (reraises or not repeats):
+            return "follow"
+        is_same_error = isinstance(last, RunResult) and _to_problem(last) == error
+        return "end" if not differs and is_same_error and error.kind not in _ACCIDENTAL else "refuse"
 
-    def _rehearse(
-        self, replaced: OpenOperation, success: Any, response: Report, error: wit.Problem
-    ) -> Literal["reraises", "repeats", "unknown"]:
-        """Replays the `except` block as if its operations succeeded, without running them."""
+    def _rehearse(self, replaced: OpenOperation, response: Report) -> tuple[RunResult | Report, bool]:
+        """Replays the `except` block as if its operations succeeded. Returns its end, and whether it repeats work."""
         assert self._record.cancellation
         journal = self._journal_without([replaced])
         entry = Entry(self._now, wit.Resumption(replaced.id, self._record.cancellation.outcome))
         operations = {it.id: it for it in self._record.operations.values() if it is not replaced}
         outcomes = []
-        for _ in range(_MAX_REHEARSED + 1):
-            if self._repeats(replaced, response):
-                return "repeats"
+        repeats = False
+        for _ in range(_MAX_REHEARSED):
+            repeats |= self._repeats(replaced, response)
             if any(isinstance(command, wit.Command_End) for command in response.commands):
-                return "reraises" if _reraises(response) else "unknown"
+                break
             for opening in _openings(response):
                 operations[opening.id] = OpenOperation(opening.id, opening.operation, self._now)
-                outcomes.append(wit.Resumption(opening.id, _imagine_outcome(opening.operation, success)))
+                outcomes.append(wit.Resumption(opening.id, _imagine_outcome(opening.operation)))
             outcomes = [it for it in outcomes if it.outcome and wit.Command_Abandon(it.id) not in response.commands]
             if not outcomes:
                 break
@@ -161,19 +182,24 @@ class Recovery:
             del operations[entry.resumption.id]
             following = self._try_journal([*journal, entry], list(operations.values()))
             if isinstance(following, RunResult):
-                return "repeats" if _to_problem(following) == error else "unknown"
+                return following, repeats
             response = following
-        return "unknown"
+        return response, repeats
 
     def _repeats(self, replaced: OpenOperation, response: Report) -> bool:
         """Whether the response opens the replaced operation again, or a compensation that has already run."""
-        inputs = {}
-        finished = []
-        for entry in self._record.journal:
-            inputs.update(entry.inputs)
-            has_succeeded = entry.resumption and isinstance(entry.resumption.outcome, wit.Outcome_Returned)
-            if entry.due and has_succeeded and not entry.due.operation.is_cancellable:
-                finished.append(_identify(entry.due.operation, inputs))
+        inputs = {key: value for entry in self._record.journal for key, value in entry.inputs.items()}
+        ended = [(it.due.operation, it.resumption.outcome) for it in self._journal_without([replaced]) if it.due]
+        names = set()
+        finished: list[object] = []
+        for operation, outcome in [*ended, (replaced, None)]:
+            name = _identify(operation, {})
+            if operation.is_cancellable and _has_effects(operation.operation) and name in names:
+                # The next round of a loop needs its own compensation.
+                finished.clear()
+            if not operation.is_cancellable and isinstance(outcome, wit.Outcome_Returned):
+                finished.append(_identify(operation, inputs))
+            names.add(name)
         return any(
             name_of(it.operation) == name_of(replaced.operation) or _identify(it, response.inputs()) in finished
             for it in _openings(response)
@@ -245,11 +271,14 @@ def _identify(opened: OpenOperation | wit.Opening, inputs: dict[int, Any]) -> tu
     return name_of(opened.operation), getattr(opened.operation.value, "session_id", None), inputs.get(opened.id)
 
 
-def _imagine_outcome(operation: Any, success: Any) -> Any:
-    """An alternative to the replaced operation is likely to return something similar."""
+def _has_effects(operation: Any) -> bool:
+    return isinstance(operation, wit.Operation_Step | wit.Operation_Call)
+
+
+def _imagine_outcome(operation: Any) -> Any:
     match operation:
         case wit.Operation_Step() | wit.Operation_Call():
-            return success
+            return wit.Outcome_Returned(None)
         case wit.Operation_Receive(wit.Receive(timeout=None)):
             return None
     return wit.Outcome_Elapsed()

@@ -20,6 +20,7 @@ pub(super) enum Cause {
 }
 
 /// An entry of the agenda.
+#[derive(Clone, Copy)]
 pub(super) struct Due {
     pub id: u32,
     /// Never before the operation's opening.
@@ -40,7 +41,10 @@ pub(super) fn next_due(record: &Record) -> Option<Due> {
     for (&id, open) in &record.open {
         let Some((due, position)) = due_of(record, id, open) else { continue };
         match due.cause {
-            cause if is_held && raises_cancellation(record, open, cause) => {}
+            cause if is_held && raises_cancellation(record, open, cause) => {
+                // A timer may be the callee's timeout, so it raises the cancellation at its own time.
+                timers.extend(timer_of(record, open).map(|at| Due { id, at, arrived_at: at, cause }));
+            }
             Cause::Try => steps.push(due),
             Cause::Timer => timers.push(due),
             _ => messages.push(((position, open.attention != Attention::Awaited), due)),
@@ -49,7 +53,19 @@ pub(super) fn next_due(record: &Record) -> Option<Due> {
     // The first of equal entries wins: the lower id, and a message before a timer.
     let message = messages.into_iter().min_by_key(|(order, _)| *order).map(|(_, due)| due);
     let wait = message.into_iter().chain(timers).min_by_key(|due| due.arrived_at);
-    steps.into_iter().chain(wait).min_by_key(|due| (due.at, due.arrived_at, due.id)).map(|due| interrupt(record, due))
+    let order = |due: &Due| (due.at, due.arrived_at, due.id);
+    let first = steps.iter().copied().chain(wait).min_by_key(order)?;
+    if raises_cancellation(record, &record.open[&first.id], first.cause) && may_be_compensating(record) {
+        let untried = steps.into_iter().filter(|due| record.open[&due.id].retry.is_none());
+        return untried.min_by_key(order).or(Some(first));
+    }
+    Some(interrupt(record, first))
+}
+
+/// After a failure, an untried step may be a compensation, so it runs before the cancellation.
+fn may_be_compensating(record: &Record) -> bool {
+    record.pending_cancellation().is_some_and(|cancellation| !cancellation.is_interrupting)
+        && record.journal.outcomes.iter().any(|(delivery, _)| matches!(delivery.outcome, Outcome::Failed(_)))
 }
 
 /// What happens to this operation first. A message comes with its position in the session's order.
@@ -69,7 +85,7 @@ fn due_of(record: &Record, id: u32, open: &OpenOperation) -> Option<(Due, Option
 }
 
 /// The function must not compensate while a callee is still at work, or before it has got that callee's success.
-fn awaits_cancelled_callee(record: &Record) -> bool {
+pub(super) fn awaits_cancelled_callee(record: &Record) -> bool {
     let mut cancelled = record.open.values().filter(|open| open.is_cancelled && open.call.is_some());
     record.pending_cancellation().is_some() && cancelled.any(|open| record.can_raise_at(open) && !has_failed(open))
 }

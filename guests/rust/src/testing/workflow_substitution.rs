@@ -1,20 +1,21 @@
 //! Raises a failed workflow's cancellation in place of the outcome that its function has failed on.
 //!
-//! That can hide a success from the function, so its response is followed only if it is a compensation.
+//! That can hide an outcome from the function, so its response is followed only if it is a compensation.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use super::workflow::{Directive, Replay, summarize};
+use super::workflow_agenda::awaits_cancelled_callee;
 use super::workflow_failures::{concludes_cancellation, is_deliberate, problem_of};
 use super::workflow_record::{Delivery, Record, name_of};
 use super::{RunResult, TestHost};
 use crate::Failure;
 use crate::bindings::sprag::handler::workflow::{Command, Ending, Note, Opening, Operation, Outcome, Problem};
 
-/// An error handler with more operations than this is no retry.
-const MAX_REHEARSED: usize = 16;
+/// An error handler with more operations counts as one that does not rethrow.
+const MAX_REHEARSED: usize = 200;
 const REFUSAL: &str =
-    "The cancellation is pending, because the function would respond to it by repeating finished work";
+    "The cancellation is pending, because the function may respond to it by repeating or replacing work";
 
 enum Decision {
     Follow,
@@ -23,20 +24,20 @@ enum Decision {
     Refuse,
 }
 
-/// Where a rehearsed error handler leads.
-enum Verdict {
-    Rethrows,
-    /// To the replaced operation, or to the same error.
-    Repeats,
-    Unknown,
+/// What an error handler does if its operations succeed.
+#[derive(Default)]
+struct Rehearsal {
+    repeats: bool,
+    rethrows: bool,
+    raises_same_error: bool,
 }
 
 struct Substitution {
     index: usize,
-    replaced: Delivery,
+    has_succeeded: bool,
     cancellation: Delivery,
     reason: String,
-    /// The function's response to `replaced`.
+    /// The function's response to the replaced outcome.
     failure: Failure,
 }
 
@@ -55,6 +56,12 @@ impl TestHost {
         if !has_succeeded && !record.open[&replaced.id].is_cancellable() {
             return Err(failure);
         }
+        let is_failed_step = !has_succeeded && matches!(record.open[&replaced.id].operation, Operation::Step(_));
+        if (is_failed_step || matches!(replaced.outcome, Outcome::Received(_))) && awaits_cancelled_callee(record) {
+            self.records[index].open.entry(replaced.id).and_modify(|open| open.is_cancelled = true);
+            self.records[index].interrupt();
+            return Ok(());
+        }
         let outcome = Outcome::Cancelled(reason.clone());
         let cancellation = Delivery { id: replaced.id, outcome, data: None, at: self.time() };
         let response = match self.offer(index, cancellation.clone(), output) {
@@ -64,22 +71,30 @@ impl TestHost {
             }
             response => response?,
         };
-        let mut substitution = Substitution { index, replaced, cancellation, reason, failure };
-        let decision = if has_succeeded { substitution.review(self, &response) } else { Decision::Follow };
-        match decision {
+        let substitution = Substitution { index, has_succeeded, cancellation, reason, failure };
+        match substitution.review(self, &response) {
             Decision::Follow => {
                 self.records[index].interrupt();
                 self.accept(index, Some(substitution.cancellation), None, response);
             }
             Decision::End => self.follow(index, Command::End(Ending::Cancelled)),
-            Decision::Refuse => {
-                if let Failure::Failed(failed) = &mut substitution.failure {
-                    failed.text = format!("{}\n{REFUSAL}", failed.text);
-                }
-                return Err(substitution.failure);
-            }
+            Decision::Refuse => return Err(substitution.into_refusal()),
         }
         Ok(())
+    }
+
+    /// Reviews a cancellation that is about to replace a failed step or call. Returns the failure if it is refused.
+    pub(super) fn check_interruption(&self, index: usize, delivery: &Delivery) -> Option<Failure> {
+        let record = &self.records[index];
+        let is_cancellation = matches!(delivery.outcome, Outcome::Cancelled(_));
+        let reason = record.pending_cancellation().filter(|it| it.is_interrupting && is_cancellation)?.reason.clone();
+        // The delivery that follows reports an error of the function.
+        let response = self.offer(index, delivery.clone(), &mut RunResult::new()).ok()?;
+        let name = name_of(&record.open[&delivery.id].operation);
+        let failure = Failure::failed("repair-refused", format!("`{name}` had failed"));
+        let substitution =
+            Substitution { index, has_succeeded: false, cancellation: delivery.clone(), reason, failure };
+        matches!(substitution.review(self, &response), Decision::Refuse).then(|| substitution.into_refusal())
     }
 
     /// The function's response to an outcome. Nothing is recorded.
@@ -96,53 +111,69 @@ impl Substitution {
     fn review(&self, host: &TestHost, response: &Replay) -> Decision {
         let record = &host.records[self.index];
         let opens_nothing = openings(response).next().is_none();
-        if opens_nothing && rethrows(response) {
+        let replaced = &record.open[&self.cancellation.id];
+        if self.has_succeeded && opens_nothing && rethrows(response) {
             return Decision::End;
         }
-        if !record.open[&self.replaced.id].is_cancellable() || self.is_repeated_by(record, response) {
+        if self.has_succeeded && !replaced.is_cancellable() {
             return Decision::Refuse;
         }
-        if opens_nothing || !self.also_handles_failures(host, response) {
+        if opens_nothing || !has_effects(&replaced.operation) {
             return Decision::Follow;
         }
-        match self.rehearse(host) {
-            Verdict::Repeats | Verdict::Unknown if is_deliberate(&self.failure) => Decision::End,
-            Verdict::Repeats => Decision::Refuse,
-            Verdict::Rethrows | Verdict::Unknown => Decision::Follow,
+        let handles_failures = self.also_handles_failures(host, response);
+        let begins_with_repeat = self.has_succeeded && self.is_repeated_by(record, response);
+        if !handles_failures && !begins_with_repeat {
+            return Decision::Follow;
         }
+        let Rehearsal { repeats, rethrows, raises_same_error } = self.rehearse(host);
+        let is_safe = if self.has_succeeded { rethrows && !repeats } else { rethrows || !repeats };
+        if is_safe {
+            Decision::Follow
+        } else if handles_failures && raises_same_error && is_deliberate(&self.failure) {
+            Decision::End
+        } else {
+            Decision::Refuse
+        }
+    }
+
+    fn into_refusal(mut self) -> Failure {
+        if let Failure::Failed(failed) = &mut self.failure {
+            failed.text = format!("{}\n{REFUSAL}", failed.text);
+        }
+        self.failure
     }
 
     /// Code that only a cancellation reaches is a compensation. Other code may be a retry or an alternative.
     fn also_handles_failures(&self, host: &TestHost, response: &Replay) -> bool {
-        let outcome = Outcome::Failed(Problem { kind: "gave-up".to_owned(), text: self.reason.clone() });
+        let outcome = Outcome::Failed(Problem { kind: "unspecified".to_owned(), text: self.reason.clone() });
         let other = host.offer(self.index, Delivery { outcome, ..self.cancellation.clone() }, &mut RunResult::new());
         other.is_ok_and(|it| summarize(&it.commands, &it.notes) == summarize(&response.commands, &response.notes))
     }
 
     /// Continues a copy of the workflow as if its next operations succeeded, without running them.
-    fn rehearse(&self, host: &TestHost) -> Verdict {
+    fn rehearse(&self, host: &TestHost) -> Rehearsal {
+        let mut rehearsal = Rehearsal::default();
         let mut copy = TestHost { call: None, ..host.clone() };
         let mut deliveries = VecDeque::from([self.cancellation.clone()]);
         for _ in 0..=MAX_REHEARSED {
             let Some(delivery) = deliveries.pop_front() else { break };
             let response = match copy.offer(self.index, delivery.clone(), &mut RunResult::new()) {
-                Err(failure) if is_same(&failure, &self.failure) => return Verdict::Repeats,
-                Err(_) => break,
-                Ok(response) if self.is_repeated_by(&host.records[self.index], &response) => return Verdict::Repeats,
-                Ok(response) if rethrows(&response) => return Verdict::Rethrows,
+                Err(failure) => return Rehearsal { raises_same_error: is_same(&failure, &self.failure), ..rehearsal },
+                Ok(response) if rethrows(&response) => return Rehearsal { rethrows: true, ..rehearsal },
                 Ok(response) => response,
             };
+            rehearsal.repeats |= self.is_repeated_by(&host.records[self.index], &response);
             deliveries.extend(openings(&response).filter_map(|opening| self.imagine_outcome(opening)));
             copy.accept(self.index, Some(delivery), None, response);
             deliveries.retain(|delivery| copy.records[self.index].open.contains_key(&delivery.id));
         }
-        Verdict::Unknown
+        rehearsal
     }
 
-    /// An alternative to the replaced operation is likely to return something similar.
     fn imagine_outcome(&self, opening: &Opening) -> Option<Delivery> {
         let outcome = match &opening.operation {
-            Operation::Step(_) | Operation::Call(_) => self.replaced.outcome.clone(),
+            Operation::Step(_) | Operation::Call(_) => Outcome::Returned(None),
             Operation::Receive(receive) if receive.timeout.is_none() => return None,
             Operation::Sleep(_) | Operation::Receive(_) => Outcome::Elapsed,
         };
@@ -152,7 +183,7 @@ impl Substitution {
     /// Whether the response opens the replaced operation again, or a compensation that has already run.
     fn is_repeated_by(&self, record: &Record, response: &Replay) -> bool {
         openings(response).any(|opening| {
-            name_of(&opening.operation) == name_of(&record.open[&self.replaced.id].operation)
+            name_of(&opening.operation) == name_of(&record.open[&self.cancellation.id].operation)
                 || has_completed_protected(record, opening, &response.notes)
         })
     }
@@ -167,12 +198,24 @@ fn has_completed_protected(record: &Record, opening: &Opening, notes: &[Note]) -
         Operation::Call(call) => (name_of(operation), call.session_id.clone()),
         _ => (name_of(operation), None),
     };
-    record.journal.outcomes.iter().any(|(delivery, earlier)| {
-        matches!(delivery.outcome, Outcome::Returned(_))
-            && !earlier.is_cancellable()
-            && identity(&earlier.operation) == identity(&opening.operation)
-            && earlier.arguments.as_deref() == arguments
-    })
+    let ended = record.journal.outcomes.iter().map(|(it, open)| (open, matches!(it.outcome, Outcome::Returned(_))));
+    let mut names = BTreeSet::new();
+    let mut has_completed = false;
+    for (earlier, has_succeeded) in ended.chain(record.open.values().map(|open| (open, false))) {
+        let name = identity(&earlier.operation);
+        if has_succeeded && !earlier.is_cancellable() {
+            has_completed |= name == identity(&opening.operation) && earlier.arguments.as_deref() == arguments;
+        }
+        if !names.insert(name) && earlier.is_cancellable() && has_effects(&earlier.operation) {
+            // The next round of a loop needs its own compensation.
+            has_completed = false;
+        }
+    }
+    has_completed
+}
+
+fn has_effects(operation: &Operation) -> bool {
+    matches!(operation, Operation::Step(_) | Operation::Call(_))
 }
 
 fn openings(response: &Replay) -> impl Iterator<Item = &Opening> {

@@ -69,6 +69,11 @@ impl TestHost {
         };
         let data = open.answer.as_ref().and_then(|answer| answer.data.clone());
         let delivery = Delivery { id: due.id, outcome, data, at: record.clock.max(due.at) };
+        if let Some(refusal) = self.check_interruption(index, &delivery) {
+            self.records[index].problem = Some(problem_of(&refusal));
+            output.result = Err(refusal);
+            return Ok(());
+        }
         self.respond(index, Some(delivery), kept, output)
     }
 

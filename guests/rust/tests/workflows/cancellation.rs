@@ -90,3 +90,18 @@ fn a_join_that_has_failed_is_cancelled_or_retried_at_its_failed_step() {
     assert_eq!(Vec::from_iter(host.tries.iter().map(|tried| &tried.name)), ["ship", "refund"]);
     assert_eq!(host.workflow("Flow").phase, Phase::Cancelled);
 }
+
+#[test]
+fn it_does_not_resume_the_retry_loop_of_a_failed_workflow() {
+    let mut host = host!(async |w: Context, _| {
+        loop {
+            match w.step("charge", |_| Err::<(), _>(Failure::failed("declined", "no funds"))).await {
+                Err(error) if error.kind() != "declined" => {}
+                result => return result,
+            }
+        }
+    });
+    start(&mut host);
+    assert!(failure(host.cancel("withdrawn")).text().contains("The cancellation is pending"));
+    assert_eq!((host.workflow("Flow").phase, host.tries.len()), (Phase::Failed, 1));
+}
