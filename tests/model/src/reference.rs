@@ -261,6 +261,7 @@ impl World<'_> {
     }
 
     /// A cancellation waits for the awaited callees, and the function first gets the results of those that succeed.
+    /// A timer ends that wait.
     fn success_before(&mut self, workflow: &Workflow, event: Event) -> Option<Event> {
         let is_message = event.message.is_some_and(|index| workflow.mailbox[index].1 == Message::Cancel);
         let kind = &workflow.waits[event.wait].kind;
@@ -278,7 +279,13 @@ impl World<'_> {
                 _ => {}
             }
         }
-        (!successes.is_empty()).then(|| successes[self.choose(successes.len())])
+        let latest = successes.iter().map(|success| success.time.latest).max()?;
+        let is_timer = |wait: &&Wait| wait.is_awaited && matches!(wait.kind, WaitKind::Sleep | WaitKind::Receive(_));
+        if workflow.waits.iter().filter(is_timer).any(|wait| wait.due.is_some_and(|due| due.earliest <= latest)) {
+            self.run.has_late_compensation = true;
+            successes.push(event);
+        }
+        Some(successes[self.choose(successes.len())])
     }
 
     fn apply(&mut self, workflow: &mut Workflow, event: Event) {

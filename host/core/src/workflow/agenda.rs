@@ -155,15 +155,42 @@ impl Workflow {
         let foremost = self.foremost_attention();
         let due =
             |(id, operation): (&OperationId, &OpenOperation)| self.due(*id, operation, operation.attention <= foremost);
-        let mut all = Vec::from_iter(self.operations.iter().filter_map(due));
-        if self.awaits_cancelled_callee(foremost) {
-            all.retain(|due| !self.raises_cancellation(due));
+        let all = self.operations.iter().filter_map(due);
+        if self.awaits_cancelled_callee() {
+            all.filter_map(|due| self.delay_cancellation(due)).collect()
+        } else {
+            all.collect()
         }
-        all
+    }
+
+    /// A timer may be the callee's timeout, so it raises the cancellation at its own time.
+    fn delay_cancellation(&self, due: Due) -> Option<Due> {
+        let operation = &self.operations[&due.id];
+        match operation.wait {
+            _ if !self.raises_cancellation(&due) => Some(due),
+            Wait::Sleep { until } | Wait::Receive { until: Some(until), .. } => {
+                Some(Due::new(due.id, operation, until, Source::Timer))
+            }
+            _ => None,
+        }
+    }
+
+    pub(super) fn is_delayed_cancellation(&self, timer: &Due) -> bool {
+        self.pending_cancellation().is_some_and(|cancellation| cancellation.at <= timer.at)
+            && timer.attention <= self.foremost_attention()
+    }
+
+    /// An untried step that `due` would cancel.
+    pub(super) fn step_cancelled_by(&self, due: &Due) -> Option<Due> {
+        if self.is_interrupted || self.pending_cancellation().is_none() || !self.raises_cancellation(due) {
+            return None;
+        }
+        self.all_due().into_iter().filter(|due| due.source == Source::FirstTry).min_by_key(Due::order)
     }
 
     /// The function must not compensate while a callee is still at work, or before it has got that callee's success.
-    fn awaits_cancelled_callee(&self, foremost: Attention) -> bool {
+    pub(super) fn awaits_cancelled_callee(&self) -> bool {
+        let foremost = self.foremost_attention();
         let may_succeed = |operation: &OpenOperation| match &operation.wait {
             Wait::Call(call) => call.sent.is_some() && (call.answered_at.is_none() || call.failure.is_none()),
             _ => false,

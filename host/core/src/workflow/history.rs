@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     journal::{Details, Entry},
-    protocol::{Attention, Command, Document, Operation, OperationId, Resolution, StoredMessage},
+    protocol::{Attention, Command, Operation, OperationId, Resolution, StoredMessage},
     record::Workflow,
 };
 use crate::{identity::derived, ids::EventId, problem::Problem, time::Timestamp};
@@ -21,8 +21,6 @@ pub struct History {
     deadlines: BTreeMap<OperationId, Timestamp>,
     /// The names and arguments of the steps and calls that were not cancellable, and have succeeded.
     protected: BTreeSet<(String, Option<String>)>,
-    /// Of the step or call that succeeded last.
-    pub(super) last_result: Option<Document>,
     /// As in the workflow's record.
     pub(super) reordered_until: Option<OperationId>,
     /// Of the steps and calls that have not finished: the name, and which of its occurrences this is.
@@ -105,8 +103,7 @@ impl History {
                 });
             }
             Resolution::Cancelled(_) => self.has_cancellation = true,
-            Resolution::Returned(result) => {
-                self.last_result.clone_from(result);
+            Resolution::Returned(_) => {
                 if let Some((_, operation)) = self.last.as_ref().filter(|(_, operation)| !operation.is_cancellable()) {
                     self.protected.insert((counted_name(operation), operation.arguments()));
                 }
@@ -144,6 +141,10 @@ impl History {
         let name = counted_name(operation);
         let occurrences = self.counts.entry(name.clone()).or_insert(Occurrences { count: 0, first: id });
         occurrences.count += 1;
+        if occurrences.count > 1 && operation.is_cancellable() {
+            // The next round of a loop needs its own compensation.
+            self.protected.clear();
+        }
         self.identities.insert(id, format!("{name}\n{}", occurrences.count));
     }
 

@@ -75,6 +75,8 @@ impl TurnRun {
         let Some(due) = workflow.next_due(self.horizon).filter(|_| !is_full || self.progress == Progress::None) else {
             return Ok(Next::Enter(Stage::Close));
         };
+        // After a failure, an untried step may be a compensation, so it runs first.
+        let due = workflow.step_cancelled_by(&due).filter(|_| !self.history.failures.is_empty()).unwrap_or(due);
         if due.source == Source::Timer
             && let Some(slot) = workflow.next_overtaken(due.arrived_at)
         {
@@ -93,6 +95,9 @@ impl TurnRun {
                 Some(signal) => Resolution::Received(signal.message.clone()),
                 None => return Ok(Next::Act(Action::ReadSignal(slot.clone()))),
             },
+            Source::Timer if self.may_fire(&due) && self.turn.workflow.is_delayed_cancellation(&due) => {
+                Resolution::Cancelled(self.turn.cancellation_reason())
+            }
             Source::Timer if self.may_fire(&due) => Resolution::Elapsed,
             // Only a wake follows the messages that were queued with the start.
             Source::Timer if self.trigger == Trigger::Start => return Ok(Next::Enter(Stage::Close)),

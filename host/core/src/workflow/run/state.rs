@@ -78,12 +78,16 @@ pub(super) struct Fallback {
 pub(super) struct Rehearsal {
     pub(super) offer: Offer,
     pub(super) commands: Vec<Command>,
+    /// A failure of the operation would get the same commands.
+    pub(super) handles_failures: bool,
     /// Its journal has the imagined outcomes.
     pub(super) workflow: Workflow,
     /// To the last of them.
     pub(super) response: Result<Vec<Command>, FunctionError>,
     pub(super) open: VecDeque<(OperationId, Resolution)>,
     pub(super) rounds: usize,
+    pub(super) has_repeated_work: bool,
+    pub(super) has_new_work: bool,
 }
 
 /// A change to a signal that the journal has.

@@ -3,7 +3,7 @@
 //! That hides a success or a final failure from the function. A `catch` that retries, or that tries an alternative, would
 //! then repeat an effect under a new key. So the function's response is followed only if it is a compensation.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, mem::take};
 
 use super::{
     actions::{Action, FunctionError, Trial, TurnContext},
@@ -20,17 +20,21 @@ use crate::{
     },
 };
 
-/// Each costs a replay. A `catch` with more operations than this is no retry.
-const MAX_REHEARSED: usize = 16;
-const REFUSAL: &str = "The cancellation is pending, because the function would respond to it by repeating finished work; \
+/// Each costs a replay.
+const MAX_REHEARSED: usize = 200;
+/// The kind of a failure that no function handles on its own.
+const UNKNOWN_KIND: &str = "unspecified";
+const REFUSAL: &str = "The cancellation is pending, because the function may respond to it by repeating or replacing work; \
                        deploy a correction and resubmit this event, or cancel with `force`";
 
 /// Where a rehearsed `catch` leads.
 #[derive(PartialEq, Eq)]
 enum Verdict {
     Rethrows,
-    /// To the replaced operation, or to the same error.
-    Repeats,
+    RaisesSameError,
+    /// It ends in another way.
+    Continues,
+    /// It needs a real result or a signal, or is too long.
     Unknown,
 }
 
@@ -79,6 +83,13 @@ impl TurnRun {
         else {
             return self.end_or_stop(offer.as_ref(), error, context);
         };
+        let can_wait = offer.as_ref().is_some_and(|it| it.due.is_step() || matches!(it.due.source, Source::Signal(_)));
+        if can_wait && self.turn.workflow.awaits_cancelled_callee() {
+            // The agenda raises it at this operation once the callee has ended.
+            self.turn.workflow.operations.entry(id).and_modify(|operation| operation.is_cancelled = true);
+            self.turn.workflow.is_interrupted = true;
+            return Stage::Close;
+        }
         let is_recorded = offer.is_none();
         let answered = offer.as_ref().and_then(|offer| self.answered_signal(offer, &error));
         self.fallback = Some(Box::new(Fallback {
@@ -109,18 +120,22 @@ impl TurnRun {
         is_answered.then(|| (slot.clone(), signal.clone()))
     }
 
-    /// A dismissal replaces the failure of a step or a call without showing it to the function again.
-    fn fallback_of_dismissal(&self, offer: &Offer) -> Option<Box<Fallback>> {
-        let dismissed = self.turn.workflow.pending_cancellation()?.dismissed.clone()?;
+    /// The cancellation replaces the failure of a step or a call without showing it to the function again.
+    fn fallback_of_interruption(&self, offer: &Offer) -> Option<Box<Fallback>> {
+        let cancellation = self.turn.workflow.pending_cancellation().filter(|_| self.turn.workflow.is_interrupted)?;
         let operation = self.history.operation(offer.due.id)?;
         if !operation.has_effects() || !matches!(offer.resolution, Resolution::Cancelled(_)) {
             return None;
         }
+        let error = match cancellation.dismissed.clone() {
+            Some(error) => FunctionError { raised: Some(ErrorDetails::default()), ..Failure::from(error).into() },
+            None => Failure::new(kind::REPAIR_REFUSED, format!("`{}` had failed", operation.name())).into(),
+        };
         Some(Box::new(Fallback {
             turn: self.turn.clone(),
             history: self.history.clone(),
             offer: None,
-            error: FunctionError { raised: Some(ErrorDetails::default()), ..Failure::from(dismissed).into() },
+            error,
             operation: operation.clone(),
             has_succeeded: false,
         }))
@@ -133,25 +148,23 @@ impl TurnRun {
         commands: &[Command],
         context: &dyn TurnContext,
     ) -> Option<Stage> {
-        self.fallback = self.fallback.take().or_else(|| self.fallback_of_dismissal(offer));
+        self.fallback = self.fallback.take().or_else(|| self.fallback_of_interruption(offer));
         let fallback = self.fallback.as_ref()?;
         let opens_nothing = opened(commands).next().is_none();
         let is_answered = fallback.offer.as_ref().is_some_and(|it| self.answered_signal(it, &fallback.error).is_some());
         if opens_nothing && rethrows(commands) && (fallback.has_succeeded || is_answered) {
             return Some(self.end_without_substitution(context));
         }
-        if fallback.has_succeeded && (!fallback.operation.is_cancellable() || fallback.is_repeated_by(commands)) {
+        if fallback.has_succeeded && !fallback.operation.is_cancellable() {
             return Some(self.refuse_substitution(context));
         }
-        // A requested cancellation could also have come before the operation's failure, with the same response.
-        let is_unrequested = self.turn.workflow.dismissed_error().is_some() && fallback.operation.has_effects();
-        let needs_review = !opens_nothing && (fallback.has_succeeded || is_unrequested);
+        let needs_review = !opens_nothing && fallback.operation.has_effects();
         needs_review.then(|| Stage::Compare(offer.clone(), commands.to_vec()))
     }
 
     pub(super) fn compare(&self, offer: &Offer, commands: &[Command]) -> Action {
         let mut turn = self.turn.clone();
-        let failure = Failure::new(kind::GAVE_UP, self.turn.cancellation_reason());
+        let failure = Failure::new(UNKNOWN_KIND, self.turn.cancellation_reason());
         turn.record(&offer.due, Resolution::Failed(failure.into()));
         turn.workflow.journal.push_response(commands);
         Action::Trial { workflow: Box::new(turn.workflow), replacement: None }
@@ -165,33 +178,49 @@ impl TurnRun {
         trial: &Trial,
         context: &dyn TurnContext,
     ) -> Stage {
-        let (Trial::Fits { .. }, Some(fallback)) = (trial, &self.fallback) else {
+        let handles_failures = matches!(trial, Trial::Fits { .. });
+        let may_repeat = |it: &Fallback| it.has_succeeded && opened(&commands).any(|(_, next)| it.is_repeated_by(next));
+        if !handles_failures && !self.fallback.as_deref().is_some_and(may_repeat) {
             return self.accept(Some(offer), commands, context);
-        };
-        if fallback.error.is_deliberate() && self.turn.workflow.dismissed_error().is_some() {
-            // The author has kept this error away from that code.
-            return self.end_without_substitution(context);
         }
         let mut turn = self.turn.clone();
         turn.record(&offer.due, offer.resolution.clone());
-        let response = Ok(commands.clone());
-        let workflow = turn.workflow;
-        Stage::Rehearse(Box::new(Rehearsal { offer, commands, workflow, response, open: VecDeque::new(), rounds: 0 }))
+        Stage::Rehearse(Box::new(Rehearsal {
+            response: Ok(commands.clone()),
+            offer,
+            commands,
+            handles_failures,
+            workflow: turn.workflow,
+            open: VecDeque::new(),
+            rounds: 0,
+            has_repeated_work: false,
+            has_new_work: false,
+        }))
     }
 
     /// Replays the `catch` as if its next operation had succeeded, without running it.
     pub(super) fn rehearse(&mut self, rehearsal: &mut Rehearsal, context: &dyn TurnContext) -> Next {
-        let Some(fallback) = &self.fallback else { return Next::Enter(Stage::Close) };
+        let Some(fallback) = &mut self.fallback else { return Next::Enter(Stage::Close) };
         let Some(verdict) = rehearsal.advance(fallback) else {
             return Next::Act(Action::Trial { workflow: Box::new(rehearsal.workflow.clone()), replacement: None });
         };
-        Next::Enter(if verdict != Verdict::Rethrows && fallback.error.is_deliberate() {
-            self.end_without_substitution(context)
-        } else if verdict == Verdict::Repeats {
-            self.refuse_substitution(context)
-        } else {
-            self.accept(Some(rehearsal.offer.clone()), std::mem::take(&mut rehearsal.commands), context)
-        })
+        // A requested cancellation could also have come before the operation's failure, with the same response.
+        let is_truthful = !fallback.has_succeeded && self.turn.workflow.dismissed_error().is_none();
+        let is_safe = (verdict == Verdict::Rethrows && !(fallback.has_succeeded && rehearsal.has_repeated_work))
+            || (is_truthful && !rehearsal.has_repeated_work);
+        if is_safe {
+            return Next::Enter(self.accept(Some(rehearsal.offer.clone()), take(&mut rehearsal.commands), context));
+        }
+        let is_compensation = !rehearsal.handles_failures || verdict == Verdict::Rethrows;
+        if !is_compensation && verdict == Verdict::RaisesSameError && fallback.error.is_deliberate() {
+            return Next::Enter(self.end_without_substitution(context));
+        }
+        let may_be_compensation = is_compensation || (verdict == Verdict::Unknown && !rehearsal.has_repeated_work);
+        if may_be_compensation && rehearsal.has_new_work {
+            // A part of it would be missing, so not even a caller may end the workflow.
+            fallback.error.raised = None;
+        }
+        Next::Enter(self.refuse_substitution(context))
     }
 
     fn refuse_substitution(&mut self, context: &dyn TurnContext) -> Stage {
@@ -241,24 +270,9 @@ impl TurnRun {
 }
 
 impl Fallback {
-    /// Whether the commands open the replaced operation again, or a compensation that has already run.
-    fn is_repeated_by(&self, commands: &[Command]) -> bool {
-        opened(commands).any(|(_, operation)| {
-            operation.name() == self.operation.name() || self.history.has_completed_protected(operation)
-        })
-    }
-
-    /// An alternative to the replaced operation is likely to return something similar.
-    fn imagined_outcome(&self, operation: &Operation) -> Option<Resolution> {
-        let result = match &self.offer {
-            Some(Offer { resolution: Resolution::Returned(result), .. }) => result,
-            _ => &self.history.last_result,
-        };
-        match operation {
-            Operation::Step { .. } | Operation::Call(_) => Some(Resolution::Returned(result.clone())),
-            Operation::Sleep(_) | Operation::Receive { timeout: Some(_), .. } => Some(Resolution::Elapsed),
-            Operation::Receive { timeout: None, .. } => None,
-        }
+    /// Whether this is the replaced operation again, or a compensation that has already run.
+    fn is_repeated_by(&self, operation: &Operation) -> bool {
+        operation.name() == self.operation.name() || self.history.has_completed_protected(operation)
     }
 }
 
@@ -266,15 +280,23 @@ impl Rehearsal {
     /// Judges the last response, or else adds it and the next outcome to the journal.
     fn advance(&mut self, fallback: &Fallback) -> Option<Verdict> {
         let commands = match &self.response {
-            Err(error) if error.failure() == fallback.error.failure() => return Some(Verdict::Repeats),
+            Err(error) if error.failure() == fallback.error.failure() => return Some(Verdict::RaisesSameError),
             Err(_) => return Some(Verdict::Unknown),
-            Ok(commands) if fallback.is_repeated_by(commands) => return Some(Verdict::Repeats),
             Ok(commands) if rethrows(commands) => return Some(Verdict::Rethrows),
+            Ok(commands) if matches!(commands.last(), Some(Command::End(_))) => return Some(Verdict::Continues),
             Ok(commands) => commands,
         };
-        self.open.extend(opened(commands).filter_map(|(id, it)| Some((id, fallback.imagined_outcome(it)?))));
+        for (id, operation) in opened(commands) {
+            if operation.has_effects() {
+                self.has_repeated_work |= fallback.is_repeated_by(operation);
+                self.has_new_work |= !fallback.is_repeated_by(operation);
+                self.open.push_back((id, Resolution::Returned(None)));
+            } else if operation.timeout().is_some() {
+                self.open.push_back((id, Resolution::Elapsed));
+            }
+        }
         self.open.retain(|(id, _)| !commands.contains(&Command::Abandon(*id)));
-        let is_over = self.rounds == MAX_REHEARSED || matches!(commands.last(), Some(Command::End(_)));
+        let is_over = self.rounds == MAX_REHEARSED;
         let Some((id, resolution)) = self.open.pop_front().filter(|_| !is_over) else { return Some(Verdict::Unknown) };
         self.rounds += 1;
         self.workflow.journal.push_response(commands);

@@ -20,6 +20,13 @@ use crate::{
 simulated! {
     an_untried_step_does_not_run_during_the_compensation
     a_wait_beside_a_call_is_not_cancelled_before_the_callee_has_ended
+    a_timeout_ends_the_wait_for_a_cancelled_callee
+    a_bad_signal_beside_a_call_is_not_replaced_before_the_callee_has_ended
+    an_untried_compensation_precedes_the_cancellation
+    a_cancellation_does_not_resume_a_retry_loop
+    a_dismissal_reaches_a_catch_that_rethrows
+    a_dismissal_compensates_the_last_round_of_a_loop
+    a_doubtful_compensation_stays_for_an_operator
     a_second_cancellation_spares_a_compensating_child
     a_cancelled_child_may_wrap_its_cancellation
     a_cancellation_does_not_repeat_or_replace_a_successful_step
@@ -50,6 +57,14 @@ async fn assert_cancelled(fixture: Fixture, tries: &[&str]) {
     fixture.world.end().await;
 }
 
+async fn assert_refused(fixture: Fixture, session: &str, tries: &[&str]) {
+    let workflow = fixture.until_workflow(session, |it| it.cancellation.is_some() && it.failure.is_some()).await;
+    assert!(workflow.failure.is_some_and(|failure| failure.text.contains("The cancellation is pending")));
+    assert_eq!(workflow.raised_error.filter(|_| session != "o"), None, "its caller must not dismiss it");
+    assert_eq!(fixture.tries(), tries);
+    fixture.world.end().await;
+}
+
 async fn an_untried_step_does_not_run_during_the_compensation() {
     let fixture = Fixture::start(Bench::Embedded, |context| async move {
         context.step("reserve").await?;
@@ -76,6 +91,49 @@ async fn a_wait_beside_a_call_is_not_cancelled_before_the_callee_has_ended() {
     .await;
     cancel_during(&fixture, "ship").await;
     assert_cancelled(fixture, &["ship"]).await;
+}
+
+async fn a_timeout_ends_the_wait_for_a_cancelled_callee() {
+    let fixture = Fixture::start(Bench::Embedded, |context: Context| async move {
+        let billed = race(context.call(INVOICE, "blocked", ""), context.sleep(SECOND * 5)).await;
+        context.step("refund").await?;
+        billed.map(|_| returned("billed"))
+    })
+    .await;
+    fixture.break_step(PLAIN);
+    fixture.send("blocked", "other", INVOICE, "").await;
+    fixture.send("o", "start", ORDER, "").await;
+    fixture.until_event("blocked", Outcome::Deferred).await;
+    fixture.send("o", "cancel", CANCEL_TYPE, "{}").await;
+    assert_cancelled(fixture, &[PLAIN, "refund"]).await;
+}
+
+async fn a_bad_signal_beside_a_call_is_not_replaced_before_the_callee_has_ended() {
+    let fixture = Fixture::start(Bench::Embedded, |context: Context| async move {
+        match race(context.call(INVOICE, "billing", ""), context.receive(None)).await {
+            Ok(Some(text)) if text == "bad" => fail("exception"),
+            Ok(_) => context.sleep(HOUR).await.map(|_| returned("billed")),
+            Err(error) => context.step("waive").await.and(Err(error)),
+        }
+    })
+    .await;
+    fixture.send("o", "decision", DECISION, "bad").await;
+    cancel_during(&fixture, PLAIN).await;
+    assert_cancelled(fixture, &[PLAIN]).await;
+}
+
+async fn an_untried_compensation_precedes_the_cancellation() {
+    let fixture = Fixture::start(Bench::Embedded, |context: Context| async move {
+        let payment = async {
+            context.limited_step("charge", HOUR).await.expect_err("it is broken");
+            context.limited_step("release", HOUR).await
+        };
+        try_join(context.receive(None), payment).await.map(|_| returned("decided"))
+    })
+    .await;
+    fixture.break_step("charge");
+    cancel_during(&fixture, "charge").await;
+    assert_cancelled(fixture, &["charge", "release"]).await;
 }
 
 async fn a_second_cancellation_spares_a_compensating_child() {
@@ -121,20 +179,20 @@ async fn a_cancelled_child_may_wrap_its_cancellation() {
 }
 
 async fn a_cancellation_does_not_repeat_or_replace_a_successful_step() {
-    for second_step in ["card", "bank transfer"] {
+    for second_step in ["card", "bank transfer", "bill"] {
         let fixture = Fixture::start(Bench::Embedded, move |context| async move {
             if context.limited_step("card", HOUR).await.is_err() {
                 context.sleep(SECOND).await?;
                 context.limited_step(second_step, HOUR).await?;
+                if second_step == "bill" {
+                    return Ok(returned("billed"));
+                }
             }
             fail("exception")
         })
         .await;
         cancel_after_failure(&fixture).await;
-        let workflow = fixture.until_workflow("o", |it| it.cancellation.is_some() && it.failure.is_some()).await;
-        assert!(workflow.failure.is_some_and(|failure| failure.text.contains("The cancellation is pending")));
-        assert_eq!(fixture.tries(), ["card"]);
-        fixture.world.end().await;
+        assert_refused(fixture, "o", &["card"]).await;
     }
 }
 
@@ -181,17 +239,69 @@ where
     }
 }
 
+async fn retry_unless_broken(context: Context) -> Result<Ending, Raised> {
+    loop {
+        match context.limited_step("charge", HOUR).await {
+            Ok(_) => return Ok(returned("charged")),
+            Err(Raised::Failed(error)) if error.kind == BROKEN => return Err(Raised::Failed(error)),
+            Err(_) => context.sleep(SECOND).await?,
+        };
+    }
+}
+
 async fn a_dismissal_does_not_resume_a_retry_loop() {
+    assert_dismissed(retry_unless_broken, &["charge"]).await;
+}
+
+async fn a_cancellation_does_not_resume_a_retry_loop() {
+    let fixture = Fixture::start(Bench::Embedded, retry_unless_broken).await;
+    fixture.break_step("charge");
+    cancel_after_failure(&fixture).await;
+    assert_refused(fixture, "o", &["charge"]).await;
+}
+
+async fn a_dismissal_reaches_a_catch_that_rethrows() {
     let child = |context: Context| async move {
-        loop {
-            match context.limited_step("charge", HOUR).await {
-                Ok(_) => return Ok(returned("charged")),
-                Err(Raised::Failed(error)) if error.kind == BROKEN => return Err(Raised::Failed(error)),
-                Err(_) => context.sleep(SECOND).await?,
-            };
+        match context.limited_step("charge", HOUR).await {
+            Ok(_) => Ok(returned("charged")),
+            Err(Raised::Failed(error)) if error.kind == BROKEN => Err(Raised::Failed(error)),
+            Err(error) => context.step("release").await.and(Err(error)),
         }
     };
-    assert_dismissed(child, &["charge"]).await;
+    assert_dismissed(child, &["charge", "release"]).await;
+}
+
+async fn a_dismissal_compensates_the_last_round_of_a_loop() {
+    let child = |context: Context| async move {
+        context.limited_step("lock", HOUR).await?;
+        context.step("unlock").await?;
+        if matches!(context.limited_step("lock", HOUR).await, Err(Raised::Cancelled)) {
+            return context.step("unlock").await.and(Err(Raised::Cancelled));
+        }
+        fail(BROKEN)
+    };
+    assert_dismissed(child, &["lock", "unlock", "lock", "unlock"]).await;
+}
+
+async fn a_doubtful_compensation_stays_for_an_operator() {
+    for doubt in ["repeats a step", "needs a result"] {
+        let fixture = Fixture::start(Bench::Embedded, move |context: Context| async move {
+            if context.event_type == ORDER {
+                let is_shipped = context.call(SHIPMENT, "shipment", "").await.is_ok();
+                return Ok(returned(&is_shipped.to_string()));
+            }
+            context.step("audit").await?;
+            let Err(error) = context.limited_step("check", HOUR).await else { return fail("no-stock") };
+            if doubt == "repeats a step" {
+                context.step("audit").await?;
+            }
+            let receipt = context.step("refund").await?;
+            if doubt == "needs a result" && receipt.is_none() { fail("exception") } else { Err(error) }
+        })
+        .await;
+        fixture.send("o", "start", ORDER, "").await;
+        assert_refused(fixture, "shipment", &["audit", "check"]).await;
+    }
 }
 
 async fn a_dismissal_does_not_repeat_a_refund() {

@@ -12,7 +12,8 @@ use sprag_core::{
     seal::Seal,
     workflow::{
         Action, Blob, CANCEL_TYPE, Document, Entry, Event, History, InputBacklog, PinnedVersion, ReplayCheck, Replayed,
-        Start, StepTicket, StoredMessage, Trigger, TryResult, Turn, TurnContext, TurnRun, Workflow, control::Control,
+        Start, StepTicket, StoredMessage, Trial, Trigger, TryResult, Turn, TurnContext, TurnRun, Workflow,
+        control::Control,
     },
 };
 
@@ -123,6 +124,12 @@ impl Driver {
                     Event::SignalRead(slot.clone(), self.state.data(&workflow.signal_key(&slot)))
                 }
                 Action::CheckInput { .. } => Event::InputChecked(self.backlog()),
+                Action::Trial { workflow, replacement: None } => {
+                    let fits =
+                        [false, true].into_iter().any(|screens| self.clone().replay(&workflow, screens).is_some());
+                    assert!(!fits, "only a cancellation leads to the cart's compensation");
+                    Event::TrialEnded(Trial::Differs)
+                }
                 Action::Commit => return self.commit(run.into_turn().0),
                 Action::Fail(error, details) => {
                     assert!(self.unit.writes.is_empty(), "a step's result is lost{}", self.state.world.schedule);
