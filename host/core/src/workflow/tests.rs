@@ -5,7 +5,7 @@ use crate::{
     ids::{EventType, SessionId},
     message::{Message, MessageType, Value, property},
     outcome::Failure,
-    run::{UnitOfWork, Version},
+    run::{End, UnitOfWork, Version},
     seal::Seal,
     time::Timestamp,
 };
@@ -27,7 +27,7 @@ fn stored(workflow: Option<Workflow>) -> StoredWorkflow {
     StoredWorkflow { key: "k".into(), workflow, version: Version(1), source: "orders".into(), retention: HOUR }
 }
 
-fn start(stored: &StoredWorkflow) -> Result<Turn, String> {
+fn start(stored: &StoredWorkflow) -> Result<Turn, End> {
     let version = PinnedVersion {
         handler: "h".into(),
         digest: "1".into(),
@@ -198,8 +198,8 @@ fn a_cancellation_is_raised_at_the_open_waits_and_spares_later_ones() {
     apply(&mut turn, vec![Command::Open(3, Operation::Sleep(HOUR))]);
     assert_eq!(next(&turn, 0), Some((1, Source::Cancellation)));
     finish_next(&mut turn, Resolution::Cancelled("no".into()));
-    assert_eq!(next(&turn, 0), Some((2, Source::FirstTry)));
-    finish_next(&mut turn, Resolution::Returned(None));
+    assert_eq!(next(&turn, 0), Some((2, Source::Cancellation)));
+    finish_next(&mut turn, Resolution::Cancelled("no".into()));
     assert_eq!(next(&turn, 0), None);
 }
 
