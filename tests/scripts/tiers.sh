@@ -38,6 +38,7 @@ repeated_tests="
   + binary(sqlserver) & test(/^sql::by_the_text::sql::/) - test(/hosts_tables|handlers_to_end|with_its_record/)
   + binary(process) & ($repeated_on_postgresql)
   + binary(guests) & test(/^conformance::python::extensions/) + ($slow_build_tests)
+  + binary(process) & test(/^compatibility::workflows::(javascript|python)_resumes_after_restoring/)
   + binary(process) & test(/^azure::searches_of_a_long_queue/)
   + binary(servicebus) & test(/^scans::a_dead_letter_beyond_the_limit/)
   + binary(process) & test(/^(repositories::slow|workflows::python_builds)::/)

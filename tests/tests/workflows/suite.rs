@@ -9,23 +9,25 @@ use sprag_tests::{host::Place, random::is_soak};
 
 /// CI repeats these scenarios with duplicates and crashes. The soak repeats all of them.
 const WITH_FAULTS: [&str; 2] = ["steps/sequence.toml", "cancellation/child.toml"];
+/// CI runs each of these folders in one language. Every SDK also runs them on its test host, and in the soak.
+const DIVIDED: [&str; 3] = ["cancellation", "signals", "waits"];
 
 #[test]
 fn javascript_passes_the_suite() {
-    run_suite(&["workflows-javascript", "workflows-javascript-sql"]);
+    run_suite(&["workflows-javascript", "workflows-javascript-sql"], "cancellation");
 }
 
 #[test]
 fn python_passes_the_suite() {
-    run_suite(&["workflows-python", "workflows-python-sql"]);
+    run_suite(&["workflows-python", "workflows-python-sql"], "signals");
 }
 
 #[test]
 fn rust_passes_the_suite() {
-    run_suite(&["workflows-rust"]);
+    run_suite(&["workflows-rust"], "waits");
 }
 
-fn run_suite(components: &[&str]) {
+fn run_suite(components: &[&str], own_folder: &str) {
     let suite = Path::new(env!("CARGO_MANIFEST_DIR")).join("../guests/workflows");
     let config = fs::read_to_string(suite.join("sprag.toml")).expect("the suite has a configuration");
     let handlers: Vec<_> = components.iter().map(|name| (*name, *name)).collect();
@@ -38,7 +40,14 @@ fn run_suite(components: &[&str]) {
         return;
     }
     run_scenarios(&place, &WITH_FAULTS.map(|file| scenarios.join(file)), &[]);
-    run_scenarios(&place, &[scenarios, generated], &["--no-faults"]);
+    let mut folders = vec![generated];
+    for entry in fs::read_dir(scenarios).expect("the suite has scenarios") {
+        let folder = entry.expect("the suite is readable").path();
+        if folder.ends_with(own_folder) || !DIVIDED.iter().any(|name| folder.ends_with(name)) {
+            folders.push(folder);
+        }
+    }
+    run_scenarios(&place, &folders, &["--no-faults"]);
 }
 
 /// Returns a folder of the reference model's scenarios, named after their seeds. `SPRAG_SEED` selects and prints one.
