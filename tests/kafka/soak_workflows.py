@@ -1,6 +1,7 @@
 """A workflow's signals keep their order and their times on their way through Kafka, and its calls respect cells."""
 
 import json
+import shutil
 import time
 from pathlib import Path
 
@@ -8,7 +9,7 @@ from hosts import Host
 from java_client import record, until
 from servers import KafkaTestCase, create_database, sql
 
-SUITE = Path(__file__).resolve().parents[2] / "guests/workflows/rust"
+COMPONENT = Path(__file__).resolve().parents[2] / "guests/out/workflows-rust.wasm"
 TIMEOUT_SECONDS = 15
 SIGNALS = ["Item", "Stop", "Item", "Go", "Item"]
 
@@ -63,8 +64,7 @@ class Workflows(KafkaTestCase):
         grants = ["state", f"sql:{database}", "http:api.invalid"]
         host.edit('[handler.mirror]\ngrant = ["state"]', f"[handler.workflows-rust]\ngrant = {json.dumps(grants)}")
         host.edit("inbox = false", 'inbox = { mode = "transaction" }')
-        built = host.run("build", SUITE, "--out", "handlers")
-        self.assertEqual(built.returncode, 0, built.stderr)
+        shutil.copy(COMPONENT, host.directory / "handlers")
         return host
 
     def check_downtime(self, host, database):

@@ -163,6 +163,7 @@ soak_rabbitmq() {
 
 soak_kafka() {
   prepare kafka
+  step 'Build the workflow handler' "$sprag" build guests/workflows/rust --out guests/out
   SPRAG_SOAK=$soak_factor try_step 'Test with Apache Kafka' test_kafka -p 'soak_*.py'
   SPRAG_SEEDS=0..$((300 * soak_factor)) try_step 'Simulate cells' nextest soak --lib -E 'package(sprag-kafka)'
 }
