@@ -33,7 +33,7 @@ pub use self::{
     operations::{MAX_JOURNAL_BYTES, MAX_OPEN, MAX_OPERATIONS, notes_failed_try, quotes_error},
     protocol::{
         Attention, Blob, CANCEL_TYPE, Call, Command, Definition, Document, Ending, ErrorDetails, Operation,
-        OperationId, Resolution, StoredMessage, kind,
+        OperationId, Resolution, StepLimits, StoredMessage, kind,
     },
     record::{Caller, OpenOperation, Phase, PinnedVersion, StoredWorkflow, Wait, Workflow, WorkflowStatus},
     recovery::{CALL_REMOVED, answered_call},

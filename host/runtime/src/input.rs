@@ -11,6 +11,7 @@ use sprag_core::{
     run::{End, UnitOfWork, Version},
     sql::{Rows, Statement, StatementError},
     time::{Skew, Timestamp},
+    workflow::OperationId,
 };
 use sprag_macros::async_trait;
 
@@ -63,6 +64,16 @@ pub struct RunInput {
     pub environment: Option<Arc<dyn Environment>>,
     /// No HTTP request is sent before this is open.
     pub request_gate: Option<Arc<RequestGate>>,
+    /// Set for a try of a workflow's step.
+    pub step: Option<Arc<StepInput>>,
+}
+
+pub struct StepInput {
+    pub id: OperationId,
+    /// As the function has given it.
+    pub name: String,
+    /// `None`: the default.
+    pub timeout: Option<Duration>,
 }
 
 impl Default for RunInput {
@@ -102,6 +113,7 @@ pub(crate) fn nothing() -> RunInput {
         speculative: false,
         is_query: false,
         request_gate: None,
+        step: None,
         record_success: false,
         clock_skew: Default::default(),
         environment: None,
@@ -182,6 +194,9 @@ pub trait StateReader: Send + Sync + 'static {
         after: Option<&str>,
         limit: u32,
     ) -> Result<Vec<(String, Bytes, Version)>, Unavailable>;
+
+    /// Precedes each read of state and each SQL statement, for which overlapping steps take turns.
+    async fn wait_for_turn(&self) {}
 
     /// Waits for a limited time until the store responds again. Returns whether a failed read is worth repeating.
     async fn wait_for_recovery(&self) -> bool {

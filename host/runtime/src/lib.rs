@@ -47,7 +47,7 @@ pub use self::{
     handler::{Compile, Handler, Info, query},
     http::{HttpGrant, RequestGate},
     input::{
-        Anywhere, Destinations, NoState, RunInput, RunOutput, RunSql, StateReader, Trace, Unavailable,
+        Anywhere, Destinations, NoState, RunInput, RunOutput, RunSql, StateReader, StepInput, Trace, Unavailable,
         http_after_write_warning,
     },
     registry::{Registry, Resolution},

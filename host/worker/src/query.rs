@@ -96,6 +96,7 @@ pub async fn run(endpoint: &EndpointConfig, handlers: &dyn Handlers, query: Quer
         environment: query.environment,
         is_query: true,
         request_gate: None,
+        step: None,
         clock_skew: endpoint.transport.clock_skew(),
         ..RunInput::default()
     };

@@ -17,7 +17,7 @@ pub const CANCEL_TYPE: &str = "sprag.CancelWorkflow";
 
 /// Failure kinds that the host gives to workflows and their operations.
 pub mod kind {
-    /// A step was still failing at the end of its `giveUpAfter`.
+    /// A step was still failing at the end of its `giveUpAfter`, or at its last attempt.
     pub const GAVE_UP: &str = "gave-up";
     /// A step has failed several times, and is still being tried. Only operators see this kind.
     pub const STEP_FAILING: &str = "step-failing";
@@ -119,6 +119,14 @@ pub struct Call {
     pub is_cancellable: bool,
 }
 
+/// The journal omits these, so a new version changes them also for a step that is open.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct StepLimits {
+    /// Of each try. `None`: the host's default.
+    pub timeout: Option<Duration>,
+    pub max_attempts: Option<u32>,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Operation {
     /// `arguments` is a digest.
@@ -127,6 +135,7 @@ pub enum Operation {
         give_up_after: Option<Duration>,
         is_cancellable: bool,
         arguments: Option<String>,
+        limits: StepLimits,
     },
     Sleep(Duration),
     /// `key` has the members that a signal's payload must have.

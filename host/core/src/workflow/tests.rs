@@ -102,6 +102,7 @@ fn signal(event_type: &str, number: u64) -> Source {
 
 fn step(name: &str, give_up_after: Option<u64>) -> Operation {
     Operation::Step {
+        limits: Default::default(),
         name: name.into(),
         give_up_after: give_up_after.map(Duration::from_secs),
         is_cancellable: true,
@@ -486,7 +487,13 @@ fn a_replay_compares_arguments_if_both_versions_have_them() {
         let mut check = ReplayCheck::default();
         check.respond(vec![Command::Open(
             0,
-            Operation::Step { name: "pay".into(), give_up_after: None, is_cancellable: true, arguments },
+            Operation::Step {
+                limits: Default::default(),
+                name: "pay".into(),
+                give_up_after: None,
+                is_cancellable: true,
+                arguments,
+            },
         )]);
         check.entry(&Entry::Opened { id: 0, name: "step pay".into(), arguments: recorded.map(str::to_owned) }).is_ok()
     };

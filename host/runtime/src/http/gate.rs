@@ -19,7 +19,7 @@ impl RequestGate {
         self.is_open.send_replace(true);
     }
 
-    pub(super) async fn pass(&self) {
+    pub async fn pass(&self) {
         self.first_request.notify_one();
         self.is_open.subscribe().wait_for(|is_open| *is_open).await.expect("the gate holds the sender");
     }

@@ -4,7 +4,7 @@ use std::{collections::HashMap, time::Duration};
 
 use sprag_core::{
     outcome::Failure,
-    workflow::{Attention, Blob, Call, Command, Document, Ending, Operation, Phase, Resolution, Workflow},
+    workflow::{Attention, Blob, Call, Command, Document, Ending, Operation, Phase, Resolution, StepLimits, Workflow},
 };
 
 use super::function::Signal;
@@ -37,19 +37,26 @@ pub(super) fn from_command(command: wit::Command) -> Command {
 /// Fails if a key is not JSON.
 pub(super) fn add_notes(commands: &mut Vec<Command>, notes: Vec<wit::Note>) -> Result<(), serde_json::Error> {
     let mut digests = HashMap::new();
+    let mut step_limits = HashMap::new();
     let mut keys = HashMap::<_, serde_json::Value>::new();
     let has_ended = matches!(commands.last(), Some(Command::End(_)));
     for note in notes {
         match note {
             wit::Note::Arguments((id, bytes)) => _ = digests.insert(id, Operation::digest_arguments(&bytes)),
             wit::Note::Key((id, text)) => _ = keys.insert(id, serde_json::from_str(&text)?),
+            wit::Note::Limits((id, wit::StepLimits { timeout, max_attempts })) => {
+                step_limits.insert(id, StepLimits { timeout: timeout.map(Duration::from_millis), max_attempts });
+            }
             wit::Note::Attention(_) if has_ended => {}
             wit::Note::Attention((id, attention)) => commands.push(Command::Attend(id, from_attention(attention))),
         }
     }
     for command in commands {
         match command {
-            Command::Open(id, Operation::Step { arguments, .. }) => *arguments = digests.get(id).cloned(),
+            Command::Open(id, Operation::Step { arguments, limits, .. }) => {
+                *arguments = digests.get(id).cloned();
+                *limits = step_limits.get(id).copied().unwrap_or_default();
+            }
             Command::Open(id, Operation::Receive { key, .. }) => *key = keys.get(id).cloned(),
             _ => {}
         }
@@ -72,6 +79,7 @@ fn from_operation(operation: wit::Operation) -> Operation {
             give_up_after: step.give_up_after.map(Duration::from_millis),
             is_cancellable: step.cancellable,
             arguments: None,
+            limits: StepLimits::default(),
         },
         wit::Operation::Sleep(delay) => Operation::Sleep(Duration::from_millis(delay)),
         wit::Operation::Receive(receive) => Operation::Receive {

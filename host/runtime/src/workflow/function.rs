@@ -86,6 +86,11 @@ pub trait WorkflowFunction: Send {
     /// Whether the instance is alive, and would continue exactly as a replay would.
     fn can_continue(&self) -> bool;
 
+    /// Takes a place among the running instances for an additional step, if the host has room. Precedes [`Self::start`].
+    fn try_reserve(&mut self) -> bool {
+        true
+    }
+
     /// Gives up its place among the running instances until its next call. Returns false if there is no room to keep it.
     fn park(&mut self) -> bool;
 

@@ -72,6 +72,14 @@ impl wit::Host for RunState {
         self.exchange(Yielded::Step(Box::new(result))).await
     }
 
+    async fn report_progress(&mut self, _: wit::Document) -> Result<()> {
+        bail!("PLACEHOLDER")
+    }
+
+    async fn get_step_progress(&mut self, _: String) -> Result<Vec<wit::StepProgress>> {
+        Ok(Vec::new())
+    }
+
     async fn get_progress(&mut self, event_type: String) -> Result<Option<wit::Progress>> {
         self.require_step("read a workflow's progress")?;
         let Some(session) = &self.input.session else { return Ok(None) };

@@ -101,6 +101,7 @@ async fn execute(
             is_query: false,
             record_success: machine::keeps_completed(&endpoint.rules, arrival),
             request_gate: request_gate.clone(),
+            step: None,
         },
     ));
     let (mut output, summary) = match &request_gate {

@@ -65,6 +65,7 @@ impl Context {
     /// A step that is retried until it ends, even during a cancellation.
     pub(crate) fn step(&self, name: &str) -> Pending {
         self.open(Operation::Step {
+            limits: Default::default(),
             name: name.to_owned(),
             give_up_after: None,
             is_cancellable: false,
@@ -75,6 +76,7 @@ impl Context {
     /// A step whose retries end with the limit or with a cancellation.
     pub(crate) fn limited_step(&self, name: &str, limit: Duration) -> Pending {
         self.open(Operation::Step {
+            limits: Default::default(),
             name: name.to_owned(),
             give_up_after: Some(limit),
             is_cancellable: true,

@@ -49,6 +49,7 @@ impl Cart {
     fn step(&mut self, name: &'static str) -> Command {
         self.step = name;
         self.open(Operation::Step {
+            limits: Default::default(),
             name: name.into(),
             give_up_after: None,
             is_cancellable: name != "release",

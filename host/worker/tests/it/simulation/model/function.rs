@@ -87,6 +87,7 @@ impl HostRuntime<'_> {
         match operation {
             Operation::Step(step) => {
                 let operation = workflow::Operation::Step {
+                    limits: Default::default(),
                     name: step.name.clone(),
                     give_up_after: None,
                     is_cancellable: step.is_cancellable,
