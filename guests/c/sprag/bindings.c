@@ -121,6 +121,12 @@ extern void __wasm_import_sprag_handler_workflow_end_step(int32_t, int32_t, uint
 __attribute__((__import_module__("sprag:handler/workflow@0.1.5"), __import_name__("get-progress")))
 extern void __wasm_import_sprag_handler_workflow_get_progress(uint8_t *, size_t, uint8_t *);
 
+__attribute__((__import_module__("sprag:handler/workflow@0.1.5"), __import_name__("report-progress")))
+extern void __wasm_import_sprag_handler_workflow_report_progress(int32_t, uint8_t *, size_t, uint8_t *, size_t);
+
+__attribute__((__import_module__("sprag:handler/workflow@0.1.5"), __import_name__("get-step-progress")))
+extern void __wasm_import_sprag_handler_workflow_get_step_progress(uint8_t *, size_t, uint8_t *);
+
 // Exported Functions from `bindings`
 
 __attribute__((__weak__, __export_name__("cabi_post_describe")))
@@ -1541,22 +1547,22 @@ void sprag_handler_workflow_report(sprag_handler_workflow_list_command_t *comman
   uint8_t ret_area[(48+30*sizeof(void*))];
   uint8_t *ptr = (uint8_t *) &ret_area;
   __wasm_import_sprag_handler_workflow_report((uint8_t *) (*commands).ptr, (*commands).len, (uint8_t *) (*notes).ptr, (*notes).len, ptr);
-  sprag_handler_workflow_instruction_t variant46;
-  variant46.tag = (int32_t) *((uint8_t*) (ptr + 0));
-  switch ((int32_t) variant46.tag) {
+  sprag_handler_workflow_instruction_t variant51;
+  variant51.tag = (int32_t) *((uint8_t*) (ptr + 0));
+  switch ((int32_t) variant51.tag) {
     case 0: {
-      sprag_handler_workflow_outcome_t variant45;
-      variant45.tag = (int32_t) *((uint8_t*) (ptr + 16));
-      switch ((int32_t) variant45.tag) {
+      sprag_handler_workflow_outcome_t variant50;
+      variant50.tag = (int32_t) *((uint8_t*) (ptr + 16));
+      switch ((int32_t) variant50.tag) {
         case 0: {
-          sprag_handler_workflow_option_document_t option36;
+          sprag_handler_workflow_option_document_t option41;
           switch ((int32_t) *((uint8_t*) (ptr + 24))) {
             case 0: {
-              option36.is_some = false;
+              option41.is_some = false;
               break;
             }
             case 1: {
-              option36.is_some = true;
+              option41.is_some = true;
               bindings_option_string_t option;
               switch ((int32_t) *((uint8_t*) (ptr + (24+1*sizeof(void*))))) {
                 case 0: {
@@ -1570,92 +1576,92 @@ void sprag_handler_workflow_report(sprag_handler_workflow_list_command_t *comman
                 }
               }
 
-              option36.val = (sprag_handler_workflow_document_t) {
+              option41.val = (sprag_handler_workflow_document_t) {
                 (bindings_option_string_t) option,
                 (bindings_list_u8_t) (bindings_list_u8_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+4*sizeof(void*))))), (*((size_t*) (ptr + (24+5*sizeof(void*))))) },
               };
               break;
             }
           }
-          variant45.val.returned = option36;
+          variant50.val.returned = option41;
           break;
         }
         case 1: {
-          bindings_option_string_t option37;
-          switch ((int32_t) *((uint8_t*) (ptr + 24))) {
-            case 0: {
-              option37.is_some = false;
-              break;
-            }
-            case 1: {
-              option37.is_some = true;
-              option37.val = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+1*sizeof(void*))))), (*((size_t*) (ptr + (24+2*sizeof(void*))))) };
-              break;
-            }
-          }
-          bindings_option_string_t option38;
-          switch ((int32_t) *((uint8_t*) (ptr + (24+7*sizeof(void*))))) {
-            case 0: {
-              option38.is_some = false;
-              break;
-            }
-            case 1: {
-              option38.is_some = true;
-              option38.val = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+8*sizeof(void*))))), (*((size_t*) (ptr + (24+9*sizeof(void*))))) };
-              break;
-            }
-          }
-          bindings_option_string_t option39;
-          switch ((int32_t) *((uint8_t*) (ptr + (24+10*sizeof(void*))))) {
-            case 0: {
-              option39.is_some = false;
-              break;
-            }
-            case 1: {
-              option39.is_some = true;
-              option39.val = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+11*sizeof(void*))))), (*((size_t*) (ptr + (24+12*sizeof(void*))))) };
-              break;
-            }
-          }
-          bindings_option_string_t option40;
-          switch ((int32_t) *((uint8_t*) (ptr + (24+13*sizeof(void*))))) {
-            case 0: {
-              option40.is_some = false;
-              break;
-            }
-            case 1: {
-              option40.is_some = true;
-              option40.val = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+14*sizeof(void*))))), (*((size_t*) (ptr + (24+15*sizeof(void*))))) };
-              break;
-            }
-          }
-          bindings_option_string_t option41;
-          switch ((int32_t) *((uint8_t*) (ptr + (24+16*sizeof(void*))))) {
-            case 0: {
-              option41.is_some = false;
-              break;
-            }
-            case 1: {
-              option41.is_some = true;
-              option41.val = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+17*sizeof(void*))))), (*((size_t*) (ptr + (24+18*sizeof(void*))))) };
-              break;
-            }
-          }
           bindings_option_string_t option42;
-          switch ((int32_t) *((uint8_t*) (ptr + (24+19*sizeof(void*))))) {
+          switch ((int32_t) *((uint8_t*) (ptr + 24))) {
             case 0: {
               option42.is_some = false;
               break;
             }
             case 1: {
               option42.is_some = true;
-              option42.val = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+20*sizeof(void*))))), (*((size_t*) (ptr + (24+21*sizeof(void*))))) };
+              option42.val = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+1*sizeof(void*))))), (*((size_t*) (ptr + (24+2*sizeof(void*))))) };
               break;
             }
           }
-          sprag_handler_types_body_kind_t variant43;
-          variant43.tag = (int32_t) *((uint8_t*) (ptr + (32+26*sizeof(void*))));
-          switch ((int32_t) variant43.tag) {
+          bindings_option_string_t option43;
+          switch ((int32_t) *((uint8_t*) (ptr + (24+7*sizeof(void*))))) {
+            case 0: {
+              option43.is_some = false;
+              break;
+            }
+            case 1: {
+              option43.is_some = true;
+              option43.val = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+8*sizeof(void*))))), (*((size_t*) (ptr + (24+9*sizeof(void*))))) };
+              break;
+            }
+          }
+          bindings_option_string_t option44;
+          switch ((int32_t) *((uint8_t*) (ptr + (24+10*sizeof(void*))))) {
+            case 0: {
+              option44.is_some = false;
+              break;
+            }
+            case 1: {
+              option44.is_some = true;
+              option44.val = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+11*sizeof(void*))))), (*((size_t*) (ptr + (24+12*sizeof(void*))))) };
+              break;
+            }
+          }
+          bindings_option_string_t option45;
+          switch ((int32_t) *((uint8_t*) (ptr + (24+13*sizeof(void*))))) {
+            case 0: {
+              option45.is_some = false;
+              break;
+            }
+            case 1: {
+              option45.is_some = true;
+              option45.val = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+14*sizeof(void*))))), (*((size_t*) (ptr + (24+15*sizeof(void*))))) };
+              break;
+            }
+          }
+          bindings_option_string_t option46;
+          switch ((int32_t) *((uint8_t*) (ptr + (24+16*sizeof(void*))))) {
+            case 0: {
+              option46.is_some = false;
+              break;
+            }
+            case 1: {
+              option46.is_some = true;
+              option46.val = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+17*sizeof(void*))))), (*((size_t*) (ptr + (24+18*sizeof(void*))))) };
+              break;
+            }
+          }
+          bindings_option_string_t option47;
+          switch ((int32_t) *((uint8_t*) (ptr + (24+19*sizeof(void*))))) {
+            case 0: {
+              option47.is_some = false;
+              break;
+            }
+            case 1: {
+              option47.is_some = true;
+              option47.val = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+20*sizeof(void*))))), (*((size_t*) (ptr + (24+21*sizeof(void*))))) };
+              break;
+            }
+          }
+          sprag_handler_types_body_kind_t variant48;
+          variant48.tag = (int32_t) *((uint8_t*) (ptr + (32+26*sizeof(void*))));
+          switch ((int32_t) variant48.tag) {
             case 0: {
               break;
             }
@@ -1663,41 +1669,41 @@ void sprag_handler_workflow_report(sprag_handler_workflow_list_command_t *comman
               break;
             }
             case 2: {
-              variant43.val.sections = (bindings_list_u64_t) { (uint64_t*)(*((uint8_t **) (ptr + (32+27*sizeof(void*))))), (*((size_t*) (ptr + (32+28*sizeof(void*))))) };
+              variant48.val.sections = (bindings_list_u64_t) { (uint64_t*)(*((uint8_t **) (ptr + (32+27*sizeof(void*))))), (*((size_t*) (ptr + (32+28*sizeof(void*))))) };
               break;
             }
             case 3: {
               break;
             }
           }
-          bindings_option_list_u8_t option44;
+          bindings_option_list_u8_t option49;
           switch ((int32_t) *((uint8_t*) (ptr + (40+28*sizeof(void*))))) {
             case 0: {
-              option44.is_some = false;
+              option49.is_some = false;
               break;
             }
             case 1: {
-              option44.is_some = true;
-              option44.val = (bindings_list_u8_t) { (uint8_t*)(*((uint8_t **) (ptr + (40+29*sizeof(void*))))), (*((size_t*) (ptr + (40+30*sizeof(void*))))) };
+              option49.is_some = true;
+              option49.val = (bindings_list_u8_t) { (uint8_t*)(*((uint8_t **) (ptr + (40+29*sizeof(void*))))), (*((size_t*) (ptr + (40+30*sizeof(void*))))) };
               break;
             }
           }
-          variant45.val.received = (sprag_handler_workflow_signal_t) {
+          variant50.val.received = (sprag_handler_workflow_signal_t) {
             (sprag_handler_workflow_message_t) (sprag_handler_types_message_t) {
-              (bindings_option_string_t) option37,
+              (bindings_option_string_t) option42,
               (bindings_string_t) (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+3*sizeof(void*))))), (*((size_t*) (ptr + (24+4*sizeof(void*))))) },
               (bindings_string_t) (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+5*sizeof(void*))))), (*((size_t*) (ptr + (24+6*sizeof(void*))))) },
-              (bindings_option_string_t) option38,
-              (bindings_option_string_t) option39,
-              (bindings_option_string_t) option40,
-              (bindings_option_string_t) option41,
-              (bindings_option_string_t) option42,
+              (bindings_option_string_t) option43,
+              (bindings_option_string_t) option44,
+              (bindings_option_string_t) option45,
+              (bindings_option_string_t) option46,
+              (bindings_option_string_t) option47,
               (uint64_t) (uint64_t) (*((int64_t*) (ptr + (24+22*sizeof(void*))))),
               (sprag_handler_types_list_property_t) (sprag_handler_types_list_property_t) { (sprag_handler_types_property_t*)(*((uint8_t **) (ptr + (32+22*sizeof(void*))))), (*((size_t*) (ptr + (32+23*sizeof(void*))))) },
               (bindings_list_u8_t) (bindings_list_u8_t) { (uint8_t*)(*((uint8_t **) (ptr + (32+24*sizeof(void*))))), (*((size_t*) (ptr + (32+25*sizeof(void*))))) },
-              (sprag_handler_types_body_kind_t) variant43,
+              (sprag_handler_types_body_kind_t) variant48,
             },
-            (bindings_option_list_u8_t) option44,
+            (bindings_option_list_u8_t) option49,
           };
           break;
         }
@@ -1705,25 +1711,25 @@ void sprag_handler_workflow_report(sprag_handler_workflow_list_command_t *comman
           break;
         }
         case 3: {
-          variant45.val.failed = (sprag_handler_workflow_problem_t) {
+          variant50.val.failed = (sprag_handler_workflow_problem_t) {
             (bindings_string_t) (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + 24))), (*((size_t*) (ptr + (24+1*sizeof(void*))))) },
             (bindings_string_t) (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+2*sizeof(void*))))), (*((size_t*) (ptr + (24+3*sizeof(void*))))) },
           };
           break;
         }
         case 4: {
-          variant45.val.cancelled = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + 24))), (*((size_t*) (ptr + (24+1*sizeof(void*))))) };
+          variant50.val.cancelled = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + 24))), (*((size_t*) (ptr + (24+1*sizeof(void*))))) };
           break;
         }
       }
-      variant46.val.resume = (sprag_handler_workflow_resumption_t) {
+      variant51.val.resume = (sprag_handler_workflow_resumption_t) {
         (uint32_t) (uint32_t) (*((int32_t*) (ptr + 8))),
-        (sprag_handler_workflow_outcome_t) variant45,
+        (sprag_handler_workflow_outcome_t) variant50,
       };
       break;
     }
     case 1: {
-      variant46.val.run_step = (sprag_handler_workflow_step_try_t) {
+      variant51.val.run_step = (sprag_handler_workflow_step_try_t) {
         (uint32_t) (uint32_t) (*((int32_t*) (ptr + 8))),
         (bindings_string_t) (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (8+1*sizeof(void*))))), (*((size_t*) (ptr + (8+2*sizeof(void*))))) },
       };
@@ -1733,7 +1739,7 @@ void sprag_handler_workflow_report(sprag_handler_workflow_list_command_t *comman
       break;
     }
   }
-  *ret = variant46;
+  *ret = variant51;
 }
 
 void sprag_handler_workflow_describe_error(sprag_handler_workflow_error_details_t *details) {
@@ -2214,6 +2220,31 @@ bool sprag_handler_workflow_get_progress(bindings_string_t *event_type, sprag_ha
   return option4.is_some;
 }
 
+void sprag_handler_workflow_report_progress(sprag_handler_workflow_document_t *value) {
+  int32_t option;
+  uint8_t * option1;
+  size_t option2;
+  if (((*value).content_type).is_some) {
+    const bindings_string_t *payload0 = &((*value).content_type).val;
+    option = 1;
+    option1 = (uint8_t *) (*payload0).ptr;
+    option2 = (*payload0).len;
+  } else {
+    option = 0;
+    option1 = 0;
+    option2 = 0;
+  }
+  __wasm_import_sprag_handler_workflow_report_progress(option, option1, option2, (uint8_t *) ((*value).body).ptr, ((*value).body).len);
+}
+
+void sprag_handler_workflow_get_step_progress(bindings_string_t *event_type, sprag_handler_workflow_list_step_progress_t *ret) {
+  __attribute__((__aligned__(sizeof(void*))))
+  uint8_t ret_area[(2*sizeof(void*))];
+  uint8_t *ptr = (uint8_t *) &ret_area;
+  __wasm_import_sprag_handler_workflow_get_step_progress((uint8_t *) (*event_type).ptr, (*event_type).len, ptr);
+  *ret = (sprag_handler_workflow_list_step_progress_t) { (sprag_handler_workflow_step_progress_t*)(*((uint8_t **) (ptr + 0))), (*((size_t*) (ptr + sizeof(void*)))) };
+}
+
 __attribute__((__export_name__("describe")))
 uint8_t * __wasm_export_exports_bindings_describe(void) {
   bindings_handler_info_t ret;
@@ -2433,14 +2464,14 @@ void __component_type_object_force_link_bindings_public_use_in_this_compilation_
   __component_type_object_force_link_bindings();
 }
 
-// The component's type, of the contract with the SHA-256 d584c016713c35a4c5e10ac40404801c8ed342e184cd70177fc97650a76967be
+// The component's type, of the contract with the SHA-256 69a097bb409c8ba3504323d1a2dfaf6c06206e951cf9d968bc5d1c8a823f8aac
 
 void __component_type_object_force_link_bindings(void) {}
 
 __asm__(
   ".section \".custom_section.component-type:bindings\",\"\",@\n"
   ".byte 0,97,115,109,13,0,1,0,0,25,22,119,105,116,45,99,111,109,112,111,110,101,110,116,45,101,110,99,111,100,105,110\n"
-  ".byte 103,4,0,7,191,33,1,65,2,1,65,32,1,66,24,1,112,125,1,114,2,3,107,101,121,115,5,118,97,108,117,101\n"
+  ".byte 103,4,0,7,241,34,1,65,2,1,65,32,1,66,24,1,112,125,1,114,2,3,107,101,121,115,5,118,97,108,117,101\n"
   ".byte 0,4,0,5,101,110,116,114,121,3,0,1,1,113,2,7,105,110,118,97,108,105,100,1,115,0,11,117,110,97,118,97\n"
   ".byte 105,108,97,98,108,101,0,0,4,0,11,115,116,97,116,101,45,101,114,114,111,114,3,0,3,1,107,0,1,106,1,5\n"
   ".byte 1,4,1,64,1,3,107,101,121,115,0,6,4,0,3,103,101,116,1,7,1,106,0,1,4,1,64,2,3,107,101,121\n"
@@ -2530,7 +2561,7 @@ __asm__(
   ".byte 121,119,7,99,111,110,116,101,110,116,8,0,19,4,0,9,115,101,116,45,116,105,109,101,114,1,20,1,64,1,4,110\n"
   ".byte 97,109,101,115,0,19,4,0,12,99,97,110,99,101,108,45,116,105,109,101,114,1,21,3,0,28,115,112,114,97,103,58\n"
   ".byte 104,97,110,100,108,101,114,47,111,117,116,103,111,105,110,103,64,48,46,49,46,53,5,8,2,3,0,4,7,109,101,115\n"
-  ".byte 115,97,103,101,2,3,0,4,7,102,97,105,108,117,114,101,1,66,72,2,3,2,1,9,4,0,7,109,101,115,115,97\n"
+  ".byte 115,97,103,101,2,3,0,4,7,102,97,105,108,117,114,101,1,66,82,2,3,2,1,9,4,0,7,109,101,115,115,97\n"
   ".byte 103,101,3,0,0,2,3,2,1,10,4,0,7,102,97,105,108,117,114,101,3,0,2,1,107,115,1,112,125,1,114,2\n"
   ".byte 12,99,111,110,116,101,110,116,45,116,121,112,101,4,4,98,111,100,121,5,4,0,8,100,111,99,117,109,101,110,116,3\n"
   ".byte 0,6,1,107,119,1,114,3,4,110,97,109,101,115,13,103,105,118,101,45,117,112,45,97,102,116,101,114,8,11,99,97\n"
@@ -2554,27 +2585,32 @@ __asm__(
   ".byte 114,117,110,45,115,116,101,112,1,35,0,4,115,116,111,112,0,0,4,0,11,105,110,115,116,114,117,99,116,105,111,110\n"
   ".byte 3,0,36,1,113,2,8,114,101,116,117,114,110,101,100,1,14,0,6,102,97,105,108,101,100,1,3,0,4,0,11,115\n"
   ".byte 116,101,112,45,114,101,115,117,108,116,3,0,38,1,109,3,7,97,119,97,105,116,101,100,10,98,97,99,107,103,114,111\n"
-  ".byte 117,110,100,4,105,100,108,101,4,0,9,97,116,116,101,110,116,105,111,110,3,0,40,1,111,2,121,5,1,111,2,121\n"
-  ".byte 115,1,111,2,121,41,1,113,3,9,97,114,103,117,109,101,110,116,115,1,42,0,3,107,101,121,1,43,0,9,97,116\n"
-  ".byte 116,101,110,116,105,111,110,1,44,0,4,0,4,110,111,116,101,3,0,45,1,107,121,1,114,2,4,100,97,116,97,4\n"
-  ".byte 6,115,105,103,110,97,108,47,4,0,13,101,114,114,111,114,45,100,101,116,97,105,108,115,3,0,48,1,109,4,7,114\n"
-  ".byte 117,110,110,105,110,103,9,99,111,109,112,108,101,116,101,100,9,99,97,110,99,101,108,108,101,100,6,102,97,105,108,101\n"
-  ".byte 100,4,0,5,112,104,97,115,101,3,0,50,1,107,29,1,114,5,5,112,104,97,115,101,51,6,115,116,97,116,117,115\n"
-  ".byte 14,6,111,117,116,112,117,116,14,7,112,114,111,98,108,101,109,52,11,119,97,105,116,105,110,103,45,102,111,114,11,4\n"
-  ".byte 0,8,112,114,111,103,114,101,115,115,3,0,53,1,64,2,10,101,118,101,110,116,45,116,121,112,101,115,8,114,101,99\n"
-  ".byte 101,105,118,101,115,11,1,0,4,0,7,100,101,99,108,97,114,101,1,55,1,112,24,1,64,1,8,99,111,109,109,97\n"
-  ".byte 110,100,115,56,0,37,4,0,4,110,101,120,116,1,57,1,112,46,1,64,2,8,99,111,109,109,97,110,100,115,56,5\n"
-  ".byte 110,111,116,101,115,58,0,37,4,0,6,114,101,112,111,114,116,1,59,1,64,1,7,100,101,116,97,105,108,115,49,1\n"
-  ".byte 0,4,0,14,100,101,115,99,114,105,98,101,45,101,114,114,111,114,1,60,1,64,0,0,4,4,0,10,101,114,114,111\n"
-  ".byte 114,45,100,97,116,97,1,61,1,64,1,5,116,114,105,101,100,39,0,37,4,0,8,101,110,100,45,115,116,101,112,1\n"
-  ".byte 62,1,107,54,1,64,1,10,101,118,101,110,116,45,116,121,112,101,115,0,63,4,0,12,103,101,116,45,112,114,111,103\n"
-  ".byte 114,101,115,115,1,64,3,0,28,115,112,114,97,103,58,104,97,110,100,108,101,114,47,119,111,114,107,102,108,111,119,64\n"
-  ".byte 48,46,49,46,53,5,11,2,3,0,4,12,104,97,110,100,108,101,114,45,105,110,102,111,3,0,12,104,97,110,100,108\n"
-  ".byte 101,114,45,105,110,102,111,3,0,12,3,0,7,109,101,115,115,97,103,101,3,0,9,2,3,0,4,7,115,117,99,99\n"
-  ".byte 101,115,115,3,0,7,115,117,99,99,101,115,115,3,0,15,3,0,7,102,97,105,108,117,114,101,3,0,10,1,64,0\n"
-  ".byte 0,13,4,0,8,100,101,115,99,114,105,98,101,1,18,1,106,1,16,1,17,1,64,1,7,109,101,115,115,97,103,101\n"
-  ".byte 14,0,19,4,0,6,104,97,110,100,108,101,1,20,4,0,18,115,112,114,97,103,58,115,100,107,47,98,105,110,100,105\n"
-  ".byte 110,103,115,4,0,11,14,1,0,8,98,105,110,100,105,110,103,115,3,0,0,0,47,9,112,114,111,100,117,99,101,114\n"
-  ".byte 115,1,12,112,114,111,99,101,115,115,101,100,45,98,121,1,13,119,105,116,45,99,111,109,112,111,110,101,110,116,7,48\n"
-  ".byte 46,50,53,52,46,50\n"
+  ".byte 117,110,100,4,105,100,108,101,4,0,9,97,116,116,101,110,116,105,111,110,3,0,40,1,107,121,1,114,2,7,116,105\n"
+  ".byte 109,101,111,117,116,8,12,109,97,120,45,97,116,116,101,109,112,116,115,42,4,0,11,115,116,101,112,45,108,105,109,105\n"
+  ".byte 116,115,3,0,43,1,114,3,4,115,116,101,112,115,7,97,116,116,101,109,112,116,121,5,118,97,108,117,101,7,4,0\n"
+  ".byte 13,115,116,101,112,45,112,114,111,103,114,101,115,115,3,0,45,1,111,2,121,5,1,111,2,121,115,1,111,2,121,41\n"
+  ".byte 1,111,2,121,44,1,113,4,9,97,114,103,117,109,101,110,116,115,1,47,0,3,107,101,121,1,48,0,9,97,116,116\n"
+  ".byte 101,110,116,105,111,110,1,49,0,6,108,105,109,105,116,115,1,50,0,4,0,4,110,111,116,101,3,0,51,1,114,2\n"
+  ".byte 4,100,97,116,97,4,6,115,105,103,110,97,108,42,4,0,13,101,114,114,111,114,45,100,101,116,97,105,108,115,3,0\n"
+  ".byte 53,1,109,4,7,114,117,110,110,105,110,103,9,99,111,109,112,108,101,116,101,100,9,99,97,110,99,101,108,108,101,100\n"
+  ".byte 6,102,97,105,108,101,100,4,0,5,112,104,97,115,101,3,0,55,1,107,29,1,114,5,5,112,104,97,115,101,56,6\n"
+  ".byte 115,116,97,116,117,115,14,6,111,117,116,112,117,116,14,7,112,114,111,98,108,101,109,57,11,119,97,105,116,105,110,103\n"
+  ".byte 45,102,111,114,11,4,0,8,112,114,111,103,114,101,115,115,3,0,58,1,64,2,10,101,118,101,110,116,45,116,121,112\n"
+  ".byte 101,115,8,114,101,99,101,105,118,101,115,11,1,0,4,0,7,100,101,99,108,97,114,101,1,60,1,112,24,1,64,1\n"
+  ".byte 8,99,111,109,109,97,110,100,115,61,0,37,4,0,4,110,101,120,116,1,62,1,112,52,1,64,2,8,99,111,109,109\n"
+  ".byte 97,110,100,115,61,5,110,111,116,101,115,63,0,37,4,0,6,114,101,112,111,114,116,1,64,1,64,1,7,100,101,116\n"
+  ".byte 97,105,108,115,54,1,0,4,0,14,100,101,115,99,114,105,98,101,45,101,114,114,111,114,1,65,1,64,0,0,4,4\n"
+  ".byte 0,10,101,114,114,111,114,45,100,97,116,97,1,66,1,64,1,5,116,114,105,101,100,39,0,37,4,0,8,101,110,100\n"
+  ".byte 45,115,116,101,112,1,67,1,107,59,1,64,1,10,101,118,101,110,116,45,116,121,112,101,115,0,196,0,4,0,12,103\n"
+  ".byte 101,116,45,112,114,111,103,114,101,115,115,1,69,1,64,1,5,118,97,108,117,101,7,1,0,4,0,15,114,101,112,111\n"
+  ".byte 114,116,45,112,114,111,103,114,101,115,115,1,70,1,112,46,1,64,1,10,101,118,101,110,116,45,116,121,112,101,115,0\n"
+  ".byte 199,0,4,0,17,103,101,116,45,115,116,101,112,45,112,114,111,103,114,101,115,115,1,72,3,0,28,115,112,114,97,103\n"
+  ".byte 58,104,97,110,100,108,101,114,47,119,111,114,107,102,108,111,119,64,48,46,49,46,53,5,11,2,3,0,4,12,104,97\n"
+  ".byte 110,100,108,101,114,45,105,110,102,111,3,0,12,104,97,110,100,108,101,114,45,105,110,102,111,3,0,12,3,0,7,109\n"
+  ".byte 101,115,115,97,103,101,3,0,9,2,3,0,4,7,115,117,99,99,101,115,115,3,0,7,115,117,99,99,101,115,115,3\n"
+  ".byte 0,15,3,0,7,102,97,105,108,117,114,101,3,0,10,1,64,0,0,13,4,0,8,100,101,115,99,114,105,98,101,1\n"
+  ".byte 18,1,106,1,16,1,17,1,64,1,7,109,101,115,115,97,103,101,14,0,19,4,0,6,104,97,110,100,108,101,1,20\n"
+  ".byte 4,0,18,115,112,114,97,103,58,115,100,107,47,98,105,110,100,105,110,103,115,4,0,11,14,1,0,8,98,105,110,100\n"
+  ".byte 105,110,103,115,3,0,0,0,47,9,112,114,111,100,117,99,101,114,115,1,12,112,114,111,99,101,115,115,101,100,45,98\n"
+  ".byte 121,1,13,119,105,116,45,99,111,109,112,111,110,101,110,116,7,48,46,50,53,52,46,50\n"
 );

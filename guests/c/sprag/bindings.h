@@ -626,7 +626,8 @@ typedef struct sprag_handler_workflow_command_t {
 } sprag_handler_workflow_command_t;
 
 #define SPRAG_HANDLER_WORKFLOW_COMMAND_OPEN 0
-// The function no longer waits for this operation. A call continues, and its outcome is still delivered.
+// The function no longer waits for this operation. A call continues, and its outcome is still delivered. So does a
+// step's try that is running, if the function uses `report`.
 // In response to an operation's own failure, it says that nothing awaits that operation yet.
 #define SPRAG_HANDLER_WORKFLOW_COMMAND_ABANDON 1
 // Sets what `get-progress` returns as `status`. At most 64 KiB.
@@ -714,6 +715,27 @@ typedef uint8_t sprag_handler_workflow_attention_t;
 #define SPRAG_HANDLER_WORKFLOW_ATTENTION_IDLE 2
 
 typedef struct {
+  bool is_some;
+  uint32_t val;
+} bindings_option_u32_t;
+
+typedef struct sprag_handler_workflow_step_limits_t {
+  // Milliseconds for each try, including its waits for responses. None: the host's default.
+  bindings_option_u64_t   timeout;
+  // The step fails as `gave-up` when this many tries have failed.
+  bindings_option_u32_t   max_attempts;
+} sprag_handler_workflow_step_limits_t;
+
+// What a running try has last reported. It is not committed, and disappears when the try ends.
+typedef struct sprag_handler_workflow_step_progress_t {
+  // The step's name.
+  bindings_string_t   step;
+  // From 1.
+  uint32_t   attempt;
+  sprag_handler_workflow_document_t   value;
+} sprag_handler_workflow_step_progress_t;
+
+typedef struct {
   uint32_t f0;
   bindings_list_u8_t f1;
 } bindings_tuple2_u32_list_u8_t;
@@ -728,6 +750,11 @@ typedef struct {
   sprag_handler_workflow_attention_t f1;
 } sprag_handler_workflow_tuple2_u32_attention_t;
 
+typedef struct {
+  uint32_t f0;
+  sprag_handler_workflow_step_limits_t f1;
+} sprag_handler_workflow_tuple2_u32_step_limits_t;
+
 // Adds to the commands that it is reported with. Each `u32` is an operation's id.
 typedef struct sprag_handler_workflow_note_t {
   uint8_t tag;
@@ -735,6 +762,7 @@ typedef struct sprag_handler_workflow_note_t {
     bindings_tuple2_u32_list_u8_t     arguments;
     bindings_tuple2_u32_string_t     key;
     sprag_handler_workflow_tuple2_u32_attention_t     attention;
+    sprag_handler_workflow_tuple2_u32_step_limits_t     limits;
   } val;
 } sprag_handler_workflow_note_t;
 
@@ -744,11 +772,8 @@ typedef struct sprag_handler_workflow_note_t {
 #define SPRAG_HANDLER_WORKFLOW_NOTE_KEY 1
 // Applies after the commands.
 #define SPRAG_HANDLER_WORKFLOW_NOTE_ATTENTION 2
-
-typedef struct {
-  bool is_some;
-  uint32_t val;
-} bindings_option_u32_t;
+// Of a step that these commands open.
+#define SPRAG_HANDLER_WORKFLOW_NOTE_LIMITS 3
 
 typedef struct sprag_handler_workflow_error_details_t {
   // JSON for the code that catches the error. At most 16 KiB.
@@ -793,6 +818,11 @@ typedef struct {
   bool is_some;
   sprag_handler_workflow_progress_t val;
 } sprag_handler_workflow_option_progress_t;
+
+typedef struct {
+  sprag_handler_workflow_step_progress_t *ptr;
+  size_t len;
+} sprag_handler_workflow_list_step_progress_t;
 
 typedef sprag_handler_types_handler_info_t bindings_handler_info_t;
 
@@ -890,6 +920,11 @@ extern bool sprag_handler_workflow_error_data(bindings_string_t *ret);
 extern void sprag_handler_workflow_end_step(sprag_handler_workflow_step_result_t *tried, sprag_handler_workflow_instruction_t *ret);
 // The workflow of this type in the session of the message or query. None if it has not started, or has expired.
 extern bool sprag_handler_workflow_get_progress(bindings_string_t *event_type, sprag_handler_workflow_progress_t *ret);
+// Replaces what the running step has reported. At most 64 KiB. It does not wait, and readers can miss a value.
+extern void sprag_handler_workflow_report_progress(sprag_handler_workflow_document_t *value);
+// The reports of the running steps of the workflow that `get-progress` returns, in the order of their opening.
+// Empty except in a query.
+extern void sprag_handler_workflow_get_step_progress(bindings_string_t *event_type, sprag_handler_workflow_list_step_progress_t *ret);
 
 // Exported Functions from `bindings`
 void exports_bindings_describe(bindings_handler_info_t *ret);
