@@ -21,8 +21,12 @@ pub struct History {
     deadlines: BTreeMap<OperationId, Timestamp>,
     /// The names and arguments of the steps and calls that were not cancellable, and have succeeded.
     protected: BTreeSet<(String, Option<String>)>,
+    /// The same up to the cancellation, including earlier rounds of loops.
+    protected_before_cancellation: BTreeSet<(String, Option<String>)>,
     /// As in the workflow's record.
     pub(super) reordered_until: Option<OperationId>,
+    /// A step or a call may have acted on a member of a hash map, and a replay cannot tell on which.
+    pub has_unverified_member: bool,
     /// Of the steps and calls that have not finished: the name, and which of its occurrences this is.
     identities: BTreeMap<OperationId, String>,
     pub(super) failures: Vec<RecordedFailure>,
@@ -105,7 +109,11 @@ impl History {
             Resolution::Cancelled(_) => self.has_cancellation = true,
             Resolution::Returned(_) => {
                 if let Some((_, operation)) = self.last.as_ref().filter(|(_, operation)| !operation.is_cancellable()) {
-                    self.protected.insert((counted_name(operation), operation.arguments()));
+                    let identity = (counted_name(operation), operation.arguments());
+                    if !self.has_cancellation {
+                        self.protected_before_cancellation.insert(identity.clone());
+                    }
+                    self.protected.insert(identity);
                 }
             }
             Resolution::Elapsed => {}
@@ -152,7 +160,14 @@ impl History {
         self.protected.contains(&(counted_name(operation), operation.arguments()))
     }
 
-    /// This replay has had another order of sets than the version that wrote the journal.
+    /// Notes an entry of the journal that the function has repeated while it may have had a hash map.
+    pub fn note_beside_hash_map(&mut self, entry: &Entry) {
+        let Entry::Opened { id, arguments, .. } = entry else { return };
+        let is_compared = arguments.is_some() && self.operation(*id).and_then(Operation::arguments).is_some();
+        self.has_unverified_member |= self.identities.contains_key(id) && !is_compared;
+    }
+
+    /// This replay may have had another order of sets than the version that wrote the journal.
     pub fn note_other_hash_order(&mut self) {
         self.reordered_until = self.counts.values().map(|occurrences| occurrences.first).max();
     }

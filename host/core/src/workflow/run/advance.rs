@@ -51,7 +51,7 @@ impl TurnRun {
             self.turn.workflow.has_named_keys = context.reports_attention();
         }
         self.history = replayed.history;
-        self.note_hash_order();
+        self.note_hash_order()?;
         self.is_spent = false;
         if matches!(stage, Stage::Load)
             && let Some(repair) = self.begin_repair(context)
@@ -311,6 +311,7 @@ impl TurnRun {
         destinations: BTreeMap<OperationId, Result<EntityName, String>>,
         context: &dyn TurnContext,
     ) -> Result<Stage, Failure> {
+        self.check_repeated_compensation(&commands)?;
         let restart = match (commands.last(), &self.history.start) {
             (Some(Command::End(Ending::Restarted(input))), Some(start)) => {
                 Some(context.with_payload(start, input.clone().unwrap_or_default(), &Control::Restarted)?)

@@ -21,7 +21,15 @@ use crate::{
     },
 };
 
-const OTHER_ORDER: &str = "the workflow has moved to a build that iterates over sets in another order";
+const OTHER_ORDER: &str = "the new build may iterate over sets in another order";
+
+fn other_order(repeated: &str) -> Failure {
+    let text = format!(
+        "{repeated} repeats, and {OTHER_ORDER}. If its loop is not over a set, resubmit this event; otherwise roll back \
+         the deployment first"
+    );
+    Failure::new(kind::NONDETERMINISTIC, text)
+}
 
 impl TurnRun {
     /// `None` if the turn continues with the journal as it is.
@@ -46,11 +54,15 @@ impl TurnRun {
     }
 
     /// Notes a move to a version with another order of sets, until an operator confirms that the order does not matter.
-    pub(super) fn note_hash_order(&mut self) {
+    pub(super) fn note_hash_order(&mut self) -> Result<(), Failure> {
         let is_confirmed = matches!(self.trigger, Trigger::Resubmission(_))
             && self.earlier_failure.as_ref().is_some_and(|(error, _)| error.text.contains(OTHER_ORDER));
+        if !is_confirmed && self.history.reordered_until.is_some() && self.history.has_repeated_names() {
+            return Err(other_order("the name of a step or a call"));
+        }
         let workflow = &mut self.turn.workflow;
         workflow.reordered_until = workflow.reordered_until.max(self.history.reordered_until).filter(|_| !is_confirmed);
+        Ok(())
     }
 
     /// Such a move may have come in the first round of a loop over a set, whose second could repeat a member.
@@ -59,11 +71,7 @@ impl TurnRun {
         let Some(name) = reordered_until.and_then(|last| self.history.first_repeated(commands, last)) else {
             return Ok(());
         };
-        let text = format!(
-            "`{name}` repeats, and {OTHER_ORDER}. If its loop is not over a set, resubmit this event; otherwise cancel \
-             the workflow"
-        );
-        Err(Failure::new(kind::NONDETERMINISTIC, text))
+        Err(other_order(&format!("`{name}`")))
     }
 
     /// A join that raises a recorded failure would hide the pending cancellation, unless that takes the failure's place.

@@ -6,7 +6,7 @@
 use std::{collections::VecDeque, mem::take};
 
 use super::{
-    actions::{Action, FunctionError, Trial, TurnContext},
+    actions::{Action, FunctionError, Trial, Trigger, TurnContext},
     state::{Fallback, Next, Offer, Progress, Rehearsal, Stage, TurnRun},
 };
 use crate::{
@@ -26,6 +26,7 @@ const MAX_REHEARSED: usize = 200;
 const UNKNOWN_KIND: &str = "unspecified";
 const REFUSAL: &str = "The cancellation is pending, because the function may respond to it by repeating or replacing work; \
                        deploy a correction and resubmit this event, or cancel with `force`";
+const REPEATED: &str = "has already run, and would run again because the calling workflow handles this one's failure";
 
 /// Where a rehearsed `catch` leads.
 #[derive(PartialEq, Eq)]
@@ -221,6 +222,24 @@ impl TurnRun {
             fallback.error.raised = None;
         }
         Next::Enter(self.refuse_substitution(context))
+    }
+
+    /// A second refund has the same shape as the second `unlock` of a loop. Nobody has asked for a dismissal's
+    /// cancellation, so an operator confirms each such operation by resubmitting.
+    pub(super) fn check_repeated_compensation(&self, commands: &[Command]) -> Result<(), Failure> {
+        if self.turn.workflow.dismissed_error().is_none() {
+            return Ok(());
+        }
+        let is_confirmed = matches!(self.trigger, Trigger::Resubmission(_))
+            && self.progress == Progress::None
+            && self.earlier_failure.as_ref().is_some_and(|(error, _)| error.text.contains(REPEATED));
+        let repeated = opened(commands).find(|(_, operation)| self.history.is_repeated_compensation(operation));
+        let Some((_, operation)) = repeated.filter(|_| !is_confirmed) else { return Ok(()) };
+        let text = format!(
+            "`{}` {REPEATED}. Resubmit this event to run it again, or cancel the workflow with `force` to omit it",
+            operation.name()
+        );
+        Err(Failure::new(kind::REPAIR_REFUSED, text))
     }
 
     fn refuse_substitution(&mut self, context: &dyn TurnContext) -> Stage {

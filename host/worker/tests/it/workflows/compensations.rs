@@ -25,7 +25,7 @@ simulated! {
     an_untried_compensation_precedes_the_cancellation
     a_cancellation_does_not_resume_a_retry_loop
     a_dismissal_reaches_a_catch_that_rethrows
-    a_dismissal_compensates_the_last_round_of_a_loop
+    a_dismissal_repeats_a_compensation_only_once_an_operator_confirms
     a_doubtful_compensation_stays_for_an_operator
     a_second_cancellation_spares_a_compensating_child
     a_cancelled_child_may_wrap_its_cancellation
@@ -271,16 +271,35 @@ async fn a_dismissal_reaches_a_catch_that_rethrows() {
     assert_dismissed(child, &["charge", "release"]).await;
 }
 
-async fn a_dismissal_compensates_the_last_round_of_a_loop() {
-    let child = |context: Context| async move {
-        context.limited_step("lock", HOUR).await?;
-        context.step("unlock").await?;
-        if matches!(context.limited_step("lock", HOUR).await, Err(Raised::Cancelled)) {
-            return context.step("unlock").await.and(Err(Raised::Cancelled));
-        }
-        fail(BROKEN)
-    };
-    assert_dismissed(child, &["lock", "unlock", "lock", "unlock"]).await;
+async fn a_dismissal_repeats_a_compensation_only_once_an_operator_confirms() {
+    for last in ["notify", "declined", "sleep"] {
+        let fixture = Fixture::start(Bench::Embedded, move |context: Context| async move {
+            if context.event_type == ORDER {
+                let is_shipped = context.call(SHIPMENT, "shipment", "").await.is_ok();
+                return Ok(returned(&is_shipped.to_string()));
+            }
+            context.limited_step("notify", HOUR).await?;
+            context.step("refund").await?;
+            let last = if last == "sleep" { context.sleep(SECOND) } else { context.limited_step(last, HOUR) };
+            if matches!(last.await, Err(Raised::Cancelled)) {
+                context.step("release").await?;
+                return context.step("refund").await.and(Err(Raised::Cancelled));
+            }
+            fail(BROKEN)
+        })
+        .await;
+        let count_refunds = || fixture.tries().iter().filter(|name| *name == "refund").count();
+        fixture.break_step("declined");
+        fixture.send("o", "start", ORDER, "").await;
+        fixture.until_workflow("shipment", |it| it.cancellation.is_some() && it.failure.is_some()).await;
+        let event = fixture.until_event("shipment", Outcome::Failed).await;
+        assert_eq!(error_kind(&event), kind::REPAIR_REFUSED, "{last}");
+        assert_eq!(count_refunds(), 1, "{last}");
+        fixture.resubmit(&event).await;
+        assert_eq!(fixture.until_ended("o").await, completed("false"), "{last}");
+        assert_eq!(count_refunds(), 2, "{last}");
+        fixture.world.end().await;
+    }
 }
 
 async fn a_doubtful_compensation_stays_for_an_operator() {
