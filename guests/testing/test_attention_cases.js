@@ -272,3 +272,95 @@ for (const [name, withTimeout] of Object.entries(timeouts)) {
     result: ["approved", 5000],
   };
 }
+
+/** Returns functions that run a job when one of `size` slots is free, and that free a slot. */
+function createSlots(size) {
+  const backlog = [];
+  return {
+    acquire: (job) => (size-- > 0 ? job() : backlog.push(job)),
+    release: () => size++ < 0 && backlog.shift()(),
+  };
+}
+
+/** The ways in which libraries run tasks one at a time. */
+const queues = {
+  loop: createQueue,
+  "awaiting worker"() {
+    const { acquire, release } = createSlots(1);
+    const work = async (task, resolve) => {
+      resolve(await task());
+      queueMicrotask(release);
+    };
+    return (task) => new Promise((resolve) => void acquire(() => work(task, resolve)));
+  },
+  "forwarding worker"() {
+    const { acquire, release } = createSlots(1);
+    const work = async (task, resolve) => {
+      await null;
+      const result = task();
+      resolve(result);
+      await result;
+      release();
+    };
+    return (task) => new Promise((resolve) => void acquire(() => work(task, resolve)));
+  },
+  callbacks() {
+    const { acquire, release } = createSlots(1);
+    const work = (task, resolve) =>
+      task().then((value) => {
+        resolve(value);
+        release();
+      });
+    return (task) => new Promise((resolve) => void acquire(() => work(task, resolve)));
+  },
+  chain() {
+    let tail = Promise.resolve();
+    return (task) => {
+      const result = tail.then(task);
+      tail = result.catch(() => {});
+      return result;
+    };
+  },
+};
+
+for (const [name, create] of Object.entries(queues)) {
+  for (const [start, delays] of Object.entries({ "at once": [], "after another job": [10] })) {
+    cases[`a queued loser takes no signal until it is awaited again: ${name}, started ${start}`] = {
+      async run(w) {
+        const enqueue = create();
+        for (const delay of delays) enqueue(() => w.sleep(delay));
+        const loser = enqueue(() => w.sleep(10).then(() => next(w, "A")));
+        await Promise.race([loser, w.sleep(100)]);
+        await w.receive("B");
+        return [await next(w, "A"), await Promise.race([loser, w.sleep(HOUR)])];
+      },
+      events: [100, ["A", 1], ["B", 0], ["A", 2]],
+      result: [1, 2],
+    };
+  }
+  cases[`a queued loser continues for a job that needs its slot: ${name}`] = {
+    async run(w) {
+      const enqueue = create();
+      const loser = enqueue(() => next(w, "A"));
+      await Promise.race([loser, w.sleep(100)]);
+      return [await enqueue(() => next(w, "B")), await loser];
+    },
+    events: [100, ["A", 1], ["B", 2]],
+    result: [2, 1],
+  };
+  cases[`a collector outlives its job, also beside a queued loser: ${name}`] = {
+    async run(w) {
+      const enqueue = create();
+      const items = [];
+      enqueue(() => {
+        collect(w, items);
+        return w.sleep(10);
+      });
+      await Promise.race([enqueue(() => w.sleep(HOUR)), w.sleep(100)]);
+      await w.receive("B");
+      return items;
+    },
+    events: [100, ["A", 1], ["A", 2], ["B", 0]],
+    result: [1, 2],
+  };
+}

@@ -5,17 +5,21 @@
 
 /** Only decided races have waited for it. */
 export const LOST = 0;
+/** It has lost a race, but callbacks that release a lock or a slot may wait for it, so its steps continue. */
+export const DRAINING = 1;
 /** Nothing waits for it, but it has not lost a race: for example, the other parts of a failed `Promise.all`. */
-export const DETACHED = 1;
+export const DETACHED = 2;
 /** Callbacks wait for it, but the workflow's function does not. */
-export const BACKGROUND = 2;
-export const AWAITED = 3;
+export const BACKGROUND = 3;
+export const AWAITED = 4;
 
 /**
  * @typedef {object} Source A node or an operation.
  * @property {number} level
  * @property {number} epoch The value of `executors.count` at its creation.
  * @property {number[]} waiters How many nodes of each level wait for it.
+ * @property {number} inertWaiters How many of the background waiters are empty callbacks that nothing waits for.
+ * @property {Source} [ignoredSource]
  * @property {Source[]} [sources] What it waits for.
  * @property {boolean} [isDecided]
  * @property {boolean} [needsReview] Whether an operation is due to have its level reported.
@@ -30,7 +34,10 @@ export class WaitNode {
   /** @param {number} level Applies until another node waits for this one. */
   constructor(level) {
     this.level = level;
-    this.waiters = [0, 0, 0, 0];
+    this.waiters = [0, 0, 0, 0, 0];
+    this.inertWaiters = 0;
+    /** @type {Source | undefined} The source that counts this node among its inert waiters. */
+    this.ignoredSource = undefined;
     /** @type {Source[] | undefined} */
     this.sources = undefined;
     this.isDecided = false;
@@ -51,6 +58,16 @@ export class WaitNode {
   }
 
   /**
+   * Waits with empty callbacks, as `tail = result.catch(() => {})` does in a mutex. They keep no loser running.
+   * @param {Source} source
+   */
+  ignore(source) {
+    this.ignoredSource = source;
+    source.inertWaiters++;
+    this.waitAlsoFor(source);
+  }
+
+  /**
    * Replaces the earlier sources, which must have settled.
    * @param {Source} source
    */
@@ -65,7 +82,7 @@ export class WaitNode {
     source.waiters[this.level]++;
     // The usual source is an operation that has just been opened.
     if (source.needsReview && this.level > source.level) source.level = this.level;
-    else if (this.level !== source.level) propagate(source);
+    else if (this.level !== source.level || source.ignoredSource || source.inertWaiters > 0) propagate(source);
   }
 
   /**
@@ -98,6 +115,16 @@ function propagate(first) {
     const { level: previous, waiters, sources } = node;
     let level = AWAITED;
     while (level > LOST && waiters[level] === 0) level--;
+    if (level === BACKGROUND && waiters[BACKGROUND] === node.inertWaiters) {
+      if (waiters[DETACHED] > 0) level = DETACHED;
+      else if (waiters[LOST] + waiters[DRAINING] > 0) level = DRAINING;
+    }
+    if (node.ignoredSource !== undefined) {
+      // The node has got its first waiter.
+      node.ignoredSource.inertWaiters--;
+      queue.push(node.ignoredSource);
+      node.ignoredSource = undefined;
+    }
     if (level === previous || node.isDecided) continue;
     node.level = level;
     if (node.needsReview === false) node.requestReview?.();

@@ -91,6 +91,7 @@ function trackCombinator(name) {
  */
 function runAsync(type, start) {
   const node = createAsyncNode();
+  const { context } = hooks;
   /** @type {(value: unknown) => void} */
   let resolve;
   /** @type {(error: unknown) => void} */
@@ -104,6 +105,8 @@ function runAsync(type, start) {
   let generator;
   /** @type {(input: unknown, isError?: boolean) => void} */
   const resume = (input, isError) => {
+    const outer = hooks.context;
+    hooks.context = context;
     try {
       generator ??= start();
       const { done, value } = isError ? generator.throw(input) : generator.next(input);
@@ -123,6 +126,7 @@ function runAsync(type, start) {
     } catch (error) {
       reject(error);
     }
+    hooks.context = outer;
   };
   const subscriber = { resolve: resume, reject: (/** @type {unknown} */ error) => resume(error, true) };
   promise[NODE] = node;

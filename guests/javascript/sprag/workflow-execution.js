@@ -13,8 +13,8 @@ import { AWAITED, LOST, WaitNode } from "./workflow-attention.js";
 import { installCombinators } from "./workflow-combinators.js";
 import { Cancelled, decodeFailure, encodeErrorData, findWrappedFailures, isCancellation } from "./workflow-errors.js";
 import { Operation } from "./workflow-operation.js";
-import { NativePromise, setContinuation } from "./workflow-promises.js";
-import { Report } from "./workflow-report.js";
+import { NativePromise, setContinuation, withContext } from "./workflow-promises.js";
+import { Report, hasLost } from "./workflow-report.js";
 import { hooks, scheduler } from "./workflow-scheduler.js";
 
 /** @import { Completion, Definition, Variant } from "./workflow-operation.js" */
@@ -29,6 +29,9 @@ const isIdle = scheduler.isIdle ?? (() => false);
 const hasHooks = scheduler.promiseHooks !== undefined;
 /** Of a signal: the id of the receive that has taken it. */
 const RECEIVE = Symbol("receive");
+const LOSER_HAS_RECEIVED =
+  "a receive that has lost a race took a signal, because the workflow waits for something that may depend on it, " +
+  "such as its slot in a queue; use the receive's timeout option in place of the race";
 
 const encoder = new TextEncoder();
 
@@ -74,7 +77,8 @@ export class Execution {
       // An earlier run of a reused instance may have left some.
       scheduler.takeUnhandledRejections();
       hooks.isActive = hasHooks;
-      this.#completion = complete(run, (completion) => (this.#completion = completion));
+      const context = { queues: this.report.queues, jobs: [] };
+      this.#completion = withContext(context, () => complete(run, (completion) => (this.#completion = completion)));
       this.#createFollower(() => this.#reportWhenIdle())();
     });
   }
@@ -84,6 +88,7 @@ export class Execution {
     if (this.#step) throw this.misuseInStep();
     const operation = new Operation(this, this.#nextId++, definition);
     this.report.add(operation);
+    this.report.queues.add(operation, hooks.context);
     return /** @type {any} */ (operation);
   }
 
@@ -165,6 +170,7 @@ export class Execution {
   /** @type {(completion: Completion | undefined) => Variant} */
   #sendCommands(completion) {
     const { report } = this;
+    report.updateQueues();
     // The function awaits a promise that only the cancelled code would have resolved.
     if (this.#unhandledCancellation && report.isStalled()) completion ??= { error: this.#unhandledCancellation };
     if (completion) {
@@ -218,13 +224,14 @@ export class Execution {
       if (!operation.isObserved && !(completion.error instanceof Cancelled)) {
         this.#earlyFailures.set(operation, completion.error);
       }
-      const hasLost = operation.level === LOST && operation.attention === "idle" && !operation.isAbandoned;
+      const isIdleLoser = operation.level === LOST && operation.attention === "idle" && !operation.isAbandoned;
       // The host then leaves a failed callee to an operator, and delivers the failure again later.
-      if (outcome.tag === "failed" && (!operation.isObserved || hasLost)) {
+      if (outcome.tag === "failed" && (!operation.isObserved || isIdleLoser)) {
         this.report.commands.push({ tag: "abandon", val: id });
       }
     } else if (outcome.tag === "received") {
       this.#hasReceived = true;
+      if (operation.level !== AWAITED && hasLost(operation)) log.warn(LOSER_HAS_RECEIVED);
       Object.defineProperty(completion.value, RECEIVE, { value: id });
     }
     operation.settle(completion);

@@ -30,8 +30,12 @@ import { hooks } from "./workflow-scheduler.js";
  * @property {(outcome: Variant) => unknown} [decode] The value of a successful outcome.
  * @property {(key: string) => unknown} [code] A step's code.
  * @property {Variant} [note] A step's `arguments` or a receive's `key`, without the operation's id.
+ * @property {boolean} [isReceive]
  * @property {boolean} [isCall] A call continues when it is abandoned, and its outcome is still delivered.
  */
+
+/** @type {readonly never[]} */
+const NO_OWNERS = Object.freeze([]);
 
 /** It is not a real promise, so its failure is not an unhandled rejection while the function waits for another. */
 export class Operation {
@@ -45,7 +49,10 @@ export class Operation {
   completion;
   level = DETACHED;
   epoch = executors.count;
-  waiters = [0, 0, 0, 0];
+  waiters = [0, 0, 0, 0, 0];
+  inertWaiters = 0;
+  /** @type {import("./workflow-queues.js").Work["owners"]} */
+  owners = NO_OWNERS;
   /** As the host knows it. */
   attention = "awaited";
   needsReview = false;

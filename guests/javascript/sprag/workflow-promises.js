@@ -3,11 +3,12 @@
 //
 // A journal depends on the order of promise jobs, so nothing here adds or removes a job.
 
-import { BACKGROUND, DETACHED, LOST, WaitNode, executors } from "./workflow-attention.js";
+import { BACKGROUND, DRAINING, LOST, WaitNode, executors } from "./workflow-attention.js";
 import { isCancellation } from "./workflow-errors.js";
 import { hooks } from "./workflow-scheduler.js";
 
 /** @import { Source } from "./workflow-attention.js" */
+/** @import { Context, Job } from "./workflow-queues.js" */
 
 /**
  * @typedef {(this: any, onFulfilled: any, onRejected: any) => Promise<any>} Then
@@ -23,6 +24,7 @@ import { hooks } from "./workflow-scheduler.js";
 export const NativePromise = globalThis.Promise;
 
 export const nativeThen = NativePromise.prototype.then;
+const nativeQueueMicrotask = queueMicrotask;
 const nativeFinally = NativePromise.prototype.finally;
 export const nativeResolve = /** @type {(value: unknown) => Promise<unknown>} */ (NativePromise.resolve);
 
@@ -39,6 +41,8 @@ const OWNER = Symbol("owner");
 
 /** The beginning of an async function, as written or as the build has compiled it. */
 const ASYNC_SOURCE = /^async\b|^[^(]*\([^)]*\) (?:=>|\{\s*return) __async\d*\(/;
+/** A function without statements, or one that only returns `undefined` or `null`. */
+const EMPTY_SOURCE = /^(?:function)?[\w\s$]*(?:\([\w\s$,]*\))?\s*(?:=>\s*)?(?:\{\s*\}|undefined|void 0|null)$/;
 
 /** @type {Join | undefined} Set while a combinator subscribes to its parts. */
 let currentJoin;
@@ -83,16 +87,21 @@ class Adoption {
   /**
    * @param {PromiseLike<unknown>} thenable
    * @param {WaitNode} node
+   * @param {Job} [job] Settles with the thenable.
    */
-  constructor(thenable, node) {
+  constructor(thenable, node, job) {
     this.thenable = thenable;
     this.node = node;
+    this.job = job;
+    this.context = hooks.context;
   }
 
   /** @type {(resolve: (value: unknown) => void, reject: (error: unknown) => void) => void} */
   then(resolve, reject) {
-    setContinuation(resolve, this.node);
-    this.thenable.then(resolve, reject);
+    const settle = this.job?.settle.bind(this.job);
+    const fulfil = withObserver(settle, resolve);
+    setContinuation(fulfil, this.node);
+    withContext(this.context, () => this.thenable.then(fulfil, withObserver(settle, reject)));
   }
 }
 
@@ -133,7 +142,7 @@ export function trackJoin(join, combine) {
   }
 }
 
-/** @type {(observe: ((result: unknown) => void) | undefined, callback: Function) => Function} */
+/** @type {(observe: ((result: unknown) => void) | undefined, callback: (result: any) => any) => typeof callback} */
 function withObserver(observe, callback) {
   if (observe === undefined) return callback;
   return (/** @type {unknown} */ result) => {
@@ -153,20 +162,36 @@ function withOwner(owner, code) {
   }
 }
 
+/** @type {<T>(context: Context | undefined, code: (value?: unknown) => T, value?: unknown) => T} */
+export function withContext(context, code, value) {
+  const outer = hooks.context;
+  hooks.context = context;
+  try {
+    return code(value);
+  } finally {
+    hooks.context = outer;
+  }
+}
+
+/** @type {(callback: unknown) => boolean} */
+const isEmpty = (callback) => typeof callback !== "function" || EMPTY_SOURCE.test(`${callback}`);
+
 /** @type {(callback: unknown, node: WaitNode) => unknown} */
 function trackCallback(callback, node) {
   if (typeof callback !== "function") return undefined;
   const owner = currentOwner;
-  return (/** @type {unknown} */ result) => {
+  const run = (/** @type {unknown} */ result) => {
     const value = owner === undefined || owner.isDecided ? callback(result) : withOwner(owner, () => callback(result));
     return adopt(value, node);
   };
+  return withContext.bind(undefined, hooks.context, run);
 }
 
 /** @type {(source: Source, onFulfilled: any) => WaitNode | undefined} */
 function findOwner(source, onFulfilled) {
   const race = onFulfilled?.[RACE];
-  if (race !== undefined || currentOwner === undefined) return race;
+  // After it has resolved its promise, a callback may start the next job of a queue.
+  if (race !== undefined || currentOwner === undefined || currentOwner.isDecided) return race;
   // `task().catch(reject)` starts background work.
   return Reflect.get(source, OWNER) ?? (typeof onFulfilled === "function" ? currentOwner : undefined);
 }
@@ -188,7 +213,8 @@ export function trackThen(promise, source, then, onFulfilled, onRejected) {
     return then.call(promise, onFulfilled, onRejected);
   }
   const node = new WaitNode(BACKGROUND);
-  node.waitFor(source);
+  if (onRejected !== undefined && isEmpty(onRejected) && isEmpty(onFulfilled)) node.ignore(source);
+  else node.waitFor(source);
   const owner = findOwner(source, onFulfilled);
   if (owner !== undefined) {
     Reflect.set(node, OWNER, owner);
@@ -217,24 +243,38 @@ hooks.trackExecutor = (executor) => {
   const callbacks = new WaitNode(BACKGROUND);
   node.waitAlsoFor(race);
   node.waitAlsoFor(callbacks);
+  const source = `${executor}`;
+  const context = hooks.context?.queues.enter(source, hooks.context.jobs);
+  const job = context?.jobs[0];
+  job?.waitAlsoFor(node);
   return {
-    bind: (promise) => Reflect.set(promise, NODE, node),
+    bind: (promise) => Reflect.set(promise, NODE, job ?? node),
     executor(resolve, reject) {
-      /** @param {unknown} value */
+      /** @param {any} value */
       const fulfil = (value) => {
         race.decide(LOST);
-        callbacks.decide(DETACHED);
-        resolve(adopt(value, node));
+        callbacks.decide(DRAINING);
+        const isForwarded = typeof value?.then === "function" && !(value instanceof Adoption);
+        if (!isForwarded) job?.settle();
+        resolve(isForwarded ? new Adoption(value, node, job) : value);
       };
       /** @param {unknown} error */
       const fail = (error) => {
         race.decide(levelAfter(error, LOST));
-        callbacks.decide(levelAfter(error, DETACHED));
+        callbacks.decide(levelAfter(error, DRAINING));
+        job?.settle();
         reject(error);
       };
       Reflect.set(fulfil, RACE, race);
-      const result = /** @type {any} */ (withOwner(callbacks, () => executor(fulfil, fail)));
-      const isAsync = result?.[NODE]?.executor === callbacks && ASYNC_SOURCE.test(`${executor}`);
+      /** @type {any} */
+      let result;
+      try {
+        result = withContext(context, () => withOwner(callbacks, () => executor(fulfil, fail)));
+      } catch (error) {
+        job?.settle();
+        throw error;
+      }
+      const isAsync = result?.[NODE]?.executor === callbacks && ASYNC_SOURCE.test(source);
       if (isAsync && !callbacks.isDecided) callbacks.waitAlsoFor(result[NODE]);
     },
   };
@@ -244,6 +284,12 @@ hooks.trackExecutor = (executor) => {
 NativePromise.prototype.then = function (onFulfilled, onRejected) {
   if (!hooks.isActive) return nativeThen.call(this, onFulfilled, onRejected);
   return trackThen(this, nodeOf(this), nativeThen, onFulfilled, onRejected);
+};
+
+/** @param {() => void} callback */
+globalThis.queueMicrotask = (callback) => {
+  const { context } = hooks;
+  nativeQueueMicrotask(context && typeof callback === "function" ? () => withContext(context, callback) : callback);
 };
 
 /** @type {(this: Promise<unknown>, onFinally: any) => Promise<any>} */

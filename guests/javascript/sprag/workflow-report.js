@@ -1,11 +1,12 @@
 // The open operations of one execution, and the commands and notes that the host has not seen yet.
 
-import { AWAITED, BACKGROUND, LOST } from "./workflow-attention.js";
+import { AWAITED, BACKGROUND, DRAINING, LOST } from "./workflow-attention.js";
+import { Queues } from "./workflow-queues.js";
 
 /** @import { Operation, Variant } from "./workflow-operation.js" */
 
 /** By level. */
-const ATTENTION = ["idle", "idle", "background", "awaited"];
+const ATTENTION = ["idle", "idle", "idle", "background", "awaited"];
 /** A loop leaves a losing wait in each round, and the host limits the open operations. Older ones are abandoned. */
 const MAX_IDLE_LOSERS = 100;
 
@@ -16,6 +17,9 @@ export class Report {
   commands = [];
   /** @type {Variant[]} */
   notes = [];
+  queues = new Queues();
+  /** @type {Operation | undefined} The operation whose outcome the function has got last. */
+  #trigger;
   /** @type {Operation[]} Those whose attention may have changed. */
   #changed = [];
   /** @type {Set<Operation>} Those that have callbacks, although nothing waits for the callbacks' results. */
@@ -65,7 +69,9 @@ export class Report {
   finish(operation) {
     this.open.delete(operation.id);
     this.#respondsToLoser = operation.level === LOST;
-    if (operation.level >= BACKGROUND) return;
+    this.#trigger = operation;
+    if (operation.level >= BACKGROUND && operation.owners.length === 0) return;
+    for (const owner of operation.owners) owner.watchLists.forEach((list) => list.delete(operation));
     this.#unattended.delete(operation);
     this.#idleLosers.delete(operation);
   }
@@ -75,6 +81,10 @@ export class Report {
     if (operation.needsReview) return;
     operation.needsReview = true;
     this.#changed.push(operation);
+  }
+
+  updateQueues() {
+    this.queues.update(this.#trigger);
   }
 
   /** Whether neither the function nor background code is known to wait for an operation. */
@@ -116,14 +126,17 @@ export class Report {
 
   /** @param {Operation} operation */
   #attend(operation) {
-    let { level } = operation;
     if (isAwaitedAsReported(operation)) return;
+    if (followsOwners(operation)) {
+      for (const owner of operation.owners) owner.watchLists.forEach((list) => list.add(operation));
+    }
+    let level = levelOf(operation);
     this.#idleLosers.delete(operation);
     this.#unattended.delete(operation);
     if (operation.subscribers.length > 0) {
       if (level < BACKGROUND) this.#unattended.add(operation);
       if (this.#wasStalled) level = BACKGROUND;
-      if (level === LOST) this.#suspend(operation);
+      if (level === LOST || (level === DRAINING && operation.definition.isReceive)) this.#suspend(operation);
       else if (operation.isAbandoned) this.reopen(operation);
     }
     if (operation.isAbandoned || operation.attention === ATTENTION[level]) return;
@@ -155,9 +168,27 @@ export class Report {
   }
 }
 
+/**
+ * Only a receive is suspended with its job. The job's other operations continue, so that it releases its slot.
+ * @type {(operation: Operation) => boolean}
+ */
+function followsOwners({ level, definition }) {
+  return level === BACKGROUND && definition.isReceive === true;
+}
+
+/** @type {(operation: Operation) => number} */
+function levelOf(operation) {
+  return followsOwners(operation) && !operation.owners.every((owner) => owner.isNeeded) ? DRAINING : operation.level;
+}
+
 /** @type {(operation: Operation) => boolean} */
-function isAttended({ level, subscribers }) {
-  return level >= BACKGROUND && subscribers.length > 0;
+export function hasLost({ level, owners }) {
+  return level <= DRAINING || (level === BACKGROUND && owners.some((owner) => owner.hasLost));
+}
+
+/** @type {(operation: Operation) => boolean} */
+function isAttended(operation) {
+  return levelOf(operation) >= BACKGROUND && operation.subscribers.length > 0;
 }
 
 /** @type {(operation: Operation) => boolean} */

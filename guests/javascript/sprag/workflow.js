@@ -113,7 +113,7 @@ class WorkflowContext {
     const note = checked.key === undefined ? undefined : { tag: "key", val: toKey(checked.key) };
     const remaining = timeout === undefined ? undefined : countdown(timeout);
     const describe = () => ({ tag: "receive", val: { eventTypes, timeout: remaining?.() } });
-    return this.#execution.open({ describe, decode: decodeSignal, note });
+    return this.#execution.open({ describe, decode: decodeSignal, note, isReceive: true });
   }
 
   /** @type {(entity: string, request: object) => Promise<unknown>} */

@@ -12,6 +12,8 @@ const NodePromise = Promise;
 
 /** @type {WeakMap<object, object>} */
 const parents = new WeakMap();
+/** @type {WeakMap<object, import("../workflow-queues.js").Context>} */
+const contexts = new WeakMap();
 /** @type {object | undefined} The promise whose job is running. */
 let currentJob;
 let isInstalled = false;
@@ -67,10 +69,17 @@ function install() {
   replaceInWorkflows(NodePromise.prototype, "constructor");
   v8Hooks.createHook({
     init(promise, parent) {
+      if (promiseHooks.context) contexts.set(promise, promiseHooks.context);
       if (parent) parents.set(promise, parent);
       else if (promiseHooks.isActive) promiseHooks.trackNativePromise?.(promise);
     },
-    before: (promise) => (currentJob = promise),
-    after: () => (currentJob = undefined),
+    before(promise) {
+      currentJob = promise;
+      promiseHooks.context = contexts.get(promise);
+    },
+    after() {
+      currentJob = undefined;
+      promiseHooks.context = undefined;
+    },
   });
 }
