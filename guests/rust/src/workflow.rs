@@ -31,8 +31,8 @@
 //! those outcomes, so the function must open the same operations in the same order. Outside a step, clocks and random
 //! numbers are the same in every replay, and state, SQL, HTTP and publishing stop the run.
 //!
-//! - A `HashMap` or `HashSet` has the same order in every replay and every build. Give the steps of a loop their
-//!   [`args`](Step::args), so that a replay also notices a version that changes the collection itself.
+//! - A `HashMap` or `HashSet` has the same order in every replay. A workflow that has created one moves to a new
+//!   version only if its later steps have [`args`](Step::args), with which a replay verifies that order.
 //! - A finished step's code does not run in a replay. Pass data out of a step only through its result.
 //! - A destructor does not run when the host suspends the function. Compensate in a step.
 //!

@@ -174,7 +174,7 @@ impl HandlerVersions {
                 orphans: orphans.clone(),
                 migrations: self.migrations,
             },
-            workflows: FitReporter { registry: registry.clone(), directory: directory.clone() },
+            workflows: FitReporter { registry: registry.clone(), directory: directory.clone(), router: router.clone() },
             history: HistoryReader { store: store.clone(), status: status.clone(), clock: clock.clone() },
             results: results.clone(),
             status: status.clone(),

@@ -11,6 +11,7 @@ use sprag_endpoints::EndpointDirectory;
 use sprag_runtime::{Handler, Registry};
 use sprag_worker::{
     EndpointConfig,
+    handlers::Handlers,
     workflows::{Fit, WorkflowError, WorkflowRecords, check_fit, unsupported_reason},
 };
 use tokio::time::Instant;
@@ -23,6 +24,7 @@ const REPLAY_TIME: Duration = Duration::from_secs(10);
 pub(crate) struct FitReporter {
     pub(crate) registry: Arc<Registry>,
     pub(crate) directory: EndpointDirectory,
+    pub(crate) router: Arc<dyn Handlers>,
 }
 
 impl FitReporter {
@@ -56,7 +58,7 @@ impl FitReporter {
             loop {
                 let mut page = WorkflowRecords(endpoint).page(keys::RECORDS, after.as_deref()).await?;
                 for workflow in page.iter().filter_map(|stored| stored.workflow.as_ref()) {
-                    count(&mut report, endpoint, workflow, handler, deadline).await?;
+                    count(&mut report, endpoint, &*self.router, workflow, handler, deadline).await?;
                 }
                 let Some(last) = page.pop() else { break };
                 after = Some(last.key);
@@ -69,6 +71,7 @@ impl FitReporter {
 async fn count(
     report: &mut WorkflowFit,
     endpoint: &EndpointConfig,
+    handlers: &dyn Handlers,
     workflow: &Workflow,
     handler: &Handler,
     deadline: Instant,
@@ -86,7 +89,7 @@ async fn count(
         report.unchecked += 1;
         return Ok(());
     }
-    let difference = match check_fit(endpoint, workflow, handler).await {
+    let difference = match check_fit(endpoint, handlers, workflow, handler).await {
         Ok(Fit::Fits(_)) => {
             report.fit += 1;
             return Ok(());

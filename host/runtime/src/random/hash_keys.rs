@@ -13,6 +13,10 @@ use crate::snapshot::{
 
 /// Parts of the names of the functions that seed `foldhash` and `ahash` from addresses. They are never inlined.
 const ADDRESS_SEEDERS: [&[u8]; 3] = [b"GlobalSeed9init_slow", b"GlobalSeed::init_slow", b"gen_hasher_seed"];
+/// A panic message of `hashbrown`, which implements the maps of the standard library and of most crates.
+const TABLE_TEXT: &[u8] = b"Hash table capacity overflow";
+/// An error message of every Rust SDK with workflows. It remains when all custom sections are stripped.
+const SDK_TEXT: &[u8] = b"the workflow is not polling this step";
 /// The standard library's source paths have this prefix, and then the compiler's commit. Stripping keeps them.
 const SOURCE_PREFIX: &[u8] = b"/rustc/";
 const COMMIT_LENGTH: usize = 40;
@@ -25,7 +29,10 @@ pub(crate) enum HashKeys {
     Fixed(Digest),
     /// `wasi:random/insecure-seed`, plus the number of earlier maps.
     Counted,
-    /// Memory addresses or WASI 0.1's `random_get`, whose use the host cannot recognise at run time.
+    /// The hashers have no key, so the host cannot tell when a map is created.
+    Unkeyed,
+    /// Memory addresses or WASI 0.1's `random_get`, whose use the host cannot recognise at run time. A build without
+    /// function names may use either.
     Hidden,
 }
 
@@ -55,8 +62,13 @@ impl HashKeys {
         match self {
             Self::Unused => None,
             Self::Fixed(compiler) => Some(format!("rust-compiler-{compiler}")),
-            Self::Counted | Self::Hidden => Some(format!("rust-build-{component}")),
+            Self::Counted | Self::Unkeyed | Self::Hidden => Some(format!("rust-build-{component}")),
         }
+    }
+
+    /// Whether an instance may have created a map.
+    pub(crate) fn may_have_maps(self, has_drawn_seed: bool) -> bool {
+        has_drawn_seed || matches!(self, Self::Unkeyed | Self::Hidden)
     }
 }
 
@@ -77,7 +89,8 @@ impl<'a> Module<'a> {
             }
             let module = Self::parse(bytes)?;
             // The JavaScript engine also contains Rust, but its bindings are in C.
-            let is_rust = contains(module.producers, b"wit-bindgen-rust");
+            let is_rust = contains(module.producers, b"wit-bindgen-rust")
+                || (module.producers.is_empty() && contains(bytes, SDK_TEXT));
             if is_rust && module.exports_handle && module.imports.contains(&"declare") {
                 return Ok(Some(module));
             }
@@ -108,7 +121,9 @@ impl<'a> Module<'a> {
     }
 
     fn hash_keys(&self) -> HashKeys {
-        if ADDRESS_SEEDERS.iter().any(|name| contains(self.names, name)) {
+        let has_tables = contains(self.bytes, TABLE_TEXT);
+        let is_stripped = !contains(self.names, b"sprag_handler") && !contains(self.names, b"hashbrown");
+        if (has_tables && is_stripped) || ADDRESS_SEEDERS.iter().any(|name| contains(self.names, name)) {
             return HashKeys::Hidden;
         }
         if self.imports.contains(&"insecure-seed") {
@@ -120,7 +135,10 @@ impl<'a> Module<'a> {
         let mut constant = Vec::new();
         Instruction::I64Const(SIPHASH_CONSTANTS[0]).encode(&mut constant);
         let forms = [&constant[..], &SIPHASH_CONSTANTS[0].to_le_bytes()];
-        if has_keys && forms.iter().any(|it| contains(self.bytes, it)) { HashKeys::Hidden } else { HashKeys::Unused }
+        if has_keys && forms.iter().any(|it| contains(self.bytes, it)) {
+            return HashKeys::Hidden;
+        }
+        if has_tables { HashKeys::Unkeyed } else { HashKeys::Unused }
     }
 
     /// An unknown compiler equals no other.
@@ -142,7 +160,7 @@ mod tests {
     };
     use wasmtime::{Engine, Instance, Store};
 
-    use super::{Digest, HashKeys, Instruction, SIPHASH_CONSTANTS, remove_counter};
+    use super::{Digest, HashKeys, Instruction, SDK_TEXT, SIPHASH_CONSTANTS, TABLE_TEXT, remove_counter};
     use crate::random::hash_counter::MARKED_KEY;
 
     const RUST: &str = "rustc wit-bindgen-rust";
@@ -200,6 +218,21 @@ mod tests {
         let name = b"_ZN8foldhash4seed6global10GlobalSeed9init_slow";
         module.section(&CustomSection { name: "name".into(), data: name.into() });
         assert_eq!(keys_of(&module), Some(HashKeys::Hidden));
+    }
+
+    #[test]
+    fn a_map_with_an_unknown_hasher_is_noticed_with_and_without_symbols() {
+        for (producers, names, table, expected) in [
+            (RUST, "hashbrown", TABLE_TEXT, HashKeys::Unkeyed),
+            (RUST, "", TABLE_TEXT, HashKeys::Hidden),
+            ("", "", TABLE_TEXT, HashKeys::Hidden),
+            ("", "", &[][..], HashKeys::Unused),
+        ] {
+            let mut module = module(producers, &["declare", "get-environment"], &[], &Instruction::I64Xor);
+            module.section(&CustomSection { name: "name".into(), data: names.as_bytes().into() });
+            module.section(&CustomSection { name: "texts".into(), data: [SDK_TEXT, table].concat().into() });
+            assert_eq!(keys_of(&module), Some(expected), "{producers:?} with {names:?}");
+        }
     }
 
     #[test]

@@ -39,7 +39,7 @@ pub async fn move_waiting(
     if !is_new || !handlers.is_stored(handler.name(), handler.digest()) {
         return Ok(MoveResult::Unchanged);
     }
-    let result = match check_fit(config, workflow, &*handler).await? {
+    let result = match check_fit(config, handlers, workflow, &*handler).await? {
         Fit::Fits(version) => {
             own = version;
             MoveResult::Moved
