@@ -40,6 +40,12 @@ generators: list[random.Random] = [random._inst]  # type: ignore[attr-defined]
 #: Calls a step. `sprag build` replaces it, to keep steps from changing the hashes of the function's objects.
 run_step: Callable[[Callable[[], object]], object] = operator.call
 
+
+def hash_checksum() -> bytes | None:
+    """`sprag build` replaces this with a checksum of the hashes that determine the order of sets of objects."""
+    return None
+
+
 #: Freeing a suspended function would run its `finally` blocks, so an execution stays here until the host restores the
 #: instance's memory. The test host removes and closes it instead.
 executions: list["Execution"] = []
@@ -274,6 +280,7 @@ class Execution:
         self._notes: list[host.Note] = []
         self._operations: dict[int, Operation] = {}
         self._steps: dict[int, tuple[StepCode, contextvars.Context]] = {}
+        self._first_checksums: dict[str, bytes | None] = {}
         self._has_received = False
         self._is_in_step = False
         self._nested_use: Failure | None = None
@@ -303,9 +310,15 @@ class Execution:
     def open_step(self, step: host.Step, code: StepCode) -> Operation:
         future = self.open(host.Operation_Step(step))
         self._steps[future._id] = (code, contextvars.copy_context())
-        if code.digest is not None:
-            self._notes.append(host.Note_Arguments((future._id, code.digest)))
+        if digest := code.digest or self._implicit_arguments(step):
+            self._notes.append(host.Note_Arguments((future._id, digest)))
         return future
+
+    def _implicit_arguments(self, step: host.Step) -> bytes | None:
+        """Keeps a step without arguments from fitting a replay whose sets have another order."""
+        checksum = hash_checksum()
+        # The host recognises a repeated compensation by its name and arguments.
+        return checksum if step.cancellable else self._first_checksums.setdefault(step.name, checksum)
 
     def open_receive(self, receive: host.Receive, key: str | None) -> Operation:
         future = self.open(host.Operation_Receive(receive))

@@ -4,8 +4,8 @@
 //! interpreter in the runtime, which caches native code, imports the handler, and saves the memory.
 
 mod extensions;
-mod hash_seed;
 mod packages;
+mod startup;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -29,7 +29,7 @@ use crate::toolbox::run;
 use crate::{Error, Progress, Project, Report, Toolbox, embedded, sdk_use};
 
 const IMPORT_TIME: Duration = Duration::from_secs(300);
-const BUNDLER: [embedded::File; 12] = [
+const BUNDLER: [embedded::File; 13] = [
     // The file overlay comes first, because some standard modules keep their own reference to `open`.
     ("_sprag_start.py", "import _sprag_files\nfrom _sprag_main import WitWorld\n"),
     ("_sprag_main.py", include_str!("../tools/python/_sprag_main.py")),
@@ -40,6 +40,7 @@ const BUNDLER: [embedded::File; 12] = [
     ("_sprag_hashes.py", include_str!("../tools/python/_sprag_hashes.py")),
     ("_sprag_network.py", include_str!("../tools/python/_sprag_network.py")),
     ("_sprag_packages.py", include_str!("../tools/python/_sprag_packages.py")),
+    ("_sprag_slots.py", include_str!("../tools/python/_sprag_slots.py")),
     ("_sprag_stdlib.py", include_str!("../tools/python/_sprag_stdlib.py")),
     ("_sprag_top_level.py", include_str!("../tools/python/_sprag_top_level.py")),
     ("_sprag_unavailable.py", include_str!("../tools/python/_sprag_unavailable.py")),
@@ -103,7 +104,7 @@ impl Componentizer {
                 let bundler = scratch.path().join(&key);
                 BUNDLER.iter().try_for_each(|(name, text)| files::write(&bundler.join(name), text))?;
                 extensions.write_into(&bundler)?;
-                hash_seed::write_into(&bundler)?;
+                startup::write_into(&bundler)?;
                 // The bundler relies on this order. The empty directories reserve the paths that a build mounts.
                 let path = [&empty, &empty, &empty, &time_zones, &bundler];
                 let mut command = componentize(&tools, &wit, &path, "_sprag_start", folder);

@@ -7,7 +7,8 @@ use sprag_tests::host::{Host, Place};
 
 use super::fixture::{Engine, PYTHON, Project, call, deploy, finish, message, progress, start_at, until_status};
 
-const SETS: [&str; 6] = ["strings", "literal", "tuples", "enums", "dataclasses", "objects"];
+const SETS: [&str; 9] =
+    ["strings", "literal", "tuples", "enums", "dataclasses", "objects", "functions", "classes", "library"];
 
 #[test]
 fn on_both_engines() {
@@ -46,7 +47,7 @@ fn sets_keep_their_order_across_a_deployment(project: &Project, host: &Host, com
     }
     start_at(host, "arguments", &json!({ "arguments": true }), "receive Go");
     let report = deploy(project, component, &[]).done().stdout;
-    assert!(report.contains("running workflows: 7 move to this version"), "{report}");
+    assert!(report.contains("running workflows: 10 move to this version"), "{report}");
     for name in SETS {
         let pairs: Vec<(String, String)> = serde_json::from_value(finish(host, name)).expect("a list of pairs");
         assert_eq!(pairs.len(), 8, "{name}");

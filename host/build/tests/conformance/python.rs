@@ -83,10 +83,11 @@ fn generators_are_reseeded_and_frozen_values_are_reported() {
 #[test]
 fn hash_order_depends_on_neither_the_interpreter_nor_addresses() {
     let parent = tempfile::tempdir().unwrap();
-    let Outcome { runs: [results, _], .. } =
+    let Outcome { runs: [first, second], .. } =
         build_and_run(&project(parent.path(), include_str!("cases/python_hash_order.py")));
     // CPython uses FNV on WASI. This is its 32-bit hash of "a" with a seed of zero.
-    assert_eq!(results, [json!(-468_864_544), json!([])]);
+    assert_eq!(first[..2], [json!(-468_864_544), json!([])]);
+    assert_eq!(first, second);
 }
 
 /// Takes minutes with an empty toolbox, so only the soak runs it.

@@ -1,64 +1,150 @@
 """Gives a `set` the same order in every build and replay, so that a workflow can loop over one.
 
-`hash_seed.rs` covers the values that are hashed by content. This module covers set literals, and the instances of the
-handler's own classes that CPython would hash by address.
+`startup.rs` covers the values that are hashed by content. This module covers set literals, and the objects that
+CPython would hash by address.
 """
 
+import builtins
+import dis
 import gc
 import os
 import sys
+import types
 import weakref
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from importlib.machinery import SourceFileLoader
-from types import CodeType
-from typing import Any
+from types import CodeType, FrameType
+from typing import Any, ParamSpec, TypeVar, TypeVarTuple
 
+import _sprag_slots
 from _sprag_top_level import is_own
 
 _hash_address = object.__hash__
+# These bypass a metaclass, whose code might hash the class again.
+_class_name = vars(type)["__qualname__"].__get__
+_class_attributes = vars(type)["__dict__"].__get__
+_weakref_offset = vars(type)["__weakrefoffset__"].__get__
+
+_NAMED_TYPES = (types.MethodDescriptorType, types.WrapperDescriptorType, ParamSpec, TypeVar, TypeVarTuple)
+_ID_REPLACEMENT = "_sprag_id"
+_MIN_SWEEP_SIZE = 64
 
 
 def install() -> None:
     if sys.flags.hash_randomization:
         raise RuntimeError("the interpreter has started without Sprag's hash seed")
+    _transform_constants(_sort_literal)
+
+
+def _transform_constants(transform: Callable[[Any], Any]) -> None:
+    """Applies to the constants of every module that is compiled later, including its functions' code."""
     compile_source = SourceFileLoader.source_to_code
 
+    def visit(constant: Any) -> Any:
+        if type(constant) is CodeType:
+            constants = tuple(map(visit, constant.co_consts))
+            if any(new is not old for new, old in zip(constants, constant.co_consts, strict=True)):
+                constant = constant.replace(co_consts=constants)
+        return transform(constant)
+
     def source_to_code(*arguments: Any, **options: Any) -> CodeType:
-        return _sort_literals(compile_source(*arguments, **options))
+        return visit(compile_source(*arguments, **options))
 
     SourceFileLoader.source_to_code = source_to_code  # type: ignore[method-assign]
 
 
-def _sort_literals(constant: Any) -> Any:
+def _sort_literal(constant: Any) -> Any:
     """CPython rebuilds a set literal, in another order, if a loaded module has already interned one of its strings."""
-    if type(constant) is frozenset:
-        return frozenset(sorted(constant, key=repr))
-    if type(constant) is CodeType:
-        constants = tuple(map(_sort_literals, constant.co_consts))
-        if any(new is not old for new, old in zip(constants, constant.co_consts, strict=True)):
-            return constant.replace(co_consts=constants)
-    return constant
+    return frozenset(sorted(constant, key=repr)) if type(constant) is frozenset else constant
 
 
-class InstanceHashes:
-    """Numbers each class's instances in the order in which they are first hashed.
+def _replace_id(code: Any) -> Any:
+    """Covers `def __hash__(self): return id(self)`, with or without `hash(...)`."""
+    if type(code) is not CodeType or code.co_name != "__hash__" or set(code.co_names) - {"hash"} != {"id"}:
+        return code
+    if any(it.opname == "LOAD_ATTR" for it in dis.get_instructions(code)):
+        return code
+    return code.replace(co_names=tuple(_ID_REPLACEMENT if name == "id" else name for name in code.co_names))
 
-    An address depends on all earlier allocations, including those of the steps that a replay skips."""
+
+def _stable_name(value: Any) -> str | None:
+    """None for instances, lambdas and closures, of which many can have the same name."""
+    cls = type(value)
+    if issubclass(cls, type):
+        return _class_name(value)
+    if cls is types.FunctionType:
+        return None if "<" in value.__qualname__ else value.__qualname__
+    if cls is types.ModuleType:
+        return vars(value).get("__name__")
+    return value.__name__ if issubclass(cls, _NAMED_TYPES) else None
+
+
+def _is_own_caller() -> bool:
+    """Whether the author's code, rather than a library's, has caused the current call into this module."""
+    frame: FrameType | None = sys._getframe(2)
+    while frame and (frame.f_globals is globals() or frame.f_code.co_name == "__hash__"):
+        frame = frame.f_back
+    return frame is not None and is_own(frame.f_code.co_filename)
+
+
+def _is_own_class(cls: type) -> bool:
+    name = _class_attributes(cls).get("__module__")
+    module = sys.modules.get(name) if type(name) is str else None
+    return type(module) is types.ModuleType and is_own(vars(module).get("__file__") or "")
+
+
+class IdentityHashes:
+    """Hashes classes and functions by name, and numbers each class's instances as they are first hashed.
+
+    An address depends on the build and on all earlier allocations, including those of the steps that a replay skips.
+    One hash for all instances would be simpler, but libraries such as SQLAlchemy take equal hashes for equal objects.
+
+    A new version can rename a function or number its objects differently. The `checksum` then changes too."""
 
     def __init__(self) -> None:
-        self._is_own_module: dict[str, bool] = {}
-        self._counts: Counter[str] = Counter()
-        #: By address: the hash, and a reference that keeps the entry valid.
-        self._hashes: dict[int, tuple[int, object]] = {}
+        self._is_top_level = True
+        self._counts: Counter[tuple[str, bool, bool]] = Counter()
+        self._checksum: int | None = None
+        # These tables are keyed by address.
+        self._named: dict[int, int] = {}
+        self._numbered: dict[int, int] = {}
+        self._weak: dict[int, object] = {}
+        #: Objects without weak references are kept alive, so that no other object gets their address.
+        self._strong: dict[int, object] = {}
+        self._sweep_size = _MIN_SWEEP_SIZE
+        #: The author's live objects that the running step was the first to hash. None outside a step.
         self._hashed_in_step: set[int] | None = None
 
     def install(self) -> None:
-        """Affects the classes that are defined later. A `__hash__` on each would change how dataclasses treat it."""
-        hash_instance = self._hash
-        attributes = gc.get_referents(vars(object))[0]
-        attributes["__hash__"] = lambda instance: hash_instance(instance)
-        sys._clear_internal_caches()  # type: ignore[attr-defined,unused-ignore]
+        def hash_object(value: object) -> int:
+            return self._named.get(id(value)) or self._hash(value)
+
+        def hash_method(method: types.MethodType) -> int:
+            return hash((hash_object(method.__self__), method.__func__))
+
+        def hash_builtin(function: types.BuiltinFunctionType) -> int:
+            return hash(function.__name__)
+
+        with _sprag_slots.rehashing():
+            # `...` can be part of a code object's constants, which `rehashing` does not find.
+            _sprag_slots.replace(object, "__hash__", hash_object, exempt=(types.EllipsisType,))
+            _sprag_slots.replace(types.MethodType, "__hash__", hash_method)
+            _sprag_slots.replace(types.BuiltinFunctionType, "__hash__", hash_builtin)
+            _sprag_slots.replace(types.MethodWrapperType, "__hash__", hash_builtin)
+        _sprag_slots.replace(set, "__iter__", self._wrap_iteration(set.__iter__))
+        _sprag_slots.replace(frozenset, "__iter__", self._wrap_iteration(frozenset.__iter__))
+        vars(builtins)[_ID_REPLACEMENT] = hash_object
+        _transform_constants(_replace_id)
+
+    def end_top_level(self) -> None:
+        """Makes later numbers independent of the modules that a version imports."""
+        self._is_top_level = False
+        self._sweep()
+
+    def checksum(self) -> bytes | None:
+        """Covers the numbers that the author's code has used, and its loops over sets of objects, if any."""
+        return None if self._checksum is None else b"hashes %d" % self._checksum
 
     def run_step(self, step: Callable[[], object]) -> object:
         """Keeps a step from using up the function's numbers."""
@@ -68,36 +154,79 @@ class InstanceHashes:
         finally:
             if self._hashed_in_step:
                 gc.collect()
+                self._sweep()
             # These objects have other hashes in a replay. The host replays after a step that draws 32 bytes at once.
             if self._hashed_in_step:
                 os.urandom(32)
             self._hashed_in_step = None
 
-    def _hash(self, instance: object) -> int:
-        module = type(instance).__module__
-        if module not in self._is_own_module:
-            self._is_own_module[module] = is_own(getattr(sys.modules.get(module), "__file__", None) or "")
-        if not self._is_own_module[module]:
-            return _hash_address(instance)
-        address = id(instance)
-        if address not in self._hashes:
-            self._hashes[address] = (self._next_hash(instance), self._watch(instance))
-        return self._hashes[address][0]
+    def _hash(self, value: object) -> int:
+        address = id(value)
+        if address not in self._numbered:
+            is_new = self._watch(value)
+            if is_new and (name := _stable_name(value)):
+                # The name can be assigned later, and the hash must stay. It is never zero.
+                self._named[address] = hash(name) or 1
+                return self._named[address]
+            if self._hashed_in_step is not None:
+                if is_new and _is_own_class(type(value)):
+                    self._hashed_in_step.add(address)
+                return _hash_address(value)
+            self._numbered[address] = self._assign_number(value, is_new)
+        if self._hashed_in_step is None and _is_own_caller():
+            self._record(self._numbered[address])
+        return self._numbered[address]
 
-    def _next_hash(self, instance: object) -> int:
-        if self._hashed_in_step is not None:
-            self._hashed_in_step.add(id(instance))
-            return _hash_address(instance)
-        name = type(instance).__qualname__
-        self._counts[name] += 1
-        return self._counts[name]
+    def _assign_number(self, value: object, is_new: bool) -> int:
+        is_for_author = _is_own_caller() or _is_own_class(type(value))
+        # Libraries count separately, because their work depends on caches that a step may have filled.
+        group = (_class_name(type(value)), is_for_author, self._is_top_level)
+        self._counts[group] += 1
+        # A library must find the object in the tables that it has built during a step.
+        if not is_new and not is_for_author:
+            return _hash_address(value)
+        # The result must fit in 32 bits.
+        return hash(group) // 2 + self._counts[group]
 
-    def _watch(self, instance: object) -> object:
-        """An object without weak references is kept alive, so that no other object gets its address."""
-        address = id(instance)
-        return weakref.ref(instance, lambda _: self._forget(address)) if type(instance).__weakrefoffset__ else instance
+    def _record(self, number: int) -> None:
+        self._checksum = hash((self._checksum or 0, number))
+
+    def _wrap_iteration(self, iterate: Callable[[Any], Iterator[object]]) -> Callable[[Any], Iterator[object]]:
+        def iterate_and_record(members: Any) -> Iterator[object]:
+            first = id(next(iterate(members), None))
+            if (first in self._named or first in self._numbered) and _is_own_caller():
+                return map(self._record_member, iterate(members))
+            return iterate(members)
+
+        return iterate_and_record
+
+    def _record_member(self, member: object) -> object:
+        if self._hashed_in_step is None:
+            self._record(self._named.get(id(member)) or self._numbered.get(id(member), 0))
+        return member
+
+    def _watch(self, value: object) -> bool:
+        """Arranges for the object's entries to be removed with it. Returns false if that has been done before."""
+        address = id(value)
+        if address in self._weak or address in self._strong:
+            return False
+        if _weakref_offset(type(value)):
+            self._weak[address] = weakref.ref(value, lambda _: self._forget(address))
+            return True
+        if len(self._strong) >= self._sweep_size:
+            self._sweep()
+        self._strong[address] = value
+        return True
+
+    def _sweep(self) -> None:
+        for address in list(self._strong):
+            # One reference is the table's, and one is the argument. A finalizer can start another sweep.
+            if sys.getrefcount(self._strong.get(address)) == 2:
+                self._forget(address)
+        self._sweep_size = max(_MIN_SWEEP_SIZE, 2 * len(self._strong))
 
     def _forget(self, address: int) -> None:
-        del self._hashes[address]
         if self._hashed_in_step:
             self._hashed_in_step.discard(address)
+        for table in (self._named, self._numbered, self._weak, self._strong):
+            table.pop(address, None)

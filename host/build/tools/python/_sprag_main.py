@@ -86,7 +86,7 @@ class WitWorld:
         # Libraries read both when they are imported.
         sys.argv[:], os.environ["HOME"] = [f"{entry}.py"], "/nonexistent"
         observer = _sprag_top_level.Observer(request["native_generators"])
-        hashes = _sprag_hashes.InstanceHashes()
+        hashes = _sprag_hashes.IdentityHashes()
         try:
             # Hashing is slower with it, and only a replay needs it.
             if _sprag_bundle.imports_workflows(entry):
@@ -102,7 +102,7 @@ class WitWorld:
         if workflows := sys.modules.get("sprag._workflow_loop"):
             # Smaller seeds are safe only because the SDK keeps each of these generators apart from a workflow's steps.
             workflows.generators.extend(it for it in WitWorld._unseeded if it not in workflows.generators)
-            vars(workflows)["run_step"] = hashes.run_step
+            vars(workflows).update(run_step=hashes.run_step, hash_checksum=hashes.checksum)
         _sprag_packages.installed.cache_clear()
         _sprag_unavailable.unload()
         _sprag_freeze.freeze()
@@ -110,6 +110,7 @@ class WitWorld:
             empty_result = sys.modules["componentize_py_types"].Ok(None)
             _host.call_import = lambda *_: empty_result
             warm_up()
+        hashes.end_top_level()
         _sprag_freeze.fill_small_blocks()
         # Free heap space spares most messages from growing the memory, which makes their restore slower.
         bytes(2 << 20)

@@ -1,9 +1,11 @@
 """The handler of `../python_builds.rs`. It needs no capability, so that it can be built for any world."""
 
 import asyncio
+import json
 from dataclasses import dataclass
 from decimal import Decimal
 from enum import Enum
+from string import Template
 from typing import Any
 
 from sprag import Message, WitWorld, on, reply  # noqa: F401 (WitWorld is the export)
@@ -32,14 +34,22 @@ SETS = {
     "enums": lambda: set(Kind),
     "dataclasses": lambda: {Line(item) for item in ITEMS},
     "objects": lambda: {Seller(item) for item in ITEMS},
+    "functions": lambda: {visit, describe, count_lines, json.dumps, json.loads, asyncio.gather, min, max},
+    "classes": lambda: {Line, Seller, Kind, Decimal, Template, Message, int, str},
+    "library": lambda: {Template(item) for item in ITEMS},
 }
+
+
+def describe(member: Any) -> str:
+    """A name without an address."""
+    return member.template if isinstance(member, Template) else getattr(member, "__name__", repr(member))
 
 
 async def visit(w: Workflow, members: set[Any]) -> list[list[str]]:
     """Pairs each member with the one that its step has seen. Without arguments, only the order keeps them equal."""
     pairs = []
     for member in members:
-        pairs.append([repr(member), await w.step("pay", lambda _: repr(member))])  # noqa: B023 (awaited at once)
+        pairs.append([describe(member), await w.step("pay", lambda _: describe(member))])  # noqa: B023 (awaited at once)
         if len(pairs) == len(members) // 2:
             await w.receive("Go")
     return pairs

@@ -1,51 +1,76 @@
-"""Builds the same sets several times, at other addresses and with steps in between. Lists those whose order differs."""
+"""Builds the same sets at other addresses in each message, with other steps in between, and reports their orders."""
 
+import argparse
+import collections.abc
+import copy
+import decimal
 import enum
+import functools
+import json
+import logging
+import os
+import pickle
+import random
 import sys
+import threading
+import weakref
+from collections.abc import Callable
 from dataclasses import dataclass
 from importlib.machinery import SourceFileLoader
 
 import sprag.workflow
 
+loop = sprag._workflow_loop
 kept: list[object] = []
 
 
-class Early:
-    pass
+class Plain:
+    def pay(self) -> None:
+        pass
 
 
-early = Early()
+class Slots:
+    __slots__ = ("content",)
+
+
+class ById:
+    def __hash__(self) -> int:
+        return hash(id(self))
+
+
+@dataclass(frozen=True)
+class Frozen:
+    id: int
+
+    def __hash__(self) -> int:
+        return hash(self.id)
+
+
+early = Plain()
 by_instance = {early: "found"}
+FACTORIES: dict[str, Callable[[], object]] = {
+    "plain": Plain,
+    "slots": Slots,
+    "id": ById,
+    "tuples": lambda: (Plain(), None),
+    "methods": lambda: Plain().pay,
+    "closures": lambda: lambda: None,
+    "classes": lambda: type("Local", (), {}),
+    "partials": lambda: functools.partial(print),
+    "sentinels": object,
+    "locks": threading.Lock,
+    "library": json.JSONDecoder,
+}
 
 
-def orders(run: int) -> dict[str, list[int]]:
-    class Plain:
-        __qualname__ = f"Plain{run}"
-
-    class Slots:
-        __qualname__ = f"Slots{run}"
-        __slots__ = ()
-
-    @dataclass(frozen=True)
-    class Frozen:
-        number: int
-        note: None = None
-
-    def create(kind: type) -> object:
-        kept.append([kind() for _ in range(run)])
-        sprag._workflow_loop.run_step(lambda: len({kind() for _ in range(run)}))
-        return kind()
-
-    assert Frozen(1) in {Frozen(1)}
-    cases: dict[str, list[object]] = {
-        "plain": [create(Plain) for _ in range(12)],
-        "slots": [create(Slots) for _ in range(12)],
-        "tuples": [(create(Plain), None) for _ in range(12)],
-        "frozen": [Frozen(number) for number in range(12)],
-        "enum": list(enum.Enum("Colour", "a b c d e f g h")),
-    }
-    kept.append(cases)
-    return {name: [members.index(member) for member in set(members)] for name, members in cases.items()}
+def order_of(factory: Callable[[], object]) -> list[int]:
+    members = []
+    for _ in range(12):
+        kept.append([factory() for _ in range(random.randrange(5))])
+        loop.run_step(lambda: len({factory() for _ in range(random.randrange(5))}))
+        members.append(factory())
+    loop.run_step(lambda: factory is json.JSONDecoder and hash(random.choice(members)))
+    return [members.index(member) for member in set(members)]
 
 
 def literal_depends_on_other_modules(size: int) -> bool:
@@ -62,9 +87,59 @@ def literal_depends_on_other_modules(size: int) -> bool:
     return order() != first
 
 
-def results() -> list[object]:
+def check_existing_tables() -> None:
     assert by_instance[early] == "found"
-    first = orders(0)
-    differences = [name for run in (1, 2) for name, order in orders(run).items() if order != first[name]]
-    differences += [f"literal of {size}" for size in range(3, 80) if literal_depends_on_other_modules(size)]
-    return [hash("a"), differences]
+    assert Frozen(1) in {Frozen(1)}
+    assert early.pay in {early.pay}
+    assert int in copy._atomic_types
+    assert os.stat in os.supports_fd
+    assert isinstance({}, collections.abc.Mapping)
+    assert pickle.loads(pickle._dumps([1j, int | None])) == [1j, int | None]
+    assert threading.main_thread() in threading._dangling
+
+
+def check_names() -> None:
+    for value in (
+        int,
+        decimal.Decimal,
+        enum.Enum,
+        argparse.Action,
+        Plain,
+        order_of,
+        json.dumps,
+        min,
+        str.upper,
+        logging,
+    ):
+        assert hash(value) == hash(value.__name__), value
+
+
+def check_checksum() -> None:
+    before = loop.hash_checksum()
+    loop.run_step(lambda: [*iter({early, Plain()})])
+    assert {Plain: 1}[Plain] == sum({1})
+    assert loop.hash_checksum() == before
+    for use in (lambda: {object()}, lambda: {early}, lambda: next(iter({order_of}))):
+        use()
+        assert loop.hash_checksum() != before
+        before = loop.hash_checksum()
+
+
+def check_hashed_objects_are_freed() -> None:
+    contents: weakref.WeakSet[Plain] = weakref.WeakSet()
+    for _ in range(2000):
+        holder = Slots()
+        holder.content = Plain()
+        contents.add(holder.content)
+        hash(holder)
+    assert len(contents) < 500
+
+
+def results() -> list[object]:
+    orders = {name: order_of(factory) for name, factory in FACTORIES.items()}
+    check_existing_tables()
+    check_names()
+    check_checksum()
+    check_hashed_objects_are_freed()
+    unstable_literals = [size for size in range(3, 80) if literal_depends_on_other_modules(size)]
+    return [hash("a"), unstable_literals, orders, loop.hash_checksum().decode()]
