@@ -82,8 +82,8 @@ build_sample_handlers() {
   for sample in samples/*; do
     case $sample in
       samples/shop) build_test_shop ;;
-      # Only the soak runs it.
-      samples/kafka) ;;
+      # Only the soak runs these.
+      samples/kafka | samples/refund) ;;
       *) build_sample "$sample" ;;
     esac
   done

@@ -13,6 +13,7 @@ upgrade       workflows that a build of release 0.4.0 shares with this one
 back-ends     scenarios and conformance suites that CI runs on another back end
 compilers     Intl in many locales, Python extensions, and pnpm, Cargo and uv workspaces
 samples       the demo in all languages, and the scenarios of the shop
+refund        the refund agent with the AI SDK, against a fake model and under kills
 rabbitmq      a RabbitMQ 4.2 cluster that loses a node
 kafka         three Kafka brokers and two cells under faults, and the Kafka sample
 postgresql    the PostgreSQL tests on version 18
@@ -151,6 +152,14 @@ soak_compilers() {
 soak_samples() {
   ./x demo --exit --all-languages
   (cd samples/shop && "$sprag" test)
+}
+
+soak_refund() {
+  install_tools compilers
+  compile_sprag
+  step 'Build the refund agent' build_sample samples/refund
+  try_step 'Check its types' tests/lint/run --only javascript
+  SPRAG_BINARY=$sprag try_step 'Test it' node --test samples/refund/refund.test.mjs
 }
 
 soak_rabbitmq() {
