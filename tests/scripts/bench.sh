@@ -19,6 +19,8 @@ bench_with_cargo() {
 bench_binary() {
   local profile=$1 part=$2
   local kafka=()
+  # The packages include the Kafka client, and `cargo install` does not.
+  [ "$profile" != dist ] || kafka=(--features kafka-vendored)
   [ "$part" != kafka ] || kafka=(--package kafka-peer "${kafka_targets[@]}")
   announce_compilers
   step 'Compile sprag' cargo build --locked --profile "$profile" --package sprag --bin sprag "${kafka[@]}"
@@ -35,6 +37,17 @@ bench_binary() {
   [ "$part" != install ] ||
     step 'Compile sprag as cargo install does' cargo build --locked --release --package sprag --bin sprag
   step 'Benchmark' tests/benches/run "$sprag" "${@:3}"
+}
+
+# The documents quote a complete run, so it must measure a build that users get.
+unset_build_overrides() {
+  local name
+  for name in $(compgen -e); do
+    if [[ $name =~ ^(CARGO_PROFILE_(RELEASE|DIST)_.+|(CARGO_.+_)?RUSTFLAGS|CARGO_(BUILD_)?INCREMENTAL)$ ]]; then
+      log "Ignoring $name, which would change the measured build"
+      unset "$name"
+    fi
+  done
 }
 
 run_bench() {
@@ -57,6 +70,7 @@ run_bench() {
   local by_language="$over_http|idle-steps|job-queues|scripts|reload|outgoing|shadow|workflows"
   [[ -z $language || $part =~ ^($by_language)$ ]] ||
     die "bench: --language needs --only with one of ${by_language//|/, }"
+  [ -n "$part" ] || unset_build_overrides
   [ -n "$part$json" ] || json="$work/bench.json"
   [ -z "$json" ] || options+=(--json "$json")
   if [ "$part" = clients ]; then
@@ -70,10 +84,11 @@ run_bench() {
   local host='end-to-end|latency|start|inbox-cost|big-inbox|memory' amqp='ready|send|batches|receive|crowd'
   local embedded_only="end-to-end|latency|start|big-inbox|memory|$amqp|wasmtime|reload|restate|calls|idle-calls|steps"
   local tools=(compilers)
-  [[ $part =~ ^($embedded_only|backlog|scripts)$ ]] || tools+=(postgresql)
+  [ "$profile" != dist ] || tools+=(make perl)
+  [[ $part =~ ^($embedded_only|backlog|scripts|requests|waiting-runs)$ ]] || tools+=(postgresql)
   [[ ! $part =~ ^(rabbitmq|steady)$ ]] || tools+=(rabbitmq)
   [ "$part" != kafka ] || tools+=(java libssl make util-linux)
-  [[ ! $part =~ ^(|$over_http|keyed-sends|install)$ ]] || tools+=(wrk)
+  [[ ! $part =~ ^(|$over_http|requests|postgres-requests|keyed-sends|install)$ ]] || tools+=(wrk)
   install_tools "${tools[@]}"
   if [[ $part =~ ^($host)$ ]]; then
     bench_with_cargo "$profile" host speed "${options[@]}"

@@ -3,10 +3,20 @@
 import textwrap
 from collections.abc import Iterable, Sequence
 
-from comparisons import EMBEDDED, GROUPS, LANGUAGES, PEER_RESULTS, POSTGRESQL, Comparison
+from comparisons import (
+    EMBEDDED,
+    EMBEDDED_REQUESTS,
+    GROUPS,
+    LANGUAGES,
+    PEER_RESULTS,
+    POSTGRESQL,
+    POSTGRESQL_REQUESTS,
+    Comparison,
+)
 from results import Figure, Results
 
 ENGINES = {"embedded": "Embedded", "postgres": "PostgreSQL"}
+BUILDS = {"dist": "the packages do", "release": "`cargo install` does"}
 # The name, its handler's description, and the description of its baseline for CPU time.
 SCRIPTS = [
     ("javascript_counter", "JavaScript, no request", None),
@@ -50,10 +60,7 @@ def describe_run(results: Results) -> str:
     run = results.run
     machine = run["machine"]
     commit = f" (commit `{run['commit']}`)" if run["commit"] else ""
-    build = f"the Cargo profile `{run['profile']}`"
-    if run["build_overrides"]:
-        overrides = ", ".join(f"`{override}`" for override in run["build_overrides"])
-        build = f"a custom build, which differs from the packages and from `cargo install`: {build} with {overrides}"
+    build = f"the Cargo profile `{run['profile']}`, as {BUILDS[run['profile']]}"
     return paragraph(
         f"Except for the [separate measurements](#separate-measurements), all figures are from one run of `./x bench`"
         f" on {run['date']}, with Sprag {run['version']}{commit}. It used {build}."
@@ -63,10 +70,10 @@ def describe_run(results: Results) -> str:
     )
 
 
-def headline(results: Results, comparisons: list[Comparison]) -> str:
+def headline(results: Results, comparisons: list[Comparison], digits: int = 0) -> str:
     def row(it: Comparison) -> list[str]:
-        rates = [spread(results[it.ours]), spread(results[it.theirs])]
-        return [it.label, *rates, spread(results[f"{it.ours}_ratio"], 1), memory(results, it.ours)]
+        rates = [spread(results[it.ours], digits), spread(results[it.theirs], digits)]
+        return [it.label, *rates, spread(results[f"{it.ours}_ratio"], digits + 1), memory(results, it.ours)]
 
     header = ["Workload", "Sprag, per second", f"{comparisons[0].peer}, per second", "Ratio", "Sprag's PSS, MiB"]
     return table(header, map(row, comparisons))
@@ -76,12 +83,28 @@ def readme_ratios(results: Results) -> str:
     rows: dict[str, dict[str, str]] = {}
     for comparisons in GROUPS.values():
         for it in comparisons:
-            label = f"{it.workload}, against {it.peer}{' on PostgreSQL' if it in POSTGRESQL else ''}"
+            label = f"{it.workload}, against {it.peer}{' on PostgreSQL' if it.peer == 'DBOS' else ''}"
             rows.setdefault(label, {})[it.language] = spread(results[f"{it.ours}_ratio"], 1)
     cells = ([label, *(ratios.get(language, "") for language in LANGUAGES)] for label, ratios in rows.items())
     return table(
         [f"Times the peer's throughput, on {results.run['machine']['cores']} cores", *LANGUAGES.values()], cells
     )
+
+
+def requests(results: Results) -> str:
+    return "\n\n".join(headline(results, group, 1) for group in (EMBEDDED_REQUESTS, POSTGRESQL_REQUESTS))
+
+
+def signals(results: Results) -> str:
+    def row(engine: str) -> list[str]:
+        return [ENGINES[engine], *(spread(results[f"signal_{engine}_{suffix}"], 1) for suffix in (100, 1000, "ratio"))]
+
+    return table(["Engine", "100th signal, ms", "1,000th signal, ms", "Ratio"], map(row, ENGINES))
+
+
+def waiting_runs(results: Results) -> str:
+    row = [spread(results[f"waiting_runs{suffix}"]) for suffix in ("_idle", "", "_each")]
+    return table(["Idle host's PSS, MiB", "With 1,000 waiting runs, MiB", "Per run, KiB"], [row])
 
 
 def scripts(results: Results) -> str:
@@ -123,7 +146,8 @@ def under_load(results: Results) -> str:
         return [it.label, it.peer, *latencies, *cpu, *(memory(results, name) for name in sides)]
 
     header = ["Workload", "Peer", "p50, p99 ms", "Peer's", "CPU, µs", "Peer's", "PSS, MiB", "Peer's"]
-    return table(header, (row(it) for it in EMBEDDED + POSTGRESQL if it.prefix != "job_queues"))
+    comparisons = EMBEDDED + EMBEDDED_REQUESTS + POSTGRESQL + POSTGRESQL_REQUESTS
+    return table(header, (row(it) for it in comparisons if it.prefix != "job_queues"))
 
 
 def idle_calls(results: Results) -> str:
@@ -169,6 +193,9 @@ def render(results: Results) -> dict[str, dict[str, str]]:
             "run": describe_run(results),
             "embedded": headline(results, EMBEDDED),
             "postgresql": headline(results, POSTGRESQL),
+            "requests": requests(results),
+            "signals": signals(results),
+            "waiting-runs": waiting_runs(results),
             "idle-steps": idle_steps(results),
             "scripts": scripts(results),
         },

@@ -4,6 +4,11 @@ from dataclasses import dataclass
 
 LANGUAGES = {"rust": "Rust", "javascript": "JavaScript", "python": "Python"}
 PEER_RESULTS = {"rust": "restate_rust", "javascript": "restate_node", "python": "restate_node"}
+SHAPES = {
+    "instant": "Workflows of 3 instant requests",
+    "slow": "Workflows of 3 requests of 500 ms",
+    "parallel": "Workflows of 10 parallel requests of 200 ms",
+}
 
 
 @dataclass(frozen=True)
@@ -30,16 +35,32 @@ def compare(workload: str, prefix: str, peer: str, *languages: str) -> list[Comp
     return [Comparison(workload, prefix, language, peer) for language in languages]
 
 
-EMBEDDED = [
+def compare_requests(engine: str, peer: str) -> list[Comparison]:
+    return [Comparison(label, f"requests_{engine}_{shape}", "javascript", peer) for shape, label in SHAPES.items()]
+
+
+EMBEDDED_MESSAGES = [
     *compare("Sends", "throughput", "Restate", "rust", "javascript", "python"),
     *compare("Calls", "calls", "Restate", "rust", "javascript"),
+]
+EMBEDDED = [
+    *EMBEDDED_MESSAGES,
     *compare("Workflows of 3 steps without requests", "steps_3", "Restate", "rust", "javascript"),
     *compare("Workflows of 9 steps without requests", "steps_9", "Restate", "rust", "javascript"),
 ]
-POSTGRESQL = [
+EMBEDDED_REQUESTS = compare_requests("embedded", "Restate")
+POSTGRESQL_MESSAGES = [
     *compare("Backlog", "job_queues", "DBOS", "javascript"),
     *compare("Calls", "postgres_calls", "DBOS", "javascript"),
+]
+POSTGRESQL = [
+    *POSTGRESQL_MESSAGES,
     *compare("Workflows of 3 steps without requests", "postgres_steps_3", "DBOS", "javascript"),
     *compare("Workflows of 9 steps without requests", "postgres_steps_9", "DBOS", "javascript"),
 ]
-GROUPS = {"Embedded engine, against Restate": EMBEDDED, "PostgreSQL engine, against DBOS": POSTGRESQL}
+POSTGRESQL_REQUESTS = compare_requests("postgres", "DBOS")
+# The chart and the README omit workflows without requests, which few applications have.
+GROUPS = {
+    "Embedded engine, against Restate": EMBEDDED_MESSAGES + EMBEDDED_REQUESTS,
+    "PostgreSQL engine, against DBOS": POSTGRESQL_MESSAGES + POSTGRESQL_REQUESTS,
+}

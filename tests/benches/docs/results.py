@@ -1,4 +1,4 @@
-"""Reads the JSON file of `./x bench`, and accepts only one complete run of an optimised build."""
+"""Reads the JSON file of `./x bench`, and accepts only one complete run of a build that users get."""
 
 import json
 from dataclasses import dataclass
@@ -30,6 +30,8 @@ def find_problem(results: dict[str, Any]) -> str | None:
         return "the run did not finish"
     if run["profile"] not in PROFILES:
         return f"the binary was in a directory `{run['profile']}`, not in that of the profile `dist` or `release`"
+    if run["build_overrides"]:
+        return f"users do not get this build, which has {', '.join(run['build_overrides'])}"
     if run["machine"]["file_system"] in MEMORY_FILE_SYSTEMS:
         return "the servers' data was in memory, where an fsync is free; set TMPDIR to a directory on a disk"
     for name, result in results.items():

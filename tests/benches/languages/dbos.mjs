@@ -1,5 +1,6 @@
-// node dbos.mjs PORT: DBOS workflows behind HTTP. DATABASE holds the URL. POST /WORKFLOW/ID[/KEY] responds with the
-// workflow's result. The workflows run directly, because a queue that ordered each key's calls would make them slower.
+// node dbos.mjs PORT [--default-pool]: DBOS workflows behind HTTP. DATABASE holds the URL. POST /WORKFLOW/ID[/KEY]
+// responds with the workflow's result. The workflows run directly, because a queue that ordered each key's calls would
+// make them slower.
 
 import { once } from "node:events";
 import { createServer } from "node:http";
@@ -7,6 +8,8 @@ import { json } from "node:stream/consumers";
 
 import { DBOS } from "@dbos-inc/dbos-sdk";
 import pg from "pg";
+
+import { runProviderSteps } from "./provider-steps.mjs";
 
 /** @typedef {{ amount: number, steps: number }} Job */
 
@@ -35,7 +38,17 @@ async function steps(job) {
   return total;
 }
 
+/** @type {(job: import("./provider-steps.mjs").ProviderJob) => Promise<number>} */
+function requests(job) {
+  return runProviderSteps(
+    job,
+    (name, code) => DBOS.runStep(code, { name }),
+    (steps) => Promise.all(steps),
+  );
+}
+
 const workflows = {
+  requests: DBOS.registerWorkflow(requests, { name: "requests" }),
   update: DBOS.registerWorkflow(update, { name: "update" }),
   steps: DBOS.registerWorkflow(steps, { name: "steps" }),
 };
@@ -53,10 +66,12 @@ await pool.query(TABLES);
 DBOS.setConfig({
   name: "bench",
   systemDatabaseUrl: connectionString,
-  systemDatabasePoolSize: CONNECTIONS,
+  systemDatabasePoolSize: process.argv.includes("--default-pool") ? undefined : CONNECTIONS,
   logLevel: "error",
   enableOTLP: false,
 });
 await DBOS.launch();
-await once(createServer(respond).listen(Number(process.argv[2]), "127.0.0.1"), "listening");
+// All callers connect at once, and stay connected until the slowest has its response.
+const server = createServer({ keepAliveTimeout: 600_000 }, respond);
+await once(server.listen({ port: Number(process.argv[2]), host: "127.0.0.1", backlog: 4096 }), "listening");
 console.log("listening");

@@ -23,10 +23,13 @@ def workflow(steps: int) -> Route:
 
 
 @contextmanager
-def start() -> Iterator[Service]:
+def start(with_default_pool: bool = False) -> Iterator[Service]:
     install_packages(TOOLS, PACKAGES)
+    shutil.copy(HERE / "provider-steps.mjs", TOOLS)
     port = free_port()
     command = [install_node(), shutil.copy(HERE / "dbos.mjs", TOOLS), port]
+    if with_default_pool:
+        command.append("--default-pool")
     with (
         tempfile.TemporaryDirectory() as name,
         start_postgres_server() as (database, url),

@@ -82,8 +82,8 @@ def measure(service: Service, route: Route, connections: int, seconds: float, pa
     return Round(rate, p50, p99, peak, pss, cpu_us)
 
 
-def saturate(service: Service, route: Route, seconds: float) -> Side:
-    return Side(service.all_servers(), partial(measure, service, route, CONNECTIONS, seconds))
+def saturate(service: Service, route: Route, seconds: float, connections: int = CONNECTIONS) -> Side:
+    return Side(service.all_servers(), partial(measure, service, route, connections, seconds))
 
 
 def probe(service: Service, route: Route, seconds: float) -> Side:

@@ -12,6 +12,9 @@ from uuid import uuid4
 
 from processes import ROOT
 
+# As in tests/scripts/bench.sh.
+BUILD_OVERRIDE = re.compile(r"(CARGO_PROFILE_(RELEASE|DIST)_\w+|(CARGO_\w+_)?RUSTFLAGS|CARGO_(BUILD_)?INCREMENTAL)=")
+
 
 def capture(*command: str | Path) -> str:
     return subprocess.check_output(command, cwd=ROOT, text=True).strip()
@@ -37,7 +40,7 @@ def describe_commit() -> str | None:
 
 
 def describe_run(options: Namespace) -> dict[str, object]:
-    overrides = [f"{name}={value}" for name, value in os.environ.items() if re.match("CARGO_PROFILE_|RUSTFLAGS$", name)]
+    overrides = filter(BUILD_OVERRIDE.match, (f"{name}={value}" for name, value in os.environ.items()))
     return {
         "id": uuid4().hex,
         "date": datetime.now(UTC).date().isoformat(),

@@ -33,6 +33,7 @@ def workflow(steps: int) -> Route:
 def build_service(sdk: str) -> list[object]:
     """Returns the command that starts the service."""
     if sdk == "node":
+        shutil.copy(HERE / "provider-steps.mjs", TOOLS)
         return [install_node(), shutil.copy(HERE / "service.mjs", TOOLS)]
     options = ["--release", "--locked", "--quiet", "--target-dir", str(TOOLS / "target")]
     subprocess.run(["cargo", "build", *options], cwd=HERE / "restate-service", check=True)

@@ -4,14 +4,16 @@ import { createServer } from "node:http";
 import { createServer as createHttp2Server } from "node:http2";
 
 // @ts-expect-error: the benchmark installs this package.
-import { createEndpointHandler, object, workflow } from "@restatedev/restate-sdk";
+import { RestatePromise, createEndpointHandler, object, workflow } from "@restatedev/restate-sdk";
+
+import { runProviderSteps } from "./provider-steps.mjs";
 
 const [servicePort, counterPort] = process.argv.slice(2).map(Number);
 let completed = 0;
 
 /** @typedef {{ amount: number, steps: number }} Job */
 /** @typedef {{ get(key: string): Promise<number | null>, set(key: string, value: number): void }} ObjectContext */
-/** @typedef {{ run(name: string, action: () => number): Promise<number> }} WorkflowContext */
+/** @typedef {{ run(name: string, action: () => number | Promise<number>): Promise<number> }} WorkflowContext */
 
 /** @type {(context: ObjectContext, job: Job) => Promise<number>} */
 async function update(context, job) {
@@ -28,6 +30,19 @@ async function run(context, job) {
   return total;
 }
 
-const services = [object({ name: "counter", handlers: { update } }), workflow({ name: "steps", handlers: { run } })];
+/** @type {(context: WorkflowContext, job: import("./provider-steps.mjs").ProviderJob) => Promise<number>} */
+function requests(context, job) {
+  return runProviderSteps(
+    job,
+    (name, code) => context.run(name, code),
+    (steps) => RestatePromise.all(steps),
+  );
+}
+
+const services = [
+  object({ name: "counter", handlers: { update } }),
+  workflow({ name: "steps", handlers: { run } }),
+  workflow({ name: "requests", handlers: { run: requests } }),
+];
 createHttp2Server(createEndpointHandler({ services })).listen(servicePort, "127.0.0.1");
 createServer((_, response) => response.end(`${completed}`)).listen(counterPort, "127.0.0.1");

@@ -30,8 +30,6 @@ MAX_RATIO = 15
 MAX_GROWTH_MIB = 50
 ENDING_SCRIPT = {"seq": [{"step": "prepare"}]}
 WAITING_SCRIPT = {"seq": [{"step": "prepare"}, {"receive": ["Go"], "timeout": 86_400_000}]}
-# The start message, and the wake that runs the step.
-EVENTS_PER_WORKFLOW = 2
 
 
 @contextmanager
@@ -73,25 +71,27 @@ def compare_lengths(options: Namespace, report: Report, engine: str, language: s
     report.values(f"{name}_ratio", [long / short for short, long in pairs], 1, f"x; target: at most {MAX_RATIO}")
 
 
-def start_workflows(host: Host, script: object, total: int) -> None:
+def start_workflows(host: Host, script: object, total: int, waiting_for: list[str]) -> None:
     for start in range(0, total, BATCH):
         numbers = range(start, min(start + BATCH, total))
         messages = [{"id": f"m{n}", "session": f"s{n}", "type": "Script", "body": script} for n in numbers]
         request(host.port, "/api/send", {"entity": "q", "messages": messages}, host.token)
         # A backlog of start messages has a cost of its own, which backlog.py measures.
-        wait_for_events(host, start * EVENTS_PER_WORKFLOW)
-    wait_for_events(host, total * EVENTS_PER_WORKFLOW)
-
-
-def wait_for_events(host: Host, count: int) -> None:
-    host.server.wait_until(lambda: host.completed() >= count)
-
-
-def verify_progress(host: Host, total: int, waiting_for: list[str]) -> None:
+        wait_for_workflow(host, numbers[-1], waiting_for)
     for number in range(0, total, total // 100):
-        reply = request(host.port, f"/api/query/q?type=Progress&session=s{number}", {}, host.token)
-        if json.loads(reply)["waitingFor"] != waiting_for:
-            raise SystemExit(f"workflow s{number} should wait for {waiting_for}: {reply}")
+        wait_for_workflow(host, number, waiting_for)
+
+
+def wait_for_workflow(host: Host, number: int, waiting_for: list[str]) -> None:
+    """Counting events would not show this, because a step may share the event of the start message."""
+
+    def has_arrived() -> bool:
+        progress = json.loads(request(host.port, f"/api/query/q?type=Progress&session=s{number}", {}, host.token))
+        if progress and progress["phase"] == "failed":
+            raise SystemExit(f"workflow s{number} failed: {progress}")
+        return bool(progress and progress["waitingFor"] == waiting_for)
+
+    host.server.wait_until(has_arrived)
 
 
 def measure_growth(options: Namespace, engine: str, script: object, total: int, waiting_for: list[str]) -> float:
@@ -99,8 +99,7 @@ def measure_growth(options: Namespace, engine: str, script: object, total: int, 
     with start_host(options, engine, "rust") as host:
         time_steps(host, 1)
         idle = host.server.pss_mib()
-        start_workflows(host, script, total)
-        verify_progress(host, total, waiting_for)
+        start_workflows(host, script, total, waiting_for)
         return host.server.pss_mib() - idle
 
 

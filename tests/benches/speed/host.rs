@@ -129,6 +129,7 @@ impl Host {
                     engine: served,
                     max_batch: 64,
                     concurrency: SESSIONS,
+                    growth: None,
                     inbox: kept.inbox.then(InboxConfig::default),
                     retry: None,
                     formats: Default::default(),
