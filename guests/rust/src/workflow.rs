@@ -43,6 +43,9 @@
 //! with the `futures` crate. Prefer its `select_biased!` to `select!`, whose order of polling is repeated by the host's
 //! replays, but not by those of a unit test.
 //!
+//! Steps that are open together run concurrently. Dropping a step does not stop a try that has begun, and an error
+//! reaches the function only after those tries have ended.
+//!
 //! A wait that the function holds without polling it, such as the loser of a `select` by reference, is idle: its time
 //! runs, but it takes no signal and no cancellation until it is awaited again. The waits in a `FuturesUnordered` are
 //! background work. They get a cancellation together with the function's other waits. While the function polls the set,
@@ -244,6 +247,20 @@ pub struct Progress {
     pub error: Option<Problem>,
     /// Its open operations, such as `step pay` or `receive Approved`.
     pub waiting_for: Vec<String>,
+    /// The reports of its running steps, in the order of their opening. Empty except in a query.
+    pub uncommitted: Vec<StepProgress>,
+}
+
+/// The last value that a running try has passed to [`Context::report_progress`]. The try can still fail.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct StepProgress {
+    /// The step's name.
+    pub step: String,
+    /// The number of the try, from 1.
+    pub attempt: u32,
+    /// The reported value.
+    pub value: Document,
 }
 
 impl From<wit::Progress> for Progress {
@@ -254,6 +271,7 @@ impl From<wit::Progress> for Progress {
             output: Document(progress.output),
             error: progress.problem,
             waiting_for: progress.waiting_for,
+            uncommitted: Vec::new(),
         }
     }
 }
@@ -261,7 +279,11 @@ impl From<wit::Progress> for Progress {
 /// The workflow of this type in the session of the current message or query. `None` if it has not started, or has
 /// expired.
 pub fn progress(event_type: &str) -> Option<Progress> {
-    imports::workflow::get_progress(event_type).map(Progress::from)
+    let mut progress = Progress::from(imports::workflow::get_progress(event_type)?);
+    for wit::StepProgress { step, attempt, value } in imports::workflow::get_step_progress(event_type) {
+        progress.uncommitted.push(StepProgress { step, attempt, value: Document(Some(value)) });
+    }
+    Some(progress)
 }
 
 /// Declares the workflows to the host, and adds the types that they claim.

@@ -56,6 +56,7 @@
 //!   generators are the machine's, so use them only in steps. A `HashMap` and `select!` have another order in each
 //!   replay.
 //! - The function's destructors run after each replay. Their state, SQL, HTTP and publishing calls are refused.
+//! - Tries take no time, so concurrent steps end in order, and a step's `timeout` never expires.
 //! - A failed wake is not retried automatically, and neither an ended workflow nor a kept signal expires.
 //! - A callee is a stub, so its failure is final: it is neither repaired nor cancelled.
 //! - A signal with the default event id gets a numbered one, such as `test-1`.
@@ -76,6 +77,7 @@ mod workflow_agenda;
 mod workflow_failures;
 mod workflow_host;
 mod workflow_record;
+mod workflow_steps;
 mod workflow_substitution;
 mod workflow_turn;
 

@@ -10,7 +10,8 @@ use std::time::SystemTime;
 use super::run::Run;
 use super::workflow_record::{Delivery, Journal, name_of};
 use crate::bindings::sprag::handler::workflow::{
-    Attention, Command, ErrorDetails, Instruction, Note, Progress, Resumption, StepResult, StepTry,
+    Attention, Command, Document, ErrorDetails, Instruction, Note, Progress, Resumption, StepProgress, StepResult,
+    StepTry,
 };
 use crate::{Failure, Success};
 
@@ -62,11 +63,25 @@ pub fn get_progress(event_type: &str) -> Option<Progress> {
     })
 }
 
+pub fn report_progress(value: &Document) {
+    Run::with(|run| run.replay.as_mut().expect("only a step reports progress").progress.push(value.clone()));
+}
+
+/// No step is running while a query runs.
+pub fn get_step_progress(_event_type: &str) -> Vec<StepProgress> {
+    Vec::new()
+}
+
 /// An instruction, with the time at which the function gets it.
 #[derive(Clone)]
 pub(super) enum Directive {
     Resume(Box<Delivery>),
-    RunStep(StepTry, SystemTime),
+    /// The replay ends after this many outcomes, where the step began. The function may have dropped it since.
+    RunStep {
+        step: StepTry,
+        at: SystemTime,
+        outcomes: usize,
+    },
 }
 
 /// One run of a workflow's function.
@@ -86,6 +101,7 @@ pub(super) struct Replay {
     /// Set if the function or the step has returned an error.
     pub raised: Option<ErrorDetails>,
     pub step_result: Option<StepResult>,
+    pub progress: Vec<Document>,
     /// Fails the run, whatever the function returns.
     pub violation: Option<Failure>,
 }
@@ -93,9 +109,14 @@ pub(super) struct Replay {
 impl Replay {
     /// Replays the journal, and then follows `directive`.
     pub fn new(journal: &Journal, directive: Option<Directive>) -> Self {
-        let recorded = journal.outcomes.iter().map(|(delivery, _)| Directive::Resume(Box::new(delivery.clone())));
+        let count = match &directive {
+            Some(Directive::RunStep { outcomes, .. }) => *outcomes,
+            _ => journal.outcomes.len(),
+        };
+        let recorded =
+            journal.outcomes[..count].iter().map(|(delivery, _)| Directive::Resume(Box::new(delivery.clone())));
         Self {
-            expected: journal.responses.iter().cloned().collect(),
+            expected: journal.responses.iter().take(count + 1).cloned().collect(),
             directives: recorded.chain(directive).collect(),
             error_data: None,
             is_in_step: false,
@@ -105,6 +126,7 @@ impl Replay {
             attention: BTreeMap::new(),
             raised: None,
             step_result: None,
+            progress: Vec::new(),
             violation: None,
         }
     }
@@ -155,7 +177,7 @@ impl Replay {
                 self.error_data = data;
                 (Instruction::Resume(Resumption { id, outcome }), at)
             }
-            Directive::RunStep(step, at) => (Instruction::RunStep(step), at),
+            Directive::RunStep { step, at, .. } => (Instruction::RunStep(step), at),
         })
     }
 }
@@ -175,7 +197,7 @@ pub(super) fn summarize(commands: &[Command], notes: &[Note]) -> Rc<[String]> {
     let inputs = notes.iter().filter_map(|note| match note {
         Note::Arguments((id, arguments)) => Some(format!("arguments of {id}: {}", String::from_utf8_lossy(arguments))),
         Note::Key((id, key)) => Some(format!("key of {id}: {}", parse_key(key))),
-        Note::Attention(_) => None,
+        Note::Attention(_) | Note::Limits(_) => None,
     });
     entries.chain(inputs).collect()
 }

@@ -8,9 +8,12 @@ use super::workflow_record::{Arrival, OpenOperation, Record};
 use crate::Message;
 use crate::bindings::sprag::handler::workflow::{Attention, Operation, Outcome};
 
+const MAX_BEGUN_STEPS: usize = 100;
+
 /// What ends an operation, or runs it.
 #[derive(Clone, Copy)]
 pub(super) enum Cause {
+    /// The step begins, or has begun.
     Try,
     Timer,
     /// The index of the kept signal.
@@ -29,11 +32,45 @@ pub(super) struct Due {
     pub cause: Cause,
 }
 
+fn order(due: &Due) -> (SystemTime, SystemTime, u32) {
+    (due.at, due.arrived_at, due.id)
+}
+
 /// The next operation, which may be in the future.
 pub(super) fn next_due(record: &Record) -> Option<Due> {
     if !record.is_running() || record.problem.is_some() {
         return None;
     }
+    let begun = &record.begun;
+    let ended = begun.successes.front().or(begun.failures.front()).map(|it| (it.id, it.at));
+    if let Some((id, at)) = ended.or(begun.untried.front().map(|it| (it.id, it.at))) {
+        return Some(Due { id, at, arrived_at: at, cause: Cause::Try });
+    }
+    let (steps, wait) = steps_and_first_wait(record);
+    let first = steps.iter().copied().chain(wait).min_by_key(order)?;
+    if raises_cancellation(record, &record.open[&first.id], first.cause) && may_be_compensating(record) {
+        let untried = steps.into_iter().filter(|due| record.open[&due.id].retry.is_none());
+        return untried.min_by_key(order).or(Some(first));
+    }
+    Some(interrupt(record, first))
+}
+
+/// The steps that begin when `first` is next on the agenda, in order.
+pub(super) fn steps_beginning_with(record: &Record, first: &Due, now: SystemTime) -> Vec<u32> {
+    let (mut steps, wait) = steps_and_first_wait(record);
+    steps.retain(|due| due.id != first.id && due.at <= now);
+    match wait {
+        // Untried steps have passed a cancellation.
+        Some(wait) if order(&wait) < order(first) => steps.retain(|due| record.open[&due.id].retry.is_none()),
+        Some(wait) => steps.retain(|due| order(due) < order(&wait)),
+        None => {}
+    }
+    steps.retain(|due| matches!(interrupt(record, *due).cause, Cause::Try));
+    steps.sort_by_key(order);
+    [first].into_iter().chain(&steps).map(|due| due.id).take(MAX_BEGUN_STEPS).collect()
+}
+
+fn steps_and_first_wait(record: &Record) -> (Vec<Due>, Option<Due>) {
     let mut messages = Vec::new();
     let mut timers = Vec::new();
     let mut steps = Vec::new();
@@ -53,13 +90,7 @@ pub(super) fn next_due(record: &Record) -> Option<Due> {
     // The first of equal entries wins: the lower id, and a message before a timer.
     let message = messages.into_iter().min_by_key(|(order, _)| *order).map(|(_, due)| due);
     let wait = message.into_iter().chain(timers).min_by_key(|due| due.arrived_at);
-    let order = |due: &Due| (due.at, due.arrived_at, due.id);
-    let first = steps.iter().copied().chain(wait).min_by_key(order)?;
-    if raises_cancellation(record, &record.open[&first.id], first.cause) && may_be_compensating(record) {
-        let untried = steps.into_iter().filter(|due| record.open[&due.id].retry.is_none());
-        return untried.min_by_key(order).or(Some(first));
-    }
-    Some(interrupt(record, first))
+    (steps, wait)
 }
 
 /// After a failure, an untried step may be a compensation, so it runs before the cancellation.

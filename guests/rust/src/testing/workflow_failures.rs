@@ -25,7 +25,8 @@ const ACCIDENTAL: &[&str] = &[
 impl TestHost {
     /// Fails the workflow's wake, unless a cancellation replaces the failure.
     pub(super) fn suspend(&mut self, index: usize, failure: Failure, output: &mut RunResult) {
-        let Err(failure) = self.cancel_instead(index, failure, output) else {
+        let tried = self.finish_tries(index, output);
+        let Err(failure) = tried.and_then(|()| self.cancel_instead(index, failure, output)) else {
             self.records[index].failed_on = None;
             return;
         };

@@ -98,6 +98,8 @@ pub struct StepTry {
     pub at: SystemTime,
     /// `None` if the step returned.
     pub failure: Option<Failure>,
+    /// The values that the try has [reported](crate::workflow::Context::report_progress), in order.
+    pub progress: Vec<Document>,
 }
 
 #[derive(Default, Deserialize)]

@@ -1,6 +1,6 @@
 //! A stored workflow of the test host: its journal, its open operations and its mailbox.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::time::SystemTime;
 
@@ -80,6 +80,28 @@ pub(super) struct Answer {
     pub arrival: Arrival,
 }
 
+/// The steps that have begun together. They precede the agenda, in the order of these fields.
+#[derive(Clone, Default)]
+pub(super) struct BegunSteps {
+    pub successes: VecDeque<Delivery>,
+    pub untried: VecDeque<Beginning>,
+    pub failures: VecDeque<Delivery>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Beginning {
+    pub id: u32,
+    pub at: SystemTime,
+    /// The number of outcomes in the journal at that time.
+    pub outcomes: usize,
+}
+
+impl BegunSteps {
+    pub fn contains(&self, id: u32) -> bool {
+        self.untried.iter().any(|it| it.id == id) || self.successes.iter().chain(&self.failures).any(|it| it.id == id)
+    }
+}
+
 /// The workflow of one type in one session.
 #[derive(Clone)]
 pub(super) struct Record {
@@ -95,6 +117,7 @@ pub(super) struct Record {
     pub clock: SystemTime,
     pub journal: Journal,
     pub open: BTreeMap<u32, OpenOperation>,
+    pub begun: BegunSteps,
     /// Kept signals with their arrival, oldest first.
     pub signals: Vec<(Rc<Message>, Arrival)>,
     pub cancellation: Option<Cancellation>,
@@ -124,6 +147,9 @@ pub(super) struct OpenOperation {
     pub attention: Attention,
     /// Of a step.
     pub arguments: Option<Rc<[u8]>>,
+    pub max_attempts: Option<u32>,
+    /// The step stays open only because it has begun.
+    pub is_abandoned: bool,
     /// Of a receive.
     pub key: Option<serde_json::Value>,
     /// The cancellation applies to this operation, even once another has raised it.
@@ -153,6 +179,7 @@ impl Record {
             clock: now,
             journal: Journal::default(),
             open: BTreeMap::new(),
+            begun: BegunSteps::default(),
             signals: Vec::new(),
             cancellation: None,
             committed: None,
@@ -245,7 +272,7 @@ impl Record {
 
     /// Checks the function's response to the outcome of the operation `finished`, or to its start.
     pub fn check(&self, commands: &[Command], finished: Option<u32>) -> Result<(), Failure> {
-        let mut open = self.open.len() - usize::from(finished.is_some());
+        let mut open = self.open.iter().filter(|(id, it)| Some(**id) != finished && !it.is_abandoned).count();
         let mut operations = self.journal.operations;
         for command in commands {
             match command {
@@ -287,6 +314,8 @@ impl OpenOperation {
             opened_at,
             attention: Attention::Awaited,
             arguments: None,
+            max_attempts: None,
+            is_abandoned: false,
             key: None,
             is_cancelled: false,
             retry: None,

@@ -1,19 +1,17 @@
-//! Advances the [`TestHost`]'s workflows: takes due operations, tries steps, and follows the function's commands.
+//! Advances the [`TestHost`]'s workflows: takes due operations, and follows the function's commands.
 
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use super::run::Run;
 use super::workflow::{Directive, Replay, parse_key, summarize};
 use super::workflow_agenda::{Cause, Due, next_due};
 use super::workflow_failures::problem_of;
 use super::workflow_host::not_received;
-use super::workflow_record::{Answer, Delivery, Journal, OpenOperation, Retry, name_of};
-use super::{MAX_MILLIS, RunResult, StepTry, TestHost};
-use crate::bindings::sprag::handler::workflow::{
-    self as wit, Attention, Command, Ending, Note, Operation, Outcome, StepResult,
-};
+use super::workflow_record::{Answer, BegunSteps, Delivery, Journal, OpenOperation};
+use super::{RunResult, TestHost};
+use crate::bindings::sprag::handler::workflow::{self as wit, Attention, Command, Ending, Note, Operation, Outcome};
 use crate::outcome::unix_millis;
-use crate::workflow::{Document, Error, Phase, Problem};
+use crate::workflow::{Document, Phase, Problem};
 use crate::{Failure, Message};
 
 impl TestHost {
@@ -57,7 +55,7 @@ impl TestHost {
         let reason = record.cancellation.as_ref().map(|cancellation| cancellation.reason.clone());
         let mut kept = None;
         let outcome = match (due.cause, &open.answer) {
-            (Cause::Try, _) => return self.try_step(index, due.id, output),
+            (Cause::Try, _) => return self.advance_steps(index, due, output),
             (Cause::Timer, _) => Outcome::Elapsed,
             (Cause::Signal(position), _) => {
                 kept = Some(position);
@@ -75,64 +73,6 @@ impl TestHost {
             return Ok(());
         }
         self.respond(index, Some(delivery), kept, output)
-    }
-
-    fn try_step(&mut self, index: usize, id: u32, output: &mut RunResult) -> Result<(), Failure> {
-        let now = self.time();
-        let record = &self.records[index];
-        let open = record.open[&id].clone();
-        let Operation::Step(step) = &open.operation else { unreachable!("only steps are tried") };
-        let number = open.retry.as_ref().map_or(1, |retry| retry.tries + 1);
-        let key = format!("step-{}-{id}", record.generation);
-        let directive = Some(Directive::RunStep(wit::StepTry { id, key: key.clone() }, now));
-        if self.crash_in_steps && number == 1 {
-            self.run_function(index, directive.clone(), number, output);
-        }
-        let (run, replay) = self.run_function(index, directive, number, output);
-        let result = match (run.output.result.clone(), replay.step_result) {
-            (Err(failure), _) if !replay.is_in_step => return Err(failure),
-            (Err(failure), _) if run.exceeded_limit.is_some() => Err(failure),
-            // A panic.
-            (Err(failure), _) => Err(Failure::transient(Error::Failure(failure).to_string())),
-            (Ok(_), Some(StepResult::Failed(failure))) => Err(failure),
-            (Ok(_), Some(StepResult::Returned(document))) => Ok(document),
-            (Ok(_), None) => unreachable!("the executor ends every step that it starts"),
-        };
-        self.tries.push(StepTry { name: step.name.clone(), key, number, at: now, failure: result.clone().err() });
-        let first_try_at = open.retry.as_ref().map_or(now, |retry| retry.first_try_at);
-        let deadline = step.give_up_after.map(|limit| first_try_at + Duration::from_millis(limit));
-        let problem = match result {
-            Ok(document) => {
-                self.commit_step(run, output);
-                self.records[index].committed =
-                    Some(Delivery { id, outcome: Outcome::Returned(document), data: None, at: now });
-                return Ok(());
-            }
-            Err(Failure::Transient(transient)) if deadline.is_none_or(|deadline| now < deadline) => {
-                let backoff = 2u64.saturating_pow(number - 1).min(30) * 1000;
-                let at = now + Duration::from_millis(transient.retry_after.unwrap_or(0).clamp(backoff, MAX_MILLIS));
-                let next_try_at = deadline.map_or(at, |deadline| deadline.min(at));
-                let retry = Some(Retry { tries: number, first_try_at, next_try_at });
-                self.records[index].open.insert(id, OpenOperation { retry, ..open });
-                return Ok(());
-            }
-            Err(Failure::Transient(transient)) => {
-                let text = format!("{}: gave up at try {number}: {}", name_of(&open.operation), transient.text);
-                Problem { kind: "gave-up".to_owned(), text }
-            }
-            Err(failure) => problem_of(&failure),
-        };
-        let data = replay.raised.and_then(|details| details.data);
-        self.respond(index, Some(Delivery { id, outcome: Outcome::Failed(problem), data, at: now }), None, output)
-    }
-
-    fn commit_step(&mut self, run: Run, output: &mut RunResult) {
-        self.state = run.host.state;
-        self.timers = run.host.timers;
-        self.expiries = run.host.expiries;
-        output.published.extend(run.output.published);
-        #[cfg(feature = "sql")]
-        output.statements.extend(run.output.statements);
     }
 
     /// Replays the function, and gives it one instruction. Only its logs and HTTP requests reach `output`.
@@ -165,6 +105,9 @@ impl TestHost {
         let id = delivery.as_ref().map(|delivery| delivery.id);
         let (run, replay) = self.run_function(index, delivery.clone().map(Box::new).map(Directive::Resume), 1, output);
         let Err(failure) = run.output.result.and_then(|_| self.records[index].check(&replay.commands, id)) else {
+            if matches!(replay.commands.last(), Some(Command::End(_))) {
+                self.finish_protected_tries(index, output)?;
+            }
             self.accept(index, delivery, kept, replay);
             return Ok(());
         };
@@ -213,6 +156,9 @@ impl TestHost {
                 Note::Arguments((id, bytes)) => {
                     record.open.entry(id).and_modify(|open| open.arguments = Some(bytes.into()));
                 }
+                Note::Limits((id, limits)) => {
+                    record.open.entry(id).and_modify(|open| open.max_attempts = limits.max_attempts);
+                }
                 Note::Attention(_) => {}
             }
         }
@@ -224,10 +170,13 @@ impl TestHost {
             Command::Open(wit::Opening { id, operation }) => {
                 record.journal.operations += 1;
                 let is_protected = matches!(&operation, Operation::Call(call) if !call.cancellable);
-                record.open.insert(id, OpenOperation::new(operation, record.clock));
+                record.open.entry(id).or_insert(OpenOperation::new(operation, record.clock)).is_abandoned = false;
                 if is_protected || record.cancellation.as_ref().is_none_or(|cancellation| cancellation.is_raised) {
                     self.send_call(index, id);
                 }
+            }
+            Command::Abandon(id) if record.begun.contains(id) => {
+                record.open.entry(id).and_modify(|open| open.is_abandoned = true);
             }
             Command::Abandon(id) => _ = record.open.remove(&id),
             Command::SetStatus(status) => record.status = status,
@@ -251,6 +200,7 @@ impl TestHost {
         record.phase = Some(phase);
         record.problem = problem;
         record.open.clear();
+        record.begun = BegunSteps::default();
         for (signal, _) in std::mem::take(&mut record.signals) {
             self.dead_letter(index, &signal, &not_received());
         }
@@ -268,6 +218,7 @@ impl TestHost {
         record.clock = now;
         record.journal = Journal::default();
         record.open.clear();
+        record.begun = BegunSteps::default();
         record.cancellation.take_if(|cancellation| cancellation.is_raised);
         record.message = Message {
             session_id: record.session.clone(),

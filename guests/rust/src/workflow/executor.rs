@@ -15,11 +15,15 @@ use serde::Serialize;
 
 use super::attention::{self, Scope, Tracking, Waiter};
 use super::wit::{
-    Command, Document, Ending, ErrorDetails, Instruction, Note, Opening, Operation, Outcome, StepResult, StepTry,
+    Command, Document, Ending, ErrorDetails, Instruction, Note, Opening, Operation, Outcome, StepLimits, StepResult,
+    StepTry,
 };
 use super::{Context, Error, Exit, Workflow, to_result};
 use crate::annotations::{self, Annotation, AnnotationScope, Origin};
 use crate::{Failure, Message, Success, imports};
+
+/// Up to this many open steps are all probed after each outcome. The limit keeps the replay of a large join linear.
+const MAX_PROBED_STEPS: usize = 32;
 
 type Output = Result<Option<Document>, Error>;
 type Task = Pin<Box<dyn Future<Output = Output>>>;
@@ -129,7 +133,7 @@ impl Executor {
     /// Runs the function until it cannot continue, and reports its commands.
     fn advance(&mut self) -> Result<Instruction, Failure> {
         self.poll_until_idle();
-        self.suspend_unpolled_steps();
+        self.pause_unpolled_steps();
         attention::probe(|| {
             let known = self.scheduler.commands.borrow().len();
             self.poll_until_idle();
@@ -174,18 +178,23 @@ impl Executor {
     }
 
     /// The function can hold a step without polling it, as a `FuturesUnordered` does while the loop over it awaits
-    /// something else. Such a step cannot run, so it is abandoned, and its next poll opens it again.
-    ///
-    /// The host takes the oldest step first. Checking only up to the first step that responds keeps a replay linear.
-    fn suspend_unpolled_steps(&mut self) {
-        while let Some(id) = self.scheduler.oldest_step() {
-            self.scheduler.probed.set(Some(id));
-            self.scheduler.wake(id);
+    /// something else. Such a step cannot begin a try, so it is abandoned, and its next poll opens it again.
+    fn pause_unpolled_steps(&mut self) {
+        loop {
+            let ids = self.scheduler.steps_to_probe();
+            self.scheduler.probed.replace(ids.clone());
+            for id in ids {
+                self.scheduler.wake(id);
+            }
             self.poll_until_idle();
-            if self.scheduler.probed.take().is_none() {
+            let unpolled = self.scheduler.probed.take();
+            if unpolled.is_empty() {
                 return;
             }
-            self.scheduler.abandon(id);
+            for id in unpolled {
+                self.scheduler.abandon(id);
+                self.scheduler.paused_steps.borrow_mut().insert(id);
+            }
         }
     }
 
@@ -229,8 +238,10 @@ pub(super) struct Scheduler {
     open_steps: RefCell<BTreeSet<u32>>,
     /// Outcomes that their futures have not taken yet.
     outcomes: RefCell<BTreeMap<u32, Result<Outcome, Error>>>,
-    /// Cleared when this operation is polled.
-    probed: Cell<Option<u32>>,
+    /// Abandoned steps whose futures still exist. A try that had begun still delivers its outcome.
+    paused_steps: RefCell<BTreeSet<u32>>,
+    /// The steps that a probe has woken, and that have not been polled since.
+    probed: RefCell<BTreeSet<u32>>,
     requested_try: RefCell<Option<StepTry>>,
     step_result: RefCell<Option<StepResult>>,
     has_nested_operation: Cell<bool>,
@@ -252,24 +263,25 @@ impl Scheduler {
         id: u32,
         operation: &Operation,
         input: Option<&str>,
+        limits: Option<StepLimits>,
         waker: &Waker,
     ) -> Poll<Result<Outcome, Error>> {
         if let Some(outcome) = self.outcomes.borrow_mut().remove(&id) {
             return Poll::Ready(outcome);
         }
-        if self.probed.get() == Some(id) {
-            self.probed.set(None);
-        }
+        self.probed.borrow_mut().remove(&id);
         let previous = self.wakers.borrow_mut().insert(id, waker.clone());
         if previous.is_none() {
             if matches!(operation, Operation::Step(_)) {
                 self.open_steps.borrow_mut().insert(id);
+                self.paused_steps.borrow_mut().remove(&id);
             }
             self.push(Command::Open(Opening { id, operation: operation.clone() }));
             self.notes.borrow_mut().extend(input.map(|input| match operation {
                 Operation::Step(_) => Note::Arguments((id, input.into())),
                 _ => Note::Key((id, input.into())),
             }));
+            self.notes.borrow_mut().extend(limits.map(|limits| Note::Limits((id, limits))));
         }
         attention::record_poll(Waiter::Operation(id), waker);
         if matches!(operation, Operation::Receive(_)) {
@@ -281,6 +293,7 @@ impl Scheduler {
     /// Forgets an operation, and tells the host if it is still open.
     pub fn abandon(&self, id: u32) {
         self.outcomes.borrow_mut().remove(&id);
+        self.paused_steps.borrow_mut().remove(&id);
         if self.close(id).is_some() {
             self.push(Command::Abandon(id));
         }
@@ -318,6 +331,9 @@ impl Scheduler {
         if let Some(waker) = self.close(id) {
             self.outcomes.borrow_mut().insert(id, outcome);
             waker.wake();
+        } else if self.paused_steps.borrow_mut().remove(&id) {
+            // The probe that paused the step has woken it.
+            self.outcomes.borrow_mut().insert(id, outcome);
         }
     }
 
@@ -334,8 +350,13 @@ impl Scheduler {
         }
     }
 
-    fn oldest_step(&self) -> Option<u32> {
-        self.open_steps.borrow().first().copied()
+    fn steps_to_probe(&self) -> BTreeSet<u32> {
+        let open = self.open_steps.borrow();
+        if open.len() <= MAX_PROBED_STEPS {
+            return open.clone();
+        }
+        // The members of a set are opened together, so a paused set usually has the oldest or the newest step.
+        open.first().into_iter().chain(open.last()).copied().collect()
     }
 }
 

@@ -9,16 +9,19 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::arguments::to_canonical;
-use super::executor::Scheduler;
+use super::executor::{Scheduler, is_in_step};
 use super::wit::{self, Command, Ending, Operation, Outcome};
 use super::{Document, Error, Exit, to_document, to_result};
 use crate::outcome::millis;
-use crate::{Failure, Message};
+use crate::{Failure, Message, imports};
+
+const MAX_PROGRESS_BYTES: usize = 64 << 10;
+const NO_LIMITS: wit::StepLimits = wit::StepLimits { timeout: None, max_attempts: None };
 
 /// Creates a workflow's operations. Clones refer to the same workflow.
 ///
-/// Using it inside a step fails that step as `nested-operation`. An operation with an invalid argument fails as
-/// `workflow-invalid`.
+/// Except for [`report_progress`](Self::report_progress), using it inside a step fails that step as `nested-operation`.
+/// An operation with an invalid argument fails as `workflow-invalid`.
 #[derive(Clone)]
 pub struct Context {
     scheduler: Rc<Scheduler>,
@@ -42,8 +45,11 @@ impl Context {
     /// | Returns [`Failure::failed`] or [`Failure::dead_letter`] | Fails with that kind or reason |
     /// | Returns a value that JSON cannot hold | Fails as `bad-result` |
     ///
-    /// A step runs only while the function polls it. If the function holds it and awaits something else, the step
-    /// pauses, and its backoff and [`give_up_after`](Step::give_up_after) start again when it continues.
+    /// Steps that are open together run concurrently, each in its own instance, so `code` can block.
+    ///
+    /// A try begins only while the function polls the step. If the function holds it and awaits something else, a try
+    /// that has begun continues, and the step keeps its result. Otherwise the step pauses, and its backoff and limits
+    /// start again when it continues.
     pub fn step<F, T>(&self, name: impl Into<String>, code: F) -> Step<F>
     where
         F: Fn(&str) -> Result<T, Failure>,
@@ -90,6 +96,23 @@ impl Context {
         Ok(())
     }
 
+    /// Shows a running step's progress in [`Progress::uncommitted`](super::Progress::uncommitted) until its try ends.
+    /// Each value replaces the previous one, and readers can miss a value.
+    ///
+    /// Fails as `needs-step` outside a step, and as `output-limit` if the JSON has more than 64 KiB.
+    pub fn report_progress(&self, value: &impl Serialize) -> Result<(), Failure> {
+        if !is_in_step() {
+            return Err(Failure::failed("needs-step", "only a step can report progress; use `set_status` outside one"));
+        }
+        let body = crate::json::to_vec(value)?;
+        if body.len() > MAX_PROGRESS_BYTES {
+            let text = format!("the progress has {} bytes; the limit is {MAX_PROGRESS_BYTES}", body.len());
+            return Err(Failure::failed("output-limit", text));
+        }
+        imports::workflow::report_progress(&wit::Document { content_type: Some("application/json".to_owned()), body });
+        Ok(())
+    }
+
     /// `return w.restart(&input)` starts the function again with this input and an empty journal.
     pub fn restart<T>(&self, input: &impl Serialize) -> Result<T, Error> {
         self.scheduler.require_outside_step()?;
@@ -104,7 +127,15 @@ impl Context {
 
     fn create(&self, operation: Operation) -> Handle {
         let failure = self.scheduler.require_outside_step().and_then(|()| self.validate(&operation)).err();
-        Handle { scheduler: Rc::clone(&self.scheduler), operation, input: None, id: None, failure, is_finished: false }
+        Handle {
+            scheduler: Rc::clone(&self.scheduler),
+            operation,
+            input: None,
+            limits: None,
+            id: None,
+            failure,
+            is_finished: false,
+        }
     }
 
     fn validate(&self, operation: &Operation) -> Result<(), Failure> {
@@ -147,6 +178,26 @@ impl<F> Step<F> {
         if let Operation::Step(step) = &mut self.handle.operation {
             step.give_up_after = Some(millis(duration));
         }
+        self
+    }
+
+    /// Ends the step with the kind `gave-up` when this many tries have failed. Zero fails as `workflow-invalid`.
+    pub fn max_attempts(mut self, count: u32) -> Self {
+        if count == 0 {
+            self.handle.failure = Some(Failure::failed("workflow-invalid", "`max_attempts` must be at least 1"));
+        }
+        self.handle.limits.get_or_insert(NO_LIMITS).max_attempts = Some(count);
+        self
+    }
+
+    /// Limits each try, including its waits for responses. A try that takes longer fails, and is retried. Less than
+    /// 1 ms fails as `workflow-invalid`.
+    pub fn timeout(mut self, duration: Duration) -> Self {
+        let timeout = millis(duration);
+        if timeout == 0 {
+            self.handle.failure = Some(Failure::failed("workflow-invalid", "a step's `timeout` must be at least 1 ms"));
+        }
+        self.handle.limits.get_or_insert(NO_LIMITS).timeout = Some(timeout);
         self
     }
 
@@ -301,6 +352,7 @@ struct Handle {
     operation: Operation,
     /// A step's arguments or a receive's key.
     input: Option<String>,
+    limits: Option<wit::StepLimits>,
     id: Option<u32>,
     /// Returned in place of opening the operation.
     failure: Option<Failure>,
@@ -325,7 +377,8 @@ impl Handle {
             return Poll::Ready(Err(Error::Failure(failure)));
         }
         let id = *self.id.get_or_insert_with(|| self.scheduler.allocate_id());
-        let outcome = ready!(self.scheduler.poll(id, &self.operation, self.input.as_deref(), context.waker()));
+        let outcome =
+            ready!(self.scheduler.poll(id, &self.operation, self.input.as_deref(), self.limits, context.waker()));
         self.is_finished = true;
         Poll::Ready(outcome)
     }

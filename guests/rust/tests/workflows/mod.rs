@@ -3,6 +3,7 @@
 mod attention;
 mod cancellation;
 mod errors;
+mod overlap;
 mod steps;
 mod waits;
 

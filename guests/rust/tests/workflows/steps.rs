@@ -192,3 +192,29 @@ fn a_step_pauses_while_the_function_does_not_poll_it() {
     assert_eq!(try_times(&host), [10]);
     assert_eq!(output(&host), 1);
 }
+
+#[test]
+fn limits_end_a_step_and_cannot_be_zero() {
+    let mut host = host!(async |w: Context, _| {
+        let step = || w.step("pay", |_| Err::<(), _>(Failure::transient("down")));
+        let error = step().max_attempts(3).timeout(seconds(1)).await.unwrap_err();
+        Ok([error.to_string(), kind(step().max_attempts(0).await), kind(step().timeout(seconds(0)).await)])
+    });
+    start(&mut host);
+    host.advance(seconds(60));
+    let invalid = "workflow-invalid";
+    assert_eq!(output(&host), json!(["gave-up: step pay: gave up at try 3: down", invalid, invalid]));
+    assert_eq!(try_times(&host), [0, 1, 3]);
+}
+
+#[test]
+fn only_a_step_reports_progress() {
+    let mut host = host!(async |w: Context, _| {
+        w.step("render", |_| w.report_progress(&50)).await?;
+        let large = w.step("large", |_| w.report_progress(&"x".repeat(64 << 10))).await;
+        Ok([kind(large), kind(w.report_progress(&1).map_err(Error::from))])
+    });
+    start(&mut host);
+    assert_eq!(output(&host), json!(["output-limit", "needs-step"]));
+    assert_eq!(host.tries[0].progress[0].bytes(), b"50");
+}

@@ -1,5 +1,6 @@
 //! The workflow suite's handler in Rust. `../README.md` specifies it.
 
+mod actions;
 #[cfg(test)]
 mod scenarios;
 mod script;
@@ -21,7 +22,7 @@ impl Handler for Work {
     ];
 
     fn handle(message: Message) -> Result<Success, Failure> {
-        if message.event_type == "Progress" { reply(&progress()?) } else { plain(message.json()?) }
+        if message.event_type == "Progress" { reply(&progress(&message)?) } else { plain(message.json()?) }
     }
 }
 
@@ -36,10 +37,13 @@ struct Plain {
     transient_until: Option<u32>,
     ask: Option<String>,
     #[serde(default)]
+    actions: Vec<actions::Action>,
+    #[serde(default)]
     value: Value,
 }
 
 fn plain(request: Plain) -> Result<Success, Failure> {
+    actions::perform(&request.actions)?;
     if let Some(kind) = request.fail {
         return Err(Failure::failed(kind, "the message asked for a failure"));
     }
@@ -63,8 +67,14 @@ fn plain(request: Plain) -> Result<Success, Failure> {
     reply(&request.value)
 }
 
-fn progress() -> Result<Value, Failure> {
+fn progress(query: &Message) -> Result<Value, Failure> {
     let Some(progress) = workflow::progress("Script") else { return Ok(Value::Null) };
+    if !query.payload().is_empty() && query.json::<Value>()?["uncommitted"] == true {
+        let describe = |it: &workflow::StepProgress| {
+            Ok(json!({ "step": it.step, "attempt": it.attempt, "value": it.value.json::<Value>()? }))
+        };
+        return progress.uncommitted.iter().map(describe).collect();
+    }
     Ok(json!({
         "phase": phase_name(progress.phase),
         "status": progress.status.json::<Value>()?,

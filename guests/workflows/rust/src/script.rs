@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use sprag_handler::workflow::{Context, Error, join_all, race, try_join_all};
 use sprag_handler::{Failure, Message, Outgoing, context, http, sql, state};
 
+use crate::actions::{self, Action};
 use crate::wait::{Evaluation, Wait};
 
 #[derive(Deserialize)]
@@ -25,6 +26,7 @@ enum Node {
     Settle { settle: Vec<Node> },
     Set { set: Vec<String> },
     Order { order: Vec<String> },
+    Each(Box<Each>),
     Polls { polls: Box<Node> },
     Seq { seq: Vec<Node> },
     All { all: Vec<Node> },
@@ -49,6 +51,15 @@ struct Try {
     rethrow: bool,
     #[serde(default)]
     inspect: bool,
+}
+
+#[derive(Deserialize)]
+struct Each {
+    each: Vec<String>,
+    /// In the first version and in later ones. `None` stands for a list.
+    capacities: [Option<usize>; 2],
+    args: bool,
+    pause: (usize, Node),
 }
 
 /// Nodes whose only member can have any value.
@@ -85,7 +96,14 @@ enum Mistake {
 struct Step {
     step: String,
     give_up_after: Option<u64>,
+    max_attempts: Option<u32>,
+    timeout: Option<u64>,
     cancellable: Option<bool>,
+    progress: Option<Value>,
+    #[serde(default)]
+    spin: bool,
+    #[serde(default)]
+    actions: Vec<Action>,
     post: Option<String>,
     count: Option<String>,
     session_count: Option<String>,
@@ -141,6 +159,7 @@ impl Script {
             }
             Node::Set { set } => self.pay_each(set).await.map(|()| Value::Null),
             Node::Order { order } => Ok(json!(order.iter().collect::<HashSet<_>>())),
+            Node::Each(node) => self.pay_by_version(node).await.map(|()| Value::Null),
             Node::Polls { polls } => self.count_polls(polls).await,
             Node::Seq { seq } => {
                 let mut values = Vec::new();
@@ -182,12 +201,18 @@ impl Script {
     }
 
     async fn step(&self, node: &Step) -> Result<Value, Error> {
-        let mut step = self.w.step(&node.step, |key| act(node, key));
+        let mut step = self.w.step(&node.step, |key| act(&self.w, node, key));
         if let Some(args) = &node.args {
             step = step.args(args);
         }
         if let Some(limit) = node.give_up_after {
             step = step.give_up_after(Duration::from_millis(limit));
+        }
+        if let Some(count) = node.max_attempts {
+            step = step.max_attempts(count);
+        }
+        if let Some(limit) = node.timeout {
+            step = step.timeout(Duration::from_millis(limit));
         }
         if let Some(cancellable) = node.cancellable {
             step = step.cancellable(cancellable);
@@ -220,6 +245,23 @@ impl Script {
                 self.w.sleep(Duration::from_secs(1)).await?;
             }
             self.w.step("pay", |_| increment(name)).await?;
+        }
+        Ok(())
+    }
+
+    async fn pay_by_version(&self, node: &Each) -> Result<(), Error> {
+        let mut names = Vec::from_iter(&node.each);
+        if let Some(capacity) = node.capacities[usize::from(!black_box("version-1").ends_with('1'))] {
+            let mut set = HashSet::with_capacity(capacity);
+            set.extend(names);
+            names = Vec::from_iter(set);
+        }
+        for (index, name) in names.into_iter().enumerate() {
+            if index == node.pause.0 {
+                self.evaluate(&node.pause.1).await?;
+            }
+            let step = self.w.step("pay", |_| increment(name));
+            if node.args { step.args(name).await? } else { step.await? }
         }
         Ok(())
     }
@@ -270,7 +312,12 @@ impl Script {
     }
 }
 
-fn act(step: &Step, key: &str) -> Result<Value, Failure> {
+fn act(w: &Context, step: &Step, key: &str) -> Result<Value, Failure> {
+    if let Some(value) = &step.progress {
+        w.report_progress(value)?;
+    }
+    actions::perform(&step.actions)?;
+    while black_box(step.spin) {}
     if let Some(url) = &step.post {
         let status = http::post(url).header("Idempotency-Key", key).body([]).send()?.status;
         if status != 200 {
