@@ -47,7 +47,7 @@ const REPLACEMENTS = [
   // A synchronous handler needs no promise.
   [
     /^async (function export_handle[^]*?)let ret;\s*try \{\s*const \w+ = await handle\((\{[^}]*\})\);[^]*?getErrorPayload.*\s*\}/m,
-    "$1 return callHandler($2, arg1); }\nfunction storeResult(ret, arg1) {",
+    "$1 return callHandler($2, arg1); }\nfunction storeResult(ret, arg1) { stopRecording();",
   ],
   [/^function export_handle.*\{/m, "$& if (arg0 === 0) return runWarmUps();"],
 ];
@@ -68,16 +68,32 @@ const RESOURCE_REPLACEMENTS = [
 const IMPORT_FUNCTION = /^function import_[^]*?^\}/gm;
 const BYTES_ALLOCATION = /^\s*var (ptr\d+) = \$realloc\(0, 0, 1, (len\d+) \* 1\);/gm;
 
-/**
- * The engine frees an import's arguments only when `handle` returns, which for a workflow is after many steps.
- * @type {(importFunction: string) => string}
- */
-function freeLargeArguments(importFunction) {
-  const recording = importFunction.replace(BYTES_ALLOCATION, "$& if ($2 > 256) (large ??= []).push($1);");
-  if (recording === importFunction) return importFunction;
-  return recording
-    .replace("{", "{ let large;")
-    .replace(/^.*\$import_[\w$]+\(.*$/m, "$& if (large) for (let i = 0; i < large.length; i++) $$dealloc(large[i]);");
+// The engine frees an import's arguments only when `handle` returns, which for a workflow can be after thousands of
+// signals. A workflow therefore frees all arguments after each call. A plain handler frees only large ones.
+const ARGUMENTS = `
+  const engineRealloc = $realloc;
+  const allocations = [];
+  function recordAllocation(old, oldSize, alignment, size) {
+    const address = engineRealloc(old, oldSize, alignment, size);
+    if (size > 0) allocations.push(address);
+    return address;
+  }
+  function stopRecording() {
+    $realloc = engineRealloc;
+    allocations.length = 0;
+  }
+  function freeAllocations() {
+    while (allocations.length > 0) $dealloc(allocations.pop());
+  }
+`;
+
+/** @type {(importFunction: string) => string} */
+function freeArguments(importFunction) {
+  if (!importFunction.includes("$realloc")) return importFunction;
+  return importFunction
+    .replace(/^function import_sprag_handler_workflow\w+\$(?:next|report)\(.*\{/, "$& $$realloc = recordAllocation;")
+    .replace(BYTES_ALLOCATION, "$& if ($2 > 256 && $$realloc === engineRealloc) allocations.push($1);")
+    .replace(/^.*\$import_[\w$]+\(.*$/m, "$& if (allocations.length > 0) freeAllocations();");
 }
 
 /** The engine expects a promise from every export. */
@@ -143,7 +159,7 @@ export function tuneBindings(bindings) {
     if (bindings.search(pattern) < 0) throw new Error(`the generated bindings do not contain ${pattern}`);
     bindings = bindings.replace(pattern, replacement);
   }
-  bindings = bindings.replace(IMPORT_FUNCTION, freeLargeArguments);
+  bindings = bindings.replace(IMPORT_FUNCTION, freeArguments);
   const imports = [...new Set(bindings.match(/\$import_[\w$]+/g))];
   const destructors = new Set(bindings.match(/\$resource_import\$[\w$]+/g));
   return (
@@ -151,6 +167,7 @@ export function tuneBindings(bindings) {
     VIEWS +
     CALL_HANDLER +
     bindings +
+    ARGUMENTS +
     ENGINE +
     warmUpScript([...imports, ...destructors]) +
     refuseImports(imports)
