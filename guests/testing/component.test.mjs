@@ -184,7 +184,23 @@ for (const [variant, code] of Object.entries({
     checkWorkflows(t, `import { cases } from "./cases.js"; ${code}`, attentionCases));
 }
 
-test("values of nearly 1 MiB pass through signals, steps, calls and JSON.stringify within the default memory", (t) => {
+test("an instance holds values of nearly 1 MiB, survives random numbers, and keeps nothing of its steps", (t) => {
+  async function random(w) {
+    const draw = () => Array.from({ length: 8 }, () => [Math.random(), crypto.randomUUID()]);
+    let isKept = false;
+    draw();
+    await w.step("draw", () => {
+      isKept = true;
+      return draw();
+    });
+    return isKept;
+  }
+  async function residue(w, { parseJson, stringifyJson, log }) {
+    await w.step("read", () => void parseJson("9007199254740993"));
+    const text = "x".repeat(1 << 20);
+    for (let round = 0; round < 80; round++) await w.step("log", () => log.debug(text));
+    return stringifyJson(9007199254740993n);
+  }
   async function run(w) {
     const original = (await w.receive("A")).json();
     let value = original;
@@ -196,5 +212,13 @@ test("values of nearly 1 MiB pass through signals, steps, calls and JSON.stringi
   // With the euro sign, the engine needs two bytes for each of the other characters.
   const text = { events: [["A", `€${"x".repeat(1_040_000)}`]], result: true };
   const list = { events: [["A", Array(20_000).fill({ id: 1, name: "€".padEnd(30) })]], result: true };
-  return checkWorkflows(t, `${run}; const cases = { text: { run }, list: { run } };`, { text, list });
+  const cases = {
+    text,
+    list,
+    random: { events: [], result: true },
+    residue: { events: [], result: '"9007199254740993"' },
+  };
+  const code = `${run}; ${random}; ${residue};
+    const cases = { text: { run }, list: { run }, random: { run: random }, residue: { run: (w) => residue(w, sdk) } };`;
+  return checkWorkflows(t, code, cases);
 });

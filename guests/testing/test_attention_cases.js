@@ -181,6 +181,18 @@ export const cases = {
     events: [1000],
     result: 1000,
   },
+  "a losing step that has begun keeps its result for a later await": {
+    async run(w) {
+      const began = Date.now();
+      const step = (name) => w.step(name, () => Date.now() - began);
+      const parts = [step("winner"), step("direct"), step("wrapped").then(identity)];
+      await Promise.race(parts);
+      await w.sleep(HOUR);
+      return (await Promise.all(parts)).map((elapsed) => elapsed < HOUR);
+    },
+    events: [HOUR],
+    result: [true, true, true],
+  },
   "a loser continues if only its callback can resume the function": {
     async run(w) {
       let finish;

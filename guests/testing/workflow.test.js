@@ -238,7 +238,7 @@ test("a workflow restarts, is discarded, and shows its progress", async () => {
   assert.equal(await progress(), null);
   await send("Flow", 1);
   await send("A");
-  assert.deepEqual(await progress(), { phase: "running", status: 2, waitingFor: ["receive A"] });
+  assert.deepEqual(await progress(), { phase: "running", status: 2, waitingFor: ["receive A"], uncommitted: [] });
   assert.notEqual(flow().tries[0].key, flow().tries[1].key);
   await send("A");
   assert.deepEqual((await progress()).error, { kind: "discarded", text: "enough" });
@@ -483,4 +483,104 @@ test("the cancellation of a failed workflow does not resume a retry loop", async
   await send(CANCEL_WORKFLOW);
   assert.deepEqual([flow().phase, flow().tries.length], ["failed", 1]);
   assert.match(flow().error.text, /The cancellation is pending/);
+});
+
+const triedNames = (flow) => flow().tries.map(({ name }) => name);
+
+test("a race over a pool of steps runs each once, also with a wait between its rounds", async () => {
+  for (const wrap of [(step) => step, async (step) => await step]) {
+    const { host, flow } = await start(async (w) => {
+      const pool = new Map(["a", "b", "c"].map((name) => [name, wrap(w.step(name, () => name))]));
+      while (pool.size > 0) {
+        pool.delete(await Promise.race(pool.values()));
+        await w.sleep(10);
+      }
+    });
+    await host.advance(30);
+    assert.deepEqual([flow().phase, triedNames(flow)], ["completed", ["a", "b", "c"]]);
+  }
+});
+
+test("the end aborts a race's loser behind any wrapper, and waits for a step that was never awaited", async () => {
+  const work = async (open, resolve) => resolve(await open());
+  const silence = (promise) => {
+    promise.catch(() => {});
+    return promise;
+  };
+  const races = [
+    (winner, open) => Promise.race([winner, open()]),
+    (winner, open) => Promise.race([winner, (async () => await open())()]),
+    (winner, open) => Promise.race([winner, silence(open())]),
+    (winner, open) => Promise.race([winner, new Promise((resolve) => void work(open, resolve))]),
+    (winner, open) => new Promise((resolve) => [winner, open()].forEach((it) => it.then((value) => resolve(value)))),
+  ];
+  for (const race of races) {
+    const { flow } = await start(async (w) => {
+      const step = (name) => w.step(name, () => name);
+      const result = race(step("winner"), () => step("loser"));
+      step("ignored");
+      silence(step("silenced"));
+      step("background").then(String);
+      return result;
+    });
+    assert.deepEqual(
+      [flow().output, triedNames(flow)],
+      ["winner", ["winner", "ignored", "silenced", "background"]],
+      `${race}`,
+    );
+  }
+});
+
+test("a resubmission repeats the failed steps of a join, and not the one that succeeded beside them", async () => {
+  let isRepaired = false;
+  const code = (name) => () => (isRepaired || name === "c" ? name : failed("declined"));
+  const { flow } = await start((w) => Promise.all(["a", "b", "c"].map((name) => w.step(name, code(name)))));
+  isRepaired = true;
+  await flow().resubmit();
+  assert.deepEqual([flow().output.join(""), triedNames(flow).join("")], ["abc", "abcab"]);
+});
+
+test("a library's permanent 4xx ends a step, and its other errors are retried", async () => {
+  const create = (members) => Object.assign(new Error("refused by https://api.test/secret"), members);
+  const run = (members) => (w) =>
+    w
+      .step("ask", fail(create(members)), { maxAttempts: 2 })
+      .catch(({ kind, message, details }) => [kind, message, details]);
+  const permanent = [
+    [
+      { status: 400, code: "context_length_exceeded" },
+      { status: 400, code: "context_length_exceeded" },
+    ],
+    [{ statusCode: 402, headers: {} }, { status: 402 }],
+    [{ lastError: create({ statusCode: 403, isRetryable: false }) }, { status: 403 }],
+    [{ cause: create({ response: { status: 422 } }) }, { status: 422 }],
+  ];
+  for (const [members, details] of permanent) {
+    const { flow } = await start(run(members));
+    assert.deepEqual(flow().output, ["http-status", `HTTP status ${details.status}: refused by api.test`, details]);
+  }
+  const retried = [
+    ...[200, 401, 408, 409, 425, 429, 500].map((status) => [{ status }, 1000]),
+    [{ name: "ThrottlingException", $metadata: { httpStatusCode: 400 } }, 1000],
+    [{ statusCode: 400, headers: { "stripe-should-retry": "true" } }, 1000],
+    [{ status: 403, headers: new Headers({ "retry-after": "7" }) }, 7000],
+    [{ statusCode: 429, responseHeaders: { "retry-after": "9" } }, 9000],
+  ];
+  for (const [members, delay] of retried) {
+    const { host, flow } = await start(run(members));
+    await host.advance(10_000);
+    assert.deepEqual([flow().output[0], flow().tries[1].at - now], ["gave-up", delay], JSON.stringify(members));
+  }
+});
+
+test("only a step reports progress, and its limits must be positive", async () => {
+  const { flow } = await start((w) => w.step("write", () => ["a", "ab"].forEach((text) => w.reportProgress(text))));
+  assert.deepEqual(flow().tries[0].progress, ["a", "ab"]);
+  assert.equal((await start((w) => w.reportProgress(1))).started.kind, "needs-step");
+  const large = await start((w) => w.step("write", () => w.reportProgress("x".repeat(64 << 10))).catch(kindOf));
+  assert.equal(large.flow().output, "output-limit");
+  for (const options of [{ timeout: 0 }, { maxAttempts: 0 }, { maxAttempts: 1.5 }]) {
+    const { started } = await start((w) => w.step("ask", () => 1, options));
+    assert.match(started.text, /(timeout|maxAttempts) must be/);
+  }
 });

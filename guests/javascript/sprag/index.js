@@ -20,8 +20,8 @@ import * as outgoing from 'sprag:handler/outgoing@0.1.5';
 
 import * as check from './arguments.js';
 import { JsonNumber } from './exact-json.js';
-import { retryDelay as parseRetryAfter } from './http-fields.js';
 import { forgetReadNumbers, parseJson } from './json.js';
+import { responseOf } from './library-errors.js';
 import { attributeError } from './message-errors.js';
 import { enterSession } from './session.js';
 
@@ -243,16 +243,9 @@ export function deadLetter(reason, text = reason) {
 //
 //   await stripe.paymentIntents.create(payment).catch(rethrowHttpError);
 export function rethrowHttpError(error) {
-  const sources = [error, error?.response, error?.$response, error?.$metadata];
-  const statuses = sources.flatMap((source) => [source?.status, source?.statusCode, source?.httpStatusCode]);
-  const status = statuses.find(Number.isInteger);
+  const { status, text, retryAfter } = responseOf(error) ?? {};
   if (![408, 425, 429].includes(status) && !(status >= 500 && status <= 599)) throw error;
-  const headers = sources.find((source) => source?.headers)?.headers;
-  const header = (name) => (typeof headers?.get === 'function' ? headers.get(name) : headers?.[name]) ?? undefined;
-  const retryAfter = parseRetryAfter(header('retry-after'), header('date'));
-  // The text is stored, and all of a URL but its host may be secret.
-  const detail = error.message ? `: ${error.message}`.replace(/https?:\/\/(?:[^\s/]*@)?([^\s/?#]*)\S*/g, '$1') : '';
-  throw transient(`HTTP status ${status}${detail}`, { retryAfter });
+  throw transient(text, { retryAfter });
 }
 
 const exception = (text) => ({ tag: 'failed', val: { kind: 'exception', text } });

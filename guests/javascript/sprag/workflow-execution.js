@@ -7,7 +7,8 @@
 import * as host from "sprag:handler/workflow@0.1.5";
 
 import { Failure, explicitSuccess, failed, failureOf, log, transient } from "./index.js";
-import { toJson, toStateJson } from "./json.js";
+import { forgetStepNumbers, toJson, toStateJson, trackStepNumbers } from "./json.js";
+import { findResponse } from "./library-errors.js";
 import { findUnreadableMessage } from "./message-errors.js";
 import { AWAITED, LOST, WaitNode } from "./workflow-attention.js";
 import { installCombinators } from "./workflow-combinators.js";
@@ -103,6 +104,12 @@ export class Execution {
     this.report.commands.push({ tag: "set-status", val: status });
   }
 
+  /** @param {unknown} value */
+  reportProgress(value) {
+    if (!this.#step) throw failed("needs-step", "a workflow cannot report progress outside a step; use w.setStatus");
+    host.reportProgress(toDocument("progress", value ?? null));
+  }
+
   refuseInStep() {
     const misuse = this.misuseInStep();
     if (misuse) throw misuse;
@@ -174,6 +181,7 @@ export class Execution {
     // The function awaits a promise that only the cancelled code would have resolved.
     if (this.#unhandledCancellation && report.isStalled()) completion ??= { error: this.#unhandledCancellation };
     if (completion) {
+      report.abandonLosingSteps();
       report.commands.push({ tag: "end", val: endingOf(completion) });
       this.#warnOfIgnoredFailures();
     } else {
@@ -216,7 +224,7 @@ export class Execution {
 
   /** @type {(id: number, outcome: Variant) => void} */
   #resume(id, outcome) {
-    const operation = this.report.open.get(id);
+    const operation = this.report.find(id);
     if (!operation) return;
     this.report.finish(operation);
     const completion = decodeOutcome(operation.definition, outcome);
@@ -242,9 +250,10 @@ export class Execution {
    * @type {(id: number, key: string) => Variant | undefined}
    */
   #runStep(id, key) {
-    const code = this.report.open.get(id)?.definition.code;
+    const code = this.report.find(id)?.definition.code;
     if (!code) throw new Error(`the host asked for step ${id}, which the workflow is not waiting for`);
     this.#step = {};
+    trackStepNumbers();
     hooks.isActive = false;
     const completion = complete(code, this.#endStepAfterJobs, key);
     if (completion === undefined) return undefined;
@@ -263,10 +272,12 @@ export class Execution {
   /** @type {(completion: Completion) => Variant} */
   #endStep(completion) {
     const misuse = this.#step?.misuse;
+    if ("error" in completion) completion = { error: classifyResponse(completion.error) };
     // Classifying an HTTP error needs the step's requests, so they are dropped afterwards.
     const result = stepResultOf(misuse ? { error: misuse } : completion);
     if (!misuse && "error" in completion && result.val.tag !== "transient") this.#describeError(completion.error);
     scheduler.clearStep();
+    forgetStepNumbers();
     hooks.isActive = hasHooks;
     this.#step = undefined;
     return host.endStep(result);
@@ -354,6 +365,18 @@ function endingOf(completion) {
 /** @type {(error: unknown) => Failure} */
 function badResult(error) {
   return Object.assign(failed("bad-result", error instanceof Error ? error.message : String(error)), { cause: error });
+}
+
+/**
+ * Turns a library's error into a failure if its response says that a retry is useless, or when to retry.
+ * @type {(error: unknown) => unknown}
+ */
+function classifyResponse(error) {
+  const response = error instanceof Failure ? undefined : findResponse(error);
+  if (response === undefined) return error;
+  const { status, code, text, retryAfter, isPermanent } = response;
+  if (isPermanent) return Object.assign(failed("http-status", text), { details: { status, code } });
+  return retryAfter === undefined ? error : transient(text, { retryAfter });
 }
 
 /** @type {(completion: Completion) => Variant} */

@@ -30,6 +30,7 @@ import { hooks } from "./workflow-scheduler.js";
  * @property {(outcome: Variant) => unknown} [decode] The value of a successful outcome.
  * @property {(key: string) => unknown} [code] A step's code.
  * @property {Variant} [note] A step's `arguments` or a receive's `key`, without the operation's id.
+ * @property {{ timeout?: bigint, maxAttempts?: number }} [limits] A step's.
  * @property {boolean} [isReceive]
  * @property {boolean} [isCall] A call continues when it is abandoned, and its outcome is still delivered.
  */
@@ -55,6 +56,8 @@ export class Operation {
   owners = NO_OWNERS;
   /** As the host knows it. */
   attention = "awaited";
+  /** Whether the function has awaited it at the time of a report. */
+  wasAwaited = false;
   needsReview = false;
 
   /**

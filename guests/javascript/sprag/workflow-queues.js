@@ -4,7 +4,7 @@
 // `resolve`. No promise connects the two, so the task would look like background code even after its job has lost a
 // race. The asynchronous context connects them: a task starts in its own job's executor, or when an earlier job ends.
 
-import { BACKGROUND, LOST, WaitNode } from "./workflow-attention.js";
+import { BACKGROUND, DRAINING, LOST, WaitNode } from "./workflow-attention.js";
 
 /**
  * @typedef {object} Context The asynchronous context of a workflow's code.
@@ -21,18 +21,18 @@ class Queue {
   /** Each pending job that has opened no operation from its executor waits for this node. */
   backlog = new WaitNode(LOST);
   backlogSize = 0;
-  /** @type {"empty" | "wanted" | "lost"} The backlog's state at the last report. */
+  /** @type {"empty" | "wanted" | "unwanted"} The backlog's state at the last report. */
   state = "empty";
   hasJustSettled = false;
   /** @type {Set<Work>} The operations to review when the state changes. */
   dependents = new Set();
 
   get hasLost() {
-    return this.state === "lost";
+    return this.state === "unwanted" && this.backlog.level <= DRAINING;
   }
 
   get isNeeded() {
-    return !this.hasLost;
+    return this.state !== "unwanted";
   }
 
   /** @returns {Set<Work>[]} */
@@ -44,7 +44,7 @@ class Queue {
     const previous = this.state;
     this.hasJustSettled = false;
     if (this.backlogSize === 0) this.state = "empty";
-    else this.state = this.backlog.level >= BACKGROUND ? "wanted" : "lost";
+    else this.state = this.backlog.level >= BACKGROUND ? "wanted" : "unwanted";
     if (this.state !== previous) this.dependents.forEach((work) => work.requestReview());
   }
 }
@@ -67,12 +67,12 @@ export class Job extends WaitNode {
   }
 
   get hasLost() {
-    return !this.isSettled && this.level < BACKGROUND;
+    return !this.isSettled && this.level <= DRAINING;
   }
 
   /** A loser holds its slot until it ends, so a wanted job in the backlog may depend on it. */
   get isNeeded() {
-    return !this.hasLost || this.queue.state === "wanted";
+    return this.isSettled || this.level >= BACKGROUND || this.queue.state === "wanted";
   }
 
   /** @returns {Set<Work>[]} */

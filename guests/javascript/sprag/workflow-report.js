@@ -11,8 +11,10 @@ const ATTENTION = ["idle", "idle", "idle", "background", "awaited"];
 const MAX_IDLE_LOSERS = 100;
 
 export class Report {
-  /** @type {Map<number, Operation>} The operations whose outcomes the host can still deliver. */
+  /** @type {Map<number, Operation>} The open operations, and the abandoned calls. */
   open = new Map();
+  /** @type {Map<number, Operation>} If such a step has begun, the host still tries it and delivers its outcome. */
+  #abandonedSteps = new Map();
   /** @type {Variant[]} */
   commands = [];
   /** @type {Variant[]} */
@@ -29,12 +31,18 @@ export class Report {
   #wasStalled = false;
   #respondsToLoser = false;
 
+  /** @param {number} id */
+  find(id) {
+    return this.open.get(id) ?? this.#abandonedSteps.get(id);
+  }
+
   /** @param {Operation} operation */
   add(operation) {
     const { id, definition } = operation;
     this.open.set(id, operation);
     this.commands.push({ tag: "open", val: { id, operation: definition.describe() } });
     if (definition.note) this.notes.push({ tag: definition.note.tag, val: [id, definition.note.val] });
+    if (definition.limits) this.notes.push({ tag: "limits", val: [id, definition.limits] });
     this.review(operation);
   }
 
@@ -43,6 +51,7 @@ export class Report {
     if (operation.isAbandoned) return;
     operation.isAbandoned = true;
     if (!operation.definition.isCall) this.open.delete(operation.id);
+    if (operation.definition.code) this.#abandonedSteps.set(operation.id, operation);
     this.#idleLosers.delete(operation);
     this.commands.push({ tag: "abandon", val: operation.id });
   }
@@ -50,6 +59,7 @@ export class Report {
   /** @param {Operation} operation */
   reopen(operation) {
     operation.isAbandoned = false;
+    this.#abandonedSteps.delete(operation.id);
     const unsent = this.commands.findIndex(({ tag, val }) => tag === "abandon" && val === operation.id);
     if (unsent < 0) {
       operation.attention = "awaited";
@@ -68,6 +78,7 @@ export class Report {
    */
   finish(operation) {
     this.open.delete(operation.id);
+    if (operation.isAbandoned) this.#abandonedSteps.delete(operation.id);
     this.#respondsToLoser = operation.level === LOST;
     this.#trigger = operation;
     if (operation.level >= BACKGROUND && operation.owners.length === 0) return;
@@ -85,6 +96,16 @@ export class Report {
 
   updateQueues() {
     this.queues.update(this.#trigger);
+  }
+
+  /** Call it before `end`, which waits for every running step that is not abandoned. */
+  abandonLosingSteps() {
+    if (this.open.size === 0) return;
+    for (const operation of this.open.values()) {
+      // An executor can also start a step that was never part of its race.
+      const isLoser = operation.level === DRAINING ? operation.wasAwaited : hasLost(operation);
+      if (isLoser && operation.definition.code) this.abandon(operation);
+    }
   }
 
   /** Whether neither the function nor background code is known to wait for an operation. */
@@ -105,6 +126,7 @@ export class Report {
     // Usually the function has opened one operation, and awaits it.
     if (changed.length === 1 && isAwaitedAsReported(first) && !this.#wasStalled) {
       first.needsReview = false;
+      first.wasAwaited = true;
       this.#changed = [];
       return;
     }
@@ -126,6 +148,7 @@ export class Report {
 
   /** @param {Operation} operation */
   #attend(operation) {
+    operation.wasAwaited ||= operation.level === AWAITED;
     if (isAwaitedAsReported(operation)) return;
     if (followsOwners(operation)) {
       for (const owner of operation.owners) owner.watchLists.forEach((list) => list.add(operation));

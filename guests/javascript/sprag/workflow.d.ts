@@ -46,8 +46,9 @@ export function workflow<const Signal extends string = never>(
  * The operations of a workflow. Each starts when it is called, so `Promise.all` runs several concurrently.
  *
  * The loser of a `Promise.race` or `Promise.any` is suspended, also behind `then`, an async function or another join,
- * unless other code is waiting for it: it takes no signal and no cancellation, and its steps are not tried. A call that
- * has been sent continues. Awaiting the loser again resumes it.
+ * unless other code is waiting for it: it takes no signal and no cancellation, and starts no new try. A try that has
+ * begun and a call that has been sent continue. Awaiting the loser again resumes it, or gives its result.
+ * The workflow's end aborts a loser's try, unless the step has `cancellable: false`.
  *
  * A `receive` takes a signal only once it is awaited or has a callback. Code that the function does not await, such as
  * a loop that collects signals, gets those that no awaited `receive` takes.
@@ -60,9 +61,12 @@ export interface WorkflowContext<Signal extends string = string> {
    * Runs code that has effects, and records its result. The result, state, SQL and published messages commit together,
    * and a finished step never runs again. `key` is an idempotency key that is the same for all tries of this step.
    *
-   * `failed(...)` and `deadLetter(...)` end the step, as does an HTTP error that would fail a plain handler. Any other
-   * error is retried with backoff. A result that cannot be written as JSON ends the step with the kind `bad-result`,
-   * and using `w` inside it with `nested-operation`. Names can repeat.
+   * `failed(...)` and `deadLetter(...)` end the step, as does an HTTP error that would fail a plain handler. A
+   * library's error with a 4xx status other than 401, 408, 409, 425 and 429 ends it with the kind `http-status`. Any
+   * other error is retried with backoff. A result that cannot be written as JSON ends the step with the kind
+   * `bad-result`, and using `w` inside it, except for `reportProgress`, with `nested-operation`. Names can repeat.
+   *
+   * Steps that are open together overlap. They can run in separate instances, so they share no variables.
    */
   step<T>(name: string, code: (key: string) => T, options?: StepOptions): Promise<Recorded<Awaited<T>>>;
   /**
@@ -91,6 +95,11 @@ export interface WorkflowContext<Signal extends string = string> {
   call<T = any>(entity: string, request: CallRequest): Promise<T>;
   /** Sets the JSON value that {@link workflowProgress} returns as `status`. At most 64 KiB. */
   setStatus(status: unknown): void;
+  /**
+   * Only in a step: replaces the JSON value that {@link workflowProgress} lists for this try in `uncommitted`. At most
+   * 64 KiB. Readers can miss a value, so report the whole progress, not an increment.
+   */
+  reportProgress(value: unknown): void;
   /** Return it to start the function again with an empty journal, and with this JSON value as its message's body. */
   restart(input?: unknown): Restart;
 }
@@ -99,6 +108,10 @@ export interface WorkflowContext<Signal extends string = string> {
 export interface StepOptions {
   /** Milliseconds after the first try. A try that fails after that time ends the step with the kind `gave-up`. */
   giveUpAfter?: number;
+  /** Milliseconds for each try, including its waits for responses. A try that takes longer fails. At least 1. */
+  timeout?: number;
+  /** When this many tries have failed, the step ends with the kind `gave-up`. At least 1. Default: no limit. */
+  maxAttempts?: number;
   /** Whether a cancellation ends the wait between two tries. Default: true. */
   cancellable?: boolean;
 }
@@ -179,6 +192,18 @@ export interface WorkflowProgress<Status = any, Output = any> {
   error?: { kind: string; text: string };
   /** Its open operations, such as `step pay` or `receive Approved`. */
   waitingFor: string[];
+  /** The last reports of its running steps, in the order of their opening. Empty except in a query. */
+  uncommitted: StepProgress[];
+}
+
+/** A value of `w.reportProgress`. It disappears when its try ends, and that try may still fail. */
+export interface StepProgress<Value = any> {
+  /** The step's name. */
+  step: string;
+  /** The number of the try, counted from 1. */
+  attempt: number;
+  /** The reported JSON value. */
+  value: Value;
 }
 
 /**

@@ -37,10 +37,18 @@ export function workflow(options, run) {
 
 /** @type {(eventType: string) => import("./workflow.js").WorkflowProgress | undefined} */
 export function workflowProgress(eventType) {
-  const progress = host.getProgress(check.toText("eventType", eventType));
+  const type = check.toText("eventType", eventType);
+  const progress = host.getProgress(type);
   if (progress === undefined) return undefined;
   const { phase, status, output, problem, waitingFor } = progress;
-  return { phase, status: fromDocument(status), output: fromDocument(output), error: problem, waitingFor };
+  /** @type {{ step: string, attempt: number, value: Document }[]} */
+  const reports = host.getStepProgress(type);
+  const uncommitted = Array.from(reports, ({ step, attempt, value }) => ({
+    step,
+    attempt,
+    value: fromDocument(value),
+  }));
+  return { phase, status: fromDocument(status), output: fromDocument(output), error: problem, waitingFor, uncommitted };
 }
 
 class Workflow extends WorkflowDefinition {
@@ -85,14 +93,15 @@ class WorkflowContext {
 
   /** @type {(name: string, code: (key: string, ...args: any[]) => unknown, options?: object) => Promise<unknown>} */
   step(name, code, options) {
-    const { giveUpAfter, cancellable, args } = options === undefined ? DEFAULT_STEP_OPTIONS : toStepOptions(options);
+    const { giveUpAfter, cancellable, args, limits } =
+      options === undefined ? DEFAULT_STEP_OPTIONS : toStepOptions(options);
     const val = { name: toName("name", name), giveUpAfter, cancellable };
     if (typeof code !== "function") throw check.wrongType("a step's code", "a function", code);
     const describe = () => ({ tag: "step", val });
-    if (args === undefined) return this.#execution.open({ describe, decode: decodeResult, code });
+    if (args === undefined) return this.#execution.open({ describe, decode: decodeResult, limits, code });
     const { encoded, copy } = captureArguments(args);
     const note = { tag: "arguments", val: encoded };
-    return this.#execution.open({ describe, decode: decodeResult, note, code: (key) => code(key, ...copy()) });
+    return this.#execution.open({ describe, decode: decodeResult, limits, note, code: (key) => code(key, ...copy()) });
   }
 
   /** @type {(milliseconds: number) => Promise<void>} */
@@ -145,6 +154,11 @@ class WorkflowContext {
     this.#execution.setStatus(toDocument("status", status));
   }
 
+  /** @param {unknown} value */
+  reportProgress(value) {
+    this.#execution.reportProgress(value);
+  }
+
   /** @param {unknown} input */
   restart(input) {
     this.#execution.refuseInStep();
@@ -152,13 +166,27 @@ class WorkflowContext {
   }
 }
 
-/** @type {(options: object) => { giveUpAfter: bigint | undefined, cancellable: boolean, args?: unknown[] }} */
+/** @param {object} options */
 function toStepOptions(options) {
-  const fields = ["giveUpAfter", "cancellable", "args"];
-  const { giveUpAfter, cancellable = true, args } = check.toOptions("options", options, fields);
+  const fields = ["giveUpAfter", "timeout", "maxAttempts", "cancellable", "args"];
+  const { giveUpAfter, timeout, maxAttempts, cancellable = true, args } = check.toOptions("options", options, fields);
   if (args !== undefined && !Array.isArray(args)) throw check.wrongType("args", "an array", args);
   if (typeof cancellable !== "boolean") throw check.wrongType("cancellable", "a boolean", cancellable);
-  return { giveUpAfter: check.optional(check.toDuration, "giveUpAfter", giveUpAfter), cancellable, args };
+  const limits = toLimits(timeout, maxAttempts);
+  return { giveUpAfter: check.optional(check.toDuration, "giveUpAfter", giveUpAfter), cancellable, args, limits };
+}
+
+/** @type {(duration: unknown, count: unknown) => import("./workflow-operation.js").Definition["limits"]} */
+function toLimits(duration, count) {
+  const timeout = check.optional(check.toDuration, "timeout", duration);
+  if (timeout === 0n) throw new RangeError("a step's timeout must be at least 1 millisecond");
+  const maxAttempts = check.optional(toCount, "maxAttempts", count);
+  return timeout === undefined && maxAttempts === undefined ? undefined : { timeout, maxAttempts };
+}
+
+/** @type {(name: string, value: unknown) => number} */
+function toCount(name, value) {
+  return Number(check.toInteger(name, value, 1n, 2n ** 32n - 1n));
 }
 
 /** @type {(key: unknown) => string} */

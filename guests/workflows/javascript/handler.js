@@ -108,11 +108,14 @@ async function evaluate(scope, node) {
 
 /** @type {(scope: Scope, node: Node) => Promise<unknown>} */
 function open({ w }, node) {
-  const { giveUpAfter, cancellable, args, timeout, type, session, json } = node;
+  const { giveUpAfter, maxAttempts, cancellable, args, timeout, type, session, json } = node;
   if ("step" in node) {
     /** @type {(key: string, ...values: unknown[]) => unknown} */
-    const code = (key, ...values) => runActions(node, key, node.value ?? (args ? values : null));
-    return w.step(node.step, code, { giveUpAfter, cancellable, args });
+    const code = (key, ...values) => {
+      if ("progress" in node) w.reportProgress(node.progress);
+      return runActions(node, key, node.value ?? (args ? values : null));
+    };
+    return w.step(node.step, code, { giveUpAfter, timeout, maxAttempts, cancellable, args });
   }
   if ("sleep" in node) return w.sleep(node.sleep);
   if ("receive" in node) return w.receive(node.receive, { timeout, key: node.key });

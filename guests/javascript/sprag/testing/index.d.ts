@@ -87,6 +87,8 @@ export interface StepTry {
   attempt: number;
   at: Date;
   result: "done" | "transient" | "failed" | "dead-letter" | "crashed";
+  /** The values that it has passed to `w.reportProgress`, in order. Absent if there were none. */
+  progress?: any[];
   /** The failure's text. */
   text?: string;
 }

@@ -18,12 +18,13 @@ import { parse } from "../exact-json.js";
  * @property {string} [input] The JSON of a step's arguments, or of a receive's key.
  * @property {number} [deadline] Of a sleep or a timeout.
  * @property {number} tries A step's failed tries.
+ * @property {number} [maxAttempts]
  * @property {number} [firstTryAt]
  * @property {number} [retryAt]
  * @property {boolean} [hasCrashed]
  * @property {Call} [call] Set once a call has been sent.
  * @property {Arrival & { outcome: Variant }} [answer]
- * @property {boolean} [isAbandoned] Only a call stays open when it is abandoned.
+ * @property {boolean} [isAbandoned] Only a call or a begun step stays open when it is abandoned.
  * @property {boolean} [isCancelled] The cancellation has been raised at this wait, or passed on to this call.
  * @property {boolean} [isInterrupted] The function has failed on its outcome, and gets the cancellation instead.
  *
@@ -31,6 +32,7 @@ import { parse } from "../exact-json.js";
  */
 
 const ELAPSED = { tag: "elapsed" };
+const MAX_OVERLAPPING = 100;
 const PRECEDENCE = { awaited: 0, background: 1, idle: 2 };
 
 /** @type {(operation: Variant) => string} */
@@ -77,19 +79,38 @@ export function outcomeToOffer(record, { open, outcome, at }) {
  * @type {(record: WorkflowRecord) => Due | undefined}
  */
 export function nextDue(record) {
-  const operations = [...record.operations.values()].sort((a, b) => a.id - b.id);
-  const interrupted = operations.find((open) => open.isInterrupted);
+  const interrupted = [...record.operations.values()].find((open) => open.isInterrupted);
   if (interrupted && record.cancellation) return { ...record.cancellation, open: interrupted };
+  const begun = [...record.begun.values()];
+  const next = begun.find(({ outcome }) => outcome?.tag !== "failed") ?? begun[0] ?? agendaOf(record)[0];
+  return next && { ...next, at: readyAt(next) };
+}
+
+/**
+ * The steps that begin together: those that are due before the first wait.
+ * @type {(record: WorkflowRecord, now: number) => Due[]}
+ */
+export function stepsToBegin(record, now) {
+  const steps = [];
+  for (const due of agendaOf(record).slice(0, MAX_OVERLAPPING)) {
+    if (readyAt(due) > now || outcomeToOffer(record, due)) break;
+    steps.push({ ...due, at: now });
+  }
+  return steps;
+}
+
+/** @type {(record: WorkflowRecord) => Due[]} The next try of each step, and the first wait, in order. */
+function agendaOf(record) {
+  const operations = [...record.operations.values()].sort((a, b) => a.id - b.id);
   let all = operations.flatMap((open) => dueOf(record, open) ?? []);
   if (awaitsCancelledCallee(record)) all = all.flatMap((due) => delayCancellation(record, due) ?? []);
   const messages = all.filter(({ outcome }) => outcome && outcome !== ELAPSED).sort(byPosition);
   const [timer] = all.filter(({ outcome }) => outcome === ELAPSED).sort(byTime);
   const wait = timer && !messages.some((message) => precedes(message, timer)) ? timer : messages[0];
-  const [first] = all.filter((due) => !due.outcome || due === wait).sort(byTime);
-  if (!first) return undefined;
-  const untried = yieldsToSteps(record, first) ? all.filter(({ open, outcome }) => !outcome && open.tries === 0) : [];
-  const next = untried.sort(byTime)[0] ?? first;
-  return { ...next, at: readyAt(next) };
+  const agenda = all.filter((due) => !due.outcome || due === wait).sort(byTime);
+  if (agenda.length === 0 || !yieldsToSteps(record, agenda[0])) return agenda;
+  const untried = agenda.filter(({ open, outcome }) => !outcome && open.tries === 0);
+  return untried.length > 0 ? untried : agenda;
 }
 
 /**

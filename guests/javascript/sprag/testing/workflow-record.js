@@ -32,7 +32,7 @@ const LONGEST_RETRY = 30_000;
 
 /** @type {(notes: Variant[]) => Map<number, string>} The arguments of steps and the keys of receives, as JSON. */
 export function inputsOf(notes) {
-  const inputs = notes.filter(({ tag }) => tag !== "attention");
+  const inputs = notes.filter(({ tag }) => tag === "arguments" || tag === "key");
   return new Map(inputs.map(({ val: [id, input] }) => [id, Buffer.from(input).toString()]));
 }
 
@@ -70,6 +70,8 @@ export class WorkflowRecord {
   journal = [];
   /** @type {Map<number, OpenOperation>} */
   operations = new Map();
+  /** @type {Map<number, Due>} The steps that have begun, in order. One with an outcome only awaits its delivery. */
+  begun = new Map();
   /** @type {(Arrival & { outcome: Variant })[]} */
   signals = [];
   /** @type {Arrival & { outcome: Variant, isRaised: boolean } | undefined} */
@@ -100,6 +102,11 @@ export class WorkflowRecord {
 
   get canContinue() {
     return this.phase === "running" && !this.problem;
+  }
+
+  /** The begun steps whose tries have not ended. */
+  get running() {
+    return [...this.begun.values()].filter(({ outcome }) => !outcome);
   }
 
   /** The outcome of a cancellation that the function has not seen yet. */
@@ -212,6 +219,7 @@ export class WorkflowRecord {
   finish(due, outcome) {
     const { open, at } = due;
     this.operations.delete(open.id);
+    this.begun.delete(open.id);
     this.signals = this.signals.filter((signal) => signal.outcome !== outcome);
     this.clock = Math.max(this.clock, at);
     this.journal.push({ at: this.clock, due: { ...due, outcome } });
@@ -226,6 +234,7 @@ export class WorkflowRecord {
     const inputs = inputsOf(notes);
     this.journal[this.journal.length - 1].commands = describeCommands(report);
     this.hasAcceptedStart = true;
+    const limits = new Map(notes.filter(({ tag }) => tag === "limits").map(({ val }) => val));
     const opened = this.arrive(this.clock);
     for (const { tag, val } of commands) {
       if (tag === "end") return val;
@@ -233,14 +242,15 @@ export class WorkflowRecord {
       if (tag === "abandon") this.#abandon(val);
       if (tag !== "open") continue;
       this.#openings += 1;
-      const abandonedCall = this.operations.get(val.id);
-      if (abandonedCall) {
-        abandonedCall.isAbandoned = false;
+      const abandoned = this.operations.get(val.id);
+      if (abandoned) {
+        abandoned.isAbandoned = false;
         continue;
       }
       /** @type {OpenOperation} */
       const open = { ...val, name: nameOf(val.operation), opened, tries: 0, attention: "awaited" };
       open.input = inputs.get(open.id);
+      open.maxAttempts = limits.get(open.id)?.maxAttempts;
       const delay = open.operation.tag === "sleep" ? open.operation.val : open.operation.val.timeout;
       if (delay !== undefined) {
         open.deadline = this.#deadlines.get(open.id) ?? this.clock + Number(delay);
@@ -271,6 +281,7 @@ export class WorkflowRecord {
   end({ tag, val }, now) {
     if (tag === "cancelled" || tag === "discarded") this.#cancelCalls();
     this.operations.clear();
+    this.begun.clear();
     if (tag === "restarted") {
       this.seed += "/restart";
       if (this.cancellation?.isRaised) this.cancellation = undefined;
@@ -292,17 +303,38 @@ export class WorkflowRecord {
   }
 
   /**
-   * Schedules the next try of a step. Returns the step's problem instead if its time is over.
+   * Schedules the next try of a step. Returns the step's problem instead if its time or its tries are used up.
    * @type {(open: OpenOperation, error: { text: string, retryAfter?: bigint }, now: number) => Problem | undefined}
    */
   retry(open, { text, retryAfter = 0n }, now) {
     open.firstTryAt ??= now;
     const deadline = open.firstTryAt + Number(open.operation.val.giveUpAfter ?? Infinity);
-    if (now >= deadline) return { kind: "gave-up", text: `${open.name}: gave up at try ${open.tries + 1}: ${text}` };
+    const isLast = now >= deadline || open.tries + 1 >= (open.maxAttempts ?? Infinity);
+    if (isLast) return { kind: "gave-up", text: `${open.name}: gave up at try ${open.tries + 1}: ${text}` };
     const backoff = Math.min(FIRST_RETRY * 2 ** open.tries, LONGEST_RETRY);
     open.tries += 1;
     open.retryAt = Math.min(now + Math.max(backoff, Number(retryAfter)), deadline);
     return undefined;
+  }
+
+  /**
+   * Forgets a begun step's try. An abandoned step is tried again only if the function opens it again.
+   * @param {OpenOperation} open
+   */
+  dropTry(open) {
+    this.begun.delete(open.id);
+    if (open.isAbandoned) this.operations.delete(open.id);
+  }
+
+  /**
+   * Aborts the tries of cancellable steps that are abandoned once these commands apply.
+   * @param {Variant[]} commands
+   */
+  abortLosers(commands) {
+    for (const { open } of this.running) {
+      const isAbandoned = open.isAbandoned || commands.some(({ tag, val }) => tag === "abandon" && val === open.id);
+      if (isAbandoned && isCancellable(open)) this.dropTry(open);
+    }
   }
 
   /** The result of `get-progress`. */
@@ -325,7 +357,7 @@ export class WorkflowRecord {
   /** @param {number} id */
   #abandon(id) {
     const open = this.operations.get(id);
-    if (open?.call) open.isAbandoned = true;
+    if (open && (open.call || this.begun.has(id))) open.isAbandoned = true;
     else this.operations.delete(id);
   }
 

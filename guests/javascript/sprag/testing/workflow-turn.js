@@ -1,7 +1,7 @@
 // One execution of a workflow's function: replays the journal, delivers the outcomes that are due, and tries at most
 // one step. The fake cannot block in `report`, so it stops the function wherever the host would wait.
 
-import { nextDue, outcomeToOffer } from "./workflow-agenda.js";
+import { nextDue, outcomeToOffer, stepsToBegin } from "./workflow-agenda.js";
 import { describeCommands } from "./workflow-record.js";
 
 /** @import { StepTry } from "./index.js" */
@@ -43,6 +43,12 @@ export class Turn {
   errorDetails = {};
   /** @type {string | undefined} The result of `error-data`. */
   errorData;
+  /** @type {unknown[]} Set by `report-progress`. */
+  progress = [];
+  /** Whether the function has ended, but the end has to wait for running steps. */
+  isEnding = false;
+  /** @type {Due | undefined} Set if the turn only tries this step. */
+  #onlyStep;
   /** @type {Trial | undefined} */
   #trial;
   #host;
@@ -84,6 +90,15 @@ export class Turn {
     return this.problem ? { tag: "failed", val: this.problem } : (this.#discard ?? result);
   }
 
+  /**
+   * Tries a begun step of a function that has ended or failed on the journal's last entry.
+   * @param {Due} due
+   */
+  async finishTry(due) {
+    this.#onlyStep = due;
+    await this.execute();
+  }
+
   /** @type {(journal: Entry[]) => Promise<Trial>} */
   async replay(journal) {
     this.#trial = { journal, fits: false };
@@ -117,6 +132,7 @@ export class Turn {
   *#drive(first) {
     const record = this.#record;
     for (const entry of (this.#trial ?? record).journal) {
+      if (this.#onlyStep && entry.commands === undefined) break;
       this.#setClock(entry.at);
       this.#isReplaying = entry.commands !== undefined;
       if (!this.#replayed(entry, entry.due ? yield this.#resume(entry.due) : first)) return;
@@ -125,20 +141,22 @@ export class Turn {
       this.#trial.fits = true;
       return;
     }
+    if (this.#onlyStep) return yield* this.#tryStep(this.#onlyStep);
     for (let due = nextDue(record); due && due.at <= this.#now; due = nextDue(record)) {
       if (!due.outcome) due.at = this.#now;
-      const outcome = outcomeToOffer(record, due) ?? (yield* this.#tryStep(due));
+      const outcome = outcomeToOffer(record, due);
       if (!outcome) {
+        const steps = record.begun.size === 0 ? stepsToBegin(record, this.#now) : [];
+        for (const step of steps) record.begun.set(step.open.id, step);
+        yield* this.#tryStep(due);
         this.hasMore = true;
         return;
       }
-      this.offered = { ...due, outcome };
       this.#setClock(Math.max(record.clock, due.at));
-      if (!this.#accept(yield this.#resume(this.offered))) return;
-      if (!due.outcome) {
-        this.hasMore = true;
-        return;
-      }
+      // A step's result is recorded whatever the function does with it.
+      if (record.begun.has(due.open.id) && outcome.tag === "returned") record.finish(due, outcome);
+      else this.offered = { ...due, outcome };
+      if (!this.#accept(yield this.#resume({ ...due, outcome }))) return;
     }
   }
 
@@ -182,6 +200,11 @@ export class Turn {
       this.#discard = { tag: "discard", val: last.val.val };
       return false;
     }
+    if (last?.tag === "end") {
+      record.abortLosers(commands);
+      this.isEnding = record.running.length > 0;
+      if (this.isEnding) return false;
+    }
     if (this.offered?.outcome?.tag === "cancelled") {
       const { attention, isAbandoned } = this.offered.open;
       const hasActed = commands.some(({ tag }) => tag !== "set-status");
@@ -197,9 +220,8 @@ export class Turn {
   }
 
   /**
-   * Returns the outcome of a step that has failed for the last time. A result is recorded whatever the function does
-   * with it, so the next turn's replay delivers it.
-   * @type {(due: Due) => Generator<Variant, Variant | undefined, Variant>}
+   * A later turn delivers the outcome, after a replay.
+   * @type {(due: Due) => Instructions}
    */
   *#tryStep(due) {
     const { open } = due;
@@ -219,22 +241,24 @@ export class Turn {
     const failure = failureOfStep(run, result);
     /** @type {StepTry} */
     const stepTry = { name: open.operation.val.name, key, attempt, at: new Date(this.#now), result: "crashed" };
+    if (this.progress.length > 0) stepTry.progress = this.progress;
     record.tries.push(stepTry);
     if (this.#host.options.crashSteps && !open.hasCrashed) {
       open.hasCrashed = true;
-      return undefined;
+      return;
     }
     if (!failure) {
       stepTry.result = "done";
       this.#host.commit(run);
       record.commits.push(run);
-      record.finish(due, result);
-      return undefined;
+      record.begun.set(open.id, { ...due, outcome: result });
+      return;
     }
     Object.assign(stepTry, { result: failure.tag, text: failure.val.text });
     const problem =
       failure.tag === "transient" ? record.retry(open, failure.val, this.#now) : { ...problemOf(failure), data };
-    return problem && { tag: "failed", val: problem };
+    if (problem) record.begun.set(open.id, { ...due, outcome: { tag: "failed", val: problem } });
+    else record.dropTry(open);
   }
 
   /** @param {number} at */

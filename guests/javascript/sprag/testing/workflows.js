@@ -1,6 +1,7 @@
 // The fake of sprag:handler/workflow, and the workflows of a test host: routes their messages and runs their turns.
 
 import { toBody, toOptions } from "../arguments.js";
+import { parse } from "../exact-json.js";
 import { parseJson, toInputJson, toStateJson } from "../json.js";
 import { Run } from "./run.js";
 import { Content } from "./values.js";
@@ -27,6 +28,7 @@ const CANCEL_FIELDS = ["workflow", "reason", "force"];
 const DONE = { tag: "done" };
 /** Stops a workflow that never waits, and would never return control to the test. */
 const MAX_TURNS = 10_000;
+const MAX_PROGRESS = 64 << 10;
 
 /** @type {Map<string, string[]> | undefined} Set during `describe`. */
 let declarations;
@@ -56,6 +58,17 @@ export const workflowImport = {
     run.refuseOutsideStep("read a workflow's progress");
     return run.getProgress(eventType);
   },
+  /** @param {{ body: Uint8Array }} value */
+  reportProgress({ body }) {
+    if (body.length > MAX_PROGRESS) {
+      const text = `the step's progress has ${body.length} bytes; the limit is ${MAX_PROGRESS}`;
+      Run.current().exceededLimit ??= text;
+      throw new Error(text);
+    }
+    currentTurn().progress.push(parse(new TextDecoder().decode(body)));
+  },
+  // A try takes no time, so no query runs during one.
+  getStepProgress: () => [],
 };
 
 export class Workflows {
@@ -139,6 +152,7 @@ export class Workflows {
       output: output && parseJson(output.body),
       error: problem,
       waitingFor,
+      uncommitted: [],
       tries: [...record.tries],
       calls: [...record.calls],
       deadLetters: [...record.deadLetters],
@@ -229,15 +243,33 @@ export class Workflows {
         const turn = this.#createTurn(record);
         const result = await turn.execute();
         runs.push(...turn.runs);
+        if (result.tag !== "done" || turn.isEnding) runs.push(...(await this.#finishTries(record)));
         if (result.tag !== "done") {
           const reported = await this.#fail(record, turn, result);
           failure ??= reported;
-        } else if (!turn.hasMore) {
+        } else if (!turn.hasMore && !turn.isEnding) {
           break;
         }
       }
     }
     return Run.summarize(failure ?? DONE, runs);
+  }
+
+  /**
+   * Tries the begun steps of a function that has ended or failed. A resubmission tries those that fail again.
+   * @type {(record: WorkflowRecord) => Promise<Run[]>}
+   */
+  async #finishTries(record) {
+    const runs = [];
+    while (record.running.length > 0) {
+      const turn = this.#createTurn(record);
+      await turn.finishTry(record.running[0]);
+      runs.push(...turn.runs);
+    }
+    for (const { open, outcome } of record.begun.values()) {
+      if (outcome?.tag === "failed") record.dropTry(open);
+    }
+    return runs;
   }
 
   /** @type {(record: WorkflowRecord) => Turn} */
