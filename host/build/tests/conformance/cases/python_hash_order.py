@@ -6,9 +6,9 @@ import copy
 import decimal
 import enum
 import functools
+import gc
 import json
 import logging
-import os
 import pickle
 import random
 import sys
@@ -92,7 +92,10 @@ def check_existing_tables() -> None:
     assert Frozen(1) in {Frozen(1)}
     assert early.pay in {early.pay}
     assert int in copy._atomic_types
-    assert os.stat in os.supports_fd
+    gc.unfreeze()
+    for table in gc.get_objects():
+        if type(table) in (dict, set, frozenset):
+            assert all(key in table for key in list(table) if type(key) not in (str, int)), table
     assert isinstance({}, collections.abc.Mapping)
     assert pickle.loads(pickle._dumps([1j, int | None])) == [1j, int | None]
     assert threading.main_thread() in threading._dangling
@@ -137,9 +140,10 @@ def check_hashed_objects_are_freed() -> None:
 
 def results() -> list[object]:
     orders = {name: order_of(factory) for name, factory in FACTORIES.items()}
-    check_existing_tables()
     check_names()
     check_checksum()
     check_hashed_objects_are_freed()
     unstable_literals = [size for size in range(3, 80) if literal_depends_on_other_modules(size)]
-    return [hash("a"), unstable_literals, orders, loop.hash_checksum().decode()]
+    checksum = loop.hash_checksum().decode()
+    check_existing_tables()
+    return [hash("a"), unstable_literals, orders, checksum]
