@@ -329,6 +329,7 @@ def test_a_plain_handler_reads_the_progress() -> None:
             "output": None,
             "error": None,
             "waiting_for": ["receive Go"],
+            "uncommitted": [],
         }
     ]
 

@@ -79,6 +79,13 @@ class AttentionGraph:
     def level(self, operation: object) -> Level:
         return self._operations[id(operation)].level
 
+    def has_lost_race(self, operation: object) -> bool:
+        """False for an operation that is left over because its `gather` has failed."""
+        if self.level(operation) != Level.LOST:
+            return False
+        gather = vars(asyncio.tasks)["_GatheringFuture"]
+        return not any(isinstance(it, gather) and it.done() for it in dependents([operation]))
+
     def paths_to_main(self, operation: object) -> list[list[Any]]:
         """The chains of waiters from an awaited operation to the function's task."""
         paths = [[self._operations[id(operation)]]]

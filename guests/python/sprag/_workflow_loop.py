@@ -12,6 +12,7 @@ import os
 import random
 import sys
 import traceback
+import uuid
 from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any, NoReturn
@@ -30,6 +31,8 @@ from ._workflow_inputs import StepCode
 
 # The host drops an instance that draws 32 bytes at once, and then replays the whole journal after every step.
 _SEED_BYTES = 24
+# `uuid1`, `uuid6` and `uuid7` continue from their last values.
+_UUID_STATE = [name for name in vars(uuid) if name.startswith("_last_") or name == "_node"]
 _NESTED_OPERATION = (
     "a step cannot use `w` or await its operations. Return a value from the step, and use `w` in the workflow function"
 )
@@ -109,6 +112,9 @@ class _Task(asyncio.Task[Any]):
 
     def __init__(self, coroutine: Coroutine[Any, Any, Any], loop: "WorkflowLoop", **options: Any) -> None:
         self._number = next(loop.numbers)
+        # The default name also counts the tasks of steps.
+        if options.get("name") is None:
+            options["name"] = f"Task-{self._number}"
         super().__init__(coroutine, loop=loop, **options)
 
     def __hash__(self) -> int:
@@ -180,7 +186,9 @@ class Operation(_Future):
         return self._is_polled or bool(self._callbacks)
 
     def cancel(self, msg: Any = None) -> bool:
-        """Abandons the operation: a step is not tried again, and a receive takes no signal. A callee continues."""
+        """Abandons the operation: a step is not tried again, and a receive takes no signal.
+
+        A callee continues. So does a try that has begun, which can commit until the workflow ends."""
         if self.done():
             return False
         self._execution.abandon(self._id)
@@ -253,7 +261,7 @@ class WorkflowLoop(_asyncio.Loop):
         if when > 0:
             self.refusal = RuntimeError(
                 "a workflow function cannot wait with asyncio.sleep, asyncio.timeout or the timeout of asyncio.wait or "
-                "wait_for. Use w.sleep or the timeout of w.receive, or move this code into w.step"
+                "wait_for. Use w.sleep or the timeout of w.receive or w.step, or move this code into w.step"
             )
             raise self.refusal
         return self.call_soon(callback, *args, context=context)
@@ -282,7 +290,7 @@ class Execution:
         self._steps: dict[int, tuple[StepCode, contextvars.Context]] = {}
         self._first_checksums: dict[str, bytes | None] = {}
         self._has_received = False
-        self._is_in_step = False
+        self.is_in_step = False
         self._nested_use: Failure | None = None
 
     def run(self, function: Callable[[], Any]) -> types.Success:
@@ -307,9 +315,11 @@ class Execution:
         self.loop.attention.add(future, operation_id)
         return future
 
-    def open_step(self, step: host.Step, code: StepCode) -> Operation:
+    def open_step(self, step: host.Step, code: StepCode, limits: host.StepLimits | None) -> Operation:
         future = self.open(host.Operation_Step(step))
         self._steps[future._id] = (code, contextvars.copy_context())
+        if limits:
+            self._notes.append(host.Note_Limits((future._id, limits)))
         if digest := code.digest or self._implicit_arguments(step):
             self._notes.append(host.Note_Arguments((future._id, digest)))
         return future
@@ -346,7 +356,7 @@ class Execution:
         self._commands.append(host.Command_SetStatus(status))
 
     def check_outside_step(self) -> None:
-        if self._is_in_step:
+        if self.is_in_step:
             self._nested_use = failed("nested-operation", _NESTED_OPERATION)
             raise self._nested_use
 
@@ -357,7 +367,9 @@ class Execution:
     def _continue(self) -> host.Instruction:
         self._run_function()
         if self._main.done():
-            self._commands.append(host.Command_End(self._end()))
+            ending = self._end()
+            self._abandon_losing_steps()
+            self._commands.append(host.Command_End(ending))
         else:
             self._notes += self.loop.attention.take_notes()
         commands = self._commands
@@ -368,6 +380,15 @@ class Execution:
             if isinstance(command, host.Command_Open) and command.value.id in self._operations:
                 self._operations[command.value.id]._is_reported = True
         return host.report(commands, notes)
+
+    def _abandon_losing_steps(self) -> None:
+        """The end would otherwise wait for their tries."""
+        steps = [self._operations[operation_id] for operation_id in self._steps]
+        if steps:
+            self.loop.attention.update()
+        for step in steps:
+            if step._is_reported and step._is_cancellable and self.loop.attention.has_lost_race(step):
+                self.abandon(step._id)
 
     def _run_function(self) -> None:
         loop = self.loop
@@ -430,10 +451,10 @@ class Execution:
 
     def _try_step(self, step_try: host.StepTry) -> host.StepResult:
         code, context = self._steps[step_try.id]
-        self._is_in_step = True
+        self.is_in_step = True
         self._nested_use = None
         try:
-            with _separate_generators(), Traffic():
+            with _separate_generators(), Traffic(is_step=True):
                 value = run_step(lambda: context.copy().run(self._call_step, code, step_try.key))
             # The step's own code may have caught this error.
             if self._nested_use:
@@ -447,7 +468,7 @@ class Execution:
                 _errors.describe(failure)
             return host.StepResult_Failed(failure.failure)
         finally:
-            self._is_in_step = False
+            self.is_in_step = False
 
     def _call_step(self, code: StepCode, key: str) -> object:
         value = code.call(key)
@@ -477,9 +498,11 @@ def _separate_generators() -> Iterator[None]:
     states = [random.Random.getstate(generator) for generator in generators]
     for generator in generators:
         random.Random.seed(generator, int.from_bytes(os.urandom(_SEED_BYTES)))
+    uuid_state = {name: vars(uuid)[name] for name in _UUID_STATE}
     try:
         yield
     finally:
+        vars(uuid).update(uuid_state)
         for generator, state in zip(generators, states, strict=True):
             random.Random.setstate(generator, state)
 

@@ -134,8 +134,8 @@ def request(
 
     `url` must be absolute. Pass `json` (any value) or `body` (a str or bytes). `timeout` applies to connecting,
     to the first byte and to each read. It defaults to, and is capped at, the point where a tenth of the run's
-    time is left. With `decompress=False`, no compression is requested, and a compressed body is returned as the
-    server sent it."""
+    time is left; in a workflow, the step's timeout applies instead. With `decompress=False`, no compression is
+    requested, and a compressed body is returned as the server sent it."""
     parts = _URL.match(_check.to_text("url", url))
     if not parts:
         raise HttpFailed("invalid", "the URL must start with https:// or http://")

@@ -17,9 +17,10 @@ The host continues a workflow by running its function again from the start, with
 the clock and `random` therefore give the same values in every replay, and state, SQL, HTTP and publishing fail. A step
 must pass its data on by returning it: a change that it makes to a variable is missing in a replay.
 
-Operations are futures, and work with `asyncio.gather`, `TaskGroup`, `wait` and `as_completed`. The timers of `asyncio`
-work only inside a step. A receive that loses a race takes no signal until it is awaited again, also inside a task. A
-losing step is still tried unless you cancel it. `asyncio.wait` raises no errors, so read the winner's result:
+Operations are futures, and work with `asyncio.gather`, `TaskGroup`, `wait` and `as_completed`. Steps that are open
+together run in parallel, also if their code blocks. The timers of `asyncio` work only inside a step. A receive that
+loses a race takes no signal until it is awaited again, also inside a task. A losing step is still tried until you
+cancel it or the function returns. `asyncio.wait` raises no errors, so read the winner's result:
 
     done, _ = await asyncio.wait([approval, deadline], return_when=asyncio.FIRST_COMPLETED)
     signal = done.pop().result()
@@ -30,7 +31,7 @@ Results, statuses and inputs are JSON by the rules of `sprag`, and None is no va
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Any, TypeVar
 
@@ -38,7 +39,7 @@ from wit_world.imports import types
 from wit_world.imports import workflow as _host
 
 from . import _arguments as _check
-from . import _functions, _workflows
+from . import _functions, _workflows, failed
 from ._workflow_errors import Cancelled, WorkflowMessage
 from ._workflow_inputs import StepCode
 from ._workflow_loop import Execution, Operation, Restart, from_document, to_document
@@ -50,6 +51,7 @@ __all__ = [
     "Problem",
     "Progress",
     "Restart",
+    "StepProgress",
     "Workflow",
     "workflow",
     "workflow_progress",
@@ -84,7 +86,7 @@ def workflow(event_type: str, *, receives: str | Iterable[str] = ()) -> Callable
 
 
 class Workflow:
-    """The first argument of a workflow's function. It cannot be used inside a step.
+    """The first argument of a workflow's function. A step can use only its `report_progress`.
 
     An operation that fails raises `sprag.Failure`, with its `kind`, text and `details`. One that a cancellation ends
     raises `Cancelled`."""
@@ -98,6 +100,8 @@ class Workflow:
         name: str,
         code: Callable[..., Any],
         *args: Any,
+        timeout: timedelta | None = None,
+        max_attempts: int | None = None,
         give_up_after: timedelta | None = None,
         cancellable: bool = True,
     ) -> Operation:
@@ -110,9 +114,10 @@ class Workflow:
         writes as JSON, bytes, timedeltas, messages, pydantic models, and top-level classes and functions. If `code` is
         a closure whose variable is assigned again before a try, the step fails as `rebound-variable` without running.
 
-        `failed(...)` and `dead_letter(...)` end the step. Other errors are retried with backoff; a try that fails
-        `give_up_after` after the first ends it with the kind `gave-up`. A cancellation ends the wait between two tries
-        if the step is `cancellable`."""
+        `failed(...)`, `dead_letter(...)` and a library's error for a permanent 4xx response end the step. Other errors
+        are retried with backoff, as is a try that takes longer than `timeout`. The step fails as `gave-up` after
+        `max_attempts` failed tries, or when a try fails `give_up_after` after the first. A cancellation ends the wait
+        between two tries if the step is `cancellable`."""
         self._execution.check_outside_step()
         name = _check.to_text("name", name)
         if not callable(code):
@@ -120,7 +125,7 @@ class Workflow:
         if not isinstance(cancellable, bool):
             raise _check.wrong_type("cancellable", "a bool", cancellable)
         step = _host.Step(name, _to_optional_millis("give_up_after", give_up_after), cancellable)
-        return self._execution.open_step(step, StepCode(name, code, args))
+        return self._execution.open_step(step, StepCode(name, code, args), _to_limits(timeout, max_attempts))
 
     def sleep(self, delay: timedelta) -> Operation:
         """Waits for this long. The session's other messages run meanwhile."""
@@ -179,6 +184,18 @@ class Workflow:
             raise ValueError(f"status has {len(document.body)} bytes as JSON; the limit is {_MAX_STATUS_BYTES}")
         self._execution.set_status(document)
 
+    def report_progress(self, value: Any) -> None:
+        """Shows a value among the `uncommitted` of `workflow_progress`, until the next call or the end of this try.
+
+        Only a step can call this. The value has at most 64 KiB as JSON. Readers can miss one, so report totals."""
+        if not self._execution.is_in_step:
+            raise failed("needs-step", "a workflow cannot report progress outside a step; use w.set_status")
+        body = _check.to_compact_json("progress", value)
+        if len(body) > _MAX_STATUS_BYTES:
+            # An ordinary error would repeat the step's request without end.
+            raise failed("output-limit", f"progress has {len(body)} bytes as JSON; the limit is {_MAX_STATUS_BYTES}")
+        _host.report_progress(_host.Document("application/json", body))
+
     def restart(self, json: Any = None) -> Restart:
         """Return this to start the function again, with an empty journal and with `json` as its message's body."""
         self._execution.check_outside_step()
@@ -194,6 +211,16 @@ class Problem:
 
 
 @dataclass
+class StepProgress:
+    """The last value that a running try has passed to `Workflow.report_progress`."""
+
+    step: str
+    attempt: int
+    """Counted from 1."""
+    value: Any
+
+
+@dataclass
 class Progress:
     """The state of a workflow."""
 
@@ -206,23 +233,27 @@ class Progress:
     error: Problem | None
     waiting_for: list[str]
     """Its open operations, such as `step pay` or `receive Approved`."""
+    uncommitted: list[StepProgress] = field(default_factory=list, kw_only=True)
+    """The reports of its running steps, whose tries can still fail. Empty except in a query."""
 
 
 def workflow_progress(event_type: str) -> Progress | None:
     """The workflow of this type in the session of a plain handler's message or query.
 
     None if it has not started, or has expired."""
-    progress = _host.get_progress(_check.to_text("event_type", event_type))
-    return None if progress is None else _to_progress(progress)
+    event_type = _check.to_text("event_type", event_type)
+    progress = _host.get_progress(event_type)
+    return None if progress is None else _to_progress(progress, _host.get_step_progress(event_type))
 
 
-def _to_progress(progress: _host.Progress) -> Progress:
+def _to_progress(progress: _host.Progress, reports: Iterable[_host.StepProgress] = ()) -> Progress:
     return Progress(
         phase=progress.phase.name.lower(),
         status=from_document(progress.status),
         output=from_document(progress.output),
         error=Problem(progress.problem.kind, progress.problem.text) if progress.problem else None,
         waiting_for=progress.waiting_for,
+        uncommitted=[StepProgress(report.step, report.attempt, from_document(report.value)) for report in reports],
     )
 
 
@@ -249,6 +280,16 @@ def _to_types(name: str, value: object) -> list[str]:
     names = [_check.to_text(f"a type in {name}", item) for item in value]
     # The journal records the order, and equal sets can have different orders.
     return sorted(names) if isinstance(value, set | frozenset) else list(dict.fromkeys(names))
+
+
+def _to_limits(timeout: object, max_attempts: object) -> _host.StepLimits | None:
+    if timeout is None and max_attempts is None:
+        return None
+    millis = _to_optional_millis("timeout", timeout)
+    if millis == 0:
+        raise ValueError("a step's timeout must be at least 1 millisecond")
+    attempts = None if max_attempts is None else _check.to_integer("max_attempts", max_attempts, 1, 2**32 - 1)
+    return _host.StepLimits(millis, attempts)
 
 
 def _to_optional_millis(name: str, value: object) -> int | None:

@@ -73,8 +73,10 @@ class Interpreter:
             case {"step": name}:
                 return await w.step(
                     name,
-                    partial(run_actions, node),
+                    partial(run_actions, w, node),
                     *node.get("args", []),
+                    timeout=to_delay(node.get("timeout")),
+                    max_attempts=node.get("maxAttempts"),
                     give_up_after=to_delay(node.get("giveUpAfter")),
                     cancellable=node.get("cancellable", True),
                 )
@@ -181,7 +183,7 @@ class Interpreter:
         await self.w.step("prepare", lambda key: len({key: True}))
         for count, seller in enumerate(sellers, start=1):
             # Without arguments, so that only the set's order keeps a replay right.
-            await self.w.step("pay", partial(run_actions, {"count": seller}))
+            await self.w.step("pay", partial(run_actions, self.w, {"count": seller}))
             if count == len(sellers) // 2:
                 await self.w.sleep(timedelta(seconds=1))
 
@@ -217,7 +219,9 @@ def to_value(node: Node, outcome: Any) -> Any:
     return body
 
 
-def run_actions(node: Node, key: str, *args: Any) -> Any:
+def run_actions(w: Workflow, node: Node, key: str, *args: Any) -> Any:
+    if "progress" in node:
+        w.report_progress(node["progress"])
     if "post" in node:
         status = http.post(node["post"], headers={"Idempotency-Key": key}, body=b"").status
         if status != 200:

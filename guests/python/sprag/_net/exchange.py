@@ -159,7 +159,7 @@ def _raise_at_end(request: Request, error: Any) -> NoReturn:
     if error and "limits.http_bytes" in (error.detail or ""):
         raise _marked(http.HttpFailed("too-much", f"{request.authority}: the response exceeds limits.http_bytes"))
     if error and error.code == "connection-read-timeout":
-        raise _marked(TimeoutError("timed out"), transient(f"{request.authority}: ConnectionReadTimeout"))
+        raise _marked(TimeoutError("timed out"), http._failure(request.authority, error))
     raise EOFError
 
 

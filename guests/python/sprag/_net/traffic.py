@@ -29,7 +29,8 @@ def suspend() -> Iterator[None]:
 class Traffic:
     """The scope of a run. Leaving it closes the connections, and turns an uncaught HTTP error into a `Failure`."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_step: bool = False) -> None:
+        self._is_step = is_step
         self.connections: list[Connection] = []
 
     def __enter__(self) -> None:
@@ -41,6 +42,6 @@ class Traffic:
                 # Imported late because it needs the SDK's main module, which imports this one.
                 from .outcome import conclude
 
-                conclude(self.connections, error)
+                conclude(self.connections, error, self._is_step)
         finally:
             _running[get_ident()] = self._outer

@@ -11,7 +11,7 @@ from .._arguments import to_json, to_text
 from .._json import loads
 from .._session import key_prefix
 from .._text import decode
-from ..workflow import Progress
+from ..workflow import Progress, StepProgress
 
 
 class State(dict[str, bytes]):
@@ -221,6 +221,8 @@ class WorkflowState(Progress):
     """A workflow's progress and history, at the time at which the test asked."""
 
     tries: list[StepTry]
+    reports: list[StepProgress]
+    """Every value that its steps have passed to `report_progress`, in order."""
     calls: list[Call]
     dead_letters: list[Message]
     """The signals that the function refused with `dead_letter`. `TestHost.dead_letters` has all others too."""

@@ -21,8 +21,8 @@ from wit_world.imports import workflow as wit
 from .. import Failure, Message, _time, failed
 from .._net import traffic
 from .._workflow_errors import to_data
-from .._workflow_loop import WorkflowLoop, executions, to_document
-from ..workflow import CANCEL_WORKFLOW, _to_progress
+from .._workflow_loop import WorkflowLoop, executions, from_document, to_document
+from ..workflow import CANCEL_WORKFLOW, StepProgress, _to_progress
 from ._run import Run, current, current_for
 from ._values import NO_ANSWER, Call, DeadLetter, RunResult, StepTry, WorkflowState
 from ._workflow_host import Due, OpenOperation, Record, Report, derive
@@ -65,6 +65,15 @@ def get_progress(event_type: str) -> wit.Progress | None:
     run = current_for("read a workflow's progress")
     record = run.host._workflows.records.get((event_type, run.message.session_id))
     return record.progress() if record and record.phase else None
+
+
+def report_progress(value: wit.Document) -> None:
+    current().turn.progress.append(from_document(value))
+
+
+def get_step_progress(_event_type: str) -> list[wit.StepProgress]:
+    """A try takes no time, so no query runs during one."""
+    return []
 
 
 class Workflows:
@@ -126,6 +135,7 @@ class Workflows:
         return WorkflowState(
             **vars(_to_progress(record.progress())),
             tries=list(record.tries),
+            reports=list(record.reports),
             calls=list(record.calls),
             dead_letters=[Message(message) for message in record.dead_letters],
         )
@@ -283,6 +293,12 @@ class Workflows:
             delay = max(failure.retry_after or _REDELIVERY_DELAY, _REDELIVERY_DELAY)
             record.redeliver_at = self.host._millis() + delay // timedelta(milliseconds=1)
             return failure
+        offered = turn.offered.operation if turn.offered else None
+        if offered and offered.id in record.operations and offered.kept and record.expects_other_results(offered):
+            offered.is_refused = True
+            return None
+        for step in [it for it in record.operations.values() if it.has_kept_failure]:
+            record.forget_try(step)
         recovery = self._recovery(record)
         if failure.result == "dead-letter" and (signal := recovery.reject(turn.offered, turn.error_details.signal)):
             record.dead_letters.append(signal.outcome.value.message)
@@ -314,6 +330,7 @@ class Turn:
         #: The operation whose outcome the function has not accepted yet.
         self.offered: Due | None = None
         self.has_finished_step = False
+        self.progress: list[Any] = []
         self.last_outcome: Any = None
         #: The function's response to the journal's last entry, if the journal did not have it.
         self.new_response = Report([], [])
@@ -367,6 +384,11 @@ class Turn:
     def _instruct(self) -> Generator[Any, Any, None]:
         record = self._record
         journal = record.journal
+        due = record.next_due() if self._takes_operations and record.running else None
+        if due and due.operation.is_running and due.operation.is_abandoned:
+            yield from self._replay_until_opened(due.operation)
+            yield from self._try_step(due.operation)
+            return
         # The journal has no attention, so every replay reports it again.
         for operation in record.operations.values():
             operation.attention = wit.Attention.AWAITED
@@ -393,29 +415,61 @@ class Turn:
             if due is None or due.time > self._now:
                 return
             due = record.interrupt(due, self._now)
+            step = due.operation
             if due.cause.outcome is None:
-                yield from self._try_step(due)
+                if not step.is_abandoned:
+                    yield from self._try_and_deliver(step)
                 return
             yield from self._offer(due, due.cause.outcome, max(record.clock, due.time))
-            if self._problem:
+            if self._problem or record.is_draining:
                 return
+
+    def _replay_until_opened(self, step: OpenOperation) -> Generator[Any, Any, None]:
+        """The function drops the code of a step when it abandons it."""
+        self._run.is_muted = True
+        for entry in self._record.journal:
+            self._set_clock(entry.time)
+            self.last_outcome = entry.resumption and entry.resumption.outcome
+            response = yield entry.resumption and wit.Instruction_Resume(entry.resumption)
+            if any(isinstance(it, wit.Command_Open) and it.value.id == step.id for it in response.commands):
+                break
+        self._run.is_muted = False
+
+    def _try_and_deliver(self, step: OpenOperation) -> Generator[Any, Any, None]:
+        """Continues the execution that ran the step, so that the next replay finds a dependency on its variables."""
+        record = self._record
+        journal = record.journal
+        yield from self._try_step(step)
+        due = record.next_due()
+        if due and due.operation is step and step.kept:
+            yield from self._offer(due, step.kept.outcome, self._now)
+            self.has_finished_step = record.journal is journal
 
     def _offer(self, due: Due, outcome: Any, at: int) -> Generator[Any, Any, None]:
         """Passes an outcome to the function, and records it unless the function fails."""
+        record = self._record
+        record.is_draining = False
+        operation = due.operation
+        # The last result of the begun steps is recorded whatever the function does with it.
+        if operation.kept and not operation.has_kept_failure and not record.expects_other_results(operation):
+            record.finish(due, outcome, at, [])
         self.offered = due
         self._set_clock(at)
         self.last_outcome = outcome
         response = yield wit.Instruction_Resume(wit.Resumption(due.operation.id, outcome))
-        self._problem = self._record.check(response, due.operation)
-        if self._problem is None:
-            self.offered = None
-            if due.operation.id in self._record.operations:
-                self._record.finish(due, outcome, at, response.commands)
-            self.calls += self._record.apply(response)
+        self._problem = record.check(response, operation)
+        if self._problem:
+            return
+        self.offered = None
+        record.drain_if_ending(response.commands)
+        if not record.is_draining:
+            if operation.id in record.operations:
+                record.finish(due, outcome, at, response.commands)
+            self.calls += record.apply(response)
 
-    def _try_step(self, due: Due) -> Generator[Any, Any, None]:
+    def _try_step(self, step: OpenOperation) -> Generator[Any, Any, None]:
+        self._record.begin_steps(step, self._now)
         run = self._run
-        step = due.operation
         name = step.operation.value.name
         key = step.key
         number = step.failed_tries + 1
@@ -436,20 +490,22 @@ class Turn:
             step.has_crashed = True
             result = RunResult("crashed")
         self._record.tries.append(StepTry(name, key, number, result.result, result.text, _time(self._now)))
+        self._record.reports += [StepProgress(name, number, value) for value in self.progress]
+        if result.result == "crashed":
+            return
+        step.is_running = False
         if result.result == "done":
             outcome = wit.Outcome_Returned(tried.value)
             self._host._commit(run, self._effects)
-            self._record.finish(due, outcome, self._now, [])
         elif result.result in ("failed", "dead-letter"):
             outcome = FailedOutcome(wit.Problem(result.kind or result.reason, result.text), data)
-        elif result.result == "crashed" or self._record.retry(step, tried.value.value.retry_after, self._now):
+        elif self._record.retry(step, tried.value.value.retry_after, self._now):
+            self._record.forget_try(step)
             return
         else:
             text = f"step {name}: gave up at try {number}: {result.text}"
             outcome = FailedOutcome(wit.Problem("gave-up", text))
-        journal = self._record.journal
-        yield from self._offer(due, outcome, self._now)
-        self.has_finished_step = self._record.journal is journal
+        step.kept = Arrival(self._now, outcome=outcome)
 
 
 @contextmanager

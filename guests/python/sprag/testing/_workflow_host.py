@@ -14,12 +14,14 @@ from typing import Any, NamedTuple
 from wit_world.imports import types
 from wit_world.imports import workflow as wit
 
+from ..workflow import StepProgress
 from ._values import Call, StepTry
 from ._workflow_mailbox import Arrival, read_json
 
 _FIRST_BACKOFF = 1_000
 _LONGEST_BACKOFF = 30_000
 _MAX_OPEN = 1_000
+_MAX_RUNNING = 100
 _MAX_OPERATIONS = 20_000
 _MAX_DELAY = 3_650 * 86_400_000
 _MAX_NAME_BYTES = 500
@@ -38,6 +40,9 @@ class Report(NamedTuple):
         keys = dict(note.value for note in self.notes if isinstance(note, wit.Note_Key))
         return arguments | {operation_id: read_json(key) for operation_id, key in keys.items()}
 
+    def limits(self) -> dict[int, Any]:
+        return dict(note.value for note in self.notes if isinstance(note, wit.Note_Limits))
+
 
 @dataclass
 class OpenOperation:
@@ -47,9 +52,10 @@ class OpenOperation:
     attention: Any = wit.Attention.AWAITED
     #: A step's idempotency key, or the members by which a receive selects its signal.
     key: Any = None
+    max_attempts: int | None = None
     #: The cancellation has been raised at this wait, or passed on to this call's callee.
     is_cancelled: bool = False
-    #: A call stays open when it is abandoned, because its outcome is still delivered.
+    #: A call or a begun step stays open when it is abandoned, because its outcome is still delivered.
     is_abandoned: bool = False
     call: Call | None = None
     answer: Arrival | None = None
@@ -57,6 +63,20 @@ class OpenOperation:
     first_try_at: int | None = None
     next_try_at: int | None = None
     has_crashed: bool = False
+    #: The step has begun, and its try has not ended.
+    is_running: bool = False
+    #: The outcome of a step, while it waits for the steps beside it.
+    kept: Arrival | None = None
+    #: The function has failed on the kept result, and gets it again after the others.
+    is_refused: bool = False
+
+    @property
+    def has_begun(self) -> bool:
+        return self.is_running or self.kept is not None
+
+    @property
+    def has_kept_failure(self) -> bool:
+        return self.kept is not None and isinstance(self.kept.outcome, wit.Outcome_Failed)
 
     @property
     def is_cancellable(self) -> bool:
@@ -125,18 +145,25 @@ class Record:
     is_suspended: bool = False
     #: It has failed, and gets its cancellation in place of the next outcome.
     is_interrupted: bool = False
+    #: The function has ended, and gets its last outcome again once no step is running.
+    is_draining: bool = False
     #: The function returned `transient`, and its wake is redelivered at this time.
     redeliver_at: int = 0
     status: Any = None
     output: Any = None
     problem: Any = None
     tries: list[StepTry] = field(default_factory=list)
+    reports: list[StepProgress] = field(default_factory=list)
     calls: list[Call] = field(default_factory=list)
     dead_letters: list[Any] = field(default_factory=list)
 
     @property
     def awaited(self) -> list[OpenOperation]:
         return [operation for operation in self.operations.values() if not operation.is_abandoned]
+
+    @property
+    def running(self) -> list[OpenOperation]:
+        return [operation for operation in self.operations.values() if operation.is_running]
 
     @property
     def is_cancellation_pending(self) -> bool:
@@ -212,11 +239,61 @@ class Record:
         return None if due is None else max(due.time, self.redeliver_at)
 
     def next_due(self) -> Due | None:
-        """The next operation on the agenda. Messages keep their order, and only then are times compared."""
+        """The next operation on the agenda. Steps that have begun precede all others."""
+        if begun := [_due_step(it) for it in self.operations.values() if it.has_begun]:
+            return min(begun, key=self._begun_order)
+        candidates = self._candidates()
+        first = min(candidates, key=_time_order, default=None)
+        if first and isinstance(first.cause.outcome, wit.Outcome_Cancelled) and self._may_be_compensating():
+            untried = (due for due in candidates if due.cause.outcome is None and due.operation.failed_tries == 0)
+            return min(untried, key=_time_order, default=first)
+        return first
+
+    def _begun_order(self, due: Due) -> tuple[float, ...]:
+        """Results, then tries, then refused results, then failures."""
+        step = due.operation
+        return (step.has_kept_failure, step.is_refused, step.is_running != self.is_draining, *_time_order(due))
+
+    def begin_steps(self, first: OpenOperation, now: int) -> None:
+        """Begins this step, and the others that are due before the next outcome."""
+        # A step that is not cancellable may compensate one that the function has stopped waiting for.
+        has_unawaited = any(it.is_abandoned or it.attention != wit.Attention.AWAITED for it in self.running)
+        first.is_running = True
+        if self.is_draining or (self.is_interrupted and self.is_cancellation_pending):
+            return
+        failures = [_due_step(it) for it in self.operations.values() if it.has_kept_failure]
+        for due in sorted(self._candidates() + failures, key=_time_order)[: _MAX_RUNNING - len(self.running)]:
+            if due.cause.outcome is not None or due.time > now:
+                break
+            due.operation.is_running = due.operation.is_cancellable or not has_unawaited
+
+    def drain_if_ending(self, commands: list[Any]) -> None:
+        """If these commands end the function, aborts the tries of races' losers, and waits for the other tries."""
+        if not any(isinstance(command, wit.Command_End) for command in commands):
+            return
+        for step in self.running:
+            if step.is_cancellable and (step.is_abandoned or wit.Command_Abandon(step.id) in commands):
+                step.is_running = False
+                self.forget_try(step)
+        self.is_draining = bool(self.running)
+
+    def expects_other_results(self, step: OpenOperation) -> bool:
+        others = (it for it in self.operations.values() if it is not step)
+        return any(it.has_begun and not it.has_kept_failure and not it.is_refused for it in others)
+
+    def forget_try(self, step: OpenOperation) -> None:
+        """Makes a step whose try has left no result due again, unless it is abandoned."""
+        step.kept = None
+        if step.is_abandoned:
+            del self.operations[step.id]
+
+    def _candidates(self) -> list[Due]:
+        """The tries that have not begun, and the first wait. Messages keep their order, whatever their times."""
         foreground = self._foreground()
         agenda = [
             Due(max(cause.time, operation.opened_at), cause, operation)
             for operation in self.operations.values()
+            if not operation.has_begun
             for cause in self._causes(operation, foreground)
         ]
         if self.awaits_cancelled_callee():
@@ -224,11 +301,7 @@ class Record:
         candidates = [due for due in agenda if due.cause.outcome is None]
         if waits := [due for due in agenda if due.cause.outcome is not None]:
             candidates.append(min(waits, key=_wait_order))
-        first = min(candidates, key=_time_order, default=None)
-        if first and isinstance(first.cause.outcome, wit.Outcome_Cancelled) and self._may_be_compensating():
-            untried = (due for due in candidates if due.cause.outcome is None and due.operation.failed_tries == 0)
-            return min(untried, key=_time_order, default=first)
-        return first
+        return candidates
 
     def _may_be_compensating(self) -> bool:
         """After a failure, an untried step may be a compensation, so it runs before the cancellation."""
@@ -264,7 +337,7 @@ class Record:
         causes = []
         match operation.operation:
             case wit.Operation_Step():
-                causes.append(Arrival(operation.opened_at if operation.next_try_at is None else operation.next_try_at))
+                causes.append(_due_step(operation).cause)
             case wit.Operation_Sleep() | wit.Operation_Receive() if (
                 operation.attention == wit.Attention.IDLE and self.signals
             ):
@@ -288,11 +361,11 @@ class Record:
         return causes
 
     def retry(self, step: OpenOperation, retry_after: int | None, now: int) -> bool:
-        """Schedules the next try after a failed one. Returns false if the step's time is over."""
+        """Schedules the next try after a failed one. Returns false if the step's time or tries are used up."""
         first_try_at = now if step.first_try_at is None else step.first_try_at
         give_up_after = step.operation.value.give_up_after
         deadline = math.inf if give_up_after is None else first_try_at + give_up_after
-        if now >= deadline:
+        if now >= deadline or step.failed_tries + 1 >= (step.max_attempts or math.inf):
             return False
         backoff = min(_FIRST_BACKOFF * 2**step.failed_tries, _LONGEST_BACKOFF)
         step.next_try_at = int(min(now + max(backoff, retry_after or 0), deadline))
@@ -309,6 +382,7 @@ class Record:
         if isinstance(outcome, wit.Outcome_Cancelled) and self.is_cancellation_pending and is_observed:
             self._raise_cancellation()
         del self.operations[due.operation.id]
+        due.operation.kept = None
         self.clock = time
         self.journal.append(Entry(time, wit.Resumption(due.operation.id, outcome), due=due))
 
@@ -327,6 +401,8 @@ class Record:
         awaited = {operation.id for operation in self.awaited if operation is not finished}
         if any(isinstance(it, wit.Note_Key) and len(it.value[1].encode()) > _MAX_KEY_BYTES for it in report.notes):
             return wit.Problem("workflow-invalid", f"a receive's key must have at most {_MAX_KEY_BYTES} bytes")
+        if any((limits.timeout or 0) > _MAX_DELAY for limits in report.limits().values()):
+            return wit.Problem("workflow-invalid", "a step cannot wait for more than 3650 days")
         for command in report.commands:
             match command:
                 case wit.Command_Open(wit.Opening(operation_id, operation)):
@@ -352,6 +428,7 @@ class Record:
         self.journal[-1].commands = summarize(report.commands)
         inputs = report.inputs()
         self.journal[-1].inputs = inputs
+        max_attempts = {operation_id: limits.max_attempts for operation_id, limits in report.limits().items()}
         calls = []
         for command in report.commands:
             match command:
@@ -361,15 +438,17 @@ class Record:
                         name = operation.value.name
                         self.step_counts[name] += 1
                         opened.key = derive(self.seed, name, self.step_counts[name])
+                        opened.max_attempts = max_attempts.get(operation_id)
                     self.operations[operation_id] = opened
                     if self.prepare_call(opened):
                         calls.append(opened)
                 case wit.Command_Abandon(operation_id) if operation_id not in self.operations:
                     pass  # Nothing awaits the operation that has just failed.
-                case wit.Command_Abandon(operation_id) if self.operations[operation_id].call:
-                    self.operations[operation_id].is_abandoned = True
                 case wit.Command_Abandon(operation_id):
-                    del self.operations[operation_id]
+                    abandoned = self.operations[operation_id]
+                    abandoned.is_abandoned = True
+                    if not abandoned.call and not abandoned.has_begun:
+                        del self.operations[operation_id]
                 case wit.Command_SetStatus(status):
                     self.status = status
                 case wit.Command_End(ending):
@@ -421,6 +500,11 @@ def _check_operation(operation: Any) -> str | None:
         ) if (delay or 0) > _MAX_DELAY:
             return f"`{name}` cannot wait for more than 3650 days"
     return None
+
+
+def _due_step(step: OpenOperation) -> Due:
+    cause = step.kept or Arrival(step.opened_at if step.next_try_at is None else step.next_try_at)
+    return Due(cause.time, cause, step)
 
 
 def _time_order(due: Due) -> tuple[float, ...]:

@@ -50,7 +50,10 @@ class Recovery:
     def reopen_failures(self, error: wit.Problem, *, only_cancellable: bool = False) -> list[OpenOperation]:
         """Reopens the operations whose failures a join has held back, and which the error quotes."""
         quoted = [it for it in self._quoted_operations(error) if it.is_cancellable or not only_cancellable]
-        reopened = [OpenOperation(it.id, it.operation, self._record.clock, it.attention, it.key) for it in quoted]
+        reopened = [
+            OpenOperation(it.id, it.operation, self._record.clock, it.attention, it.key, it.max_attempts)
+            for it in quoted
+        ]
         # A loop can repeat an error, and the function has then acted on the older ones.
         while reopened and not self._retract(reopened):
             del reopened[0]

@@ -81,7 +81,7 @@ _add_variant(_outgoing, "PublishError", "NotAllowed Invalid TooMuch")
 _workflow = _add_interface(
     "workflow",
     "_workflow",
-    "declare report describe_error error_data end_step get_progress",
+    "declare report describe_error error_data end_step get_progress report_progress get_step_progress",
     Document="content_type body",
     Step="name give_up_after cancellable",
     Receive="event_types timeout",
@@ -91,6 +91,8 @@ _workflow = _add_interface(
     Problem="kind text",
     Resumption="id outcome",
     ErrorDetails="data signal",
+    StepLimits="timeout max_attempts",
+    StepProgress="step attempt value",
     StepTry="id key",
     Progress="phase status output problem waiting_for",
 )
@@ -98,7 +100,7 @@ Phase = Enum("Phase", "RUNNING COMPLETED CANCELLED FAILED", start=0)
 _workflow.Phase = Phase
 Attention = Enum("Attention", "AWAITED BACKGROUND IDLE", start=0)
 _workflow.Attention = Attention
-_add_variant(_workflow, "Note", "Arguments Key Attention")
+_add_variant(_workflow, "Note", "Arguments Key Attention Limits")
 _add_variant(_workflow, "Operation", "Step Sleep Receive Call")
 _add_variant(_workflow, "Ending", "Returned Discarded Restarted", empty="Cancelled")
 _add_variant(_workflow, "Command", "Open Abandon SetStatus End")

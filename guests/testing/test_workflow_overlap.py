@@ -1,0 +1,181 @@
+"""Overlapping steps, their limits and progress, and long-lived instances. `run` copies this into a new project."""
+
+import asyncio
+import gc
+import random
+import urllib.request
+import uuid
+from datetime import timedelta
+from typing import Any
+
+import pytest
+import sprag
+from sprag import Failure, Message, context, state
+from sprag.testing import Response
+from sprag.workflow import StepProgress, Workflow
+from test_workflows import HOUR, define, empty_handler, flow, raising, start  # noqa: F401 (a fixture)
+
+
+def count(_key: str, name: str) -> str:
+    state.set_json(name, state.get_json(name, 0) + 1)
+    return name
+
+
+async def with_gather(steps: list[Any]) -> None:
+    await asyncio.gather(*steps)
+
+
+async def with_task_group(steps: list[Any]) -> None:
+    async with asyncio.TaskGroup() as group:
+        for step in steps:
+            group.create_task(step)
+
+
+async def with_wait(steps: list[Any]) -> None:
+    done, _ = await asyncio.wait(steps, return_when=asyncio.FIRST_EXCEPTION)
+    for step in done:
+        step.result()
+
+
+async def with_as_completed(steps: list[Any]) -> None:
+    for step in asyncio.as_completed(steps):
+        await step
+
+
+async def with_wait_for(steps: list[Any]) -> None:
+    await asyncio.wait_for(asyncio.gather(*steps), None)
+
+
+@pytest.mark.parametrize("join", [with_gather, with_task_group, with_wait, with_as_completed, with_wait_for])
+def test_a_failure_follows_the_results_of_begun_steps(join: Any) -> None:
+    async def function(w: Workflow, _: Message) -> Any:
+        steps = [w.step("charge", raising(sprag.failed("declined", "no"))), w.step("reserve", count, "reserved")]
+        with pytest.raises((Failure, ExceptionGroup)):
+            await join(steps)
+        return steps[1].result()
+
+    host = start(function, crash_in_steps=True)
+    assert (flow(host).output, host.state.get_json("reserved")) == ("reserved", 1)
+
+
+@pytest.mark.parametrize(
+    ("race", "cancellable", "commits"),
+    [("wait", True, False), ("as_completed", True, False), ("wait", False, True), ("none", True, True)],
+)
+def test_the_end_aborts_only_a_cancellable_loser(race: str, cancellable: bool, commits: bool) -> None:
+    async def function(w: Workflow, _: Message) -> Any:
+        steps = [w.step("a", count, "a"), w.step("b", count, "b", cancellable=cancellable)]
+        if race == "wait":
+            await asyncio.wait(steps, return_when=asyncio.FIRST_COMPLETED)
+        return await (next(asyncio.as_completed(steps)) if race == "as_completed" else steps[0])
+
+    host = start(function)
+    assert (flow(host).output, "b" in host.state) == ("a", commits)
+
+
+def test_a_task_group_that_aborts_lets_begun_steps_commit_once() -> None:
+    has_bug = True
+
+    async def book(w: Workflow, name: str) -> None:
+        await w.step("book", count, name)
+        assert not has_bug
+
+    async def function(w: Workflow, _: Message) -> None:
+        await with_task_group([book(w, name) for name in "abc"])
+
+    host = start(function)
+    assert (flow(host).phase, sorted(host.state)) == ("failed", ["a", "b", "c"])
+    has_bug = False
+    host.resubmit("Flow")
+    assert (flow(host).phase, len(flow(host).tries)) == ("completed", 3)
+
+
+def test_each_try_reports_progress_until_the_last_attempt() -> None:
+    async def function(w: Workflow, _: Message) -> None:
+        def ask(_key: str) -> None:
+            w.report_progress({"try": context.attempt()})
+            raise OSError("down")
+
+        await w.step("ask", ask, max_attempts=2, timeout=HOUR)
+
+    host = start(function)
+    host.advance(HOUR)
+    assert flow(host).error.text == "step ask: gave up at try 2: OSError: down"
+    assert flow(host).reports == [StepProgress("ask", 1, {"try": 1}), StepProgress("ask", 2, {"try": 2})]
+    assert flow(host).uncommitted == []
+
+
+@pytest.mark.parametrize(
+    ("mistake", "text"),
+    [
+        (lambda w: w.report_progress(1), "outside a step"),
+        (lambda w: w.step("a", str, max_attempts=0), "max_attempts must be between 1"),
+        (lambda w: w.step("a", str, timeout=timedelta(0)), "at least 1 millisecond"),
+        (lambda w: w.step("a", str, timeout=30), "a timedelta"),
+    ],
+)
+def test_misuse_is_reported(mistake: Any, text: str) -> None:
+    assert text in define(lambda w, _: mistake(w)).deliver("Flow").text
+
+
+@pytest.mark.parametrize(
+    ("status", "headers", "result"),
+    [
+        (400, {}, "failed"),
+        (404, {}, "failed"),
+        *((status, {}, "transient") for status in (401, 408, 409, 425, 429, 503)),
+        (403, {"Retry-After": "7"}, "transient"),
+        (400, {"X-Should-Retry": "true"}, "transient"),
+    ],
+)
+def test_only_a_permanent_status_ends_a_step(status: int, headers: dict[str, str], result: str) -> None:
+    async def function(w: Workflow, _: Message) -> None:
+        await w.step("ask", lambda _: urllib.request.urlopen("http://api.example.com/ask"))
+
+    host = start(function, http=lambda _: Response(status, headers=headers))
+    assert [it.result for it in flow(host).tries] == [result]
+
+
+@pytest.mark.parametrize(
+    ("attributes", "details"),
+    [
+        ({"status_code": 402, "code": "card_declined"}, {"status": 402, "code": "card_declined"}),
+        ({"response": {"ResponseMetadata": {"HTTPStatusCode": 400}, "Error": {"Code": "Throttling"}}}, None),
+        ({"code": 404}, None),
+    ],
+)
+def test_a_providers_error_keeps_its_status_and_code(attributes: dict[str, Any], details: Any) -> None:
+    async def function(w: Workflow, _: Message) -> Any:
+        try:
+            await w.step("ask", raising(type("ProviderError", (Exception,), attributes)()), max_attempts=1)
+        except Failure as failure:
+            return [failure.kind, failure.details]
+
+    assert flow(start(function)).output == ["http-status" if details else "gave-up", details]
+
+
+def test_steps_change_neither_random_values_nor_task_names() -> None:
+    async def draw(*_: object) -> list[object]:
+        return [random.random(), str(uuid.uuid4()), asyncio.current_task().get_name()]
+
+    async def function(w: Workflow, _: Message) -> Any:
+        drawn = await asyncio.gather(w.step("a", draw), w.step("b", draw))
+        own = await asyncio.create_task(draw())
+        await w.step("compare", draw, own)
+        return [len({values[index] for values in [*drawn, own]}) for index in (0, 1)]
+
+    assert flow(start(function)).output == [3, 3]
+
+
+def test_finished_operations_are_freed() -> None:
+    async def function(w: Workflow, _: Message) -> int:
+        stop = w.receive("Stop")
+        for _round in range(100):
+            loser = w.step("loser", str)
+            loser.cancel()
+            task = asyncio.create_task(with_task_group([with_gather([w.sleep(timedelta(0))])]))
+            await asyncio.wait([stop, task], return_when=asyncio.FIRST_COMPLETED)
+        gc.collect()
+        return sum(isinstance(it, asyncio.Future) and it.get_loop() is stop.get_loop() for it in gc.get_objects())
+
+    assert flow(start(function)).output < 10
