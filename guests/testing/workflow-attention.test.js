@@ -44,6 +44,7 @@ test("the losers of a long loop stay within the limit of open operations, and an
     for (let round = 0; round < 1100; round++) {
       losers.push(w.receive("A").then((signal) => signal.json()));
       await Promise.race([losers[round], w.sleep(0)]);
+      await new Promise((resolve) => [0, 60_000].forEach((delay) => w.sleep(delay).then(() => resolve())));
     }
     return losers[0];
   };

@@ -9,6 +9,8 @@ import { Queues } from "./workflow-queues.js";
 const ATTENTION = ["idle", "idle", "idle", "background", "awaited"];
 /** A loop leaves a losing wait in each round, and the host limits the open operations. Older ones are abandoned. */
 const MAX_IDLE_LOSERS = 100;
+/** The host could not open many more for a stalled function, and each keeps its race's result in memory. */
+const MAX_RESUMABLE_LOSERS = 500;
 
 export class Report {
   /** @type {Map<number, Operation>} The open operations, and the abandoned calls. */
@@ -143,6 +145,7 @@ export class Report {
       const [operation] = this.#idleLosers;
       this.notes = this.notes.filter(({ tag, val }) => tag !== "attention" || val[0] !== operation.id);
       this.abandon(operation);
+      if (this.#unattended.size > MAX_RESUMABLE_LOSERS) this.#unattended.delete(operation);
     }
   }
 
@@ -159,7 +162,7 @@ export class Report {
     if (operation.subscribers.length > 0) {
       if (level < BACKGROUND) this.#unattended.add(operation);
       if (this.#wasStalled) level = BACKGROUND;
-      if (level === LOST || (level === DRAINING && operation.definition.isReceive)) this.#suspend(operation);
+      if (level === LOST || (level === DRAINING && isLosingWait(operation))) this.#suspend(operation);
       else if (operation.isAbandoned) this.reopen(operation);
     }
     if (operation.isAbandoned || operation.attention === ATTENTION[level]) return;
@@ -197,6 +200,14 @@ export class Report {
  */
 function followsOwners({ level, definition }) {
   return level === BACKGROUND && definition.isReceive === true;
+}
+
+/**
+ * For a draining operation. A sleep that the function has never awaited is not part of the race.
+ * @type {(operation: Operation) => boolean}
+ */
+function isLosingWait({ definition: { isReceive, isCall, code }, wasAwaited }) {
+  return isReceive || (wasAwaited && !isCall && !code);
 }
 
 /** @type {(operation: Operation) => number} */
