@@ -13,6 +13,8 @@ pub mod keys;
 mod mailbox;
 mod messages;
 mod operations;
+mod overlap;
+mod position;
 mod protocol;
 mod record;
 mod recovery;
@@ -31,15 +33,16 @@ pub use self::{
     mailbox::{KeptSignal, SignalSlot},
     messages::Start,
     operations::{MAX_JOURNAL_BYTES, MAX_OPEN, MAX_OPERATIONS, notes_failed_try, quotes_error},
+    position::JournalPosition,
     protocol::{
         Attention, Blob, CANCEL_TYPE, Call, Command, Definition, Document, Ending, ErrorDetails, Operation,
-        OperationId, Resolution, StepLimits, StoredMessage, kind,
+        OperationId, Resolution, RunningStep, StepLimits, StoredMessage, kind,
     },
     record::{Caller, OpenOperation, Phase, PinnedVersion, StoredWorkflow, Wait, Workflow, WorkflowStatus},
     recovery::{CALL_REMOVED, answered_call},
     run::{
-        Action, Event, FunctionError, InputBacklog, JournalPart, Repair, Replayed, StepTicket, Trial, Trigger,
-        TryResult, TurnContext, TurnRun,
+        Action, Event, FunctionError, InputBacklog, JournalPart, Repair, Replayed, RunningSteps, StepTicket, Trial,
+        Trigger, TryResult, TurnContext, TurnRun,
     },
     tries::FAILING_TRIES,
     turn::Turn,

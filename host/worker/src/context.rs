@@ -15,7 +15,7 @@ use sprag_core::{
 use sprag_engine::{Claim, CommitError, Committed, Decided};
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::{endpoint::Endpoint, intake::Pass, limits::Permit, trace::Ending, workflows::WarmInstances};
+use crate::{endpoint::Endpoint, intake::Pass, limits::Permit, trace::Ending, workflows::ClaimTries};
 
 #[derive(Clone, Copy)]
 pub(crate) struct ClaimContext<'a> {
@@ -26,7 +26,7 @@ pub(crate) struct ClaimContext<'a> {
     /// What the endpoint's limits last granted to the claim.
     pub(crate) permit: &'a Mutex<Option<Permit>>,
     /// Created by the claim's first workflow turn.
-    pub(crate) warm: &'a OnceLock<Arc<WarmInstances>>,
+    pub(crate) step_tries: &'a OnceLock<Arc<ClaimTries>>,
 }
 
 impl ClaimContext<'_> {
@@ -73,6 +73,8 @@ pub(crate) struct Incoming {
     pub(crate) arrival: Arrival,
     /// It has been counted as received. A message can be processed several times.
     pub(crate) is_reported: AtomicBool,
+    /// The responses to its runs so far, while it waits to be decided again.
+    pub(crate) memos: Mutex<Option<Arc<sprag_runtime::RunMemos>>>,
 }
 
 /// A session's state after the last commit.

@@ -67,12 +67,22 @@ pub(crate) async fn hold(
 ) {
     let renewed = endpoint.renewals.add(&claim);
     let (slot, permit) = (Some(slot).into(), Default::default());
-    let warm = OnceLock::new();
-    let context =
-        ClaimContext { endpoint: &endpoint, claim: &*claim, pass: &pass, slot: &slot, permit: &permit, warm: &warm };
+    let step_tries = OnceLock::new();
+    let context = ClaimContext {
+        endpoint: &endpoint,
+        claim: &*claim,
+        pass: &pass,
+        slot: &slot,
+        permit: &permit,
+        step_tries: &step_tries,
+    };
     let (live, memory) = Default::default();
     let mut holder = Holder { context, live, since: Instant::now(), memory, turn: None, held_memory: None };
     let delay = holder.serve(message).await.err().unwrap_or_default();
+    if let Some(tries) = step_tries.get().filter(|tries| tries.is_pending() && !endpoint.is_stopping()) {
+        Box::pin(endpoint.workflows.cache.keep_tries(&endpoint.config.name, tries)).await;
+    }
+    holder.abort_tries();
     holder.yield_turn();
     drop(renewed);
     // An immediate release only waits for the broker, so the next claim can start meanwhile.
@@ -131,7 +141,7 @@ impl Holder<'_> {
         };
         endpoint.config.unreadable.forget(session);
         self.since = Instant::now();
-        while self.has_turn() || self.may_continue() && claim.finish_prefetch() {
+        while self.has_pending_tries() || self.has_turn() || self.may_continue() && claim.finish_prefetch() {
             let limit = endpoint.fetch_limit.load(Ordering::Relaxed);
             let is_ordinary = !pass.is_probe() && self.live.state.parked == 0;
             let fetched = self.fetch(if is_ordinary { limit } else { 1 }).await?;
@@ -173,7 +183,8 @@ impl Holder<'_> {
         let arrival = Arrival::read(&config.source, &delivery, &rules.seal, &config.formats);
         let subject = || self.context.endpoint.subject(&arrival);
         let is_reported = config.limiter.as_ref().is_some_and(|limiter| limiter.was_deferred(&subject(), &arrival));
-        Incoming { delivery, arrival: nimbus::trust_source_id(config, arrival), is_reported: is_reported.into() }
+        let arrival = nimbus::trust_source_id(config, arrival);
+        Incoming { delivery, arrival, is_reported: is_reported.into(), memos: None.into() }
     }
 
     /// Settles the fetched messages in order. Returns false if a batch had to be repeated.
@@ -182,7 +193,7 @@ impl Holder<'_> {
         let (mut next, mut tries, mut without_conflict) = (0, 0, true);
         while next < fetched.len() {
             // The handler may have slowed down since the fetch was sized, and a waiting message can expire.
-            if next > 0 && (!self.may_continue() || fetched_at.elapsed() >= TURN) {
+            if next > 0 && (!self.may_continue() || fetched_at.elapsed() >= TURN) && !self.has_pending_tries() {
                 return Err(Duration::ZERO);
             }
             let may_batch = without_conflict && tries < BATCH_TRIES && !self.live.changed && next + 1 < fetched.len();
@@ -210,8 +221,7 @@ impl Holder<'_> {
         let (mut batch, mut settled, mut following) = (Batch::new(context), 0, None);
         for (incoming, facts) in waiting.iter().zip(&group) {
             observer::received(context.endpoint, incoming);
-            let processed =
-                delivery::process(context, &mut self.live, &incoming.delivery, facts, Some(&mut batch), None).await;
+            let processed = delivery::process(context, &mut self.live, incoming, facts, Some(&mut batch), None).await;
             match processed.step {
                 Step::Staged => settled += 1,
                 _ => following = Some(processed),
@@ -233,12 +243,15 @@ impl Holder<'_> {
         if let Some(request) = nimbus::Request::recognize(&context.endpoint.config, arrival, &self.live.state) {
             return Box::pin(nimbus::handle(context, request, delivery, &mut self.live)).await.into();
         }
+        if let Some(tries) = context.step_tries.get() {
+            tries.set_closing(tries.is_pending() && (!self.is_admitted() || self.must_yield(self.since, TURN)));
+        }
         observer::received(context.endpoint, incoming);
         let facts = match facts::gather(context, incoming, &self.live.state).await {
             Ok(facts) => facts,
             Err(step) => return step.into(),
         };
-        delivery::process(context, &mut self.live, delivery, &facts, None, too_large).await
+        delivery::process(context, &mut self.live, incoming, &facts, None, too_large).await
     }
 
     /// Continues with a message from the step that it has reached, until it is settled or put back. This serves fetched
@@ -249,7 +262,10 @@ impl Holder<'_> {
             let too_large = match processed.step {
                 Step::Postponed if is_parked => break (false, Ok(false)),
                 Step::Settled | Step::Staged | Step::Postponed => return Ok(true),
-                Step::LockLost => return Err(self.context.endpoint.config.back_off),
+                Step::LockLost => {
+                    self.abort_tries();
+                    return Err(self.context.endpoint.config.back_off);
+                }
                 Step::PutBack { counted, delay } => {
                     break (counted, Err(self.hold_lock(&incoming.delivery, delay).await));
                 }
@@ -436,7 +452,22 @@ impl Holder<'_> {
         Ok(true)
     }
 
+    /// Overlapping steps get to commit during a pause or a shutdown, as any run does that has begun.
     fn may_continue(&self) -> bool {
+        self.is_admitted() || self.has_pending_tries()
+    }
+
+    fn has_pending_tries(&self) -> bool {
+        self.context.step_tries.get().is_some_and(|tries| tries.is_pending())
+    }
+
+    fn abort_tries(&self) {
+        if let Some(tries) = self.context.step_tries.get() {
+            tries.abort();
+        }
+    }
+
+    fn is_admitted(&self) -> bool {
         let ClaimContext { endpoint, pass, .. } = self.context;
         !endpoint.is_stopping() && endpoint.config.intake.admits(pass)
     }
@@ -461,6 +492,7 @@ impl Holder<'_> {
         let Endpoint { config, counters, .. } = self.context.endpoint;
         if matches!(error, Error::LockLost) {
             Counters::add(&counters.lock_lost);
+            self.abort_tries();
         }
         match self.context.claim.session().cloned().map(crate::progress::Subject::Session) {
             Some(session) => counters.progress.record_release(session, &error.to_string(), config.back_off),

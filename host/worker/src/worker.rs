@@ -20,6 +20,7 @@ use tokio::{sync::Semaphore, task::JoinSet};
 use tracing::warn;
 
 use crate::{
+    capacity::Capacity,
     config::{EndpointConfig, Keep, once},
     dead_letters, dispatch,
     endpoint::Endpoint,
@@ -37,9 +38,11 @@ use crate::{
     stop::Stop,
     trace::TracedEndpoint,
     upkeep,
-    workflows::WorkflowServices,
+    workflows::{WorkflowCache, WorkflowServices},
 };
 
+/// How long the turns that a stop aborts have to release their sessions.
+const ABORT_GRACE: Duration = Duration::from_secs(2);
 /// How long a stop waits for outbox sends in progress. Short, because the broker may be unreachable.
 const RELAY_GRACE: Duration = Duration::from_secs(1);
 
@@ -97,6 +100,8 @@ impl Worker {
         let running = Running::default();
         let isolation = Arc::default();
         let rollout = Rollout::new(&membership, &endpoints, Arc::clone(&handlers));
+        let workflow_cache = Arc::<WorkflowCache>::default();
+        let loads: Arc<[_]> = endpoints.iter().map(|config| Arc::clone(&counters.of(&config.name).load)).collect();
         let mut built = Vec::with_capacity(endpoints.len());
         for config in endpoints {
             config.intake.begin(config.name.clone(), signals.clone(), counters.of(&config.name));
@@ -111,6 +116,7 @@ impl Worker {
             for look in [&counted.inbox_size, &counted.outbox_waiting, &counted.outbox_poison] {
                 look.store(-1, Ordering::Relaxed);
             }
+            let load = Arc::clone(&counted.load);
             built.push(Arc::new(Endpoint {
                 host: membership.id(),
                 rules: Rules {
@@ -131,10 +137,12 @@ impl Worker {
                     settings.requires_session,
                     Arc::clone(&handlers),
                     seal.clone(),
+                    Arc::clone(&workflow_cache),
                 )),
                 recorder: Arc::clone(&recorder),
                 renewals: Arc::new(Renewals::counted(Arc::clone(&counted))),
                 state: Arc::new(StoreState(Arc::clone(&config.store))),
+                key_locks: crate::contention::KeyLocks::new(&config, membership.id()),
                 signals: signals.clone(),
                 counters: counted,
                 gate: Default::default(),
@@ -142,6 +150,7 @@ impl Worker {
                 rollout: Arc::clone(&rollout),
                 isolation: Arc::clone(&isolation),
                 reservations: Arc::default(),
+                capacity: Capacity::new(config.concurrency, config.growth, load, Arc::clone(&loads)),
                 is_saturated: false.into(),
                 running: running.clone(),
                 fetch_limit: 1.into(),
@@ -179,6 +188,7 @@ impl Worker {
         let mut upkeep = JoinSet::new();
         if let Some(endpoint) = self.endpoints.first() {
             upkeep.spawn(Arc::clone(&endpoint.rollout).keep_announcing(self.stop.clone()));
+            upkeep.spawn(Arc::clone(&endpoint.workflows.cache).keep_expiring());
         }
         upkeep.spawn(wake_relays_after_deaths(self.membership.clone(), self.endpoints.clone()));
         for endpoint in &self.endpoints {
@@ -211,9 +221,12 @@ impl Worker {
         // Rows that an aborted relay has claimed wait for its lease to expire, also for other hosts.
         let relayed =
             tokio::time::timeout(RELAY_GRACE.min(grace), async { while relays.join_next().await.is_some() {} });
-        let (finished, relayed) = tokio::join!(tokio::time::timeout(grace, over), relayed);
+        let (mut finished, relayed) = tokio::join!(tokio::time::timeout(grace, over), relayed);
         if relayed.is_err() {
             tracing::debug!("stopping during an outbox send; its messages are sent when their claim expires");
+        }
+        if finished.is_err() && self.running.abort_turns() {
+            finished = tokio::time::timeout(ABORT_GRACE, async { while loops.join_next().await.is_some() {} }).await;
         }
         if finished.is_ok() { vec![] } else { self.running.list() }
     }

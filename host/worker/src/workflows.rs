@@ -2,35 +2,42 @@
 //!
 //! `routing` recognises a workflow's message, and gives the delivery a `turn` to run. `messages` has the turns that run
 //! no code. For a start or a wake, the `driver` performs the actions that the core chooses, with a function from
-//! `replay`, which `versions` has chosen.
+//! `replay`, which `versions` has chosen. Two things outlive a turn: instances in the `cache`, and overlapping `tries`.
 
 mod audit;
+mod cache;
 mod destinations;
 mod driver;
 mod error;
+mod hash_order;
 mod inputs;
 mod messages;
 mod moves;
+mod prefetch;
 mod publishing;
 mod records;
 mod replay;
 mod routing;
 mod services;
 mod step_kinds;
+mod step_run;
+mod tries;
 mod turn;
+mod turn_access;
 mod versions;
-mod warm;
 
+pub(crate) use self::{
+    cache::WorkflowCache,
+    prefetch::PrefetchedRecords,
+    routing::{WorkflowFacts, may_concern, route},
+    services::WorkflowServices,
+    tries::ClaimTries,
+    turn::PlannedTurn,
+};
 pub use self::{
     error::WorkflowError,
     moves::{MoveResult, move_waiting},
     records::{JournalReader, WorkflowRecords, may_repeat_operation},
     services::unsupported_reason,
     versions::{Fit, check_fit, serving_version},
-};
-pub(crate) use self::{
-    routing::{WorkflowFacts, may_concern, route},
-    services::WorkflowServices,
-    turn::PlannedTurn,
-    warm::WarmInstances,
 };

@@ -151,7 +151,7 @@ impl Generator {
     }
 
     fn block(&mut self) -> Node {
-        match self.below(11) {
+        match self.below(13) {
             0 | 1 => Node::Seq(vec![Node::Run(self.wait()), self.edited_step()]),
             2 => Node::Seq(vec![self.edited_step(), self.edited_step(), Node::Run(self.wait())]),
             3 => Node::Seq((0..3).map(|_| Node::Run(self.receive(true))).collect()),
@@ -162,6 +162,7 @@ impl Generator {
             }
             7 | 8 => self.early_wait(),
             9 => Node::Run(self.call(None)),
+            10 | 11 => self.parallel_steps(),
             _ => self.payment_loop(),
         }
     }
@@ -193,6 +194,17 @@ impl Generator {
             _ => return old,
         };
         Node::Edit { id: self.id(), old: old.into(), new: new.into() }
+    }
+
+    fn parallel_steps(&mut self) -> Node {
+        let mut parts = vec![run(self.step()), self.edited_step()];
+        match self.below(4) {
+            0 => {}
+            1 => parts.push(Node::Seq(vec![run(self.step()), run(self.step())])),
+            2 => parts.push(self.part()),
+            _ => parts[0] = Node::Race { parts: vec![run(self.step()), Node::Run(self.wait())], is_wrapped: false },
+        }
+        Node::All(parts)
     }
 
     /// Steps of one name, as in a loop over a set whose order another build changes.
@@ -259,8 +271,8 @@ impl Generator {
     }
 
     fn part(&mut self) -> Node {
-        match self.below(6) {
-            0 => self.edited_step(),
+        match self.below(7) {
+            0 | 3 => self.edited_step(),
             1 => Node::Run(self.call(None)),
             2 => Node::Seq(vec![Node::Run(self.wait()), self.edited_step()]),
             _ => Node::Run(self.wait()),

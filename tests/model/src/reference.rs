@@ -161,7 +161,6 @@ impl World<'_> {
         let program = &self.case.programs[id];
         let value = self.run_function(workflow, &program.body)?;
         let Some(next) = program.restart else { return Ok(value) };
-        workflow.waits.clear();
         if take(&mut workflow.is_cancelled) {
             let real_time = self.timing.restarted_by.get(&id);
             let clock = workflow.clock;
@@ -182,6 +181,7 @@ impl World<'_> {
                 self.open(workflow, operation, scope);
             }
             if let Poll::Ready(result) = polled {
+                take(&mut workflow.waits).iter().for_each(|wait| self.finish_loser(wait));
                 return result;
             }
             // The poll that decides a race can also reach its losers. A second one reaches only the awaited operations.
@@ -193,6 +193,19 @@ impl World<'_> {
             }
             let event = self.next_event(workflow);
             self.apply(workflow, event);
+        }
+    }
+
+    /// A step that has lost a race may have begun. Its try then commits, unless the function's end aborts it.
+    fn finish_loser(&mut self, wait: &Wait) {
+        let (WaitKind::FirstTry(step) | WaitKind::SecondTry(step)) = &wait.kind else { return };
+        if !wait.scope.may_idle || self.choose(2) == 0 {
+            return;
+        }
+        self.run.outcome.requests.extend(step.has_request.then_some(step.id));
+        let fails = step.is_flaky && matches!(wait.kind, WaitKind::FirstTry(_));
+        if !fails && (!step.is_cancellable || self.choose(2) == 0) {
+            self.run.outcome.commits.insert(step.id);
         }
     }
 
@@ -384,7 +397,8 @@ impl Workflow {
         if let Some(index) = self.mailbox.iter().position(|(_, message)| *message == Message::Cancel) {
             self.mailbox.remove(index);
         }
-        let is_untried = |wait: &Wait| matches!(&wait.kind, WaitKind::FirstTry(step) if step.is_cancellable);
+        let is_untried =
+            |wait: &Wait| wait.is_awaited && matches!(&wait.kind, WaitKind::FirstTry(step) if step.is_cancellable);
         for wait in self.waits.extract_if(.., |wait| wait.takes(Message::Cancel) || is_untried(wait)) {
             self.replies.insert(wait.id, Err(Error::Cancelled));
         }

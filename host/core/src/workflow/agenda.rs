@@ -14,6 +14,8 @@ use crate::time::Timestamp;
 pub enum Source {
     FirstTry,
     Retry,
+    /// A step's final failure, which has waited for other steps.
+    StepFailure,
     Timer,
     Signal(SignalSlot),
     Answer,
@@ -59,11 +61,15 @@ impl Due {
         self.arrived_at <= if self.source == Source::Cancellation { timed.at } else { timed.arrived_at }
     }
 
-    fn order(&self) -> (Timestamp, Timestamp, OperationId) {
+    pub(super) fn order(&self) -> (Timestamp, Timestamp, OperationId) {
         (self.at, self.arrived_at, self.id)
     }
 
     pub fn is_step(&self) -> bool {
+        self.is_try() || self.source == Source::StepFailure
+    }
+
+    pub(super) fn is_try(&self) -> bool {
         matches!(self.source, Source::FirstTry | Source::Retry)
     }
 
@@ -80,7 +86,17 @@ impl Due {
 impl Workflow {
     /// The next operation, if it is due by `horizon`. Every receive must have searched the mailbox.
     pub fn next_due(&self, horizon: Timestamp) -> Option<Due> {
-        let all = self.all_due();
+        self.first_of(&self.all_due(), horizon)
+    }
+
+    /// The same without the tries of steps.
+    pub(super) fn next_outcome(&self, horizon: Timestamp) -> Option<Due> {
+        let mut all = self.all_due();
+        all.retain(|due| !due.is_try());
+        self.first_of(&all, horizon)
+    }
+
+    fn first_of(&self, all: &[Due], horizon: Timestamp) -> Option<Due> {
         let step = all.iter().filter(|due| due.is_step()).min_by_key(|due| due.order());
         let timer = all.iter().filter(|due| due.source == Source::Timer).min_by_key(|due| due.order());
         let messages = || all.iter().filter(|due| !due.is_step() && due.source != Source::Timer);
@@ -105,8 +121,7 @@ impl Workflow {
     /// All open operations must be untried steps. Nothing that waits in the session's queue can then change which is
     /// next: a signal and an answer have no operation to end, and a cancellation does not end an untried step.
     pub fn next_step_ahead(&self) -> Option<Due> {
-        let is_untried =
-            |operation: &OpenOperation| matches!(&operation.wait, Wait::Step(step) if step.retry.is_none());
+        let is_untried = |operation: &OpenOperation| matches!(&operation.wait, Wait::Step(step) if step.is_untried());
         if self.journal.is_behind || self.is_interrupted || !self.operations.values().all(is_untried) {
             return None;
         }
@@ -151,7 +166,7 @@ impl Workflow {
         self.all_due().iter().map(|due| if due.is_timed() { due.at.max(now) } else { now }).min()
     }
 
-    fn all_due(&self) -> Vec<Due> {
+    pub(super) fn all_due(&self) -> Vec<Due> {
         let foremost = self.foremost_attention();
         let due =
             |(id, operation): (&OperationId, &OpenOperation)| self.due(*id, operation, operation.attention <= foremost);
@@ -203,7 +218,7 @@ impl Workflow {
         let operation = &self.operations[&due.id];
         match (&due.source, &operation.wait) {
             (Source::Answer, Wait::Call(call)) => operation.is_cancelled && call.failure.is_some(),
-            (Source::FirstTry | Source::Retry, Wait::Step(step)) => step.is_cancellable && self.is_interrupted,
+            (_, Wait::Step(step)) if due.is_step() => step.is_cancellable && self.is_interrupted,
             (source, _) => *source == Source::Cancellation,
         }
     }
@@ -214,9 +229,11 @@ impl Workflow {
         let message = |receipt, source| Due::of_message(id, operation, receipt, source);
         let mut messages = Vec::new();
         let mut own_time = match &operation.wait {
-            Wait::Step(step) => Some(match &step.retry {
-                Some(retry) => timed(retry.next_try_at, Source::Retry),
-                None => timed(operation.opened_at, Source::FirstTry),
+            Wait::Step(step) => Some(match (step.failure.as_deref(), &step.retry) {
+                (Some((_, at)), _) => timed(*at, Source::StepFailure),
+                _ if step.is_running || step.is_abandoned => return None,
+                (None, Some(retry)) => timed(retry.next_try_at, Source::Retry),
+                (None, None) => timed(operation.opened_at, Source::FirstTry),
             }),
             Wait::Sleep { until } => Some(timed(*until, Source::Timer)),
             Wait::Receive { until, cursors, .. } => {
@@ -256,7 +273,7 @@ impl Wait {
     /// Whether a cancellation ends the operation without waiting for anything.
     pub(super) fn is_interruptible(&self) -> bool {
         match self {
-            Self::Step(step) => step.is_cancellable && step.retry.is_some(),
+            Self::Step(step) => step.is_cancellable && step.retry.is_some() && step.failure.is_none(),
             Self::Sleep { .. } | Self::Receive { .. } => true,
             Self::Call(call) => call.sent.is_none() && call.answered_at.is_none(),
         }

@@ -381,6 +381,7 @@ impl Turn {
         if cancels_callees {
             self.cancel_calls();
         }
+        self.record_undelivered_steps();
         let keys = self.workflow.data_keys();
         for (id, operation) in std::mem::take(&mut self.workflow.operations) {
             match operation.wait {

@@ -120,6 +120,7 @@ impl Turn {
     /// Replaces the failed wake of a workflow whose cancellation is about to arrive.
     pub(crate) fn interrupt(&mut self) {
         self.workflow.is_interrupted = true;
+        self.forget_unfinished_tries();
         self.withdraw_failure();
         self.send_wake(self.now);
     }

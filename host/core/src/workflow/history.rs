@@ -156,6 +156,12 @@ impl History {
         self.identities.insert(id, format!("{name}\n{}", occurrences.count));
     }
 
+    /// Whether the response to a cancellation repeats an operation that is not cancellable, and had succeeded before.
+    pub(super) fn is_repeated_compensation(&self, operation: &Operation) -> bool {
+        self.has_cancellation
+            && self.protected_before_cancellation.contains(&(counted_name(operation), operation.arguments()))
+    }
+
     pub(super) fn has_completed_protected(&self, operation: &Operation) -> bool {
         self.protected.contains(&(counted_name(operation), operation.arguments()))
     }
@@ -181,7 +187,8 @@ impl History {
         })
     }
 
-    pub(super) fn operation(&self, id: OperationId) -> Option<&Operation> {
+    /// `None` unless the function has the operation open.
+    pub fn operation(&self, id: OperationId) -> Option<&Operation> {
         self.open.get(&id).map(|opened| &opened.operation)
     }
 

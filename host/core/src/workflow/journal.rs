@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::protocol::{Command, OperationId, Resolution, StoredMessage};
 use crate::{
-    ids::{EntityName, EventId, EventType, MessageId, SessionId},
+    ids::{Digest, EntityName, EventId, EventType, MessageId, SessionId},
     outcome::Failure,
     time::Timestamp,
 };
@@ -76,8 +76,8 @@ pub struct SentCall {
 }
 
 impl Entry {
-    fn size(&self) -> usize {
-        serde_json::to_vec(self).expect("an entry has only texts and numbers").len()
+    pub(super) fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("an entry has only texts and numbers")
     }
 
     /// The entry that records a command, if replays compare it.
@@ -114,11 +114,23 @@ pub struct Journal {
     /// The positions, from 1, of the outcomes that replays skip, because a repair has reopened their operations.
     #[serde(default)]
     pub retracted: BTreeSet<u64>,
+    /// A hash chain over the entries and their corrections. Zero if release 0.4.0 has written the record.
+    #[serde(default)]
+    pub(super) digest: u64,
+}
+
+/// The next link of a journal's digest.
+pub(super) fn chain(digest: u64, mut change: Vec<u8>) -> u64 {
+    change.extend(digest.to_le_bytes());
+    let hash = Digest::of(&change).0;
+    u64::from_le_bytes(std::array::from_fn(|index| hash[index]))
 }
 
 impl Journal {
     pub(super) fn push(&mut self, entry: Entry) {
-        let bytes = entry.size();
+        let encoded = entry.encode();
+        let bytes = encoded.len();
+        self.digest = chain(self.digest, encoded);
         self.tail_bytes += bytes;
         self.bytes += bytes;
         self.entries += 1;
@@ -142,6 +154,11 @@ impl Journal {
         self.is_behind &= position != self.entries;
     }
 
+    /// An entry has been replaced, so no instance that has seen it may continue.
+    pub(super) fn note_correction(&mut self, entry: &Entry) {
+        self.digest = chain(self.digest, entry.encode());
+    }
+
     /// Moves the beginning of a long tail into a new part. Returns the part's number and entries.
     pub(super) fn split_tail(&mut self) -> Option<(u32, Vec<Entry>)> {
         if self.tail_bytes < MAX_TAIL {
@@ -149,7 +166,7 @@ impl Journal {
         }
         let mut bytes = 0;
         let fills_part = |entry: &Entry| {
-            bytes += entry.size();
+            bytes += entry.encode().len();
             bytes >= FULL_PART
         };
         let last = if self.tail_bytes > FULL_PART { self.tail.iter().position(fills_part) } else { None };

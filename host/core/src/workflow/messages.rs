@@ -154,6 +154,7 @@ impl Turn {
         let failure = Failure::new(&failure.kind, clip(&format!("{} (event {})", failure.text, cause.event_id)));
         self.workflow.failure = Some(failure.clone());
         self.workflow.failed_step = details.step;
+        self.forget_unfinished_tries();
         self.workflow.suspect_signal = details.signal;
         self.workflow.raised_error = details.raised;
         self.workflow.has_concluded = details.has_concluded;

@@ -104,7 +104,12 @@ impl Turn {
         }
         let delay = match operation {
             Operation::Step { name, .. } if name.trim().is_empty() => return Err(invalid("a step needs a name")),
-            Operation::Step { give_up_after, .. } => *give_up_after,
+            Operation::Step { limits, .. }
+                if limits.timeout == Some(Duration::ZERO) || limits.max_attempts == Some(0) =>
+            {
+                return Err(invalid(format!("the timeout and the attempts of `{name}` must be greater than zero")));
+            }
+            Operation::Step { give_up_after, limits, .. } => limits.timeout.max(*give_up_after),
             Operation::Sleep(delay) => Some(*delay),
             Operation::Receive { event_types, .. } if event_types.is_empty() => {
                 return Err(invalid("a receive needs a type"));
@@ -156,6 +161,12 @@ impl Turn {
     pub(super) fn adopt(&mut self, history: &History) {
         for (id, open) in &mut self.workflow.operations {
             open.attention = history.attention(*id);
+            if let Wait::Step(step) = &mut open.wait {
+                match history.operation(*id) {
+                    Some(Operation::Step { limits, .. }) => step.max_attempts = limits.max_attempts,
+                    _ => step.is_abandoned = true,
+                }
+            }
             if let Wait::Receive { key, cursors, .. } = &mut open.wait
                 && let Some(Operation::Receive { key: replayed, .. }) = history.operation(*id)
                 && key != replayed
@@ -177,18 +188,25 @@ impl Turn {
 
     /// Returns a call that has to be sent.
     fn open(&mut self, id: OperationId, operation: Operation) -> Option<Call> {
-        if let Some(OpenOperation { attention, wait: Wait::Call(call), .. }) = self.workflow.operations.get_mut(&id) {
+        if let Some(OpenOperation { attention, wait, .. }) = self.workflow.operations.get_mut(&id)
+            && let Wait::Call(CallWait { is_abandoned, .. }) | Wait::Step(StepWait { is_abandoned, .. }) = wait
+        {
             *attention = Attention::Awaited;
-            call.is_abandoned = false;
+            *is_abandoned = false;
             return None;
         }
         let name = operation.name();
         let opened_at = self.workflow.clock;
         let mut call = None;
         let wait = match operation {
-            Operation::Step { give_up_after, is_cancellable, .. } => {
+            Operation::Step { give_up_after, is_cancellable, limits, .. } => {
                 let give_up_after = give_up_after.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
-                Wait::Step(StepWait { give_up_after, is_cancellable, ..StepWait::default() })
+                Wait::Step(StepWait {
+                    give_up_after,
+                    is_cancellable,
+                    max_attempts: limits.max_attempts,
+                    ..StepWait::default()
+                })
             }
             Operation::Sleep(delay) => Wait::Sleep { until: opened_at.after(delay) },
             Operation::Receive { event_types, timeout, key } => {
@@ -224,9 +242,12 @@ impl Turn {
         }
     }
 
-    fn abandon(&mut self, id: OperationId) {
-        match self.call_mut(id) {
-            Some(call) if call.sent.is_some() || call.answered_at.is_some() => call.is_abandoned = true,
+    pub(super) fn abandon(&mut self, id: OperationId) {
+        match self.workflow.operations.get_mut(&id).map(|operation| &mut operation.wait) {
+            Some(Wait::Call(call)) if call.sent.is_some() || call.answered_at.is_some() => call.is_abandoned = true,
+            Some(Wait::Step(step)) if step.is_running || step.failure.is_some() => step.is_abandoned = true,
+            // If it is opened again, its earlier tries still count.
+            Some(Wait::Step(step)) if step.retry.is_some() && step.max_attempts.is_some() => step.is_abandoned = true,
             _ => _ = self.workflow.operations.remove(&id),
         }
     }
@@ -243,7 +264,9 @@ impl Turn {
         if let (Source::Signal(slot), Resolution::Received(signal)) = (&due.source, &resolution) {
             self.remove_signal(slot, signal);
         }
-        if matches!(operation.wait, Wait::Call(CallWait { answered_at: Some(_), .. })) {
+        if operation.is_committed_step() {
+            self.delete_unless_new(self.workflow.data_keys().answer(due.id));
+        } else if matches!(operation.wait, Wait::Call(CallWait { answered_at: Some(_), .. })) {
             self.delete(self.workflow.data_keys().answer(due.id));
         }
         let result = match &resolution {
@@ -259,6 +282,7 @@ impl Turn {
         self.keeps_recording |= due.is_step() && matches!(resolution, Resolution::Failed(_));
         let details = match operation.wait {
             Wait::Step(step) => Some(Details::Tries(step.tries)),
+            Wait::Call(call) if !call.tries.is_empty() => Some(Details::Tries(call.tries)),
             Wait::Call(call) => call.sent.map(Details::Call),
             Wait::Sleep { .. } | Wait::Receive { .. } => None,
         };
@@ -266,7 +290,7 @@ impl Turn {
     }
 
     /// Schedules the next try of a step whose try, begun at `began`, has failed. Returns the step's failure instead if
-    /// its time is over.
+    /// it has no time or attempt left.
     pub fn retry_step(
         &mut self,
         id: OperationId,
@@ -281,7 +305,7 @@ impl Turn {
         };
         let first_try_at = step.retry.as_ref().map_or(began, |retry| retry.first_try_at);
         let deadline = step.give_up_after.map(|millis| first_try_at.after(Duration::from_millis(millis)));
-        if deadline.is_some_and(|deadline| deadline <= now) {
+        if deadline.is_some_and(|deadline| deadline <= now) || step.max_attempts.is_some_and(|limit| tries >= limit) {
             return Err(Failure::new(kind::GAVE_UP, clip(&format!("{name}: gave up at try {tries}: {error}"))));
         }
         let backoff = doubled(FIRST_RETRY, tries - 1).min(LONGEST_RETRY);

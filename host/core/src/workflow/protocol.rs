@@ -97,6 +97,19 @@ pub struct Document {
     pub body: Blob,
 }
 
+/// A try that has not ended. Hosts exchange this as JSON.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunningStep {
+    pub workflow: EventType,
+    pub id: OperationId,
+    /// As the function has given it.
+    pub name: String,
+    /// From 1.
+    pub attempt: u32,
+    /// Its last report.
+    pub progress: Option<Document>,
+}
+
 /// A start message or a signal. `header` and `body` are in the store's encoding of messages.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredMessage {

@@ -173,6 +173,8 @@ pub enum Wait {
         #[serde(default, skip_serializing_if = "is_default")]
         cursors: BTreeMap<EventType, Cursor>,
     },
+    /// Also a step that has committed, until the function gets its result. In this form, release 0.4.0 keeps the result
+    /// too, and does not run the step again.
     Call(CallWait),
 }
 
@@ -192,6 +194,16 @@ pub struct StepWait {
     /// An operator has asked for the next try, and will want to see its recording.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_requested: bool,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub max_attempts: Option<u32>,
+    /// A try has begun, and may have sent its request.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_running: bool,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_abandoned: bool,
+    /// Its final failure with the time, until the function gets it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub failure: Option<Box<(Problem, Timestamp)>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -227,11 +239,26 @@ pub struct CallWait {
     /// The journal's position of a repairable `failure` that the function has got, but has not acted on.
     #[serde(default, skip_serializing_if = "is_default")]
     pub provisional: Option<u64>,
+    /// Empty unless the answer is a step's result.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub tries: Vec<StepTry>,
+    /// The function fails on that result, so it gets those of the other steps first.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_refused: bool,
 }
 
 impl OpenOperation {
     pub(super) fn is_abandoned(&self) -> bool {
-        matches!(&self.wait, Wait::Call(call) if call.is_abandoned)
+        match &self.wait {
+            Wait::Step(step) => step.is_abandoned,
+            Wait::Call(call) => call.is_abandoned,
+            Wait::Sleep { .. } | Wait::Receive { .. } => false,
+        }
+    }
+
+    /// Whether it is a step that has committed, and whose result the function has yet to get.
+    pub fn is_committed_step(&self) -> bool {
+        matches!(self.wait, Wait::Call(CallWait { sent: None, answered_at: Some(_), failure: None, .. }))
     }
 
     /// Whether the function waits for this call's failure to become final. No later outcome may overtake that.
@@ -288,6 +315,9 @@ pub struct Workflow {
     /// It had failed, so its cancellation does not wait for the next wait.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) is_interrupted: bool,
+    /// The function fails or ends as soon as its running steps have ended. Their results are only stored.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_draining: bool,
     pub wake: Option<Wake>,
     pub status: Option<Document>,
     /// Why its wake has failed and awaits an operator.
@@ -338,6 +368,7 @@ impl Workflow {
             awaits_input_since: None,
             cancellation: None,
             is_interrupted: false,
+            is_draining: false,
             wake: None,
             status: None,
             failure: None,
@@ -408,7 +439,7 @@ impl Workflow {
         })
     }
 
-    /// The open operations, without the calls that the function has abandoned.
+    /// The open operations, without those that the function has abandoned.
     pub fn awaited(&self) -> impl Iterator<Item = &OpenOperation> {
         self.operations.values().filter(|operation| !operation.is_abandoned() || operation.holds_function())
     }

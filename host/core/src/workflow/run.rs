@@ -1,9 +1,9 @@
 //! The turn of a start or a wake, as a state machine without I/O.
 //!
 //! The worker asks [`TurnRun::next_action`], performs that [`Action`], and reports the [`Event`] that results, until the
-//! action is to commit or to fail. `advance` has the ordinary path, `failures` what follows an error of the function,
-//! `substitution` the cancellation of a failed workflow, `callees` the failures of calls, and `repairs` what an
-//! operator's resubmission changes.
+//! action is to commit or to fail. `advance` has the ordinary path, `steps` the tries of steps, `failures` what follows
+//! an error of the function, `substitution` the cancellation of a failed workflow, `callees` the failures of calls, and
+//! `repairs` what an operator's resubmission changes.
 
 mod actions;
 mod advance;
@@ -11,12 +11,13 @@ mod callees;
 mod failures;
 mod repairs;
 mod state;
+mod steps;
 mod substitution;
 
 pub use self::{
     actions::{
-        Action, Event, FunctionError, InputBacklog, JournalPart, Repair, Replayed, StepTicket, Trial, Trigger,
-        TryResult, TurnContext,
+        Action, Event, FunctionError, InputBacklog, JournalPart, Repair, Replayed, RunningSteps, StepTicket, Trial,
+        Trigger, TryResult, TurnContext,
     },
     state::TurnRun,
 };

@@ -44,7 +44,7 @@ impl Workflow {
     }
 
     fn open_steps(&self) -> impl Iterator<Item = &StepWait> {
-        self.operations.values().filter_map(|operation| match &operation.wait {
+        self.awaited().filter_map(|operation| match &operation.wait {
             Wait::Step(step) => Some(step),
             _ => None,
         })

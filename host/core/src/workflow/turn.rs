@@ -199,7 +199,10 @@ impl Turn {
     }
 
     fn arrange_wake(&mut self) {
-        if let Some(needed) = self.workflow.next_wake(self.now) {
+        if self.workflow.has_running_steps() {
+            // Only a wake takes their results.
+            self.wake_by(self.now);
+        } else if let Some(needed) = self.workflow.next_wake(self.now) {
             self.wake_by(needed.max(self.not_before));
         }
     }
@@ -282,6 +285,13 @@ impl Turn {
 
     pub(super) fn delete(&mut self, key: String) {
         self.writes.insert(key.clone(), StateWrite { key, value: None, ttl: None });
+    }
+
+    /// Deletes a key that is written at most once. If this turn has written it, the store never has it.
+    pub(super) fn delete_unless_new(&mut self, key: String) {
+        if self.writes.remove(&key).is_none_or(|write| write.value.is_none()) {
+            self.delete(key);
+        }
     }
 
     pub(super) fn note(&mut self, text: String) {

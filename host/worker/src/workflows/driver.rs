@@ -1,5 +1,7 @@
 //! Performs the actions that a [`TurnRun`] chooses: it reads the store, and runs the function and its steps.
 
+mod interruptions;
+mod overlap;
 mod steps;
 
 use std::{mem::take, sync::Arc};
@@ -13,8 +15,8 @@ use sprag_core::{
     seal::Seal,
     time::Timestamp,
     workflow::{
-        Action, CallAnswer, Document, Entry, Event, OperationId, Phase, Replayed, Resolution, StoredMessage, Trial,
-        Trigger, Turn, TurnContext, TurnRun, Workflow, WorkflowStatus, control::Control, kind,
+        Action, CallAnswer, Document, Entry, Event, History, OperationId, Phase, Replayed, Resolution, StoredMessage,
+        Trial, Trigger, Turn, TurnContext, TurnRun, Workflow, WorkflowStatus, control::Control, kind,
     },
 };
 use sprag_runtime::{RunInput, RunOutput, workflow::Moment};
@@ -25,21 +27,34 @@ use tracing::warn;
 use super::{
     error::WorkflowError,
     inputs,
-    replay::{Instance, Purpose},
+    replay::{IdleInstances, Instance, Purpose},
     services::WorkflowServices,
-    warm::WarmInstances,
+    tries::{ClaimTries, Tries},
 };
 use crate::{handlers::RunSummary, input_backlog, state::Overlay, timers::not_run};
 
+/// A shorter journal is replayed after a wait, which costs less than its instance's memory.
+const MIN_KEPT_ENTRIES: u64 = 12;
+/// The instances that a workflow keeps for its next overlapping steps.
+const MAX_KEPT: usize = 16;
+
 pub(super) struct Driver<'a> {
-    services: &'a WorkflowServices,
-    warm: &'a WarmInstances,
+    services: &'a Arc<WorkflowServices>,
+    claim_tries: &'a ClaimTries,
     pub(super) delivery: &'a RunInput,
     /// Its version is chosen by the first replay, unless it is set before.
     pub(super) summary: RunSummary,
     /// The session's workflows that have started, if this one has not.
     pub(super) started: Vec<EventType>,
+    /// Runs the function. The turn has its history.
     instance: Option<Instance>,
+    idle: IdleInstances,
+    tries: Tries,
+    reports_attention: bool,
+    /// An earlier turn of this delivery has not committed.
+    is_repeated: bool,
+    /// Its tries so far have only returned values, so further such results can join them.
+    may_join_results: bool,
     needs_repair: bool,
     /// Cleared by a try that must commit at once.
     may_run_ahead: bool,
@@ -54,15 +69,21 @@ pub(super) struct Driver<'a> {
 
 impl<'a> Driver<'a> {
     pub(super) fn new(
-        services: &'a WorkflowServices,
-        warm: &'a WarmInstances,
+        services: &'a Arc<WorkflowServices>,
+        claim_tries: &'a ClaimTries,
         delivery: &'a RunInput,
         summary: RunSummary,
         may_run_ahead: bool,
+        is_repeated: bool,
     ) -> Self {
         Self {
             services,
-            warm,
+            claim_tries,
+            idle: IdleInstances::default(),
+            tries: Tries::default(),
+            reports_attention: false,
+            is_repeated,
+            may_join_results: may_run_ahead,
             delivery,
             summary,
             started: Vec::new(),
@@ -80,8 +101,11 @@ impl<'a> Driver<'a> {
         let is_start = trigger == Trigger::Start;
         let workflow = turn.workflow();
         self.needs_repair = matches!(workflow.overall_status(), WorkflowStatus::Failed | WorkflowStatus::Failing);
-        // For a start, an earlier attempt of this delivery may have left one.
-        self.instance = self.warm.take(turn.key(), (!is_start).then_some(workflow)).await;
+        let key = turn.key().to_owned();
+        let (idle, earlier_tries) = self.services.cache.take(&self.delivery.endpoint, &key);
+        self.idle = idle;
+        self.tries = self.claim_tries.take(&key).or(earlier_tries).unwrap_or_default();
+        self.tries.begin_turn(self.is_repeated);
         let mut run = TurnRun::new(turn, trigger, self.delivery.event_id.clone());
         let mut output = match self.perform_actions(&mut run).await {
             Ok(None) => self.commit(run, is_start),
@@ -92,6 +116,8 @@ impl<'a> Driver<'a> {
         if let Some(instance) = self.instance.take() {
             instance.function.close().await;
         }
+        self.services.cache.keep(&self.delivery.endpoint, &key, self.idle).await;
+        self.claim_tries.put(key, self.tries);
         output.unit.recording = self.recording;
         (output, self.summary)
     }
@@ -101,12 +127,14 @@ impl<'a> Driver<'a> {
         let services = self.services;
         let records = services.records();
         loop {
+            self.tries.refresh();
             let action = run.next_action(self);
             let workflow = run.turn().workflow();
             let event = match action {
                 Action::Replay => Event::Replayed(Box::new(self.replay(workflow).await?)),
                 Action::Resume { id, at, resolution } => self.resume(workflow, id, at, &resolution).await?,
                 Action::TryStep(ticket) => self.try_step(run.turn(), ticket).await?,
+                Action::AwaitSteps(steps) => Box::pin(self.await_steps(run, steps)).await?,
                 Action::ReadSignal(slot) => {
                     let signal = records.data(&workflow.signal_key(&slot)).await?;
                     Event::SignalRead(slot, signal)
@@ -138,7 +166,6 @@ impl<'a> Driver<'a> {
     fn commit(&mut self, run: TurnRun, is_start: bool) -> RunOutput {
         let is_only_start = is_start && !run.has_tried();
         let (turn, history) = run.into_turn();
-        let key = turn.key().to_owned();
         let now = turn.now();
         let mut unit = take(&mut self.unit);
         if let Some((overlay, _)) = &self.overlay {
@@ -146,11 +173,8 @@ impl<'a> Driver<'a> {
             (_, unit.writes) = overlay.take();
         }
         let workflow = turn.finish(&mut unit);
-        if let Some(history) = history.filter(|_| workflow.wake.as_ref().is_some_and(|wake| wake.at <= now))
-            && let Some(instance) = self.instance.take_if(|it| it.function.can_continue() && it.function.park())
-        {
-            self.warm.keep(&key, &workflow, Instance { history, ..instance });
-        }
+        self.tries.retain_running(&workflow);
+        self.choose_kept_instances(&workflow, history, now);
         match workflow.phase {
             // As for a plain handler, a discarded start message leaves nothing behind.
             Phase::Failed(failure) if is_only_start => not_run(End::Discard { reason: failure.text }),
@@ -158,17 +182,40 @@ impl<'a> Driver<'a> {
         }
     }
 
+    /// Leaves the instances in `idle` that the workflow's next turn can use, the function's own first.
+    fn choose_kept_instances(&mut self, workflow: &Workflow, history: Option<History>, now: Timestamp) {
+        let is_due = workflow.wake.as_ref().is_some_and(|wake| wake.at <= now);
+        let is_long = workflow.journal.entries >= MIN_KEPT_ENTRIES && !self.is_scenario();
+        if !workflow.is_running() || !(is_due || is_long) {
+            return self.idle.truncate(0);
+        }
+        // A failed try may have changed the function's variables.
+        if let Some(history) = history
+            && let Some(mut instance) = self.instance.take_if(|it| it.function.can_continue() && it.tried.is_none())
+        {
+            instance.set_position(workflow);
+            self.idle.instances.insert(0, Instance { history, ..instance });
+        }
+        if !workflow.operations.keys().any(|id| workflow.step(*id).is_some()) {
+            self.idle.truncate(MAX_KEPT);
+        }
+    }
+
+    fn is_scenario(&self) -> bool {
+        self.delivery.environment.is_some()
+    }
+
     async fn replay(&mut self, workflow: &Workflow) -> Result<Replayed, WorkflowError> {
-        let earlier = self.instance.take();
+        if let Some(earlier) = self.instance.take() {
+            earlier.function.close().await;
+        }
         let (version, mut instance) = match self.summary.version.clone().zip(workflow.version.clone()) {
             Some((handler, version)) => {
-                if let Some(instance) = earlier {
-                    instance.function.close().await;
-                }
-                (version, self.services.replay_own(&*handler, workflow, self.delivery).await?)
+                (version, self.services.replay_own(&*handler, workflow, &mut self.idle, self.delivery).await?)
             }
             None => {
-                let loaded = self.services.load(workflow, earlier, self.needs_repair, self.delivery).await?;
+                let loaded = self.services.load(workflow, &mut self.idle, self.needs_repair, self.delivery).await?;
+                self.idle.switch_to(&*loaded.handler);
                 self.summary.digest = loaded.handler.digest();
                 self.summary.version = Some(loaded.handler);
                 (loaded.version, loaded.instance?)
@@ -176,6 +223,7 @@ impl<'a> Driver<'a> {
         };
         let replayed =
             Replayed { version, history: take(&mut instance.history), unrecorded: instance.unrecorded.take() };
+        self.reports_attention = instance.function.reports_attention();
         self.instance = Some(instance);
         Ok(replayed)
     }
@@ -218,6 +266,7 @@ impl<'a> Driver<'a> {
         let resolution = resolution.convert(|signal| inputs::restore(signal, self.delivery, formats).map(Box::new))?;
         let instance = self.instance.as_mut().ok_or_else(not_loaded)?;
         let moment = Moment { input: Arc::clone(&instance.input), at, is_replay: false };
+        instance.tried.take_if(|step| *step == id);
         Ok(Event::Responded(instance.function.resume(moment, id, resolution).await))
     }
 }
@@ -232,11 +281,22 @@ impl TurnContext for Driver<'_> {
     }
 
     fn reports_attention(&self) -> bool {
-        self.instance.as_ref().is_some_and(|instance| instance.function.reports_attention())
+        self.reports_attention
     }
 
     fn may_share_commit(&self, step: &str) -> bool {
-        self.has_room() && self.step_name(step).is_some_and(|name| self.services.step_kinds.is_local(name))
+        let is_local = |it: &Instance| self.services.step_kinds.is_local(self.step_name(&it.input.event_type, step));
+        self.may_run_ahead && self.has_room() && self.instance.as_ref().is_some_and(is_local)
+    }
+
+    /// A limit counts each step, and a claim has one permit.
+    fn may_overlap(&self) -> bool {
+        let is_closing = self.claim_tries.is_closing() && !self.tries.is_empty();
+        self.reports_attention && self.services.config.limiter.is_none() && !is_closing
+    }
+
+    fn ready_result(&self) -> Option<OperationId> {
+        self.tries.next_value().filter(|_| self.may_join_results && self.has_room() && !self.summary.steps.is_empty())
     }
 
     fn has_started(&self, workflow: &EventType) -> bool {

@@ -1,6 +1,10 @@
 //! Why a turn cannot continue.
 
-use sprag_core::{outcome::Failure, run::End, workflow::kind};
+use sprag_core::{
+    outcome::Failure,
+    run::End,
+    workflow::{Mismatch, kind},
+};
 use sprag_runtime::{RunOutput, workflow::FunctionError};
 
 use crate::timers::not_run;
@@ -34,6 +38,17 @@ impl From<FunctionError> for WorkflowError {
 impl From<Failure> for WorkflowError {
     fn from(failure: Failure) -> Self {
         FunctionError::from(failure).into()
+    }
+}
+
+/// On the version that wrote the journal, a difference is the function's fault.
+impl From<Mismatch> for WorkflowError {
+    fn from(mismatch: Mismatch) -> Self {
+        let text = format!(
+            "the function did not repeat its journal: {mismatch}. Outside its steps, it may depend only on its message \
+             and on the results of its operations"
+        );
+        Failure::new(kind::NONDETERMINISTIC, text).into()
     }
 }
 

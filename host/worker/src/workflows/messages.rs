@@ -9,7 +9,7 @@ use sprag_core::{
 };
 use sprag_runtime::RunInput;
 
-use super::{error::WorkflowError, inputs, services::WorkflowServices};
+use super::{error::WorkflowError, inputs, services::WorkflowServices, tries::ClaimTries};
 use crate::input_backlog::durable_at;
 
 /// A workflow that gets a signal.
@@ -111,7 +111,7 @@ impl WorkflowServices {
     }
 
     /// `records` are all of the session's.
-    pub(super) fn cancel(&self, records: &[StoredWorkflow], delivery: &RunInput) -> Stored {
+    pub(super) fn cancel(&self, records: &[StoredWorkflow], tries: &ClaimTries, delivery: &RunInput) -> Stored {
         let request = read_request(delivery)?;
         let reason = request.reason();
         let mut unit = UnitOfWork::default();
@@ -126,6 +126,8 @@ impl WorkflowServices {
                 continue;
             }
             if request.force {
+                // That aborts their requests.
+                drop(tries.take(&stored.key));
                 turn.terminate(reason, &self.seal);
                 turn.finish(&mut unit);
             } else if turn.cancel(reason, durable_at(delivery), &self.seal) {

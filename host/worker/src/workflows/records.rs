@@ -43,7 +43,7 @@ impl WorkflowRecords<'_> {
         }
     }
 
-    fn decode(self, key: String, found: Option<Versioned>) -> Result<StoredWorkflow, Error> {
+    pub(super) fn decode(self, key: String, found: Option<Versioned>) -> Result<StoredWorkflow, Error> {
         let workflow = found.as_ref().map(|found| Workflow::decode(&found.value)).transpose();
         let workflow =
             workflow.map_err(|error| Error::Invalid(format!("the stored workflow {key} is unreadable: {error}")))?;
@@ -67,6 +67,25 @@ impl WorkflowRecords<'_> {
             index -= entries.len();
         }
         Ok(JournalPart { number: None, entries: workflow.journal.tail.clone(), index })
+    }
+
+    /// The entries after the first `count`, including retracted ones. `None` if they fill more than a page.
+    pub(super) async fn entries_after(
+        self,
+        workflow: &Workflow,
+        count: u64,
+    ) -> Result<Option<Vec<Entry>>, WorkflowError> {
+        let journal = &workflow.journal;
+        let Some(missing) = journal.entries.checked_sub(count) else { return Ok(None) };
+        let missing = missing as usize;
+        let mut entries = journal.tail[journal.tail.len().saturating_sub(missing)..].to_vec();
+        let mut parts = (0..journal.parts).rev().take(JOURNAL_PAGE as usize);
+        while entries.len() < missing {
+            let Some(number) = parts.next() else { return Ok(None) };
+            let earlier: Vec<Entry> = self.data(&workflow.journal_key(number)).await?;
+            entries.splice(..0, earlier);
+        }
+        Ok(Some(entries.split_off(entries.len() - missing)))
     }
 
     /// A signal or an answer.

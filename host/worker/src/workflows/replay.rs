@@ -1,10 +1,11 @@
-//! Brings a new instance of a function to the end of its journal.
+//! Brings an instance of a function to the end of its journal: a new one from the start, a kept one from its position.
 
-use std::sync::Arc;
+use std::{ops::ControlFlow, sync::Arc};
 
 use sprag_core::{
+    ids::Digest,
     run::End,
-    workflow::{Command, Entry, History, Mismatch, ReplayCheck, Workflow},
+    workflow::{Command, Entry, History, JournalPosition, Mismatch, OperationId, ReplayCheck, Workflow},
 };
 use sprag_runtime::{
     RunInput,
@@ -16,8 +17,8 @@ use super::{
     inputs,
     records::{JournalReader, WorkflowRecords},
 };
+use crate::handlers::Handler;
 
-/// A function that has seen all of its journal.
 pub(super) struct Instance {
     pub(super) function: Box<dyn WorkflowFunction>,
     /// Has the start message, and the services of the current delivery.
@@ -25,6 +26,12 @@ pub(super) struct Instance {
     pub(super) history: History,
     /// The function's response to the last entry, if the journal does not have it yet.
     pub(super) unrecorded: Option<Response>,
+    /// How many entries it has seen.
+    pub(super) seen: u64,
+    /// A journal that is known to begin with those. `None` if the instance cannot be used in another turn.
+    pub(super) position: Option<JournalPosition>,
+    /// The step that it has tried last, until it gets that step's outcome.
+    pub(super) tried: Option<OperationId>,
 }
 
 /// Whether the function's log is shown once it has passed what the journal records.
@@ -33,7 +40,12 @@ pub(super) enum Purpose<'a> {
     Continue,
     /// Optionally with another entry at one position.
     Check(Option<&'a (u64, Entry)>),
+    /// It stops early where it could otherwise not run this step any more.
+    Step(OperationId),
 }
+
+/// A break ends the replay before the end of the journal, or with the response that the journal lacks.
+type Followed = Result<ControlFlow<()>, Mismatch>;
 
 /// The inner error means that this version does not fit the journal.
 pub(super) async fn replay(
@@ -43,9 +55,17 @@ pub(super) async fn replay(
     delivery: &RunInput,
     purpose: Purpose<'_>,
 ) -> Result<Result<Instance, Mismatch>, WorkflowError> {
-    let mut instance = Instance { function, input: Arc::default(), history: History::default(), unrecorded: None };
-    match instance.follow(records, workflow, delivery, purpose).await {
-        Ok(Ok(unrecorded)) => Ok(Ok(Instance { unrecorded, ..instance })),
+    let mut instance = Instance {
+        function,
+        input: Arc::default(),
+        history: History::default(),
+        unrecorded: None,
+        seen: 0,
+        position: None,
+        tried: None,
+    };
+    match instance.follow_all(records, workflow, delivery, purpose).await {
+        Ok(Ok(())) => Ok(Ok(instance)),
         Ok(Err(mismatch)) => {
             instance.function.close().await;
             Ok(Err(mismatch))
@@ -58,57 +78,179 @@ pub(super) async fn replay(
 }
 
 impl Instance {
-    async fn follow(
+    /// Notes that the instance has seen all of this journal.
+    pub(super) fn set_position(&mut self, workflow: &Workflow) {
+        self.seen = workflow.journal.entries;
+        self.position = JournalPosition::of(workflow);
+    }
+
+    /// Makes a kept instance fit for the purpose. `None` if that takes a replay from the start.
+    pub(super) async fn catch_up(
+        mut self,
+        records: WorkflowRecords<'_>,
+        workflow: &Workflow,
+        delivery: &RunInput,
+        purpose: Purpose<'_>,
+    ) -> Result<Option<Self>, WorkflowError> {
+        self.input = Arc::new(inputs::for_delivery(&self.input, delivery));
+        if self.follow_rest(records, workflow, delivery, purpose).await? {
+            return Ok(Some(self));
+        }
+        self.function.close().await;
+        Ok(None)
+    }
+
+    async fn follow_rest(
         &mut self,
         records: WorkflowRecords<'_>,
         workflow: &Workflow,
         delivery: &RunInput,
         purpose: Purpose<'_>,
-    ) -> Result<Result<Option<Response>, Mismatch>, WorkflowError> {
-        let formats = &records.0.formats;
+    ) -> Result<bool, WorkflowError> {
+        let Some(position) = self.position.take() else { return Ok(false) };
+        let has_step = matches!(purpose, Purpose::Step(id) if self.history.operation(id).is_some());
+        if !has_step && !self.function.can_continue() {
+            return Ok(false);
+        }
+        let known = if has_step { position.entries } else { self.seen };
+        let Some(entries) = records.entries_after(workflow, known).await? else { return Ok(false) };
+        let unverified = entries.get((position.entries - known) as usize..);
+        if !unverified.is_some_and(|later| position.leads_to(later, workflow)) {
+            return Ok(false);
+        }
+        if has_step {
+            self.position = JournalPosition::of(workflow);
+            return Ok(true);
+        }
+        let mut check = ReplayCheck::default();
+        let entries = (known + 1..).zip(entries).collect();
+        match self.follow(entries, &mut check, records, workflow, delivery, purpose).await? {
+            Ok(ControlFlow::Break(())) => {}
+            Ok(ControlFlow::Continue(())) if check.finish().is_ok() => self.set_position(workflow),
+            _ => return Ok(false),
+        }
+        Ok(self.function.can_continue()
+            && match purpose {
+                Purpose::Step(id) => self.history.operation(id).is_some(),
+                Purpose::Continue | Purpose::Check(_) => self.tried.is_none(),
+            })
+    }
+
+    async fn follow_all(
+        &mut self,
+        records: WorkflowRecords<'_>,
+        workflow: &Workflow,
+        delivery: &RunInput,
+        purpose: Purpose<'_>,
+    ) -> Result<Result<(), Mismatch>, WorkflowError> {
         let mut reader = JournalReader::new(records, workflow);
         let mut check = ReplayCheck::default();
         while let Some(entries) = reader.next().await? {
-            for (position, entry) in entries {
-                let entry = match purpose {
-                    Purpose::Check(Some((replaced, other))) if *replaced == position => other.clone(),
-                    _ => entry,
-                };
-                self.history.note_entry(position, &entry);
-                if let Err(mismatch) = check.entry(&entry) {
-                    return Ok(Err(mismatch));
-                }
-                let is_new = workflow.journal.is_behind && position == workflow.journal.entries;
-                let is_replay = !is_new || purpose != Purpose::Continue;
-                let response = match entry {
-                    Entry::Opened { .. } | Entry::Abandoned { .. } => continue,
-                    Entry::Started { at, message } => {
-                        self.input = Arc::new(inputs::restore(&message, delivery, formats)?);
-                        let moment = Moment { input: Arc::clone(&self.input), at, is_replay };
-                        self.function.start(moment, workflow.random_seed()).await
-                    }
-                    Entry::Finished { id, at, resolution, .. } => {
-                        let resolution =
-                            resolution.convert(|signal| inputs::restore(signal, delivery, formats).map(Box::new))?;
-                        let moment = Moment { input: Arc::clone(&self.input), at, is_replay };
-                        let mut response = self.function.resume(moment, id, resolution).await;
-                        if let Ok(commands) = &mut response {
-                            Command::take_unawaited(commands, id);
-                        }
-                        response
-                    }
-                };
-                match response {
-                    Err(error) if matches!(error.end, End::Transient { .. }) => return Err(error.into()),
-                    response if is_new => return Ok(Ok(Some(response))),
-                    Ok(commands) => {
-                        self.history.note_commands(&commands);
-                        check.respond(commands);
-                    }
-                    Err(error) => return Ok(Err(check.failed(&describe(&error.end)))),
-                }
+            match self.follow(entries, &mut check, records, workflow, delivery, purpose).await? {
+                Ok(ControlFlow::Continue(())) => {}
+                ended => return Ok(ended.map(drop)),
             }
         }
-        Ok(check.finish().map(|()| None))
+        self.set_position(workflow);
+        Ok(check.finish())
+    }
+
+    async fn follow(
+        &mut self,
+        entries: Vec<(u64, Entry)>,
+        check: &mut ReplayCheck,
+        records: WorkflowRecords<'_>,
+        workflow: &Workflow,
+        delivery: &RunInput,
+        purpose: Purpose<'_>,
+    ) -> Result<Followed, WorkflowError> {
+        let formats = &records.0.formats;
+        for (position, entry) in entries {
+            let entry = match purpose {
+                Purpose::Check(Some((replaced, other))) if *replaced == position => other.clone(),
+                _ => entry,
+            };
+            if let Err(mismatch) = check.entry(&entry) {
+                return Ok(Err(mismatch));
+            }
+            let is_new = workflow.journal.is_behind && position == workflow.journal.entries;
+            if let (Purpose::Step(id), Entry::Finished { .. }) = (purpose, &entry)
+                && self.history.operation(id).is_some()
+                && (is_new || workflow.step(id).is_some_and(|step| step.is_abandoned))
+            {
+                return Ok(Ok(ControlFlow::Break(())));
+            }
+            self.history.note_entry(position, &entry);
+            if self.function.may_have_hash_maps() == Some(true) {
+                self.history.note_beside_hash_map(&entry);
+            }
+            let is_replay = !is_new || purpose != Purpose::Continue || workflow.is_draining;
+            let response = match entry {
+                Entry::Opened { .. } | Entry::Abandoned { .. } => continue,
+                Entry::Started { at, message } => {
+                    self.input = Arc::new(inputs::restore(&message, delivery, formats)?);
+                    let moment = Moment { input: Arc::clone(&self.input), at, is_replay };
+                    self.function.start(moment, workflow.random_seed()).await
+                }
+                Entry::Finished { id, at, resolution, .. } => {
+                    let resolution =
+                        resolution.convert(|signal| inputs::restore(signal, delivery, formats).map(Box::new))?;
+                    let moment = Moment { input: Arc::clone(&self.input), at, is_replay };
+                    self.tried.take_if(|step| *step == id);
+                    let mut response = self.function.resume(moment, id, resolution).await;
+                    if let Ok(commands) = &mut response {
+                        Command::take_unawaited(commands, id);
+                    }
+                    response
+                }
+            };
+            match response {
+                Err(error) if matches!(error.end, End::Transient { .. }) => return Err(error.into()),
+                response if is_new => {
+                    self.unrecorded = Some(response);
+                    return Ok(Ok(ControlFlow::Break(())));
+                }
+                Ok(commands) => {
+                    self.history.note_commands(&commands);
+                    check.respond(commands);
+                }
+                Err(error) => return Ok(Err(check.failed(&describe(&error.end)))),
+            }
+        }
+        Ok(Ok(ControlFlow::Continue(())))
+    }
+}
+
+/// A workflow's instances that nothing is using. They all belong to one load of one version.
+#[derive(Default)]
+pub(super) struct IdleInstances {
+    pub(super) origin: Option<Origin>,
+    pub(super) instances: Vec<Instance>,
+}
+
+/// A component's digest and its [`WorkflowFunction::load_id`].
+pub(super) type Origin = (Digest, usize);
+
+impl IdleInstances {
+    /// Closes the instances unless they are this handler's.
+    pub(super) fn switch_to(&mut self, handler: &dyn Handler) {
+        let origin = handler.workflow_function().map(|function| (handler.digest(), function.load_id()));
+        if std::mem::replace(&mut self.origin, origin) != origin {
+            self.truncate(0);
+        }
+    }
+
+    /// The one that needs the fewest entries to continue the function.
+    pub(super) fn take_latest(&mut self) -> Option<Instance> {
+        let usable = self.instances.iter().enumerate().filter(|(_, it)| it.function.can_continue());
+        let (index, _) = usable.max_by_key(|(_, it)| (it.seen, it.tried.is_none()))?;
+        Some(self.instances.remove(index))
+    }
+
+    /// Closes all but the first `count`, without delaying the turn's commit.
+    pub(super) fn truncate(&mut self, count: usize) {
+        for instance in self.instances.split_off(count.min(self.instances.len())) {
+            tokio::spawn(instance.function.close());
+        }
     }
 }

@@ -21,9 +21,10 @@ use sprag_store::Error;
 use super::{
     inputs,
     messages::Recipient,
+    prefetch::PrefetchedRecords,
     services::WorkflowServices,
+    tries::ClaimTries,
     turn::{PlannedTurn, Role, StartRole},
-    warm::WarmInstances,
 };
 use crate::handlers::{self, Resolved};
 
@@ -81,10 +82,11 @@ fn own_definitions(handler: &Resolved) -> &[Definition] {
 /// `selected` is the handler that claims the delivery's type.
 pub(crate) async fn route(
     services: &Arc<WorkflowServices>,
-    warm: &Arc<WarmInstances>,
+    step_tries: &Arc<ClaimTries>,
     arrival: &Arrival,
     known: &Known<'_>,
     selected: &Resolved,
+    prefetched: &PrefetchedRecords,
 ) -> Result<WorkflowFacts, Error> {
     let state = known.state;
     let control = Control::of(&arrival.message);
@@ -97,7 +99,7 @@ pub(crate) async fn route(
     let session = arrival.session.as_ref().filter(|_| services.unsupported.is_none());
     let mut records = Vec::new();
     if let (Some(session), Some(slot)) = (session, slot) {
-        records.push(services.records().read(keys::record(session, slot)).await?);
+        records.push(prefetched.read(services, keys::record(session, slot)).await?);
     }
     let has_slot = !records.is_empty();
     let precedes_parked = arrival.kind == MessageType::Event && arrival.origin == Origin::Parked && state.parked > 1;
@@ -131,7 +133,7 @@ pub(crate) async fn route(
             Some(Role::Cancel)
         }
         (_, session) => {
-            let message = Ordinary { services, arrival, known, selected };
+            let message = Ordinary { services, arrival, known, selected, prefetched };
             message.role(session, &mut records).await?
         }
     };
@@ -147,7 +149,7 @@ pub(crate) async fn route(
     let may_run_ahead = services.config.limiter.is_none() && machine::may_run_ahead(arrival, state);
     let turn = PlannedTurn {
         services: Arc::clone(services),
-        warm: Arc::clone(warm),
+        step_tries: Arc::clone(step_tries),
         records: Arc::clone(&facts.records),
         role,
         name,
@@ -197,6 +199,7 @@ struct Ordinary<'a> {
     arrival: &'a Arrival,
     known: &'a Known<'a>,
     selected: &'a Resolved,
+    prefetched: &'a PrefetchedRecords,
 }
 
 impl Ordinary<'_> {
@@ -274,7 +277,7 @@ impl Ordinary<'_> {
     }
 
     async fn read(&self, session: &SessionId, event_type: &EventType) -> Result<StoredWorkflow, Error> {
-        self.services.records().read(keys::record(session, &keys::slot(event_type))).await
+        self.prefetched.read(self.services, keys::record(session, &keys::slot(event_type))).await
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use sprag_core::{seal::Seal, time::Timestamp};
 use sprag_runtime::RunInput;
 
-use super::{records::WorkflowRecords, step_kinds::StepKinds};
+use super::{cache::WorkflowCache, records::WorkflowRecords, step_kinds::StepKinds};
 use crate::{config::EndpointConfig, handlers::Handlers};
 
 pub(crate) struct WorkflowServices {
@@ -14,14 +14,22 @@ pub(crate) struct WorkflowServices {
     pub(super) seal: Seal,
     pub(super) unsupported: Option<&'static str>,
     pub(super) step_kinds: StepKinds,
+    pub(crate) cache: Arc<WorkflowCache>,
 }
 
 impl WorkflowServices {
-    pub(crate) fn new(config: &EndpointConfig, has_sessions: bool, handlers: Arc<dyn Handlers>, seal: Seal) -> Self {
+    pub(crate) fn new(
+        config: &EndpointConfig,
+        has_sessions: bool,
+        handlers: Arc<dyn Handlers>,
+        seal: Seal,
+        cache: Arc<WorkflowCache>,
+    ) -> Self {
         Self {
             config: config.clone(),
             handlers,
             seal,
+            cache,
             unsupported: unsupported_reason(config.is_atomic(), has_sessions),
             step_kinds: StepKinds::default(),
         }

@@ -19,8 +19,8 @@ use super::{
     messages::{Recipient, Stored},
     publishing,
     services::WorkflowServices,
+    tries::ClaimTries,
     versions::version_of,
-    warm::WarmInstances,
 };
 use crate::{
     handlers::{Handler, RunKind, RunSummary},
@@ -58,7 +58,7 @@ pub(super) struct StartRole {
 
 pub(crate) struct PlannedTurn {
     pub(super) services: Arc<WorkflowServices>,
-    pub(super) warm: Arc<WarmInstances>,
+    pub(super) step_tries: Arc<ClaimTries>,
     /// A start, a wake and an answer have exactly one.
     pub(super) records: Arc<[StoredWorkflow]>,
     pub(super) role: Role,
@@ -99,7 +99,7 @@ impl PlannedTurn {
             // recording, and a scenario crashes around each step.
             let may_run_ahead =
                 self.may_run_ahead && !is_repeated && !input.record_success && input.environment.is_none();
-            let finished = self.take(&input, may_run_ahead).await;
+            let finished = self.take(&input, may_run_ahead, is_repeated).await;
             let (mut output, summary) = finished.unwrap_or_else(|error| (error.into_output(), self.summary()));
             publishing::finish_own_messages(&mut output.unit, &input);
             if let Some(observer) = observer {
@@ -110,16 +110,21 @@ impl PlannedTurn {
         })
     }
 
-    async fn take(&self, delivery: &RunInput, may_run_ahead: bool) -> Result<Finished, WorkflowError> {
+    async fn take(
+        &self,
+        delivery: &RunInput,
+        may_run_ahead: bool,
+        is_repeated: bool,
+    ) -> Result<Finished, WorkflowError> {
         let services = &self.services;
-        let driver = || Driver::new(services, &self.warm, delivery, self.summary(), may_run_ahead);
+        let driver = || Driver::new(services, &self.step_tries, delivery, self.summary(), may_run_ahead, is_repeated);
         let stored = match (&self.role, self.records.first()) {
             (Role::Start(start), Some(stored)) => return self.start(stored, start, driver()).await,
             (Role::Wake(trigger), Some(stored)) => return self.wake(stored, trigger, driver()).await,
             (Role::Ended(end), _) => Err(end.clone()),
             (Role::Cancel, _) => {
                 services.audit_forced_cancellation(&self.records, delivery).await?;
-                services.cancel(&self.records, delivery)
+                services.cancel(&self.records, &self.step_tries, delivery)
             }
             (Role::Signal(recipients), _) => services.keep_signal(&self.records, recipients, delivery)?,
             (Role::Answer(failure), Some(stored)) => services.keep_answer(stored, failure.clone(), delivery),

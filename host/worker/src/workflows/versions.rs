@@ -11,9 +11,9 @@ use sprag_runtime::RunInput;
 
 use super::{
     error::WorkflowError,
-    inputs,
+    hash_order::HashOrder,
     records::WorkflowRecords,
-    replay::{Instance, Purpose, replay},
+    replay::{IdleInstances, Instance, Purpose, replay},
     services::WorkflowServices,
 };
 use crate::{
@@ -32,6 +32,7 @@ pub enum Fit {
 /// Replays a running workflow's journal on a version. Nothing is changed, and no step runs.
 pub async fn check_fit(
     config: &EndpointConfig,
+    handlers: &dyn Handlers,
     workflow: &Workflow,
     handler: &dyn Handler,
 ) -> Result<Fit, WorkflowError> {
@@ -41,15 +42,15 @@ pub async fn check_fit(
     };
     let delivery =
         RunInput { endpoint: config.name.clone(), session: Some(workflow.session.clone()), ..RunInput::default() };
+    let order = HashOrder::compare(WorkflowRecords(config), handlers, workflow, handler, &version, &delivery).await?;
     let instance = match replay(WorkflowRecords(config), workflow, function, &delivery, Purpose::Check(None)).await? {
         Ok(instance) => instance,
         Err(mismatch) => return Ok(Fit::Differs(mismatch.to_string())),
     };
-    let keeps_order = instance.function.is_free_of_hash_maps()
-        || workflow.version.as_ref().is_none_or(|own| own.hash_order == version.hash_order);
+    let keeps_order = order.is_kept_by(&instance);
     instance.function.close().await;
     if !keeps_order {
-        return Ok(Fit::Differs("it iterates over sets in another order".to_owned()));
+        return Ok(Fit::Differs("it may iterate over sets in another order".to_owned()));
     }
     // Without a turn, nothing would send the wake for that operation.
     if !instance.history.waits_like(workflow) {
@@ -78,30 +79,31 @@ pub(super) struct Loaded {
 }
 
 impl WorkflowServices {
-    /// `warm` is an instance of the workflow's own version. `needs_repair`: it has failed, or its step keeps failing.
+    /// `needs_repair`: it has failed, or its step keeps failing.
     pub(super) async fn load(
         &self,
         workflow: &Workflow,
-        mut warm: Option<Instance>,
+        idle: &mut IdleInstances,
         needs_repair: bool,
         delivery: &RunInput,
     ) -> Result<Loaded, WorkflowError> {
         let mut own = workflow.version.clone().ok_or_else(|| WorkflowError::Missing("`version`".to_owned()))?;
         let mut handler = None;
         if let Some((serving, version)) = serving_version(&*self.handlers, &self.config.name, workflow) {
-            let has_same_order = version.hash_order == own.hash_order || workflow.journal.operations == 0;
-            let keeps_order = |instance: &Instance| has_same_order || instance.function.is_free_of_hash_maps();
-            // A corrected function must be able to reach a workflow whose hash order no build has any more.
-            let is_repair = |instance: &Instance| needs_repair && !instance.history.has_repeated_names();
+            // A corrected function must be able to reach a workflow whose hash order no build has any more. If a Rust
+            // function may be within a loop, its turn asks an operator first.
+            let is_repair = |it: &Instance| {
+                needs_repair && (it.function.may_have_hash_maps().is_some() || !it.history.has_repeated_names())
+            };
             let may_fit = needs_repair || own.unfit.as_ref() != Some(&version.digest);
             if version.digest == own.digest {
                 own.hash_order = version.hash_order;
                 handler = Some(serving);
             } else if may_fit && self.handlers.is_stored(serving.name(), serving.digest()) {
-                // Two instances of one workflow could use up the pool.
-                if let Some(instance) = warm.take() {
-                    instance.function.close().await;
-                }
+                let handlers = &*self.handlers;
+                let order =
+                    HashOrder::compare(self.records(), handlers, workflow, &*serving, &version, delivery).await?;
+                let keeps_order = |instance: &Instance| order.is_kept_by(instance);
                 match self.replay_on(&*serving, workflow, delivery, Purpose::Continue).await {
                     Ok(Ok(mut instance)) if keeps_order(&instance) || is_repair(&instance) => {
                         if !keeps_order(&instance) {
@@ -124,29 +126,25 @@ impl WorkflowServices {
                 .await
                 .map_err(|error| unavailable(&own, error))?,
         };
-        let instance = match warm {
-            Some(instance) => {
-                Ok(Instance { input: Arc::new(inputs::for_delivery(&instance.input, delivery)), ..instance })
-            }
-            None => self.replay_own(&*handler, workflow, delivery).await,
-        };
+        let instance = self.replay_own(&*handler, workflow, idle, delivery).await;
         Ok(Loaded { handler, version: own, instance })
     }
 
-    /// Replays on the version that wrote the journal, where a difference is the function's fault.
+    /// Continues on the version that wrote the journal, with an idle instance if one fits.
     pub(super) async fn replay_own(
         &self,
         handler: &dyn Handler,
         workflow: &Workflow,
+        idle: &mut IdleInstances,
         delivery: &RunInput,
     ) -> Result<Instance, WorkflowError> {
-        self.replay_on(handler, workflow, delivery, Purpose::Continue).await?.map_err(|mismatch| {
-            let text = format!(
-                "the function did not repeat its journal: {mismatch}. Outside its steps, it may depend only on its \
-                 message and on the results of its operations"
-            );
-            Failure::new(kind::NONDETERMINISTIC, text).into()
-        })
+        idle.switch_to(handler);
+        if let Some(kept) = idle.take_latest()
+            && let Some(instance) = kept.catch_up(self.records(), workflow, delivery, Purpose::Continue).await?
+        {
+            return Ok(instance);
+        }
+        Ok(self.replay_on(handler, workflow, delivery, Purpose::Continue).await??)
     }
 
     pub(super) async fn replay_on(

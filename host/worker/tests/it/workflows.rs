@@ -8,6 +8,7 @@ mod fixture;
 mod interruptions;
 mod joins;
 mod late_input;
+mod overlap;
 mod shared_commits;
 
 use std::{

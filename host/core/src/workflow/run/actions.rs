@@ -62,6 +62,10 @@ pub trait TurnContext {
     fn reports_attention(&self) -> bool;
     /// Whether the commit has room for another step, and the one with this name is likely to have no outside effect.
     fn may_share_commit(&self, step: &str) -> bool;
+    /// Whether further tries may begin that outlive this turn.
+    fn may_overlap(&self) -> bool;
+    /// A running step whose try has returned without effects, if the commit has room for its result.
+    fn ready_result(&self) -> Option<OperationId>;
     /// Whether another workflow of the session has started. Only asked for one that has not.
     fn has_started(&self, workflow: &EventType) -> bool;
     fn decode(&self, stored: &StoredMessage) -> Result<Message, Failure>;
@@ -82,6 +86,8 @@ pub enum Action {
         resolution: Resolution,
     },
     TryStep(StepTicket),
+    /// Start those of the tries that are not in flight, and wait until one ends. The others continue after the turn.
+    AwaitSteps(RunningSteps),
     ReadSignal(SignalSlot),
     ReadAnswer {
         key: String,
@@ -117,6 +123,8 @@ pub enum Event {
         ended: Timestamp,
         result: TryResult,
     },
+    /// No try had ended by this time.
+    StillRunning(Timestamp),
     SignalRead(SignalSlot, KeptSignal),
     AnswerRead(Option<Document>),
     JournalRead(JournalPart),
@@ -147,6 +155,17 @@ pub struct StepTicket {
     pub seed: String,
     /// The turn has uncommitted changes, so the try must end before its first outside effect.
     pub is_ahead: bool,
+    /// `None`: the default.
+    pub timeout: Option<Duration>,
+}
+
+#[derive(Debug, Clone)]
+pub struct RunningSteps {
+    pub tickets: Vec<StepTicket>,
+    /// The wait ends at this time, when something else is due.
+    pub until: Option<Timestamp>,
+    /// It also ends when the session has a message.
+    pub awaits_messages: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -157,7 +176,7 @@ pub enum TryResult {
         text: String,
         retry_after: Option<Duration>,
     },
-    /// A try ahead has not returned, and does not count.
+    /// It does not count: a try ahead has not returned, or a forced cancellation has aborted it.
     Discarded,
 }
 

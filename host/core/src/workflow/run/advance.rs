@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use super::{
-    actions::{Action, FunctionError, InputBacklog, Replayed, StepTicket, Trigger, TryResult, TurnContext},
+    actions::{Action, FunctionError, InputBacklog, Replayed, Trigger, TurnContext},
     state::{Next, Offer, Progress, Stage, TurnRun},
 };
 use crate::{
@@ -60,6 +60,7 @@ impl TurnRun {
         }
         match (stage, replayed.unrecorded) {
             (stage @ Stage::Offer(_), _) => Ok(stage),
+            _ if self.turn.workflow.has_running_steps() && self.is_suspended() => Ok(self.await_steps(None, context)),
             _ if self.turn.workflow.is_held() => Ok(Stage::Close),
             (_, Some(response)) => self.responded(None, response, context),
             (_, None) => Ok(Stage::Agenda),
@@ -72,7 +73,13 @@ impl TurnRun {
         if let Some(slot) = workflow.next_unsearched() {
             return self.search_mailbox(slot, None, context);
         }
-        let Some(due) = workflow.next_due(self.horizon).filter(|_| !is_full || self.progress == Progress::None) else {
+        let next = match (workflow.has_running_steps(), self.has_awaited_steps) {
+            (true, false) => return Ok(Next::Enter(self.await_steps(None, context))),
+            (true, true) => workflow.next_outcome(self.horizon),
+            (false, _) => workflow.next_due(self.horizon),
+        };
+        let next = next.and_then(|due| workflow.after_begun_steps(due));
+        let Some(due) = next.filter(|_| !is_full || self.progress == Progress::None) else {
             return Ok(Next::Enter(Stage::Close));
         };
         // After a failure, an untried step may be a compensation, so it runs first.
@@ -90,6 +97,10 @@ impl TurnRun {
                 return Ok(Next::Enter(Stage::CheckInput(due.at)));
             }
             Source::FirstTry | Source::Retry => return Ok(self.try_step(due, context)),
+            Source::StepFailure => {
+                let failure = self.turn.workflow.step(due.id).and_then(|step| step.failure.clone());
+                Resolution::Failed(failure.expect("it is due because of its failure").0)
+            }
             Source::Answer => return Ok(Next::Enter(self.take_answer(due))),
             Source::Signal(slot) => match self.cached(slot) {
                 Some(signal) => Resolution::Received(signal.message.clone()),
@@ -172,59 +183,6 @@ impl TurnRun {
         self.turn.workflow.awaits_input_since = None;
         // The next wake is queued behind that input.
         if backlog == InputBacklog::None { Stage::Agenda } else { Stage::Close }
-    }
-
-    /// A try may have outside effects only if everything that led to it has committed. Whichever version continues
-    /// after a crash then has the same step, with the same key.
-    fn try_step(&self, due: Due, context: &dyn TurnContext) -> Next {
-        let workflow = &self.turn.workflow;
-        let name = workflow.operations[&due.id].name.clone();
-        let is_ahead = self.progress != Progress::None;
-        if is_ahead && (workflow.next_step_ahead().is_none() || !context.may_share_commit(&name)) {
-            return Next::Enter(Stage::Close);
-        }
-        Next::Act(Action::TryStep(StepTicket {
-            name,
-            number: workflow.next_try(due.id),
-            key: self.history.step_key(workflow, due.id),
-            seed: self.history.step_seed(workflow, due.id),
-            is_ahead,
-            due,
-        }))
-    }
-
-    pub(super) fn tried(&mut self, ticket: StepTicket, time: Range<Timestamp>, result: TryResult) -> Stage {
-        let due = ticket.due;
-        self.turn.advance_to(time.end);
-        let mut note_try = |error: Option<&str>| self.turn.note_try(due.id, time.start, self.event_id.clone(), error);
-        let problem = match result {
-            TryResult::Discarded => {
-                // It may have changed the function's variables.
-                self.is_spent = true;
-                return Stage::Close;
-            }
-            TryResult::Returned(value) => {
-                note_try(None);
-                let offer = Offer { due, resolution: Resolution::Returned(value) };
-                self.record(offer.clone());
-                self.has_run_ahead |= ticket.is_ahead;
-                return Stage::Deliver(offer);
-            }
-            TryResult::Failed(problem) => {
-                note_try(Some(&format!("{}: {}", problem.kind, problem.text)));
-                problem
-            }
-            TryResult::Error { text, retry_after } => {
-                note_try(Some(&text));
-                let Err(failure) = self.turn.retry_step(due.id, time.start, &text, retry_after) else {
-                    self.progress = Progress::Tried;
-                    return Stage::Agenda;
-                };
-                failure.into()
-            }
-        };
-        // It is recorded only if the function handles it, so that a resubmission tries the step again.
-        Stage::Offer(Offer { due, resolution: Resolution::Failed(problem) })
     }
 
     pub(super) fn record(&mut self, offer: Offer) {
@@ -312,6 +270,9 @@ impl TurnRun {
         context: &dyn TurnContext,
     ) -> Result<Stage, Failure> {
         self.check_repeated_compensation(&commands)?;
+        if self.turn.workflow.ends_too_early(&commands) {
+            return Ok(self.drain());
+        }
         let restart = match (commands.last(), &self.history.start) {
             (Some(Command::End(Ending::Restarted(input))), Some(start)) => {
                 Some(context.with_payload(start, input.clone().unwrap_or_default(), &Control::Restarted)?)

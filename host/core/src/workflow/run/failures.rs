@@ -34,6 +34,9 @@ impl TurnRun {
         if let Some(stage) = self.reject_cause(offer.as_ref(), &error, is_pending, context)? {
             return Ok(stage);
         }
+        if let Some(stage) = self.postpone_error(offer.as_ref()) {
+            return Ok(stage);
+        }
         if let Some(stage) = offer.as_ref().and_then(|offer| self.retry_call(offer, context)) {
             return Ok(stage);
         }
@@ -117,6 +120,9 @@ impl TurnRun {
             return Stage::Commit;
         }
         let Some(mut failure) = error.failure() else { return Stage::Fail(error, TurnFailure::default()) };
+        if self.turn.workflow.has_running_steps() && !self.turn.workflow.is_draining {
+            return self.drain();
+        }
         let signals = &self.history.signals;
         let named = signals.iter().rfind(|signal| Some(signal.id) == named_signal(&error));
         let signal = named.map(|it| &it.event_id).or(offered_signal).or(signals.last().map(|it| &it.event_id));

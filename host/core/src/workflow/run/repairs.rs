@@ -25,8 +25,8 @@ const OTHER_ORDER: &str = "the new build may iterate over sets in another order"
 
 fn other_order(repeated: &str) -> Failure {
     let text = format!(
-        "{repeated} repeats, and {OTHER_ORDER}. If its loop is not over a set, resubmit this event; otherwise roll back \
-         the deployment first"
+        "{repeated} repeats, and {OTHER_ORDER}. If its loop is not over a set, resubmit this event; otherwise roll \
+         back the deployment first"
     );
     Failure::new(kind::NONDETERMINISTIC, text)
 }
@@ -40,6 +40,7 @@ impl TurnRun {
             return Some(self.repair_signal(repair));
         }
         self.turn.note_resubmission();
+        self.turn.forget_unfinished_tries();
         let provisional = self.turn.workflow.provisional_failures();
         for (id, _) in &provisional {
             self.turn.await_repair(*id, context.seal());
@@ -61,7 +62,8 @@ impl TurnRun {
             return Err(other_order("the name of a step or a call"));
         }
         let workflow = &mut self.turn.workflow;
-        workflow.reordered_until = workflow.reordered_until.max(self.history.reordered_until).filter(|_| !is_confirmed);
+        workflow.reordered_until =
+            workflow.reordered_until.max(self.history.reordered_until.take()).filter(|_| !is_confirmed);
         Ok(())
     }
 
@@ -183,6 +185,7 @@ impl TurnRun {
                 *until = history.deadline(signal.id);
             }
         } else {
+            self.turn.workflow.journal.note_correction(&part.entries[part.index]);
             match part.number {
                 Some(number) => self.turn.put(self.turn.workflow.journal_key(number), &part.entries),
                 None => self.turn.workflow.journal.tail = part.entries,

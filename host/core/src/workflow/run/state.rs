@@ -5,7 +5,7 @@ use std::{
     ops::Range,
 };
 
-use super::actions::{Action, Event, FunctionError, JournalPart, Trigger, TurnContext};
+use super::actions::{Action, Event, FunctionError, JournalPart, RunningSteps, Trigger, TurnContext};
 use crate::{
     ids::{EventId, EventType},
     outcome::Failure,
@@ -33,6 +33,8 @@ pub struct TurnRun {
     pub(super) history: History,
     pub(super) progress: Progress,
     pub(super) has_run_ahead: bool,
+    /// It has waited for the running steps, and none has ended.
+    pub(super) has_awaited_steps: bool,
     /// It has reopened the failed operations that a pending cancellation can end.
     pub(super) has_reopened: bool,
     /// The instance has seen something that the journal does not have.
@@ -115,6 +117,7 @@ pub(super) enum Stage {
     /// A replay after a repair has changed the journal.
     Reload,
     Agenda,
+    AwaitSteps(RunningSteps),
     CheckInput(Timestamp),
     ReadAnswer(Due, String),
     Offer(Offer),
@@ -178,6 +181,7 @@ impl TurnRun {
             history: History::default(),
             progress: Progress::None,
             has_run_ahead: false,
+            has_awaited_steps: false,
             has_reopened: false,
             is_spent: false,
             fallback: None,
@@ -189,6 +193,10 @@ impl TurnRun {
 
     pub fn turn(&self) -> &Turn {
         &self.turn
+    }
+
+    pub fn history(&self) -> &History {
+        &self.history
     }
 
     /// Whether the turn has recorded a try.
@@ -222,6 +230,7 @@ impl TurnRun {
             Stage::Load | Stage::Reload => Next::Act(Action::Replay),
             Stage::Agenda | Stage::Deliver(_) if !is_live => Next::Enter(Stage::Close),
             Stage::Agenda => self.take_from_agenda(context)?,
+            Stage::AwaitSteps(steps) => Next::Act(Action::AwaitSteps(steps.clone())),
             Stage::CheckInput(until) => Next::Act(Action::CheckInput { until: *until }),
             Stage::ReadAnswer(_, key) => Next::Act(Action::ReadAnswer { key: key.clone() }),
             Stage::Offer(_) if !is_live => Next::Act(Action::Replay),
@@ -260,7 +269,10 @@ impl TurnRun {
                 self.signals.insert(slot.event_type, (slot.number, signal));
                 stage
             }
-            (Stage::Agenda, Event::Tried { ticket, began, ended, result }) => self.tried(ticket, began..ended, result),
+            (Stage::Agenda | Stage::AwaitSteps(_), Event::Tried { ticket, began, ended, result }) => {
+                self.tried(ticket, began..ended, result, context)
+            }
+            (Stage::AwaitSteps(_), Event::StillRunning(now)) => self.continue_beside_steps(now),
             (Stage::CheckInput(until), Event::InputChecked(backlog)) => self.input_checked(until, backlog),
             (Stage::ReadAnswer(due, _), Event::AnswerRead(reply)) => {
                 self.count_work(reply.as_ref().map_or(0, |reply| reply.body.0.len()));

@@ -73,6 +73,12 @@ impl TurnRun {
         error: FunctionError,
         context: &dyn TurnContext,
     ) -> Stage {
+        let has_other_result = |it: &Offer| self.turn.workflow.kept_results().any(|due| due.id != it.due.id);
+        if offer.as_ref().is_some_and(has_other_result) {
+            // The compensation must know of the steps that have committed, so the agenda delivers them first.
+            self.turn.workflow.is_interrupted = true;
+            return Stage::Close;
+        }
         let failed_on = match &offer {
             Some(offer) => self.history.operation(offer.due.id).map(|operation| (offer.due.id, operation.clone())),
             // It has restarted, and has done nothing since.

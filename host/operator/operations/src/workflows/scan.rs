@@ -92,7 +92,8 @@ impl<'a, 'f> WorkflowScan<'a, 'f> {
 
     /// Changes the copy of the record from which listings, counts and a session's waits take their names.
     async fn mask_names(&mut self, endpoint: &EndpointConfig, workflow: &mut Workflow) -> Result<()> {
-        let has_open_step = workflow.operations.values().any(|operation| matches!(operation.wait, Wait::Step(_)));
+        let has_open_step =
+            workflow.operations.values().any(|it| matches!(it.wait, Wait::Step(_)) || it.is_committed_step());
         if has_open_step || workflow.failed_step.is_some() {
             // Whether a filter selects a workflow must not depend on the journals that were read before it.
             let mut own_budget = MaskBudget::for_detail();

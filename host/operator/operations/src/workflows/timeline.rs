@@ -223,7 +223,11 @@ impl TimelineBuilder<'_> {
         match &open.wait {
             Wait::Step(step) => {
                 add_tries(operation, &step.tries);
-                if let Some(retry) = &step.retry {
+                if let Some((problem, _)) = step.failure.as_deref() {
+                    operation.state = OperationState::Failed;
+                    operation.event_id.clone_from(&step.recorded_try);
+                    operation.error = Some(problem.clone().into());
+                } else if let Some(retry) = step.retry.as_ref().filter(|_| !step.is_abandoned) {
                     operation.state = OperationState::Retrying;
                     operation.event_id.clone_from(&step.recorded_try);
                     operation.due_at = Some(retry.next_try_at.into());
@@ -235,6 +239,11 @@ impl TimelineBuilder<'_> {
                 operation.due_at = until.map(Into::into);
                 let key = key.as_ref().filter(|_| self.viewer.sees_values);
                 operation.key = key.map(|key| self.mask.content(key.to_string().into(), MAX_RESULT_BYTES));
+            }
+            Wait::Call(result) if open.is_committed_step() => {
+                add_tries(operation, &result.tries);
+                operation.state = OperationState::Completed;
+                operation.ended_at = result.answered_at.map(Into::into);
             }
             Wait::Call(call) => {
                 operation.call = call.sent.clone().map(|sent| self.callee(sent));

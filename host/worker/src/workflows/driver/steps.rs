@@ -3,18 +3,18 @@
 //! A try ahead of the turn's commit is speculative: it ends before its first HTTP request or SQL statement. It counts
 //! only if it returns. Any other leaves no trace, and the next wake tries that step as its first.
 
-use std::{mem::take, sync::Arc};
+use std::{mem::take, sync::Arc, time::Duration};
 
 use sprag_core::{
+    ids::EventType,
     run::StateRead,
-    time::Timestamp,
     workflow::{Event, FAILING_TRIES, OperationId, StepTicket, TryResult, Turn},
 };
 use sprag_runtime::{RunInput, workflow::StepResult};
 use tokio::time::{Instant, timeout};
 use tracing::warn;
 
-use super::{Driver, not_loaded};
+use super::{Driver, interruptions::QueueWatch, not_loaded};
 use crate::{
     handlers::{RunKind, TriedStep},
     shared_commit::{MAX_AGE, MAX_BYTES, MAX_WAIT, size},
@@ -23,6 +23,7 @@ use crate::{
         error::WorkflowError,
         publishing,
         step_kinds::{StepName, TryKind},
+        step_run::{self, EndedTry},
     },
 };
 
@@ -32,27 +33,122 @@ const MAX_STEPS: usize = 100;
 impl Driver<'_> {
     pub(super) fn has_room(&self) -> bool {
         let is_young = self.overlay.as_ref().is_none_or(|(_, since)| since.elapsed() < MAX_AGE);
-        self.may_run_ahead && self.summary.steps.len() < MAX_STEPS && self.bytes < MAX_BYTES && is_young
+        self.summary.steps.len() < MAX_STEPS && self.bytes < MAX_BYTES && is_young
     }
 
-    pub(super) fn step_name(&self, name: &str) -> Option<StepName> {
-        Some(StepName::new(self.summary.digest, &self.instance.as_ref()?.input.event_type, name))
+    pub(super) fn step_name(&self, workflow: &EventType, name: &str) -> StepName {
+        StepName::new(self.summary.digest, workflow, name)
     }
 
+    /// Tries a step within the turn, in the function's own instance.
     pub(super) async fn try_step(&mut self, turn: &Turn, ticket: StepTicket) -> Result<Event, WorkflowError> {
-        let began = self.services.now(self.delivery).max(turn.now());
-        let (result, kind) = if ticket.is_ahead {
-            self.try_ahead(turn, &ticket, began).await?
-        } else {
-            self.try_alone(turn, &ticket, began).await?
+        self.may_join_results = false;
+        let ended =
+            if ticket.is_ahead { self.try_ahead(turn, &ticket).await? } else { self.try_alone(turn, &ticket).await? };
+        let Some(ended) = ended else {
+            let ended = self.services.now(self.delivery);
+            return Ok(Event::Tried { ticket, began: turn.now(), ended, result: TryResult::Discarded });
         };
-        let ended = self.services.now(self.delivery).max(began);
-        if let Some(name) = self.step_name(&ticket.name) {
-            self.services.step_kinds.record_try(name, kind);
+        self.report(turn, ticket, ended)
+    }
+
+    /// Returns no result after a forced cancellation.
+    async fn try_alone(&mut self, turn: &Turn, ticket: &StepTicket) -> Result<Option<EndedTry>, WorkflowError> {
+        let mut queue = QueueWatch::new(self.services, turn.workflow(), self.delivery);
+        let finished = tokio::select! {
+            biased;
+            finished = self.run_step(turn, ticket) => Some(finished?),
+            () = queue.wait(false) => None,
+        };
+        let Some((mut ended, kind)) = finished else {
+            self.roll_back().await;
+            return Ok(None);
+        };
+        self.accept_alone(&mut ended, kind).await;
+        Ok(Some(ended))
+    }
+
+    /// Takes the result of a try that did not run ahead.
+    pub(super) async fn accept_alone(&mut self, ended: &mut EndedTry, kind: TryKind) {
+        self.recording = ended.recording.take();
+        // A later step's conflict or crash would repeat this one's requests.
+        self.may_run_ahead &= kind == TryKind::Local && ended.has_returned();
+        if !ended.has_returned() {
+            self.roll_back().await;
         }
-        let Some(result) = result else {
-            return Ok(Event::Tried { ticket, began, ended, result: TryResult::Discarded });
+    }
+
+    pub(super) async fn roll_back(&mut self) {
+        if let Some(sql) = &self.delivery.sql {
+            sql.roll_back().await;
+        }
+    }
+
+    /// Returns no result unless the try counts.
+    async fn try_ahead(&mut self, turn: &Turn, ticket: &StepTicket) -> Result<Option<EndedTry>, WorkflowError> {
+        if self.overlay.is_none() {
+            let overlay = Arc::new(Overlay::new(Arc::clone(&self.delivery.state)));
+            overlay.write(take(&mut self.unit.writes));
+            self.overlay = Some((overlay, Instant::now()));
+        }
+        let Ok(finished) = timeout(MAX_WAIT, self.run_step(turn, ticket)).await else {
+            self.record_kind(turn, ticket, TryKind::Slow);
+            return Ok(None);
         };
+        let (ended, kind) = finished?;
+        Ok((ended.has_returned() && kind != TryKind::Outside).then_some(ended))
+    }
+
+    async fn run_step(&mut self, turn: &Turn, ticket: &StepTicket) -> Result<(EndedTry, TryKind), WorkflowError> {
+        let services = self.services;
+        let delivery = self.delivery;
+        let instance = self.instance.as_mut().ok_or_else(not_loaded)?;
+        let start = Arc::clone(&instance.input);
+        let mut input = step_run::input_for(ticket, &start, delivery);
+        if let Some((overlay, _)) = &self.overlay {
+            input.state = Arc::clone(overlay) as _;
+        }
+        let mut ended = step_run::run(instance, ticket, input, || services.now(delivery).max(turn.now())).await;
+        let kind = self.review(turn, ticket, &start, &mut ended, Duration::ZERO);
+        Ok((ended, kind))
+    }
+
+    /// Finishes a try's messages, and notes its kind. `delay` is how long it has waited for a turn.
+    pub(super) fn review(
+        &self,
+        turn: &Turn,
+        ticket: &StepTicket,
+        start: &RunInput,
+        tried: &mut EndedTry,
+        delay: Duration,
+    ) -> TryKind {
+        if let StepResult::Returned { unit, .. } = &mut tried.result {
+            // The stored progress lacks the steps that have not committed.
+            let is_own_record = |read: &StateRead| matches!(read, StateRead::Key { key, .. } if key == turn.key());
+            tried.is_local &= !unit.reads.iter().any(is_own_record);
+            if let Err(failure) =
+                publishing::finish_step_messages(&self.services.config, unit, start, self.delivery, tried.ended)
+            {
+                tried.result = StepResult::Failed(failure.into());
+            }
+        }
+        let kind = if !tried.is_local {
+            TryKind::Outside
+        } else if tried.ended.since(tried.began) >= MAX_AGE + delay {
+            TryKind::Slow
+        } else {
+            TryKind::Local
+        };
+        self.record_kind(turn, ticket, kind);
+        kind
+    }
+
+    fn record_kind(&self, turn: &Turn, ticket: &StepTicket, kind: TryKind) {
+        self.services.step_kinds.record_try(self.step_name(&turn.workflow().event_type, &ticket.name), kind);
+    }
+
+    pub(super) fn report(&mut self, turn: &Turn, ticket: StepTicket, tried: EndedTry) -> Result<Event, WorkflowError> {
+        let EndedTry { result, began, ended, .. } = tried;
         self.summary.steps.push(TriedStep {
             workflow: turn.workflow().event_type.clone(),
             name: ticket.name.clone(),
@@ -64,86 +160,6 @@ impl Driver<'_> {
             retry_in: None,
         });
         Ok(Event::Tried { ticket, began, ended, result: self.collect(result)? })
-    }
-
-    async fn try_alone(
-        &mut self,
-        turn: &Turn,
-        ticket: &StepTicket,
-        began: Timestamp,
-    ) -> Result<(Option<StepResult>, TryKind), WorkflowError> {
-        let (result, kind) = self.run_step(turn, ticket, began).await?;
-        self.recording = self.instance.as_mut().and_then(|instance| instance.function.take_recording());
-        let has_returned = matches!(result, StepResult::Returned { .. });
-        // A later step's conflict or crash would repeat this one's requests.
-        self.may_run_ahead &= kind == TryKind::Local && has_returned;
-        if !has_returned && let Some(sql) = &self.delivery.sql {
-            sql.roll_back().await;
-        }
-        Ok((Some(result), kind))
-    }
-
-    /// Returns no result unless the try counts.
-    async fn try_ahead(
-        &mut self,
-        turn: &Turn,
-        ticket: &StepTicket,
-        began: Timestamp,
-    ) -> Result<(Option<StepResult>, TryKind), WorkflowError> {
-        if self.overlay.is_none() {
-            let overlay = Arc::new(Overlay::new(Arc::clone(&self.delivery.state)));
-            overlay.write(take(&mut self.unit.writes));
-            self.overlay = Some((overlay, Instant::now()));
-        }
-        let Ok(finished) = timeout(MAX_WAIT, self.run_step(turn, ticket, began)).await else {
-            return Ok((None, TryKind::Slow));
-        };
-        let (result, kind) = finished?;
-        let counts = matches!(result, StepResult::Returned { .. }) && kind != TryKind::Outside;
-        Ok((counts.then_some(result), kind))
-    }
-
-    async fn run_step(
-        &mut self,
-        turn: &Turn,
-        ticket: &StepTicket,
-        began: Timestamp,
-    ) -> Result<(StepResult, TryKind), WorkflowError> {
-        let delivery = self.delivery;
-        let instance = self.instance.as_mut().ok_or_else(not_loaded)?;
-        let mut input = RunInput {
-            attempt: ticket.number,
-            delivery_count: ticket.number,
-            id_seed: Some(ticket.seed.clone()),
-            trace: delivery.trace.clone().or_else(|| delivery.message.trace()),
-            record_success: delivery.record_success,
-            speculative: ticket.is_ahead,
-            ..RunInput::clone(&instance.input)
-        };
-        if let Some((overlay, _)) = &self.overlay {
-            input.state = Arc::clone(overlay) as _;
-        }
-        let mut result = instance.function.run_step(input, began, ticket.due.id, ticket.key.clone()).await;
-        let ended = self.services.now(delivery).max(began);
-        let mut is_local = instance.function.was_try_local();
-        if let StepResult::Returned { unit, .. } = &mut result {
-            // The stored progress lacks the steps that have not committed.
-            let is_own_record = |read: &StateRead| matches!(read, StateRead::Key { key, .. } if key == turn.key());
-            is_local &= !unit.reads.iter().any(is_own_record);
-            if let Err(failure) =
-                publishing::finish_step_messages(&self.services.config, unit, &instance.input, delivery, ended)
-            {
-                result = StepResult::Failed(failure.into());
-            }
-        }
-        let kind = if !is_local {
-            TryKind::Outside
-        } else if ended.since(began) >= MAX_AGE {
-            TryKind::Slow
-        } else {
-            TryKind::Local
-        };
-        Ok((result, kind))
     }
 
     /// Keeps a try's effects for the commit, and returns the rest.

@@ -16,7 +16,7 @@ use sprag_core::{
     effect::OutcomeWrite,
     message::{Body, Message},
     outcome::{Failure, Outcome},
-    run::{End, Outgoing, UnitOfWork},
+    run::{End, Outgoing, StateRead, StateWrite, UnitOfWork},
     workflow::{Ending, Phase, Workflow},
 };
 use sprag_macros::async_trait;
@@ -42,11 +42,16 @@ pub(super) const DISCARD: &str = "discard";
 /// While this step is broken, it is tried again.
 pub(super) const UNREACHABLE: &str = "unreachable";
 
+/// Steps whose names begin with this increment the state key of that name, after their request.
+pub(super) const COUNTER: &str = "count";
+
 type Function = Box<dyn Fn(Context) -> BoxFuture<'static, Result<Ending, Raised>> + Send + Sync>;
 
 /// A step publishes and returns its name.
 struct Recorder {
     function: Function,
+    /// Otherwise the function behaves like one that was built for release 0.4.0.
+    reports_attention: bool,
     starts: AtomicUsize,
     /// The name and the key of each try.
     tries: Mutex<Vec<(String, String)>>,
@@ -67,6 +72,16 @@ impl Recorder {
             return Err(Failure::new(BROKEN, name));
         }
         let mut unit = effects(input, name);
+        if name.starts_with(COUNTER) {
+            let (value, version) =
+                input.state.get(&input.endpoint, COUNTER).await.expect("the store answers").unwrap_or_default();
+            unit.reads.push(StateRead::Key { key: COUNTER.to_owned(), version });
+            unit.writes.push(StateWrite {
+                key: COUNTER.to_owned(),
+                value: Some([&value, &b"+"[..]].concat().into()),
+                ttl: None,
+            });
+        }
         if self.misdirected.lock().contains(name) {
             unit.outgoing[0].entity = "nowhere".into();
         }
@@ -96,6 +111,10 @@ impl Program for Recorder {
     async fn function(&self, context: Context) -> Result<Ending, Raised> {
         self.starts.fetch_add(1, Ordering::SeqCst);
         (self.function)(context).await
+    }
+
+    fn reports_attention(&self) -> bool {
+        self.reports_attention
     }
 
     fn is_local(&self, _: &Context, name: &str) -> bool {
@@ -132,9 +151,24 @@ impl Fixture {
     where
         F: Future<Output = Result<Ending, Raised>> + Send + 'static,
     {
-        let function: Function = Box::new(move |context| Box::pin(function(context)));
+        Self::build(bench, setup, false, Box::new(move |context| Box::pin(function(context)))).await
+    }
+
+    /// With a function whose steps overlap.
+    pub(super) async fn start_overlapping<F>(
+        bench: Bench,
+        function: impl Fn(Context) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = Result<Ending, Raised>> + Send + 'static,
+    {
+        Self::build(bench, Setup::default(), true, Box::new(move |context| Box::pin(function(context)))).await
+    }
+
+    async fn build(bench: Bench, setup: Setup, reports_attention: bool, function: Function) -> Self {
         let recorder = Arc::new(Recorder {
             function,
+            reports_attention,
             starts: AtomicUsize::new(0),
             tries: Mutex::default(),
             broken: Mutex::default(),
@@ -181,6 +215,11 @@ impl Fixture {
 
     pub(super) fn release_step(&self, name: &str) {
         self.recorder.held.send_if_modified(|held| held.remove(name));
+    }
+
+    /// The tries of held steps that have been neither released nor aborted.
+    pub(super) fn held_tries(&self) -> usize {
+        self.recorder.held.receiver_count()
     }
 
     /// How many instances of the function have started, including replays.

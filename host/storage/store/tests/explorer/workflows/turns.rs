@@ -11,9 +11,9 @@ use sprag_core::{
     run::{End, StateWrite, TurnReport, UnitOfWork},
     seal::Seal,
     workflow::{
-        Action, Blob, CANCEL_TYPE, Document, Entry, Event, History, InputBacklog, PinnedVersion, ReplayCheck, Replayed,
-        Start, StepTicket, StoredMessage, Trial, Trigger, TryResult, Turn, TurnContext, TurnRun, Workflow,
-        control::Control,
+        Action, Blob, CANCEL_TYPE, Document, Entry, Event, History, InputBacklog, OperationId, PinnedVersion,
+        ReplayCheck, Replayed, Start, StepTicket, StoredMessage, Trial, Trigger, TryResult, Turn, TurnContext, TurnRun,
+        Workflow, control::Control,
     },
 };
 
@@ -223,6 +223,14 @@ impl TurnContext for Driver {
 
     fn may_share_commit(&self, _: &str) -> bool {
         false
+    }
+
+    fn may_overlap(&self) -> bool {
+        false
+    }
+
+    fn ready_result(&self) -> Option<OperationId> {
+        None
     }
 
     fn has_started(&self, _: &EventType) -> bool {

@@ -62,7 +62,11 @@ impl Program for Generated {
         self.process.hang_if_crashed().await;
         if step.has_request {
             self.request(session, &step, &tried);
-            sleep(millis(&[(1, 10), (1, 300)])).await;
+            sleep(millis(&[(3, 10), (3, 300), (1, 3_000)])).await;
+        }
+        if step.id.is_multiple_of(3) {
+            // As it would before reading state.
+            tried.input.state.wait_for_turn().await;
         }
         self.process.wait_until_running().await;
         if step.is_flaky && tried.input.attempt == 1 {

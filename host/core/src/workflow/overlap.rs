@@ -1,0 +1,178 @@
+//! Steps whose tries overlap: which begin together, what has to wait for them, and how their outcomes are kept.
+//!
+//! Such a try outlives the turn that begins it. The record marks its step as running, so that no host lets the function
+//! compensate, fail or end before that step's outcome is known.
+
+use super::{
+    agenda::{Due, Source},
+    calls::CallAnswer,
+    journal::{Details, Entry},
+    protocol::{Attention, Command, Document, OperationId, Resolution},
+    record::{CallWait, OpenOperation, StepWait, Wait, Workflow},
+    turn::Turn,
+};
+use crate::{problem::Problem, time::Timestamp};
+
+/// How many of a workflow's steps run at a time. Each needs an instance.
+const MAX_RUNNING: usize = 100;
+
+impl StepWait {
+    pub(super) fn is_untried(&self) -> bool {
+        self.retry.is_none() && self.failure.is_none() && !self.is_running && !self.is_abandoned
+    }
+}
+
+impl Workflow {
+    pub fn step(&self, id: OperationId) -> Option<&StepWait> {
+        match &self.operations.get(&id)?.wait {
+            Wait::Step(step) => Some(step),
+            _ => None,
+        }
+    }
+
+    fn running_steps(&self) -> impl Iterator<Item = (OperationId, &OpenOperation, &StepWait)> {
+        self.operations.iter().filter_map(|(id, operation)| match &operation.wait {
+            Wait::Step(step) if step.is_running => Some((*id, operation, step)),
+            _ => None,
+        })
+    }
+
+    pub fn has_running_steps(&self) -> bool {
+        self.running_steps().next().is_some()
+    }
+
+    /// In the order in which they were due.
+    pub(super) fn running_tries(&self) -> Vec<Due> {
+        let mut tries = Vec::from_iter(self.running_steps().map(|(id, operation, step)| match &step.retry {
+            Some(retry) => Due::new(id, operation, retry.next_try_at, Source::Retry),
+            None => Due::new(id, operation, operation.opened_at, Source::FirstTry),
+        }));
+        tries.sort_by_key(Due::order);
+        tries
+    }
+
+    /// The steps that are due before any outcome. A redelivered wake finds the same ones.
+    pub(super) fn steps_to_begin(&self, horizon: Timestamp) -> Vec<OperationId> {
+        let outcome = self.next_outcome(horizon);
+        // A step that is not cancellable may compensate one that the function has stopped waiting for.
+        let has_unawaited =
+            self.running_steps().any(|(_, it, _)| it.is_abandoned() || it.attention != Attention::Awaited);
+        let mut tries = self.all_due();
+        tries.retain(|due| due.is_try() && due.has_arrived(horizon));
+        tries.retain(|due| outcome.as_ref().is_none_or(|outcome| due.order() < outcome.order()));
+        tries.retain(|due| !has_unawaited || self.step(due.id).is_some_and(|step| step.is_cancellable));
+        tries.sort_by_key(Due::order);
+        tries.iter().take(MAX_RUNNING.saturating_sub(self.running_steps().count())).map(|due| due.id).collect()
+    }
+
+    /// The first retry after `horizon`.
+    pub(super) fn next_retry(&self, horizon: Timestamp) -> Option<Timestamp> {
+        self.all_due().iter().filter(|due| due.is_try() && !due.has_arrived(horizon)).map(|due| due.at).min()
+    }
+
+    /// Whether a signal or an answer would continue the function.
+    pub(super) fn awaits_messages(&self) -> bool {
+        self.operations.values().any(|operation| match &operation.wait {
+            Wait::Receive { .. } => operation.attention != Attention::Idle,
+            Wait::Call(call) => call.answered_at.is_none(),
+            Wait::Step(_) | Wait::Sleep { .. } => false,
+        })
+    }
+
+    /// What the function gets when `due` is next. An error may lead to a compensation, so it follows the results of the
+    /// steps that have begun. `None` while it waits for those.
+    pub(super) fn after_begun_steps(&self, due: Due) -> Option<Due> {
+        let is_error = match &due.source {
+            Source::StepFailure | Source::Cancellation => true,
+            _ if self.is_interrupted && self.pending_cancellation().is_some() => true,
+            Source::Answer => self.call(due.id).is_some_and(|call| call.failure.is_some() || call.is_refused),
+            Source::Timer => self.is_delayed_cancellation(&due),
+            Source::FirstTry | Source::Retry | Source::Signal(_) => false,
+        };
+        if !is_error {
+            return Some(due);
+        }
+        self.kept_results().min_by_key(Due::order).or_else(|| (!self.has_running_steps()).then_some(due))
+    }
+
+    /// The results of committed steps that the function has not been offered.
+    pub(super) fn kept_results(&self) -> impl Iterator<Item = Due> {
+        self.operations.iter().filter(|(_, it)| it.is_committed_step()).filter_map(|(id, operation)| {
+            let at = self.call(*id).filter(|call| !call.is_refused)?.answered_at?;
+            Some(Due::new(*id, operation, at, Source::Answer))
+        })
+    }
+
+    pub(super) fn has_kept_failure(&self) -> bool {
+        self.operations.values().any(|it| matches!(&it.wait, Wait::Step(step) if step.failure.is_some()))
+    }
+
+    /// Whether these commands end the function during a try that must not be aborted.
+    pub(super) fn ends_too_early(&self, commands: &[Command]) -> bool {
+        let is_loser = |id, step: &StepWait| step.is_abandoned || commands.contains(&Command::Abandon(id));
+        matches!(commands.last(), Some(Command::End(_)))
+            && self.running_steps().any(|(id, _, step)| !step.is_cancellable || !is_loser(id, step))
+    }
+}
+
+impl Turn {
+    fn step_mut(&mut self, id: OperationId) -> Option<&mut StepWait> {
+        match &mut self.workflow.operations.get_mut(&id)?.wait {
+            Wait::Step(step) => Some(step),
+            _ => None,
+        }
+    }
+
+    pub(super) fn set_running(&mut self, id: OperationId, is_running: bool) {
+        if let Some(step) = self.step_mut(id) {
+            step.is_running = is_running;
+        }
+    }
+
+    /// Commits a step without giving its result to the function.
+    pub(super) fn keep_result(&mut self, id: OperationId, reply: Option<Document>) {
+        let Some(StepWait { tries, is_abandoned, is_cancellable, .. }) = self.step_mut(id).map(std::mem::take) else {
+            return;
+        };
+        let position = self.workflow.next_position();
+        let answered_at = Some(self.now);
+        let result = CallWait { answered_at, position, tries, is_abandoned, is_cancellable, ..CallWait::default() };
+        self.workflow.operations.entry(id).and_modify(|operation| operation.wait = Wait::Call(result));
+        self.put(self.workflow.data_keys().answer(id), &CallAnswer { reply });
+    }
+
+    pub(super) fn keep_failure(&mut self, id: OperationId, problem: Problem) {
+        let now = self.now;
+        let name = &self.workflow.operations[&id].name;
+        self.note(format!("{name}: failed as {}, and waits for the other steps", problem.kind));
+        self.keeps_recording = true;
+        if let Some(step) = self.step_mut(id) {
+            step.recorded_try = step.tries.last().map(|last| last.event_id.clone());
+            step.failure = Some(Box::new((problem, now)));
+        }
+    }
+
+    /// In a failed workflow, a step without a result is due again: a resubmission tries it, and a cancellation ends it.
+    pub(super) fn forget_unfinished_tries(&mut self) {
+        self.workflow.is_draining = false;
+        for operation in self.workflow.operations.values_mut() {
+            let Wait::Step(step) = &mut operation.wait else { continue };
+            step.is_running = false;
+            // The failed event stands for that try.
+            if step.failure.take().is_some() && self.workflow.failed_step.as_ref() == Some(&operation.name) {
+                step.tries.pop();
+            }
+        }
+    }
+
+    /// Shows in the timeline of an ended function that these steps have committed. Nothing has read their results.
+    pub(super) fn record_undelivered_steps(&mut self) {
+        let Workflow { operations, journal, .. } = &mut self.workflow;
+        for (&id, operation) in operations.iter().filter(|(_, operation)| operation.is_committed_step()) {
+            if let Wait::Call(CallWait { answered_at: Some(at), tries, .. }) = &operation.wait {
+                let details = Some(Details::Tries(tries.clone()));
+                journal.push(Entry::Finished { id, at: *at, resolution: Resolution::Returned(None), details });
+            }
+        }
+    }
+}

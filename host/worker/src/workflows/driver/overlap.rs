@@ -1,0 +1,168 @@
+//! Starts overlapping tries, and waits until one of them ends or the workflow has something else to do.
+
+use std::{future::pending, pin::pin, sync::Arc};
+
+use sprag_core::{
+    time::Timestamp,
+    workflow::{Event, JournalPosition, RunningSteps, StepTicket, TurnRun, Workflow},
+};
+use sprag_runtime::RunInput;
+use tokio::time::sleep;
+
+use super::{Driver, interruptions::QueueWatch, not_loaded};
+use crate::workflows::{
+    error::WorkflowError,
+    inputs,
+    replay::{Instance, Purpose, replay},
+    step_run,
+    tries::{TaskResult, Try},
+    turn_access::TurnAccess,
+};
+
+impl Driver<'_> {
+    pub(super) async fn await_steps(&mut self, run: &TurnRun, steps: RunningSteps) -> Result<Event, WorkflowError> {
+        let services = self.services;
+        let delivery = self.delivery;
+        let workflow = run.turn().workflow();
+        self.tries.retain_running(workflow);
+        self.tries.adopted.take_if(|id| steps.tickets.iter().all(|ticket| ticket.due.id != *id));
+        self.start_tries(run, &steps.tickets).await?;
+        // In a scenario, a try takes no time.
+        let delay = steps.until.filter(|_| !self.is_scenario()).map(|until| until.since(services.now(delivery)));
+        let mut due = pin!(async {
+            match delay {
+                Some(delay) if delay.is_zero() => {}
+                Some(delay) => sleep(delay).await,
+                None => pending().await,
+            }
+        });
+        let mut queue = QueueWatch::new(services, workflow, delivery);
+        loop {
+            self.tries.refresh();
+            if let Some((tried, result)) = self.tries.take_ended() {
+                return self.take_result(run, tried, result).await;
+            }
+            self.tries.adopt_next(delivery);
+            let may_yield = self.tries.adopted.is_none();
+            tokio::select! {
+                biased;
+                () = self.tries.changed() => {}
+                () = &mut due, if may_yield => break,
+                () = queue.wait(may_yield && steps.awaits_messages) => break,
+            }
+        }
+        if self.tries.adopted.is_some() {
+            // Only a forced cancellation ends the wait for that try.
+            self.tries.abort().await;
+            self.roll_back().await;
+        }
+        Ok(Event::StillRunning(services.now(delivery)))
+    }
+
+    /// Those for which the host has no room are left to a later wake.
+    async fn start_tries(&mut self, run: &TurnRun, tickets: &[StepTicket]) -> Result<(), WorkflowError> {
+        let mut missing = Vec::from_iter(tickets.iter().filter(|ticket| !self.tries.has(ticket)));
+        if missing.is_empty() {
+            return Ok(());
+        }
+        missing.sort_by_key(|ticket| Some(ticket.due.id) != self.tries.adopted);
+        // A request can follow after this delivery has ended.
+        if let Some(gate) = &self.delivery.request_gate {
+            gate.pass().await;
+        }
+        let workflow = Arc::new(run.turn().workflow().clone());
+        let start = Arc::clone(&self.instance.as_ref().ok_or_else(not_loaded)?.input);
+        if tickets.len() == 1 && self.idle.instances.is_empty() && !workflow.journal.is_behind {
+            // The function is most likely to continue with this step's result, so one instance does for both.
+            let mut instance = self.instance.take().ok_or_else(not_loaded)?;
+            instance.history = run.history().clone();
+            instance.set_position(&workflow);
+            self.idle.instances.push(instance);
+        }
+        for ticket in missing {
+            let input = RunInput { request_gate: None, ..step_run::input_for(ticket, &start, self.delivery) };
+            if !self.start_try(ticket.clone(), input, Arc::clone(&workflow), run.turn().now())? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns false if there is no room for it.
+    fn start_try(
+        &mut self,
+        ticket: StepTicket,
+        mut input: RunInput,
+        workflow: Arc<Workflow>,
+        earliest: Timestamp,
+    ) -> Result<bool, WorkflowError> {
+        let mut function =
+            self.summary.version.as_ref().and_then(|it| it.workflow_function()).ok_or_else(not_loaded)?;
+        let is_required = self.tries.is_empty() || self.tries.adopted == Some(ticket.due.id);
+        if !is_required && (self.is_scenario() || self.claim_tries.is_closing() || !function.try_reserve()) {
+            return Ok(false);
+        }
+        let kept = self.idle.instances.pop();
+        input.detach_memo();
+        let access = TurnAccess::attach(&mut input, Arc::clone(&self.tries.turn_requests));
+        let input = Arc::new(input);
+        let new = Try {
+            ticket: ticket.clone(),
+            input: Arc::clone(&input),
+            access,
+            origin: self.idle.origin,
+            started_at: workflow.started_at,
+        };
+        let services = Arc::clone(self.services);
+        let delivery = self.delivery.clone();
+        self.tries.spawn(new, async move {
+            let purpose = Purpose::Step(ticket.due.id);
+            let kept = match kept {
+                Some(kept) => kept.catch_up(services.records(), &workflow, &delivery, purpose).await?,
+                None => None,
+            };
+            let mut instance = match kept {
+                Some(instance) => {
+                    drop(function);
+                    instance
+                }
+                None => replay(services.records(), &workflow, function, &delivery, purpose).await??,
+            };
+            drop(workflow);
+            let now = || services.now(&delivery).max(earliest);
+            let ended = step_run::run(&mut instance, &ticket, RunInput::clone(&input), now).await;
+            Ok((ended, Some(instance)))
+        });
+        Ok(true)
+    }
+
+    async fn take_result(&mut self, run: &TurnRun, tried: Try, result: TaskResult) -> Result<Event, WorkflowError> {
+        let (mut ended, instance) = result?;
+        if let Some(instance) = instance.filter(|_| tried.origin == self.idle.origin) {
+            self.take_back(instance, run.turn().workflow(), ended.has_returned()).await;
+        }
+        let ticket = tried.ticket.clone();
+        let input = Arc::clone(&tried.input);
+        self.delivery.adopt_memo(&input);
+        let delay = tried.access.delay();
+        self.may_join_results &= ended.is_only_value() && !tried.access.is_adopted();
+        self.tries.remember(tried, &ended);
+        let kind = self.review(run.turn(), &ticket, &input, &mut ended, delay);
+        self.accept_alone(&mut ended, kind).await;
+        self.report(run.turn(), ticket, ended)
+    }
+
+    async fn take_back(&mut self, mut instance: Instance, workflow: &Workflow, has_returned: bool) {
+        let is_current = instance.seen == workflow.journal.entries
+            && instance.position.is_some()
+            && instance.position == JournalPosition::of(workflow);
+        if self.instance.is_none() && is_current {
+            instance.input = Arc::new(inputs::for_delivery(&instance.input, self.delivery));
+            self.instance = Some(instance);
+        } else if has_returned && instance.position.is_some() {
+            self.idle.instances.push(instance);
+        } else {
+            instance.function.close().await;
+        }
+    }
+}

@@ -1,0 +1,208 @@
+//! The tries that run beside their workflow's turns, each in a task and an instance of its own.
+//!
+//! They belong to the session's claim, which is not released while one is making requests. Dropping a try aborts it.
+
+use std::{
+    collections::BTreeMap,
+    panic::resume_unwind,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use parking_lot::Mutex;
+use sprag_core::{
+    time::Timestamp,
+    workflow::{OperationId, StepTicket, Workflow},
+};
+use sprag_runtime::{RunInput, waiting};
+use tokio::{
+    sync::Notify,
+    task::{AbortHandle, Id, JoinError, JoinSet},
+};
+
+use super::{
+    error::WorkflowError,
+    replay::{Instance, Origin},
+    step_run::EndedTry,
+    turn_access::TurnAccess,
+};
+
+/// An error means that no instance has reached the step.
+pub(super) type TaskResult = Result<(EndedTry, Option<Instance>), WorkflowError>;
+
+pub(super) struct Try {
+    pub(super) ticket: StepTicket,
+    pub(super) input: Arc<RunInput>,
+    pub(super) access: Arc<TurnAccess>,
+    /// Of its instance.
+    pub(super) origin: Option<Origin>,
+    /// Of its workflow. A successor with the same start message has the same keys.
+    pub(super) started_at: Timestamp,
+}
+
+/// One workflow's tries.
+#[derive(Default)]
+pub(super) struct Tries {
+    tasks: JoinSet<TaskResult>,
+    running: Vec<(Try, AbortHandle)>,
+    /// In the order of their ends.
+    ended: Vec<(Try, TaskResult)>,
+    /// The results that the last turn has taken, in case it is repeated.
+    taken: Vec<(Try, TaskResult)>,
+    /// The step that the last turn has adopted. A repetition of that turn takes the same.
+    pub(super) adopted: Option<OperationId>,
+    pub(super) turn_requests: Arc<Notify>,
+}
+
+impl Tries {
+    pub(super) fn begin_turn(&mut self, is_repeated: bool) {
+        if is_repeated {
+            self.ended.splice(..0, self.taken.drain(..));
+        } else {
+            self.taken.clear();
+            self.adopted = None;
+        }
+    }
+
+    /// Whether no wake has to take a result.
+    pub(super) fn is_empty(&self) -> bool {
+        self.running.is_empty() && self.ended.is_empty()
+    }
+
+    /// Whether this try is running or has ended. Any other try of its step is dropped.
+    pub(super) fn has(&mut self, ticket: &StepTicket) -> bool {
+        let is_same_step = |it: &Try| it.ticket.due.id == ticket.due.id;
+        self.retain(|it| !is_same_step(it) || (it.ticket.number == ticket.number && it.ticket.key == ticket.key));
+        self.running.iter().any(|(it, _)| is_same_step(it)) || self.ended.iter().any(|(it, _)| is_same_step(it))
+    }
+
+    /// Drops the tries that the workflow does not wait for.
+    pub(super) fn retain_running(&mut self, workflow: &Workflow) {
+        let is_running = |id| workflow.step(id).is_some_and(|step| step.is_running);
+        self.retain(|it| it.started_at == workflow.started_at && is_running(it.ticket.due.id));
+    }
+
+    fn retain(&mut self, keeps: impl Fn(&Try) -> bool) {
+        self.running.extract_if(.., |(it, _)| !keeps(it)).for_each(|(_, task)| task.abort());
+        self.ended.retain(|(it, _)| keeps(it));
+    }
+
+    pub(super) fn spawn(&mut self, new: Try, task: impl Future<Output = TaskResult> + Send + 'static) {
+        self.running.push((new, self.tasks.spawn(waiting::additional(task))));
+    }
+
+    /// Returns once a try has ended or has asked for a turn, and sometimes earlier.
+    pub(super) async fn changed(&mut self) {
+        tokio::select! {
+            biased;
+            Some(joined) = waiting::outside(self.tasks.join_next_with_id()) => self.note_end(joined),
+            () = self.turn_requests.notified() => {}
+        }
+    }
+
+    pub(super) fn refresh(&mut self) {
+        while let Some(joined) = self.tasks.try_join_next_with_id() {
+            self.note_end(joined);
+        }
+    }
+
+    fn note_end(&mut self, joined: Result<(Id, TaskResult), JoinError>) {
+        match joined {
+            Ok((task, result)) => {
+                if let Some(index) = self.running.iter().position(|(_, handle)| handle.id() == task) {
+                    self.ended.push((self.running.remove(index).0, result));
+                }
+            }
+            Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
+            Err(_aborted) => {}
+        }
+    }
+
+    /// The try that has ended first, if it has only returned a value.
+    pub(super) fn next_value(&self) -> Option<OperationId> {
+        let (first, Ok((ended, _))) = self.ended.first()? else { return None };
+        ended.is_only_value().then_some(first.ticket.due.id)
+    }
+
+    /// Takes the adopted try once it has ended, or without one the try that has ended first.
+    pub(super) fn take_ended(&mut self) -> Option<(Try, TaskResult)> {
+        let index = self.ended.iter().position(|(it, _)| self.adopted.is_none_or(|id| id == it.ticket.due.id))?;
+        Some(self.ended.remove(index))
+    }
+
+    pub(super) fn remember(&mut self, taken: Try, ended: &EndedTry) {
+        if !taken.access.is_adopted() {
+            self.taken.push((taken, Ok((ended.clone(), None))));
+        }
+    }
+
+    /// Gives the delivery's state and SQL to the try that has waited longest for them.
+    pub(super) fn adopt_next(&mut self, delivery: &RunInput) {
+        let all = self.running.iter().map(|(it, _)| it);
+        let eligible = all.filter(|it| self.adopted.is_none_or(|id| id == it.ticket.due.id) && !it.access.is_adopted());
+        let waiting = eligible.filter(|it| it.access.requested_at().is_some() || self.adopted.is_some());
+        if let Some(next) = waiting.min_by_key(|it| it.access.requested_at()) {
+            next.access.adopt(delivery);
+            self.adopted = Some(next.ticket.due.id);
+        }
+    }
+
+    /// Aborts all tries, and returns once none can use a delivery's transaction any more.
+    pub(super) async fn abort(&mut self) {
+        self.tasks.shutdown().await;
+        *self = Self::default();
+    }
+
+    /// Returns once every try has ended or waits for a turn.
+    pub(super) async fn wait_until_idle(&mut self) {
+        while self.running.iter().any(|(it, _)| it.access.requested_at().is_none()) {
+            self.changed().await;
+        }
+        for (_, instance) in self.ended.iter_mut().filter_map(|(_, result)| result.as_mut().ok()) {
+            *instance = None;
+        }
+    }
+}
+
+/// The tries of a session's workflows, by the key of the record.
+#[derive(Default)]
+pub(crate) struct ClaimTries {
+    workflows: Mutex<BTreeMap<String, Tries>>,
+    is_closing: AtomicBool,
+}
+
+impl ClaimTries {
+    pub(super) fn take(&self, key: &str) -> Option<Tries> {
+        self.workflows.lock().remove(key)
+    }
+
+    pub(super) fn take_all(&self) -> Vec<(String, Tries)> {
+        std::mem::take(&mut *self.workflows.lock()).into_iter().filter(|(_, tries)| !tries.is_empty()).collect()
+    }
+
+    pub(super) fn put(&self, key: String, tries: Tries) {
+        if !tries.is_empty() || !tries.taken.is_empty() || tries.adopted.is_some() {
+            self.workflows.lock().insert(key, tries);
+        }
+    }
+
+    /// Whether a wake has yet to take the result of a try.
+    pub(crate) fn is_pending(&self) -> bool {
+        self.workflows.lock().values().any(|tries| !tries.is_empty())
+    }
+
+    /// A claim that is closing continues only for its pending tries, so no further ones join them.
+    pub(crate) fn set_closing(&self, is_closing: bool) {
+        self.is_closing.store(is_closing, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_closing(&self) -> bool {
+        self.is_closing.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn abort(&self) {
+        self.workflows.lock().clear();
+    }
+}

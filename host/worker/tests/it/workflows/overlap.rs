@@ -1,0 +1,255 @@
+//! Steps that are open together run together, and instances are kept across waits.
+
+use std::time::Duration;
+
+use futures_util::future::{join, try_join, try_join_all};
+use sprag_core::{
+    outcome::Outcome,
+    workflow::{CANCEL_TYPE, Ending, Operation, Phase, StepLimits, kind},
+};
+use tokio::time::sleep;
+
+use super::{
+    fixture::{BROKEN, COUNTER, Fixture, PLAIN, UNREACHABLE, completed, error_kind},
+    interruptions::fail,
+};
+use crate::{
+    fake_workflow::{Context, DECISION, INVOICE, ORDER, Raised, race, returned},
+    world::{Bench, HOUR, simulated, until},
+};
+
+simulated! {
+    each_step_commits_when_it_ends
+    steps_take_turns_for_state
+    steps_of_an_earlier_sdk_run_one_at_a_time
+    other_branches_continue_during_a_long_step
+    a_catch_follows_the_successes_beside_the_failure
+    a_workflow_fails_only_after_its_running_steps_have_committed
+    a_cancellation_waits_for_running_steps
+    the_end_aborts_a_loser_and_waits_for_a_protected_one
+    a_forced_cancellation_aborts_the_requests
+    a_blocked_session_repeats_no_request
+    a_step_gives_up_at_its_last_attempt
+    a_long_workflow_is_not_replayed
+}
+
+/// Virtual time advances only once the host has done all that it can.
+const SETTLED: Duration = Duration::from_secs(5);
+
+async fn start<F>(held: &[&str], broken: &[&str], function: impl Fn(Context) -> F + Send + Sync + 'static) -> Fixture
+where
+    F: Future<Output = Result<Ending, Raised>> + Send + 'static,
+{
+    let fixture = Fixture::start_overlapping(Bench::Embedded, function).await;
+    held.iter().for_each(|name| fixture.hold_step(name));
+    broken.iter().for_each(|name| fixture.break_step(name));
+    fixture.send("o", "start", ORDER, "").await;
+    until("the held steps run", async || fixture.held_tries() == held.len()).await;
+    fixture
+}
+
+async fn join_steps(context: Context, names: &[&str]) -> Result<Ending, Raised> {
+    let results = try_join_all(names.iter().map(|name| context.limited_step(name, HOUR))).await?;
+    Ok(returned(&Vec::from_iter(results.into_iter().flatten()).join(" ")))
+}
+
+async fn each_step_commits_when_it_ends() {
+    let fixture = start(&["a", "b", "c"], &[], |context| join_steps(context, &["a", "b", "c"])).await;
+    let order = ["c", "a", "b"];
+    for (index, name) in order.iter().enumerate() {
+        sleep(Duration::from_secs(70)).await;
+        fixture.release_step(name);
+        until("the step commits", async || fixture.published().await == order[..=index]).await;
+    }
+    assert_eq!(fixture.until_ended("o").await, completed("a b c"));
+    assert_eq!((fixture.tries().len(), fixture.distinct_keys()), (3, 3));
+    assert_eq!(fixture.count_events("o").await, 4, "waiting needs no turn");
+    fixture.world.end().await;
+}
+
+async fn steps_take_turns_for_state() {
+    const NAMES: [&str; 3] = ["count 1", "count 2", "count 3"];
+    let fixture = start(&NAMES, &[], |context| join_steps(context, &NAMES)).await;
+    NAMES.iter().for_each(|name| fixture.release_step(name));
+    assert_eq!(fixture.until_ended("o").await, completed(&NAMES.join(" ")));
+    let count = fixture.world.store.state_get(&fixture.world.endpoint.name, COUNTER).await.expect("the store answers");
+    assert_eq!(count.expect("it was written").value, "+++");
+    assert_eq!(fixture.tries(), NAMES);
+    fixture.world.end().await;
+}
+
+async fn steps_of_an_earlier_sdk_run_one_at_a_time() {
+    let fixture = Fixture::start(Bench::Embedded, |context| join_steps(context, &["a", "b"])).await;
+    fixture.hold_step("a");
+    fixture.send("o", "start", ORDER, "").await;
+    sleep(SETTLED).await;
+    assert_eq!(fixture.tries(), ["a"]);
+    fixture.release_step("a");
+    assert_eq!(fixture.until_ended("o").await, completed("a b"));
+    fixture.world.end().await;
+}
+
+async fn other_branches_continue_during_a_long_step() {
+    let fixture = start(&["slow"], &[UNREACHABLE], |context| async move {
+        let branch = async {
+            context.sleep(SETTLED).await?;
+            context.step(UNREACHABLE).await?;
+            context.receive(None).await?;
+            context.call(INVOICE, "o", "").await?;
+            context.step("last").await
+        };
+        try_join(context.step("slow"), branch).await.map(|_| returned("done"))
+    })
+    .await;
+    until("the step is retried", async || fixture.tries().len() == 3).await;
+    fixture.repair_step(UNREACHABLE);
+    fixture.until_waiting("o", &format!("receive {DECISION}")).await;
+    sleep(SETTLED).await;
+    fixture.send("o", "decision", DECISION, "").await;
+    until("the branch ends", async || fixture.published().await == [UNREACHABLE, PLAIN, "last"]).await;
+    fixture.release_step("slow");
+    assert_eq!(fixture.until_ended("o").await, completed("done"));
+    assert_eq!(fixture.tries(), ["slow", UNREACHABLE, UNREACHABLE, UNREACHABLE, PLAIN, "last"]);
+    fixture.world.end().await;
+}
+
+/// Books a flight beside `other`, and cancels it after an error if it knows of the booking.
+async fn trip(context: Context, other: &str, catches_failures: bool) -> Result<Ending, Raised> {
+    let mut is_booked = false;
+    let flight = async { context.limited_step("flight", HOUR).await.map(|_| is_booked = true) };
+    let other = async {
+        match other {
+            "signal" => context.receive(None).await.map(|_| returned("")),
+            "timeout" => context.sleep(SETTLED / 2).await.and(fail(BROKEN)),
+            "bad result" => context.limited_step(other, HOUR).await.and(fail(BROKEN)),
+            _ => context.limited_step(other, HOUR).await.map(|_| returned("")),
+        }
+    };
+    let result = try_join(other, flight).await;
+    if is_booked && result.as_ref().is_err_and(|error| catches_failures || matches!(error, Raised::Cancelled)) {
+        context.step("cancel flight").await?;
+    }
+    result.map(|_| returned("booked"))
+}
+
+async fn a_catch_follows_the_successes_beside_the_failure() {
+    let fixture = start(&["flight"], &["hotel"], |context| trip(context, "hotel", true)).await;
+    sleep(SETTLED).await;
+    fixture.release_step("flight");
+    fixture.until_event("o", Outcome::Failed).await;
+    assert_eq!(fixture.tries(), ["hotel", "flight", "cancel flight"]);
+    assert_eq!(fixture.published().await, ["flight", "cancel flight"]);
+    fixture.world.end().await;
+}
+
+async fn a_workflow_fails_only_after_its_running_steps_have_committed() {
+    for (other, is_repaired) in [("hotel", true), ("hotel", false), ("bad result", false), ("timeout", false)] {
+        let fixture = start(&["flight"], &["hotel"], move |context| trip(context, other, false)).await;
+        sleep(SETTLED).await;
+        fixture.release_step("flight");
+        let event = fixture.until_event("o", Outcome::Failed).await;
+        assert_eq!(error_kind(&event), BROKEN, "{other}");
+        assert_eq!(fixture.published().await.pop().as_deref(), Some("flight"), "{other}");
+        let before = fixture.tries().len();
+        if is_repaired {
+            fixture.repair_step("hotel");
+            fixture.resubmit(&event).await;
+        } else {
+            fixture.send("o", "cancel", CANCEL_TYPE, "{}").await;
+        }
+        assert_eq!(fixture.until_ended("o").await == completed("booked"), is_repaired, "{other}");
+        assert_eq!(fixture.tries()[before..], [if is_repaired { "hotel" } else { "cancel flight" }], "{other}");
+        fixture.world.end().await;
+    }
+}
+
+async fn a_cancellation_waits_for_running_steps() {
+    let fixture = start(&["flight"], &[], |context| trip(context, "signal", false)).await;
+    fixture.send("o", "cancel", CANCEL_TYPE, "{}").await;
+    fixture.until_workflow("o", |workflow| workflow.cancellation.is_some()).await;
+    sleep(SETTLED).await;
+    fixture.release_step("flight");
+    assert!(matches!(fixture.until_ended("o").await, Phase::Cancelled(_)));
+    assert_eq!(fixture.tries(), ["flight", "cancel flight"]);
+    fixture.world.end().await;
+}
+
+async fn the_end_aborts_a_loser_and_waits_for_a_protected_one() {
+    for is_protected in [false, true] {
+        let fixture = start(&["slow"], &[], move |context| async move {
+            let slow = if is_protected { context.step("slow") } else { context.limited_step("slow", HOUR) };
+            Ok(returned(&race(slow, context.sleep(SETTLED / 2)).await?.unwrap_or("late".to_owned())))
+        })
+        .await;
+        sleep(SETTLED).await;
+        assert_eq!(fixture.held_tries(), usize::from(is_protected));
+        fixture.release_step("slow");
+        assert_eq!(fixture.until_ended("o").await, completed("late"));
+        assert_eq!(fixture.published().await.len(), usize::from(is_protected));
+        assert_eq!(fixture.tries(), ["slow"]);
+        fixture.world.end().await;
+    }
+}
+
+async fn a_forced_cancellation_aborts_the_requests() {
+    for names in [&["a"][..], &["a", "b"]] {
+        let fixture = start(names, &[], move |context| join_steps(context, names)).await;
+        fixture.send("o", "gentle", CANCEL_TYPE, "{}").await;
+        sleep(SETTLED).await;
+        assert_eq!(fixture.held_tries(), names.len());
+        fixture.send("o", "forced", CANCEL_TYPE, r#"{"force":true}"#).await;
+        assert!(matches!(fixture.until_ended("o").await, Phase::Cancelled(_)));
+        until("the tries are aborted", async || fixture.held_tries() == 0).await;
+        assert_eq!(fixture.tries(), names);
+        assert!(fixture.published().await.is_empty());
+        fixture.world.end().await;
+    }
+}
+
+async fn a_blocked_session_repeats_no_request() {
+    let fixture = start(&["a", "b"], &[PLAIN], |context| join_steps(context, &["a", "b"])).await;
+    fixture.send("o", "other", INVOICE, "").await;
+    fixture.release_step("a");
+    let event = fixture.until_event("o", Outcome::Failed).await;
+    sleep(SETTLED).await;
+    fixture.release_step("b");
+    sleep(SETTLED).await;
+    fixture.repair_step(PLAIN);
+    fixture.resubmit(&event).await;
+    assert_eq!(fixture.until_ended("o").await, completed("a b"));
+    assert_eq!(fixture.tries(), ["a", "b", PLAIN, PLAIN]);
+    fixture.world.end().await;
+}
+
+async fn a_step_gives_up_at_its_last_attempt() {
+    let fixture = start(&[], &[UNREACHABLE], |context| async move {
+        let limits = StepLimits { timeout: None, max_attempts: Some(2) };
+        let name = UNREACHABLE.to_owned();
+        let step = Operation::Step { name, give_up_after: None, is_cancellable: true, arguments: None, limits };
+        context.open(step).await.map(|_| returned("reached"))
+    })
+    .await;
+    assert_eq!(error_kind(&fixture.until_event("o", Outcome::Failed).await), kind::GAVE_UP);
+    assert_eq!(fixture.tries(), [UNREACHABLE; 2]);
+    fixture.world.end().await;
+}
+
+async fn a_long_workflow_is_not_replayed() {
+    let fixture = start(&[], &[], |context| async move {
+        loop {
+            let number = context.receive(None).await?.unwrap_or_default();
+            let (one, other) = join(context.step(&format!("a{number}")), context.step(&format!("b{number}"))).await;
+            one.and(other)?;
+        }
+    })
+    .await;
+    let mut starts = Vec::new();
+    for number in 1..=20 {
+        fixture.send("o", &number.to_string(), DECISION, &number.to_string()).await;
+        until("both steps commit", async || fixture.published().await.len() == 2 * number).await;
+        starts.push(fixture.starts());
+    }
+    assert_eq!(starts[4], starts[19], "{starts:?}");
+    assert_eq!((fixture.tries().len(), fixture.distinct_keys()), (40, 40));
+    fixture.world.end().await;
+}
