@@ -53,7 +53,7 @@ pub(crate) const RUST_LOCK: &str = include_str!("../../../guests/rust/Cargo.lock
 
 pub(crate) const JAVASCRIPT: &[File] = files!("javascript/sprag":
     "index.js", "index.d.ts", "http.js", "http.d.ts", "sql.js", "sql.d.ts", "state.js", "state.d.ts", "config.js", "config.d.ts",
-    "arguments.js", "json.js", "exact-json.js", "http-fields.js", "sql-values.js", "session.js",
+    "arguments.js", "json.js", "exact-json.js", "http-fields.js", "library-errors.js", "sql-values.js", "session.js",
     "workflow.js", "workflow.d.ts", "workflow-execution.js", "workflow-operation.js", "message-errors.js",
     "workflow-arguments.js", "workflow-attention.js", "workflow-combinators.js", "workflow-errors.js",
     "workflow-promises.js", "workflow-queues.js", "workflow-report.js", "workflow-scheduler.js",
@@ -65,7 +65,8 @@ pub(crate) const PYTHON: &[File] = files!("python/sprag":
     "_http_fields.py", "workflow.py", "_workflow_loop.py", "_workflow_attention.py", "_workflow_cancellation.py",
     "_workflow_errors.py", "_workflow_inputs.py",
     "_net/__init__.py", "_net/clients.py", "_net/connection.py", "_net/errors.py", "_net/exchange.py", "_net/openssl.py",
-    "_net/outcome.py", "_net/parser.py", "_net/setup.py", "_net/sockets.py", "_net/tls.py", "_net/traffic.py",
+    "_net/outcome.py", "_net/parser.py", "_net/setup.py", "_net/sockets.py", "_net/step_errors.py",
+    "_net/tls.py", "_net/traffic.py",
     "_net/transport.py", "_net/warm_up.py",
 );
 
