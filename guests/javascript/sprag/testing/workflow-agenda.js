@@ -87,16 +87,20 @@ export function nextDue(record) {
 }
 
 /**
- * The steps that begin together: those that are due before the first wait.
+ * The steps that join the running ones: those that are due before the first outcome.
  * @type {(record: WorkflowRecord, now: number) => Due[]}
  */
 export function stepsToBegin(record, now) {
+  const { begun, running } = record;
+  if (running.length < begun.size) return [];
+  // A step that is not cancellable may compensate one that the function has stopped waiting for.
+  const hasUnawaited = running.some(({ open }) => open.isAbandoned || open.attention !== "awaited");
   const steps = [];
-  for (const due of agendaOf(record).slice(0, MAX_OVERLAPPING)) {
+  for (const due of agendaOf(record).filter(({ open }) => !begun.has(open.id))) {
     if (readyAt(due) > now || outcomeToOffer(record, due)) break;
-    steps.push({ ...due, at: now });
+    if (!hasUnawaited || isCancellable(due.open)) steps.push({ ...due, at: now });
   }
-  return steps;
+  return steps.slice(0, MAX_OVERLAPPING - running.length);
 }
 
 /** @type {(record: WorkflowRecord) => Due[]} The next try of each step, and the first wait, in order. */

@@ -146,8 +146,7 @@ export class Turn {
       if (!due.outcome) due.at = this.#now;
       const outcome = outcomeToOffer(record, due);
       if (!outcome) {
-        const steps = record.begun.size === 0 ? stepsToBegin(record, this.#now) : [];
-        for (const step of steps) record.begun.set(step.open.id, step);
+        for (const step of stepsToBegin(record, this.#now)) record.begun.set(step.open.id, step);
         yield* this.#tryStep(due);
         this.hasMore = true;
         return;
