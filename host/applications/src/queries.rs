@@ -45,13 +45,28 @@ impl QueryService {
     }
 
     /// Subscribes to the commits of the message's session.
-    pub(crate) fn watch(&self, name: &EndpointName, message: Message, trace: Option<Trace>) -> Result<LiveQuery<'_>> {
+    pub(crate) fn watch(
+        &self,
+        name: &EndpointName,
+        message: Message,
+        trace: Option<Trace>,
+        is_masked: bool,
+    ) -> Result<LiveQuery<'_>> {
         let endpoint = self.directory.endpoint(name)?;
         let changes = endpoint.queries.changes.as_ref().zip(message.session_id.as_ref());
         let subscription = changes.and_then(|(changes, session)| changes.subscribe(session));
         let counters = self.counters.of(name);
         counters.queries_waiting.fetch_add(1, Relaxed);
-        Ok(LiveQuery { service: self, endpoint, message, trace, subscription, counters, next_run: Instant::now() })
+        Ok(LiveQuery {
+            service: self,
+            endpoint,
+            message,
+            trace,
+            is_masked,
+            subscription,
+            counters,
+            next_run: Instant::now(),
+        })
     }
 
     /// Runs the endpoint's handler on a snapshot of committed data. Dropping the future stops the run.
@@ -60,13 +75,20 @@ impl QueryService {
         name: &EndpointName,
         mut message: Message,
         trace: Option<Trace>,
+        is_masked: bool,
     ) -> Result<Answer> {
         let endpoint = self.directory.endpoint(name)?;
         mark_unverified(&mut message);
         let id = getrandom::u64().map_err(|error| Error::Unavailable(format!("cannot create an id: {error}")))?;
         let event_id = format!("query-{id:016x}").into();
-        let request =
-            Query { message, event_id, received_at: self.directory.now_at(endpoint), trace, environment: None };
+        let request = Query {
+            message,
+            event_id,
+            received_at: self.directory.now_at(endpoint),
+            trace,
+            environment: None,
+            is_masked,
+        };
         // Boxed, so that a waiting query does not keep the memory of a run.
         let result = Box::pin(query::run(endpoint, &*self.handlers, request)).await;
         let counters = self.counters.of(name);
@@ -89,6 +111,7 @@ pub(crate) struct LiveQuery<'a> {
     endpoint: &'a EndpointConfig,
     message: Message,
     trace: Option<Trace>,
+    is_masked: bool,
     /// `None` on a host without queries, where the first run is refused.
     subscription: Option<Subscription>,
     counters: Arc<Counters>,
@@ -104,7 +127,7 @@ impl LiveQuery<'_> {
                 "endpoint {name} cannot start a query: other waiting queries had all turns (query_concurrency)"
             )));
         };
-        self.service.query(name, self.message.clone(), self.trace.clone()).await
+        self.service.query(name, self.message.clone(), self.trace.clone(), self.is_masked).await
     }
 
     /// Returns once the answer may have changed since the last return.

@@ -5,12 +5,14 @@
 //! not come from here: they must stay unpredictable.
 
 mod backoff;
+mod stopwatch;
 mod virtual_clock;
 
 use std::time::{Duration, SystemTime};
 
 pub use backoff::Backoff;
 use sprag_core::time::Timestamp;
+pub use stopwatch::{Pause, Stopwatch, queued};
 pub use tokio::time::Instant;
 pub use virtual_clock::{Injected, VirtualClock, simulate};
 
@@ -29,6 +31,12 @@ pub fn since_epoch() -> Duration {
 pub fn at(instant: Instant) -> Timestamp {
     let current = Instant::now();
     now().after(instant - current).before(current - instant)
+}
+
+/// Sleeps until the wall time is a multiple of `interval`. Tasks that poll a store then share its round trips.
+pub async fn next_tick(interval: Duration) {
+    let past = since_epoch().as_nanos() % interval.as_nanos();
+    tokio::time::sleep(interval - Duration::from_nanos(past as u64)).await;
 }
 
 /// Uniform in 0..1, for jitter. 0.5 if the system has no randomness.

@@ -48,8 +48,8 @@ pub(crate) enum Came {
     TimedOut,
 }
 
-/// The run's end. `limit` is the time it had.
-pub(crate) fn name(came: Came, state: &RunState, limit: Duration) -> End {
+/// The run's end.
+pub(crate) fn name(came: Came, state: &RunState) -> End {
     if let Some(text) = &state.faults.store {
         return End::transient(format!("state could not be read: {text}"));
     }
@@ -72,8 +72,8 @@ pub(crate) fn name(came: Came, state: &RunState, limit: Duration) -> End {
             None => succeeded(success),
         },
         Came::Answered(Err(failure)) => failed(failure, denied),
-        Came::TimedOut => timeout(denied, limit),
-        Came::Broke(error) => broke(&error, state, denied, limit),
+        Came::TimedOut => timeout(denied, state),
+        Came::Broke(error) => broke(&error, state, denied),
     }
 }
 
@@ -111,14 +111,14 @@ fn failed(failure: wit::Failure, denied: Option<&str>) -> End {
     }
 }
 
-fn timeout(denied: Option<&str>, limit: Duration) -> End {
+fn timeout(denied: Option<&str>, state: &RunState) -> End {
     match denied {
         Some(text) => End::failed(kind::MEMORY_LIMIT, format!("{text}; the handler then timed out")),
-        None => End::failed(kind::TIMEOUT, format!("the run took longer than {limit:?} (limits.time)")),
+        None => End::failed(kind::TIMEOUT, state.clock.describe_timeout()),
     }
 }
 
-fn broke(error: &wasmtime::Error, state: &RunState, denied: Option<&str>, limit: Duration) -> End {
+fn broke(error: &wasmtime::Error, state: &RunState, denied: Option<&str>) -> End {
     if let Some(backtrace) = error.downcast_ref::<WasmBacktrace>() {
         // The frames of a stripped component have no names.
         let names = backtrace.frames().iter().filter_map(wasmtime::FrameInfo::func_name);
@@ -129,7 +129,7 @@ fn broke(error: &wasmtime::Error, state: &RunState, denied: Option<&str>, limit:
     }
     if let Some(stop) = error.downcast_ref::<Stop>() {
         return match stop {
-            Stop::Timeout => timeout(denied, limit),
+            Stop::Timeout => timeout(denied, state),
             Stop::Output(text) => End::failed(kind::OUTPUT_LIMIT, text.clone()),
             Stop::Memory(text) => End::failed(kind::MEMORY_LIMIT, text.clone()),
             Stop::ReadOnly(text) => End::failed(READ_ONLY, text.clone()),
@@ -176,7 +176,7 @@ fn broke(error: &wasmtime::Error, state: &RunState, denied: Option<&str>, limit:
             let text = "the handler overflowed the stack in its memory; reduce its recursion depth";
             End::failed(kind::STACK_OVERFLOW, with_words(text.into(), state))
         }
-        Some(Trap::Interrupt) => timeout(denied, limit),
+        Some(Trap::Interrupt) => timeout(denied, state),
         Some(trap) => End::failed(kind::TRAP, with_words(trap.to_string(), state)),
         // The guest was on the stack: it gave the host something that cannot be read, or the host refused the call.
         None if error.is::<WasmBacktrace>() => End::failed(kind::TRAP, with_words(root(&causes), state)),

@@ -2,12 +2,14 @@
 
 mod compile;
 mod file_access;
+mod overflow;
 pub mod query;
 mod reconfigure;
 mod restore;
 mod workflow;
 
 use std::{
+    pin::pin,
     sync::{
         Arc, Weak,
         atomic::{AtomicUsize, Ordering},
@@ -29,7 +31,7 @@ use wasmtime_wasi::{
     p2::bindings::{clocks, random},
 };
 
-use self::compile::Compiled;
+use self::{compile::Compiled, overflow::Overflow};
 use crate::{
     bindings::{EverythingPre, sprag::handler as wit},
     component::{self, LoadError, Outside},
@@ -43,6 +45,7 @@ use crate::{
     log::{Pipe, Sink, Stdio},
     random::HashKeys,
     recording::Redactor,
+    run_clock::RunClock,
     run_state::{MAX_HANDLES, RunState, Wasi},
     shared::Shared,
     snapshot::{
@@ -87,6 +90,7 @@ pub struct Handler {
     /// Set only for a Rust handler with workflows.
     rust_hash_keys: Option<HashKeys>,
     pre: EverythingPre<RunState>,
+    overflow: Arc<Overflow>,
     image: Option<Arc<Image>>,
     kept: Kept,
     restored: Restored,
@@ -178,6 +182,7 @@ impl Runtime {
             reads_envelopes: outside.reads_envelopes(),
             rust_hash_keys,
             pre: link(component.engine(), &component, &outside)?,
+            overflow: Overflow::new(outside),
             image,
             kept: Kept::new(self.inner.kept.clone()),
             restored: Restored::new(self.inner.restored.clone()),
@@ -246,6 +251,7 @@ fn link(engine: &Engine, component: &Component, outside: &Outside) -> Result<Eve
         if outside.imports_wasi() {
             wasmtime_wasi::p2::add_to_linker_async(&mut linker)?;
             file_access::refuse_special_files(&mut linker)?;
+            crate::suspension::add_to_linker(&mut linker)?;
             linker.allow_shadowing(true);
             clocks::wall_clock::add_to_linker::<_, HasSelf<_>>(&mut linker, |state| state)?;
             clocks::monotonic_clock::add_to_linker::<_, HasSelf<_>>(&mut linker, |state| state)?;
@@ -316,7 +322,7 @@ impl Handler {
         self.config().folders.is_empty() && self.isolation() == Isolation::Message
     }
 
-    /// Runs the handler on one message. Waits for its turn first; the time limit counts from then.
+    /// Runs the handler on one message. A query waits for its turn first; its time limit counts from then.
     pub async fn run(&self, input: RunInput) -> RunOutput {
         if input.speculative && !self.can_run_ahead() {
             return RunOutput::aborted(Duration::ZERO);
@@ -334,46 +340,45 @@ impl Handler {
     }
 
     async fn run_in_turn(&self, input: Arc<RunInput>) -> RunOutput {
-        let _turn = self.runtime.inner.turns.acquire().await;
         if self.shared.config.folders.is_empty() {
-            self.execute(input).await
+            self.execute(input, RunClock::start(self.config().limits.time)).await
         } else {
             self.execute_on_thread(input).await
         }
     }
 
-    async fn execute(&self, input: Arc<RunInput>) -> RunOutput {
+    async fn execute(&self, input: Arc<RunInput>, clock: Arc<RunClock>) -> RunOutput {
         let started = sprag_clock::real::instant();
-        let limit = self.shared.config.limits.time;
-        let deadline = started + limit;
         let key = Key::of(self.shared.config.isolation, &input);
         let idle = match &key {
             Some(key) => self.kept.take(key),
             None => self.image.as_ref().and_then(|_| self.restored.take()),
         };
         if let Some(mut live) = idle {
-            live.store.data_mut().begin(input.clone(), deadline);
+            live.store.data_mut().begin(input.clone(), Arc::clone(&clock));
             live.store.data_mut().begin_http();
             live.store.set_epoch_deadline(1);
             let parts = Parts::of(&input, &self.info.event_types, self.reads_envelopes);
             let properties = properties(&parts);
             let message = to_guest(&input, &parts, &properties);
-            let call = tokio::time::timeout(limit, async {
-                if key.is_none() {
-                    restore::restart(&mut live.store).await?;
-                }
-                live.exports.call_handle(&mut live.store, message).await
-            });
-            let (called, faults) =
-                if key.is_none() { watch_faults(call).await } else { (call.await, PageFaults::Possible) };
+            let (called, faults) = {
+                let call = pin!(async {
+                    if key.is_none() {
+                        restore::restart(&mut live.store).await?;
+                    }
+                    live.exports.call_handle(&mut live.store, message).await
+                });
+                let call = clock.drive(call);
+                if key.is_none() { watch_faults(call).await } else { (call.await, PageFaults::Possible) }
+            };
             let came = match called {
-                Ok(Ok(answer)) => Came::Answered(answer),
-                Ok(Err(error)) => Came::Broke(error),
-                Err(_) => Came::TimedOut,
+                Some(Ok(answer)) => Came::Answered(answer),
+                Some(Err(error)) => Came::Broke(error),
+                None => Came::TimedOut,
             };
             return self.finish(came, live, key, faults, started).await;
         }
-        let mut store = match self.store(input.clone(), deadline) {
+        let mut store = match self.store(input.clone(), Arc::clone(&clock)) {
             Ok(store) => store,
             Err(stop) => {
                 let end = End::failed(sprag_core::outcome::kind::HOST_CAPABILITY, stop.to_string());
@@ -384,18 +389,18 @@ impl Handler {
         let parts = Parts::of(&input, &self.info.event_types, self.reads_envelopes);
         let properties = properties(&parts);
         let message = to_guest(&input, &parts, &properties);
-        let called = tokio::time::timeout(limit, async {
+        let call = async {
             let exports = self.instantiate(&mut store).await?;
             let answer = exports.call_handle(&mut store, message).await?;
             wasmtime::Result::Ok((exports, answer))
-        })
-        .await;
+        };
+        let called = clock.drive(pin!(call)).await;
         match called {
-            Ok(Ok((exports, answer))) => {
+            Some(Ok((exports, answer))) => {
                 self.finish(Came::Answered(answer), Live::new(store, exports), key, PageFaults::Possible, started).await
             }
-            Ok(Err(error)) => self.output(Came::Broke(error), &mut store, started),
-            Err(_) => self.output(Came::TimedOut, &mut store, started),
+            Some(Err(error)) => self.output(Came::Broke(error), &mut store, started),
+            None => self.output(Came::TimedOut, &mut store, started),
         }
     }
 
@@ -420,15 +425,15 @@ impl Handler {
 
     fn output(&self, came: Came, store: &mut Store<RunState>, started: Instant) -> RunOutput {
         let state = store.data_mut();
-        let proxy_failure = state.end_http();
+        let http_failure = state.end_http();
         if state.external && state.input.speculative {
             return RunOutput::aborted(started.elapsed());
         }
         let log_dropped = state.sink.end();
         if matches!(came, Came::TimedOut) {
-            state.faults.time_is_over();
+            state.note_timeout();
         }
-        let mut end = ends::name(came, state, self.shared.config.limits.time);
+        let mut end = ends::name(came, state);
         let store_failed = state.faults.store_failed();
         let needs_recording = state.needs_recording(&end);
         if needs_recording {
@@ -444,27 +449,30 @@ impl Handler {
             unit.recording = state.finish_recording(self.digest, &end, &unit);
         }
         // After the recording, which must hold the result that a replay reproduces.
-        if let Some(failure) = proxy_failure {
+        if let Some(failure) = http_failure {
             failure.explain(&mut end);
         }
         let external = state.external || !self.config().folders.is_empty();
         RunOutput { end, unit, took: started.elapsed(), store_failed, log_dropped, external }
     }
 
-    fn store(&self, input: Arc<RunInput>, deadline: Instant) -> Result<Store<RunState>, Stop> {
+    fn store(&self, input: Arc<RunInput>, clock: Arc<RunClock>) -> Result<Store<RunState>, Stop> {
         let sink = Sink::new(self.shared.name.clone(), input.clone(), self.shared.config.limits.log);
         let wasi = if self.shared.imports_wasi { Some(Box::new(self.wasi(&sink)?)) } else { None };
-        let mut store = Store::new(&self.engine, RunState::new(self.shared.clone(), input, deadline, wasi, sink));
+        let (engine, pool_slot) = self.allocate();
+        let mut store = Store::new(engine, RunState::new(self.shared.clone(), input, clock, wasi, sink));
+        store.data_mut().pool_slot = pool_slot;
         store.limiter(|state| &mut state.limiter);
         store.set_hostcall_fuel(self.shared.hostcall_bytes());
         store.set_max_component_handles(MAX_HANDLES);
         store.set_epoch_deadline(1);
         // Each tick, a guest that only computes gives way to the thread's other tasks.
         store.epoch_deadline_callback(|mut store| {
-            if sprag_clock::real::instant() >= store.data().deadline {
-                store.data_mut().faults.time_is_over();
+            if store.data().clock.remaining_work().is_zero() {
+                store.data_mut().note_timeout();
                 return Err(wasmtime::Error::new(Stop::Timeout));
             }
+            store.data().clock.note_yield();
             Ok(UpdateDeadline::YieldCustom(1, Box::pin(tokio::task::yield_now())))
         });
         Ok(store)
@@ -520,9 +528,8 @@ impl Handler {
     fn describe_blocking(&self) -> Result<(Vec<String>, Vec<Definition>), String> {
         let executor =
             tokio::runtime::Builder::new_current_thread().enable_time().build().map_err(|error| error.to_string())?;
-        let mut store = self
-            .store(Arc::new(nothing()), sprag_clock::real::instant() + DESCRIBE_TIME)
-            .map_err(|stop| stop.to_string())?;
+        let mut store =
+            self.store(Arc::new(nothing()), RunClock::start(DESCRIBE_TIME)).map_err(|stop| stop.to_string())?;
         let described = executor.block_on(async {
             tokio::time::timeout(DESCRIBE_TIME, async {
                 let exports = self.instantiate(&mut store).await?;
@@ -535,7 +542,7 @@ impl Handler {
             Ok(Err(error)) => Came::Broke(error),
             Err(_) => Came::TimedOut,
         };
-        match ends::name(came, store.data(), DESCRIBE_TIME) {
+        match ends::name(came, store.data()) {
             End::Failed { failure, .. } => Err(format!("{}: {}", failure.kind, failure.text)),
             End::Transient { text, .. } => Err(text),
             other => Err(format!("{other:?}")),

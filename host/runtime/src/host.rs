@@ -62,7 +62,7 @@ impl context::Host for RunState {
         let left = match self.function() {
             // The same in every replay.
             Some(_) => self.shared.config.limits.time,
-            None => self.deadline.saturating_duration_since(sprag_clock::real::instant()),
+            None => self.clock.remaining(),
         };
         Ok(u64::try_from(left.as_millis()).unwrap_or(u64::MAX))
     }

@@ -21,15 +21,17 @@ mod linker;
 mod outbound;
 mod pending;
 mod pool;
+mod repeat;
 mod stub;
+mod timer;
 mod upload;
 
 use std::{
     fmt,
-    pin::Pin,
+    pin::{Pin, pin},
     sync::{Arc, OnceLock},
     task::{Context, Poll, ready},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -42,10 +44,7 @@ use hyper::{
 };
 use sprag_core::run::End;
 use sprag_http::connect::{Fault, Place, Wire};
-use tokio::{
-    sync::watch,
-    time::{Sleep, timeout_at},
-};
+use tokio::sync::watch;
 use wasmtime_wasi_http::{Error, RequestOptions, WasiBody, WasiHttpCtx, WasiHttpHooks};
 
 use self::{
@@ -57,6 +56,7 @@ use self::{
     grant::Wanted,
     pending::{Answered, PendingResponse, Worker},
     pool::{Lease, Origin},
+    timer::{Expired, Timer},
     upload::Upload,
 };
 pub use self::{gate::RequestGate, grant::HttpGrant};
@@ -66,7 +66,9 @@ use crate::{
     environment::Environment,
     input::{RunInput, Trace},
     log::{Level, Sink},
+    memo::Memo,
     recording::{HttpCall, recorder::Budget},
+    run_clock::RunClock,
     shared::Shared,
 };
 
@@ -94,17 +96,17 @@ pub(crate) struct Calls {
 /// What the requests of one run share. Dropping it ends them.
 struct Run {
     trace: Option<Trace>,
-    /// When they end at the latest: a little before the run's time is over, so that the handler can say what becomes of its message.
-    until: Instant,
+    clock: Arc<RunClock>,
     /// Requests that it may still make. They bound its connections, too.
     left: u32,
     over: watch::Sender<()>,
-    /// Why a proxy failed a request, the first time that one did.
-    proxy_failure: Arc<OnceLock<String>>,
+    /// The first [`FailureCause`].
+    failure_cause: Arc<OnceLock<String>>,
     gate: Option<Arc<RequestGate>>,
     stub: Option<Arc<dyn Environment>>,
     exchanges: Exchanges,
     upload: Upload,
+    memo: Option<Arc<Memo>>,
 }
 
 impl Http {
@@ -114,21 +116,27 @@ impl Http {
         Self { ctx, calls: Calls { shared, sink, run: None, traffic: None } }
     }
 
-    pub(crate) fn begin(&mut self, input: &RunInput, deadline: Instant) {
+    pub(crate) fn begin(&mut self, input: &RunInput, clock: &Arc<RunClock>) {
         let limits = &self.calls.shared.config.limits;
+        let memos = input.memos.as_ref().filter(|_| input.environment.is_none() && !input.speculative);
         self.calls.run = Some(Run {
             trace: input.trace.clone().or_else(|| input.message.trace()),
-            until: deadline - limits.time / 10,
+            clock: Arc::clone(clock),
             left: limits.http_requests,
             over: watch::Sender::new(()),
-            proxy_failure: Arc::default(),
+            failure_cause: Arc::default(),
             gate: input.request_gate.clone(),
             stub: input.environment.clone().filter(|environment| !environment.uses_network()),
             exchanges: Exchanges::default(),
             upload: Upload::new(limits.memory),
+            memo: memos.map(|memos| memos.begin((input.id_seed.clone(), input.attempt), limits.memory)),
         });
         let is_recorded = limits.recording > 0 || input.environment.is_some();
         self.calls.traffic = is_recorded.then(|| Traffic::new(Budget::new(limits, input), limits.http_bytes));
+    }
+
+    pub(crate) fn memo(&self) -> Option<&Memo> {
+        self.calls.run.as_ref()?.memo.as_deref()
     }
 
     /// The calls of the run that has ended, and whether a body was too large to record.
@@ -137,15 +145,15 @@ impl Http {
     }
 
     /// Ends the requests in flight and closes their connections, even if the instance is kept.
-    pub(crate) fn end(&mut self) -> Option<ProxyFailure> {
-        self.calls.run.take()?.proxy_failure.get().cloned().map(ProxyFailure)
+    pub(crate) fn end(&mut self) -> Option<FailureCause> {
+        self.calls.run.take()?.failure_cause.get().cloned().map(FailureCause)
     }
 }
 
-/// `wasi:http` has no error code for a proxy, so the handler's own error blames the destination.
-pub(crate) struct ProxyFailure(String);
+/// `wasi:http` has no error code for a proxy or the run's time limit, so the handler's own error blames the destination.
+pub(crate) struct FailureCause(String);
 
-impl ProxyFailure {
+impl FailureCause {
     /// Adds the cause to the error of a run that failed.
     pub(crate) fn explain(&self, end: &mut End) {
         let text = match end {
@@ -179,11 +187,13 @@ impl Calls {
     /// Checks and counts a request. Polling the result sends and records it.
     fn dispatch(&mut self, mut request: Request<WasiBody>, options: RequestOptions) -> Result<PendingResponse, Error> {
         let call = self.admit(&mut request)?;
-        let Some(traffic) = &mut self.traffic else { return Ok(Box::new(call.carry_out(request, options))) };
+        let memo = self.run.as_ref().and_then(|run| run.memo.clone());
+        let send = move |request| call.carry_out(request, options);
+        let Some(traffic) = &mut self.traffic else { return Ok(Box::new(repeat::send_once(memo, request, send))) };
         let (request, capture) = traffic.request(request);
+        let pending = Box::pin(repeat::send_once(memo, request, send));
         Ok(Box::new(async move {
-            let (response, worker) =
-                call.carry_out(request, options).await.inspect_err(|error| capture.error(error))?;
+            let (response, worker) = pending.await.inspect_err(|error| capture.error(error))?;
             Ok((capture.response(response), worker))
         }))
     }
@@ -220,9 +230,9 @@ impl Calls {
             to,
             client: Client::take_from(request),
             trace: run.trace.clone(),
-            until: run.until,
+            clock: Arc::clone(&run.clock),
             over: run.over.subscribe(),
-            proxy_failure: run.proxy_failure.clone(),
+            failure_cause: run.failure_cause.clone(),
             gate: run.gate.clone(),
             stub: run.stub.clone(),
         })
@@ -266,9 +276,9 @@ struct Call {
     to: Place,
     client: Client,
     trace: Option<Trace>,
-    until: Instant,
+    clock: Arc<RunClock>,
     over: watch::Receiver<()>,
-    proxy_failure: Arc<OnceLock<String>>,
+    failure_cause: Arc<OnceLock<String>>,
     gate: Option<Arc<RequestGate>>,
     stub: Option<Arc<dyn Environment>>,
 }
@@ -290,21 +300,21 @@ impl Call {
             return self.stub(&*environment, request).await;
         }
         if let Some(gate) = &self.gate {
-            gate.pass().await;
+            self.clock.stopwatch.scope(sprag_clock::queued(gate.pass())).await;
         }
         self.complete(&mut request);
         let (response, lease) = self.send(length::declare_if_empty(request).await, &options).await?;
         // A small body may have arrived with the head. The connection is then free even if the handler ignores it.
         lease.release();
-        let (driven, until, mut over) = (lease.clone(), self.until, self.over.clone());
+        let driven = lease.clone();
+        let mut over = self.over.clone();
         let worker = async move {
-            driven.drive(timeout_at(until.into(), over.changed())).await;
+            driven.drive(over.changed()).await;
             Ok(())
         };
         let response = response.map(|body| {
-            let pause = options.between_bytes_timeout;
-            let timer = Box::pin(tokio::time::sleep_until(self.by(pause).into()));
-            Answer { body, lease, left: self.shared.config.limits.http_bytes, pause, timer, call: self }.boxed_unsync()
+            let timer = Timer::new(&self.clock, options.between_bytes_timeout);
+            Answer { body, lease, left: self.shared.config.limits.http_bytes, timer, call: self }.boxed_unsync()
         });
         Ok((response, Box::new(worker)))
     }
@@ -323,8 +333,8 @@ impl Call {
                 // Boxed, so that requests on idle connections do not carry the state of a TLS handshake.
                 None => (Box::pin(self.open(outbound, options.connect_timeout)).await?, false),
             };
-            let sent = timeout_at(self.by(options.first_byte_timeout).into(), connection.send(request)).await;
-            match sent.map_err(|_| self.failed("no response in time", Error::ConnectionReadTimeout))? {
+            let sent = Timer::new(&self.clock, options.first_byte_timeout).limit(pin!(connection.send(request))).await;
+            match sent.map_err(|limit| self.timed_out("no response in time", limit, Error::ConnectionReadTimeout))? {
                 Ok(response) => return Ok((response, outbound.pool.lease(origin, connection))),
                 Err(mut error) => match error.take_message() {
                     Some(unwritten) if is_reused => request = unwritten,
@@ -335,14 +345,14 @@ impl Call {
     }
 
     async fn open(&self, outbound: &Outbound, timeout: Option<Duration>) -> Result<Connection, Error> {
-        let wire = timeout_at(self.by(timeout).into(), self.connect(outbound)).await;
-        let wire = wire.unwrap_or_else(|_| {
+        let wire = Timer::new(&self.clock, timeout).limit(pin!(self.connect(outbound))).await;
+        let wire = wire.unwrap_or_else(|limit| {
             Err(match outbound.connector.proxies().proxy_for(&self.to) {
                 Ok(Some(proxy)) => {
                     let why = format!("the connection through the proxy {proxy} timed out");
-                    self.proxy_failed(why, Error::ConnectionTimeout)
+                    self.failed_with_cause(self.name_limit(&why, limit), Error::ConnectionTimeout)
                 }
-                _ => self.failed("the connection timed out", Error::ConnectionTimeout),
+                _ => self.timed_out("the connection timed out", limit, Error::ConnectionTimeout),
             })
         })?;
         Connection::new(wire).await.map_err(|error| self.broken(&error))
@@ -358,7 +368,7 @@ impl Call {
                 }
                 Fault::Connect(_) => Error::DestinationUnavailable,
                 Fault::Proxy(_) | Fault::ProxyVariable(_) => {
-                    return self.proxy_failed(fault.to_string(), Error::DestinationUnavailable);
+                    return self.failed_with_cause(fault.to_string(), Error::DestinationUnavailable);
                 }
                 Fault::Certificate(_) | Fault::Trust(_) => Error::TlsCertificateError,
                 Fault::Tls(_) => Error::TlsProtocolError,
@@ -375,11 +385,20 @@ impl Call {
         })
     }
 
-    /// When a wait ends that the handler wants to last at most so long.
-    fn by(&self, wanted: Option<Duration>) -> Instant {
-        wanted
-            .and_then(|wanted| sprag_clock::real::instant().checked_add(wanted))
-            .map_or(self.until, |at| at.min(self.until))
+    fn name_limit(&self, why: &str, limit: Expired) -> String {
+        match limit {
+            Expired::OwnTimeout(timeout) => format!("{why}; the request's own timeout is {timeout:?}"),
+            Expired::RunTime => format!("{why}; the time limit is {}", self.clock.describe_limit()),
+        }
+    }
+
+    fn timed_out(&self, why: &str, limit: Expired, error: Error) -> Error {
+        let why = self.name_limit(why, limit);
+        match limit {
+            // The handler may expect it, and fail later for another reason.
+            Expired::OwnTimeout(_) => self.failed(&why, error),
+            Expired::RunTime => self.failed_with_cause(why, error),
+        }
     }
 
     /// Makes of the handler's request one for a server.
@@ -411,9 +430,9 @@ impl Call {
         self.failed(&error.to_string(), code)
     }
 
-    fn proxy_failed(&self, why: String, error: Error) -> Error {
+    fn failed_with_cause(&self, why: String, error: Error) -> Error {
         let error = self.failed(&why, error);
-        self.proxy_failure.get_or_init(|| why);
+        self.failure_cause.get_or_init(|| why);
         error
     }
 
@@ -429,9 +448,8 @@ struct Answer {
     body: Incoming,
     lease: Arc<Lease>,
     left: usize,
-    pause: Option<Duration>,
     /// Ends the wait for the next piece.
-    timer: Pin<Box<Sleep>>,
+    timer: Timer,
     call: Call,
 }
 
@@ -441,8 +459,9 @@ impl Body for Answer {
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
         let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) else {
-            ready!(self.timer.as_mut().poll(context));
-            return Poll::Ready(Some(Err(self.call.failed("the response stalled", Error::ConnectionReadTimeout))));
+            let limit = ready!(self.timer.poll(context));
+            let error = self.call.timed_out("the response stalled", limit, Error::ConnectionReadTimeout);
+            return Poll::Ready(Some(Err(error)));
         };
         let Some(frame) = frame else {
             self.lease.release();
@@ -466,8 +485,8 @@ impl Body for Answer {
         if frame.is_trailers() || self.body.is_end_stream() {
             self.lease.release();
         }
-        let next = self.call.by(self.pause);
-        self.timer.as_mut().reset(next.into());
+        self.timer.restart();
+        self.call.clock.note_response();
         Poll::Ready(Some(Ok(frame)))
     }
 

@@ -8,16 +8,16 @@ use sprag_core::{
     ids::{EndpointName, EntityName, EventId, EventType, MessageId, SessionId},
     limits::Violation,
     message::Message,
-    run::{End, UnitOfWork, Version},
+    run::{End, StateRead, UnitOfWork, Version},
     sql::{Rows, Statement, StatementError},
     time::{Skew, Timestamp},
-    workflow::OperationId,
+    workflow::{Document, OperationId, RunningStep},
 };
 use sprag_macros::async_trait;
 
 pub use sprag_core::message::Trace;
 
-use crate::{environment::Environment, http::RequestGate};
+use crate::{environment::Environment, http::RequestGate, memo::RunMemos};
 
 /// One run of one event.
 #[derive(Clone)]
@@ -64,8 +64,24 @@ pub struct RunInput {
     pub environment: Option<Arc<dyn Environment>>,
     /// No HTTP request is sent before this is open.
     pub request_gate: Option<Arc<RequestGate>>,
+    /// Keeps a run that is repeated after a conflict from sending its requests again.
+    pub memos: Option<Arc<RunMemos>>,
     /// Set for a try of a workflow's step.
     pub step: Option<Arc<StepInput>>,
+    /// `None`: a step's reports reach no query.
+    pub running_steps: Option<Arc<dyn RunningSteps>>,
+}
+
+/// Replaces a try's progress.
+pub type ProgressReporter = Box<dyn FnMut(Document) + Send + Sync>;
+
+/// The tries that are running in the run's session, on any host.
+#[async_trait]
+pub trait RunningSteps: Send + Sync + 'static {
+    /// Lists a try until the result is dropped.
+    fn add(&self, step: RunningStep) -> ProgressReporter;
+
+    async fn list(&self) -> Result<Vec<RunningStep>, Unavailable>;
 }
 
 pub struct StepInput {
@@ -74,6 +90,31 @@ pub struct StepInput {
     pub name: String,
     /// `None`: the default.
     pub timeout: Option<Duration>,
+}
+
+impl RunInput {
+    /// Lets the memo of this try outlive the delivery that launches it.
+    pub fn detach_memo(&mut self) {
+        if let Some(shared) = self.memos.take() {
+            shared.move_to(self.memos.insert(Arc::default()), (self.id_seed.clone(), self.attempt));
+        }
+    }
+
+    /// Takes over the memo of a try that another delivery has launched, so that this one can repeat the try.
+    pub fn adopt_memo(&self, step: &Self) {
+        if let (Some(own), Some(other)) = (&self.memos, &step.memos) {
+            other.move_to(own, (step.id_seed.clone(), step.attempt));
+        }
+    }
+}
+
+/// A run that is about to send an HTTP request.
+pub struct PendingRequest<'a> {
+    pub input: &'a RunInput,
+    /// The run's reads of state so far.
+    pub reads: &'a [StateRead],
+    /// Whether the run can be repeated without sending an earlier request again.
+    pub is_repeatable: bool,
 }
 
 impl Default for RunInput {
@@ -113,7 +154,9 @@ pub(crate) fn nothing() -> RunInput {
         speculative: false,
         is_query: false,
         request_gate: None,
+        memos: None,
         step: None,
+        running_steps: None,
         record_success: false,
         clock_skew: Default::default(),
         environment: None,
@@ -198,6 +241,11 @@ pub trait StateReader: Send + Sync + 'static {
     /// Precedes each read of state and each SQL statement, for which overlapping steps take turns.
     async fn wait_for_turn(&self) {}
 
+    /// False ends the run as a conflict, because another run is changing what it has read.
+    fn may_send_request(&self, _request: &PendingRequest<'_>) -> bool {
+        true
+    }
+
     /// Waits for a limited time until the store responds again. Returns whether a failed read is worth repeating.
     async fn wait_for_recovery(&self) -> bool {
         false
@@ -216,6 +264,9 @@ pub trait RunSql: Send + Sync + 'static {
     fn note_http_request(&self) -> bool {
         false
     }
+
+    /// Lets other runs use the connection while this one waits for a response, if it has only read.
+    fn suspend(&self) {}
 
     /// Undoes the statements so far, for a workflow's step that has failed. The run can still commit without them.
     async fn roll_back(&self) {}

@@ -3,9 +3,10 @@
 //! Writes stay here until the commit, and the run sees them. Reads are written down with their versions, for the commit to check (P4); a
 //! key read twice is the same twice.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use sprag_clock::queued;
 use sprag_core::{
     call,
     run::{StateRead, Version},
@@ -16,6 +17,7 @@ use crate::{
     bindings::sprag::handler::state::{Entry, Host, StateError},
     config::size,
     ends::Stop,
+    input::Unavailable,
     run_state::RunState,
 };
 
@@ -157,12 +159,8 @@ impl RunState {
         if let Some((value, _)) = self.work.seen.get(key) {
             return Ok(Ok(value.clone()));
         }
-        self.faults.asks(Duration::ZERO, self.shared.config.limits.time);
-        let mut read = self.input.state.get(&self.input.endpoint, key).await;
-        if read.is_err() && self.wait_for_store().await {
-            read = self.input.state.get(&self.input.endpoint, key).await;
-        }
-        self.faults.answered();
+        let input = Arc::clone(&self.input);
+        let read = self.read_store(|| input.state.get(&input.endpoint, key)).await;
         let (value, version) = match read {
             Ok(Some((value, version))) => (Some(value), version),
             Ok(None) => (None, Version::default()),
@@ -176,12 +174,8 @@ impl RunState {
 
     /// One step of a scan, written down as a read.
     async fn fetch(&mut self, prefix: &str, after: Option<&str>, limit: u32) -> Answer<Vec<(String, Bytes)>> {
-        self.faults.asks(Duration::ZERO, self.shared.config.limits.time);
-        let mut scanned = self.input.state.scan(&self.input.endpoint, prefix, after, limit).await;
-        if scanned.is_err() && self.wait_for_store().await {
-            scanned = self.input.state.scan(&self.input.endpoint, prefix, after, limit).await;
-        }
-        self.faults.answered();
+        let input = Arc::clone(&self.input);
+        let scanned = self.read_store(|| input.state.scan(&input.endpoint, prefix, after, limit)).await;
         let mut stored = match scanned {
             Ok(stored) => stored,
             Err(error) => return Ok(Err(self.unavailable(error.0))),
@@ -244,15 +238,24 @@ impl RunState {
     }
 
     /// A run that has made external calls outlasts a short outage, because its next try would repeat them.
-    async fn wait_for_store(&mut self) -> bool {
-        if !self.external {
-            return false;
-        }
-        self.faults.note_outage();
-        self.input.state.wait_for_recovery().await
+    async fn read_store<T, F>(&mut self, read: impl Fn() -> F) -> Result<T, Unavailable>
+    where
+        F: Future<Output = Result<T, Unavailable>>,
+    {
+        let call = async {
+            let state = &self.input.state;
+            queued(state.wait_for_turn()).await;
+            let first = read().await;
+            if first.is_ok() || !self.external || self.faults.store.is_some() {
+                return first;
+            }
+            self.clock.note_outage();
+            if queued(state.wait_for_recovery()).await { read().await } else { first }
+        };
+        self.clock.call_store(Duration::ZERO, call).await.0
     }
 
-    fn unavailable(&mut self, text: String) -> StateError {
+    pub(crate) fn unavailable(&mut self, text: String) -> StateError {
         self.faults.store.get_or_insert(text);
         StateError::Unavailable
     }

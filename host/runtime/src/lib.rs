@@ -20,20 +20,25 @@ mod ends;
 mod engine;
 mod environment;
 mod handler;
+mod headroom;
 mod host;
 mod http;
 mod input;
 mod instances;
 mod keyvalue;
 mod log;
+mod memo;
 mod random;
 pub mod recording;
 pub mod registry;
 mod reply;
+mod run_clock;
 mod run_state;
 mod shared;
 mod snapshot;
 mod sql;
+mod suspension;
+pub mod waiting;
 pub mod watch;
 pub mod workflow;
 
@@ -45,11 +50,13 @@ pub use self::{
     engine::{Error, Mode, Runtime},
     environment::Environment,
     handler::{Compile, Handler, Info, query},
+    headroom::Headroom,
     http::{HttpGrant, RequestGate},
     input::{
-        Anywhere, Destinations, NoState, RunInput, RunOutput, RunSql, StateReader, StepInput, Trace, Unavailable,
-        http_after_write_warning,
+        Anywhere, Destinations, NoState, PendingRequest, ProgressReporter, RunInput, RunOutput, RunSql, RunningSteps,
+        StateReader, StepInput, Trace, Unavailable, http_after_write_warning,
     },
+    memo::RunMemos,
     registry::{Registry, Resolution},
     snapshot::replace_snapshot,
     sql::EMBEDDED,

@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, HashMap},
     sync::Arc,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -12,6 +12,7 @@ use sprag_core::{
     sql::StatementError,
     workflow::Definition,
 };
+use tokio::sync::OwnedSemaphorePermit;
 use wasmtime::{
     ResourceLimiter,
     component::{Instance, ResourceTable, TypedFunc},
@@ -20,11 +21,14 @@ use wasmtime_wasi::{WasiCtx, WasiCtxView, WasiView};
 
 use crate::{
     config::{Limits, size},
+    headroom::{INSTANCES, Usage},
     http::Http,
-    input::RunInput,
+    input::{ProgressReporter, RunInput},
     log::Sink,
+    memo::Memo,
     random::Generator,
     recording::recorder::Recorder,
+    run_clock::RunClock,
     shared::Shared,
     snapshot::{handles::HandleRange, memory::GuestMemory},
     workflow::section::WorkflowState,
@@ -38,7 +42,7 @@ pub(crate) struct RunState {
     pub(crate) limiter: Limiter,
     pub(crate) input: Arc<RunInput>,
     pub(crate) sink: Arc<Sink>,
-    pub(crate) deadline: Instant,
+    pub(crate) clock: Arc<RunClock>,
     pub(crate) faults: Faults,
     pub(crate) work: Work,
     /// The run has attempted an HTTP request or an SQL statement.
@@ -53,8 +57,12 @@ pub(crate) struct RunState {
     pub(crate) snapshot: Option<SnapshotInstance>,
     /// Set while the instance runs a workflow.
     pub(crate) workflow: Option<Box<WorkflowState>>,
+    /// Set during a step's try.
+    pub(crate) progress: Option<ProgressReporter>,
     /// The workflows that `describe` has declared.
     pub(crate) definitions: Vec<Definition>,
+    pub(crate) pool_slot: Option<OwnedSemaphorePermit>,
+    _usage: Usage,
 }
 
 pub(crate) struct Wasi {
@@ -77,10 +85,6 @@ pub(crate) struct SnapshotInstance {
 pub(crate) struct Faults {
     /// A store could not answer (P6).
     pub(crate) store: Option<String>,
-    /// The run waits for a store, whose answer is overdue from then on.
-    overdue_from: Option<Instant>,
-    /// An answer came when it was overdue: the run has lost time that it should have had.
-    was_late: bool,
     /// Its transaction is over: nothing that it did can be committed.
     pub(crate) transaction: Option<StatementError>,
     /// Past a limit of what a run may leave behind.
@@ -90,36 +94,6 @@ pub(crate) struct Faults {
 }
 
 impl Faults {
-    /// The run asks a store that has so long to answer. What comes a tenth of the run's time after that is late.
-    pub(crate) fn asks(&mut self, time: Duration, limit: Duration) {
-        self.overdue_from = Some(sprag_clock::real::instant() + time + limit / 10);
-    }
-
-    /// The store has answered; true when that was late.
-    pub(crate) fn answered(&mut self) -> bool {
-        let is_late = self.is_overdue();
-        self.overdue_from = None;
-        self.was_late |= is_late;
-        is_late
-    }
-
-    /// The run loses time to an outage of the store.
-    pub(crate) fn note_outage(&mut self) {
-        self.was_late = true;
-    }
-
-    fn is_overdue(&self) -> bool {
-        self.overdue_from.is_some_and(|from| sprag_clock::real::instant() >= from)
-    }
-
-    /// The run's time is over. When an answer is overdue or came late, the fault is the store's: an outage must not look like a handler that is too
-    /// slow, which would fail its event and block its session (P22).
-    pub(crate) fn time_is_over(&mut self) {
-        if self.was_late || self.is_overdue() {
-            self.store.get_or_insert_with(|| "the store did not respond within the run's time limit".to_owned());
-        }
-    }
-
     /// Why the run ends as transient is the store.
     pub(crate) fn store_failed(&self) -> bool {
         self.store.is_some() || matches!(self.transaction, Some(StatementError::Unavailable(_)))
@@ -167,7 +141,7 @@ impl RunState {
     pub(crate) fn new(
         shared: Arc<Shared>,
         input: Arc<RunInput>,
-        deadline: Instant,
+        clock: Arc<RunClock>,
         wasi: Option<Box<Wasi>>,
         sink: Arc<Sink>,
     ) -> Self {
@@ -181,18 +155,21 @@ impl RunState {
             limiter,
             input,
             sink,
-            deadline,
+            clock,
             faults: Faults::default(),
             work: Work::default(),
             wasi,
             snapshot: None,
             workflow: None,
+            progress: None,
             definitions: Vec::new(),
+            pool_slot: None,
+            _usage: INSTANCES.add(1),
         }
     }
 
     /// Makes an instance that has run before ready for its next run.
-    pub(crate) fn begin(&mut self, input: Arc<RunInput>, deadline: Instant) {
+    pub(crate) fn begin(&mut self, input: Arc<RunInput>, clock: Arc<RunClock>) {
         self.sink.begin(input.clone(), self.shared.config.limits.log);
         self.limiter.denied = None;
         self.external = false;
@@ -200,10 +177,18 @@ impl RunState {
         self.generator = None;
         self.monotonic_offset = 0;
         self.input = input;
-        self.deadline = deadline;
+        self.clock = clock;
         self.faults = Faults::default();
         self.work = Work::default();
         self.workflow = None;
+        self.progress = None;
+    }
+
+    /// An outage must not look like a slow handler, which would fail its event and block its session.
+    pub(crate) fn note_timeout(&mut self) {
+        if self.clock.is_store_at_fault() {
+            self.faults.store.get_or_insert_with(|| "the store did not respond within limits.time".to_owned());
+        }
     }
 
     /// Precedes each external call. Traps a speculative run, so that the handler cannot catch the abort.
@@ -216,11 +201,16 @@ impl RunState {
     /// Requests can leave from now on, until [`Self::end_http`].
     pub(crate) fn begin_http(&mut self) {
         if let Some(http) = self.wasi.as_mut().and_then(|wasi| wasi.http.as_mut()) {
-            http.begin(&self.input, self.deadline);
+            http.begin(&self.input, &self.clock);
         }
     }
 
-    pub(crate) fn end_http(&mut self) -> Option<crate::http::ProxyFailure> {
+    /// `None` outside a run that can send requests.
+    pub(crate) fn memo(&self) -> Option<&Memo> {
+        self.wasi.as_ref()?.http.as_ref()?.memo()
+    }
+
+    pub(crate) fn end_http(&mut self) -> Option<crate::http::FailureCause> {
         self.wasi.as_mut()?.http.as_mut()?.end()
     }
 }
@@ -238,6 +228,8 @@ impl WasiView for RunState {
 #[derive(Debug)]
 pub(crate) struct Limiter {
     memory: usize,
+    /// The part of `memory` that the instance started with.
+    snapshot: usize,
     max_memory: usize,
     elements: usize,
     max_elements: usize,
@@ -246,7 +238,19 @@ pub(crate) struct Limiter {
 
 impl Limiter {
     fn new(limits: &Limits) -> Self {
-        Self { memory: 0, max_memory: limits.memory, elements: 0, max_elements: limits.tables, denied: None }
+        Self {
+            memory: 0,
+            snapshot: 0,
+            max_memory: limits.memory,
+            elements: 0,
+            max_elements: limits.tables,
+            denied: None,
+        }
+    }
+
+    /// Counts only the growth beyond this size from now on, so that a handler's libraries take no room from its runs.
+    pub(crate) fn exclude_snapshot(&mut self, size: usize) {
+        self.snapshot = size;
     }
 
     /// Forgets the growth of an instance that was restored to this size.
@@ -254,20 +258,26 @@ impl Limiter {
         self.memory = size;
     }
 
+    /// The size of the instance's memory, if it [has room](Self::has_room).
+    pub(crate) fn keepable_size(&self) -> Option<usize> {
+        self.has_room().then_some(self.memory)
+    }
+
     /// Whether another run has a fair chance with what is left: an instance that has grown close to its limit, or was denied more,
     /// is not kept.
     pub(crate) fn has_room(&self) -> bool {
-        self.denied.is_none() && self.memory <= self.max_memory / 4 * 3
+        self.denied.is_none() && self.memory.saturating_sub(self.snapshot) <= self.max_memory / 4 * 3
     }
 }
 
 impl ResourceLimiter for Limiter {
     fn memory_growing(&mut self, current: usize, desired: usize, _maximum: Option<usize>) -> wasmtime::Result<bool> {
         let total = self.memory.saturating_add(desired.saturating_sub(current));
-        if total > self.max_memory {
+        let counted = total.saturating_sub(self.snapshot);
+        if counted > self.max_memory {
             self.denied = Some(format!(
                 "{} of memory were requested, {} are allowed (limits.memory)",
-                size(total),
+                size(counted),
                 size(self.max_memory)
             ));
             return Ok(false);

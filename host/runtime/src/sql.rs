@@ -67,27 +67,26 @@ impl RunState {
             return refuse(format!("a statement has at most {}", size(MAX_STATEMENT)));
         }
         let limits = &self.shared.config.limits;
-        let left = self.deadline.saturating_duration_since(sprag_clock::real::instant());
+        self.clock.stopwatch.scope(sprag_clock::queued(self.input.state.wait_for_turn())).await;
         let statement = Statement {
             text,
             parameters,
             typed,
             max_rows: limits.sql_rows as usize,
             max_bytes: limits.sql_bytes,
-            time: limits.sql_time.min(left),
-            run_time: left,
+            time: limits.sql_time.min(self.clock.remaining_work()),
+            run_time: self.clock.remaining(),
         };
         let recorded = self.recorder.statement(&statement);
         // The database ends a statement that takes longer than its time; what has not come a while after that is silence, and no slow statement.
-        self.faults.asks(statement.time, limits.time);
-        let answer = match sql.statement(statement).await {
+        let (answer, is_late) = self.clock.call_store(statement.time, sql.statement(statement)).await;
+        let answer = match answer {
             // A database that wakes up ends what had waited for it as if it had been slow.
-            Err(error @ (StatementError::Failed { .. } | StatementError::Over(_))) if self.faults.answered() => {
+            Err(error @ (StatementError::Failed { .. } | StatementError::Over(_))) if is_late => {
                 Err(StatementError::Unavailable(format!("the database responded too late: {error}")))
             }
             answer => answer,
         };
-        self.faults.answered();
         self.recorder.sql(recorded, &answer);
         match answer {
             Ok(rows) => {

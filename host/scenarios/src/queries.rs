@@ -30,6 +30,7 @@ pub(crate) async fn run(
     let message = Message { reply_to: Some(CALLER.into()), ..input.message(number) };
     simulator.probe.journal.lock().note(&format!("step {number}: query {} of {}", message.event_type(), endpoint.name));
     let query = Query {
+        is_masked: false,
         message,
         event_id: format!("step-{number}").into(),
         received_at: sprag_clock::now(),

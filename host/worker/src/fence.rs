@@ -23,8 +23,9 @@ impl Fence<'_> {
 
     /// Returns once the claim is known not to hold the message. Other errors are left to the check before its run.
     pub(crate) async fn until_lost(self) {
+        tokio::time::sleep(POLL / 2).await;
         loop {
-            tokio::time::sleep(POLL).await;
+            sprag_clock::next_tick(POLL).await;
             if matches!(self.confirm().await, Err(CommitError::LockLost)) {
                 return;
             }

@@ -29,6 +29,7 @@ pub use crate::config::QueryConfig;
 use crate::{
     config::{EndpointConfig, MAX_WAITING},
     handlers::{Handlers, Resolved, Subject},
+    step_progress,
 };
 
 /// How long a query may wait for a slot.
@@ -54,6 +55,8 @@ pub struct Query {
     pub trace: Option<Trace>,
     /// See [`RunInput::environment`].
     pub environment: Option<Arc<dyn Environment>>,
+    /// The reply will be masked. Masks know only committed values, so the query gets no progress of running steps.
+    pub is_masked: bool,
 }
 
 /// Runs a query. Cancelling the call stops the handler and frees its slot.
@@ -82,6 +85,8 @@ pub async fn run(endpoint: &EndpointConfig, handlers: &dyn Handlers, query: Quer
         // The body is not decoded, because an envelope could name a type that is not listed.
         decoded: Arc::default(),
         session: query.message.session_id.clone(),
+        running_steps: step_progress::of_session(endpoint, query.message.session_id.as_ref())
+            .filter(|_| !query.is_masked),
         message: Arc::new(query.message),
         source: query.event_id.to_string(),
         event_id: query.event_id,
@@ -96,6 +101,7 @@ pub async fn run(endpoint: &EndpointConfig, handlers: &dyn Handlers, query: Quer
         environment: query.environment,
         is_query: true,
         request_gate: None,
+        memos: None,
         step: None,
         clock_skew: endpoint.transport.clock_skew(),
         ..RunInput::default()

@@ -6,7 +6,7 @@ use sprag_core::{
     ids::{EndpointName, EventId, SessionId},
     machine::Arrival,
 };
-use tokio::time::Instant;
+use tokio::{sync::watch, time::Instant};
 
 use crate::{
     progress::Subject,
@@ -25,16 +25,29 @@ pub struct Left {
 
 /// The runs of a worker. Cheap to clone; empty when the worker has ended.
 #[derive(Clone, Default)]
-pub struct Running(Arc<Registry<(Left, Instant)>>);
+pub struct Running {
+    runs: Arc<Registry<(Left, Instant)>>,
+    /// Each running turn of a workflow has a receiver.
+    is_aborting: watch::Sender<bool>,
+}
 
 impl Running {
     pub fn list(&self) -> Vec<Left> {
-        self.0
+        self.runs
             .entries
             .lock()
             .values()
             .map(|(run, since)| Left { running_for: since.elapsed(), ..run.clone() })
             .collect()
+    }
+
+    /// Aborts the turns of workflows, and returns whether there are any.
+    pub(crate) fn abort_turns(&self) -> bool {
+        self.is_aborting.send(true).is_ok()
+    }
+
+    pub(crate) async fn wait_for_abort(&self) {
+        self.is_aborting.subscribe().wait_for(|is_aborting| *is_aborting).await.expect("`self` has the sender");
     }
 
     pub(crate) fn add(
@@ -44,6 +57,6 @@ impl Running {
         arrival: &Arrival,
     ) -> Registered<'_, (Left, Instant)> {
         let (endpoint, event_id, session) = (endpoint.clone(), arrival.event_id.clone(), arrival.session.clone());
-        self.0.add((Left { endpoint, event_id, session, subject, running_for: Duration::ZERO }, Instant::now()))
+        self.runs.add((Left { endpoint, event_id, session, subject, running_for: Duration::ZERO }, Instant::now()))
     }
 }

@@ -2,8 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use sprag_core::{call, effect::Commit, ids::SessionId};
-use sprag_transport::{Subscription, Transport};
+use sprag_core::{effect::Commit, ids::SessionId};
+use sprag_transport::{Subscription, Transport, live_query_key};
 
 /// Uses the engine's notifications for callers, which reach all of its hosts.
 #[derive(Clone)]
@@ -18,12 +18,12 @@ pub struct SessionChanges {
 impl SessionChanges {
     /// Subscribe before reading, so that no later change is missed.
     pub fn subscribe(&self, session: &SessionId) -> Option<Subscription> {
-        Some(self.engine.call_support()?.callers().subscribe(key(session)))
+        Some(self.engine.call_support()?.callers().subscribe(live_query_key(session)))
     }
 
     pub(crate) fn notify(&self, session: &SessionId) {
         if let Some(support) = self.engine.call_support() {
-            support.notify_callers(key(session));
+            support.notify_callers(live_query_key(session));
         }
     }
 }
@@ -31,9 +31,4 @@ impl SessionChanges {
 /// Whether a query can see anything of this commit.
 pub(crate) fn changes_data(commit: &Commit) -> bool {
     commit.write().is_some_and(|write| !write.unit.writes.is_empty() || write.unit.transaction.is_some())
-}
-
-/// No endpoint has an empty name, so this is no call's key.
-fn key(session: &SessionId) -> u64 {
-    call::notification_key(&"".into(), session.as_str())
 }

@@ -22,10 +22,12 @@ enum Fault {
     Status(StatusCode),
 }
 
-/// Both maps are by path, without the leading slash.
+/// The maps are by path, without the leading slash.
 #[derive(Default)]
 struct Shared {
     keys: Mutex<BTreeMap<String, Vec<String>>>,
+    /// Each open request has a clone.
+    open: Mutex<BTreeMap<String, Arc<()>>>,
     faults: watch::Sender<BTreeMap<String, Fault>>,
 }
 
@@ -79,6 +81,12 @@ impl Provider {
         self.shared.keys.lock().get(path).cloned().unwrap_or_default()
     }
 
+    /// Waits until the host has closed the held requests.
+    pub(crate) fn wait_until_closed(&self, path: &str) {
+        let is_closed = || self.shared.open.lock().get(path).is_none_or(|open| Arc::strong_count(open) == 1);
+        until(&format!("{path} has no open request"), PATIENCE, || is_closed().then_some(()));
+    }
+
     pub(crate) fn wait_for_requests(&self, path: &str, count: usize) {
         until(&format!("{path} has {count} requests"), PATIENCE, || (self.keys(path).len() >= count).then_some(()));
     }
@@ -87,6 +95,7 @@ impl Provider {
 async fn respond(State(shared): State<Arc<Shared>>, uri: Uri, headers: HeaderMap) -> StatusCode {
     let path = uri.path().trim_start_matches('/');
     let key = headers["idempotency-key"].to_str().unwrap();
+    let _open = Arc::clone(shared.open.lock().entry(path.to_owned()).or_default());
     let mut faults = shared.faults.subscribe();
     // Decided before the request is recorded, so that a test which has seen it cannot change its response.
     let fault = faults.borrow().get(path).copied();

@@ -71,17 +71,18 @@ async fn query(
     let message = answer::read_message(parameters, &parts.headers, content)?;
     state.origins.authorize(&access, &message)?;
     let trace = answer::read_trace(&parts.headers);
+    let is_masked = answer::is_masked_for(&access, &state.masking);
     let known = KnownTags::read(&parts.headers);
     let session = message.session_id.clone();
     let mask = |answer: Answer| answer::mask(&access, &state.masking, &endpoint, session.as_ref(), answer);
     if wait.is_zero() || known.is_empty() {
-        let answer = mask(state.queries.query(&endpoint, message, trace).await?).await?;
+        let answer = mask(state.queries.query(&endpoint, message, trace, is_masked).await?).await?;
         return Ok(respond_unless_known(answer, &known).unwrap_or_else(not_modified));
     }
 
     let deadline = Instant::now() + wait;
     let _slot = state.live_slots.acquire(message.body.len())?;
-    let mut live = state.queries.watch(&endpoint, message, trace)?;
+    let mut live = state.queries.watch(&endpoint, message, trace, is_masked)?;
     loop {
         let answer = mask(live.run(deadline).await?).await?;
         let tag = match respond_unless_known(answer, &known) {

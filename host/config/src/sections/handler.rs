@@ -45,7 +45,7 @@ pub(crate) struct HandlerSection {
 #[derive(Deserialize, JsonSchema)]
 #[serde(remote = "Limits")]
 struct LimitKeys {
-    /// Wall time, host calls included.
+    /// Wall time, host calls included. A workflow step's waits do not count.
     #[schemars(transform = duration("1ms", "1h"), extend("default" = "5s"))]
     time: Duration,
     /// Linear memory.

@@ -19,6 +19,7 @@ use wasmtime_wasi::{
 use super::Handler;
 use crate::{
     input::{RunInput, RunOutput},
+    run_clock::RunClock,
     run_state::RunState,
 };
 
@@ -85,12 +86,14 @@ impl Handler {
         let handler = self.this.upgrade().expect("the caller holds the handler");
         let (executor, span) = (Handle::current(), tracing::Span::current());
         let (mut reply, result) = oneshot::channel();
+        let clock = RunClock::start(self.config().limits.time);
+        let thread_clock = Arc::clone(&clock);
         let run = async move {
             tokio::select! {
                 biased;
                 () = reply.closed() => {}
                 // Sending fails only if the caller has stopped waiting.
-                output = handler.execute(input) => drop(reply.send(output)),
+                output = handler.execute(input, thread_clock) => drop(reply.send(output)),
             }
         };
         let thread = thread::Builder::new()
@@ -98,10 +101,14 @@ impl Handler {
             .spawn(move || span.in_scope(|| executor.block_on(run)))
             .map_err(|error| End::transient(format!("cannot start a thread for the handler: {error}")))?;
         let mut guard = RunThread { handler: self, thread: Some(thread) };
-        let limit = self.config().limits.time;
-        let output = tokio::time::timeout(limit.saturating_add(GRACE), result).await.map_err(|_| {
-            End::failed(kind::TIMEOUT, format!("the run was blocked in file I/O after {limit:?} (limits.time)"))
-        })?;
+        let output = tokio::select! {
+            biased;
+            output = result => output,
+            () = clock.wait_until_over(GRACE) => {
+                let text = format!("the run was blocked in file I/O after {}", clock.describe_limit());
+                return Err(End::failed(kind::TIMEOUT, text));
+            }
+        };
         guard.thread.take();
         output.map_err(|_| End::transient("the handler's thread panicked; see the host's log".to_owned()))
     }

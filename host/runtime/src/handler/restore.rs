@@ -15,6 +15,7 @@ use crate::{
     input::{RunInput, nothing},
     instances::Live,
     log::Sink,
+    run_clock::RunClock,
     run_state::{RunState, SnapshotInstance},
     snapshot::{Data, RESET, RESET_WASI, START, faults::PageFaults, handles::HandleRange},
 };
@@ -28,11 +29,12 @@ static NO_INPUT: LazyLock<Arc<RunInput>> = LazyLock::new(|| Arc::new(nothing()))
 
 impl Handler {
     pub(super) async fn instantiate(&self, store: &mut Store<RunState>) -> Result<Everything> {
-        let Some(image) = &self.image else { return self.pre.instantiate_async(store).await };
+        let Some(image) = &self.image else { return self.code_for(store.engine()).instantiate_async(store).await };
         // Wasmtime reports only the declared size to the limiter.
         let fits = store.data_mut().limiter.memory_growing(image.declared_size, image.size, None)?;
         ensure!(fits, "the snapshot exceeds limits.memory");
         let (instance, memory) = image.instantiate(self.pre.instance_pre().instantiate_async(&mut *store)).await?;
+        store.data_mut().limiter.exclude_snapshot(image.size);
         let reset = instance.get_typed_func(&mut *store, RESET)?;
         let start = image.has_start.then(|| instance.get_typed_func(&mut *store, START)).transpose()?;
         store.data_mut().snapshot = Some(SnapshotInstance { instance, memory, reset, start });
@@ -63,7 +65,7 @@ impl Handler {
         unsafe { snapshot.memory.restore(faults) }?;
         state.limiter.set_memory(image.size);
         // Releases the message and its transaction.
-        state.begin(NO_INPUT.clone(), state.deadline);
+        state.begin(NO_INPUT.clone(), Arc::clone(&state.clock));
         let mut handles = HandleRange(0);
         if resources > 0 {
             // Dropping the old context closes the run's streams and aborts its tasks. A task that is still being
@@ -79,7 +81,7 @@ impl Handler {
     }
 
     async fn memory_after_describe(&self) -> Result<Vec<u8>> {
-        let mut store = self.store(Arc::new(nothing()), sprag_clock::real::instant() + self.config().limits.time)?;
+        let mut store = self.store(Arc::new(nothing()), RunClock::start(self.config().limits.time))?;
         let errors = match self.instantiate(&mut store).await?.call_describe(&mut store).await {
             Ok(info) => info.event_types,
             Err(error) => store.data().sink.last_words().into_iter().chain([error.root_cause().to_string()]).collect(),

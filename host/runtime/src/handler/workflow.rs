@@ -1,6 +1,9 @@
 //! Runs a workflow's function in an instance that stays suspended between calls.
 
-use std::{pin::Pin, sync::Arc};
+use std::{
+    pin::{Pin, pin},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use sprag_core::{
@@ -10,7 +13,7 @@ use sprag_core::{
     workflow::{self, OperationId, Resolution},
 };
 use sprag_macros::async_trait;
-use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot};
 use wasmtime::Store;
 
 use super::{Handler, restore};
@@ -18,9 +21,11 @@ use crate::{
     bindings::Everything,
     convert::{Parts, properties, to_guest},
     ends::{self, Came},
+    headroom::{self, Parked, Usage},
     input::RunInput,
     instances::Live,
     random::{Generator, HashKeys},
+    run_clock::RunClock,
     run_state::RunState,
     snapshot::faults::PageFaults,
     workflow::{
@@ -37,10 +42,12 @@ impl Handler {
             handler,
             guest: None,
             place: None,
+            keepable_size: None,
             has_run_step: false,
             has_drawn_bulk: false,
             has_drawn_hash_seed: false,
             has_unrecorded_poll: false,
+            polled_for: None,
             was_try_local: false,
             reports_attention: false,
             recording: None,
@@ -48,10 +55,15 @@ impl Handler {
     }
 }
 
-/// An instance counts as running or as kept, and the pool has room for both kinds.
+/// The host's memory for an instance, besides the guest's: its stack, tables and page tables.
+const INSTANCE_OVERHEAD: usize = 256 << 10;
+/// An interpreter modifies about one in so many pages of its snapshot, and shares the others.
+const PAGES_PER_MODIFIED: usize = 16;
+
+/// The room of an instance that is not running. A running one was admitted by its endpoint, and never waits for room.
 enum Place {
-    Running { _permit: OwnedSemaphorePermit },
-    Kept { _permit: OwnedSemaphorePermit },
+    Reserved { _room: Usage },
+    Parked { _room: Parked },
 }
 
 struct ComponentFunction {
@@ -59,11 +71,14 @@ struct ComponentFunction {
     /// `None` before the start, and once `handle` has ended.
     guest: Option<Guest>,
     place: Option<Place>,
+    keepable_size: Option<usize>,
     has_run_step: bool,
     has_drawn_bulk: bool,
     has_drawn_hash_seed: bool,
     /// Rust's SDK polls the function for each try, and a replay repeats only the poll of a step's last try.
     has_unrecorded_poll: bool,
+    /// A replay repeats that poll just before this step's outcome.
+    polled_for: Option<OperationId>,
     was_try_local: bool,
     reports_attention: bool,
     recording: Option<Bytes>,
@@ -72,7 +87,7 @@ struct ComponentFunction {
 /// A call to `handle`, which advances only while `call` is polled.
 struct Guest {
     call: Pin<Box<dyn Future<Output = Returned> + Send>>,
-    directives: mpsc::UnboundedSender<Directive>,
+    directives: mpsc::UnboundedSender<(Directive, Arc<RunClock>)>,
     reports: mpsc::UnboundedReceiver<Report>,
     /// Ends the call, and keeps its store for the diagnosis.
     time_out: oneshot::Sender<()>,
@@ -87,33 +102,33 @@ struct Returned {
 }
 
 impl ComponentFunction {
-    async fn take_turn(&mut self) {
-        if !matches!(self.place, Some(Place::Running { .. })) {
-            let turns = Arc::clone(&self.handler.runtime.inner.turns);
-            let permit = turns.acquire_owned().await.expect("the semaphore is never closed");
-            self.place = Some(Place::Running { _permit: permit });
-        }
-    }
-
     /// Runs the guest until it yields or ends. The error is `None` if it had ended before.
     async fn advance(&mut self, directive: Option<Directive>) -> Result<Yielded, Option<Box<Returned>>> {
-        if !matches!(directive, Some(Directive::Stop)) {
-            self.take_turn().await;
-        }
+        self.place = None;
         let mut guest = self.guest.take().ok_or(None)?;
-        if let Some(directive) = directive {
-            guest.directives.send(directive).map_err(|_| None)?;
-        }
-        let report = tokio::select! {
-            biased;
-            returned = &mut guest.call => return Err(Some(Box::new(returned))),
-            Some(report) = guest.reports.recv() => Some(report),
-            () = tokio::time::sleep(self.handler.config().limits.time) => None,
+        let limit = self.handler.config().limits.time;
+        let clock = match &directive {
+            Some(Directive::RunStep { input, .. }) => {
+                RunClock::start_step(limit, input.step.as_ref().and_then(|step| step.timeout))
+            }
+            _ => RunClock::start(limit),
         };
+        if let Some(directive) = directive {
+            guest.directives.send((directive, Arc::clone(&clock))).map_err(|_| None)?;
+        }
+        let section = async {
+            tokio::select! {
+                biased;
+                returned = &mut guest.call => Err(Some(Box::new(returned))),
+                Some(report) = guest.reports.recv() => Ok(report),
+            }
+        };
+        let report = clock.drive(pin!(section)).await.transpose()?;
         let Some(report) = report else {
             drop(guest.time_out);
             return Err(Some(Box::new(guest.call.await)));
         };
+        self.keepable_size = report.keepable_size;
         self.has_drawn_bulk = report.has_drawn_bulk;
         self.has_drawn_hash_seed = report.has_drawn_hash_seed;
         self.reports_attention = report.reports_attention;
@@ -140,7 +155,7 @@ impl ComponentFunction {
         let is_raised = matches!(returned.came, Came::Answered(Err(_))) && state.limiter.denied.is_none();
         let raised = is_raised.then(|| state.take_error_details());
         let came = std::mem::replace(&mut returned.came, Came::TimedOut);
-        let end = match ends::name(came, state, self.handler.config().limits.time) {
+        let end = match ends::name(came, state) {
             End::Done | End::Discard { .. } | End::Handoff { .. } => {
                 invalid("`handle` returned without reporting the end of the workflow")
             }
@@ -157,16 +172,15 @@ impl ComponentFunction {
 #[async_trait]
 impl WorkflowFunction for ComponentFunction {
     async fn start(&mut self, moment: Moment, seed: [u8; 32]) -> Response {
-        self.take_turn().await;
         let handler = Arc::clone(&self.handler);
-        let deadline = sprag_clock::real::instant() + handler.config().limits.time;
+        let clock = RunClock::start(handler.config().limits.time);
         let (mut store, exports, runs) = match handler.image.as_ref().and_then(|_| handler.restored.take()) {
             Some(mut live) => {
-                live.store.data_mut().begin(Arc::clone(&moment.input), deadline);
+                live.store.data_mut().begin(Arc::clone(&moment.input), clock);
                 live.store.set_epoch_deadline(1);
                 (live.store, Some(live.exports), live.runs)
             }
-            None => match handler.store(Arc::clone(&moment.input), deadline) {
+            None => match handler.store(Arc::clone(&moment.input), clock) {
                 Ok(store) => (store, None, 0),
                 Err(stop) => {
                     let end = End::failed(kind::HOST_CAPABILITY, stop.to_string());
@@ -188,6 +202,7 @@ impl WorkflowFunction for ComponentFunction {
             has_drawn_bulk: handler.rust_hash_keys == Some(HashKeys::Hidden),
             has_drawn_hash_seed: false,
             has_fixed_hash_key: matches!(handler.rust_hash_keys, Some(HashKeys::Fixed(_))),
+            is_rust: handler.rust_hash_keys.is_some(),
             drawn_words: 0,
             reports_attention: false,
             error_details: workflow::ErrorDetails::default(),
@@ -209,11 +224,14 @@ impl WorkflowFunction for ComponentFunction {
     }
 
     async fn resume(&mut self, moment: Moment, id: OperationId, resolution: Resolution<Signal>) -> Response {
+        self.has_unrecorded_poll |= self.polled_for.take().is_some_and(|step| step != id);
         self.run_function(Some(Directive::Resume { moment, id, resolution })).await
     }
 
     async fn run_step(&mut self, input: RunInput, now: Timestamp, id: OperationId, key: String) -> StepResult {
         self.has_run_step = true;
+        self.has_unrecorded_poll |= self.polled_for.is_some();
+        self.polled_for = self.handler.rust_hash_keys.map(|_| id);
         self.was_try_local = false;
         let error = |text: &str| StepResult::Error { text: text.to_owned(), retry_after: None };
         let finished = match self.advance(Some(Directive::RunStep { input: Arc::new(input), now, id, key })).await {
@@ -242,8 +260,12 @@ impl WorkflowFunction for ComponentFunction {
         self.reports_attention
     }
 
-    fn is_free_of_hash_maps(&self) -> bool {
-        matches!(self.handler.rust_hash_keys, Some(HashKeys::Fixed(_) | HashKeys::Counted)) && !self.has_drawn_hash_seed
+    fn may_have_hash_maps(&self) -> Option<bool> {
+        self.handler.rust_hash_keys.map(|keys| keys.may_have_maps(self.has_drawn_hash_seed))
+    }
+
+    fn load_id(&self) -> usize {
+        Arc::as_ptr(&self.handler).addr()
     }
 
     fn take_recording(&mut self) -> Option<Bytes> {
@@ -254,11 +276,20 @@ impl WorkflowFunction for ComponentFunction {
         self.guest.is_some() && !self.has_unrecorded_poll && !(self.has_run_step && self.has_drawn_bulk)
     }
 
+    fn try_reserve(&mut self) -> bool {
+        let Some(room) = headroom::try_reserve() else { return false };
+        self.place = Some(Place::Reserved { _room: room });
+        true
+    }
+
     fn park(&mut self) -> bool {
-        if !matches!(self.place, Some(Place::Kept { .. })) {
-            let Ok(permit) = Arc::clone(&self.handler.runtime.inner.kept).try_acquire_owned() else { return false };
-            self.place = Some(Place::Kept { _permit: permit });
+        if matches!(self.place, Some(Place::Parked { .. })) {
+            return true;
         }
+        let Some(size) = self.keepable_size else { return false };
+        let shared = self.handler.image.as_ref().map_or(0, |image| image.size - image.size / PAGES_PER_MODIFIED);
+        let Some(room) = headroom::try_park(size.saturating_sub(shared) + INSTANCE_OVERHEAD) else { return false };
+        self.place = Some(Place::Parked { _room: room });
         true
     }
 

@@ -14,6 +14,7 @@ use super::{
 use crate::{
     bindings::sprag::handler::http::{self as wit, HttpError},
     run_state::RunState,
+    suspension::Suspension,
 };
 
 type Outcome<T> = wasmtime::Result<Result<T, HttpError>>;
@@ -21,7 +22,7 @@ type Outcome<T> = wasmtime::Result<Result<T, HttpError>>;
 impl wit::Host for RunState {
     async fn send(&mut self, request: wit::Request) -> Outcome<wit::Response> {
         Ok(match self.dispatch_request(request)? {
-            Ok(pending) => receive(pending).await.map_err(to_error),
+            Ok(pending) => Suspension::of(self).until(receive(pending)).await.map_err(to_error),
             Err(error) => Err(error),
         })
     }
@@ -40,8 +41,12 @@ impl wit::Host for RunState {
     }
 
     async fn wait(&mut self, ids: Vec<u32>, timeout: Option<u64>) -> wasmtime::Result<Vec<wit::Part>> {
+        let suspension = Suspension::of(self);
+        if !ids.is_empty() && timeout != Some(0) {
+            self.suspend_sql();
+        }
         Ok(match &mut self.calls().run {
-            Some(run) => run.exchanges.wait(&ids, timeout.map(Duration::from_millis)).await,
+            Some(run) => suspension.until(run.exchanges.wait(&ids, timeout.map(Duration::from_millis))).await,
             None => Exchanges::default().wait(&ids, None).await,
         })
     }
@@ -56,7 +61,12 @@ impl wit::Host for RunState {
     async fn stage_body(&mut self, piece: Vec<u8>) -> Outcome<()> {
         // Without a run, the request that follows is refused.
         let Some(run) = &mut self.calls().run else { return Ok(Ok(())) };
-        Ok(run.upload.stage(&piece, run.until).await.map_err(to_error))
+        let staged = run.upload.stage(&piece, &run.clock).await;
+        if matches!(staged, Err(Error::ConnectionWriteTimeout)) {
+            let limit = run.clock.describe_limit();
+            run.failure_cause.get_or_init(|| format!("an upload stalled; the time limit is {limit}"));
+        }
+        Ok(staged.map_err(to_error))
     }
 }
 

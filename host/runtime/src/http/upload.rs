@@ -1,13 +1,13 @@
 //! Assembles a request body that is too large for one host call.
 
-use std::{sync::Arc, time::Instant};
+use std::{pin::pin, sync::Arc};
 
 use bytes::Bytes;
-use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore},
-    time::timeout_at,
-};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use wasmtime_wasi_http::Error;
+
+use super::timer::Timer;
+use crate::run_clock::RunClock;
 
 pub(super) struct Upload {
     limit: usize,
@@ -34,13 +34,13 @@ impl Upload {
     }
 
     /// An error discards the earlier pieces too.
-    pub(super) async fn stage(&mut self, piece: &[u8], deadline: Instant) -> Result<(), Error> {
+    pub(super) async fn stage(&mut self, piece: &[u8], clock: &Arc<RunClock>) -> Result<(), Error> {
         let staged = self.staged.take();
         let length = staged.as_ref().map_or(0, |staged| staged.bytes.len()) + piece.len();
         let permits = u32::try_from(piece.len()).ok().filter(|_| length <= self.limit);
         let permits = permits.ok_or(Error::HttpRequestBodySize(Some(length as u64)))?;
         let budget = self.budget.get_or_insert_with(|| Arc::new(Semaphore::new(self.limit))).clone();
-        let acquired = timeout_at(deadline.into(), budget.acquire_many_owned(permits)).await;
+        let acquired = Timer::new(clock, None).limit(pin!(budget.acquire_many_owned(permits))).await;
         let permit = acquired.map_err(|_| Error::ConnectionWriteTimeout)?.expect("the budget is never closed");
         self.staged = Some(match staged {
             Some(mut staged) => {
@@ -69,18 +69,18 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn unsent_bodies_share_the_limit() {
-        let deadline = sprag_clock::real::instant() + Duration::from_secs(3_600);
+        let clock = RunClock::start(Duration::from_secs(3_600));
         let mut upload = Upload::new(4);
-        upload.stage(b"ab", deadline).await.unwrap();
-        assert!(matches!(upload.stage(b"cde", deadline).await, Err(Error::HttpRequestBodySize(Some(5)))));
+        upload.stage(b"ab", &clock).await.unwrap();
+        assert!(matches!(upload.stage(b"cde", &clock).await, Err(Error::HttpRequestBodySize(Some(5)))));
         assert_eq!(upload.finish(None), None);
 
-        upload.stage(b"a", deadline).await.unwrap();
-        upload.stage(b"bc", deadline).await.unwrap();
+        upload.stage(b"a", &clock).await.unwrap();
+        upload.stage(b"bc", &clock).await.unwrap();
         let unsent = upload.finish(Some(b"d".to_vec())).unwrap();
         assert_eq!(unsent, "abcd");
-        assert!(matches!(upload.stage(b"ef", deadline).await, Err(Error::ConnectionWriteTimeout)));
+        assert!(matches!(upload.stage(b"ef", &clock).await, Err(Error::ConnectionWriteTimeout)));
         drop(unsent);
-        upload.stage(b"efgh", deadline).await.unwrap();
+        upload.stage(b"efgh", &clock).await.unwrap();
     }
 }

@@ -4,7 +4,10 @@ use std::{collections::HashMap, time::Duration};
 
 use sprag_core::{
     outcome::Failure,
-    workflow::{Attention, Blob, Call, Command, Document, Ending, Operation, Phase, Resolution, StepLimits, Workflow},
+    workflow::{
+        Attention, Blob, Call, Command, Document, Ending, Operation, Phase, Resolution, RunningStep, StepLimits,
+        Workflow,
+    },
 };
 
 use super::function::Signal;
@@ -108,6 +111,11 @@ pub(super) fn to_outcome(resolution: Resolution<Signal>) -> wit::Outcome {
         Resolution::Failed(failure) => wit::Outcome::Failed(to_problem(failure.into())),
         Resolution::Cancelled(reason) => wit::Outcome::Cancelled(reason),
     }
+}
+
+/// `None` for a try that has reported nothing.
+pub(super) fn to_step_progress(step: RunningStep) -> Option<wit::StepProgress> {
+    Some(wit::StepProgress { step: step.name, attempt: step.attempt, value: to_document(step.progress)? })
 }
 
 /// `None` for a workflow that has not started.

@@ -1,11 +1,11 @@
 //! The `workflow` import.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use sprag_core::{
     ids::EventType,
     time::Timestamp,
-    workflow::{Command, Definition, Ending, ErrorDetails, Operation, Resolution, Workflow, keys, kind},
+    workflow::{Command, Definition, Ending, ErrorDetails, Operation, Resolution, RunningStep, Workflow, keys, kind},
 };
 use wasmtime::{Error, Result, bail, ensure};
 
@@ -17,7 +17,8 @@ use crate::{
     bindings::sprag::handler::{types, workflow as wit},
     config::size,
     ends::{Came, Stop},
-    input::RunInput,
+    input::{ProgressReporter, RunInput},
+    run_clock::RunClock,
     run_state::RunState,
 };
 
@@ -25,6 +26,7 @@ use crate::{
 const MAX_DEFINITIONS: usize = 1_000;
 /// A called workflow's error travels in a header.
 const MAX_ERROR_DATA: usize = 16 << 10;
+const MAX_PROGRESS: usize = 64 << 10;
 
 impl wit::Host for RunState {
     async fn declare(&mut self, event_type: String, receives: Vec<String>) -> Result<()> {
@@ -72,25 +74,70 @@ impl wit::Host for RunState {
         self.exchange(Yielded::Step(Box::new(result))).await
     }
 
-    async fn report_progress(&mut self, _: wit::Document) -> Result<()> {
-        bail!("PLACEHOLDER")
+    async fn report_progress(&mut self, value: wit::Document) -> Result<()> {
+        self.refuse_in_function("report progress", "set its status instead")?;
+        ensure!(self.workflow.is_some(), "only a workflow's step can report progress");
+        let length = value.body.len().max(value.content_type.as_ref().map_or(0, String::len));
+        if length > MAX_PROGRESS {
+            let text = format!("the step's progress has {}; the limit is {}", size(length), size(MAX_PROGRESS));
+            return Err(Error::new(Stop::Output(text)));
+        }
+        if let (Some(report), Some(value)) = (&mut self.progress, convert::from_document(Some(value))) {
+            report(value);
+        }
+        Ok(())
     }
 
-    async fn get_step_progress(&mut self, _: String) -> Result<Vec<wit::StepProgress>> {
-        Ok(Vec::new())
+    async fn get_step_progress(&mut self, event_type: String) -> Result<Vec<wit::StepProgress>> {
+        let Some(running) = self.input.running_steps.clone().filter(|_| self.input.is_query) else {
+            return Ok(Vec::new());
+        };
+        let Some(workflow) = self.read_workflow(event_type).await?.filter(Workflow::is_running) else {
+            return Ok(Vec::new());
+        };
+        let (listed, _) = self.clock.call_store(Duration::ZERO, running.list()).await;
+        let mut steps = listed.unwrap_or_else(|error| {
+            // The query ends as transient whatever the guest does.
+            self.unavailable(error.0);
+            Vec::new()
+        });
+        // Another host's list can lag behind its commits.
+        steps.retain(|step| {
+            step.workflow == workflow.event_type
+                && workflow.operations.contains_key(&step.id)
+                && workflow.next_try(step.id) == step.attempt
+        });
+        steps.sort_by_key(|step| step.id);
+        Ok(steps.into_iter().filter_map(convert::to_step_progress).collect())
     }
 
     async fn get_progress(&mut self, event_type: String) -> Result<Option<wit::Progress>> {
+        Ok(self.read_workflow(event_type).await?.and_then(convert::to_progress))
+    }
+}
+
+/// A speculative try is not listed, because it ends at once and may leave no trace.
+fn list_try(input: &RunInput) -> Option<ProgressReporter> {
+    let step = input.step.as_ref().filter(|_| !input.speculative)?;
+    Some(input.running_steps.as_ref()?.add(RunningStep {
+        workflow: input.event_type.clone(),
+        id: step.id,
+        name: step.name.clone(),
+        attempt: input.attempt,
+        progress: None,
+    }))
+}
+
+impl RunState {
+    async fn read_workflow(&mut self, event_type: String) -> Result<Option<Workflow>> {
         self.require_step("read a workflow's progress")?;
         let Some(session) = &self.input.session else { return Ok(None) };
         let key = keys::record(session, &keys::slot(&event_type.into()));
         // If the store has failed, the run ends as transient whatever the guest does.
         let Ok(Some(value)) = self.read(&key).await? else { return Ok(None) };
-        Ok(convert::to_progress(Workflow::decode(&value)?))
+        Ok(Some(Workflow::decode(&value)?))
     }
-}
 
-impl RunState {
     async fn pass_commands(&mut self, commands: Vec<wit::Command>, notes: Vec<wit::Note>) -> Result<wit::Instruction> {
         match self.section()? {
             Section::Function => {}
@@ -142,28 +189,31 @@ impl RunState {
         workflow.outcome_data = None;
         let report = Report {
             yielded,
+            keepable_size: self.limiter.keepable_size(),
             reports_attention: workflow.reports_attention,
             has_drawn_bulk: workflow.has_drawn_bulk,
             has_drawn_hash_seed: workflow.has_drawn_hash_seed,
         };
         ensure!(workflow.reports.send(report).is_ok(), "the workflow's turn has ended");
-        Ok(match workflow.directives.recv().await.unwrap_or(Directive::Stop) {
+        let Some((directive, clock)) = workflow.directives.recv().await else { bail!("the workflow's turn has ended") };
+        Ok(match directive {
             Directive::Resume { moment, id, resolution } => {
                 if let Resolution::Failed(problem) = &resolution {
                     workflow.outcome_data.clone_from(&problem.data);
                 }
-                self.begin_section(Section::Function, moment.input, moment.at);
+                self.begin_section(Section::Function, moment.input, moment.at, clock);
                 self.sink.set_muted(moment.is_replay);
                 wit::Instruction::Resume(wit::Resumption { id, outcome: convert::to_outcome(resolution) })
             }
             Directive::RunStep { input, now, id, key } => {
-                self.begin_section(Section::Step { began: sprag_clock::real::instant() }, input, now);
+                self.begin_section(Section::Step { began: sprag_clock::real::instant() }, input, now, clock);
+                self.progress = list_try(&self.input);
                 self.begin_http();
                 wit::Instruction::RunStep(wit::StepTry { id, key })
             }
             Directive::Stop => {
                 let at = workflow.at;
-                self.begin_section(Section::Stopping, Arc::clone(&self.input), at);
+                self.begin_section(Section::Stopping, Arc::clone(&self.input), at, clock);
                 self.sink.set_muted(true);
                 wit::Instruction::Stop
             }
@@ -171,9 +221,9 @@ impl RunState {
     }
 
     /// Each section has its own time limit, output limits and log.
-    fn begin_section(&mut self, section: Section, input: Arc<RunInput>, at: Timestamp) {
+    fn begin_section(&mut self, section: Section, input: Arc<RunInput>, at: Timestamp, clock: Arc<RunClock>) {
         let mut workflow = self.workflow.take();
-        self.begin(input, sprag_clock::real::instant() + self.shared.config.limits.time);
+        self.begin(input, clock);
         if let Some(workflow) = &mut workflow {
             workflow.section = section;
             workflow.at = at;

@@ -11,7 +11,7 @@ use sprag_core::{
 use tokio::sync::mpsc;
 
 use super::function::{Moment, Signal, StepResult};
-use crate::{input::RunInput, random::Generator};
+use crate::{input::RunInput, random::Generator, run_clock::RunClock};
 
 /// A request for this many random bytes may seed or fill a generator in the guest's memory.
 const BULK_BYTES: usize = 32;
@@ -36,6 +36,8 @@ pub(crate) struct FinishedTry {
 
 pub(crate) struct Report {
     pub(crate) yielded: Yielded,
+    /// The size of the instance's memory, unless it is too close to its limit to be kept.
+    pub(crate) keepable_size: Option<usize>,
     pub(crate) reports_attention: bool,
     /// A generator in the guest's memory may have a state that a replay would not reach.
     pub(crate) has_drawn_bulk: bool,
@@ -64,6 +66,7 @@ pub(crate) struct WorkflowState {
     pub(crate) has_drawn_bulk: bool,
     pub(crate) has_drawn_hash_seed: bool,
     pub(crate) has_fixed_hash_key: bool,
+    pub(crate) is_rust: bool,
     /// The secure 64-bit numbers that the present section has drawn.
     pub(crate) drawn_words: usize,
     /// The function uses `report`.
@@ -73,7 +76,7 @@ pub(crate) struct WorkflowState {
     /// The data of the failed outcome that began the present section.
     pub(crate) outcome_data: Option<String>,
     pub(crate) reports: mpsc::UnboundedSender<Report>,
-    pub(crate) directives: mpsc::UnboundedReceiver<Directive>,
+    pub(crate) directives: mpsc::UnboundedReceiver<(Directive, Arc<RunClock>)>,
 }
 
 impl WorkflowState {
@@ -100,8 +103,11 @@ impl WorkflowState {
         self.has_drawn_bulk |= !self.has_fixed_hash_key;
     }
 
-    /// Rust's `getrandom` fills a seed one word at a time.
+    /// Rust's `getrandom` fills a seed one word at a time. `Math.random()` also draws a word, but keeps no state.
     pub(crate) fn note_random_word(&mut self) {
+        if !self.is_rust {
+            return;
+        }
         self.drawn_words += 1;
         self.note_random(self.drawn_words * size_of::<u64>());
     }

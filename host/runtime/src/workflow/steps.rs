@@ -21,7 +21,8 @@ impl RunState {
 
     /// Ends a step. `value` is what it returned, if `came` is a success.
     pub(crate) fn finish_step(&mut self, came: Came, value: Option<Document>) -> FinishedTry {
-        let proxy_failure = self.end_http();
+        let http_failure = self.end_http();
+        self.progress = None;
         let is_local = !self.external;
         if self.input.speculative && !matches!(came, Came::Answered(Ok(_))) {
             // The worker tries the step again, and only that try counts.
@@ -29,11 +30,11 @@ impl RunState {
         }
         self.sink.end();
         if matches!(came, Came::TimedOut) {
-            self.faults.time_is_over();
+            self.note_timeout();
         }
         let is_deliberate = matches!(came, Came::Answered(_)) && self.faults.transaction.is_none();
-        let mut end = ends::name(came, self, self.shared.config.limits.time);
-        if let Some(failure) = proxy_failure {
+        let mut end = ends::name(came, self);
+        if let Some(failure) = http_failure {
             failure.explain(&mut end);
         }
         let is_recorded = self.input.environment.is_none() && self.needs_recording(&end);

@@ -412,7 +412,7 @@ fn a_server_that_does_not_answer_is_given_up_in_time() {
         // The handler may want to wait for less.
         ("hurry", "/never", ""),
     ] {
-        // A new executor for each, because the runtime derives request deadlines from the real clock.
+        // A new executor for each, because its clock stays paused.
         let executor = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let end = executor.block_on(async {
             let server = Server::start().await;
@@ -427,7 +427,8 @@ fn a_server_that_does_not_answer_is_given_up_in_time() {
             };
             tokio::join!(run(&handler, &body), skip_the_wait).0.end
         });
-        assert!(matches!(end, End::Transient { .. }), "{mode} {path}: {end:?}");
+        let End::Transient { text, .. } = end else { panic!("{mode} {path}: {end:?}") };
+        assert_eq!(text.contains("3600s (limits.time)"), mode == "get", "{text}");
         assert!(why.is_empty() || log.lines_with(why).len() == 1, "{path}: {:?}", log.lines_with(""));
     }
 }

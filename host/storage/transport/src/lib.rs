@@ -11,11 +11,12 @@ mod error;
 mod head;
 mod pending_input;
 mod receipt;
+mod steps;
 
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-pub use calls::{CallSupport, Callers, Destination, SentCall, Subscription, VolatileCall};
+pub use calls::{Awaited, CallSupport, Callers, Destination, Priority, SentCall, Subscription, VolatileCall};
 pub use cancellation::{CancelOnDrop, Cancellation};
 pub use error::Error;
 pub use head::{Head, HeadState, Upkeep};
@@ -27,6 +28,7 @@ use sprag_core::{
     time::{Skew, Timestamp},
 };
 use sprag_macros::async_trait;
+pub use steps::{ListedStep, LocalSteps, SessionKey, StepSupport, live_query_key};
 
 /// What to do with a delivery whose lock is held.
 #[derive(Debug, Clone, PartialEq)]
@@ -438,6 +440,11 @@ pub trait EntityMonitor: MessageBrowser {
         _until: Timestamp,
     ) -> Result<Option<PendingInput>, Error> {
         Ok(None)
+    }
+
+    /// `None` for a remote broker.
+    fn step_support(&self) -> Option<&dyn StepSupport> {
+        None
     }
 
     /// How many operations the broker has throttled.

@@ -13,6 +13,7 @@ mod commit;
 mod conclude;
 mod context;
 mod decide;
+mod interruption;
 mod recover;
 mod run;
 mod runner;
@@ -20,7 +21,7 @@ mod store_errors;
 
 use std::{sync::Arc, time::Duration};
 
-use sprag_core::{machine::Concluded, message::Delivery};
+use sprag_core::machine::Concluded;
 use sprag_engine::CommitError;
 use tokio::time::Instant;
 
@@ -34,7 +35,7 @@ use self::{
     run::{Ran, Run, run},
 };
 use crate::{
-    context::{ClaimContext, Live, Processed, Step},
+    context::{ClaimContext, Incoming, Live, Processed, Step},
     facts::Facts,
     handlers,
     workflows::{self, WorkflowFacts},
@@ -45,7 +46,7 @@ use crate::{
 pub(crate) async fn process<'a>(
     claim: ClaimContext<'a>,
     live: &mut Live,
-    delivery: &'a Delivery,
+    incoming: &'a Incoming,
     facts: &'a Facts,
     batch: Option<&mut Batch<'a>>,
     too_large: Option<&str>,
@@ -55,9 +56,11 @@ pub(crate) async fn process<'a>(
     let handler = handlers::select(&*endpoint.handlers, &endpoint.config.name, &endpoint.config.formats, arrival);
     let mut workflow = None;
     if workflows::may_concern(&endpoint.workflows, arrival, &before.state, &handler) {
-        let warm = claim.warm.get_or_init(Arc::default);
+        let step_tries = claim.step_tries.get_or_init(Arc::default);
         let known = facts.known(endpoint.now(), &before, &handler, too_large);
-        match Box::pin(workflows::route(&endpoint.workflows, warm, arrival, &known, &handler)).await {
+        match Box::pin(workflows::route(&endpoint.workflows, step_tries, arrival, &known, &handler, &facts.workflows))
+            .await
+        {
             Ok(found) => workflow = Some(found),
             Err(error) => {
                 endpoint.wait_for_store(&error).await;
@@ -70,7 +73,7 @@ pub(crate) async fn process<'a>(
     known.workflow = workflow.as_ref().and_then(WorkflowFacts::decided);
     known.claim =
         workflow.as_ref().and_then(|workflow| workflow.turn.as_ref()).map_or(known.claim, |turn| turn.claim());
-    let mut context = DeliveryContext::new(claim, delivery, facts, known, &handler, live, batch);
+    let mut context = DeliveryContext::new(claim, incoming, facts, known, &handler, live, batch);
     context.workflow = workflow.as_ref();
     let mut last_run = None;
     let step = loop {
@@ -85,6 +88,9 @@ pub(crate) async fn process<'a>(
         }
     };
     drop(last_run);
+    if matches!(step, Step::Repeat | Step::Limited | Step::TooLarge(_)) {
+        *incoming.memos.lock() = Some(Arc::clone(&context.memos));
+    }
     context.finish(step).await
 }
 

@@ -1,6 +1,6 @@
 //! Step 2: runs the handler, or the workflow's turn.
 
-use std::{pin::pin, sync::Arc};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use sprag_core::{
     call::Reply,
@@ -13,9 +13,17 @@ use sprag_engine::CommitError;
 use sprag_runtime::{RequestGate, RunInput, RunOutput, RunSql};
 use tracing::warn;
 
-use super::{admission, context::DeliveryContext, runner::Runner, store_errors};
+use super::{admission, context::DeliveryContext, interruption, runner::Runner, store_errors};
 use crate::{
-    context::Step, handlers::RunSummary, limits::Permit, outgoing, shared_commit, signal::Counters, sql::Transaction,
+    contention::LockingReader,
+    context::Step,
+    handlers::RunSummary,
+    limits::Permit,
+    outgoing,
+    resource::{Resource, key_id},
+    shared_commit,
+    signal::Counters,
+    sql::Transaction,
     timers,
 };
 
@@ -41,35 +49,64 @@ pub(super) async fn run<'r>(
             Err(step) => return Ok(Ran::Stop(step)),
         }
     }
-    if last_run.is_none() {
+    let run = loop {
+        if let Some(run) = last_run.take() {
+            break last_run.insert(run);
+        }
         context.claim.endpoint.rollout.wait_until_announced().await;
-        *last_run = execute(context, runner, attempt).await?;
-    }
-    let Some(run) = last_run else { return Ok(Ran::Stop(Step::Repeat)) };
+        let interrupted = interruption::wait(context.claim.endpoint, context.observer.fence);
+        let executed = tokio::select! {
+            biased;
+            executed = execute(context, runner, attempt) => executed?,
+            step = interrupted, if matches!(runner, Runner::Turn(_)) => return step.map(Ran::Stop),
+        };
+        match executed {
+            Ok(run) => *last_run = Some(run),
+            Err(Obstacle::Batch) => return Ok(Ran::Stop(Step::Repeat)),
+            Err(Obstacle::Lock) => {
+                if !Box::pin(context.wait_for_locks()).await {
+                    return Ok(Ran::Stop(Step::release(Duration::ZERO)));
+                }
+            }
+        }
+    };
     run.store_error().map_or(Ok(Ran::Finished(run)), Err)
 }
 
-/// `None`: the run could not finish ahead of the batch's commit, and had no effect.
+/// Why a run has to be repeated before its result counts.
+enum Obstacle {
+    /// It could not finish ahead of the batch's commit.
+    Batch,
+    /// Another run has a lock that it needs.
+    Lock,
+}
+
 async fn execute(
     context: &mut DeliveryContext<'_, '_>,
     runner: Runner<'_>,
     attempt: u32,
-) -> Result<Option<Run>, CommitError> {
+) -> Result<Result<Run, Obstacle>, CommitError> {
     let (endpoint, batch) = (context.claim.endpoint, context.batch.as_deref());
     let (config, arrival, started_at) = (&endpoint.config, context.facts.arrival(), endpoint.now());
     if let Some(failure) = store_errors::verdict(endpoint, context.facts.provenance.key).await {
         let output = timers::not_run(End::Failed { failure, retry_after: None });
-        return Ok(Some(Run { output, summary: runner.summary(), reply: None, started_at, transaction: None }));
+        return Ok(Ok(Run { output, summary: runner.summary(), reply: None, started_at, transaction: None }));
     }
     let speculative = batch.is_some_and(|batch| !batch.is_empty());
     if speculative && !runner.can_run_ahead() {
-        return Ok(None);
+        return Ok(Err(Obstacle::Batch));
     }
     // After every wait, because the message may have been erased meanwhile.
     let fence = context.observer.fence;
     fence.confirm().await?;
-    let begin = |database| Arc::new(Transaction::new(Arc::clone(&config.store), config.name.clone(), database));
-    let transaction = config.sql.clone().map(begin);
+    let begin = |database| Transaction::new(Arc::clone(&config.store), config.name.clone(), database);
+    let transaction = config.sql.clone().map(|database| Arc::new(begin(database).after_conflicts(context.conflicts)));
+    let mut state = batch.map_or_else(|| Arc::clone(&endpoint.state), |batch| Arc::clone(&batch.state) as _);
+    if !speculative {
+        state = Arc::new(LockingReader { state, locks: Arc::clone(&context.locks) });
+    }
+    context.locks.begin_run(transaction.clone());
+    let rollback = interruption::RollbackOnDrop(transaction.clone());
     Counters::add(&endpoint.counters.runs);
     let request_gate = fence.claim.is_unflushed().then(Arc::<RequestGate>::default);
     context.runs += 1;
@@ -91,7 +128,7 @@ async fn execute(
             id_seed: Some(endpoint.rules.seal.id_seed(arrival.source_text())),
             source_entity: config.source.clone(),
             destinations: Arc::clone(&config.destinations),
-            state: batch.map_or_else(|| Arc::clone(&endpoint.state), |batch| Arc::clone(&batch.state) as _),
+            state,
             sql: transaction.clone().map(|transaction| transaction as Arc<dyn RunSql>),
             max_body: config.max_body,
             trace: context.observer.trace().or_else(|| arrival.decoded.trace.clone()),
@@ -101,13 +138,18 @@ async fn execute(
             is_query: false,
             record_success: machine::keeps_completed(&endpoint.rules, arrival),
             request_gate: request_gate.clone(),
+            memos: Some(Arc::clone(&context.memos)),
             step: None,
+            running_steps: match runner {
+                Runner::Turn(_) => crate::step_progress::of_session(config, arrival.session.as_ref()),
+                Runner::Handler(_) => None,
+            },
         },
     ));
     let (mut output, summary) = match &request_gate {
         _ if speculative => match tokio::time::timeout(shared_commit::MAX_WAIT, running).await {
             Ok((output, summary)) if !output.external => (output, summary),
-            _ => return Ok(None),
+            _ => return Ok(Err(Obstacle::Batch)),
         },
         Some(gate) => {
             let output = fence.flush_before_requests(gate, running).await;
@@ -115,14 +157,24 @@ async fn execute(
         }
         None => running.await,
     };
+    let has_succeeded =
+        matches!(output.end, End::Done | End::Handoff { .. }) && summary.steps.iter().all(|step| step.error.is_none());
+    if !context.locks.end_run(has_succeeded.then_some(&output.unit), context.memos.has_requests()) {
+        transaction.iter().for_each(|transaction| transaction.end());
+        return Ok(Err(if speculative { Obstacle::Batch } else { Obstacle::Lock }));
+    }
     if config.limiter.is_some() && summary.counts_for_limits() {
         context.claim.permit.lock().iter_mut().for_each(Permit::count_run);
+    }
+    if let Some(end) = summary.observed_end(&output.end).filter(|_| !output.store_failed) {
+        endpoint.capacity.record(&end);
     }
     context.observer.ran(&summary, attempt, output.took);
     if output.log_dropped > 0 {
         let log_dropped = output.log_dropped;
         warn!(handler = %summary.handler, event = %arrival.event_id, log_dropped, "log lines over the handler's limit were dropped");
     }
+    rollback.disarm();
     let reply = Reply::take(&mut output.unit);
     let mut run = Run { output, summary, reply, started_at, transaction };
     if !matches!(run.output.end, End::Done | End::Handoff { .. }) {
@@ -131,8 +183,20 @@ async fn execute(
     } else if let Err(failure) = outgoing::prepare(endpoint, arrival, &mut run.output.unit) {
         run = run.overruled(End::Failed { failure, retry_after: None });
     }
+    // A run that shares nothing but these reads with other sessions is serialisable at the time of its last query.
+    if let Some(transaction) = &run.transaction
+        && transaction.is_suspended()
+        && !uses_shared_state(&run.output.unit)
+    {
+        transaction.end();
+    }
     run.output.unit.transaction = run.transaction.as_ref().and_then(|transaction| transaction.id());
-    Ok(Some(run))
+    Ok(Ok(run))
+}
+
+fn uses_shared_state(unit: &UnitOfWork) -> bool {
+    unit.writes.iter().any(|write| key_id(&write.key).is_some())
+        || unit.reads.iter().any(|read| Resource::of_read(read).is_some())
 }
 
 /// A finished run. Dropping it rolls back SQL that no commit has ended.
@@ -167,6 +231,10 @@ impl Run {
             text = transaction.explain(text);
         }
         self.overruled(End::failed(kind::COMPONENT_ERROR, text))
+    }
+
+    pub(super) fn conflicting_statement(&self) -> Option<Resource> {
+        self.transaction.as_ref()?.conflicting_statement()
     }
 
     pub(super) fn had_sql_conflict(&self) -> bool {

@@ -75,13 +75,21 @@ pub(super) struct EndpointWatch {
     stall_after: Duration,
     commits: u64,
     history: SourceHistory,
+    /// When each session was last seen with a running step, which has a timeout of its own.
+    in_step: HashMap<Subject, Instant>,
     /// For a remote broker: the last peek or commit, and where the next peek starts.
     peeked: (Instant, SequenceNumber),
 }
 
 impl EndpointWatch {
     pub(super) fn new(stall_after: Duration) -> Self {
-        Self { stall_after, commits: 0, history: SourceHistory::default(), peeked: (Instant::now(), SequenceNumber(0)) }
+        Self {
+            stall_after,
+            commits: 0,
+            history: SourceHistory::default(),
+            in_step: HashMap::new(),
+            peeked: (Instant::now(), SequenceNumber(0)),
+        }
     }
 
     pub(super) async fn sample(
@@ -94,6 +102,7 @@ impl EndpointWatch {
         let counters = rates.counters(&endpoint.name);
         let stall_after = self.stall_after;
         let is_complete = self.sample_source(endpoint, counters.progress.commits()).await;
+        self.sample_steps(endpoint).await;
         let releases = counters.progress.releases(stall_after);
         let outage = counters.progress.recent_error(stall_after);
         let mut runs = running.list();
@@ -110,6 +119,7 @@ impl EndpointWatch {
             };
             found.insert(subject(head), (taken.first_at.elapsed(), cause, error));
         }
+        found.retain(|subject, _| !self.in_step.contains_key(subject));
         for (key, it) in releases {
             let head = self.history.heads.iter().find(|head| subject(head) == key);
             let age = found.get(&key).map_or(it.first_at.elapsed(), |(age, ..)| *age);
@@ -121,7 +131,7 @@ impl EndpointWatch {
             }
         }
         for Left { subject, running_for, event_id, .. } in &runs {
-            if *running_for >= stall_after {
+            if *running_for >= stall_after && !self.in_step.contains_key(subject) {
                 let cause = "its handler or its commit has not finished".to_owned();
                 found.insert(subject.clone(), (*running_for, cause, Some(format!("event {event_id} is running"))));
             }
@@ -137,7 +147,7 @@ impl EndpointWatch {
         if let (Some(idle), Some(next)) = (idle, self.history.ready().find(|head| !found.contains_key(&subject(head))))
         {
             let held = self.history.heads.iter().filter(|head| head.state == HeadState::Held).count();
-            let (cause, error) = explain_idle(handlers, endpoint, outage, held.max(runs.len()));
+            let (cause, error) = explain_idle(handlers, endpoint, outage, held.max(runs.len()), &counters.load);
             stalls.push(Stall { session: next.session.clone(), error, ..new(StallKind::Endpoint, idle, cause) });
         }
         stalls.extend(found.into_iter().map(|(subject, (age, cause, error))| match subject {
@@ -147,6 +157,16 @@ impl EndpointWatch {
             }
         }));
         stalls
+    }
+
+    async fn sample_steps(&mut self, endpoint: &EndpointConfig) {
+        self.in_step.retain(|_, seen_at| seen_at.elapsed() < self.stall_after);
+        if self.history.heads.iter().any(|head| head.state == HeadState::Held)
+            && let Some(support) = endpoint.transport.step_support()
+            && let Some(sessions) = query(support.sessions_with_steps(&endpoint.source)).await
+        {
+            self.in_step.extend(sessions.into_iter().map(|session| (Subject::Session(session), Instant::now())));
+        }
     }
 
     /// Returns whether the sample has every session of the source that has an active message.
@@ -237,6 +257,7 @@ fn explain_idle(
     endpoint: &EndpointConfig,
     outage: Option<String>,
     held: usize,
+    load: &sprag_worker::capacity::Load,
 ) -> (String, Option<String>) {
     let cause = if let Some((_, reason)) = intake::closed(endpoint) {
         reason
@@ -244,7 +265,9 @@ fn explain_idle(
         "its handlers are not loaded".to_owned()
     } else if outage.is_some() {
         return ("its source or store is failing".to_owned(), outage);
-    } else if held >= endpoint.concurrency {
+    } else if let Some(constraint) = *load.constraint.lock() {
+        constraint.explanation().to_owned()
+    } else if held >= endpoint.concurrency + endpoint.growth.map_or(0, |_| load.waiting.get()) {
         format!("unfinished messages use all of its concurrency ({})", endpoint.concurrency)
     } else {
         "the cause is unknown; another host or client may hold the next message".to_owned()

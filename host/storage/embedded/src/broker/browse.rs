@@ -109,6 +109,10 @@ impl EntityMonitor for Engine {
         self.shared.unmatched.totals(&self.shared.topology())
     }
 
+    fn step_support(&self) -> Option<&dyn sprag_transport::StepSupport> {
+        Some(self)
+    }
+
     async fn pending_input(
         &self,
         source: &EntityName,

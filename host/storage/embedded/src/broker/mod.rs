@@ -9,3 +9,4 @@ mod note;
 mod pending_input;
 mod receive;
 mod send;
+mod steps;

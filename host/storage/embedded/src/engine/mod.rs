@@ -34,6 +34,7 @@ pub struct Engine {
 pub(crate) struct Inner {
     pub(crate) transactions: Arc<Transactions>,
     pub(crate) callers: Callers,
+    pub(crate) steps: sprag_transport::LocalSteps,
     pub(crate) feeds: Mutex<HashMap<EntityIndex, FeedLease>>,
     /// Serializes changes of the topology, each of which builds on the previous one.
     pub(crate) declaring: tokio::sync::Mutex<()>,

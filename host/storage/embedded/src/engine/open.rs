@@ -81,7 +81,8 @@ impl Engine {
         while shared.with_index(Index::tick) {}
         let tasks = Tasks::start(&shared, Arc::clone(&transactions), writer, lock).map_err(bad_folder)?;
         let (callers, feeds, declaring) = Default::default();
-        Ok(Self { shared, inner: Arc::new(Inner { transactions, callers, feeds, declaring, meter, tasks }) })
+        let steps = sprag_transport::LocalSteps::new(sprag_transport::Callers::clone(&callers));
+        Ok(Self { shared, inner: Arc::new(Inner { transactions, callers, steps, feeds, declaring, meter, tasks }) })
     }
 }
 

@@ -12,7 +12,7 @@ use sprag_store::{Error, codec};
 use super::{
     handle::PostgresEngine,
     lane::{Lane, part},
-    lease::fencing::CONFIRMED_FOR,
+    lease::fencing::ERASURE_WAIT,
     queues::Queues,
 };
 use crate::{
@@ -66,6 +66,7 @@ const MARK: &str =
 /// Without its token, the holder of an expired lease cannot commit.
 const RESET: &str =
     concat!("UPDATE sprag_lane SET token = NULL, state = NULL WHERE lane = ANY ($1::bytea[]) AND NOT ", is_held!());
+const DELETE_STEPS: &str = "DELETE FROM sprag_step WHERE substring(lane FROM 5) = ANY ($1::bytea[])";
 const DELETE_EMPTY_LANES: &str = "DELETE FROM sprag_lane l WHERE lane = ANY ($1::bytea[]) AND token IS NULL \
      AND state IS NULL AND NOT EXISTS (SELECT FROM sprag_message WHERE lane = l.lane AND part = 0) \
      AND NOT EXISTS (SELECT FROM sprag_message WHERE lane = l.lane AND part = 2)";
@@ -117,8 +118,10 @@ impl Eraser for PostgresEngine {
             on_lanes(DELETE_EMPTY_LANES, &all),
         ];
         queues.transaction(steps).await?;
+        let ids = Vec::from_iter(selection.sessions.iter().map(|session| session.as_str().as_bytes().to_vec()));
+        queues.rows(DELETE_STEPS, vec![Box::new(ids)]).await?;
         if !in_lanes.is_empty() {
-            tokio::time::sleep(CONFIRMED_FOR).await;
+            tokio::time::sleep(ERASURE_WAIT).await;
         }
         Ok(counts)
     }

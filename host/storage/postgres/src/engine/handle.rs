@@ -14,7 +14,7 @@ use sprag_sql::SqlStore;
 use sprag_store::membership::Membership;
 use tokio::{sync::OnceCell, task::JoinSet};
 
-use super::{claim::Claimer, commit::Endpoint, lease::Lease, liveness, queues::Queues, upkeep};
+use super::{claimer::Claimer, commit::Endpoint, lease::Lease, liveness, queues::Queues, steps, upkeep};
 use crate::{
     options::{IDLE_LIMIT, OpenError, Options},
     pool::Connections,
@@ -54,7 +54,12 @@ impl PostgresEngine {
     /// From now until the last clone is dropped, shows the other hosts that this one is alive, and releases the locks of
     /// those that die. Where that is impossible, it logs the reason, and locks last until they expire.
     pub async fn join(&self) -> Membership {
-        self.liveness.get_or_init(|| liveness::start(&self.queues)).await;
+        let start = async {
+            let mut tasks = liveness::start(&self.queues).await;
+            tasks.spawn(steps::keep_copying(self.queues.clone()));
+            tasks
+        };
+        self.liveness.get_or_init(|| start).await;
         self.queues.membership().clone()
     }
 
@@ -65,7 +70,7 @@ impl PostgresEngine {
     /// The engine of an endpoint whose records and inbox are in [`Self::store`].
     pub fn endpoint(&self, name: EndpointName, source: EntityName) -> Arc<dyn sprag_engine::Engine> {
         self.queues.0.served.write().insert(name.clone());
-        Arc::new(Endpoint { name, claimer: Claimer::new(self.queues.clone(), source) })
+        Arc::new(Endpoint { name, claimer: Claimer::new(self.queues.clone(), source), conflicts: Arc::default() })
     }
 
     /// Names the destinations on other brokers. Messages published to them always go to the outbox.

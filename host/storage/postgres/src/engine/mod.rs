@@ -8,12 +8,14 @@
 //! `queues` holds the shared state; `send`, `lease`, `claim`, `commit`, `browse`, `upkeep` and `liveness` work on it;
 //! `handle` has [`PostgresEngine`]; the remaining modules implement its traits and public methods.
 
+mod awaited;
 mod browse;
 mod callers;
 mod calls;
 mod catalog;
 pub(crate) mod change;
 mod claim;
+mod claimer;
 mod commit;
 mod declare;
 mod erase;
@@ -26,11 +28,15 @@ mod lane;
 mod lease;
 mod liveness;
 mod monitor;
+mod new_call;
+mod next_queued;
 mod pending_input;
+pub(crate) mod prefetch;
 mod queues;
 mod routing;
 mod send;
 mod status;
+mod steps;
 mod transport;
 mod upkeep;
 mod volatile;

@@ -26,8 +26,13 @@ use sprag_store::{
 use tokio_postgres::Row;
 
 use super::{
+    awaited::AwaitedLanes,
     calls::{Fetch, FetchSize, Insert, IsHeld, Release, Renew},
     catalog::{Catalog, Entity},
+    change::Change,
+    lane::Lane,
+    new_call::NewCall,
+    next_queued::NextQueued,
     status::{ReadStatus, Status},
     wake::Wake,
 };
@@ -48,16 +53,21 @@ pub(super) struct Inner {
     pub(super) store: SqlStore,
     pub(super) pool: Connections,
     pub(super) wake: Wake,
+    pub(super) awaited: AwaitedLanes,
+    /// Held while a check for pending input reads all due messages.
+    pub(super) timer_search: tokio::sync::Mutex<()>,
     membership: OnceLock<Membership>,
     next_token: AtomicI64,
     /// A connection was lost or refused, and no probe has reached the database since.
     pub(super) may_be_down: Arc<AtomicBool>,
     pub(super) inserts: Together<Insert>,
+    pub(super) new_calls: Together<NewCall>,
     pub(super) fetches: Together<Fetch>,
     pub(super) fetch_sizes: Together<FetchSize>,
     pub(super) confirmations: Together<IsHeld>,
     pub(super) renewals: Together<Renew>,
     pub(super) releases: Together<Release>,
+    pub(super) next_queued: Together<NextQueued>,
     statuses: Together<ReadStatus>,
     catalog: RwLock<Arc<Catalog>>,
     /// The destinations on other brokers.
@@ -72,21 +82,31 @@ pub(super) struct Inner {
     pub(super) upkeep_error: Mutex<Option<(Instant, String)>>,
 }
 
+/// Where a change creates work. It is collected beforehand, because the commit consumes the change.
+pub(super) struct NewWork {
+    entities: BTreeSet<i32>,
+    awaited: Vec<Lane>,
+}
+
 impl Queues {
     pub(super) fn new(store: SqlStore, pool: Connections) -> Self {
         Self(Arc::new(Inner {
             store,
             wake: Wake::start(pool.clone()),
+            awaited: AwaitedLanes::default(),
+            timer_search: tokio::sync::Mutex::default(),
             membership: OnceLock::new(),
             next_token: pool.host_number().into(),
             may_be_down: Arc::default(),
             pool,
             inserts: Together::new(2),
+            new_calls: Together::new(2),
             fetches: Together::new(2),
             fetch_sizes: Together::new(2),
             confirmations: Together::new(2),
             renewals: Together::new(2),
             releases: Together::new(2),
+            next_queued: Together::new(1),
             statuses: Together::new(1),
             catalog: RwLock::default(),
             external: RwLock::default(),
@@ -106,6 +126,16 @@ impl Queues {
     /// See [`TOKENS_PER_HOST`](super::lane::TOKENS_PER_HOST).
     pub(super) fn new_token(&self) -> i64 {
         self.0.next_token.fetch_add(1, Relaxed)
+    }
+
+    pub(super) fn work_of(&self, change: &Change) -> NewWork {
+        NewWork { entities: change.destinations(), awaited: self.0.awaited.filter(change.other_lanes()) }
+    }
+
+    /// Wakes the claimers after a commit.
+    pub(super) fn announce(&self, work: NewWork) {
+        work.awaited.iter().for_each(|lane| self.0.awaited.hint_lane(lane));
+        self.0.wake.notify(work.entities);
     }
 
     /// Runs `work` on a pooled connection, to its end even if the caller stops waiting.

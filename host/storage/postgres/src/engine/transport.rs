@@ -24,7 +24,8 @@ use super::{
     browse,
     catalog::Entity,
     change::{Change, Target},
-    claim::{Claimer, POLL},
+    claim::POLL,
+    claimer::Claimer,
     handle::{PostgresEngine, Receivers},
     lane::Lane,
     lease::Lease,
@@ -265,6 +266,10 @@ impl EntityMonitor for PostgresEngine {
 
     async fn upkeep(&self) -> Result<Option<sprag_transport::Upkeep>, Error> {
         super::monitor::upkeep(&self.queues).await.map(Some)
+    }
+
+    fn step_support(&self) -> Option<&dyn sprag_transport::StepSupport> {
+        Some(&self.queues)
     }
 
     async fn pending_input(

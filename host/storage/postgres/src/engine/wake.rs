@@ -12,7 +12,7 @@ use std::{
 
 use parking_lot::Mutex;
 use sprag_clock::Backoff;
-use sprag_transport::Callers;
+use sprag_transport::{Callers, LocalSteps};
 use tokio::{
     sync::{Notify, watch},
     task::JoinHandle,
@@ -29,6 +29,7 @@ const HEARTBEAT: Duration = Duration::from_secs(10);
 pub(super) struct Wake {
     hints: Arc<Hints>,
     listener: JoinHandle<()>,
+    steps: LocalSteps,
 }
 
 /// A server process. Process ids are reused.
@@ -54,7 +55,8 @@ struct Hints {
 impl Wake {
     pub(super) fn start(connections: Connections) -> Self {
         let hints = Arc::new(Hints::default());
-        Self { listener: tokio::spawn(Arc::clone(&hints).run(connections)), hints }
+        let steps = LocalSteps::new(hints.callers.clone());
+        Self { listener: tokio::spawn(Arc::clone(&hints).run(connections)), hints, steps }
     }
 
     /// Changes with each later hint. Subscribe before looking for work.
@@ -73,6 +75,10 @@ impl Wake {
 
     pub(super) fn callers(&self) -> &Callers {
         &self.hints.callers
+    }
+
+    pub(super) fn local_steps(&self) -> &LocalSteps {
+        &self.steps
     }
 
     pub(super) fn notify_callers(&self, key: u64) {

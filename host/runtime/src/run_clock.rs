@@ -1,0 +1,279 @@
+//! The time limits of a run, or of one section of a workflow. No limit counts a wait in the host's own queues.
+//!
+//! A handler's run has `limits.time` for everything. A step's try has its timeout for everything, and `limits.time` for
+//! work: computing, state and SQL. Response data renews that allowance, so a try can process a long stream. Other waits
+//! refill it only by their own length, so a short sleep does not save a busy loop.
+//!
+//! Deadlines only move later. A timer therefore needs no notification: it checks again when it fires.
+
+use std::{future::poll_fn, mem::take, pin::Pin, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use sprag_clock::Stopwatch;
+
+const DEFAULT_STEP_TIMEOUT: Duration = Duration::from_secs(300);
+/// The shortest timer while the clock is stopped.
+const PAUSED_CHECK: Duration = Duration::from_millis(50);
+
+/// Points in time are readings of `stopwatch`.
+pub(crate) struct RunClock {
+    pub(crate) stopwatch: Stopwatch,
+    /// `limits.time`.
+    limit: Duration,
+    kind: Kind,
+    activity: Mutex<Activity>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Run,
+    Step { timeout: Option<Duration> },
+}
+
+#[derive(Default)]
+struct Activity {
+    /// When the allowance for work ends, as of the last wait that has ended.
+    work_deadline: Duration,
+    /// Set while a try waits for a response or a timer.
+    waiting_since: Option<Duration>,
+    /// The guest is suspended only to let other tasks run.
+    has_yielded: bool,
+    /// Set during a call to the store: when its response is overdue.
+    store_due: Option<Duration>,
+    /// The run has lost time to a late response or an outage.
+    was_store_late: bool,
+}
+
+impl RunClock {
+    pub(crate) fn start(limit: Duration) -> Arc<Self> {
+        Self::new(limit, Kind::Run)
+    }
+
+    /// `timeout` is the step's own.
+    pub(crate) fn start_step(limit: Duration, timeout: Option<Duration>) -> Arc<Self> {
+        Self::new(limit, Kind::Step { timeout })
+    }
+
+    fn new(limit: Duration, kind: Kind) -> Arc<Self> {
+        let activity = Mutex::new(Activity { work_deadline: limit, ..Activity::default() });
+        Arc::new(Self { stopwatch: Stopwatch::start(), limit, kind, activity })
+    }
+
+    fn total(&self) -> Duration {
+        match self.kind {
+            Kind::Run => self.limit,
+            Kind::Step { timeout } => timeout.unwrap_or(DEFAULT_STEP_TIMEOUT.max(self.limit)),
+        }
+    }
+
+    fn work_deadline(&self, activity: &Activity) -> Duration {
+        let Some(since) = activity.waiting_since else { return activity.work_deadline };
+        let now = self.stopwatch.elapsed();
+        let allowance = activity.work_deadline.saturating_sub(since).saturating_add(now.saturating_sub(since));
+        now.saturating_add(allowance.min(self.limit))
+    }
+
+    fn deadline(&self) -> Duration {
+        self.work_deadline(&self.activity.lock()).min(self.total())
+    }
+
+    /// The length of a timer for this point in time. Zero once it has passed.
+    fn until(&self, deadline: Duration) -> Duration {
+        let left = deadline.saturating_sub(self.stopwatch.elapsed());
+        if !left.is_zero() && self.stopwatch.is_paused() { left.max(PAUSED_CHECK) } else { left }
+    }
+
+    /// How long the run can still last, including its waits.
+    pub(crate) fn remaining(&self) -> Duration {
+        self.total().saturating_sub(self.stopwatch.elapsed())
+    }
+
+    /// How long the run can still work without a wait.
+    pub(crate) fn remaining_work(&self) -> Duration {
+        self.deadline().saturating_sub(self.stopwatch.elapsed())
+    }
+
+    /// Requests fail a little before the run ends, so that the handler can return a result. A step's own timeout ends
+    /// the try instead, which no library can catch.
+    pub(crate) fn remaining_for_requests(&self) -> Duration {
+        match self.kind {
+            Kind::Step { timeout: Some(_) } => self.total().max(PAUSED_CHECK),
+            Kind::Step { timeout: None } | Kind::Run => self.until(self.total() - self.limit / 10),
+        }
+    }
+
+    /// Returns once the run has been out of time for `grace`.
+    pub(crate) async fn wait_until_over(&self, grace: Duration) {
+        loop {
+            let left = self.until(self.deadline().saturating_add(grace));
+            if left.is_zero() {
+                return;
+            }
+            tokio::time::sleep(left).await;
+        }
+    }
+
+    /// Drives a call of the guest. `None` if its time runs out.
+    pub(crate) async fn drive<F: Future>(&self, mut call: Pin<&mut F>) -> Option<F::Output> {
+        let measured = poll_fn(|context| {
+            if self.kind == Kind::Run {
+                return call.as_mut().poll(context);
+            }
+            self.end_wait();
+            let polled = call.as_mut().poll(context);
+            self.begin_wait();
+            polled
+        });
+        tokio::select! {
+            biased;
+            output = measured => Some(output),
+            () = self.wait_until_over(Duration::ZERO) => None,
+        }
+    }
+
+    fn begin_wait(&self) {
+        let mut activity = self.activity.lock();
+        if !take(&mut activity.has_yielded) && activity.store_due.is_none() {
+            activity.waiting_since = Some(self.stopwatch.elapsed());
+        }
+    }
+
+    fn end_wait(&self) {
+        let mut activity = self.activity.lock();
+        activity.work_deadline = self.work_deadline(&activity);
+        activity.waiting_since = None;
+    }
+
+    /// The guest has read a part of a response.
+    pub(crate) fn note_response(&self) {
+        if self.kind != Kind::Run {
+            let mut activity = self.activity.lock();
+            activity.work_deadline = self.stopwatch.elapsed().saturating_add(self.limit);
+            activity.was_store_late = false;
+        }
+    }
+
+    /// The guest's next suspension counts as work.
+    pub(crate) fn note_yield(&self) {
+        self.activity.lock().has_yielded = true;
+    }
+
+    /// Awaits a store that has `time` to respond. Also returns whether it was late by a tenth of `limits.time`.
+    pub(crate) async fn call_store<F: Future>(&self, time: Duration, call: F) -> (F::Output, bool) {
+        let due = self.stopwatch.elapsed() + time + self.limit / 10;
+        self.activity.lock().store_due = Some(due);
+        let output = self.stopwatch.scope(call).await;
+        let is_late = self.stopwatch.elapsed() >= due;
+        let mut activity = self.activity.lock();
+        activity.store_due = None;
+        activity.was_store_late |= is_late;
+        (output, is_late)
+    }
+
+    /// The run loses time to an outage of the store.
+    pub(crate) fn note_outage(&self) {
+        self.activity.lock().was_store_late = true;
+    }
+
+    /// Whether the store has caused the timeout. An earlier delay does not excuse a try that was waiting for a response.
+    pub(crate) fn is_store_at_fault(&self) -> bool {
+        let activity = self.activity.lock();
+        let is_overdue = activity.store_due.is_some_and(|due| self.stopwatch.elapsed() >= due);
+        is_overdue || activity.was_store_late && activity.waiting_since.is_none()
+    }
+
+    /// Why the run was stopped.
+    pub(crate) fn describe_timeout(&self) -> String {
+        match self.kind {
+            Kind::Run => format!("the run took longer than {}", self.describe_limit()),
+            Kind::Step { .. } if self.deadline() < self.total() => {
+                format!("the step was busy for longer than {:?} (limits.time)", self.limit)
+            }
+            Kind::Step { .. } => format!("the try took longer than {}", self.describe_limit()),
+        }
+    }
+
+    /// The total time, with the setting that decides it.
+    pub(crate) fn describe_limit(&self) -> String {
+        let setting = match self.kind {
+            Kind::Step { timeout: Some(_) } => "the step's `timeout`",
+            Kind::Step { timeout: None } if self.limit < DEFAULT_STEP_TIMEOUT => "the default of a step's `timeout`",
+            Kind::Step { timeout: None } | Kind::Run => "limits.time",
+        };
+        format!("{:?} ({setting})", self.total())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{future::pending, pin::pin};
+
+    use sprag_clock::queued;
+    use tokio::time::{Instant, sleep};
+
+    use super::*;
+
+    const LIMIT: Duration = Duration::from_secs(60);
+
+    /// Alternates between work and waiting. Returns the seconds until the timeout, and its text.
+    async fn time_out(clock: &RunClock, work: u64, wait: u64) -> (u64, String) {
+        let started = Instant::now();
+        let guest = async {
+            loop {
+                clock.call_store(Duration::from_secs(work), sleep(Duration::from_secs(work))).await;
+                sleep(Duration::from_secs(wait)).await;
+            }
+        };
+        clock.drive(pin!(guest)).await;
+        (started.elapsed().as_secs(), clock.describe_timeout())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_step_may_wait_for_long_but_not_work_for_long() {
+        let default = "the try took longer than 300s (the default of a step's `timeout`)";
+        let busy = "the step was busy for longer than 60s (limits.time)";
+        for (timeout, work, wait, seconds, text) in [
+            (None, 1, 1_000, 300, default),
+            (None, 20, 25, 300, default),
+            (None, 1_000, 1, 60, busy),
+            (None, 40, 1, 62, busy),
+            (Some(30), 1_000, 1, 30, "the try took longer than 30s (the step's `timeout`)"),
+            (Some(900), 1, 1_000, 900, "the try took longer than 900s (the step's `timeout`)"),
+        ] {
+            let clock = RunClock::start_step(LIMIT, timeout.map(Duration::from_secs));
+            assert_eq!(time_out(&clock, work, wait).await, (seconds, text.to_owned()), "{work} s, {wait} s");
+        }
+        assert_eq!(time_out(&RunClock::start_step(LIMIT * 10, None), 1, 1_000).await.0, 600);
+        assert_eq!(time_out(&RunClock::start(LIMIT), 1, 1_000).await.0, 60);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn response_data_renews_the_time_for_work_only_in_a_step() {
+        for (kind, expected) in [(Kind::Run, None), (Kind::Step { timeout: None }, Some(()))] {
+            let clock = RunClock::new(LIMIT, kind);
+            let guest = async {
+                for _ in 0..8 {
+                    clock.call_store(LIMIT, sleep(LIMIT / 2)).await;
+                    clock.note_response();
+                }
+            };
+            assert_eq!(clock.drive(pin!(guest)).await, expected);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_queue_costs_no_time_and_hides_no_outage() {
+        for kind in [Kind::Run, Kind::Step { timeout: None }] {
+            let started = Instant::now();
+            let clock = RunClock::new(LIMIT, kind);
+            let guest = async {
+                assert_eq!(clock.call_store(Duration::ZERO, queued(sleep(LIMIT * 100))).await, ((), false));
+                assert!(!clock.is_store_at_fault());
+                clock.call_store(Duration::ZERO, pending::<()>()).await
+            };
+            assert_eq!(clock.drive(pin!(guest)).await, None);
+            assert!(started.elapsed() > LIMIT * 100 + LIMIT / 2);
+            assert!(clock.is_store_at_fault());
+        }
+    }
+}
