@@ -195,10 +195,10 @@ test("an instance holds values of nearly 1 MiB, survives random numbers, and kee
     });
     return isKept;
   }
-  async function residue(w, { parseJson, stringifyJson, log }) {
+  async function residue(w, { parseJson, stringifyJson }, config) {
     await w.step("read", () => void parseJson("9007199254740993"));
     const text = "x".repeat(1 << 20);
-    for (let round = 0; round < 80; round++) await w.step("log", () => log.debug(text));
+    for (let round = 0; round < 80; round++) await w.step("pass", () => config.get(text));
     return stringifyJson(9007199254740993n);
   }
   async function run(w) {
@@ -219,6 +219,7 @@ test("an instance holds values of nearly 1 MiB, survives random numbers, and kee
     residue: { events: [], result: '"9007199254740993"' },
   };
   const code = `${run}; ${random}; ${residue};
-    const cases = { text: { run }, list: { run }, random: { run: random }, residue: { run: (w) => residue(w, sdk) } };`;
+    const cases = { text: { run }, list: { run }, random: { run: random } };
+    cases.residue = { run: (w) => residue(w, sdk, config) };`;
   return checkWorkflows(t, code, cases);
 });
