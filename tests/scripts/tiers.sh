@@ -26,7 +26,7 @@ repeated_on_postgresql='
   test(/^(ingress|masked_errors)::on_the_postgresql_engine$|^schedules::on_the_postgres_engine$/)
   + test(/^workflows::(protections::no_route_shows_a_marker_on_postgres|signals::on_postgresql)$/)
   + test(/^calls::waiting_calls_and_bodies_are_limited_on_postgresql$|^repair::races_and_bulk_repair_on_postgres$/)
-  + test(/^workflows::languages::(javascript|python)_on_postgresql$/)
+  + test(/^workflows::(languages|overlap)::(javascript|python)_on_postgresql$/)
   + test(/^versions::canaries::a_withdrawal_keeps_refusals_on_postgres$|^bank::on_postgresql_/)'
 
 # Only in the soak: scenarios and conformance suites that CI runs on another back end, or through another interface.

@@ -162,6 +162,15 @@ fn check_commits(host: &Host) {
     }
 }
 
+/// If the steps of a join overlapped, the workflow would fail only after the second had sent its request.
+fn check_steps_run_one_at_a_time(host: &Host, provider: &Provider) {
+    let earlier = provider.requests().len();
+    host.send("checkout", &[json!({ "session": "declined", "type": "Checkout", "body": ["join"] })]);
+    until("the workflow has failed", PATIENCE, || host.items("/api/workflows?session=declined&status=failed").pop());
+    let steps = Vec::from_iter(provider.requests().into_iter().skip(earlier).map(|(step, _)| step));
+    assert_eq!(steps, ["declined/charge"]);
+}
+
 fn resume(place: &Place, provider: &Provider) {
     let recorded: Recorded = read_json(place, "recorded.json");
     let host = place.run();
@@ -170,6 +179,7 @@ fn resume(place: &Place, provider: &Provider) {
     check_results(&host, &recorded);
     check_requests(&recorded.requests, &provider.requests());
     check_commits(&host);
+    check_steps_run_one_at_a_time(&host, provider);
 }
 
 fn resume_from_data_directory(language: &str) {

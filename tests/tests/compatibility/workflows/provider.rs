@@ -1,11 +1,11 @@
-//! The HTTP service that the recorded workflows call after the upgrade. It accepts every request.
+//! The HTTP service that the recorded workflows call after the upgrade. It declines only the session `declined`.
 
 use std::{fs, sync::Arc};
 
 use axum::{
     Router,
     extract::State,
-    http::{HeaderMap, Uri},
+    http::{HeaderMap, StatusCode, Uri},
 };
 use parking_lot::Mutex;
 use sprag_tests::host::Place;
@@ -40,10 +40,11 @@ impl Provider {
     }
 }
 
-async fn respond(State(requests): State<Arc<Mutex<Requests>>>, uri: Uri, headers: HeaderMap) -> String {
+async fn respond(State(requests): State<Arc<Mutex<Requests>>>, uri: Uri, headers: HeaderMap) -> (StatusCode, String) {
     let step = uri.path().trim_start_matches('/');
     let key = headers["idempotency-key"].to_str().expect("an ASCII key");
     requests.lock().push((step.to_owned(), key.to_owned()));
-    let (_, name) = step.split_once('/').expect("a session and a step");
-    format!("new {name}")
+    let (session, name) = step.split_once('/').expect("a session and a step");
+    let status = if session == "declined" { StatusCode::PAYMENT_REQUIRED } else { StatusCode::OK };
+    (status, format!("new {name}"))
 }
