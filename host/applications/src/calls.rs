@@ -22,6 +22,7 @@ use sprag_endpoints::{
     EndpointDirectory,
     messages::{fresh_id, refuse_reserved},
 };
+use sprag_transport::{Awaited, SentCall};
 use sprag_worker::{EndpointConfig, signal::Signals};
 
 pub use self::target::EndpointFilter;
@@ -58,12 +59,22 @@ impl CallService {
             target::select(&self.directory, entity, endpoint, is_allowed, Some(&message)).await?;
         check_id(endpoint, &message)?;
         let mut call = Subscriber::new(endpoint, id, Request::of(&message))?;
-        // No other call can have an id that the host has just created.
-        if given_id.is_some() && call.find_earlier(ttl).await? {
-            return Ok(Box::new(call));
+        if let Some(session) = &message.session_id {
+            call.prioritize(Awaited::Session(session.clone()));
         }
+        // A repeat sends nothing, and drops the span without a trace.
         let span = self.sender.begin(&endpoint.transport, entity, from_mut(&mut message), trace);
-        let sent = send(&call, entity, message, ttl).await;
+        let mut attempt = None;
+        // No other call can have an id that the host has just created.
+        if given_id.is_some() {
+            attempt = call.support().send_new_call(entity, &endpoint.name, &message).await.transpose();
+            // A repeat also gets its answer from a queue that is full or disabled.
+            let may_be_repeat = !matches!(attempt, Some(Ok(_) | Err(sprag_transport::Error::Unavailable(_))));
+            if may_be_repeat && call.find_earlier(ttl).await? {
+                return Ok(Box::new(call));
+            }
+        }
+        let sent = send(&mut call, entity, message, ttl, attempt).await;
         span.end(sent.as_ref().err());
         call.mark_sent(given_id.is_some(), sent?);
         Ok(Box::new(call))
@@ -133,19 +144,29 @@ fn check_id(endpoint: &EndpointConfig, message: &Message) -> Result<()> {
     }
 }
 
+/// Sends the call, unless `attempt` is the result of its send.
+///
 /// A duplicate window drops a repeat even if the first message has expired or was erased. The repeat then goes to the
 /// answering endpoint alone, where the call's record keeps it from running twice.
 async fn send(
-    call: &Subscriber,
+    call: &mut Subscriber,
     entity: &EntityName,
     message: Message,
     ttl: Option<Duration>,
+    attempt: Option<std::result::Result<SentCall, sprag_transport::Error>>,
 ) -> std::result::Result<Option<VolatileSend>, sprag_transport::Error> {
     let EndpointConfig { name, source, transport, .. } = call.config();
-    let sent = call.support().send_call(entity, name, message.clone()).await?;
+    let sent = match attempt {
+        Some(result) => result?,
+        None => call.support().send_call(entity, name, message.clone()).await?,
+    };
     if sent.receipt.is_duplicate {
         transport.enqueue(source, Message { time_to_live: ttl, ..message }).await?;
         return Ok(None);
+    }
+    // A concurrency of one keeps the order of messages without sessions.
+    if call.config().concurrency > 1 {
+        call.prioritize(Awaited::Message(sent.receipt.sequence));
     }
     Ok(sent.volatile.map(|volatile| VolatileSend::new(volatile, entity.clone(), message)))
 }

@@ -15,7 +15,7 @@ use sprag_core::{
 };
 use sprag_macros::async_trait;
 use sprag_store::Question;
-use sprag_transport::{CallSupport, Part, Subscription};
+use sprag_transport::{Awaited, CallSupport, Part, Priority, Subscription};
 use sprag_worker::EndpointConfig;
 
 use super::{
@@ -40,9 +40,12 @@ pub(super) struct Subscriber {
     initial: Option<CallState>,
     /// This request has sent a message under its caller's id, and has seen no record of that id yet.
     may_collide: bool,
+    /// This request has sent its message, and has seen no answer yet.
+    awaits_first_answer: bool,
     /// This request's message, while its id has no record.
     volatile: Option<VolatileSend>,
     subscription: Subscription,
+    priority: Option<Priority>,
     recheck: Backoff,
 }
 
@@ -60,7 +63,9 @@ impl Subscriber {
             repeat: None,
             initial: None,
             may_collide: false,
+            awaits_first_answer: false,
             volatile: None,
+            priority: None,
             recheck: RECHECK,
         })
     }
@@ -71,6 +76,25 @@ impl Subscriber {
 
     pub(super) fn support(&self) -> &dyn CallSupport {
         self.endpoint.transport.call_support().expect("`new` has checked this")
+    }
+
+    /// Puts the call ahead of the endpoint's backlog for as long as this caller waits.
+    pub(super) fn prioritize(&mut self, awaited: Awaited) {
+        if self.priority.is_none() {
+            self.priority = self.support().prioritize(&self.endpoint.source, awaited);
+        }
+    }
+
+    /// A request that only waits does not name the session of its workflow.
+    async fn prioritize_workflow(&mut self, record: &Record) -> Result<()> {
+        if self.priority.is_some() || self.search.is_none() || !record.is_workflow || !record.is_waiting() {
+            return Ok(());
+        }
+        let owner = self.check_id(&record.event_id).await?.owner;
+        if let Some(session) = owner.and_then(|owner| owner.session) {
+            self.prioritize(Awaited::Session(session));
+        }
+        Ok(())
     }
 
     /// Whether an earlier request with this id has an answer or will get one. `ttl` is that of the endpoint's source.
@@ -96,6 +120,7 @@ impl Subscriber {
     pub(super) fn mark_sent(&mut self, may_collide: bool, volatile: Option<VolatileSend>) {
         self.initial = Some(PENDING);
         self.may_collide = may_collide;
+        self.awaits_first_answer = true;
         self.volatile = volatile;
     }
 
@@ -116,6 +141,19 @@ impl Subscriber {
         }
         self.initial = Some(state);
         Ok(())
+    }
+
+    /// Needs no query if this host has committed the answer to this request's own message. Any other offered record may
+    /// be older than the request, or may hide a later change.
+    async fn read_record(&self) -> Result<Option<Record>> {
+        if self.awaits_first_answer
+            && let Some(Ok(record)) = self.subscription.offered_record().as_ref().map(Record::decode)
+            && !record.is_waiting()
+            && self.request.as_ref().is_some_and(|request| request.repeat_of(&record).is_none())
+        {
+            return Ok(Some(record));
+        }
+        Ok(self.endpoint.call_records().read(self.id.as_str()).await?.record)
     }
 
     async fn has_expired(&self, record: &Record, ttl: Option<Duration>) -> Result<bool> {
@@ -210,6 +248,7 @@ impl Subscriber {
 
     async fn state_of(&mut self, record: Record) -> Result<CallState> {
         self.may_collide = false;
+        self.awaits_first_answer &= record.is_waiting();
         self.volatile = None;
         self.repeat = self.request.as_ref().and_then(|request| request.repeat_of(&record));
         match legacy::answer_by_operator(&self.endpoint, &record).await? {
@@ -247,12 +286,13 @@ impl OpenCall for Subscriber {
         if let Some(state) = self.initial.take() {
             return Ok(state);
         }
-        let Some(record) = self.endpoint.call_records().read(self.id.as_str()).await?.record else {
+        let Some(record) = self.read_record().await? else {
             // The answer is late, or the database has been unreachable.
             self.secure_send().await?;
             return Ok(PENDING);
         };
         self.check_owner(&record).await?;
+        self.prioritize_workflow(&record).await?;
         self.state_of(record).await
     }
 

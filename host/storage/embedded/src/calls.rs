@@ -1,14 +1,28 @@
 //! [`CallSupport`] on the embedded engine, whose callers all wait in this process.
 
+use std::sync::Arc;
+
 use sprag_core::{
     ids::{EndpointName, EntityName},
     message::Message,
 };
-use sprag_entities::Prepared;
+use sprag_entities::{EntityIndex, Prepared};
 use sprag_macros::async_trait;
-use sprag_transport::{CallSupport, Callers, Destination, Error, SentCall};
+use sprag_transport::{Awaited, CallSupport, Callers, Destination, Error, Priority, SentCall};
 
-use crate::{Engine, messages};
+use crate::{Engine, messages, shared::Shared};
+
+struct WaitingCaller {
+    shared: Arc<Shared>,
+    entity: EntityIndex,
+    awaited: Awaited,
+}
+
+impl Drop for WaitingCaller {
+    fn drop(&mut self) {
+        self.shared.index.lock().remove_caller(self.entity, &self.awaited);
+    }
+}
 
 #[async_trait]
 impl CallSupport for Engine {
@@ -41,6 +55,16 @@ impl CallSupport for Engine {
             self.shared.close(error.clone());
             Error::Unavailable(format!("the call may not be on disk: {error}"))
         })
+    }
+
+    fn prioritize(&self, source: &EntityName, awaited: Awaited) -> Option<Priority> {
+        let topology = self.shared.topology();
+        let entity = topology.position(source)?;
+        if topology.entities[entity].spec.requires_session != matches!(awaited, Awaited::Session(_)) {
+            return None;
+        }
+        self.shared.with_index(|index| index.add_caller(entity, &awaited));
+        Some(Box::new(WaitingCaller { shared: Arc::clone(&self.shared), entity, awaited }))
     }
 
     fn callers(&self) -> &Callers {

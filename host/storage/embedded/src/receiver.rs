@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 
 use crate::{
     error::Stop,
-    index::{Demand, Index, Locked, Maintenance, Pinned, Scope, Settled},
+    index::{Demand, Index, Locked, Maintenance, Pinned, Scope, Selection, Settled},
     memory::cache::CachedMessage,
     messages::{self, Settle},
     shared::{Shared, Snapshot},
@@ -94,12 +94,21 @@ impl Receiver {
         })
     }
 
-    /// Locks up to `max` sessions, longest waiting first, as soon as there is one. Returns none after `wait`.
+    /// Locks up to `max` sessions as soon as there is one. Returns none after `wait`.
     pub(crate) async fn accept_next(&self, max: usize, wait: Duration) -> Result<Vec<Self>, Stop> {
+        self.accept_from(Selection::Any, max, wait).await
+    }
+
+    /// Like [`Self::accept_next`], among the selected sessions.
+    pub(crate) async fn accept_from(&self, list: Selection, max: usize, wait: Duration) -> Result<Vec<Self>, Stop> {
         let entity = self.scope.at.entity;
         let _in_use = InUse::new(&self.shared, entity);
-        let wake = Arc::clone(&self.shared.index.lock().entities[entity].session_ready);
-        let accept = || self.if_open(|index| std::iter::from_fn(|| index.accept_next(entity)).take(max).collect());
+        let wake = match list {
+            Selection::Any => Arc::clone(&self.shared.index.lock().entities[entity].session_ready),
+            Selection::Awaited => self.shared.index.lock().awaited_wake(entity),
+        };
+        let accept =
+            || self.if_open(|index| std::iter::from_fn(|| index.accept_next(entity, list)).take(max).collect());
         Ok(wait_for(&wake, wait, accept).await?.into_iter().map(|session| self.for_session(session)).collect())
     }
 
@@ -134,7 +143,10 @@ impl Receiver {
             return wait_for(wake, wait, lock).await;
         }
         let _in_use = InUse::new(&self.shared, self.scope.at.entity);
-        let wake = Arc::clone(&self.shared.index.lock().queue(self.scope.at).wake);
+        let wake = match demand {
+            Demand::Claims(_, Selection::Awaited) => self.shared.index.lock().awaited_wake(self.scope.at.entity),
+            _ => Arc::clone(&self.shared.index.lock().queue(self.scope.at).wake),
+        };
         wait_for(&wake, wait, lock).await
     }
 

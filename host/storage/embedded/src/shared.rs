@@ -89,10 +89,13 @@ impl Shared {
         }
     }
 
-    /// Fires all timers that are due. Other tasks run between the batches of a backlog.
+    /// Fires all timers that are due. The writer gets a backlog one batch at a time, so that it does not delay sends.
     pub(crate) async fn tick(&self) {
         while self.with_index(Index::tick) {
-            tokio::task::yield_now().await;
+            if let Err(error) = self.flush().await {
+                tracing::debug!(%error, "a batch of due messages was not written; it will be repeated");
+                tokio::task::yield_now().await;
+            }
         }
     }
 

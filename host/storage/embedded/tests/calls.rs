@@ -1,14 +1,14 @@
-//! Which commits of a call are synced.
+//! Which commits of a call are synced, and how calls overtake a backlog.
 
 use std::time::Duration;
 
-use sprag_core::{effect::StoreWrite, run::StateWrite};
+use sprag_core::{effect::StoreWrite, message::Message, run::StateWrite, time::Timestamp};
 use sprag_embedded::{Engine, EntitySpec};
 use sprag_store::prelude::*;
-use sprag_transport::{CallSupport as _, EntityMonitor as _, MessageSender as _};
+use sprag_transport::{Awaited, CallSupport as _, EntityMonitor as _, MessageSender as _};
 use tempfile::TempDir;
 
-use crate::support::{engine, in_session};
+use crate::support::{T0, claim, engine, in_session, timed};
 
 fn record(key: &str) -> StoreWrite {
     let mut write = StoreWrite::default();
@@ -58,4 +58,47 @@ async fn a_send_that_duplicates_a_provisional_call_writes_to_the_log() {
     call(&engine, "q", "billing", "call").await;
     assert!(growth().await > 0, "SQLite syncs only a commit that writes");
     assert_eq!(growth().await, 0);
+}
+
+fn with_sessions() -> Vec<EntitySpec> {
+    vec![EntitySpec { requires_session: true, ..EntitySpec::queue("q") }]
+}
+
+#[tokio::test]
+async fn callers_come_first_while_they_wait_and_the_backlog_gets_every_fourth_claim() {
+    let (engine, _dir) = engine(with_sessions()).await;
+    let prioritize = |id: &str| engine.prioritize(&"q".into(), Awaited::Session(id.into())).unwrap();
+    drop(prioritize("gone"));
+    let _callers = ["a", "b", "c", "d"].map(prioritize);
+    let sessions = ["old", "older", "gone", "a", "b", "c", "d"];
+    engine.send(&"q".into(), sessions.map(|id| in_session(id, id)).into()).await.unwrap();
+    let claims = engine.endpoint("billing".into(), "q".into()).claim(10, Duration::ZERO).await.unwrap();
+    let order: Vec<_> = claims.iter().map(|claim| claim.session().unwrap().as_str()).collect();
+    assert_eq!(order, ["a", "b", "c", "old", "d", "older", "gone"]);
+}
+
+#[tokio::test]
+async fn a_caller_does_not_shorten_a_backoff() {
+    let (engine, _dir) = engine(with_sessions()).await;
+    let _caller = engine.prioritize(&"q".into(), Awaited::Session("s".into()));
+    call(&engine, "q", "billing", "call").await;
+    claim(&engine, "q").await.0.release(Duration::from_secs(3_600)).await.unwrap();
+    assert!(engine.endpoint("billing".into(), "q".into()).claim(1, Duration::ZERO).await.unwrap().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_awaited_sessions_timers_overtake_due_timers_in_their_order() {
+    let (engine, _dir, clock) = timed(with_sessions()).await;
+    let timer =
+        |session, id: &str, ms: i64| Message { scheduled_for: Some(Timestamp(T0 + ms)), ..in_session(session, id) };
+    let backlog = (0..600).map(|n| timer("backlog", &n.to_string(), 100));
+    engine.send(&"q".into(), backlog.chain([timer("s", "first", 200)]).collect()).await.unwrap();
+    let _caller = engine.prioritize(&"q".into(), Awaited::Session("s".into()));
+    let last_sent = engine.send(&"q".into(), vec![timer("s", "second", 300)]).await.unwrap()[0];
+    clock.advance(1);
+    let claims = engine.endpoint("billing".into(), "q".into()).claim_awaited(1).await.unwrap();
+    let timers = claims[0].fetch(10).await.unwrap();
+    let ids: Vec<_> = timers.iter().map(|timer| timer.message.message_id.as_ref().unwrap().as_str()).collect();
+    assert_eq!(ids, ["first", "second"]);
+    assert!(timers[1].sequence.0 < last_sent.0 + 600, "they were activated before the end of the backlog");
 }

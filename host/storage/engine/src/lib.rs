@@ -40,6 +40,12 @@ pub trait Engine: Send + Sync + 'static {
     /// flight between calls. Cancelling the call loses nothing.
     async fn claim(&self, max: usize, wait: Duration) -> Result<Vec<Arc<dyn Claim>>, Error>;
 
+    /// Like [`Self::claim`], but locks only work for which a caller waits, and has no timeout. The worker calls it
+    /// instead while only the slots for callers are free.
+    async fn claim_awaited(&self, _max: usize) -> Result<Vec<Arc<dyn Claim>>, Error> {
+        std::future::pending().await
+    }
+
     /// The worker stops claiming for now. Cancels requests in flight and releases whatever they have locked.
     async fn suspend(&self) {}
 

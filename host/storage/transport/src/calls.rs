@@ -2,9 +2,10 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use sprag_core::{
-    ids::{EndpointName, EntityName},
+    ids::{EndpointName, EntityName, SequenceNumber, SessionId},
     message::Message,
 };
 use sprag_macros::async_trait;
@@ -37,6 +38,18 @@ pub trait VolatileCall: Send + Sync {
     async fn flush(&self) -> Result<bool, Error>;
 }
 
+/// The work for which a caller waits.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum Awaited {
+    /// Has no effect on a source without sessions.
+    Session(SessionId),
+    /// Has no effect on a source with sessions.
+    Message(SequenceNumber),
+}
+
+/// Dropping it ends the effect of [`CallSupport::prioritize`].
+pub type Priority = Box<dyn Send + Sync>;
+
 #[async_trait]
 pub trait CallSupport: Send + Sync {
     /// Where filters and forwarding take a message that is sent to `entity`. Without one: where they can take any.
@@ -51,9 +64,26 @@ pub trait CallSupport: Send + Sync {
         message: Message,
     ) -> Result<SentCall, Error>;
 
+    /// Like [`Self::send_call`], if the same round trip shows that `endpoint` has stored nothing under the call's id.
+    /// `None`: nothing was sent, and the caller has to look the id up.
+    async fn send_new_call(
+        &self,
+        _entity: &EntityName,
+        _endpoint: &EndpointName,
+        _message: &Message,
+    ) -> Result<Option<SentCall>, Error> {
+        Ok(None)
+    }
+
     /// Makes all calls durable that have been sent without a [`VolatileCall`].
     async fn sync_calls(&self) -> Result<(), Error> {
         Ok(())
+    }
+
+    /// Makes this host claim the work before the rest of the source's backlog, which keeps a share of the claims. The
+    /// order within a session does not change.
+    fn prioritize(&self, _source: &EntityName, _awaited: Awaited) -> Option<Priority> {
+        None
     }
 
     /// The callers that wait on this host.
@@ -65,9 +95,12 @@ pub trait CallSupport: Send + Sync {
     }
 }
 
+/// A call's record as this host last committed it.
+type OfferedRecord = Option<Bytes>;
+
 /// Waiting callers, by [`sprag_core::call::notification_key`].
 #[derive(Clone, Default)]
-pub struct Callers(Arc<Mutex<HashMap<u64, watch::Sender<()>>>>);
+pub struct Callers(Arc<Mutex<HashMap<u64, watch::Sender<OfferedRecord>>>>);
 
 impl Callers {
     /// Subscribe before reading the call's state, so that no later change is missed.
@@ -76,14 +109,24 @@ impl Callers {
         Subscription { callers: self.clone(), key, changes: Some(changes) }
     }
 
+    /// Saves the callers a read of a record that is durable. It does not wake them.
+    pub fn offer_record(&self, key: u64, record: Bytes) {
+        if let Some(callers) = self.0.lock().get(&key) {
+            callers.send_if_modified(|offered| {
+                *offered = Some(record);
+                false
+            });
+        }
+    }
+
     pub fn wake(&self, key: u64) {
         if let Some(callers) = self.0.lock().get(&key) {
-            callers.send_replace(());
+            callers.send_modify(|_| {});
         }
     }
 
     pub fn wake_all(&self) {
-        self.0.lock().values().for_each(|callers| callers.send_replace(()));
+        self.0.lock().values().for_each(|callers| callers.send_modify(|_| {}));
     }
 }
 
@@ -91,10 +134,15 @@ pub struct Subscription {
     callers: Callers,
     key: u64,
     /// `None` only while it is dropped.
-    changes: Option<watch::Receiver<()>>,
+    changes: Option<watch::Receiver<OfferedRecord>>,
 }
 
 impl Subscription {
+    /// From the last [`Callers::offer_record`]. The store may have a newer one.
+    pub fn offered_record(&self) -> Option<Bytes> {
+        self.changes.as_ref()?.borrow().clone()
+    }
+
     /// Returns once there has been a notification since the previous return. Cancelling the call loses nothing.
     pub async fn changed(&mut self) {
         if let Some(changes) = &mut self.changes {

@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     Engine,
-    index::{Demand, Locked},
+    index::{Demand, Locked, Selection},
     messages::Settle,
     receiver::{Receiver, Role},
     sql::transaction::Transactions,
@@ -51,6 +51,16 @@ impl sprag_engine::Engine for Endpoint {
     }
 
     async fn claim(&self, max: usize, wait: Duration) -> Result<Vec<Arc<dyn Claim>>, Error> {
+        self.lock(Selection::Any, max, wait).await
+    }
+
+    async fn claim_awaited(&self, max: usize) -> Result<Vec<Arc<dyn Claim>>, Error> {
+        self.lock(Selection::Awaited, max, Duration::MAX).await
+    }
+}
+
+impl Endpoint {
+    async fn lock(&self, selection: Selection, max: usize, wait: Duration) -> Result<Vec<Arc<dyn Claim>>, Error> {
         let (at, has_sessions) = self.engine.receivable(&self.source)?;
         let receiver = || Receiver::new(&self.engine.shared, at, Role::Worker);
         let claim = |held| -> Arc<dyn Claim> {
@@ -58,10 +68,10 @@ impl sprag_engine::Engine for Endpoint {
             Arc::new(LocalClaim { endpoint: self.name.clone(), transactions, held })
         };
         if has_sessions {
-            let sessions = receiver().accept_next(max, wait).await?;
+            let sessions = receiver().accept_from(selection, max, wait).await?;
             return Ok(sessions.into_iter().map(|session| claim(Held::Session(WorkerSession(session)))).collect());
         }
-        let locked = receiver().lock(Demand::Credit(max), wait).await?;
+        let locked = receiver().lock(Demand::Claims(max, selection), wait).await?;
         let message =
             |it: Locked| Held::Message { receiver: receiver(), lock: LockToken(it.lock), unread: Some(it).into() };
         Ok(locked.into_iter().map(message).map(claim).collect())

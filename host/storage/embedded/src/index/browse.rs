@@ -102,7 +102,7 @@ impl Index {
         });
         let held = held.chain(queue.locked.values().map(|(_, message)| single(&message.slot, HeadState::Held)));
         let delayed = delayed.chain(queue.delayed.values().map(|slot| single(slot, HeadState::Delayed)));
-        let is_free = |id: &&SessionId| entity.sessions.get(*id).is_some_and(|session| session.holder.is_none());
+        let is_free = |id: &&SessionId| entity.sessions.get(*id).is_some_and(|session| session.is_ready(self.now));
         let ready = entity.ready.iter().filter(is_free).filter_map(|id| of_session(id, HeadState::Ready));
         let ready = ready.chain(queue.available.values().map(|slot| single(slot, HeadState::Ready)));
         held.take(Head::MAX_TAKEN).chain(delayed.take(Head::MAX_TAKEN)).chain(ready.take(Head::MAX_READY)).collect()

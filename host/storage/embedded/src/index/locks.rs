@@ -13,6 +13,7 @@ use sprag_transport::{Error, PAGE_BYTES};
 use tokio::sync::Notify;
 
 use super::{
+    callers::Selection,
     model::{Detached, Locked, Maintenance, Pin, Pinned, Place, Scope, Slot, Unsettled},
     placement::{Deadline, Index},
     session::{Counted, Holder, Session},
@@ -33,6 +34,8 @@ pub(crate) enum Demand {
     Parked,
     /// Up to this many, each of which counts as delivered.
     Credit(usize),
+    /// The same for a worker, which takes callers' messages first.
+    Claims(usize, Selection),
 }
 
 /// Another receiver holds the session.
@@ -58,16 +61,44 @@ impl Index {
         }
     }
 
-    /// Locks the session that has waited longest.
-    pub(crate) fn accept_next(&mut self, entity: EntityIndex) -> Option<(Scope, Arc<Notify>)> {
+    /// Locks a session for which a caller waits, or the one that has waited longest.
+    pub(crate) fn accept_next(&mut self, entity: EntityIndex, selection: Selection) -> Option<(Scope, Arc<Notify>)> {
+        let callers_first = self.entities[entity].awaited.take_turn(selection);
+        let awaited = if callers_first { self.pop_session(entity, Selection::Awaited) } else { None };
+        let id = awaited.or_else(|| self.pop_session(entity, selection))?;
+        self.accept(entity, &id).ok()
+    }
+
+    fn pop_session(&mut self, entity: EntityIndex, list: Selection) -> Option<SessionId> {
         loop {
-            let id = self.entities[entity].ready.pop_front()?;
-            let Some(session) = self.entities[entity].sessions.get_mut(&id) else { continue };
-            session.is_offered = false;
-            if session.holder.is_none() && !session.active.is_empty() {
-                return self.accept(entity, &id).ok();
+            let state = &mut self.entities[entity];
+            let id = match list {
+                Selection::Any => state.ready.pop_front()?,
+                Selection::Awaited => state.awaited.sessions.pop_front()?,
+            };
+            let Some(session) = state.sessions.get_mut(&id) else { continue };
+            match list {
+                Selection::Any => session.is_offered = false,
+                Selection::Awaited => session.is_promoted = false,
+            }
+            if session.is_ready(self.now) {
+                return Some(id);
             }
             self.offer(entity, &id);
+        }
+    }
+
+    fn pop_message(&mut self, at: Address, selection: Selection) -> Option<Slot> {
+        if self.entities[at.entity].awaited.take_turn(selection) {
+            while let Some(seq) = self.entities[at.entity].awaited.messages.pop_first() {
+                if let Some(slot) = self.queue(at).available.remove(&seq) {
+                    return Some(slot);
+                }
+            }
+        }
+        match selection {
+            Selection::Any => self.queue(at).available.pop_first().map(|(_, slot)| slot),
+            Selection::Awaited => None,
         }
     }
 
@@ -151,7 +182,7 @@ impl Index {
         let (max, mut bytes_left, counted) = match demand {
             Demand::Next | Demand::Parked => (1, u64::MAX, Counted::Oldest),
             Demand::Prefetch(max) => (max, PREFETCH_BYTES, Counted::Oldest),
-            Demand::Credit(max) => (max.max(1), PAGE_BYTES as u64, Counted::All),
+            Demand::Credit(max) | Demand::Claims(max, _) => (max.max(1), PAGE_BYTES as u64, Counted::All),
         };
         let mut room = u64::MAX;
         if let Some(id) = scope.session_id() {
@@ -171,6 +202,9 @@ impl Index {
         while locked.len() < max && bytes_left > 0 {
             let fits = |slot: &Slot| u64::from(slot.size) <= room;
             let next = match (&scope.session, demand) {
+                (None, Demand::Claims(_, selection)) => {
+                    self.pop_message(scope.at, selection).map(|slot| (Place::waiting(scope.at.part), slot))
+                }
                 (None, _) => self.queue(scope.at).available.pop_first().map(|it| (Place::waiting(scope.at.part), it.1)),
                 (_, Demand::Parked) => {
                     self.held(scope)?.parked.pop_front_if(|it| fits(&it.1)).map(|it| (Place::Parked(it.0), it.1))

@@ -4,10 +4,11 @@
 //! transaction. Locks exist only here, on monotonic time, so they end with the process. Work that the index needs done
 //! in the file, such as dead-lettering an expired message, is collected as [`Maintenance`] for the writer.
 //!
-//! Each module uses only those before it: `model`, `session`, `placement`, `locks`, `timing`, `changes`, `browse`,
-//! `erase`.
+//! Each module uses only those before it: `model`, `session`, `callers`, `placement`, `locks`, `timing`, `changes`,
+//! `browse`, `erase`.
 
 mod browse;
+mod callers;
 mod changes;
 mod erase;
 mod locks;
@@ -16,6 +17,7 @@ mod placement;
 mod session;
 mod timing;
 
+pub(crate) use callers::Selection;
 pub(crate) use locks::Demand;
 pub(crate) use model::{Change, Detached, Locked, Maintenance, NEVER, Pin, Pinned, Place, Scope, Settled, Slot};
 pub(crate) use placement::Index;

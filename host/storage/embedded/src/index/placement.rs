@@ -1,20 +1,24 @@
 //! The index's data, and the rules that decide where a message goes.
 
 use std::{
-    collections::{BTreeMap, HashMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
     sync::Arc,
 };
 
 use sprag_clock::Instant;
 use sprag_core::ids::SessionId;
 use sprag_entities::{Address, Entity, EntityIndex, Letters};
-use sprag_transport::Watermark;
+use sprag_transport::{Awaited, Watermark};
 use tokio::sync::Notify;
 
 use super::{
+    callers::AwaitedWork,
     model::{Detached, Maintenance, NEVER, Place, Scope, Slot, Unsettled},
     session::Session,
 };
+
+/// In milliseconds. A caller is unlikely to wait for a timer that is further ahead.
+const AWAITED_TIMER_HORIZON: i64 = 60_000;
 
 #[derive(Debug)]
 pub(crate) struct Index {
@@ -34,6 +38,11 @@ pub(crate) struct Index {
     pub(super) deadlines: BTreeMap<(Instant, u64), Deadline>,
     /// Messages with a time to live, by its end and their sequence number.
     pub(super) expiry: BTreeMap<(i64, i64), (EntityIndex, Option<SessionId>)>,
+    /// The number of callers that wait for each session. It covers all entities, because a workflow may call another
+    /// endpoint in its own session.
+    pub(super) callers: HashMap<SessionId, usize>,
+    /// The keys in `scheduled` of messages that were added while a caller waited for their session.
+    pub(super) awaited_timers: BTreeSet<(i64, i64)>,
     next_token: u64,
 }
 
@@ -66,6 +75,7 @@ pub(crate) struct EntityState {
     pub(crate) sessions: HashMap<SessionId, Session>,
     /// Free sessions with active messages, longest waiting first.
     pub(super) ready: VecDeque<SessionId>,
+    pub(super) awaited: AwaitedWork,
     /// Wakes receivers that wait for any session.
     pub(crate) session_ready: Arc<Notify>,
     /// Indexed by [`Letters`].
@@ -131,6 +141,7 @@ impl EntityState {
             watermark: Watermark::Unknown,
             sessions,
             ready,
+            awaited: AwaitedWork::default(),
             session_ready,
             queues,
         }
@@ -162,6 +173,8 @@ impl Index {
             activation_retry_at: 0,
             deadlines,
             expiry,
+            callers: HashMap::new(),
+            awaited_timers: BTreeSet::new(),
             next_token,
         }
     }
@@ -183,6 +196,9 @@ impl Index {
             return self.forward(Detached { entity, session, slot, place });
         }
         if let Place::Scheduled(due) = place {
+            if due.saturating_sub(self.wall) <= AWAITED_TIMER_HORIZON && self.is_awaited(session.as_ref()) {
+                self.awaited_timers.insert((due, slot.seq));
+            }
             self.due_of.insert(slot.seq, due);
             self.scheduled.insert((due, slot.seq), Scheduled { due, entity, session, size: slot.size });
             return;
@@ -217,13 +233,60 @@ impl Index {
     pub(super) fn offer(&mut self, entity: EntityIndex, id: &SessionId) {
         let state = &mut self.entities[entity];
         let Some(session) = state.sessions.get_mut(id) else { return };
-        let is_paused = session.pause.is_some_and(|(until, _)| until > self.now);
         if session.is_idle() {
             state.sessions.remove(id);
-        } else if !(session.active.is_empty() || session.holder.is_some() || session.is_offered || is_paused) {
+            return;
+        }
+        if !session.is_ready(self.now) {
+            return;
+        }
+        if !session.is_offered {
             session.is_offered = true;
             state.ready.push_back(id.clone());
             state.session_ready.notify_one();
+        }
+        if !session.is_promoted && self.callers.contains_key(id) {
+            session.is_promoted = true;
+            state.awaited.sessions.push_back(id.clone());
+            state.awaited.wake.notify_one();
+        }
+    }
+
+    pub(super) fn is_awaited(&self, session: Option<&SessionId>) -> bool {
+        session.is_some_and(|id| self.callers.contains_key(id))
+    }
+
+    /// Wakes the receiver that takes only awaited work.
+    pub(crate) fn awaited_wake(&self, entity: EntityIndex) -> Arc<Notify> {
+        Arc::clone(&self.entities[entity].awaited.wake)
+    }
+
+    pub(crate) fn add_caller(&mut self, entity: EntityIndex, awaited: &Awaited) {
+        match awaited {
+            Awaited::Session(id) => {
+                *self.callers.entry(id.clone()).or_default() += 1;
+                self.offer(entity, id);
+            }
+            Awaited::Message(sequence) => {
+                let awaited = &mut self.entities[entity].awaited;
+                awaited.messages.insert(sequence.0);
+                awaited.wake.notify_one();
+            }
+        }
+    }
+
+    /// A session that has been promoted keeps its place.
+    pub(crate) fn remove_caller(&mut self, entity: EntityIndex, awaited: &Awaited) {
+        match awaited {
+            Awaited::Session(id) => match self.callers.get_mut(id) {
+                Some(count) if *count > 1 => *count -= 1,
+                _ => {
+                    self.callers.remove(id);
+                }
+            },
+            Awaited::Message(sequence) => {
+                self.entities[entity].awaited.messages.remove(&sequence.0);
+            }
         }
     }
 

@@ -27,6 +27,8 @@ pub(crate) struct Session {
     pub(super) pause: Option<(Instant, u64)>,
     /// It is in its entity's ready list.
     pub(super) is_offered: bool,
+    /// It is in its entity's list of awaited sessions.
+    pub(super) is_promoted: bool,
     /// Wakes receivers that want this particular session.
     pub(super) waiters: Option<Arc<Notify>>,
 }
@@ -82,8 +84,13 @@ impl Session {
             && self.state.is_none()
             && self.holder.is_none()
             && !self.is_offered
+            && !self.is_promoted
             && self.pause.is_none()
             && self.waiters.as_ref().is_none_or(|waiters| Arc::strong_count(waiters) == 1)
+    }
+
+    pub(super) fn is_ready(&self, now: Instant) -> bool {
+        !self.active.is_empty() && self.holder.is_none() && self.pause.is_none_or(|(until, _)| until <= now)
     }
 
     pub(crate) fn is_held(&self) -> bool {

@@ -89,8 +89,15 @@ impl Index {
     }
 
     fn activate_due(&mut self) {
-        let due = self.scheduled.range(..=(self.wall, i64::MAX)).take(TICK_BATCH);
-        let due: Vec<_> = due.map(|(key, it)| (key.1, it.entity)).collect();
+        let later = self.awaited_timers.split_off(&(self.wall, i64::MAX));
+        let awaited = std::mem::replace(&mut self.awaited_timers, later);
+        let mut backlog = self.scheduled.range(..=(self.wall, i64::MAX));
+        let mut due: Vec<_> = backlog.by_ref().take(TICK_BATCH).map(|(key, it)| (key.1, it.entity)).collect();
+        if awaited.iter().filter_map(|key| self.scheduled.get(key)).any(|it| self.is_awaited(it.session.as_ref())) {
+            // All due messages of these sessions, so that each session keeps its order.
+            let overtaking = backlog.filter(|(_, it)| self.is_awaited(it.session.as_ref()));
+            due.extend(overtaking.take(MAX_EXAMINED).map(|(key, it)| (key.1, it.entity)));
+        }
         for batch in due.chunk_by(|a, b| a.1 == b.1) {
             let seqs: Vec<_> = batch.iter().map(|(seq, _)| *seq).collect();
             // They count as scheduled until the writer has moved them, but the next tick must not find them.
