@@ -6,6 +6,7 @@
 mod interface;
 #[cfg(target_os = "linux")]
 mod linux;
+mod memory;
 mod portable;
 mod process;
 #[cfg(test)]
@@ -16,6 +17,7 @@ use std::{io, sync::LazyLock};
 
 pub use self::{
     interface::{Platform, ThreadClock},
+    memory::{Memory, max_mappings, measure_memory},
     process::{host_name, raise_file_limit},
     wheels::is_native_wheel_platform,
 };

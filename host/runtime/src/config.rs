@@ -25,7 +25,7 @@ pub struct RuntimeConfig {
     /// Where compiled code is kept. None compiles at every start.
     pub cache_dir: Option<PathBuf>,
     pub pool: PoolMode,
-    /// Runs side by side; more wait for their turn.
+    /// The size of the pool. Further instances are allocated on demand.
     pub max_instances: u32,
     /// Instances kept for reuse (`isolation = "session"` or `"pooled"`), over all handlers.
     pub max_kept: u32,

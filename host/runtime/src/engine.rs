@@ -34,6 +34,8 @@ const INSTANCE_SIZE: usize = 4 << 20;
 const MEMORY_SLOT: usize = 4 << 30;
 /// Memory of a finished instance that stays mapped for the next one.
 const KEEP_RESIDENT: usize = 1 << 20;
+/// A store releases its permit for a slot just before Wasmtime frees the slot.
+const SPARE_SLOTS: u32 = 32;
 /// Stack sizes (`limits.stack`) one host may use at a time: each has an engine and a pool of its own.
 const MAX_ENGINES: usize = 8;
 
@@ -86,9 +88,10 @@ pub(crate) struct Inner {
     engines: Mutex<BTreeMap<usize, Engine>>,
     /// Engines whose memories are mappings of a snapshot, by stack size.
     snapshot_engines: Mutex<BTreeMap<usize, Engine>>,
-    /// A turn for each run.
-    pub(crate) turns: Arc<Semaphore>,
-    /// Limits queries to a quarter of the turns.
+    /// Engines that run the pool's code in memory that is allocated on demand, by stack size.
+    overflow_engines: Mutex<BTreeMap<usize, Engine>>,
+    pub(crate) pool_slots: Arc<Semaphore>,
+    /// Limits queries, which no endpoint admits, to a quarter of the pool's size.
     pub(crate) query_turns: Semaphore,
     /// A place for each instance that is kept.
     pub(crate) kept: Arc<Semaphore>,
@@ -111,11 +114,12 @@ impl Runtime {
         }
         let (stop, stopped) = mpsc::channel();
         let inner = Arc::new(Inner {
-            turns: Arc::new(Semaphore::new(config.max_instances.max(1) as usize)),
+            pool_slots: Arc::new(Semaphore::new(config.max_instances.max(1) as usize)),
             query_turns: Semaphore::new((config.max_instances / 4).max(1) as usize),
             kept: Arc::new(Semaphore::new(config.max_kept as usize)),
             engines: Mutex::new(BTreeMap::from([(stack, engine)])),
             snapshot_engines: Mutex::default(),
+            overflow_engines: Mutex::default(),
             restored: RestoredQueue::default(),
             config,
             mode,
@@ -159,6 +163,17 @@ impl Runtime {
         Ok(engine)
     }
 
+    /// The engine for instances beyond the pool, for a stack size that [`Self::engine`] accepts.
+    pub(crate) fn overflow_engine(&self, stack: usize) -> wasmtime::Result<Engine> {
+        let mut engines = self.inner.overflow_engines.lock();
+        if let Some(engine) = engines.get(&stack) {
+            return Ok(engine.clone());
+        }
+        let mut config = engine_config(stack, Some(PoolingAllocationConfig::new()));
+        config.allocation_strategy(InstanceAllocationStrategy::OnDemand);
+        Ok(engines.entry(stack).or_insert(Engine::new(&config)?).clone())
+    }
+
     /// The engine for components that were separated from their data, for a stack size that [`Self::engine`] accepts.
     pub(crate) fn snapshot_engine(&self, stack: usize) -> wasmtime::Result<Engine> {
         let mut engines = self.inner.snapshot_engines.lock();
@@ -175,8 +190,8 @@ impl Runtime {
 fn tick(stopped: &mpsc::Receiver<()>, inner: &Weak<Inner>) {
     while let Err(mpsc::RecvTimeoutError::Timeout) = stopped.recv_timeout(TICK) {
         let Some(inner) = inner.upgrade() else { return };
-        for engine in inner.engines.lock().values().chain(inner.snapshot_engines.lock().values()) {
-            engine.increment_epoch();
+        for engines in [&inner.engines, &inner.snapshot_engines, &inner.overflow_engines] {
+            engines.lock().values().for_each(Engine::increment_epoch);
         }
     }
 }
@@ -187,7 +202,7 @@ fn make_engine(config: &RuntimeConfig, stack: usize) -> Result<(Engine, Mode), E
         (PoolMode::Auto, Err(error)) => format!("the pool could not erase a used memory: {error}"),
         (PoolMode::Required, Err(error)) => return Err(Error::Pool(error.to_string())),
         (PoolMode::Auto | PoolMode::Required, Ok(())) => {
-            let instances = config.max_instances.saturating_add(config.max_kept).max(1);
+            let instances = config.max_instances.saturating_add(SPARE_SLOTS);
             let memories = instances.saturating_mul(2);
             let address_space = u64::from(memories) * MEMORY_SLOT as u64;
             match Engine::new(&engine_config(stack, Some(pool(instances, memories)))) {

@@ -16,12 +16,14 @@ use sprag_core::ids::{EndpointName, SessionId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use wasmtime::Store;
 
-use crate::{bindings::Everything, config::Isolation, input::RunInput, run_state::RunState};
+use crate::{bindings::Everything, config::Isolation, headroom, input::RunInput, run_state::RunState};
 
 /// Runs after which an instance is retired: a store frees some of what a run took only when it is dropped.
 const MAX_RUNS: u32 = 10_000;
 /// Idle restored instances of all handlers together. They use no pool slots, so they have a bound of their own.
 const MAX_RESTORED: usize = 256;
+/// The same while memory is short.
+const MIN_RESTORED: usize = 64;
 
 /// An instance that can be called.
 pub(crate) struct Live {
@@ -153,8 +155,10 @@ impl Restored {
             return;
         }
         let mut queue = self.queue.lock();
-        let evicted = if queue.len() >= MAX_RESTORED { queue.pop_front() } else { None };
         queue.push_back((self.id, live));
+        let is_short = queue.len() > MIN_RESTORED && headroom::is_memory_short();
+        let surplus = queue.len().saturating_sub(if is_short { MIN_RESTORED } else { MAX_RESTORED });
+        let evicted: Vec<_> = queue.drain(..surplus).collect();
         // Dropping an instance makes system calls, which other runs should not wait for.
         drop(queue);
         drop(evicted);

@@ -47,6 +47,7 @@ impl Handler {
             shared: Arc::new(Shared { name: self.name().clone(), config, http, redactor, ..*self.shared }),
             info: self.info.clone(),
             pre: self.pre.clone(),
+            overflow: Arc::clone(&self.overflow),
             kept: Kept::new(self.runtime.inner.kept.clone()),
             image: self.image.clone(),
             restored: Restored::new(self.runtime.inner.restored.clone()),

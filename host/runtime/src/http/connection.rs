@@ -17,6 +17,8 @@ use sprag_http::connect::Wire;
 use tokio::time::Instant;
 use wasmtime_wasi_http::{WasiBody, io::TokioIo};
 
+use crate::headroom::{CONNECTIONS, Usage};
+
 /// The largest read buffer. A response's headers must fit.
 const READ_AHEAD: usize = 64 << 10;
 /// The default of 100 is too low for responses with many cookies.
@@ -42,6 +44,7 @@ pub(super) struct Connection {
     opened_at: Instant,
     /// No request may start on the connection from then on. Each response moves it.
     expires_at: Instant,
+    _usage: Usage,
 }
 
 impl Connection {
@@ -54,7 +57,7 @@ impl Connection {
             .handshake(TokioIo::new(wire))
             .await?;
         let now = Instant::now();
-        Ok(Self { sender, driver: Some(Box::new(driver)), opened_at: now, expires_at: now })
+        Ok(Self { sender, driver: Some(Box::new(driver)), opened_at: now, expires_at: now, _usage: CONNECTIONS.add(1) })
     }
 
     /// Returns the response's head. Its body needs further calls of [`Self::poll`].

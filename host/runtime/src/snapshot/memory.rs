@@ -20,6 +20,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use wasmtime::{LinearMemory, MemoryCreator, MemoryType};
 
 use super::{Split, faults::PageFaults};
+use crate::headroom::{COMPACTED_BYTES, Usage};
 
 /// All that a 32-bit guest can address. With the guard after it, compiled code needs no bounds checks.
 pub(crate) const RESERVATION: usize = 4 << 30;
@@ -32,6 +33,9 @@ const MAX_RESIDENT_GROWTH: usize = 1 << 20;
 const MAX_RESIDENT: usize = 4 << 20;
 /// An overwritten page still counts as modified, so one large message would otherwise slow all later restores.
 const DISCARD_INTERVAL: usize = 1_024;
+/// Compaction compares blocks, and stores the lines that differ. Every page size is a multiple of both.
+const BLOCK: usize = 4 << 10;
+const LINE: usize = 32;
 
 /// Address space, inaccessible until parts of it are mapped, with a guard on both sides.
 struct Mapping {
@@ -139,6 +143,49 @@ impl GuestMemory {
         unsafe { std::slice::from_raw_parts(self.mapping().at(0), self.size.load(Relaxed)) }
     }
 
+    /// Keeps only the differences from the image, and returns the modified pages to the kernel. An interpreter changes
+    /// a few bytes in most of them. `None` if that would save too little.
+    ///
+    /// `may_scan` allows a comparison of the whole image where the kernel does not report modified pages.
+    ///
+    /// # Safety
+    /// The instance must not run, and its memory must not be used, until the result is dropped.
+    pub(crate) unsafe fn compact(&self, may_scan: bool) -> Option<Compacted<'_>> {
+        let image = &self.image;
+        let platform = sprag_platform::current();
+        let whole = || may_scan.then(|| std::iter::once(0..image.size).collect());
+        let ranges = platform.modified_ranges(self.mapping().base, image.size).or_else(whole)?;
+        // SAFETY: the caller rules out writes.
+        let current = unsafe { self.contents() };
+        // SAFETY: the mapping has this size, and is read-only.
+        let original: &[u8] = unsafe { std::slice::from_raw_parts(image.original.at(0), image.size) };
+        let mut lines = Vec::new();
+        let mut modified = 0;
+        for start in ranges.into_iter().flat_map(|range| range.step_by(BLOCK)) {
+            let block = &current[start..start + BLOCK];
+            if *block == original[start..start + BLOCK] {
+                continue;
+            }
+            modified += BLOCK;
+            for (line, offset) in block.as_chunks::<LINE>().0.iter().zip((start..).step_by(LINE)) {
+                if *line != original[offset..offset + LINE] {
+                    lines.push((offset as u32, *line));
+                }
+            }
+        }
+        if size_of_val(lines.as_slice()) > modified / 2 {
+            return None;
+        }
+        let compacted =
+            Compacted { memory: self, lines: lines.as_slice().into(), _usage: COMPACTED_BYTES.add(modified) };
+        *self.modified.lock() = None;
+        // SAFETY: the range is a private, writable mapping of the image, and is not in use.
+        if let Err(error) = unsafe { platform.discard_writes(self.mapping().at(0), image.size, &image.file) } {
+            tracing::warn!("cannot release the memory of a waiting instance: {error}");
+        }
+        Some(compacted)
+    }
+
     /// Undoes all writes and growth. `faults` must cover all writes since the previous restore.
     ///
     /// # Safety
@@ -212,6 +259,22 @@ impl Drop for GuestMemory {
             && unsafe { self.restore(PageFaults::Possible) }.is_ok()
         {
             self.image.idle.lock().extend(self.mapping.take().map(|mapping| (mapping, slot)));
+        }
+    }
+}
+
+/// The differences between a memory and its image. Dropping it writes them back.
+pub(crate) struct Compacted<'a> {
+    memory: &'a GuestMemory,
+    lines: Box<[(u32, [u8; LINE])]>,
+    _usage: Usage,
+}
+
+impl Drop for Compacted<'_> {
+    fn drop(&mut self) {
+        for (offset, line) in &self.lines {
+            // SAFETY: the line was read from this place, and the caller of `compact` rules out other access.
+            unsafe { self.memory.mapping().at::<[u8; LINE]>(*offset as usize).write(*line) };
         }
     }
 }

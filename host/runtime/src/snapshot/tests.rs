@@ -124,6 +124,28 @@ async fn every_write_is_undone() {
 }
 
 #[tokio::test]
+async fn compaction_releases_modified_pages_and_loses_no_write() {
+    let original = vec![1; 128 * WASM_PAGE];
+    let component = component(&original, &[LocalGet(0), I32Const(255), I32Store8(BYTE), I32Const(0)]);
+    let split = Split::new(&component).unwrap();
+    let mut guest = Guest::new(&split, &Image::new(&split).unwrap()).await;
+    // The first and the last byte, and more ranges than the kernel reports.
+    for stride in [original.len() - 1, 12_289] {
+        (0..original.len()).step_by(stride).try_for_each(|address| guest.run(address).map(drop)).unwrap();
+        // SAFETY: the calls have returned, and no slice is in use while the memory changes.
+        unsafe {
+            let written = guest.memory.contents().to_vec();
+            let compacted = guest.memory.compact(true).unwrap();
+            assert!(guest.memory.contents() == original, "stride {stride}");
+            drop(compacted);
+            assert!(guest.memory.contents() == written, "stride {stride}");
+            guest.restore();
+            assert!(guest.memory.contents() == original, "stride {stride}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_recycled_memory_loses_its_growth() {
     // Grows by one page, then returns and overwrites the addressed byte.
     let body =

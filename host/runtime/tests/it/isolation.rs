@@ -88,21 +88,22 @@ async fn run_with(handler: &sprag_runtime::Handler, body: &str, map: Map) {
     assert!(matches!(output.end, sprag_core::run::End::Transient { .. }));
 }
 
-/// More runs than instances: they wait for their turn, and their time counts from then.
-#[tokio::test]
-async fn runs_beyond_the_pool_wait_for_their_turn() {
+#[tokio::test(start_paused = true)]
+async fn runs_beyond_the_pool_start_at_once_and_count_as_waiting() {
     let config = RuntimeConfig { cache_dir: shared_cache(), max_instances: 2, max_kept: 0, ..RuntimeConfig::default() };
     let runtime = sprag_runtime::Runtime::new(config).unwrap();
-    let wasi = load(&runtime, "wasi", HandlerConfig::named("wasi"));
-    let napping: Vec<_> = (0..20)
-        .map(|_| {
-            let wasi = wasi.clone();
-            tokio::spawn(async move { run(&wasi, "nap").await.end })
-        })
-        .collect();
-    for nap in napping {
-        assert_eq!(nap.await.unwrap(), sprag_core::run::End::Done);
+    let mut pooled = HandlerConfig { isolation: Isolation::Pooled, ..HandlerConfig::named("wasi") };
+    pooled.limits.time *= 100;
+    let wasi = load(&runtime, "wasi", pooled);
+    let waiting = sprag_runtime::waiting::WaitCount::default();
+    let mut naps = tokio::task::JoinSet::new();
+    for wasi in std::iter::repeat_n(wasi, 50) {
+        naps.spawn(waiting.track(async move { run(&wasi, "nap").await.end }));
     }
+    // On virtual time, before the end of a nap of 20 ms.
+    tokio::time::sleep(std::time::Duration::from_millis(15)).await;
+    assert_eq!(waiting.get(), 50);
+    assert_eq!(naps.join_all().await, vec![sprag_core::run::End::Done; 50]);
 }
 
 /// A68: many runs over several components, and the memory stays where it was after the first tenth. With `SPRAG_SOAK`: 1,000,000 over 50.

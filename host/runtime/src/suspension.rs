@@ -1,0 +1,101 @@
+//! Host calls in which a guest waits for a response or a timer. Its run counts as waiting, and its memory is compacted.
+
+use std::{pin::pin, sync::Arc, time::Duration};
+
+use sprag_clock::Stopwatch;
+use tokio::{
+    sync::Mutex,
+    time::{sleep, timeout},
+};
+use wasmtime::component::{Linker, Resource};
+use wasmtime_wasi::{
+    WasiView as _,
+    p2::{
+        DynInputStream, DynPollable,
+        bindings::io::{poll, streams},
+    },
+};
+
+use crate::{headroom, run_state::RunState, snapshot::memory::GuestMemory, waiting};
+
+/// Compacting and expanding cost about as much as a short run, so only a long wait pays for them.
+const LONG_WAIT: Duration = Duration::from_secs(1);
+/// The same while memory is short.
+const SHORT_WAIT: Duration = Duration::from_millis(50);
+/// The time between two expansions while memory is overcommitted, in which earlier runs can finish or wait again.
+const EXPANSION_INTERVAL: Duration = Duration::from_millis(2);
+
+/// Must not outlive the host call that created it, because the guest cannot run while its memory is compacted.
+pub(crate) struct Suspension {
+    memory: Option<Arc<GuestMemory>>,
+    stopwatch: Stopwatch,
+}
+
+impl Suspension {
+    pub(crate) fn of(state: &RunState) -> Self {
+        let memory = state.snapshot.as_ref().map(|snapshot| Arc::clone(&snapshot.memory));
+        Self { memory, stopwatch: state.clock.stopwatch.clone() }
+    }
+
+    pub(crate) async fn until<F: Future>(self, event: F) -> F::Output {
+        let event = pin!(event);
+        let mut event = pin!(waiting::outside(event));
+        let Some(memory) = self.memory else { return event.await };
+        let patience = if headroom::is_overcommitted() { EXPANSION_INTERVAL } else { SHORT_WAIT };
+        if let Ok(output) = timeout(patience, &mut event).await {
+            return output;
+        }
+        if !headroom::is_memory_short()
+            && let Ok(output) = timeout(LONG_WAIT - patience, &mut event).await
+        {
+            return output;
+        }
+        #[expect(unsafe_code, reason = "replaces the contents of the guest's memory")]
+        // SAFETY: the guest is suspended in this host call, whose arguments are copies.
+        let compacted = unsafe { memory.compact(headroom::is_memory_short()) };
+        let output = event.await;
+        if compacted.is_some() && headroom::is_overcommitted() {
+            let _pause = self.stopwatch.pause();
+            pace_expansion().await;
+        }
+        output
+    }
+}
+
+async fn pace_expansion() {
+    static QUEUE: Mutex<()> = Mutex::const_new(());
+    let _turn = QUEUE.lock().await;
+    if headroom::is_overcommitted() {
+        sleep(EXPANSION_INTERVAL).await;
+    }
+}
+
+/// Wraps WASI's blocking calls. The versions must be those that `wasmtime-wasi` links.
+pub(crate) fn add_to_linker(linker: &mut Linker<RunState>) -> wasmtime::Result<()> {
+    let mut interface = linker.allow_shadowing(true).instance("wasi:io/poll@0.2.12")?;
+    interface.func_wrap_async("poll", |mut store, (pollables,): (Vec<Resource<DynPollable>>,)| {
+        Box::new(async move {
+            let suspension = Suspension::of(store.data());
+            Ok((suspension.until(poll::Host::poll(store.data_mut().ctx().table, pollables)).await?,))
+        })
+    })?;
+    interface.func_wrap_async("[method]pollable.block", |mut store, (pollable,): (Resource<DynPollable>,)| {
+        Box::new(async move {
+            let suspension = Suspension::of(store.data());
+            suspension.until(poll::HostPollable::block(store.data_mut().ctx().table, pollable)).await
+        })
+    })?;
+    linker.instance("wasi:io/streams@0.2.12")?.func_wrap_async(
+        "[method]input-stream.blocking-read",
+        |mut store, (stream, length): (Resource<DynInputStream>, u64)| {
+            Box::new(async move {
+                let suspension = Suspension::of(store.data());
+                let table = store.data_mut().ctx().table;
+                match suspension.until(streams::HostInputStream::blocking_read(table, stream, length)).await {
+                    Ok(bytes) => Ok((Ok(bytes),)),
+                    Err(error) => Ok((Err(streams::Host::convert_stream_error(table, error)?),)),
+                }
+            })
+        },
+    )
+}
