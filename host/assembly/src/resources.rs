@@ -45,6 +45,8 @@ const BACK_OFF: Duration = Duration::from_millis(500);
 const LIVE_QUERY_POLL: Duration = Duration::from_secs(2);
 /// The same where only a crash loses a notification.
 const LIVE_QUERY_RECHECK: Duration = Duration::from_secs(30);
+/// On Service Bus, each session takes a link, and each renewal counts against the quota of the whole namespace.
+const MAX_REMOTE_LOCKS: usize = 256;
 
 /// What endpoints are put together from: transports and stores, each once.
 pub struct Resources {
@@ -151,7 +153,11 @@ impl Resources {
             records,
             inbox_at,
             max_batch: endpoint.max_batch as usize,
-            concurrency: endpoint.concurrency as usize,
+            concurrency: endpoint.base_concurrency() as usize,
+            growth: endpoint.concurrency.is_none().then_some(sprag_worker::capacity::Growth {
+                max: if endpoint.remote.is_some() { MAX_REMOTE_LOCKS } else { usize::MAX },
+                headroom: sprag_runtime::Headroom::measure,
+            }),
             inbox: endpoint.inbox.as_ref().map(|inbox| InboxConfig {
                 retention: inbox.retention,
                 cleanup_interval: inbox.cleanup_interval,

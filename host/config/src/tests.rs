@@ -44,7 +44,7 @@ fn the_example_of_the_contract_means_what_it_says() {
     let config = right(SHOP);
     let endpoint = &config.endpoints[0];
     assert_eq!(endpoint.source.as_str(), "shop/billing");
-    assert_eq!((endpoint.concurrency, endpoint.max_batch), (64, 64));
+    assert_eq!((endpoint.concurrency, endpoint.max_batch), (None, 64));
     let retry = endpoint.retry.as_ref().expect("a retry");
     assert_eq!(retry.schedule.base, Duration::from_secs(1));
     assert_eq!(retry.schedule.attempts, 5);
@@ -288,10 +288,6 @@ fn each_mistake_has_one_clear_message_with_its_place() {
         (
             "[[endpoint]]\nname = \"e\"\nsource = { queue = \"q\" }\nstore = \"a\"\ninbox = { mode = \"transaction\" }\n[[queue]]\nname = \"q\"\n[store.a]\nkind = \"postgres\"\nurl = \"env:HOME\"\n",
             "so [store.a] needs `sql_role`",
-        ),
-        (
-            "[[endpoint]]\nname = \"e\"\nsource = { queue = \"q\" }\nstore = \"a\"\nconcurrency = 8\ninbox = { mode = \"transaction\" }\n[[queue]]\nname = \"q\"\n[store.a]\nkind = \"postgres\"\nurl = \"env:HOME\"\nsql_role = \"r\"\npool = 9\n",
-            "set pool to at least 10",
         ),
         ("[handler.a]\nisolation = \"none\"\n", "\"none\" is not one of message, session, pooled"),
         ("[[endpoint]]\nmax_batch = 0\n", "`max_batch` in [[endpoint]]: 0 is not between 1 and 1000"),

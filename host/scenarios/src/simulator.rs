@@ -98,6 +98,7 @@ impl<'a> Simulator<'a> {
             config.limiter = limiters.next().unwrap_or_else(|| config.limiter.as_deref().map(Limiter::for_scenario));
             // A saturated endpoint makes its sessions take turns in real time.
             config.concurrency = config.concurrency.max(4);
+            config.growth = None;
             self.endpoints.push(Endpoint {
                 name: config.name.clone(),
                 source: config.source.clone(),

@@ -14,7 +14,8 @@ use sprag_transport::Transport;
 use tokio::sync::{Semaphore, watch};
 
 use crate::{
-    intake::Intake, limits::Limiter, readers::Readers, session_changes::SessionChanges, unreadable::Unreadable,
+    capacity::Growth, intake::Intake, limits::Limiter, readers::Readers, session_changes::SessionChanges,
+    unreadable::Unreadable,
 };
 
 /// A store or an inbox under the name that configuration has for the place. Two of one name are one: endpoints that have it in common share its rows.
@@ -79,6 +80,8 @@ pub struct EndpointConfig {
     pub inbox_at: Named<dyn Inbox>,
     /// Sessions, or messages of an entity without sessions, side by side.
     pub concurrency: usize,
+    /// `None` makes `concurrency` a fixed limit.
+    pub growth: Option<Growth>,
     /// `None` for an endpoint without rate or per-key limits.
     pub limiter: Option<Arc<Limiter>>,
     /// The most messages of one session that are fetched and committed together.

@@ -1,21 +1,21 @@
 //! Claims work for an endpoint while it may, and starts a task for each claim.
 
-use std::{
-    future::ready,
-    pin::pin,
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{future::ready, pin::pin, sync::Arc, time::Duration};
 
 use sprag_clock::Backoff;
 use tokio::{
-    sync::{Semaphore, watch},
+    sync::watch,
     task::{JoinError, JoinSet},
     time::Instant,
 };
 use tracing::{error, info, warn};
 
-use crate::{endpoint::Endpoint, intake::Pass, observer, session};
+use crate::{
+    endpoint::Endpoint,
+    intake::Pass,
+    observer, session,
+    slots::{Offer, Slots},
+};
 
 const CLAIM_WAIT: Duration = Duration::from_secs(30);
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
@@ -23,8 +23,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(30);
 /// Claims until the host stops, then waits for the claims in progress.
 pub(crate) async fn serve(endpoint: Arc<Endpoint>) {
     let Endpoint { config, stop, .. } = &*endpoint;
-    let slots = Arc::new(Semaphore::new(config.concurrency));
-    let slot = async || Arc::clone(&slots).acquire_owned().await.expect("the semaphore is never closed");
+    let mut slots = Slots::new(&endpoint);
     let mut tasks = JoinSet::new();
     // It outlasts the stop signal, because running handlers need their leases renewed.
     let maintenance: JoinSet<()> = config.limiter.iter().map(|limiter| Arc::clone(limiter).maintain()).collect();
@@ -33,9 +32,8 @@ pub(crate) async fn serve(endpoint: Arc<Endpoint>) {
     let mut has_served = false;
     loop {
         std::iter::from_fn(|| tasks.try_join_next()).for_each(report);
-        endpoint.is_saturated.store(slots.available_permits() == 0, Ordering::Relaxed);
         tokio::select! {
-            _free = slot() => endpoint.is_saturated.store(false, Ordering::Relaxed),
+            () = slots.wait_for_any() => {}
             () = stop.wait() => break,
         }
         let pass = {
@@ -44,6 +42,7 @@ pub(crate) async fn serve(endpoint: Arc<Endpoint>) {
                 biased;
                 pass = &mut admitted => pass,
                 () = ready(()) => {
+                    *endpoint.capacity.load.constraint.lock() = None;
                     config.engine.suspend().await;
                     admitted.await
                 }
@@ -51,14 +50,19 @@ pub(crate) async fn serve(endpoint: Arc<Endpoint>) {
         };
         let Some(pass) = pass.map(Arc::new) else { break };
         has_served = true;
-        let max = if pass.is_probe() { 1 } else { slots.available_permits() };
+        let offer = slots.offer();
+        let (claiming, enough) = match offer {
+            Offer::Any(_) if pass.is_probe() => (config.engine.claim(1, CLAIM_WAIT), usize::MAX),
+            Offer::Any(free) => (config.engine.claim(free, CLAIM_WAIT), free),
+            Offer::Callers(free) => (config.engine.claim_awaited(if pass.is_probe() { 1 } else { free }), 0),
+        };
         let began = Instant::now();
         let claimed = tokio::select! {
             biased;
             () = endpoint.gate.closing.notified() => continue,
-            claimed = config.engine.claim(max, CLAIM_WAIT) => claimed,
+            claimed = claiming => claimed,
             // The engine can ask for more as soon as another slot is free.
-            _ = slots.acquire_many(u32::try_from(max + 1).unwrap_or(u32::MAX)), if !pass.is_probe() => continue,
+            () = slots.wait_for_more_than(enough) => continue,
             () = config.intake.left(&pass) => continue,
             () = stop.wait() => break,
             _ = changes.changed() => continue,
@@ -72,7 +76,15 @@ pub(crate) async fn serve(endpoint: Arc<Endpoint>) {
                     let fetches_now = claim.session().is_none() && !crate::budget::applies(config);
                     let message = if fetches_now { claim.fetch(1).await } else { Ok(vec![]) };
                     received.extend(message.iter().flatten().cloned());
-                    tasks.spawn(session::hold(Arc::clone(&endpoint), claim, message, Arc::clone(&pass), slot().await));
+                    let slot = slots.take(offer).await;
+                    let counted = endpoint.capacity.count_claim();
+                    // Boxed, because each wrapper would otherwise copy this large future.
+                    let holding =
+                        Box::pin(session::hold(Arc::clone(&endpoint), claim, message, Arc::clone(&pass), slot));
+                    tasks.spawn(endpoint.capacity.load.waiting.track(async move {
+                        holding.await;
+                        drop(counted);
+                    }));
                 }
                 if !received.is_empty() {
                     observer::fetched(&endpoint, &received, began.elapsed());

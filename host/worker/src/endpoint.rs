@@ -23,7 +23,9 @@ use tokio::{
 use tracing::error;
 
 use crate::{
+    capacity::Capacity,
     config::EndpointConfig,
+    contention::KeyLocks,
     flight::FlightRecorder,
     handlers::Handlers,
     identify::Reservations,
@@ -57,6 +59,7 @@ pub(crate) struct Endpoint {
     pub(crate) recorder: Arc<FlightRecorder>,
     pub(crate) renewals: Arc<Renewals>,
     pub(crate) state: Arc<dyn StateReader>,
+    pub(crate) key_locks: Arc<KeyLocks>,
     pub(crate) signals: Signals,
     pub(crate) counters: Arc<Counters>,
     pub(crate) gate: Gate,
@@ -64,13 +67,14 @@ pub(crate) struct Endpoint {
     pub(crate) rollout: Arc<Rollout>,
     pub(crate) isolation: Arc<Isolation>,
     pub(crate) reservations: Arc<Reservations>,
-    /// All of `concurrency` is in use, so other sessions may be waiting.
+    pub(crate) capacity: Capacity,
+    /// All slots are in use, so other sessions may be waiting.
     pub(crate) is_saturated: AtomicBool,
     pub(crate) running: Running,
     /// How many messages the next fetch asks for. It adapts to their size, their run time and conflicts.
     pub(crate) fetch_limit: AtomicUsize,
     pub(crate) budget: crate::budget::Budget,
-    /// Keeps claims within `concurrency` although they can give up their slots: messages without sessions, to let the
+    /// Keeps claims within the capacity although they can give up their slots: messages without sessions, to let the
     /// next be received ahead, and any claim that waits for a limit.
     pub(crate) turns: Semaphore,
     pub(crate) traced: TracedEndpoint,

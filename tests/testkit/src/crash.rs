@@ -81,6 +81,11 @@ impl Engine for CrashingEngine {
         Ok(claims.into_iter().map(|inner| Arc::new(CrashingClaim { inner, engine: self.clone() }) as _).collect())
     }
 
+    async fn claim_awaited(&self, max: usize) -> Result<Vec<Arc<dyn Claim>>, Error> {
+        let claims = self.inner.claim_awaited(max).await?;
+        Ok(claims.into_iter().map(|inner| Arc::new(CrashingClaim { inner, engine: self.clone() }) as _).collect())
+    }
+
     async fn suspend(&self) {
         self.inner.suspend().await;
     }

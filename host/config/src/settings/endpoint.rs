@@ -22,9 +22,10 @@ pub struct Endpoint {
     /// Endpoint name. Do not change it: deduplication records are stored under it.
     #[schemars(transform = name, example = &"billing")]
     pub name: EndpointName,
-    /// Maximum concurrent sessions, or concurrent messages if the source has no sessions.
-    #[schemars(range(min = 1, max = 4_096), extend("default" = 64))]
-    pub concurrency: u32,
+    /// Maximum concurrent sessions on each host, or concurrent messages if the source has no sessions. Default: 64,
+    /// plus as many that wait for a response as the host's memory allows (docs/concurrency.md).
+    #[schemars(range(min = 1, max = 4_096), example = 64)]
+    pub concurrency: Option<u32>,
     /// Maximum messages of one session that are fetched and committed together. 1 turns batching off.
     #[schemars(range(min = 1, max = 1_000), extend("default" = 64))]
     pub max_batch: u32,
@@ -133,6 +134,11 @@ pub enum Mode {
 }
 
 impl Endpoint {
+    /// The explicit `concurrency`, or else the default for sessions that are not waiting for a response.
+    pub fn base_concurrency(&self) -> u32 {
+        self.concurrency.unwrap_or(64)
+    }
+
     /// The inbox's store, if it differs from the endpoint's.
     pub fn inbox_beside(&self) -> Option<&StoreRef> {
         self.inbox.as_ref().map(|inbox| &inbox.store).filter(|store| **store != self.store)

@@ -106,6 +106,17 @@ pub(crate) fn worker(out: &mut Snapshot, all: &[(EndpointName, Arc<Counters>)]) 
     out.gauges("sprag_outbox_messages", "Messages in the outbox, by state", outbox.filter(|(_, size)| *size >= 0.0));
     let live_queries = gauges(|it| Some(it.queries_waiting.load(Relaxed) as f64));
     out.gauges("sprag_queries_waiting", "Queries that wait for their answer to change", live_queries);
+    let claims = gauges(|it| Some(it.load.claims.load(Relaxed) as f64));
+    out.gauges("sprag_concurrency_used", "Sessions, or messages without sessions, that the host is processing", claims);
+    let waiting = gauges(|it| Some(it.load.waiting.get() as f64));
+    out.gauges("sprag_concurrency_waiting", "Sessions or messages whose run waits for a response or a timer", waiting);
+    let constraints = all.iter().flat_map(|(endpoint, it)| {
+        let current = *it.load.constraint.lock();
+        let causes = sprag_worker::capacity::Constraint::ALL;
+        let values = causes.map(|cause| (cause.name(), f64::from(current == Some(cause))));
+        by_label(("endpoint", endpoint.as_str()), "cause", values)
+    });
+    out.gauges("sprag_concurrency_limited", "1 while this cause keeps the endpoint from starting runs", constraints);
     let stalls = gauges(|it| Some(it.stalled_seconds.load(Relaxed) as f64));
     out.gauges("sprag_stall_age_seconds", "Age of the endpoint's longest stall, or 0", stalls);
     let skews = gauges(|it| Some(it.clock_skew.load(Relaxed) as f64 / 1_000.0));

@@ -184,7 +184,7 @@ fn rename(model: &Endpoint, name: &str) -> Endpoint {
     let mut endpoint = Endpoint {
         name: name.into(),
         source: name.into(),
-        concurrency: 1,
+        concurrency: Some(1),
         circuit: None,
         limits: Default::default(),
         rabbitmq: None,

@@ -153,6 +153,7 @@ pub(crate) fn endpoint(
         engine,
         max_batch: 64,
         concurrency: setup.concurrency,
+        growth: setup.growth,
         inbox: setup.inbox.then(|| InboxConfig { lease: setup.lease, ..setup.remembers.clone() }),
         retry: setup.retry.clone(),
         formats: Default::default(),

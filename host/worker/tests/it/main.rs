@@ -15,6 +15,7 @@ mod assembly;
 mod batching;
 mod bench;
 mod blocking;
+mod capacity;
 mod collisions;
 mod crash;
 mod crash_table;

@@ -75,6 +75,14 @@ impl Engine for ObservedEngine {
         Ok(claims)
     }
 
+    async fn claim_awaited(&self, max: usize) -> Result<Vec<Arc<dyn Claim>>, Error> {
+        let claims = self.inner.claim_awaited(max).await?;
+        if self.bench == Bench::Embedded {
+            self.claims.lock().extend(claims.iter().cloned());
+        }
+        Ok(claims)
+    }
+
     async fn suspend(&self) {
         self.inner.suspend().await;
         self.is_suspended.store(true, SeqCst);

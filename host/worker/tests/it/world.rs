@@ -66,6 +66,7 @@ pub(crate) struct Setup {
     /// The source's time to live.
     pub(crate) ttl: Option<Duration>,
     pub(crate) concurrency: usize,
+    pub(crate) growth: Option<sprag_worker::capacity::Growth>,
     pub(crate) retry: Option<RetryPolicy>,
     pub(crate) ready: bool,
     /// Who is told of outcomes.
@@ -99,6 +100,7 @@ impl Default for Setup {
             deliveries: 10,
             ttl: None,
             concurrency: 8,
+            growth: None,
             retry: None,
             ready: true,
             resolver: None,

@@ -18,7 +18,7 @@ use super::settings::{Broker, Settings, destination};
 use crate::snapshot::{self, Labels, Series, Snapshot};
 
 /// The Prometheus name, the OpenTelemetry name and the UCUM unit. `tests/tests/otlp.rs` checks them against the docs.
-const NAMES: [(&str, &str, &str); 70] = [
+const NAMES: [(&str, &str, &str); 73] = [
     ("messaging_client_consumed_messages_total", "messaging.client.consumed.messages", "{message}"),
     ("messaging_client_sent_messages_total", "messaging.client.sent.messages", "{message}"),
     ("messaging_client_operation_duration_seconds", "messaging.client.operation.duration", "s"),
@@ -33,6 +33,9 @@ const NAMES: [(&str, &str, &str); 70] = [
     ("sprag_queries_failed_total", "sprag.queries.failed", "{query}"),
     ("sprag_queries_rejected_total", "sprag.queries.rejected", "{query}"),
     ("sprag_queries_waiting", "sprag.queries.waiting", "{query}"),
+    ("sprag_concurrency_used", "sprag.concurrency.used", "{session}"),
+    ("sprag_concurrency_waiting", "sprag.concurrency.waiting", "{session}"),
+    ("sprag_concurrency_limited", "sprag.concurrency.limited", "1"),
     ("sprag_duplicates_total", "sprag.duplicates", "{delivery}"),
     ("sprag_inbox_bypasses_total", "sprag.inbox.bypasses", "{delivery}"),
     ("sprag_inbox_rows", "sprag.inbox.rows", "{row}"),

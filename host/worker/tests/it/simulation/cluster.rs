@@ -70,6 +70,9 @@ impl fmt::Display for Environment {
             (limits.rate.is_some() || limits.per_key.is_some(), "limits"),
         ];
         write!(f, "{:?}, concurrency {concurrency}, {deliveries} deliveries", self.topology)?;
+        if self.setup.growth.is_some() {
+            write!(f, ", growth")?;
+        }
         features.iter().filter(|(is_on, _)| *is_on).try_for_each(|(_, name)| write!(f, ", {name}"))
     }
 }

@@ -42,6 +42,12 @@ impl Engine for FaultyEngine {
             .collect())
     }
 
+    async fn claim_awaited(&self, max: usize) -> Result<Vec<Arc<dyn Claim>>, Error> {
+        let claims = self.inner.claim_awaited(max).await?;
+        let wrap = |inner| Arc::new(FaultyClaim { inner, faults: Arc::clone(&self.faults) }) as _;
+        Ok(claims.into_iter().map(wrap).collect())
+    }
+
     async fn suspend(&self) {
         self.inner.suspend().await;
     }

@@ -45,7 +45,7 @@ pub(super) async fn run(input: RunInput, process: Arc<Process>, scenario: Arc<Or
         trace.log(&process.name, format_args!("{} run {number} cannot read its state", event.id));
         return (End::transient(STORE_FAILED), UnitOfWork::default());
     };
-    sleep(duration).await;
+    sprag_runtime::waiting::outside(sleep(duration)).await;
     process.hang_if_crashed().await;
 
     let (name, end) = match result {

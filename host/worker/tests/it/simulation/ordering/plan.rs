@@ -90,6 +90,7 @@ impl Plan {
         }
         let setup = Setup {
             deliveries: MAX_DELIVERIES,
+            growth: one_in(2).then_some(crate::capacity::UNLIMITED),
             concurrency: between(1, 3) as usize,
             runs_ahead: !one_in(4),
             retry: retries(2).filter(|_| one_in(2)),

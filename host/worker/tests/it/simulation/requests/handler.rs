@@ -84,7 +84,7 @@ pub(super) async fn run(
         intervene.send(intervention).expect("the scenario has the receiver");
     }
     let work = async {
-        sleep(planned.duration).await;
+        sprag_runtime::waiting::outside(sleep(planned.duration)).await;
         process.wait_until_running().await;
     };
     let has_crashed = process.run(work).await.is_err();

@@ -113,6 +113,7 @@ impl Plan {
             inbox,
             lease: (inbox && !sessions && one_in(3)).then_some(LOCK_DURATION),
             deliveries: choose(&[(1, 3), (2, 30)]),
+            growth: one_in(2).then_some(crate::capacity::UNLIMITED),
             concurrency: if sessions { between(1, 3) } else { between(1, 8) } as usize,
             runs_ahead: one_in(2),
             retry: draw_retry_policy(),
