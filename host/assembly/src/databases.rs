@@ -1,6 +1,7 @@
 //! The stores on database servers: how each kind is opened, and what its errors mean for the host's exit code.
 
 mod entra;
+mod pools;
 
 use std::sync::Arc;
 
@@ -11,6 +12,7 @@ use sprag_sql::{SchemaSteps, TokenError, Tokens, UrlSource};
 use sprag_sqlserver::{self as sqlserver, SqlServerStore};
 use sprag_store::{Store, inbox::Inbox};
 
+pub use self::pools::POOL_WARNING;
 use crate::failure::{Exit, Failure};
 
 /// What a section `[store.NAME]` gives.
@@ -100,11 +102,23 @@ pub(crate) async fn open(config: &Config, name: &str, database: &Database) -> Re
 /// Opens the store that `[host] engine` names. The configuration has checked that it is a PostgreSQL store.
 pub(crate) async fn open_engine(config: &Config, name: &str) -> Result<PostgresEngine, Failure> {
     let database = &config.stores[name];
-    let options = postgres_options(config, name, database);
     let failed = |error: postgres::OpenError| start_failure(name, database, &error.into());
-    let warnings = PostgresStore::access_warnings(&options).await.map_err(failed)?;
-    warnings.into_iter().for_each(|warning| tracing::warn!("[store.{name}]: {warning}"));
+    let warn = |warning: String| tracing::warn!("[store.{name}]: {warning}");
+    let options = survey_postgres(config, name, database, warn).await.map_err(failed)?;
     PostgresEngine::open(options).await.map_err(failed)
+}
+
+/// Reports unsafe settings, and returns options whose pool fits the server.
+async fn survey_postgres(
+    config: &Config,
+    name: &str,
+    database: &Database,
+    mut warn: impl FnMut(String),
+) -> Result<postgres::Options, postgres::OpenError> {
+    let options = postgres_options(config, name, database);
+    let (warnings, limit) = PostgresStore::survey(&options).await?;
+    warnings.into_iter().for_each(&mut warn);
+    Ok(postgres::Options { pool_size: pools::fit(config, name, database, limit, warn), ..options })
 }
 
 fn start_failure(name: &str, database: &Database, problem: &Problem) -> Failure {
@@ -121,16 +135,16 @@ async fn connect(
     config: &Config,
     name: &str,
     database: &Database,
-    warn: impl FnMut(String),
+    mut warn: impl FnMut(String),
 ) -> Result<Opened, Problem> {
     Ok(match database.kind {
         StoreKind::Postgres => {
-            let options = postgres_options(config, name, database);
-            PostgresStore::access_warnings(&options).await?.into_iter().for_each(warn);
+            let options = survey_postgres(config, name, database, warn).await?;
             Opened::Store(Arc::new(PostgresStore::open(options).await?))
         }
         StoreKind::SqlServer => {
-            let options = sqlserver_options(config, name, database);
+            let pool_size = pools::fit(config, name, database, None, &mut warn);
+            let options = sqlserver::Options { pool_size, ..sqlserver_options(config, name, database) };
             SqlServerStore::warnings(&options).await?.into_iter().for_each(warn);
             Opened::Store(Arc::new(SqlServerStore::open(options).await?))
         }
@@ -201,8 +215,7 @@ pub async fn inspect(
 ) -> Result<Option<sprag_core::time::Skew>, Problem> {
     let database = &Database { auto_create_table: false, ..database.clone() };
     let store: Arc<dyn Store> = if database.kind == StoreKind::Postgres {
-        let options = postgres_options(config, name, database);
-        PostgresStore::access_warnings(&options).await?.into_iter().for_each(warn);
+        let options = survey_postgres(config, name, database, warn).await?;
         Arc::new(PostgresStore::inspect(options).await?)
     } else {
         let Opened::Store(store) = connect(config, name, database, warn).await? else { return Ok(None) };
@@ -275,6 +288,7 @@ pub(crate) fn postgres_options(config: &Config, name: &str, database: &Database)
         url_source: url_source(database),
         extra_roots: database.authorities.clone(),
         pool_size: config.pool(name, database) as usize,
+        sql_endpoints: config.sql_endpoints(name),
         sql_role: database.sql_role.clone(),
         auto_create_table: database.auto_create_table,
         ..defaults
@@ -293,6 +307,7 @@ pub(crate) fn sqlserver_options(config: &Config, name: &str, database: &Database
         url_source: url_source(database),
         extra_roots: database.authorities.clone(),
         pool_size: config.pool(name, database) as usize,
+        sql_endpoints: config.sql_endpoints(name),
         sql_role: database.sql_role.clone(),
         auto_create_table: database.auto_create_table,
         ..defaults

@@ -23,8 +23,8 @@ use crate::settings::{
 pub const FILE: &str = "sprag.toml";
 
 const DEFAULT_POOL: u32 = 16;
-/// Connections that runs with SQL must leave for the host's own work (P36).
-pub(crate) const RESERVED_CONNECTIONS: u32 = 2;
+/// With SQL, the default pool has this many connections, and two for each SQL endpoint.
+const DEFAULT_SQL_POOL: u32 = 22;
 
 #[derive(Debug, Clone)]
 pub struct Config {
@@ -59,18 +59,19 @@ pub(crate) struct SourceSettings {
 }
 
 impl Config {
-    /// The smallest pool with which no run with SQL waits for another run's connection (P36).
-    pub(crate) fn needed_pool(&self, store: &str) -> u32 {
-        let with_sql = self.endpoints.iter().filter(|endpoint| endpoint.has_sql() && endpoint.store.name() == store);
-        let runs: u32 = with_sql.map(|endpoint| endpoint.concurrency).sum();
-        if runs == 0 { 1 } else { runs + RESERVED_CONNECTIONS }
+    /// The number of endpoints whose handlers can use SQL in a store.
+    pub fn sql_endpoints(&self, store: &str) -> usize {
+        self.endpoints.iter().filter(|endpoint| endpoint.has_sql() && endpoint.store.name() == store).count()
     }
 
-    /// The size of a store's connection pool.
+    /// The size of a store's connection pool. A host lowers the default if the server allows few connections.
     pub fn pool(&self, store: &str, database: &Database) -> u32 {
         let with_queries = self.endpoints.iter().filter(|it| !it.queries.is_empty() && it.store.name() == store);
         let queries: u32 = with_queries.map(|endpoint| endpoint.query_concurrency).sum();
-        let others = self.needed_pool(store).max(DEFAULT_POOL);
+        let others = match self.sql_endpoints(store) as u32 {
+            0 => DEFAULT_POOL,
+            endpoints => DEFAULT_SQL_POOL + 2 * endpoints,
+        };
         // Queries never use more than a quarter of the total.
         database.pool.unwrap_or(others + queries.min(others / 3))
     }

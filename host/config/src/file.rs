@@ -118,7 +118,6 @@ impl File {
         for (node, section) in root.get("ingress").items().iter().zip(self.ingress) {
             config.ingresses.extend(section.resolve(node, &config));
         }
-        store::check_pools(root, &config);
         for (name, section) in self.handler {
             let handler = section.resolve(&root.get("handler").entry(&name), &name, &config);
             config.handlers.insert(name.into(), handler);

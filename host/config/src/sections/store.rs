@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::{
-    config::{Config, RESERVED_CONNECTIONS},
+    config::Config,
     document::{BAD_VALUE, MISSING, Node},
     schema::one_of,
     settings::store::{Database, EMBEDDED, MEMORY, StoreKind, StoreRef},
@@ -82,18 +82,4 @@ pub(crate) fn resolve_engine(root: &Node<'_>, config: &Config) -> Option<String>
         _ => node.report(BAD_VALUE, "`engine` in [host] must name a store with kind = \"postgres\""),
     }
     None
-}
-
-pub(crate) fn check_pools(root: &Node<'_>, config: &Config) {
-    for (name, database) in &config.stores {
-        let needed = config.needed_pool(name);
-        if let Some(pool) = database.pool.filter(|pool| *pool < needed) {
-            let text = format!(
-                "[store.{name}] has pool = {pool}, but its SQL endpoints run up to {} messages concurrently, each \
-                 with its own connection; set pool to at least {needed}, or lower their `concurrency`",
-                needed - RESERVED_CONNECTIONS
-            );
-            root.get("store").entry(name).reject("pool", text);
-        }
-    }
 }

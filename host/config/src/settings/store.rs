@@ -38,8 +38,8 @@ pub struct Database {
     /// Authenticate with Microsoft Entra ID. `url` must then have no password or key.
     #[schemars(transform = one_of(CREDENTIALS), example = &"managed-identity")]
     pub credential: Option<String>,
-    /// Maximum connections per host. Default: 16, or the total concurrency of SQL endpoints plus 2 if greater, and
-    /// up to a third more for queries; 32 requests on Cosmos DB.
+    /// Maximum connections per host. Default: 16, or with SQL 22 plus 2 per SQL endpoint, and up to a third more for
+    /// queries, within a third of PostgreSQL's `max_connections`; 32 requests on Cosmos DB.
     #[schemars(range(min = 1, max = 1_000), example = 16)]
     pub pool: Option<u32>,
     /// Cosmos DB: allow consistency levels below Strong. Another host may then process a recent duplicate.

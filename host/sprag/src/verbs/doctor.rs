@@ -138,6 +138,8 @@ fn stores(config: &Config) -> Vec<Finding> {
     for (name, database) in &config.stores {
         let mut warnings = Vec::new();
         let inspected = runtime.block_on(databases::inspect(config, name, database, |text| warnings.push(text)));
+        let about_pool = warnings.extract_if(.., |text| text.starts_with(databases::POOL_WARNING));
+        findings.extend(about_pool.map(|text| finding(format!("pool {name}"), false, text)));
         if database.kind == StoreKind::Postgres {
             let label = format!("access {name}");
             findings.extend(warnings.iter().map(|text| finding(&label, false, text)));

@@ -23,8 +23,10 @@ pub struct Options {
     pub application_name: Option<String>,
     /// PEM files with CA certificates. `verify-full` also trusts the system's, unless the URL has an `sslrootcert`.
     pub extra_roots: Vec<PathBuf>,
-    /// Connections at most. At least as many as the endpoints' concurrency where handlers use SQL (P36).
+    /// Connections at most.
     pub pool_size: usize,
+    /// The number of endpoints whose handlers use SQL. One connection is reserved for each.
+    pub sql_endpoints: usize,
     /// Makes and updates the tables. When false they are checked, and what is missing is said.
     pub auto_create_table: bool,
     /// Longest time of one statement, and of the wait for a free connection.
@@ -49,6 +51,7 @@ impl Options {
             application_name: None,
             extra_roots: Vec::new(),
             pool_size: 16,
+            sql_endpoints: 1,
             auto_create_table: true,
             statement_timeout: sprag_sql::STATEMENT_TIMEOUT,
             sql_role: None,

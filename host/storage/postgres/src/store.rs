@@ -12,6 +12,13 @@ use crate::{
     sql::{role, snapshot::Snapshots, transaction::Role},
 };
 
+/// The lowest of the server's, the user's and the database's limit. `reserved_connections` is new in PostgreSQL 16.
+const CONNECTION_LIMIT: &str = "SELECT least(current_setting('max_connections')::int \
+     - current_setting('superuser_reserved_connections')::int \
+     - coalesce(current_setting('reserved_connections', true)::int, 0), \
+     (SELECT nullif(rolconnlimit, -1) FROM pg_roles WHERE rolname = session_user), \
+     (SELECT nullif(datconnlimit, -1) FROM pg_database WHERE datname = current_database()))";
+
 /// Opens and administers stores on this kind of server.
 pub enum PostgresStore {}
 
@@ -62,19 +69,26 @@ impl PostgresStore {
         let role = options
             .sql_role
             .map(|role| Arc::new(Role { connections: connections.clone(), role, timeout, idle_limit }) as _);
-        Ok(SqlStore::new(Arc::new(connections), options.pool_size, role).with_snapshots(snapshots))
+        Ok(SqlStore::new(Arc::new(connections), options.pool_size, options.sql_endpoints, role)
+            .with_snapshots(snapshots))
     }
 
     /// Names the other roles that have access to Sprag's tables, and the privileges that the store's user lacks. Works
     /// with any version of the schema, and changes nothing.
     pub async fn access_warnings(options: &Options) -> Result<Vec<String>, OpenError> {
+        Ok(Self::survey(options).await?.0)
+    }
+
+    /// The [access warnings](Self::access_warnings), and how many connections the server allows the store's user.
+    pub async fn survey(options: &Options) -> Result<(Vec<String>, Option<usize>), OpenError> {
         let connections = Connections::new(options)?;
         let warnings = connections.open(|connection| {
             Box::pin(async move {
                 let objects = schema::objects();
                 let mut warnings = Vec::from_iter(objects.check_own_access(connection).await?);
                 warnings.extend(objects.exposure(connection).await?);
-                Ok(warnings)
+                let limit = connection.row(CONNECTION_LIMIT, &[]).await?;
+                Ok((warnings, limit.and_then(|row| usize::try_from(row.get::<_, i32>(0)).ok())))
             })
         });
         warnings.await

@@ -20,8 +20,10 @@ pub struct Options {
     pub inbox_table: String,
     /// Authorities beside the platform's, in PEM. The URL's `TrustServerCertificateCA` is one more.
     pub extra_roots: Vec<PathBuf>,
-    /// Connections at most. At least as many as the endpoints' concurrency where handlers use SQL (P36).
+    /// Connections at most.
     pub pool_size: usize,
+    /// The number of endpoints whose handlers use SQL. One connection is reserved for each.
+    pub sql_endpoints: usize,
     /// The database's user that handlers' SQL is carried out as (P37): one without rights on the host's tables, that the store's user may impersonate. Without
     /// one handlers have no SQL here.
     pub sql_role: Option<String>,
@@ -47,6 +49,7 @@ impl Options {
             inbox_table: "InboxMessages".to_owned(),
             extra_roots: Vec::new(),
             pool_size: 16,
+            sql_endpoints: 1,
             sql_role: None,
             sql_as_store: false,
             auto_create_table: true,

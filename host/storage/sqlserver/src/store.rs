@@ -33,7 +33,7 @@ impl SqlServerStore {
             })
             .await?;
         let role = guard.map(|guard| Arc::new(sql::Role { connections: connections.clone(), guard }) as _);
-        Ok(SqlStore::new(Arc::new(connections), options.pool_size, role))
+        Ok(SqlStore::new(Arc::new(connections), options.pool_size, options.sql_endpoints, role))
     }
 
     /// The SQL that an administrator has to run. Changes nothing.

@@ -43,7 +43,7 @@ pub use pauses::{Paused, Pauses};
 pub use purge::{EventPurge, Purge, Retention};
 pub use records::{Question, Records, Written};
 pub use sprag_core::machine::{Answer, EventOwner, StoredOutcome};
-pub use sql::Sql;
+pub use sql::{Sql, Suspension};
 pub use state::{State, Versioned};
 
 /// All parts of a store. A call that has started runs to its end even if the caller stops waiting.

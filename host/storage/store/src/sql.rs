@@ -11,6 +11,17 @@ use sprag_core::{
 };
 use sprag_macros::async_trait;
 
+/// The result of [`Sql::suspend`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Suspension {
+    /// The transaction keeps its connection and its locks.
+    Refused,
+    /// It continues with its next statement or its commit, which fail as a conflict if its reads are outdated.
+    Suspended,
+    /// It has ended, because a new transaction is equivalent.
+    Ended,
+}
+
 /// Rules for every implementation:
 ///
 /// - A statement sees what the ones before it in its transaction did, and nobody else does before the write has committed.
@@ -19,13 +30,21 @@ use sprag_macros::async_trait;
 /// - A statement that has begun runs to its end or to its time, even if the caller stops waiting (its connection is not given to another, A31).
 #[async_trait]
 pub trait Sql: Send + Sync {
-    /// Opens a transaction. Waits for room; the caller bounds that.
+    /// Opens a transaction. Waits for room, with the run's clock stopped.
     async fn begin(&self, endpoint: &EndpointName) -> Result<TransactionId, StatementError>;
 
     async fn statement(&self, transaction: TransactionId, statement: Statement) -> Result<Rows, StatementError>;
 
     /// Ends a transaction without effect, soon. Nothing happens where it is over.
     fn roll_back(&self, transaction: TransactionId);
+
+    /// Makes room for other transactions while the run waits for something else, if this one has only read.
+    fn suspend(&self, transaction: TransactionId) -> Suspension;
+
+    /// Whether a change of rows that a suspended transaction has read is a conflict.
+    fn validates_reads(&self) -> bool {
+        false
+    }
 
     /// Whether this transaction keeps every other write to the store waiting.
     fn blocks_all_writes(&self, _transaction: TransactionId) -> bool {

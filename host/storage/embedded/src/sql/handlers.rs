@@ -7,7 +7,7 @@ use sprag_core::{
     sql::{Rows, Statement, StatementError, TransactionId},
 };
 use sprag_macros::async_trait;
-use sprag_store::Sql;
+use sprag_store::{Sql, Suspension};
 
 use crate::Engine;
 
@@ -27,6 +27,14 @@ impl Sql for Engine {
 
     async fn statement(&self, id: TransactionId, statement: Statement) -> Result<Rows, StatementError> {
         Arc::clone(&self.inner.transactions).execute(id, statement).await
+    }
+
+    fn suspend(&self, id: TransactionId) -> Suspension {
+        self.inner.transactions.suspend(id)
+    }
+
+    fn validates_reads(&self) -> bool {
+        true
     }
 
     fn roll_back(&self, id: TransactionId) {

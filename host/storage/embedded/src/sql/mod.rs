@@ -4,6 +4,7 @@ mod guard;
 mod handlers;
 mod migration_hint;
 mod migrations;
+mod read_set;
 mod results;
 pub(crate) mod snapshot;
 mod statement;

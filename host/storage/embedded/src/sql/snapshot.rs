@@ -64,8 +64,9 @@ impl ReadTransaction {
         // The guard stays on the pooled connection, where it is inactive outside `during`.
         let guard = Guard::default();
         guard.watch(connection).map_err(|error| StatementError::Unavailable(error.to_string()))?;
+        let now = sprag_clock::since_epoch();
         guard
-            .during(sprag_clock::real::instant() + statement.time, || statement::read(connection, statement))
+            .during(sprag_clock::real::instant() + statement.time, || statement::read(connection, statement, now))
             .transpose()
     }
 }

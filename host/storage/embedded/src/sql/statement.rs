@@ -1,5 +1,7 @@
 //! One statement of a handler's on one connection.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use rusqlite::{
     Connection, Error,
@@ -16,9 +18,9 @@ use crate::writer::Tx;
 type Answer = Result<Rows, StatementError>;
 
 /// Carries out a statement that only reads. None: it writes, and was not carried out.
-pub(super) fn read(connection: &Connection, statement: &Statement) -> Option<Answer> {
+pub(super) fn read(connection: &Connection, statement: &Statement, now: Duration) -> Option<Answer> {
     if statement.typed {
-        return typed::read(connection, statement);
+        return typed::read(connection, statement, now);
     }
     match connection.prepare(&statement.text) {
         Ok(prepared) if prepared.readonly() => Some(run(prepared, statement)),

@@ -1,8 +1,11 @@
-//! The SQL transactions of handler runs (P36). Only one is open at a time.
+//! The SQL transactions of handler runs (P36). Only one is active at a time.
 //!
 //! A transaction starts on a read-only connection. At its first write it takes over the writer, inside the transaction
 //! of a group, until it commits, rolls back or reaches its time limit. Handlers therefore never wait for SQLite's locks,
 //! and the rows that a run has read cannot change before it writes.
+//!
+//! One that has only read is suspended while its run waits for a response. If another has written meanwhile, its
+//! [`ReadSet`] is validated before it continues.
 //!
 //! Its statements follow a savepoint, so rolling them back spares the rest of the group. If SQLite itself fails in the
 //! group, the statements are lost and the run is repeated (P4).
@@ -19,18 +22,19 @@ use std::{
 
 use parking_lot::Mutex;
 use rusqlite::Connection;
-use sprag_clock::{Instant, real};
+use sprag_clock::{Instant, queued, real};
 use sprag_core::{
     ids::EndpointName,
     sql::{Rows, Statement, StatementError, TransactionId},
 };
 use sprag_engine::Committed;
+use sprag_store::Suspension;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
     time::Sleep,
 };
 
-use super::{guard::Guard, statement};
+use super::{guard::Guard, read_set::ReadSet, statement};
 use crate::{
     error::Stop,
     index::Pin,
@@ -47,17 +51,23 @@ pub(crate) struct Transactions {
     next: AtomicU64,
     open: Mutex<HashMap<TransactionId, Arc<tokio::sync::Mutex<Transaction>>>>,
     room: Arc<Semaphore>,
+    /// The number of transactions that have taken the writer.
+    writers: AtomicU64,
 }
 
 struct Transaction {
     endpoint: EndpointName,
     stage: Stage,
-    _room: OwnedSemaphorePermit,
+    reads: ReadSet,
+    /// `None` while it is suspended.
+    room: Option<OwnedSemaphorePermit>,
 }
 
 enum Stage {
     /// The connection is opened for the first statement.
     Reading(Option<Reader>),
+    /// With the value of [`Transactions::writers`] at which its reads were valid.
+    Suspended(u64),
     Writing(Writing),
     Over(StatementError),
 }
@@ -83,15 +93,63 @@ impl Transactions {
     pub(crate) fn new(shared: Arc<Shared>, writer: &mut Connection) -> rusqlite::Result<Self> {
         let writer_guard = Guard::default();
         writer_guard.watch(writer)?;
-        Ok(Self { shared, writer_guard, next: 1.into(), open: Mutex::default(), room: Arc::new(Semaphore::new(1)) })
+        let room = Arc::new(Semaphore::new(1));
+        Ok(Self { shared, writer_guard, next: 1.into(), open: Mutex::default(), room, writers: 0.into() })
     }
 
     pub(super) async fn begin(&self, endpoint: &EndpointName) -> Result<TransactionId, StatementError> {
-        let room = Arc::clone(&self.room).acquire_owned().await.map_err(unavailable)?;
+        let stage = Stage::Reading(None);
+        let mut transaction = Transaction { endpoint: endpoint.clone(), stage, reads: ReadSet::default(), room: None };
+        self.wait_for_room(&mut transaction).await;
         let id = TransactionId(self.next.fetch_add(1, Relaxed));
-        let transaction = Transaction { endpoint: endpoint.clone(), stage: Stage::Reading(None), _room: room };
         self.open.lock().insert(id, Arc::new(transaction.into()));
         Ok(id)
+    }
+
+    async fn wait_for_room(&self, transaction: &mut Transaction) {
+        if transaction.room.is_none() {
+            let room = queued(Arc::clone(&self.room).acquire_owned()).await;
+            transaction.room = Some(room.expect("the semaphore is never closed"));
+        }
+    }
+
+    pub(super) fn suspend(&self, id: TransactionId) -> Suspension {
+        let transaction = self.open.lock().get(&id).cloned();
+        let Some(mut transaction) = transaction.and_then(|it| it.try_lock_owned().ok()) else {
+            return Suspension::Refused;
+        };
+        match transaction.stage {
+            Stage::Suspended(_) => {}
+            Stage::Reading(_) if transaction.reads.allows_suspension() => {
+                transaction.stage = Stage::Suspended(self.writers.load(Relaxed));
+            }
+            _ => return Suspension::Refused,
+        }
+        transaction.room = None;
+        Suspension::Suspended
+    }
+
+    /// Ends a suspension. The transaction must have its room again.
+    async fn resume(&self, transaction: &mut Transaction) {
+        let Stage::Suspended(writers) = transaction.stage else { return };
+        if writers == self.writers.load(Relaxed) {
+            transaction.stage = Stage::Reading(None);
+            return;
+        }
+        let shared = Arc::clone(&self.shared);
+        let reads = std::mem::take(&mut transaction.reads);
+        let validation = tokio::task::spawn_blocking(move || {
+            let reader = Reader::begin(&shared)?;
+            reads.validate(|statement, now| reader.read(statement, now))?;
+            Ok((reader, reads))
+        });
+        match validation.await.unwrap_or_else(|error| Err(aborted(error))) {
+            Ok((reader, reads)) => {
+                transaction.stage = Stage::Reading(Some(reader));
+                transaction.reads = reads;
+            }
+            Err(error) => transaction.stage = Stage::Over(error),
+        }
     }
 
     pub(super) fn holds_writer(&self, id: TransactionId) -> bool {
@@ -115,10 +173,11 @@ impl Transactions {
         let Some(transaction) = self.open.lock().get(&id).cloned() else {
             return Err(StatementError::Over("the transaction has ended".to_owned()));
         };
+        let mut transaction = transaction.lock_owned().await;
+        self.wait_for_room(&mut transaction).await;
         // A task, so that cancelling the caller cannot leave the transaction between two stages.
         let task = tokio::spawn(async move {
             use StatementError as E;
-            let mut transaction = transaction.lock().await;
             let result = self.advance(&mut transaction, statement).await;
             if let Err(error @ (E::Over(_) | E::Aborted(_) | E::Conflict | E::Unavailable(_))) = &result {
                 transaction.stage = Stage::Over(error.clone());
@@ -132,6 +191,10 @@ impl Transactions {
         loop {
             let reader = match &mut transaction.stage {
                 Stage::Over(error) => return Err(error.clone()),
+                Stage::Suspended(_) => {
+                    self.resume(transaction).await;
+                    continue;
+                }
                 Stage::Reading(reader) => reader.take(),
                 Stage::Writing(writing) => {
                     let (time, (reply, result)) = (statement.time, oneshot::channel());
@@ -141,17 +204,19 @@ impl Transactions {
                 }
             };
             let (shared, copy) = (Arc::clone(&self.shared), statement.clone());
+            let now = sprag_clock::since_epoch();
             let read = tokio::task::spawn_blocking(move || {
                 let reader = reader.map_or_else(|| Reader::begin(&shared), Ok)?;
-                let result =
-                    reader.guard.during(real::instant() + copy.time, || statement::read(&reader.connection, &copy));
+                let result = reader.read(&copy, now);
                 // No result means that the statement writes.
                 Ok::<_, StatementError>(result.map(|result| (reader, result)))
             });
             if let Some((reader, result)) = read.await.map_err(aborted)?? {
                 transaction.stage = Stage::Reading(Some(reader));
+                transaction.reads.add(statement, now, &result);
                 return result;
             }
+            self.writers.fetch_add(1, Relaxed);
             transaction.stage = Stage::Writing(self.take_writer(transaction.endpoint.clone(), statement.time).await?);
         }
     }
@@ -191,6 +256,10 @@ impl Transactions {
             Some(transaction) => Some(transaction.lock().await),
             None => None,
         };
+        if let Some(transaction) = &mut transaction {
+            self.wait_for_room(transaction).await;
+            self.resume(transaction).await;
+        }
         let (result, pin) = match transaction.as_mut().map(|it| std::mem::replace(&mut it.stage, Stage::Reading(None)))
         {
             // Its reads are still valid, because no other run can begin until `transaction` is dropped.
@@ -203,7 +272,9 @@ impl Transactions {
                 let result = shared.result(writing.done).await;
                 (result, writing.pin.lock().take())
             }
-            Some(Stage::Over(StatementError::Conflict)) => (Err(sprag_store::Error::StateConflict.into()), pin),
+            Some(Stage::Over(StatementError::Conflict) | Stage::Suspended(_)) => {
+                (Err(sprag_store::Error::StateConflict.into()), pin)
+            }
             Some(Stage::Over(StatementError::Unavailable(text))) => (Err(Stop::Unavailable(text)), pin),
             Some(Stage::Over(error)) => (Err(refused(error.to_string())), pin),
             None => (Err(refused("the run's transaction has ended".to_owned())), pin),
@@ -218,6 +289,10 @@ impl Reader {
         let (mut connection, guard) = (shared.open_reader().map_err(unavailable)?, Guard::default());
         guard.watch(&mut connection).and_then(|()| connection.execute_batch("BEGIN")).map_err(unavailable)?;
         Ok(Self { connection, guard })
+    }
+
+    fn read(&self, statement: &Statement, now: Duration) -> Option<Result<Rows, StatementError>> {
+        self.guard.during(real::instant() + statement.time, || statement::read(&self.connection, statement, now))
     }
 }
 

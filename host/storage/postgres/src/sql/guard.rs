@@ -54,7 +54,23 @@ pub(super) fn notifies(text: &str) -> bool {
     names(text).is_ok_and(|names| names.iter().any(|name| name.text == "pg_notify"))
 }
 
+/// Keywords that can precede a parenthesis, and built-in functions that leave nothing in a transaction.
+const STATELESS_CALLS: &str = "select from join on using where and or not in exists any all as by having case when \
+    then else union except intersect values lateral over filter distinct between like ilike limit offset array row \
+    cast numeric varchar coalesce nullif greatest least count sum avg min max bool_and bool_or string_agg array_agg \
+    json_agg jsonb_agg to_json to_jsonb row_to_json json_build_object jsonb_build_object json_build_array \
+    jsonb_build_array row_number rank abs round floor ceil concat lower upper length substring replace trim now \
+    date_trunc extract to_char unnest cardinality gen_random_uuid";
+
+/// Whether the statement calls a function that could take an advisory lock, change a setting or notify.
+pub(super) fn may_leave_state(text: &str) -> bool {
+    let is_known = |name: &Name| !name.is_quoted && STATELESS_CALLS.split(' ').any(|known| known == name.text);
+    !names(text).is_ok_and(|names| names.iter().filter(|name| name.is_called).all(is_known))
+}
+
 struct Name {
+    /// An opening parenthesis follows it.
+    is_called: bool,
     text: String,
     is_quoted: bool,
 }
@@ -64,8 +80,14 @@ fn names(mut rest: &str) -> Result<Vec<Name>, String> {
     let is_start = |c: char| c.is_alphabetic() || c == '_' || !c.is_ascii();
     let is_part = |c: char| is_start(c) || c.is_ascii_digit() || c == '$';
     let unfinished = |what: &str| format!("{what} in the statement is unterminated");
-    let mut names = Vec::new();
+    let mut names: Vec<Name> = Vec::new();
+    let mut follows_name = false;
     while let Some(first) = rest.chars().next() {
+        if let Some(name) = names.last_mut().filter(|_| follows_name && first == '(') {
+            name.is_called = true;
+        }
+        let is_blank = first.is_whitespace() || rest.starts_with("--") || rest.starts_with("/*");
+        let count = names.len();
         let length = match first {
             // As the server has it, either character ends the line.
             '-' if rest.starts_with("--") => rest.find(['\n', '\r']).unwrap_or(rest.len()),
@@ -80,7 +102,7 @@ fn names(mut rest: &str) -> Result<Vec<Name>, String> {
             }
             '"' => {
                 let length = quoted_length(rest, b'"', false).ok_or_else(|| unfinished("a quoted name"))?;
-                names.push(Name { text: rest[1..length - 1].replace("\"\"", "\""), is_quoted: true });
+                names.push(Name { text: rest[1..length - 1].replace("\"\"", "\""), is_quoted: true, is_called: false });
                 length
             }
             '$' if rest[1..].starts_with(|c: char| c == '$' || is_start(c)) => {
@@ -88,12 +110,13 @@ fn names(mut rest: &str) -> Result<Vec<Name>, String> {
             }
             c if is_start(c) => {
                 let length = rest.find(|c: char| !is_part(c)).unwrap_or(rest.len());
-                names.push(Name { text: rest[..length].to_lowercase(), is_quoted: false });
+                names.push(Name { text: rest[..length].to_lowercase(), is_quoted: false, is_called: false });
                 length
             }
             '0'..='9' => rest.find(|c: char| !c.is_ascii_alphanumeric() && c != '.' && c != '_').unwrap_or(rest.len()),
             other => other.len_utf8(),
         };
+        follows_name = names.len() > count || follows_name && is_blank;
         rest = &rest[length..];
     }
     Ok(names)
@@ -108,6 +131,14 @@ fn dollar_quoted_length(text: &str) -> Option<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_unknown_functions_may_leave_state() {
+        assert!(!may_leave_state("SELECT count(*), 'f(' FROM t WHERE a IN (1) AND b = (2) AND c > NOW ()"));
+        for text in ["SELECT set_tenant($1)", "SELECT pg_notify /* */ ('a', 'b')", "SELECT * FROM \"Lock\"(1)"] {
+            assert!(may_leave_state(text), "{text}");
+        }
+    }
 
     #[test]
     fn what_reads_or_changes_rows_may_pass() {

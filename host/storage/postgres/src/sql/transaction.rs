@@ -42,7 +42,11 @@ pub(crate) struct Role {
     pub(crate) idle_limit: Option<Duration>,
 }
 
-struct Open(Lease, Arc<Role>);
+struct Open {
+    lease: Lease,
+    role: Arc<Role>,
+    is_stateless: bool,
+}
 
 #[async_trait]
 impl HandlerRole for Role {
@@ -67,14 +71,18 @@ impl HandlerRole for Role {
             }
             result => result.map_err(unavailable)?,
         }
-        Ok(Box::new(Open(lease, self)))
+        Ok(Box::new(Open { lease, role: self, is_stateless: true }))
     }
 }
 
 #[async_trait]
 impl OpenTransaction for Open {
     async fn statement(&mut self, statement: &Statement) -> Result<Rows, StatementError> {
-        match execute(self.0.connection(), statement, &self.1.role).await {
+        let result = execute_and_inspect(self.lease.connection(), statement, &self.role.role).await;
+        self.is_stateless = self.is_stateless
+            && result.as_ref().is_ok_and(|executed| !executed.has_written)
+            && !guard::may_leave_state(&statement.text);
+        match result.map(|executed| executed.rows) {
             // The transaction is not read-only, so the server is: it has probably become a standby.
             Err(StatementError::Failed { code, text, .. }) if code == SqlState::READ_ONLY_SQL_TRANSACTION.code() => {
                 Err(StatementError::Unavailable(format!("{} (SQLSTATE {code})", clip(&text))))
@@ -83,26 +91,30 @@ impl OpenTransaction for Open {
         }
     }
 
+    fn is_stateless(&self) -> bool {
+        self.is_stateless
+    }
+
     async fn ping(&mut self) -> Result<(), StatementError> {
-        self.0.connection().batch("SELECT").await.map_err(unavailable)
+        self.lease.connection().batch("SELECT").await.map_err(unavailable)
     }
 
     async fn roll_back(mut self: Box<Self>) {
-        let is_clean = self.0.connection().batch("ROLLBACK").await.is_ok();
-        self.0.set_clean(is_clean);
+        let is_clean = self.lease.connection().batch("ROLLBACK").await.is_ok();
+        self.lease.set_clean(is_clean);
     }
 
     async fn leave_role(self: Box<Self>) -> Result<Link, Fault> {
         let (timeout, idle) =
-            (self.1.timeout.as_millis(), end_of_idle(self.1.idle_limit, self.1.timeout, Duration::ZERO));
+            (self.role.timeout.as_millis(), end_of_idle(self.role.idle_limit, self.role.timeout, Duration::ZERO));
         // Deferred triggers run here, because COMMIT has no time limit and would keep the session locked meanwhile.
         let lock_timeout = timeout - timeout / 10;
         let reset = format!(
             "RESET ROLE; SET LOCAL statement_timeout = {timeout}; SET LOCAL lock_timeout = {lock_timeout}; \
              SET CONSTRAINTS ALL IMMEDIATE; {STORE_PLANNER}; SET LOCAL lock_timeout = 0; SET LOCAL {idle}"
         );
-        self.0.connection().batch(&reset).await?;
-        Ok(Box::new(self.0))
+        self.lease.connection().batch(&reset).await?;
+        Ok(Box::new(self.lease))
     }
 
     fn commit_error(&self) -> fn(Fault) -> Error {
@@ -121,6 +133,20 @@ pub(super) async fn execute(
     statement: &Statement,
     role: &str,
 ) -> Result<Rows, StatementError> {
+    Ok(execute_and_inspect(connection, statement, role).await?.rows)
+}
+
+struct Executed {
+    rows: Rows,
+    /// The transaction has written or locked a row.
+    has_written: bool,
+}
+
+async fn execute_and_inspect(
+    connection: Connection<'_>,
+    statement: &Statement,
+    role: &str,
+) -> Result<Executed, StatementError> {
     let time = statement.time.as_millis().max(2);
     let margin = time.div_ceil(10);
     // The lock timeout comes first, so that waiting for a lock is retried as a conflict and does not fail the run.
@@ -139,16 +165,17 @@ async fn behind_savepoint(
     role: &str,
     time: u128,
     lock_time: u128,
-) -> Result<Rows, StatementError> {
+) -> Result<Executed, StatementError> {
     let begin = format!("SAVEPOINT run; SET LOCAL statement_timeout = {time}; SET LOCAL lock_timeout = {lock_time}");
     connection.batch(&begin).await.map_err(unavailable)?;
     match carry_out(connection, statement).await {
         Ok(rows) => {
             connection.batch("RELEASE SAVEPOINT run").await.map_err(unavailable)?;
             // A statement that managed to change the role ends the transaction.
-            let who = connection.row("SELECT current_user::text = $1", &[&role]).await.map_err(unavailable)?;
-            if who.is_some_and(|row| row.get(0)) {
-                return Ok(rows);
+            let inspect = "SELECT current_user::text = $1, pg_catalog.txid_current_if_assigned() IS NOT NULL";
+            let row = connection.row(inspect, &[&role]).await.map_err(unavailable)?;
+            if let Some(row) = row.filter(|row| row.get(0)) {
+                return Ok(Executed { rows, has_written: row.get(1) });
             }
             Err(StatementError::Aborted("a handler's statement changed the database role".to_owned()))
         }

@@ -11,6 +11,7 @@ mod erase;
 pub mod link;
 mod listings;
 mod outbox;
+pub mod permits;
 pub mod transactions;
 
 use std::{
@@ -75,7 +76,7 @@ impl fmt::Debug for SqlStore {
 }
 
 impl SqlStore {
-    pub fn new(pool: Pool, pool_size: usize, role: Option<Arc<dyn HandlerRole>>) -> Self {
+    pub fn new(pool: Pool, pool_size: usize, sql_endpoints: usize, role: Option<Arc<dyn HandlerRole>>) -> Self {
         let in_flight = pool_size.div_ceil(2).min(2);
         Self {
             pool,
@@ -85,7 +86,7 @@ impl SqlStore {
             closed_claims: Together::new(in_flight),
             state_reads: Together::new(in_flight),
             decision_deletes: Together::new(in_flight),
-            transactions: role.map(|role| Arc::new(Transactions::new(role, pool_size))),
+            transactions: role.map(|role| Arc::new(Transactions::new(role, pool_size, sql_endpoints))),
             snapshots: None,
         }
     }
@@ -174,7 +175,7 @@ impl Records for SqlStore {
     }
 
     async fn snapshot(&self, endpoint: &EndpointName, deadline: Instant) -> Result<Option<Box<dyn Snapshot>>, Error> {
-        let run_permits = self.transactions.as_ref().map(|transactions| &transactions.permits);
+        let run_permits = self.transactions.as_ref().map(|transactions| &transactions.permits.with_queries);
         self.snapshots.as_ref().ok_or_else(snapshot::unsupported)?.open(endpoint, deadline, run_permits).await
     }
 }

@@ -1,4 +1,5 @@
-//! Handlers' SQL transactions. A run holds one connection from its first statement to its commit.
+//! Handlers' SQL transactions. A run holds one connection from its first statement to its commit, unless it has
+//! only read when it sends a request.
 
 use std::{
     collections::HashMap,
@@ -15,14 +16,14 @@ use sprag_core::{
     sql::{Rows, Statement, StatementError, TransactionId},
 };
 use sprag_macros::async_trait;
-use sprag_store::{Error, Sql, Written, snapshot::Snapshot};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use sprag_store::{Error, Sql, Suspension, Written, snapshot::Snapshot};
+use tokio::sync::Semaphore;
 
-use super::link::Link;
+use super::{
+    link::Link,
+    permits::{RunPermit, RunPermits},
+};
 use crate::common::{fault::Fault, write::Prepared};
-
-/// Connections that runs never hold. A run that reads state during its transaction would otherwise wait for itself.
-const RESERVED: usize = 2;
 
 /// Starts transactions that cannot reach the store's tables.
 #[async_trait]
@@ -47,6 +48,11 @@ pub trait OpenTransaction: Send {
     /// See [`HandlerRole::ping_interval`].
     async fn ping(&mut self) -> Result<(), StatementError> {
         Ok(())
+    }
+
+    /// Whether it has no writes, locks or settings, so that the run could continue in a new transaction.
+    fn is_stateless(&self) -> bool {
+        false
     }
 
     async fn roll_back(self: Box<Self>);
@@ -75,8 +81,14 @@ pub trait SnapshotSource: Send + Sync {
 pub(super) struct Transactions {
     role: Arc<dyn HandlerRole>,
     next: AtomicU64,
-    open: Mutex<HashMap<TransactionId, Slot>>,
-    pub(super) permits: Arc<Semaphore>,
+    open: Mutex<HashMap<TransactionId, Entry>>,
+    pub(super) permits: RunPermits,
+}
+
+struct Entry {
+    slot: Slot,
+    /// As of its last statement. It is outside the slot, which a ping can have locked.
+    is_stateless: bool,
 }
 
 type Slot = Arc<tokio::sync::Mutex<Transaction>>;
@@ -84,17 +96,21 @@ type Slot = Arc<tokio::sync::Mutex<Transaction>>;
 pub(super) struct Transaction {
     /// `None` before the first statement. An error stays, so that the run cannot commit as if it had used no SQL.
     stage: Option<Result<Box<dyn OpenTransaction>, StatementError>>,
-    _permit: OwnedSemaphorePermit,
+    _permit: RunPermit,
 }
 
 impl Transactions {
-    pub(super) fn new(role: Arc<dyn HandlerRole>, pool_size: usize) -> Self {
-        let permits = Arc::new(Semaphore::new(pool_size.saturating_sub(RESERVED).max(1)));
+    pub(super) fn new(role: Arc<dyn HandlerRole>, pool_size: usize, endpoints: usize) -> Self {
+        let permits = RunPermits::new(pool_size, endpoints);
         Self { role, next: AtomicU64::new(1), open: Mutex::default(), permits }
     }
 
     pub(super) fn take(&self, id: TransactionId) -> Option<Slot> {
-        self.open.lock().remove(&id)
+        self.open.lock().remove(&id).map(|entry| entry.slot)
+    }
+
+    fn set_stateless(&self, id: TransactionId, is_stateless: bool) {
+        self.open.lock().entry(id).and_modify(|entry| entry.is_stateless = is_stateless);
     }
 }
 
@@ -135,21 +151,21 @@ pub fn is_over(error: &StatementError) -> bool {
 
 #[async_trait]
 impl Sql for Transactions {
-    async fn begin(&self, _: &EndpointName) -> Result<TransactionId, StatementError> {
-        let permit = Arc::clone(&self.permits).acquire_owned().await;
-        let permit = permit.map_err(|_| StatementError::Unavailable("the store is closed".to_owned()))?;
+    async fn begin(&self, endpoint: &EndpointName) -> Result<TransactionId, StatementError> {
+        let permit = sprag_clock::queued(self.permits.acquire(endpoint)).await;
         let id = TransactionId(self.next.fetch_add(1, Relaxed));
         let slot: Slot = Arc::new(Transaction { stage: None, _permit: permit }.into());
         if let Some(interval) = self.role.ping_interval() {
             tokio::spawn(keep_alive(Arc::downgrade(&slot), interval));
         }
-        self.open.lock().insert(id, slot);
+        self.open.lock().insert(id, Entry { slot, is_stateless: false });
         Ok(id)
     }
 
     async fn statement(&self, id: TransactionId, statement: Statement) -> Result<Rows, StatementError> {
         self.role.check(&statement)?;
-        let slot = self.open.lock().get(&id).cloned();
+        self.set_stateless(id, false);
+        let slot = self.open.lock().get(&id).map(|entry| Arc::clone(&entry.slot));
         let slot = slot.ok_or_else(|| StatementError::Over("the transaction has ended".to_owned()))?;
         let role = Arc::clone(&self.role);
         // A separate task finishes the statement even if the run is stopped.
@@ -163,10 +179,20 @@ impl Sql for Transactions {
             if let Some(error) = result.as_ref().err().filter(|error| is_over(error)) {
                 *stage = Err(error.clone());
             }
-            result
+            Ok((result?, stage.as_ref().is_ok_and(|open| open.is_stateless())))
         });
-        task.await
-            .unwrap_or_else(|error| Err(StatementError::Unavailable(format!("the statement was aborted: {error}"))))
+        let aborted = |error| Err(StatementError::Unavailable(format!("the statement was aborted: {error}")));
+        let (rows, is_stateless) = task.await.unwrap_or_else(aborted)?;
+        self.set_stateless(id, is_stateless);
+        Ok(rows)
+    }
+
+    fn suspend(&self, id: TransactionId) -> Suspension {
+        if !self.open.lock().get(&id).is_some_and(|entry| entry.is_stateless) {
+            return Suspension::Refused;
+        }
+        self.roll_back(id);
+        Suspension::Ended
     }
 
     fn roll_back(&self, id: TransactionId) {

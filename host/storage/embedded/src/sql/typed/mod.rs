@@ -23,6 +23,8 @@ mod translator;
 mod types;
 mod write;
 
+use std::time::Duration;
+
 use rusqlite::Connection;
 use sprag_core::sql::{Rows, Statement, StatementError};
 use sqlparser::{
@@ -48,16 +50,16 @@ const MAX_WORDS_AND_OPERATORS: usize = 10_000;
 const STACK: usize = 8 << 20;
 
 /// Executes a statement that only reads. `None`: it writes, and was not executed.
-pub(super) fn read(connection: &Connection, statement: &Statement) -> Option<Result<Rows>> {
+pub(super) fn read(connection: &Connection, statement: &Statement, now: Duration) -> Option<Result<Rows>> {
     with_tree(statement, |tree| match write::is_write(tree) {
         true => Ok(None),
-        false => execute(connection, statement, tree).map(Some),
+        false => execute(connection, statement, tree, now).map(Some),
     })
     .transpose()
 }
 
 pub(super) fn write(connection: &Connection, statement: &Statement) -> Result<Rows> {
-    with_tree(statement, |tree| execute(connection, statement, tree))
+    with_tree(statement, |tree| execute(connection, statement, tree, sprag_clock::since_epoch()))
 }
 
 fn with_tree<T>(statement: &Statement, work: impl FnOnce(&ast::Statement) -> Result<T>) -> Result<T> {
@@ -106,8 +108,9 @@ fn remove_key_lock_words(tokens: &mut Vec<TokenWithSpan>) {
     });
 }
 
-fn execute(connection: &Connection, statement: &Statement, tree: &ast::Statement) -> Result<Rows> {
+fn execute(connection: &Connection, statement: &Statement, tree: &ast::Statement, now: Duration) -> Result<Rows> {
     let mut translator = Translator::new(connection, &statement.parameters);
+    translator.now = i64::try_from(now.as_micros()).unwrap_or(i64::MAX);
     let translated = translator.statement(tree)?;
     let bound = translator.finish()?;
     if translated.columns.iter().any(|column| column.ty.kind == Kind::Interval) {
