@@ -35,6 +35,7 @@ impl RunState {
         }
         let supplied = self.input.environment.as_ref().map(|environment| environment.now());
         let now = supplied.unwrap_or_else(|| system_time(self.input.clock_skew));
+        let now = self.memo().map_or(now, |memo| memo.wall_clock(now));
         self.recorder.wall_clock(now);
         now
     }

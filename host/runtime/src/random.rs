@@ -26,7 +26,8 @@ impl RunState {
         }
         // Wasmtime's secure generator, which the operating system seeds.
         let bytes = random::Host::get_random_bytes(self.ctx().ctx.random(), 32)?;
-        Ok(bytes[..].try_into()?)
+        let fresh = bytes[..].try_into()?;
+        Ok(self.memo().map_or(fresh, |memo| memo.seed(fresh)))
     }
 
     fn random_bytes(&mut self, stream: Stream, len: u64) -> Result<Vec<u8>> {

@@ -12,7 +12,12 @@ use sprag_core::{
 };
 use sprag_macros::async_trait;
 use sprag_runtime::RunSql;
-use sprag_store::Store;
+use sprag_store::{Sql, Store, Suspension};
+
+use crate::resource::Resource;
+
+/// Runs take no turns on the statements that follow this much text. The store still detects their conflicts.
+const MAX_LOG_BYTES: usize = 64 << 10;
 
 /// What one run is given. The transaction is rolled back when this goes, unless a write has ended it.
 pub(crate) struct Transaction {
@@ -20,7 +25,12 @@ pub(crate) struct Transaction {
     endpoint: EndpointName,
     database: Arc<str>,
     id: Mutex<Option<TransactionId>>,
-    conflict: AtomicBool,
+    /// The first statement that has met a conflict.
+    conflict: Mutex<Option<Resource>>,
+    /// The statements so far, and the length of their texts.
+    log: Mutex<(Vec<Resource>, usize)>,
+    is_suspended: AtomicBool,
+    is_exclusive: bool,
     /// The run sent an HTTP request while this transaction blocked all other writes.
     blocked_during_http: AtomicBool,
 }
@@ -32,7 +42,10 @@ impl Transaction {
             endpoint,
             database,
             id: Mutex::default(),
-            conflict: AtomicBool::new(false),
+            conflict: Mutex::default(),
+            log: Mutex::default(),
+            is_suspended: AtomicBool::new(false),
+            is_exclusive: false,
             blocked_during_http: AtomicBool::new(false),
         }
     }
@@ -44,7 +57,30 @@ impl Transaction {
 
     /// Others were in the way: the run is to be repeated (P4).
     pub(crate) fn had_conflict(&self) -> bool {
-        self.conflict.load(Relaxed)
+        self.conflict.lock().is_some()
+    }
+
+    pub(crate) fn conflicting_statement(&self) -> Option<Resource> {
+        self.conflict.lock().clone()
+    }
+
+    pub(crate) fn statements(&self) -> Vec<Resource> {
+        self.log.lock().0.clone()
+    }
+
+    pub(crate) fn validates_reads(&self) -> bool {
+        self.store.sql().is_some_and(Sql::validates_reads)
+    }
+
+    /// The repeat after a conflict is not suspended, so that its reads cannot become outdated again.
+    pub(crate) fn after_conflicts(mut self, conflicts: u32) -> Self {
+        self.is_exclusive = conflicts > 0 && self.validates_reads();
+        self
+    }
+
+    /// It has only read, and has executed nothing since the run's last request.
+    pub(crate) fn is_suspended(&self) -> bool {
+        self.is_suspended.load(Relaxed)
     }
 
     /// Adds the probable cause to a failure that names the transaction's time limit.
@@ -87,9 +123,16 @@ impl RunSql for Transaction {
                 id
             }
         };
+        self.is_suspended.store(false, Relaxed);
+        let resource = Resource::of_statement(&statement);
+        let length = statement.text.len();
         let result = sql.statement(id, statement).await;
+        let (statements, bytes) = &mut *self.log.lock();
         if result == Err(StatementError::Conflict) {
-            self.conflict.store(true, Relaxed);
+            self.conflict.lock().get_or_insert(resource);
+        } else if *bytes < MAX_LOG_BYTES {
+            *bytes += length;
+            statements.push(resource);
         }
         result.map_err(|error| match error {
             StatementError::Over(text) => StatementError::Over(self.explain(text)),
@@ -99,6 +142,15 @@ impl RunSql for Transaction {
 
     async fn roll_back(&self) {
         self.end();
+    }
+
+    fn suspend(&self) {
+        let Some((id, sql)) = self.id().zip(self.store.sql()).filter(|_| !self.is_exclusive) else { return };
+        match sql.suspend(id) {
+            Suspension::Refused => {}
+            Suspension::Suspended => self.is_suspended.store(true, Relaxed),
+            Suspension::Ended => *self.id.lock() = None,
+        }
     }
 
     fn note_http_request(&self) -> bool {

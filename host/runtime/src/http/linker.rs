@@ -1,5 +1,6 @@
 //! Connects the HTTP interfaces to a run's state.
 
+use sprag_core::sql::StatementError;
 use wasmtime::component::{HasSelf, Linker, Resource};
 use wasmtime_wasi_http::{
     WasiHttpCtxView, WasiHttpView,
@@ -9,7 +10,7 @@ use wasmtime_wasi_http::{
 use super::Outbound;
 use crate::{
     bindings::sprag::handler::http as wit,
-    input::{RunInput, http_after_write_warning},
+    input::{PendingRequest, RunInput, http_after_write_warning},
     log::Level,
     run_state::RunState,
 };
@@ -39,8 +40,28 @@ impl RunState {
         if !only_reads {
             self.forbid_in_query("send an HTTP request other than GET or HEAD")?;
         }
+        self.require_current_reads()?;
         self.warn_if_store_is_held();
+        self.suspend_sql();
         Ok(())
+    }
+
+    /// A run that is going to be repeated must not act on what it has read.
+    fn require_current_reads(&mut self) -> wasmtime::Result<()> {
+        let Some(memo) = self.memo() else { return Ok(()) };
+        let is_repeatable = memo.is_repeatable();
+        let request = PendingRequest { input: &self.input, reads: &self.work.reads, is_repeatable };
+        if self.faults.transaction.is_none() && !self.input.state.may_send_request(&request) {
+            self.faults.transaction = Some(StatementError::Conflict);
+        }
+        wasmtime::ensure!(self.faults.transaction != Some(StatementError::Conflict), "the run has to be repeated");
+        Ok(())
+    }
+
+    pub(super) fn suspend_sql(&self) {
+        if let Some(sql) = &self.input.sql {
+            sql.suspend();
+        }
     }
 
     /// Warns once per event type, until the handler is reloaded.

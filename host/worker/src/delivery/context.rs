@@ -1,10 +1,13 @@
 //! What the steps of one message share.
 
+use std::sync::Arc;
+
 use sprag_core::{
     call::StoredCall,
     machine::Known,
     message::{Delivery, MessageType},
 };
+use sprag_runtime::RunMemos;
 use tracing::warn;
 
 use super::{
@@ -12,7 +15,8 @@ use super::{
     batch::Batch,
 };
 use crate::{
-    context::{ClaimContext, Live, Processed, Step},
+    contention::RunLocks,
+    context::{ClaimContext, Incoming, Live, Processed, Step},
     facts::Facts,
     fence::Fence,
     handlers::Resolved,
@@ -42,12 +46,20 @@ pub(super) struct DeliveryContext<'a, 'm> {
     pub(super) conflicts: u32,
     /// How often the message has run in this delivery.
     pub(super) runs: u32,
+    pub(super) memos: Arc<RunMemos>,
+    pub(super) locks: Arc<RunLocks>,
+}
+
+impl Drop for DeliveryContext<'_, '_> {
+    fn drop(&mut self) {
+        self.locks.release();
+    }
 }
 
 impl<'a, 'm> DeliveryContext<'a, 'm> {
     pub(super) fn new(
         claim: ClaimContext<'a>,
-        delivery: &'a Delivery,
+        Incoming { delivery, memos, .. }: &'a Incoming,
         facts: &'a Facts,
         known: Known<'m>,
         handler: &'m Resolved,
@@ -77,12 +89,26 @@ impl<'a, 'm> DeliveryContext<'a, 'm> {
             admission: None,
             conflicts: 0,
             runs: 0,
+            memos: memos.lock().take().unwrap_or_default(),
+            locks: RunLocks::new(&claim.endpoint.key_locks),
         }
     }
 
     /// The record of the call that the message is about, as last read.
     pub(super) fn call(&self) -> Option<&StoredCall> {
         self.reserved.as_deref().or(self.known.call)
+    }
+
+    /// Waits for the locks of the next run. Returns false if the host stops, unless that would repeat a request.
+    pub(super) async fn wait_for_locks(&mut self) -> bool {
+        // The locks must last until the commit.
+        self.batch = None;
+        let has_requests = self.memos.has_requests();
+        tokio::select! {
+            biased;
+            () = self.locks.wait(has_requests) => true,
+            () = self.claim.endpoint.stop.wait(), if !has_requests => false,
+        }
     }
 
     /// Releases what the message holds, and ends its span.

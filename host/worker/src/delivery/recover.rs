@@ -40,11 +40,17 @@ pub(super) async fn recover(
     match (&error, last_run.take()) {
         (CommitError::StateConflict, Some(run)) => {
             context.observer.conflicted();
-            context.conflicts += 1;
+            let is_queued = !context.claim.endpoint.is_stopping()
+                && run.conflicting_statement().is_some_and(|statement| context.locks.queue_for_rows(&statement));
+            context.conflicts += u32::from(!is_queued);
+            context.locks.note_conflict(context.conflicts);
             match machine::after_conflict(context.conflicts, run.had_sql_conflict()) {
                 Ok(delay) => {
                     drop(run);
                     tokio::time::sleep(delay.mul_f64(random())).await;
+                    if !context.wait_for_locks().await {
+                        return Recovery::Stop(Step::release(Duration::ZERO));
+                    }
                 }
                 Err(end) => *last_run = Some(run.overruled(end)),
             }

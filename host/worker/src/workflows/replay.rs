@@ -109,7 +109,8 @@ impl Instance {
     ) -> Result<bool, WorkflowError> {
         let Some(position) = self.position.take() else { return Ok(false) };
         let has_step = matches!(purpose, Purpose::Step(id) if self.history.operation(id).is_some());
-        if !has_step && !self.function.can_continue() {
+        // Also for a step: with a generator that another has seeded, its repeat would send different requests.
+        if !self.function.can_continue() {
             return Ok(false);
         }
         let known = if has_step { position.entries } else { self.seen };

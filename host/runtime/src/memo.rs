@@ -1,0 +1,157 @@
+//! What a run has received from outside, for its repeat after a conflict.
+//!
+//! The repeat gets the earlier response to each identical request. So that its requests are identical, it also gets the
+//! same random seed, and the same readings of the wall clock up to the last request.
+
+mod exchange;
+
+use std::{sync::Arc, time::Duration};
+
+use hyper::Request;
+use parking_lot::Mutex;
+use wasmtime_wasi_http::WasiBody;
+
+use self::exchange::{Exchange, RequestHead};
+
+/// Later readings are not kept, so a repeat gets the current time for them.
+const MAX_READINGS: usize = 10_000;
+
+/// The seed of a message's or step's outgoing ids, and the number of its attempt.
+pub(crate) type RunId = (Option<String>, u32);
+
+/// The memos of one delivery: one for its handler, or one for each step that it tries.
+#[derive(Default)]
+pub struct RunMemos(Mutex<Vec<(RunId, Arc<Memo>)>>);
+
+impl RunMemos {
+    /// Whether a redelivery would repeat a request.
+    pub fn has_requests(&self) -> bool {
+        self.0.lock().iter().any(|(_, memo)| memo.0.lock().has_requests())
+    }
+
+    /// Frees the responses, although an idle instance may still refer to this.
+    pub fn clear(&self) {
+        self.0.lock().clear();
+    }
+
+    /// The memo for a run that begins. It keeps up to `budget` bytes of responses.
+    pub(crate) fn begin(&self, id: RunId, budget: usize) -> Arc<Memo> {
+        let earlier = self.take(&id).map(|memo| std::mem::take(&mut *memo.0.lock()));
+        let content = match earlier.filter(Content::has_requests) {
+            Some(content) => content.rewind(),
+            None => Content { budget: Arc::new(Mutex::new(budget)), ..Content::default() },
+        };
+        let memo = Arc::new(Memo(Mutex::new(content)));
+        self.0.lock().push((id, Arc::clone(&memo)));
+        memo
+    }
+
+    pub(crate) fn move_to(&self, other: &Self, id: RunId) {
+        if let Some(memo) = self.take(&id) {
+            other.take(&id);
+            other.0.lock().push((id, memo));
+        }
+    }
+
+    fn take(&self, id: &RunId) -> Option<Arc<Memo>> {
+        let mut memos = self.0.lock();
+        let index = memos.iter().position(|(other, _)| other == id)?;
+        Some(memos.swap_remove(index).1)
+    }
+}
+
+pub(crate) struct Memo(Mutex<Content>);
+
+#[derive(Default)]
+struct Content {
+    seed: Option<[u8; 32]>,
+    readings: Vec<Duration>,
+    next_reading: usize,
+    /// How many readings preceded the last request.
+    readings_before_request: usize,
+    /// The exchanges of earlier runs that this run has not repeated yet.
+    earlier: Vec<Arc<Exchange>>,
+    current: Vec<Arc<Exchange>>,
+    /// The requests of this run that have no response yet.
+    pending: usize,
+    budget: Arc<Mutex<usize>>,
+}
+
+impl Content {
+    fn has_requests(&self) -> bool {
+        !self.earlier.is_empty() || !self.current.is_empty()
+    }
+
+    fn rewind(mut self) -> Self {
+        self.readings.truncate(self.readings_before_request);
+        self.current.append(&mut self.earlier);
+        Self { next_reading: 0, pending: 0, earlier: self.current, current: Vec::new(), ..self }
+    }
+}
+
+pub(crate) enum Lookup {
+    /// An earlier run has sent this request.
+    Repeated(Arc<Exchange>),
+    /// The request has to be sent, and its result recorded in the exchange.
+    New(Box<Request<WasiBody>>, Arc<Exchange>),
+}
+
+impl Memo {
+    pub(crate) fn seed(&self, fresh: [u8; 32]) -> [u8; 32] {
+        *self.0.lock().seed.get_or_insert(fresh)
+    }
+
+    pub(crate) fn wall_clock(&self, now: Duration) -> Duration {
+        let mut content = self.0.lock();
+        let index = content.next_reading;
+        if index == MAX_READINGS {
+            return now;
+        }
+        if index == content.readings.len() {
+            content.readings.push(now);
+        }
+        content.next_reading += 1;
+        content.readings[index]
+    }
+
+    /// Whether the run can end now without its repeat sending a request again.
+    pub(crate) fn is_repeatable(&self) -> bool {
+        let content = self.0.lock();
+        content.pending == 0 && content.current.iter().all(|exchange| exchange.is_repeatable())
+    }
+
+    /// Must be followed by [`Self::end_request`] once the result is known.
+    pub(crate) fn begin_request(&self) {
+        let mut content = self.0.lock();
+        content.pending += 1;
+        content.readings_before_request = content.readings_before_request.max(content.next_reading);
+    }
+
+    pub(crate) fn end_request(&self) {
+        let mut content = self.0.lock();
+        // A repeat may have taken the content.
+        content.pending = content.pending.saturating_sub(1);
+    }
+
+    /// Each earlier response is used once, so a run that polls gets the responses in their order.
+    pub(crate) async fn look_up(&self, request: Request<WasiBody>) -> Lookup {
+        let (parts, mut body) = request.into_parts();
+        let head = RequestHead::of(&parts);
+        let longest = self.0.lock().earlier.iter().filter_map(|it| Some(it.sent_body(&head)?.length)).max();
+        let mut digest = None;
+        if let Some(longest) = longest {
+            (body, digest) = exchange::read_ahead(body, &head, longest).await;
+        }
+        let mut content = self.0.lock();
+        if digest.is_some()
+            && let Some(index) = content.earlier.iter().position(|it| it.sent_body(&head) == digest)
+        {
+            let exchange = content.earlier.remove(index);
+            content.current.push(Arc::clone(&exchange));
+            return Lookup::Repeated(exchange);
+        }
+        let exchange = Exchange::new(head, Arc::clone(&content.budget));
+        content.current.push(Arc::clone(&exchange));
+        Lookup::New(Box::new(Request::from_parts(parts, exchange.record_request(body))), exchange)
+    }
+}

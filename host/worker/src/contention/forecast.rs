@@ -1,0 +1,58 @@
+//! Predicts from earlier runs whether a run will change what it has read before a request.
+
+use parking_lot::Mutex;
+use sprag_runtime::RunInput;
+
+use super::recent::Recent;
+use crate::resource::hash;
+
+/// A write adds one to a read's score, and a run without one subtracts one. So a counter stays locked although some
+/// runs leave it alone, and a cached token is unlocked by the first run after its renewal.
+const MAX_SCORE: u8 = 8;
+
+/// Identifies a read in a handler's code, from the most specific description to the most general one.
+#[derive(Clone, Copy)]
+pub(super) struct ReadSite([u64; 4]);
+
+impl ReadSite {
+    /// `position` counts the run's reads. It stands for keys that no run has read yet.
+    pub(super) fn new(input: &RunInput, resource: u64, position: usize) -> Self {
+        let event_type = input.event_type.as_str();
+        let step = input.step.as_ref().map(|step| step.name.as_str());
+        Self([
+            hash((event_type, step, resource)),
+            hash((event_type, resource)),
+            hash((event_type, step, position)),
+            hash((event_type, position)),
+        ])
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Access {
+    Unknown,
+    Read,
+    Update,
+}
+
+#[derive(Default)]
+pub(super) struct Forecast(Mutex<Recent<u8>>);
+
+impl Forecast {
+    pub(super) fn predict(&self, site: ReadSite) -> Access {
+        let scores = self.0.lock();
+        match site.0.into_iter().find_map(|key| scores.get(key)) {
+            None => Access::Unknown,
+            Some(0) => Access::Read,
+            Some(_) => Access::Update,
+        }
+    }
+
+    pub(super) fn record(&self, site: ReadSite, was_changed: bool) {
+        let mut scores = self.0.lock();
+        for key in site.0 {
+            let score = scores.get(key).unwrap_or(0);
+            scores.insert(key, if was_changed { MAX_SCORE.min(score + 1) } else { score.saturating_sub(1) });
+        }
+    }
+}

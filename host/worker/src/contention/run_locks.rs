@@ -1,0 +1,233 @@
+//! The locks of one delivery, which it keeps across its runs until it has committed.
+
+use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use sprag_core::{
+    ids::EndpointName,
+    run::{UnitOfWork, Version},
+};
+use sprag_macros::async_trait;
+use sprag_runtime::{PendingRequest, StateReader, Unavailable};
+use tokio::time::{Instant, timeout};
+
+use super::{
+    forecast::{Access, ReadSite},
+    table::{KeyGuard, KeyLocks},
+};
+use crate::{
+    resource::{Resource, key_id},
+    sql::Transaction,
+};
+
+/// How long runs wait for the first of their kind, to learn whether it changes what they have read.
+const LEARNING_WAIT: Duration = Duration::from_secs(10);
+/// A run that needs other locks each time continues without them after this many waits.
+const MAX_WAITS: u32 = 10;
+/// From this conflict on, a run also locks the keys that it only reads.
+const READ_LOCK_CONFLICTS: u32 = 3;
+/// How long a wait for row locks that runs hold during their requests does not count towards the conflict limit.
+const ROW_LOCK_WAIT: Duration = Duration::from_secs(600);
+
+pub(crate) struct RunLocks {
+    locks: Arc<KeyLocks>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    held: BTreeMap<u64, KeyGuard>,
+    /// The locks for the next run. One with a site is needed only while that read is expected to lead to a write.
+    wanted: BTreeMap<u64, Option<ReadSite>>,
+    waits: u32,
+    first_row_conflict: Option<Instant>,
+    /// `None` between runs.
+    run: Option<Run>,
+    /// What the last run has read, if it has sent requests, and whether it has changed that.
+    accessed: Vec<(u64, bool)>,
+}
+
+struct Run {
+    /// [`KeyLocks::releases`] at its start.
+    since: u64,
+    transaction: Option<Arc<Transaction>>,
+    read_before_request: BTreeMap<u64, (Resource, ReadSite)>,
+    was_refused: bool,
+}
+
+impl RunLocks {
+    pub(crate) fn new(locks: &Arc<KeyLocks>) -> Arc<Self> {
+        Arc::new(Self { locks: Arc::clone(locks), state: Mutex::default() })
+    }
+
+    pub(crate) fn begin_run(&self, transaction: Option<Arc<Transaction>>) {
+        let since = self.locks.releases();
+        let run = Run { since, transaction, read_before_request: BTreeMap::new(), was_refused: false };
+        self.state.lock().run = Some(run);
+    }
+
+    fn may_send(&self, request: &PendingRequest<'_>) -> bool {
+        let State { held, wanted, waits, run: Some(run), .. } = &mut *self.state.lock() else { return true };
+        let mut resources: Vec<Resource> = request.reads.iter().filter_map(Resource::of_read).collect();
+        match &run.transaction {
+            Some(transaction) if transaction.validates_reads() => resources.extend(transaction.statements()),
+            Some(transaction) => {
+                let mut slow = self.locks.slow_statements.lock();
+                transaction.statements().iter().for_each(|statement| slow.insert(statement.text_id(), ()));
+            }
+            None => {}
+        }
+        for resource in resources {
+            let id = resource.id;
+            if run.read_before_request.contains_key(&id) {
+                continue;
+            }
+            let site = ReadSite::new(request.input, id, run.read_before_request.len());
+            run.read_before_request.insert(id, (resource, site));
+            let access = self.locks.forecast.predict(site);
+            if access == Access::Read || held.contains_key(&id) {
+                continue;
+            }
+            wanted.entry(id).or_insert(Some(site));
+            let Some(guard) = self.locks.try_lock(id, run.since) else {
+                run.was_refused |= request.is_repeatable && *waits < MAX_WAITS;
+                continue;
+            };
+            held.insert(id, guard);
+            if access == Access::Update {
+                self.locks.block_writers(id);
+            }
+        }
+        !run.was_refused
+    }
+
+    /// Returns false if the run must not commit, but [wait](Self::wait) and be repeated. `unit` is that of a success.
+    pub(crate) fn end_run(&self, unit: Option<&UnitOfWork>, has_requests: bool) -> bool {
+        let state = &mut *self.state.lock();
+        state.accessed.clear();
+        let Some(run) = state.run.take().filter(|run| !run.was_refused) else { return false };
+        let Some(unit) = unit else { return true };
+        if has_requests {
+            let statements = run.transaction.map(|transaction| transaction.statements()).unwrap_or_default();
+            let tables: Vec<&str> = statements.iter().filter_map(Resource::written_table).collect();
+            for (resource, site) in run.read_before_request.values() {
+                self.locks.forecast.record(*site, resource.is_changed_by(&unit.writes, &tables));
+            }
+            let reads = unit.reads.iter().filter_map(Resource::of_read);
+            state.accessed.extend(reads.map(|read| (read.id, read.is_changed_by(&unit.writes, &[]))));
+        }
+        let mut may_commit = true;
+        for id in unit.writes.iter().filter_map(|write| key_id(&write.key)).filter(|id| !state.held.contains_key(id)) {
+            if self.locks.blocks_writers(id) || has_requests && self.locks.needs_lease(id) {
+                state.wanted.insert(id, None);
+                may_commit = false;
+            }
+        }
+        may_commit || state.waits >= MAX_WAITS
+    }
+
+    /// Chooses the locks for the repeat after the delivery's `conflicts`-th conflict.
+    pub(crate) fn note_conflict(&self, conflicts: u32) {
+        let state = &mut *self.state.lock();
+        for (id, is_changed) in state.accessed.drain(..) {
+            if is_changed || conflicts >= READ_LOCK_CONFLICTS {
+                self.locks.note_contention(id);
+                state.wanted.insert(id, None);
+            }
+        }
+    }
+
+    /// Returns whether the statement has probably waited for a run that holds its rows during a request. The repeat
+    /// then queues without a connection.
+    pub(crate) fn queue_for_rows(&self, statement: &Resource) -> bool {
+        if self.locks.slow_statements.lock().get(statement.text_id()).is_none() {
+            return false;
+        }
+        let mut state = self.state.lock();
+        state.wanted.insert(statement.id, None);
+        state.first_row_conflict.get_or_insert_with(Instant::now).elapsed() < ROW_LOCK_WAIT
+    }
+
+    /// Takes the locks for the next run. They are released first and taken in order, so that there is no deadlock.
+    pub(crate) async fn wait(&self, has_requests: bool) {
+        let wanted = {
+            let mut state = self.state.lock();
+            let is_held = |id: &u64| match state.held.get(id) {
+                Some(KeyGuard::Local { .. }) => !self.locks.needs_lease(*id),
+                guard => guard.is_some(),
+            };
+            if state.wanted.keys().all(is_held) {
+                state.held.keys().filter(|_| has_requests).for_each(|id| self.locks.block_writers(*id));
+                return;
+            }
+            state.waits += 1;
+            state.held.clear();
+            state.wanted.clone()
+        };
+        for (id, site) in wanted {
+            if let Some(guard) = self.take(id, site, has_requests || site.is_some()).await {
+                self.state.lock().held.insert(id, guard);
+            } else {
+                self.state.lock().wanted.remove(&id);
+            }
+        }
+    }
+
+    /// `None`: the lock has turned out to be unnecessary.
+    async fn take(&self, id: u64, site: Option<ReadSite>, sends_requests: bool) -> Option<KeyGuard> {
+        let access = || site.map_or(Access::Update, |site| self.locks.forecast.predict(site));
+        let mut lock = pin!(self.locks.lock(id));
+        while access() != Access::Read {
+            match (timeout(LEARNING_WAIT, &mut lock).await, access(), site) {
+                (Ok(guard), Access::Update, _) => {
+                    if sends_requests {
+                        self.locks.block_writers(id);
+                    }
+                    return Some(guard.extend().await);
+                }
+                (Ok(guard), Access::Unknown, _) => return Some(KeyGuard::Local { _guard: guard }),
+                (Ok(_), Access::Read, _) => break,
+                (Err(_), Access::Unknown, Some(site)) => self.locks.forecast.record(site, false),
+                (Err(_), ..) => {}
+            }
+        }
+        None
+    }
+
+    /// An idle instance can keep a reference to this, so the delivery releases the locks itself.
+    pub(crate) fn release(&self) {
+        *self.state.lock() = State::default();
+    }
+}
+
+/// Gives the runtime a run's state together with its locks.
+pub(crate) struct LockingReader {
+    pub(crate) state: Arc<dyn StateReader>,
+    pub(crate) locks: Arc<RunLocks>,
+}
+
+#[async_trait]
+impl StateReader for LockingReader {
+    async fn get(&self, endpoint: &EndpointName, key: &str) -> Result<Option<(Bytes, Version)>, Unavailable> {
+        self.state.get(endpoint, key).await
+    }
+
+    async fn scan(
+        &self,
+        endpoint: &EndpointName,
+        prefix: &str,
+        after: Option<&str>,
+        limit: u32,
+    ) -> Result<Vec<(String, Bytes, Version)>, Unavailable> {
+        self.state.scan(endpoint, prefix, after, limit).await
+    }
+
+    fn may_send_request(&self, request: &PendingRequest<'_>) -> bool {
+        self.locks.may_send(request)
+    }
+
+    async fn wait_for_recovery(&self) -> bool {
+        self.state.wait_for_recovery().await
+    }
+}

@@ -1,0 +1,200 @@
+//! Runs that share state, rows or connections send each request once.
+
+#![allow(clippy::unwrap_used, reason = "a failing helper fails its test")]
+
+use std::fs;
+
+use serde_json::{Value, json};
+use sprag_tests::{
+    flow,
+    host::{Host, PATIENCE, Place, until},
+};
+
+use super::fixture::{Engine, Project, RUST, count, message, sprag, until_status};
+
+const RUNS: usize = 20;
+const TABLE: &str = "CREATE TABLE stock AS SELECT CAST(0 AS bigint) AS sold";
+const SELECT: &str = "SELECT sold FROM stock";
+
+/// Does not wait for the answer.
+fn call_plain(host: &Host, endpoint: &str, session: &str, actions: &Value) {
+    let path = format!("/api/call/{endpoint}?type=Plain&session={session}&timeout=1ms");
+    let answer = host.api().post(&path, session, &json!({ "actions": actions })).unwrap();
+    assert!([200, 202].contains(&answer.status), "{answer:?}");
+}
+
+fn run_plain(host: &Host, session: &str, actions: &Value) {
+    call_plain(host, "work", session, actions);
+    wait_for_message(host, session);
+}
+
+/// Half of the runs are plain messages, and half are steps.
+fn send_runs(host: &Host, name: &str, actions: &Value) {
+    let step = json!({ "step": name, "actions": actions });
+    let workflow = |number| message(&format!("{name}-steps-{number}"), "Script", step.clone());
+    host.send("work", &Vec::from_iter((0..RUNS / 2).map(workflow)));
+    (0..RUNS / 2).for_each(|number| call_plain(host, "work", &format!("{name}-{number}"), actions));
+}
+
+fn wait_for_runs(host: &Host, name: &str) {
+    for number in 0..RUNS / 2 {
+        wait_for_message(host, &format!("{name}-{number}"));
+        until_status(host, &format!("{name}-steps-{number}"), "completed");
+    }
+}
+
+fn wait_for_message(host: &Host, session: &str) {
+    let path = format!("/api/events?session={session}&outcome=completed");
+    until(&format!("{session} has completed"), PATIENCE, || host.items(&path).pop());
+}
+
+/// Holds the responses until all runs have sent their requests, and asserts that none sends another.
+fn assert_overlap(project: &Project, host: &Host, name: &str, actions: &Value) {
+    project.provider.hold(name);
+    send_runs(host, name, actions);
+    project.provider.wait_for_requests(name, RUNS);
+    project.provider.accept(name);
+    wait_for_runs(host, name);
+    assert_eq!(project.provider.keys(name).len(), RUNS, "{name}");
+}
+
+/// Lets the host learn that these actions do not change what they read.
+fn warm_up(host: &Host, actions: &Value) {
+    let workflow = message("first-step", "Script", json!({ "step": "first", "actions": actions }));
+    host.send("work", &[workflow]);
+    run_plain(host, "first", actions);
+    until_status(host, "first-step", "completed");
+}
+
+fn assert_each_value_was_sent_once(project: &Project, path: &str) {
+    assert_eq!(project.provider.keys(path), Vec::from_iter((0..RUNS).map(|number| number.to_string())));
+}
+
+fn execute(project: &Project, statements: &str) {
+    let database = project.database.as_ref().unwrap();
+    project.runtime.block_on(async { database.client().await.batch_execute(statements).await }).unwrap();
+}
+
+#[test]
+fn shared_keys_on_the_embedded_engine() {
+    let project = Project::new(Engine::Embedded, RUST, "");
+    let host = project.run();
+    let post = |path| json!({ "post": project.provider.url(path) });
+
+    assert_overlap(&project, &host, "after", &json!([post("after"), { "get": "a" }, { "set": "a" }]));
+    assert_eq!(count(&host, "a"), RUNS as u64);
+
+    send_runs(&host, "between", &json!([post("before"), { "get": "b" }, post("between"), { "set": "b" }]));
+    wait_for_runs(&host, "between");
+    assert_eq!(project.provider.keys("before").len(), RUNS);
+    assert_each_value_was_sent_once(&project, "between");
+
+    let step = json!({ "step": "joined", "actions": [post("joined"), { "get": "c" }, { "set": "c" }] });
+    let join = |number| message(&format!("join-{number}"), "Script", json!({ "all": [step, step, step] }));
+    host.send("work", &Vec::from_iter((0..5).map(join)));
+    (0..5).for_each(|number| until_status(&host, &format!("join-{number}"), "completed"));
+    assert_eq!((count(&host, "c"), project.provider.keys("joined").len()), (15, 15));
+
+    warm_up(&host, &json!([{ "get": "setting" }, post("first")]));
+    assert_overlap(&project, &host, "read", &json!([{ "get": "setting" }, post("read")]));
+}
+
+#[test]
+fn shared_keys_on_two_hosts() {
+    let project = Project::new(Engine::Postgres, RUST, "");
+    // Neither host can take all runs.
+    project.configure("name = 'work',", &format!("name = 'work', concurrency = {},", RUNS / 2));
+    let second = Place::new(&fs::read_to_string(project.path().join("sprag.toml")).unwrap(), &[(RUST, "work")]);
+    flow::set_url(&second, project.database.as_ref().unwrap().url());
+    let host = project.run();
+    let _second = second.run();
+    let post = |path| json!({ "post": project.provider.url(path) });
+
+    assert_overlap(&project, &host, "after", &json!([post("after"), { "get": "a" }, { "set": "a" }]));
+    assert_eq!(count(&host, "a"), RUNS as u64);
+
+    // Both hosts now know that the key is contended.
+    send_runs(&host, "before", &json!([{ "get": "a" }, post("before"), { "set": "a" }]));
+    wait_for_runs(&host, "before");
+    assert_eq!(count(&host, "a"), 2 * RUNS as u64);
+    assert_eq!(project.provider.keys("before").len(), RUNS);
+}
+
+#[test]
+fn shared_rows_on_the_embedded_engine() {
+    let project = Project::new(Engine::Embedded, RUST, "");
+    let host = project.run();
+    let post = |path| json!({ "post": project.provider.url(path) });
+    run_plain(&host, "setup", &json!([{ "execute": TABLE }, { "execute": "CREATE TABLE log (n bigint)" }]));
+
+    let update = json!({ "execute": "UPDATE stock SET sold = LAST + 1" });
+    send_runs(&host, "sell", &json!([{ "query": SELECT }, post("sell"), update]));
+    wait_for_runs(&host, "sell");
+    assert_each_value_was_sent_once(&project, "sell");
+
+    let query = json!({ "query": "SELECT max(sold) FROM stock" });
+    warm_up(&host, &json!([query, post("first")]));
+    assert_overlap(&project, &host, "read", &json!([query, post("read"), { "execute": "INSERT INTO log VALUES (1)" }]));
+
+    // Another run changes the row during a request. Neither update is lost.
+    project.provider.hold("slow");
+    let actions = json!([{ "query": SELECT }, { "get": "none" }, post("slow"), { "query": SELECT }, update]);
+    call_plain(&host, "work", "slow", &actions);
+    project.provider.wait_for_requests("slow", 1);
+    run_plain(&host, "fast", &json!([{ "query": SELECT }, update]));
+    project.provider.accept("slow");
+    wait_for_message(&host, "slow");
+    run_plain(&host, "total", &json!([{ "query": SELECT }, post("total")]));
+    assert_eq!(project.provider.keys("total"), [(RUNS + 2).to_string()]);
+    assert_eq!(project.provider.keys("slow").len(), 1);
+}
+
+#[test]
+fn a_small_pool_on_postgresql() {
+    let project = Project::new(Engine::Postgres, RUST, "");
+    project.configure("kind = 'postgres',", "kind = 'postgres', pool = 6,");
+    project.configure("endpoint = [", "endpoint = [{ name = 'other', inbox.mode = 'transaction' }, ");
+    execute(&project, &format!("{TABLE}; GRANT ALL ON stock TO PUBLIC"));
+    let host = project.run();
+    let post = |path| json!({ "post": project.provider.url(path) });
+
+    assert_overlap(&project, &host, "read", &json!([{ "query": SELECT }, post("read"), { "query": SELECT }]));
+
+    // A row lock lasts through the request.
+    project.provider.hold("sell");
+    let update = json!({ "execute": "UPDATE stock SET sold = LAST + 1" });
+    send_runs(&host, "sell", &json!([{ "query": format!("{SELECT} FOR UPDATE") }, post("sell"), update]));
+    project.provider.wait_for_requests("sell", 1);
+    project.provider.accept("sell");
+    wait_for_runs(&host, "sell");
+    assert_each_value_was_sent_once(&project, "sell");
+
+    // One endpoint's writers leave a connection to the other.
+    project.provider.hold("write");
+    send_runs(&host, "write", &json!([{ "execute": "INSERT INTO stock VALUES (0)" }, post("write")]));
+    project.provider.wait_for_requests("write", 3);
+    call_plain(&host, "other", "quick", &json!([{ "query": SELECT }]));
+    wait_for_message(&host, "quick");
+    assert_eq!(project.provider.keys("write").len(), 3);
+
+    for (old, new, advice) in [("pool = 6", "pool = 3", "at least 4"), ("pool = 3", "pool = 900", "max_connections")] {
+        project.configure(old, new);
+        let checked = sprag(&project, "check");
+        assert!(format!("{}{}", checked.stdout, checked.stderr).contains(advice), "{advice}");
+    }
+}
+
+#[test]
+fn a_step_whose_record_is_rewritten() {
+    let project = Project::new(Engine::Postgres, RUST, "");
+    let host = project.run();
+    let step = json!({ "step": "long", "actions": [{ "post": project.provider.url("long") }] });
+    project.provider.hold("long");
+    host.send("work", &[message("s", "Script", json!({ "seq": [{ "sleep": 1 }, step] }))]);
+    project.provider.wait_for_requests("long", 1);
+    // A deployment that moves the workflow changes its record's version too.
+    execute(&project, "UPDATE sprag_state SET version = version + 1000000 WHERE key LIKE '$sprag/call/workflow/%'");
+    project.provider.accept("long");
+    until_status(&host, "s", "completed");
+    assert_eq!(project.provider.keys("long").len(), 1);
+}
