@@ -58,6 +58,16 @@ async fn growth_does_not_count_against_the_next_runs_memory_limit() {
 }
 
 #[tokio::test]
+async fn the_snapshot_does_not_count_against_a_runs_memory_limit() {
+    let handler = conformance("javascript", &["http:unused.invalid".into()]);
+    let size = Limits::default().memory - (4 << 20);
+    let steps = json!([{"op": "eval", "code": format!("return new ArrayBuffer({size}).byteLength")}]);
+    for _ in 0..2 {
+        assert_eq!(results(&handler, steps.clone()).await, json!([size]));
+    }
+}
+
+#[tokio::test]
 async fn instances_that_printed_or_waited_are_restored() {
     let (log, wasi) = (log(), wasi());
     for body in ["stdout first", "nap", "stdout second"] {
