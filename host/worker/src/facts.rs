@@ -17,18 +17,20 @@ use crate::{
     context::{ClaimContext, Incoming, Live, Step},
     delayed_duplicates::is_delayed_duplicate,
     endpoint::Endpoint,
+    fence::Fence,
     handlers::{self, Resolved},
     identify::{self, Identified},
     lease::Lease,
     nimbus,
     signal::Counters,
-    workflows,
+    workflows::{self, PrefetchedRecords},
 };
 
 pub(crate) struct Facts {
     pub(crate) identified: Identified,
     pub(crate) action: Option<Action>,
     pub(crate) call: Option<Box<StoredCall>>,
+    pub(crate) workflows: PrefetchedRecords,
     pub(crate) crashes: Crashes,
     pub(crate) provenance: Provenance,
     pub(crate) lease: Lease,
@@ -72,11 +74,12 @@ pub(crate) async fn gather(
 ) -> Result<Facts, Step> {
     let endpoint = context.endpoint;
     let provenance = context.claim.provenance(&incoming.delivery);
+    let fence = Fence { claim: context.claim, delivery: &incoming.delivery };
     let mut arrival = Cow::Borrowed(&incoming.arrival);
     loop {
         let lease = Lease::take(endpoint, &arrival).await?;
         let facts = loop {
-            match query(endpoint, &arrival, provenance, state).await {
+            match query(endpoint, fence, &arrival, provenance, state).await {
                 Ok(facts) => break facts,
                 Err(error) if endpoint.wait_for_store(&error).await => {}
                 Err(_) => {
@@ -95,18 +98,62 @@ pub(crate) async fn gather(
     }
 }
 
+type Lookup = (Option<StoredCall>, Identified, PrefetchedRecords);
+
+/// Reads the call's record before the event, so that a commit which finds the record unchanged knows that it saw the
+/// matching event.
+async fn look_up_in_order(
+    endpoint: &Endpoint,
+    arrival: &Arrival,
+    state: &SessionState,
+) -> Result<Lookup, sprag_store::Error> {
+    let config = &endpoint.config;
+    let call = calls::read_for(config, arrival, state).await?;
+    let identified = identify::identify(config, &endpoint.reservations, arrival.clone(), state.block.as_ref()).await?;
+    Ok((call, identified, PrefetchedRecords::default()))
+}
+
+/// Takes one round trip for a new message. The order of the reads matters only if its call has a record.
+async fn look_up_concurrently(
+    endpoint: &Endpoint,
+    fence: Fence<'_>,
+    arrival: &Arrival,
+    state: &SessionState,
+) -> Result<Lookup, sprag_store::Error> {
+    let config = &endpoint.config;
+    let identify = || identify::identify(config, &endpoint.reservations, arrival.clone(), state.block.as_ref());
+    let (call, identified, workflows, ()) = tokio::join!(
+        biased;
+        calls::read_for(config, arrival, state),
+        identify(),
+        PrefetchedRecords::load(&endpoint.workflows, arrival, state),
+        fence.claim.confirm_ahead(fence.delivery),
+    );
+    let call = call?;
+    let identified = identified?;
+    let workflows = workflows?;
+    if call.as_ref().is_none_or(|call| call.record.is_none()) {
+        return Ok((call, identified, workflows));
+    }
+    drop(identified);
+    Ok((call, identify().await?, PrefetchedRecords::default()))
+}
+
 async fn query(
     endpoint: &Endpoint,
+    fence: Fence<'_>,
     arrival: &Arrival,
     provenance: Provenance,
     state: &SessionState,
 ) -> Result<Facts, sprag_store::Error> {
     let (config, queried_at) = (&endpoint.config, endpoint.now());
     calls::adopt(config, &arrival.message, arrival.sequence).await?;
-    // Before the event, so that a commit which finds the record unchanged knows that it saw the matching event.
-    let mut call = calls::read_for(config, arrival, state).await?;
-    let block = state.block.as_ref();
-    let mut identified = identify::identify(config, &endpoint.reservations, arrival.clone(), block).await?;
+    // An engine that no other host shares is local, and has no round trips to save.
+    let (mut call, mut identified, workflows) = if config.engine.is_shared() && machine::may_run_ahead(arrival, state) {
+        Box::pin(look_up_concurrently(endpoint, fence, arrival, state)).await?
+    } else {
+        look_up_in_order(endpoint, arrival, state).await?
+    };
     if is_delayed_duplicate(endpoint, &identified.arrival, &identified.answer).await? {
         identified.answer.own_recorded = true;
     }
@@ -127,7 +174,7 @@ async fn query(
         true => Crashes::default(),
         false => evidence.weigh(&endpoint.rules, arrival, config.store.history(&config.name, &arrival.event_id).await?),
     };
-    Ok(Facts { identified, action, call, crashes, provenance, lease: Lease::default(), queried_at })
+    Ok(Facts { identified, action, call, workflows, crashes, provenance, lease: Lease::default(), queried_at })
 }
 
 fn evidence(Endpoint { config, recorder, .. }: &Endpoint, provenance: Provenance) -> CrashEvidence {
@@ -170,6 +217,7 @@ pub(crate) async fn gather_batch(context: ClaimContext<'_>, waiting: &[Incoming]
         call: calls::assume_new(config, &identified.arrival, state).map(Box::new),
         identified,
         action: None,
+        workflows: PrefetchedRecords::default(),
         crashes: Crashes::default(),
         provenance: claim.provenance(&incoming.delivery),
         lease: Lease::default(),

@@ -26,6 +26,9 @@ pub trait Fencing: Send + Sync {
     /// run, so it must be cheap. A remote broker is not asked.
     async fn confirm(&self, delivery: &Delivery) -> Result<(), Error>;
 
+    /// Runs concurrently with the last reads before [`Self::confirm`], so that it needs no round trip of its own.
+    async fn confirm_ahead(&self, _delivery: &Delivery) {}
+
     /// Fails with [`sprag_store::Error::Fenced`], and writes nothing, if the claim no longer holds the message. Only
     /// [`Note::LostLock`] needs no lock.
     async fn note(&self, delivery: &Delivery, note: Note) -> Result<(), sprag_store::Error>;

@@ -1,5 +1,5 @@
 //! The statements of the write transaction, in two pipelined round trips: [`lock`] begins it and [`commit`] ends it.
-//! Each statement covers all writes of the batch.
+//! Each statement covers all writes of the batch. `optimistic` sends both phases at once.
 //!
 //! Statements with a row per message call `unnest` in the select list, which yields the rows in array order. In `FROM`,
 //! the server would first copy each array into a tuple store. Where the order of locks matters, the host sorts the rows.
@@ -22,7 +22,7 @@ use crate::{
     connections::{Around, Connection, Step, Value, borrowed, column},
     correlation_key,
     driver::{Bind as _, ReadColumn as _, convert, now},
-    engine::change,
+    engine::{change, prefetch},
     fault::{Fault, PostgresFault as _},
     fences, leases, state,
 };
@@ -59,6 +59,13 @@ macro_rules! record {
 const RECORD_NEW: &str = record!("");
 /// Returns the ids that were new, in the form of [`CLAIM`].
 const RECORD: &str = record!(" ON CONFLICT (hash) DO NOTHING RETURNING hash, false");
+
+const ADD_FINALS: &str = concat!(
+    "INSERT INTO sprag_final (hash, endpoint, message_id, at) \
+     SELECT unnest($1::bytea[]), unnest($2::text[]), unnest($3::text[]), ",
+    now!(once),
+    " ON CONFLICT (hash) DO NOTHING"
+);
 
 /// What the new outcome leaves unsaid stays.
 ///
@@ -205,10 +212,35 @@ pub(crate) async fn lock(connection: Connection<'_>, batch: &[&Prepared], begin:
 }
 
 pub(crate) async fn commit(connection: Connection<'_>, plan: &Plan<'_>) -> Result<(), Fault> {
-    match connection.together(Around::Commit, &steps(plan)).await {
-        Err(fault) if fault.db_error().is_some_and(is_lost_claim) => Err(Error::EventChanged.into()),
-        other => other.map(|results| change::report_unmatched(&change::of(plan), &results)),
-    }
+    finish(connection, Around::Commit, &steps(plan), plan).await
+}
+
+/// Sends statements that end with the plan's [`steps`], and commits.
+pub(super) async fn finish(
+    connection: Connection<'_>,
+    around: Around,
+    steps: &[Step<'_>],
+    plan: &Plan<'_>,
+) -> Result<(), Fault> {
+    let changes = change::of(plan);
+    let requests = Vec::from_iter(changes.iter().filter_map(|(change, _)| change.prefetch.as_deref()));
+    let query = prefetch::after_commit(&requests);
+    let (results, prefetched) = match connection.together_then_prefetch(around, steps, query.as_ref()).await {
+        Err(fault) if fault.db_error().is_some_and(is_lost_claim) => return Err(Error::EventChanged.into()),
+        other => other?,
+    };
+    change::report_unmatched(&changes, &results);
+    prefetch::distribute(&requests, prefetched);
+    Ok(())
+}
+
+/// Inserts the ids of a batch without decisions. An id that is already in the inbox is a unique violation.
+pub(super) fn insert_new_ids<'a>(batch: &[&'a Prepared]) -> Vec<Step<'a>> {
+    let mut finals = Vec::from_iter(batch.iter().flat_map(|write| &write.finals));
+    finals.sort_unstable_by_key(|row| &row.hash);
+    let tables = [(RECORD_NEW, sorted_records(batch)), (ADD_FINALS, finals)];
+    let needed = tables.into_iter().filter(|(_, rows)| !rows.is_empty());
+    needed.map(|(sql, rows)| Step { sql, values: columns!(&rows, hash, endpoint, message_id) }).collect()
 }
 
 /// The statements of the write phase. No result is needed, so COMMIT can be pipelined behind them.

@@ -1,6 +1,7 @@
 //! Runs statements on one connection, singly or pipelined, each within a time limit.
 
 use std::{
+    iter::repeat_n,
     pin::Pin,
     task::{Context, Poll},
     time::Duration,
@@ -9,7 +10,7 @@ use std::{
 use deadpool_postgres::ClientWrapper;
 use futures_util::future::{MaybeDone, maybe_done};
 use sprag_store::Error;
-use tokio_postgres::{Row, SimpleQueryMessage, SimpleQueryRow, error::SqlState, types::ToSql};
+use tokio_postgres::{Row, SimpleQueryMessage, SimpleQueryRow, Statement, error::SqlState, types::ToSql};
 
 use crate::{
     fault::{Fault, driver_fault},
@@ -45,6 +46,7 @@ pub(crate) enum Around {
     Nothing,
     Commit,
     Both,
+    BothWithGenericPlans,
 }
 
 /// A parameter of a statement.
@@ -157,29 +159,58 @@ impl<'c> Connection<'c> {
     /// Pipelines the statements in one round trip. If one fails, so does the rest of its transaction, and the first error
     /// is returned.
     pub(crate) async fn together(&self, around: Around, steps: &[Step<'_>]) -> Result<Vec<Vec<Row>>, Fault> {
+        Ok(self.together_then_prefetch(around, steps, None).await?.0)
+    }
+
+    /// Like [`Self::together`], and also returns the rows of a query that follows the transaction in the same round
+    /// trip. Its failure must not hide a commit, so it then returns no rows.
+    pub(crate) async fn together_then_prefetch(
+        &self,
+        around: Around,
+        steps: &[Step<'_>],
+        prefetch: Option<&Step<'_>>,
+    ) -> Result<(Vec<Vec<Row>>, Vec<Row>), Fault> {
         // Preparing waits for a response, so it has to come before the pipeline.
-        let mut statements = Vec::with_capacity(steps.len());
-        for step in steps {
-            statements.push(self.bounded(self.client.prepare_cached(step.sql)).await?);
-        }
+        let statements = self.prepare(steps.iter().map(|it| it.sql).chain(prefetch.map(|it| it.sql)).collect()).await?;
         let begin = match around {
-            Around::BeginWithGenericPlans => {
+            Around::BeginWithGenericPlans | Around::BothWithGenericPlans => {
                 self.send_if(true, "BEGIN; SET LOCAL plan_cache_mode = force_generic_plan")
             }
             _ => self.send_if(matches!(around, Around::Begin | Around::Both), "BEGIN"),
         };
-        let commit = self.send_if(matches!(around, Around::Commit | Around::Both), "COMMIT");
+        let commit =
+            self.send_if(matches!(around, Around::Commit | Around::Both | Around::BothWithGenericPlans), "COMMIT");
         let values: Vec<Vec<&(dyn ToSql + Sync)>> = steps.iter().map(|step| borrowed(&step.values)).collect();
         let queries = values.iter().zip(&statements).map(|(values, statement)| self.client.query(statement, values));
+        let read = async {
+            match prefetch {
+                Some(step) => self.client.query(&statements[steps.len()], &borrowed(&step.values)).await,
+                None => Ok(Vec::new()),
+            }
+        };
         let all = async {
             // The order of polling is the order of sending.
-            let (begun, answers, committed) = tokio::join!(biased; begin, InOrder::new(queries), commit);
+            let (begun, answers, committed, read) = tokio::join!(biased; begin, InOrder::new(queries), commit, read);
             begun?;
             let answers = answers.into_iter().collect::<Result<Vec<_>, _>>()?;
             committed?;
-            Ok(answers)
+            let read = read.inspect_err(|error| tracing::debug!(%error, "cannot prefetch; the read will be repeated"));
+            Ok((answers, read.unwrap_or_default()))
         };
         self.bounded(all).await
+    }
+
+    /// Statements that are new to the connection share one round trip.
+    async fn prepare(&self, texts: Vec<&'static str>) -> Result<Vec<Statement>, Fault> {
+        let mut preparations = Vec::with_capacity(texts.len());
+        let mut repeats = Vec::with_capacity(texts.len());
+        for run in texts.chunk_by(PartialEq::eq) {
+            preparations.push(self.client.prepare_cached(run[0]));
+            repeats.push(run.len());
+        }
+        let prepared = InOrder::new(preparations.into_iter());
+        let prepared: Vec<Statement> = self.bounded(async { prepared.await.into_iter().collect() }).await?;
+        Ok(prepared.into_iter().zip(repeats).flat_map(|(statement, count)| repeat_n(statement, count)).collect())
     }
 
     async fn send_if(&self, is_needed: bool, sql: &str) -> Result<(), tokio_postgres::Error> {

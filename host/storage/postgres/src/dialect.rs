@@ -10,7 +10,7 @@ use sprag_sql::{
 use sprag_store::Error;
 
 use crate::{
-    actions, batch, check, driver, fences, leases, listings, outbox,
+    actions, batch, check, driver, fences, leases, listings, optimistic, outbox,
     pool::{Connections, Lease},
     purge, state,
 };
@@ -33,6 +33,10 @@ impl Connection for Lease {
 
     async fn record(&mut self, writes: &[&Prepared]) -> Result<Option<Locked>, Fault> {
         batch::record(self.connection(), writes).await.map(Some)
+    }
+
+    async fn commit_optimistically(&mut self, writes: &[&Prepared]) -> Result<bool, Fault> {
+        optimistic::commit(self.connection(), writes).await
     }
 
     async fn commit_transaction(&mut self) -> Result<(), Fault> {

@@ -19,6 +19,7 @@ mod listings;
 mod locks;
 mod login;
 mod migrations;
+mod optimistic;
 mod options;
 mod outbox;
 mod pool;

@@ -5,9 +5,9 @@ use sprag_core::{
     message::Message,
 };
 use sprag_macros::async_trait;
-use sprag_transport::{CallSupport, Callers, Destination, Error, SentCall};
+use sprag_transport::{Awaited, CallSupport, Callers, Destination, Error, Priority, SentCall};
 
-use super::handle::PostgresEngine;
+use super::{awaited::Target, handle::PostgresEngine, lane::Lane};
 
 #[async_trait]
 impl CallSupport for PostgresEngine {
@@ -23,7 +23,31 @@ impl CallSupport for PostgresEngine {
         endpoint: &EndpointName,
         message: Message,
     ) -> Result<SentCall, Error> {
-        self.queues.send_call(entity, endpoint, message).await
+        Ok(self.queues.send_call(entity, endpoint, message, None).await?.expect("the send has no condition"))
+    }
+
+    async fn send_new_call(
+        &self,
+        entity: &EntityName,
+        endpoint: &EndpointName,
+        message: &Message,
+    ) -> Result<Option<SentCall>, Error> {
+        // Other endpoints keep their ids in another database.
+        if !self.queues.0.served.read().contains(endpoint) {
+            return Ok(None);
+        }
+        self.queues.send_call(entity, endpoint, message.clone(), message.message_id.as_ref()).await
+    }
+
+    fn prioritize(&self, source: &EntityName, awaited: Awaited) -> Option<Priority> {
+        // Sending to an unknown source reports the error.
+        let entity = self.queues.catalog().get(source).ok()?;
+        let target = match (awaited, entity.spec.requires_session) {
+            (Awaited::Session(session), true) => Target::Lane(Lane::session(entity.id, &session)),
+            (Awaited::Message(sequence), false) => Target::Message(sequence.0),
+            _ => return None,
+        };
+        Some(Box::new(self.queues.0.awaited.register(entity.id, target)))
     }
 
     fn callers(&self) -> &Callers {

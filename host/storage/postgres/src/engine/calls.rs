@@ -16,10 +16,11 @@ use tokio_postgres::Row;
 use super::{
     change::{self, Change, MessageKey},
     lane::Lane,
+    prefetch::delivery_columns,
     routing::{Routed, receipts},
 };
 use crate::{
-    connections::{Around, Step, borrowed, column},
+    connections::{Around, Connection, Step, borrowed, column},
     driver::{ReadColumn as _, now},
     pool::{Connections, Lease},
 };
@@ -27,16 +28,6 @@ use crate::{
 /// Changes to leases do not wait for the disk. If the server loses one, a token no longer matches or a lease expires.
 pub(super) fn without_flush() -> Step<'static> {
     Step { sql: "SELECT set_config('synchronous_commit', 'off', true)", values: Vec::new() }
-}
-
-macro_rules! delivery_columns {
-    () => {
-        concat!(
-            "seq, deliveries, enqueued_at, parked_as, id_assigned, session, header, body, coalesce(expires_at <= ",
-            now!(once),
-            ", false)"
-        )
-    };
 }
 
 /// Takes no locks, because the server may have to wait for the host to read the bodies. A lane's messages end with
@@ -270,7 +261,22 @@ impl Call for Insert {
     }
 
     async fn run(lease: &mut Lease, calls: &[Self]) -> Results<Vec<Receipt>> {
-        let mut steps = change::steps(&Vec::from_iter(calls.iter().map(|call| (&call.0, true))));
+        Self::commit(lease.connection(), &Vec::from_iter(calls)).await
+    }
+}
+
+impl Insert {
+    pub(super) async fn commit(connection: Connection<'_>, calls: &[&Self]) -> Results<Vec<Receipt>> {
+        let steps = change::steps(&Vec::from_iter(calls.iter().map(|call| (&call.0, true))));
+        Self::read_receipts(calls, &Self::execute(connection, calls, steps).await?)
+    }
+
+    /// Commits `steps`, the last of which inserts the messages, with the durability that all calls allow.
+    pub(super) async fn execute<'a>(
+        connection: Connection<'_>,
+        calls: &[&'a Self],
+        mut steps: Vec<Step<'a>>,
+    ) -> Result<Vec<Vec<Row>>, Fault> {
         if let Some(Self(_, durability @ Durability::Volatile(server))) = calls.first()
             && calls.iter().all(|call| call.1 == *durability)
         {
@@ -280,13 +286,16 @@ impl Call for Insert {
             steps.insert(steps.len() - 1, Step { sql: SKIP_FLUSH, values });
         }
         let mut tries = 1;
-        let results = loop {
-            match lease.connection().together(Around::Both, &steps).await {
+        loop {
+            match connection.together(Around::Both, &steps).await {
                 Err(fault) if fault.may_be_repeated() && tries < TRIES => tries += 1,
-                result => break result?,
+                result => return result,
             }
-        };
-        let mut receipts = receipts(calls.iter().flat_map(|call| &call.0.sends), &results)?.into_iter();
+        }
+    }
+
+    pub(super) fn read_receipts(calls: &[&Self], results: &[Vec<Row>]) -> Results<Vec<Receipt>> {
+        let mut receipts = receipts(calls.iter().flat_map(|call| &call.0.sends), results)?.into_iter();
         Ok(calls.iter().map(|call| Ok(receipts.by_ref().take(call.0.sends.len()).collect())).collect())
     }
 }

@@ -18,6 +18,7 @@ use tokio_postgres::Row;
 
 use super::{
     lane::{Lane, part},
+    prefetch,
     routing::{self, Routed},
 };
 use crate::{
@@ -43,6 +44,7 @@ pub(crate) struct Change {
     pub(super) published: Vec<Routed>,
     /// Receives the receipts of the messages after the commit.
     pub(super) receipts: Option<Arc<Mutex<Vec<Receipt>>>>,
+    pub(crate) prefetch: Option<Arc<prefetch::Request>>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -84,9 +86,18 @@ pub(crate) fn of<'a>(plan: &Plan<'a>) -> Vec<(&'a Change, bool)> {
 impl Change {
     /// The entities that may have new work after the change. A held lane is announced when it is released.
     pub(super) fn destinations(&self) -> BTreeSet<i32> {
+        self.other_lanes().map(Lane::entity).collect()
+    }
+
+    /// The lanes that may get an active message.
+    pub(super) fn lanes(&self) -> impl Iterator<Item = &Lane> {
+        self.sends.iter().chain(&self.published).flat_map(Routed::lanes)
+    }
+
+    /// The same without the held lane.
+    pub(super) fn other_lanes(&self) -> impl Iterator<Item = &Lane> {
         let held = self.hold.as_ref().map(|(lane, _)| lane);
-        let lanes = self.sends.iter().chain(&self.published).flat_map(Routed::lanes);
-        lanes.filter(|lane| Some(*lane) != held).map(Lane::entity).collect()
+        self.lanes().filter(move |lane| Some(*lane) != held)
     }
 }
 
@@ -96,12 +107,20 @@ const FORGET: &str = "DELETE FROM sprag_decision WHERE hash = ANY ($1::bytea[])"
 const CANCEL: &str = "DELETE FROM sprag_message WHERE id_hash = ANY ($1::bytea[]) AND part + 0 = 1";
 
 /// Creates or locks each lane, and makes an idle one ready. A row is locked even where the condition is false.
-const LOCK: &str = concat!(
-    "INSERT INTO sprag_lane AS l (lane, entity, ready_at, head) SELECT q.lane, q.entity, ",
-    now!(once),
-    ", (SELECT nextval('sprag_sequence')) FROM unnest((SELECT $1::bytea[]), (SELECT $2::int[])) AS q(lane, entity) \
-     ON CONFLICT (lane) DO UPDATE SET ready_at = EXCLUDED.ready_at WHERE l.ready_at IS NULL"
-);
+macro_rules! lock {
+    ($filter:expr) => {
+        concat!(
+            "INSERT INTO sprag_lane AS l (lane, entity, ready_at, head) SELECT q.lane, q.entity, ",
+            now!(once),
+            ", (SELECT nextval('sprag_sequence')) \
+             FROM unnest((SELECT $1::bytea[]), (SELECT $2::int[])) AS q(lane, entity)",
+            $filter,
+            " ON CONFLICT (lane) DO UPDATE SET ready_at = EXCLUDED.ready_at WHERE l.ready_at IS NULL"
+        )
+    };
+}
+const LOCK: &str = lock!("");
+pub(super) const LOCK_IF_NEW: &str = lock!(routing::if_new!());
 
 const FENCE: &str = "SELECT sprag_raise('SP001', 'the lease was lost') \
      FROM unnest((SELECT $1::bytea[]), (SELECT $2::bigint[])) AS q(lane, token) \

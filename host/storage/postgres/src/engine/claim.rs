@@ -3,25 +3,22 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
-use sprag_core::ids::EntityName;
 use sprag_sql::common::write::millis;
 use sprag_transport::Error;
-use tokio::{
-    sync::Mutex,
-    task::JoinHandle,
-    time::{Instant, sleep_until},
-};
+use tokio::time::Instant;
 
 use super::{
+    awaited::Target,
     calls::without_flush,
     catalog::Entity,
     lane::Lane,
     lease::Lease,
+    prefetch,
     queues::{Queues, transport_error},
 };
 use crate::{
     connections::{Around, Step, Value},
-    driver::now,
+    driver::{ReadColumn as _, now},
 };
 
 /// The longest delay after a lost notification or an expired lease.
@@ -41,22 +38,108 @@ const RECLAIM: &str = concat!(
      UNION ALL (SELECT ctid FROM sprag_message WHERE lane = e.lane AND part = 2 ORDER BY parked_as, seq LIMIT 1)) m))"
 );
 
-macro_rules! claim_ready {
-    ($condition:literal) => {
+/// Does not wait for the disk: see [`without_flush`]. `sprag.lease_end` is for [`prefetch::after_claim`].
+macro_rules! claim {
+    ($($lanes:expr),+) => {
         concat!(
-            "UPDATE sprag_lane SET token = $2, ready_at = $3 + ",
-            now!(once),
-            " WHERE lane = ANY (ARRAY(SELECT lane FROM sprag_lane WHERE entity = $1 AND token IS NULL AND ready_at <= ",
-            now!(once),
-            $condition,
-            " ORDER BY ready_at, head, lane LIMIT (SELECT $4::bigint) FOR UPDATE SKIP LOCKED)) \
-             RETURNING lane, head, single_until, state"
+            "UPDATE sprag_lane SET token = $2, ready_at = (SELECT set_config('sprag.lease_end', ($3 + ",
+            now!(),
+            ")::text, false)::bigint WHERE set_config('synchronous_commit', 'off', true) = 'off') WHERE lane = ANY (",
+            $($lanes,)+
+            ") RETURNING lane, head, single_until, state"
         )
     };
 }
 
-const CLAIM_READY: &str = claim_ready!("");
-const CLAIM_READY_EXCEPT: &str = claim_ready!(" AND lane NOT IN (SELECT unnest($5::bytea[]))");
+macro_rules! oldest {
+    ($condition:literal, $limit:literal) => {
+        concat!(
+            "ARRAY(SELECT lane FROM sprag_lane WHERE entity = $1 AND token IS NULL AND ready_at <= ",
+            now!(once),
+            $condition,
+            " ORDER BY ready_at, head, lane LIMIT (",
+            $limit,
+            ") FOR UPDATE SKIP LOCKED)"
+        )
+    };
+}
+
+/// The lane of a row `q` of [`target_columns`]. With a constant part, the planner may scan all active messages.
+macro_rules! target_lane {
+    () => {
+        "coalesce(q.lane, (SELECT lane FROM sprag_message \
+         WHERE entity = $1 AND part = (SELECT 0) AND seq = q.seq LIMIT 1))"
+    };
+}
+
+const CLAIM_OLDEST: &str = claim!(oldest!("", "SELECT $4::bigint"));
+
+/// Takes the awaited lanes, and fills up with the oldest. `$5` are the avoided lanes. `coalesce` keeps the planner from
+/// searching the index of all ready lanes for each awaited one.
+const CLAIM_SELECTED: &str = concat!(
+    "WITH awaited AS MATERIALIZED (SELECT l.lane FROM unnest((SELECT $6::bytea[]), $7::bigint[]) AS q(lane, seq), \
+     LATERAL (SELECT lane FROM sprag_lane WHERE lane = ",
+    target_lane!(),
+    " AND coalesce(token IS NULL AND lane <> ALL ((SELECT $5::bytea[])::bytea[]) AND ready_at <= ",
+    now!(once),
+    ", false) LIMIT 1 FOR UPDATE SKIP LOCKED) l) ",
+    claim!(
+        "ARRAY(SELECT lane FROM awaited) || ",
+        oldest!(
+            " AND lane NOT IN (SELECT unnest((SELECT $5)) UNION ALL SELECT lane FROM awaited)",
+            "SELECT greatest($4::bigint - count(*), 0) FROM awaited"
+        )
+    )
+);
+
+/// The targets whose lane is ready or has an expired lease.
+const FIND_READY: &str = concat!(
+    "SELECT q.lane, q.seq FROM unnest((SELECT $2::bytea[]), $3::bigint[]) AS q(lane, seq) \
+     WHERE (SELECT ready_at FROM sprag_lane WHERE lane = ",
+    target_lane!(),
+    ") <= ",
+    now!(once)
+);
+
+fn target_columns(targets: Vec<Target>) -> [Value<'static>; 2] {
+    let split = |target| match target {
+        Target::Lane(lane) => (Some(lane.0), None),
+        Target::Message(sequence) => (None, Some(sequence)),
+    };
+    let (lanes, sequences): (Vec<_>, Vec<_>) = targets.into_iter().map(split).unzip();
+    [Box::new(lanes), Box::new(sequences)]
+}
+
+/// The lanes that one claim takes, if they are ready.
+pub(super) struct Selection {
+    pub(super) awaited: Vec<Target>,
+    /// The oldest lanes are added until there are this many in all.
+    pub(super) fill_to: usize,
+    /// Whether to end expired leases first.
+    pub(super) reclaims: bool,
+    pub(super) avoided: Arc<Avoided>,
+}
+
+impl Selection {
+    /// The last statement returns the claimed lanes.
+    fn steps(&self, entity: &Entity, token: i64) -> Vec<Step<'static>> {
+        let values: Vec<Value<'static>> = vec![
+            Box::new(entity.id),
+            Box::new(token),
+            Box::new(millis(entity.spec.lock_duration)),
+            Box::new(i64::try_from(self.fill_to).unwrap_or(i64::MAX)),
+        ];
+        let mut claim = Step { sql: CLAIM_OLDEST, values };
+        let avoided = self.avoided.lanes();
+        if !avoided.is_empty() || !self.awaited.is_empty() {
+            claim.sql = CLAIM_SELECTED;
+            claim.values.push(Box::new(avoided));
+            claim.values.extend(target_columns(self.awaited.clone()));
+        }
+        let reclaim = self.reclaims.then(|| Step { sql: RECLAIM, values: vec![Box::new(entity.id)] });
+        reclaim.into_iter().chain([claim]).collect()
+    }
+}
 
 /// How long a host does not claim a lane that it has left to the others.
 const AVOID: Duration = Duration::from_secs(2);
@@ -135,23 +218,48 @@ impl Queues {
         leases.await.map_err(transport_error)
     }
 
-    async fn claim_ready(
-        self,
-        entity: Arc<Entity>,
-        max: usize,
-        reclaim: bool,
-        avoided: Arc<Avoided>,
-    ) -> Result<Vec<Lease>, Error> {
-        if reclaim {
-            self.reclaim(entity.id).await?;
-        }
-        let max = i64::try_from(max).unwrap_or(i64::MAX);
-        loop {
-            let (sql, which): (_, Vec<Value<'static>>) = match avoided.lanes() {
-                lanes if lanes.is_empty() => (CLAIM_READY, vec![Box::new(max)]),
-                lanes => (CLAIM_READY_EXCEPT, vec![Box::new(max), Box::new(lanes)]),
+    /// Gives a hint for each of the targets that is ready.
+    pub(super) async fn find_ready(&self, entity: i32, targets: Vec<Target>) -> Result<(), sprag_store::Error> {
+        let mut values: Vec<Value<'static>> = vec![Box::new(entity)];
+        values.extend(target_columns(targets));
+        for row in self.rows(FIND_READY, values).await? {
+            let target = match row.read(0)? {
+                Some(lane) => Target::Lane(Lane(lane)),
+                None => Target::Message(row.read(1)?),
             };
-            let mut leases = self.take(&entity, sql, entity.id, which).await?;
+            self.0.awaited.hint(entity, target);
+        }
+        Ok(())
+    }
+
+    /// Claims and prefetches in one round trip.
+    async fn take_selected(&self, entity: &Arc<Entity>, selection: &Selection) -> Result<Vec<Lease>, Error> {
+        let token = self.new_token();
+        let steps = selection.steps(entity, token);
+        let around = if steps.len() > 1 { Around::Both } else { Around::Nothing };
+        let queues = self.clone();
+        let entity = Arc::clone(entity);
+        let leases = self.call(move |connection| {
+            Box::pin(async move {
+                let began = Instant::now();
+                let query = prefetch::after_claim(entity.id, token);
+                let (results, messages) = connection.together_then_prefetch(around, &steps, Some(&query)).await?;
+                let mut messages = prefetch::by_lane(messages);
+                let mut leases = Vec::new();
+                for row in &results[steps.len() - 1] {
+                    let lease = Lease::new(&queues, &entity, token, began, row)?;
+                    lease.keep_next_row(messages.remove(&lease.lane), began);
+                    leases.push(lease);
+                }
+                Ok(leases)
+            })
+        });
+        leases.await.map_err(transport_error)
+    }
+
+    pub(super) async fn claim_ready(&self, entity: &Arc<Entity>, selection: &Selection) -> Result<Vec<Lease>, Error> {
+        loop {
+            let mut leases = self.take_selected(entity, selection).await?;
             leases.sort_by_key(Lease::head);
             // Large messages are read only when the worker has room for them.
             let may_be_large = entity.spec.max_message_size > sprag_engine::SMALL_FETCH;
@@ -165,69 +273,6 @@ impl Queues {
             if !leases.is_empty() {
                 return Ok(leases);
             }
-        }
-    }
-}
-
-/// Claims the ready lanes of one source. Dropping it releases what a cancelled call has claimed.
-pub(super) struct Claimer {
-    pub(super) queues: Queues,
-    pub(super) source: EntityName,
-    pub(super) avoided: Arc<Avoided>,
-    progress: Mutex<Progress>,
-}
-
-#[derive(Default)]
-struct Progress {
-    /// Outlives a cancelled call, and is finished by the next.
-    request: Option<JoinHandle<Result<Vec<Lease>, Error>>>,
-    reclaimed_at: Option<Instant>,
-}
-
-impl Claimer {
-    pub(super) fn new(queues: Queues, source: EntityName) -> Self {
-        Self { queues, source, avoided: Arc::default(), progress: Mutex::default() }
-    }
-
-    /// Up to `max` leases, or none after `wait`. A session may turn out to have no messages.
-    pub(super) async fn claim(&self, max: usize, wait: Duration) -> Result<Vec<Lease>, Error> {
-        let began = Instant::now();
-        let Progress { request, reclaimed_at } = &mut *self.progress.lock().await;
-        loop {
-            let entity = self.queues.catalog().source(&self.source)?;
-            let mut woken = self.queues.0.wake.subscribe(entity.id);
-            let is_resumed = request.is_some();
-            let running = request.get_or_insert_with(|| {
-                let reclaim = reclaimed_at.is_none_or(|at| at.elapsed() >= POLL);
-                if reclaim {
-                    *reclaimed_at = Some(Instant::now());
-                }
-                tokio::spawn(self.queues.clone().claim_ready(entity, max, reclaim, Arc::clone(&self.avoided)))
-            });
-            let result = running.await;
-            *request = None;
-            let mut leases = result.map_err(|error| Error::Unavailable(format!("claiming was aborted: {error}")))??;
-            leases.truncate(max);
-            if leases.is_empty() && is_resumed {
-                continue;
-            }
-            let left = wait.saturating_sub(began.elapsed());
-            if !leases.is_empty() || left.is_zero() {
-                return Ok(leases);
-            }
-            tokio::select! {
-                _ = woken.changed() => {}
-                () = sleep_until(Instant::now() + left.min(POLL)) => {}
-            }
-        }
-    }
-
-    /// Releases what a cancelled call has claimed.
-    pub(super) async fn suspend(&self) {
-        let Some(request) = self.progress.lock().await.request.take() else { return };
-        // A failed request has claimed nothing, or its leases expire.
-        if let Ok(Ok(leases)) = request.await {
-            join_all(leases.iter().map(Lease::abandon)).await;
         }
     }
 }

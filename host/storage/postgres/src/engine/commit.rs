@@ -9,10 +9,13 @@ use std::{
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use sprag_core::{
-    effect::Effect,
+    call,
+    effect::{Effect, HistoryKind, StoreWrite},
     ids::{EndpointName, SessionId},
     message::Delivery,
+    workflow,
 };
 use sprag_engine::{
     Claim, CommitError, Committed, Decided, Engine, EntitySettings, Error, Fencing, Note, Parked, Provenance,
@@ -21,18 +24,51 @@ use sprag_engine::{
 use sprag_macros::async_trait;
 use sprag_sql::common::write::{Prepared, message_key};
 use sprag_transport::Settlement;
+use tokio::time::Instant;
 
 use super::{
     change::{Change, Target},
-    claim::{Avoided, Claimer},
+    claim::Avoided,
+    claimer::Claimer,
     lease::Lease,
     liveness::outage::wait_for_database,
     routing,
 };
 
+/// A failed optimistic commit wastes a round trip and writes errors to the server's log. After a conflict, an endpoint
+/// therefore sends none for this long.
+const CONFLICT_PAUSE: Duration = Duration::from_secs(10);
+
+/// The time of an endpoint's last conflict on this host.
+#[derive(Default)]
+pub(super) struct Conflicts(Mutex<Option<Instant>>);
+
+impl Conflicts {
+    fn record(&self) {
+        *self.0.lock() = Some(Instant::now());
+    }
+
+    fn are_likely(&self) -> bool {
+        self.0.lock().is_some_and(|at| at.elapsed() < CONFLICT_PAUSE)
+    }
+}
+
 pub(super) struct Endpoint {
     pub(super) name: EndpointName,
     pub(super) claimer: Claimer,
+    pub(super) conflicts: Arc<Conflicts>,
+}
+
+impl Endpoint {
+    fn wrap(&self, lease: Lease) -> Arc<dyn Claim> {
+        Arc::new(LaneClaim {
+            endpoint: self.name.clone(),
+            lease: Arc::new(lease.refundable()),
+            had_conflict: Arc::default(),
+            conflicts: Arc::clone(&self.conflicts),
+            avoided: Arc::clone(&self.claimer.avoided),
+        })
+    }
 }
 
 #[async_trait]
@@ -46,12 +82,11 @@ impl Engine for Endpoint {
     }
 
     async fn claim(&self, max: usize, wait: Duration) -> Result<Vec<Arc<dyn Claim>>, Error> {
-        let claim = |lease: Lease| {
-            let (endpoint, avoided) = (self.name.clone(), Arc::clone(&self.claimer.avoided));
-            Arc::new(LaneClaim { endpoint, lease: Arc::new(lease.refundable()), had_conflict: Arc::default(), avoided })
-                as _
-        };
-        Ok(self.claimer.claim(max, wait).await?.into_iter().map(claim).collect())
+        Ok(self.claimer.claim(max, wait).await?.into_iter().map(|lease| self.wrap(lease)).collect())
+    }
+
+    async fn claim_awaited(&self, max: usize) -> Result<Vec<Arc<dyn Claim>>, Error> {
+        Ok(self.claimer.claim_awaited(max).await?.into_iter().map(|lease| self.wrap(lease)).collect())
     }
 
     async fn suspend(&self) {
@@ -69,6 +104,7 @@ struct LaneClaim {
     lease: Arc<Lease>,
     /// The cause may have been an outdated route, so routes are verified from then on.
     had_conflict: Arc<AtomicBool>,
+    conflicts: Arc<Conflicts>,
     avoided: Arc<Avoided>,
 }
 
@@ -76,6 +112,10 @@ struct LaneClaim {
 impl Fencing for LaneClaim {
     async fn confirm(&self, delivery: &Delivery) -> Result<(), Error> {
         self.lease.confirm(delivery.lock).await
+    }
+
+    async fn confirm_ahead(&self, delivery: &Delivery) {
+        self.lease.confirm_ahead(delivery.lock).await;
     }
 
     fn is_unflushed(&self) -> bool {
@@ -89,7 +129,8 @@ impl Fencing for LaneClaim {
     async fn note(&self, delivery: &Delivery, note: Note) -> Result<(), sprag_store::Error> {
         // Releasing a lost lease takes back the delivery that its expiry counted, which leaves nothing to explain.
         let (Note::Tracking(write) | Note::CallReservation(write)) = note else { return Ok(()) };
-        self.lease.note(delivery, Prepared::new(&self.endpoint, write)?).await
+        let is_optimistic = self.is_optimistic(&write);
+        self.lease.note(delivery, Prepared { is_optimistic, ..Prepared::new(&self.endpoint, write)? }).await
     }
 }
 
@@ -161,6 +202,12 @@ impl Claim for LaneClaim {
 }
 
 impl LaneClaim {
+    /// Without a run, the message may be a duplicate whose id is in the inbox.
+    fn is_optimistic(&self, write: &StoreWrite) -> bool {
+        let has_run = write.history.as_ref().is_some_and(|line| line.kind == HistoryKind::Run);
+        (has_run || write.record.is_empty()) && !self.conflicts.are_likely()
+    }
+
     async fn write(self, batch: Vec<Decided>) -> Result<Committed, CommitError> {
         let Self { endpoint, lease, had_conflict, .. } = &self;
         wait_for_database(&lease.queues, lease.remaining()).await;
@@ -188,8 +235,9 @@ impl LaneClaim {
                             outbox.extend(indirect);
                         }
                         write.unit.outgoing = outbox;
+                        let is_optimistic = self.is_optimistic(&write);
                         let write = Prepared::new(endpoint, *write).map_err(sprag_engine::commit_error)?;
-                        writes.push(Prepared { must_be_new: is_batch, ..write });
+                        writes.push(Prepared { must_be_new: is_batch, is_optimistic, ..write });
                     }
                     Effect::Enqueue(message) => {
                         change.sends.push(lease.queues.catalog().route_own(&lease.entity, *message).map_err(refused)?);
@@ -209,7 +257,19 @@ impl LaneClaim {
             }
         }
         let sent = change.published.len() as u64;
+        let was_optimistic = writes.iter().all(|write| write.is_optimistic);
+        let records = call_records(&writes);
         let result = lease.commit(change, writes, transaction).await;
+        match result {
+            Ok(Written::Done) => {
+                for (key, record) in records {
+                    lease.queues.0.wake.callers().offer_record(key, record);
+                }
+            }
+            Ok(Written::AlreadyDecided) if was_optimistic => self.conflicts.record(),
+            Err(sprag_store::Error::StateConflict) => self.conflicts.record(),
+            _ => {}
+        }
         had_conflict.fetch_or(matches!(result, Err(sprag_store::Error::StateConflict)), Relaxed);
         match result {
             Ok(written) => Ok(Committed { written, sent: if written == Written::Done { sent } else { 0 } }),
@@ -217,6 +277,18 @@ impl LaneClaim {
             Err(error) => Err(sprag_engine::commit_error(error)),
         }
     }
+}
+
+/// The records of calls among the writes, each with its notification key.
+fn call_records(writes: &[Prepared]) -> Vec<(u64, Bytes)> {
+    let mut records = Vec::new();
+    for write in writes {
+        for change in write.writes.iter().filter(|it| call::is_key(&it.key) && !workflow::keys::is_key(&it.key)) {
+            let key = call::notification_key(&write.endpoint, &change.key);
+            records.extend(change.value.clone().map(|value| (key, value)));
+        }
+    }
+    records
 }
 
 fn refused(error: Error) -> CommitError {

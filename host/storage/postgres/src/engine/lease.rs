@@ -35,6 +35,7 @@ use super::{
     catalog::Entity,
     change::{Change, EXHAUSTED, EXPIRED, Move, Target},
     lane::{Lane, part, unique},
+    prefetch,
     queues::{Queues, transport_error},
 };
 use crate::driver::{ReadColumn as _, Text};
@@ -45,6 +46,22 @@ const REFUND: &str = "WITH l AS (SELECT lane, head FROM sprag_lane WHERE lane = 
      FROM l, LATERAL ((SELECT ctid FROM sprag_message WHERE lane = l.lane AND part = 0 AND seq >= l.head \
      ORDER BY seq LIMIT 1) UNION ALL (SELECT ctid FROM sprag_message WHERE lane = l.lane AND part = 2 \
      ORDER BY parked_as, seq LIMIT 1)) m))";
+
+/// An older [`NextRow`] is read again, because its message may have expired or been removed.
+const NEXT_ROW_AGE: Duration = Duration::from_millis(100);
+
+/// The lane's only message, as the claim or the last commit has read it.
+struct NextRow {
+    row: Row,
+    requested_at: Instant,
+    received_at: Instant,
+}
+
+impl NextRow {
+    fn is_fresh(&self) -> bool {
+        self.received_at.elapsed() < NEXT_ROW_AGE
+    }
+}
 
 /// Dropping a lease releases it, unless a message is unsettled: then it expires, as after a crash.
 pub(super) struct Lease {
@@ -74,6 +91,7 @@ struct Held {
     confirmed_at: Option<Instant>,
     /// The most bytes of the next read, if the worker has reserved memory for it.
     fetch_bound: Option<u64>,
+    next_row: Option<NextRow>,
     prefetched: Option<Result<Vec<Delivery>, Error>>,
     unsettled: Vec<Delivery>,
 }
@@ -104,6 +122,7 @@ impl Lease {
                 last_fetched: head - 1,
                 confirmed_at: None,
                 fetch_bound: None,
+                next_row: None,
                 prefetched: None,
                 unsettled: Vec::new(),
             }),
@@ -135,6 +154,17 @@ impl Lease {
 
     pub(super) async fn set_state(&self, state: Option<Bytes>) -> Result<(), Error> {
         self.apply(Change { state: Some(state), ..Change::default() }).await
+    }
+
+    /// Saves the next fetch its query.
+    pub(super) fn keep_next_row(&self, row: Option<Row>, requested_at: Instant) {
+        self.held.lock().next_row = row.map(|row| NextRow { row, requested_at, received_at: Instant::now() });
+    }
+
+    fn next_row_size(&self) -> Option<u64> {
+        let held = self.held.lock();
+        let next = held.next_row.as_ref().filter(|next| next.is_fresh())?;
+        Some(next.row.get::<_, i64>(prefetch::SIZE_COLUMN).unsigned_abs())
     }
 
     /// Reads the next message for [`Self::fetch`]. False if there is none.
@@ -178,9 +208,10 @@ impl Lease {
     /// The most bytes that the next [`Self::fetch`] or [`Self::fetch_parked`] reads.
     pub(super) async fn next_fetch_size(&self, origin: Origin) -> Result<u64, Error> {
         let (inner, lane) = (&self.queues.0, self.lane.clone());
-        let size = match origin {
-            Origin::Main => FetchSize { lane, head: self.head() }.submit(&inner.fetch_sizes, &inner.pool).await,
-            Origin::Parked => self.queues.count(PARKED_SIZE, vec![Box::new(lane.0)]).await,
+        let size = match (origin, self.next_row_size()) {
+            (Origin::Main, Some(size)) => Ok(size),
+            (Origin::Main, None) => FetchSize { lane, head: self.head() }.submit(&inner.fetch_sizes, &inner.pool).await,
+            (Origin::Parked, _) => self.queues.count(PARKED_SIZE, vec![Box::new(lane.0)]).await,
         };
         let size = size.map_err(transport_error)?;
         self.held.lock().fetch_bound = Some(size.max(SMALL_FETCH));
@@ -192,8 +223,11 @@ impl Lease {
         let bound = self.held.lock().fetch_bound.take();
         let max_bytes = bound.and_then(|bytes| i64::try_from(bytes).ok()).unwrap_or(i64::MAX);
         loop {
-            let began = Instant::now();
-            let rows = self.rows(origin, limit, max_bytes).await.map_err(transport_error)?;
+            let next = self.held.lock().next_row.take_if(|_| origin == Origin::Main);
+            let (began, rows) = match next.filter(NextRow::is_fresh) {
+                Some(next) => (next.requested_at, vec![next.row]),
+                None => (Instant::now(), self.rows(origin, limit, max_bytes).await.map_err(transport_error)?),
+            };
             let (mut change, mut deliveries) = (Change::default(), Vec::new());
             for row in &rows {
                 match self.delivery(origin, row) {
@@ -319,22 +353,29 @@ impl Lease {
         let state = change.state.take().map(|state| state.filter(|bytes| !bytes.is_empty()));
         let state = state.filter(|state| self.session.is_some() && *state != stored);
         change.state.clone_from(&state);
-        let (moved, destinations) = (Vec::from_iter(change.moves.iter().map(|it| it.seq)), change.destinations());
+        let moved = Vec::from_iter(change.moves.iter().map(|it| it.seq));
+        let work = self.queues.work_of(&change);
         if writes.is_empty() {
-            writes.push(Prepared::new(&"".into(), StoreWrite::default())?);
+            writes.push(Prepared { is_optimistic: true, ..Prepared::new(&"".into(), StoreWrite::default())? });
         }
-        let confirmed_at = change.requires.map(|_| Instant::now());
+        let request = self.prefetch_request(&change, &moved);
+        change.prefetch.clone_from(&request);
+        let began = Instant::now();
+        let confirmed_at = change.requires.map(|_| began);
         writes[0].queues = Some(Box::new(change));
         let result = self.queues.0.store.commit_with(writes, transaction).await;
+        self.keep_next_row(request.and_then(|request| request.found.lock().take()), began);
         let mut held = self.held.lock();
         match &result {
             Ok(_) => {
                 held.unsettled.retain(|it| !moved.contains(&it.sequence.0));
+                // The log is written in order, so the commit has flushed the claim. Handlers' SQL can change settings.
+                held.is_unflushed &= transaction.is_some();
                 held.confirmed_at = held.confirmed_at.max(confirmed_at);
                 if let Some(state) = state {
                     held.state = state;
                 }
-                self.queues.0.wake.notify(destinations);
+                self.queues.announce(work);
             }
             Err(sprag_store::Error::Fenced) => held.deadline = None,
             // A feed's lane has no messages or state to be in doubt about, and a repeated batch is only a redelivery.
@@ -342,6 +383,15 @@ impl Lease {
             Err(_) => {}
         }
         result
+    }
+
+    /// A change that settles all fetched messages and sends to its own lane, as a step does, is followed by a fetch.
+    fn prefetch_request(&self, change: &Change, moved: &[i64]) -> Option<Arc<prefetch::Request>> {
+        let held = self.held.lock();
+        let continues = change.lanes().any(|lane| *lane == self.lane)
+            && held.unsettled.iter().all(|it| moved.contains(&it.sequence.0));
+        let request = || prefetch::Request { lane: self.lane.clone(), head: held.head, found: Mutex::default() };
+        continues.then(request).map(Arc::new)
     }
 
     fn update(&self, millis: i64) -> Update {
@@ -404,7 +454,10 @@ impl Queues {
     async fn release_lane(&self, update: &Update, delay: Duration, is_refundable: bool) -> Result<(), Error> {
         let result = Release(update.clone()).submit(&self.0.releases, &self.0.pool).await;
         match result {
-            Ok(true) => self.0.wake.notify_after(update.lane.entity(), delay),
+            Ok(true) => {
+                self.0.awaited.hint_lane(&update.lane);
+                self.0.wake.notify_after(update.lane.entity(), delay);
+            }
             Err(sprag_store::Error::Fenced) if is_refundable => {
                 self.rows(REFUND, vec![Box::new(update.lane.0.clone())]).await.map_err(transport_error)?;
             }

@@ -31,8 +31,8 @@ const READ: &str = "SELECT \
        WHERE staged_at <= $2::bigint AND (n = $1 OR entity = ANY ($3::int[]) \
        AND strpos(left(header, 8192), ', \"session\" : ' || to_json($4::text)::text) > 0)) \
      OR EXISTS (SELECT FROM (SELECT entity, session, row_number() OVER (ORDER BY due_at, seq) AS n FROM sprag_message \
-       WHERE part = 1 AND due_at <= $2 ORDER BY due_at, seq LIMIT (SELECT $1)) m \
-       WHERE n = $1 OR entity = ANY ($3) AND session = $4) \
+       WHERE part = 1 AND due_at <= $2 ORDER BY due_at, seq LIMIT (SELECT $8::bigint)) m \
+       WHERE n = $8 OR entity = ANY ($3) AND session = $4) \
      OR EXISTS (SELECT FROM unnest((SELECT $5::bytea[])) AS q(lane), \
        LATERAL (SELECT again_at, created_at FROM sprag_outbox WHERE lane = q.lane ORDER BY id LIMIT 1) o \
        WHERE again_at IS NOT NULL AND created_at <= $2), \
@@ -58,14 +58,19 @@ pub(super) async fn read(
             outbox_lanes.push(write::lane(&entity.spec.name, session));
         }
     }
+    let lane = Lane::session(source.id, session);
+    // A caller should not wait for other sessions' timers, so all of those are examined, by one query at a time.
+    let is_awaited = !queues.0.awaited.filter([&lane].into_iter()).is_empty();
+    let full_search = if is_awaited { queues.0.timer_search.try_lock().ok() } else { None };
     let values: Vec<Value<'static>> = vec![
         Box::new(MAX_EXAMINED),
         Box::new(until.0),
         Box::new(entities),
         Box::new(Text(session.to_string())),
         Box::new(outbox_lanes),
-        Box::new(Lane::session(source.id, session).0),
+        Box::new(lane.0),
         Box::new(Lane::feed(source.id).0),
+        Box::new(if full_search.is_some() { i64::MAX } else { MAX_EXAMINED }),
     ];
     let rows = queues.rows(READ, values).await.map_err(transport_error)?;
     decode(&rows[0]).map_err(|fault| transport_error(fault.into()))

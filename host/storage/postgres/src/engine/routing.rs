@@ -257,28 +257,43 @@ impl Catalog {
     }
 }
 
+/// Skips a statement unless `new_call` has found that all ids are new.
+macro_rules! if_new {
+    () => {
+        " WHERE (SELECT current_setting('sprag.are_new')::boolean)"
+    };
+}
+pub(super) use if_new;
+
 /// `unnest` is in a select list, because in `FROM` it would copy the bodies into a tuple store.
-const INSERT: &str = concat!(
-    "WITH drawn AS MATERIALIZED (SELECT sprag_number($3, $4, $5) AS numbers, ",
-    now!(),
-    " AS now FROM sprag_check_routes($1, $2), sprag_check_sequence($9::int[], $20::bytea[])), \
-     inserted AS (INSERT INTO sprag_message (entity, part, id_assigned, seq, enqueued_at, size, due_at, expires_at, \
-     moved_at, lane, id_hash, session, reason, description, header, body) \
-     SELECT entity, part, id_assigned, numbers[n], now, size, CASE WHEN part = 1 THEN due END, \
-     least(coalesce(due, now), 1::bigint << 62) + ttl, CASE WHEN part > 2 THEN now END, lane, \
-     id_hash, session, reason, description, header, body \
-     FROM drawn, (SELECT unnest((SELECT $6::bigint[])) AS n, unnest((SELECT $7::bytea[])) AS id_hash, \
-     unnest((SELECT $8::bool[])) AS is_unique, unnest((SELECT $9::int[])) AS entity, \
-     unnest((SELECT $10::smallint[])) AS part, unnest((SELECT $11::bool[])) AS id_assigned, \
-     unnest((SELECT $12::bigint[])) AS due, unnest((SELECT $13::bigint[])) AS ttl, \
-     unnest((SELECT $14::bytea[])) AS lane, unnest((SELECT $15::text[])) AS session, \
-     unnest((SELECT $16::text[])) AS reason, unnest((SELECT $17::text[])) AS description, \
-     unnest((SELECT $18::bytea[])) AS header, unnest((SELECT $19::bytea[])) AS body, \
-     unnest((SELECT $21::bigint[])) AS size) q \
-     WHERE numbers[n] > 0 AND (NOT is_unique \
-     OR (SELECT 1 FROM sprag_message WHERE id_hash = q.id_hash AND part + 0 <= 2 LIMIT 1) IS NULL)) \
-     SELECT numbers FROM drawn"
-);
+macro_rules! insert {
+    ($filter:expr) => {
+        concat!(
+            "WITH drawn AS MATERIALIZED (SELECT sprag_number($3, $4, $5) AS numbers, ",
+            now!(),
+            " AS now FROM sprag_check_routes($1, $2), sprag_check_sequence($9::int[], $20::bytea[])",
+            $filter,
+            "), inserted AS (INSERT INTO sprag_message (entity, part, id_assigned, seq, enqueued_at, size, due_at, \
+             expires_at, moved_at, lane, id_hash, session, reason, description, header, body) \
+             SELECT entity, part, id_assigned, numbers[n], now, size, CASE WHEN part = 1 THEN due END, \
+             least(coalesce(due, now), 1::bigint << 62) + ttl, CASE WHEN part > 2 THEN now END, lane, \
+             id_hash, session, reason, description, header, body \
+             FROM drawn, (SELECT unnest((SELECT $6::bigint[])) AS n, unnest((SELECT $7::bytea[])) AS id_hash, \
+             unnest((SELECT $8::bool[])) AS is_unique, unnest((SELECT $9::int[])) AS entity, \
+             unnest((SELECT $10::smallint[])) AS part, unnest((SELECT $11::bool[])) AS id_assigned, \
+             unnest((SELECT $12::bigint[])) AS due, unnest((SELECT $13::bigint[])) AS ttl, \
+             unnest((SELECT $14::bytea[])) AS lane, unnest((SELECT $15::text[])) AS session, \
+             unnest((SELECT $16::text[])) AS reason, unnest((SELECT $17::text[])) AS description, \
+             unnest((SELECT $18::bytea[])) AS header, unnest((SELECT $19::bytea[])) AS body, \
+             unnest((SELECT $21::bigint[])) AS size) q \
+             WHERE numbers[n] > 0 AND (NOT is_unique \
+             OR (SELECT 1 FROM sprag_message WHERE id_hash = q.id_hash AND part + 0 <= 2 LIMIT 1) IS NULL)) \
+             SELECT numbers FROM drawn"
+        )
+    };
+}
+const INSERT: &str = insert!("");
+pub(super) const INSERT_IF_NEW: &str = insert!(if_new!());
 
 /// Requires the locks of [`Routed::lanes`]. The last statement returns one array with a number for each entry.
 pub(super) fn steps<'a>(sent: &[&'a Routed]) -> Vec<Step<'a>> {

@@ -49,9 +49,9 @@ impl Queues {
         if change.sends.is_empty() {
             return Ok(Vec::new());
         }
-        let destinations = change.destinations();
+        let work = self.work_of(&change);
         let receipts = Insert(change, durability).submit(&self.0.inserts, &self.0.pool).await?;
-        self.0.wake.notify(destinations);
+        self.announce(work);
         Ok(receipts)
     }
 

@@ -31,6 +31,8 @@ use crate::driver::now;
 pub(super) const HINT: i32 = 0;
 const BUSY_POLL: Duration = Duration::from_millis(10);
 const LEASE: Duration = Duration::from_secs(1);
+/// When the oldest due message is this late, those of waiting callers go first.
+const LATE: Duration = Duration::from_millis(250);
 const CLEAN_EVERY: Duration = Duration::from_secs(30);
 const PURGE_BATCH: i64 = 5_000;
 
@@ -91,6 +93,7 @@ struct Upkeep {
     cleaned_at: Option<Instant>,
     /// When expiry last found only messages of held lanes.
     expiry_stalled_at: Option<Instant>,
+    next_awaited_sweep: Option<Instant>,
     catalog_version: i64,
     /// Entities whose dead letters have yet to be forwarded under this catalog, each with the last number tried.
     dead_letters: Vec<(i32, i64)>,
@@ -101,10 +104,28 @@ impl Upkeep {
         let status = queues.observe(Vec::new()).await?;
         let sweeps = self.plan(queues, &status);
         let moved = (status.has_staged || !sweeps.is_empty()) && self.work(queues, status.has_staged, sweeps).await?;
+        self.activate_awaited(queues, &status).await?;
         if self.clean(queues).await? || moved {
             return Ok(Round::Worked);
         }
         Ok(Round::Idle { next_due: status.next_due.filter(|due| *due > status.now).map(|due| due.since(status.now)) })
+    }
+
+    /// Takes no lease, because only this host knows its callers.
+    async fn activate_awaited(&mut self, queues: &Queues, status: &Status) -> Result<(), Error> {
+        let began = Instant::now();
+        let is_late = status.next_due.is_some_and(|due| due.after(LATE) <= status.now);
+        if !is_late || self.next_awaited_sweep.is_some_and(|at| at > began) {
+            return Ok(());
+        }
+        let result = Sweep::Awaited.run(queues).await;
+        // The search takes at most a tenth of the time.
+        self.next_awaited_sweep = Some(began + LATE.max(began.elapsed() * 10));
+        match result {
+            // Another host has moved one of the rows.
+            Err(Error::StateConflict) => Ok(()),
+            result => result.map(drop),
+        }
     }
 
     fn plan(&mut self, queues: &Queues, status: &Status) -> Vec<Sweep> {

@@ -7,16 +7,19 @@
 //! So does a call without a session. Release 0.3.0 reserves its id without a fence, and two copies could run at once.
 
 use sprag_core::{
-    ids::{EndpointName, EntityName},
+    ids::{EndpointName, EntityName, MessageId},
     message::Message,
 };
 use sprag_entities::Prepared;
 use sprag_macros::async_trait;
-use sprag_transport::{Error, SentCall, VolatileCall};
+use sprag_sql::sql_store::calls::Call as _;
+use sprag_transport::{Error, Receipt, SentCall, VolatileCall};
 
 use super::{
-    calls::Durability,
+    calls::{Durability, Insert},
     catalog::{Catalog, Entity},
+    change::Change,
+    new_call::NewCall,
     queues::{Queues, transport_error},
     wake::Backend,
 };
@@ -26,9 +29,10 @@ use crate::connections::Value;
 const MAX_BYTES: usize = 16 << 10;
 
 /// Locking the row writes to the log, so the statement's commit waits for the disk. A message leaves its queue only by
-/// such a commit. The header has the call's nonce, because sequence numbers can repeat after a crash.
+/// such a commit. The header has the call's nonce, because sequence numbers can repeat after a crash. With a constant
+/// part, the planner may scan all active messages.
 const FLUSH: &str = "SELECT count(*) WHERE CASE WHEN EXISTS (SELECT FROM sprag_message \
-     WHERE entity = $1 AND part = 0 AND seq = $2 AND header = $3 FOR KEY SHARE) THEN true \
+     WHERE entity = $1 AND part = (SELECT 0) AND seq = $2 AND header = $3 FOR KEY SHARE) THEN true \
      ELSE EXISTS (SELECT FROM pg_stat_get_activity($4) WHERE backend_start = $5) END";
 
 struct QueuedCall {
@@ -55,12 +59,14 @@ impl VolatileCall for QueuedCall {
 }
 
 impl Queues {
+    /// Returns `None` only if the endpoint already knows `new_id`.
     pub(super) async fn send_call(
         &self,
         name: &EntityName,
         endpoint: &EndpointName,
         message: Message,
-    ) -> Result<SentCall, Error> {
+        new_id: Option<&MessageId>,
+    ) -> Result<Option<SentCall>, Error> {
         let entity = self.entity(name).await?;
         // Other subscribers, and a store in another database, must not keep the effects of a message that is then lost.
         let is_direct = !entity.spec.passes_on() && self.0.served.read().contains(endpoint);
@@ -69,13 +75,30 @@ impl Queues {
         let witness = self.0.wake.listener().filter(|_| is_direct && is_in_order && messages[0].bytes() <= MAX_BYTES);
         let durability = witness.map_or(Durability::Flushed, |it| Durability::Volatile(it.server_started_at));
         let route = |catalog: &Catalog, entity: &Entity| catalog.route_sent(entity, &messages);
-        let mut receipts = self.route_and_commit(name, &route, |change| self.insert(change, durability)).await?;
-        let receipt = receipts.pop().expect("each message has a receipt");
+        let commit = |change| self.insert_call(change, durability, endpoint, new_id);
+        let Some(receipt) = self.route_and_commit(name, &route, commit).await?.pop() else { return Ok(None) };
         let [message] = messages;
         let volatile = witness.map(|witness| {
             let sequence = receipt.sequence.0;
             Box::new(QueuedCall { queues: self.clone(), entity: entity.id, sequence, message, witness }) as _
         });
-        Ok(SentCall { receipt, volatile })
+        Ok(Some(SentCall { receipt, volatile }))
+    }
+
+    async fn insert_call(
+        &self,
+        change: Change,
+        durability: Durability,
+        endpoint: &EndpointName,
+        new_id: Option<&MessageId>,
+    ) -> Result<Vec<Receipt>, sprag_store::Error> {
+        let Some(id) = new_id else { return self.insert(change, durability).await };
+        let work = self.work_of(&change);
+        let call = NewCall { insert: Insert(change, durability), endpoint: endpoint.clone(), id: id.clone() };
+        let receipts = call.submit(&self.0.new_calls, &self.0.pool).await?;
+        if !receipts.is_empty() {
+            self.announce(work);
+        }
+        Ok(receipts)
     }
 }

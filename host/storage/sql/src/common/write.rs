@@ -97,6 +97,8 @@ pub struct Prepared {
     pub has_unit: bool,
     /// Part of a `write_all`.
     pub must_be_new: bool,
+    /// A conflict or a duplicate is unlikely, so the dialect may write before it has the results of its checks.
+    pub is_optimistic: bool,
     /// What the PostgreSQL engine commits with it.
     pub queues: Option<Box<dyn QueueChange>>,
 }
@@ -363,6 +365,7 @@ impl Prepared {
             }),
             has_unit,
             must_be_new: false,
+            is_optimistic: false,
             queues: None,
         })
     }

@@ -88,6 +88,9 @@ async fn attempt(link: &mut Link, batch: &[&Prepared], sql: HandlerSql) -> Resul
     {
         return Ok(Plan::new(batch, &locked)?.verdicts);
     }
+    if sql == HandlerSql::None && link.commit_optimistically(batch).await? {
+        return Ok(vec![Ok(Standing::New); batch.len()]);
+    }
     let transaction = async {
         let plan = Plan::new(batch, &link.lock(batch, sql != HandlerSql::Pending).await?)?;
         let may_commit = plan.verdicts.iter().all(|verdict| match verdict {

@@ -199,6 +199,11 @@ pub trait Connection: Driver + MessagePath + Maintenance + Listings + Send {
         Ok(None)
     }
 
+    /// Commits the writes in one round trip, if all are new and their reads hold. False: nothing was written.
+    async fn commit_optimistically(&mut self, _writes: &[&Prepared]) -> Result<bool, Fault> {
+        Ok(false)
+    }
+
     async fn commit_transaction(&mut self) -> Result<(), Fault>;
 
     async fn roll_back(&mut self) -> Result<(), Fault>;

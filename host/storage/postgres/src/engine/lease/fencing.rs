@@ -19,8 +19,12 @@ use crate::{
 };
 
 /// A fetch, commit or query that found the lane's messages is trusted for this long, so that an ordinary run costs no
-/// further round trip. An erasure waits just as long before it reports that it has stopped a held lane.
-pub(in crate::engine) const CONFIRMED_FOR: Duration = Duration::from_millis(100);
+/// further round trip.
+const CONFIRMED_FOR: Duration = Duration::from_millis(100);
+/// The result of [`Lease::confirm_ahead`] is trusted for at least this long after it has arrived.
+const AHEAD_GRACE: Duration = Duration::from_millis(20);
+/// How long an erasure waits before it reports that it has stopped a held lane.
+pub(in crate::engine) const ERASURE_WAIT: Duration = CONFIRMED_FOR.saturating_add(AHEAD_GRACE);
 
 /// Only a transaction that has written waits for the disk, and its flush includes all earlier commits.
 const FLUSH: &str = "UPDATE sprag_lane SET token = token WHERE lane = $1 AND token = $2 RETURNING token";
@@ -36,13 +40,31 @@ impl Lease {
         if self.remaining().is_zero() {
             return Err(Error::LockLost);
         }
-        let message = {
-            let held = self.held.lock();
-            if held.confirmed_at.is_some_and(|at| at.elapsed() < CONFIRMED_FOR) {
-                return Ok(());
+        if self.is_confirmed_within(CONFIRMED_FOR) { Ok(()) } else { self.query_hold(lock).await }
+    }
+
+    /// Renews evidence that would be too old after another round trip like the one that brought it.
+    pub(in crate::engine) async fn confirm_ahead(&self, lock: LockToken) {
+        if self.is_confirmed_within(CONFIRMED_FOR / 2) {
+            return;
+        }
+        let result = self.query_hold(lock).await;
+        let mut held = self.held.lock();
+        held.confirmed_at = match result {
+            Ok(()) => held.confirmed_at.max(Instant::now().checked_sub(CONFIRMED_FOR.saturating_sub(AHEAD_GRACE))),
+            Err(error) => {
+                tracing::debug!(%error, "cannot confirm a lease; it is checked again before the run");
+                None
             }
-            self.key_of(held.unsettled.iter().find(|it| it.lock == lock).ok_or(Error::LockLost)?)
         };
+    }
+
+    fn is_confirmed_within(&self, age: Duration) -> bool {
+        self.held.lock().confirmed_at.is_some_and(|at| at.elapsed() < age)
+    }
+
+    async fn query_hold(&self, lock: LockToken) -> Result<(), Error> {
+        let message = self.key_of(self.held.lock().unsettled.iter().find(|it| it.lock == lock).ok_or(Error::LockLost)?);
         let inner = &self.queues.0;
         let question = IsHeld { lane: self.lane.clone(), token: self.token, message };
         let began = Instant::now();

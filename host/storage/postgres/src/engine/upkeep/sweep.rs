@@ -44,6 +44,13 @@ macro_rules! lane_is_free {
 }
 
 const READ_DUE: &str = batch!("due_at, seq", "part = 1 AND due_at <= ", now!(once));
+/// Matches the session in every entity, so that no message overtakes one that a topic or a queue will forward.
+const READ_AWAITED: &str = batch!(
+    "due_at, seq",
+    "part = 1 AND due_at <= ",
+    now!(once),
+    " AND (session IN (SELECT unnest((SELECT $1::text[])))) IS TRUE"
+);
 const READ_EXPIRED: &str =
     batch!("expires_at, seq", "part IN (0, 2) AND expires_at <= ", now!(once), " AND ", lane_is_free!());
 const READ_BACKLOG: &str = batch!("seq", "entity = $1 AND part = 0 AND ", lane_is_free!());
@@ -73,6 +80,8 @@ const TIDY_LANES: [&str; 2] = [REVOKE, DELETE_EMPTY_LANES];
 pub(super) enum Sweep {
     /// Scheduled messages become active under a new number, behind those that are waiting.
     Due,
+    /// The same for the sessions that have a caller on this host. It reads all due messages.
+    Awaited,
     Expired,
     /// The active messages of an entity with `forward_to`.
     Backlog {
@@ -95,6 +104,13 @@ impl Sweep {
     async fn run_on(self, queues: Queues, connection: Connection<'_>) -> Result<Option<i64>, Fault> {
         let rows = match self {
             Self::Due => connection.rows(READ_DUE, &[]).await?,
+            Self::Awaited => {
+                let sessions = Vec::from_iter(queues.0.awaited.sessions().into_iter().map(Text));
+                if sessions.is_empty() {
+                    return Ok(None);
+                }
+                connection.rows(READ_AWAITED, &[&sessions]).await?
+            }
             Self::Expired => connection.rows(READ_EXPIRED, &[]).await?,
             Self::Backlog { entity } => connection.rows(READ_BACKLOG, &[&entity]).await?,
             Self::DeadLetters { entity, after } => connection.rows(READ_DEAD, &[&entity, &after]).await?,
@@ -114,7 +130,7 @@ impl Sweep {
         if !change.moves.is_empty() {
             let results = connection.together(Around::Both, &steps(&change, &sources)).await?;
             change::report_unmatched(&[(&change, true)], &results[..results.len() - TIDY_LANES.len()]);
-            queues.0.wake.notify(change.destinations());
+            queues.announce(queues.work_of(&change));
         }
         Ok(last)
     }
@@ -133,7 +149,7 @@ impl Sweep {
         let rejection = match self {
             // The entity has stopped forwarding since the sweep was planned.
             Self::Backlog { .. } if !entity.spec.passes_on() => return Err(Error::StateConflict.into()),
-            Self::Due | Self::Backlog { .. } => {
+            Self::Due | Self::Awaited | Self::Backlog { .. } => {
                 let expires_at = row.read::<Option<i64>>(8)?.map(Timestamp);
                 let routed = catalog.route(|router, sink| {
                     let mut message = Prepared::new(message)?;

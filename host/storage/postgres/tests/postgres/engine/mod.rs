@@ -1,8 +1,10 @@
 //! Fixtures for the PostgreSQL engine. Each `PostgresEngine` on a database stands for one host.
 
 mod browsing;
+mod callers;
 mod conformance;
 mod hosts;
+mod optimistic;
 mod statements;
 
 use std::{sync::Arc, time::Duration};

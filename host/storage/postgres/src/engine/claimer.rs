@@ -1,0 +1,190 @@
+//! Decides when a source is polled, and how its claims are shared between callers and a backlog.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use sprag_core::ids::EntityName;
+use sprag_transport::Error;
+use tokio::{
+    sync::Mutex,
+    task::JoinHandle,
+    time::{Instant, sleep},
+};
+
+use super::{
+    catalog::Entity,
+    claim::{Avoided, POLL, Selection},
+    lease::Lease,
+    queues::{Queues, transport_error},
+};
+
+/// One lane in this many is the oldest, so that callers cannot starve a backlog.
+const OLDEST_SHARE: usize = 4;
+/// Each awaited lane adds this to the time between two searches, which bounds their load.
+const SEARCH_PAUSE: Duration = Duration::from_micros(500);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    All,
+    Awaited,
+}
+
+/// Claims the ready lanes of one source. Dropping it releases what a cancelled call has claimed.
+pub(super) struct Claimer {
+    pub(super) queues: Queues,
+    pub(super) source: EntityName,
+    pub(super) avoided: Arc<Avoided>,
+    /// Outlives a cancelled call, and is finished by the next.
+    request: Mutex<Option<Request>>,
+    poller: Arc<Mutex<Poller>>,
+}
+
+struct Request {
+    scope: Scope,
+    task: JoinHandle<Result<Vec<Lease>, Error>>,
+}
+
+impl Claimer {
+    pub(super) fn new(queues: Queues, source: EntityName) -> Self {
+        let poller = Poller::default();
+        let avoided = Arc::clone(&poller.avoided);
+        Self { queues, source, avoided, request: Mutex::default(), poller: Arc::new(Mutex::new(poller)) }
+    }
+
+    /// Up to `max` leases, or none after `wait`. A session may turn out to have no messages.
+    pub(super) async fn claim(&self, max: usize, wait: Duration) -> Result<Vec<Lease>, Error> {
+        self.claim_in(Scope::All, max, wait).await
+    }
+
+    /// Waits for up to `max` lanes that have a caller on this host.
+    pub(super) async fn claim_awaited(&self, max: usize) -> Result<Vec<Lease>, Error> {
+        if self.request.lock().await.as_ref().is_some_and(|request| request.scope == Scope::All) {
+            self.suspend().await;
+        }
+        self.claim_in(Scope::Awaited, max, Duration::MAX).await
+    }
+
+    async fn claim_in(&self, scope: Scope, max: usize, wait: Duration) -> Result<Vec<Lease>, Error> {
+        let began = Instant::now();
+        let mut request = self.request.lock().await;
+        loop {
+            let entity = self.queues.catalog().source(&self.source)?;
+            let mut woken = self.queues.0.wake.subscribe(entity.id);
+            let mut registered = self.queues.0.awaited.subscribe(entity.id);
+            let is_resumed = request.is_some();
+            let running = request.get_or_insert_with(|| self.start(entity, scope, max));
+            let result = (&mut running.task).await;
+            *request = None;
+            let mut leases = result.map_err(|error| Error::Unavailable(format!("claiming was aborted: {error}")))??;
+            leases.truncate(max);
+            if leases.is_empty() && is_resumed {
+                continue;
+            }
+            let left = wait.saturating_sub(began.elapsed());
+            if !leases.is_empty() || left.is_zero() {
+                return Ok(leases);
+            }
+            tokio::select! {
+                _ = woken.changed() => {}
+                _ = registered.changed(), if scope == Scope::Awaited => {}
+                () = sleep(left.min(POLL)) => {}
+            }
+        }
+    }
+
+    fn start(&self, entity: Arc<Entity>, scope: Scope, max: usize) -> Request {
+        let queues = self.queues.clone();
+        let poller = Arc::clone(&self.poller);
+        let task = tokio::spawn(async move {
+            let mut poller = poller.lock().await;
+            match scope {
+                Scope::All => poller.claim_any(&queues, &entity, max).await,
+                Scope::Awaited => poller.claim_awaited(&queues, &entity, max).await,
+            }
+        });
+        Request { scope, task }
+    }
+
+    /// Releases what a cancelled call has claimed.
+    pub(super) async fn suspend(&self) {
+        let Some(request) = self.request.lock().await.take() else { return };
+        // A failed request has claimed nothing, or its leases expire.
+        if let Ok(Ok(leases)) = request.task.await {
+            join_all(leases.iter().map(Lease::abandon)).await;
+        }
+    }
+}
+
+/// What one poll remembers for the next.
+#[derive(Default)]
+struct Poller {
+    avoided: Arc<Avoided>,
+    reclaimed_at: Option<Instant>,
+    next_search: Option<Instant>,
+    /// Set if the last claim left no ready lane.
+    drained_at: Option<Instant>,
+    /// The lanes that have been requested since the last one that was reserved for the oldest.
+    since_oldest: usize,
+}
+
+impl Poller {
+    async fn claim_any(&mut self, queues: &Queues, entity: &Arc<Entity>, max: usize) -> Result<Vec<Lease>, Error> {
+        let awaited = &queues.0.awaited;
+        let mut selection = self.select(max);
+        let mut unused_hints = Vec::new();
+        if self.drained_at.is_some_and(|at| at.elapsed() < 2 * POLL) {
+            // Without a backlog, the cheaper statement takes all ready lanes.
+            unused_hints = awaited.take_hints(entity.id, usize::MAX);
+        } else {
+            self.search(queues, entity).await?;
+            let requested = self.since_oldest.saturating_add(max);
+            self.since_oldest = requested % OLDEST_SHARE;
+            selection.awaited = awaited.take_hints(entity.id, max - requested / OLDEST_SHARE);
+        }
+        let leases = queues.claim_ready(entity, &selection).await?;
+        self.drained_at = (leases.len() < max).then(Instant::now);
+        if self.drained_at.is_none() {
+            unused_hints.into_iter().for_each(|target| awaited.hint(entity.id, target));
+            leases.iter().for_each(|lease| awaited.remove_hint(&lease.lane));
+        }
+        Ok(leases)
+    }
+
+    /// Sends no statement while no caller waits.
+    async fn claim_awaited(&mut self, queues: &Queues, entity: &Arc<Entity>, max: usize) -> Result<Vec<Lease>, Error> {
+        self.drained_at = None;
+        self.search(queues, entity).await?;
+        loop {
+            let awaited = queues.0.awaited.take_hints(entity.id, max);
+            if awaited.is_empty() {
+                return Ok(Vec::new());
+            }
+            let leases = queues.claim_ready(entity, &Selection { awaited, ..self.select(0) }).await?;
+            if !leases.is_empty() {
+                return Ok(leases);
+            }
+        }
+    }
+
+    fn select(&mut self, fill_to: usize) -> Selection {
+        let reclaims = self.reclaimed_at.is_none_or(|at| at.elapsed() >= POLL);
+        if reclaims {
+            self.reclaimed_at = Some(Instant::now());
+        }
+        Selection { awaited: Vec::new(), fill_to, reclaims, avoided: Arc::clone(&self.avoided) }
+    }
+
+    /// Finds the awaited lanes that another host, or the end of a delay, has made ready.
+    async fn search(&mut self, queues: &Queues, entity: &Entity) -> Result<(), Error> {
+        if self.next_search.is_some_and(|at| at > Instant::now()) {
+            return Ok(());
+        }
+        let targets = queues.0.awaited.without_hint(entity.id);
+        let count = u32::try_from(targets.len()).unwrap_or(u32::MAX);
+        self.next_search = Some(Instant::now() + POLL.max(SEARCH_PAUSE * count));
+        if targets.is_empty() {
+            return Ok(());
+        }
+        queues.find_ready(entity.id, targets).await.map_err(transport_error)
+    }
+}

@@ -1,0 +1,56 @@
+//! Commits whose checks and writes share a round trip.
+
+use futures_util::future::join_all;
+use sprag_core::{
+    effect::{HistoryKind, StoreWrite},
+    run::{StateRead, StateWrite, Version},
+};
+use sprag_engine::{CommitError, Written};
+use sprag_store::prelude::*;
+use sprag_testkit::{
+    databases::{Server, Setup},
+    store::sample,
+};
+
+use super::{assert_consistent, claim, commit, id, open, send};
+use crate::support::{options, shop};
+
+/// A run that has found no value under its id, and stores one.
+fn create(id: &str) -> StoreWrite {
+    let write = StateWrite { key: id.into(), value: Some("value".into()), ttl: None };
+    let read = StateRead::Key { key: id.into(), version: Version::default() };
+    StoreWrite {
+        record: vec![id.into()],
+        history: Some(sample::line(id, HistoryKind::Run)),
+        ..sample::changes(vec![write], vec![read])
+    }
+}
+
+/// The commits share a transaction, because all are queued before the single-threaded runtime can start any.
+#[tokio::test]
+async fn a_wrong_assumption_affects_only_its_own_write() {
+    let server = Server::start(Setup::default());
+    let host = open(options(&server.url("postgres"))).await;
+    let store = host.store();
+    let mut claims = Vec::new();
+    for id in ["duplicate", "first", "conflict", "second"] {
+        send(&host, id, id).await;
+        claims.push(claim(&host).await);
+    }
+    store.write(&shop(), sample::record(&["duplicate"])).await.unwrap();
+    store.write(&shop(), StoreWrite { record: Vec::new(), ..create("conflict") }).await.unwrap();
+    let mut results = Vec::new();
+    for pair in claims.chunks(2) {
+        results.extend(join_all(pair.iter().map(|(claim, it)| commit(&**claim, it, create(id(it))))).await);
+    }
+    assert!(matches!(results[..2], [Ok(Written::AlreadyDecided), Ok(Written::Done)]), "{results:?}");
+    assert!(matches!(results[2..], [Err(CommitError::StateConflict), Ok(Written::Done)]), "{results:?}");
+    let keys = Vec::from_iter(store.state_scan(&shop(), "", None, 10).await.unwrap().into_iter().map(|(key, _)| key));
+    assert_eq!(keys, ["conflict", "first", "second"]);
+    assert!(claims[2].0.is_unflushed() && !claims[3].0.is_unflushed(), "only a commit flushes its claim");
+    assert_consistent(&server.client("postgres").await).await;
+
+    let (claim, delivery) = &claims[2];
+    assert!(matches!(commit(&**claim, delivery, create("conflict")).await, Err(CommitError::StateConflict)));
+    assert_eq!(server.log().matches("ERROR:  state was changed").count(), 1, "a conflict pauses optimistic commits");
+}
