@@ -6,6 +6,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use axum::{
     Router,
+    body::Bytes,
     extract::State,
     http::{HeaderMap, StatusCode, Uri},
 };
@@ -92,7 +93,8 @@ impl Provider {
     }
 }
 
-async fn respond(State(shared): State<Arc<Shared>>, uri: Uri, headers: HeaderMap) -> StatusCode {
+/// Reads the body first, because an earlier response would cut the request short.
+async fn respond(State(shared): State<Arc<Shared>>, uri: Uri, headers: HeaderMap, _body: Bytes) -> StatusCode {
     let path = uri.path().trim_start_matches('/');
     let key = headers["idempotency-key"].to_str().unwrap();
     let _open = Arc::clone(shared.open.lock().entry(path.to_owned()).or_default());
