@@ -472,8 +472,7 @@ impl Handler {
                 store.data_mut().note_timeout();
                 return Err(wasmtime::Error::new(Stop::Timeout));
             }
-            store.data().clock.note_yield();
-            Ok(UpdateDeadline::YieldCustom(1, Box::pin(tokio::task::yield_now())))
+            Ok(UpdateDeadline::YieldCustom(1, Box::pin(store.data().clock.yield_cpu())))
         });
         Ok(store)
     }

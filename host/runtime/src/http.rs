@@ -188,10 +188,13 @@ impl Calls {
     fn dispatch(&mut self, mut request: Request<WasiBody>, options: RequestOptions) -> Result<PendingResponse, Error> {
         let call = self.admit(&mut request)?;
         let memo = self.run.as_ref().and_then(|run| run.memo.clone());
+        let clock = Arc::clone(&call.clock);
         let send = move |request| call.carry_out(request, options);
-        let Some(traffic) = &mut self.traffic else { return Ok(Box::new(repeat::send_once(memo, request, send))) };
+        let Some(traffic) = &mut self.traffic else {
+            return Ok(Box::new(repeat::send_once(memo, clock, request, send)));
+        };
         let (request, capture) = traffic.request(request);
-        let pending = Box::pin(repeat::send_once(memo, request, send));
+        let pending = Box::pin(repeat::send_once(memo, clock, request, send));
         Ok(Box::new(async move {
             let (response, worker) = pending.await.inspect_err(|error| capture.error(error))?;
             Ok((capture.response(response), worker))

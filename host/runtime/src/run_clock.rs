@@ -14,6 +14,9 @@ use sprag_clock::Stopwatch;
 const DEFAULT_STEP_TIMEOUT: Duration = Duration::from_secs(300);
 /// The shortest timer while the clock is stopped.
 const PAUSED_CHECK: Duration = Duration::from_millis(50);
+/// The waits for a CPU after a run's first time slices cost nothing, so an overloaded host fails no short run. Later
+/// ones count, or many busy loops would prolong each other.
+const FREE_YIELDS: u32 = 5;
 
 /// Points in time are readings of `stopwatch`.
 pub(crate) struct RunClock {
@@ -38,6 +41,7 @@ struct Activity {
     waiting_since: Option<Duration>,
     /// The guest is suspended only to let other tasks run.
     has_yielded: bool,
+    yields: u32,
     /// Set during a call to the store: when its response is overdue.
     store_due: Option<Duration>,
     /// The run has lost time to a late response or an outage.
@@ -153,9 +157,16 @@ impl RunClock {
         }
     }
 
-    /// The guest's next suspension counts as work.
-    pub(crate) fn note_yield(&self) {
-        self.activity.lock().has_yielded = true;
+    /// Lets other tasks run while the guest computes.
+    pub(crate) fn yield_cpu(&self) -> impl Future<Output = ()> + use<> {
+        let mut activity = self.activity.lock();
+        activity.has_yielded = true;
+        activity.yields = activity.yields.saturating_add(1);
+        let pause = (activity.yields <= FREE_YIELDS).then(|| self.stopwatch.pause());
+        async move {
+            tokio::task::yield_now().await;
+            drop(pause);
+        }
     }
 
     /// Awaits a store that has `time` to respond. Also returns whether it was late by a tenth of `limits.time`.
@@ -175,7 +186,7 @@ impl RunClock {
         self.activity.lock().was_store_late = true;
     }
 
-    /// Whether the store has caused the timeout. An earlier delay does not excuse a try that was waiting for a response.
+    /// Whether the store has caused the timeout. An earlier delay does not excuse a try that was waiting.
     pub(crate) fn is_store_at_fault(&self) -> bool {
         let activity = self.activity.lock();
         let is_overdue = activity.store_due.is_some_and(|due| self.stopwatch.elapsed() >= due);
@@ -258,6 +269,17 @@ mod tests {
                 }
             };
             assert_eq!(clock.drive(pin!(guest)).await, expected);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_first_waits_for_a_cpu_are_free() {
+        let clock = RunClock::start(LIMIT);
+        for number in 1..=FREE_YIELDS + 1 {
+            let yielded = clock.yield_cpu();
+            sleep(LIMIT * 2).await;
+            yielded.await;
+            assert_eq!(clock.remaining_work().is_zero(), number > FREE_YIELDS);
         }
     }
 

@@ -16,7 +16,7 @@ use wasmtime_wasi::{
     },
 };
 
-use crate::{headroom, run_state::RunState, snapshot::memory::GuestMemory, waiting};
+use crate::{headroom, input::RunSql, run_state::RunState, snapshot::memory::GuestMemory, waiting};
 
 /// Compacting and expanding cost about as much as a short run, so only a long wait pays for them.
 const LONG_WAIT: Duration = Duration::from_secs(1);
@@ -29,16 +29,28 @@ const EXPANSION_INTERVAL: Duration = Duration::from_millis(2);
 pub(crate) struct Suspension {
     memory: Option<Arc<GuestMemory>>,
     stopwatch: Stopwatch,
+    /// Of a step, which can wait for minutes, and must not keep other runs from SQL meanwhile.
+    sql: Option<Arc<dyn RunSql>>,
 }
 
 impl Suspension {
     pub(crate) fn of(state: &RunState) -> Self {
         let memory = state.snapshot.as_ref().map(|snapshot| Arc::clone(&snapshot.memory));
-        Self { memory, stopwatch: state.clock.stopwatch.clone() }
+        let sql = state.input.step.as_ref().and_then(|_| state.input.sql.clone());
+        Self { memory, stopwatch: state.clock.stopwatch.clone(), sql }
     }
 
     pub(crate) async fn until<F: Future>(self, event: F) -> F::Output {
-        let event = pin!(event);
+        let mut event = pin!(event);
+        let event = pin!(async {
+            if let Some(sql) = &self.sql {
+                if let Ok(output) = timeout(SHORT_WAIT, &mut event).await {
+                    return output;
+                }
+                sql.suspend();
+            }
+            event.await
+        });
         let mut event = pin!(waiting::outside(event));
         let Some(memory) = self.memory else { return event.await };
         let patience = if headroom::is_overcommitted() { EXPANSION_INTERVAL } else { SHORT_WAIT };

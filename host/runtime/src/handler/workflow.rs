@@ -89,6 +89,8 @@ struct Guest {
     call: Pin<Box<dyn Future<Output = Returned> + Send>>,
     directives: mpsc::UnboundedSender<(Directive, Arc<RunClock>)>,
     reports: mpsc::UnboundedReceiver<Report>,
+    /// Of the first section, which no directive begins.
+    first_clock: Arc<RunClock>,
     /// Ends the call, and keeps its store for the diagnosis.
     time_out: oneshot::Sender<()>,
 }
@@ -111,7 +113,8 @@ impl ComponentFunction {
             Some(Directive::RunStep { input, .. }) => {
                 RunClock::start_step(limit, input.step.as_ref().and_then(|step| step.timeout))
             }
-            _ => RunClock::start(limit),
+            Some(_) => RunClock::start(limit),
+            None => Arc::clone(&guest.first_clock),
         };
         if let Some(directive) = directive {
             guest.directives.send((directive, Arc::clone(&clock))).map_err(|_| None)?;
@@ -174,6 +177,7 @@ impl WorkflowFunction for ComponentFunction {
     async fn start(&mut self, moment: Moment, seed: [u8; 32]) -> Response {
         let handler = Arc::clone(&self.handler);
         let clock = RunClock::start(handler.config().limits.time);
+        let first_clock = Arc::clone(&clock);
         let (mut store, exports, runs) = match handler.image.as_ref().and_then(|_| handler.restored.take()) {
             Some(mut live) => {
                 live.store.data_mut().begin(Arc::clone(&moment.input), clock);
@@ -219,7 +223,7 @@ impl WorkflowFunction for ComponentFunction {
             };
             Returned { came, store, exports, runs }
         });
-        self.guest = Some(Guest { call, directives, reports, time_out });
+        self.guest = Some(Guest { call, directives, reports, first_clock, time_out });
         self.run_function(None).await
     }
 

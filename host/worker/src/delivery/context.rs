@@ -13,6 +13,7 @@ use tracing::warn;
 use super::{
     admission::{self, Admission},
     batch::Batch,
+    interruption,
 };
 use crate::{
     contention::RunLocks,
@@ -100,14 +101,22 @@ impl<'a, 'm> DeliveryContext<'a, 'm> {
     }
 
     /// Waits for the locks of the next run. Returns false if the host stops, unless that would repeat a request.
+    /// A long step can hold them for minutes, so whatever interrupts a turn also ends this wait.
     pub(super) async fn wait_for_locks(&mut self) -> bool {
         // The locks must last until the commit.
         self.batch = None;
         let has_requests = self.memos.has_requests();
+        let turn = self.workflow.and_then(|workflow| workflow.turn.as_ref());
+        let cancelled = async {
+            turn?.wait_for_forced_cancellation().await;
+            Some(())
+        };
         tokio::select! {
             biased;
             () = self.locks.wait(has_requests) => true,
             () = self.claim.endpoint.stop.wait(), if !has_requests => false,
+            _ = interruption::wait(self.claim.endpoint, self.observer.fence) => false,
+            Some(()) = cancelled => true,
         }
     }
 

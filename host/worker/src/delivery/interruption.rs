@@ -14,7 +14,7 @@ pub(super) async fn wait(endpoint: &Endpoint, fence: Fence<'_>) -> Result<Step, 
             tracing::warn!(
                 endpoint = %endpoint.config.name,
                 session = fence.claim.session().map(|session| session.as_str()),
-                "a workflow's step has outlasted shutdown_grace; it is aborted, and will run again"
+                "a waiting run has outlasted shutdown_grace; it is aborted, and will run again"
             );
             Ok(Step::release(Duration::ZERO))
         }

@@ -1,6 +1,6 @@
 //! Performs the actions that a [`TurnRun`] chooses: it reads the store, and runs the function and its steps.
 
-mod interruptions;
+pub(super) mod interruptions;
 mod overlap;
 mod steps;
 
@@ -51,8 +51,6 @@ pub(super) struct Driver<'a> {
     idle: IdleInstances,
     tries: Tries,
     reports_attention: bool,
-    /// An earlier turn of this delivery has not committed.
-    is_repeated: bool,
     /// Its tries so far have only returned values, so further such results can join them.
     may_join_results: bool,
     needs_repair: bool,
@@ -74,7 +72,6 @@ impl<'a> Driver<'a> {
         delivery: &'a RunInput,
         summary: RunSummary,
         may_run_ahead: bool,
-        is_repeated: bool,
     ) -> Self {
         Self {
             services,
@@ -82,7 +79,6 @@ impl<'a> Driver<'a> {
             idle: IdleInstances::default(),
             tries: Tries::default(),
             reports_attention: false,
-            is_repeated,
             may_join_results: may_run_ahead,
             delivery,
             summary,
@@ -105,7 +101,7 @@ impl<'a> Driver<'a> {
         let (idle, earlier_tries) = self.services.cache.take(&self.delivery.endpoint, &key);
         self.idle = idle;
         self.tries = self.claim_tries.take(&key).or(earlier_tries).unwrap_or_default();
-        self.tries.begin_turn(self.is_repeated);
+        self.tries.begin_turn();
         let mut run = TurnRun::new(turn, trigger, self.delivery.event_id.clone());
         let mut output = match self.perform_actions(&mut run).await {
             Ok(None) => self.commit(run, is_start),
@@ -173,7 +169,7 @@ impl<'a> Driver<'a> {
             (_, unit.writes) = overlay.take();
         }
         let workflow = turn.finish(&mut unit);
-        self.tries.retain_running(&workflow);
+        self.tries.end_turn(&workflow);
         self.choose_kept_instances(&workflow, history, now);
         match workflow.phase {
             // As for a plain handler, a discarded start message leaves nothing behind.
@@ -289,10 +285,9 @@ impl TurnContext for Driver<'_> {
         self.may_run_ahead && self.has_room() && self.instance.as_ref().is_some_and(is_local)
     }
 
-    /// A limit counts each step, and a claim has one permit.
     fn may_overlap(&self) -> bool {
-        let is_closing = self.claim_tries.is_closing() && !self.tries.is_empty();
-        self.reports_attention && self.services.config.limiter.is_none() && !is_closing
+        let is_allowed = self.services.config.limiter.as_ref().is_none_or(|limiter| limiter.allows_overlap());
+        self.reports_attention && is_allowed && !self.claim_tries.is_closing()
     }
 
     fn ready_result(&self) -> Option<OperationId> {

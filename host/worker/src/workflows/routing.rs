@@ -155,6 +155,7 @@ pub(crate) async fn route(
         name,
         digest,
         may_run_ahead,
+        is_cancelled: false.into(),
     };
     Ok(WorkflowFacts { turn: Some(turn), ..facts })
 }

@@ -1,6 +1,9 @@
 //! The run of a delivery that is a workflow's turn.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering::Relaxed},
+};
 
 use futures_util::future::BoxFuture;
 use sprag_core::{
@@ -13,7 +16,7 @@ use sprag_core::{
 use sprag_runtime::{RunInput, RunOutput};
 
 use super::{
-    driver::Driver,
+    driver::{Driver, interruptions::QueueWatch},
     error::WorkflowError,
     inputs,
     messages::{Recipient, Stored},
@@ -66,6 +69,8 @@ pub(crate) struct PlannedTurn {
     /// The version for the event's history, unless the turn runs another.
     pub(super) digest: Digest,
     pub(super) may_run_ahead: bool,
+    /// A forced cancellation is queued behind this wake.
+    pub(super) is_cancelled: AtomicBool,
 }
 
 type Finished = (RunOutput, RunSummary);
@@ -81,12 +86,31 @@ impl PlannedTurn {
         }
     }
 
-    pub(crate) fn runs_code(&self) -> bool {
-        matches!(self.role, Role::Start(_) | Role::Wake(_))
+    /// A wake that takes the results of overlapping tries needs none.
+    pub(crate) fn needs_permit(&self) -> bool {
+        match self.role {
+            Role::Start(_) => true,
+            Role::Wake(_) => !self.records.iter().any(|stored| self.step_tries.is_pending_for(&stored.key)),
+            _ => false,
+        }
+    }
+
+    /// Returns once a forced cancellation is queued. The next run then only moves the wake behind it.
+    pub(crate) async fn wait_for_forced_cancellation(&self) {
+        let workflow = self.records.first().and_then(|stored| stored.workflow.as_ref());
+        let (Role::Wake(Trigger::Wake), Some(workflow)) = (&self.role, workflow) else {
+            return std::future::pending().await;
+        };
+        QueueWatch::new(&self.services, workflow, &RunInput::default()).wait(false).await;
+        self.is_cancelled.store(true, Relaxed);
     }
 
     pub(crate) fn summary(&self) -> RunSummary {
-        let kind = if matches!(self.role, Role::Start(_)) { RunKind::Start } else { RunKind::Turn { retried: None } };
+        let kind = if matches!(self.role, Role::Start(_)) {
+            RunKind::Start
+        } else {
+            RunKind::Turn { retried: None, uses_permit: false }
+        };
         RunSummary { handler: self.name.clone(), digest: self.digest, version: None, steps: Vec::new(), kind }
     }
 
@@ -99,7 +123,7 @@ impl PlannedTurn {
             // recording, and a scenario crashes around each step.
             let may_run_ahead =
                 self.may_run_ahead && !is_repeated && !input.record_success && input.environment.is_none();
-            let finished = self.take(&input, may_run_ahead, is_repeated).await;
+            let finished = self.take(&input, may_run_ahead).await;
             let (mut output, summary) = finished.unwrap_or_else(|error| (error.into_output(), self.summary()));
             publishing::finish_own_messages(&mut output.unit, &input);
             if let Some(observer) = observer {
@@ -110,16 +134,12 @@ impl PlannedTurn {
         })
     }
 
-    async fn take(
-        &self,
-        delivery: &RunInput,
-        may_run_ahead: bool,
-        is_repeated: bool,
-    ) -> Result<Finished, WorkflowError> {
+    async fn take(&self, delivery: &RunInput, may_run_ahead: bool) -> Result<Finished, WorkflowError> {
         let services = &self.services;
-        let driver = || Driver::new(services, &self.step_tries, delivery, self.summary(), may_run_ahead, is_repeated);
+        let driver = || Driver::new(services, &self.step_tries, delivery, self.summary(), may_run_ahead);
         let stored = match (&self.role, self.records.first()) {
             (Role::Start(start), Some(stored)) => return self.start(stored, start, driver()).await,
+            (Role::Wake(_), Some(stored)) if self.is_cancelled.load(Relaxed) => services.requeue_wake(stored, delivery),
             (Role::Wake(trigger), Some(stored)) => return self.wake(stored, trigger, driver()).await,
             (Role::Ended(end), _) => Err(end.clone()),
             (Role::Cancel, _) => {

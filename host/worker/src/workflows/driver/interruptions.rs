@@ -19,7 +19,7 @@ use crate::{
 /// A shorter step never reads the queue.
 const DELAY: Duration = Duration::from_secs(1);
 
-pub(super) struct QueueWatch<'a> {
+pub(crate) struct QueueWatch<'a> {
     services: &'a WorkflowServices,
     workflow: &'a Workflow,
     delivery: &'a RunInput,
@@ -28,12 +28,12 @@ pub(super) struct QueueWatch<'a> {
 }
 
 impl<'a> QueueWatch<'a> {
-    pub(super) fn new(services: &'a WorkflowServices, workflow: &'a Workflow, delivery: &'a RunInput) -> Self {
+    pub(crate) fn new(services: &'a WorkflowServices, workflow: &'a Workflow, delivery: &'a RunInput) -> Self {
         Self { services, workflow, delivery, not_before: Instant::now() + DELAY, position: QueuePosition::default() }
     }
 
     /// Returns at a forced cancellation of the workflow, or with `takes_any` at any message.
-    pub(super) async fn wait(&mut self, takes_any: bool) {
+    pub(crate) async fn wait(&mut self, takes_any: bool) {
         if self.delivery.environment.is_some() {
             return pending().await;
         }
