@@ -1,6 +1,6 @@
 //! Makes runs that send requests take turns on the data that they share.
 //!
-//! The commit's validation keeps the data correct, but it cannot undo a request that was sent on an outdated value. So a
+//! The commit's validation keeps the data correct, but cannot undo a request that was sent on an outdated value. So a
 //! run locks what it has read before it sends a request, if it is expected to change that. If a lock is taken, the run
 //! ends there, waits without an instance or a connection, and is repeated. The locks are only advisory.
 //!

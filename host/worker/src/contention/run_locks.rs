@@ -186,7 +186,7 @@ impl RunLocks {
                     }
                     return Some(guard.extend().await);
                 }
-                (Ok(guard), Access::Unknown, _) => return Some(KeyGuard::Local { _guard: guard }),
+                (Ok(guard), Access::Unknown, _) => return Some(guard.extend().await),
                 (Ok(_), Access::Read, _) => break,
                 (Err(_), Access::Unknown, Some(site)) => self.locks.forecast.record(site, false),
                 (Err(_), ..) => {}
