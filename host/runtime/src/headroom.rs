@@ -24,7 +24,8 @@ const SMALL_RESERVATION: u64 = 128 << 20;
 const UNMEASURED_INSTANCES: usize = 2_048;
 /// With fewer instances, the process's memory says little about their size.
 const MIN_SAMPLE: usize = 64;
-/// An eighth of the memory stays free, up to this much.
+/// An eighth of the memory stays free, within these bounds.
+const MIN_RESERVE: u64 = 48 << 20;
 const MAX_RESERVE: u64 = 1 << 30;
 /// How long a measurement is used, with less and with more than [`MAX_RESERVE`] to spare.
 const SHORT_VALIDITY: Duration = Duration::from_millis(10);
@@ -90,7 +91,7 @@ impl Headroom {
         let instances = INSTANCES.get();
         let reserved = RESERVED.get();
         let memory = match recent_memory() {
-            Some(memory) => (spare(memory) / (memory.private / instances.max(MIN_SAMPLE) as u64).max(1)) as usize,
+            Some(memory) => (spare(memory) / estimate_run_size(memory, instances)) as usize,
             None => UNMEASURED_INSTANCES.saturating_sub(instances),
         };
         Self {
@@ -111,6 +112,18 @@ impl Headroom {
     }
 }
 
+/// The allocator keeps the memory of a burst's instances, and reuses it. Until it has returned half, the burst therefore
+/// gives a better estimate than the few instances that remain.
+fn estimate_run_size(memory: Memory, instances: usize) -> u64 {
+    static PEAK: Mutex<(usize, u64)> = Mutex::new((0, 0));
+    let mut peak = PEAK.lock();
+    let (peak_instances, peak_bytes) = *peak;
+    if instances >= peak_instances || !(peak_bytes / 2..peak_bytes * 2).contains(&memory.private) {
+        *peak = (instances, memory.private);
+    }
+    (memory.private / peak.0.max(MIN_SAMPLE) as u64).max(1)
+}
+
 fn recent_memory() -> Option<Memory> {
     static LATEST: Mutex<Option<(Instant, Option<Memory>)>> = Mutex::new(None);
     let now = sprag_clock::real::instant();
@@ -125,7 +138,7 @@ fn recent_memory() -> Option<Memory> {
 }
 
 fn reserve(memory: Memory) -> u64 {
-    (memory.total / 8).min(MAX_RESERVE)
+    (memory.total / 8).clamp(MIN_RESERVE, MAX_RESERVE)
 }
 
 fn spare(memory: Memory) -> u64 {
@@ -135,6 +148,11 @@ fn spare(memory: Memory) -> u64 {
 /// Whether to save memory at the cost of processor time. This begins before admission stops.
 pub(crate) fn is_memory_short() -> bool {
     recent_memory().is_some_and(|memory| spare(memory) < reserve(memory))
+}
+
+/// Whether the reserve is in use, or compacted instances may need it.
+pub(crate) fn is_memory_exhausted() -> bool {
+    is_overcommitted() || recent_memory().is_some_and(|memory| spare(memory) == 0)
 }
 
 /// Whether memory is short, and could run out if all compacted instances resumed together.

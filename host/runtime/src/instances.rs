@@ -22,8 +22,8 @@ use crate::{bindings::Everything, config::Isolation, headroom, input::RunInput, 
 const MAX_RUNS: u32 = 10_000;
 /// Idle restored instances of all handlers together. They use no pool slots, so they have a bound of their own.
 const MAX_RESTORED: usize = 256;
-/// The same while memory is short.
-const MIN_RESTORED: usize = 64;
+/// The same while memory is exhausted.
+const MIN_RESTORED: usize = 16;
 
 /// An instance that can be called.
 pub(crate) struct Live {
@@ -156,7 +156,7 @@ impl Restored {
         }
         let mut queue = self.queue.lock();
         queue.push_back((self.id, live));
-        let is_short = queue.len() > MIN_RESTORED && headroom::is_memory_short();
+        let is_short = queue.len() > MIN_RESTORED && headroom::is_memory_exhausted();
         let surplus = queue.len().saturating_sub(if is_short { MIN_RESTORED } else { MAX_RESTORED });
         let evicted: Vec<_> = queue.drain(..surplus).collect();
         // Dropping an instance makes system calls, which other runs should not wait for.

@@ -20,7 +20,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use wasmtime::{LinearMemory, MemoryCreator, MemoryType};
 
 use super::{Split, faults::PageFaults};
-use crate::headroom::{COMPACTED_BYTES, Usage};
+use crate::headroom::{self, COMPACTED_BYTES, Usage};
 
 /// All that a 32-bit guest can address. With the guard after it, compiled code needs no bounds checks.
 pub(crate) const RESERVATION: usize = 4 << 30;
@@ -256,6 +256,7 @@ impl Drop for GuestMemory {
         // A mapping that cannot be restored is unmapped.
         // SAFETY: exclusive access shows that the instance is gone.
         if let (false, Ok(slot)) = (self.is_damaged.load(Relaxed), IDLE_SLOTS.try_acquire())
+            && !headroom::is_memory_exhausted()
             && unsafe { self.restore(PageFaults::Possible) }.is_ok()
         {
             self.image.idle.lock().extend(self.mapping.take().map(|mapping| (mapping, slot)));
