@@ -163,11 +163,12 @@ impl Capacity {
 
     /// An overloaded provider responds later, which would admit even more runs. Frequent failures therefore decrease
     /// the slots multiplicatively, and each success adds one.
-    pub(crate) fn record(&self, end: &End) {
+    pub(crate) fn record(&self, end: &End, is_external: bool) {
         if self.growth.is_none() {
             return;
         }
-        let has_failed = matches!(end, End::Transient { .. } | End::Failed { .. });
+        // A message that is rejected before any request says nothing against the provider.
+        let has_failed = matches!(end, End::Transient { .. }) || is_external && matches!(end, End::Failed { .. });
         let mut overload = self.overload.lock();
         overload.failure_rate += (f64::from(has_failed) - overload.failure_rate) * RUN_WEIGHT;
         let claims = self.load.claims.load(Relaxed);

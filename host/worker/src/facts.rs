@@ -32,6 +32,8 @@ pub(crate) struct Facts {
     pub(crate) call: Option<Box<StoredCall>>,
     pub(crate) workflows: PrefetchedRecords,
     pub(crate) crashes: Crashes,
+    /// Another host has crashed while it held the message, which `crashes` excuses if it may only have been prefetched.
+    pub(crate) has_unexplained_delivery: bool,
     pub(crate) provenance: Provenance,
     pub(crate) lease: Lease,
     pub(crate) queried_at: Timestamp,
@@ -170,11 +172,25 @@ async fn query(
         None => None,
     };
     let evidence = evidence(endpoint, provenance);
-    let crashes = match evidence.is_empty() || answer.decision.is_some() {
-        true => Crashes::default(),
-        false => evidence.weigh(&endpoint.rules, arrival, config.store.history(&config.name, &arrival.event_id).await?),
-    };
-    Ok(Facts { identified, action, call, workflows, crashes, provenance, lease: Lease::default(), queried_at })
+    let mut crashes = Crashes::default();
+    let mut has_unexplained_delivery = false;
+    if !evidence.is_empty() && answer.decision.is_none() {
+        let history = config.store.history(&config.name, &arrival.event_id).await?;
+        let explained = history.iter().filter(|line| line.message_id == arrival.message_id).count();
+        has_unexplained_delivery = evidence.deliveries.is_some_and(|count| count as usize > explained);
+        crashes = evidence.weigh(&endpoint.rules, arrival, history);
+    }
+    Ok(Facts {
+        identified,
+        action,
+        call,
+        workflows,
+        crashes,
+        has_unexplained_delivery,
+        provenance,
+        lease: Lease::default(),
+        queried_at,
+    })
 }
 
 fn evidence(Endpoint { config, recorder, .. }: &Endpoint, provenance: Provenance) -> CrashEvidence {
@@ -219,6 +235,7 @@ pub(crate) async fn gather_batch(context: ClaimContext<'_>, waiting: &[Incoming]
         action: None,
         workflows: PrefetchedRecords::default(),
         crashes: Crashes::default(),
+        has_unexplained_delivery: false,
         provenance: claim.provenance(&incoming.delivery),
         lease: Lease::default(),
         queried_at,

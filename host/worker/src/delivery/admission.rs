@@ -34,10 +34,11 @@ pub(super) async fn admit<'a>(
     let name = &endpoint.config.name;
     let id = arrival.message_id.as_ref().map_or("", |id| id.as_str());
     debug!(endpoint = %name, event = %arrival.event_id, id, asked_at = facts.queried_at.0, "no result is stored; running the handler");
+    let is_at_risk = facts.has_unexplained_delivery && endpoint.config.growth.is_some();
     let permit = tokio::select! {
         biased;
         () = endpoint.stop.wait(), if facts.crashes.count > 0 => return Err(Step::release(Duration::ZERO)),
-        permit = endpoint.isolation.admit(facts.crashes) => permit,
+        permit = endpoint.isolation.admit(facts.crashes, is_at_risk) => permit,
         () = endpoint.stop.wait() => return Err(Step::release(Duration::ZERO)),
     };
     if facts.crashes.is_last_try {

@@ -41,7 +41,7 @@ pub(super) async fn run<'r>(
     attempt: u32,
 ) -> Result<Ran<'r>, CommitError> {
     if context.admission.is_none() {
-        if runner.runs_code() && !context.claim.try_admit(context.facts.arrival()).await {
+        if runner.needs_permit() && !context.claim.try_admit(context.facts.arrival()).await {
             return Ok(Ran::Stop(Step::Limited));
         }
         match admission::admit(context.claim, context.facts, &context.observer).await {
@@ -77,7 +77,7 @@ pub(super) async fn run<'r>(
 enum Obstacle {
     /// It could not finish ahead of the batch's commit.
     Batch,
-    /// Another run has a lock that it needs.
+    /// Another run has a lock that it needs, or has changed what it sends.
     Lock,
 }
 
@@ -159,7 +159,9 @@ async fn execute(
     };
     let has_succeeded =
         matches!(output.end, End::Done | End::Handoff { .. }) && summary.steps.iter().all(|step| step.error.is_none());
-    if !context.locks.end_run(has_succeeded.then_some(&output.unit), context.memos.has_requests()) {
+    let has_diverged = context.memos.take_divergence();
+    let unit = (has_succeeded && !has_diverged).then_some(&output.unit);
+    if !context.locks.end_run(unit, &context.memos) || has_diverged {
         transaction.iter().for_each(|transaction| transaction.end());
         return Ok(Err(if speculative { Obstacle::Batch } else { Obstacle::Lock }));
     }
@@ -167,7 +169,7 @@ async fn execute(
         context.claim.permit.lock().iter_mut().for_each(Permit::count_run);
     }
     if let Some(end) = summary.observed_end(&output.end).filter(|_| !output.store_failed) {
-        endpoint.capacity.record(&end);
+        endpoint.capacity.record(&end, output.external);
     }
     context.observer.ran(&summary, attempt, output.took);
     if output.log_dropped > 0 {

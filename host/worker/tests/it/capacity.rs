@@ -1,6 +1,6 @@
 //! How many runs an endpoint starts, and which come first.
 
-use std::{cell::Cell, future::pending, time::Duration};
+use std::{cell::Cell, future::pending, sync::atomic::Ordering::Relaxed, time::Duration};
 
 use sprag_api::call::CallState;
 use sprag_core::run::{End, UnitOfWork};
@@ -132,11 +132,10 @@ async fn waiting_runs_recover_from_a_crash_together() {
     world.kill().await;
     world.go().await;
     until_started(&world, 80 + 64).await;
-    world.send_events("other", &["call"]).await;
-    world.until_completed(1).await;
     sleep(SETTLE).await;
-    assert_eq!(world.script.began().len(), 80 + 64 + 1, "another crash must not involve all suspects");
-    finish(world, gate, 81).await;
+    let claims = world.counters.of(&world.endpoint.name).load.claims.load(Relaxed);
+    assert_eq!((world.script.began().len(), claims), (80 + 64, 64 + 4), "another crash must not involve all suspects");
+    finish(world, gate, 80).await;
 }
 
 async fn a_caller_runs_while_a_backlog_has_all_slots(bench: Bench) {
