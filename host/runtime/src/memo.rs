@@ -29,6 +29,16 @@ impl RunMemos {
         self.0.lock().iter().any(|(_, memo)| memo.0.lock().has_requests())
     }
 
+    /// Whether the runs can be repeated without sending a request again.
+    pub fn are_repeatable(&self) -> bool {
+        self.0.lock().iter().all(|(_, memo)| memo.is_repeatable())
+    }
+
+    /// Whether a repeat has diverged since the last call, and has to run again with new random numbers.
+    pub fn take_divergence(&self) -> bool {
+        self.0.lock().iter().any(|(_, memo)| std::mem::take(&mut memo.0.lock().needs_restart))
+    }
+
     /// Frees the responses, although an idle instance may still refer to this.
     pub fn clear(&self) {
         self.0.lock().clear();
@@ -65,6 +75,11 @@ pub(crate) struct Memo(Mutex<Content>);
 #[derive(Default)]
 struct Content {
     seed: Option<[u8; 32]>,
+    is_seed_reused: bool,
+    /// The most requests that an earlier run with this seed has made.
+    last_requests: usize,
+    has_diverged: bool,
+    needs_restart: bool,
     readings: Vec<Duration>,
     next_reading: usize,
     /// How many readings preceded the last request.
@@ -83,6 +98,13 @@ impl Content {
     }
 
     fn rewind(mut self) -> Self {
+        self.last_requests = self.last_requests.max(self.current.len());
+        if std::mem::take(&mut self.has_diverged) {
+            self.last_requests = 0;
+            self.seed = None;
+            self.readings_before_request = 0;
+        }
+        self.is_seed_reused = self.seed.is_some();
         self.readings.truncate(self.readings_before_request);
         self.current.append(&mut self.earlier);
         Self { next_reading: 0, pending: 0, earlier: self.current, current: Vec::new(), ..self }
@@ -92,6 +114,8 @@ impl Content {
 pub(crate) enum Lookup {
     /// An earlier run has sent this request.
     Repeated(Arc<Exchange>),
+    /// The request must not be sent, because it could use an earlier nonce or key for other content.
+    Diverged,
     /// The request has to be sent, and its result recorded in the exchange.
     New(Box<Request<WasiBody>>, Arc<Exchange>),
 }
@@ -149,6 +173,11 @@ impl Memo {
             let exchange = content.earlier.remove(index);
             content.current.push(Arc::clone(&exchange));
             return Lookup::Repeated(exchange);
+        }
+        if content.has_diverged || content.is_seed_reused && content.current.len() < content.last_requests {
+            content.has_diverged = true;
+            content.needs_restart = true;
+            return Lookup::Diverged;
         }
         let exchange = Exchange::new(head, Arc::clone(&content.budget));
         content.current.push(Arc::clone(&exchange));

@@ -30,6 +30,7 @@ pub(super) fn send_once<F: Future<Output = Answered>>(
                 let worker: Worker = Box::new(async { Ok(()) });
                 exchange.replay().map(|response| (response.map(|body| with_clock(body, clock)), worker))
             }
+            Lookup::Diverged => Err(HttpError::Terminated.into()),
             Lookup::New(request, exchange) => match send(*request).await {
                 Ok((response, worker)) => Ok((exchange.record_response(response), worker)),
                 Err(error) => {

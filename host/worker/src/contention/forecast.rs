@@ -48,6 +48,16 @@ impl Forecast {
         }
     }
 
+    /// A single write, such as a token's renewal, must not make all runs wait in turn for a provider that fails.
+    pub(super) fn record_failure(&self, site: ReadSite) {
+        let mut scores = self.0.lock();
+        for key in site.0 {
+            if scores.get(key) == Some(1) {
+                scores.insert(key, 0);
+            }
+        }
+    }
+
     pub(super) fn record(&self, site: ReadSite, was_changed: bool) {
         let mut scores = self.0.lock();
         for key in site.0 {

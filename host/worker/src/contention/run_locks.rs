@@ -9,7 +9,7 @@ use sprag_core::{
     run::{UnitOfWork, Version},
 };
 use sprag_macros::async_trait;
-use sprag_runtime::{PendingRequest, StateReader, Unavailable};
+use sprag_runtime::{PendingRequest, RunMemos, StateReader, Unavailable};
 use tokio::time::{Instant, timeout};
 
 use super::{
@@ -103,11 +103,15 @@ impl RunLocks {
     }
 
     /// Returns false if the run must not commit, but [wait](Self::wait) and be repeated. `unit` is that of a success.
-    pub(crate) fn end_run(&self, unit: Option<&UnitOfWork>, has_requests: bool) -> bool {
+    pub(crate) fn end_run(&self, unit: Option<&UnitOfWork>, memos: &RunMemos) -> bool {
+        let has_requests = memos.has_requests();
         let state = &mut *self.state.lock();
         state.accessed.clear();
         let Some(run) = state.run.take().filter(|run| !run.was_refused) else { return false };
-        let Some(unit) = unit else { return true };
+        let Some(unit) = unit else {
+            run.read_before_request.values().for_each(|(_, site)| self.locks.forecast.record_failure(*site));
+            return true;
+        };
         if has_requests {
             let statements = run.transaction.map(|transaction| transaction.statements()).unwrap_or_default();
             let tables: Vec<&str> = statements.iter().filter_map(Resource::written_table).collect();
@@ -124,7 +128,7 @@ impl RunLocks {
                 may_commit = false;
             }
         }
-        may_commit || state.waits >= MAX_WAITS
+        may_commit || state.waits >= MAX_WAITS || !memos.are_repeatable()
     }
 
     /// Chooses the locks for the repeat after the delivery's `conflicts`-th conflict.
