@@ -90,6 +90,8 @@ pub(crate) async fn process<'a>(
     drop(last_run);
     if matches!(step, Step::Repeat | Step::Limited | Step::TooLarge(_)) {
         *incoming.memos.lock() = Some(Arc::clone(&context.memos));
+    } else {
+        context.memos.clear();
     }
     context.finish(step).await
 }
