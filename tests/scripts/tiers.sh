@@ -41,7 +41,7 @@ repeated_tests="
   + binary(process) & test(/^compatibility::workflows::(javascript|python)_resumes_after_restoring/)
   + binary(process) & test(/^azure::searches_of_a_long_queue/)
   + binary(servicebus) & test(/^scans::a_dead_letter_beyond_the_limit/)
-  + binary(process) & test(/^(repositories::slow|workflows::python_builds)::/)
+  + binary(process) & test(/^(repositories::slow|workflows::(python_builds|round_trips))::/)
   + binary(process) & test(/^bank::on_sql_server|bulk_repair_on_the_sql_server/)
   + (binary(embedded) + binary(sqlserver)) & test(/as_an_inbox::|transport_conformance::inbox_beside::/)"
 

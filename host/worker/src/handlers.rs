@@ -55,6 +55,8 @@ pub(crate) enum RunKind {
     /// Any other turn. `retried` is the error of a try that may be repeated.
     Turn {
         retried: Option<String>,
+        /// It has begun a try under its delivery's permit. Further overlapping tries wait for the rates themselves.
+        uses_permit: bool,
     },
 }
 
@@ -64,7 +66,7 @@ impl RunSummary {
     pub(crate) fn observed_end<'a>(&self, end: &'a End) -> Option<Cow<'a, End>> {
         self.version.as_ref()?;
         match (&self.kind, end) {
-            (RunKind::Turn { retried: Some(error) }, End::Done) => Some(Cow::Owned(End::transient(error))),
+            (RunKind::Turn { retried: Some(error), .. }, End::Done) => Some(Cow::Owned(End::transient(error))),
             (RunKind::Turn { .. } | RunKind::Start, End::Done) if self.steps.is_empty() => None,
             _ => Some(Cow::Borrowed(end)),
         }
@@ -72,7 +74,13 @@ impl RunSummary {
 
     /// Rate limits count a workflow's start and its steps.
     pub(crate) fn counts_for_limits(&self) -> bool {
-        !matches!(self.kind, RunKind::Turn { .. }) || !self.steps.is_empty()
+        !matches!(self.kind, RunKind::Turn { uses_permit: false, .. })
+    }
+
+    pub(crate) fn use_permit(&mut self) {
+        if let RunKind::Turn { uses_permit, .. } = &mut self.kind {
+            *uses_permit = true;
+        }
     }
 
     pub(crate) fn note_result(&self, event: &EventId, end: &End) {

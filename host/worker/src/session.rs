@@ -32,6 +32,7 @@ use crate::{
     nimbus, observer, repair,
     signal::Counters,
     trace::{self, Ending},
+    workflows::ClaimTries,
 };
 
 /// The delay before a session is claimed again after one of its parked messages could not be decided.
@@ -79,8 +80,8 @@ pub(crate) async fn hold(
     let (live, memory) = Default::default();
     let mut holder = Holder { context, live, since: Instant::now(), memory, turn: None, held_memory: None };
     let delay = holder.serve(message).await.err().unwrap_or_default();
-    if let Some(tries) = step_tries.get().filter(|tries| tries.is_pending() && !endpoint.is_stopping()) {
-        Box::pin(endpoint.workflows.cache.keep_tries(&endpoint.config.name, tries)).await;
+    if let Some(tries) = step_tries.get().filter(|_| !endpoint.is_stopping()) {
+        Box::pin(keep_tries(&endpoint, &*claim, tries)).await;
     }
     holder.abort_tries();
     holder.yield_turn();
@@ -89,6 +90,24 @@ pub(crate) async fn hold(
     context.slot.lock().take_if(|_| delay.is_zero());
     if let Err(error) = claim.release(delay).await {
         debug!(endpoint = %endpoint.config.name, session = holder.session(), %error, "cannot release a claim; its lock will expire");
+    }
+}
+
+/// Lets overlapping tries end before their session is released, and keeps their results for its next claim.
+async fn keep_tries(endpoint: &Endpoint, claim: &dyn Claim, tries: &ClaimTries) {
+    let lost = async {
+        loop {
+            tokio::time::sleep(TURN).await;
+            if matches!(claim.renew().await, Err(Error::LockLost)) {
+                return;
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        () = endpoint.workflows.cache.keep_tries(&endpoint.config.name, tries) => {}
+        () = endpoint.stop.wait() => {}
+        () = lost => {}
     }
 }
 
@@ -196,6 +215,9 @@ impl Holder<'_> {
             if next > 0 && (!self.may_continue() || fetched_at.elapsed() >= TURN) && !self.has_pending_tries() {
                 return Err(Duration::ZERO);
             }
+            if let Some(tries) = self.context.step_tries.get() {
+                tries.set_closing(tries.is_pending() && (!self.is_admitted() || self.must_yield(self.since, TURN)));
+            }
             let may_batch = without_conflict && tries < BATCH_TRIES && !self.live.changed && next + 1 < fetched.len();
             let batched = if may_batch { self.process_batch(&fetched[next..]).await } else { Batched::NOTHING };
             let Batched::Ended { settled, following } = batched else {
@@ -203,6 +225,9 @@ impl Holder<'_> {
                 continue;
             };
             (next, tries) = (next + settled, if settled > 1 { 0 } else { tries + 1 });
+            if settled > 0 {
+                self.settle_tries();
+            }
             if let Some(processed) = following {
                 self.settle(&fetched[next], processed).await?;
                 next += 1;
@@ -243,9 +268,6 @@ impl Holder<'_> {
         if let Some(request) = nimbus::Request::recognize(&context.endpoint.config, arrival, &self.live.state) {
             return Box::pin(nimbus::handle(context, request, delivery, &mut self.live)).await.into();
         }
-        if let Some(tries) = context.step_tries.get() {
-            tries.set_closing(tries.is_pending() && (!self.is_admitted() || self.must_yield(self.since, TURN)));
-        }
         observer::received(context.endpoint, incoming);
         let facts = match facts::gather(context, incoming, &self.live.state).await {
             Ok(facts) => facts,
@@ -259,6 +281,9 @@ impl Holder<'_> {
     async fn settle(&mut self, incoming: &Incoming, mut processed: Processed) -> Flow<bool> {
         let is_parked = incoming.delivery.origin == Origin::Parked;
         let (counted, result) = loop {
+            if matches!(processed.step, Step::Settled) {
+                self.settle_tries();
+            }
             let too_large = match processed.step {
                 Step::Postponed if is_parked => break (false, Ok(false)),
                 Step::Settled | Step::Staged | Step::Postponed => return Ok(true),
@@ -459,6 +484,12 @@ impl Holder<'_> {
 
     fn has_pending_tries(&self) -> bool {
         self.context.step_tries.get().is_some_and(|tries| tries.is_pending())
+    }
+
+    fn settle_tries(&self) {
+        if let Some(tries) = self.context.step_tries.get() {
+            tries.settle();
+        }
     }
 
     fn abort_tries(&self) {

@@ -106,13 +106,6 @@ impl Workflow {
     pub(super) fn has_kept_failure(&self) -> bool {
         self.operations.values().any(|it| matches!(&it.wait, Wait::Step(step) if step.failure.is_some()))
     }
-
-    /// Whether these commands end the function during a try that must not be aborted.
-    pub(super) fn ends_too_early(&self, commands: &[Command]) -> bool {
-        let is_loser = |id, step: &StepWait| step.is_abandoned || commands.contains(&Command::Abandon(id));
-        matches!(commands.last(), Some(Command::End(_)))
-            && self.running_steps().any(|(id, _, step)| !step.is_cancellable || !is_loser(id, step))
-    }
 }
 
 impl Turn {
@@ -126,6 +119,16 @@ impl Turn {
     pub(super) fn set_running(&mut self, id: OperationId, is_running: bool) {
         if let Some(step) = self.step_mut(id) {
             step.is_running = is_running;
+        }
+    }
+
+    /// Aborts the tries that the function has abandoned by its last commands, unless they are not cancellable.
+    pub(super) fn abort_losers(&mut self, commands: &[Command]) {
+        for (id, operation) in &mut self.workflow.operations {
+            if let Wait::Step(step) = &mut operation.wait {
+                let is_loser = step.is_abandoned || commands.contains(&Command::Abandon(*id));
+                step.is_running &= !(is_loser && step.is_cancellable);
+            }
         }
     }
 

@@ -73,9 +73,14 @@ pub trait WorkflowFunction: Send {
         false
     }
 
-    /// Whether the instance is known to have created no hash map, so that its component's hash order has had no effect.
-    fn is_free_of_hash_maps(&self) -> bool {
-        false
+    /// Whether the instance may have created a hash map. `None` unless the function is written in Rust.
+    fn may_have_hash_maps(&self) -> Option<bool> {
+        None
+    }
+
+    /// Differs between two loads of one component, which can have different grants and settings.
+    fn load_id(&self) -> usize {
+        0
     }
 
     /// The recording of the last try, if it is to be stored.

@@ -28,10 +28,10 @@ impl<'a> Runner<'a> {
     }
 
     /// The endpoint's rate and concurrency limits do not apply to a turn that only stores its message.
-    pub(super) fn runs_code(self) -> bool {
+    pub(super) fn needs_permit(self) -> bool {
         match self {
             Self::Handler(_) => true,
-            Self::Turn(turn) => turn.runs_code(),
+            Self::Turn(turn) => turn.needs_permit(),
         }
     }
 

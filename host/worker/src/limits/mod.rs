@@ -61,6 +61,7 @@ const SEAT_TURN: Duration = Duration::from_millis(250);
 /// A slower rate is kept in the store even on a single host. It then survives a restart, and no key stays in memory
 /// for longer than this after its last run.
 const MAX_LOCAL_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_OVERLAP_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_SHOWN_KEY: usize = 256;
 const LEASE_TICK: Duration = Duration::from_millis(100);
 const SWEEP_TICK: Duration = Duration::from_secs(1);
@@ -246,8 +247,32 @@ impl Limiter {
     }
 
     fn key_quota(&self, arrival: &Arrival, formats: &FormatConfig) -> Option<Arc<Quota>> {
+        self.quota_of_key(self.key_of(&arrival.message, formats))
+    }
+
+    /// A step that overlaps others waits for the rates with its session's lock, so they must be quick. It cannot hold a
+    /// seat, because it may wait for a turn behind a message that needs that seat.
+    pub(crate) fn allows_overlap(&self) -> bool {
+        let per_key = self.limits.per_key.as_ref();
+        let mut rates = self.limits.rate.into_iter().chain(per_key.and_then(|it| it.rate));
+        !self.is_scenario()
+            && per_key.is_none_or(|it| it.concurrency.is_none())
+            && rates.all(|rate| rate.interval() <= MAX_OVERLAP_INTERVAL)
+    }
+
+    /// Waits in line until the rates allow one more step of a workflow with this key.
+    pub(crate) async fn wait_for_rates(&self, key: Option<String>) {
+        let key = self.quota_of_key(key);
+        let mut heads = Vec::new();
+        for quota in key.iter().chain(&self.total) {
+            heads.push((Tally::new(&quota.in_line), quota.line.lock().await));
+            take_when_ready(quota, &self.ledger).await;
+        }
+        key.iter().chain(&self.total).for_each(|quota| quota.note_start());
+    }
+
+    fn quota_of_key(&self, key: Option<String>) -> Option<Arc<Quota>> {
         let KeyLimits { rate, concurrency, .. } = self.limits.per_key.as_ref()?;
-        let key = self.key_of(&arrival.message, formats);
         // A selector finds no empty value, so that stands for messages without a key.
         let hash = IdentityHash::of(&self.endpoint, &key.as_deref().unwrap_or_default().into());
         let create = || {

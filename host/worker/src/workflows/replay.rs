@@ -108,6 +108,10 @@ impl Instance {
         purpose: Purpose<'_>,
     ) -> Result<bool, WorkflowError> {
         let Some(position) = self.position.take() else { return Ok(false) };
+        if self.tried.is_some_and(|id| purpose == Purpose::Step(id)) {
+            // That try has not committed, and may have changed the variables that its step reads.
+            return Ok(false);
+        }
         let has_step = matches!(purpose, Purpose::Step(id) if self.history.operation(id).is_some());
         // Also for a step: with a generator that another has seeded, its repeat would send different requests.
         if !self.function.can_continue() {

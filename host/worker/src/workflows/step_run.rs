@@ -2,32 +2,10 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use sprag_core::{time::Timestamp, workflow::StepTicket};
-use sprag_runtime::{RunInput, StepInput, workflow::StepResult};
+use sprag_runtime::{RunInput, StepInput};
 
-use super::replay::Instance;
-
-#[derive(Clone)]
-pub(super) struct EndedTry {
-    pub(super) result: StepResult,
-    pub(super) began: Timestamp,
-    pub(super) ended: Timestamp,
-    /// It has attempted neither HTTP nor SQL.
-    pub(super) is_local: bool,
-    pub(super) recording: Option<Bytes>,
-}
-
-impl EndedTry {
-    pub(super) fn has_returned(&self) -> bool {
-        matches!(self.result, StepResult::Returned { .. })
-    }
-
-    /// Whether the commit needs nothing of it but its return value.
-    pub(super) fn is_only_value(&self) -> bool {
-        matches!(&self.result, StepResult::Returned { unit, .. } if unit.is_empty())
-    }
-}
+use super::{replay::Instance, services::WorkflowServices, tries::EndedTry};
 
 /// `start` has the workflow's start message.
 pub(super) fn input_for(ticket: &StepTicket, start: &RunInput, delivery: &RunInput) -> RunInput {
@@ -48,12 +26,14 @@ pub(super) async fn run(
     instance: &mut Instance,
     ticket: &StepTicket,
     input: RunInput,
-    now: impl Fn() -> Timestamp,
+    services: &WorkflowServices,
+    earliest: Timestamp,
 ) -> EndedTry {
-    let began = now();
+    let start = Arc::clone(&instance.input);
+    let began = services.now(&start).max(earliest);
     instance.tried = Some(ticket.due.id);
     let function = &mut instance.function;
     let result = function.run_step(input, began, ticket.due.id, ticket.key.clone()).await;
-    let ended = now().max(began);
+    let ended = services.now(&start).max(began);
     EndedTry { result, began, ended, is_local: function.was_try_local(), recording: function.take_recording() }
 }

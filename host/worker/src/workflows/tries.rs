@@ -11,12 +11,13 @@ use std::{
     },
 };
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use sprag_core::{
     time::Timestamp,
     workflow::{OperationId, StepTicket, Workflow},
 };
-use sprag_runtime::{RunInput, waiting};
+use sprag_runtime::{RunInput, waiting, workflow::StepResult};
 use tokio::{
     sync::Notify,
     task::{AbortHandle, Id, JoinError, JoinSet},
@@ -25,9 +26,29 @@ use tokio::{
 use super::{
     error::WorkflowError,
     replay::{Instance, Origin},
-    step_run::EndedTry,
     turn_access::TurnAccess,
 };
+
+#[derive(Clone)]
+pub(super) struct EndedTry {
+    pub(super) result: StepResult,
+    pub(super) began: Timestamp,
+    pub(super) ended: Timestamp,
+    /// It has attempted neither HTTP nor SQL.
+    pub(super) is_local: bool,
+    pub(super) recording: Option<Bytes>,
+}
+
+impl EndedTry {
+    pub(super) fn has_returned(&self) -> bool {
+        matches!(self.result, StepResult::Returned { .. })
+    }
+
+    /// Whether the commit needs nothing of it but its return value.
+    pub(super) fn is_only_value(&self) -> bool {
+        matches!(&self.result, StepResult::Returned { unit, .. } if unit.is_empty())
+    }
+}
 
 /// An error means that no instance has reached the step.
 pub(super) type TaskResult = Result<(EndedTry, Option<Instance>), WorkflowError>;
@@ -42,6 +63,12 @@ pub(super) struct Try {
     pub(super) started_at: Timestamp,
 }
 
+impl Try {
+    fn is_awaited_by(&self, workflow: &Workflow) -> bool {
+        self.started_at == workflow.started_at && workflow.step(self.ticket.due.id).is_some_and(|step| step.is_running)
+    }
+}
+
 /// One workflow's tries.
 #[derive(Default)]
 pub(super) struct Tries {
@@ -51,19 +78,30 @@ pub(super) struct Tries {
     ended: Vec<(Try, TaskResult)>,
     /// The results that the last turn has taken, in case it is repeated.
     taken: Vec<(Try, TaskResult)>,
+    /// The steps whose tries the last turn's commit aborts.
+    obsolete: Vec<OperationId>,
     /// The step that the last turn has adopted. A repetition of that turn takes the same.
     pub(super) adopted: Option<OperationId>,
     pub(super) turn_requests: Arc<Notify>,
 }
 
 impl Tries {
-    pub(super) fn begin_turn(&mut self, is_repeated: bool) {
-        if is_repeated {
-            self.ended.splice(..0, self.taken.drain(..));
-        } else {
-            self.taken.clear();
-            self.adopted = None;
-        }
+    /// Undoes the last turn, unless its delivery has been settled.
+    pub(super) fn begin_turn(&mut self) {
+        self.ended.splice(..0, self.taken.drain(..));
+        self.obsolete.clear();
+    }
+
+    pub(super) fn end_turn(&mut self, workflow: &Workflow) {
+        let all = self.running.iter().map(|(it, _)| it).chain(self.ended.iter().map(|(it, _)| it));
+        self.obsolete = all.filter(|it| !it.is_awaited_by(workflow)).map(|it| it.ticket.due.id).collect();
+    }
+
+    fn settle(&mut self) {
+        let obsolete = std::mem::take(&mut self.obsolete);
+        self.retain(|it| !obsolete.contains(&it.ticket.due.id));
+        self.taken.clear();
+        self.adopted = None;
     }
 
     /// Whether no wake has to take a result.
@@ -80,8 +118,7 @@ impl Tries {
 
     /// Drops the tries that the workflow does not wait for.
     pub(super) fn retain_running(&mut self, workflow: &Workflow) {
-        let is_running = |id| workflow.step(id).is_some_and(|step| step.is_running);
-        self.retain(|it| it.started_at == workflow.started_at && is_running(it.ticket.due.id));
+        self.retain(|it| it.is_awaited_by(workflow));
     }
 
     fn retain(&mut self, keeps: impl Fn(&Try) -> bool) {
@@ -124,6 +161,10 @@ impl Tries {
     pub(super) fn next_value(&self) -> Option<OperationId> {
         let (first, Ok((ended, _))) = self.ended.first()? else { return None };
         ended.is_only_value().then_some(first.ticket.due.id)
+    }
+
+    pub(super) fn has_ended_by(&self, time: Timestamp) -> bool {
+        self.ended.first().is_some_and(|(_, result)| !matches!(result, Ok((tried, _)) if tried.ended > time))
     }
 
     /// Takes the adopted try once it has ended, or without one the try that has ended first.
@@ -178,8 +219,16 @@ impl ClaimTries {
         self.workflows.lock().remove(key)
     }
 
-    pub(super) fn take_all(&self) -> Vec<(String, Tries)> {
-        std::mem::take(&mut *self.workflows.lock()).into_iter().filter(|(_, tries)| !tries.is_empty()).collect()
+    pub(super) fn take_all(&self) -> BTreeMap<String, Tries> {
+        std::mem::take(&mut *self.workflows.lock())
+    }
+
+    /// The last turn will not be repeated.
+    pub(crate) fn settle(&self) {
+        self.workflows.lock().retain(|_, tries| {
+            tries.settle();
+            !tries.is_empty()
+        });
     }
 
     pub(super) fn put(&self, key: String, tries: Tries) {
@@ -191,6 +240,10 @@ impl ClaimTries {
     /// Whether a wake has yet to take the result of a try.
     pub(crate) fn is_pending(&self) -> bool {
         self.workflows.lock().values().any(|tries| !tries.is_empty())
+    }
+
+    pub(super) fn is_pending_for(&self, key: &str) -> bool {
+        self.workflows.lock().get(key).is_some_and(|tries| !tries.is_empty())
     }
 
     /// A claim that is closing continues only for its pending tries, so no further ones join them.

@@ -270,8 +270,11 @@ impl TurnRun {
         context: &dyn TurnContext,
     ) -> Result<Stage, Failure> {
         self.check_repeated_compensation(&commands)?;
-        if self.turn.workflow.ends_too_early(&commands) {
-            return Ok(self.drain());
+        if matches!(commands.last(), Some(Command::End(_))) {
+            self.turn.abort_losers(&commands);
+            if self.turn.workflow.has_running_steps() {
+                return Ok(self.drain());
+            }
         }
         let restart = match (commands.last(), &self.history.start) {
             (Some(Command::End(Ending::Restarted(input))), Some(start)) => {

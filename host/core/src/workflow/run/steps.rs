@@ -84,9 +84,9 @@ impl TurnRun {
             return Stage::AwaitSteps(RunningSteps { tickets, until: None, awaits_messages: false });
         }
         let now = self.turn.now;
-        let is_delayed = !begun.is_empty() || workflow.awaits_input_since.is_some();
-        let earliest = if is_delayed { now.after(HEAD_START) } else { now };
-        let outcome_at = outcome.flatten().map(|due| if due.has_arrived(now) { earliest } else { due.at });
+        let is_delayed = first.is_some() || workflow.awaits_input_since.is_some();
+        let time_of = |due: Due| if is_delayed && due.has_arrived(now) { now.after(HEAD_START) } else { due.at };
+        let outcome_at = outcome.flatten().map(time_of);
         let until = outcome_at.into_iter().chain(workflow.next_retry(self.horizon)).min();
         Stage::AwaitSteps(RunningSteps { tickets, until, awaits_messages: workflow.awaits_messages() })
     }
@@ -96,7 +96,7 @@ impl TurnRun {
         let running = |id| self.turn.workflow.running_tries().into_iter().find(|due| due.id == id);
         let Some(due) = context.ready_result().and_then(running) else { return Stage::Close };
         let tickets = vec![self.ticket(due)];
-        Stage::AwaitSteps(RunningSteps { tickets, until: Some(self.turn.now), awaits_messages: false })
+        Stage::AwaitSteps(RunningSteps { tickets, until: None, awaits_messages: false })
     }
 
     pub(super) fn continue_beside_steps(&mut self, now: Timestamp) -> Stage {

@@ -4,7 +4,7 @@ use std::{future::pending, pin::pin, sync::Arc};
 
 use sprag_core::{
     time::Timestamp,
-    workflow::{Event, JournalPosition, RunningSteps, StepTicket, TurnRun, Workflow},
+    workflow::{Event, JournalPosition, RunningSteps, StepTicket, TurnContext as _, TurnRun, Workflow},
 };
 use sprag_runtime::RunInput;
 use tokio::time::sleep;
@@ -28,11 +28,15 @@ impl Driver<'_> {
         self.tries.adopted.take_if(|id| steps.tickets.iter().all(|ticket| ticket.due.id != *id));
         self.start_tries(run, &steps.tickets).await?;
         // In a scenario, a try takes no time.
-        let delay = steps.until.filter(|_| !self.is_scenario()).map(|until| until.since(services.now(delivery)));
+        let until = steps.until.filter(|_| !self.is_scenario());
+        let now = services.now(delivery).max(run.turn().now());
+        // A stream of later results must not hold up a timer or a signal.
+        if self.tries.adopted.is_none() && until.is_some_and(|until| until <= now && !self.tries.has_ended_by(until)) {
+            return Ok(Event::StillRunning(now));
+        }
         let mut due = pin!(async {
-            match delay {
-                Some(delay) if delay.is_zero() => {}
-                Some(delay) => sleep(delay).await,
+            match until {
+                Some(until) => sleep(until.since(now)).await,
                 None => pending().await,
             }
         });
@@ -72,7 +76,9 @@ impl Driver<'_> {
         }
         let workflow = Arc::new(run.turn().workflow().clone());
         let start = Arc::clone(&self.instance.as_ref().ok_or_else(not_loaded)?.input);
-        if tickets.len() == 1 && self.idle.instances.is_empty() && !workflow.journal.is_behind {
+        let is_only_step = matches!(tickets, [only] if run.history().operation(only.due.id).is_some());
+        // A scenario has the same events whether or not a crash has emptied the cache.
+        if is_only_step && self.idle.instances.is_empty() && !workflow.journal.is_behind && !self.is_scenario() {
             // The function is most likely to continue with this step's result, so one instance does for both.
             let mut instance = self.instance.take().ok_or_else(not_loaded)?;
             instance.history = run.history().clone();
@@ -99,8 +105,12 @@ impl Driver<'_> {
         let mut function =
             self.summary.version.as_ref().and_then(|it| it.workflow_function()).ok_or_else(not_loaded)?;
         let is_required = self.tries.is_empty() || self.tries.adopted == Some(ticket.due.id);
-        if !is_required && (self.is_scenario() || self.claim_tries.is_closing() || !function.try_reserve()) {
+        if !is_required && (self.is_scenario() || !self.may_overlap() || !function.try_reserve()) {
             return Ok(false);
+        }
+        let has_permit = self.tries.is_empty();
+        if has_permit {
+            self.summary.use_permit();
         }
         let kept = self.idle.instances.pop();
         input.detach_memo();
@@ -128,9 +138,12 @@ impl Driver<'_> {
                 }
                 None => replay(services.records(), &workflow, function, &delivery, purpose).await??,
             };
+            let limit_key = workflow.limit_key.clone();
             drop(workflow);
-            let now = || services.now(&delivery).max(earliest);
-            let ended = step_run::run(&mut instance, &ticket, RunInput::clone(&input), now).await;
+            if let Some(limiter) = services.config.limiter.as_ref().filter(|_| !has_permit) {
+                limiter.wait_for_rates(limit_key).await;
+            }
+            let ended = step_run::run(&mut instance, &ticket, RunInput::clone(&input), &services, earliest).await;
             Ok((ended, Some(instance)))
         });
         Ok(true)
@@ -159,7 +172,7 @@ impl Driver<'_> {
         if self.instance.is_none() && is_current {
             instance.input = Arc::new(inputs::for_delivery(&instance.input, self.delivery));
             self.instance = Some(instance);
-        } else if has_returned && instance.position.is_some() {
+        } else if has_returned && instance.position.is_some() && instance.function.can_continue() {
             self.idle.instances.push(instance);
         } else {
             instance.function.close().await;

@@ -23,7 +23,8 @@ use crate::{
         error::WorkflowError,
         publishing,
         step_kinds::{StepName, TryKind},
-        step_run::{self, EndedTry},
+        step_run,
+        tries::EndedTry,
     },
 };
 
@@ -43,6 +44,7 @@ impl Driver<'_> {
     /// Tries a step within the turn, in the function's own instance.
     pub(super) async fn try_step(&mut self, turn: &Turn, ticket: StepTicket) -> Result<Event, WorkflowError> {
         self.may_join_results = false;
+        self.summary.use_permit();
         let ended =
             if ticket.is_ahead { self.try_ahead(turn, &ticket).await? } else { self.try_alone(turn, &ticket).await? };
         let Some(ended) = ended else {
@@ -108,7 +110,7 @@ impl Driver<'_> {
         if let Some((overlay, _)) = &self.overlay {
             input.state = Arc::clone(overlay) as _;
         }
-        let mut ended = step_run::run(instance, ticket, input, || services.now(delivery).max(turn.now())).await;
+        let mut ended = step_run::run(instance, ticket, input, services, turn.now()).await;
         let kind = self.review(turn, ticket, &start, &mut ended, Duration::ZERO);
         Ok((ended, kind))
     }
@@ -179,7 +181,8 @@ impl Driver<'_> {
             }
             StepResult::Failed(problem) => Ok(TryResult::Failed(problem)),
             StepResult::Error { text, retry_after } => {
-                self.summary.kind = RunKind::Turn { retried: Some(text.clone()) };
+                let uses_permit = self.summary.counts_for_limits();
+                self.summary.kind = RunKind::Turn { retried: Some(text.clone()), uses_permit };
                 Ok(TryResult::Error { text, retry_after })
             }
             StepResult::Interrupted { text, store_failed } => Err(WorkflowError::Interrupted { text, store_failed }),

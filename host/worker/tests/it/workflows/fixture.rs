@@ -156,13 +156,13 @@ impl Fixture {
 
     /// With a function whose steps overlap.
     pub(super) async fn start_overlapping<F>(
-        bench: Bench,
+        setup: Setup,
         function: impl Fn(Context) -> F + Send + Sync + 'static,
     ) -> Self
     where
         F: Future<Output = Result<Ending, Raised>> + Send + 'static,
     {
-        Self::build(bench, Setup::default(), true, Box::new(move |context| Box::pin(function(context)))).await
+        Self::build(Bench::Embedded, setup, true, Box::new(move |context| Box::pin(function(context)))).await
     }
 
     async fn build(bench: Bench, setup: Setup, reports_attention: bool, function: Function) -> Self {

@@ -7,6 +7,7 @@ use sprag_core::{
     outcome::Outcome,
     workflow::{CANCEL_TYPE, Ending, Operation, Phase, StepLimits, kind},
 };
+use sprag_worker::limits::Limits;
 use tokio::time::sleep;
 
 use super::{
@@ -15,12 +16,13 @@ use super::{
 };
 use crate::{
     fake_workflow::{Context, DECISION, INVOICE, ORDER, Raised, race, returned},
-    world::{Bench, HOUR, simulated, until},
+    world::{Bench, HOUR, Setup, simulated, until},
 };
 
 simulated! {
     each_step_commits_when_it_ends
     steps_take_turns_for_state
+    steps_begin_at_the_endpoints_rate
     steps_of_an_earlier_sdk_run_one_at_a_time
     other_branches_continue_during_a_long_step
     a_catch_follows_the_successes_beside_the_failure
@@ -29,6 +31,7 @@ simulated! {
     the_end_aborts_a_loser_and_waits_for_a_protected_one
     a_forced_cancellation_aborts_the_requests
     a_blocked_session_repeats_no_request
+    a_shutdown_lets_running_steps_commit_and_begins_no_others
     a_step_gives_up_at_its_last_attempt
     a_long_workflow_is_not_replayed
 }
@@ -40,7 +43,7 @@ async fn start<F>(held: &[&str], broken: &[&str], function: impl Fn(Context) -> 
 where
     F: Future<Output = Result<Ending, Raised>> + Send + 'static,
 {
-    let fixture = Fixture::start_overlapping(Bench::Embedded, function).await;
+    let fixture = Fixture::start_overlapping(Setup::default(), function).await;
     held.iter().for_each(|name| fixture.hold_step(name));
     broken.iter().for_each(|name| fixture.break_step(name));
     fixture.send("o", "start", ORDER, "").await;
@@ -75,6 +78,23 @@ async fn steps_take_turns_for_state() {
     let count = fixture.world.store.state_get(&fixture.world.endpoint.name, COUNTER).await.expect("the store answers");
     assert_eq!(count.expect("it was written").value, "+++");
     assert_eq!(fixture.tries(), NAMES);
+    fixture.world.end().await;
+}
+
+async fn steps_begin_at_the_endpoints_rate() {
+    const NAMES: [&str; 4] = ["a", "b", "c", "d"];
+    let limits = Limits { rate: "1/s".parse().ok(), per_key: None };
+    let fixture = Fixture::start_overlapping(Setup { limits, ..Setup::default() }, |it| join_steps(it, &NAMES)).await;
+    NAMES.iter().for_each(|name| fixture.hold_step(name));
+    fixture.send("o", "start", ORDER, "").await;
+    until("the first step runs", async || fixture.held_tries() > 0).await;
+    sleep(Duration::from_millis(500)).await;
+    for count in 1..=NAMES.len() {
+        assert_eq!(fixture.held_tries(), count);
+        sleep(Duration::from_secs(1)).await;
+    }
+    NAMES.iter().for_each(|name| fixture.release_step(name));
+    assert_eq!(fixture.until_ended("o").await, completed("a b c d"));
     fixture.world.end().await;
 }
 
@@ -218,6 +238,26 @@ async fn a_blocked_session_repeats_no_request() {
     fixture.resubmit(&event).await;
     assert_eq!(fixture.until_ended("o").await, completed("a b"));
     assert_eq!(fixture.tries(), ["a", "b", PLAIN, PLAIN]);
+    fixture.world.end().await;
+}
+
+async fn a_shutdown_lets_running_steps_commit_and_begins_no_others() {
+    let fixture = start(&["a", "b"], &[], |context| async move {
+        let branch = async { context.step("a").await.and(context.step("c").await) };
+        try_join(branch, context.step("b")).await.map(|_| returned("done"))
+    })
+    .await;
+    let release = async {
+        for name in ["a", "b"] {
+            sleep(Duration::from_secs(1)).await;
+            fixture.release_step(name);
+        }
+    };
+    join(fixture.world.stop(), release).await;
+    assert_eq!(fixture.published().await, ["a", "b"]);
+    fixture.start_host().await;
+    assert_eq!(fixture.until_ended("o").await, completed("done"));
+    assert_eq!(fixture.tries(), ["a", "b", "c"]);
     fixture.world.end().await;
 }
 
