@@ -257,7 +257,7 @@ async fn a_shutdown_lets_running_steps_commit_and_begins_no_others() {
     assert_eq!(fixture.published().await, ["a", "b"]);
     fixture.start_host().await;
     assert_eq!(fixture.until_ended("o").await, completed("done"));
-    assert_eq!(fixture.tries(), ["a", "b", "c"]);
+    assert_eq!(fixture.tries(), ["b", "a", "c"]);
     fixture.world.end().await;
 }
 
