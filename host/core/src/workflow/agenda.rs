@@ -89,10 +89,10 @@ impl Workflow {
         self.first_of(&self.all_due(), horizon)
     }
 
-    /// The same without the tries of steps.
-    pub(super) fn next_outcome(&self, horizon: Timestamp) -> Option<Due> {
+    /// The same among some of the operations.
+    pub(super) fn next_matching(&self, horizon: Timestamp, matches: impl Fn(&Due) -> bool) -> Option<Due> {
         let mut all = self.all_due();
-        all.retain(|due| !due.is_try());
+        all.retain(matches);
         self.first_of(&all, horizon)
     }
 

@@ -53,7 +53,7 @@ impl Workflow {
 
     /// The steps that are due before any outcome. A redelivered wake finds the same ones.
     pub(super) fn steps_to_begin(&self, horizon: Timestamp) -> Vec<OperationId> {
-        let outcome = self.next_outcome(horizon);
+        let outcome = self.next_matching(horizon, |due| !due.is_try());
         // A step that is not cancellable may compensate one that the function has stopped waiting for.
         let has_unawaited =
             self.running_steps().any(|(_, it, _)| it.is_abandoned() || it.attention != Attention::Awaited);
@@ -63,6 +63,17 @@ impl Workflow {
         tries.retain(|due| !has_unawaited || self.step(due.id).is_some_and(|step| step.is_cancellable));
         tries.sort_by_key(Due::order);
         tries.iter().take(MAX_RUNNING.saturating_sub(self.running_steps().count())).map(|due| due.id).collect()
+    }
+
+    /// Whether a step's failure has to wait. A race's loser does not delay it.
+    fn holds_failures(&self) -> bool {
+        self.running_steps().any(|(_, _, step)| !step.is_abandoned)
+    }
+
+    /// The next outcome while steps are running. Timers and signals pass a failure that waits for those.
+    pub(super) fn next_outcome(&self, horizon: Timestamp) -> Option<Due> {
+        let holds_failures = self.holds_failures();
+        self.next_matching(horizon, |due| if holds_failures { !due.is_step() } else { !due.is_try() })
     }
 
     /// The first retry after `horizon`.
@@ -92,7 +103,9 @@ impl Workflow {
         if !is_error {
             return Some(due);
         }
-        self.kept_results().min_by_key(Due::order).or_else(|| (!self.has_running_steps()).then_some(due))
+        let is_only_failure = due.source == Source::StepFailure && self.pending_cancellation().is_none();
+        let is_held = if is_only_failure { self.holds_failures() } else { self.has_running_steps() };
+        self.kept_results().min_by_key(Due::order).or((!is_held).then_some(due))
     }
 
     /// The results of committed steps that the function has not been offered.
@@ -146,8 +159,7 @@ impl Turn {
 
     pub(super) fn keep_failure(&mut self, id: OperationId, problem: Problem) {
         let now = self.now;
-        let name = &self.workflow.operations[&id].name;
-        self.note(format!("{name}: failed as {}, and waits for the other steps", problem.kind));
+        self.note(format!("{}: its last try has failed", self.workflow.operations[&id].name));
         self.keeps_recording = true;
         if let Some(step) = self.step_mut(id) {
             step.recorded_try = step.tries.last().map(|last| last.event_id.clone());

@@ -432,7 +432,7 @@ impl Workflow {
 
     /// Leaves out the waits that nothing awaits, such as a race's losers. A step runs whether or not it is awaited.
     pub fn current_operations(&self) -> impl Iterator<Item = &OpenOperation> {
-        self.awaited().filter(|operation| {
+        self.awaited().filter(|operation| !operation.is_committed_step()).filter(|operation| {
             operation.attention != Attention::Idle
                 || matches!(operation.wait, Wait::Step(_))
                 || operation.holds_function()

@@ -123,6 +123,8 @@ pub(super) enum Stage {
     Offer(Offer),
     /// Passes a step's result, which is recorded already.
     Deliver(Offer),
+    /// Offers a step's failure while others run. It counts only if the function does not act on it.
+    OfferEarly(Offer),
     /// Offers repairable failures in order, to find out what the function would do.
     Probe(VecDeque<Offer>),
     /// Finds out whether these commands depend on provisional failures.
@@ -228,13 +230,15 @@ impl TurnRun {
         let is_live = !self.is_spent && context.can_continue();
         Ok(match stage {
             Stage::Load | Stage::Reload => Next::Act(Action::Replay),
-            Stage::Agenda | Stage::Deliver(_) if !is_live => Next::Enter(Stage::Close),
+            Stage::Agenda | Stage::Deliver(_) | Stage::OfferEarly(_) if !is_live => Next::Enter(Stage::Close),
             Stage::Agenda => self.take_from_agenda(context)?,
             Stage::AwaitSteps(steps) => Next::Act(Action::AwaitSteps(steps.clone())),
             Stage::CheckInput(until) => Next::Act(Action::CheckInput { until: *until }),
             Stage::ReadAnswer(_, key) => Next::Act(Action::ReadAnswer { key: key.clone() }),
             Stage::Offer(_) if !is_live => Next::Act(Action::Replay),
-            Stage::Offer(offer) | Stage::Deliver(offer) => Next::Act(self.resume_with(offer)),
+            Stage::Offer(offer) | Stage::Deliver(offer) | Stage::OfferEarly(offer) => {
+                Next::Act(self.resume_with(offer))
+            }
             Stage::Probe(offers) => match offers.front() {
                 Some(offer) => Next::Act(self.resume_with(offer)),
                 None => Next::Enter(self.postpone_failures()),
@@ -280,6 +284,7 @@ impl TurnRun {
             }
             (Stage::Offer(offer), Event::Responded(response)) => self.responded(Some(offer), response, context)?,
             (Stage::Deliver(_), Event::Responded(response)) => self.responded(None, response, context)?,
+            (Stage::OfferEarly(offer), Event::Responded(response)) => self.offered_early(offer, response, context),
             (Stage::Probe(offers), Event::Responded(response)) => self.probed(offers, response, context)?,
             (Stage::Verify(commands), Event::TrialEnded(trial)) => self.verified(commands, &trial, context),
             (Stage::Rehearse(rehearsal), Event::TrialEnded(trial)) => rehearsal.take_trial(trial),

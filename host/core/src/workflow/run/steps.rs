@@ -3,7 +3,7 @@
 use std::{ops::Range, time::Duration};
 
 use super::{
-    actions::{Action, RunningSteps, StepTicket, TryResult, TurnContext},
+    actions::{Action, FunctionError, RunningSteps, StepTicket, TryResult, TurnContext},
     state::{Next, Offer, Progress, Stage, TurnRun},
 };
 use crate::{
@@ -11,7 +11,7 @@ use crate::{
     time::Timestamp,
     workflow::{
         agenda::Due,
-        protocol::{Document, Operation, OperationId, Resolution},
+        protocol::{Command, Document, Operation, OperationId, Resolution},
     },
 };
 
@@ -182,13 +182,32 @@ impl TurnRun {
         for id in self.steps_to_begin(context).into_iter().filter(|id| *id != due.id) {
             self.turn.set_running(id, true);
         }
-        if self.must_keep_outcome() || self.turn.workflow.has_running_steps() || self.turn.workflow.has_kept_failure() {
-            self.turn.keep_failure(due.id, problem);
-            self.progress = Progress::Tried;
-            return Stage::Close;
+        let must_keep = self.must_keep_outcome() || self.turn.workflow.has_kept_failure();
+        let offer = Offer { due, resolution: Resolution::Failed(problem.clone()) };
+        if !must_keep && !self.turn.workflow.has_running_steps() {
+            // It is recorded only if the function handles it, so that a resubmission tries the step again.
+            return Stage::Offer(offer);
         }
-        // It is recorded only if the function handles it, so that a resubmission tries the step again.
-        Stage::Offer(Offer { due, resolution: Resolution::Failed(problem) })
+        self.turn.keep_failure(offer.due.id, problem);
+        self.progress = Progress::Tried;
+        if must_keep { Stage::Close } else { Stage::OfferEarly(offer) }
+    }
+
+    /// A join that waits for all of its parts only notes a failure, and so begins no compensation.
+    pub(super) fn offered_early(
+        &mut self,
+        offer: Offer,
+        response: Result<Vec<Command>, FunctionError>,
+        context: &dyn TurnContext,
+    ) -> Stage {
+        if let Ok(mut commands) = self.check(Some(&offer), response) {
+            Command::take_unawaited(&mut commands, offer.due.id);
+            if !commands.iter().any(Command::is_action) {
+                return self.accept(Some(offer), commands, context);
+            }
+        }
+        self.is_spent = true;
+        Stage::Close
     }
 
     /// Lets the steps that have begun commit before the workflow fails. `None` if there are none.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures_util::future::{join, try_join, try_join_all};
+use futures_util::future::{join, select, try_join, try_join_all};
 use sprag_core::{
     outcome::Outcome,
     workflow::{CANCEL_TYPE, Ending, Operation, Phase, StepLimits, kind},
@@ -28,6 +28,7 @@ simulated! {
     a_catch_follows_the_successes_beside_the_failure
     a_workflow_fails_only_after_its_running_steps_have_committed
     a_cancellation_waits_for_running_steps
+    a_failure_beside_a_long_step_delays_no_unrelated_work
     the_end_aborts_a_loser_and_waits_for_a_protected_one
     a_forced_cancellation_aborts_the_requests
     a_blocked_session_repeats_no_request
@@ -192,6 +193,29 @@ async fn a_cancellation_waits_for_running_steps() {
     assert!(matches!(fixture.until_ended("o").await, Phase::Cancelled(_)));
     assert_eq!(fixture.tries(), ["flight", "cancel flight"]);
     fixture.world.end().await;
+}
+
+async fn a_failure_beside_a_long_step_delays_no_unrelated_work() {
+    for case in ["deadline", "settled join", "earlier race"] {
+        let fixture = start(&["slow"], &["hotel"], move |context| async move {
+            let step = |name| context.limited_step(name, HOUR);
+            match case {
+                "deadline" => drop(select(try_join(step("hotel"), step("slow")), context.sleep(SETTLED)).await),
+                "settled join" => {
+                    let later = Box::pin(async { context.sleep(SETTLED).await.and(step("later").await) });
+                    select(join(step("hotel"), step("slow")), later).await;
+                }
+                _ => {
+                    race(step("slow"), context.sleep(SETTLED)).await?;
+                    step("hotel").await.expect_err("it is broken");
+                }
+            }
+            Ok(returned(case))
+        })
+        .await;
+        assert_eq!(fixture.until_ended("o").await, completed(case));
+        fixture.world.end().await;
+    }
 }
 
 async fn the_end_aborts_a_loser_and_waits_for_a_protected_one() {
