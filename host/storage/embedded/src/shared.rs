@@ -94,8 +94,8 @@ impl Shared {
         while self.with_index(Index::tick) {
             if let Err(error) = self.flush().await {
                 tracing::debug!(%error, "a batch of due messages was not written; it will be repeated");
-                tokio::task::yield_now().await;
             }
+            tokio::task::yield_now().await;
         }
     }
 
