@@ -34,7 +34,7 @@ queue = [
 topic = [{ name = "news", subscriptions = [{ name = "a" }, { name = "b", filter = "region = 'b'" }] }]
 endpoint = [
   { name = "orders", source = { queue = "orders" }, publish = ["unread"], publish_format = "cloudevents" },
-  { name = "retried", source = { queue = "retried" }, inbox = {}, retry = { base = "1h", max = "1h", attempts = 2 } },
+  { name = "retried", source = { queue = "retried" }, inbox = {}, retry = { base = "1h", max = "1h", attempts = 2, jitter = "none" } },
   { name = "jobs", source = { queue = "jobs" } },
   { name = "expiring", source = { queue = "expiring" } },
   { name = "windowed", source = { queue = "windowed" } },

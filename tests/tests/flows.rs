@@ -19,7 +19,7 @@ queue = [
 topic = [{ name = "news", subscriptions = [{ name = "a" }, { name = "b" }, { name = "c", filter = "region = 'c'" }] }]
 endpoint = [
   { name = "orders", source.queue = "orders", inbox = {}, publish = ["news", "paused", "unread", "front"] },
-  { name = "paused", source.queue = "paused", retry = { base = "1h", max = "1h", attempts = 2 } },
+  { name = "paused", source.queue = "paused", retry = { base = "1h", max = "1h", attempts = 2, jitter = "none" } },
   { name = "a", source = { topic = "news", subscription = "a" }, publish = ["unread", "paused"] },
   { name = "b", source = { topic = "news", subscription = "b" }, publish = ["unread", "paused"] },
   { name = "c", source = { topic = "news", subscription = "c" } },

@@ -132,7 +132,7 @@ name = "elsewhere"
 name = "work"
 source = { topic = "shop", subscription = "work" }
 inbox = { mode = "transaction" }
-retry = { strategy = "fixed", base = "1h", max = "1h", attempts = 2, on = ["again"] }
+retry = { strategy = "fixed", base = "1h", max = "1h", attempts = 2, jitter = "none", on = ["again"] }
 [handler.work]
 grant = ["state", "sql:embedded", "http:localhost"]
 [[schedule]]
