@@ -274,6 +274,12 @@ mod bare {
         fn get_progress(&mut self, _: String) -> Option<workflow::Progress> {
             None
         }
+        fn report_progress(&mut self, _: workflow::Document) {
+            panic!("the bare benchmark host runs no workflows")
+        }
+        fn get_step_progress(&mut self, _: String) -> Vec<workflow::StepProgress> {
+            Vec::new()
+        }
     }
     impl config::Host for State {
         fn get(&mut self, _: String) -> Option<String> {

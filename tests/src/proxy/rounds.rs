@@ -33,6 +33,7 @@ impl Rounds {
     /// Within [`Self::hold`], returns how many rounds it takes until the condition holds, or `None` after `limit`.
     pub fn count_until(&self, limit: u64, condition: impl Fn() -> bool) -> Option<u64> {
         for count in 0..=limit {
+            #[expect(clippy::disallowed_methods, reason = "this is the latency that the proxy simulates")]
             thread::sleep(ROUND);
             if condition() {
                 return Some(count);

@@ -17,7 +17,7 @@ use crate::wait::{Evaluation, Wait};
 #[derive(Deserialize)]
 #[serde(untagged, rename_all_fields = "camelCase")]
 enum Node {
-    Step(Step),
+    Step(Box<Step>),
     Wait(Wait),
     Later { later: Wait, after: Box<Node> },
     Open { open: Wait, r#as: String },

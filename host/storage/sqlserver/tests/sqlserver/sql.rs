@@ -73,7 +73,7 @@ async fn with_a_user(options: Options) -> (Arc<SqlStore>, Server) {
     ];
     let made = Made::new(&options, others.into(), None);
     SqlServerStore::prepare(&options, batches).await.expect("a user and tables can be made");
-    (Arc::new(open(Options { sql_role: Some(user), ..options }).await), Server::Real { _made: made })
+    (Arc::new(open(Options { sql_role: Some(user), ..options }).await), Server::Real { _made: made.into() })
 }
 
 /// On an engine that knows no other user than the login's: handlers' tables are in its own schema, for one test at a time.
@@ -86,7 +86,7 @@ async fn as_the_store(options: Options) -> (Arc<SqlStore>, Server) {
     SqlServerStore::prepare(&options, drops.into_iter().chain(tables("dbo")).collect())
         .await
         .expect("tables can be made");
-    (Arc::new(open(Options { sql_as_store: true, ..options }).await), Server::Real { _made: made })
+    (Arc::new(open(Options { sql_as_store: true, ..options }).await), Server::Real { _made: made.into() })
 }
 
 sprag_testkit::sql_conformance!(fresh, flavor = "multi_thread");

@@ -48,7 +48,7 @@ pub(crate) fn real() -> Option<Options> {
 /// What a test runs on, until it ends.
 pub(crate) enum Server {
     Fake { _fake: Fake },
-    Real { _made: Made },
+    Real { _made: Box<Made> },
 }
 
 /// What a test has made on the real server. It goes with this, however the test ends.
@@ -88,7 +88,7 @@ pub(crate) async fn fresh() -> (Arc<SqlStore>, Server) {
     match real() {
         Some(options) => {
             let made = Made::new(&options, vec![], None);
-            (Arc::new(open(options).await), Server::Real { _made: made })
+            (Arc::new(open(options).await), Server::Real { _made: made.into() })
         }
         None => {
             let (store, fake) = fake().await;
