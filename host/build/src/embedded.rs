@@ -99,7 +99,7 @@ fn test_host(language: Language) -> &'static [File] {
         Language::Rust => test_host!("rust", "src/testing":
             "http.rs", "imports.rs", "mod.rs", "outgoing.rs", "run.rs", "sql.rs", "state.rs",
             "session_state.rs", "workflow.rs", "workflow_host.rs", "workflow_turn.rs", "workflow_agenda.rs",
-            "workflow_failures.rs", "workflow_record.rs", "workflow_substitution.rs",
+            "workflow_failures.rs", "workflow_record.rs", "workflow_steps.rs", "workflow_substitution.rs",
         ),
         Language::JavaScript => test_host!("javascript/sprag", "testing":
             "http.js", "imports.js", "index.d.ts", "index.js", "outgoing.js", "register.js", "resolve.js", "run.js",
