@@ -58,7 +58,9 @@ fn sets_keep_their_order_across_a_deployment(project: &Project, host: &Host, com
 
 fn a_fan_out_of_closures_names_its_loop_variable(host: &Host) {
     let error = call(host, "fan-out", &json!({ "closures": ["a", "b", "c"] }), "50s").json.to_string();
-    assert!(error.contains("rebound-variable") && error.contains("step pay a: the variable `account`"), "{error}");
+    // The two steps with an outdated value run in parallel, so either can fail first.
+    let names = |step| error.contains(&format!("rebound-variable: step pay {step}: the variable `account`"));
+    assert!(names("a") || names("b"), "{error}");
 }
 
 fn a_cancelled_workflow_runs_only_its_compensation(host: &Host) {
