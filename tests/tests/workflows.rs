@@ -18,5 +18,6 @@ mod round_trips;
 mod rust_replays;
 mod shared_commits;
 mod signals;
+mod slow_reader;
 mod suite;
 pub(crate) mod timeouts;

@@ -83,6 +83,25 @@ impl Transaction {
         self.is_suspended.load(Relaxed)
     }
 
+    /// Whether it holds nothing in the store, so that a later delivery can continue it.
+    pub(crate) fn can_move(&self) -> bool {
+        !self.had_conflict() && (self.id().is_none() || self.is_suspended())
+    }
+
+    /// Leaves this transaction as if it had not begun.
+    pub(crate) fn split_off(&self) -> Self {
+        let moved = Self::new(Arc::clone(&self.store), self.endpoint.clone(), Arc::clone(&self.database));
+        moved.take_over(self);
+        moved
+    }
+
+    /// Continues `other` in place of this transaction, which must not have begun.
+    pub(crate) fn take_over(&self, other: &Self) {
+        *self.id.lock() = other.id.lock().take();
+        *self.log.lock() = std::mem::take(&mut *other.log.lock());
+        self.is_suspended.store(other.is_suspended.swap(false, Relaxed), Relaxed);
+    }
+
     /// Adds the probable cause to a failure that names the transaction's time limit.
     pub(crate) fn explain(&self, mut failure: String) -> String {
         if self.blocked_during_http.load(Relaxed) && failure.contains("limits.sql_time") {

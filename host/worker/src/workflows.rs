@@ -33,6 +33,7 @@ pub(crate) use self::{
     services::WorkflowServices,
     tries::ClaimTries,
     turn::PlannedTurn,
+    turn_access::RunResources,
 };
 pub use self::{
     error::WorkflowError,

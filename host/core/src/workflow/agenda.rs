@@ -214,6 +214,10 @@ impl Workflow {
             && self.awaited().any(|it| it.is_cancelled && it.attention <= foremost && may_succeed(it))
     }
 
+    fn may_be_compensating(&self) -> bool {
+        self.awaited().any(|it| it.attention == Attention::Awaited && matches!(it.wait, Wait::Step(_) | Wait::Call(_)))
+    }
+
     fn raises_cancellation(&self, due: &Due) -> bool {
         let operation = &self.operations[&due.id];
         match (&due.source, &operation.wait) {
@@ -229,6 +233,7 @@ impl Workflow {
         let message = |receipt, source| Due::of_message(id, operation, receipt, source);
         let mut messages = Vec::new();
         let mut own_time = match &operation.wait {
+            Wait::Step(step) if step.is_deferred && step.is_untried() && self.may_be_compensating() => None,
             Wait::Step(step) => Some(match (step.failure.as_deref(), &step.retry) {
                 (Some((_, at)), _) => timed(*at, Source::StepFailure),
                 _ if step.is_running || step.is_abandoned => return None,

@@ -35,6 +35,8 @@ pub struct History {
     pub(super) last: Option<(OperationId, Operation)>,
     /// The function has got a signal, and has not acted since.
     pub(super) holds_signal: bool,
+    /// The last outcome is a failure.
+    follows_failure: bool,
     has_cancellation: bool,
     /// An operation that may be part of its compensation has failed.
     pub(super) has_failed_since_cancellation: bool,
@@ -44,6 +46,8 @@ pub struct History {
 struct Opened {
     operation: Operation,
     attention: Attention,
+    /// The function has stopped waiting for it in response to a failure.
+    is_deferred: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -85,6 +89,7 @@ impl History {
         self.identities.remove(&id);
         self.deadlines.remove(&id);
         self.last = self.open.remove(&id).map(|opened| (id, opened.operation));
+        self.follows_failure = matches!(resolution, Resolution::Failed(_));
         match resolution {
             Resolution::Received(signal) => {
                 self.holds_signal = true;
@@ -130,11 +135,19 @@ impl History {
                     if let Some(timeout) = operation.timeout() {
                         self.deadlines.entry(*id).or_insert(self.clock.after(timeout));
                     }
-                    self.open.insert(*id, Opened { operation: operation.clone(), attention: Attention::Awaited });
+                    self.open.insert(
+                        *id,
+                        Opened { operation: operation.clone(), attention: Attention::Awaited, is_deferred: false },
+                    );
                 }
                 Command::Abandon(id) => _ = self.open.remove(id),
                 Command::Attend(id, attention) => {
-                    _ = self.open.entry(*id).and_modify(|open| open.attention = *attention)
+                    let Some(open) = self.open.get_mut(id) else { continue };
+                    let opens_it = |command: &Command| matches!(command, Command::Open(other, _) if other == id);
+                    open.is_deferred |=
+                        self.follows_failure && open.attention == Attention::Awaited && !commands.iter().any(opens_it);
+                    open.is_deferred &= *attention != Attention::Awaited;
+                    open.attention = *attention;
                 }
                 Command::SetStatus(_) | Command::End(_) => {}
             }
@@ -198,6 +211,10 @@ impl History {
 
     pub(super) fn attention(&self, id: OperationId) -> Attention {
         self.open.get(&id).map(|opened| opened.attention).unwrap_or_default()
+    }
+
+    pub(super) fn is_deferred(&self, id: OperationId) -> bool {
+        self.open.get(&id).is_some_and(|opened| opened.is_deferred)
     }
 
     /// Whether two steps or calls have the same name, so that a replay could confuse them.

@@ -149,7 +149,7 @@ impl Turn {
                     self.restore_deadline(id, history);
                 }
                 Command::Abandon(id) => self.abandon(id),
-                Command::Attend(id, attention) => self.attend(id, attention),
+                Command::Attend(id, attention) => self.attend(id, attention, history),
                 Command::SetStatus(status) => self.workflow.status = status,
                 Command::End(ending) => return Some(ending),
             }
@@ -162,6 +162,7 @@ impl Turn {
         for (id, open) in &mut self.workflow.operations {
             open.attention = history.attention(*id);
             if let Wait::Step(step) = &mut open.wait {
+                step.is_deferred = history.is_deferred(*id);
                 match history.operation(*id) {
                     Some(Operation::Step { limits, .. }) => step.max_attempts = limits.max_attempts,
                     _ => step.is_abandoned = true,
@@ -234,11 +235,13 @@ impl Turn {
         }
     }
 
-    fn attend(&mut self, id: OperationId, attention: Attention) {
+    fn attend(&mut self, id: OperationId, attention: Attention, history: &History) {
         let Some(operation) = self.workflow.operations.get_mut(&id) else { return };
         operation.attention = attention;
-        if let Wait::Call(call) = &mut operation.wait {
-            call.ignored_at.take_if(|_| attention != Attention::Idle);
+        match &mut operation.wait {
+            Wait::Call(call) => _ = call.ignored_at.take_if(|_| attention != Attention::Idle),
+            Wait::Step(step) => step.is_deferred = history.is_deferred(id),
+            Wait::Sleep { .. } | Wait::Receive { .. } => {}
         }
     }
 

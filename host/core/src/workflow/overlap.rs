@@ -17,6 +17,11 @@ use crate::{problem::Problem, time::Timestamp};
 const MAX_RUNNING: usize = 100;
 
 impl StepWait {
+    /// Whether its list of tries ends with one that has failed without a retry.
+    pub fn has_final_try(&self) -> bool {
+        self.tries.last().is_some_and(|last| self.retry.as_ref().is_none_or(|retry| last.number > retry.tries))
+    }
+
     pub(super) fn is_untried(&self) -> bool {
         self.retry.is_none() && self.failure.is_none() && !self.is_running && !self.is_abandoned
     }
@@ -28,6 +33,24 @@ impl Workflow {
             Wait::Step(step) => Some(step),
             _ => None,
         }
+    }
+
+    /// Whether the function itself waits for this operation.
+    pub fn is_awaiting(&self, id: OperationId) -> bool {
+        self.operations.get(&id).is_some_and(|it| !it.is_abandoned() && it.attention == Attention::Awaited)
+    }
+
+    /// Whether the function waits for all begun steps after these commands, so that it cannot be compensating for them.
+    pub(super) fn keeps_awaiting_steps(&self, commands: &[Command]) -> bool {
+        let mut running = self.running_steps().filter(|(_, _, step)| !step.is_abandoned);
+        running.all(|(id, ..)| {
+            let change = commands.iter().rev().find_map(|command| match command {
+                Command::Attend(other, attention) if *other == id => Some(*attention == Attention::Awaited),
+                Command::Abandon(other) if *other == id => Some(false),
+                _ => None,
+            });
+            change.unwrap_or_else(|| self.is_awaiting(id))
+        })
     }
 
     fn running_steps(&self) -> impl Iterator<Item = (OperationId, &OpenOperation, &StepWait)> {
@@ -173,8 +196,16 @@ impl Turn {
         for operation in self.workflow.operations.values_mut() {
             let Wait::Step(step) = &mut operation.wait else { continue };
             step.is_running = false;
-            // The failed event stands for that try.
-            if step.failure.take().is_some() && self.workflow.failed_step.as_ref() == Some(&operation.name) {
+            step.failure = None;
+        }
+    }
+
+    /// A resubmission repeats a step's last try under the same number.
+    pub(super) fn forget_last_tries(&mut self) {
+        for operation in self.workflow.operations.values_mut() {
+            if let Wait::Step(step) = &mut operation.wait
+                && step.has_final_try()
+            {
                 step.tries.pop();
             }
         }

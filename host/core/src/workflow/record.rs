@@ -201,6 +201,9 @@ pub struct StepWait {
     pub is_running: bool,
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_abandoned: bool,
+    /// A failure has made the function stop waiting for it, so it does not begin beside a compensation.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_deferred: bool,
     /// Its final failure with the time, until the function gets it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub failure: Option<Box<(Problem, Timestamp)>>,

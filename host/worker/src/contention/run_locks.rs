@@ -199,6 +199,18 @@ impl RunLocks {
         None
     }
 
+    /// Forgets the reads of a try that continues without this delivery. Returns false instead if a lock protects them.
+    pub(crate) fn give_up_unneeded(&self) -> bool {
+        let State { held, wanted, run: Some(run), .. } = &mut *self.state.lock() else { return false };
+        if run.was_refused || held.keys().any(|id| self.locks.blocks_writers(*id) || self.locks.has_waiters(*id)) {
+            return false;
+        }
+        held.clear();
+        wanted.clear();
+        run.read_before_request.clear();
+        true
+    }
+
     /// An idle instance can keep a reference to this, so the delivery releases the locks itself.
     pub(crate) fn release(&self) {
         *self.state.lock() = State::default();

@@ -74,6 +74,10 @@ impl KeyLocks {
         self.table.lock().entries.get(&id).is_some_and(|entry| entry.blocks_writers)
     }
 
+    pub(super) fn has_waiters(&self, id: u64) -> bool {
+        self.table.lock().entries.get(&id).is_some_and(|entry| entry.users > 1)
+    }
+
     pub(super) fn block_writers(&self, id: u64) {
         self.table.lock().entries.entry(id).and_modify(|entry| entry.blocks_writers = true);
     }

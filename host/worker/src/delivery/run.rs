@@ -25,6 +25,7 @@ use crate::{
     signal::Counters,
     sql::Transaction,
     timers,
+    workflows::RunResources,
 };
 
 pub(super) enum Ran<'r> {
@@ -112,6 +113,7 @@ async fn execute(
     context.runs += 1;
     let running = pin!(runner.run(
         fence,
+        RunResources { locks: Arc::clone(&context.locks), transaction: transaction.clone() },
         context.runs > 1,
         RunInput {
             endpoint: config.name.clone(),

@@ -9,7 +9,7 @@ use crate::{
     fence::Fence,
     handlers::{Handler, Resolved, RunKind, RunSummary},
     timers,
-    workflows::PlannedTurn,
+    workflows::{PlannedTurn, RunResources},
 };
 
 #[derive(Clone, Copy)]
@@ -55,14 +55,20 @@ impl<'a> Runner<'a> {
     }
 
     /// `is_repeated`: an earlier run in this delivery could not commit.
-    pub(super) async fn run(self, fence: Fence<'_>, is_repeated: bool, input: RunInput) -> (RunOutput, RunSummary) {
+    pub(super) async fn run(
+        self,
+        fence: Fence<'_>,
+        resources: RunResources,
+        is_repeated: bool,
+        input: RunInput,
+    ) -> (RunOutput, RunSummary) {
         let timer = match timers::check(fence, &input).await {
             Ok(timer) => timer,
             Err(output) => return (*output, self.summary()),
         };
         let (mut output, summary) = match self {
             Self::Handler(handler) => (handler.run(input).await, self.summary()),
-            Self::Turn(turn) => turn.run(input, is_repeated).await,
+            Self::Turn(turn) => turn.run(input, resources, is_repeated).await,
         };
         if let Some(timer) = timer {
             timers::finish(timer, &mut output);

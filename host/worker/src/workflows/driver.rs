@@ -30,6 +30,7 @@ use super::{
     replay::{IdleInstances, Instance, Purpose},
     services::WorkflowServices,
     tries::{ClaimTries, Tries},
+    turn_access::RunResources,
 };
 use crate::{handlers::RunSummary, input_backlog, state::Overlay, timers::not_run};
 
@@ -42,6 +43,7 @@ pub(super) struct Driver<'a> {
     services: &'a Arc<WorkflowServices>,
     claim_tries: &'a ClaimTries,
     pub(super) delivery: &'a RunInput,
+    resources: &'a RunResources,
     /// Its version is chosen by the first replay, unless it is set before.
     pub(super) summary: RunSummary,
     /// The session's workflows that have started, if this one has not.
@@ -70,6 +72,7 @@ impl<'a> Driver<'a> {
         services: &'a Arc<WorkflowServices>,
         claim_tries: &'a ClaimTries,
         delivery: &'a RunInput,
+        resources: &'a RunResources,
         summary: RunSummary,
         may_run_ahead: bool,
     ) -> Self {
@@ -81,6 +84,7 @@ impl<'a> Driver<'a> {
             reports_attention: false,
             may_join_results: may_run_ahead,
             delivery,
+            resources,
             summary,
             started: Vec::new(),
             instance: None,

@@ -26,7 +26,7 @@ use tokio::{
 use super::{
     error::WorkflowError,
     replay::{Instance, Origin},
-    turn_access::TurnAccess,
+    turn_access::{RunResources, TurnAccess},
 };
 
 #[derive(Clone)]
@@ -160,7 +160,11 @@ impl Tries {
     /// The try that has ended first, if it has only returned a value.
     pub(super) fn next_value(&self) -> Option<OperationId> {
         let (first, Ok((ended, _))) = self.ended.first()? else { return None };
-        ended.is_only_value().then_some(first.ticket.due.id)
+        (ended.is_only_value() && !first.access.is_released()).then_some(first.ticket.due.id)
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        !self.ended.is_empty()
     }
 
     pub(super) fn has_ended_by(&self, time: Timestamp) -> bool {
@@ -180,13 +184,25 @@ impl Tries {
     }
 
     /// Gives the delivery's state and SQL to the try that has waited longest for them.
-    pub(super) fn adopt_next(&mut self, delivery: &RunInput) {
+    pub(super) fn adopt_next(&mut self, workflow: &Workflow, delivery: &RunInput, resources: &RunResources) {
         let all = self.running.iter().map(|(it, _)| it);
-        let eligible = all.filter(|it| self.adopted.is_none_or(|id| id == it.ticket.due.id) && !it.access.is_adopted());
-        let waiting = eligible.filter(|it| it.access.requested_at().is_some() || self.adopted.is_some());
+        // No other step may change what a released try has read, unless the function has stopped waiting for that.
+        let has_priority = |it: &Try| it.access.is_released() && workflow.is_awaiting(it.ticket.due.id);
+        let is_reserved = all.clone().any(has_priority);
+        let waiting = all.filter(|it| match self.adopted {
+            Some(id) => id == it.ticket.due.id && !it.access.is_adopted(),
+            None => it.access.requested_at().is_some() && (!is_reserved || has_priority(it)),
+        });
         if let Some(next) = waiting.min_by_key(|it| it.access.requested_at()) {
-            next.access.adopt(delivery);
+            next.access.adopt(delivery, resources);
             self.adopted = Some(next.ticket.due.id);
+        }
+    }
+
+    /// Lets the adopted try continue without this delivery, if it can.
+    pub(super) fn try_release(&mut self, resources: &RunResources) {
+        if self.running.iter().any(|(it, _)| it.access.is_adopted() && it.access.try_release(resources)) {
+            self.adopted = None;
         }
     }
 

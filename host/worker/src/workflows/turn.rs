@@ -23,6 +23,7 @@ use super::{
     publishing,
     services::WorkflowServices,
     tries::ClaimTries,
+    turn_access::RunResources,
     versions::version_of,
 };
 use crate::{
@@ -115,7 +116,12 @@ impl PlannedTurn {
     }
 
     /// Boxed, so that the future of every other message stays small.
-    pub(crate) fn run(&self, mut input: RunInput, is_repeated: bool) -> BoxFuture<'_, Finished> {
+    pub(crate) fn run(
+        &self,
+        mut input: RunInput,
+        resources: RunResources,
+        is_repeated: bool,
+    ) -> BoxFuture<'_, Finished> {
         Box::pin(async move {
             let began = sprag_clock::real::instant();
             let observer = self.services.handlers.observe_turn(&self.name, &mut input).await;
@@ -123,7 +129,7 @@ impl PlannedTurn {
             // recording, and a scenario crashes around each step.
             let may_run_ahead =
                 self.may_run_ahead && !is_repeated && !input.record_success && input.environment.is_none();
-            let finished = self.take(&input, may_run_ahead).await;
+            let finished = self.take(&input, &resources, may_run_ahead).await;
             let (mut output, summary) = finished.unwrap_or_else(|error| (error.into_output(), self.summary()));
             publishing::finish_own_messages(&mut output.unit, &input);
             if let Some(observer) = observer {
@@ -134,9 +140,14 @@ impl PlannedTurn {
         })
     }
 
-    async fn take(&self, delivery: &RunInput, may_run_ahead: bool) -> Result<Finished, WorkflowError> {
+    async fn take(
+        &self,
+        delivery: &RunInput,
+        resources: &RunResources,
+        may_run_ahead: bool,
+    ) -> Result<Finished, WorkflowError> {
         let services = &self.services;
-        let driver = || Driver::new(services, &self.step_tries, delivery, self.summary(), may_run_ahead);
+        let driver = || Driver::new(services, &self.step_tries, delivery, resources, self.summary(), may_run_ahead);
         let stored = match (&self.role, self.records.first()) {
             (Role::Start(start), Some(stored)) => return self.start(stored, start, driver()).await,
             (Role::Wake(_), Some(stored)) if self.is_cancelled.load(Relaxed) => services.requeue_wake(stored, delivery),

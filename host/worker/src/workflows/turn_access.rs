@@ -1,14 +1,12 @@
 //! State and SQL for a try that runs beside its workflow's turns.
 //!
-//! Both belong to a delivery and its commit. So the try's first use of either waits until a wake *adopts* it, and that
-//! wake then waits for this try alone.
+//! Both belong to a delivery and its commit. So the try's use of either waits until a wake *adopts* it. A wake with other
+//! work *releases* a slow try again. The wake that commits it then validates its earlier reads.
 
-use std::{
-    sync::{Arc, OnceLock},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use sprag_core::{
     ids::EndpointName,
     run::Version,
@@ -16,16 +14,36 @@ use sprag_core::{
 };
 use sprag_macros::async_trait;
 use sprag_runtime::{PendingRequest, RunInput, RunSql, StateReader, Unavailable, waiting};
-use tokio::{
-    sync::{Notify, SetOnce},
-    time::Instant,
-};
+use tokio::{sync::Notify, time::Instant};
+
+use crate::{contention::RunLocks, sql::Transaction};
+
+/// A try keeps its turn for this long, so that a quick one meets no conflict.
+pub(super) const MIN_TURN: Duration = Duration::from_millis(250);
+
+/// What a delivery's run holds until its commit.
+pub(crate) struct RunResources {
+    pub(crate) locks: Arc<RunLocks>,
+    pub(crate) transaction: Option<Arc<Transaction>>,
+}
 
 pub(super) struct TurnAccess {
     database: String,
-    requested_at: OnceLock<Instant>,
     requests: Arc<Notify>,
-    adoption: SetOnce<Adoption>,
+    adoptions: Notify,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// Each read and statement in progress has a reference.
+    adoption: Option<Arc<Adoption>>,
+    /// Set while the try waits for a turn.
+    requested_at: Option<Instant>,
+    delay: Duration,
+    is_released: bool,
+    /// The queries of a released try.
+    transaction: Option<Transaction>,
 }
 
 struct Adoption {
@@ -38,40 +56,76 @@ impl TurnAccess {
     /// Replaces the input's state and SQL. `requests` is notified when the try asks for a turn.
     pub(super) fn attach(input: &mut RunInput, requests: Arc<Notify>) -> Arc<Self> {
         let database = input.sql.as_ref().map(|sql| sql.database().to_owned()).unwrap_or_default();
-        let access = Arc::new(Self { database, requested_at: OnceLock::new(), requests, adoption: SetOnce::new() });
+        let access = Arc::new(Self { database, requests, adoptions: Notify::new(), state: Mutex::default() });
         input.state = Arc::clone(&access) as _;
         input.sql = input.sql.take().map(|_| Arc::clone(&access) as _);
         access
     }
 
     pub(super) fn requested_at(&self) -> Option<Instant> {
-        self.requested_at.get().copied()
+        self.state.lock().requested_at
     }
 
-    pub(super) fn adopt(&self, delivery: &RunInput) {
+    pub(super) fn adopt(&self, delivery: &RunInput, resources: &RunResources) {
+        let state = &mut *self.state.lock();
+        if let Some((earlier, transaction)) = state.transaction.take().zip(resources.transaction.as_deref()) {
+            transaction.take_over(&earlier);
+        }
         let adoption = Adoption { state: Arc::clone(&delivery.state), sql: delivery.sql.clone(), at: Instant::now() };
-        assert!(self.adoption.set(adoption).is_ok(), "an adopted try ends with its turn");
+        state.adoption = Some(Arc::new(adoption));
+        state.delay += state.requested_at.take().map(|at| at.elapsed()).unwrap_or_default();
+        state.is_released = false;
+        self.adoptions.notify_waiters();
+    }
+
+    /// Fails while the try has locks that others need: a message of its own session could wait for them forever.
+    pub(super) fn try_release(&self, resources: &RunResources) -> bool {
+        let mut state = self.state.lock();
+        let is_idle = |adoption: &Arc<Adoption>| Arc::strong_count(adoption) == 1 && adoption.at.elapsed() >= MIN_TURN;
+        state.is_released = state.adoption.as_ref().is_some_and(is_idle)
+            && resources.transaction.as_deref().is_none_or(Transaction::can_move)
+            && resources.locks.give_up_unneeded();
+        if state.is_released {
+            state.adoption = None;
+            state.transaction = resources.transaction.as_deref().map(Transaction::split_off);
+        }
+        state.is_released
     }
 
     pub(super) fn is_adopted(&self) -> bool {
-        self.adoption.initialized()
+        self.state.lock().adoption.is_some()
     }
 
-    /// How long the try has waited for its turn.
+    pub(super) fn is_released(&self) -> bool {
+        self.state.lock().is_released
+    }
+
+    /// How long the try has waited for its turns.
     pub(super) fn delay(&self) -> Duration {
-        let times = self.adoption.get().zip(self.requested_at());
-        times.map(|(adoption, requested_at)| adoption.at.saturating_duration_since(requested_at)).unwrap_or_default()
+        self.state.lock().delay
     }
 
-    async fn adopted(&self) -> &Adoption {
-        if self.requested_at.set(Instant::now()).is_ok() {
+    fn adoption(&self) -> Option<Arc<Adoption>> {
+        self.state.lock().adoption.clone()
+    }
+
+    fn request_turn(&self) -> Option<Arc<Adoption>> {
+        let mut state = self.state.lock();
+        if state.adoption.is_none() {
+            state.requested_at.get_or_insert_with(Instant::now);
             self.requests.notify_one();
         }
-        waiting::outside(self.adoption.wait()).await
+        state.adoption.clone()
     }
 
-    async fn sql(&self) -> &dyn RunSql {
-        self.adopted().await.sql.as_deref().expect("all deliveries of an endpoint have the same database")
+    async fn adopted(&self) -> Arc<Adoption> {
+        loop {
+            let changed = self.adoptions.notified();
+            if let Some(adoption) = self.request_turn() {
+                return adoption;
+            }
+            waiting::outside(changed).await;
+        }
     }
 }
 
@@ -96,7 +150,7 @@ impl StateReader for TurnAccess {
     }
 
     fn may_send_request(&self, request: &PendingRequest<'_>) -> bool {
-        self.adoption.get().is_none_or(|adoption| adoption.state.may_send_request(request))
+        self.adoption().is_none_or(|adoption| adoption.state.may_send_request(request))
     }
 
     async fn wait_for_recovery(&self) -> bool {
@@ -111,16 +165,18 @@ impl RunSql for TurnAccess {
     }
 
     async fn statement(&self, statement: Statement) -> Result<Rows, StatementError> {
-        self.sql().await.statement(statement).await
+        let adoption = self.adopted().await;
+        let sql = adoption.sql.as_ref().expect("all deliveries of an endpoint have the same database");
+        sql.statement(statement).await
     }
 
     fn suspend(&self) {
-        if let Some(Adoption { sql: Some(sql), .. }) = self.adoption.get() {
+        if let Some(Adoption { sql: Some(sql), .. }) = self.adoption().as_deref() {
             sql.suspend();
         }
     }
 
     fn note_http_request(&self) -> bool {
-        self.adoption.get().and_then(|adoption| adoption.sql.as_ref()).is_some_and(|sql| sql.note_http_request())
+        self.adoption().is_some_and(|adoption| adoption.sql.as_ref().is_some_and(|sql| sql.note_http_request()))
     }
 }

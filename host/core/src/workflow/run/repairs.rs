@@ -41,6 +41,7 @@ impl TurnRun {
         }
         self.turn.note_resubmission();
         self.turn.forget_unfinished_tries();
+        self.turn.forget_last_tries();
         let provisional = self.turn.workflow.provisional_failures();
         for (id, _) in &provisional {
             self.turn.await_repair(*id, context.seal());

@@ -123,7 +123,7 @@ pub(super) enum Stage {
     Offer(Offer),
     /// Passes a step's result, which is recorded already.
     Deliver(Offer),
-    /// Offers a step's failure while others run. It counts only if the function does not act on it.
+    /// Offers a step's failure while others run. It counts only if the function does not act without their results.
     OfferEarly(Offer),
     /// Offers repairable failures in order, to find out what the function would do.
     Probe(VecDeque<Offer>),

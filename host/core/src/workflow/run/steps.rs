@@ -193,7 +193,7 @@ impl TurnRun {
         if must_keep { Stage::Close } else { Stage::OfferEarly(offer) }
     }
 
-    /// A join that waits for all of its parts only notes a failure, and so begins no compensation.
+    /// A join that waits for all of its parts begins no compensation, and neither does a pool that takes its next job.
     pub(super) fn offered_early(
         &mut self,
         offer: Offer,
@@ -202,7 +202,10 @@ impl TurnRun {
     ) -> Stage {
         if let Ok(mut commands) = self.check(Some(&offer), response) {
             Command::take_unawaited(&mut commands, offer.due.id);
-            if !commands.iter().any(Command::is_action) {
+            let has_ended = matches!(commands.last(), Some(Command::End(_)));
+            if !commands.iter().any(Command::is_action)
+                || !has_ended && self.turn.workflow.keeps_awaiting_steps(&commands)
+            {
                 return self.accept(Some(offer), commands, context);
             }
         }

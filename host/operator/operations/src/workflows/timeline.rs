@@ -201,7 +201,10 @@ impl TimelineBuilder<'_> {
                 }
             }
             if has_failed {
-                mark_failed(&mut operation, workflow, failed_runs);
+                // If the try has ended beside other steps, the event's first run has only passed its failure on.
+                let is_recorded = workflow.step(id).is_some_and(|step| step.has_final_try());
+                let first_run = failed_runs.iter().position(|run| run.error.is_some()).filter(|_| is_recorded);
+                mark_failed(&mut operation, workflow, &failed_runs[first_run.map_or(0, |index| index + 1)..]);
                 operation.error_data =
                     self.error_data(workflow.raised_error.as_ref().and_then(|error| error.data.clone()));
                 failed_step = None;

@@ -16,7 +16,7 @@ use crate::workflows::{
     replay::{Instance, Purpose, replay},
     step_run,
     tries::{TaskResult, Try},
-    turn_access::TurnAccess,
+    turn_access::{MIN_TURN, TurnAccess},
 };
 
 impl Driver<'_> {
@@ -41,24 +41,36 @@ impl Driver<'_> {
             }
         });
         let mut queue = QueueWatch::new(services, workflow, delivery);
+        let mut cancellations = QueueWatch::new(services, workflow, delivery);
+        let mut has_other_work = false;
         loop {
             self.tries.refresh();
-            if let Some((tried, result)) = self.tries.take_ended() {
+            let is_held_up = has_other_work || self.tries.has_ended();
+            if is_held_up {
+                self.tries.try_release(self.resources);
+            }
+            let is_first = !has_other_work || until.is_none_or(|until| self.tries.has_ended_by(until));
+            if (is_first || self.tries.adopted.is_some())
+                && let Some((tried, result)) = self.tries.take_ended()
+            {
                 return self.take_result(run, tried, result).await;
             }
-            self.tries.adopt_next(delivery);
-            let may_yield = self.tries.adopted.is_none();
+            if has_other_work && self.tries.adopted.is_none() {
+                break;
+            }
+            self.tries.adopt_next(workflow, delivery, self.resources);
             tokio::select! {
                 biased;
                 () = self.tries.changed() => {}
-                () = &mut due, if may_yield => break,
-                () = queue.wait(may_yield && steps.awaits_messages) => break,
+                () = &mut due, if !has_other_work => has_other_work = true,
+                () = queue.wait(steps.awaits_messages), if !has_other_work => has_other_work = true,
+                () = cancellations.wait(false), if has_other_work => {
+                    self.tries.abort().await;
+                    self.roll_back().await;
+                }
+                // The adopted try may be in a statement, or have a lock that it needs only for a while.
+                () = sleep(MIN_TURN), if is_held_up => {}
             }
-        }
-        if self.tries.adopted.is_some() {
-            // Only a forced cancellation ends the wait for that try.
-            self.tries.abort().await;
-            self.roll_back().await;
         }
         Ok(Event::StillRunning(services.now(delivery)))
     }
@@ -151,6 +163,10 @@ impl Driver<'_> {
 
     async fn take_result(&mut self, run: &TurnRun, tried: Try, result: TaskResult) -> Result<Event, WorkflowError> {
         let (mut ended, instance) = result?;
+        if tried.access.is_released() {
+            tried.access.adopt(self.delivery, self.resources);
+            self.tries.adopted = Some(tried.ticket.due.id);
+        }
         if let Some(instance) = instance.filter(|_| tried.origin == self.idle.origin) {
             self.take_back(instance, run.turn().workflow(), ended.has_returned()).await;
         }

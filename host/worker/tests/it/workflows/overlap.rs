@@ -29,6 +29,8 @@ simulated! {
     a_workflow_fails_only_after_its_running_steps_have_committed
     a_cancellation_waits_for_running_steps
     a_failure_beside_a_long_step_delays_no_unrelated_work
+    a_pool_continues_after_a_caught_failure
+    a_failed_joins_next_step_does_not_begin_beside_the_compensation
     the_end_aborts_a_loser_and_waits_for_a_protected_one
     a_forced_cancellation_aborts_the_requests
     a_blocked_session_repeats_no_request
@@ -214,6 +216,48 @@ async fn a_failure_beside_a_long_step_delays_no_unrelated_work() {
         })
         .await;
         assert_eq!(fixture.until_ended("o").await, completed(case));
+        fixture.world.end().await;
+    }
+}
+
+async fn a_pool_continues_after_a_caught_failure() {
+    let fixture = start(&["slow"], &["hotel"], |context| async move {
+        let worker = async {
+            context.limited_step("hotel", HOUR).await.expect_err("it is broken");
+            context.limited_step("next", HOUR).await
+        };
+        try_join(worker, context.limited_step("slow", HOUR)).await.map(|_| returned("done"))
+    })
+    .await;
+    until("the next job commits", async || fixture.published().await == ["next"]).await;
+    fixture.release_step("slow");
+    assert_eq!(fixture.until_ended("o").await, completed("done"));
+    fixture.world.end().await;
+}
+
+async fn a_failed_joins_next_step_does_not_begin_beside_the_compensation() {
+    for (then, is_charged) in [("end", false), ("wait", true), ("await the branch", true)] {
+        let fixture = start(&["reserve"], &["hotel"], move |context| async move {
+            let step = |name| context.limited_step(name, HOUR);
+            // It outlives the join, as a promise or a task does.
+            let mut branch = Box::pin(async { step("reserve").await.and(step("charge").await) });
+            try_join(step("hotel"), &mut branch).await.expect_err("it is broken");
+            step("release").await?;
+            step("apologise").await?;
+            match then {
+                "wait" => drop(context.sleep(SETTLED).await?),
+                "await the branch" => drop(branch.await?),
+                _ => {}
+            }
+            Ok(returned(then))
+        })
+        .await;
+        sleep(SETTLED).await;
+        fixture.release_step("reserve");
+        assert_eq!(fixture.until_ended("o").await, completed(then));
+        let mut expected = vec!["hotel", "reserve", "release", "apologise"];
+        expected.extend(is_charged.then_some("charge"));
+        assert_eq!(fixture.tries(), expected, "{then}");
         fixture.world.end().await;
     }
 }

@@ -60,6 +60,11 @@ impl Program for Generated {
         let step: Step = serde_json::from_str(&tried.context.captured(tried.id)).expect("it has captured a step");
         let session = self.scenario.plan.session(&tried.context.session);
         self.process.hang_if_crashed().await;
+        if step.id % 4 == 1 {
+            // As it would to read the input of its request.
+            tried.input.state.wait_for_turn().await;
+            self.process.hang_if_crashed().await;
+        }
         if step.has_request {
             self.request(session, &step, &tried);
             sleep(millis(&[(3, 10), (3, 300), (1, 3_000)])).await;

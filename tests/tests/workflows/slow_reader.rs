@@ -1,0 +1,74 @@
+//! A step that reads state or rows before a slow request holds up no timer, signal or other step.
+
+use serde_json::{Value, json};
+use sprag_tests::host::Host;
+
+use super::fixture::{Engine, Project, RUST, answer, call, count, go, signal};
+
+const SELECT: &str = "SELECT count(*) FROM sales";
+const INSERT: &str = "INSERT INTO sales VALUES (1)";
+
+#[test]
+fn on_the_embedded_engine() {
+    let project = Project::new(Engine::Embedded, RUST, "");
+    let host = project.run();
+    let setup = json!({ "step": "setup", "actions": [{ "execute": "CREATE TABLE sales (n bigint)" }] });
+    call(&host, "setup", &setup, "50s").ok();
+    it_loses_races(&project, &host);
+    it_commits_once_after_other_work(&project, &host);
+}
+
+#[test]
+fn on_postgresql() {
+    let project = Project::new(Engine::Postgres, RUST, "");
+    let client = project.runtime.block_on(project.database.as_ref().unwrap().client());
+    let setup = client.batch_execute("CREATE TABLE sales (n bigint); GRANT ALL ON sales TO PUBLIC");
+    project.runtime.block_on(setup).unwrap();
+    let host = project.run();
+    it_loses_races(&project, &host);
+    it_commits_once_after_other_work(&project, &host);
+}
+
+/// Its request is held. It then increments the state key `name`, and inserts a row.
+fn slow_step(project: &Project, name: &str) -> Value {
+    project.provider.hold(name);
+    let url = project.provider.url(name);
+    let actions =
+        json!([{ "query": SELECT }, { "get": name }, { "post": url }, { "set": name }, { "execute": INSERT }]);
+    json!({ "step": name, "actions": actions })
+}
+
+fn it_loses_races(project: &Project, host: &Host) {
+    project.provider.hold("step/rival");
+    let timer = json!({ "seq": [go(), { "sleep": 1 }] });
+    let step = json!({ "step": "rival", "post": project.provider.url("step/rival") });
+    for (name, rival) in [("timer", timer), ("step", step)] {
+        let script = json!({ "seq": [{ "race": [slow_step(project, name), rival] }, project.step(name, "fallback")] });
+        call(host, name, &script, "1ms");
+        project.provider.wait_for_requests(name, 1);
+        match name {
+            "timer" => signal(host, name, "Go", "1"),
+            _ => project.provider.accept("step/rival"),
+        }
+        answer(host, name).ok();
+        assert_eq!((count(host, name), count(host, &format!("{name}/fallback"))), (0, 1), "{name}");
+    }
+}
+
+fn it_commits_once_after_other_work(project: &Project, host: &Host) {
+    let post = |path| json!({ "post": project.provider.url(path) });
+    let other = json!({ "step": "other", "actions": [post("other"), { "get": "join" }, { "set": "join" }] });
+    let total = json!({ "step": "total", "actions": [{ "query": SELECT }, post("total")] });
+    let script = json!({ "seq": [{ "all": [slow_step(project, "join"), { "seq": [go(), other] }] }, total] });
+    call(host, "join", &script, "1ms");
+    project.provider.wait_for_requests("join", 1);
+    signal(host, "join", "Go", "1");
+    project.provider.wait_for_requests("other", 1);
+    // This outdates the slow step's query, but not its request.
+    call(host, "writer", &json!({ "step": "write", "actions": [{ "execute": INSERT }] }), "50s").ok();
+    project.provider.accept("join");
+    answer(host, "join").ok();
+    assert_eq!(count(host, "join"), 2);
+    assert_eq!(project.provider.keys("join"), ["0"]);
+    assert_eq!(project.provider.keys("total"), ["2"]);
+}
