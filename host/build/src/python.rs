@@ -29,7 +29,7 @@ use crate::toolbox::run;
 use crate::{Error, Progress, Project, Report, Toolbox, embedded, sdk_use};
 
 const IMPORT_TIME: Duration = Duration::from_secs(300);
-const BUNDLER: [embedded::File; 13] = [
+const BUNDLER: [embedded::File; 14] = [
     // The file overlay comes first, because some standard modules keep their own reference to `open`.
     ("_sprag_start.py", "import _sprag_files\nfrom _sprag_main import WitWorld\n"),
     ("_sprag_main.py", include_str!("../tools/python/_sprag_main.py")),
@@ -40,6 +40,7 @@ const BUNDLER: [embedded::File; 13] = [
     ("_sprag_hashes.py", include_str!("../tools/python/_sprag_hashes.py")),
     ("_sprag_network.py", include_str!("../tools/python/_sprag_network.py")),
     ("_sprag_packages.py", include_str!("../tools/python/_sprag_packages.py")),
+    ("_sprag_set_copies.py", include_str!("../tools/python/_sprag_set_copies.py")),
     ("_sprag_slots.py", include_str!("../tools/python/_sprag_slots.py")),
     ("_sprag_stdlib.py", include_str!("../tools/python/_sprag_stdlib.py")),
     ("_sprag_top_level.py", include_str!("../tools/python/_sprag_top_level.py")),
@@ -95,6 +96,7 @@ impl Componentizer {
         fs::create_dir(&empty).doing(|| format!("creating {}", empty.display()))?;
         let installed = installed.unwrap_or_else(|| empty.clone());
         let mut extensions = Extensions::find(project, toolbox, [&sources, &packages, &installed])?;
+        let mut needs_hashes = false;
         loop {
             let key = digest((self.version() + &wit.fingerprint + &extensions.fingerprint()).as_bytes());
             let interpreter = toolbox.installed(&format!("python-interpreter-{}", &key[..16]), |folder| {
@@ -113,7 +115,8 @@ impl Componentizer {
             let interpreter = read_binary(&interpreter.map_err(without_backtrace)?.join("component.wasm"))?;
 
             report(Progress::Step(&step));
-            let request = json!({ "entry": module, "native_generators": extensions.with_generators() });
+            let generators = extensions.with_generators();
+            let request = json!({ "entry": module, "native_generators": generators, "needs_hashes": needs_hashes });
             files::write(&build.join("request.json"), &request.to_string())?;
             files::write(&build.join("report.json"), "{}")?;
             let mounts = [("/0", &sources), ("/1", &packages), ("/2", &installed), ("/build", &build)];
@@ -130,8 +133,10 @@ impl Componentizer {
             let component = import_handler(&interpreter, config, &build, toolbox);
             let found: ImportReport = serde_json::from_slice(&read_binary(&build.join("report.json"))?)
                 .map_err(|error| Error::Step { step: step.clone(), output: format!("its import report: {error}") })?;
+            needs_hashes |= found.needs_hashes;
             if extensions.compile(found.missing, &tools, report)?
                 || (component.is_ok() && extensions.remove_unused(&found.loaded))
+                || found.needs_hashes
             {
                 continue;
             }
@@ -153,6 +158,8 @@ struct ImportReport {
     missing: Vec<NativeModule>,
     /// The linked extension modules that were imported.
     loaded: Vec<String>,
+    /// A package or a dynamic import has loaded `sprag.workflow`, too late for repeatable hashes to be installed.
+    needs_hashes: bool,
 }
 
 /// The command that writes `component.wasm` into `out`.

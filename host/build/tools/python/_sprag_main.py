@@ -39,7 +39,7 @@ def _refuse_host_call(*_: object) -> NoReturn:
     raise RuntimeError("top-level code runs during the build and cannot call the host; move this into the handler")
 
 
-def _write_report(warnings: list[str]) -> None:
+def _write_report(warnings: list[str], needs_hashes: bool = False) -> None:
     """`ImportReport` in python.rs reads this."""
     missing = [
         {"module": module, "file": file, "is_required": is_required}
@@ -47,7 +47,7 @@ def _write_report(warnings: list[str]) -> None:
     ]
     loaded = [module for module in _sprag_extensions.linked if module in sys.modules]
     with open("/build/report.json", "w", encoding="utf-8") as report:
-        json.dump({"warnings": warnings, "missing": missing, "loaded": loaded}, report)
+        json.dump({"warnings": warnings, "missing": missing, "loaded": loaded, "needs_hashes": needs_hashes}, report)
 
 
 class WitWorld:
@@ -89,12 +89,14 @@ class WitWorld:
         hashes = _sprag_hashes.IdentityHashes()
         try:
             # Hashing is slower with it, and only a replay needs it.
-            if _sprag_bundle.imports_workflows(entry):
+            has_hashes = request["needs_hashes"] or _sprag_bundle.imports_workflows(entry)
+            if has_hashes:
                 hashes.install()
             with observer.watching():
                 module = _sprag_bundle.load(entry)
             sources = filter(_sprag_top_level.is_own, _sprag_bundle.source_files(entry))
-            _write_report([*observer.warnings.values(), *_sprag_top_level.environment_warnings(sources)])
+            warnings = [*observer.warnings.values(), *_sprag_top_level.environment_warnings(sources)]
+            _write_report(warnings, needs_hashes="sprag.workflow" in sys.modules and not has_hashes)
         except BaseException:
             _write_report([])
             raise

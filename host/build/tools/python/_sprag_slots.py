@@ -9,7 +9,9 @@ import weakref
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from contextvars import Context
 from importlib import machinery, util
+from types import CodeType, FunctionType
 from typing import Any
 
 _WORD = struct.Struct("n")
@@ -20,6 +22,8 @@ _TUPLE_HASH = 3
 _WEAKREF_HASH = 4
 _FROZENSET_HASH = 6
 _NOT_CACHED = -1
+# The offset of `ctx_vars`, the hash trie of a context.
+_CONTEXT_VARIABLES = 3
 
 
 def _load_memory() -> memoryview:
@@ -45,7 +49,7 @@ def _write(target: object, offset: int, value: int) -> None:
     _WORD.pack_into(_memory, id(target) + offset * _WORD.size, value)
 
 
-def replace(base: type, name: str, method: Callable[[Any], object], exempt: tuple[type, ...] = ()) -> None:
+def replace(base: type, name: str, method: Callable[[Any], object]) -> None:
     """Also affects the subclasses that share the base's implementation."""
     slot = _SLOTS[name]
     original = _read(base, slot)
@@ -54,18 +58,22 @@ def replace(base: type, name: str, method: Callable[[Any], object], exempt: tupl
     for cls in classes:
         classes += type.__subclasses__(cls)
     for cls in classes:
-        if _read(cls, slot) == original and cls not in exempt:
-            attributes = gc.get_referents(vars(cls))[0]
-            if name in attributes:
-                _replaced.append(attributes[name])
-                attributes[name] = method
-                sys._clear_internal_caches()  # type: ignore[attr-defined,unused-ignore]
+        if _read(cls, slot) == original:
+            if name in vars(cls):
+                replace_attribute(cls, name, method)
             _write(cls, slot, dispatcher)
+
+
+def replace_attribute(cls: type, name: str, value: object) -> None:
+    attributes = gc.get_referents(vars(cls))[0]
+    _replaced.append(attributes[name])
+    attributes[name] = value
+    sys._clear_internal_caches()  # type: ignore[attr-defined,unused-ignore]
 
 
 @contextmanager
 def rehashing() -> Iterator[None]:
-    """Keeps all existing dicts and sets valid when the block changes the hashes of their keys."""
+    """Keeps all existing dicts, sets and contexts valid when the block changes the hashes of their keys."""
     for cache in _instances(gc.get_objects(), functools._lru_cache_wrapper):
         cache.cache_clear()
     gc.collect()
@@ -92,6 +100,8 @@ def rehashing() -> Iterator[None]:
         base: Any = OrderedDict if isinstance(container, OrderedDict) else dict
         base.clear(container)
         base.update(container, items)
+    for context in _instances(objects, Context):
+        _refill_context(context)
 
 
 def _instances(objects: list[Any], cls: type) -> list[Any]:
@@ -103,12 +113,25 @@ def _has_object_keys(container: Any) -> bool:
 
 
 def _find_tuples(objects: list[Any]) -> list[tuple[Any, ...]]:
-    """Includes those that the garbage collector does not track, such as tuples of built-in types."""
+    """Includes those that the garbage collector does not track, such as constants and tuples of built-in types."""
     found = _instances(objects, tuple)
-    parents = objects
+    codes = [function.__code__ for function in _instances(objects, FunctionType)]
+    for code in codes:
+        codes += _instances(list(code.co_consts), CodeType)
+    parents = [*objects, [code.co_consts for code in codes]]
     while parents := [it for it in _instances(gc.get_referents(*parents), tuple) if it and not gc.is_tracked(it)]:
         found += parents
     return found
+
+
+def _refill_context(context: Context) -> None:
+    """A variable cannot be removed from a context, so this swaps its table with that of a new one."""
+    refilled = Context()
+    for variable, value in context.items():
+        refilled.run(variable.set, value)
+    outdated = _read(context, _CONTEXT_VARIABLES)
+    _write(context, _CONTEXT_VARIABLES, _read(refilled, _CONTEXT_VARIABLES))
+    _write(refilled, _CONTEXT_VARIABLES, outdated)
 
 
 def _refill_frozenset(frozen: Any, members: list[object]) -> None:
