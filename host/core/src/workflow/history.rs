@@ -127,6 +127,8 @@ impl History {
 
     /// Adds a response of the function that the journal records.
     pub fn note_commands(&mut self, commands: &[Command]) {
+        // This includes the next job of a pool, which the failure has given a slot.
+        let defers_steps = self.follows_failure && commands.iter().any(|command| self.stops_awaiting_step(command));
         for command in commands {
             self.holds_signal &= !command.is_action();
             match command {
@@ -143,15 +145,21 @@ impl History {
                 Command::Abandon(id) => _ = self.open.remove(id),
                 Command::Attend(id, attention) => {
                     let Some(open) = self.open.get_mut(id) else { continue };
-                    let opens_it = |command: &Command| matches!(command, Command::Open(other, _) if other == id);
                     open.is_deferred |=
-                        self.follows_failure && open.attention == Attention::Awaited && !commands.iter().any(opens_it);
+                        defers_steps && open.attention == Attention::Awaited && open.operation.is_cancellable();
                     open.is_deferred &= *attention != Attention::Awaited;
                     open.attention = *attention;
                 }
                 Command::SetStatus(_) | Command::End(_) => {}
             }
         }
+    }
+
+    fn stops_awaiting_step(&self, command: &Command) -> bool {
+        let Command::Attend(id, Attention::Idle | Attention::Background) = command else { return false };
+        self.open
+            .get(id)
+            .is_some_and(|it| it.attention == Attention::Awaited && matches!(it.operation, Operation::Step { .. }))
     }
 
     /// An operation that is opened again keeps its identity.

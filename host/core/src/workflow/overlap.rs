@@ -3,6 +3,8 @@
 //! Such a try outlives the turn that begins it. The record marks its step as running, so that no host lets the function
 //! compensate, fail or end before that step's outcome is known.
 
+use std::collections::BTreeMap;
+
 use super::{
     agenda::{Due, Source},
     calls::CallAnswer,
@@ -40,17 +42,22 @@ impl Workflow {
         self.operations.get(&id).is_some_and(|it| !it.is_abandoned() && it.attention == Attention::Awaited)
     }
 
-    /// Whether the function waits for all begun steps after these commands, so that it cannot be compensating for them.
-    pub(super) fn keeps_awaiting_steps(&self, commands: &[Command]) -> bool {
-        let mut running = self.running_steps().filter(|(_, _, step)| !step.is_abandoned);
-        running.all(|(id, ..)| {
-            let change = commands.iter().rev().find_map(|command| match command {
-                Command::Attend(other, attention) if *other == id => Some(*attention == Attention::Awaited),
-                Command::Abandon(other) if *other == id => Some(false),
-                _ => None,
-            });
-            change.unwrap_or_else(|| self.is_awaiting(id))
-        })
+    /// Whether the function still waits for all running steps after its response to a failure, and so is not about to
+    /// compensate for them. One that awaits no operation waits for its background tasks.
+    pub(super) fn keeps_awaiting_steps(&self, failed: OperationId, commands: &[Command]) -> bool {
+        let open = self.operations.iter().filter(|(id, it)| **id != failed && !it.is_abandoned());
+        let mut attentions = BTreeMap::from_iter(open.map(|(id, it)| (*id, it.attention)));
+        for command in commands {
+            match command {
+                Command::Open(id, _) => _ = attentions.insert(*id, Attention::Awaited),
+                Command::Attend(id, attention) => _ = attentions.entry(*id).and_modify(|it| *it = *attention),
+                Command::Abandon(id) => _ = attentions.remove(id),
+                Command::SetStatus(_) => {}
+                Command::End(_) => return false,
+            }
+        }
+        let foremost = attentions.values().copied().fold(Attention::Background, Attention::min);
+        self.running_steps().all(|(id, _, step)| step.is_abandoned || attentions.get(&id) == Some(&foremost))
     }
 
     fn running_steps(&self) -> impl Iterator<Item = (OperationId, &OpenOperation, &StepWait)> {

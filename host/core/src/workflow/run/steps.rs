@@ -202,9 +202,8 @@ impl TurnRun {
     ) -> Stage {
         if let Ok(mut commands) = self.check(Some(&offer), response) {
             Command::take_unawaited(&mut commands, offer.due.id);
-            let has_ended = matches!(commands.last(), Some(Command::End(_)));
             if !commands.iter().any(Command::is_action)
-                || !has_ended && self.turn.workflow.keeps_awaiting_steps(&commands)
+                || self.turn.workflow.keeps_awaiting_steps(offer.due.id, &commands)
             {
                 return self.accept(Some(offer), commands, context);
             }
