@@ -130,6 +130,8 @@ pub struct Call {
     pub session: Option<SessionId>,
     pub input: Option<Document>,
     pub is_cancellable: bool,
+    /// A digest that replays compare. The Python SDK derives it from the order of its sets.
+    pub arguments: Option<String>,
 }
 
 /// The journal omits these, so a new version changes them also for a step that is open.
@@ -177,7 +179,7 @@ impl Operation {
     /// A digest of what replays compare besides the name.
     pub(super) fn arguments(&self) -> Option<String> {
         match self {
-            Self::Step { arguments, .. } => arguments.clone(),
+            Self::Step { arguments, .. } | Self::Call(Call { arguments, .. }) => arguments.clone(),
             Self::Receive { key: Some(key), .. } => {
                 let mut key = key.clone();
                 key.sort_all_objects();

@@ -121,6 +121,7 @@ fn call() -> Operation {
         session: None,
         input: None,
         is_cancellable: true,
+        arguments: None,
     })
 }
 

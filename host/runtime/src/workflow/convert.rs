@@ -60,6 +60,7 @@ pub(super) fn add_notes(commands: &mut Vec<Command>, notes: Vec<wit::Note>) -> R
                 *arguments = digests.get(id).cloned();
                 *limits = step_limits.get(id).copied().unwrap_or_default();
             }
+            Command::Open(id, Operation::Call(call)) => call.arguments = digests.get(id).cloned(),
             Command::Open(id, Operation::Receive { key, .. }) => *key = keys.get(id).cloned(),
             _ => {}
         }
@@ -96,6 +97,7 @@ fn from_operation(operation: wit::Operation) -> Operation {
             session: call.session_id.map(Into::into),
             input: from_document(call.input),
             is_cancellable: call.cancellable,
+            arguments: None,
         }),
     }
 }

@@ -110,6 +110,7 @@ impl Context {
             session: Some(session.into()),
             input: Some(document(body)),
             is_cancellable,
+            arguments: None,
         }))
     }
 
