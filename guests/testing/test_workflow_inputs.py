@@ -165,3 +165,15 @@ def test_a_valid_signal_is_not_rejected_for_an_earlier_message(is_start: bool) -
     host.deliver("Go", body="{")
     host.deliver("Stop", json=1)
     assert (flow(host).error.kind, host.dead_letters) == ("bad-body", [])
+
+
+@pytest.mark.parametrize("operation", [lambda w: w.step("pay", str), lambda w: w.call("payments", "Pay")])
+def test_a_version_with_another_hash_order_does_not_fit(operation: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def function(w: Workflow, _: Message) -> None:
+        await asyncio.gather(operation(w), w.receive("Go"))
+
+    monkeypatch.setattr(sprag._workflow_loop, "hash_checksum", lambda: b"old")
+    host = start(function)
+    monkeypatch.setattr(sprag._workflow_loop, "hash_checksum", lambda: b"new")
+    host.deliver("Go")
+    assert flow(host).error.kind == "nondeterministic"

@@ -5,12 +5,14 @@ import gc
 import random
 import urllib.request
 import uuid
+from contextlib import suppress
 from datetime import timedelta
+from functools import partial
 from typing import Any
 
 import pytest
 import sprag
-from sprag import Failure, Message, context, state
+from sprag import Failure, Message, context, log, state
 from sprag.testing import Response
 from sprag.workflow import StepProgress, Workflow
 from test_workflows import HOUR, define, empty_handler, flow, raising, start  # noqa: F401 (a fixture)
@@ -88,6 +90,141 @@ def test_a_task_group_that_aborts_lets_begun_steps_commit_once() -> None:
     has_bug = False
     host.resubmit("Flow")
     assert (flow(host).phase, len(flow(host).tries)) == ("completed", 3)
+
+
+async def limit_inside_tasks(jobs: list[Any]) -> None:
+    slots = asyncio.Semaphore(2)
+
+    async def run(job: Any) -> None:
+        async with slots:
+            await job()
+
+    await asyncio.gather(*map(run, jobs))
+
+
+async def limit_with_workers(jobs: list[Any]) -> None:
+    async def work() -> None:
+        while jobs:
+            await jobs.pop(0)()
+
+    await with_task_group([work(), work()])
+
+
+async def limit_with_wait(jobs: list[Any]) -> None:
+    pending: set[Any] = set()
+    for job in jobs:
+        if len(pending) == 2:
+            _, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
+        pending.add(asyncio.create_task(job()))
+    await asyncio.wait(pending)
+
+
+async def limit_before_tasks(jobs: list[Any]) -> None:
+    slots = asyncio.Semaphore(2)
+    async with asyncio.TaskGroup() as group:
+        for job in jobs:
+            await slots.acquire()
+            group.create_task(job()).add_done_callback(lambda _: slots.release())
+
+
+async def limit_with_queue(jobs: list[Any]) -> None:
+    queue: asyncio.Queue[Any] = asyncio.Queue()
+
+    async def work() -> None:
+        while job := await queue.get():
+            await job()
+            queue.task_done()
+
+    for job in jobs:
+        queue.put_nowait(job)
+    workers = [asyncio.create_task(work()) for _ in range(2)]
+    await queue.join()
+    for worker in workers:
+        worker.cancel()
+
+
+def fail_on_a(key: str, name: str) -> str:
+    if name == "a":
+        raise sprag.failed("declined", "no")
+    return count(key, name)
+
+
+@pytest.mark.parametrize(
+    "pool", [limit_inside_tasks, limit_with_workers, limit_with_wait, limit_before_tasks, limit_with_queue]
+)
+def test_a_pool_that_catches_a_failure_does_not_wait_for_its_other_steps(pool: Any) -> None:
+    async def function(w: Workflow, _: Message) -> list[str]:
+        ended = []
+
+        async def job(name: str) -> None:
+            with suppress(Failure):
+                await w.step("job", fail_on_a, name)
+            ended.append(name)
+
+        await pool([partial(job, name) for name in "abcde"])
+        return ended
+
+    assert flow(start(function)).output == list("abcde")
+
+
+@pytest.mark.parametrize("join", [with_gather, with_task_group, with_wait, with_as_completed])
+@pytest.mark.parametrize("waits", [False, True])
+def test_no_step_of_a_failed_join_begins_beside_the_compensation(join: Any, waits: bool) -> None:
+    async def branch(w: Workflow) -> None:
+        await w.step("reserve", str)
+        await w.step("charge", str)
+
+    async def function(w: Workflow, _: Message) -> None:
+        failing = w.step("ship", fail_on_a, "a")
+        with pytest.raises((Failure, ExceptionGroup)):
+            await join([failing, asyncio.create_task(branch(w)) if join is with_wait else branch(w)])
+        log.info("compensating")
+        await w.step("release", str)
+        await w.step("notify", str)
+        if waits:
+            await w.sleep(HOUR)
+
+    host = define(function)
+    assert host.deliver("Flow").logs == [("info", "compensating")]
+    # Only a task group cancels its other tasks.
+    later = ["charge"] if waits and join is not with_task_group else []
+    assert [it.name for it in flow(host).tries] == ["ship", "reserve", "release", "notify", *later]
+
+
+def test_a_failed_pool_begins_no_job_beside_the_compensation() -> None:
+    async def function(w: Workflow, _: Message) -> None:
+        with pytest.raises(Failure):
+            await limit_inside_tasks([partial(w.step, name, fail_on_a, name) for name in "abcde"])
+        await w.step("undo", str)
+
+    assert [it.name for it in flow(start(function)).tries] == ["a", "b", "undo"]
+
+
+async def send_mail(w: Workflow) -> None:
+    await w.step("mail", str)
+
+
+@pytest.mark.parametrize(
+    ("last", "names"),
+    [
+        (lambda w: w.step("mail", str), ["step 'mail'"]),
+        (lambda w: asyncio.gather(w.step("mail", str), w.step("text", str)), ["step 'mail', step 'text'"]),
+        (lambda w: asyncio.create_task(send_mail(w)), ["task send_mail()"]),
+        (lambda w: w.step("mail", str).cancel(), []),
+        (lambda w: asyncio.create_task(send_mail(w)).cancel(), []),
+    ],
+)
+def test_a_missing_await_before_the_end_is_reported_once(last: Any, names: list[str]) -> None:
+    async def function(w: Workflow, _: Message) -> None:
+        payment = w.step("pay", str)
+        w.step("audit", str)
+        await payment
+        last(w)
+
+    host = define(function)
+    text = "the workflow returned without awaiting {}, which did not run; add the missing `await`"
+    assert host.deliver("Flow").logs == [("warn", text.format(name)) for name in names]
+    assert [it.name for it in flow(host).tries] == ["pay", "audit"]
 
 
 def test_each_try_reports_progress_until_the_last_attempt() -> None:

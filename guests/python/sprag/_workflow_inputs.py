@@ -26,7 +26,7 @@ class StepCode:
     """A step's function, with its arguments and closure variables as they were at the opening."""
 
     def __init__(self, name: str, function: Callable[..., Any], arguments: tuple[Any, ...]) -> None:
-        self._name = name
+        self.name = name
         self._function = function
         #: The same for equal arguments in every build and replay. None if there are no arguments.
         self.digest = _digest(name, arguments) if arguments else None
@@ -46,7 +46,7 @@ class StepCode:
         if _is_assigned_by(self._closures, cell):
             return
         text = (
-            f"the variable `{variable}` was assigned again after step {self._name!r} was opened, so the step's code "
+            f"the variable `{variable}` was assigned again after step {self.name!r} was opened, so the step's code "
             f"sees another value. Pass it as an argument: w.step(name, function, {variable})"
         )
         # A variable that some function declares `nonlocal` is shared on purpose, unlike that of a loop.

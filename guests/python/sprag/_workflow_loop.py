@@ -24,7 +24,7 @@ from . import Failure, Success, _asyncio, _json, _text, failed, log, transient
 from . import _arguments as _check
 from . import _workflow_errors as _errors
 from ._net.traffic import Traffic
-from ._workflow_attention import AttentionGraph
+from ._workflow_attention import AttentionGraph, Level
 from ._workflow_cancellation import Cancellation
 from ._workflow_errors import Cancelled, WorkflowMessage, leaves
 from ._workflow_inputs import StepCode
@@ -216,7 +216,7 @@ class WorkflowLoop(_asyncio.Loop):
         #: Fails the function even if it is caught. In a race, a refused timer would look like one that has elapsed.
         self.refusal: Exception | None = None
         #: Unfinished tasks. Without a reference, the garbage collector would end one at an arbitrary moment.
-        self.tasks: dict[asyncio.Future[Any], None] = {}
+        self.tasks: dict[asyncio.Task[Any], None] = {}
         self._starts: list[asyncio.Handle] = []
         self._goal: asyncio.Future[Any] | None = None
 
@@ -288,7 +288,7 @@ class Execution:
         self._notes: list[host.Note] = []
         self._operations: dict[int, Operation] = {}
         self._steps: dict[int, tuple[StepCode, contextvars.Context]] = {}
-        self._first_checksums: dict[str, bytes | None] = {}
+        self._first_checksums: dict[object, bytes | None] = {}
         self._has_received = False
         self.is_in_step = False
         self._nested_use: Failure | None = None
@@ -320,15 +320,21 @@ class Execution:
         self._steps[future._id] = (code, contextvars.copy_context())
         if limits:
             self._notes.append(host.Note_Limits((future._id, limits)))
-        if digest := code.digest or self._implicit_arguments(step):
+        if digest := code.digest or self._implicit_arguments(step.name, step.cancellable):
             self._notes.append(host.Note_Arguments((future._id, digest)))
         return future
 
-    def _implicit_arguments(self, step: host.Step) -> bytes | None:
-        """Keeps a step without arguments from fitting a replay whose sets have another order."""
+    def open_call(self, call: host.Call) -> Operation:
+        future = self.open(host.Operation_Call(call))
+        if digest := self._implicit_arguments((call.entity, call.event_type), call.cancellable):
+            self._notes.append(host.Note_Arguments((future._id, digest)))
+        return future
+
+    def _implicit_arguments(self, name: object, is_cancellable: bool) -> bytes | None:
+        """Keeps an operation without arguments from fitting a replay whose sets have another order."""
         checksum = hash_checksum()
         # The host recognises a repeated compensation by its name and arguments.
-        return checksum if step.cancellable else self._first_checksums.setdefault(step.name, checksum)
+        return checksum if is_cancellable else self._first_checksums.setdefault(name, checksum)
 
     def open_receive(self, receive: host.Receive, key: str | None) -> Operation:
         future = self.open(host.Operation_Receive(receive))
@@ -368,6 +374,8 @@ class Execution:
         self._run_function()
         if self._main.done():
             ending = self._end()
+            if not isinstance(ending, host.Ending_Cancelled):
+                self._warn_of_missing_awaits()
             self._abandon_losing_steps()
             self._commands.append(host.Command_End(ending))
         else:
@@ -380,6 +388,24 @@ class Execution:
             if isinstance(command, host.Command_Open) and command.value.id in self._operations:
                 self._operations[command.value.id]._is_reported = True
         return host.report(commands, notes)
+
+    def _warn_of_missing_awaits(self) -> None:
+        """Names the steps and tasks that were created just before the end, except those of a finished race or join."""
+        if self._steps:
+            self.loop.attention.update()
+        names = []
+        for operation_id, (code, _) in self._steps.items():
+            step = self._operations[operation_id]
+            if not step._is_reported and self.loop.attention.level(step) != Level.LOST:
+                names.append(f"step {code.name!r}")
+        for task in self.loop.tasks:
+            coroutine: Any = task.get_coro()
+            is_new = inspect.iscoroutine(coroutine) and inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED
+            if is_new and not task.cancelling() and coroutine.cr_code is not _await.__code__:
+                names.append(f"task {coroutine.__name__}()")
+        if names:
+            listed = ", ".join(dict.fromkeys(names))
+            log.warn(f"the workflow returned without awaiting {listed}, which did not run; add the missing `await`")
 
     def _abandon_losing_steps(self) -> None:
         """The end would otherwise wait for their tries."""

@@ -174,7 +174,7 @@ class Workflow:
             to_document("json", json),
             cancellable,
         )
-        return self._execution.open(_host.Operation_Call(call))
+        return self._execution.open_call(call)
 
     def set_status(self, status: Any) -> None:
         """Sets the status that `workflow_progress` returns. It has at most 64 KiB as JSON."""

@@ -330,6 +330,8 @@ class Turn:
         #: The operation whose outcome the function has not accepted yet.
         self.offered: Due | None = None
         self.has_finished_step = False
+        #: The number of log lines before an early offer, until that is accepted.
+        self._lines_before_offer: int | None = None
         self.progress: list[Any] = []
         self.last_outcome: Any = None
         #: The function's response to the journal's last entry, if the journal did not have it.
@@ -350,7 +352,9 @@ class Turn:
             with _repeatable_sources(run, self._record.seed):
                 result = run.execute(self._handle)
         self._effects.requests += run.requests
-        self._effects.logs += run.logs
+        self._effects.logs += run.logs[: self._lines_before_offer]
+        if self._lines_before_offer is not None:
+            return None
         if self._problem:
             return RunResult("failed", kind=self._problem.kind, text=self._problem.text)
         return None if result.result == "done" else result
@@ -392,6 +396,7 @@ class Turn:
         # The journal has no attention, so every replay reports it again.
         for operation in record.operations.values():
             operation.attention = wit.Attention.AWAITED
+            operation.is_deferred = False
         for entry in journal:
             is_new = entry.commands is None
             self._set_clock(entry.time)
@@ -406,7 +411,7 @@ class Turn:
                 self.new_response = response
                 self.calls += record.apply(response)
             else:
-                record.attend(response.notes)
+                record.attend(entry, response)
         self.offered = None
         self._run.is_muted = False
         # A restart begins another journal, and calls are answered between turns.
@@ -441,9 +446,25 @@ class Turn:
         journal = record.journal
         yield from self._try_step(step)
         due = record.next_due()
-        if due and due.operation is step and step.kept:
+        if record.may_offer_early(step):
+            yield from self._offer_early(step)
+        elif due and due.operation is step and step.kept:
             yield from self._offer(due, step.kept.outcome, self._now)
             self.has_finished_step = record.journal is journal
+
+    def _offer_early(self, step: OpenOperation) -> Generator[Any, Any, None]:
+        """Passes a step's failure to the function while others run. Unless it is accepted, it follows their results."""
+        assert step.kept
+        record = self._record
+        due = Due(self._now, step.kept, step)
+        self.last_outcome = due.cause.outcome
+        self._lines_before_offer = len(self._run.logs)
+        response = yield wit.Instruction_Resume(wit.Resumption(step.id, due.cause.outcome))
+        if record.check(response, step) is None and record.accepts_early(step, response):
+            self._lines_before_offer = None
+            self.has_finished_step = True
+            record.finish(due, due.cause.outcome, self._now, response.commands)
+            self.calls += record.apply(response)
 
     def _offer(self, due: Due, outcome: Any, at: int) -> Generator[Any, Any, None]:
         """Passes an outcome to the function, and records it unless the function fails."""
@@ -453,6 +474,7 @@ class Turn:
         # The last result of the begun steps is recorded whatever the function does with it.
         if operation.kept and not operation.has_kept_failure and not record.expects_other_results(operation):
             record.finish(due, outcome, at, [])
+        lines = len(self._run.logs)
         self.offered = due
         self._set_clock(at)
         self.last_outcome = outcome
@@ -462,10 +484,13 @@ class Turn:
             return
         self.offered = None
         record.drain_if_ending(response.commands)
-        if not record.is_draining:
-            if operation.id in record.operations:
-                record.finish(due, outcome, at, response.commands)
-            self.calls += record.apply(response)
+        if record.is_draining:
+            # The function gets this outcome again.
+            del self._run.logs[lines:]
+            return
+        if operation.id in record.operations:
+            record.finish(due, outcome, at, response.commands)
+        self.calls += record.apply(response)
 
     def _try_step(self, step: OpenOperation) -> Generator[Any, Any, None]:
         self._record.begin_steps(step, self._now)

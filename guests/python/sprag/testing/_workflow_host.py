@@ -40,6 +40,9 @@ class Report(NamedTuple):
         keys = dict(note.value for note in self.notes if isinstance(note, wit.Note_Key))
         return arguments | {operation_id: read_json(key) for operation_id, key in keys.items()}
 
+    def attentions(self) -> dict[int, Any]:
+        return dict(note.value for note in self.notes if isinstance(note, wit.Note_Attention))
+
     def limits(self) -> dict[int, Any]:
         return dict(note.value for note in self.notes if isinstance(note, wit.Note_Limits))
 
@@ -69,6 +72,8 @@ class OpenOperation:
     kept: Arrival | None = None
     #: The function has failed on the kept result, and gets it again after the others.
     is_refused: bool = False
+    #: A failure has made the function stop waiting for it, so the step does not begin beside a compensation.
+    is_deferred: bool = False
 
     @property
     def has_begun(self) -> bool:
@@ -108,6 +113,8 @@ class Entry:
     inputs: dict[int, Any] = field(default_factory=dict)
     #: The operation that has ended, and its cause.
     due: Due | None = None
+    #: The outcome is a failure, after which the function has stopped awaiting a step.
+    defers_steps: bool = False
 
     def compare(self, report: Report) -> wit.Problem | None:
         """The reason why a replay's response does not fit, if there is one."""
@@ -277,6 +284,30 @@ class Record:
                 self.forget_try(step)
         self.is_draining = bool(self.running)
 
+    def may_offer_early(self, step: OpenOperation) -> bool:
+        """Whether the function is offered this step's failure before the running steps have ended."""
+        others = (it for it in self.operations.values() if it is not step)
+        is_first = not any(it.kept and not it.is_refused for it in others)
+        return step.has_kept_failure and is_first and bool(self.running) and not self.is_draining
+
+    def accepts_early(self, failed: OpenOperation, response: Report) -> bool:
+        """Whether this response to an early failure cannot be a compensation for a step that is still running."""
+        commands = [it for it in response.commands if it != wit.Command_Abandon(failed.id)]
+        if not summarize(commands):
+            return True
+        if any(isinstance(command, wit.Command_End) for command in commands):
+            return False
+        attentions = {it.id: it.attention for it in self.awaited if it is not failed}
+        for command in commands:
+            if isinstance(command, wit.Command_Open):
+                attentions[command.value.id] = wit.Attention.AWAITED
+            elif isinstance(command, wit.Command_Abandon):
+                attentions.pop(command.value, None)
+        attentions |= response.attentions()
+        # A function that waits for a queue of jobs awaits no operation itself.
+        foremost = wit.Attention.AWAITED if wit.Attention.AWAITED in attentions.values() else wit.Attention.BACKGROUND
+        return all(it.is_abandoned or attentions.get(it.id) == foremost for it in self.running)
+
     def expects_other_results(self, step: OpenOperation) -> bool:
         others = (it for it in self.operations.values() if it is not step)
         return any(it.has_begun and not it.has_kept_failure and not it.is_refused for it in others)
@@ -302,6 +333,9 @@ class Record:
         if waits := [due for due in agenda if due.cause.outcome is not None]:
             candidates.append(min(waits, key=_wait_order))
         return candidates
+
+    def _awaits_effect(self) -> bool:
+        return any(it.attention == wit.Attention.AWAITED and has_effects(it.operation) for it in self.awaited)
 
     def _may_be_compensating(self) -> bool:
         """After a failure, an untried step may be a compensation, so it runs before the cancellation."""
@@ -336,6 +370,8 @@ class Record:
             return [self.cancellation]
         causes = []
         match operation.operation:
+            case wit.Operation_Step() if operation.is_deferred and not operation.failed_tries and self._awaits_effect():
+                pass
             case wit.Operation_Step():
                 causes.append(_due_step(operation).cause)
             case wit.Operation_Sleep() | wit.Operation_Receive() if (
@@ -391,10 +427,20 @@ class Record:
         attentions = (operation.attention for operation in self.awaited)
         return min(attentions, key=lambda attention: attention.value, default=wit.Attention.AWAITED)
 
-    def attend(self, notes: list[Any]) -> None:
-        for note in notes:
-            if isinstance(note, wit.Note_Attention) and (operation := self.operations.get(note.value[0])):
-                operation.attention = note.value[1]
+    def attend(self, entry: Entry, response: Report) -> None:
+        for operation_id, attention in response.attentions().items():
+            if operation := self.operations.get(operation_id):
+                was_awaited = operation.attention == wit.Attention.AWAITED
+                operation.is_deferred |= entry.defers_steps and was_awaited and operation.is_cancellable
+                operation.is_deferred &= attention != wit.Attention.AWAITED
+                operation.attention = attention
+
+    def _defers_steps(self, entry: Entry, response: Report) -> bool:
+        if entry.resumption is None or not isinstance(entry.resumption.outcome, wit.Outcome_Failed):
+            return False
+        attentions = response.attentions()
+        steps = (it for it in self.awaited if isinstance(it.operation, wit.Operation_Step))
+        return any(it.attention == wit.Attention.AWAITED != attentions.get(it.id, it.attention) for it in steps)
 
     def check(self, report: Report, finished: OpenOperation | None) -> wit.Problem | None:
         """The reason why the host would refuse the response to the end of `finished`, if there is one."""
@@ -426,6 +472,7 @@ class Record:
     def apply(self, report: Report) -> list[OpenOperation]:
         """Follows the function's response to the journal's last entry. Returns the calls to send."""
         self.journal[-1].commands = summarize(report.commands)
+        self.journal[-1].defers_steps = self._defers_steps(self.journal[-1], report)
         inputs = report.inputs()
         self.journal[-1].inputs = inputs
         max_attempts = {operation_id: limits.max_attempts for operation_id, limits in report.limits().items()}
@@ -453,7 +500,7 @@ class Record:
                     self.status = status
                 case wit.Command_End(ending):
                     self.end(ending)
-        self.attend(report.notes)
+        self.attend(self.journal[-1], report)
         return calls
 
     def prepare_call(self, opened: OpenOperation) -> bool:
@@ -518,6 +565,10 @@ def _wait_order(due: Due) -> tuple[float, ...]:
 
 def derive(*parts: object) -> str:
     return hashlib.sha256(repr(parts).encode()).hexdigest()[:32]
+
+
+def has_effects(operation: Any) -> bool:
+    return isinstance(operation, wit.Operation_Step | wit.Operation_Call)
 
 
 def name_of(operation: Any) -> str:

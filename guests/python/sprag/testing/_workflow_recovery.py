@@ -8,7 +8,7 @@ from typing import Any, Literal
 from wit_world.imports import workflow as wit
 
 from ._values import RunResult
-from ._workflow_host import Due, Entry, OpenOperation, Record, Report, name_of, summarize
+from ._workflow_host import Due, Entry, OpenOperation, Record, Report, has_effects, name_of, summarize
 from ._workflow_mailbox import Arrival, FailedOutcome
 
 #: The kinds of the errors that an author has not raised on purpose.
@@ -147,7 +147,7 @@ class Recovery:
             return "end"
         if has_succeeded and not operation.is_cancellable:
             return "refuse"
-        if not _openings(response) or not _has_effects(operation.operation):
+        if not _openings(response) or not has_effects(operation.operation):
             return "follow"
         reason = self._record.cancellation.outcome.value
         after_failure = self._try_outcome(operation, FailedOutcome(wit.Problem("unspecified", reason)))
@@ -197,7 +197,7 @@ class Recovery:
         finished: list[object] = []
         for operation, outcome in [*ended, (replaced, None)]:
             name = _identify(operation, {})
-            if operation.is_cancellable and _has_effects(operation.operation) and name in names:
+            if operation.is_cancellable and has_effects(operation.operation) and name in names:
                 # The next round of a loop needs its own compensation.
                 finished.clear()
             if not operation.is_cancellable and isinstance(outcome, wit.Outcome_Returned):
@@ -272,10 +272,6 @@ def _answered(entry: Entry, response: Report) -> Entry:
 
 def _identify(opened: OpenOperation | wit.Opening, inputs: dict[int, Any]) -> tuple[object, ...]:
     return name_of(opened.operation), getattr(opened.operation.value, "session_id", None), inputs.get(opened.id)
-
-
-def _has_effects(operation: Any) -> bool:
-    return isinstance(operation, wit.Operation_Step | wit.Operation_Call)
 
 
 def _imagine_outcome(operation: Any) -> Any:
