@@ -117,6 +117,19 @@ export const cases = {
     events: [10, ["A", 1], ["B", 2]],
     result: [1],
   },
+  "a collector continues after a promise that it would resolve has lost": {
+    async run(w) {
+      const items = [];
+      let notify;
+      const first = new Promise((resolve) => (notify = resolve));
+      collect(w, { push: (item) => notify(items.push(item)) }).finally(identity);
+      await Promise.race([first, w.sleep(10)]);
+      await w.receive("B");
+      return items;
+    },
+    events: [10, ["A", 1], ["B", 2]],
+    result: [1],
+  },
   "a loser is raced again": {
     async run(w) {
       const approval = next(w, "A");
@@ -294,19 +307,23 @@ function createSlots(size) {
   };
 }
 
-/** The ways in which libraries run tasks one at a time. */
-const queues = {
+/** The ways in which libraries run tasks one at a time. Those with a parameter can run several. */
+export const queues = {
   loop: createQueue,
-  "awaiting worker"() {
-    const { acquire, release } = createSlots(1);
+  "awaiting worker"(size = 1) {
+    const { acquire, release } = createSlots(size);
     const work = async (task, resolve) => {
-      resolve(await task());
+      try {
+        resolve(await task());
+      } catch (error) {
+        resolve(rethrow(error));
+      }
       queueMicrotask(release);
     };
     return (task) => new Promise((resolve) => void acquire(() => work(task, resolve)));
   },
-  "forwarding worker"() {
-    const { acquire, release } = createSlots(1);
+  "forwarding worker"(size = 1) {
+    const { acquire, release } = createSlots(size);
     const work = async (task, resolve) => {
       await null;
       const result = task();
@@ -316,8 +333,8 @@ const queues = {
     };
     return (task) => new Promise((resolve) => void acquire(() => work(task, resolve)));
   },
-  callbacks() {
-    const { acquire, release } = createSlots(1);
+  callbacks(size = 1) {
+    const { acquire, release } = createSlots(size);
     const work = (task, resolve) =>
       task().then((value) => {
         resolve(value);
@@ -330,6 +347,37 @@ const queues = {
     return (task) => {
       const result = tail.then(task);
       tail = result.catch(() => {});
+      return result;
+    };
+  },
+  "task outside the executor"(size = 1) {
+    const { acquire, release } = createSlots(size);
+    return (task) => {
+      let outcomes;
+      const result = new Promise((resolve, reject) => (outcomes = [resolve, reject]));
+      const finishWith = (settle) => (outcome) => {
+        settle(outcome);
+        release();
+      };
+      acquire(() => task().then(...outcomes.map(finishWith)));
+      return result;
+    };
+  },
+  "release in finally"(size = 1) {
+    const { acquire, release } = createSlots(size);
+    return (task) => {
+      const result = new Promise((resolve) => void acquire(resolve)).then(task);
+      result.finally(release).catch(() => {});
+      return result;
+    };
+  },
+  "release in then"() {
+    let tail = Promise.resolve();
+    return (task) => {
+      let release;
+      const result = tail.then(task);
+      tail = new Promise((resolve) => (release = resolve));
+      result.then(release, release);
       return result;
     };
   },
@@ -350,15 +398,30 @@ for (const [name, create] of Object.entries(queues)) {
       result: [1, 2],
     };
   }
-  cases[`a queued loser continues for a job that needs its slot: ${name}`] = {
+  cases[`a queued loser continues only for a job that needs its slot: ${name}`] = {
     async run(w) {
       const enqueue = create();
+      const other = create();
       const loser = enqueue(() => next(w, "A"));
-      await Promise.race([loser, w.sleep(100)]);
-      return [await enqueue(() => next(w, "B")), await loser];
+      await Promise.race([next(w, "A"), loser, w.sleep(100)]);
+      await Promise.all([1, 2, 3].map(() => other(() => w.sleep(10))));
+      const kept = await next(w, "A");
+      return [kept, await Promise.race([enqueue(() => next(w, "B")), w.sleep(HOUR)]), await loser];
     },
-    events: [100, ["A", 1], ["B", 2]],
-    result: [2, 1],
+    events: [100, ["A", 1], 30, ["A", 2], ["B", 3]],
+    result: [1, 3, 2],
+  };
+  cases[`a loser in nested queues takes no signal, and a collector beside it does: ${name}`] = {
+    async run(w) {
+      const items = [];
+      const loser = create()(() => create()(() => next(w, "A")));
+      collect(w, items);
+      await Promise.race([loser, w.sleep(100)]);
+      await w.receive("B");
+      return items;
+    },
+    events: [100, ["A", 1], ["B", 0]],
+    result: [1],
   };
   cases[`a collector outlives its job, also beside a queued loser: ${name}`] = {
     async run(w) {

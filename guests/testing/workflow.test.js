@@ -531,6 +531,18 @@ test("the end aborts a race's loser behind any wrapper, and waits for a step tha
   }
 });
 
+test("the end warns of steps whose await is missing, but not of a race's loser", async () => {
+  const { flow, started } = await start(async (w) => {
+    await w.step("charge", () => 1);
+    w.step("notify", () => 2);
+    w.step("audit", () => 3).then(String);
+    await Promise.race([w.step("loser", () => 4), null]);
+  });
+  assert.deepEqual(triedNames(flow), ["charge"]);
+  const text = "the workflow ended before these steps ran: notify, audit; is an await missing?";
+  assert.deepEqual(started.logs, [{ level: "warn", text }]);
+});
+
 test("a resubmission repeats the failed steps of a join, and not the one that succeeded beside them", async () => {
   let isRepaired = false;
   const code = (name) => () => (isRepaired || name === "c" ? name : failed("declined"));

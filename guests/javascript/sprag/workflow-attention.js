@@ -18,8 +18,9 @@ export const AWAITED = 4;
  * @property {number} level
  * @property {number} epoch The value of `executors.count` at its creation.
  * @property {number[]} waiters How many nodes of each level wait for it.
- * @property {number} inertWaiters How many of the background waiters are empty callbacks that nothing waits for.
+ * @property {number} inertWaiters How many of the background waiters are inert.
  * @property {Source} [ignoredSource]
+ * @property {() => boolean} [updateInertness]
  * @property {Source[]} [sources] What it waits for.
  * @property {boolean} [isDecided]
  * @property {boolean} [needsReview] Whether an operation is due to have its level reported.
@@ -36,8 +37,11 @@ export class WaitNode {
     this.level = level;
     this.waiters = [0, 0, 0, 0, 0];
     this.inertWaiters = 0;
-    /** @type {Source | undefined} The source that counts this node among its inert waiters. */
+    /** @type {Source | undefined} The source whose value it does not read. */
     this.ignoredSource = undefined;
+    /** Whether it ignores a source, and nothing but inert nodes waits for it. It then keeps no loser running. */
+    this.isInert = false;
+    this.isNeeded = false;
     /** @type {Source[] | undefined} */
     this.sources = undefined;
     this.isDecided = false;
@@ -54,17 +58,36 @@ export class WaitNode {
     this.sources ??= [];
     this.sources.push(source);
     source.waiters[this.level]++;
-    propagate(source);
+    // The usual part is an operation that has just been opened.
+    if (source.needsReview && !this.isInert && this.level > source.level) source.level = this.level;
+    else propagate(source);
   }
 
   /**
-   * Waits with empty callbacks, as `tail = result.catch(() => {})` does in a mutex. They keep no loser running.
+   * Waits without reading the value, as `tail = result.catch(() => {})` and `result.finally(release)` do in a mutex.
    * @param {Source} source
    */
   ignore(source) {
     this.ignoredSource = source;
-    source.inertWaiters++;
+    this.updateInertness();
     this.waitAlsoFor(source);
+  }
+
+  /** @param {boolean} isNeeded Whether the function may be waiting for a side effect of this node's callback. */
+  setNeeded(isNeeded) {
+    this.isNeeded = isNeeded;
+    if (this.ignoredSource && this.updateInertness()) propagate(this.ignoredSource);
+  }
+
+  /** Returns whether it has changed. */
+  updateInertness() {
+    const { waiters, ignoredSource } = this;
+    const count = waiters[LOST] + waiters[DRAINING] + waiters[DETACHED] + waiters[BACKGROUND] + waiters[AWAITED];
+    const isInert = count === this.inertWaiters && !this.isNeeded && !this.isDecided;
+    if (ignoredSource === undefined || isInert === this.isInert) return false;
+    this.isInert = isInert;
+    ignoredSource.inertWaiters += isInert ? 1 : -1;
+    return true;
   }
 
   /**
@@ -79,6 +102,7 @@ export class WaitNode {
       this.executor = undefined;
     }
     this.sources = [source];
+    this.ignoredSource = undefined;
     source.waiters[this.level]++;
     // The usual source is an operation that has just been opened.
     if (source.needsReview && this.level > source.level) source.level = this.level;
@@ -92,6 +116,8 @@ export class WaitNode {
   decide(level) {
     if (this.isDecided) return;
     this.isDecided = true;
+    if (this.ignoredSource && this.updateInertness()) propagate(this.ignoredSource);
+    this.ignoredSource = undefined;
     const { level: previous, sources = [] } = this;
     this.sources = undefined;
     if (level >= previous) return;
@@ -102,6 +128,19 @@ export class WaitNode {
       propagate(sources[index]);
     }
   }
+}
+
+/**
+ * Whether a node, or anything that it waits for, passes the test.
+ * @type {(first: Source, test: (source: Source) => boolean) => boolean}
+ */
+export function reaches(first, test) {
+  const found = new Set([first]);
+  for (const node of found) {
+    if (test(node)) return true;
+    node.sources?.forEach((source) => found.add(source));
+  }
+  return false;
 }
 
 /**
@@ -119,12 +158,7 @@ function propagate(first) {
       if (waiters[DETACHED] > 0) level = DETACHED;
       else if (waiters[LOST] + waiters[DRAINING] > 0) level = DRAINING;
     }
-    if (node.ignoredSource !== undefined) {
-      // The node has got its first waiter.
-      node.ignoredSource.inertWaiters--;
-      queue.push(node.ignoredSource);
-      node.ignoredSource = undefined;
-    }
+    if (node.ignoredSource !== undefined && node.updateInertness?.()) queue.push(node.ignoredSource);
     if (level === previous || node.isDecided) continue;
     node.level = level;
     if (node.needsReview === false) node.requestReview?.();

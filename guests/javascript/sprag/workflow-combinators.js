@@ -7,6 +7,7 @@ import {
   NativePromise,
   adopt,
   createAsyncNode,
+  createPromise,
   levelAfter,
   nativeResolve,
   nativeThen,
@@ -37,7 +38,7 @@ const JOINS = {
  */
 function enterRace(type, value, unsubscribes) {
   if (!(value instanceof Operation)) return value;
-  const promise = new type((resolve, reject) => {
+  const promise = createPromise(type, (resolve, reject) => {
     const subscriber = { resolve, reject };
     value.subscribe(subscriber);
     unsubscribes.push(() => value.unsubscribe(subscriber));
@@ -97,7 +98,7 @@ function runAsync(type, start) {
   /** @type {(error: unknown) => void} */
   let reject;
   /** @type {any} */
-  const promise = new type((fulfil, fail) => {
+  const promise = createPromise(type, (fulfil, fail) => {
     resolve = fulfil;
     reject = fail;
   });
@@ -143,7 +144,23 @@ function resolveUnlessOperation(value) {
   return hooks.isActive ? toPromise(this, value) : nativeResolve.call(this, value);
 }
 
+/** The built-in method has no executor by which a lock's promise could be recognised. */
+function trackWithResolvers() {
+  const original = NativePromise.withResolvers;
+  if (original === undefined) return;
+  NativePromise.withResolvers = function () {
+    if (!hooks.isActive || this !== Promise) return original.call(this);
+    const result = /** @type {any} */ ({ promise: undefined });
+    result.promise = new Promise((resolve, reject) => {
+      result.resolve = resolve;
+      result.reject = reject;
+    });
+    return result;
+  };
+}
+
 export function installCombinators() {
+  trackWithResolvers();
   hooks.runAsync = runAsync;
   Reflect.set(NativePromise, "resolve", resolveUnlessOperation);
   for (const name of Object.keys(JOINS)) Reflect.set(NativePromise, name, trackCombinator(name));

@@ -182,7 +182,9 @@ export class Execution {
     if (this.#unhandledCancellation && report.isStalled()) completion ??= { error: this.#unhandledCancellation };
     if (completion) {
       report.abandonLosingSteps();
-      report.commands.push({ tag: "end", val: endingOf(completion) });
+      const ending = endingOf(completion);
+      if (report.commands.length > 0 && ending.tag !== "cancelled") this.#warnOfForgottenSteps();
+      report.commands.push({ tag: "end", val: ending });
       this.#warnOfIgnoredFailures();
     } else {
       report.addAttention();
@@ -191,6 +193,16 @@ export class Execution {
     report.commands = [];
     report.notes = [];
     return host.report(commands, notes);
+  }
+
+  /** The host does not begin a step that is opened together with the end. */
+  #warnOfForgottenSteps() {
+    const { commands, open } = this.report;
+    const names = commands
+      .filter(({ tag, val }) => tag === "open" && val.operation.tag === "step" && open.has(val.id))
+      .map(({ val }) => val.operation.val.name);
+    if (names.length === 0) return;
+    log.warn(`the workflow ended before these steps ran: ${names.join(", ")}; is an await missing?`);
   }
 
   #warnOfIgnoredFailures() {
@@ -239,7 +251,8 @@ export class Execution {
       }
     } else if (outcome.tag === "received") {
       this.#hasReceived = true;
-      if (operation.level !== AWAITED && hasLost(operation)) log.warn(LOSER_HAS_RECEIVED);
+      const isLoser = operation.level !== AWAITED && (hasLost(operation) || this.report.queues.isResumed(operation));
+      if (isLoser) log.warn(LOSER_HAS_RECEIVED);
       Object.defineProperty(completion.value, RECEIVE, { value: id });
     }
     operation.settle(completion);

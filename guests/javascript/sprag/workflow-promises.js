@@ -38,9 +38,12 @@ const WAITER = Symbol("waiter");
 const RACE = Symbol("race");
 /** Of a node: the race or join of `new Promise` that its chain of callbacks is part of. */
 const OWNER = Symbol("owner");
+/** Of a callback of `then`: the callback of `finally` that it calls. */
+const FINALLY = Symbol("finally");
 
 /** The beginning of an async function, as written or as the build has compiled it. */
 const ASYNC_SOURCE = /^async\b|^[^(]*\([^)]*\) (?:=>|\{\s*return) __async\d*\(/;
+const PARAMETERLESS_SOURCE = /^[\w\s$]*\(\)(?![^]*(?:\[native code\]|\barguments\b))/;
 /** A function without statements, or one that only returns `undefined` or `null`. */
 const EMPTY_SOURCE = /^(?:function)?[\w\s$]*(?:\([\w\s$,]*\))?\s*(?:=>\s*)?(?:\{\s*\}|undefined|void 0|null)$/;
 
@@ -48,6 +51,8 @@ const EMPTY_SOURCE = /^(?:function)?[\w\s$]*(?:\([\w\s$,]*\))?\s*(?:=>\s*)?(?:\{
 let currentJoin;
 /** @type {WaitNode | undefined} Set while an executor, or a callback that it has registered, is running. */
 let currentOwner;
+/** @type {unknown} The latest executor of `createPromise`. */
+let ownExecutor;
 
 /** @type {(promise: any) => WaitNode} */
 function nodeOf(promise) {
@@ -56,6 +61,15 @@ function nodeOf(promise) {
   // An assignment would throw for a frozen promise.
   Reflect.set(promise, NODE, node);
   return node;
+}
+
+/**
+ * Creates a promise for the SDK's own use. With an alias of `Promise` in the bundle, its class reports the executor.
+ * @type {(type: PromiseConstructor, executor: import("./workflow-scheduler.js").Executor) => Promise<any>}
+ */
+export function createPromise(type, executor) {
+  ownExecutor = executor;
+  return new type(executor);
 }
 
 /** The node for a call of an async function. */
@@ -176,15 +190,15 @@ export function withContext(context, code, value) {
 /** @type {(callback: unknown) => boolean} */
 const isEmpty = (callback) => typeof callback !== "function" || EMPTY_SOURCE.test(`${callback}`);
 
-/** @type {(callback: unknown, node: WaitNode) => unknown} */
-function trackCallback(callback, node) {
+/** @type {(callback: unknown, node: WaitNode, context: Context | undefined) => unknown} */
+function trackCallback(callback, node, context) {
   if (typeof callback !== "function") return undefined;
   const owner = currentOwner;
   const run = (/** @type {unknown} */ result) => {
     const value = owner === undefined || owner.isDecided ? callback(result) : withOwner(owner, () => callback(result));
     return adopt(value, node);
   };
-  return withContext.bind(undefined, hooks.context, run);
+  return withContext.bind(undefined, context, run);
 }
 
 /** @type {(source: Source, onFulfilled: any) => WaitNode | undefined} */
@@ -213,16 +227,44 @@ export function trackThen(promise, source, then, onFulfilled, onRejected) {
     return then.call(promise, onFulfilled, onRejected);
   }
   const node = new WaitNode(BACKGROUND);
-  if (onRejected !== undefined && isEmpty(onRejected) && isEmpty(onFulfilled)) node.ignore(source);
+  const race = onFulfilled?.[RACE];
+  const release = findRelease(onFulfilled, onRejected);
+  const isIgnored = release !== undefined || ignoresOutcome(onFulfilled, onRejected);
+  if (isIgnored) node.ignore(source);
   else node.waitFor(source);
-  const owner = findOwner(source, onFulfilled);
+  // A lock such as async-lock creates its promise, starts the task, and then passes on both of the task's outcomes.
+  const forwardsBoth = !isIgnored && !race && typeof onFulfilled === "function" && typeof onRejected === "function";
+  const deferred = forwardsBoth ? hooks.context?.queues.findDeferred(source, hooks.context) : undefined;
+  deferred?.job.startOutside(node);
+  const owner = deferred?.callbacks ?? findOwner(source, onFulfilled);
   if (owner !== undefined) {
     Reflect.set(node, OWNER, owner);
-    owner.waitAlsoFor(node);
+    if (isIgnored && owner === race && owner.sources === undefined) owner.ignore(node);
+    else owner.waitAlsoFor(node);
   }
-  const derived = then.call(promise, trackCallback(onFulfilled, node), trackCallback(onRejected, node));
+  const context = deferred?.context ?? hooks.context;
+  const onReleased = release && context?.queues.addRelease(node, `${release}`);
+  const fulfil = trackCallback(withObserver(onReleased, onFulfilled), node, context);
+  const derived = then.call(promise, fulfil, trackCallback(withObserver(onReleased, onRejected), node, context));
   Reflect.set(derived, NODE, node);
   return derived;
+}
+
+/**
+ * The callback of `finally(release)` or of `then(release, release)`.
+ * @type {(onFulfilled: any, onRejected: unknown) => Function | undefined}
+ */
+function findRelease(onFulfilled, onRejected) {
+  if (typeof onFulfilled !== "function") return undefined;
+  if (onFulfilled !== onRejected) return onFulfilled[FINALLY];
+  return PARAMETERLESS_SOURCE.test(`${onFulfilled}`) && !isEmpty(onFulfilled) ? onFulfilled : undefined;
+}
+
+/** @type {(onFulfilled: any, onRejected: unknown) => boolean} */
+function ignoresOutcome(onFulfilled, onRejected) {
+  if (onRejected === undefined) return onFulfilled === undefined;
+  if (onFulfilled === onRejected && onFulfilled?.[RACE] !== undefined) return true;
+  return isEmpty(onRejected) && isEmpty(onFulfilled);
 }
 
 /**
@@ -237,29 +279,35 @@ export function levelAfter(error, level) {
 // callbacks that its executor registers, and for an async executor. These may do more than resolve it, so their steps
 // continue afterwards.
 hooks.trackExecutor = (executor) => {
+  if (executor === ownExecutor) return { executor, bind() {} };
   executors.count++;
   const node = new WaitNode(BACKGROUND);
   const race = new WaitNode(BACKGROUND);
   const callbacks = new WaitNode(BACKGROUND);
-  node.waitAlsoFor(race);
+  node.ignore(race);
   node.waitAlsoFor(callbacks);
   const source = `${executor}`;
-  const context = hooks.context?.queues.enter(source, hooks.context.jobs);
+  // The engine has an executor for each promise of a subclass.
+  const outer = executor.name === "" && source.includes("[native code]") ? undefined : hooks.context;
+  const context = outer?.queues.enter(source, node, outer.jobs);
   const job = context?.jobs[0];
-  job?.waitAlsoFor(node);
+  if (outer && context && job?.queue.isDeferred) outer.queues.deferreds.push({ job, context, outer, callbacks });
+  let isForwarded = false;
   return {
     bind: (promise) => Reflect.set(promise, NODE, job ?? node),
     executor(resolve, reject) {
       /** @param {any} value */
       const fulfil = (value) => {
+        if (isForwarded) return;
         race.decide(LOST);
         callbacks.decide(DRAINING);
-        const isForwarded = typeof value?.then === "function" && !(value instanceof Adoption);
+        isForwarded = typeof value?.then === "function" && !(value instanceof Adoption);
         if (!isForwarded) job?.settle();
         resolve(isForwarded ? new Adoption(value, node, job) : value);
       };
       /** @param {unknown} error */
       const fail = (error) => {
+        if (isForwarded) return;
         race.decide(levelAfter(error, LOST));
         callbacks.decide(levelAfter(error, DRAINING));
         job?.settle();
@@ -276,6 +324,7 @@ hooks.trackExecutor = (executor) => {
       }
       const isAsync = result?.[NODE]?.executor === callbacks && ASYNC_SOURCE.test(source);
       if (isAsync && !callbacks.isDecided) callbacks.waitAlsoFor(result[NODE]);
+      if (job) job.isLinked = race.sources !== undefined || callbacks.sources !== undefined;
     },
   };
 };
@@ -296,11 +345,11 @@ globalThis.queueMicrotask = (callback) => {
 NativePromise.prototype.finally = function (onFinally) {
   if (!hooks.isActive || typeof onFinally !== "function") return nativeFinally.call(this, onFinally);
   const finish = () => toPromise(this.constructor, onFinally());
-  return this.then(
-    (value) => finish().then(() => value),
-    (error) =>
-      finish().then(() => {
-        throw error;
-      }),
+  const onFulfilled = (/** @type {unknown} */ value) => finish().then(() => value);
+  Reflect.set(onFulfilled, FINALLY, onFinally);
+  return this.then(onFulfilled, (error) =>
+    finish().then(() => {
+      throw error;
+    }),
   );
 };

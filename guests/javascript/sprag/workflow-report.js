@@ -1,7 +1,7 @@
 // The open operations of one execution, and the commands and notes that the host has not seen yet.
 
 import { AWAITED, BACKGROUND, DRAINING, LOST } from "./workflow-attention.js";
-import { Queues } from "./workflow-queues.js";
+import { MAX_RESUMABLE_LOSERS, Queues, isLeftBehind } from "./workflow-queues.js";
 
 /** @import { Operation, Variant } from "./workflow-operation.js" */
 
@@ -9,8 +9,6 @@ import { Queues } from "./workflow-queues.js";
 const ATTENTION = ["idle", "idle", "idle", "background", "awaited"];
 /** A loop leaves a losing wait in each round, and the host limits the open operations. Older ones are abandoned. */
 const MAX_IDLE_LOSERS = 100;
-/** The host could not open many more for a stalled function, and each keeps its race's result in memory. */
-const MAX_RESUMABLE_LOSERS = 500;
 
 export class Report {
   /** @type {Map<number, Operation>} The open operations, and the abandoned calls. */
@@ -84,7 +82,7 @@ export class Report {
     this.#respondsToLoser = operation.level === LOST;
     this.#trigger = operation;
     if (operation.level >= BACKGROUND && operation.owners.length === 0) return;
-    for (const owner of operation.owners) owner.watchLists.forEach((list) => list.delete(operation));
+    for (const owner of operation.owners) owner.dependents.delete(operation);
     this.#unattended.delete(operation);
     this.#idleLosers.delete(operation);
   }
@@ -97,7 +95,7 @@ export class Report {
   }
 
   updateQueues() {
-    this.queues.update(this.#trigger);
+    this.queues.update(this.#trigger, this.open);
   }
 
   /** Call it before `end`, which waits for every running step that is not abandoned. */
@@ -124,11 +122,11 @@ export class Report {
   /** Adds the notes and commands for what has changed. Call it when the function cannot continue. */
   addAttention() {
     const changed = this.#changed;
-    const first = changed[0];
-    // Usually the function has opened one operation, and awaits it.
-    if (changed.length === 1 && isAwaitedAsReported(first) && !this.#wasStalled) {
-      first.needsReview = false;
-      first.wasAwaited = true;
+    // Usually the function awaits every operation that it has opened.
+    let count = 0;
+    while (count < changed.length && isAwaitedAsReported(changed[count])) changed[count++].wasAwaited = true;
+    if (count > 0 && count === changed.length && !this.#wasStalled) {
+      while (count > 0) changed[--count].needsReview = false;
       this.#changed = [];
       return;
     }
@@ -153,8 +151,9 @@ export class Report {
   #attend(operation) {
     operation.wasAwaited ||= operation.level === AWAITED;
     if (isAwaitedAsReported(operation)) return;
-    if (followsOwners(operation)) {
-      for (const owner of operation.owners) owner.watchLists.forEach((list) => list.add(operation));
+    for (const { dependents } of operation.owners) {
+      if (operation.level === BACKGROUND) dependents.add(operation);
+      else dependents.delete(operation);
     }
     let level = levelOf(operation);
     this.#idleLosers.delete(operation);
@@ -195,14 +194,6 @@ export class Report {
 }
 
 /**
- * Only a receive is suspended with its job. The job's other operations continue, so that it releases its slot.
- * @type {(operation: Operation) => boolean}
- */
-function followsOwners({ level, definition }) {
-  return level === BACKGROUND && definition.isReceive === true;
-}
-
-/**
  * For a draining operation. A sleep that the function has never awaited is not part of the race.
  * @type {(operation: Operation) => boolean}
  */
@@ -210,9 +201,17 @@ function isLosingWait({ definition: { isReceive, isCall, code }, wasAwaited }) {
   return isReceive || (wasAwaited && !isCall && !code);
 }
 
-/** @type {(operation: Operation) => number} */
-function levelOf(operation) {
-  return followsOwners(operation) && !operation.owners.every((owner) => owner.isNeeded) ? DRAINING : operation.level;
+/**
+ * A receive is suspended with its job. The job's other operations continue, so that it releases its slot. Its steps and
+ * calls are awaited while it is, which tells the host whether a pool has survived a failure.
+ * @type {(operation: Operation) => number}
+ */
+function levelOf({ level, owners, definition }) {
+  if (level !== BACKGROUND || owners.length === 0) return level;
+  if (owners.some((owner) => owner.taskLevel < BACKGROUND)) return definition.isReceive ? DRAINING : level;
+  const hasEffects = definition.code !== undefined || definition.isCall;
+  const isAwaited = owners.some((owner) => owner.taskLevel === AWAITED) && !owners.some(isLeftBehind);
+  return hasEffects && isAwaited ? AWAITED : level;
 }
 
 /** @type {(operation: Operation) => boolean} */
