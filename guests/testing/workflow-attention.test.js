@@ -3,10 +3,10 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { handler } from "./sprag/index.js";
+import { failed, handler } from "./sprag/index.js";
 import { TestHost } from "./sprag/testing/index.js";
 import { workflow } from "./sprag/workflow.js";
-import { cases } from "./test_attention_cases.js";
+import { cases, queues } from "./test_attention_cases.js";
 
 async function play(run, events) {
   const host = new TestHost(handler({ Flow: workflow({ receives: ["A", "B"] }, run) }));
@@ -37,6 +37,30 @@ test("a loser sends no further call until it is awaited again", async () => {
   assert.equal((await play(run, [1000])).calls.length, 0);
   assert.equal((await play(run, [1000, ["A"]])).calls.length, 1);
 });
+
+for (const name of ["awaiting worker", "task outside the executor", "release in finally"]) {
+  test(`a pool gets each caught failure before the results of its other steps: ${name}`, async () => {
+    const run = async (w) => {
+      const enqueue = queues[name](2);
+      const order = [];
+      const job = (id) => w.step(`${id}`, () => (id % 2 ? failed("no") : id)).finally(() => order.push(id));
+      await Promise.allSettled([1, 2, 3, 4, 5, 6].map((id) => enqueue(() => job(id))));
+      return order;
+    };
+    assert.deepEqual((await play(run, [])).output, [1, 2, 3, 4, 5, 6]);
+  });
+
+  test(`a failed join over a pool begins no step beside the compensation: ${name}`, async () => {
+    const run = async (w) => {
+      const enqueue = queues[name](2);
+      const step = (id) => w.step(id, () => (id === "ship" ? failed("no") : id));
+      const jobs = [() => step("ship"), () => step("reserve").then(() => step("charge")), () => step("pack")];
+      await Promise.all(jobs.map((job) => enqueue(job))).catch(() => step("release"));
+    };
+    const { phase, tries } = await play(run, []);
+    assert.deepEqual([phase, ...tries.map((it) => it.name)], ["completed", "ship", "reserve", "release"]);
+  });
+}
 
 test("the losers of a long loop stay within the limit of open operations, and an old one still works", async () => {
   const run = async (w) => {

@@ -25,10 +25,12 @@ import { parse } from "../exact-json.js";
  * @property {Call} [call] Set once a call has been sent.
  * @property {Arrival & { outcome: Variant }} [answer]
  * @property {boolean} [isAbandoned] Only a call or a begun step stays open when it is abandoned.
+ * @property {boolean} [isDeferred] A failure has made the function stop waiting for it.
  * @property {boolean} [isCancelled] The cancellation has been raised at this wait, or passed on to this call.
  * @property {boolean} [isInterrupted] The function has failed on its outcome, and gets the cancellation instead.
  *
- * @typedef {Arrival & { open: OpenOperation, outcome?: Variant }} Due Without an outcome, a step is to be tried.
+ * @typedef {Arrival & { open: OpenOperation, outcome?: Variant, isEarly?: boolean }} Due Without an outcome, a step is
+ *   to be tried. An early failure precedes the results of the running steps.
  */
 
 const ELAPSED = { tag: "elapsed" };
@@ -82,7 +84,7 @@ export function nextDue(record) {
   const interrupted = [...record.operations.values()].find((open) => open.isInterrupted);
   if (interrupted && record.cancellation) return { ...record.cancellation, open: interrupted };
   const begun = [...record.begun.values()];
-  const next = begun.find(({ outcome }) => outcome?.tag !== "failed") ?? begun[0] ?? agendaOf(record)[0];
+  const next = begun.find((due) => due.outcome?.tag !== "failed" || due.isEarly) ?? begun[0] ?? agendaOf(record)[0];
   return next && { ...next, at: readyAt(next) };
 }
 
@@ -165,9 +167,17 @@ function delayCancellation(record, due) {
 /** @type {(record: WorkflowRecord, open: OpenOperation) => Due | undefined} */
 function dueOf(record, open) {
   if (record.cancellation && open.isCancelled && !open.call) return { ...record.cancellation, open };
+  if (waitsForCompensation(record, open)) return undefined;
   const timed = timedOf(record, open);
   const messages = messagesFor(record, open).filter((message) => !timed || precedes(message, timed));
   return messages.sort(byPosition)[0] ?? timed;
+}
+
+/** @type {(record: WorkflowRecord, open: OpenOperation) => boolean} */
+function waitsForCompensation({ operations }, { isDeferred, operation, tries }) {
+  if (!isDeferred || operation.tag !== "step" || tries > 0) return false;
+  const awaited = [...operations.values()].filter((open) => !open.isAbandoned && open.attention === "awaited");
+  return awaited.some((open) => open.operation.tag === "step" || open.operation.tag === "call");
 }
 
 /** @type {(record: WorkflowRecord, open: OpenOperation) => Due | undefined} Its next try, or its timer. */

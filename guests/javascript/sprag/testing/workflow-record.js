@@ -20,6 +20,7 @@ import { isCancellable, isInterruptible, nameOf } from "./workflow-agenda.js";
  * @property {number} at
  * @property {Due} [due] The operation and its outcome.
  * @property {string} [commands] How the function responded. Absent until it has.
+ * @property {boolean} [defersSteps] The outcome is a failure that has made the function stop awaiting a step.
  */
 
 const MAX_STATUS = 64 << 10;
@@ -34,6 +35,13 @@ const LONGEST_RETRY = 30_000;
 export function inputsOf(notes) {
   const inputs = notes.filter(({ tag }) => tag === "arguments" || tag === "key");
   return new Map(inputs.map(({ val: [id, input] }) => [id, Buffer.from(input).toString()]));
+}
+
+/** @type {(report: Report) => Map<number, OpenOperation["attention"]>} Of the operations that it opens or changes. */
+function attentionOf({ commands, notes }) {
+  const opened = commands.filter(({ tag }) => tag === "open").map(({ val }) => [val.id, "awaited"]);
+  const changed = notes.filter(({ tag }) => tag === "attention").map(({ val }) => val);
+  return new Map([...opened, ...changed]);
 }
 
 /** @type {(report: Report) => string} The part of a report that a replay must repeat. */
@@ -232,7 +240,9 @@ export class WorkflowRecord {
   apply(report, sendCall) {
     const { commands, notes } = report;
     const inputs = inputsOf(notes);
-    this.journal[this.journal.length - 1].commands = describeCommands(report);
+    const entry = this.journal[this.journal.length - 1];
+    entry.commands = describeCommands(report);
+    entry.defersSteps = entry.due?.outcome?.tag === "failed" && this.#stopsAwaitingStep(report);
     this.hasAcceptedStart = true;
     const limits = new Map(notes.filter(({ tag }) => tag === "limits").map(({ val }) => val));
     const opened = this.arrive(this.clock);
@@ -260,21 +270,49 @@ export class WorkflowRecord {
       if (open.operation.tag !== "call") continue;
       if (!open.operation.val.cancellable || !this.pendingCancellation) sendCall(open);
     }
-    this.applyAttention(report);
+    this.applyAttention(report, entry);
     return undefined;
   }
 
   /**
    * The journal does not hold attention, so a replay applies it again.
-   * @param {Report} report
+   * @type {(report: Report, entry: Entry) => void}
    */
-  applyAttention({ commands, notes }) {
-    const opened = commands.filter(({ tag }) => tag === "open").map(({ val }) => [val.id, "awaited"]);
-    const changed = notes.filter(({ tag }) => tag === "attention").map(({ val }) => val);
-    for (const [id, attention] of [...opened, ...changed]) {
+  applyAttention(report, { defersSteps }) {
+    for (const [id, attention] of attentionOf(report)) {
       const open = this.operations.get(id);
-      if (open) open.attention = attention;
+      if (!open) continue;
+      const isNew = report.commands.some(({ tag, val }) => tag === "open" && val.id === id);
+      if (isNew || open.attention === "awaited") open.isDeferred = defersSteps && isCancellable(open);
+      open.isDeferred &&= attention !== "awaited";
+      open.attention = attention;
     }
+  }
+
+  /**
+   * Whether a response to a step's failure cannot be a compensation for the running steps, and so need not follow them.
+   * @type {(failed: OpenOperation, report: Report) => boolean}
+   */
+  toleratesFailure(failed, report) {
+    const actions = report.commands.filter(({ tag, val }) => tag !== "set-status" && val !== failed.id);
+    if (actions.at(-1)?.tag === "end" || this.check(actions, failed.id)) return false;
+    if (actions.length === 0) return true;
+    const attentions = new Map(this.#awaited().map(({ id, attention }) => [id, attention]));
+    for (const [id, attention] of attentionOf(report)) attentions.set(id, attention);
+    for (const { tag, val } of actions) if (tag === "abandon") attentions.delete(val);
+    attentions.delete(failed.id);
+    // A function that awaits no operation waits for its background code.
+    const foremost = [...attentions.values()].includes("awaited") ? "awaited" : "background";
+    return this.running.every(({ open }) => open.isAbandoned || attentions.get(open.id) === foremost);
+  }
+
+  /** @param {Report} report */
+  #stopsAwaitingStep(report) {
+    const changes = attentionOf(report);
+    const steps = this.#awaited().filter(
+      ({ operation, attention }) => operation.tag === "step" && attention === "awaited",
+    );
+    return steps.some(({ id }) => (changes.get(id) ?? "awaited") !== "awaited");
   }
 
   /** @type {(ending: Variant, now: number) => void} */

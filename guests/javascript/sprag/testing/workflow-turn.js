@@ -172,7 +172,7 @@ export class Turn {
     }
     if (recorded === undefined) return this.#accept(report);
     if (actual !== recorded) this.run.failTest(this.#misfit(`expected ${recorded}, but got ${actual}`));
-    this.#record.applyAttention(report);
+    this.#record.applyAttention(report, entry);
     this.#isReplaying = false;
     return true;
   }

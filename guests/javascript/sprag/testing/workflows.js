@@ -240,6 +240,7 @@ export class Workflows {
           failure ??= refusal;
           break;
         }
+        await this.#offerEarly(record);
         const turn = this.#createTurn(record);
         const result = await turn.execute();
         runs.push(...turn.runs);
@@ -253,6 +254,18 @@ export class Workflows {
       }
     }
     return Run.summarize(failure ?? DONE, runs);
+  }
+
+  /**
+   * Decides in a replay whether the function gets a step's failure while other steps are running.
+   * @param {WorkflowRecord} record
+   */
+  async #offerEarly(record) {
+    const due = [...record.begun.values()].find(({ outcome }) => outcome);
+    if (due?.outcome?.tag !== "failed" || due.isEarly !== undefined || record.running.length === 0) return;
+    const entry = { at: Math.max(record.clock, due.at), due };
+    const { fits, response } = await this.#createTurn(record).replay([...record.journal, entry]);
+    due.isEarly = fits && response !== undefined && record.toleratesFailure(due.open, response);
   }
 
   /**
