@@ -221,15 +221,18 @@ impl Sums {
     fn add(&mut self, bytes: &[u8]) {
         const PRIME: u64 = 0x9e37_79b9_7f4a_7c15;
         self.len += bytes.len() as u64;
-        let mut blocks = bytes.chunks_exact(32);
-        for block in &mut blocks {
-            for (lane, word) in self.lanes.iter_mut().zip(block.chunks_exact(8)) {
-                let word = u64::from_le_bytes(word.try_into().expect("eight bytes make a word"));
-                *lane = (*lane ^ word).wrapping_mul(PRIME).rotate_left(29);
-            }
+        let mix = |lane: u64, word: u64| (lane ^ word).wrapping_mul(PRIME).rotate_left(29);
+        let (blocks, _) = bytes.as_chunks::<8>().0.as_chunks::<4>();
+        let lanes = &mut self.lanes;
+        // An inner loop would make this ten times slower in the unoptimised build that the tests run.
+        for words in blocks {
+            lanes[0] = mix(lanes[0], u64::from_le_bytes(words[0]));
+            lanes[1] = mix(lanes[1], u64::from_le_bytes(words[1]));
+            lanes[2] = mix(lanes[2], u64::from_le_bytes(words[2]));
+            lanes[3] = mix(lanes[3], u64::from_le_bytes(words[3]));
         }
-        for byte in blocks.remainder() {
-            self.lanes[0] = (self.lanes[0] ^ u64::from(*byte)).wrapping_mul(PRIME).rotate_left(29);
+        for byte in &bytes[size_of_val(blocks)..] {
+            lanes[0] = mix(lanes[0], u64::from(*byte));
         }
     }
 

@@ -39,7 +39,13 @@ impl Handler {
 
     pub(super) fn with_config(&self, config: HandlerConfig) -> Result<Arc<Self>, LoadError> {
         let redactor = Redactor::for_handler(&config);
-        let http = self.shared.http.as_ref().map(|_| Outbound::of(&config)).transpose()?;
+        // Each run of a scenario gets a sandbox, and should not parse the system's CA certificates again.
+        let is_reload = config.config != self.config().config || !config.authorities.is_empty();
+        let http = match &self.shared.http {
+            Some(_) if is_reload => Some(Outbound::of(&config)?),
+            Some(http) => Some(http.reuse_connector(&config)?),
+            None => None,
+        };
         Ok(Arc::new_cyclic(|this| Self {
             this: this.clone(),
             runtime: self.runtime.clone(),

@@ -32,6 +32,13 @@ pub(super) fn constant<'a>(expression: &wasmparser::ConstExpr<'a>) -> Result<Ope
     Ok(operator)
 }
 
-pub(crate) fn contains(bytes: &[u8], part: &[u8]) -> bool {
-    bytes.windows(part.len()).any(|window| window == part)
+/// `part` must not be empty. `windows` would be nine times slower in the unoptimised build that the tests run.
+pub(crate) fn contains(mut bytes: &[u8], part: &[u8]) -> bool {
+    while let [first, rest @ ..] = bytes {
+        if *first == part[0] && bytes.starts_with(part) {
+            return true;
+        }
+        bytes = rest;
+    }
+    false
 }
