@@ -5,8 +5,8 @@ parallel_parts=(builds crates services azure)
 # These run one test at a time, so several run at once. The longest start first.
 serial_parts=(kafka browser guests clients libraries demo api ingress deploy oidc)
 extended_parts=("${parallel_parts[@]}" "${serial_parts[@]}" lint)
-# With SPRAG_PREPARE_ONLY, these parts install their packages and compile their programs, but run no test.
-preparable_parts=(azure kafka browser guests clients api ingress deploy oidc)
+# With SPRAG_PREPARE_ONLY, these parts only install their packages, and `guests` also compiles its tests.
+parts_with_packages=(azure kafka browser clients api ingress deploy oidc)
 
 # What each part needs besides the compilers; see `find_missing`.
 nextest=cargo-nextest@0.9.132
@@ -66,12 +66,12 @@ test_oidc() { SPRAG_TOOLS="$work/oidc" tests/oidc/run "$sprag"; }
 test_ingress() { SPRAG_TOOLS="$work/ingress" tests/ingress/run "$sprag"; }
 
 test_azure() {
-  cargo build --workspace --quiet --example broker
+  [ -n "${SPRAG_PREPARE_ONLY:-}" ] || cargo build --workspace --quiet --example broker
   SPRAG_TOOLS="$work/azure" tests/sdk/run "$target/debug/examples" "$@"
 }
 
 test_kafka() {
-  compile_sprag_with_kafka
+  [ -n "${SPRAG_PREPARE_ONLY:-}" ] || compile_sprag_with_kafka
   SPRAG_TOOLS="$work/kafka" tests/kafka/run "$sprag_with_kafka" "$sprag" "$@"
 }
 
@@ -87,7 +87,7 @@ test_lint() {
   return "$status"
 }
 
-compile_tests() { with_huge_pages cargo test --workspace --no-run --quiet "$@"; }
+compile_tests() { cargo test --workspace --no-run --quiet "$@"; }
 
 # announce_build PART...: the sizes are those of a clean clone.
 announce_build() {
@@ -148,17 +148,28 @@ keep_temporary_files_in_memory() {
   [[ $free_kib -lt $((4 << 20)) || $options == *noexec* ]] || export TMPDIR=$memory
 }
 
-# prepare_parts PART...
-prepare_parts() {
+prepare_part() { SPRAG_PREPARE_ONLY=1 "test_$1"; }
+
+# install_part_packages PART...
+install_part_packages() {
   local part
-  for part in "${preparable_parts[@]}"; do
-    [[ " $* " != *" $part "* ]] || SPRAG_PREPARE_ONLY=1 "test_$part"
+  for part in "${parts_with_packages[@]}"; do
+    [[ " $* " != *" $part "* ]] || prepare_part "$part"
   done
+}
+
+# prepare_parts PART...: each of these steps mostly uses one core or waits for downloads, so they run at once. They have
+# the priority of the lint, which ends with them. Later it would get little CPU time while it held Cargo's locks.
+prepare_parts() {
+  [[ " $* " != *' kafka '* ]] || start_step --idle 'Compile sprag with Kafka' compile_sprag_with_kafka
+  [[ " $* " != *' guests '* ]] || start_step --idle 'Compile the tests of the SDKs' prepare_part guests
+  start_step --idle 'Install the packages of the other parts' install_part_packages "$@"
+  finish_steps
 }
 
 # run_parts PART...: a failure does not stop the other parts.
 run_parts() {
-  local part wanted=" $* " preparation lint_options=()
+  local part wanted=" $* " lint_options=()
   if [ $# -eq 1 ]; then
     try_step "Test: $1" "test_$1"
     return
@@ -169,11 +180,8 @@ run_parts() {
   [[ $wanted != *' lint '* ]] || start_step --idle 'Test: lint' test_lint "${lint_options[@]}"
   [[ $wanted != *' builds '* ]] || try_step 'Test: builds' test_builds
   [[ $wanted != *' crates '* ]] || try_step 'Test: crates' test_crates
-  # The service tests often wait, which leaves CPU time for this. The build tests would wait for its Cargo lock.
-  start_step --idle 'Prepare the other parts' prepare_parts "$@"
-  preparation=$!
   [[ $wanted != *' services '* ]] || try_step 'Test: services' test_services
-  finish_step "$preparation"
+  prepare_parts "$@"
   [[ $wanted != *' azure '* ]] || try_step 'Test: azure' test_azure
   for part in "${serial_parts[@]}"; do
     [[ $wanted == *" $part "* ]] || continue
@@ -200,9 +208,9 @@ run_test() {
     return
   fi
   [ "${#parts[@]}" -gt 0 ] || parts=(core)
-  prepare "${parts[@]}"
+  with_huge_pages prepare "${parts[@]}"
   keep_temporary_files_in_memory
-  run_parts "${parts[@]}"
+  with_huge_pages run_parts "${parts[@]}"
   exit_if_failed
 }
 
