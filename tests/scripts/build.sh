@@ -57,7 +57,6 @@ build_core_handlers() {
 build_test_handlers() {
   build_core_handlers
   "$sprag" build guests/conformance --out guests/out
-  load_released_workflows python
 }
 
 build_sample() { "$sprag" build "$1/src" --out "$1/handlers"; }

@@ -38,6 +38,7 @@ prepare_needs() {
   compile_sprag
   [[ $wanted != *' samples '* ]] || start_step 'Build the sample handlers' build_sample_handlers
   try_step 'Build the test handlers' build_test_handlers
+  [[ $wanted != *' released '* ]] || try_step 'Load the released Python handler' load_released_workflows python
   finish_steps
   exit_if_failed
 }

@@ -11,7 +11,8 @@ workflows     the workflow suite in each language, with duplicates and a crash a
 signals       workflows that are sent more signals than they may keep
 upgrade       workflows that a build of release 0.4.0 shares with this one
 back-ends     scenarios and conformance suites that CI runs on another back end
-compilers     Intl in many locales, Python extensions, and pnpm, Cargo and uv workspaces
+variants      process and worker tests that CI runs on another engine or in another language
+compilers     Intl in many locales, Python extensions, further builds, and pnpm, Cargo and uv workspaces
 samples       the demo in all languages, and the scenarios of the shop
 refund        the refund agent with the AI SDK, against a fake model and under kills
 rabbitmq      a RabbitMQ 4.2 cluster that loses a node
@@ -56,7 +57,7 @@ add_soak_filter kills '
   binary(process) & test(/^bank::on_|^crash::whatever_is_killed|^crash_limit::on_service_bus_without_sessions/)
   + binary(process) & test(/^outage::(a_server_that_goes_and_comes|a_password_that_is_wrong)|^reload::under_load/)
   + binary(process) & test(/^repair::races_and_bulk_repair|^walk::a_kill_in_the_middle_of_a_group/)
-  + binary(process) & test(/^workflows::orders::(every_order|the_sample_passes)/)
+  + binary(process) & test(/^workflows::orders::(every_order|the_sample_passes)|^scenarios::the_shop_and_the_bank/)
   + binary(process) & test(/^schedules::two_hosts_send_each_time_once|^azure::monitoring_and_listings/)'
 # These have leases of seconds, so only tests that mostly wait run beside them.
 add_soak_filter cluster '
@@ -67,6 +68,7 @@ add_soak_filter compilers "
   + ($repeated_tests) & (binary(guests) + binary(process) & test(/^(demo|dev_loop|first_handler|repositories)::/))"
 add_soak_filter workflows 'binary(process) & test(/^workflows::suite::/)'
 add_soak_filter signals 'binary(process) & test(/^workflows::signals::/)'
+add_soak_filter variants "$variant_tests"
 add_soak_filter back-ends "($repeated_tests) + ($long_tests)"
 
 # conda-forge's build has no translated messages.
@@ -131,7 +133,7 @@ build_released_sprag() {
 }
 
 soak_upgrade() {
-  prepare_needs postgresql handlers
+  prepare_needs postgresql handlers released
   if [ -z "${SPRAG_RELEASED_BINARY:-}" ]; then
     step 'Compile release 0.4.0' build_released_sprag "$work/released"
     export SPRAG_RELEASED_BINARY=$work/released/target/debug/sprag
@@ -140,8 +142,13 @@ soak_upgrade() {
 }
 
 soak_back_ends() {
-  prepare_needs postgresql handlers samples services
+  prepare_needs postgresql handlers samples services released
   run_long_forms "${soak_filters[back-ends]}" "$@"
+}
+
+soak_variants() {
+  prepare_needs postgresql handlers samples services released
+  run_long_forms "${soak_filters[variants]}" "$@"
 }
 
 soak_compilers() {
@@ -179,7 +186,7 @@ soak_kafka() {
 
 soak_postgresql() {
   install_postgresql_18
-  prepare_needs postgresql handlers samples services
+  prepare_needs postgresql handlers samples services released
   # The tests share a server through TMPDIR, where one of the older version may still run.
   local directory status=0
   directory=$(mktemp -d)
@@ -239,7 +246,7 @@ soak_planted_bugs() {
 
 # Without a part, nextest arguments select from the tests of all Rust parts.
 run_matching_long_forms() {
-  prepare_needs postgresql example handlers samples services
+  prepare_needs postgresql example handlers samples services released
   run_long_forms "$soak_tests" "$@"
 }
 

@@ -1,8 +1,12 @@
 # Assigns the Rust tests to tiers, as nextest filters. A test that no filter names is in the part `crates`.
 
-# Only in the soak: rare mistakes in a project, whose tests compile a handler's dependencies or an interpreter again.
+# Only in the soak: rare mistakes in a project, and builds that CI has in another language or through another command.
+# Each compiles the Rust SDK or several handlers again.
 slow_build_tests='
-  binary(guests) & test(/^new_and_build::(a_python_package_that_needs_native|two_rust_handlers_of_one_name)/)'
+  binary(guests) & test(/^new_and_build::(a_python_package_that_needs_native|two_rust_handlers_of_one_name)/)
+  + binary(guests) & test(/^new_and_build::(rust$|a_rust_library_that_exports_no|a_changed_file_outside)/)
+  + binary(process) & test(/^first_handler::(a_rust_handler_is_built|dev_builds_what_changes)/)
+  + binary(process) & test(/^repositories::an_npm_workspace_is_tested/)'
 
 # Tests that run Cargo or npm, or compile an interpreter to native code. They run apart from all others, and before the
 # service tests, which use the samples' cached code.
@@ -29,10 +33,54 @@ repeated_on_postgresql='
   + test(/^workflows::(languages|overlap)::(javascript|python)_on_postgresql$/)
   + test(/^versions::canaries::a_withdrawal_keeps_refusals_on_postgres$|^bank::on_postgresql_/)'
 
+# CI resumes every release on each of its engines, moves the newest one's backup, and resumes a released interpreter.
+release_variants='
+  test(/^compatibility::work_resumes_after_(moving_a_0_[12]_0|restoring_and_moving_a_0_3_0)_/)
+  + test(/^compatibility::workflows::(python_resumes_from|javascript_resumes_from_a_0_4_0_postgresql)/)'
+
+# CI runs each of these process tests on another engine or broker, or in another language.
+process_variants='
+  test(/^workflows::(languages|overlap)::rust_on_the_embedded_engine$|^workflows::repair::on_the_postgres_engine$/)
+  + test(/^workflows::removal::postgres::(erasing_a_callee|deleting_a_queue|erasure_finds|dropping_a_dead_letter)/)
+  + test(/^workflows::(removal::embedded::removed_messages_are_recovered|languages::python_on_the_embedded_engine)$/)
+  + test(/^workflows::keys::(keys_survive_a_new_version|a_child_outlasts_host_crashes)_on_postgresql$/)
+  + test(/^workflows::keys::keys_and_ids_survive_a_restore_on_the_embedded_engine$/)
+  + test(/^workflows::(protections::tokens_are_enforced|timeouts::a_scheduled_signal).*_on_postgres/)
+  + test(/^versions::canaries::new_types_are_routed.*_on_two_postgres_hosts$|^crash_limit::in_a_drain_on_service_bus$/)
+  + test(/^migrations::the_fake_sql_server_gives_way|^live_check::fakes_of_sql_server/)
+  + test(/^stalls::on_remote_rabbitmq|^rabbitmq::a_host_without_the_broker/)'
+
+# CI runs all of these worker tests on the embedded engine. On PostgreSQL it keeps those of ordering, leases, commits
+# and workflows, and on Service Bus those of ordering and settlement.
+worker_variants='
+  test(/^(actions|asking|ends|exchange|identity|intake|progress|records|unreadable)::(postgres_engine|service_bus)::/)
+  + test(/^(collisions|handoff|lease|resubmission|tracking)::service_bus::/)
+  + test(/^limits::(virtual_service_bus|virtual_memory)::|^limits::postgres_engine::other_keys_run_while_the_messages/)
+  + test(/^erasure::own_postgres::(a_resubmission_at_any_step|messages_that_a_limit_holds_back)/)
+  + test(/^accounting::(in_memory|on_postgresql|over_amqp)$/)'
+
+# CI checks these rules on PostgreSQL.
+sql_server_variants='
+  test(/^hosts::(counters_of|hosts_|records_in|two_hosts_count|two_hosts_race_on_one_decision)/)
+  + test(/^opening::(a_newer_schema|a_strange_table|an_older_schema|hosts_make|rights_that|what_is_missing)/)
+  + test(/^trips::(a_search_goes_on|texts_of_every_length|who_waits_together)/)
+  + test(/^sql::sql::/) - test(/hosts_tables|handlers_to_end|with_its_record|a_rollback|two_copies|values_come_back/)'
+
+# Only in the soak, as its part `variants`. CI runs each conformance suite once per back end.
+variant_tests="
+  binary(process) & ($release_variants + $process_variants)
+  + binary(worker) & ($worker_variants)
+  + binary(sqlserver) & ($sql_server_variants)
+  + binary(embedded) & test(/^(store|transport)_conformance::[a-z_0-9]+$/) - test(a_decision_holds_what_is_to_be)
+  + binary(postgres) & test(/^conformance::as_an_inbox::/)
+  + binary(servicebus) & test(/^conformance::/) - test(/^conformance::(simulated|engine)::/)
+    - test(/::(a_rule_that_fails|only_what_is_old_and_ours|rules_run_on_a_namespace)/)"
+
 # Only in the soak: scenarios and conformance suites that CI runs on another back end, or through another interface.
 # Also the slowest builds, and searches that only end at their limit.
 repeated_tests="
-  binary(worker) & test(/::(postgres|sql_server)::/) - test(/^databases::|without_its_audit_line/)
+  ($variant_tests)
+  + binary(worker) & test(/::(postgres|sql_server)::/) - test(/^databases::|without_its_audit_line/)
   + binary(worker) & test(/::threaded_service_bus::/) - test(/^(order|stopping|scale)::/)
   + binary(sqlserver) & test(/^conformance::/) - ($sql_server_rules)
   + binary(sqlserver) & test(/^sql::by_the_text::sql::/) - test(/hosts_tables|handlers_to_end|with_its_record/)
@@ -41,14 +89,15 @@ repeated_tests="
   + binary(process) & test(/^compatibility::workflows::(javascript|python)_resumes_after_restoring/)
   + binary(process) & test(/^azure::searches_of_a_long_queue/)
   + binary(servicebus) & test(/^scans::a_dead_letter_beyond_the_limit/)
-  + binary(process) & test(/^(repositories::slow|workflows::(python_builds|round_trips))::/)
+  + binary(process) & test(/^(repositories::slow|workflows::python_builds)::/)
   + binary(process) & test(/^bank::on_sql_server|bulk_repair_on_the_sql_server/)
   + (binary(embedded) + binary(sqlserver)) & test(/as_an_inbox::|transport_conformance::inbox_beside::/)"
 
 # Only in the soak, which runs their long forms. CI has a test of each of these faults, the two atomic engines' scale,
 # and hundreds of sessions on the gateway.
 long_tests='
-  binary(process) & test(/^failover::three_hosts_apply/)
+  binary(process) & test(/^failover::three_hosts_apply|^workflows::orders::every_order/)
+  + binary(explorer) & test(=failures_of_both_events_and_two_crashes)
   + binary(gateway) & test(/^crowd::a_thousand_connections/)
   + binary(worker) & test(/^scale::(memory|service_bus|threaded_service_bus)::/)'
 
@@ -91,6 +140,7 @@ crate_tests="($local_tests) - ($core_tests)"
 declare -A needed_by=(
   [postgresql]='rdeps(sprag-testkit) & kind(test) + package(sprag-testkit) + package(sprag-postgres)'
   [handlers]='binary(process) + binary(cli) + binary(guests) + binary(runtime) + test(/^simulation::/)'
+  [released]='binary(process) & test(/^compatibility::/) & test(python)'
   [example]='binary(embedded) & test(/^crash::/)'
   [samples]="binary(process) & (test(/^(bank|interop|payment_inbox|scenarios|workflows)::/) + ($build_tests))"
   [services]="(binary(process) + binary(cli)) - ($local_tests) - ($build_tests) + binary(servicebus) & test(websockets)"

@@ -2,7 +2,10 @@
 
 use std::{fs, path::Path, process::Command};
 
-use sprag_tests::host::{Ended, Place};
+use sprag_tests::{
+    host::{Ended, Place},
+    random::is_soak,
+};
 
 const CONFIG: &str = r#"
 [[queue]]
@@ -63,9 +66,11 @@ fn a_random_idempotency_key_is_caught_reproducibly() {
     sample("payment", &["--no-faults"]).done();
 }
 
+/// Only the soak adds duplicates and crashes to the shop.
 #[test]
 fn the_shop_and_the_bank_pass_their_scenarios() {
-    assert!(sample("shop", &[]).done().stdout.ends_with("4 passed, 0 failed\n"));
+    let options: &[&str] = if is_soak() { &[] } else { &["--no-faults"] };
+    assert!(sample("shop", options).done().stdout.ends_with("4 passed, 0 failed\n"));
     assert!(sample("bank", &[]).done().stdout.ends_with("2 passed, 0 failed\n"));
 }
 

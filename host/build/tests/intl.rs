@@ -102,7 +102,7 @@ async fn results_equal_those_of_node_and_a_missing_locale_fails_the_run() {
     let handler = runtime.unwrap().load(&component, config, |_| {}).unwrap();
 
     let first_seed: u32 = env::var("SPRAG_SEED").map_or(1, |seed| seed.parse::<u64>().unwrap() as u32 >> 1);
-    for seed in first_seed..first_seed + if is_soak { 20 } else { 2 } {
+    for seed in first_seed..first_seed + if is_soak { 20 } else { 1 } {
         let arguments = json!([locales, 25, seed]);
         let actual = deliver(&handler, "Compare", &arguments).await.unwrap();
         let expected = results_on_node(&project, &arguments);

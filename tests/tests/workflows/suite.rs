@@ -7,27 +7,26 @@ use std::{
 
 use sprag_tests::{host::Place, random::is_soak};
 
-/// CI repeats these scenarios with duplicates and crashes. The soak repeats all of them.
-const WITH_FAULTS: [&str; 2] = ["steps/sequence.toml", "cancellation/child.toml"];
 /// CI runs each of these folders in one language. Every SDK also runs them on its test host, and in the soak.
-const DIVIDED: [&str; 3] = ["cancellation", "signals", "waits"];
+const DIVIDED: [&str; 5] = ["calls", "cancellation", "results", "signals", "waits"];
 
 #[test]
 fn javascript_passes_the_suite() {
-    run_suite(&["workflows-javascript", "workflows-javascript-sql"], "cancellation");
+    run_suite(&["workflows-javascript", "workflows-javascript-sql"], &["cancellation"], "steps/sequence.toml");
 }
 
 #[test]
 fn python_passes_the_suite() {
-    run_suite(&["workflows-python", "workflows-python-sql"], "signals");
+    run_suite(&["workflows-python", "workflows-python-sql"], &["signals"], "steps/sequence.toml");
 }
 
 #[test]
 fn rust_passes_the_suite() {
-    run_suite(&["workflows-rust"], "waits");
+    run_suite(&["workflows-rust"], &["calls", "results", "waits"], "cancellation/child.toml");
 }
 
-fn run_suite(components: &[&str], own_folder: &str) {
+/// CI repeats the scenario `with_faults` with duplicates and crashes. The soak repeats all of them.
+fn run_suite(components: &[&str], own_folders: &[&str], with_faults: &str) {
     let suite = Path::new(env!("CARGO_MANIFEST_DIR")).join("../guests/workflows");
     let config = fs::read_to_string(suite.join("sprag.toml")).expect("the suite has a configuration");
     let handlers: Vec<_> = components.iter().map(|name| (*name, *name)).collect();
@@ -39,11 +38,12 @@ fn run_suite(components: &[&str], own_folder: &str) {
         run_scenarios(&place, &[generated], &["--no-faults"]);
         return;
     }
-    run_scenarios(&place, &WITH_FAULTS.map(|file| scenarios.join(file)), &[]);
+    run_scenarios(&place, &[scenarios.join(with_faults)], &[]);
     let mut folders = vec![generated];
     for entry in fs::read_dir(scenarios).expect("the suite has scenarios") {
         let folder = entry.expect("the suite is readable").path();
-        if folder.ends_with(own_folder) || !DIVIDED.iter().any(|name| folder.ends_with(name)) {
+        let is_among = |names: &[&str]| names.iter().any(|name| folder.ends_with(name));
+        if is_among(own_folders) || !is_among(&DIVIDED) {
             folders.push(folder);
         }
     }
