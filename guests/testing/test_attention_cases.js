@@ -130,6 +130,41 @@ export const cases = {
     events: [10, ["A", 1], ["B", 2]],
     result: [1],
   },
+  "a listener with two callbacks continues after an unrelated promise has lost": {
+    async run(w) {
+      const items = [];
+      let notify;
+      const first = new Promise((resolve) => (notify = resolve));
+      next(w, "A").then((item) => items.push(item), rethrow);
+      w.sleep(HOUR).then(() => notify());
+      await Promise.race([first, w.sleep(10)]);
+      await w.receive("B");
+      return items;
+    },
+    events: [10, ["A", 1], ["B", 2]],
+    result: [1],
+  },
+  "a loser continues if its finally sets a flag": {
+    async run(w) {
+      let isDone = false;
+      const approval = next(w, "A");
+      approval.finally(() => (isDone = true));
+      await Promise.race([approval, w.sleep(10)]);
+      while (!isDone) await w.sleep(10);
+      return approval;
+    },
+    events: [10, ["A", 1], 10],
+    result: 1,
+  },
+  "a job's receive takes a cancellation before a later signal, also beside another job's step": {
+    run(w) {
+      const enqueue = queues["awaiting worker"](2);
+      const tasks = [() => next(w, "A"), () => slowStep(w, { cancellable: false })];
+      return Promise.race(tasks.map((task) => enqueue(task))).catch(nameOf);
+    },
+    events: [CANCEL, ["A", 1], 1010],
+    result: "Cancelled",
+  },
   "a loser is raced again": {
     async run(w) {
       const approval = next(w, "A");

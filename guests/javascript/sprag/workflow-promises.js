@@ -46,6 +46,8 @@ const ASYNC_SOURCE = /^async\b|^[^(]*\([^)]*\) (?:=>|\{\s*return) __async\d*\(/;
 const PARAMETERLESS_SOURCE = /^[\w\s$]*\(\)(?![^]*(?:\[native code\]|\barguments\b))/;
 /** A function without statements, or one that only returns `undefined` or `null`. */
 const EMPTY_SOURCE = /^(?:function)?[\w\s$]*(?:\([\w\s$,]*\))?\s*(?:=>\s*)?(?:\{\s*\}|undefined|void 0|null)$/;
+const ASSIGNMENT = /=(?!>)|\+\+|--/;
+const CALLEE = /(?<![\w$.#])(?!(?:function|async|if|for|while|switch|catch|__async\d*)\()[\w$.#]+(?=\()/g;
 
 /** @type {Join | undefined} Set while a combinator subscribes to its parts. */
 let currentJoin;
@@ -233,7 +235,8 @@ export function trackThen(promise, source, then, onFulfilled, onRejected) {
   if (isIgnored) node.ignore(source);
   else node.waitFor(source);
   // A lock such as async-lock creates its promise, starts the task, and then passes on both of the task's outcomes.
-  const forwardsBoth = !isIgnored && !race && typeof onFulfilled === "function" && typeof onRejected === "function";
+  const hasDeferred = hooks.context !== undefined && hooks.context.queues.deferreds.length > 0;
+  const forwardsBoth = hasDeferred && !isIgnored && !race && forwardsOutcomes(onFulfilled, onRejected);
   const deferred = forwardsBoth ? hooks.context?.queues.findDeferred(source, hooks.context) : undefined;
   deferred?.job.startOutside(node);
   const owner = deferred?.callbacks ?? findOwner(source, onFulfilled);
@@ -250,14 +253,34 @@ export function trackThen(promise, source, then, onFulfilled, onRejected) {
   return derived;
 }
 
+/** @type {(callback: Function) => string[]} */
+const calleesOf = (callback) => `${callback}`.match(CALLEE) ?? [];
+
+/**
+ * Distinguishes a lock's callbacks, which settle its promise or release it either way, from an unrelated listener's.
+ * @type {(onFulfilled: unknown, onRejected: unknown) => boolean}
+ */
+function forwardsOutcomes(onFulfilled, onRejected) {
+  if (typeof onFulfilled !== "function" || typeof onRejected !== "function" || onFulfilled.length === 0) return false;
+  const afterError = calleesOf(onRejected);
+  return calleesOf(onFulfilled).some((name) => name.endsWith("resolve") || afterError.includes(name));
+}
+
+/**
+ * Such a callback wakes no waiter, so the function can only be polling its variable.
+ * @type {(callback: Function) => boolean}
+ */
+const onlyAssigns = (callback) => ASSIGNMENT.test(`${callback}`) && calleesOf(callback).length === 0;
+
 /**
  * The callback of `finally(release)` or of `then(release, release)`.
  * @type {(onFulfilled: any, onRejected: unknown) => Function | undefined}
  */
 function findRelease(onFulfilled, onRejected) {
   if (typeof onFulfilled !== "function") return undefined;
-  if (onFulfilled !== onRejected) return onFulfilled[FINALLY];
-  return PARAMETERLESS_SOURCE.test(`${onFulfilled}`) && !isEmpty(onFulfilled) ? onFulfilled : undefined;
+  const isShared = onFulfilled === onRejected && PARAMETERLESS_SOURCE.test(`${onFulfilled}`) && !isEmpty(onFulfilled);
+  const callback = isShared ? onFulfilled : onFulfilled[FINALLY];
+  return callback === undefined || onlyAssigns(callback) ? undefined : callback;
 }
 
 /** @type {(onFulfilled: any, onRejected: unknown) => boolean} */

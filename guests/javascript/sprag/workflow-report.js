@@ -202,16 +202,15 @@ function isLosingWait({ definition: { isReceive, isCall, code }, wasAwaited }) {
 }
 
 /**
- * A receive is suspended with its job. The job's other operations continue, so that it releases its slot. Its steps and
- * calls are awaited while it is, which tells the host whether a pool has survived a failure.
+ * A receive is suspended with its job. The job's other operations continue, so that it releases its slot. All are
+ * awaited while the job is: the steps show that a pool has survived a failure, and the waits take a cancellation.
  * @type {(operation: Operation) => number}
  */
 function levelOf({ level, owners, definition }) {
   if (level !== BACKGROUND || owners.length === 0) return level;
   if (owners.some((owner) => owner.taskLevel < BACKGROUND)) return definition.isReceive ? DRAINING : level;
-  const hasEffects = definition.code !== undefined || definition.isCall;
   const isAwaited = owners.some((owner) => owner.taskLevel === AWAITED) && !owners.some(isLeftBehind);
-  return hasEffects && isAwaited ? AWAITED : level;
+  return isAwaited ? AWAITED : level;
 }
 
 /** @type {(operation: Operation) => boolean} */
