@@ -144,6 +144,20 @@ export const cases = {
     events: [10, ["A", 1], ["B", 2]],
     result: [1],
   },
+  "a loser with a cleanup leaves the signal to a listener": {
+    async run(w) {
+      const pending = new Set(["A"]);
+      const approval = next(w, "A");
+      approval.finally(() => pending.delete("A"));
+      await Promise.race([approval, w.sleep(10)]);
+      let notify;
+      const later = new Promise((resolve) => (notify = resolve));
+      next(w, "A").then((item) => notify(item));
+      return await later;
+    },
+    events: [10, ["A", 1]],
+    result: 1,
+  },
   "a loser continues if its finally sets a flag": {
     async run(w) {
       let isDone = false;

@@ -228,10 +228,19 @@ class Releases {
   nodes = new Set();
   needsSlot = false;
 
-  /** @param {boolean} isBlocked Whether the function awaits a promise that only a callback can resolve. */
-  update(isBlocked) {
+  /**
+   * @param {boolean} isBlocked Whether the function awaits a promise that only a callback can resolve.
+   * @param {Map<number, Work>} open
+   */
+  update(isBlocked, open) {
     const neededSlot = this.needsSlot;
-    this.needsSlot = isBlocked && !some(this.nodes, (node) => !followsLoser(node) && waitsForOperation(node));
+    /** @param {Work} work */
+    const mayResolveIt = (work) =>
+      work.level === BACKGROUND && !some(this.nodes, (node) => reaches(node, (source) => Object.is(source, work)));
+    this.needsSlot =
+      isBlocked &&
+      !some(this.nodes, (node) => !followsLoser(node) && waitsForOperation(node)) &&
+      !some(open.values(), mayResolveIt);
     if (this.needsSlot || neededSlot) this.nodes.forEach((node) => node.setNeeded(this.needsSlot));
     for (const node of this.nodes) {
       if (this.needsSlot || this.nodes.size <= MAX_RESUMABLE_LOSERS || !followsLoser(node)) break;
@@ -326,11 +335,14 @@ export class Queues {
       if (this.#opened.length > 0) assignOwners(this.#opened.splice(0), trigger);
       this.#bySource.forEach((queue) => queue.update(open));
     }
-    if (this.#releases !== undefined) this.#updateReleases(this.#releases);
+    if (this.#releases !== undefined) this.#updateReleases(this.#releases, open);
   }
 
-  /** @param {Map<string, Releases>} groups */
-  #updateReleases(groups) {
+  /**
+   * @param {Map<string, Releases>} groups
+   * @param {Map<number, Work>} open
+   */
+  #updateReleases(groups, open) {
     for (const node of this.#newReleases.splice(0)) {
       if (!node.isInert) groups.forEach(({ nodes }) => nodes.delete(node));
     }
@@ -342,7 +354,7 @@ export class Queues {
     // A queue with a job in progress explains its own backlog.
     const isIdle = (/** @type {Queue} */ queue) => queue.running.size + queue.dependents.size === 0;
     const isBlocked = some(this.#bySource?.values() ?? [], (it) => it.level === AWAITED && isIdle(it) && it.isBlocked);
-    groups.forEach((releases) => releases.update(isBlocked));
+    groups.forEach((releases) => releases.update(isBlocked, open));
   }
 }
 
