@@ -43,8 +43,8 @@
 //! with the `futures` crate. Prefer its `select_biased!` to `select!`, whose order of polling is repeated by the host's
 //! replays, but not by those of a unit test.
 //!
-//! Steps that are open together run concurrently. Dropping a step does not stop a try that has begun, and an error
-//! reaches the function only after those tries have ended.
+//! Steps that are open together run concurrently. Dropping a step does not stop a try that has begun. An error that
+//! ends a join reaches the function only after the join's other tries have ended.
 //!
 //! A wait that the function holds without polling it, such as the loser of a `select` by reference, is idle: its time
 //! runs, but it takes no signal and no cancellation until it is awaited again. The waits in a `FuturesUnordered` are

@@ -5,6 +5,7 @@
 mod generator;
 mod hash_counter;
 mod hash_keys;
+mod hash_tables;
 
 use wasmtime::{Result, ensure};
 use wasmtime_wasi::{

@@ -7,6 +7,7 @@ mod convert;
 mod function;
 mod guard;
 mod host;
+pub(crate) mod polls;
 pub(crate) mod section;
 mod steps;
 

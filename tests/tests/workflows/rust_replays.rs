@@ -1,5 +1,7 @@
 //! A Rust function repeats its hash order and its polls in every replay and every build.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Value, json};
 use sprag_tests::host::{Host, PATIENCE, until};
 
@@ -22,6 +24,32 @@ fn hash_order_and_polls_are_repeated_by_a_build_with_another_map() {
     // The first map of the new build has the place that the second had in the old one.
     assert_eq!(values[2].as_array().map(Vec::len), Some(26), "{values}");
     assert_eq!([&values[3], &values[5]], [&values[2]; 2]);
+}
+
+#[test]
+fn a_loop_of_joins_reuses_its_instances_and_repeats_its_polls() {
+    let project = Project::new(Engine::Embedded, RUST, "");
+    let host = project.run();
+    let names = ["a", "b", "c", "d"];
+    let steps = names.map(|name| {
+        let mut step = project.step("s", name);
+        step["countInInstance"] = true.into();
+        step
+    });
+    let join = json!({ "all": steps });
+    let chains = json!({ "all": steps.map(|step| json!({ "seq": [step, step] })) });
+    // An instance whose polls differ does not fit the journal, and is replaced.
+    let rounds = json!({ "repeat": 5, "do": { "polls": { "seq": [join, chains] } } });
+    start(&host, &[("s", json!({ "seq": [rounds, join, go()] }))]);
+
+    let report = deploy(&project, &patched(b"version-1", b"version-2"), &[]).done().stdout;
+    assert!(report.contains("1 move"), "{report}");
+    let counts: Vec<u32> = serde_json::from_value(finish(&host, "s")[1].take()).unwrap();
+    assert!(counts.iter().sum::<u32>() >= 32, "the last instances have run {counts:?} of 64 steps");
+    for name in names {
+        let keys = project.provider.keys(&format!("s/{name}"));
+        assert_eq!((keys.len(), BTreeSet::from_iter(&keys).len()), (16, 16), "{name}");
+    }
 }
 
 #[test]

@@ -55,10 +55,14 @@ pub(super) fn next_due(record: &Record) -> Option<Due> {
     Some(interrupt(record, first))
 }
 
-/// The steps that begin when `first` is next on the agenda, in order.
+/// The steps that begin when `first` is next on the agenda, in order. It may have begun itself.
 pub(super) fn steps_beginning_with(record: &Record, first: &Due, now: SystemTime) -> Vec<u32> {
     let (mut steps, wait) = steps_and_first_wait(record);
-    steps.retain(|due| due.id != first.id && due.at <= now);
+    steps.retain(|due| due.id != first.id && due.at <= now && !record.begun.contains(due.id));
+    if record.begun.untried.iter().any(|it| !record.open[&it.id].is_awaited()) {
+        // A step that is not cancellable may compensate for that one.
+        steps.retain(|due| record.open[&due.id].is_cancellable());
+    }
     match wait {
         // Untried steps have passed a cancellation.
         Some(wait) if order(&wait) < order(first) => steps.retain(|due| record.open[&due.id].retry.is_none()),
@@ -67,7 +71,8 @@ pub(super) fn steps_beginning_with(record: &Record, first: &Due, now: SystemTime
     }
     steps.retain(|due| matches!(interrupt(record, *due).cause, Cause::Try));
     steps.sort_by_key(order);
-    [first].into_iter().chain(&steps).map(|due| due.id).take(MAX_BEGUN_STEPS).collect()
+    let ids = [first].into_iter().chain(&steps).map(|due| due.id).filter(|id| !record.begun.contains(*id));
+    ids.take(MAX_BEGUN_STEPS - record.begun.untried.len()).collect()
 }
 
 fn steps_and_first_wait(record: &Record) -> (Vec<Due>, Option<Due>) {

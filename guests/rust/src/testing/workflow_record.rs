@@ -324,6 +324,10 @@ impl OpenOperation {
         }
     }
 
+    pub fn is_awaited(&self) -> bool {
+        self.attention == Attention::Awaited && !self.is_abandoned
+    }
+
     pub fn is_cancellable(&self) -> bool {
         match &self.operation {
             Operation::Step(step) => step.cancellable,

@@ -1,4 +1,6 @@
 //! Tries the steps of the [`TestHost`]'s workflows. Steps begin together, and their tries end in the agenda's order.
+//!
+//! The host also defers a step that a failure leaves open but unawaited. This SDK abandons such a step instead.
 
 use std::time::Duration;
 
@@ -9,15 +11,16 @@ use super::workflow_failures::problem_of;
 use super::workflow_record::{Beginning, Delivery, OpenOperation, Retry, name_of};
 use super::{MAX_MILLIS, RunResult, StepTry, TestHost};
 use crate::Failure;
-use crate::bindings::sprag::handler::workflow::{self as wit, Operation, Outcome, StepResult};
+use crate::bindings::sprag::handler::workflow::{self as wit, Command, Operation, Outcome, StepResult};
 use crate::workflow::{Document, Error, Problem};
 
 impl TestHost {
-    /// Advances the steps that have begun, or else begins those that are due.
+    /// Delivers a kept outcome, or ends the next try. Due steps begin first, unless an outcome is waiting.
     pub(super) fn advance_steps(&mut self, index: usize, due: &Due, output: &mut RunResult) -> Result<(), Failure> {
         let at = self.time();
         let record = &mut self.records[index];
-        if !record.begun.contains(due.id) {
+        let has_kept_outcome = !record.begun.successes.is_empty() || !record.begun.failures.is_empty();
+        if !has_kept_outcome {
             let outcomes = record.journal.outcomes.len();
             let ids = steps_beginning_with(record, due, at);
             record.begun.untried.extend(ids.into_iter().map(|id| Beginning { id, at, outcomes }));
@@ -29,11 +32,38 @@ impl TestHost {
         }
         let record = &mut self.records[index];
         record.committed = record.begun.successes.pop_front();
-        if record.committed.is_some() || !record.begun.untried.is_empty() {
+        if record.committed.is_some() {
+            return Ok(());
+        }
+        if !record.begun.untried.is_empty() {
+            if !has_kept_outcome {
+                self.offer_failure_early(index, output);
+            }
             return Ok(());
         }
         let Some(failure) = record.begun.failures.pop_front() else { return Ok(()) };
         self.respond(index, Some(failure), None, output)
+    }
+
+    /// Records a failure before the other tries have ended, if the function keeps waiting for those. After a failure,
+    /// the SDK reports every open step as awaited.
+    fn offer_failure_early(&mut self, index: usize, output: &mut RunResult) {
+        let record = &self.records[index];
+        let Some(failure) = record.begun.failures.front().cloned() else { return };
+        let stops_waiting = |command: &Command| match command {
+            Command::Abandon(id) => *id != failure.id && record.begun.contains(*id) && !record.open[id].is_abandoned,
+            Command::End(_) => true,
+            Command::Open(_) | Command::SetStatus(_) => false,
+        };
+        let logged = output.logs.len();
+        match self.offer(index, failure.clone(), output) {
+            Ok(replay) if !replay.commands.iter().any(stops_waiting) => {
+                self.records[index].begun.failures.pop_front();
+                self.accept(index, Some(failure), None, replay);
+            }
+            // The function gets the failure again after those tries.
+            _ => output.logs.truncate(logged),
+        }
     }
 
     /// Precedes the workflow's failure. The steps that have failed are tried again after a resubmission.

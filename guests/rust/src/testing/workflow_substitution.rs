@@ -98,7 +98,7 @@ impl TestHost {
     }
 
     /// The function's response to an outcome. Nothing is recorded.
-    fn offer(&self, index: usize, delivery: Delivery, output: &mut RunResult) -> Result<Replay, Failure> {
+    pub(super) fn offer(&self, index: usize, delivery: Delivery, output: &mut RunResult) -> Result<Replay, Failure> {
         let id = delivery.id;
         let (run, replay) = self.run_function(index, Some(Directive::Resume(Box::new(delivery))), 1, output);
         run.output.result?;

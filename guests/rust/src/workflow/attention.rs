@@ -5,8 +5,9 @@
 //! the SDK's joins and races. Only scopes that have been polled are probed, which keeps a large join linear.
 //!
 //! A combinator with wakers of its own, such as `FuturesUnordered`, yields its results in the order of the wakes, which
-//! a probe would change. Its operations count as background work, and only its receives are probed: a receive that it
-//! has stopped polling must leave its signals in the mailbox, which keeps their order.
+//! a probe would change. Its operations count as background work, and only two kinds are probed, after every outcome. A
+//! receive that it has stopped polling must leave its signals in the mailbox, which keeps their order. A step that it
+//! has stopped polling cannot run.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -76,6 +77,25 @@ pub(super) fn record_receive(id: u32, waker: &Waker) {
     });
 }
 
+/// Follows [`record_poll`] for a step.
+pub(super) fn record_step(id: u32, waker: &Waker) {
+    with_tracker(|tracker| {
+        if tracker.attention(Waiter::Operation(id)) == Some(Attention::Background) {
+            tracker.background_steps.insert(id, BackgroundStep { waker: waker.clone(), is_probed: false });
+        } else {
+            tracker.background_steps.remove(&id);
+        }
+    });
+}
+
+/// Returns true if this poll only answers the probe of a background step. That is most polls of a large set.
+pub(super) fn answer_probe(id: u32, waker: &Waker) -> bool {
+    with_tracker(|tracker| {
+        let step = tracker.background_steps.get_mut(&id);
+        step.is_some_and(|step| step.waker.data() == waker.data() && std::mem::take(&mut step.is_probed))
+    })
+}
+
 /// Whether this is a receive in a combinator with its own wakers, which the function has stopped polling.
 pub(super) fn is_paused(id: u32) -> bool {
     let waiter = Waiter::Operation(id);
@@ -105,15 +125,35 @@ pub(super) fn probe(mut poll: impl FnMut() -> bool) {
     with_tracker(|tracker| tracker.polled_scopes.clear());
 }
 
-/// The open operations whose attention differs from the one that the host knows.
-pub(super) fn take_changes() -> Vec<(u32, Attention)> {
+/// The open operations that have become idle since [`take_changes`].
+pub(super) fn newly_idle() -> Vec<u32> {
     with_tracker(|tracker| {
+        let ids = tracker.changed.iter().filter_map(|waiter| match waiter {
+            Waiter::Operation(id) if tracker.attention(*waiter) == Some(Attention::Idle) => Some(*id),
+            _ => None,
+        });
+        ids.collect()
+    })
+}
+
+/// The open operations whose attention differs from the one that the host knows.
+///
+/// A background step has answered its probe, so it is reported as awaited. The host then lets a pool continue after a
+/// failure. At other times this does not apply beside background waits, from which it would keep a cancellation.
+pub(super) fn take_changes(follows_failure: bool) -> Vec<(u32, Attention)> {
+    with_tracker(|tracker| {
+        let awaits_steps = follows_failure || tracker.background_steps.is_empty() || !tracker.has_background_wait();
+        if std::mem::replace(&mut tracker.awaits_background_steps, awaits_steps) != awaits_steps {
+            tracker.changed.extend(tracker.background_steps.keys().copied().map(Waiter::Operation));
+        }
         let mut changes = Vec::new();
         for waiter in std::mem::take(&mut tracker.changed) {
             let (Waiter::Operation(id), Some(entry)) = (waiter, tracker.entries.get_mut(&waiter)) else { continue };
-            if entry.reported != entry.attention {
-                entry.reported = entry.attention;
-                changes.push((id, entry.attention));
+            let is_awaited_step = awaits_steps && tracker.background_steps.contains_key(&id);
+            let attention = if is_awaited_step { Attention::Awaited } else { entry.attention };
+            if entry.reported != attention {
+                entry.reported = attention;
+                changes.push((id, attention));
             }
         }
         changes
@@ -132,9 +172,17 @@ struct Tracker {
     entries: BTreeMap<Waiter, Entry>,
     awaited: BTreeMap<(Scope, Waiter), Waker>,
     background_receives: BTreeMap<Waiter, Waker>,
+    background_steps: BTreeMap<u32, BackgroundStep>,
+    /// The host knows those steps as awaited.
+    awaits_background_steps: bool,
     /// Woken by the probe, and not polled since.
     probed: BTreeSet<Waiter>,
     changed: BTreeSet<Waiter>,
+}
+
+struct BackgroundStep {
+    waker: Waker,
+    is_probed: bool,
 }
 
 struct Entry {
@@ -180,6 +228,11 @@ impl Tracker {
         self.attention(Waiter::Group(group)).unwrap_or(Attention::Awaited)
     }
 
+    fn has_background_wait(&self) -> bool {
+        let operations = self.entries.range(..Waiter::Group(0));
+        operations.filter(|(_, entry)| entry.attention == Attention::Background).count() > self.background_steps.len()
+    }
+
     fn begin_probe(&mut self) -> Vec<Waker> {
         let mut wakers = Vec::new();
         for scope in std::mem::take(&mut self.polled_scopes) {
@@ -188,12 +241,18 @@ impl Tracker {
                 wakers.push(waker);
             }
         }
+        for step in self.background_steps.values_mut() {
+            step.is_probed = true;
+            wakers.push(step.waker.clone());
+        }
         self.probed.extend(self.background_receives.keys());
         wakers.extend(self.background_receives.values().cloned());
         wakers
     }
 
     fn end_probe(&mut self) {
+        let unpolled = self.background_steps.iter().filter(|(_, step)| step.is_probed);
+        self.probed.extend(unpolled.map(|(id, _)| Waiter::Operation(*id)));
         for waiter in std::mem::take(&mut self.probed) {
             self.set_idle(waiter);
         }
@@ -205,11 +264,14 @@ impl Tracker {
         entry.attention = Attention::Idle;
         self.awaited.remove(&(entry.scope, waiter));
         self.changed.insert(waiter);
-        if let Waiter::Group(group) = waiter {
-            let first = Scope::Member { group, index: 0 };
-            let last = Scope::Member { group, index: usize::MAX };
-            for (inner, _) in self.awaited_in(first, last) {
-                self.set_idle(inner);
+        match waiter {
+            Waiter::Operation(id) => _ = self.background_steps.remove(&id),
+            Waiter::Group(group) => {
+                let first = Scope::Member { group, index: 0 };
+                let last = Scope::Member { group, index: usize::MAX };
+                for (inner, _) in self.awaited_in(first, last) {
+                    self.set_idle(inner);
+                }
             }
         }
     }

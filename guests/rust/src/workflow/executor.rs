@@ -2,9 +2,13 @@
 //!
 //! A step's closure borrows the function's locals, so only the step's own future can call it. To run a step, the
 //! executor wakes that future and polls the function.
+//!
+//! Polls change the state of combinators such as `select!`, so every instance makes the same ones, whichever steps it
+//! runs. Each step has two that a try can use: an *opening poll* after the response that opens it, and a *closing poll*
+//! just before its outcome. The host follows this schedule, and drops an instance whose try has needed any other poll.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -21,9 +25,6 @@ use super::wit::{
 use super::{Context, Error, Exit, Workflow, to_result};
 use crate::annotations::{self, Annotation, AnnotationScope, Origin};
 use crate::{Failure, Message, Success, imports};
-
-/// Up to this many open steps are all probed after each outcome. The limit keeps the replay of a large join linear.
-const MAX_PROBED_STEPS: usize = 32;
 
 type Output = Result<Option<Document>, Error>;
 type Task = Pin<Box<dyn Future<Output = Output>>>;
@@ -59,7 +60,9 @@ pub(super) fn run(workflow: &Workflow, message: Message) -> Result<Success, Fail
         task: workflow.function.start(context, message),
         output: None,
         has_signal: false,
-        tried_steps: BTreeSet::new(),
+        has_failure: false,
+        opening_polls: VecDeque::new(),
+        closing_poll: None,
         is_woken: Arc::new(WakeFlag(AtomicBool::new(true))),
         scheduler,
     };
@@ -90,8 +93,12 @@ struct Executor {
     output: Option<Output>,
     /// The last outcome was a signal.
     has_signal: bool,
-    /// The steps that this instance has tried, and whose outcomes it has not got yet.
-    tried_steps: BTreeSet<u32>,
+    /// The last outcome was a failure.
+    has_failure: bool,
+    /// The steps whose opening polls are still to come.
+    opening_polls: VecDeque<u32>,
+    /// The step whose closing poll a try has used.
+    closing_poll: Option<u32>,
     is_woken: Arc<WakeFlag>,
     scheduler: Rc<Scheduler>,
 }
@@ -103,11 +110,13 @@ impl Executor {
             // Only another version's journal can have this, and the set would yield its results in another order.
             return Err(Failure::failed("nondeterministic", "a `receive` that is not being polled has taken a signal"));
         }
+        self.has_failure = matches!(outcome, Outcome::Failed(_));
+        while let Some(opened) = self.opening_polls.pop_front() {
+            self.poll_step(opened);
+        }
         let is_step = self.scheduler.open_steps.borrow().contains(&id);
-        if is_step && !self.tried_steps.remove(&id) {
-            // Repeats the poll of the step's try, because `select!` draws a pseudorandom number in every poll.
-            self.scheduler.wake(id);
-            self.poll_until_idle();
+        if self.closing_poll.take() != Some(id) && is_step {
+            self.poll_step(id);
         }
         if let Outcome::Received(signal) = &outcome {
             annotations::record_origin(&signal.message.event_id, Origin::Receive(id));
@@ -133,13 +142,20 @@ impl Executor {
     /// Runs the function until it cannot continue, and reports its commands.
     fn advance(&mut self) -> Result<Instruction, Failure> {
         self.poll_until_idle();
-        self.pause_unpolled_steps();
         attention::probe(|| {
             let known = self.scheduler.commands.borrow().len();
             self.poll_until_idle();
             self.scheduler.commands.borrow().len() > known
         });
+        for id in attention::newly_idle() {
+            self.scheduler.pause_step(id);
+        }
         let mut commands = self.scheduler.commands.take();
+        for command in &commands {
+            if let Command::Open(Opening { id, operation: Operation::Step(_) }) = command {
+                self.opening_polls.push_back(*id);
+            }
+        }
         if let Some(output) = self.output.clone() {
             commands.push(Command::End(match output {
                 Ok(document) => Ending::Returned(document),
@@ -149,7 +165,7 @@ impl Executor {
             }));
         }
         let mut notes = self.scheduler.notes.take();
-        notes.extend(attention::take_changes().into_iter().map(Note::Attention));
+        notes.extend(attention::take_changes(self.has_failure).into_iter().map(Note::Attention));
         Ok(imports::workflow::report(&commands, &notes))
     }
 
@@ -177,33 +193,29 @@ impl Executor {
         }
     }
 
-    /// The function can hold a step without polling it, as a `FuturesUnordered` does while the loop over it awaits
-    /// something else. Such a step cannot begin a try, so it is abandoned, and its next poll opens it again.
-    fn pause_unpolled_steps(&mut self) {
-        loop {
-            let ids = self.scheduler.steps_to_probe();
-            self.scheduler.probed.replace(ids.clone());
-            for id in ids {
-                self.scheduler.wake(id);
+    fn poll_step(&mut self, id: u32) {
+        self.scheduler.wake(id);
+        self.poll_until_idle();
+    }
+
+    /// Makes the opening polls that precede this step's. Returns false if that one has passed.
+    fn reach_opening_poll(&mut self, id: u32) -> bool {
+        while let Some(opened) = self.opening_polls.pop_front() {
+            if opened == id {
+                return true;
             }
-            self.poll_until_idle();
-            let unpolled = self.scheduler.probed.take();
-            if unpolled.is_empty() {
-                return;
-            }
-            for id in unpolled {
-                self.scheduler.abandon(id);
-                self.scheduler.paused_steps.borrow_mut().insert(id);
-            }
+            self.poll_step(opened);
         }
+        false
     }
 
     fn run_step(&mut self, step: StepTry) -> StepResult {
         let id = step.id;
-        self.tried_steps.insert(id);
+        if !self.reach_opening_poll(id) {
+            self.closing_poll = Some(id);
+        }
         self.scheduler.requested_try.replace(Some(step));
-        self.scheduler.wake(id);
-        self.poll_until_idle();
+        self.poll_step(id);
         self.scheduler.requested_try.take();
         self.scheduler.step_result.take().unwrap_or_else(|| {
             StepResult::Failed(Failure::transient("the workflow is not polling this step; await it or drop it"))
@@ -240,8 +252,6 @@ pub(super) struct Scheduler {
     outcomes: RefCell<BTreeMap<u32, Result<Outcome, Error>>>,
     /// Abandoned steps whose futures still exist. A try that had begun still delivers its outcome.
     paused_steps: RefCell<BTreeSet<u32>>,
-    /// The steps that a probe has woken, and that have not been polled since.
-    probed: RefCell<BTreeSet<u32>>,
     requested_try: RefCell<Option<StepTry>>,
     step_result: RefCell<Option<StepResult>>,
     has_nested_operation: Cell<bool>,
@@ -266,10 +276,12 @@ impl Scheduler {
         limits: Option<StepLimits>,
         waker: &Waker,
     ) -> Poll<Result<Outcome, Error>> {
+        if attention::answer_probe(id, waker) {
+            return Poll::Pending;
+        }
         if let Some(outcome) = self.outcomes.borrow_mut().remove(&id) {
             return Poll::Ready(outcome);
         }
-        self.probed.borrow_mut().remove(&id);
         let previous = self.wakers.borrow_mut().insert(id, waker.clone());
         if previous.is_none() {
             if matches!(operation, Operation::Step(_)) {
@@ -284,8 +296,10 @@ impl Scheduler {
             self.notes.borrow_mut().extend(limits.map(|limits| Note::Limits((id, limits))));
         }
         attention::record_poll(Waiter::Operation(id), waker);
-        if matches!(operation, Operation::Receive(_)) {
-            attention::record_receive(id, waker);
+        match operation {
+            Operation::Step(_) => attention::record_step(id, waker),
+            Operation::Receive(_) => attention::record_receive(id, waker),
+            Operation::Sleep(_) | Operation::Call(_) => {}
         }
         Poll::Pending
     }
@@ -332,7 +346,7 @@ impl Scheduler {
             self.outcomes.borrow_mut().insert(id, outcome);
             waker.wake();
         } else if self.paused_steps.borrow_mut().remove(&id) {
-            // The probe that paused the step has woken it.
+            // The pause has woken it.
             self.outcomes.borrow_mut().insert(id, outcome);
         }
     }
@@ -350,13 +364,14 @@ impl Scheduler {
         }
     }
 
-    fn steps_to_probe(&self) -> BTreeSet<u32> {
-        let open = self.open_steps.borrow();
-        if open.len() <= MAX_PROBED_STEPS {
-            return open.clone();
+    /// The function can hold a step without polling it, as a `FuturesUnordered` does while the loop over it awaits
+    /// something else. Such a step cannot begin a try, so it is abandoned, and its next poll opens it again.
+    fn pause_step(&self, id: u32) {
+        if self.open_steps.borrow().contains(&id) {
+            self.wake(id);
+            self.abandon(id);
+            self.paused_steps.borrow_mut().insert(id);
         }
-        // The members of a set are opened together, so a paused set usually has the oldest or the newest step.
-        open.first().into_iter().chain(open.last()).copied().collect()
     }
 }
 

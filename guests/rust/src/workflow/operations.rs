@@ -156,7 +156,7 @@ impl Context {
     }
 }
 
-/// The future of [`Context::step`].
+/// The future of [`Context::step`]. The compiler warns if it is not used.
 #[must_use = "a step runs only when it is awaited"]
 pub struct Step<F> {
     handle: Handle,

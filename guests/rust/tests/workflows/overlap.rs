@@ -1,8 +1,10 @@
 //! Steps that are open together, in the combinators of the `futures` crate.
 
+use std::pin::pin;
+
 use futures_util::future::{Either, join, join_all, select, try_join};
 use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt as _, StreamExt as _};
+use futures_util::{FutureExt as _, StreamExt as _, stream};
 use serde_json::json;
 use sprag_handler::{Failure, state};
 
@@ -96,4 +98,71 @@ fn a_function_fails_only_after_its_steps_have_ended() {
     assert_eq!(failure(start(&mut host)).kind(), "bug");
     assert_eq!(failure(host.resubmit()).kind(), "bug");
     assert_eq!(tried(&host), ["first", "second"]);
+}
+
+#[test]
+fn unpolled_steps_pause_among_many_others() {
+    let mut host = host!(async |w: Context, _| {
+        let flaky = |key: &str| if context::attempt() == 1 { Err(Failure::transient("down")) } else { count(key) };
+        let others = || join_all((0..16).map(|_| w.step("other", flaky)));
+        let holder = async {
+            let set = FuturesUnordered::from_iter([w.step("member", flaky).max_attempts(2)]);
+            let mut held = join(w.step("held", flaky).max_attempts(2), set.map(kind).collect::<String>());
+            drop(select(&mut held, w.sleep(Duration::from_millis(1))).await);
+            w.sleep(seconds(5)).await?;
+            let (step, member) = held.await;
+            Ok([kind(step), member])
+        };
+        let (_, (kinds, _)) = join(others(), join(holder, others())).await;
+        kinds
+    });
+    start(&mut host);
+    host.advance(seconds(10));
+    assert_eq!(output(&host), json!(["ok", "ok"]));
+}
+
+#[test]
+fn a_pool_gets_each_failure_while_its_other_steps_run() {
+    let mut host = host!(async |w: Context, _| {
+        let steps = stream::iter([decline, count, decline, count]).map(|code| w.step("job", code));
+        Ok(steps.buffer_unordered(2).map(kind).collect::<Vec<_>>().await)
+    });
+    start(&mut host);
+    assert_eq!(output(&host), json!(["declined", "ok", "declined", "ok"]));
+}
+
+#[test]
+fn a_step_in_a_set_does_not_keep_the_cancellation_from_its_waits() {
+    let mut host = host!(async |w: Context, _| {
+        let step = w.step("stuck", |_| Err(Failure::transient("down"))).cancellable(false);
+        FuturesUnordered::from_iter([step.left_future(), w.sleep(seconds(60)).right_future()]).select_next_some().await
+    });
+    start(&mut host);
+    host.cancel("withdrawn");
+    assert_eq!(host.workflow("Flow").phase, Phase::Cancelled);
+}
+
+#[test]
+fn a_branch_that_outlives_its_failed_join_begins_no_further_step() {
+    let mut host = host!(async |w: Context, _| {
+        let branch = pin!(w.step("reserve", count).then(|_| w.step("ship", count)));
+        assert!(try_join(w.step("charge", decline), branch).await.is_err());
+        w.step("release", count).await
+    });
+    start(&mut host);
+    assert_eq!(tried(&host), ["charge", "reserve", "release"]);
+}
+
+#[test]
+#[deny(unfulfilled_lint_expectations)]
+#[expect(unused_must_use, reason = "the test does not compile without this warning")]
+fn a_forgotten_await_is_a_compiler_warning() {
+    async fn forget(w: Context, _: Message) -> Result<(), Error> {
+        w.step("forgotten", count).max_attempts(1);
+        Ok(())
+    }
+
+    let mut host = host!(forget);
+    start(&mut host);
+    assert!(tried(&host).is_empty());
 }

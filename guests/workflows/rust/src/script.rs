@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::future::poll_fn;
 use std::hint::black_box;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::Deserialize;
@@ -102,6 +103,8 @@ struct Step {
     progress: Option<Value>,
     #[serde(default)]
     spin: bool,
+    #[serde(default)]
+    count_in_instance: bool,
     #[serde(default)]
     actions: Vec<Action>,
     post: Option<String>,
@@ -346,6 +349,10 @@ fn act(w: &Context, step: &Step, key: &str) -> Result<Value, Failure> {
             Some(details) => failure.with_details(details),
             None => failure,
         });
+    }
+    if step.count_in_instance {
+        static COUNT: AtomicU32 = AtomicU32::new(1);
+        return Ok(json!(COUNT.fetch_add(1, Ordering::Relaxed)));
     }
     Ok(json!(step.value.as_ref().or(step.args.as_ref())))
 }

@@ -30,6 +30,7 @@ use crate::{
     snapshot::faults::PageFaults,
     workflow::{
         FunctionError, Moment, Response, Signal, StepResult, WorkflowFunction,
+        polls::Polls,
         section::{Directive, Report, Section, WorkflowState, Yielded},
     },
 };
@@ -46,8 +47,7 @@ impl Handler {
             has_run_step: false,
             has_drawn_bulk: false,
             has_drawn_hash_seed: false,
-            has_unrecorded_poll: false,
-            polled_for: None,
+            polls: self.rust_hash_keys.map(|_| Polls::default()),
             was_try_local: false,
             reports_attention: false,
             recording: None,
@@ -75,10 +75,8 @@ struct ComponentFunction {
     has_run_step: bool,
     has_drawn_bulk: bool,
     has_drawn_hash_seed: bool,
-    /// Rust's SDK polls the function for each try, and a replay repeats only the poll of a step's last try.
-    has_unrecorded_poll: bool,
-    /// A replay repeats that poll just before this step's outcome.
-    polled_for: Option<OperationId>,
+    /// Only in Rust.
+    polls: Option<Polls>,
     was_try_local: bool,
     reports_attention: bool,
     recording: Option<Bytes>,
@@ -142,7 +140,13 @@ impl ComponentFunction {
     async fn run_function(&mut self, directive: Option<Directive>) -> Response {
         let invalid = |text: &str| End::failed(workflow::kind::INVALID, text);
         let mut returned = match self.advance(directive).await {
-            Ok(Yielded::Commands(commands)) => return Ok(commands),
+            Ok(Yielded::Commands(commands)) => {
+                // Release 0.4.0's SDK has no opening polls.
+                if let Some(polls) = self.polls.as_mut().filter(|_| self.reports_attention) {
+                    polls.note_commands(&commands);
+                }
+                return Ok(commands);
+            }
             Ok(Yielded::Step(_)) | Err(None) => {
                 return Err(FunctionError {
                     end: invalid("the function's instance has ended"),
@@ -205,7 +209,7 @@ impl WorkflowFunction for ComponentFunction {
             generator: Generator::new(seed),
             has_drawn_bulk: handler.rust_hash_keys == Some(HashKeys::Hidden),
             has_drawn_hash_seed: false,
-            has_fixed_hash_key: matches!(handler.rust_hash_keys, Some(HashKeys::Fixed(_))),
+            has_fixed_hash_key: matches!(handler.rust_hash_keys, Some(HashKeys::Fixed(_) | HashKeys::Mixed(_))),
             is_rust: handler.rust_hash_keys.is_some(),
             drawn_words: 0,
             reports_attention: false,
@@ -228,14 +232,14 @@ impl WorkflowFunction for ComponentFunction {
     }
 
     async fn resume(&mut self, moment: Moment, id: OperationId, resolution: Resolution<Signal>) -> Response {
-        self.has_unrecorded_poll |= self.polled_for.take().is_some_and(|step| step != id);
+        if let Some(polls) = &mut self.polls {
+            polls.note_outcome(id);
+        }
         self.run_function(Some(Directive::Resume { moment, id, resolution })).await
     }
 
     async fn run_step(&mut self, input: RunInput, now: Timestamp, id: OperationId, key: String) -> StepResult {
         self.has_run_step = true;
-        self.has_unrecorded_poll |= self.polled_for.is_some();
-        self.polled_for = self.handler.rust_hash_keys.map(|_| id);
         self.was_try_local = false;
         let error = |text: &str| StepResult::Error { text: text.to_owned(), retry_after: None };
         let finished = match self.advance(Some(Directive::RunStep { input: Arc::new(input), now, id, key })).await {
@@ -251,8 +255,10 @@ impl WorkflowFunction for ComponentFunction {
         };
         self.recording = finished.recording;
         self.was_try_local = finished.is_local;
-        let has_ended = matches!(finished.result, StepResult::Returned { .. } | StepResult::Failed(_));
-        self.has_unrecorded_poll |= !has_ended && self.handler.rust_hash_keys.is_some();
+        if let Some(polls) = &mut self.polls {
+            polls.note_try(id);
+            polls.differ_from_replay |= !matches!(finished.result, StepResult::Returned { .. } | StepResult::Failed(_));
+        }
         finished.result
     }
 
@@ -277,7 +283,8 @@ impl WorkflowFunction for ComponentFunction {
     }
 
     fn can_continue(&self) -> bool {
-        self.guest.is_some() && !self.has_unrecorded_poll && !(self.has_run_step && self.has_drawn_bulk)
+        let has_extra_poll = self.polls.as_ref().is_some_and(|polls| polls.differ_from_replay);
+        self.guest.is_some() && !has_extra_poll && !(self.has_run_step && self.has_drawn_bulk)
     }
 
     fn try_reserve(&mut self) -> bool {

@@ -5,7 +5,10 @@ use wasm_encoder::{ComponentSectionId, Encode as _, Instruction};
 use wasmparser::{Parser, Payload};
 use wasmtime::Result;
 
-use super::hash_counter::{SIPHASH_CONSTANTS, remove_counter};
+use super::{
+    hash_counter::{SIPHASH_CONSTANTS, remove_counter},
+    hash_tables::has_other_hasher,
+};
 use crate::snapshot::{
     binary::{contains, sections},
     map_modules,
@@ -27,9 +30,11 @@ pub(crate) enum HashKeys {
     Unused,
     /// All maps of a workflow have one key, so their order changes only with the compiler, which this identifies.
     Fixed(Digest),
+    /// As `Fixed` for the standard maps. Others have no key, so the host cannot tell when they are created.
+    Mixed(Digest),
     /// `wasi:random/insecure-seed`, plus the number of earlier maps.
     Counted,
-    /// The hashers have no key, so the host cannot tell when a map is created.
+    /// Some hashers have no key and none has a fixed one, and the host cannot tell when a map is created.
     Unkeyed,
     /// Memory addresses or WASI 0.1's `random_get`, whose use the host cannot recognise at run time. A build without
     /// function names may use either.
@@ -41,14 +46,20 @@ impl HashKeys {
     pub(crate) fn prepare(component: &[u8]) -> Result<Option<(Self, Option<Vec<u8>>)>> {
         let Some(module) = Module::find_handler(component)? else { return Ok(None) };
         let keys = module.hash_keys();
+        if keys != Self::Counted {
+            return Ok(Some((keys, None)));
+        }
+        let is_mixed = has_other_hasher(module.bytes)?;
+        let keys = if is_mixed { Self::Unkeyed } else { keys };
         // Release 0.4.0's SDK lacks this import. Its workflows must keep the order that they have started with.
-        if keys != Self::Counted || !module.imports.contains(&"report") {
+        if !module.imports.contains(&"report") {
             return Ok(Some((keys, None)));
         }
         let rewritten = map_modules(component, |bytes| {
             Ok(if bytes == module.bytes { remove_counter(bytes)?.into() } else { bytes.into() })
         });
         Ok(Some(match rewritten {
+            Ok(component) if is_mixed => (Self::Mixed(module.compiler()), Some(component)),
             Ok(component) => (Self::Fixed(module.compiler()), Some(component)),
             Err(reason) => {
                 tracing::warn!("a Rust workflow that creates a hash map will not move to another build: {reason:#}");
@@ -61,14 +72,14 @@ impl HashKeys {
     pub(crate) fn hash_order(self, component: Digest) -> Option<String> {
         match self {
             Self::Unused => None,
-            Self::Fixed(compiler) => Some(format!("rust-compiler-{compiler}")),
+            Self::Fixed(compiler) | Self::Mixed(compiler) => Some(format!("rust-compiler-{compiler}")),
             Self::Counted | Self::Unkeyed | Self::Hidden => Some(format!("rust-build-{component}")),
         }
     }
 
     /// Whether an instance may have created a map.
     pub(crate) fn may_have_maps(self, has_drawn_seed: bool) -> bool {
-        has_drawn_seed || matches!(self, Self::Unkeyed | Self::Hidden)
+        has_drawn_seed || matches!(self, Self::Mixed(_) | Self::Unkeyed | Self::Hidden)
     }
 }
 
@@ -156,7 +167,7 @@ impl<'a> Module<'a> {
 mod tests {
     use wasm_encoder::{
         CodeSection, Component, CustomSection, EntityType, ExportKind, ExportSection, Function, FunctionSection,
-        ImportSection, Module, ModuleSection, TypeSection, ValType,
+        ImportSection, Module, ModuleSection, NameMap, NameSection, TypeSection, ValType,
     };
     use wasmtime::{Engine, Instance, Store};
 
@@ -232,6 +243,27 @@ mod tests {
             module.section(&CustomSection { name: "name".into(), data: names.as_bytes().into() });
             module.section(&CustomSection { name: "texts".into(), data: [SDK_TEXT, table].concat().into() });
             assert_eq!(keys_of(&module), Some(expected), "{producers:?} with {names:?}");
+        }
+    }
+
+    #[test]
+    fn a_table_that_grows_without_the_key_has_another_hasher() {
+        let compiler = Digest::of(RUST.as_bytes());
+        // Only function 3 uses the key.
+        for (import, grower, expected) in [
+            ("report", 3, HashKeys::Fixed(compiler)),
+            ("report", 0, HashKeys::Mixed(compiler)),
+            ("next", 3, HashKeys::Counted),
+            ("next", 0, HashKeys::Unkeyed),
+        ] {
+            let imports = ["declare", import, "insecure-seed"];
+            let mut module = module(RUST, &imports, &SIPHASH_CONSTANTS, &Instruction::I64Xor);
+            let mut functions = NameMap::new();
+            functions.append(grower, "hashbrown::raw::RawTable<T,A>::reserve_rehash");
+            let mut names = NameSection::new();
+            names.functions(&functions);
+            assert_eq!(keys_of(module.section(&names)), Some(expected), "{import} with {grower}");
+            assert_eq!(expected.may_have_maps(false), grower == 0);
         }
     }
 

@@ -5,6 +5,7 @@ use std::{ops::ControlFlow, sync::Arc};
 use sprag_core::{
     ids::Digest,
     run::End,
+    time::Timestamp,
     workflow::{Command, Entry, History, JournalPosition, Mismatch, OperationId, ReplayCheck, Workflow},
 };
 use sprag_runtime::{
@@ -40,7 +41,7 @@ pub(super) enum Purpose<'a> {
     Continue,
     /// Optionally with another entry at one position.
     Check(Option<&'a (u64, Entry)>),
-    /// It stops early where it could otherwise not run this step any more.
+    /// It can stop early, at a point where this step is open.
     Step(OperationId),
 }
 
@@ -112,7 +113,9 @@ impl Instance {
             // That try has not committed, and may have changed the variables that its step reads.
             return Ok(false);
         }
-        let has_step = matches!(purpose, Purpose::Step(id) if self.history.operation(id).is_some());
+        // A retry reads the function's variables as they are now, like one in a new instance.
+        let has_step =
+            matches!(purpose, Purpose::Step(id) if self.history.operation(id).is_some() && workflow.next_try(id) == 1);
         // Also for a step: with a generator that another has seeded, its repeat would send different requests.
         if !self.function.can_continue() {
             return Ok(false);
@@ -160,6 +163,14 @@ impl Instance {
         Ok(check.finish())
     }
 
+    /// Whether an open step's try precedes the outcome of this time. An abandoned step may not exist afterwards. In
+    /// Rust, a try directly after the step's opening leaves the instance usable for other steps.
+    fn must_try_before(&self, at: Timestamp, id: OperationId, workflow: &Workflow) -> bool {
+        let Some(step) = workflow.step(id) else { return false };
+        let is_rust = self.function.may_have_hash_maps().is_some();
+        step.is_abandoned || (is_rust && workflow.next_try(id) == 1 && workflow.operations[&id].opened_at <= at)
+    }
+
     async fn follow(
         &mut self,
         entries: Vec<(u64, Entry)>,
@@ -179,10 +190,14 @@ impl Instance {
                 return Ok(Err(mismatch));
             }
             let is_new = workflow.journal.is_behind && position == workflow.journal.entries;
-            if let (Purpose::Step(id), Entry::Finished { .. }) = (purpose, &entry)
+            if let (Purpose::Step(id), Entry::Finished { at, .. }) = (purpose, &entry)
                 && self.history.operation(id).is_some()
-                && (is_new || workflow.step(id).is_some_and(|step| step.is_abandoned))
+                && (is_new || self.must_try_before(*at, id, workflow))
             {
+                self.seen = position - 1;
+                // A catch-up does not skip retracted entries.
+                let can_catch_up = workflow.journal.retracted.range(position..).next().is_none();
+                self.position = JournalPosition::of(workflow).filter(|_| can_catch_up);
                 return Ok(Ok(ControlFlow::Break(())));
             }
             self.history.note_entry(position, &entry);
