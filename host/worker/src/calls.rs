@@ -1,8 +1,8 @@
 //! Finds the call that a delivery is about, and wakes its callers.
 
 use sprag_core::{
-    call::{self, StoredCall, Ticket, acceptance},
-    effect::Commit,
+    call::{self, Record, StoredCall, Ticket, acceptance},
+    effect::{Commit, StoreWrite},
     ids::SequenceNumber,
     machine::{self, Arrival},
     message::Message,
@@ -15,6 +15,7 @@ use sprag_store::Error;
 use crate::{
     config::EndpointConfig,
     erasure::{self, Presence},
+    fence::Fence,
 };
 
 /// Reads the record of the call that a delivery may be about.
@@ -33,6 +34,20 @@ pub async fn read_for(
 pub(crate) fn assume_new(config: &EndpointConfig, arrival: &Arrival, state: &SessionState) -> Option<StoredCall> {
     let id = machine::call_id(arrival, state)?;
     config.transport.call_support().map(|_| config.call_records().absent(id))
+}
+
+/// Commits the result of [`machine::reserve_call`], and returns the call with its new record.
+pub(crate) async fn reserve(
+    config: &EndpointConfig,
+    fence: Fence<'_>,
+    call: &StoredCall,
+    write: StoreWrite,
+) -> Result<StoredCall, Error> {
+    let value = write.unit.writes.iter().find(|change| change.key == call.key).and_then(|change| change.value.clone());
+    let version = fence.claim.reserve_call(fence.delivery, &call.key, write).await?;
+    let Some((value, version)) = value.zip(version) else { return config.call_records().reread(call).await };
+    let record = Record::decode(&value).expect("this host has encoded the record");
+    Ok(StoredCall { record: Some(record), version, ..call.clone() })
 }
 
 /// Records the acceptance of a waiting call that release 0.3.0 has sent. Does nothing for any other message.

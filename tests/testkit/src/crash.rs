@@ -10,7 +10,12 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use sprag_core::{effect::Effect, ids::SessionId, message::Delivery};
+use sprag_core::{
+    effect::{Effect, StoreWrite},
+    ids::SessionId,
+    message::Delivery,
+    run::Version,
+};
 use sprag_engine::{
     Claim, CommitError, Committed, Decided, Engine, EntitySettings, Error, Fencing, Note, Parked, Provenance,
 };
@@ -104,6 +109,15 @@ impl Fencing for CrashingClaim {
 
     async fn note(&self, delivery: &Delivery, note: Note) -> Result<(), sprag_store::Error> {
         self.inner.note(delivery, note).await
+    }
+
+    async fn reserve_call(
+        &self,
+        delivery: &Delivery,
+        key: &str,
+        write: StoreWrite,
+    ) -> Result<Option<Version>, sprag_store::Error> {
+        self.inner.reserve_call(delivery, key, write).await
     }
 }
 

@@ -3,6 +3,7 @@
 use sprag_core::{
     effect::{HistoryLine, StoreWrite},
     message::Delivery,
+    run::Version,
 };
 use sprag_macros::async_trait;
 use sprag_transport::Error;
@@ -32,6 +33,16 @@ pub trait Fencing: Send + Sync {
     /// Fails with [`sprag_store::Error::Fenced`], and writes nothing, if the claim no longer holds the message. Only
     /// [`Note::LostLock`] needs no lock.
     async fn note(&self, delivery: &Delivery, note: Note) -> Result<(), sprag_store::Error>;
+
+    /// Writes a [`Note::CallReservation`]. An engine that can save a round trip returns the new version of the key.
+    async fn reserve_call(
+        &self,
+        delivery: &Delivery,
+        _key: &str,
+        write: StoreWrite,
+    ) -> Result<Option<Version>, sprag_store::Error> {
+        self.note(delivery, Note::CallReservation(write)).await.map(|()| None)
+    }
 
     /// Whether the lock may not be on disk yet, so that a crash of the database can undo it while its holder runs.
     fn is_unflushed(&self) -> bool {

@@ -22,7 +22,7 @@ use crate::{
     connections::{Around, Connection, Step, Value, borrowed, column},
     correlation_key,
     driver::{Bind as _, ReadColumn as _, convert, now},
-    engine::{change, prefetch},
+    engine::{change, prefetch, read_back},
     fault::{Fault, PostgresFault as _},
     fences, leases, state,
 };
@@ -230,6 +230,7 @@ pub(super) async fn finish(
         other => other?,
     };
     change::report_unmatched(&changes, &results);
+    read_back::distribute(&change::read_backs(&changes), steps, &results);
     prefetch::distribute(&requests, prefetched);
     Ok(())
 }

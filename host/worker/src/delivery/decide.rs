@@ -4,10 +4,10 @@ use sprag_core::{
     effect::Commit,
     machine::{self, Claim, Known, Next},
 };
-use sprag_engine::{CommitError, Note, commit_error};
+use sprag_engine::{CommitError, commit_error};
 
 use super::{context::DeliveryContext, runner::Runner};
-use crate::{context::Step, endpoint::Endpoint};
+use crate::{calls, context::Step, endpoint::Endpoint};
 
 pub(super) enum Decision<'m> {
     /// Decided without a run, such as a duplicate or a message to park.
@@ -38,9 +38,9 @@ pub(super) async fn decide<'m>(context: &mut DeliveryContext<'_, 'm>) -> Result<
         let Some((reservation, call)) = machine::reserve_call(rules, arrival, &known).zip(known.call) else {
             return Ok(run);
         };
-        Box::pin(context.observer.fence.note(Note::CallReservation(reservation))).await.map_err(commit_error)?;
-        // The record has a new version, so the decision is made again.
-        let reserved = Box::pin(config.call_records().reread(call)).await.map_err(commit_error)?;
+        // The record gets a new version, so the decision is made again.
+        let reserving = calls::reserve(config, context.observer.fence, call, reservation);
+        let reserved = Box::pin(reserving).await.map_err(commit_error)?;
         context.reserved = Some(Box::new(reserved));
     }
 }

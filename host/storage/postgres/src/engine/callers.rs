@@ -23,7 +23,8 @@ impl CallSupport for PostgresEngine {
         endpoint: &EndpointName,
         message: Message,
     ) -> Result<SentCall, Error> {
-        Ok(self.queues.send_call(entity, endpoint, message, None).await?.expect("the send has no condition"))
+        let sent = self.queues.send_call(entity, endpoint, message, None, self.local_claims(endpoint)).await?;
+        Ok(sent.expect("the send has no condition"))
     }
 
     async fn send_new_call(
@@ -36,7 +37,8 @@ impl CallSupport for PostgresEngine {
         if !self.queues.0.served.read().contains(endpoint) {
             return Ok(None);
         }
-        self.queues.send_call(entity, endpoint, message.clone(), message.message_id.as_ref()).await
+        let id = message.message_id.as_ref();
+        self.queues.send_call(entity, endpoint, message.clone(), id, self.local_claims(endpoint)).await
     }
 
     fn prioritize(&self, source: &EntityName, awaited: Awaited) -> Option<Priority> {
@@ -45,6 +47,7 @@ impl CallSupport for PostgresEngine {
         let target = match (awaited, entity.spec.requires_session) {
             (Awaited::Session(session), true) => Target::Lane(Lane::session(entity.id, &session)),
             (Awaited::Message(sequence), false) => Target::Message(sequence.0),
+            (Awaited::Key(lane), false) => Target::Lane(Lane(lane)),
             _ => return None,
         };
         Some(Box::new(self.queues.0.awaited.register(entity.id, target)))

@@ -1,6 +1,6 @@
 //! Sending, fetching, confirming, renewing and releasing. Concurrent calls of one kind share a round trip.
 
-use std::{collections::HashMap, time::SystemTime};
+use std::{collections::HashMap, sync::Arc, time::SystemTime};
 
 use sprag_macros::async_trait;
 use sprag_sql::{
@@ -11,6 +11,7 @@ use sprag_sql::{
     sql_store::calls::{Call, Results},
 };
 use sprag_transport::Receipt;
+use tokio::time::Instant;
 use tokio_postgres::Row;
 
 use super::{
@@ -18,6 +19,7 @@ use super::{
     lane::Lane,
     prefetch::delivery_columns,
     routing::{Routed, receipts},
+    send_claim,
 };
 use crate::{
     connections::{Around, Connection, Step, borrowed, column},
@@ -247,7 +249,11 @@ const SKIP_FLUSH: &str = "SELECT set_config('synchronous_commit', 'off', true) \
      WHERE pg_postmaster_start_time() = $2 AND NOT EXISTS (SELECT FROM unnest((SELECT $1::bytea[])) AS q(lane) \
      WHERE (SELECT token FROM sprag_lane WHERE lane = q.lane) IS NOT NULL)";
 
-pub(super) struct Insert(pub(super) Change, pub(super) Durability);
+pub(super) struct Insert {
+    pub(super) change: Change,
+    pub(super) durability: Durability,
+    pub(super) claim: Option<Arc<send_claim::Request>>,
+}
 
 #[async_trait]
 impl Call for Insert {
@@ -257,7 +263,7 @@ impl Call for Insert {
 
     /// Limits a transaction to about 4 MiB.
     fn weight(&self) -> usize {
-        self.0.bytes().div_ceil(8 << 10)
+        self.change.bytes().div_ceil(8 << 10)
     }
 
     async fn run(lease: &mut Lease, calls: &[Self]) -> Results<Vec<Receipt>> {
@@ -267,35 +273,45 @@ impl Call for Insert {
 
 impl Insert {
     pub(super) async fn commit(connection: Connection<'_>, calls: &[&Self]) -> Results<Vec<Receipt>> {
-        let steps = change::steps(&Vec::from_iter(calls.iter().map(|call| (&call.0, true))));
-        Self::read_receipts(calls, &Self::execute(connection, calls, steps).await?)
+        let steps = change::steps(&Vec::from_iter(calls.iter().map(|call| (&call.change, true))));
+        Self::read_receipts(calls, &Self::execute(connection, calls, steps, send_claim::CLAIM).await?)
     }
 
     /// Commits `steps`, the last of which inserts the messages, with the durability that all calls allow.
+    /// `claim_sql` follows them if a call claims its lane.
     pub(super) async fn execute<'a>(
         connection: Connection<'_>,
         calls: &[&'a Self],
         mut steps: Vec<Step<'a>>,
+        claim_sql: &'static str,
     ) -> Result<Vec<Vec<Row>>, Fault> {
-        if let Some(Self(_, durability @ Durability::Volatile(server))) = calls.first()
-            && calls.iter().all(|call| call.1 == *durability)
+        if let Some(Self { durability: durability @ Durability::Volatile(server), .. }) = calls.first()
+            && calls.iter().all(|call| call.durability == *durability)
         {
-            let lanes = Vec::from_iter(calls.iter().flat_map(|call| &call.0.sends).flat_map(Routed::lanes));
+            let lanes = Vec::from_iter(calls.iter().flat_map(|call| &call.change.sends).flat_map(Routed::lanes));
             let values = vec![column(&lanes, |lane| &lane.0), Box::new(*server)];
             // The receipts are read from the last statement.
             steps.insert(steps.len() - 1, Step { sql: SKIP_FLUSH, values });
         }
+        let requests = Vec::from_iter(calls.iter().filter_map(|call| call.claim.as_deref()));
+        let (claim, prefetch) = send_claim::steps(claim_sql, &requests).unzip();
+        steps.extend(claim);
+        let began = Instant::now();
         let mut tries = 1;
-        loop {
-            match connection.together(Around::Both, &steps).await {
+        let (mut results, messages) = loop {
+            match connection.together_then_prefetch(Around::Both, &steps, prefetch.as_ref()).await {
                 Err(fault) if fault.may_be_repeated() && tries < TRIES => tries += 1,
-                result => return result,
+                result => break result?,
             }
+        };
+        if !requests.is_empty() {
+            send_claim::distribute(&requests, results.remove(steps.len() - 1), messages, began);
         }
+        Ok(results)
     }
 
     pub(super) fn read_receipts(calls: &[&Self], results: &[Vec<Row>]) -> Results<Vec<Receipt>> {
-        let mut receipts = receipts(calls.iter().flat_map(|call| &call.0.sends), results)?.into_iter();
-        Ok(calls.iter().map(|call| Ok(receipts.by_ref().take(call.0.sends.len()).collect())).collect())
+        let mut receipts = receipts(calls.iter().flat_map(|call| &call.change.sends), results)?.into_iter();
+        Ok(calls.iter().map(|call| Ok(receipts.by_ref().take(call.change.sends.len()).collect())).collect())
     }
 }

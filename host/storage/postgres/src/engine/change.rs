@@ -18,7 +18,7 @@ use tokio_postgres::Row;
 
 use super::{
     lane::{Lane, part},
-    prefetch,
+    prefetch, read_back,
     routing::{self, Routed},
 };
 use crate::{
@@ -45,6 +45,9 @@ pub(crate) struct Change {
     /// Receives the receipts of the messages after the commit.
     pub(super) receipts: Option<Arc<Mutex<Vec<Receipt>>>>,
     pub(crate) prefetch: Option<Arc<prefetch::Request>>,
+    pub(super) read_back: Option<Arc<read_back::Request>>,
+    /// The commit stores the record of a call.
+    pub(super) has_call_record: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -81,6 +84,10 @@ impl QueueChange for Change {
 pub(crate) fn of<'a>(plan: &Plan<'a>) -> Vec<(&'a Change, bool)> {
     let downcast = |change: &'a dyn Any| change.downcast_ref().expect("only this engine attaches queue changes");
     plan.queues.iter().map(|&(change, is_new)| (downcast(change), is_new)).collect()
+}
+
+pub(crate) fn read_backs<'a>(changes: &[(&'a Change, bool)]) -> Vec<&'a read_back::Request> {
+    changes.iter().filter_map(|(change, _)| change.read_back.as_deref()).collect()
 }
 
 impl Change {
@@ -190,6 +197,7 @@ pub(crate) fn steps<'a>(changes: &[(&'a Change, bool)]) -> Vec<Step<'a>> {
     let by_keys = |sql, keys: Vec<&'a Key>| (!keys.is_empty()).then(|| Step { sql, values: vec![Box::new(keys)] });
     let steps = [
         Step::allow_upload(all().map(Change::bytes).sum()),
+        read_back::step(&read_backs(changes)),
         by_keys(FORGET, all().flat_map(|it| &it.decisions).collect()),
         by_keys(CANCEL, all().flat_map(|it| &it.cancels).collect()),
         lock(holds.iter().map(|it| &it.0).chain(sent.iter().flat_map(|it| it.lanes()))),

@@ -153,6 +153,10 @@ impl Avoided {
         self.0.lock().push((lane, Instant::now() + AVOID));
     }
 
+    pub(super) fn contains(&self, lane: &Lane) -> bool {
+        self.0.lock().iter().any(|(avoided, until)| avoided == lane && *until > Instant::now())
+    }
+
     fn lanes(&self) -> Vec<Vec<u8>> {
         let (mut lanes, now) = (self.0.lock(), Instant::now());
         lanes.retain(|(_, until)| *until > now);

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use sprag_core::ids::EntityName;
 use sprag_transport::Error;
 use tokio::{
-    sync::Mutex,
+    sync::{Mutex, watch},
     task::JoinHandle,
     time::{Instant, sleep},
 };
@@ -15,6 +15,7 @@ use super::{
     catalog::Entity,
     claim::{Avoided, POLL, Selection},
     lease::Lease,
+    local_claims::LocalClaims,
     queues::{Queues, transport_error},
 };
 
@@ -34,65 +35,110 @@ pub(super) struct Claimer {
     pub(super) queues: Queues,
     pub(super) source: EntityName,
     pub(super) avoided: Arc<Avoided>,
-    /// Outlives a cancelled call, and is finished by the next.
-    request: Mutex<Option<Request>>,
+    pub(super) local: Arc<LocalClaims>,
+    state: Mutex<State>,
     poller: Arc<Mutex<Poller>>,
+}
+
+/// Outlives a call, which the worker cancels whenever a slot becomes free.
+#[derive(Default)]
+struct State {
+    request: Option<Request>,
+    idle: Option<Idle>,
 }
 
 struct Request {
     scope: Scope,
+    max: usize,
+    woken: watch::Receiver<()>,
     task: JoinHandle<Result<Vec<Lease>, Error>>,
+}
+
+/// The last poll has found no ready lane, so the next waits for a hint or for [`POLL`].
+struct Idle {
+    since: Instant,
+    woken: watch::Receiver<()>,
 }
 
 impl Claimer {
     pub(super) fn new(queues: Queues, source: EntityName) -> Self {
         let poller = Poller::default();
         let avoided = Arc::clone(&poller.avoided);
-        Self { queues, source, avoided, request: Mutex::default(), poller: Arc::new(Mutex::new(poller)) }
+        let local = Arc::new(LocalClaims::new(Arc::clone(&avoided)));
+        Self { queues, source, avoided, local, state: Mutex::default(), poller: Arc::new(Mutex::new(poller)) }
     }
 
     /// Up to `max` leases, or none after `wait`. A session may turn out to have no messages.
     pub(super) async fn claim(&self, max: usize, wait: Duration) -> Result<Vec<Lease>, Error> {
-        self.claim_in(Scope::All, max, wait).await
+        let began = Instant::now();
+        let left = || wait.saturating_sub(began.elapsed());
+        let state = &mut *self.state.lock().await;
+        loop {
+            self.local.open(&self.queues.catalog().source(&self.source)?, max);
+            if let Some(idle) = state.idle.as_mut().filter(|idle| idle.since.elapsed() < POLL && !left().is_zero()) {
+                tokio::select! {
+                    biased;
+                    _ = idle.woken.changed() => {}
+                    leases = self.local.receive() => return Ok(leases),
+                    () = sleep(left().min(POLL.saturating_sub(idle.since.elapsed()))) => {}
+                }
+            }
+            let is_resumed = state.request.is_some();
+            let unreserved = max.saturating_sub(self.local.slots_in_use()).max(1);
+            let (request, mut leases) = tokio::select! {
+                biased;
+                polled = self.poll(state, Scope::All, unreserved) => polled?,
+                leases = self.local.receive() => return Ok(leases),
+            };
+            if request.scope == Scope::All {
+                self.local.set_backlog(leases.len() >= request.max);
+                state.idle = leases.is_empty().then(|| Idle { since: Instant::now(), woken: request.woken });
+            }
+            leases.extend(self.local.take(leases.len()));
+            leases.truncate(max);
+            if !leases.is_empty() || left().is_zero() && !is_resumed {
+                return Ok(leases);
+            }
+        }
     }
 
     /// Waits for up to `max` lanes that have a caller on this host.
     pub(super) async fn claim_awaited(&self, max: usize) -> Result<Vec<Lease>, Error> {
-        if self.request.lock().await.as_ref().is_some_and(|request| request.scope == Scope::All) {
+        self.local.close().await;
+        if self.state.lock().await.request.as_ref().is_some_and(|request| request.scope == Scope::All) {
             self.suspend().await;
         }
-        self.claim_in(Scope::Awaited, max, Duration::MAX).await
-    }
-
-    async fn claim_in(&self, scope: Scope, max: usize, wait: Duration) -> Result<Vec<Lease>, Error> {
-        let began = Instant::now();
-        let mut request = self.request.lock().await;
+        let state = &mut *self.state.lock().await;
         loop {
-            let entity = self.queues.catalog().source(&self.source)?;
-            let mut woken = self.queues.0.wake.subscribe(entity.id);
-            let mut registered = self.queues.0.awaited.subscribe(entity.id);
-            let is_resumed = request.is_some();
-            let running = request.get_or_insert_with(|| self.start(entity, scope, max));
-            let result = (&mut running.task).await;
-            *request = None;
-            let mut leases = result.map_err(|error| Error::Unavailable(format!("claiming was aborted: {error}")))??;
+            let mut registered = self.queues.0.awaited.subscribe(self.queues.catalog().source(&self.source)?.id);
+            let is_resumed = state.request.is_some();
+            let (mut request, mut leases) = self.poll(state, Scope::Awaited, max).await?;
             leases.truncate(max);
-            if leases.is_empty() && is_resumed {
-                continue;
-            }
-            let left = wait.saturating_sub(began.elapsed());
-            if !leases.is_empty() || left.is_zero() {
+            if !leases.is_empty() {
                 return Ok(leases);
             }
-            tokio::select! {
-                _ = woken.changed() => {}
-                _ = registered.changed(), if scope == Scope::Awaited => {}
-                () = sleep(left.min(POLL)) => {}
+            if !is_resumed {
+                tokio::select! {
+                    _ = request.woken.changed() => {}
+                    _ = registered.changed() => {}
+                    () = sleep(POLL) => {}
+                }
             }
         }
+    }
+
+    /// Finishes the request that is in flight, or a new one. Cancelling the call loses nothing.
+    async fn poll(&self, state: &mut State, scope: Scope, max: usize) -> Result<(Request, Vec<Lease>), Error> {
+        let entity = self.queues.catalog().source(&self.source)?;
+        state.idle = None;
+        let running = state.request.get_or_insert_with(|| self.start(entity, scope, max));
+        let result = (&mut running.task).await;
+        let request = state.request.take().expect("it has just finished");
+        Ok((request, result.map_err(|error| Error::Unavailable(format!("claiming was aborted: {error}")))??))
     }
 
     fn start(&self, entity: Arc<Entity>, scope: Scope, max: usize) -> Request {
+        let woken = self.queues.0.wake.subscribe(entity.id);
         let queues = self.queues.clone();
         let poller = Arc::clone(&self.poller);
         let task = tokio::spawn(async move {
@@ -102,12 +148,13 @@ impl Claimer {
                 Scope::Awaited => poller.claim_awaited(&queues, &entity, max).await,
             }
         });
-        Request { scope, task }
+        Request { scope, max, woken, task }
     }
 
-    /// Releases what a cancelled call has claimed.
+    /// Releases the leases that no call has returned.
     pub(super) async fn suspend(&self) {
-        let Some(request) = self.request.lock().await.take() else { return };
+        self.local.close().await;
+        let Some(request) = std::mem::take(&mut *self.state.lock().await).request else { return };
         // A failed request has claimed nothing, or its leases expire.
         if let Ok(Ok(leases)) = request.task.await {
             join_all(leases.iter().map(Lease::abandon)).await;

@@ -15,6 +15,7 @@ use sprag_core::{
     effect::{Effect, HistoryKind, StoreWrite},
     ids::{EndpointName, SessionId},
     message::Delivery,
+    run::Version,
     workflow,
 };
 use sprag_engine::{
@@ -32,7 +33,7 @@ use super::{
     claimer::Claimer,
     lease::Lease,
     liveness::outage::wait_for_database,
-    routing,
+    read_back, routing,
 };
 
 /// A failed optimistic commit wastes a round trip and writes errors to the server's log. After a conflict, an endpoint
@@ -129,8 +130,19 @@ impl Fencing for LaneClaim {
     async fn note(&self, delivery: &Delivery, note: Note) -> Result<(), sprag_store::Error> {
         // Releasing a lost lease takes back the delivery that its expiry counted, which leaves nothing to explain.
         let (Note::Tracking(write) | Note::CallReservation(write)) = note else { return Ok(()) };
-        let is_optimistic = self.is_optimistic(&write);
-        self.lease.note(delivery, Prepared { is_optimistic, ..Prepared::new(&self.endpoint, write)? }).await
+        self.lease.note(delivery, self.prepare_note(write)?, None).await
+    }
+
+    async fn reserve_call(
+        &self,
+        delivery: &Delivery,
+        key: &str,
+        write: StoreWrite,
+    ) -> Result<Option<Version>, sprag_store::Error> {
+        let endpoint = self.endpoint.clone();
+        let request = Arc::new(read_back::Request { endpoint, key: key.to_owned(), version: Mutex::default() });
+        self.lease.note(delivery, self.prepare_note(write)?, Some(Arc::clone(&request))).await?;
+        Ok(*request.version.lock())
     }
 }
 
@@ -208,6 +220,11 @@ impl LaneClaim {
         (has_run || write.record.is_empty()) && !self.conflicts.are_likely()
     }
 
+    fn prepare_note(&self, write: StoreWrite) -> Result<Prepared, sprag_store::Error> {
+        let is_optimistic = self.is_optimistic(&write);
+        Ok(Prepared { is_optimistic, ..Prepared::new(&self.endpoint, write)? })
+    }
+
     async fn write(self, batch: Vec<Decided>) -> Result<Committed, CommitError> {
         let Self { endpoint, lease, had_conflict, .. } = &self;
         wait_for_database(&lease.queues, lease.remaining()).await;
@@ -259,6 +276,7 @@ impl LaneClaim {
         let sent = change.published.len() as u64;
         let was_optimistic = writes.iter().all(|write| write.is_optimistic);
         let records = call_records(&writes);
+        change.has_call_record = !records.is_empty();
         let result = lease.commit(change, writes, transaction).await;
         match result {
             Ok(Written::Done) => {

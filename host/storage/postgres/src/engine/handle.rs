@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeSet, HashMap},
-    sync::Arc,
+    sync::{Arc, Weak},
 };
 
 use parking_lot::Mutex;
@@ -14,7 +14,10 @@ use sprag_sql::SqlStore;
 use sprag_store::membership::Membership;
 use tokio::{sync::OnceCell, task::JoinSet};
 
-use super::{claimer::Claimer, commit::Endpoint, lease::Lease, liveness, queues::Queues, steps, upkeep};
+use super::{
+    claimer::Claimer, commit::Endpoint, lease::Lease, liveness, local_claims::LocalClaims, queues::Queues, steps,
+    upkeep,
+};
 use crate::{
     options::{IDLE_LIMIT, OpenError, Options},
     pool::Connections,
@@ -26,6 +29,7 @@ use crate::{
 pub struct PostgresEngine {
     pub(super) queues: Queues,
     pub(super) receivers: Arc<Receivers>,
+    local_claims: Arc<Mutex<HashMap<EndpointName, Weak<LocalClaims>>>>,
     liveness: Arc<OnceCell<JoinSet<()>>>,
 }
 
@@ -48,7 +52,7 @@ impl PostgresEngine {
         queues.load_catalog().await.map_err(unavailable)?;
         upkeep::stranded::rescue_stranded(&queues).await.map_err(unavailable)?;
         tokio::spawn(upkeep::run(Arc::downgrade(&queues.0)));
-        Ok(Self { queues, receivers: Arc::default(), liveness: Arc::default() })
+        Ok(Self { queues, receivers: Arc::default(), local_claims: Arc::default(), liveness: Arc::default() })
     }
 
     /// From now until the last clone is dropped, shows the other hosts that this one is alive, and releases the locks of
@@ -70,7 +74,13 @@ impl PostgresEngine {
     /// The engine of an endpoint whose records and inbox are in [`Self::store`].
     pub fn endpoint(&self, name: EndpointName, source: EntityName) -> Arc<dyn sprag_engine::Engine> {
         self.queues.0.served.write().insert(name.clone());
-        Arc::new(Endpoint { name, claimer: Claimer::new(self.queues.clone(), source), conflicts: Arc::default() })
+        let claimer = Claimer::new(self.queues.clone(), source);
+        self.local_claims.lock().insert(name.clone(), Arc::downgrade(&claimer.local));
+        Arc::new(Endpoint { name, claimer, conflicts: Arc::default() })
+    }
+
+    pub(super) fn local_claims(&self, endpoint: &EndpointName) -> Option<Arc<LocalClaims>> {
+        self.local_claims.lock().get(endpoint)?.upgrade()
     }
 
     /// Names the destinations on other brokers. Messages published to them always go to the outbox.

@@ -50,7 +50,7 @@ const REFUND: &str = "WITH l AS (SELECT lane, head FROM sprag_lane WHERE lane = 
 /// An older [`NextRow`] is read again, because its message may have expired or been removed.
 const NEXT_ROW_AGE: Duration = Duration::from_millis(100);
 
-/// The lane's only message, as the claim or the last commit has read it.
+/// The lane's only message, or that it has none, as the claim or the last commit has read it.
 struct NextRow {
     row: Row,
     requested_at: Instant,
@@ -225,7 +225,7 @@ impl Lease {
         loop {
             let next = self.held.lock().next_row.take_if(|_| origin == Origin::Main);
             let (began, rows) = match next.filter(NextRow::is_fresh) {
-                Some(next) => (next.requested_at, vec![next.row]),
+                Some(next) => (next.requested_at, Vec::from_iter(Some(next.row).filter(prefetch::has_message))),
                 None => (Instant::now(), self.rows(origin, limit, max_bytes).await.map_err(transport_error)?),
             };
             let (mut change, mut deliveries) = (Change::default(), Vec::new());
@@ -385,11 +385,13 @@ impl Lease {
         result
     }
 
-    /// A change that settles all fetched messages and sends to its own lane, as a step does, is followed by a fetch.
+    /// A change that settles all fetched messages is followed by a fetch. A step waits for it, and so does a caller's
+    /// next call, whose send can only claim a lane that has been released.
     fn prefetch_request(&self, change: &Change, moved: &[i64]) -> Option<Arc<prefetch::Request>> {
         let held = self.held.lock();
-        let continues = change.lanes().any(|lane| *lane == self.lane)
-            && held.unsettled.iter().all(|it| moved.contains(&it.sequence.0));
+        let is_awaited = change.has_call_record || change.lanes().any(|lane| *lane == self.lane);
+        let continues =
+            is_awaited && self.session.is_some() && held.unsettled.iter().all(|it| moved.contains(&it.sequence.0));
         let request = || prefetch::Request { lane: self.lane.clone(), head: held.head, found: Mutex::default() };
         continues.then(request).map(Arc::new)
     }
@@ -424,16 +426,7 @@ impl Lease {
             let result = queues.release_lane(&update, delay, is_refundable).await;
             if matches!(result, Err(Error::Unavailable(_))) {
                 // Otherwise an outage would stall the lane until its lease expires, and count a delivery.
-                let queues = Arc::downgrade(&queues.0);
-                tokio::spawn(async move {
-                    let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
-                    while let Some(queues) = queues.upgrade().map(Queues)
-                        && let Err(Error::Unavailable(_)) = queues.release_lane(&update, delay, is_refundable).await
-                    {
-                        drop(queues);
-                        sleep(backoff.next_delay()).await;
-                    }
-                });
+                queues.release_in_background(update, delay, is_refundable);
             }
             if is_held { result } else { Err(Error::LockLost) }
         }
@@ -451,6 +444,20 @@ impl Lease {
 }
 
 impl Queues {
+    /// Retries until the database is reachable.
+    pub(super) fn release_in_background(&self, update: Update, delay: Duration, is_refundable: bool) {
+        let queues = Arc::downgrade(&self.0);
+        tokio::spawn(async move {
+            let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
+            while let Some(queues) = queues.upgrade().map(Queues)
+                && let Err(Error::Unavailable(_)) = queues.release_lane(&update, delay, is_refundable).await
+            {
+                drop(queues);
+                sleep(backoff.next_delay()).await;
+            }
+        });
+    }
+
     async fn release_lane(&self, update: &Update, delay: Duration, is_refundable: bool) -> Result<(), Error> {
         let result = Release(update.clone()).submit(&self.0.releases, &self.0.pool).await;
         match result {

@@ -14,7 +14,7 @@ use sprag_sql::{
 };
 use sprag_transport::Receipt;
 
-use super::{calls::Insert, change, routing};
+use super::{calls::Insert, change, routing, send_claim};
 use crate::{
     connections::{Step, column},
     driver::{ReadColumn as _, Text},
@@ -51,7 +51,7 @@ impl Call for NewCall {
 
     async fn run(lease: &mut Lease, calls: &[Self]) -> Results<Vec<Receipt>> {
         let inserts = Vec::from_iter(calls.iter().map(|call| &call.insert));
-        let results = Insert::execute(lease.connection(), &inserts, steps(calls)).await?;
+        let results = Insert::execute(lease.connection(), &inserts, steps(calls), send_claim::CLAIM_IF_NEW).await?;
         let are_new: Vec<bool> = results[0][0].read(0)?;
         let new = Vec::from_iter(inserts.iter().zip(&are_new).filter(|(_, is_new)| **is_new).map(|(it, _)| *it));
         if new.len() == inserts.len() {
@@ -75,10 +75,10 @@ fn steps(calls: &[NewCall]) -> Vec<Step<'_>> {
         column(&calls, |it| call::key(it.id.as_str()).into_bytes()),
         column(&calls, |it| message_key(&it.endpoint, &it.id)),
     ];
-    let sent = Vec::from_iter(calls.iter().flat_map(|call| &call.insert.0.sends));
+    let sent = Vec::from_iter(calls.iter().flat_map(|call| &call.insert.change.sends));
     let lock = change::lock(sent.iter().flat_map(|routed| routed.lanes()));
     let mut steps = vec![Step { sql: LOOK_UP, values }];
-    steps.extend(Step::allow_upload(calls.iter().map(|call| call.insert.0.bytes()).sum()));
+    steps.extend(Step::allow_upload(calls.iter().map(|call| call.insert.change.bytes()).sum()));
     steps.extend(lock.map(|step| Step { sql: change::LOCK_IF_NEW, ..step }));
     steps.extend(routing::steps(&sent).into_iter().map(|step| Step { sql: routing::INSERT_IF_NEW, ..step }));
     steps

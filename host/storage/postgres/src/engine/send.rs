@@ -31,26 +31,23 @@ type Route<'a> = &'a (dyn Fn(&Catalog, &Entity) -> Result<Vec<Routed>, Error> + 
 impl Queues {
     pub(super) async fn send_messages(&self, name: &EntityName, messages: Vec<Message>) -> Result<Vec<Receipt>, Error> {
         let messages = messages.into_iter().map(Prepared::new).collect::<Result<Vec<_>, _>>()?;
-        let insert = |change| self.insert(change, Durability::Flushed);
+        let insert = |change| self.insert(change);
         self.route_and_commit(name, &|catalog, entity| catalog.route_sent(entity, &messages), insert).await
     }
 
     pub(super) async fn send_own(&self, name: &EntityName, message: Message) -> Result<(), Error> {
         let entity = self.entity(name).await?;
         let sends = vec![self.catalog().route_own(&entity, message)?];
-        self.insert(Change { sends, ..Change::default() }, Durability::Flushed).await.map(drop).map_err(transport_error)
+        self.insert(Change { sends, ..Change::default() }).await.map(drop).map_err(transport_error)
     }
 
-    pub(super) async fn insert(
-        &self,
-        change: Change,
-        durability: Durability,
-    ) -> Result<Vec<Receipt>, sprag_store::Error> {
+    pub(super) async fn insert(&self, change: Change) -> Result<Vec<Receipt>, sprag_store::Error> {
         if change.sends.is_empty() {
             return Ok(Vec::new());
         }
         let work = self.work_of(&change);
-        let receipts = Insert(change, durability).submit(&self.0.inserts, &self.0.pool).await?;
+        let insert = Insert { change, durability: Durability::Flushed, claim: None };
+        let receipts = insert.submit(&self.0.inserts, &self.0.pool).await?;
         self.announce(work);
         Ok(receipts)
     }

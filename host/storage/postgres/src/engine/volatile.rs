@@ -1,26 +1,31 @@
 //! Sends a call without waiting for the disk, so that its answer's commit is the only one that does.
 //!
-//! The log is written in order, and a claim comes after the messages that it can fetch. A crash that loses the call
-//! therefore also loses the claim, whose commit is then fenced, and flushing a claim flushes its calls. That does not
-//! hold for a lane that is claimed already, so a send to one waits for the disk.
+//! The log is written in order, and a claim commits no earlier than the messages that it can fetch. A crash that loses
+//! the call therefore also loses the claim, whose commit is then fenced, and flushing a claim flushes its calls. That
+//! does not hold for a lane that is claimed already, so a send to one waits for the disk.
 //!
 //! So does a call without a session. Release 0.3.0 reserves its id without a fence, and two copies could run at once.
 
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 use sprag_core::{
     ids::{EndpointName, EntityName, MessageId},
     message::Message,
 };
 use sprag_entities::Prepared;
 use sprag_macros::async_trait;
-use sprag_sql::sql_store::calls::Call as _;
-use sprag_transport::{Error, Receipt, SentCall, VolatileCall};
+use sprag_sql::{pool::detach, sql_store::calls::Call as _};
+use sprag_transport::{Awaited, Error, Receipt, SentCall, VolatileCall};
 
 use super::{
     calls::{Durability, Insert},
     catalog::{Catalog, Entity},
     change::Change,
+    local_claims::{LocalClaims, Reservation},
     new_call::NewCall,
     queues::{Queues, transport_error},
+    routing::Routed,
     wake::Backend,
 };
 use crate::connections::Value;
@@ -66,6 +71,7 @@ impl Queues {
         endpoint: &EndpointName,
         message: Message,
         new_id: Option<&MessageId>,
+        local_claims: Option<Arc<LocalClaims>>,
     ) -> Result<Option<SentCall>, Error> {
         let entity = self.entity(name).await?;
         // Other subscribers, and a store in another database, must not keep the effects of a message that is then lost.
@@ -74,31 +80,63 @@ impl Queues {
         let messages = [Prepared::new(message)?];
         let witness = self.0.wake.listener().filter(|_| is_direct && is_in_order && messages[0].bytes() <= MAX_BYTES);
         let durability = witness.map_or(Durability::Flushed, |it| Durability::Volatile(it.server_started_at));
-        let route = |catalog: &Catalog, entity: &Entity| catalog.route_sent(entity, &messages);
-        let commit = |change| self.insert_call(change, durability, endpoint, new_id);
+        let copies = Mutex::new(Vec::new());
+        let route = |catalog: &Catalog, entity: &Entity| {
+            let sends = catalog.route_sent(entity, &messages)?;
+            if entity.spec.passes_on() {
+                *copies.lock() = list_copies(catalog, &sends)?;
+            }
+            Ok(sends)
+        };
+        // A larger message is not prefetched, and the worker fetches those without a session one after another.
+        let local_claims = local_claims.filter(|_| messages[0].bytes() <= MAX_BYTES);
+        let commit = |change| {
+            let slot = local_claims.as_ref().and_then(|claims| claims.reserve(self, &change));
+            let insert = Insert { change, durability, claim: slot.as_ref().map(|slot| Arc::clone(&slot.request)) };
+            // A claimed lane must reach the worker even if the caller disconnects.
+            detach(Box::pin(self.clone().insert_call(insert, slot, endpoint.clone(), new_id.cloned())))
+        };
         let Some(receipt) = self.route_and_commit(name, &route, commit).await?.pop() else { return Ok(None) };
         let [message] = messages;
         let volatile = witness.map(|witness| {
             let sequence = receipt.sequence.0;
             Box::new(QueuedCall { queues: self.clone(), entity: entity.id, sequence, message, witness }) as _
         });
-        Ok(Some(SentCall { receipt, volatile }))
+        Ok(Some(SentCall { receipt, copies: copies.into_inner(), volatile }))
     }
 
     async fn insert_call(
-        &self,
-        change: Change,
-        durability: Durability,
-        endpoint: &EndpointName,
-        new_id: Option<&MessageId>,
+        self,
+        insert: Insert,
+        slot: Option<Reservation>,
+        endpoint: EndpointName,
+        new_id: Option<MessageId>,
     ) -> Result<Vec<Receipt>, sprag_store::Error> {
-        let Some(id) = new_id else { return self.insert(change, durability).await };
-        let work = self.work_of(&change);
-        let call = NewCall { insert: Insert(change, durability), endpoint: endpoint.clone(), id: id.clone() };
-        let receipts = call.submit(&self.0.new_calls, &self.0.pool).await?;
-        if !receipts.is_empty() {
+        let work = self.work_of(&insert.change);
+        let has_other_lanes = insert.change.lanes().count() > 1;
+        let result = match new_id {
+            Some(id) => NewCall { insert, endpoint, id }.submit(&self.0.new_calls, &self.0.pool).await,
+            None => insert.submit(&self.0.inserts, &self.0.pool).await,
+        };
+        let mut is_claimed = false;
+        match (&result, slot) {
+            (Ok(_), Some(slot)) => is_claimed = slot.deliver(&self).await?,
+            (Err(sprag_store::Error::Unavailable(_)), Some(slot)) => slot.release_in_doubt(&self),
+            _ => {}
+        }
+        let receipts = result?;
+        if !receipts.is_empty() && (has_other_lanes || !is_claimed) {
             self.announce(work);
         }
         Ok(receipts)
     }
+}
+
+fn list_copies(catalog: &Catalog, sends: &[Routed]) -> Result<Vec<(EntityName, Awaited)>, Error> {
+    let mut copies = Vec::new();
+    for lane in sends.iter().flat_map(Routed::lanes).filter(|lane| lane.session_id().is_none()) {
+        let entity = catalog.by_id(lane.entity()).map_err(transport_error)?;
+        copies.push((entity.spec.name.clone(), Awaited::Key(lane.0.clone())));
+    }
+    Ok(copies)
 }

@@ -1,6 +1,6 @@
 //! Checks that a lease still holds a fetched message, which an erasure on any host can delete.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use sprag_core::message::{Delivery, LockToken, Origin};
 use sprag_sql::{common::write::Prepared, sql_store::calls::Call as _};
@@ -15,6 +15,7 @@ use crate::{
         change::{Change, MessageKey},
         lane::part,
         queues::transport_error,
+        read_back,
     },
 };
 
@@ -93,9 +94,14 @@ impl Lease {
         &self,
         delivery: &Delivery,
         mut write: Prepared,
+        read_back: Option<Arc<read_back::Request>>,
     ) -> Result<(), sprag_store::Error> {
         let hold = Some((self.lane.clone(), self.token));
-        write.queues = Some(Box::new(Change { hold, requires: Some(self.key_of(delivery)), ..Change::default() }));
-        self.queues.0.store.commit_with(vec![write], None).await.map(drop)
+        let requires = Some(self.key_of(delivery));
+        write.queues = Some(Box::new(Change { hold, requires, read_back, ..Change::default() }));
+        let began = Instant::now();
+        self.queues.0.store.commit_with(vec![write], None).await?;
+        self.held.lock().confirmed_at = Some(began);
+        Ok(())
     }
 }

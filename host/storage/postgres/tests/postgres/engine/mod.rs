@@ -4,6 +4,7 @@ mod browsing;
 mod callers;
 mod conformance;
 mod hosts;
+mod local_claims;
 mod optimistic;
 mod statements;
 
