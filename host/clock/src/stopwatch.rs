@@ -64,6 +64,13 @@ impl Stopwatch {
         Pause(self.clone())
     }
 
+    /// Takes back time that has already been counted.
+    pub fn discount(&self, time: Duration) {
+        let mut state = self.0.lock();
+        state.skipped += time;
+        state.paused_at = state.paused_at.saturating_sub(time);
+    }
+
     /// Each [`queued`] that `future` awaits stops this stopwatch.
     pub fn scope<F: Future>(&self, future: F) -> impl Future<Output = F::Output> + use<F> {
         CURRENT.scope(self.clone(), future)

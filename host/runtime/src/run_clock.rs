@@ -4,19 +4,29 @@
 //! work: computing, state and SQL. Response data renews that allowance, so a try can process a long stream. Other waits
 //! refill it only by their own length, so a short sleep does not save a busy loop.
 //!
+//! Time without a CPU is free until a run has computed for a tenth of `limits.time`, so an overloaded host fails no
+//! short run. After that it counts, or many busy loops would prolong each other without bound.
+//!
 //! Deadlines only move later. A timer therefore needs no notification: it checks again when it fires.
 
-use std::{future::poll_fn, mem::take, pin::Pin, sync::Arc, time::Duration};
+use std::{
+    future::poll_fn,
+    mem::take,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Wake, Waker},
+    time::Duration,
+};
 
 use parking_lot::Mutex;
-use sprag_clock::Stopwatch;
+use sprag_clock::{Pause, Stopwatch};
 
 const DEFAULT_STEP_TIMEOUT: Duration = Duration::from_secs(300);
 /// The shortest timer while the clock is stopped.
 const PAUSED_CHECK: Duration = Duration::from_millis(50);
-/// The waits for a CPU after a run's first time slices cost nothing, so an overloaded host fails no short run. Later
-/// ones count, or many busy loops would prolong each other.
-const FREE_YIELDS: u32 = 5;
+/// A guest yields this often. A slice that lasts longer was preempted by the operating system.
+const TIME_SLICE: Duration = Duration::from_millis(10);
+const MIN_PROTECTED_WORK: Duration = Duration::from_millis(50);
 
 /// Points in time are readings of `stopwatch`.
 pub(crate) struct RunClock {
@@ -41,7 +51,14 @@ struct Activity {
     waiting_since: Option<Duration>,
     /// The guest is suspended only to let other tasks run.
     has_yielded: bool,
-    yields: u32,
+    /// How much longer the run can compute before time without a CPU counts.
+    protected_work: Duration,
+    /// Set while the guest is being polled: the end of the part that has been accounted for.
+    slice_start: Option<Duration>,
+    /// The task that drives the guest.
+    task: Option<Waker>,
+    /// Set from a wake-up or a yield until the next poll.
+    cpu_wait: Option<Pause>,
     /// Set during a call to the store: when its response is overdue.
     store_due: Option<Duration>,
     /// The run has lost time to a late response or an outage.
@@ -53,13 +70,21 @@ impl RunClock {
         Self::new(limit, Kind::Run)
     }
 
+    /// For a run on a thread of its own, where a long slice can also be file I/O.
+    pub(crate) fn start_blocking(limit: Duration) -> Arc<Self> {
+        let clock = Self::start(limit);
+        clock.activity.lock().protected_work = Duration::ZERO;
+        clock
+    }
+
     /// `timeout` is the step's own.
     pub(crate) fn start_step(limit: Duration, timeout: Option<Duration>) -> Arc<Self> {
         Self::new(limit, Kind::Step { timeout })
     }
 
     fn new(limit: Duration, kind: Kind) -> Arc<Self> {
-        let activity = Mutex::new(Activity { work_deadline: limit, ..Activity::default() });
+        let protected_work = MIN_PROTECTED_WORK.max(limit / 10);
+        let activity = Mutex::new(Activity { work_deadline: limit, protected_work, ..Activity::default() });
         Arc::new(Self { stopwatch: Stopwatch::start(), limit, kind, activity })
     }
 
@@ -89,17 +114,20 @@ impl RunClock {
 
     /// How long the run can still last, including its waits.
     pub(crate) fn remaining(&self) -> Duration {
+        self.account_for_slice(&mut self.activity.lock());
         self.total().saturating_sub(self.stopwatch.elapsed())
     }
 
     /// How long the run can still work without a wait.
     pub(crate) fn remaining_work(&self) -> Duration {
+        self.account_for_slice(&mut self.activity.lock());
         self.deadline().saturating_sub(self.stopwatch.elapsed())
     }
 
     /// Requests fail a little before the run ends, so that the handler can return a result. A step's own timeout ends
     /// the try instead, which no library can catch.
     pub(crate) fn remaining_for_requests(&self) -> Duration {
+        self.account_for_slice(&mut self.activity.lock());
         match self.kind {
             Kind::Step { timeout: Some(_) } => self.total().max(PAUSED_CHECK),
             Kind::Step { timeout: None } | Kind::Run => self.until(self.total() - self.limit / 10),
@@ -118,34 +146,59 @@ impl RunClock {
     }
 
     /// Drives a call of the guest. `None` if its time runs out.
-    pub(crate) async fn drive<F: Future>(&self, mut call: Pin<&mut F>) -> Option<F::Output> {
+    pub(crate) async fn drive<F: Future>(self: &Arc<Self>, mut call: Pin<&mut F>) -> Option<F::Output> {
+        self.stopwatch.scope(sprag_clock::queued(crate::waiting::enter_gate())).await;
+        let waker = Waker::from(Arc::clone(self));
         let measured = poll_fn(|context| {
-            if self.kind == Kind::Run {
-                return call.as_mut().poll(context);
-            }
-            self.end_wait();
-            let polled = call.as_mut().poll(context);
-            self.begin_wait();
+            self.begin_slice(context.waker());
+            let polled = call.as_mut().poll(&mut Context::from_waker(&waker));
+            self.end_slice();
             polled
         });
-        tokio::select! {
+        let output = tokio::select! {
             biased;
             output = measured => Some(output),
             () = self.wait_until_over(Duration::ZERO) => None,
-        }
+        };
+        // An idle instance keeps its clock, and must not keep the task's memory too.
+        self.activity.lock().task = None;
+        output
     }
 
-    fn begin_wait(&self) {
+    fn begin_slice(&self, task: &Waker) {
         let mut activity = self.activity.lock();
-        if !take(&mut activity.has_yielded) && activity.store_due.is_none() {
+        // The first slice includes the preparation of the instance.
+        activity.slice_start = Some(if activity.task.is_some() { self.stopwatch.elapsed() } else { Duration::ZERO });
+        activity.task = Some(task.clone());
+        activity.cpu_wait = None;
+        activity.work_deadline = self.work_deadline(&activity);
+        activity.waiting_since = None;
+    }
+
+    fn account_for_slice(&self, activity: &mut Activity) {
+        let Some(start) = activity.slice_start.filter(|_| !activity.protected_work.is_zero()) else { return };
+        let length = self.stopwatch.elapsed().saturating_sub(start);
+        let computed = length.min(TIME_SLICE);
+        self.stopwatch.discount(length - computed);
+        activity.protected_work = activity.protected_work.saturating_sub(computed);
+        activity.slice_start = Some(start + computed);
+    }
+
+    fn end_slice(&self) {
+        let mut activity = self.activity.lock();
+        self.account_for_slice(&mut activity);
+        activity.slice_start = None;
+        if take(&mut activity.has_yielded) {
+            self.begin_cpu_wait(&mut activity);
+        } else if self.kind != Kind::Run && activity.store_due.is_none() {
             activity.waiting_since = Some(self.stopwatch.elapsed());
         }
     }
 
-    fn end_wait(&self) {
-        let mut activity = self.activity.lock();
-        activity.work_deadline = self.work_deadline(&activity);
-        activity.waiting_since = None;
+    fn begin_cpu_wait(&self, activity: &mut Activity) {
+        if !activity.protected_work.is_zero() {
+            activity.cpu_wait.get_or_insert_with(|| self.stopwatch.pause());
+        }
     }
 
     /// The guest has read a part of a response.
@@ -159,18 +212,13 @@ impl RunClock {
 
     /// Lets other tasks run while the guest computes.
     pub(crate) fn yield_cpu(&self) -> impl Future<Output = ()> + use<> {
-        let mut activity = self.activity.lock();
-        activity.has_yielded = true;
-        activity.yields = activity.yields.saturating_add(1);
-        let pause = (activity.yields <= FREE_YIELDS).then(|| self.stopwatch.pause());
-        async move {
-            tokio::task::yield_now().await;
-            drop(pause);
-        }
+        self.activity.lock().has_yielded = true;
+        tokio::task::yield_now()
     }
 
     /// Awaits a store that has `time` to respond. Also returns whether it was late by a tenth of `limits.time`.
     pub(crate) async fn call_store<F: Future>(&self, time: Duration, call: F) -> (F::Output, bool) {
+        self.account_for_slice(&mut self.activity.lock());
         let due = self.stopwatch.elapsed() + time + self.limit / 10;
         self.activity.lock().store_due = Some(due);
         let output = self.stopwatch.scope(call).await;
@@ -215,6 +263,19 @@ impl RunClock {
     }
 }
 
+/// Stops the clock while the guest's task is in the executor's queue.
+impl Wake for RunClock {
+    fn wake(self: Arc<Self>) {
+        let mut activity = self.activity.lock();
+        let Some(task) = activity.task.clone() else { return };
+        if activity.slice_start.is_none() {
+            self.begin_cpu_wait(&mut activity);
+        }
+        drop(activity);
+        task.wake();
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::{future::pending, pin::pin};
@@ -227,7 +288,7 @@ mod tests {
     const LIMIT: Duration = Duration::from_secs(60);
 
     /// Alternates between work and waiting. Returns the seconds until the timeout, and its text.
-    async fn time_out(clock: &RunClock, work: u64, wait: u64) -> (u64, String) {
+    async fn time_out(clock: &Arc<RunClock>, work: u64, wait: u64) -> (u64, String) {
         let started = Instant::now();
         let guest = async {
             loop {
@@ -273,14 +334,30 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_the_first_waits_for_a_cpu_are_free() {
-        let clock = RunClock::start(LIMIT);
-        for number in 1..=FREE_YIELDS + 1 {
-            let yielded = clock.yield_cpu();
-            sleep(LIMIT * 2).await;
-            yielded.await;
-            assert_eq!(clock.remaining_work().is_zero(), number > FREE_YIELDS);
+    async fn time_without_a_cpu_is_free_for_the_first_tenth_of_the_limit() {
+        let clock = RunClock::start(TIME_SLICE * 100);
+        for slice in 1..=10 {
+            clock.begin_slice(Waker::noop());
+            sleep(LIMIT).await;
+            assert_eq!(clock.remaining_work(), TIME_SLICE * (100 - slice));
+            drop(clock.yield_cpu());
+            clock.end_slice();
+            sleep(LIMIT).await;
         }
+        assert!(clock.remaining_work().is_zero());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_run_that_is_ready_does_not_pay_for_the_executors_queue() {
+        let clock = RunClock::start(LIMIT);
+        let guest = pin!(async {
+            sleep(LIMIT / 4).await;
+            sleep(LIMIT / 4).await;
+        });
+        let mut driven = pin!(clock.drive(guest));
+        assert!(driven.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        sleep(LIMIT * 2).await;
+        assert_eq!(driven.await, Some(()));
     }
 
     #[tokio::test(start_paused = true)]

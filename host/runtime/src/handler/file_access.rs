@@ -86,7 +86,7 @@ impl Handler {
         let handler = self.this.upgrade().expect("the caller holds the handler");
         let (executor, span) = (Handle::current(), tracing::Span::current());
         let (mut reply, result) = oneshot::channel();
-        let clock = RunClock::start(self.config().limits.time);
+        let clock = RunClock::start_blocking(self.config().limits.time);
         let thread_clock = Arc::clone(&clock);
         let run = async move {
             tokio::select! {
