@@ -22,6 +22,7 @@ mod outbound;
 mod pending;
 mod pool;
 mod repeat;
+mod simulated;
 mod stub;
 mod timer;
 mod upload;
@@ -59,7 +60,7 @@ use self::{
     timer::{Expired, Timer},
     upload::Upload,
 };
-pub use self::{gate::RequestGate, grant::HttpGrant};
+pub use self::{gate::RequestGate, grant::HttpGrant, simulated::SimulatedHttp};
 pub(crate) use self::{linker::add_to_linker, outbound::Outbound};
 use crate::{
     config::size,

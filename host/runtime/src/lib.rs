@@ -19,6 +19,7 @@ mod convert;
 mod ends;
 mod engine;
 mod environment;
+pub mod execution_gate;
 mod handler;
 mod headroom;
 mod host;
@@ -51,7 +52,7 @@ pub use self::{
     environment::Environment,
     handler::{Compile, Handler, Info, query},
     headroom::Headroom,
-    http::{HttpGrant, RequestGate},
+    http::{HttpGrant, RequestGate, SimulatedHttp},
     input::{
         Anywhere, Destinations, NoState, PendingRequest, ProgressReporter, RunInput, RunOutput, RunSql, RunningSteps,
         StateReader, StepInput, Trace, Unavailable, http_after_write_warning,

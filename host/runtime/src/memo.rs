@@ -9,9 +9,11 @@ use std::{sync::Arc, time::Duration};
 
 use hyper::Request;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 use wasmtime_wasi_http::WasiBody;
 
-use self::exchange::{Exchange, RequestHead};
+pub(crate) use self::exchange::Exchange;
+use self::exchange::RequestHead;
 
 /// Later readings are not kept, so a repeat gets the current time for them.
 const MAX_READINGS: usize = 10_000;
@@ -36,7 +38,11 @@ impl RunMemos {
 
     /// Whether a repeat has diverged since the last call, and has to run again with new random numbers.
     pub fn take_divergence(&self) -> bool {
-        self.0.lock().iter().any(|(_, memo)| std::mem::take(&mut memo.0.lock().needs_restart))
+        let mut has_diverged = false;
+        for (_, memo) in self.0.lock().iter() {
+            has_diverged |= std::mem::take(&mut memo.0.lock().needs_restart);
+        }
+        has_diverged
     }
 
     /// Frees the responses, although an idle instance may still refer to this.
@@ -51,7 +57,7 @@ impl RunMemos {
             Some(content) => content.rewind(),
             None => Content { budget: Arc::new(Mutex::new(budget)), ..Content::default() },
         };
-        let memo = Arc::new(Memo(Mutex::new(content)));
+        let memo = Arc::new(Memo(Mutex::new(Content { started: Some(Instant::now()), ..content })));
         self.0.lock().push((id, Arc::clone(&memo)));
         memo
     }
@@ -74,6 +80,8 @@ pub(crate) struct Memo(Mutex<Content>);
 
 #[derive(Default)]
 struct Content {
+    /// `None` once the run has ended.
+    started: Option<Instant>,
     seed: Option<[u8; 32]>,
     is_seed_reused: bool,
     /// The most requests that an earlier run with this seed has made.
@@ -102,7 +110,6 @@ impl Content {
         if std::mem::take(&mut self.has_diverged) {
             self.last_requests = 0;
             self.seed = None;
-            self.readings_before_request = 0;
         }
         self.is_seed_reused = self.seed.is_some();
         self.readings.truncate(self.readings_before_request);
@@ -116,13 +123,26 @@ pub(crate) enum Lookup {
     Repeated(Arc<Exchange>),
     /// The request must not be sent, because it could use an earlier nonce or key for other content.
     Diverged,
-    /// The request has to be sent, and its result recorded in the exchange.
+    /// The request has to be sent, and its result recorded in the exchange. An earlier run may have cancelled it.
     New(Box<Request<WasiBody>>, Arc<Exchange>),
 }
 
 impl Memo {
     pub(crate) fn seed(&self, fresh: [u8; 32]) -> [u8; 32] {
         *self.0.lock().seed.get_or_insert(fresh)
+    }
+
+    /// `None` once the run has ended.
+    pub(crate) fn run_age(&self) -> Option<Duration> {
+        self.0.lock().started.map(|started| started.elapsed())
+    }
+
+    /// A handler that ends by itself cancels its open requests. One that a conflict has stopped still needs them.
+    pub(crate) fn end_run(&self, was_stopped: bool) {
+        let mut content = self.0.lock();
+        if let Some(started) = content.started.take().filter(|_| !was_stopped) {
+            content.current.iter().for_each(|exchange| exchange.end_wait(started.elapsed()));
+        }
     }
 
     pub(crate) fn wall_clock(&self, now: Duration) -> Duration {
@@ -144,7 +164,7 @@ impl Memo {
         content.pending == 0 && content.current.iter().all(|exchange| exchange.is_repeatable())
     }
 
-    /// Must be followed by [`Self::end_request`] once the result is known.
+    /// Must be followed by [`Self::end_request`] once the result is known or the request is cancelled.
     pub(crate) fn begin_request(&self) {
         let mut content = self.0.lock();
         content.pending += 1;
@@ -172,7 +192,10 @@ impl Memo {
         {
             let exchange = content.earlier.remove(index);
             content.current.push(Arc::clone(&exchange));
-            return Lookup::Repeated(exchange);
+            if exchange.has_result() {
+                return Lookup::Repeated(exchange);
+            }
+            return Lookup::New(Box::new(Request::from_parts(parts, body)), exchange);
         }
         if content.has_diverged || content.is_seed_reused && content.current.len() < content.last_requests {
             content.has_diverged = true;

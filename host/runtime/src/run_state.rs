@@ -211,6 +211,9 @@ impl RunState {
     }
 
     pub(crate) fn end_http(&mut self) -> Option<crate::http::FailureCause> {
+        if let Some(memo) = self.memo() {
+            memo.end_run(self.faults.transaction == Some(StatementError::Conflict));
+        }
         self.wasi.as_mut()?.http.as_mut()?.end()
     }
 }

@@ -6,6 +6,7 @@
 //!
 //! Start reading at [`RunLocks`].
 
+mod escalations;
 mod forecast;
 mod host_lease;
 mod recent;

@@ -4,7 +4,7 @@ use std::{
     collections::VecDeque,
     pin::Pin,
     sync::Arc,
-    task::{Context, Poll, ready},
+    task::{Context, Poll, Waker, ready},
     time::Duration,
 };
 
@@ -92,6 +92,9 @@ struct Received {
     trailers: Option<HeaderMap>,
     is_complete: bool,
     is_being_read: bool,
+    is_over_budget: bool,
+    /// The latest cancellation by the handler, counted from the start of its run.
+    cancelled_after: Option<Duration>,
 }
 
 impl Exchange {
@@ -99,14 +102,28 @@ impl Exchange {
         Arc::new(Self { head, sent: Mutex::new(BodyHasher::new()), received: Mutex::default(), budget })
     }
 
-    /// `None` unless the request had this head, and its result is known.
+    /// `None` unless the request had this head, and its response has not been discarded.
     pub(super) fn sent_body(&self, head: &RequestHead) -> Option<BodyDigest> {
-        (self.head == *head && self.received.lock().head.is_some()).then(|| self.sent.lock().clone().finish())
+        (self.head == *head && !self.received.lock().is_over_budget).then(|| self.sent.lock().clone().finish())
+    }
+
+    pub(super) fn has_result(&self) -> bool {
+        self.received.lock().head.is_some()
+    }
+
+    pub(crate) fn cancelled_after(&self) -> Option<Duration> {
+        self.received.lock().cancelled_after
+    }
+
+    /// The handler has stopped waiting. That is a cancellation unless the request has a result.
+    pub(crate) fn end_wait(&self, run_age: Duration) {
+        let mut received = self.received.lock();
+        received.cancelled_after = received.cancelled_after.max(Some(run_age));
     }
 
     pub(super) fn is_repeatable(&self) -> bool {
         let received = self.received.lock();
-        received.head.is_some() && (received.is_complete || !received.is_being_read)
+        !received.is_over_budget && (received.is_complete || !received.is_being_read)
     }
 
     pub(super) fn record_request(self: &Arc<Self>, body: WasiBody) -> WasiBody {
@@ -150,6 +167,7 @@ impl Exchange {
             received.body.extend_from_slice(data);
         } else {
             *budget += std::mem::take(&mut *received).body.len();
+            received.is_over_budget = true;
         }
     }
 }
@@ -241,6 +259,16 @@ impl Body for RequestTee {
 
     fn size_hint(&self) -> SizeHint {
         self.body.size_hint()
+    }
+}
+
+impl Drop for RequestTee {
+    /// Completes the digest of a body that is in memory, if the request has ended before that was sent.
+    fn drop(&mut self) {
+        let mut context = Context::from_waker(Waker::noop());
+        while self.size_hint().exact().is_some_and(|left| left > 0) && !self.is_end_stream() {
+            let Poll::Ready(Some(Ok(_))) = Pin::new(&mut *self).poll_frame(&mut context) else { break };
+        }
     }
 }
 

@@ -7,7 +7,7 @@ use sprag_core::ids::EndpointName;
 use sprag_store::{Error, Store, membership::HostId, shared::SharedState};
 use tokio::time::sleep;
 
-const NAMESPACE: &str = "\u{1}locks";
+pub(super) const NAMESPACE: &str = "\u{1}locks";
 /// The longest that a dead host keeps the others waiting.
 const DURATION: Duration = Duration::from_secs(6);
 pub(super) const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);

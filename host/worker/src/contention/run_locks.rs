@@ -1,12 +1,12 @@
 //! The locks of one delivery, which it keeps across its runs until it has committed.
 
-use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, mem::take, pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use sprag_core::{
     ids::EndpointName,
-    run::{UnitOfWork, Version},
+    run::{StateRead, UnitOfWork, Version},
 };
 use sprag_macros::async_trait;
 use sprag_runtime::{PendingRequest, RunMemos, StateReader, Unavailable};
@@ -27,6 +27,12 @@ const LEARNING_WAIT: Duration = Duration::from_secs(10);
 const MAX_WAITS: u32 = 10;
 /// From this conflict on, a run also locks the keys that it only reads.
 const READ_LOCK_CONFLICTS: u32 = 3;
+/// At this conflict, a run with requests makes all writers of its keys take turns.
+const ESCALATION_CONFLICTS: u32 = 5;
+/// How long a run waits for a lock out of order before it assumes a deadlock.
+const DEADLOCK_WAIT: Duration = Duration::from_secs(10);
+/// How long a run at first keeps unused locks while it waits for another.
+const FIRST_PATIENCE: Duration = Duration::from_millis(250);
 /// How long a wait for row locks that runs hold during their requests does not count towards the conflict limit.
 const ROW_LOCK_WAIT: Duration = Duration::from_secs(600);
 
@@ -40,6 +46,9 @@ struct State {
     held: BTreeMap<u64, KeyGuard>,
     /// The locks for the next run. One with a site is needed only while that read is expected to lead to a write.
     wanted: BTreeMap<u64, Option<ReadSite>>,
+    /// The resources that were read before a request was sent, with the versions of those that are keys.
+    sent_on: BTreeMap<u64, Option<Version>>,
+    to_escalate: Vec<u64>,
     waits: u32,
     first_row_conflict: Option<Instant>,
     /// `None` between runs.
@@ -68,8 +77,15 @@ impl RunLocks {
     }
 
     fn may_send(&self, request: &PendingRequest<'_>) -> bool {
-        let State { held, wanted, waits, run: Some(run), .. } = &mut *self.state.lock() else { return true };
+        let State { held, wanted, sent_on, to_escalate, waits, run: Some(run), .. } = &mut *self.state.lock() else {
+            return true;
+        };
+        let may_refuse = request.is_repeatable && *waits < MAX_WAITS;
         let mut resources: Vec<Resource> = request.reads.iter().filter_map(Resource::of_read).collect();
+        let versions = BTreeMap::from_iter(request.reads.iter().filter_map(|read| match read {
+            StateRead::Key { key, version } => Some((key_id(key)?, *version)),
+            StateRead::Scan { .. } => None,
+        }));
         match &run.transaction {
             Some(transaction) if transaction.validates_reads() => resources.extend(transaction.statements()),
             Some(transaction) => {
@@ -85,19 +101,30 @@ impl RunLocks {
             }
             let site = ReadSite::new(request.input, id, run.read_before_request.len());
             run.read_before_request.insert(id, (resource, site));
+            if held.contains_key(&id) && sent_on.get(&id).is_some_and(|sent| sent.as_ref() != versions.get(&id)) {
+                sent_on.remove(&id);
+                to_escalate.extend([id, site.id()]);
+                run.was_refused |= may_refuse;
+            }
             let access = self.locks.forecast.predict(site);
             if access == Access::Read || held.contains_key(&id) {
                 continue;
             }
             wanted.entry(id).or_insert(Some(site));
+            if self.locks.escalations.contains(site.id()) {
+                self.locks.note_contention(id);
+            }
             let Some(guard) = self.locks.try_lock(id, run.since) else {
-                run.was_refused |= request.is_repeatable && *waits < MAX_WAITS;
+                run.was_refused |= may_refuse;
                 continue;
             };
             held.insert(id, guard);
             if access == Access::Update {
                 self.locks.block_writers(id);
             }
+        }
+        if !run.was_refused {
+            sent_on.extend(run.read_before_request.keys().map(|id| (*id, versions.get(id).copied())));
         }
         !run.was_refused
     }
@@ -123,7 +150,10 @@ impl RunLocks {
         }
         let mut may_commit = true;
         for id in unit.writes.iter().filter_map(|write| key_id(&write.key)).filter(|id| !state.held.contains_key(id)) {
-            if self.locks.blocks_writers(id) || has_requests && self.locks.needs_lease(id) {
+            if self.locks.escalations.contains(id)
+                || self.locks.blocks_writers(id)
+                || has_requests && self.locks.needs_lease(id)
+            {
                 state.wanted.insert(id, None);
                 may_commit = false;
             }
@@ -135,6 +165,9 @@ impl RunLocks {
     pub(crate) fn note_conflict(&self, conflicts: u32) {
         let state = &mut *self.state.lock();
         for (id, is_changed) in state.accessed.drain(..) {
+            if conflicts == ESCALATION_CONFLICTS {
+                state.to_escalate.push(id);
+            }
             if is_changed || conflicts >= READ_LOCK_CONFLICTS {
                 self.locks.note_contention(id);
                 state.wanted.insert(id, None);
@@ -153,28 +186,80 @@ impl RunLocks {
         state.first_row_conflict.get_or_insert_with(Instant::now).elapsed() < ROW_LOCK_WAIT
     }
 
-    /// Takes the locks for the next run. They are released first and taken in order, so that there is no deadlock.
+    /// Takes the locks for the next run.
     pub(crate) async fn wait(&self, has_requests: bool) {
-        let wanted = {
-            let mut state = self.state.lock();
-            let is_held = |id: &u64| match state.held.get(id) {
-                Some(KeyGuard::Local { .. }) => !self.locks.needs_lease(*id),
-                guard => guard.is_some(),
-            };
-            if state.wanted.keys().all(is_held) {
-                state.held.keys().filter(|_| has_requests).for_each(|id| self.locks.block_writers(*id));
-                return;
+        let to_escalate = take(&mut self.state.lock().to_escalate);
+        self.locks.escalations.add(to_escalate).await;
+        if !self.missing().is_empty() {
+            self.state.lock().waits += 1;
+            if !self.take_additional().await {
+                self.take_in_order(has_requests).await;
             }
-            state.waits += 1;
-            state.held.clear();
-            state.wanted.clone()
+        }
+        self.state.lock().held.keys().filter(|_| has_requests).for_each(|id| self.locks.block_writers(*id));
+    }
+
+    /// In the order of their ids.
+    fn missing(&self) -> Vec<u64> {
+        let state = self.state.lock();
+        let is_missing = |id: &u64| match state.held.get(id) {
+            Some(KeyGuard::Local(_)) => self.locks.needs_lease(*id),
+            guard => guard.is_none(),
         };
-        for (id, site) in wanted {
-            if let Some(guard) = self.take(id, site, has_requests || site.is_some()).await {
-                self.state.lock().held.insert(id, guard);
-            } else {
-                self.state.lock().wanted.remove(&id);
+        state.wanted.keys().copied().filter(is_missing).collect()
+    }
+
+    /// Keeps the locks that a request depends on. Returns false if there are none, or if they seem to cause a deadlock.
+    async fn take_additional(&self) -> bool {
+        let highest = {
+            let State { held, sent_on, .. } = &mut *self.state.lock();
+            held.retain(|id, _| sent_on.contains_key(id));
+            held.keys().next_back().copied()
+        };
+        let Some(highest) = highest else { return false };
+        for id in self.missing() {
+            if id >= highest {
+                self.acquire(id, true).await;
+            } else if timeout(DEADLOCK_WAIT, self.acquire(id, true)).await.is_err() {
+                return false;
             }
+        }
+        true
+    }
+
+    /// Starts over if a lock is busy, because its holder may need the earlier ones. Growing patience ensures progress.
+    async fn take_in_order(&self, has_requests: bool) {
+        let mut patience = FIRST_PATIENCE;
+        'all: loop {
+            self.state.lock().held.clear();
+            for id in self.missing() {
+                let mut acquired = pin!(self.acquire(id, has_requests));
+                if self.state.lock().held.is_empty() {
+                    acquired.await;
+                } else if timeout(patience, &mut acquired).await.is_err() {
+                    self.state.lock().held.clear();
+                    acquired.await;
+                    patience = patience.saturating_mul(4);
+                    continue 'all;
+                }
+            }
+            return;
+        }
+    }
+
+    async fn acquire(&self, id: u64, has_requests: bool) {
+        let site = self.state.lock().wanted.get(&id).copied().flatten();
+        let held = self.state.lock().held.remove(&id);
+        let guard = match held {
+            Some(KeyGuard::Local(guard)) => Some(guard.extend().await),
+            Some(leased) => Some(leased),
+            None => self.take(id, site, has_requests || site.is_some()).await,
+        };
+        let mut state = self.state.lock();
+        if let Some(guard) = guard {
+            state.held.insert(id, guard);
+        } else {
+            state.wanted.remove(&id);
         }
     }
 
@@ -190,9 +275,16 @@ impl RunLocks {
                     }
                     return Some(guard.extend().await);
                 }
-                (Ok(guard), Access::Unknown, _) => return Some(guard.extend().await),
+                (Ok(guard), Access::Unknown, _) => {
+                    if self.locks.forecast.is_updated(id) {
+                        self.locks.block_writers(id);
+                    }
+                    return Some(guard.extend().await);
+                }
                 (Ok(_), Access::Read, _) => break,
-                (Err(_), Access::Unknown, Some(site)) => self.locks.forecast.record(site, false),
+                (Err(_), Access::Unknown, Some(site)) if !self.locks.forecast.is_updated(id) => {
+                    self.locks.forecast.record(site, false);
+                }
                 (Err(_), ..) => {}
             }
         }

@@ -18,6 +18,7 @@ use tokio::{
 use tracing::{debug, warn};
 
 use super::{
+    escalations::Escalations,
     forecast::Forecast,
     host_lease::{HostLeases, RENEWAL_INTERVAL},
     recent::Recent,
@@ -29,6 +30,7 @@ const CONTENDED_FOR: Duration = Duration::from_secs(600);
 
 pub(crate) struct KeyLocks {
     pub(super) forecast: Forecast,
+    pub(super) escalations: Arc<Escalations>,
     /// The SQL statements whose row locks a run has held during a request.
     pub(super) slow_statements: Mutex<Recent<()>>,
     /// `None` if no other host serves the endpoint.
@@ -59,6 +61,7 @@ impl KeyLocks {
         let leases = || HostLeases::new(Arc::clone(&config.store), config.name.clone(), host);
         Arc::new(Self {
             forecast: Forecast::default(),
+            escalations: Escalations::new(config),
             slow_statements: Mutex::default(),
             leases: config.engine.is_shared().then(leases),
             releases: AtomicU64::new(0),
@@ -87,7 +90,8 @@ impl KeyLocks {
     }
 
     pub(super) fn needs_lease(&self, id: u64) -> bool {
-        self.leases.is_some() && self.table.lock().contended_at.get(id).is_some_and(|at| at.elapsed() < CONTENDED_FOR)
+        let is_contended = || self.table.lock().contended_at.get(id).is_some_and(|at| at.elapsed() < CONTENDED_FOR);
+        self.leases.is_some() && (self.escalations.contains(id) || is_contended())
     }
 
     /// Fails if another run has held the lock since [`Self::releases`] returned `since`, or another host may hold it.
@@ -102,7 +106,7 @@ impl KeyLocks {
             return None;
         }
         local.guard = guard;
-        Some(KeyGuard::Local { _guard: local })
+        Some(KeyGuard::Local(local))
     }
 
     pub(super) async fn lock(self: &Arc<Self>, id: u64) -> LocalGuard {
@@ -121,7 +125,7 @@ impl KeyLocks {
 
 /// Dropping it releases the lock.
 pub(super) enum KeyGuard {
-    Local { _guard: LocalGuard },
+    Local(LocalGuard),
     Leased { _release: oneshot::Sender<()> },
 }
 
@@ -136,7 +140,7 @@ impl LocalGuard {
     /// Also excludes other hosts, if the lock is contended.
     pub(super) async fn extend(self) -> KeyGuard {
         let Some(leases) = self.locks.leases.clone().filter(|_| self.locks.needs_lease(self.id)) else {
-            return KeyGuard::Local { _guard: self };
+            return KeyGuard::Local(self);
         };
         match leases.acquire(self.id).await {
             Ok(true) => self.locks.note_contention(self.id),

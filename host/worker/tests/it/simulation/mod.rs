@@ -5,6 +5,7 @@
 
 mod canaries;
 mod cluster;
+mod conflicts;
 mod determinism;
 mod driver;
 mod erasure;
@@ -23,8 +24,8 @@ mod trace;
 mod workflows;
 
 use self::{
-    canaries::Canaries, cluster::Topology, erasure::Erasure, model::Model, ordering::Ordering, requests::Requests,
-    retention::Retention, runner::Suite, schedules::Schedules, workflows::Workflows,
+    canaries::Canaries, cluster::Topology, conflicts::Conflicts, erasure::Erasure, model::Model, ordering::Ordering,
+    requests::Requests, retention::Retention, runner::Suite, schedules::Schedules, workflows::Workflows,
 };
 
 /// Each row is a test: its family, its topology, and its number of seeds in CI and in the soak.
@@ -54,6 +55,8 @@ suites! {
     retention_service_bus: Retention, ServiceBus, 4, 100;
     workflows_embedded: Workflows, Embedded, 8, 300;
     workflows_shared: Workflows, Shared, 12, 400;
+    conflicts_embedded: Conflicts, Embedded, 3, 150;
+    conflicts_shared: Conflicts, Shared, 3, 150;
     model_embedded: Model, Embedded, 15, 10_000;
     model_shared: Model, Shared, 15, 10_000;
 }
