@@ -45,8 +45,8 @@ impl TestHost {
         self.respond(index, Some(failure), None, output)
     }
 
-    /// Records a failure before the other tries have ended, if the function keeps waiting for those. After a failure,
-    /// the SDK reports every open step as awaited.
+    /// Records a failure before the other tries have ended, if the function keeps waiting for those. The SDK abandons
+    /// every step that it does not wait for.
     fn offer_failure_early(&mut self, index: usize, output: &mut RunResult) {
         let record = &self.records[index];
         let Some(failure) = record.begun.failures.front().cloned() else { return };

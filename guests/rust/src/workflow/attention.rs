@@ -139,10 +139,10 @@ pub(super) fn newly_idle() -> Vec<u32> {
 /// The open operations whose attention differs from the one that the host knows.
 ///
 /// A background step has answered its probe, so it is reported as awaited. The host then lets a pool continue after a
-/// failure. At other times this does not apply beside background waits, from which it would keep a cancellation.
-pub(super) fn take_changes(follows_failure: bool) -> Vec<(u32, Attention)> {
+/// failure. The step stays in the background if it would otherwise keep a cancellation from background waits.
+pub(super) fn take_changes() -> Vec<(u32, Attention)> {
     with_tracker(|tracker| {
-        let awaits_steps = follows_failure || tracker.background_steps.is_empty() || !tracker.has_background_wait();
+        let awaits_steps = tracker.background_steps.is_empty() || !tracker.can_cancel_background_wait();
         if std::mem::replace(&mut tracker.awaits_background_steps, awaits_steps) != awaits_steps {
             tracker.changed.extend(tracker.background_steps.keys().copied().map(Waiter::Operation));
         }
@@ -228,9 +228,11 @@ impl Tracker {
         self.attention(Waiter::Group(group)).unwrap_or(Attention::Awaited)
     }
 
-    fn has_background_wait(&self) -> bool {
+    /// A background wait takes a cancellation only while no operation is awaited.
+    fn can_cancel_background_wait(&self) -> bool {
         let operations = self.entries.range(..Waiter::Group(0));
-        operations.filter(|(_, entry)| entry.attention == Attention::Background).count() > self.background_steps.len()
+        let count = |attention| operations.clone().filter(|(_, entry)| entry.attention == attention).count();
+        count(Attention::Background) > self.background_steps.len() && count(Attention::Awaited) == 0
     }
 
     fn begin_probe(&mut self) -> Vec<Waker> {

@@ -60,7 +60,6 @@ pub(super) fn run(workflow: &Workflow, message: Message) -> Result<Success, Fail
         task: workflow.function.start(context, message),
         output: None,
         has_signal: false,
-        has_failure: false,
         opening_polls: VecDeque::new(),
         closing_poll: None,
         is_woken: Arc::new(WakeFlag(AtomicBool::new(true))),
@@ -93,8 +92,6 @@ struct Executor {
     output: Option<Output>,
     /// The last outcome was a signal.
     has_signal: bool,
-    /// The last outcome was a failure.
-    has_failure: bool,
     /// The steps whose opening polls are still to come.
     opening_polls: VecDeque<u32>,
     /// The step whose closing poll a try has used.
@@ -110,7 +107,6 @@ impl Executor {
             // Only another version's journal can have this, and the set would yield its results in another order.
             return Err(Failure::failed("nondeterministic", "a `receive` that is not being polled has taken a signal"));
         }
-        self.has_failure = matches!(outcome, Outcome::Failed(_));
         while let Some(opened) = self.opening_polls.pop_front() {
             self.poll_step(opened);
         }
@@ -165,7 +161,7 @@ impl Executor {
             }));
         }
         let mut notes = self.scheduler.notes.take();
-        notes.extend(attention::take_changes(self.has_failure).into_iter().map(Note::Attention));
+        notes.extend(attention::take_changes().into_iter().map(Note::Attention));
         Ok(imports::workflow::report(&commands, &notes))
     }
 

@@ -143,6 +143,21 @@ fn a_step_in_a_set_does_not_keep_the_cancellation_from_its_waits() {
 }
 
 #[test]
+fn a_receive_in_a_pool_is_cancelled_after_a_caught_failure() {
+    let mut host = host!(async |w: Context, _| {
+        let jobs: [Branch<'_, u32>; 3] = [
+            Box::pin(w.step("stuck", |_| Err(Failure::transient("down"))).cancellable(false)),
+            Box::pin(w.step("charge", decline)),
+            Box::pin(receive_number(&w, "Go")),
+        ];
+        Ok(stream::iter(jobs).buffer_unordered(3).map(kind).take(2).collect::<Vec<_>>().await)
+    });
+    start(&mut host);
+    host.cancel("withdrawn");
+    assert_eq!(output(&host), json!(["declined", "cancelled"]));
+}
+
+#[test]
 fn a_branch_that_outlives_its_failed_join_begins_no_further_step() {
     let mut host = host!(async |w: Context, _| {
         let branch = pin!(w.step("reserve", count).then(|_| w.step("ship", count)));
