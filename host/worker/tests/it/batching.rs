@@ -6,6 +6,7 @@ use std::{
         Arc, OnceLock,
         atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
     },
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -33,8 +34,13 @@ mod transports {
     on_every_bench! {
         a_failure_commits_its_predecessors_and_parks_its_successors
         an_external_call_waits_for_the_commit_of_its_predecessor
-        a_stuck_run_does_not_hold_back_its_predecessors
     }
+}
+
+// Whether a batch forms depends on how long its runs take, so these need virtual time.
+simulated! {
+    a_stuck_run_does_not_hold_back_its_predecessors
+    slow_runs_form_no_batch
 }
 
 fn setup() -> Setup {
@@ -194,7 +200,21 @@ async fn an_external_call_waits_for_the_commit_of_its_predecessor(bench: Bench) 
     world.end().await;
 }
 
-async fn a_stuck_run_does_not_hold_back_its_predecessors(bench: Bench) {
+async fn a_stuck_run_does_not_hold_back_its_predecessors() {
+    for bench in [Bench::Memory, Bench::Embedded, Bench::ServiceBus] {
+        assert!(hang_in_first_batch(bench, Duration::ZERO).await, "{bench:?}");
+    }
+}
+
+/// The first time ends each batch at its first message, and the second also each fetch.
+async fn slow_runs_form_no_batch() {
+    for run_time in [260, 510].map(Duration::from_millis) {
+        assert!(!hang_in_first_batch(Bench::Embedded, run_time).await, "{run_time:?}");
+    }
+}
+
+/// Checks that all messages commit although the first speculative run hangs. Returns whether there was one.
+async fn hang_in_first_batch(bench: Bench, run_time: Duration) -> bool {
     let was_stuck = Arc::new(AtomicBool::new(false));
     let flag = Arc::clone(&was_stuck);
     let world = World::build(bench, setup(), move |input, _| {
@@ -203,12 +223,14 @@ async fn a_stuck_run_does_not_hold_back_its_predecessors(bench: Bench) {
             if is_stuck {
                 std::future::pending::<()>().await;
             }
+            tokio::time::sleep(run_time).await;
             (End::Done, append(&input).await)
         }
     })
     .await;
     start(&world, &names(12)).await;
     world.until_outcome("E11", Outcome::Completed).await;
-    assert_eq!((log(&world).await, was_stuck.load(SeqCst)), (names(12).concat(), true));
+    assert_eq!(log(&world).await, names(12).concat());
     world.end().await;
+    was_stuck.load(SeqCst)
 }
