@@ -88,10 +88,11 @@ impl Headroom {
         // The other half is for callers, databases and brokers.
         static MAX_CONNECTIONS: LazyLock<usize> =
             LazyLock::new(|| getrlimit(Resource::Nofile).current.map_or(usize::MAX, |files| files as usize / 2));
+        static PEAK: Mutex<Peak> = Mutex::new(Peak { instances: 0, bytes: 0 });
         let instances = INSTANCES.get();
         let reserved = RESERVED.get();
         let memory = match recent_memory() {
-            Some(memory) => (spare(memory) / estimate_run_size(memory, instances)) as usize,
+            Some(memory) => PEAK.lock().estimate_room(memory, instances),
             None => UNMEASURED_INSTANCES.saturating_sub(instances),
         };
         Self {
@@ -112,16 +113,26 @@ impl Headroom {
     }
 }
 
-/// The allocator keeps the memory of a burst's instances, and reuses it. Until it has returned half, the burst therefore
-/// gives a better estimate than the few instances that remain.
-fn estimate_run_size(memory: Memory, instances: usize) -> u64 {
-    static PEAK: Mutex<(usize, u64)> = Mutex::new((0, 0));
-    let mut peak = PEAK.lock();
-    let (peak_instances, peak_bytes) = *peak;
-    if instances >= peak_instances || !(peak_bytes / 2..peak_bytes * 2).contains(&memory.private) {
-        *peak = (instances, memory.private);
+/// The allocator keeps the memory of a burst's instances, and reuses it. Until it has returned half, the burst
+/// therefore gives a better estimate than the few instances that remain.
+struct Peak {
+    instances: usize,
+    bytes: u64,
+}
+
+impl Peak {
+    /// How many more runs fit in memory.
+    fn estimate_room(&mut self, memory: Memory, instances: usize) -> usize {
+        if instances >= self.instances || !(self.bytes / 2..self.bytes * 2).contains(&memory.private) {
+            *self = Self { instances, bytes: memory.private };
+        }
+        let run_size = (memory.private / self.instances.max(MIN_SAMPLE) as u64).max(1);
+        // The memory of ended runs still counts as used, so a host that was once full would never replace them. Half of
+        // the reserve covers the case that their successors cannot reuse it.
+        let covered = memory.available.saturating_sub(reserve(memory) / 2) / run_size;
+        let replacements = (self.instances - instances).min(covered as usize);
+        replacements.max((spare(memory) / run_size) as usize)
     }
-    (memory.private / peak.0.max(MIN_SAMPLE) as u64).max(1)
 }
 
 fn recent_memory() -> Option<Memory> {
@@ -180,4 +191,18 @@ pub(crate) fn try_park(bytes: usize) -> Option<Parked> {
     let max_count = if is_memory_short() { MIN_PARKED } else { MAX_PARKED.max(INSTANCES.get() / 2) };
     let max_bytes = recent_memory().map_or(MAX_PARKED_BYTES, |memory| MAX_PARKED_BYTES.min(memory.total / 8));
     (count <= max_count && PARKED_BYTES.get() as u64 <= max_bytes).then_some(parked)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_host_replaces_ended_runs_until_half_of_its_reserve_is_used() {
+        let memory = |used: u64| Memory { total: 512 << 20, available: (512 - used) << 20, private: used << 20 };
+        let mut peak = Peak { instances: 0, bytes: 0 };
+        for (used, instances, room) in [(448, 896, 0), (448, 890, 6), (448, 100, 64), (480, 100, 0), (448, 896, 0)] {
+            assert_eq!(peak.estimate_room(memory(used), instances), room, "{used} MiB, {instances} instances");
+        }
+    }
 }

@@ -33,9 +33,10 @@ const MAX_RESIDENT_GROWTH: usize = 1 << 20;
 const MAX_RESIDENT: usize = 4 << 20;
 /// An overwritten page still counts as modified, so one large message would otherwise slow all later restores.
 const DISCARD_INTERVAL: usize = 1_024;
-/// Compaction compares blocks, and stores the lines that differ. Every page size is a multiple of both.
+/// Compaction compares blocks, then lines, and stores the words that differ. Every page size is a multiple of all.
 const BLOCK: usize = 4 << 10;
-const LINE: usize = 32;
+const LINE: usize = WORD * u32::BITS as usize;
+const WORD: usize = size_of::<u32>();
 
 /// Address space, inaccessible until parts of it are mapped, with a guard on both sides.
 struct Mapping {
@@ -169,7 +170,7 @@ impl GuestMemory {
             modified += BLOCK;
             for (line, offset) in block.as_chunks::<LINE>().0.iter().zip((start..).step_by(LINE)) {
                 if *line != original[offset..offset + LINE] {
-                    lines.push((offset as u32, *line));
+                    encode_line(&mut lines, offset, line, &original[offset..offset + LINE]);
                 }
             }
         }
@@ -264,18 +265,36 @@ impl Drop for GuestMemory {
     }
 }
 
+/// Appends the line's offset, a bit mask of its modified words, and those words.
+fn encode_line(encoded: &mut Vec<u32>, offset: usize, line: &[u8], original: &[u8]) {
+    encoded.extend([offset as u32, 0]);
+    let mask = encoded.len() - 1;
+    for (index, (word, original)) in line.as_chunks::<WORD>().0.iter().zip(original.as_chunks::<WORD>().0).enumerate() {
+        if word != original {
+            encoded[mask] |= 1 << index;
+            encoded.push(u32::from_ne_bytes(*word));
+        }
+    }
+}
+
 /// The differences between a memory and its image. Dropping it writes them back.
 pub(crate) struct Compacted<'a> {
     memory: &'a GuestMemory,
-    lines: Box<[(u32, [u8; LINE])]>,
+    /// From [`encode_line`].
+    lines: Box<[u32]>,
     _usage: Usage,
 }
 
 impl Drop for Compacted<'_> {
     fn drop(&mut self) {
-        for (offset, line) in &self.lines {
-            // SAFETY: the line was read from this place, and the caller of `compact` rules out other access.
-            unsafe { self.memory.mapping().at::<[u8; LINE]>(*offset as usize).write(*line) };
+        let mut encoded = self.lines.iter().copied();
+        while let Some((line, mut mask)) = encoded.next().zip(encoded.next()) {
+            for word in encoded.by_ref().take(mask.count_ones() as usize) {
+                let offset = line as usize + mask.trailing_zeros() as usize * WORD;
+                mask &= mask - 1;
+                // SAFETY: the word is from this aligned place, and the caller of `compact` rules out other access.
+                unsafe { self.memory.mapping().at::<u32>(offset).write(word) };
+            }
         }
     }
 }

@@ -129,9 +129,9 @@ async fn compaction_releases_modified_pages_and_loses_no_write() {
     let component = component(&original, &[LocalGet(0), I32Const(255), I32Store8(BYTE), I32Const(0)]);
     let split = Split::new(&component).unwrap();
     let mut guest = Guest::new(&split, &Image::new(&split).unwrap()).await;
-    // The first and the last byte, and more ranges than the kernel reports.
-    for stride in [original.len() - 1, 12_289] {
-        (0..original.len()).step_by(stride).try_for_each(|address| guest.run(address).map(drop)).unwrap();
+    // The first and the last byte, more ranges than the kernel reports, and several words in every line.
+    for stride in [original.len() - 1, 12_289, 29] {
+        (0..original.len()).step_by(stride).take(1_000).try_for_each(|address| guest.run(address).map(drop)).unwrap();
         // SAFETY: the calls have returned, and no slice is in use while the memory changes.
         unsafe {
             let written = guest.memory.contents().to_vec();
