@@ -166,7 +166,8 @@ async fn send(
     }
     // A concurrency of one keeps the order of messages without sessions.
     if call.config().concurrency > 1 {
-        call.prioritize(Awaited::Message(sent.receipt.sequence));
+        let copy = sent.copies.into_iter().find(|(name, _)| name.as_str().eq_ignore_ascii_case(source.as_str()));
+        call.prioritize(copy.map_or(Awaited::Message(sent.receipt.sequence), |(_, awaited)| awaited));
     }
     Ok(sent.volatile.map(|volatile| VolatileSend::new(volatile, entity.clone(), message)))
 }

@@ -3,14 +3,20 @@
 use std::sync::Arc;
 
 use sprag_core::{
-    ids::{EndpointName, EntityName},
+    ids::{EndpointName, EntityName, SequenceNumber},
     message::Message,
 };
 use sprag_entities::{EntityIndex, Prepared};
 use sprag_macros::async_trait;
 use sprag_transport::{Awaited, CallSupport, Callers, Destination, Error, Priority, SentCall};
 
-use crate::{Engine, messages, shared::Shared};
+use crate::{
+    Engine,
+    index::{Change, Place},
+    messages,
+    shared::Shared,
+    writer::Tx,
+};
 
 struct WaitingCaller {
     shared: Arc<Shared>,
@@ -40,13 +46,15 @@ impl CallSupport for Engine {
         let batch = self.prepare(at, vec![message])?;
         // Other subscribers, and a store in another database, must not keep the effects of a message that is then lost.
         let passes_on = self.shared.topology().entities[at].spec.passes_on();
-        let mut receipts = if passes_on || !self.shared.served.read().contains(endpoint) {
-            self.send_prepared(at, batch).await?
-        } else {
-            let bytes = batch.iter().map(Prepared::bytes).sum();
-            self.shared.write_provisional(bytes, move |tx| messages::send_all(tx, at, &batch)).await?
+        let bytes = batch.iter().map(Prepared::bytes).sum();
+        let send = move |tx: &mut Tx<'_>| {
+            let receipt = messages::send_all(tx, at, &batch)?.pop().expect("each message has a receipt");
+            Ok(SentCall { receipt, copies: if passes_on { list_copies(tx) } else { Vec::new() }, volatile: None })
         };
-        Ok(SentCall { receipt: receipts.pop().expect("each message has a receipt"), volatile: None })
+        if passes_on || !self.shared.served.read().contains(endpoint) {
+            return Ok(self.shared.write(bytes, send).await?);
+        }
+        Ok(self.shared.write_provisional(bytes, send).await?)
     }
 
     async fn sync_calls(&self) -> Result<(), Error> {
@@ -70,4 +78,13 @@ impl CallSupport for Engine {
     fn callers(&self) -> &Callers {
         &self.inner.callers
     }
+}
+
+fn list_copies(tx: &Tx<'_>) -> Vec<(EntityName, Awaited)> {
+    let copy = |change: &Change| {
+        let Change::Insert { entity, slot, place: Place::Active, .. } = change else { return None };
+        let spec = &tx.topology.entities[*entity].spec;
+        (!spec.requires_session).then(|| (spec.name.clone(), Awaited::Message(SequenceNumber(slot.seq))))
+    };
+    tx.effects.changes.iter().filter_map(copy).collect()
 }

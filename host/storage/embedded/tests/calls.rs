@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use sprag_core::{effect::StoreWrite, message::Message, run::StateWrite, time::Timestamp};
-use sprag_embedded::{Engine, EntitySpec};
+use sprag_embedded::{Engine, EntitySpec, FilterSpec};
 use sprag_store::prelude::*;
 use sprag_transport::{Awaited, CallSupport as _, EntityMonitor as _, MessageSender as _};
 use tempfile::TempDir;
@@ -101,4 +101,34 @@ async fn an_awaited_sessions_timers_overtake_due_timers_in_their_order() {
     let ids: Vec<_> = timers.iter().map(|timer| timer.message.message_id.as_ref().unwrap().as_str()).collect();
     assert_eq!(ids, ["first", "second"]);
     assert!(timers[1].sequence.0 < last_sent.0 + 600, "they were activated before the end of the backlog");
+}
+
+#[tokio::test]
+async fn a_call_through_a_topic_overtakes_the_backlog_of_each_subscription() {
+    let topic = "news".into();
+    let subscription = |name| EntitySpec::subscription(&topic, name, FilterSpec::All);
+    let entities = vec![EntitySpec::topic("news"), subscription("a"), subscription("b")];
+    let (host, _dir) = engine(entities).await;
+    host.send(&topic, vec![Message::default()]).await.unwrap();
+    let call = Message { message_id: Some("call".into()), ..Message::default() };
+    let sent = host.send_call(&topic, &"billing".into(), call).await.unwrap();
+    assert_eq!(sent.copies.len(), 2);
+    for (source, copy) in sent.copies {
+        let _caller = host.prioritize(&source, copy);
+        let claims = host.endpoint("billing".into(), source).claim(1, Duration::ZERO).await.unwrap();
+        assert_eq!(claims[0].fetch(1).await.unwrap()[0].message.message_id, Some("call".into()));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn other_sessions_timers_are_no_earlier_input_of_an_awaited_session() {
+    let (engine, _dir, _clock) = timed(with_sessions()).await;
+    let due = Timestamp(T0 + 3_600_000);
+    let timer = |n: u32| Message { scheduled_for: Some(due), ..in_session("backlog", &n.to_string()) };
+    engine.send(&"q".into(), (0..4_100).map(timer).collect()).await.unwrap();
+    for (session, has_input) in [("s", false), ("backlog", true)] {
+        let _caller = engine.prioritize(&"q".into(), Awaited::Session(session.into()));
+        let pending = engine.pending_input(&"q".into(), &session.into(), due).await.unwrap().unwrap();
+        assert_eq!(pending.is_upstream, has_input);
+    }
 }

@@ -26,6 +26,8 @@ pub struct Destination {
 /// The result of [`CallSupport::send_call`].
 pub struct SentCall {
     pub receipt: Receipt,
+    /// The copies without sessions that a topic or a forwarding queue has stored. The receipt numbers only the first.
+    pub copies: Vec<(EntityName, Awaited)>,
     /// Set if a crash of the database can lose the call while this host keeps running.
     pub volatile: Option<Box<dyn VolatileCall>>,
 }
@@ -45,6 +47,8 @@ pub enum Awaited {
     Session(SessionId),
     /// Has no effect on a source with sessions.
     Message(SequenceNumber),
+    /// A message without a session, by a key of the engine that has returned it in [`SentCall::copies`].
+    Key(Vec<u8>),
 }
 
 /// Dropping it ends the effect of [`CallSupport::prioritize`].
@@ -123,6 +127,10 @@ impl Callers {
         if let Some(callers) = self.0.lock().get(&key) {
             callers.send_modify(|_| {});
         }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.lock().is_empty()
     }
 
     pub fn wake_all(&self) {

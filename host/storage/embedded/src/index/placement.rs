@@ -267,6 +267,7 @@ impl Index {
                 *self.callers.entry(id.clone()).or_default() += 1;
                 self.offer(entity, id);
             }
+            Awaited::Key(_) => {}
             Awaited::Message(sequence) => {
                 let awaited = &mut self.entities[entity].awaited;
                 awaited.messages.insert(sequence.0);
@@ -284,6 +285,7 @@ impl Index {
                     self.callers.remove(id);
                 }
             },
+            Awaited::Key(_) => {}
             Awaited::Message(sequence) => {
                 self.entities[entity].awaited.messages.remove(&sequence.0);
             }

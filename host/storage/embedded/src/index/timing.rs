@@ -50,12 +50,13 @@ impl Index {
     }
 
     /// Whether one of `entities` may have a scheduled message of the session that was due by `until`. Behind more than
-    /// [`MAX_EXAMINED`] due messages, it is assumed to have one.
+    /// [`MAX_EXAMINED`] due messages, it is assumed to have one, unless that would delay a caller.
     pub(crate) fn has_overdue(&self, entities: &[EntityIndex], session: &SessionId, until: i64) -> bool {
         let activating = self.scheduled.range((ACTIVATING, i64::MIN)..=(ACTIVATING, i64::MAX));
         let waiting = self.scheduled.range(..=(until.max(self.activation_retry_at), i64::MAX));
         let mut messages = activating.chain(waiting).map(|(_, message)| message);
-        let is_found = messages.by_ref().take(MAX_EXAMINED).any(|message| {
+        let limit = if self.is_awaited(Some(session)) { usize::MAX } else { MAX_EXAMINED };
+        let is_found = messages.by_ref().take(limit).any(|message| {
             message.due <= until && message.session.as_ref() == Some(session) && entities.contains(&message.entity)
         });
         is_found || messages.next().is_some()

@@ -69,7 +69,7 @@ impl AwaitedLanes {
         self.with(entity, |source| {
             source.waiters.entry(target.clone()).or_default().count += 1;
             source.hint(target.clone());
-            if matches!(target, Target::Message(_)) {
+            if !matches!(&target, Target::Lane(lane) if lane.session_id().is_some()) {
                 source.new_messages.send_replace(());
             }
         });

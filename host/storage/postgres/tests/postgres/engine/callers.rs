@@ -3,6 +3,7 @@
 use futures_util::future::join_all;
 use sprag_core::{message::Message, time::Timestamp};
 use sprag_engine::Engine;
+use sprag_entities::{EntitySpec, FilterSpec};
 use sprag_postgres::PostgresEngine;
 use sprag_store::Records as _;
 use sprag_testkit::store::sample;
@@ -90,4 +91,22 @@ async fn a_call_with_a_known_id_leaves_nothing_and_fails_no_other() {
     let client = database.client().await;
     assert_eq!(count(&client, "sprag_lane").await, 2);
     assert_consistent(&client).await;
+}
+
+#[tokio::test]
+async fn a_call_through_a_topic_overtakes_the_backlog_of_each_subscription() {
+    let topic = "news".into();
+    let subscription = |name| EntitySpec::subscription(&topic, name, FilterSpec::All);
+    let entities = vec![EntitySpec::topic("news"), subscription("a"), subscription("b")];
+    let (host, _, _database) = two_hosts().await;
+    host.declare(entities).await.unwrap();
+    host.send(&topic, vec![Message::default()]).await.unwrap();
+    let call = Message { message_id: Some("call".into()), ..Message::default() };
+    let sent = host.send_call(&topic, &"billing".into(), call).await.unwrap();
+    assert_eq!(sent.copies.len(), 2);
+    for (source, copy) in sent.copies {
+        let _caller = host.prioritize(&source, copy);
+        let claims = host.endpoint("billing".into(), source).claim(1, DEADLINE).await.unwrap();
+        assert_eq!(claims[0].fetch(1).await.unwrap()[0].message.message_id, Some("call".into()));
+    }
 }
