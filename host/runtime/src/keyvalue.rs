@@ -245,6 +245,7 @@ impl RunState {
         let call = async {
             let state = &self.input.state;
             queued(state.wait_for_turn()).await;
+            queued(crate::waiting::enter_gate()).await;
             let first = read().await;
             if first.is_ok() || !self.external || self.faults.store.is_some() {
                 return first;

@@ -68,6 +68,7 @@ impl RunState {
         }
         let limits = &self.shared.config.limits;
         self.clock.stopwatch.scope(sprag_clock::queued(self.input.state.wait_for_turn())).await;
+        self.clock.stopwatch.scope(sprag_clock::queued(crate::waiting::enter_gate())).await;
         let statement = Statement {
             text,
             parameters,

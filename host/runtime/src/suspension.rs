@@ -2,7 +2,7 @@
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
-use sprag_clock::Stopwatch;
+use sprag_clock::{Stopwatch, queued};
 use tokio::{
     sync::Mutex,
     time::{sleep, timeout},
@@ -51,7 +51,11 @@ impl Suspension {
             }
             event.await
         });
-        let mut event = pin!(waiting::outside(event));
+        let mut event = pin!(async {
+            let output = waiting::outside(event).await;
+            self.stopwatch.scope(queued(waiting::resume())).await;
+            output
+        });
         let Some(memory) = self.memory else { return event.await };
         let patience = if headroom::is_overcommitted() { EXPANSION_INTERVAL } else { SHORT_WAIT };
         if let Ok(output) = timeout(patience, &mut event).await {

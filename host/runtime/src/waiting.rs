@@ -11,6 +11,8 @@ use std::{
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 
+use crate::execution_gate::{Entered, ExecutionGate};
+
 /// A shorter wait is not worth another instance.
 const MIN_WAIT: Duration = Duration::from_millis(10);
 
@@ -33,7 +35,7 @@ impl WaitCount {
 
     /// Counts `task` while it is in [`outside`].
     pub fn track<F: Future>(&self, task: F) -> impl Future<Output = F::Output> + use<F> {
-        TASK.scope(Some(TrackedTask::new(self.clone(), false)), task)
+        TASK.scope(Some(TrackedTask::new(self.clone(), None)), task)
     }
 
     fn add(&self, change: isize) {
@@ -43,7 +45,59 @@ impl WaitCount {
 
 /// Wraps a task that the current one spawns and then awaits in [`outside`]. Its work offsets that wait.
 pub fn additional<F: Future>(task: F) -> impl Future<Output = F::Output> {
-    TASK.scope(current().map(|parent| TrackedTask::new(parent.count.clone(), true)), task)
+    // Boxed, because the wrapper would otherwise have two copies of it.
+    let task = Box::pin(task);
+    TASK.scope(current().map(|parent| TrackedTask::new(parent.count.clone(), Some(&parent))), async move {
+        enter_gate().await;
+        task.await
+    })
+}
+
+/// Chooses the gate that the current task and its [`additional`] ones enter from now on.
+pub fn set_gate(gate: &Arc<ExecutionGate>) {
+    if let Some(task) = current() {
+        task.gate.lock().current = Some(Arc::clone(gate));
+    }
+}
+
+/// Waits until the current task may execute. That lasts until [`leave_gate`] or a wait in [`outside`].
+pub async fn enter_gate() {
+    let Some(task) = current().filter(|task| task.entered.lock().is_none()) else { return };
+    if let Some(shared) = task.gate.lock().stay.upgrade() {
+        *task.entered.lock() = Some(shared);
+        return;
+    }
+    while let Some(gate) = task.current_gate() {
+        let entered = gate.enter().await;
+        if task.current_gate().is_some_and(|current| Arc::ptr_eq(&current, &gate)) {
+            *task.entered.lock() = Some(Arc::new(entered));
+            return;
+        }
+    }
+}
+
+/// Keeps the gate from closing until the result is dropped, even while the current task waits. Meanwhile the task, its
+/// parent and their additional tasks enter without waiting.
+pub fn stay_in_gate() -> Option<Arc<Entered>> {
+    let task = current()?;
+    let entered = task.entered.lock().clone()?;
+    task.gate.lock().stay = Arc::downgrade(&entered);
+    Some(entered)
+}
+
+/// Call this before a wait for another run, which may itself be waiting outside the host.
+pub fn leave_gate() {
+    if let Some(task) = current() {
+        task.release_permits();
+    }
+}
+
+/// Enters the gate after a wait of any length, so that a fast stream does not keep it from closing.
+pub async fn resume() {
+    if let Some(task) = current() {
+        task.entered.lock().take();
+    }
+    enter_gate().await;
 }
 
 /// Counts the current task as waiting until `event` completes. Does nothing in a task that is not tracked.
@@ -78,20 +132,50 @@ fn current() -> Option<Arc<TrackedTask>> {
     TASK.try_with(Clone::clone).unwrap_or_default()
 }
 
+#[derive(Default)]
+struct SharedGate {
+    current: Option<Arc<ExecutionGate>>,
+    /// From [`stay_in_gate`].
+    stay: Weak<Entered>,
+}
+
 struct TrackedTask {
     count: WaitCount,
     is_additional: bool,
     /// Waits can be nested.
     depth: Mutex<usize>,
     permit: Mutex<Weak<SharedPermit>>,
+    /// Shared with its parent.
+    gate: Arc<Mutex<SharedGate>>,
+    entered: Mutex<Option<Arc<Entered>>>,
 }
 
 impl TrackedTask {
-    fn new(count: WaitCount, is_additional: bool) -> Arc<Self> {
+    fn new(count: WaitCount, parent: Option<&Self>) -> Arc<Self> {
+        let is_additional = parent.is_some();
+        let gate = parent.map(|parent| Arc::clone(&parent.gate)).unwrap_or_default();
         if is_additional {
             count.add(-1);
         }
-        Arc::new(Self { count, is_additional, depth: Mutex::default(), permit: Mutex::default() })
+        Arc::new(Self {
+            count,
+            is_additional,
+            depth: Mutex::default(),
+            permit: Mutex::default(),
+            gate,
+            entered: Mutex::default(),
+        })
+    }
+
+    fn current_gate(&self) -> Option<Arc<ExecutionGate>> {
+        self.gate.lock().current.clone()
+    }
+
+    fn release_permits(&self) {
+        self.entered.lock().take();
+        if let Some(permit) = self.permit.lock().upgrade() {
+            *permit.lock() = None;
+        }
     }
 }
 
@@ -107,9 +191,7 @@ struct Wait(Arc<TrackedTask>);
 
 impl Wait {
     fn begin(task: Arc<TrackedTask>) -> Self {
-        if let Some(permit) = task.permit.lock().upgrade() {
-            *permit.lock() = None;
-        }
+        task.release_permits();
         let mut depth = task.depth.lock();
         *depth += 1;
         if *depth == 1 {

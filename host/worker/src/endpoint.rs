@@ -29,6 +29,7 @@ use crate::{
     flight::FlightRecorder,
     handlers::Handlers,
     identify::Reservations,
+    pacer::Pacer,
     progress::Subject,
     renew::Renewals,
     rollout::Rollout,
@@ -66,6 +67,7 @@ pub(crate) struct Endpoint {
     pub(crate) store_faults: StoreFaults,
     pub(crate) rollout: Arc<Rollout>,
     pub(crate) isolation: Arc<Isolation>,
+    pub(crate) pacer: Arc<Pacer>,
     pub(crate) reservations: Arc<Reservations>,
     pub(crate) capacity: Capacity,
     /// All slots are in use, so other sessions may be waiting.

@@ -32,8 +32,8 @@ pub(crate) struct Facts {
     pub(crate) call: Option<Box<StoredCall>>,
     pub(crate) workflows: PrefetchedRecords,
     pub(crate) crashes: Crashes,
-    /// Another host has crashed while it held the message, which `crashes` excuses if it may only have been prefetched.
-    pub(crate) has_unexplained_delivery: bool,
+    /// The message is a wake that only commits running steps, although its session is blocked or backs off.
+    pub(crate) passes_block: bool,
     pub(crate) provenance: Provenance,
     pub(crate) lease: Lease,
     pub(crate) queried_at: Timestamp,
@@ -173,11 +173,8 @@ async fn query(
     };
     let evidence = evidence(endpoint, provenance);
     let mut crashes = Crashes::default();
-    let mut has_unexplained_delivery = false;
     if !evidence.is_empty() && answer.decision.is_none() {
         let history = config.store.history(&config.name, &arrival.event_id).await?;
-        let explained = history.iter().filter(|line| line.message_id == arrival.message_id).count();
-        has_unexplained_delivery = evidence.deliveries.is_some_and(|count| count as usize > explained);
         crashes = evidence.weigh(&endpoint.rules, arrival, history);
     }
     Ok(Facts {
@@ -186,7 +183,7 @@ async fn query(
         call,
         workflows,
         crashes,
-        has_unexplained_delivery,
+        passes_block: false,
         provenance,
         lease: Lease::default(),
         queried_at,
@@ -235,7 +232,7 @@ pub(crate) async fn gather_batch(context: ClaimContext<'_>, waiting: &[Incoming]
         action: None,
         workflows: PrefetchedRecords::default(),
         crashes: Crashes::default(),
-        has_unexplained_delivery: false,
+        passes_block: false,
         provenance: claim.provenance(&incoming.delivery),
         lease: Lease::default(),
         queried_at,

@@ -29,6 +29,7 @@ pub mod limits;
 mod nimbus;
 mod observer;
 mod outgoing;
+mod pacer;
 pub mod progress;
 pub mod query;
 mod queued_input;

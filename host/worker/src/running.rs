@@ -41,6 +41,10 @@ impl Running {
             .collect()
     }
 
+    pub(crate) fn count(&self) -> usize {
+        self.runs.entries.lock().len()
+    }
+
     /// Aborts the turns of workflows, and returns whether there are any.
     pub(crate) fn abort_turns(&self) -> bool {
         self.is_aborting.send(true).is_ok()

@@ -32,7 +32,7 @@ use crate::{
     nimbus, observer, repair,
     signal::Counters,
     trace::{self, Ending},
-    workflows::ClaimTries,
+    workflows::{ClaimTries, must_pass_block},
 };
 
 /// The delay before a session is claimed again after one of its parked messages could not be decided.
@@ -109,6 +109,17 @@ async fn keep_tries(endpoint: &Endpoint, claim: &dyn Claim, tries: &ClaimTries) 
         () = endpoint.stop.wait() => {}
         () = lost => {}
     }
+}
+
+/// Commits the steps that began before another message blocked the session, so that no host repeats their requests.
+/// The wake is processed without the session's state. [`Step::Drain`] means that it has to be parked after all.
+async fn pass_block(context: ClaimContext<'_>, wake: &Incoming, too_large: Option<&str>) -> Processed {
+    let mut unblocked = Live::default();
+    let facts = match facts::gather(context, wake, &unblocked.state).await {
+        Ok(facts) => facts::Facts { passes_block: true, ..facts },
+        Err(step) => return step.into(),
+    };
+    delivery::process(context, &mut unblocked, wake, &facts, None, too_large).await
 }
 
 enum Batched {
@@ -269,6 +280,12 @@ impl Holder<'_> {
             return Box::pin(nimbus::handle(context, request, delivery, &mut self.live)).await.into();
         }
         observer::received(context.endpoint, incoming);
+        if context.step_tries.get().is_some_and(|tries| must_pass_block(tries, arrival, &self.live.state)) {
+            let processed = Box::pin(pass_block(context, incoming, too_large)).await;
+            if !matches!(processed.step, Step::Drain) {
+                return processed;
+            }
+        }
         let facts = match facts::gather(context, incoming, &self.live.state).await {
             Ok(facts) => facts,
             Err(step) => return step.into(),
@@ -329,8 +346,11 @@ impl Holder<'_> {
         // Other keys would have to wait for a circuit's probe, or for a share of the memory budget.
         let may_keep_claim = !pass.is_probe() && self.memory.is_empty();
         let placement = limiter.enqueue(arrival, &config.formats, endpoint.subject(arrival), may_keep_claim);
+        // Another host would repeat the requests of pending tries.
+        let may_release = !self.has_pending_tries();
+        let max_wait = if may_release { LINE_WAIT } else { Duration::MAX };
         let gives_up_slot = match placement {
-            Placement::Deferred(delay) if claim.can_delay() => return Err(delay),
+            Placement::Deferred(delay) if may_release && claim.can_delay() => return Err(delay),
             Placement::Deferred(_) => {
                 let size = delivery.message.body.len() + header_size(&delivery.message);
                 self.held_memory = self.held_memory.take().or_else(|| limiter.reserve_memory(size));
@@ -342,7 +362,7 @@ impl Holder<'_> {
         let wait = async {
             match placement {
                 Placement::InLine(place) => {
-                    let (granted, turn) = timeout(LINE_WAIT, place.wait(turns.acquire())).await.ok()?;
+                    let (granted, turn) = timeout(max_wait, place.wait(turns.acquire())).await.ok()?;
                     *permit.lock() = Some(granted);
                     turn.ok()
                 }

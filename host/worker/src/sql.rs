@@ -11,7 +11,7 @@ use sprag_core::{
     sql::{Rows, Statement, StatementError, TransactionId},
 };
 use sprag_macros::async_trait;
-use sprag_runtime::RunSql;
+use sprag_runtime::{RunSql, execution_gate::Entered, waiting};
 use sprag_store::{Sql, Store, Suspension};
 
 use crate::resource::Resource;
@@ -30,9 +30,13 @@ pub(crate) struct Transaction {
     /// The statements so far, and the length of their texts.
     log: Mutex<(Vec<Resource>, usize)>,
     is_suspended: AtomicBool,
+    /// It has queries from an earlier delivery. Other messages of the session may have run since.
+    has_moved: AtomicBool,
     is_exclusive: bool,
     /// The run sent an HTTP request while this transaction blocked all other writes.
     blocked_during_http: AtomicBool,
+    /// A run that blocks all writes must not be paused for a last try, which begins with a write.
+    gate: Mutex<Option<Arc<Entered>>>,
 }
 
 impl Transaction {
@@ -45,8 +49,10 @@ impl Transaction {
             conflict: Mutex::default(),
             log: Mutex::default(),
             is_suspended: AtomicBool::new(false),
+            has_moved: AtomicBool::new(false),
             is_exclusive: false,
             blocked_during_http: AtomicBool::new(false),
+            gate: Mutex::default(),
         }
     }
 
@@ -57,7 +63,7 @@ impl Transaction {
 
     /// Others were in the way: the run is to be repeated (P4).
     pub(crate) fn had_conflict(&self) -> bool {
-        self.conflict.lock().is_some()
+        self.conflict.lock().is_some() || self.is_outdated()
     }
 
     pub(crate) fn conflicting_statement(&self) -> Option<Resource> {
@@ -88,6 +94,19 @@ impl Transaction {
         !self.had_conflict() && (self.id().is_none() || self.is_suspended())
     }
 
+    /// Whether only a repeat of the run can tell that its queries still hold after a move.
+    pub(crate) fn has_unchecked_reads(&self) -> bool {
+        !self.validates_reads() && !self.log.lock().0.is_empty()
+    }
+
+    pub(crate) fn has_moved(&self) -> bool {
+        self.has_moved.load(Relaxed)
+    }
+
+    fn is_outdated(&self) -> bool {
+        self.has_moved() && self.has_unchecked_reads()
+    }
+
     /// Leaves this transaction as if it had not begun.
     pub(crate) fn split_off(&self) -> Self {
         let moved = Self::new(Arc::clone(&self.store), self.endpoint.clone(), Arc::clone(&self.database));
@@ -99,6 +118,8 @@ impl Transaction {
     pub(crate) fn take_over(&self, other: &Self) {
         *self.id.lock() = other.id.lock().take();
         *self.log.lock() = std::mem::take(&mut *other.log.lock());
+        self.has_moved.store(!self.log.lock().0.is_empty(), Relaxed);
+        other.has_moved.store(false, Relaxed);
         self.is_suspended.store(other.is_suspended.swap(false, Relaxed), Relaxed);
     }
 
@@ -112,6 +133,7 @@ impl Transaction {
 
     /// Ends it without effect, unless a write has ended it. An instance that is kept for the next run keeps this, too, so its owner calls it.
     pub(crate) fn end(&self) {
+        self.gate.lock().take();
         if let (Some(id), Some(sql)) = (self.id.lock().take(), self.store.sql()) {
             sql.roll_back(id);
         }
@@ -131,6 +153,9 @@ impl RunSql for Transaction {
     }
 
     async fn statement(&self, statement: Statement) -> Result<Rows, StatementError> {
+        if self.is_outdated() {
+            return Err(StatementError::Conflict);
+        }
         let none = || StatementError::Refused("the endpoint's store has no SQL".to_owned());
         let sql = self.store.sql().ok_or_else(none)?;
         let begun = *self.id.lock();
@@ -146,6 +171,7 @@ impl RunSql for Transaction {
         let resource = Resource::of_statement(&statement);
         let length = statement.text.len();
         let result = sql.statement(id, statement).await;
+        *self.gate.lock() = if sql.blocks_all_writes(id) { waiting::stay_in_gate() } else { None };
         let (statements, bytes) = &mut *self.log.lock();
         if result == Err(StatementError::Conflict) {
             self.conflict.lock().get_or_insert(resource);

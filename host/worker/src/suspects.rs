@@ -1,79 +1,65 @@
 //! Finds the message that crashes the host, without blaming those that ran at the same time.
 //!
 //! Every run that a crash interrupted is a suspect. Suspects start one at a time: each when its predecessor has ended
-//! or waits outside the host. A suspect's last permitted try has the whole host to itself, and only a crash during such
-//! a try fails it as `host-ended`.
+//! or waits outside the host. A suspect's last permitted try has the host to itself while it executes
+//! (`delivery/last_try.rs`), and only a crash at such a time fails it as `host-ended`.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicUsize, Ordering::Relaxed},
-};
+use std::{sync::Arc, time::Duration};
 
 use sprag_core::machine::Crashes;
-use sprag_runtime::waiting::PermitUntilWait;
-use tokio::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard, Semaphore, SemaphorePermit};
-
-/// How many suspects may be in progress, at first and at most. Each one that ends adds a place. Another crash would
-/// make them all run alone, together with those in line. The line keeps its endpoints' slots, so it stays short.
-const INITIAL_WINDOW: usize = 64;
-const MAX_WINDOW: usize = 256;
+use sprag_runtime::{
+    execution_gate::{Closed, ExecutionGate},
+    waiting::{self, PermitUntilWait},
+};
+use tokio::{
+    sync::{Mutex, MutexGuard, Semaphore},
+    time::timeout,
+};
 
 /// Admits the runs of all endpoints of a host.
 pub(crate) struct Isolation {
-    window: Semaphore,
-    ended_suspects: AtomicUsize,
+    /// For all runs but last tries.
+    pub(crate) gate: Arc<ExecutionGate>,
     start: Arc<Semaphore>,
-    host: RwLock<()>,
+    /// Last tries queue here, so that the other runs continue between any two of them.
+    line: Mutex<()>,
 }
 
 impl Default for Isolation {
     fn default() -> Self {
-        Self {
-            window: Semaphore::new(INITIAL_WINDOW),
-            ended_suspects: AtomicUsize::new(0),
-            start: Arc::new(Semaphore::new(1)),
-            host: RwLock::default(),
-        }
+        Self { gate: Arc::default(), start: Arc::new(Semaphore::new(1)), line: Mutex::default() }
     }
 }
 
 /// The right to run, held until the run's commit has ended.
-pub(crate) enum RunPermit<'a> {
-    Shared { _host: RwLockReadGuard<'a, ()>, _suspect: Option<SuspectPermit<'a>> },
-    Alone { _host: RwLockWriteGuard<'a, ()> },
-}
-
-pub(crate) struct SuspectPermit<'a> {
-    isolation: &'a Isolation,
-    _place: SemaphorePermit<'a>,
+pub(crate) struct RunPermit {
     _start: Option<PermitUntilWait>,
 }
 
-impl Drop for SuspectPermit<'_> {
+impl Drop for RunPermit {
     fn drop(&mut self) {
-        if self.isolation.ended_suspects.fetch_add(1, Relaxed) < MAX_WINDOW - INITIAL_WINDOW {
-            self.isolation.window.add_permits(1);
-        }
+        waiting::leave_gate();
     }
 }
 
 impl Isolation {
-    /// `is_at_risk`: a crash would be its second, even if `crashes` does not count the first.
-    pub(crate) async fn admit(&self, crashes: Crashes, is_at_risk: bool) -> RunPermit<'_> {
-        if crashes.is_last_try {
-            return RunPermit::Alone { _host: self.host.write().await };
+    pub(crate) async fn admit(&self, crashes: Crashes) -> RunPermit {
+        let mut start = None;
+        if !crashes.is_last_try {
+            waiting::set_gate(&self.gate);
+            if crashes.count > 0 {
+                let permit = Arc::clone(&self.start).acquire_owned().await.expect("the semaphore is never closed");
+                start = Some(PermitUntilWait::new(permit));
+            }
         }
-        let suspect = if crashes.count > 0 || is_at_risk { Some(self.admit_suspect(crashes).await) } else { None };
-        RunPermit::Shared { _host: self.host.read().await, _suspect: suspect }
+        waiting::enter_gate().await;
+        RunPermit { _start: start }
     }
 
-    async fn admit_suspect(&self, crashes: Crashes) -> SuspectPermit<'_> {
-        let place = self.window.acquire().await.expect("the semaphore is never closed");
-        let mut start = None;
-        if crashes.count > 0 {
-            let permit = Arc::clone(&self.start).acquire_owned().await.expect("the semaphore is never closed");
-            start = Some(PermitUntilWait::new(permit));
-        }
-        SuspectPermit { isolation: self, _place: place, _start: start }
+    /// Returns once no other run executes, or `None` if one keeps executing for `max_delay`.
+    pub(crate) async fn take_host(&self, max_delay: Duration) -> Option<(MutexGuard<'_, ()>, Closed)> {
+        let _waiter = self.gate.add_waiter();
+        let first_in_line = self.line.lock().await;
+        Some((first_in_line, timeout(max_delay, self.gate.close()).await.ok()?))
     }
 }

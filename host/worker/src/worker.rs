@@ -99,6 +99,7 @@ impl Worker {
         let recorder = Arc::new(recorder);
         let running = Running::default();
         let isolation = Arc::default();
+        let pacer = Arc::new(crate::pacer::Pacer::for_current_runtime());
         let rollout = Rollout::new(&membership, &endpoints, Arc::clone(&handlers));
         let workflow_cache = Arc::<WorkflowCache>::default();
         let loads: Arc<[_]> = endpoints.iter().map(|config| Arc::clone(&counters.of(&config.name).load)).collect();
@@ -149,6 +150,7 @@ impl Worker {
                 store_faults: Default::default(),
                 rollout: Arc::clone(&rollout),
                 isolation: Arc::clone(&isolation),
+                pacer: Arc::clone(&pacer),
                 reservations: Arc::default(),
                 capacity: Capacity::new(config.concurrency, config.growth, load, Arc::clone(&loads)),
                 is_saturated: false.into(),

@@ -29,7 +29,7 @@ mod versions;
 pub(crate) use self::{
     cache::WorkflowCache,
     prefetch::PrefetchedRecords,
-    routing::{WorkflowFacts, may_concern, route},
+    routing::{WorkflowFacts, may_concern, must_pass_block, route},
     services::WorkflowServices,
     tries::ClaimTries,
     turn::PlannedTurn,

@@ -198,6 +198,7 @@ async fn a_forged_copy_is_a_message_like_any_other() {
                     started_at: Timestamp(9),
                     took: std::time::Duration::ZERO,
                     random: 0.5,
+                    must_park: false,
                 };
                 let Concluded::Commit(commit) = machine::conclude(&host.rules, &arrival, &known, ended) else {
                     panic!("it is done")

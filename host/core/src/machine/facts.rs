@@ -165,6 +165,8 @@ pub struct Ended<'a> {
     pub took: Duration,
     /// Uniform in 0..1, for the retry policy's jitter.
     pub random: f64,
+    /// After a transient result, the message is parked even for a short delay, so that the session stays claimed.
+    pub must_park: bool,
 }
 
 /// The decision after a run.

@@ -17,6 +17,8 @@ const MAX_HOPS: i64 = 32;
 const MAX_CONFLICTS: u32 = 10;
 /// The history entry before a try in isolation. It is stored, and other hosts compare it: do not reword it.
 const ISOLATED: &str = "retried alone after a host crash";
+/// The entry that ends the isolation. The same applies.
+const SHARED: &str = "other runs continue meanwhile";
 
 /// The hop count of the messages that a run of `cause` publishes.
 pub fn next_hop(cause: &Message) -> Result<i64, Failure> {
@@ -58,6 +60,8 @@ pub struct Crashes {
     /// Stays below the endpoint's limit until the delivery is shown to be the cause.
     pub count: u32,
     pub is_last_try: bool,
+    /// The further crashes that `count` leaves out.
+    pub unattributed: u32,
 }
 
 impl CrashEvidence {
@@ -71,11 +75,12 @@ impl CrashEvidence {
             line.message_id == arrival.message_id
                 && line.error.as_ref().is_none_or(|error| error.kind != kind::HOST_ENDED)
         });
-        let is_isolation =
-            |line: &HistoryLine| line.kind == HistoryKind::Transient && line.reason.as_deref() == Some(ISOLATED);
-        let explained = u32::try_from(history.iter().filter(|line| !is_isolation(line)).count()).unwrap_or(u32::MAX);
+        let says =
+            |line: &HistoryLine, text| line.kind == HistoryKind::Transient && line.reason.as_deref() == Some(text);
+        let explained = history.iter().filter(|line| !says(line, ISOLATED) && !says(line, SHARED)).count();
+        let explained = u32::try_from(explained).unwrap_or(u32::MAX);
         let count = self.recorded.max(self.deliveries.unwrap_or(0).saturating_sub(explained));
-        let crashed_alone = history.last().is_some_and(is_isolation) || self.recorded_alone;
+        let crashed_alone = history.last().is_some_and(|line| says(line, ISOLATED)) || self.recorded_alone;
         // After its last delivery the broker would dead-letter the message, and its session would lose its order.
         let is_last_delivery = self.deliveries.is_some() && arrival.last_delivery;
         // A crash also costs every prefetched message one delivery, although it never ran.
@@ -84,16 +89,19 @@ impl CrashEvidence {
             return Crashes::default();
         }
         let last_try = rules.host_ended_limit.saturating_sub(1);
-        Crashes {
-            count: if crashed_alone || is_last_delivery { count } else { count.min(last_try) },
-            is_last_try: count > 0 && count >= last_try,
-        }
+        let attributed = if crashed_alone || is_last_delivery { count } else { count.min(last_try) };
+        Crashes { count: attributed, is_last_try: count > 0 && count >= last_try, unattributed: count - attributed }
     }
 }
 
 /// The evidence that the next host needs, should the try in isolation crash too.
 pub fn isolation_note(arrival: &Arrival, now: Timestamp) -> StoreWrite {
     note(arrival, now, Some(ISOLATED.to_owned()), None)
+}
+
+/// Withdraws an [`isolation_note`].
+pub fn sharing_note(arrival: &Arrival, now: Timestamp) -> StoreWrite {
+    note(arrival, now, Some(SHARED.to_owned()), None)
 }
 
 /// Explains a counted delivery whose commit failed, so that no host takes it for a crash.

@@ -40,7 +40,7 @@ pub use build::{DUPLICATE, without_delivery_fields};
 pub use calls::{call_id, holds_event, is_other_request, reserve_call, rival_call_id};
 pub use end::keeps_completed;
 pub use facts::{Answer, Claim, Concluded, Ended, EventOwner, Known, Lease, Next, Rules, StoredOutcome};
-pub use guards::{CrashEvidence, Crashes, after_conflict, isolation_note, next_hop, uncommitted_note};
+pub use guards::{CrashEvidence, Crashes, after_conflict, isolation_note, next_hop, sharing_note, uncommitted_note};
 pub use ownership::Ownership;
 pub(crate) use suffix::with_suffix;
 pub use suffix::without_suffix;

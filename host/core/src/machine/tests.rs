@@ -133,6 +133,7 @@ impl Case {
             started_at: Timestamp(9),
             took: Duration::ZERO,
             random: 0.5,
+            must_park: false,
         };
         match conclude(&self.rules, arrival, &self.known(), ended) {
             Concluded::Commit(commit) => commit,

@@ -63,7 +63,9 @@ pub(super) fn conclude(
     let is_alone = known.state.block.is_none() && known.state.parked == 0;
     let postpone = if known.state.is_blocked_by(&arrival.event_id) {
         Some(reschedule(rules, arrival, known, backoff))
-    } else if arrival.origin == Origin::Parked || rules.sessions && is_alone && delay >= MAX_BACKOFF {
+    } else if arrival.origin == Origin::Parked
+        || rules.sessions && is_alone && (ended.must_park || delay >= MAX_BACKOFF)
+    {
         Some(wait_parked(rules, arrival, known, backoff, text))
     } else {
         None

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use sprag_core::{effect::StoreWrite, machine};
-use sprag_engine::CommitError;
+use sprag_core::machine;
 use tokio::time::Instant;
 use tracing::{debug, error, warn};
 
@@ -12,7 +11,6 @@ use crate::{
     endpoint::Endpoint,
     facts::Facts,
     flight::Noted,
-    observer::DeliveryObserver,
     registry::Registered,
     running::Left,
     suspects::RunPermit,
@@ -21,37 +19,21 @@ use crate::{
 /// The right to run a message. A crash counts against the message for as long as this lasts.
 pub(super) struct Admission<'a> {
     noted: Noted,
-    _permit: RunPermit<'a>,
+    _permit: RunPermit,
     _running: Registered<'a, (Left, Instant)>,
 }
 
-pub(super) async fn admit<'a>(
-    context: ClaimContext<'a>,
-    facts: &Facts,
-    observer: &DeliveryObserver<'_>,
-) -> Result<Admission<'a>, Step> {
+pub(super) async fn admit<'a>(context: ClaimContext<'a>, facts: &Facts) -> Result<Admission<'a>, Step> {
     let (endpoint, arrival) = (context.endpoint, facts.arrival());
     let name = &endpoint.config.name;
     let id = arrival.message_id.as_ref().map_or("", |id| id.as_str());
     debug!(endpoint = %name, event = %arrival.event_id, id, asked_at = facts.queried_at.0, "no result is stored; running the handler");
-    let is_at_risk = facts.has_unexplained_delivery && endpoint.config.growth.is_some();
     let permit = tokio::select! {
         biased;
         () = endpoint.stop.wait(), if facts.crashes.count > 0 => return Err(Step::release(Duration::ZERO)),
-        permit = endpoint.isolation.admit(facts.crashes, is_at_risk) => permit,
+        permit = endpoint.isolation.admit(facts.crashes) => permit,
         () = endpoint.stop.wait() => return Err(Step::release(Duration::ZERO)),
     };
-    if facts.crashes.is_last_try {
-        let claims_event = machine::claims_event(arrival, &facts.identified.answer);
-        let note = StoreWrite { claims_event, ..machine::isolation_note(arrival, endpoint.now()) };
-        if let Err(error) = observer.fence.track(note).await {
-            let error = match error {
-                sprag_store::Error::Fenced => CommitError::LockLost,
-                error => CommitError::Unavailable(error.to_string()),
-            };
-            return Err(Box::pin(observer.not_committed(&error)).await);
-        }
-    }
     let key = (name.clone(), facts.provenance.key);
     let noted = endpoint.recorder.begin(key, &arrival.event_id, arrival.message_id.as_ref()).map_err(|error| {
         error!(%error, "the flight recorder cannot be written: the message waits");

@@ -25,6 +25,8 @@ pub(super) fn conclude(context: &DeliveryContext<'_, '_>, run: &mut Run, attempt
         started_at: run.started_at,
         took: *took,
         random: if matches!(end, End::Failed { .. }) { random() } else { 0.5 },
+        // The wake that commits those tries is queued behind this message.
+        must_park: context.claim.step_tries.get().is_some_and(|tries| tries.is_pending_beside(&arrival.message)),
     };
     let known = Known { now: endpoint.now(), call: context.call(), ..context.known.clone() };
     if known.call.is_none() && ended.reply.is_some() {

@@ -105,6 +105,7 @@ impl<'a, 'm> DeliveryContext<'a, 'm> {
     pub(super) async fn wait_for_locks(&mut self) -> bool {
         // The locks must last until the commit.
         self.batch = None;
+        sprag_runtime::waiting::leave_gate();
         let has_requests = self.memos.has_requests();
         let turn = self.workflow.and_then(|workflow| workflow.turn.as_ref());
         let cancelled = async {

@@ -14,14 +14,15 @@ mod conclude;
 mod context;
 mod decide;
 mod interruption;
+mod last_try;
 mod recover;
 mod run;
 mod runner;
 mod store_errors;
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
-use sprag_core::machine::Concluded;
+use sprag_core::{effect::Effect, machine::Concluded};
 use sprag_engine::CommitError;
 use tokio::time::Instant;
 
@@ -58,9 +59,11 @@ pub(crate) async fn process<'a>(
     if workflows::may_concern(&endpoint.workflows, arrival, &before.state, &handler) {
         let step_tries = claim.step_tries.get_or_init(Arc::default);
         let known = facts.known(endpoint.now(), &before, &handler, too_large);
-        match Box::pin(workflows::route(&endpoint.workflows, step_tries, arrival, &known, &handler, &facts.workflows))
-            .await
-        {
+        let Facts { workflows: records, passes_block, .. } = facts;
+        let routing =
+            workflows::route(&endpoint.workflows, step_tries, arrival, &known, &handler, records, *passes_block);
+        match Box::pin(routing).await {
+            Ok(found) if *passes_block && found.turn.is_none() => return Step::Drain.into(),
             Ok(found) => workflow = Some(found),
             Err(error) => {
                 endpoint.wait_for_store(&error).await;
@@ -75,25 +78,36 @@ pub(crate) async fn process<'a>(
         workflow.as_ref().and_then(|workflow| workflow.turn.as_ref()).map_or(known.claim, |turn| turn.claim());
     let mut context = DeliveryContext::new(claim, incoming, facts, known, &handler, live, batch);
     context.workflow = workflow.as_ref();
-    let mut last_run = None;
-    let step = loop {
-        let began = Instant::now();
-        let error = match attempt(&mut context, &mut last_run).await {
-            Ok(step) => break step,
-            Err(error) => error,
-        };
-        match Box::pin(recover(&mut context, &mut last_run, error, began.elapsed())).await {
-            Recovery::TryAgain => {}
-            Recovery::Stop(step) => break step,
+    let step = {
+        let fence = context.observer.fence;
+        let attempts = pin!(attempt_until_done(&mut context));
+        if facts.crashes.is_last_try {
+            Box::pin(last_try::supervise(endpoint, fence, facts, attempts)).await
+        } else {
+            attempts.await
         }
     };
-    drop(last_run);
     if matches!(step, Step::Repeat | Step::Limited | Step::TooLarge(_)) {
         *incoming.memos.lock() = Some(Arc::clone(&context.memos));
     } else {
         context.memos.clear();
     }
     context.finish(step).await
+}
+
+async fn attempt_until_done(context: &mut DeliveryContext<'_, '_>) -> Step {
+    let mut last_run = None;
+    loop {
+        let began = Instant::now();
+        let error = match attempt(context, &mut last_run).await {
+            Ok(step) => return step,
+            Err(error) => error,
+        };
+        match Box::pin(recover(context, &mut last_run, error, began.elapsed())).await {
+            Recovery::TryAgain => {}
+            Recovery::Stop(step) => return step,
+        }
+    }
 }
 
 async fn attempt(context: &mut DeliveryContext<'_, '_>, last_run: &mut Option<Run>) -> Result<Step, CommitError> {
@@ -108,6 +122,9 @@ async fn attempt(context: &mut DeliveryContext<'_, '_>, last_run: &mut Option<Ru
             }
         },
     };
+    if context.facts.passes_block && !keeps_session_state(&concluded) {
+        return Ok(Step::Drain);
+    }
     let strands = handlers::strands(&concluded);
     let step = commit(context, concluded, last_run.as_ref()).await?;
     if strands && matches!(step, Step::Settled) {
@@ -115,4 +132,10 @@ async fn attempt(context: &mut DeliveryContext<'_, '_>, last_run: &mut Option<Ru
         endpoint.handlers.note_stranded(&endpoint.config.name, context.facts.arrival());
     }
     Ok(step)
+}
+
+fn keeps_session_state(concluded: &Concluded) -> bool {
+    let is_neutral =
+        |effect: &Effect| matches!(effect, Effect::Store(_) | Effect::CancelScheduled(_) | Effect::Complete);
+    matches!(concluded, Concluded::Commit(commit) if commit.effects.iter().all(is_neutral))
 }

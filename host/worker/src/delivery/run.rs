@@ -10,7 +10,7 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_engine::CommitError;
-use sprag_runtime::{RequestGate, RunInput, RunOutput, RunSql};
+use sprag_runtime::{RequestGate, RunInput, RunOutput, RunSql, waiting};
 use tracing::warn;
 
 use super::{admission, context::DeliveryContext, interruption, runner::Runner, store_errors};
@@ -45,12 +45,19 @@ pub(super) async fn run<'r>(
         if runner.needs_permit() && !context.claim.try_admit(context.facts.arrival()).await {
             return Ok(Ran::Stop(Step::Limited));
         }
-        match admission::admit(context.claim, context.facts, &context.observer).await {
+        if context.facts.call.is_none() && context.batch.as_ref().is_none_or(|batch| batch.is_empty()) {
+            let endpoint = context.claim.endpoint;
+            let age = endpoint.now().since(context.facts.arrival().enqueued_at);
+            endpoint.pacer.yield_to_callers(&endpoint.config, age).await;
+        }
+        match admission::admit(context.claim, context.facts).await {
             Ok(admission) => context.admission = Some(admission),
             Err(step) => return Ok(Ran::Stop(step)),
         }
     }
     let run = loop {
+        // For a repeat of the run, or for its commit.
+        waiting::enter_gate().await;
         if let Some(run) = last_run.take() {
             break last_run.insert(run);
         }
@@ -113,7 +120,11 @@ async fn execute(
     context.runs += 1;
     let running = pin!(runner.run(
         fence,
-        RunResources { locks: Arc::clone(&context.locks), transaction: transaction.clone() },
+        RunResources {
+            locks: Arc::clone(&context.locks),
+            transaction: transaction.clone(),
+            follows_conflict: context.conflicts > 0
+        },
         context.runs > 1,
         RunInput {
             endpoint: config.name.clone(),
@@ -190,6 +201,7 @@ async fn execute(
     // A run that shares nothing but these reads with other sessions is serialisable at the time of its last query.
     if let Some(transaction) = &run.transaction
         && transaction.is_suspended()
+        && !transaction.has_moved()
         && !uses_shared_state(&run.output.unit)
     {
         transaction.end();

@@ -23,7 +23,7 @@ use super::{
     messages::Recipient,
     prefetch::PrefetchedRecords,
     services::WorkflowServices,
-    tries::ClaimTries,
+    tries::{ClaimTries, woken_record},
     turn::{PlannedTurn, Role, StartRole},
 };
 use crate::handlers::{self, Resolved};
@@ -79,7 +79,17 @@ fn own_definitions(handler: &Resolved) -> &[Definition] {
     }
 }
 
-/// `selected` is the handler that claims the delivery's type.
+/// Whether this is a wake that would be parked behind another message, while only this claim has its steps' results.
+pub(crate) fn must_pass_block(step_tries: &ClaimTries, arrival: &Arrival, state: &SessionState) -> bool {
+    let blocker = state.block.as_ref().map(|it| &it.event_id).or(state.backoff.as_ref().map(|it| &it.event_id));
+    blocker.is_some_and(|blocker| *blocker != arrival.event_id)
+        && arrival.kind == MessageType::Event
+        && arrival.origin == Origin::Main
+        && woken_record(&arrival.message).is_some_and(|key| step_tries.is_pending_for(&key))
+}
+
+/// `selected` is the handler that claims the delivery's type. With `passes_block`, a turn only stores the outcomes of
+/// running steps.
 pub(crate) async fn route(
     services: &Arc<WorkflowServices>,
     step_tries: &Arc<ClaimTries>,
@@ -87,6 +97,7 @@ pub(crate) async fn route(
     known: &Known<'_>,
     selected: &Resolved,
     prefetched: &PrefetchedRecords,
+    passes_block: bool,
 ) -> Result<WorkflowFacts, Error> {
     let state = known.state;
     let control = Control::of(&arrival.message);
@@ -102,13 +113,25 @@ pub(crate) async fn route(
         records.push(prefetched.read(services, keys::record(session, slot)).await?);
     }
     let has_slot = !records.is_empty();
-    let precedes_parked = arrival.kind == MessageType::Event && arrival.origin == Origin::Parked && state.parked > 1;
+    if passes_block {
+        match records.first_mut().and_then(|stored| stored.workflow.as_mut()).filter(|it| it.has_running_steps()) {
+            Some(workflow) => workflow.is_draining = true,
+            None => return Ok(WorkflowFacts { records: records.into(), has_slot, turn: None }),
+        }
+    }
+    if !matches!(control, Some(Control::Wake { .. })) {
+        step_tries.note_input();
+    }
+    // A cancellation may be parked too, or may have started the drain. A wake that backs off keeps its count of tries.
+    let backs_off_alone = state.parked <= 1
+        && state.backoff.as_ref().is_some_and(|backoff| backoff.event_id == arrival.event_id && backoff.failures > 0);
+    let must_requeue = arrival.kind == MessageType::Event && arrival.origin == Origin::Parked && !backs_off_alone;
     let is_running = records.iter().any(|stored| stored.workflow.as_ref().is_some_and(Workflow::is_running));
     let role = match (control, session) {
         _ if !may_run || arrival.decoded.malformed.is_some() => None,
         // It must stay repairable, because its workflow continues once the configuration is restored.
         (Some(control), None) if control.is_for_slot() => Some(unavailable(services)),
-        (Some(Control::Wake { .. }), _) if precedes_parked && is_running => Some(Role::ParkedWake),
+        (Some(Control::Wake { .. }), _) if must_requeue && is_running => Some(Role::ParkedWake),
         (Some(Control::Wake { repair, is_requested, .. }), _) => {
             Some(Role::Wake(trigger_of(arrival, repair, is_requested)))
         }

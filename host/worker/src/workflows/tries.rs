@@ -14,8 +14,9 @@ use std::{
 use bytes::Bytes;
 use parking_lot::Mutex;
 use sprag_core::{
+    message::Message,
     time::Timestamp,
-    workflow::{OperationId, StepTicket, Workflow},
+    workflow::{OperationId, StepTicket, Workflow, control::Control, keys},
 };
 use sprag_runtime::{RunInput, waiting, workflow::StepResult};
 use tokio::{
@@ -83,6 +84,10 @@ pub(super) struct Tries {
     /// The step that the last turn has adopted. A repetition of that turn takes the same.
     pub(super) adopted: Option<OperationId>,
     pub(super) turn_requests: Arc<Notify>,
+    /// Set if the last turn has only made way for the queue. Before this time, the next one would only wait too.
+    quiet_until: Option<Timestamp>,
+    /// The steps whose request for a turn would end that wait.
+    adoptable: Vec<OperationId>,
 }
 
 impl Tries {
@@ -90,6 +95,7 @@ impl Tries {
     pub(super) fn begin_turn(&mut self) {
         self.ended.splice(..0, self.taken.drain(..));
         self.obsolete.clear();
+        self.quiet_until = None;
     }
 
     pub(super) fn end_turn(&mut self, workflow: &Workflow) {
@@ -183,15 +189,27 @@ impl Tries {
         }
     }
 
+    /// No other step may change what a released try has read, unless the function has stopped waiting for that.
+    fn list_adoptable(&self, workflow: &Workflow) -> Vec<OperationId> {
+        let all = self.running.iter().map(|(it, _)| it);
+        let has_priority = |it: &Try| it.access.is_released() && workflow.is_awaiting(it.ticket.due.id);
+        let is_reserved = all.clone().any(has_priority);
+        all.filter(|it| !is_reserved || has_priority(it)).map(|it| it.ticket.due.id).collect()
+    }
+
+    /// The turn has stopped waiting without a result. The workflow has other work at `until`.
+    pub(super) fn note_yield(&mut self, workflow: &Workflow, until: Option<Timestamp>) {
+        self.quiet_until = Some(until.unwrap_or(Timestamp(i64::MAX)));
+        self.adoptable = self.list_adoptable(workflow);
+    }
+
     /// Gives the delivery's state and SQL to the try that has waited longest for them.
     pub(super) fn adopt_next(&mut self, workflow: &Workflow, delivery: &RunInput, resources: &RunResources) {
         let all = self.running.iter().map(|(it, _)| it);
-        // No other step may change what a released try has read, unless the function has stopped waiting for that.
-        let has_priority = |it: &Try| it.access.is_released() && workflow.is_awaiting(it.ticket.due.id);
-        let is_reserved = all.clone().any(has_priority);
+        let adoptable = self.list_adoptable(workflow);
         let waiting = all.filter(|it| match self.adopted {
             Some(id) => id == it.ticket.due.id && !it.access.is_adopted(),
-            None => it.access.requested_at().is_some() && (!is_reserved || has_priority(it)),
+            None => it.access.requested_at().is_some() && adoptable.contains(&it.ticket.due.id),
         });
         if let Some(next) = waiting.min_by_key(|it| it.access.requested_at()) {
             next.access.adopt(delivery, resources);
@@ -262,6 +280,32 @@ impl ClaimTries {
         self.workflows.lock().get(key).is_some_and(|tries| !tries.is_empty())
     }
 
+    /// Whether a wake other than `message` has yet to take the result of a try.
+    pub(crate) fn is_pending_beside(&self, message: &Message) -> bool {
+        self.workflows
+            .lock()
+            .iter()
+            .any(|(key, tries)| !tries.is_empty() && woken_record(message).as_ref() != Some(key))
+    }
+
+    /// Whether this workflow's next turn would only wait for its tries.
+    pub(super) fn is_quiet(&self, key: &str, now: Timestamp) -> bool {
+        let mut workflows = self.workflows.lock();
+        let Some(tries) = workflows.get_mut(key) else { return false };
+        tries.refresh();
+        tries.quiet_until.is_some_and(|until| now < until)
+            && !tries.has_ended()
+            && tries
+                .running
+                .iter()
+                .all(|(it, _)| it.access.requested_at().is_none() || !tries.adoptable.contains(&it.ticket.due.id))
+    }
+
+    /// A message may have given the workflows something to do.
+    pub(super) fn note_input(&self) {
+        self.workflows.lock().values_mut().for_each(|tries| tries.quiet_until = None);
+    }
+
     /// A claim that is closing continues only for its pending tries, so no further ones join them.
     pub(crate) fn set_closing(&self, is_closing: bool) {
         self.is_closing.store(is_closing, Ordering::Relaxed);
@@ -274,4 +318,10 @@ impl ClaimTries {
     pub(crate) fn abort(&self) {
         self.workflows.lock().clear();
     }
+}
+
+/// The key of its workflow's record, if the message is a wake.
+pub(super) fn woken_record(message: &Message) -> Option<String> {
+    let Control::Wake { .. } = Control::of(message)? else { return None };
+    Some(keys::record(message.session_id.as_ref()?, keys::slot_in(message.message_id.as_ref()?.as_str())?))
 }

@@ -37,7 +37,7 @@ pub(super) enum Role {
     /// One recipient for each record.
     Signal(Vec<Recipient>),
     Wake(Trigger),
-    /// A wake with further parked messages behind it.
+    /// It moves to the end of the session's queue.
     ParkedWake,
     Answer(Option<CallFailure>),
     /// Of an earlier answer.

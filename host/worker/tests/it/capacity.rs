@@ -1,10 +1,21 @@
 //! How many runs an endpoint starts, and which come first.
 
-use std::{cell::Cell, future::pending, sync::atomic::Ordering::Relaxed, time::Duration};
+use std::{
+    cell::Cell,
+    future::pending,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use sprag_api::call::CallState;
-use sprag_core::run::{End, UnitOfWork};
-use sprag_runtime::{Headroom, waiting};
+use sprag_core::{
+    outcome::Outcome,
+    run::{End, UnitOfWork},
+};
+use sprag_runtime::{Headroom, RunInput, waiting};
 use sprag_worker::capacity::{Constraint, Growth};
 use tokio::time::sleep;
 
@@ -13,14 +24,20 @@ use crate::{
     world::{Bench, Gate, SOURCE, Setup, World, event, on_every_bench, until},
 };
 
-on_every_bench! { waiting_runs_make_room_for_others }
+on_every_bench! {
+    waiting_runs_make_room_for_others
+    a_crash_after_a_response_is_blamed_on_no_waiting_run
+}
 on_bench! { embedded_callers Embedded: a_caller_runs_while_a_backlog_has_all_slots }
 on_bench! { postgres_callers PostgresEngine: a_caller_runs_while_a_backlog_has_all_slots }
 simulated! {
     only_outside_waits_without_an_explicit_concurrency_add_slots
     a_shortage_of_memory_is_reported_and_stops_growth_until_it_ends
     a_failing_provider_gets_no_more_than_the_concurrency
-    waiting_runs_recover_from_a_crash_together
+    waiting_runs_recover_from_crashes_together
+    a_crash_late_in_a_stream_is_found_after_one_more
+    a_last_try_that_never_waits_outside_delays_others_only_for_a_while
+    a_caller_does_not_queue_for_the_processor_behind_a_backlog
 }
 
 const AMPLE: Headroom = Headroom { memory: 10_000, files: 10_000, mappings: 10_000 };
@@ -126,16 +143,110 @@ async fn a_failing_provider_gets_no_more_than_the_concurrency() {
     world.kill().await;
 }
 
-async fn waiting_runs_recover_from_a_crash_together() {
-    let (world, gate) = start(Bench::Embedded, growing(), Wait::Outside, 80).await;
-    until_started(&world, 80).await;
-    world.kill().await;
-    world.go().await;
-    until_started(&world, 80 + 64).await;
+async fn waiting_runs_recover_from_crashes_together() {
+    let (world, gate) = start(Bench::Embedded, growing(), Wait::Outside, 70).await;
+    for tries in 1..=4 {
+        until_started(&world, 70 * tries).await;
+        sleep(SETTLE).await;
+        world.kill().await;
+        world.go().await;
+    }
+    sleep(5 * SETTLE).await;
+    world.send_events("new", &["call"]).await;
     sleep(SETTLE).await;
-    let claims = world.counters.of(&world.endpoint.name).load.claims.load(Relaxed);
-    assert_eq!((world.script.began().len(), claims), (80 + 64, 64 + 4), "another crash must not involve all suspects");
-    finish(world, gate, 80).await;
+    assert_eq!((world.script.began().len(), world.outcome("call").await), (70 * 5 + 1, Some(Outcome::Completed)));
+    finish(world, gate, 71).await;
+}
+
+/// Kills the host whenever `killer` has had its responses, while two other runs wait. Returns the number of crashes.
+async fn crash_after_responses(bench: Bench, responses: usize) -> usize {
+    let provider = Gate::new();
+    let is_fatal = Arc::new(AtomicBool::new(false));
+    let shared = (provider.clone(), Arc::clone(&is_fatal));
+    let world = World::start_with(bench, growing(), move |input, _| {
+        let (provider, is_fatal) = shared.clone();
+        async move {
+            if input.event_id.as_str() == "killer" {
+                for _ in 0..responses {
+                    waiting::outside(sleep(SETTLE / 10)).await;
+                    waiting::resume().await;
+                }
+                is_fatal.store(true, Relaxed);
+                pending::<()>().await;
+            }
+            waiting::outside(provider.pass()).await;
+            waiting::resume().await;
+            (End::Done, UnitOfWork::default())
+        }
+    })
+    .await;
+    send_backlog(&world, 2).await;
+    world.send_events("k", &["killer"]).await;
+    let mut crashes = 0;
+    loop {
+        let has_failed = async || world.outcome("killer").await == Some(Outcome::Failed);
+        until("it crashes or fails", async || is_fatal.load(Relaxed) || has_failed().await).await;
+        if !is_fatal.swap(false, Relaxed) {
+            break;
+        }
+        crashes += 1;
+        // Tasks are aborted one by one, and a waiting suspect must not start in between.
+        world.tell_stop();
+        world.kill().await;
+        world.go().await;
+    }
+    provider.open();
+    world.until_outcomes(&["E0", "E1"], Outcome::Completed).await;
+    world.end().await;
+    crashes
+}
+
+async fn a_crash_after_a_response_is_blamed_on_no_waiting_run(bench: Bench) {
+    assert_eq!(crash_after_responses(bench, 2).await, 3);
+}
+
+async fn a_crash_late_in_a_stream_is_found_after_one_more() {
+    assert_eq!(crash_after_responses(Bench::Embedded, 20).await, 4);
+}
+
+async fn a_last_try_that_never_waits_outside_delays_others_only_for_a_while() {
+    let (world, gate) = start(Bench::Embedded, growing(), Wait::Inside, 1).await;
+    for tries in 1..=2 {
+        until_started(&world, tries).await;
+        world.kill().await;
+        world.go().await;
+    }
+    until_started(&world, 3).await;
+    world.send_events("new", &["call"]).await;
+    sleep(SETTLE).await;
+    assert_eq!(world.script.runs_of("call"), 0);
+    world.until_outcome("call", Outcome::Completed).await;
+    finish(world, gate, 2).await;
+}
+
+/// Each hop stands for an event that the call waits for, such as a commit or a response.
+async fn a_caller_does_not_queue_for_the_processor_behind_a_backlog() {
+    const HOPS: usize = 20;
+    let setup = Setup { concurrency: 64, ..growing() };
+    let world = World::build(Bench::Embedded, setup, async |input: RunInput, _| {
+        if input.event_id.as_str() == "call" {
+            for _ in 0..HOPS {
+                tokio::task::yield_now().await;
+            }
+        }
+        (End::Done, UnitOfWork::default())
+    })
+    .await;
+    send_backlog(&world, 150).await;
+    sleep(SETTLE).await;
+    let source = SOURCE.into();
+    let call = world.calls.call(&source, None, &|_| true, event("caller", "call"), None).await.expect("sent");
+    world.go().await;
+    world.until_completed(151).await;
+    let overtaking = world.script.ended().iter().position(|event| event == "call").expect("it has run");
+    assert!((1..=2 * HOPS).contains(&overtaking), "{overtaking} runs");
+    drop(call);
+    world.end().await;
 }
 
 async fn a_caller_runs_while_a_backlog_has_all_slots(bench: Bench) {

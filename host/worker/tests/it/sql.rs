@@ -1,14 +1,15 @@
 //! SQL of runs in the worker: it commits with the run, once, or has no effect (mode `transaction`, P35).
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
+use futures_util::FutureExt as _;
 use sprag_core::{
     action::ActionKind,
     outcome::{Outcome, kind},
     run::{End, UnitOfWork},
     sql::{Rows, Statement, StatementError, Value},
 };
-use sprag_runtime::RunInput;
+use sprag_runtime::{RunInput, execution_gate::ExecutionGate, waiting};
 
 use crate::{
     bench::on_bench,
@@ -17,6 +18,7 @@ use crate::{
 
 // The time limits of handler SQL are real.
 on_bench! { threaded embedded Embedded:
+    a_run_that_holds_the_writer_is_not_paused
     only_the_run_that_is_done_takes_effect
     a_resolver_that_is_gone_costs_the_run_nothing
 }
@@ -172,5 +174,30 @@ async fn what_is_rolled_back_can_be_done_again() {
     world.act_and_wait(ActionKind::Resubmit, "E1").await;
     world.until_outcome("E1", Outcome::Completed).await;
     assert_eq!(counted(&world).await, 2);
+    world.end().await;
+}
+
+async fn a_run_that_holds_the_writer_is_not_paused(bench: Bench) {
+    let gate = Arc::<ExecutionGate>::default();
+    let shared = Arc::clone(&gate);
+    let world = World::start_with(bench, Setup::default(), move |input, _| {
+        let gate = Arc::clone(&shared);
+        async move {
+            waiting::set_gate(&gate);
+            waiting::resume().await;
+            count_up(&input).await;
+            waiting::leave_gate();
+            tokio::select! {
+                biased;
+                _closed = gate.close() => (fails("paused"), UnitOfWork::default()),
+                () = waiting::resume() => (End::Done, UnitOfWork::default()),
+            }
+        }
+    })
+    .await;
+    world.send_events("s", &["E1"]).await;
+    world.until_outcome("E1", Outcome::Completed).await;
+    until("the run has left the gate", async || gate.close().now_or_never().is_some()).await;
+    assert_eq!(counted(&world).await, 1);
     world.end().await;
 }

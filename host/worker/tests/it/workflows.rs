@@ -9,7 +9,9 @@ mod interruptions;
 mod joins;
 mod late_input;
 mod overlap;
+mod round_trips;
 mod shared_commits;
+mod shared_sessions;
 
 use std::{
     sync::{

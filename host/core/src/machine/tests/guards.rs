@@ -38,6 +38,7 @@ fn only_a_crash_in_isolation_or_the_last_delivery_reaches_the_crash_limit() {
     let (isolated, explained) = (isolated.history.expect("a line"), explained.history.expect("a line"));
     assert_eq!(explained.error, Some(Failure::new("not-committed", "outage")));
     let crashed = HistoryLine { error: Some(Failure::new(kind::HOST_ENDED, "")), ..explained.clone() };
+    let shared = crate::machine::sharing_note(&event(), Timestamp(2)).history.expect("a line");
     let of_a_copy = HistoryLine::new("E1".into(), HistoryKind::Run, Timestamp(1));
     for (recorded, recorded_alone, deliveries, last_delivery, history, count, is_last_try) in [
         (1, false, None, false, vec![], 1, false),
@@ -45,6 +46,8 @@ fn only_a_crash_in_isolation_or_the_last_delivery_reaches_the_crash_limit() {
         (3, true, None, false, vec![], 3, true),
         (0, false, Some(5), false, vec![], 2, true),
         (0, false, Some(5), true, vec![], 5, true),
+        (0, false, Some(3), false, vec![isolated.clone(), shared.clone()], 2, true),
+        (0, false, Some(3), false, vec![isolated.clone(), shared, isolated.clone()], 3, true),
         (0, false, Some(3), false, vec![isolated], 3, true),
         (0, false, Some(3), false, vec![explained.clone()], 2, true),
         (0, false, Some(1), false, vec![explained], 0, false),
@@ -55,7 +58,7 @@ fn only_a_crash_in_isolation_or_the_last_delivery_reaches_the_crash_limit() {
         let evidence = CrashEvidence { recorded, recorded_alone, deliveries };
         assert!(!evidence.is_empty());
         let crashes = evidence.weigh(&rules(true), &Arrival { last_delivery, ..event() }, history);
-        assert_eq!(crashes, Crashes { count, is_last_try }, "{evidence:?}");
+        assert_eq!((crashes.count, crashes.is_last_try), (count, is_last_try), "{evidence:?}");
     }
     let none = CrashEvidence::default();
     assert!(none.is_empty());

@@ -278,7 +278,18 @@ impl Situation {
                 let (unit, handler, digest) = (unit.unwrap_or_default(), &"h".into(), Digest([0; 32]));
                 let (started_at, took) = (Timestamp(9), Duration::from_millis(1));
                 let reply = Some(Reply { body: "reply".into(), ..Reply::default() });
-                let ended = Ended { end, unit, reply, attempt, handler, digest, started_at, took, random: 0.5 };
+                let ended = Ended {
+                    end,
+                    unit,
+                    reply,
+                    attempt,
+                    handler,
+                    digest,
+                    started_at,
+                    took,
+                    random: 0.5,
+                    must_park: false,
+                };
                 Ok(conclude(rules, arrival, known, ended))
             }
             (next, _) => Err(next),

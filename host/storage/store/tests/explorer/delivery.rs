@@ -106,6 +106,7 @@ impl Search<'_> {
             started_at: NOW,
             took: Duration::ZERO,
             random: 0.5,
+            must_park: false,
         };
         match machine::conclude(&self.rules, arrival, known, ended) {
             Concluded::Commit(commit) => {

@@ -13,11 +13,17 @@ use tracing::debug;
 
 use crate::{
     queued_input::{QueuePosition, wait_for_messages},
-    workflows::{inputs, services::WorkflowServices},
+    workflows::{
+        inputs,
+        services::WorkflowServices,
+        tries::{ClaimTries, woken_record},
+    },
 };
 
 /// A shorter step never reads the queue.
 const DELAY: Duration = Duration::from_secs(1);
+/// How often the session's other workflows are checked for work. It needs no I/O.
+const SIBLING_CHECK: Duration = Duration::from_millis(100);
 
 pub(crate) struct QueueWatch<'a> {
     services: &'a WorkflowServices,
@@ -25,11 +31,34 @@ pub(crate) struct QueueWatch<'a> {
     delivery: &'a RunInput,
     not_before: Instant,
     position: QueuePosition,
+    siblings: Option<&'a ClaimTries>,
+    /// The records of the session's other workflows whose wakes are queued.
+    woken: Vec<String>,
+    has_plain_message: bool,
+    /// Set while a plain handler could change what a step has read.
+    pub(super) skips_plain_messages: bool,
 }
 
 impl<'a> QueueWatch<'a> {
     pub(crate) fn new(services: &'a WorkflowServices, workflow: &'a Workflow, delivery: &'a RunInput) -> Self {
-        Self { services, workflow, delivery, not_before: Instant::now() + DELAY, position: QueuePosition::default() }
+        Self {
+            services,
+            workflow,
+            delivery,
+            not_before: Instant::now() + DELAY,
+            position: QueuePosition::default(),
+            siblings: None,
+            woken: Vec::new(),
+            has_plain_message: false,
+            skips_plain_messages: false,
+        }
+    }
+
+    /// Ignores the wakes of these workflows for as long as they would only wait too.
+    pub(super) fn beside(self, siblings: &'a ClaimTries) -> Self {
+        // A signal takes several turns of each workflow, so the delays would add up.
+        let not_before = if siblings.is_pending() { Instant::now() } else { self.not_before };
+        Self { siblings: Some(siblings), not_before, ..self }
     }
 
     /// Returns at a forced cancellation of the workflow, or with `takes_any` at any message.
@@ -38,11 +67,25 @@ impl<'a> QueueWatch<'a> {
             return pending().await;
         }
         let config = &self.services.config;
-        loop {
+        while !self.has_plain_message || self.skips_plain_messages {
             sleep_until(self.not_before).await;
-            match Box::pin(wait_for_messages(config, &self.workflow.session, &mut self.position)).await {
+            let sibling_has_work = async {
+                let is_quiet =
+                    |key: &String| self.siblings.is_some_and(|it| it.is_quiet(key, self.services.now(self.delivery)));
+                while self.woken.iter().all(is_quiet) {
+                    sprag_clock::next_tick(SIBLING_CHECK).await;
+                }
+            };
+            let page = tokio::select! {
+                biased;
+                () = sibling_has_work, if !self.woken.is_empty() => return,
+                page = Box::pin(wait_for_messages(config, &self.workflow.session, &mut self.position)) => page,
+            };
+            match page {
                 Ok(messages) => {
-                    if messages.into_iter().any(|message| takes_any || self.is_forced_cancellation(message)) {
+                    let ends_wait =
+                        |message| if takes_any { self.note(&message) } else { self.is_forced_cancellation(message) };
+                    if messages.into_iter().any(ends_wait) {
                         return;
                     }
                 }
@@ -53,6 +96,21 @@ impl<'a> QueueWatch<'a> {
                 }
             }
         }
+    }
+
+    /// Returns whether the message ends the wait in any case.
+    fn note(&mut self, message: &Message) -> bool {
+        if let Some(key) = woken_record(message) {
+            self.woken.push(key);
+            return false;
+        }
+        let mut names = format::decode(message, &self.services.config.formats).event_types.to_vec();
+        names.push(message.event_type());
+        let is_input = message.is_for_workflow()
+            || names.iter().any(|name| name.as_str() == CANCEL_TYPE)
+            || self.workflow.signal_in(&names).is_some();
+        self.has_plain_message |= !is_input;
+        is_input
     }
 
     fn is_forced_cancellation(&self, message: Message) -> bool {

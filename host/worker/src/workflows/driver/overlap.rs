@@ -40,12 +40,12 @@ impl Driver<'_> {
                 None => pending().await,
             }
         });
-        let mut queue = QueueWatch::new(services, workflow, delivery);
+        let mut queue = QueueWatch::new(services, workflow, delivery).beside(self.claim_tries);
         let mut cancellations = QueueWatch::new(services, workflow, delivery);
         let mut has_other_work = false;
         loop {
             self.tries.refresh();
-            let is_held_up = has_other_work || self.tries.has_ended();
+            let is_held_up = has_other_work || (self.tries.has_ended() && !self.resources.has_unchecked_reads());
             if is_held_up {
                 self.tries.try_release(self.resources);
             }
@@ -59,6 +59,7 @@ impl Driver<'_> {
                 break;
             }
             self.tries.adopt_next(workflow, delivery, self.resources);
+            queue.skips_plain_messages = self.tries.adopted.is_some();
             tokio::select! {
                 biased;
                 () = self.tries.changed() => {}
@@ -72,6 +73,7 @@ impl Driver<'_> {
                 () = sleep(MIN_TURN), if is_held_up => {}
             }
         }
+        self.tries.note_yield(workflow, until);
         Ok(Event::StillRunning(services.now(delivery)))
     }
 
@@ -153,6 +155,7 @@ impl Driver<'_> {
             let limit_key = workflow.limit_key.clone();
             drop(workflow);
             if let Some(limiter) = services.config.limiter.as_ref().filter(|_| !has_permit) {
+                sprag_runtime::waiting::leave_gate();
                 limiter.wait_for_rates(limit_key).await;
             }
             let ended = step_run::run(&mut instance, &ticket, RunInput::clone(&input), &services, earliest).await;

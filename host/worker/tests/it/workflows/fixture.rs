@@ -39,6 +39,8 @@ pub(super) const PLAIN: &str = "invoice";
 pub(super) const POISON: &str = "poison";
 /// While this step is broken, the plain handler discards its messages.
 pub(super) const DISCARD: &str = "discard";
+/// While this step is broken, the plain handler asks for another try in five seconds.
+pub(super) const BUSY: &str = "busy";
 /// While this step is broken, it is tried again.
 pub(super) const UNREACHABLE: &str = "unreachable";
 
@@ -91,6 +93,10 @@ impl Recorder {
     async fn run_plain(self: Arc<Self>, input: RunInput) -> (End, UnitOfWork) {
         if input.message.body == Body::Data(POISON.into()) {
             return (End::DeadLetter { reason: POISON.to_owned(), text: String::new() }, UnitOfWork::default());
+        }
+        if self.broken.lock().contains(BUSY) {
+            let retry_after = Some(std::time::Duration::from_secs(5));
+            return (End::Transient { text: BUSY.to_owned(), retry_after }, UnitOfWork::default());
         }
         if self.broken.lock().contains(DISCARD) {
             return (End::Discard { reason: DISCARD.to_owned() }, UnitOfWork::default());

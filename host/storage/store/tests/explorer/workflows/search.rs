@@ -184,6 +184,7 @@ impl Search {
                 started_at: NOW,
                 took: Duration::ZERO,
                 random: 0.5,
+                must_park: false,
             };
             let Concluded::Commit(commit) = machine::conclude(&self.rules, arrival, known, ended) else {
                 panic!("a turn is transient{}", state.world.schedule)
