@@ -1,7 +1,6 @@
 //! A bad network between a host and what it needs: slow, silent for a while, or with connections that are there and carry nothing any more.
 
 mod cut;
-mod rounds;
 
 use std::{
     net::{SocketAddr, ToSocketAddrs as _},
@@ -22,8 +21,6 @@ use tokio::{
 
 use cut::Scanner;
 pub use cut::{Cut, Message};
-use rounds::RoundGate;
-pub use rounds::Rounds;
 
 /// How slow it is, each way.
 #[derive(Debug, Clone, Copy, Default)]
@@ -57,7 +54,6 @@ struct Shared {
     cut: Mutex<Option<Cut>>,
     /// A change closes the server's side of every connection.
     severed: watch::Sender<()>,
-    rounds: Arc<Rounds>,
 }
 
 impl Proxy {
@@ -76,7 +72,6 @@ impl Proxy {
             is_postgres: AtomicBool::default(),
             cut: Mutex::default(),
             severed: watch::Sender::new(()),
-            rounds: Arc::default(),
         });
         let accepting = Arc::clone(&shared);
         runtime.spawn(async move {
@@ -116,10 +111,6 @@ impl Proxy {
     /// Sends new connections to another server.
     pub fn redirect(&self, to: SocketAddr) {
         *self.shared.to.lock() = to;
-    }
-
-    pub fn rounds(&self) -> &Rounds {
-        &self.shared.rounds
     }
 
     pub fn address(&self) -> SocketAddr {
@@ -184,16 +175,14 @@ impl Shared {
         let era = self.era.load(SeqCst);
         let (from_client, to_client) = client.into_split();
         let (from_server, to_server) = server.into_split();
-        let gate = RoundGate::new(&self.rounds);
-        let (mut severed, ask) =
-            (self.severed.subscribe(), Arc::clone(&self).ask(from_client, to_server, gate.clone()));
+        let (mut severed, ask) = (self.severed.subscribe(), Arc::clone(&self).ask(from_client, to_server));
         let asking = tokio::spawn(async move {
             tokio::select! {
                 () = ask => {}
                 _ = severed.changed() => {}
             }
         });
-        let stuck = self.answer(from_server, to_client, era, gate).await;
+        let stuck = self.answer(from_server, to_client, era).await;
         if stuck.is_some() {
             self.stuck.fetch_add(1, SeqCst);
         }
@@ -204,10 +193,9 @@ impl Shared {
         }
     }
 
-    async fn ask(self: Arc<Self>, mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin, gate: RoundGate) {
+    async fn ask(self: Arc<Self>, mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) {
         let (mut piece, mut scanner) = (vec![0; 16 << 10], Scanner::default());
         while let Ok(length @ 1..) = from.read(&mut piece).await {
-            gate.note_request();
             self.check_trigger(&piece[..length]);
             let (before_cut, rest) = piece[..length].split_at(self.check_cut(&mut scanner, &piece[..length]));
             if to.write_all(before_cut).await.is_err() {
@@ -244,12 +232,10 @@ impl Shared {
         mut from: R,
         mut to: W,
         era: u64,
-        gate: RoundGate,
     ) -> Option<(R, W)> {
         let mut piece = vec![0; 16 << 10];
         while let Ok(length @ 1..) = from.read(&mut piece).await {
             self.slow(length).await;
-            gate.wait_for_next_round().await;
             let is_frozen = self.era.load(SeqCst) > era;
             let carried = if is_frozen { length / 2 } else { length };
             if to.write_all(&piece[..carried]).await.is_err() {

@@ -14,7 +14,6 @@ mod python_builds;
 mod removal;
 mod repair;
 mod repeats;
-mod round_trips;
 mod rust_replays;
 mod shared_commits;
 mod signals;

@@ -175,7 +175,7 @@ impl Behind {
         let role = server.database().role().await;
         let store: Arc<dyn Store> = match &server {
             Server::Postgres(database) => {
-                let options = postgres_options(database, &role);
+                let options = postgres_options(database.url(), &role);
                 Arc::new(PostgresStore::open(options).await.expect("the database opens"))
             }
             Server::SqlServer(fake) => {
@@ -193,7 +193,7 @@ impl Behind {
 
     /// The engine of a second host.
     pub(crate) async fn open_engine(&self) -> PostgresEngine {
-        let options = postgres::Options { pool_size: 2, ..postgres_options(self.server.database(), &self.role) };
+        let options = postgres::Options { pool_size: 2, ..postgres_options(self.server.database().url(), &self.role) };
         PostgresEngine::open(options).await.expect("the database opens")
     }
 
@@ -203,12 +203,12 @@ impl Behind {
     }
 }
 
-fn postgres_options(database: &Database, role: &str) -> postgres::Options {
+fn postgres_options(url: &str, role: &str) -> postgres::Options {
     postgres::Options {
         sql_role: Some(role.to_owned()),
         statement_timeout: HANG_GUARD,
         connect_timeout: HANG_GUARD,
-        ..postgres::Options::new(database.url())
+        ..postgres::Options::new(url)
     }
 }
 
@@ -293,9 +293,13 @@ pub(crate) async fn parts(bench: Bench, setup: &Setup, dir: &std::path::Path) ->
         Bench::PostgresEngine => {
             let database = migrated_database().await;
             let role = database.role().await;
+            let url = match &setup.proxy {
+                Some(proxy) => proxy.listen(database.url(), dir),
+                None => database.url().to_owned(),
+            };
             // By default the server aborts the transaction of a host that stalls for 2 s.
             let idle_limit = Some(HANG_GUARD);
-            let options = postgres::Options { pool_size: 4, idle_limit, ..postgres_options(&database, &role) };
+            let options = postgres::Options { pool_size: 4, idle_limit, ..postgres_options(&url, &role) };
             let engine = PostgresEngine::open(options).await.expect("the database opens");
             engine.declare(assembly::entities(setup)).await.expect("the entities are valid");
             Parts {

@@ -44,6 +44,7 @@ use crate::{
     assembly,
     bench::{Behind, Memory, Parts, Served, parts},
     observed::ObservedEngine,
+    round_proxy::RoundProxy,
     waiting::{is_time_virtual, poll, wait_limit},
 };
 
@@ -87,6 +88,8 @@ pub(crate) struct Setup {
     pub(crate) purges: bool,
     pub(crate) inbox: bool,
     pub(crate) runs_ahead: bool,
+    /// The PostgreSQL engine connects through this.
+    pub(crate) proxy: Option<RoundProxy>,
 }
 
 impl Default for Setup {
@@ -115,6 +118,7 @@ impl Default for Setup {
             purges: true,
             inbox: true,
             runs_ahead: false,
+            proxy: None,
         }
     }
 }
@@ -235,11 +239,13 @@ impl World {
                 is_shared: bench == Bench::ServiceBus,
             })),
         };
-        let observed = Arc::new(ObservedEngine::new(inner, bench, &setup));
+        let observed = Arc::new(ObservedEngine::new(Arc::clone(&inner), bench, &setup));
         let commits = CrashingEngine::new(Arc::clone(&observed) as _);
+        // The wrappers hide that the engine is shared, which changes the worker's round trips.
+        let served = if setup.proxy.is_some() { inner } else { Arc::new(commits.clone()) as _ };
         let endpoint = EndpointConfig {
             sql: bench.sql().map(Into::into),
-            ..assembly::endpoint(&setup, Arc::clone(&transport) as _, Arc::clone(&store), Arc::new(commits.clone()))
+            ..assembly::endpoint(&setup, Arc::clone(&transport) as _, Arc::clone(&store), served)
         };
         let counters: Arc<CountersByEndpoint> = Arc::default();
         let operations = assembly::operations(&setup, &endpoint, &script, &counters);
