@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use sprag_tests::host::Host;
 
-use super::fixture::{Engine, Project, RUST, answer, call, count, go, signal};
+use super::fixture::{Engine, Project, RUST, answer, call, count, go, message, signal};
 
 const SELECT: &str = "SELECT count(*) FROM sales";
 const INSERT: &str = "INSERT INTO sales VALUES (1)";
@@ -16,6 +16,7 @@ fn on_the_embedded_engine() {
     call(&host, "setup", &setup, "50s").ok();
     it_loses_races(&project, &host);
     it_commits_once_after_other_work(&project, &host);
+    it_commits_nothing_from_an_outdated_row(&project, &host);
 }
 
 #[test]
@@ -27,6 +28,7 @@ fn on_postgresql() {
     let host = project.run();
     it_loses_races(&project, &host);
     it_commits_once_after_other_work(&project, &host);
+    it_commits_nothing_from_an_outdated_row(&project, &host);
 }
 
 /// Its request is held. It then increments the state key `name`, and inserts a row.
@@ -43,7 +45,11 @@ fn it_loses_races(project: &Project, host: &Host) {
     let timer = json!({ "seq": [go(), { "sleep": 1 }] });
     let step = json!({ "step": "rival", "post": project.provider.url("step/rival") });
     for (name, rival) in [("timer", timer), ("step", step)] {
-        let script = json!({ "seq": [{ "race": [slow_step(project, name), rival] }, project.step(name, "fallback")] });
+        let mut slow = slow_step(project, name);
+        if name == "step" {
+            slow["actions"][0] = json!({ "get": "setting" });
+        }
+        let script = json!({ "seq": [{ "race": [slow, rival] }, project.step(name, "fallback")] });
         call(host, name, &script, "1ms");
         project.provider.wait_for_requests(name, 1);
         match name {
@@ -71,4 +77,17 @@ fn it_commits_once_after_other_work(project: &Project, host: &Host) {
     assert_eq!(count(host, "join"), 2);
     assert_eq!(project.provider.keys("join"), ["0"]);
     assert_eq!(project.provider.keys("total"), ["2"]);
+}
+
+fn it_commits_nothing_from_an_outdated_row(project: &Project, host: &Host) {
+    project.provider.hold("copy");
+    let post = json!({ "post": project.provider.url("copy") });
+    let copy = json!({ "step": "copy", "actions": [{ "query": SELECT }, post, { "set": "copy" }] });
+    call(host, "copy", &json!({ "all": [copy, go()] }), "1ms");
+    project.provider.wait_for_requests("copy", 1);
+    host.send("work", &[message("copy", "Plain", json!({ "actions": [{ "execute": INSERT }] }))]);
+    signal(host, "copy", "Go", "1");
+    project.provider.accept("copy");
+    answer(host, "copy").ok();
+    assert_eq!(count(host, "copy"), 4, "one more than the three rows");
 }

@@ -25,6 +25,15 @@ pub(super) const MIN_TURN: Duration = Duration::from_millis(250);
 pub(crate) struct RunResources {
     pub(crate) locks: Arc<RunLocks>,
     pub(crate) transaction: Option<Arc<Transaction>>,
+    /// Its try is not released, or it could meet a new conflict in every delivery.
+    pub(crate) follows_conflict: bool,
+}
+
+impl RunResources {
+    /// Whether the adopted try would have to be repeated after a release.
+    pub(super) fn has_unchecked_reads(&self) -> bool {
+        self.transaction.as_deref().is_some_and(Transaction::has_unchecked_reads)
+    }
 }
 
 pub(super) struct TurnAccess {
@@ -83,6 +92,7 @@ impl TurnAccess {
         let mut state = self.state.lock();
         let is_idle = |adoption: &Arc<Adoption>| Arc::strong_count(adoption) == 1 && adoption.at.elapsed() >= MIN_TURN;
         state.is_released = state.adoption.as_ref().is_some_and(is_idle)
+            && !resources.follows_conflict
             && resources.transaction.as_deref().is_none_or(Transaction::can_move)
             && resources.locks.give_up_unneeded();
         if state.is_released {
