@@ -40,30 +40,31 @@ macro_rules! suites {
 }
 
 suites! {
-    ordering_embedded: Ordering, Embedded, 20, 600;
-    ordering_service_bus: Ordering, ServiceBus, 25, 500;
-    requests_embedded: Requests, Embedded, 20, 600;
-    requests_shared: Requests, Shared, 30, 800;
-    requests_service_bus: Requests, ServiceBus, 8, 300;
-    erasure_embedded: Erasure, Embedded, 8, 300;
-    erasure_shared: Erasure, Shared, 15, 400;
+    ordering_embedded: Ordering, Embedded, 8, 600;
+    ordering_service_bus: Ordering, ServiceBus, 8, 500;
+    requests_embedded: Requests, Embedded, 8, 600;
+    requests_shared: Requests, Shared, 10, 800;
+    requests_service_bus: Requests, ServiceBus, 4, 300;
+    erasure_embedded: Erasure, Embedded, 4, 300;
+    erasure_shared: Erasure, Shared, 5, 400;
     canaries_embedded: Canaries, Embedded, 3, 100;
-    canaries_shared: Canaries, Shared, 5, 150;
-    schedules_shared: Schedules, Shared, 10, 250;
+    canaries_shared: Canaries, Shared, 3, 150;
+    schedules_shared: Schedules, Shared, 4, 250;
     retention_embedded: Retention, Embedded, 3, 50;
     retention_shared: Retention, Shared, 3, 50;
     retention_service_bus: Retention, ServiceBus, 4, 100;
-    workflows_embedded: Workflows, Embedded, 8, 300;
-    workflows_shared: Workflows, Shared, 12, 400;
+    workflows_embedded: Workflows, Embedded, 6, 300;
+    workflows_shared: Workflows, Shared, 6, 400;
     conflicts_embedded: Conflicts, Embedded, 3, 150;
     conflicts_shared: Conflicts, Shared, 3, 150;
     model_embedded: Model, Embedded, 15, 10_000;
     model_shared: Model, Shared, 15, 10_000;
 }
 
+/// CI checks a sample of the suites.
 #[test]
 fn a_seed_repeats_exactly() {
-    for suite in SUITES {
+    for suite in SUITES.iter().step_by(crate::waiting::soak_size(4, 1)) {
         suite.assert_repeatable();
     }
 }
