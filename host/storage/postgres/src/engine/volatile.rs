@@ -21,7 +21,6 @@ use sprag_transport::{Awaited, Error, Receipt, SentCall, VolatileCall};
 use super::{
     calls::{Durability, Insert},
     catalog::{Catalog, Entity},
-    change::Change,
     local_claims::{LocalClaims, Reservation},
     new_call::NewCall,
     queues::{Queues, transport_error},
