@@ -12,9 +12,11 @@ const UPDATE_VIEWS = "if ($memory.buffer !== heapBuffer) updateViews();";
 const VIEWS = `
   let heapBuffer;
   let heap;
+  let heapWords;
   function updateViews() {
     heapBuffer = $memory.buffer;
     heap = new Uint8Array(heapBuffer);
+    heapWords = new Uint32Array(heapBuffer);
     dv = new DataView(heapBuffer);
   }
 `;
@@ -32,6 +34,9 @@ const REPLACEMENTS = [
     /^\s*(valData\d+) = new Uint8Array\((val\d+)\.buffer .*\s+const (out\d+) = new Uint8Array\(\$memory\.buffer, (\w+), .*\s+\3\.set\(\1\);$/gm,
     "if ($2.BYTES_PER_ELEMENT === 1) heap.set($2, $4); else { $& }",
   ],
+  [/(?<=\.decode\(new Uint8Array\()\$memory\.buffer/g, "heapBuffer"],
+  // The engine has freed the previous call's arena.
+  [/^async function export_.*?\{/gm, "$& arena = 0;"],
   // An empty list needs no allocation, only an aligned address.
   [/(var result\d+ = )(\$realloc\(0, 0, (\d), (len\d+) \* \d+\))/g, "$1$4 === 0 ? $3 : $2"],
   // An address is always aligned to one byte.
@@ -65,7 +70,20 @@ const RESOURCE_REPLACEMENTS = [
   [/throw (new ComponentError\(retCopy\.val\))/g, 'throw retCopy.val?.tag === "closed" ? STREAM_CLOSED : $1'],
 ];
 
+/** @type {[RegExp, string][]} A world need not have fields of all these types. */
+const FIELD_REPLACEMENTS = [
+  // An index costs a third of a call. The canonical ABI aligns every field.
+  [/\bdv\.getUint8\((\w+ \+ \d+), true\)/g, "heap[$1]"],
+  [/\bdv\.getUint32\((\w+ \+ \d+), true\)/g, "heapWords[($1) >>> 2]"],
+  [/\bdv\.getInt32\((\w+ \+ \d+), true\) >>> 0/g, "heapWords[($1) >>> 2]"],
+  [/\bdv\.setInt8\((\w+ \+ \d+), (.*), true\);$/gm, "heap[$1] = $2;"],
+  [/\bdv\.set(?:Int|Uint)32\((\w+ \+ \d+), (.*), true\);$/gm, "heapWords[($1) >>> 2] = $2;"],
+  [/(?<!function )\btoUint32\((\w+)\)/g, "($1 >>> 0)"],
+];
+
 const IMPORT_FUNCTION = /^function import_[^]*?^\}/gm;
+const IMPORT_CALL = /^.*\$import_[\w$]+\(.*$/m;
+const SMALL_BYTES = 256;
 const BYTES_ALLOCATION = /^\s*var (ptr\d+) = \$realloc\(0, 0, 1, (len\d+) \* 1\);/gm;
 
 // The engine frees an import's arguments only when `handle` returns, which for a workflow can be after thousands of
@@ -92,8 +110,65 @@ function freeArguments(importFunction) {
   if (!importFunction.includes("$realloc")) return importFunction;
   return importFunction
     .replace(/^function import_sprag_handler_workflow\w+\$(?:next|report)\(.*\{/, "$& $$realloc = recordAllocation;")
-    .replace(BYTES_ALLOCATION, "$& if ($2 > 256 && $$realloc === engineRealloc) allocations.push($1);")
-    .replace(/^.*\$import_[\w$]+\(.*$/m, "$& if (allocations.length > 0) freeAllocations();");
+    .replace(BYTES_ALLOCATION, `$& if ($2 > ${SMALL_BYTES} && $$realloc === engineRealloc) allocations.push($1);`)
+    .replace(IMPORT_CALL, "$& if (allocations.length > 0) freeAllocations();");
+}
+
+/** Most steps and requests pass some of these. They must be ASCII, and fit in a slot. */
+const COMMON_STRINGS = ["application/json", "accept", "*/*", "content-type", "POST", "GET", "text/plain;charset=UTF-8"];
+const SLOT_BYTES = 24;
+const COMMON_BYTES = COMMON_STRINGS.length * SLOT_BYTES;
+const ARENA_BYTES = 1024;
+
+// Small arguments share one allocation, which starts with the common strings. A workflow reuses it after each import.
+const ARENA = `
+  const commonStrings = ${JSON.stringify(COMMON_STRINGS)};
+  const commonBytes = TEXT_ENCODER_UTF8.encode(commonStrings.map((text) => text.padEnd(${SLOT_BYTES})).join(""));
+  let arena = 0;
+  let arenaUsed = 0;
+  let storedLength = 0;
+  function createArena() {
+    arena = engineRealloc(0, 0, 8, ${ARENA_BYTES});
+    arenaUsed = ${COMMON_BYTES};
+    ${UPDATE_VIEWS}
+    heap.set(commonBytes, arena);
+  }
+  function allocate(alignment, size) {
+    if (arena === 0) createArena();
+    if (size <= ${SMALL_BYTES} && arenaUsed + size <= ${ARENA_BYTES}) {
+      const address = arena + arenaUsed;
+      arenaUsed += (size + 7) & ~7;
+      return address;
+    }
+    const address = $realloc(0, 0, alignment, size);
+    ${UPDATE_VIEWS}
+    return address;
+  }
+  // Returns the address, and sets storedLength.
+  function storeString(text) {
+    const slot = commonStrings.indexOf(text);
+    if (slot >= 0) {
+      if (arena === 0) createArena();
+      storedLength = text.length;
+      return arena + slot * ${SLOT_BYTES};
+    }
+    if (typeof text !== "string") throw new TypeError("expected a string, received [" + typeof text + "]");
+    const bytes = TEXT_ENCODER_UTF8.encode(text);
+    storedLength = bytes.length;
+    const address = allocate(1, storedLength);
+    heap.set(bytes, address);
+    return address;
+  }
+`;
+const STRING_ARGUMENT = /var encodeRes = _utf8AllocateAndEncode\((\w+),.*\s+var (ptr\d+)=.*\s+var (len\d+) =.*/g;
+
+/** @type {(importFunction: string) => string} */
+function useArena(importFunction) {
+  if (!importFunction.includes("$realloc")) return importFunction;
+  return importFunction
+    .replace(STRING_ARGUMENT, "var $2 = storeString($1), $3 = storedLength;")
+    .replace(/\$realloc\(0, 0, (.*)/g, (_, rest) => `allocate(${rest.replace(UPDATE_VIEWS, "")}`)
+    .replace(IMPORT_CALL, `$& if ($$realloc !== engineRealloc) arenaUsed = ${COMMON_BYTES};`);
 }
 
 /** The engine expects a promise from every export. */
@@ -152,6 +227,17 @@ const refuseImports = (imports) => `
     };
   }`;
 
+/**
+ * The interpreter looks up a global by its name on every use, but a function's variable by its position.
+ * @type {(script: string) => string}
+ */
+function inFunctionScope(script) {
+  const exports = script.match(/(?<=^(?:async )?function )export_[\w$]+/gm);
+  return `(function ({ Array, BigInt, Uint8Array }) { ${script}
+    Object.assign(globalThis, { bindExports, ${exports} });
+  })(globalThis);`;
+}
+
 /** @type {(bindings: string) => string} */
 export function tuneBindings(bindings) {
   const hasResources = bindings.includes("$resource_import$");
@@ -159,17 +245,19 @@ export function tuneBindings(bindings) {
     if (bindings.search(pattern) < 0) throw new Error(`the generated bindings do not contain ${pattern}`);
     bindings = bindings.replace(pattern, replacement);
   }
-  bindings = bindings.replace(IMPORT_FUNCTION, freeArguments);
+  for (const [pattern, replacement] of FIELD_REPLACEMENTS) bindings = bindings.replace(pattern, replacement);
+  bindings = bindings.replace(IMPORT_FUNCTION, (code) => useArena(freeArguments(code)));
   const imports = [...new Set(bindings.match(/\$import_[\w$]+/g))];
   const destructors = new Set(bindings.match(/\$resource_import\$[\w$]+/g));
-  return (
+  return inFunctionScope(
     HOST +
-    VIEWS +
-    CALL_HANDLER +
-    bindings +
-    ARGUMENTS +
-    ENGINE +
-    warmUpScript([...imports, ...destructors]) +
-    refuseImports(imports)
+      VIEWS +
+      CALL_HANDLER +
+      bindings +
+      ARGUMENTS +
+      ARENA +
+      ENGINE +
+      warmUpScript([...imports, ...destructors]) +
+      refuseImports(imports),
   );
 }
