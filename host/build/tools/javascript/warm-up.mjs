@@ -24,7 +24,6 @@ function createFakes(memory, realloc) {
   const text = (value) => [store([...value].map((character) => character.charCodeAt(0))), value.length];
   const json = () => text('{"a":1}');
   let reads = 0;
-  let requestId = 0;
   let instructions = 0;
   // A workflow of one step: `run-step`, `resume` with its result, and `stop`.
   const workflow = [
@@ -39,9 +38,11 @@ function createFakes(memory, realloc) {
     next: instruct,
     report: instruct,
     endStep: instruct,
-    start: (id) => ((requestId = id), words()),
-    // One part, with the head and the whole body.
-    wait: () => words(words(requestId, 1, 200, ...text("content-type: application/json\r\n"), ...json(), 1), 1),
+    // One part for the first request, with the head and the whole body.
+    wait(ids) {
+      const id = new Uint32Array(memory.buffer, ids, 1)[0];
+      return words(words(id, 1, 200, ...text("content-type: application/json\r\n"), ...json(), 1), 1);
+    },
     outputStream$method$checkWrite: () => words(0, 0, 65536),
     futureIncomingResponse$method$get: () => words(1),
     incomingResponse$method$status: () => 200,

@@ -34,6 +34,7 @@ const REDIRECT_MODES = ["follow", "manual", "error"];
 const SIMPLE_NAME = /^[\w-]+$/;
 /** Printable ASCII that needs no trimming. */
 const SIMPLE_VALUE = /^[!-~](?:[ -~]*[!-~])?$/;
+const TEXT_TYPE = "text/plain;charset=UTF-8";
 const encoder = new TextEncoder();
 
 /**
@@ -164,9 +165,15 @@ function insertField(fields, name, value) {
 
 /**
  * Undefined unless the headers are a plain object in which nothing has to be converted, combined, removed or refused.
- * @type {(headers: any) => Fields | undefined}
+ * Adds the default fields.
+ * @type {(headers: any, hasText: boolean) => Fields | undefined}
  */
-function toSimpleFields(headers) {
+function toSimpleFields(headers, hasText) {
+  if (headers === undefined) {
+    /** @type {Fields[0]} */
+    const accept = ["accept", "*/*"];
+    return hasText ? [accept, ["content-type", TEXT_TYPE]] : [accept];
+  }
   if (!isPlainObject(headers)) return undefined;
   /** @type {Fields} */
   const fields = [];
@@ -179,6 +186,8 @@ function toSimpleFields(headers) {
     if (name === "accept-encoding" || CONNECTION_HEADER.test(name)) return undefined;
     if (!insertField(fields, name, value)) return undefined;
   }
+  insertField(fields, "accept", "*/*");
+  if (hasText) insertField(fields, "content-type", TEXT_TYPE);
   return fields;
 }
 
@@ -203,17 +212,15 @@ function prepareSimpleCall(input, init = {}) {
   if (!isPlainObject(init)) return undefined;
   const keys = Object.keys(init);
   for (let index = 0; index < keys.length; index++) if (!SIMPLE_OPTIONS.includes(keys[index])) return undefined;
-  const { method = "GET", headers = {}, body = null, signal = null, redirect = "follow" } = init;
+  const { method = "GET", headers, body = null, signal = null, redirect = "follow" } = init;
   if (!SIMPLE_METHODS.includes(method) || !REDIRECT_MODES.includes(redirect)) return undefined;
   if (signal !== null && (!(signal instanceof AbortSignal) || signal.aborted)) return undefined;
   const isText = typeof body === "string";
   if (body !== null && (method === "GET" || method === "HEAD" || !(isText || body instanceof Uint8Array)))
     return undefined;
   const url = toSimpleUrl(input);
-  const fields = toSimpleFields(headers);
+  const fields = toSimpleFields(headers, isText);
   if (!url || !fields) return undefined;
-  insertField(fields, "accept", "*/*");
-  if (isText) insertField(fields, "content-type", "text/plain;charset=UTF-8");
   // The copy keeps a later change out of a redirected request.
   const bytes = body === null ? undefined : isText ? encoder.encode(body) : new Uint8Array(body);
   return {

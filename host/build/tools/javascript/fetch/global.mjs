@@ -39,8 +39,11 @@ beforeEachRun.push(forgetRequests);
 const ownFetch = fetch;
 if (host.imports["sprag:handler/http"]) {
   runtime.warmUps.push(async () => {
+    // Waiting for several requests and for one takes different code.
+    const first = ownFetch("http://127.0.0.1:1/a", { method: "POST", body: "b" });
     const response = await ownFetch("https://a/b", { method: "POST", headers: { C: "d", B: "e" }, body: "f" });
     if (response.ok && response.headers.get("content-type")) await response.json();
+    await (await first).text();
     forgetRequests();
   });
 }

@@ -31,6 +31,7 @@ const MALFORMED_REQUEST_CODES = ["HTTP-request-method-invalid", "HTTP-request-he
 const waiters = new Map();
 let isTurnQueued = false;
 let lastId = 0;
+const latestId = new Uint32Array(new ArrayBuffer(4));
 
 function queueTurn() {
   if (!isTurnQueued) queueTask(takeTurn);
@@ -40,7 +41,10 @@ function queueTurn() {
 function takeTurn() {
   isTurnQueued = false;
   if (waiters.size === 0) return;
-  const ids = new Uint32Array([...waiters.keys()]);
+  // Iterating is slow, and usually only the latest request is open.
+  const isLatestOnly = waiters.size === 1 && waiters.has(lastId);
+  latestId[0] = lastId;
+  const ids = isLatestOnly ? latestId : new Uint32Array([...waiters.keys()]);
   /** @type {Part[]} */
   const parts = wait(ids, hasTasks() ? TURN_MILLISECONDS : undefined);
   for (let index = 0; index < parts.length; index++) deliver(parts[index]);
@@ -57,9 +61,9 @@ function deliver(part) {
 /** Forgets the requests that an earlier run or a workflow's step left open, without resuming its code. */
 export function abandonExchanges() {
   if (!start) return wasi.abandonExchanges();
-  cancelTask(takeTurn);
+  if (isTurnQueued) cancelTask(takeTurn);
   isTurnQueued = false;
-  waiters.clear();
+  if (waiters.size > 0) waiters.clear();
 }
 
 /** @type {(tag: string, detail?: string) => object} */
