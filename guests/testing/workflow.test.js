@@ -596,3 +596,24 @@ test("only a step reports progress, and its limits must be positive", async () =
     assert.match(started.text, /(timeout|maxAttempts) must be/);
   }
 });
+
+test("Promise.all gives the same results after the same promise jobs for an array and for an iterator", async () => {
+  const run = (toParts) => async (w) => {
+    const events = [];
+    for (const code of [() => 1, fail(failed("declined"))]) {
+      const first = w.step("first", () => 0);
+      const last = w.step("last", code);
+      const join = Promise.all(toParts([last, first, last])).catch(kindOf);
+      const joined = join.then((result) => events.push(result));
+      let chain = last.catch(kindOf);
+      for (const job of [1, 2, 3]) chain = chain.then(() => events.push(job));
+      await joined;
+      await chain;
+    }
+    return events;
+  };
+  for (const toParts of [(parts) => parts.values(), (parts) => parts]) {
+    const { flow } = await start(run(toParts));
+    assert.deepEqual(flow().output, [1, [1, 0, 1], 2, 3, 1, "declined", 2, 3]);
+  }
+});

@@ -58,7 +58,7 @@ export function handler(functions) {
       const message = new Message(raw, envelope.payload());
       const run = Object.hasOwn(functions, message.eventType) ? functions[message.eventType] : functions['*'];
       try {
-        if (run instanceof WorkflowDefinition) return run.execute(message).catch(fail);
+        if (run instanceof WorkflowDefinition) return run.execute(message, fail);
         if (signals.has(message.eventType)) {
           throw failed('no-handler', `${message.eventType} is a workflow's signal, which needs an endpoint with sessions`);
         }

@@ -20,6 +20,8 @@ import { hooks } from "./workflow-scheduler.js";
 /** @import { Join } from "./workflow-promises.js" */
 /** @typedef {(this: PromiseConstructor, values: Iterable<unknown>) => Promise<unknown>} Combinator */
 
+const arrayIterator = Array.prototype[Symbol.iterator];
+
 /** @type {Record<string, (node: WaitNode) => Join>} When each combinator ends before all of its parts have. */
 const JOINS = {
   all: (node) => ({ node, onRejected: (error) => node.decide(levelAfter(error, DETACHED)) }),
@@ -61,6 +63,45 @@ function leaveRace(race, unsubscribes) {
   return promise;
 }
 
+/** @type {(values: any) => values is Operation[]} */
+function arePendingOperations(values) {
+  if (!Array.isArray(values) || values[Symbol.iterator] !== arrayIterator) return false;
+  for (let index = 0; index < values.length; index++) {
+    const value = values[index];
+    if (!(value instanceof Operation) || value.completion !== undefined) return false;
+  }
+  return values.length > 0;
+}
+
+/**
+ * `Promise.all` without an iterator or a promise for each part. A pending operation calls its subscribers directly, so
+ * the promise jobs are those of the built-in method.
+ * @type {(type: PromiseConstructor, operations: Operation[]) => Promise<unknown[]>}
+ */
+function joinOperations(type, operations) {
+  const node = new WaitNode(BACKGROUND);
+  const promise = createPromise(type, (fulfil, fail) => {
+    let remaining = operations.length;
+    const results = new Array(remaining);
+    /** @param {unknown} error */
+    const reject = (error) => {
+      node.decide(levelAfter(error, DETACHED));
+      fail(error);
+    };
+    for (let index = 0; index < operations.length; index++) {
+      /** @param {unknown} value */
+      const resolve = (value) => {
+        results[index] = value;
+        if (--remaining === 0) fulfil(results);
+      };
+      node.waitAlsoFor(operations[index]);
+      operations[index].subscribe({ resolve, reject });
+    }
+  });
+  Reflect.set(promise, NODE, node);
+  return promise;
+}
+
 /** @type {(name: string) => Combinator} */
 function trackCombinator(name) {
   /** @type {Combinator} */
@@ -68,6 +109,8 @@ function trackCombinator(name) {
   const isRace = name === "race" || name === "any";
   return function (values) {
     if (!isRace && !hooks.isActive) return original.call(this, values);
+    const isPlainAll = name === "all" && this === Promise && this.resolve === resolveUnlessOperation;
+    if (isPlainAll && arePendingOperations(values)) return joinOperations(this, values);
     /** @type {(() => void)[]} */
     const unsubscribes = [];
     /** @type {unknown[]} */

@@ -268,19 +268,21 @@ export class Execution {
     this.#step = {};
     trackStepNumbers();
     hooks.isActive = false;
-    const completion = complete(code, this.#endStepAfterJobs, key);
-    if (completion === undefined) return undefined;
-    if (isIdle()) return this.#endStep(completion);
-    this.#endStepAfterJobs(completion);
-    return undefined;
+    const completion = complete(code, (late) => this.#createFollower(() => this.#endStepAfterJobs(late))(), key);
+    return completion && this.#endStepAfterJobs(completion);
   }
 
-  /** @param {Completion} completion */
-  #endStepAfterJobs = (completion) => {
+  /**
+   * If there is nothing to wait for, returns the host's next instruction.
+   * @type {(completion: Completion) => Variant | undefined}
+   */
+  #endStepAfterJobs(completion) {
+    if (isIdle()) return this.#endStep(completion);
     const endStep = () =>
       this.#endStep(withUnhandledRejection(completion, scheduler.takeUnhandledRejections()) ?? completion);
     scheduler.afterJobs(this.#createFollower(endStep));
-  };
+    return undefined;
+  }
 
   /** @type {(completion: Completion) => Variant} */
   #endStep(completion) {

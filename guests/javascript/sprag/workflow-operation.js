@@ -40,25 +40,7 @@ const NO_OWNERS = Object.freeze([]);
 
 /** It is not a real promise, so its failure is not an unhandled rejection while the function waits for another. */
 export class Operation {
-  /** Whether the function has ever waited for it. */
-  isObserved = false;
   #owner;
-  /** @type {Subscriber[]} */
-  subscribers = [];
-  isAbandoned = false;
-  /** @type {Completion | undefined} */
-  completion;
-  level = DETACHED;
-  epoch = executors.count;
-  waiters = [0, 0, 0, 0, 0];
-  inertWaiters = 0;
-  /** @type {import("./workflow-queues.js").Work["owners"]} */
-  owners = NO_OWNERS;
-  /** As the host knows it. */
-  attention = "awaited";
-  /** Whether the function has awaited it at the time of a report. */
-  wasAwaited = false;
-  needsReview = false;
 
   /**
    * @param {Owner} owner
@@ -67,8 +49,27 @@ export class Operation {
    */
   constructor(owner, id, definition) {
     this.#owner = owner;
+    // In a handler's engine, a class field takes about three times as long as an assignment.
     this.id = id;
     this.definition = definition;
+    /** Whether the function has ever waited for it. */
+    this.isObserved = false;
+    /** @type {Subscriber[]} */
+    this.subscribers = [];
+    this.isAbandoned = false;
+    /** @type {Completion | undefined} */
+    this.completion = undefined;
+    this.level = DETACHED;
+    this.epoch = executors.count;
+    this.waiters = [0, 0, 0, 0, 0];
+    this.inertWaiters = 0;
+    /** @type {import("./workflow-queues.js").Work["owners"]} */
+    this.owners = NO_OWNERS;
+    /** As the host knows it. */
+    this.attention = "awaited";
+    /** Whether the function has awaited it at the time of a report. */
+    this.wasAwaited = false;
+    this.needsReview = false;
   }
 
   requestReview() {

@@ -28,6 +28,7 @@ export class Report {
   #unattended = new Set();
   /** @type {Set<Operation>} The open sleeps and receives among them that have lost a race, oldest first. */
   #idleLosers = new Set();
+  #latestId = 0;
   #wasStalled = false;
   #respondsToLoser = false;
 
@@ -40,6 +41,7 @@ export class Report {
   add(operation) {
     const { id, definition } = operation;
     this.open.set(id, operation);
+    this.#latestId = id;
     this.commands.push({ tag: "open", val: { id, operation: definition.describe() } });
     if (definition.note) this.notes.push({ tag: definition.note.tag, val: [id, definition.note.val] });
     if (definition.limits) this.notes.push({ tag: "limits", val: [id, definition.limits] });
@@ -113,6 +115,9 @@ export class Report {
     for (let index = 0; index < this.#changed.length; index++) {
       if (isAttended(this.#changed[index])) return false;
     }
+    // An iterator is slow in a handler's engine, and the latest part of a join usually ends last.
+    const latest = this.open.get(this.#latestId);
+    if (latest !== undefined && isAttended(latest)) return false;
     for (const operation of this.open.values()) {
       if (isAttended(operation)) return false;
     }

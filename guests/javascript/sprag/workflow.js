@@ -9,6 +9,7 @@ import { parseJson, toInputJson, toStateJson } from "./json.js";
 import { captureArguments } from "./workflow-arguments.js";
 import { Cancelled } from "./workflow-errors.js";
 import { Execution, Restart, toDocument } from "./workflow-execution.js";
+import { nativeThen } from "./workflow-promises.js";
 
 /** @import { Document } from "./workflow-execution.js" */
 /** @import { Variant } from "./workflow-operation.js" */
@@ -70,11 +71,15 @@ class Workflow extends WorkflowDefinition {
     host.declare(eventType, this.receives);
   }
 
-  /** @param {Message} message */
-  execute(message) {
+  /** @type {(message: Message, fail: (error: unknown) => never) => Promise<unknown>} */
+  execute(message, fail) {
     const execution = new Execution();
     const run = this.#run;
-    return execution.start(() => run(new WorkflowContext(execution, this.receives), message));
+    const stopped = execution.start(() => run(new WorkflowContext(execution, this.receives), message));
+    // The function may still be running, but the callbacks that return its result to the host need no tracking.
+    const result = nativeThen.call(stopped, undefined, fail);
+    result.then = nativeThen;
+    return result;
   }
 }
 
@@ -246,6 +251,15 @@ function decodeSignal({ tag, val }) {
   return tag === "received" ? new Message(val.message, val.payload) : undefined;
 }
 
-// `sprag build` runs this against a fake host, which asks for the step and then returns its result.
-const warmUp = handler({ "": workflow(async (w) => ({ a: await w.step("b", () => ({ c: 1 })) })) });
-Reflect.get(globalThis, Symbol.for("sprag.runtime"))?.warmUps?.push(warmUp.handle);
+// `sprag build` runs each of these against a fake host, which asks for the one step and then returns its result. The
+// engine loads a built-in such as `Array.from` on its first call, which every instance would otherwise repeat.
+/** @type {WorkflowFunction[]} */
+const WARM_UPS = [
+  async (w) => ({ a: await w.step("b", () => ({ c: 1 })) }),
+  async (w) => {
+    const names = Array.from({ length: 1 }, (_, index) => `a${index}`);
+    await Promise.all(names.map((name) => w.step(name, async () => ({ b: await true }))));
+  },
+];
+const warmUps = Reflect.get(globalThis, Symbol.for("sprag.runtime"))?.warmUps;
+for (const run of WARM_UPS) warmUps?.push(handler({ "": workflow(run) }).handle);
