@@ -171,13 +171,13 @@ export const cases = {
     result: 1,
   },
   "a job's receive takes a cancellation before a later signal, also beside another job's step": {
-    run(w) {
+    async run(w) {
       const enqueue = queues["awaiting worker"](2);
       const tasks = [() => next(w, "A"), () => slowStep(w, { cancellable: false })];
-      return Promise.race(tasks.map((task) => enqueue(task))).catch(nameOf);
+      return [await Promise.race(tasks.map((task) => enqueue(task))).catch(nameOf), await next(w, "A")];
     },
     events: [CANCEL, ["A", 1], 1010],
-    result: "Cancelled",
+    result: ["Cancelled", 1],
   },
   "a loser is raced again": {
     async run(w) {
