@@ -4,8 +4,8 @@
 //! work: computing, state and SQL. Response data renews that allowance, so a try can process a long stream. Other waits
 //! refill it only by their own length, so a short sleep does not save a busy loop.
 //!
-//! Time without a CPU is free until a run has computed for a tenth of `limits.time`, so an overloaded host fails no
-//! short run. After that it counts, or many busy loops would prolong each other without bound.
+//! Time without a CPU is free during a run's first time slices, so an overloaded host fails no short run. After that it
+//! counts, or many busy loops would prolong each other.
 //!
 //! Deadlines only move later. A timer therefore needs no notification: it checks again when it fires.
 
@@ -26,7 +26,7 @@ const DEFAULT_STEP_TIMEOUT: Duration = Duration::from_secs(300);
 const PAUSED_CHECK: Duration = Duration::from_millis(50);
 /// A guest yields this often. A slice that lasts longer was preempted by the operating system.
 const TIME_SLICE: Duration = Duration::from_millis(10);
-const MIN_PROTECTED_WORK: Duration = Duration::from_millis(50);
+const PROTECTED_SLICES: u32 = 6;
 
 /// Points in time are readings of `stopwatch`.
 pub(crate) struct RunClock {
@@ -51,8 +51,8 @@ struct Activity {
     waiting_since: Option<Duration>,
     /// The guest is suspended only to let other tasks run.
     has_yielded: bool,
-    /// How much longer the run can compute before time without a CPU counts.
-    protected_work: Duration,
+    /// How many more slices can end with a yield before time without a CPU counts.
+    protected_slices: u32,
     /// Set while the guest is being polled: the end of the part that has been accounted for.
     slice_start: Option<Duration>,
     /// The task that drives the guest.
@@ -73,7 +73,7 @@ impl RunClock {
     /// For a run on a thread of its own, where a long slice can also be file I/O.
     pub(crate) fn start_blocking(limit: Duration) -> Arc<Self> {
         let clock = Self::start(limit);
-        clock.activity.lock().protected_work = Duration::ZERO;
+        clock.activity.lock().protected_slices = 0;
         clock
     }
 
@@ -83,8 +83,8 @@ impl RunClock {
     }
 
     fn new(limit: Duration, kind: Kind) -> Arc<Self> {
-        let protected_work = MIN_PROTECTED_WORK.max(limit / 10);
-        let activity = Mutex::new(Activity { work_deadline: limit, protected_work, ..Activity::default() });
+        let activity =
+            Mutex::new(Activity { work_deadline: limit, protected_slices: PROTECTED_SLICES, ..Activity::default() });
         Arc::new(Self { stopwatch: Stopwatch::start(), limit, kind, activity })
     }
 
@@ -176,11 +176,10 @@ impl RunClock {
     }
 
     fn account_for_slice(&self, activity: &mut Activity) {
-        let Some(start) = activity.slice_start.filter(|_| !activity.protected_work.is_zero()) else { return };
+        let Some(start) = activity.slice_start.filter(|_| activity.protected_slices > 0) else { return };
         let length = self.stopwatch.elapsed().saturating_sub(start);
         let computed = length.min(TIME_SLICE);
         self.stopwatch.discount(length - computed);
-        activity.protected_work = activity.protected_work.saturating_sub(computed);
         activity.slice_start = Some(start + computed);
     }
 
@@ -189,6 +188,7 @@ impl RunClock {
         self.account_for_slice(&mut activity);
         activity.slice_start = None;
         if take(&mut activity.has_yielded) {
+            activity.protected_slices = activity.protected_slices.saturating_sub(1);
             self.begin_cpu_wait(&mut activity);
         } else if self.kind != Kind::Run && activity.store_due.is_none() {
             activity.waiting_since = Some(self.stopwatch.elapsed());
@@ -196,7 +196,7 @@ impl RunClock {
     }
 
     fn begin_cpu_wait(&self, activity: &mut Activity) {
-        if !activity.protected_work.is_zero() {
+        if activity.protected_slices > 0 {
             activity.cpu_wait.get_or_insert_with(|| self.stopwatch.pause());
         }
     }
@@ -334,9 +334,9 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn time_without_a_cpu_is_free_for_the_first_tenth_of_the_limit() {
+    async fn time_without_a_cpu_is_free_during_the_first_slices() {
         let clock = RunClock::start(TIME_SLICE * 100);
-        for slice in 1..=10 {
+        for slice in 1..=PROTECTED_SLICES {
             clock.begin_slice(Waker::noop());
             sleep(LIMIT).await;
             assert_eq!(clock.remaining_work(), TIME_SLICE * (100 - slice));
