@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use sprag_tests::host::Host;
 
-use super::fixture::{Engine, Project, RUST, answer, call, count, go, message, signal};
+use super::fixture::{Engine, Project, RUST, answer, call, count, go, signal};
 
 const SELECT: &str = "SELECT count(*) FROM sales";
 const INSERT: &str = "INSERT INTO sales VALUES (1)";
@@ -85,7 +85,9 @@ fn it_commits_nothing_from_an_outdated_row(project: &Project, host: &Host) {
     let copy = json!({ "step": "copy", "actions": [{ "query": SELECT }, post, { "set": "copy" }] });
     call(host, "copy", &json!({ "all": [copy, go()] }), "1ms");
     project.provider.wait_for_requests("copy", 1);
-    host.send("work", &[message("copy", "Plain", json!({ "actions": [{ "execute": INSERT }] }))]);
+    let insert = json!({ "actions": [{ "execute": INSERT }] });
+    let queued = host.api().post("/api/call/work?type=Plain&session=copy&timeout=1ms", "insert", &insert);
+    assert_eq!(queued.expect("the host responds").status, 202);
     signal(host, "copy", "Go", "1");
     project.provider.accept("copy");
     answer(host, "copy").ok();
