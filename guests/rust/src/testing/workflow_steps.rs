@@ -152,3 +152,37 @@ impl TestHost {
         output.statements.extend(run.output.statements);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures_util::StreamExt as _;
+    use futures_util::stream::FuturesUnordered;
+
+    use super::*;
+    use crate::workflow::{Context, Phase, Workflow};
+    use crate::{Handler, Message, context};
+
+    async fn process(w: &Context, tries: u32) -> Result<(), Error> {
+        w.step("slow", |_| if context::attempt() < tries { Err(Failure::transient("down")) } else { Ok(()) }).await?;
+        w.step("log", |_| Ok(())).await
+    }
+
+    async fn process_all(w: Context, _: Message) -> Result<usize, Error> {
+        Ok(FuturesUnordered::from_iter((1..=6).map(|tries| process(&w, tries))).count().await)
+    }
+
+    struct Flows;
+
+    impl Handler for Flows {
+        const WORKFLOWS: &[Workflow] = &[Workflow::new("Flow", &process_all)];
+    }
+
+    #[test]
+    fn a_set_that_stays_polled_opens_each_step_once() {
+        let mut host = TestHost::new::<Flows>();
+        host.deliver(Message::new("Flow", ""));
+        host.advance(Duration::from_secs(60));
+        assert_eq!(host.workflow("Flow").phase, Phase::Completed);
+        assert_eq!(host.records[0].journal.operations, 12);
+    }
+}
