@@ -488,3 +488,151 @@ for (const [name, create] of Object.entries(queues)) {
     result: [1, 2],
   };
 }
+
+/** A lock that its holder releases in its own `finally` block. */
+function createMutex(size = 1) {
+  const { acquire, release } = createSlots(size);
+  return async (task) => {
+    await new Promise((resolve) => void acquire(resolve));
+    try {
+      return await task();
+    } finally {
+      release();
+    }
+  };
+}
+
+/** The step's result has a shape that no preview can guess. */
+async function approve(w, type) {
+  const value = await next(w, type);
+  return (await w.step(`approve ${type}`, () => ({ values: [value] }))).values[0];
+}
+
+const locks = { mutex: createMutex, worker: queues["awaiting worker"], finally: queues["release in finally"] };
+
+for (const [name, create] of Object.entries(locks)) {
+  cases[`only the loser whose slot is needed takes a signal: ${name}`] = {
+    async run(w) {
+      const enqueue = create();
+      const needed = enqueue(() => approve(w, "B"));
+      await Promise.race([create()(() => approve(w, "A")), approve(w, "A"), needed, w.sleep(100)]);
+      return [await enqueue(() => next(w, "A")), await needed];
+    },
+    events: [100, ["A", 1], ["B", 2]],
+    result: [1, 2],
+  };
+  cases[`either of two losers can free a slot: ${name}`] = {
+    async run(w) {
+      const enqueue = create(2);
+      const losers = ["A", "B"].map((type) => enqueue(() => approve(w, type)));
+      await Promise.race([...losers, w.sleep(100)]);
+      await enqueue(() => w.sleep(10));
+      return [await losers[1], await next(w, "A")];
+    },
+    events: [100, ["B", 1], ["A", 2], 10],
+    result: [1, 2],
+  };
+  cases[`a needed loser continues beside another queue's job and a listener: ${name}`] = {
+    async run(w) {
+      const enqueue = create();
+      collect(w, []);
+      const loser = enqueue(() => approve(w, "B"));
+      await Promise.race([loser, w.sleep(100)]);
+      return [await Promise.race([enqueue(async () => "free"), create()(() => next(w, "A"))]), await loser];
+    },
+    events: [100, ["B", 1]],
+    result: ["free", 1],
+  };
+  cases[`a cancellation that comes through a loser's promise does not end the compensation: ${name}`] = {
+    async run(w) {
+      const enqueue = create();
+      const loser = enqueue(() => next(w, "A"));
+      await Promise.race([loser, w.sleep(100)]);
+      try {
+        await enqueue(async () => {});
+        await loser;
+      } catch {
+        return w.step("refund", () => "refunded");
+      }
+    },
+    events: [100, CANCEL],
+    result: "refunded",
+  };
+  cases[`a cancellation frees a loser's slot for the compensation: ${name}`] = {
+    async run(w) {
+      const enqueue = create();
+      await Promise.race([enqueue(() => next(w, "A")), w.sleep(100)]);
+      await Promise.race([enqueue(async () => {}), w.sleep(HOUR)]).catch(identity);
+      return enqueue(() => w.step("refund", () => "refunded"));
+    },
+    events: [100, CANCEL],
+    result: "refunded",
+  };
+  cases[`a loser does not keep a cancellation from the job that waits for its slot: ${name}`] = {
+    async run(w) {
+      const enqueue = create();
+      const losers = [1, 2].map(() => enqueue(() => next(w, "A")));
+      await Promise.race([next(w, "B"), ...losers, w.sleep(100)]);
+      const error = await enqueue(() => w.step("charge", () => "charged")).catch(nameOf);
+      await w.sleep(10);
+      return error;
+    },
+    events: [100, CANCEL, 10],
+    result: "Cancelled",
+  };
+}
+
+cases["the function waits for all of a queue's losers, beside a listener and another loser"] = {
+  async run(w) {
+    const values = [];
+    let notify;
+    const idle = new Promise((resolve) => (notify = resolve));
+    const job = async () => values.push(await next(w, "B")) === 2 && notify();
+    collect(w, []);
+    await Promise.race([next(w, "B"), job(), job(), w.sleep(100)]);
+    await idle;
+    return [...values, await next(w, "B")];
+  },
+  events: [100, ["B", 1], ["B", 2], ["B", 3]],
+  result: [1, 2, 3],
+};
+
+cases["a loser passes a cancellation to the function once"] = {
+  async run(w) {
+    let outcomes;
+    const finished = new Promise((resolve, reject) => (outcomes = { resolve, reject }));
+    await Promise.race([next(w, "A").catch((error) => outcomes.reject(error)), w.sleep(10)]);
+    const error = await finished.catch(nameOf);
+    await w.sleep(10);
+    return error;
+  },
+  events: [10, CANCEL, 10],
+  result: "Cancelled",
+};
+
+cases["a needed loser continues although it also waits for operations that it has opened earlier"] = {
+  async run(w) {
+    const enqueue = createMutex();
+    const loser = enqueue(async () => {
+      const second = w.receive("B");
+      await Promise.all([w.receive("A"), w.sleep(500)]);
+      await second;
+    });
+    await Promise.race([loser, w.sleep(100)]);
+    return Promise.race([enqueue(async () => "free"), w.sleep(HOUR)]);
+  },
+  events: [100, ["A", 1], 500, ["B", 2]],
+  result: "free",
+};
+
+cases["a loser that would report its errors to the function takes no signal"] = {
+  async run(w) {
+    const enqueue = createMutex();
+    let fail;
+    const failure = new Promise((_, reject) => (fail = reject));
+    await Promise.race([approve(w, "A").catch((error) => fail(error)), enqueue(() => next(w, "B")), w.sleep(100)]);
+    return Promise.race([failure, enqueue(() => next(w, "A"))]);
+  },
+  events: [100, ["A", 1], ["B", 2]],
+  result: 1,
+};

@@ -74,3 +74,16 @@ test("the losers of a long loop stay within the limit of open operations, and an
   };
   assert.equal((await play(run, [["A", 7]])).output, 7);
 });
+
+test("a workflow fails with its signal kept if no preview shows which loser it waits for", async () => {
+  const run = async (w) => {
+    let finish;
+    const finished = new Promise((resolve) => (finish = resolve));
+    const check = async (type) => (await w.receive(type)) && (await w.step(type, () => ({ ok: true }))).ok;
+    await Promise.race([check("A"), check("B").then((ok) => ok && finish()), w.sleep(10)]);
+    await finished;
+  };
+  const flow = await play(run, [10, ["A", 1]]);
+  assert.deepEqual([flow.phase, flow.tries], ["failed", []]);
+  assert.match(flow.error.text, /await the loser's own promise/);
+});

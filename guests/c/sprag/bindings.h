@@ -713,6 +713,18 @@ typedef uint8_t sprag_handler_workflow_attention_t;
 #define SPRAG_HANDLER_WORKFLOW_ATTENTION_BACKGROUND 1
 // Nothing. It takes no signal and no cancellation. A step still runs, and a timeout still counts.
 #define SPRAG_HANDLER_WORKFLOW_ATTENTION_IDLE 2
+// Of a `receive` that would be idle, but that may hold a lock or a slot which the function waits for. It takes a
+// signal only if no other `receive` does, and a preview shows that the function depends on it.
+#define SPRAG_HANDLER_WORKFLOW_ATTENTION_CONTINGENT 3
+
+// An instance that the host discards gets a contingent receive's signal first. It responds with `attention` notes:
+// `background` takes the signal, and `idle` leaves it in the mailbox until the function gets another outcome.
+typedef uint8_t sprag_handler_workflow_preview_t;
+
+// Is the receive needed once the other contingent ones have ended? Without a note for it, `alone` follows.
+#define SPRAG_HANDLER_WORKFLOW_PREVIEW_AFTER_OTHERS 0
+// Does the receive suffice to continue the function?
+#define SPRAG_HANDLER_WORKFLOW_PREVIEW_ALONE 1
 
 typedef struct {
   bool is_some;
@@ -813,6 +825,11 @@ typedef struct {
   sprag_handler_workflow_note_t *ptr;
   size_t len;
 } sprag_handler_workflow_list_note_t;
+
+typedef struct {
+  bool is_some;
+  sprag_handler_workflow_preview_t val;
+} sprag_handler_workflow_option_preview_t;
 
 typedef struct {
   bool is_some;
@@ -917,6 +934,8 @@ extern void sprag_handler_workflow_report(sprag_handler_workflow_list_command_t 
 extern void sprag_handler_workflow_describe_error(sprag_handler_workflow_error_details_t *details);
 // The `data` of the `failed` outcome that the function has just got.
 extern bool sprag_handler_workflow_error_data(bindings_string_t *ret);
+// Set if the signal that the function has just got is only a preview.
+extern bool sprag_handler_workflow_get_preview(sprag_handler_workflow_preview_t *ret);
 extern void sprag_handler_workflow_end_step(sprag_handler_workflow_step_result_t *tried, sprag_handler_workflow_instruction_t *ret);
 // The workflow of this type in the session of the message or query. None if it has not started, or has expired.
 extern bool sprag_handler_workflow_get_progress(bindings_string_t *event_type, sprag_handler_workflow_progress_t *ret);

@@ -1,6 +1,7 @@
 // Makes `await` and the static methods of `Promise` aware of a workflow's operations.
 
 import { BACKGROUND, DETACHED, LOST, WaitNode } from "./workflow-attention.js";
+import { traceCancellation } from "./workflow-cancellation.js";
 import { Operation } from "./workflow-operation.js";
 import {
   NODE,
@@ -153,6 +154,7 @@ function runAsync(type, start) {
     hooks.context = context;
     try {
       generator ??= start();
+      if (isError) traceCancellation(node, input);
       const { done, value } = isError ? generator.throw(input) : generator.next(input);
       if (done) {
         resolve(adopt(value, node));

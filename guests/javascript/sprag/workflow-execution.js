@@ -11,11 +11,13 @@ import { forgetStepNumbers, toJson, toStateJson, trackStepNumbers } from "./json
 import { findResponse } from "./library-errors.js";
 import { findUnreadableMessage } from "./message-errors.js";
 import { AWAITED, LOST, WaitNode } from "./workflow-attention.js";
+import { CancellationRelay } from "./workflow-cancellation.js";
 import { installCombinators } from "./workflow-combinators.js";
 import { Cancelled, decodeFailure, encodeErrorData, findWrappedFailures, isCancellation } from "./workflow-errors.js";
 import { Operation } from "./workflow-operation.js";
+import { Preview } from "./workflow-preview.js";
 import { NativePromise, setContinuation, withContext } from "./workflow-promises.js";
-import { Report, hasLost } from "./workflow-report.js";
+import { Report, levelOf } from "./workflow-report.js";
 import { hooks, scheduler } from "./workflow-scheduler.js";
 
 /** @import { Completion, Definition, Variant } from "./workflow-operation.js" */
@@ -31,7 +33,7 @@ const hasHooks = scheduler.promiseHooks !== undefined;
 /** Of a signal: the id of the receive that has taken it. */
 const RECEIVE = Symbol("receive");
 const LOSER_HAS_RECEIVED =
-  "a receive that has lost a race took a signal, because the workflow waits for something that may depend on it, " +
+  "a receive that has lost a race took a signal, because the workflow waits for something that depends on it, " +
   "such as its slot in a queue; use the receive's timeout option in place of the race";
 
 const encoder = new TextEncoder();
@@ -56,6 +58,10 @@ export class Execution {
   #hasReceived = false;
   /** @type {unknown} A cancellation that has ended code which nothing awaits. */
   #unhandledCancellation;
+  /** @type {CancellationRelay | undefined} */
+  #relay;
+  /** @type {Generator<Variant, Variant[]> | undefined} Gives the instructions during a preview. */
+  #preview;
   /** @type {Map<Operation, unknown>} The errors of failed operations that the function has not awaited. */
   #earlyFailures = new Map();
   /** @type {Completion | undefined} */
@@ -174,10 +180,12 @@ export class Execution {
     return withUnhandledRejection(this.#completion, failures);
   }
 
-  /** @type {(completion: Completion | undefined) => Variant} */
+  /** @type {(completion: Completion | undefined) => Variant | undefined} */
   #sendCommands(completion) {
     const { report } = this;
     report.updateQueues();
+    if (this.#preview) return followPreview(this.#preview);
+    if (this.#relay && !completion && this.#relayCancellation(this.#relay)) return this.#reportWhenIdle();
     // The function awaits a promise that only the cancelled code would have resolved.
     if (this.#unhandledCancellation && report.isStalled()) completion ??= { error: this.#unhandledCancellation };
     if (completion) {
@@ -193,6 +201,21 @@ export class Execution {
     report.commands = [];
     report.notes = [];
     return host.report(commands, notes);
+  }
+
+  /**
+   * Returns whether an operation has got the cancellation, so that the function can continue.
+   * @param {CancellationRelay} relay
+   */
+  #relayCancellation(relay) {
+    const { report } = this;
+    const targets = relay.takeTargets(report.findUnsent(), (operation) => levelOf(operation) === AWAITED);
+    for (const operation of targets) {
+      report.withdraw(operation);
+      report.finish(operation);
+      operation.settle({ error: relay.error });
+    }
+    return targets.length > 0;
   }
 
   /** The host does not begin a step that is opened together with the end. */
@@ -227,11 +250,29 @@ export class Execution {
       }
       if (tag === "run-step") {
         instruction = this.#runStep(val.id, val.key);
+        continue;
+      }
+      const preview = val.outcome.tag === "received" ? this.#beginPreview(val.id, val.outcome) : undefined;
+      if (preview) {
+        instruction = followPreview(preview);
       } else {
         this.#resume(val.id, val.outcome);
         instruction = this.#reportWhenIdle();
       }
     }
+  }
+
+  /**
+   * Returns undefined if the signal is to be delivered.
+   * @type {(id: number, signal: Variant) => Generator<Variant, Variant[]> | undefined}
+   */
+  #beginPreview(id, signal) {
+    const receive = this.report.find(id);
+    if (receive?.attention !== "contingent" || this.#preview) return undefined;
+    const kind = host.getPreview();
+    if (kind === undefined) return undefined;
+    this.#preview = new Preview(this.report, signal, () => this.#completion !== undefined).run(receive, kind);
+    return this.#preview;
   }
 
   /** @type {(id: number, outcome: Variant) => void} */
@@ -244,6 +285,10 @@ export class Execution {
       if (!operation.isObserved && !(completion.error instanceof Cancelled)) {
         this.#earlyFailures.set(operation, completion.error);
       }
+      if (completion.error instanceof Cancelled) {
+        this.#relay ??= new CancellationRelay(completion.error);
+        this.#relay.add(completion.error, this.report.isLoser(operation));
+      }
       const isIdleLoser = operation.level === LOST && operation.attention === "idle" && !operation.isAbandoned;
       // The host then leaves a failed callee to an operator, and delivers the failure again later.
       if (outcome.tag === "failed" && (!operation.isObserved || isIdleLoser)) {
@@ -251,8 +296,10 @@ export class Execution {
       }
     } else if (outcome.tag === "received") {
       this.#hasReceived = true;
-      const isLoser = operation.level !== AWAITED && (hasLost(operation) || this.report.queues.isResumed(operation));
-      if (isLoser) log.warn(LOSER_HAS_RECEIVED);
+      if (operation.attention === "contingent") {
+        log.warn(LOSER_HAS_RECEIVED);
+        this.report.continueLoser(operation);
+      }
       Object.defineProperty(completion.value, RECEIVE, { value: id });
     }
     operation.settle(completion);
@@ -297,6 +344,12 @@ export class Execution {
     this.#step = undefined;
     return host.endStep(result);
   }
+}
+
+/** @type {(preview: Generator<Variant, Variant[]>) => Variant} */
+function followPreview(preview) {
+  const next = preview.next();
+  return next.done ? host.report([], next.value) : next.value;
 }
 
 /**

@@ -4,6 +4,7 @@
 // A journal depends on the order of promise jobs, so nothing here adds or removes a job.
 
 import { BACKGROUND, DRAINING, LOST, WaitNode, executors } from "./workflow-attention.js";
+import { traceCancellation } from "./workflow-cancellation.js";
 import { isCancellation } from "./workflow-errors.js";
 import { hooks } from "./workflow-scheduler.js";
 
@@ -167,6 +168,14 @@ function withObserver(observe, callback) {
   };
 }
 
+/** @type {(node: WaitNode, onRejected: (error: unknown) => unknown) => typeof onRejected} */
+function withTrace(node, onRejected) {
+  return (error) => {
+    traceCancellation(node, error);
+    return onRejected(error);
+  };
+}
+
 /** @type {(owner: WaitNode | undefined, code: () => unknown) => unknown} */
 function withOwner(owner, code) {
   const outer = currentOwner;
@@ -197,6 +206,7 @@ function trackCallback(callback, node, context) {
   if (typeof callback !== "function") return undefined;
   const owner = currentOwner;
   const run = (/** @type {unknown} */ result) => {
+    traceCancellation(node, result);
     const value = owner === undefined || owner.isDecided ? callback(result) : withOwner(owner, () => callback(result));
     return adopt(value, node);
   };
@@ -220,13 +230,13 @@ export function trackThen(promise, source, then, onFulfilled, onRejected) {
   if (currentJoin !== undefined) {
     currentJoin.node.waitAlsoFor(source);
     const fulfil = withObserver(currentJoin.onFulfilled, onFulfilled);
-    return then.call(promise, fulfil, withObserver(currentJoin.onRejected, onRejected));
+    return then.call(promise, fulfil, withTrace(currentJoin.node, withObserver(currentJoin.onRejected, onRejected)));
   }
   const caller = hooks.findAsyncCaller?.(onFulfilled, onRejected);
   const waiter = onFulfilled?.[WAITER] ?? (caller && nodeOf(caller));
   if (waiter !== undefined) {
     waiter.waitFor(source);
-    return then.call(promise, onFulfilled, onRejected);
+    return then.call(promise, onFulfilled, onRejected && withTrace(waiter, onRejected));
   }
   const node = new WaitNode(BACKGROUND);
   const race = onFulfilled?.[RACE];
@@ -331,8 +341,10 @@ hooks.trackExecutor = (executor) => {
       /** @param {unknown} error */
       const fail = (error) => {
         if (isForwarded) return;
+        if (race.isDecided) traceCancellation(race, error);
         race.decide(levelAfter(error, LOST));
         callbacks.decide(levelAfter(error, DRAINING));
+        if (job?.isSettled === false) job.isRejected = true;
         job?.settle();
         reject(error);
       };

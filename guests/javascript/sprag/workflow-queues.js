@@ -5,7 +5,8 @@
 // race. The asynchronous context connects them: a task starts in its own job's executor, or when an earlier job ends.
 //
 // A loser keeps its slot. Closures hide which instance of a queue a job belongs to, so that is found by elimination: a
-// job waits behind a loser if no other job of the same library is running.
+// job waits behind a loser if no other job of the same library is running. That can be the wrong loser, so its
+// receives take a signal only after a preview.
 
 import { AWAITED, BACKGROUND, DETACHED, DRAINING, LOST, WaitNode, reaches } from "./workflow-attention.js";
 
@@ -117,6 +118,7 @@ class Queue {
 export class Job extends WaitNode {
   needsReview = false;
   isSettled = false;
+  isRejected = false;
   isResumed = false;
   /** Whether promises connect it with its task. Its other operations are then background code. */
   isLinked = false;
@@ -309,6 +311,23 @@ export class Queues {
     const isUnused = (/** @type {Job} */ job) => !job.isSettled && job.isInert;
     while (deferreds.length > 0 && !isUnused(deferreds[deferreds.length - 1].job)) deferreds.pop();
     return deferreds.findLast(({ job, outer }) => isUnused(job) && outer === context && job.epoch <= task.epoch);
+  }
+
+  /** Whether the function awaits a promise that only a callback can resolve. */
+  get isBlocked() {
+    if (this.#bySource === undefined) return false;
+    const isBlocked = (/** @type {Job} */ job) => job.level === AWAITED && !waitsForOperation(job);
+    return some(
+      this.#bySource.values(),
+      ({ waiting, running }) => some(running, isBlocked) || some(waiting, isBlocked),
+    );
+  }
+
+  /** The jobs for which a loser may continue: the awaited ones, and those of background code that need a slot. */
+  findDependentJobs() {
+    return [...(this.#bySource?.values() ?? [])].flatMap(({ waiting, running, needsSlot }) =>
+      [...waiting, ...running].filter((job) => job.level === AWAITED || (needsSlot && job.isInBacklog)),
+    );
   }
 
   /**

@@ -28,7 +28,12 @@ export class Report {
   #unattended = new Set();
   /** @type {Set<Operation>} The open sleeps and receives among them that have lost a race, oldest first. */
   #idleLosers = new Set();
+  /** @type {Set<Operation> | undefined} The losing receives on which the function may depend. */
+  #contingent;
+  /** @type {Set<Operation> | undefined} The operations with which losers process the signals that they have taken. */
+  #needed;
   #latestId = 0;
+  #wasBlocked = false;
   #wasStalled = false;
   #respondsToLoser = false;
 
@@ -48,6 +53,17 @@ export class Report {
     this.review(operation);
   }
 
+  /** The open operations that the host has not seen yet. */
+  findUnsent() {
+    return this.commands.flatMap(({ tag, val }) => (tag === "open" && this.open.get(val.id)) || []);
+  }
+
+  /** @param {Operation} operation One that the host has not seen yet. */
+  withdraw({ id }) {
+    this.commands = this.commands.filter(({ tag, val }) => tag !== "open" || val.id !== id);
+    this.notes = this.notes.filter(({ val }) => val[0] !== id);
+  }
+
   /** @param {Operation} operation */
   abandon(operation) {
     if (operation.isAbandoned) return;
@@ -55,6 +71,7 @@ export class Report {
     if (!operation.definition.isCall) this.open.delete(operation.id);
     if (operation.definition.code) this.#abandonedSteps.set(operation.id, operation);
     this.#idleLosers.delete(operation);
+    this.#contingent?.delete(operation);
     this.commands.push({ tag: "abandon", val: operation.id });
   }
 
@@ -83,6 +100,7 @@ export class Report {
     if (operation.isAbandoned) this.#abandonedSteps.delete(operation.id);
     this.#respondsToLoser = operation.level === LOST;
     this.#trigger = operation;
+    this.#contingent?.delete(operation);
     if (operation.level >= BACKGROUND && operation.owners.length === 0) return;
     for (const owner of operation.owners) owner.dependents.delete(operation);
     this.#unattended.delete(operation);
@@ -98,6 +116,21 @@ export class Report {
 
   updateQueues() {
     this.queues.update(this.#trigger, this.open);
+  }
+
+  /** @param {Operation} receive A contingent one that has taken a signal. */
+  continueLoser(receive) {
+    this.#needed ??= new Set();
+    this.#needed.add(receive);
+  }
+
+  /**
+   * Whether the operation runs at most because the function may depend on it.
+   * @param {Operation} operation
+   */
+  isLoser(operation) {
+    if (operation.level === AWAITED) return false;
+    return levelOf(operation) < BACKGROUND || hasLost(operation) || this.queues.isResumed(operation);
   }
 
   /** Call it before `end`, which waits for every running step that is not abandoned. */
@@ -127,18 +160,24 @@ export class Report {
   /** Adds the notes and commands for what has changed. Call it when the function cannot continue. */
   addAttention() {
     const changed = this.#changed;
+    if (this.#trigger && this.#needed?.delete(this.#trigger)) this.#addNeeded(this.#needed);
+    this.#contingent?.forEach((operation) => operation.level >= BACKGROUND && this.review(operation));
     // Usually the function awaits every operation that it has opened.
     let count = 0;
     while (count < changed.length && isAwaitedAsReported(changed[count])) changed[count++].wasAwaited = true;
-    if (count > 0 && count === changed.length && !this.#wasStalled) {
+    if (count > 0 && count === changed.length && this.#unattended.size === 0) {
       while (count > 0) changed[--count].needsReview = false;
       this.#changed = [];
       return;
     }
     // A stalled function awaits a promise that only a loser's callback can resolve, so losers count as background code.
     const isStalled = this.isStalled();
-    if (isStalled !== this.#wasStalled) this.#unattended.forEach((operation) => this.review(operation));
+    const isBlocked = this.queues.isBlocked && !this.#hasAttendedStep();
+    if (isStalled !== this.#wasStalled || isBlocked !== this.#wasBlocked) {
+      this.#unattended.forEach((operation) => this.review(operation));
+    }
     this.#wasStalled = isStalled;
+    this.#wasBlocked = isBlocked;
     for (let index = 0; index < changed.length; index++) {
       if (changed[index].completion === undefined) this.#attend(changed[index]);
       changed[index].needsReview = false;
@@ -152,8 +191,24 @@ export class Report {
     }
   }
 
+  /** @param {Set<Operation>} needed */
+  #addNeeded(needed) {
+    for (const operation of this.findUnsent()) {
+      if (!operation.definition.isReceive && this.isLoser(operation)) needed.add(operation);
+    }
+  }
+
+  /** A step ends by itself, and a preview after each of a pool's steps would replay the journal each time. */
+  #hasAttendedStep() {
+    for (const operation of this.open.values()) {
+      if (operation.definition.code && isAttended(operation)) return true;
+    }
+    return false;
+  }
+
   /** @param {Operation} operation */
   #attend(operation) {
+    if (operation.level === AWAITED) this.#needed?.delete(operation);
     operation.wasAwaited ||= operation.level === AWAITED;
     if (isAwaitedAsReported(operation)) return;
     for (const { dependents } of operation.owners) {
@@ -165,13 +220,23 @@ export class Report {
     this.#unattended.delete(operation);
     if (operation.subscribers.length > 0) {
       if (level < BACKGROUND) this.#unattended.add(operation);
-      if (this.#wasStalled) level = BACKGROUND;
+      if (this.#wasStalled || this.#needed?.has(operation)) level = BACKGROUND;
       if (level === LOST || (level === DRAINING && isLosingWait(operation))) this.#suspend(operation);
       else if (operation.isAbandoned) this.reopen(operation);
     }
-    if (operation.isAbandoned || operation.attention === ATTENTION[level]) return;
-    operation.attention = ATTENTION[level];
-    this.notes.push({ tag: "attention", val: [operation.id, operation.attention] });
+    this.#contingent?.delete(operation);
+    if (operation.isAbandoned) return;
+    const attention = this.#isContingent(operation, level) ? "contingent" : ATTENTION[level];
+    if (attention === "contingent") (this.#contingent ??= new Set()).add(operation);
+    if (operation.attention === attention) return;
+    operation.attention = attention;
+    this.notes.push({ tag: "attention", val: [operation.id, attention] });
+  }
+
+  /** @type {(operation: Operation, level: number) => boolean} */
+  #isContingent(operation, level) {
+    if (!operation.definition.isReceive || operation.subscribers.length === 0) return false;
+    return level < BACKGROUND ? this.#wasBlocked : this.isLoser(operation);
   }
 
   /**
@@ -186,11 +251,9 @@ export class Report {
       this.#idleLosers.add(operation);
       return;
     }
-    const opening = this.commands.findIndex(({ tag, val }) => tag === "open" && val.id === operation.id);
-    if (opening >= 0 && this.#respondsToLoser) {
+    if (this.#respondsToLoser && this.findUnsent().includes(operation)) {
       // A loser has continued after its sleep or its call. The host would send a new call as soon as it saw it.
-      this.commands.splice(opening, 1);
-      this.notes = this.notes.filter(({ val }) => val[0] !== operation.id);
+      this.withdraw(operation);
       operation.isAbandoned = true;
     } else if (code) {
       this.abandon(operation);
@@ -211,7 +274,7 @@ function isLosingWait({ definition: { isReceive, isCall, code }, wasAwaited }) {
  * awaited while the job is: the steps show that a pool has survived a failure, and the waits take a cancellation.
  * @type {(operation: Operation) => number}
  */
-function levelOf({ level, owners, definition }) {
+export function levelOf({ level, owners, definition }) {
   if (level !== BACKGROUND || owners.length === 0) return level;
   if (owners.some((owner) => owner.taskLevel < BACKGROUND)) return definition.isReceive ? DRAINING : level;
   const isAwaited = owners.some((owner) => owner.taskLevel === AWAITED) && !owners.some(isLeftBehind);
@@ -219,7 +282,7 @@ function levelOf({ level, owners, definition }) {
 }
 
 /** @type {(operation: Operation) => boolean} */
-export function hasLost({ level, owners }) {
+function hasLost({ level, owners }) {
   return level <= DRAINING || (level === BACKGROUND && owners.some((owner) => owner.hasLost));
 }
 

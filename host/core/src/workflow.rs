@@ -36,7 +36,7 @@ pub use self::{
     position::JournalPosition,
     protocol::{
         Attention, Blob, CANCEL_TYPE, Call, Command, Definition, Document, Ending, ErrorDetails, Operation,
-        OperationId, Resolution, RunningStep, StepLimits, StoredMessage, kind,
+        OperationId, Preview, Resolution, RunningStep, StepLimits, StoredMessage, kind,
     },
     record::{Caller, OpenOperation, Phase, PinnedVersion, StoredWorkflow, Wait, Workflow, WorkflowStatus},
     recovery::{CALL_REMOVED, answered_call},

@@ -268,6 +268,9 @@ mod bare {
         fn error_data(&mut self) -> Option<String> {
             None
         }
+        fn get_preview(&mut self) -> Option<workflow::Preview> {
+            None
+        }
         fn end_step(&mut self, _: workflow::StepResult) -> workflow::Instruction {
             panic!("the bare benchmark host runs no workflows")
         }

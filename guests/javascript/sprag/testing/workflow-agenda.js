@@ -14,7 +14,9 @@ import { parse } from "../exact-json.js";
  * @property {Variant} operation As the function opened it.
  * @property {string} name
  * @property {Arrival} opened
- * @property {"awaited" | "background" | "idle"} attention
+ * @property {"awaited" | "background" | "contingent" | "idle"} attention
+ * @property {{ entry?: object, signal?: Variant, isNeeded: boolean }} [preview] The latest of a contingent receive, with
+ *   the journal's last entry at that time.
  * @property {string} [input] The JSON of a step's arguments, or of a receive's key.
  * @property {number} [deadline] Of a sleep or a timeout.
  * @property {number} tries A step's failed tries.
@@ -35,7 +37,7 @@ import { parse } from "../exact-json.js";
 
 const ELAPSED = { tag: "elapsed" };
 const MAX_OVERLAPPING = 100;
-const PRECEDENCE = { awaited: 0, background: 1, idle: 2 };
+const PRECEDENCE = { awaited: 0, background: 1, contingent: 2, idle: 3 };
 
 /** @type {(operation: Variant) => string} */
 export function nameOf({ tag, val }) {
@@ -55,6 +57,22 @@ export function isInterruptible({ operation, tries, call }) {
 
 /** @type {(open: OpenOperation) => boolean} */
 export const isCancellable = ({ operation }) => operation.val.cancellable ?? true;
+
+/** @type {(record: WorkflowRecord, open: OpenOperation) => boolean} */
+function hasCurrentPreview({ journal, signals }, { preview }) {
+  return preview?.entry === journal.at(-1) && signals.some(({ outcome }) => outcome === preview?.signal);
+}
+
+/** @type {(record: WorkflowRecord, due: Due) => boolean} */
+export function needsPreview(record, { open, outcome }) {
+  return open.attention === "contingent" && outcome?.tag === "received" && !hasCurrentPreview(record, open);
+}
+
+/** @type {(record: WorkflowRecord, open: OpenOperation) => boolean} */
+export function isIdle(record, open) {
+  if (open.attention === "contingent") return hasCurrentPreview(record, open) && !open.preview?.isNeeded;
+  return open.attention === "idle";
+}
 
 /**
  * Whether a pending cancellation can be raised at this operation, because no other precedes it.
@@ -181,11 +199,11 @@ function waitsForCompensation({ operations }, { isDeferred, operation, tries }) 
 }
 
 /** @type {(record: WorkflowRecord, open: OpenOperation) => Due | undefined} Its next try, or its timer. */
-function timedOf({ signals }, open) {
+function timedOf(record, open) {
   const { operation, opened, retryAt, deadline } = open;
   if (operation.tag === "step") return { open, at: retryAt ?? opened.at, order: opened.order };
   // A kept signal may have arrived in time for a race that the function has not begun yet.
-  if (deadline === undefined || (open.attention === "idle" && signals.length > 0)) return undefined;
+  if (deadline === undefined || (isIdle(record, open) && record.signals.length > 0)) return undefined;
   return { open, at: deadline, order: opened.order, outcome: ELAPSED };
 }
 
@@ -195,7 +213,7 @@ function messagesFor(record, open) {
   const isPending = record.pendingCancellation !== undefined;
   if (isPending && open.answer?.outcome.tag === "cancelled" && !takesCancellation(record, open)) return [];
   const messages = [open.answer];
-  if (open.operation.tag === "receive" && open.attention !== "idle") {
+  if (open.operation.tag === "receive" && !isIdle(record, open)) {
     messages.push(signals.find(({ outcome }) => accepts(open, outcome.val.message)));
   }
   if (isPending && isInterruptible(open) && takesCancellation(record, open)) messages.push(cancellation);

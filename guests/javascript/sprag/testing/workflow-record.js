@@ -4,7 +4,7 @@ import { createHash } from "node:crypto";
 
 import { MAX_MILLIS } from "./run.js";
 import { Content } from "./values.js";
-import { isCancellable, isInterruptible, nameOf } from "./workflow-agenda.js";
+import { isCancellable, isIdle, isInterruptible, nameOf } from "./workflow-agenda.js";
 
 /** @import { Call, DeadSignal, StepTry } from "./index.js" */
 /** @import { Run } from "./run.js" */
@@ -20,6 +20,7 @@ import { isCancellable, isInterruptible, nameOf } from "./workflow-agenda.js";
  * @property {number} at
  * @property {Due} [due] The operation and its outcome.
  * @property {string} [commands] How the function responded. Absent until it has.
+ * @property {string} [preview] Set if the function gets this signal only as a preview.
  * @property {boolean} [defersSteps] The outcome is a failure that has made the function stop awaiting a step.
  */
 
@@ -38,7 +39,7 @@ export function inputsOf(notes) {
 }
 
 /** @type {(report: Report) => Map<number, OpenOperation["attention"]>} Of the operations that it opens or changes. */
-function attentionOf({ commands, notes }) {
+export function attentionOf({ commands, notes }) {
   const opened = commands.filter(({ tag }) => tag === "open").map(({ val }) => [val.id, "awaited"]);
   const changed = notes.filter(({ tag }) => tag === "attention").map(({ val }) => val);
   return new Map([...opened, ...changed]);
@@ -383,7 +384,7 @@ export class WorkflowRecord {
       output: this.output,
       problem: this.problem,
       waitingFor: this.#awaited()
-        .filter(({ attention, operation }) => attention !== "idle" || operation.tag === "step")
+        .filter((open) => !isIdle(this, open) || open.operation.tag === "step")
         .map(({ name }) => name),
     };
   }

@@ -1,7 +1,7 @@
 // One execution of a workflow's function: replays the journal, delivers the outcomes that are due, and tries at most
 // one step. The fake cannot block in `report`, so it stops the function wherever the host would wait.
 
-import { nextDue, outcomeToOffer, stepsToBegin } from "./workflow-agenda.js";
+import { needsPreview, nextDue, outcomeToOffer, stepsToBegin } from "./workflow-agenda.js";
 import { describeCommands } from "./workflow-record.js";
 
 /** @import { StepTry } from "./index.js" */
@@ -43,6 +43,10 @@ export class Turn {
   errorDetails = {};
   /** @type {string | undefined} The result of `error-data`. */
   errorData;
+  /** @type {string | undefined} The result of `get-preview`. */
+  preview;
+  /** Whether the turn has ended before it passed on the offered signal. */
+  needsPreview = false;
   /** @type {unknown[]} Set by `report-progress`. */
   progress = [];
   /** Whether the function has ended, but the end has to wait for running steps. */
@@ -135,6 +139,7 @@ export class Turn {
       if (this.#onlyStep && entry.commands === undefined) break;
       this.#setClock(entry.at);
       this.#isReplaying = entry.commands !== undefined;
+      this.preview = entry.preview;
       if (!this.#replayed(entry, entry.due ? yield this.#resume(entry.due) : first)) return;
     }
     if (this.#trial) {
@@ -143,6 +148,12 @@ export class Turn {
     }
     if (this.#onlyStep) return yield* this.#tryStep(this.#onlyStep);
     for (let due = nextDue(record); due && due.at <= this.#now; due = nextDue(record)) {
+      if (needsPreview(record, due)) {
+        this.offered = due;
+        this.needsPreview = true;
+        this.hasMore = true;
+        return;
+      }
       if (!due.outcome) due.at = this.#now;
       const outcome = outcomeToOffer(record, due);
       if (!outcome) {

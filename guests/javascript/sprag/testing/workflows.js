@@ -6,13 +6,13 @@ import { parseJson, toInputJson, toStateJson } from "../json.js";
 import { Run } from "./run.js";
 import { Content } from "./values.js";
 import { nextDue } from "./workflow-agenda.js";
-import { WorkflowRecord } from "./workflow-record.js";
+import { WorkflowRecord, attentionOf } from "./workflow-record.js";
 import { Recovery, describeFailure } from "./workflow-recovery.js";
 import { Turn, problemOf } from "./workflow-turn.js";
 
 /** @import { Call, CallResponse, Handler, HostOptions, RunResult, TestWorkflow } from "./index.js" */
 /** @import { Variant } from "./values.js" */
-/** @import { OpenOperation } from "./workflow-agenda.js" */
+/** @import { Due, OpenOperation } from "./workflow-agenda.js" */
 
 /**
  * @typedef {object} Host The parts of a TestHost that workflows use.
@@ -52,6 +52,7 @@ export const workflowImport = {
     currentTurn().errorDetails = details;
   },
   errorData: () => currentTurn().errorData,
+  getPreview: () => currentTurn().preview,
   /** @param {string} eventType */
   getProgress(eventType) {
     const run = Run.current();
@@ -242,8 +243,9 @@ export class Workflows {
         }
         await this.#offerEarly(record);
         const turn = this.#createTurn(record);
-        const result = await turn.execute();
+        let result = await turn.execute();
         runs.push(...turn.runs);
+        if (turn.needsPreview && turn.offered) result = await this.#preview(record, turn.offered);
         if (result.tag !== "done" || turn.isEnding) runs.push(...(await this.#finishTries(record)));
         if (result.tag !== "done") {
           const reported = await this.#fail(record, turn, result);
@@ -283,6 +285,21 @@ export class Workflows {
       if (outcome?.tag === "failed") record.dropTry(open);
     }
     return runs;
+  }
+
+  /** @type {(record: WorkflowRecord, due: Due) => Promise<Variant>} */
+  async #preview(record, due) {
+    const { journal, clock } = record;
+    let verdict;
+    for (const preview of ["after-others", "alone"]) {
+      const entry = { at: Math.max(clock, due.at), due, preview };
+      const { response, failure } = await this.#createTurn(record).replay([...journal, entry]);
+      if (failure) return failure;
+      verdict = response && attentionOf(response).get(due.open.id);
+      if (verdict) break;
+    }
+    due.open.preview = { entry: journal.at(-1), signal: due.outcome, isNeeded: verdict === "background" };
+    return DONE;
   }
 
   /** @type {(record: WorkflowRecord) => Turn} */

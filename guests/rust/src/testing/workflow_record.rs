@@ -232,7 +232,7 @@ impl Record {
         match open.attention {
             Attention::Awaited => true,
             Attention::Background => self.open.values().all(|other| other.attention != Attention::Awaited),
-            Attention::Idle => false,
+            Attention::Idle | Attention::Contingent => false,
         }
     }
 

@@ -228,7 +228,7 @@ impl Workflow {
     }
 
     fn due(&self, id: OperationId, operation: &OpenOperation, takes_cancellation: bool) -> Option<Due> {
-        let is_idle = operation.attention == Attention::Idle;
+        let is_idle = self.is_idle(operation);
         let timed = |at, source| Due::new(id, operation, at, source);
         let message = |receipt, source| Due::of_message(id, operation, receipt, source);
         let mut messages = Vec::new();

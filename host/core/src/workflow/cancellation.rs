@@ -156,6 +156,7 @@ impl Turn {
         cancellation.is_raised = true;
         for operation in self.workflow.operations.values_mut() {
             operation.is_cancelled |= match &operation.wait {
+                // The compensation may need the lock that a contingent receive holds.
                 Wait::Sleep { .. } | Wait::Receive { .. } => operation.attention != Attention::Idle,
                 // An untried one would otherwise run after the compensation has begun.
                 Wait::Step(step) => step.is_cancellable,

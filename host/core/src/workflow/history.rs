@@ -233,7 +233,7 @@ impl History {
 
     /// Whether the function waits for its open operations as the stored workflow does.
     pub fn waits_like(&self, workflow: &Workflow) -> bool {
-        let is_idle = |attention| attention == Attention::Idle;
+        let is_idle = |attention| attention > Attention::Background;
         workflow
             .operations
             .iter()

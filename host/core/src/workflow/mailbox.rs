@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::{
     control::{Control, RejectedSignal, Rejection},
     protocol::{Attention, OperationId, StoredMessage, kind},
-    record::{Cursor, Overtaken, Receipt, Wait, Workflow},
+    record::{Cursor, OpenOperation, Overtaken, Receipt, Wait, Workflow},
     turn::Turn,
 };
 use crate::{
@@ -103,6 +103,15 @@ impl Workflow {
     fn unsearched(&self, event_type: &EventType, cursors: &BTreeMap<EventType, Cursor>) -> Option<SignalSlot> {
         let cursor = cursors.get(event_type).copied().unwrap_or_default();
         self.receivable_from(event_type, cursor.number).filter(|_| cursor.found.is_none())
+    }
+
+    /// Whether nothing waits for the operation. For a contingent receive, that holds until the next outcome.
+    pub(super) fn is_idle(&self, operation: &OpenOperation) -> bool {
+        let is_declined = |cursor: &Cursor| cursor.found.is_some() && cursor.declined_at == Some(self.journal.entries);
+        match (operation.attention, &operation.wait) {
+            (Attention::Contingent, Wait::Receive { cursors, .. }) => cursors.values().any(is_declined),
+            (attention, _) => attention == Attention::Idle,
+        }
     }
 
     /// The next signal to pass to [`Turn::search_signal`].
@@ -236,6 +245,19 @@ impl Turn {
             }
         }
         self.workflow.operations = operations;
+    }
+
+    /// Keeps a signal from those of these contingent receives that have found it.
+    pub(super) fn decline_signal(&mut self, slot: &SignalSlot, receives: &[OperationId]) {
+        for id in receives {
+            if let Some(OpenOperation { wait: Wait::Receive { cursors, .. }, .. }) =
+                self.workflow.operations.get_mut(id)
+                && let Some(cursor) = cursors.get_mut(&slot.event_type).filter(|cursor| cursor.number == slot.number)
+            {
+                cursor.declined_at = Some(self.workflow.journal.entries);
+            }
+        }
+        self.note(format!("a signal of type {} is kept, because its receive has lost a race", slot.event_type));
     }
 
     /// A signal counts as in time if a matching one behind it was, because that one cannot be received first.

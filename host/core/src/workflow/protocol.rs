@@ -222,7 +222,18 @@ pub enum Attention {
     Awaited,
     /// Only code that the function does not await.
     Background,
+    /// A receive that has lost a race, but on which the function may depend. A [`Preview`] decides for each signal.
+    Contingent,
     Idle,
+}
+
+/// The question that a discarded instance answers about a contingent receive and its signal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Preview {
+    /// Whether the function still needs it once the other contingent receives have ended.
+    AfterOthers,
+    /// Whether it suffices to continue the function.
+    Alone,
 }
 
 /// What a function or a step says about an error that it raises.

@@ -119,6 +119,9 @@ pub struct Cursor {
     /// `found` has the earliest time of the matching [`Overtaken`] signals with lower numbers than this.
     #[serde(default, skip_serializing_if = "is_default")]
     pub compared_below: u64,
+    /// The length of the journal when a preview showed that the function does not depend on the found signal.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub declined_at: Option<u64>,
 }
 
 /// The kept signals that later ones have overtaken on their way to the session, as a direct send overtakes a connector.
@@ -436,9 +439,7 @@ impl Workflow {
     /// Leaves out the waits that nothing awaits, such as a race's losers. A step runs whether or not it is awaited.
     pub fn current_operations(&self) -> impl Iterator<Item = &OpenOperation> {
         self.awaited().filter(|operation| !operation.is_committed_step()).filter(|operation| {
-            operation.attention != Attention::Idle
-                || matches!(operation.wait, Wait::Step(_))
-                || operation.holds_function()
+            !self.is_idle(operation) || matches!(operation.wait, Wait::Step(_)) || operation.holds_function()
         })
     }
 

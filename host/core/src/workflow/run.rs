@@ -2,13 +2,14 @@
 //!
 //! The worker asks [`TurnRun::next_action`], performs that [`Action`], and reports the [`Event`] that results, until the
 //! action is to commit or to fail. `advance` has the ordinary path, `steps` the tries of steps, `failures` what follows
-//! an error of the function, `substitution` the cancellation of a failed workflow, `callees` the failures of calls, and
-//! `repairs` what an operator's resubmission changes.
+//! an error of the function, `substitution` the cancellation of a failed workflow, `callees` the failures of calls,
+//! `previews` the signals for a race's losers, and `repairs` what an operator's resubmission changes.
 
 mod actions;
 mod advance;
 mod callees;
 mod failures;
+mod previews;
 mod repairs;
 mod state;
 mod steps;

@@ -215,6 +215,7 @@ impl WorkflowFunction for ComponentFunction {
             reports_attention: false,
             error_details: workflow::ErrorDetails::default(),
             outcome_data: None,
+            preview: None,
             reports: report_sender,
             directives: directive_receiver,
         }));

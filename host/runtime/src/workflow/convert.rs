@@ -5,8 +5,8 @@ use std::{collections::HashMap, time::Duration};
 use sprag_core::{
     outcome::Failure,
     workflow::{
-        Attention, Blob, Call, Command, Document, Ending, Operation, Phase, Resolution, RunningStep, StepLimits,
-        Workflow,
+        Attention, Blob, Call, Command, Document, Ending, Operation, Phase, Preview, Resolution, RunningStep,
+        StepLimits, Workflow,
     },
 };
 
@@ -73,6 +73,14 @@ fn from_attention(attention: wit::Attention) -> Attention {
         wit::Attention::Awaited => Attention::Awaited,
         wit::Attention::Background => Attention::Background,
         wit::Attention::Idle => Attention::Idle,
+        wit::Attention::Contingent => Attention::Contingent,
+    }
+}
+
+pub(super) fn to_preview(preview: Preview) -> wit::Preview {
+    match preview {
+        Preview::AfterOthers => wit::Preview::AfterOthers,
+        Preview::Alone => wit::Preview::Alone,
     }
 }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use sprag_core::{
     run::UnitOfWork,
     time::Timestamp,
-    workflow::{Command, Document, FunctionError, OperationId, Problem, Resolution},
+    workflow::{Command, Document, FunctionError, OperationId, Preview, Problem, Resolution},
 };
 use sprag_macros::async_trait;
 
@@ -24,6 +24,7 @@ pub struct Moment {
     pub at: Timestamp,
     /// It has run here before, so its log lines are not repeated.
     pub is_replay: bool,
+    pub preview: Option<Preview>,
 }
 
 pub type Response = Result<Vec<Command>, FunctionError>;

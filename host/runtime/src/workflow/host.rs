@@ -63,6 +63,10 @@ impl wit::Host for RunState {
         Ok(self.workflow.as_ref().and_then(|workflow| workflow.outcome_data.clone()))
     }
 
+    async fn get_preview(&mut self) -> Result<Option<wit::Preview>> {
+        Ok(self.workflow.as_ref().and_then(|workflow| workflow.preview).map(convert::to_preview))
+    }
+
     async fn end_step(&mut self, tried: wit::StepResult) -> Result<wit::Instruction> {
         ensure!(matches!(self.section()?, Section::Step { .. }), "`end-step` was called outside a step");
         let result = match tried {
@@ -201,6 +205,7 @@ impl RunState {
                 if let Resolution::Failed(problem) = &resolution {
                     workflow.outcome_data.clone_from(&problem.data);
                 }
+                workflow.preview = moment.preview;
                 self.begin_section(Section::Function, moment.input, moment.at, clock);
                 self.sink.set_muted(moment.is_replay);
                 wit::Instruction::Resume(wit::Resumption { id, outcome: convert::to_outcome(resolution) })

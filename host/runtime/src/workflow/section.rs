@@ -6,7 +6,7 @@ use bytes::Bytes;
 use sprag_core::{
     ids::Digest,
     time::Timestamp,
-    workflow::{Command, ErrorDetails, OperationId, Resolution},
+    workflow::{Command, ErrorDetails, OperationId, Preview, Resolution},
 };
 use tokio::sync::mpsc;
 
@@ -75,6 +75,7 @@ pub(crate) struct WorkflowState {
     pub(crate) error_details: ErrorDetails,
     /// The data of the failed outcome that began the present section.
     pub(crate) outcome_data: Option<String>,
+    pub(crate) preview: Option<Preview>,
     pub(crate) reports: mpsc::UnboundedSender<Report>,
     pub(crate) directives: mpsc::UnboundedReceiver<(Directive, Arc<RunClock>)>,
 }

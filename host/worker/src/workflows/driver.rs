@@ -15,8 +15,8 @@ use sprag_core::{
     seal::Seal,
     time::Timestamp,
     workflow::{
-        Action, CallAnswer, Document, Entry, Event, History, OperationId, Phase, Replayed, Resolution, StoredMessage,
-        Trial, Trigger, Turn, TurnContext, TurnRun, Workflow, WorkflowStatus, control::Control, kind,
+        Action, CallAnswer, Document, Event, History, OperationId, Phase, Replayed, Resolution, StoredMessage, Trial,
+        Trigger, Turn, TurnContext, TurnRun, Workflow, WorkflowStatus, control::Control, kind,
     },
 };
 use sprag_runtime::{RunInput, RunOutput, workflow::Moment};
@@ -150,7 +150,10 @@ impl<'a> Driver<'a> {
                     Event::CallsRouted(services.route_calls(&workflow.session, &calls).await?.destinations)
                 }
                 Action::Trial { workflow, replacement } => {
-                    Event::TrialEnded(self.trial(&workflow, replacement.as_ref()).await?)
+                    Event::TrialEnded(self.trial(&workflow, Purpose::Check(replacement.as_ref())).await?)
+                }
+                Action::Preview { workflow, preview } => {
+                    Event::TrialEnded(self.trial(&workflow, Purpose::Preview(preview)).await?)
                 }
                 Action::Commit => return Ok(None),
                 Action::Fail(error, details) => return Ok(Some(failed(error.into(), details))),
@@ -228,15 +231,13 @@ impl<'a> Driver<'a> {
         Ok(replayed)
     }
 
-    async fn trial(&mut self, workflow: &Workflow, replacement: Option<&(u64, Entry)>) -> Result<Trial, WorkflowError> {
+    async fn trial(&mut self, workflow: &Workflow, purpose: Purpose<'_>) -> Result<Trial, WorkflowError> {
         // Otherwise enough turns could each hold one place and wait for a second.
         if let Some(instance) = self.instance.take_if(|instance| !instance.function.park()) {
             instance.function.close().await;
         }
         let handler = self.summary.version.clone().ok_or_else(not_loaded)?;
-        let Ok(instance) =
-            self.services.replay_on(&*handler, workflow, self.delivery, Purpose::Check(replacement)).await?
-        else {
+        let Ok(instance) = self.services.replay_on(&*handler, workflow, self.delivery, purpose).await? else {
             return Ok(Trial::Differs);
         };
         instance.function.close().await;
@@ -265,7 +266,7 @@ impl<'a> Driver<'a> {
         let formats = &self.services.config.formats;
         let resolution = resolution.convert(|signal| inputs::restore(signal, self.delivery, formats).map(Box::new))?;
         let instance = self.instance.as_mut().ok_or_else(not_loaded)?;
-        let moment = Moment { input: Arc::clone(&instance.input), at, is_replay: false };
+        let moment = Moment { input: Arc::clone(&instance.input), at, is_replay: false, preview: None };
         instance.tried.take_if(|step| *step == id);
         Ok(Event::Responded(instance.function.resume(moment, id, resolution).await))
     }

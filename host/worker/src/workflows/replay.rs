@@ -6,7 +6,7 @@ use sprag_core::{
     ids::Digest,
     run::End,
     time::Timestamp,
-    workflow::{Command, Entry, History, JournalPosition, Mismatch, OperationId, ReplayCheck, Workflow},
+    workflow::{Command, Entry, History, JournalPosition, Mismatch, OperationId, Preview, ReplayCheck, Workflow},
 };
 use sprag_runtime::{
     RunInput,
@@ -41,6 +41,8 @@ pub(super) enum Purpose<'a> {
     Continue,
     /// Optionally with another entry at one position.
     Check(Option<&'a (u64, Entry)>),
+    /// Of the last entry.
+    Preview(Preview),
     /// It can stop early, at a point where this step is open.
     Step(OperationId),
 }
@@ -140,7 +142,7 @@ impl Instance {
         Ok(self.function.can_continue()
             && match purpose {
                 Purpose::Step(id) => self.history.operation(id).is_some(),
-                Purpose::Continue | Purpose::Check(_) => self.tried.is_none(),
+                Purpose::Continue | Purpose::Check(_) | Purpose::Preview(_) => self.tried.is_none(),
             })
     }
 
@@ -205,17 +207,21 @@ impl Instance {
                 self.history.note_beside_hash_map(&entry);
             }
             let is_replay = !is_new || purpose != Purpose::Continue || workflow.is_draining;
+            let preview = match purpose {
+                Purpose::Preview(preview) if is_new => Some(preview),
+                _ => None,
+            };
             let response = match entry {
                 Entry::Opened { .. } | Entry::Abandoned { .. } => continue,
                 Entry::Started { at, message } => {
                     self.input = Arc::new(inputs::restore(&message, delivery, formats)?);
-                    let moment = Moment { input: Arc::clone(&self.input), at, is_replay };
+                    let moment = Moment { input: Arc::clone(&self.input), at, is_replay, preview };
                     self.function.start(moment, workflow.random_seed()).await
                 }
                 Entry::Finished { id, at, resolution, .. } => {
                     let resolution =
                         resolution.convert(|signal| inputs::restore(signal, delivery, formats).map(Box::new))?;
-                    let moment = Moment { input: Arc::clone(&self.input), at, is_replay };
+                    let moment = Moment { input: Arc::clone(&self.input), at, is_replay, preview };
                     self.tried.take_if(|step| *step == id);
                     let mut response = self.function.resume(moment, id, resolution).await;
                     if let Ok(commands) = &mut response {

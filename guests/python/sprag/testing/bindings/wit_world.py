@@ -98,7 +98,7 @@ _workflow = _add_interface(
 )
 Phase = Enum("Phase", "RUNNING COMPLETED CANCELLED FAILED", start=0)
 _workflow.Phase = Phase
-Attention = Enum("Attention", "AWAITED BACKGROUND IDLE", start=0)
+Attention = Enum("Attention", "AWAITED BACKGROUND IDLE CONTINGENT", start=0)
 _workflow.Attention = Attention
 _add_variant(_workflow, "Note", "Arguments Key Attention Limits")
 _add_variant(_workflow, "Operation", "Step Sleep Receive Call")

@@ -18,7 +18,7 @@ use crate::{
         history::History,
         journal::Entry,
         mailbox::{KeptSignal, SignalSlot},
-        protocol::{Call, Command, Document, ErrorDetails, OperationId, Resolution, StoredMessage, kind},
+        protocol::{Call, Command, Document, ErrorDetails, OperationId, Preview, Resolution, StoredMessage, kind},
         record::{PinnedVersion, Workflow},
     },
 };
@@ -105,6 +105,11 @@ pub enum Action {
     Trial {
         workflow: Box<Workflow>,
         replacement: Option<(u64, Entry)>,
+    },
+    /// A trial whose last entry is a signal that the function gets as a preview.
+    Preview {
+        workflow: Box<Workflow>,
+        preview: Preview,
     },
     Commit,
     /// Commit nothing, and end the delivery with this error.

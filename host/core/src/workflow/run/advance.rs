@@ -119,7 +119,7 @@ impl TurnRun {
             Source::Timer => return Ok(Next::Enter(Stage::CheckInput(self.horizon))),
             Source::Cancellation => Resolution::Cancelled(self.turn.cancellation_reason()),
         };
-        Ok(Next::Enter(Stage::Offer(Offer { due, resolution })))
+        Ok(Next::Enter(self.offer_or_preview(Offer { due, resolution })))
     }
 
     /// Shows a signal to the receives that have none yet, or to those whose signal is too late for `timer`.

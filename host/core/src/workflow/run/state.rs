@@ -15,7 +15,7 @@ use crate::{
         agenda::Due,
         history::{History, ReceivedSignal, RecordedFailure},
         mailbox::{KeptSignal, SignalSlot},
-        protocol::{Call, Command, Document, Operation, OperationId, Resolution, kind},
+        protocol::{Call, Command, Document, Operation, OperationId, Preview, Resolution, kind},
         record::{Phase, Workflow},
         turn::Turn,
     },
@@ -120,6 +120,7 @@ pub(super) enum Stage {
     AwaitSteps(RunningSteps),
     CheckInput(Timestamp),
     ReadAnswer(Due, String),
+    Preview(Offer, Preview),
     Offer(Offer),
     /// Passes a step's result, which is recorded already.
     Deliver(Offer),
@@ -235,6 +236,7 @@ impl TurnRun {
             Stage::AwaitSteps(steps) => Next::Act(Action::AwaitSteps(steps.clone())),
             Stage::CheckInput(until) => Next::Act(Action::CheckInput { until: *until }),
             Stage::ReadAnswer(_, key) => Next::Act(Action::ReadAnswer { key: key.clone() }),
+            Stage::Preview(offer, preview) => Next::Act(self.preview(offer, *preview)),
             Stage::Offer(_) if !is_live => Next::Act(Action::Replay),
             Stage::Offer(offer) | Stage::Deliver(offer) | Stage::OfferEarly(offer) => {
                 Next::Act(self.resume_with(offer))
@@ -281,6 +283,9 @@ impl TurnRun {
             (Stage::ReadAnswer(due, _), Event::AnswerRead(reply)) => {
                 self.count_work(reply.as_ref().map_or(0, |reply| reply.body.0.len()));
                 Stage::Offer(Offer { due, resolution: Resolution::Returned(reply) })
+            }
+            (Stage::Preview(offer, preview), Event::TrialEnded(trial)) => {
+                self.previewed(offer, preview, trial, context)?
             }
             (Stage::Offer(offer), Event::Responded(response)) => self.responded(Some(offer), response, context)?,
             (Stage::Deliver(_), Event::Responded(response)) => self.responded(None, response, context)?,

@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use sprag_core::{
     run::End,
     time::Timestamp,
-    workflow::{Attention, Command, Ending, Operation, OperationId, Resolution},
+    workflow::{Attention, Command, Ending, Operation, OperationId, Preview, Resolution},
 };
 use sprag_macros::async_trait;
 use sprag_runtime::{
@@ -59,7 +59,12 @@ impl FakeFunction {
         assert!(self.poll().is_pending(), "a function continues only with an outcome");
         let exchange = self.context.exchange.lock();
         let idle = &exchange.open - &exchange.awaited;
-        let mut changes = Vec::from_iter(idle.difference(&self.idle).map(|id| Command::Attend(*id, Attention::Idle)));
+        let attention = |id: OperationId| match exchange.operations[id as usize] {
+            // Unlike an idle one, a contingent receive can time out while signals of other types are kept.
+            Operation::Receive { timeout: None, .. } if self.program.is_contingent(id) => Attention::Contingent,
+            _ => Attention::Idle,
+        };
+        let mut changes = Vec::from_iter(idle.difference(&self.idle).map(|id| Command::Attend(*id, attention(*id))));
         changes.extend(self.idle.intersection(&exchange.awaited).map(|id| Command::Attend(*id, Attention::Awaited)));
         self.idle = idle;
         changes
@@ -106,6 +111,10 @@ impl WorkflowFunction for FakeFunction {
     }
 
     async fn resume(&mut self, moment: Moment, id: OperationId, resolution: Resolution<Signal>) -> Response {
+        if let Some(preview) = moment.preview {
+            self.future = None;
+            return Ok(if preview == Preview::Alone { vec![Command::Attend(id, Attention::Idle)] } else { Vec::new() });
+        }
         let resolution = match resolution {
             Resolution::Returned(value) => Resolution::Returned(value),
             Resolution::Received(signal) => Resolution::Received(body_of(&signal)),

@@ -51,6 +51,11 @@ pub(crate) trait Program: Send + Sync + 'static {
     /// Called before an instance continues with the last of `seen`.
     fn observe(&self, _context: &Context, _seen: &[Seen], _is_replay: bool) {}
 
+    /// Whether this receive is reported as contingent while nothing awaits it. Its previews decline every signal.
+    fn is_contingent(&self, _id: OperationId) -> bool {
+        false
+    }
+
     /// Whether an instance ends when a step has returned, as one that has seeded a random generator does.
     fn replays_after_steps(&self, _context: &Context) -> bool {
         false

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use sprag_core::workflow::{Ending, Problem};
+use sprag_core::workflow::{Ending, OperationId, Problem};
 use sprag_macros::async_trait;
 use sprag_model::case::{BROKEN, LOCAL_STEP, Step};
 use sprag_runtime::workflow::StepResult;
@@ -92,6 +92,10 @@ impl Program for Generated {
 
     fn reports_attention(&self) -> bool {
         true
+    }
+
+    fn is_contingent(&self, id: OperationId) -> bool {
+        id.is_multiple_of(2)
     }
 
     fn observe(&self, context: &Context, seen: &[Seen], is_replay: bool) {
