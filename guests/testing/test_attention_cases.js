@@ -636,3 +636,49 @@ cases["a loser that would report its errors to the function takes no signal"] = 
   events: [100, ["A", 1], ["B", 2]],
   result: 1,
 };
+
+/** What can happen to the error of a listener that would resolve the function's promise. */
+const listenerEnds = {
+  unhandled: () => {},
+  caught: (listener) => listener.catch(identity),
+  forwarded: (listener, reject) => listener.catch(reject),
+};
+
+for (const [name, attach] of Object.entries(listenerEnds)) {
+  cases[`a function that awaits a listener's promise compensates: ${name}`] = {
+    async run(w) {
+      let outcomes;
+      const approved = new Promise((resolve, reject) => (outcomes = { resolve, reject }));
+      attach(collect(w, { push: outcomes.resolve }), outcomes.reject);
+      await Promise.race([next(w, "B"), w.sleep(HOUR).then(identity), w.sleep(10)]);
+      const error = await approved.catch(nameOf);
+      await w.sleep(10);
+      return [error, await w.step("refund", () => "refunded")];
+    },
+    events: [10, CANCEL, 10],
+    result: ["Cancelled", "refunded"],
+  };
+}
+
+cases["a listener that handles the cancellation continues the function without it"] = {
+  async run(w) {
+    let decide;
+    const decision = new Promise((resolve) => (decide = resolve));
+    collect(w, []).catch(() => decide("declined"));
+    await Promise.race([next(w, "B"), w.sleep(10)]);
+    return [await decision, await w.step("refund", () => "refunded")];
+  },
+  events: [10, CANCEL],
+  result: ["declined", "refunded"],
+};
+
+cases["a job behind a background job gets the cancellation, also beside a listener"] = {
+  run(w) {
+    const enqueue = queues["awaiting worker"]();
+    collect(w, []);
+    enqueue(() => next(w, "B"));
+    return enqueue(() => w.step("charge", () => "charged")).catch(nameOf);
+  },
+  events: [CANCEL],
+  result: "Cancelled",
+};

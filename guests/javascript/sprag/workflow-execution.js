@@ -17,7 +17,7 @@ import { Cancelled, decodeFailure, encodeErrorData, findWrappedFailures, isCance
 import { Operation } from "./workflow-operation.js";
 import { Preview } from "./workflow-preview.js";
 import { NativePromise, setContinuation, withContext } from "./workflow-promises.js";
-import { Report, levelOf } from "./workflow-report.js";
+import { Report } from "./workflow-report.js";
 import { hooks, scheduler } from "./workflow-scheduler.js";
 
 /** @import { Completion, Definition, Variant } from "./workflow-operation.js" */
@@ -176,6 +176,7 @@ export class Execution {
     const errors = scheduler.takeUnhandledRejections();
     if (errors.length === 0) return this.#completion;
     this.#unhandledCancellation ??= errors.find(isCancellation);
+    if (errors.some(isCancellation)) this.#relay?.noteUnhandled();
     const failures = errors.filter((error) => !isCancellation(error));
     return withUnhandledRejection(this.#completion, failures);
   }
@@ -185,7 +186,7 @@ export class Execution {
     const { report } = this;
     report.updateQueues();
     if (this.#preview) return followPreview(this.#preview);
-    if (this.#relay && !completion && this.#relayCancellation(this.#relay)) return this.#reportWhenIdle();
+    if (!completion && this.#relay?.raise()) return this.#reportWhenIdle();
     // The function awaits a promise that only the cancelled code would have resolved.
     if (this.#unhandledCancellation && report.isStalled()) completion ??= { error: this.#unhandledCancellation };
     if (completion) {
@@ -201,21 +202,6 @@ export class Execution {
     report.commands = [];
     report.notes = [];
     return host.report(commands, notes);
-  }
-
-  /**
-   * Returns whether an operation has got the cancellation, so that the function can continue.
-   * @param {CancellationRelay} relay
-   */
-  #relayCancellation(relay) {
-    const { report } = this;
-    const targets = relay.takeTargets(report.findUnsent(), (operation) => levelOf(operation) === AWAITED);
-    for (const operation of targets) {
-      report.withdraw(operation);
-      report.finish(operation);
-      operation.settle({ error: relay.error });
-    }
-    return targets.length > 0;
   }
 
   /** The host does not begin a step that is opened together with the end. */
@@ -286,8 +272,8 @@ export class Execution {
         this.#earlyFailures.set(operation, completion.error);
       }
       if (completion.error instanceof Cancelled) {
-        this.#relay ??= new CancellationRelay(completion.error);
-        this.#relay.add(completion.error, this.report.isLoser(operation));
+        this.#relay ??= new CancellationRelay(this.report, completion.error);
+        this.#relay.noteCancelled(operation, completion.error);
       }
       const isIdleLoser = operation.level === LOST && operation.attention === "idle" && !operation.isAbandoned;
       // The host then leaves a failed callee to an operator, and delivers the failure again later.

@@ -349,6 +349,7 @@ hooks.trackExecutor = (executor) => {
         reject(error);
       };
       Reflect.set(fulfil, RACE, race);
+      if (job) job.reject = fail;
       /** @type {any} */
       let result;
       try {

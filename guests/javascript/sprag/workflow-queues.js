@@ -119,6 +119,8 @@ export class Job extends WaitNode {
   needsReview = false;
   isSettled = false;
   isRejected = false;
+  /** @type {((error: unknown) => void) | undefined} */
+  reject;
   isResumed = false;
   /** Whether promises connect it with its task. Its other operations are then background code. */
   isLinked = false;

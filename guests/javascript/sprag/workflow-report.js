@@ -128,7 +128,7 @@ export class Report {
    * Whether the operation runs at most because the function may depend on it.
    * @param {Operation} operation
    */
-  isLoser(operation) {
+  #isLoser(operation) {
     if (operation.level === AWAITED) return false;
     return levelOf(operation) < BACKGROUND || hasLost(operation) || this.queues.isResumed(operation);
   }
@@ -194,7 +194,7 @@ export class Report {
   /** @param {Set<Operation>} needed */
   #addNeeded(needed) {
     for (const operation of this.findUnsent()) {
-      if (!operation.definition.isReceive && this.isLoser(operation)) needed.add(operation);
+      if (!operation.definition.isReceive && this.#isLoser(operation)) needed.add(operation);
     }
   }
 
@@ -236,7 +236,7 @@ export class Report {
   /** @type {(operation: Operation, level: number) => boolean} */
   #isContingent(operation, level) {
     if (!operation.definition.isReceive || operation.subscribers.length === 0) return false;
-    return level < BACKGROUND ? this.#wasBlocked : this.isLoser(operation);
+    return level < BACKGROUND ? this.#wasBlocked : this.#isLoser(operation);
   }
 
   /**
