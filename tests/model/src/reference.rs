@@ -301,13 +301,26 @@ impl World<'_> {
         Some(successes[self.choose(successes.len())])
     }
 
+    /// A failed workflow gets its cancellation at the step on which it has failed, also if crashes were the cause.
+    fn is_interrupted(&mut self, workflow: &Workflow, wait: &Wait) -> bool {
+        self.timing.is_cancelled_after_crashes
+            && matches!(&wait.kind, WaitKind::FirstTry(step) if step.is_cancellable)
+            && workflow.next_cancellation().is_some()
+            && self.choose(2) == 1
+    }
+
     fn apply(&mut self, workflow: &mut Workflow, event: Event) {
         workflow.clock = workflow.clock.max(event.time.earliest);
         let wait = workflow.waits.remove(event.wait);
-        if let WaitKind::FirstTry(step) = &wait.kind {
+        let is_interrupted = self.is_interrupted(workflow, &wait);
+        // The crashes may all have preceded the request.
+        if let WaitKind::FirstTry(step) = &wait.kind
+            && (!is_interrupted || self.choose(2) == 0)
+        {
             self.run.outcome.requests.extend(step.has_request.then_some(step.id));
         }
         let reply = match (wait.kind, event.message) {
+            _ if is_interrupted => Err(Error::Cancelled),
             (WaitKind::Receive(receive), Some(index)) => self.receive(workflow, &receive, index),
             (_, Some(_)) | (WaitKind::UnsentCall, None) => Err(Error::Cancelled),
             (WaitKind::Sleep | WaitKind::Receive(_), None) => Ok(Value::Null.to_string()),

@@ -25,6 +25,8 @@ pub struct Timing {
     pub restarted_by: BTreeMap<ProgramId, Millis>,
     /// The edits in the versions on which the functions have ended.
     pub edits: BTreeSet<Id>,
+    /// Repeated crashes have failed a workflow, and a cancellation has come before an operator's retry.
+    pub is_cancelled_after_crashes: bool,
 }
 
 impl Window {

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use sprag_core::{
     call,
+    ids::SessionId,
+    outcome,
     workflow::{Phase, Workflow},
 };
 use sprag_model::{
@@ -38,6 +40,7 @@ struct Evidence {
     /// The labels in the state.
     written: BTreeSet<String>,
     dead_letters: Vec<Peeked>,
+    cancelled_after_crashes: Vec<SessionId>,
 }
 
 pub(super) async fn violations(scenario: &Model, storage: &Storage) -> Vec<String> {
@@ -45,6 +48,7 @@ pub(super) async fn violations(scenario: &Model, storage: &Storage) -> Vec<Strin
         workflows: evidence::workflows(storage).await,
         written: storage.state().await.into_keys().filter(|key| !call::is_key(key)).collect(),
         dead_letters: storage.peek(SOURCE, Part::DeadLetters).await,
+        cancelled_after_crashes: find_cancelled_after_crashes(storage).await,
     };
     let published = storage.peek(OUT, Part::Active).await;
     let mut ids = Vec::new();
@@ -62,12 +66,27 @@ pub(super) async fn violations(scenario: &Model, storage: &Storage) -> Vec<Strin
     checks.into_iter().filter_map(Result::err).collect()
 }
 
+/// A cancellation skips a workflow's failed event.
+async fn find_cancelled_after_crashes(storage: &Storage) -> Vec<SessionId> {
+    let mut sessions = Vec::new();
+    for row in evidence::events(storage, vec![outcome::Outcome::Skipped]).await {
+        let history = storage.history(row.outcome.event_id.as_str()).await;
+        let failure = history.into_iter().rfind(|line| line.outcome == Some(outcome::Outcome::Failed));
+        if failure.and_then(|line| line.error).is_some_and(|error| error.kind == "host-ended") {
+            sessions.extend(row.outcome.session);
+        }
+    }
+    sessions
+}
+
 fn check_session(scenario: &Model, session: &Session, evidence: &Evidence) -> [Check; 2] {
     let is_own = |peeked: &&Peeked| peeked.message.session_id.as_ref().is_none_or(|id| session.includes(id.as_str()));
     let dead_letters = Vec::from_iter(evidence.dead_letters.iter().filter(is_own).map(|it| body_text(&it.message)));
     let commits = (1..=session.case.last_id).filter(|step| evidence.written.contains(&session.label(*step))).collect();
     let mut record = session.record.lock().clone();
     let mut actual = Outcome { requests: record.provider.effects(), commits, ..Outcome::default() };
+    record.timing.is_cancelled_after_crashes =
+        evidence.cancelled_after_crashes.iter().any(|id| session.includes(id.as_str()));
     let mut kept = 0;
     for workflow in evidence.workflows.iter().filter(|workflow| session.includes(workflow.session.as_str())) {
         read_end(workflow, &mut actual, &mut record.timing);
