@@ -153,7 +153,7 @@ impl Claim for LaneClaim {
     }
 
     async fn state(&self) -> Result<Option<Bytes>, Error> {
-        self.lease.state()
+        self.lease.state().await
     }
 
     async fn set_state(&self, state: Option<Bytes>) -> Result<(), Error> {

@@ -35,7 +35,7 @@ impl Ingress for PostgresEngine {
     async fn acquire(&self, queue: &EntityName) -> Result<Option<Arc<dyn Feed>>, Error> {
         let queue = self.queues.entity(queue).await?;
         let Some(lease) = self.queues.acquire_feed(&queue).await? else { return Ok(None) };
-        let watermark = Mutex::new(lease.state()?.and_then(|state| stored_watermark(&state)));
+        let watermark = Mutex::new(lease.state().await?.and_then(|state| stored_watermark(&state)));
         Ok(Some(Arc::new(QueueFeed { lease, watermark })))
     }
 }

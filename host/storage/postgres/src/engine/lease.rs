@@ -72,6 +72,8 @@ pub(super) struct Lease {
     pub(super) token: i64,
     single_until: i64,
     held: Mutex<Held>,
+    /// Locked while a commit changes the state, because others can see the commit before its response arrives here.
+    state_change: tokio::sync::Mutex<()>,
 }
 
 struct Held {
@@ -126,6 +128,7 @@ impl Lease {
                 prefetched: None,
                 unsettled: Vec::new(),
             }),
+            state_change: tokio::sync::Mutex::default(),
         })
     }
 
@@ -148,7 +151,8 @@ impl Lease {
         is_valid.then_some(held).ok_or(Error::LockLost)
     }
 
-    pub(super) fn state(&self) -> Result<Option<Bytes>, Error> {
+    pub(super) async fn state(&self) -> Result<Option<Bytes>, Error> {
+        let _unchanged = self.state_change.lock().await;
         Ok(self.held()?.state.clone())
     }
 
@@ -348,7 +352,8 @@ impl Lease {
         mut writes: Vec<Prepared>,
         transaction: Option<TransactionId>,
     ) -> Result<Written, sprag_store::Error> {
-        let stored = self.state().map_err(|_| sprag_store::Error::Fenced)?;
+        let _changing = if change.state.is_some() { Some(self.state_change.lock().await) } else { None };
+        let stored = self.held().map_err(|_| sprag_store::Error::Fenced)?.state.clone();
         change.hold = Some((self.lane.clone(), self.token));
         let state = change.state.take().map(|state| state.filter(|bytes| !bytes.is_empty()));
         let state = state.filter(|state| self.session.is_some() && *state != stored);

@@ -341,7 +341,7 @@ impl Session for HeldSession {
     }
 
     async fn state(&self) -> Result<Option<Bytes>, Error> {
-        self.lease.state()
+        self.lease.state().await
     }
 
     async fn set_state(&self, state: Option<Bytes>) -> Result<(), Error> {
