@@ -125,6 +125,26 @@ async fn a_crash_on_a_parked_message_is_known_to_the_next_host() {
     assert_eq!(successor.provenance(&parked).counted_deliveries, Some(1));
 }
 
+#[tokio::test]
+async fn a_read_of_session_state_waits_for_the_commit_that_changes_it() {
+    let (host, _, database) = two_hosts().await;
+    let blocker = database.client().await;
+    let observer = database.client().await;
+    send(&host, "s", "m").await;
+    let (held, _) = claim(&host).await;
+    blocker.batch_execute("BEGIN; SELECT FROM sprag_lane FOR UPDATE").await.unwrap();
+    let read = async {
+        let waiting = "pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'";
+        until("the commit waits for the lane", async || count(&observer, waiting).await > 0).await;
+        let (state, unblocked) = tokio::join!(held.state(), blocker.batch_execute("COMMIT"));
+        unblocked.unwrap();
+        state.unwrap()
+    };
+    let (written, state) = tokio::join!(held.set_state(Some("new".into())), read);
+    written.unwrap();
+    assert_eq!(state, Some("new".into()));
+}
+
 /// Both statements start while a third connection locks the lane, so neither has the other in its first snapshot.
 #[tokio::test]
 async fn a_send_that_races_with_a_release_is_delivered() {
