@@ -103,8 +103,8 @@ def signals(results: Results) -> str:
 
 
 def waiting_runs(results: Results) -> str:
-    row = [spread(results[f"waiting_runs{suffix}"]) for suffix in ("_idle", "", "_each")]
-    return table(["Idle host's PSS, MiB", "With 1,000 waiting runs, MiB", "Per run, KiB"], [row])
+    row = [spread(results[f"waiting_runs{suffix}"]) for suffix in ("_idle", "_arrival", "", "_each")]
+    return table(["Idle host's PSS, MiB", "At the 1,000th request, MiB", "3 s later, MiB", "Per run then, KiB"], [row])
 
 
 def scripts(results: Results) -> str:

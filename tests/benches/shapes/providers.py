@@ -1,6 +1,7 @@
 """JavaScript workflows whose steps each make one `fetch` to a fake provider, with default settings."""
 
 import tempfile
+import time
 from argparse import Namespace
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -20,6 +21,8 @@ from throughput import PEER, report_rates, run_rounds
 HANDLER = "provider_workflow"
 SPRAG_PATH = "/api/call/q?type=Work&session=$ID&id=$ID"
 WAITING_RUNS = 1_000
+# How long the provider has held the last request at the second reading of memory.
+WAITING_SECONDS = 3
 
 
 @dataclass(frozen=True)
@@ -81,19 +84,23 @@ def compare(options: Namespace, report: Report, engine: str) -> None:
             report_rates(report, f"requests_{engine}_{name}", peer, rounds, "workflows/s")
 
 
-def measure_waiting_runs(sprag: Path, total: int) -> tuple[float, float]:
-    """Returns a new host's PSS in MiB when it is idle, and when the provider holds a request of every run."""
+def measure_waiting_runs(sprag: Path, total: int) -> tuple[float, float, float]:
+    """Returns a new host's PSS in MiB: idle, when the last run's request arrives, and after all have waited."""
     with start_provider() as provider, run_handler(sprag, configure(provider), "javascript", HANDLER) as host:
         idle = host.server.pss_mib()
         body = {"url": f"http://127.0.0.1:{provider}/hold", "steps": 1}
         messages = [{"session": f"s{number}", "type": "Work", "body": body} for number in range(total)]
         request(host.port, "/api/send", {"entity": "q", "messages": messages}, host.token)
         host.server.wait_until(lambda: int(request(provider, "/held")) == total)
-        return idle, host.server.pss_mib()
+        at_arrival = host.server.pss_mib()
+        time.sleep(WAITING_SECONDS)
+        return idle, at_arrival, host.server.pss_mib()
 
 
 def report_waiting_runs(options: Namespace, report: Report) -> None:
     rounds = [measure_waiting_runs(options.sprag, WAITING_RUNS) for _ in range(options.rounds)]
-    report.values("waiting_runs_idle", [idle for idle, _ in rounds], 0, "MiB PSS")
-    report.values("waiting_runs", [busy for _, busy in rounds], 0, f"MiB PSS while {WAITING_RUNS:,} runs wait")
-    report.values("waiting_runs_each", [(busy - idle) * 1024 / WAITING_RUNS for idle, busy in rounds], 0, "KiB per run")
+    report.values("waiting_runs_idle", [idle for idle, _, _ in rounds], 0, "MiB PSS")
+    report.values("waiting_runs_arrival", [arrival for _, arrival, _ in rounds], 0, "MiB PSS at the last request")
+    report.values("waiting_runs", [busy for _, _, busy in rounds], 0, f"MiB PSS while {WAITING_RUNS:,} runs wait")
+    sizes = [(busy - idle) * 1024 / WAITING_RUNS for idle, _, busy in rounds]
+    report.values("waiting_runs_each", sizes, 0, "KiB per run")
