@@ -682,3 +682,71 @@ cases["a job behind a background job gets the cancellation, also beside a listen
   events: [CANCEL],
   result: "Cancelled",
 };
+
+function createDeferred() {
+  const deferred = {};
+  deferred.promise = new Promise((resolve) => (deferred.resolve = resolve));
+  return deferred;
+}
+
+/** Promises that nothing rejects when their operation is cancelled. */
+const resolveOnly = {
+  "a callback": (w) => new Promise((resolve) => void w.receive("B").then(resolve)),
+  "two callbacks": (w) => new Promise((resolve) => [w.receive("B"), w.sleep(HOUR)].forEach((it) => it.then(resolve))),
+  "an async function": (w) => new Promise((resolve) => void (async () => resolve(await next(w, "B")))()),
+  "nested promises": (w) => new Promise((resolve) => void resolveOnly["a callback"](w).then(resolve)),
+};
+
+for (const [name, create] of Object.entries(resolveOnly)) {
+  for (const hasListener of [false, true]) {
+    cases[`a promise without \`reject\` raises the cancellation once: ${name}, listener: ${hasListener}`] = {
+      async run(w) {
+        if (hasListener) collect(w, []);
+        const error = await create(w).catch(nameOf);
+        await new Promise((resolve) => void w.sleep(10).then(resolve));
+        return [error, await w.step("refund", () => "refunded")];
+      },
+      events: [CANCEL, 10],
+      result: ["Cancelled", "refunded"],
+    };
+  }
+}
+
+cases["a listener's queued compensation runs"] = {
+  async run(w) {
+    const enqueue = queues["awaiting worker"]();
+    const approval = createDeferred();
+    let undone;
+    collect(w, { push: approval.resolve }).finally(() => void (undone = enqueue(() => w.step("undo", () => "undone"))));
+    return [await approval.promise.catch(nameOf), await undone];
+  },
+  events: [CANCEL],
+  result: ["Cancelled", "undone"],
+};
+
+cases["a holder that releases its lock before its cleanup passes the cancellation on"] = {
+  async run(w) {
+    const lock = createDeferred();
+    collect(w, []).finally(() => {
+      lock.resolve();
+      return w.step("undo", () => "undone");
+    });
+    await lock.promise;
+    const error = await w.sleep(HOUR).catch(nameOf);
+    await w.sleep(10);
+    return error;
+  },
+  events: [CANCEL, 10],
+  result: "Cancelled",
+};
+
+cases["a cancellation passes a loser and a sleeping job"] = {
+  async run(w) {
+    const enqueue = queues["release in finally"]();
+    await Promise.race([enqueue(() => next(w, "B")), w.sleep(10)]);
+    enqueue(() => w.sleep(HOUR).then(identity));
+    return enqueue(() => w.step("charge", () => "charged")).catch(nameOf);
+  },
+  events: [10, CANCEL],
+  result: "Cancelled",
+};

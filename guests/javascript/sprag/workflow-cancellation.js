@@ -5,6 +5,7 @@
 
 import { AWAITED, BACKGROUND, reaches } from "./workflow-attention.js";
 import { Cancelled } from "./workflow-errors.js";
+import { waitsForOperation } from "./workflow-queues.js";
 import { levelOf } from "./workflow-report.js";
 
 /** @import { WaitNode } from "./workflow-attention.js" */
@@ -30,8 +31,14 @@ export class CancellationRelay {
   #error;
   /** The promises that the function awaited when the cancellation arrived. */
   #jobs;
-  /** Whether the function has got the cancellation, or other code has handled it and then continued the function. */
+  /** Those of them that an operation's callback would have resolved. */
+  #linkedJobs;
+  /** Whether awaited code has got the cancellation. */
   #isDelivered = false;
+  /** Whether other code has got it, and has then continued the function. */
+  #hasContinued = false;
+  /** @type {Set<unknown>} The errors until then that have not gone unhandled, so that code may have caught them. */
+  #possiblyCaught = new Set();
   /** Whether it has gone unhandled since the last report, or a decided race has ignored it. */
   #isIgnored = false;
   #isUnhandled = false;
@@ -46,11 +53,13 @@ export class CancellationRelay {
     this.#report = report;
     this.#error = error;
     this.#jobs = this.#findAwaitedJobs();
+    this.#linkedJobs = this.#jobs.filter(waitsForOperation);
   }
 
   /** @type {(operation: Operation, error: Cancelled) => void} */
   noteCancelled(operation, error) {
     relays.set(error, this);
+    if (!this.#hasContinued) this.#possiblyCaught.add(error);
     this.#isDelivered ||= isAwaited(operation);
   }
 
@@ -60,7 +69,10 @@ export class CancellationRelay {
     this.#isIgnored ||= isDecided && level < BACKGROUND;
   }
 
-  noteUnhandled() {
+  /** @param {unknown} error */
+  noteUnhandled(error) {
+    const isLast = this.#possiblyCaught.delete(error) && this.#possiblyCaught.size === 0;
+    this.#isOwed ||= isLast && this.#hasContinued;
     this.#isIgnored = true;
     this.#isUnhandled = true;
   }
@@ -70,19 +82,44 @@ export class CancellationRelay {
     const isIgnored = this.#isIgnored;
     this.#isIgnored = false;
     this.#isDelivered ||= this.#jobs.some((job) => job.isRejected);
-    if (this.#isDelivered) return false;
+    if (this.#isDelivered || (this.#hasContinued && !this.#isOwed)) return this.#rejectStrandedJobs();
     const opened = this.#report.findUnsent();
     this.#isOwed ||= opened.some((it) => isIgnored || (isAwaited(it) && this.#belongsToJob(it)));
     // Other jobs may be ahead of the awaited one in their queue. A step outside a job may be a compensation.
-    const isAhead = (/** @type {Operation} */ it) => isIgnored && (it.owners.length > 0 || it.definition.isReceive);
+    const isAhead = (/** @type {Operation} */ it) => isIgnored && (this.#sharesQueue(it) || isWait(it));
     const targets = opened.filter((it) => isCancellable(it) && (isAwaited(it) ? this.#isOwed : isAhead(it)));
-    if (targets.length > 0) {
-      this.#cancelOperations(targets);
+    const waits = this.#hasContinued ? this.#findAwaitedWaits().filter((it) => !opened.includes(it)) : [];
+    if (targets.length + waits.length > 0) {
+      targets.forEach((it) => this.#report.withdraw(it));
+      waits.forEach((it) => this.#report.abandon(it));
+      this.#cancelOperations([...waits, ...targets]);
       return true;
     }
-    if (this.#report.isStalled() && (this.#isUnhandled || !this.#mayLosersContinue())) return this.#rejectJobs();
-    this.#isDelivered = !this.#isOwed && this.#jobs.some((job) => job.isSettled);
+    if (this.#isStranded()) {
+      this.#isDelivered = true;
+      return this.#rejectInnermost(this.#findAwaitedJobs());
+    }
+    this.#hasContinued ||= !this.#isOwed && this.#jobs.some((job) => job.isSettled);
     return false;
+  }
+
+  /** An awaited operation's error does not reach the function if only `resolve` is its callback. */
+  #rejectStrandedJobs() {
+    const isPending = (/** @type {Job} */ job) => !job.isSettled && job.level === AWAITED;
+    const pending = this.#jobs.filter(isPending);
+    if (pending.length === 0) return false;
+    if (this.#isStranded()) return this.#rejectInnermost(pending);
+    if (!this.#isUnhandled) return false;
+    return this.#rejectInnermost(this.#linkedJobs.filter((job) => isPending(job) && !waitsForOperation(job)));
+  }
+
+  /** Whether no code is left that could resolve a promise. */
+  #isStranded() {
+    return this.#report.isStalled() && (this.#isUnhandled || !this.#mayLosersContinue());
+  }
+
+  #findAwaitedWaits() {
+    return [...this.#report.open.values()].filter((it) => isWait(it) && isAwaited(it));
   }
 
   #findAwaitedJobs() {
@@ -94,6 +131,11 @@ export class CancellationRelay {
     return this.#jobs.some((job) => !job.isSettled && (owners.includes(job) || owners.includes(job.queue)));
   }
 
+  /** @param {Operation} operation */
+  #sharesQueue({ owners }) {
+    return this.#jobs.some((job) => !job.isSettled && owners.some(({ queue }) => queue === job.queue));
+  }
+
   /** A loser may be compensating, or have its own cancellation still to come. */
   #mayLosersContinue() {
     return [...this.#report.open.values()].some((it) => it.subscribers.length > 0 && it.attention !== "idle");
@@ -103,24 +145,28 @@ export class CancellationRelay {
   #cancelOperations(operations) {
     this.#isDelivered = operations.some(isAwaited);
     for (const operation of operations) {
-      this.#report.withdraw(operation);
       this.#report.finish(operation);
       operation.settle({ error: this.#error });
     }
   }
 
-  /** Rejects the innermost promises that the function awaits. Returns whether there were any. */
-  #rejectJobs() {
-    const jobs = new Set(this.#findAwaitedJobs());
+  /**
+   * Returns whether it has rejected any. A promise that was resolved with another one cannot be.
+   * @param {Job[]} pending
+   */
+  #rejectInnermost(pending) {
+    const jobs = new Set(pending);
     const hasInner = (/** @type {Job} */ job) => reaches(job, (it) => it !== job && jobs.has(/** @type {Job} */ (it)));
-    for (const job of [...jobs].filter((it) => !hasInner(it))) job.reject?.(this.#error);
-    this.#isDelivered = true;
-    return jobs.size > 0;
+    for (const job of pending.filter((it) => !hasInner(it))) job.reject?.(this.#error);
+    return pending.some((job) => job.isRejected);
   }
 }
 
 /** @type {(operation: Operation) => boolean} */
 const isAwaited = (operation) => levelOf(operation) === AWAITED;
+
+/** @type {(operation: Operation) => boolean} */
+const isWait = ({ definition }) => !definition.code && !definition.isCall;
 
 /** @type {(operation: Operation) => boolean} */
 const isCancellable = ({ definition }) => definition.describe().val.cancellable ?? true;

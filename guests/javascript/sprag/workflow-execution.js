@@ -176,7 +176,7 @@ export class Execution {
     const errors = scheduler.takeUnhandledRejections();
     if (errors.length === 0) return this.#completion;
     this.#unhandledCancellation ??= errors.find(isCancellation);
-    if (errors.some(isCancellation)) this.#relay?.noteUnhandled();
+    for (const error of errors.filter(isCancellation)) this.#relay?.noteUnhandled(error);
     const failures = errors.filter((error) => !isCancellation(error));
     return withUnhandledRejection(this.#completion, failures);
   }

@@ -29,7 +29,7 @@ export const MAX_RESUMABLE_LOSERS = 500;
 const CALLING_SOURCE = /^[^{>]*[{>][^]*?[\w$)\].]\(/;
 
 /** @type {(node: Source) => boolean} */
-const waitsForOperation = (node) => reaches(node, (it) => "completion" in it && it.completion === undefined);
+export const waitsForOperation = (node) => reaches(node, (it) => "completion" in it && it.completion === undefined);
 
 /** @type {<T>(items: Iterable<T>, test: (item: T) => boolean) => boolean} */
 function some(items, test) {
