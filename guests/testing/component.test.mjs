@@ -9,6 +9,7 @@ import { test } from "node:test";
 import { promisify } from "node:util";
 
 import { cases as attentionCases } from "./test_attention_cases.js";
+import { cases as backlogCases } from "./test_backlog_cases.js";
 import { runCases } from "./test_fetch_cases.js";
 import { listen } from "./test_fetch_server.js";
 
@@ -152,7 +153,9 @@ async function checkWorkflows(t, topLevel, cases) {
   const { directory, sprag, build } = await createProject(t);
   const settings = `[handler.app]\ngrant = ["state", "http:api.invalid"]\nconfig = {}\nlimits.time = "60s"`;
   writeFileSync(join(directory, "sprag.toml"), `[[endpoint]]\nname = "work"\n${settings}`);
-  copyFileSync(new URL("test_attention_cases.js", import.meta.url), join(directory, "cases.js"));
+  for (const name of ["test_attention_cases.js", "test_backlog_cases.js"]) {
+    copyFileSync(new URL(name, import.meta.url), join(directory, name));
+  }
   const built = await build(
     `import { workflow } from "./sprag/workflow.js"; ${topLevel}`,
     `Flow: workflow({ receives: ["A", "B"] }, (w, message) => cases[message.sessionId].run(w)),
@@ -175,13 +178,17 @@ async function checkWorkflows(t, topLevel, cases) {
   assert.equal(code, undefined, stdout + stderr);
 }
 
+const IMPORT_CASES = `import { cases as attention } from "./test_attention_cases.js";
+  import { cases as backlog } from "./test_backlog_cases.js";
+  const cases = { ...attention, ...backlog };`;
+
 for (const [variant, code] of Object.entries({
   "native promises": "",
   "an alias of Promise": "globalThis.Alias = Promise;",
   "top-level await": "await null;",
 })) {
   test(`a workflow reports what it awaits, with ${variant}`, (t) =>
-    checkWorkflows(t, `import { cases } from "./cases.js"; ${code}`, attentionCases));
+    checkWorkflows(t, `${IMPORT_CASES} ${code}`, { ...attentionCases, ...backlogCases }));
 }
 
 test("an instance holds values of nearly 1 MiB, survives random numbers, and keeps nothing of its steps", (t) => {

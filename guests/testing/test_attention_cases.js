@@ -490,7 +490,7 @@ for (const [name, create] of Object.entries(queues)) {
 }
 
 /** A lock that its holder releases in its own `finally` block. */
-function createMutex(size = 1) {
+export function createMutex(size = 1) {
   const { acquire, release } = createSlots(size);
   return async (task) => {
     await new Promise((resolve) => void acquire(resolve));

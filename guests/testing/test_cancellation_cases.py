@@ -156,3 +156,37 @@ async def group_with_steps(w: Workflow, order: Order) -> None:
         group.create_task(order.undo_if_cancelled("release hotel", order.step("book hotel", tries=2)))
         group.create_task(book_car())
         group.create_task(asyncio.Event().wait())
+
+
+async def holding(lock: Any, work: Callable[[], Awaitable[Any]]) -> None:
+    async with lock:
+        await work()
+
+
+@case("release", "audit", "refund")
+async def jobs_behind_a_semaphore(w: Workflow, order: Order) -> None:
+    slots = asyncio.Semaphore(1)
+    jobs = [
+        lambda: w.receive("Go"),
+        lambda: order.undo_if_cancelled("release", order.step("charge")),
+        lambda: order.step("audit", cancellable=False),
+        lambda: asyncio.gather(order.step("pack"), order.step("ship")),
+    ]
+    try:
+        await asyncio.gather(*(holding(slots, job) for job in jobs))
+    except Cancelled:
+        await holding(slots, lambda: order.step("refund"))
+        raise
+
+
+@case("refund")
+async def step_behind_a_background_holder(w: Workflow, order: Order) -> None:
+    lock = asyncio.Lock()
+    holder = asyncio.create_task(holding(lock, lambda: w.receive("Go")))
+    holder.add_done_callback(lambda task: task.exception())
+    await asyncio.sleep(0)
+    try:
+        await holding(lock, lambda: order.step("charge"))
+    except Cancelled:
+        await order.step("refund")
+        raise

@@ -7,6 +7,7 @@ import { failed, handler } from "./sprag/index.js";
 import { TestHost } from "./sprag/testing/index.js";
 import { workflow } from "./sprag/workflow.js";
 import { cases, queues } from "./test_attention_cases.js";
+import { cases as backlogCases } from "./test_backlog_cases.js";
 
 async function play(run, events) {
   const host = new TestHost(handler({ Flow: workflow({ receives: ["A", "B"] }, run) }));
@@ -23,7 +24,7 @@ test("the shared cases, on concurrent hosts", { concurrency: true }, async (t) =
     assert.deepEqual([flow.phase, flow.output], [phase, result], flow.error?.text);
   };
   // Node.js does not show what a `for await` over an array waits for.
-  const visible = Object.entries(cases).filter(([name]) => !name.endsWith(": for await"));
+  const visible = Object.entries({ ...cases, ...backlogCases }).filter(([name]) => !name.endsWith(": for await"));
   await Promise.all(visible.map(([name, it]) => t.test(name, () => check(it))));
 });
 

@@ -22,6 +22,7 @@ export const AWAITED = 4;
  * @property {Source} [ignoredSource]
  * @property {() => boolean} [updateInertness]
  * @property {Source[]} [sources] What it waits for.
+ * @property {WaitNode} [follower] The latest node that has waited for it alone.
  * @property {boolean} [isDecided]
  * @property {boolean} [needsReview] Whether an operation is due to have its level reported.
  * @property {() => void} [requestReview]
@@ -48,6 +49,8 @@ export class WaitNode {
     this.epoch = executors.count;
     /** @type {WaitNode | undefined} Of an async function: the executor that has called it. */
     this.executor = undefined;
+    /** @type {WaitNode | undefined} */
+    this.follower = undefined;
   }
 
   /**
@@ -104,6 +107,7 @@ export class WaitNode {
     this.sources = [source];
     this.ignoredSource = undefined;
     source.waiters[this.level]++;
+    if (!source.needsReview) source.follower = this;
     // The usual source is an operation that has just been opened.
     if (source.needsReview && this.level > source.level) source.level = this.level;
     else if (this.level !== source.level || source.ignoredSource || source.inertWaiters > 0) propagate(source);

@@ -4,6 +4,7 @@
 // gets the cancellation. If it leaves nothing that could resolve the promise, the promise is rejected.
 
 import { AWAITED, BACKGROUND, reaches } from "./workflow-attention.js";
+import { CancelledBacklog } from "./workflow-backlog.js";
 import { Cancelled } from "./workflow-errors.js";
 import { waitsForOperation } from "./workflow-queues.js";
 import { levelOf } from "./workflow-report.js";
@@ -17,8 +18,8 @@ import { levelOf } from "./workflow-report.js";
 const relays = new WeakMap();
 
 /**
- * Call it when a promise's outcome reaches `node`.
- * @type {(node: WaitNode, outcome: unknown) => void}
+ * Call it when a promise's outcome reaches `node`, and without a node when a callback has ignored the outcome.
+ * @type {(node: WaitNode | undefined, outcome: unknown) => void}
  */
 export function traceCancellation(node, outcome) {
   if (!(outcome instanceof Error)) return;
@@ -29,6 +30,7 @@ export function traceCancellation(node, outcome) {
 export class CancellationRelay {
   #report;
   #error;
+  #backlog;
   /** The promises that the function awaited when the cancellation arrived. */
   #jobs;
   /** Those of them that an operation's callback would have resolved. */
@@ -52,6 +54,7 @@ export class CancellationRelay {
   constructor(report, error) {
     this.#report = report;
     this.#error = error;
+    this.#backlog = new CancelledBacklog(report);
     this.#jobs = this.#findAwaitedJobs();
     this.#linkedJobs = this.#jobs.filter(waitsForOperation);
   }
@@ -63,14 +66,17 @@ export class CancellationRelay {
     this.#isDelivered ||= isAwaited(operation);
   }
 
-  /** @param {WaitNode} node */
-  noteArrival({ level, isDecided }) {
-    this.#isDelivered ||= level === AWAITED;
-    this.#isIgnored ||= isDecided && level < BACKGROUND;
+  /** @param {WaitNode | undefined} node */
+  noteArrival(node) {
+    this.#backlog.noteArrival(node);
+    if (node === undefined) return;
+    this.#isDelivered ||= node.level === AWAITED;
+    this.#isIgnored ||= node.isDecided && node.level < BACKGROUND;
   }
 
   /** @param {unknown} error */
   noteUnhandled(error) {
+    this.#backlog.noteArrival();
     const isLast = this.#possiblyCaught.delete(error) && this.#possiblyCaught.size === 0;
     this.#isOwed ||= isLast && this.#hasContinued;
     this.#isIgnored = true;
@@ -79,6 +85,12 @@ export class CancellationRelay {
 
   /** Call it before each report. Returns whether it has raised the cancellation, so that the function can continue. */
   raise() {
+    const queued = this.#backlog.takeFirstOperations(this.#report.findUnsent().filter(isCancellable));
+    if (queued.length > 0) {
+      queued.forEach((it) => this.#report.withdraw(it));
+      this.#cancelOperations(queued);
+      return true;
+    }
     const isIgnored = this.#isIgnored;
     this.#isIgnored = false;
     this.#isDelivered ||= this.#jobs.some((job) => job.isRejected);
@@ -143,7 +155,7 @@ export class CancellationRelay {
 
   /** @param {Operation[]} operations */
   #cancelOperations(operations) {
-    this.#isDelivered = operations.some(isAwaited);
+    this.#isDelivered ||= operations.some(isAwaited);
     for (const operation of operations) {
       this.#report.finish(operation);
       operation.settle({ error: this.#error });

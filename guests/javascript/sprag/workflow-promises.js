@@ -5,6 +5,7 @@
 
 import { BACKGROUND, DRAINING, LOST, WaitNode, executors } from "./workflow-attention.js";
 import { traceCancellation } from "./workflow-cancellation.js";
+import { trackJobStart, trackTail } from "./workflow-chains.js";
 import { isCancellation } from "./workflow-errors.js";
 import { hooks } from "./workflow-scheduler.js";
 
@@ -37,6 +38,8 @@ export const NODE = Symbol("node");
 const WAITER = Symbol("waiter");
 /** Of an executor's `resolve`: the race among the promises that get it. */
 const RACE = Symbol("race");
+/** Of that race: the executor's job. */
+const JOB = Symbol("job");
 /** Of a node: the race or join of `new Promise` that its chain of callbacks is part of. */
 const OWNER = Symbol("owner");
 /** Of a callback of `then`: the callback of `finally` that it calls. */
@@ -136,9 +139,10 @@ export function adopt(value, node) {
  */
 export function toPromise(type, value) {
   const needsAdoption = hooks.isActive && typeof value?.then === "function" && value.constructor !== type;
-  if (!needsAdoption) return nativeResolve.call(type, value);
+  const mayStartChain = hooks.isActive && value === undefined;
+  if (!needsAdoption && !mayStartChain) return nativeResolve.call(type, value);
   const node = new WaitNode(BACKGROUND);
-  const promise = nativeResolve.call(type, new Adoption(value, node));
+  const promise = nativeResolve.call(type, needsAdoption ? new Adoption(value, node) : value);
   Reflect.set(promise, NODE, node);
   return promise;
 }
@@ -201,13 +205,16 @@ export function withContext(context, code, value) {
 /** @type {(callback: unknown) => boolean} */
 const isEmpty = (callback) => typeof callback !== "function" || EMPTY_SOURCE.test(`${callback}`);
 
-/** @type {(callback: unknown, node: WaitNode, context: Context | undefined) => unknown} */
-function trackCallback(callback, node, context) {
+/** @type {(callback: unknown, node: WaitNode, context: Context | undefined, onStart?: () => void) => unknown} */
+function trackCallback(callback, node, context, onStart) {
   if (typeof callback !== "function") return undefined;
   const owner = currentOwner;
   const run = (/** @type {unknown} */ result) => {
     traceCancellation(node, result);
+    onStart?.();
     const value = owner === undefined || owner.isDecided ? callback(result) : withOwner(owner, () => callback(result));
+    // `then(release, release)` does not handle the error, although it does not rethrow it.
+    if (node.ignoredSource !== undefined) traceCancellation(undefined, result);
     return adopt(value, node);
   };
   return withContext.bind(undefined, context, run);
@@ -257,8 +264,14 @@ export function trackThen(promise, source, then, onFulfilled, onRejected) {
   }
   const context = deferred?.context ?? hooks.context;
   const onReleased = release && context?.queues.addRelease(node, `${release}`);
-  const fulfil = trackCallback(withObserver(onReleased, onFulfilled), node, context);
-  const derived = then.call(promise, fulfil, trackCallback(withObserver(onReleased, onRejected), node, context));
+  const isShared = onFulfilled === onRejected;
+  if (isIgnored && release === undefined) trackTail(race?.[JOB] ?? node, source);
+  else if (onFulfilled === undefined) trackTail(node, source, onRejected);
+  const isTask = !isIgnored || (isShared && release !== undefined);
+  const onStart = isTask ? () => trackJobStart(node, source, isShared) : undefined;
+  const fulfil = trackCallback(withObserver(onReleased, onFulfilled), node, context, onStart);
+  const fail = trackCallback(withObserver(onReleased, onRejected), node, context, isShared ? onStart : undefined);
+  const derived = then.call(promise, fulfil, fail);
   Reflect.set(derived, NODE, node);
   return derived;
 }
@@ -325,6 +338,7 @@ hooks.trackExecutor = (executor) => {
   const context = outer?.queues.enter(source, node, outer.jobs);
   const job = context?.jobs[0];
   if (outer && context && job?.queue.isDeferred) outer.queues.deferreds.push({ job, context, outer, callbacks });
+  Reflect.set(race, JOB, job);
   let isForwarded = false;
   return {
     bind: (promise) => Reflect.set(promise, NODE, job ?? node),
@@ -335,7 +349,10 @@ hooks.trackExecutor = (executor) => {
         race.decide(LOST);
         callbacks.decide(DRAINING);
         isForwarded = typeof value?.then === "function" && !(value instanceof Adoption);
-        if (!isForwarded) job?.settle();
+        if (job && !isForwarded) {
+          job.queue.observer?.noteResolved(job, value);
+          job.settle();
+        }
         resolve(isForwarded ? new Adoption(value, node, job) : value);
       };
       /** @param {unknown} error */

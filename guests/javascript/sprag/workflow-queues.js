@@ -21,6 +21,11 @@ import { AWAITED, BACKGROUND, DETACHED, DRAINING, LOST, WaitNode, reaches } from
  * @property {number} level
  * @property {readonly (Job | Queue)[]} owners A queue stands for one of its backlog's jobs, but it is unknown which.
  * @property {() => void} requestReview
+ *
+ * @typedef {object} BacklogObserver
+ * @property {(job: Job, value: unknown) => void} noteResolved
+ * @property {(job: Job) => void} noteSettled
+ * @property {(node: WaitNode) => void} noteChainedJob Called before a chain of promises starts its next job.
  */
 
 /** The host could not open many more, and each keeps its race's result in memory. */
@@ -38,7 +43,7 @@ function some(items, test) {
 }
 
 /** The promises whose executors have the same source. */
-class Queue {
+export class Queue {
   /** Each pending job that is not known to have started waits for this node. */
   backlog = new WaitNode(LOST);
   backlogSize = 0;
@@ -54,6 +59,8 @@ class Queue {
   taskLevel = BACKGROUND;
   needsSlot = false;
   hasJustSettled = false;
+  /** @type {BacklogObserver | undefined} */
+  observer;
   /** @type {Set<Work>} The operations to review when `taskLevel` changes. */
   dependents = new Set();
 
@@ -213,6 +220,7 @@ export class Job extends WaitNode {
     if (this.isSettled) return;
     this.isSettled = true;
     this.queue.hasJustSettled = true;
+    this.queue.observer?.noteSettled(this);
     // Callbacks that are still pending were not this job's.
     if (this.#lock) new WaitNode(BACKGROUND).waitAlsoFor(this.#lock);
     this.start();
@@ -273,6 +281,19 @@ export class Queues {
   deferreds = [];
   /** @type {WaitNode[]} The nodes of the `finally` callbacks since the last report. */
   #newReleases = [];
+  /** @type {BacklogObserver | undefined} */
+  observer;
+
+  /**
+   * Returns the jobs of each backlog that the function or background code waits for.
+   * @param {BacklogObserver} observer
+   */
+  observeBacklogs(observer) {
+    const queues = [...(this.#bySource?.values() ?? [])];
+    this.observer = observer;
+    for (const queue of queues) queue.observer = observer;
+    return new Map(queues.map((queue) => [queue, new Set(queue.waiting)]));
+  }
 
   /**
    * Returns the context for an executor. Its first job is the new one.

@@ -18,7 +18,7 @@ from ._workflow_errors import Cancelled, leaves
 class Cancellation:
     """Exists from the first `cancelled` outcome on. A *wait* here is an open sleep or receive."""
 
-    def __init__(self, reason: str, graph: AttentionGraph, operations: Iterable[Any]) -> None:
+    def __init__(self, reason: str, graph: AttentionGraph, operations: Iterable[Any], tasks: Iterable[Any]) -> None:
         self._reason = reason
         self._graph = graph
         #: The futures that have got the cancellation, or are about to.
@@ -28,11 +28,14 @@ class Cancellation:
         self._background_paths: list[list[Any]] = []
         #: The tasks of aborted groups that have yet to get it.
         self._aborted: list[Any] = []
+        #: The tasks that were waiting for a lock or a semaphore, and have yet to get it.
+        self._queued = set(filter(_is_acquiring, tasks))
         self._is_raised_again = False
 
     def record_delivery(self, operation: Any) -> None:
         futures = dependents([operation])
         self._affected.update(futures)
+        self._queued.difference_update(futures)
         if self._graph.level(operation) == Level.AWAITED:
             self._paths += self._graph.paths_to_main(operation)
         else:
@@ -62,6 +65,20 @@ class Cancellation:
             task.cancel()
         self._raise_at([*targets, *(wait for it in targets for wait in _waits_inside(aborted, it))])
         return bool(blocked or targets)
+
+    def raise_in_queued_tasks(self, operations: Collection[Any]) -> bool:
+        """Cancels the operations that would have been open but for a lock. Returns whether there were any."""
+        if not self._queued:
+            return False
+        opened = [it for it in operations if not it._is_reported and not asyncio.Future.done(it)]
+        targets = [it for it in opened if self._is_queued(it) and _is_interruptible(it)]
+        for operation in targets:
+            self.record_delivery(operation)
+        self._raise_at(targets)
+        return bool(targets)
+
+    def _is_queued(self, operation: Any) -> bool:
+        return any(task in self._queued and not task.cancelling() for task in dependents([operation]))
 
     def is_ignored(self) -> bool:
         """Whether the function has continued, as after `asyncio.wait`, without reading the cancellation."""
@@ -97,6 +114,7 @@ class Cancellation:
         return bool(retrieved) and (len(retrieved) == len(self._paths) or not all(map(_is_bypassed, retrieved)))
 
     def _raise_at(self, futures: list[Any]) -> None:
+        self._queued.difference_update(dependents(futures))
         for future in futures:
             if not asyncio.Future.done(future):
                 future.set_exception(Cancelled(self._reason))
@@ -130,6 +148,15 @@ def _is_bypassed(path: list[Any]) -> bool:
 
 def _is_interruptible(operation: Any) -> bool:
     return operation._is_interruptible and not any(map(_is_cleaning_up, dependents([operation])))
+
+
+def _is_acquiring(task: Any) -> bool:
+    coroutine = task.get_coro()
+    while code := getattr(coroutine, "cr_code", None):
+        if code in (asyncio.Lock.acquire.__code__, asyncio.Semaphore.acquire.__code__):
+            return True
+        coroutine = coroutine.cr_await
+    return False
 
 
 def _is_cleaning_up(future: object) -> bool:

@@ -430,6 +430,8 @@ class Execution:
                 return
             if loop.cancellation.raise_in_aborted_tasks(operations):
                 continue
+            if loop.cancellation.raise_in_queued_tasks(operations):
+                continue
             if not loop.cancellation.raise_if_unobserved(operations, loop.tasks):
                 return
 
@@ -454,7 +456,7 @@ class Execution:
         if isinstance(outcome, host.Outcome_Cancelled):
             loop = self.loop
             if loop.cancellation is None:
-                loop.cancellation = Cancellation(outcome.value, loop.attention, self._operations.values())
+                loop.cancellation = Cancellation(outcome.value, loop.attention, self._operations.values(), loop.tasks)
             loop.cancellation.record_delivery(operation)
         self._close(resumption.id)
         if isinstance(outcome, host.Outcome_Returned):

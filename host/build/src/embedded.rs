@@ -56,7 +56,7 @@ pub(crate) const JAVASCRIPT: &[File] = files!("javascript/sprag":
     "arguments.js", "json.js", "exact-json.js", "http-fields.js", "library-errors.js", "sql-values.js", "session.js",
     "workflow.js", "workflow.d.ts", "workflow-execution.js", "workflow-operation.js", "message-errors.js",
     "workflow-arguments.js", "workflow-attention.js", "workflow-combinators.js", "workflow-errors.js",
-    "workflow-cancellation.js", "workflow-preview.js",
+    "workflow-backlog.js", "workflow-cancellation.js", "workflow-chains.js", "workflow-preview.js",
     "workflow-promises.js", "workflow-queues.js", "workflow-report.js", "workflow-scheduler.js",
 );
 

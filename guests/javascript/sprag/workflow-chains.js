@@ -1,0 +1,42 @@
+// Recognises a chain of promises that serves as a lock: `result = tail.then(task); tail = result.catch(() => {})`, or
+// `tail = tail.then(task, task)`. Such a chain catches a job's cancellation only so that the next job can start.
+
+import { WaitNode } from "./workflow-attention.js";
+import { hooks } from "./workflow-scheduler.js";
+
+/** @import { Source } from "./workflow-attention.js" */
+
+/**
+ * @typedef {object} Link
+ * @property {boolean} [isJob]
+ * @property {Chained} [predecessor] Of a tail: the promise after which it is fulfilled either way.
+ * @property {unknown} [catcher] Of a tail: its callback, unless that ignores the error.
+ * @property {unknown} [firstCatcher] Of a job: the first such callback that it has got.
+ *
+ * @typedef {Source & Link} Chained
+ */
+
+/** @type {(source: Source) => boolean} Whether a settled promise has waited for nothing, like `Promise.resolve()`. */
+const isStart = (source) => source instanceof WaitNode && source.sources === undefined && !source.isDecided;
+
+/** @type {(tail: Chained, job: Chained, catcher?: unknown) => void} */
+export function trackTail(tail, job, catcher) {
+  if (!(job instanceof WaitNode)) return;
+  tail.predecessor = job;
+  tail.catcher = catcher;
+  tail.predecessor.firstCatcher ??= catcher;
+}
+
+/**
+ * Call it before a callback of `then` runs.
+ * @type {(node: WaitNode & Link, source: Chained, takesBothOutcomes: boolean) => void}
+ */
+export function trackJobStart(node, source, takesBothOutcomes) {
+  const previous = takesBothOutcomes && source.isJob ? source : source.predecessor;
+  if (previous?.isJob || isStart(previous ?? source)) node.isJob = true;
+  const observer = hooks.context?.queues.observer;
+  if (observer === undefined || !previous?.isJob) return;
+  // A lock that logs errors does so after each job. Any other callback handles the cancellation.
+  const isLock = source.catcher === undefined || `${source.catcher}` === `${node.firstCatcher}`;
+  if (isLock) observer.noteChainedJob(node);
+}
