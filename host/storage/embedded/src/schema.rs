@@ -11,14 +11,14 @@
 use rusqlite::{Connection, OptionalExtension as _};
 
 /// The version that this binary writes.
-pub const VERSION: i64 = 10;
+pub const VERSION: i64 = 11;
 
 /// The oldest version whose binaries can go on with a file of [`VERSION`]. It stays while steps add what these can leave alone. It becomes the step's own
 /// number when one changes what is there, when a column or table must be kept up by all who write, and when messages are stored in a new form.
 const READABLE_FROM: i64 = 6;
 
 /// What takes a file from version `n` to `n + 1`, in order.
-const STEPS: [&str; VERSION as usize] = [V1, V2, V3, V4, V5, V6, V7, V8, V9, V10];
+const STEPS: [&str; VERSION as usize] = [V1, V2, V3, V4, V5, V6, V7, V8, V9, V10, V11];
 
 /// The host's tables. Handlers' SQL has tables of its own in the same file and does not reach these (P37). A table that comes later is called
 /// `sprag_…`, because handlers may have taken any other name.
@@ -316,6 +316,16 @@ PRAGMA legacy_alter_table = OFF;
 CREATE UNIQUE INDEX sprag_state_key ON state (endpoint, key);
 CREATE INDEX sprag_state_expiry ON state (expires_at) WHERE expires_at IS NOT NULL;
 ";
+
+/// Version 11: indexes and counts for large installations. The writes of older binaries keep them correct.
+const V11: &str = concat!(
+    include_str!("schema_v11/sessions.sql"),
+    include_str!("schema_v11/counts.sql"),
+    include_str!("schema_v11/workflows.sql"),
+    include_str!("schema_v11/releases.sql"),
+    include_str!("schema_v11/jobs.sql"),
+    include_str!("schema_v11/retention.sql"),
+);
 
 #[cfg(test)]
 mod tests {

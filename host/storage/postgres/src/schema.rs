@@ -40,7 +40,16 @@ const STEPS: [&str; VERSION as usize] = [
     concat!(include_str!("schema_v7.sql"), include_str!("sequences.sql")),
     include_str!("schema_v8.sql"),
     concat!(include_str!("schema_v9.sql"), include_str!("engine/send.sql")),
-    include_str!("schema_v10.sql"),
+    concat!(
+        include_str!("schema_v10.sql"),
+        include_str!("schema_v10/sessions.sql"),
+        include_str!("schema_v10/counts.sql"),
+        include_str!("schema_v10/workflows.sql"),
+        include_str!("schema_v10/releases.sql"),
+        include_str!("schema_v10/jobs.sql"),
+        include_str!("schema_v10/retention.sql"),
+        include_str!("schema_v10/postgres.sql"),
+    ),
 ];
 
 /// `sprag_schema`, which tells the version of the rest.
