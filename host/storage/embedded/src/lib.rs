@@ -21,6 +21,7 @@ mod codes;
 mod engine;
 mod error;
 mod export;
+mod failures;
 mod id_hash;
 mod index;
 mod leases;

@@ -19,7 +19,7 @@ use crate::{
     tracking::{self, EVENT_COLUMNS, EVENT_TABLES, endpoint_id, optional_text, read_outcome},
 };
 
-type Read<T> = Result<T, ReadFailure>;
+pub(crate) type Read<T> = Result<T, ReadFailure>;
 
 /// Steps through the blocks of `sprag_event_correlation` and probes each for the id's hash.
 const CORRELATED: &str = "e.id IN (WITH RECURSIVE block(n) AS (SELECT -1 UNION ALL \
@@ -30,9 +30,9 @@ const CORRELATED: &str = "e.id IN (WITH RECURSIVE block(n) AS (SELECT -1 UNION A
 
 /// A WHERE clause with its values.
 #[derive(Clone)]
-struct Conditions {
-    sql: String,
-    values: Vec<Value>,
+pub(crate) struct Conditions {
+    pub(crate) sql: String,
+    pub(crate) values: Vec<Value>,
 }
 
 impl Conditions {
@@ -58,7 +58,7 @@ impl Conditions {
         }
     }
 
-    fn with_outcome(mut self, outcome: Outcome) -> Self {
+    pub(crate) fn with_outcome(mut self, outcome: Outcome) -> Self {
         match codes::event_outcome(outcome) {
             Some(code) => self.add("e.outcome = ?", code),
             None => self.sql += " AND e.outcome IS NULL",
@@ -67,7 +67,7 @@ impl Conditions {
     }
 
     /// `None`: the filter's endpoint is unknown, so nothing matches.
-    fn of_events(connection: &Connection, filter: &EventFilter) -> Read<Option<Self>> {
+    pub(crate) fn of_events(connection: &Connection, filter: &EventFilter) -> Read<Option<Self>> {
         let mut conditions = Self::new();
         for condition in filter.conditions() {
             if let Condition::Equals("endpoint", name) = condition {
@@ -85,17 +85,17 @@ impl Conditions {
 }
 
 /// A cursor is a row's position, as numbers that are separated by colons.
-fn parse_cursor<const N: usize>(cursor: &str) -> Option<[i64; N]> {
+pub(crate) fn parse_cursor<const N: usize>(cursor: &str) -> Option<[i64; N]> {
     cursor.split(':').map(|part| part.parse().ok()).collect::<Option<Vec<_>>>()?.try_into().ok()
 }
 
 /// Makes a page of the rows with the highest positions.
-fn newest_page<const N: usize, T>(page: &Page, mut rows: Vec<([i64; N], T)>) -> Read<Listing<T>> {
+pub(crate) fn newest_page<const N: usize, T>(page: &Page, mut rows: Vec<([i64; N], T)>) -> Read<Listing<T>> {
     rows.sort_unstable_by_key(|(position, _)| Reverse(*position));
     Ok(page.cut(rows, |position| position.map(|part| part.to_string()).join(":"))?)
 }
 
-fn count(row: &Row<'_>, column: usize) -> rusqlite::Result<u64> {
+pub(crate) fn count(row: &Row<'_>, column: usize) -> rusqlite::Result<u64> {
     Ok(u64::try_from(row.get::<_, i64>(column)?).unwrap_or(0))
 }
 
@@ -103,7 +103,7 @@ const ROW_COLUMNS: &str = "e.id, p.name, e.duplicates, EXISTS (SELECT 1 FROM kep
      (SELECT a.id FROM action a WHERE a.state = 0 AND a.endpoint = e.endpoint AND a.event_id = e.event_id)";
 
 /// Passes up to `limit` events that match both `clause` and `filter` to `take`.
-fn each_event(
+pub(crate) fn each_event(
     connection: &Connection,
     (clause, values): (&str, impl Params),
     filter: &EventFilter,
@@ -262,29 +262,6 @@ pub(crate) fn recording(connection: &Connection, endpoint: &EndpointName, event_
     let mut statement =
         connection.prepare_cached("SELECT recording FROM kept WHERE event = ?1 AND recording IS NOT NULL")?;
     Ok(statement.query_row([event], |row| row.get(0)).optional()?)
-}
-
-pub(crate) fn failure_groups(connection: &Connection, filter: &EventFilter) -> Read<Vec<FailureGroup>> {
-    let Some(conditions) = Conditions::of_events(connection, filter)? else { return Ok(Vec::new()) };
-    let mut groups = FailureGroups::default();
-    for outcome in filter.failure_outcomes() {
-        let Conditions { sql, values } = conditions.clone().with_outcome(outcome);
-        let query = (&*sql, params_from_iter(values));
-        each_event(connection, query, filter, usize::MAX, |row| groups.add_event(&row.endpoint, &row.outcome))?;
-    }
-    Ok(groups.into_sorted())
-}
-
-/// Uses `event_outcome`, so the cost depends only on the number of unresolved events.
-pub(crate) fn blocked_sessions(connection: &Connection) -> Read<Vec<(EndpointName, u64)>> {
-    let mut statement = connection.prepare_cached(
-        "SELECT p.name, count(DISTINCT e.session) FROM event e INDEXED BY event_outcome JOIN endpoint p ON p.id = e.endpoint \
-         WHERE e.outcome IN (?1, ?2) AND e.session IS NOT NULL GROUP BY p.id",
-    )?;
-    let rows = statement.query_map([Outcome::Failed, Outcome::Handoff].map(codes::outcome), |row| {
-        Ok((row.get::<_, String>(0)?.into(), count(row, 1)?))
-    })?;
-    Ok(rows.collect::<Result<_, _>>()?)
 }
 
 /// The tables of records and leases, each with its time column, id column and lease columns.

@@ -25,6 +25,7 @@ use sprag_store::{
 use crate::{
     Engine, actions, codes, decision,
     error::ReadFailure,
+    failures,
     id_hash::{id_hash, inbox_hash},
     leases,
     listings::{self, KEPT, ORIGINAL},
@@ -325,8 +326,8 @@ implement! { Events(shared)
     recording(endpoint: &EndpointName, event_id: &EventId) -> Option<Bytes> =
         shared.read(|db| Ok(listings::recording(db, &endpoint, &event_id)?.map(Bytes::from)));
     failure_groups(filter: &EventFilter) -> Vec<FailureGroup> =
-        shared.read_long(move |db| listings::failure_groups(db, &filter)).await;
-    blocked_sessions() -> Vec<(EndpointName, u64)> = shared.read_long(listings::blocked_sessions).await;
+        shared.read_long(move |db| failures::failure_groups(db, &filter)).await;
+    blocked_sessions() -> Vec<(EndpointName, u64)> = shared.read_long(failures::blocked_sessions).await;
     skip_record(endpoint: &EndpointName, seen: &OutcomeWrite, line: HistoryLine) -> bool =
         shared.write(512, move |tx| tracking::skip_record(tx, &endpoint, &seen, &line)).await;
 }

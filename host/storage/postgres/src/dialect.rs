@@ -10,7 +10,7 @@ use sprag_sql::{
 use sprag_store::Error;
 
 use crate::{
-    actions, batch, check, driver, fences, leases, listings, optimistic, outbox,
+    actions, batch, check, driver, failures, fences, leases, listings, optimistic, outbox,
     pool::{Connections, Lease},
     purge, state,
 };

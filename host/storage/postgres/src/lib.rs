@@ -12,6 +12,7 @@ mod dialect;
 mod driver;
 mod engine;
 mod failover;
+mod failures;
 mod fault;
 mod fences;
 mod leases;

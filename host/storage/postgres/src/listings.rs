@@ -17,27 +17,27 @@ use crate::{
 
 /// Conditions with their values, joined by AND.
 #[derive(Default)]
-struct Conditions {
-    text: String,
+pub(crate) struct Conditions {
+    pub(crate) text: String,
     values: Vec<Value<'static>>,
 }
 
 impl Conditions {
     /// The value's place in the statement.
-    fn value(&mut self, value: impl ToSql + Sync + Send + 'static) -> usize {
+    pub(crate) fn value(&mut self, value: impl ToSql + Sync + Send + 'static) -> usize {
         self.values.push(Box::new(value));
         self.values.len()
     }
 
     /// `?` in the condition stands for the value.
-    fn add(&mut self, condition: &str, value: impl ToSql + Sync + Send + 'static) {
+    pub(crate) fn add(&mut self, condition: &str, value: impl ToSql + Sync + Send + 'static) {
         let place = self.value(value);
         self.text.push_str(" AND ");
         self.text.push_str(&condition.replace('?', &format!("${place}")));
     }
 
     /// A filter's conditions on the table with the alias `e`.
-    fn of<'a>(filter: impl Iterator<Item = Condition<'a>>) -> Self {
+    pub(crate) fn of<'a>(filter: impl Iterator<Item = Condition<'a>>) -> Self {
         let mut conditions = Self::default();
         for condition in filter {
             match condition {
@@ -52,7 +52,7 @@ impl Conditions {
         conditions
     }
 
-    async fn rows(&self, connection: Connection<'_>, sql: &str) -> Result<Vec<Row>, Fault> {
+    pub(crate) async fn rows(&self, connection: Connection<'_>, sql: &str) -> Result<Vec<Row>, Fault> {
         convert(connection.rows(sql, &borrowed(&self.values)).await?)
     }
 }
@@ -67,13 +67,14 @@ macro_rules! columns {
          (SELECT min(h.n) FROM sprag_history h WHERE h.event = e.hash), e.correlation_id"
     };
 }
+pub(crate) const EVENT_COLUMNS: &str = columns!();
 
 /// Whether `sprag_event_session` leads to the session's events of this outcome.
 fn is_by_session(filter: &EventFilter, outcome: Outcome) -> bool {
     filter.session.is_some() && outcome != Outcome::Completed
 }
 
-fn names(outcomes: impl IntoIterator<Item = Outcome>) -> Vec<String> {
+pub(crate) fn names(outcomes: impl IntoIterator<Item = Outcome>) -> Vec<String> {
     outcomes.into_iter().map(|outcome| outcome.name().to_owned()).collect()
 }
 
@@ -122,7 +123,7 @@ fn newest_first_statement(filter: &EventFilter, after: Option<&Position>, batch:
         let (text, batch) = (conditions.text.clone(), conditions.value(batch));
         let order = format!("ORDER BY e.at DESC, e.hash LIMIT ${batch}");
         let matches = format!("SELECT * FROM sprag_event e WHERE true{text} {order}");
-        return (format!("SELECT {} FROM ({matches}) e {order}", columns!()), conditions);
+        return (format!("SELECT {EVENT_COLUMNS} FROM ({matches}) e {order}"), conditions);
     }
     let (pending, decided): (Vec<Outcome>, Vec<Outcome>) =
         filter.possible_outcomes().into_iter().partition(|outcome| *outcome == Outcome::Pending);
@@ -173,26 +174,6 @@ pub(crate) const KEPT: &str =
 pub(crate) const RECORDING: &str = "SELECT recording FROM sprag_event WHERE hash = $1 \
      AND kept_header IS NOT NULL AND recording IS NOT NULL";
 pub(crate) const ORIGINAL: &str = "SELECT original_session, original_header, original_body FROM sprag_event WHERE hash = $1 AND original_header IS NOT NULL";
-
-pub(crate) async fn alike(
-    connection: Connection<'_>,
-    filter: &EventFilter,
-    outcomes: &[Outcome],
-) -> Result<Vec<Row>, Fault> {
-    // Merges equal texts only. The caller forms the groups, which can depend on any line of an error.
-    let mut conditions = Conditions::of(filter.conditions());
-    conditions.add("e.outcome = ANY(?::text[])", names(outcomes.iter().copied()));
-    let sql = format!(
-        "SELECT e.endpoint, e.event_type, e.error_kind, coalesce(e.error_text, ''), count(*), min(e.at), max(e.at), e.digest \
-         FROM sprag_event e WHERE (e.error_kind IS NOT NULL OR e.outcome = 'unsupported'){} GROUP BY 1, 2, 3, 4, e.digest",
-        conditions.text
-    );
-    conditions.rows(connection, &sql).await
-}
-
-/// Along `sprag_event_outcome`: what costs is how many events are not resolved, not how many there are.
-pub(crate) const BLOCKED: &str = "SELECT endpoint, count(DISTINCT session) FROM sprag_event WHERE outcome IN ('failed', 'handoff') AND session IS NOT NULL \
-     GROUP BY endpoint";
 
 /// The endpoints that have records, by hops along `sprag_inbox_age`, then one walk for each, no longer than the page.
 const INBOX: &str = "WITH RECURSIVE names AS ((SELECT min(endpoint) AS name FROM sprag_inbox) \

@@ -61,7 +61,7 @@ macro_rules! dialect_items {
                 kept_message = listings::KEPT;
                 original_message = listings::ORIGINAL;
                 recording = listings::RECORDING;
-                blocked_sessions = listings::BLOCKED;
+                blocked_sessions = failures::BLOCKED;
                 list_outbox = listings::OUTBOX;
                 outbox_size = listings::OUTBOX_SIZE;
                 actions_of_session = purge::ACTIONS_OF_SESSION;
@@ -110,7 +110,7 @@ macro_rules! dialect_items {
                     filter: &EventFilter, after: Option<&Position>, limit: i64
                 ) -> Vec<Row>;
                 find_events = listings::find_events(id: &str) -> Vec<Row>;
-                failure_groups = listings::alike(filter: &EventFilter, outcomes: &[Outcome]) -> Vec<Row>;
+                failure_groups = failures::alike(filter: &EventFilter, outcomes: &[Outcome]) -> Vec<Row>;
                 list_inbox = listings::inbox(
                     filter: &InboxFilter, page: &Page, after: Position
                 ) -> (Vec<Row>, Vec<Row>);

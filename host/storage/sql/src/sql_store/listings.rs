@@ -9,7 +9,7 @@ use sprag_core::{
 };
 use sprag_store::{
     codec, decision,
-    query::{EventFilter, EventRow, FailureGroup, FailureGroups, InboxFilter, InboxRow, LeaseRow, Listing, Page},
+    query::{EventFilter, EventRow, InboxFilter, InboxRow, LeaseRow, Listing, Page},
 };
 
 use super::{
@@ -26,30 +26,30 @@ use crate::common::{
 };
 
 /// How many rows are read at a time where only part of the filter can be asked of the database.
-const BATCH: i64 = 1_000;
+pub(super) const BATCH: i64 = 1_000;
 
-fn parse_cursor(cursor: &str) -> Option<Position> {
+pub(super) fn parse_cursor(cursor: &str) -> Option<Position> {
     let (at, key) = cursor.split_once(':').filter(|(_, key)| key.len() == 64)?;
     let key = (0..64).step_by(2).map(|n| u8::from_str_radix(key.get(n..n + 2)?, 16).ok());
     Some((at.parse().ok()?, key.collect::<Option<_>>()?))
 }
 
-fn cursor((at, key): &Position) -> String {
+pub(super) fn cursor((at, key): &Position) -> String {
     key.iter().fold(format!("{at}:"), |text, byte| format!("{text}{byte:02x}"))
 }
 
-fn failure(row: &Row, first: usize) -> Result<Option<Failure>, Fault> {
+pub(super) fn failure(row: &Row, first: usize) -> Result<Option<Failure>, Fault> {
     let (kind, text) = (optional_text(row, first)?, optional_text(row, first + 1)?);
     Ok(kind.map(|kind| Failure { kind, text: text.unwrap_or_default() }))
 }
 
-fn digest(row: &Row, column: usize) -> Result<Option<Digest>, Fault> {
+pub(super) fn digest(row: &Row, column: usize) -> Result<Option<Digest>, Fault> {
     let read =
         |bytes: &[u8]| bytes.try_into().map_err(|_| Fault::Unreadable("a digest is not 32 bytes long".to_owned()));
     Ok(optional_bytes(row, column)?.map(read).transpose()?.map(Digest))
 }
 
-fn read_event(row: &Row) -> Result<EventRow, Fault> {
+pub(super) fn read_event(row: &Row) -> Result<EventRow, Fault> {
     let outcome = OutcomeWrite {
         event_id: text(row, 2)?.into(),
         message_id: optional_text(row, 3)?.map(Into::into),
@@ -148,31 +148,6 @@ pub(super) async fn history(
 pub(super) fn message(rows: &[Row]) -> Result<Option<Message>, Fault> {
     let Some(row) = rows.first() else { return Ok(None) };
     Ok(Some(codec::decode(bytes(row, 1)?, bytes(row, 2)?, optional_text(row, 0)?.as_deref())?))
-}
-
-pub(super) async fn failure_groups(link: &mut Link, filter: EventFilter) -> Result<Vec<FailureGroup>, Fault> {
-    let outcomes = filter.failure_outcomes();
-    if outcomes.is_empty() {
-        return Ok(Vec::new());
-    }
-    let mut groups = FailureGroups::default();
-    for row in link.failure_groups(&filter, &outcomes).await? {
-        let (error, version, newest) = (failure(&row, 2)?, digest(&row, 7)?, Timestamp(number(&row, 6)?));
-        let cause = error.as_ref().map_or(FailureGroup::UNSUPPORTED, |error| (&error.kind, &error.text));
-        let group = FailureGroup {
-            count: number(&row, 4)?.unsigned_abs(),
-            oldest: Timestamp(number(&row, 5)?),
-            ..FailureGroup::new(text(&row, 0)?.into(), text(&row, 1)?.into(), cause, version, newest)
-        };
-        if filter.matches_details(version, Some(cause.1)) && filter.group.as_ref().is_none_or(|key| *key == group.key) {
-            groups.add(group);
-        }
-    }
-    Ok(groups.into_sorted())
-}
-
-pub(super) async fn blocked_sessions(link: &mut Link) -> Result<Vec<(EndpointName, u64)>, Fault> {
-    sql!(link.rows(blocked_sessions))?.iter().map(|row| Ok((text(row, 0)?.into(), count(row, 1)?.into()))).collect()
 }
 
 pub(super) async fn inbox(link: &mut Link, filter: InboxFilter, page: Page) -> Result<Listing<InboxRow>, Fault> {

@@ -8,6 +8,7 @@ pub mod calls;
 mod commit;
 pub mod dialect;
 mod erase;
+mod failures;
 pub mod link;
 mod listings;
 mod outbox;
@@ -307,6 +308,6 @@ implement! { Events(link)
         let rows = sql!(link.rows(recording, event_key(&endpoint, &event_id)))?;
         rows.first().map(|row| bytes(row, 0).map(Bytes::copy_from_slice)).transpose()
     };
-    failure_groups(filter: &query::EventFilter) -> Vec<query::FailureGroup> = listings::failure_groups(link, filter).await;
-    blocked_sessions() -> Vec<(EndpointName, u64)> = listings::blocked_sessions(link).await;
+    failure_groups(filter: &query::EventFilter) -> Vec<query::FailureGroup> = failures::failure_groups(link, filter).await;
+    blocked_sessions() -> Vec<(EndpointName, u64)> = failures::blocked_sessions(link).await;
 }
