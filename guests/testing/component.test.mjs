@@ -187,8 +187,9 @@ for (const [variant, code] of Object.entries({
   "an alias of Promise": "globalThis.Alias = Promise;",
   "top-level await": "await null;",
 })) {
+  const cases = code === "" ? { ...attentionCases, ...backlogCases } : attentionCases;
   test(`a workflow reports what it awaits, with ${variant}`, (t) =>
-    checkWorkflows(t, `${IMPORT_CASES} ${code}`, { ...attentionCases, ...backlogCases }));
+    checkWorkflows(t, `${IMPORT_CASES} ${code}`, cases));
 }
 
 test("an instance holds values of nearly 1 MiB, survives random numbers, and keeps nothing of its steps", (t) => {

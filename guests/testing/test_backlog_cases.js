@@ -34,6 +34,18 @@ const programs = {
     },
     steps: ["undo"],
   },
+  "a deadline that is cancelled first": {
+    run: (w, enqueue, step) => Promise.race([w.sleep(HOUR), programs["a join"].run(w, enqueue, step)]),
+    steps: [],
+  },
+  "a job that would win the race once it has the slot": {
+    run(w, enqueue) {
+      const deadline = w.sleep(HOUR).then(String).then(String);
+      enqueue(() => w.receive("A")).catch(String);
+      return Promise.race([deadline, enqueue(async () => {})]);
+    },
+    steps: [],
+  },
   "jobs that nothing awaits": {
     run(w, enqueue, step) {
       enqueue(() => w.receive("A")).catch(String);
@@ -46,9 +58,9 @@ const programs = {
     run(w, enqueue, step) {
       const charge = () => step("charge").catch(() => step("undo"));
       const audit = () => step("audit", { cancellable: false });
-      return Promise.all([() => w.receive("A"), charge, audit].map((task) => enqueue(task)));
+      return Promise.all([() => w.receive("A"), audit, charge].map((task) => enqueue(task)));
     },
-    steps: ["undo", "audit"],
+    steps: ["audit", "undo"],
   },
 };
 
@@ -57,7 +69,7 @@ export function createBacklogCases(kinds) {
   const cases = {};
   for (const [kind, create] of Object.entries(kinds)) {
     for (const [name, { run, steps }] of Object.entries(programs)) {
-      cases[`a cancellation reaches the waiting jobs with ${name}: ${kind}`] = {
+      cases[`a cancelled backlog with ${name}: ${kind}`] = {
         async run(w) {
           const enqueue = create();
           const completed = [];
@@ -88,6 +100,10 @@ export const cases = createBacklogCases({
       return result;
     };
   },
+  "chain that catches first"() {
+    let tail = Promise.resolve();
+    return (task) => (tail = tail.catch(() => {}).then(task));
+  },
   "chain with two callbacks"() {
     let tail = Promise.resolve();
     return (task) => (tail = tail.then(task, task));
@@ -109,6 +125,53 @@ cases["a cleanup after an empty catch is not a queued job"] = {
   run(w) {
     const approval = w.receive("A").then((signal) => signal.json());
     return approval.catch(() => {}).then(() => w.step("release", () => "released"));
+  },
+  events: [CANCEL],
+  result: "released",
+};
+
+for (const [name, attach] of Object.entries({
+  "an empty catch": (work, cleanup) => work.catch(() => {}).then(cleanup),
+  "two callbacks": (work, cleanup) => work.then(cleanup, cleanup),
+})) {
+  cases[`a chain from Promise.resolve() runs its cleanup with ${name}`] = {
+    run(w) {
+      const work = Promise.resolve().then(() => w.receive("A"));
+      return attach(work, () => w.step("release", () => "released"));
+    },
+    events: [CANCEL],
+    result: "released",
+  };
+}
+
+cases["compensations run after the queue was cleared"] = {
+  async run(w) {
+    const waiting = [];
+    let isBusy = false;
+    async function work() {
+      isBusy = true;
+      while (waiting.length > 0) await waiting.shift()();
+      isBusy = false;
+    }
+    const enqueue = (task) =>
+      new Promise((resolve, reject) => {
+        waiting.push(() => task().then((value) => resolve(value), reject));
+        if (!isBusy) work();
+      });
+    await Promise.all([1, 2, 3, 4].map(() => enqueue(() => w.receive("A")))).catch(() => waiting.splice(0));
+    return Promise.all([1, 2, 3].map((id) => enqueue(() => w.step(`refund ${id}`, () => id))));
+  },
+  events: [CANCEL],
+  result: [1, 2, 3],
+};
+
+cases["a cleanup that waits for a task's end is not a queued job"] = {
+  async run(w) {
+    let notify;
+    const ended = new Promise((resolve) => (notify = resolve));
+    w.receive("A").finally(notify).catch(String);
+    await ended;
+    return w.step("release", () => "released");
   },
   events: [CANCEL],
   result: "released",

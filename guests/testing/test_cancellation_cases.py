@@ -190,3 +190,16 @@ async def step_behind_a_background_holder(w: Workflow, order: Order) -> None:
     except Cancelled:
         await order.step("refund")
         raise
+
+
+@case("refund")
+async def lock_inside_a_context_manager(w: Workflow, order: Order) -> None:
+    lock = asyncio.Lock()
+
+    @asynccontextmanager
+    async def locked() -> AsyncIterator[None]:
+        async with lock:
+            yield
+
+    jobs = [lambda: w.receive("Go"), lambda: order.step("charge")]
+    await order.undo_if_cancelled("refund", asyncio.gather(*(holding(locked(), job) for job in jobs)))

@@ -10,7 +10,7 @@ import { waitsForOperation } from "./workflow-queues.js";
 import { levelOf } from "./workflow-report.js";
 
 /** @import { WaitNode } from "./workflow-attention.js" */
-/** @import { Operation } from "./workflow-operation.js" */
+/** @import { Completion, Operation } from "./workflow-operation.js" */
 /** @import { Job } from "./workflow-queues.js" */
 /** @import { Report } from "./workflow-report.js" */
 
@@ -66,6 +66,12 @@ export class CancellationRelay {
     this.#isDelivered ||= isAwaited(operation);
   }
 
+  /** @type {(operation: Operation, completion: Completion) => void} */
+  settle(operation, completion) {
+    const isCancelled = "error" in completion && completion.error instanceof Cancelled;
+    this.#backlog.settleOperation(operation, completion, isCancelled && this.#isDelivered);
+  }
+
   /** @param {WaitNode | undefined} node */
   noteArrival(node) {
     this.#backlog.noteArrival(node);
@@ -91,6 +97,7 @@ export class CancellationRelay {
       this.#cancelOperations(queued);
       return true;
     }
+    if (this.#backlog.hasPostponed) return this.#backlog.deliverNext();
     const isIgnored = this.#isIgnored;
     this.#isIgnored = false;
     this.#isDelivered ||= this.#jobs.some((job) => job.isRejected);

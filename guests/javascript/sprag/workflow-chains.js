@@ -9,9 +9,11 @@ import { hooks } from "./workflow-scheduler.js";
 /**
  * @typedef {object} Link
  * @property {boolean} [isJob]
+ * @property {boolean} [hasTail]
+ * @property {boolean} [followsTail]
  * @property {Chained} [predecessor] Of a tail: the promise after which it is fulfilled either way.
- * @property {unknown} [catcher] Of a tail: its callback, unless that ignores the error.
- * @property {unknown} [firstCatcher] Of a job: the first such callback that it has got.
+ * @property {string} [catcher] Of a tail: its callback's source, unless that ignores the error.
+ * @property {string} [firstCatcher] Of a job: the first such source that it has got.
  *
  * @typedef {Source & Link} Chained
  */
@@ -23,8 +25,9 @@ const isStart = (source) => source instanceof WaitNode && source.sources === und
 export function trackTail(tail, job, catcher) {
   if (!(job instanceof WaitNode)) return;
   tail.predecessor = job;
-  tail.catcher = catcher;
-  tail.predecessor.firstCatcher ??= catcher;
+  tail.predecessor.hasTail = true;
+  tail.catcher = typeof catcher === "function" ? `${catcher}` : undefined;
+  tail.predecessor.firstCatcher ??= tail.catcher;
 }
 
 /**
@@ -34,9 +37,12 @@ export function trackTail(tail, job, catcher) {
 export function trackJobStart(node, source, takesBothOutcomes) {
   const previous = takesBothOutcomes && source.isJob ? source : source.predecessor;
   if (previous?.isJob || isStart(previous ?? source)) node.isJob = true;
+  if (takesBothOutcomes || source.predecessor) node.followsTail = true;
   const observer = hooks.context?.queues.observer;
   if (observer === undefined || !previous?.isJob) return;
+  // A lock catches errors before or after every job. A single `catch` between two callbacks precedes a cleanup.
+  if (!node.hasTail && !previous.followsTail) return;
   // A lock that logs errors does so after each job. Any other callback handles the cancellation.
-  const isLock = source.catcher === undefined || `${source.catcher}` === `${node.firstCatcher}`;
+  const isLock = source.catcher === undefined || source.catcher === node.firstCatcher;
   if (isLock) observer.noteChainedJob(node);
 }

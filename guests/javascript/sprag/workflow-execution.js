@@ -288,7 +288,8 @@ export class Execution {
       }
       Object.defineProperty(completion.value, RECEIVE, { value: id });
     }
-    operation.settle(completion);
+    if (this.#relay) this.#relay.settle(operation, completion);
+    else operation.settle(completion);
   }
 
   /**

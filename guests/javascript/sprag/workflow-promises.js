@@ -118,11 +118,19 @@ class Adoption {
 
   /** @type {(resolve: (value: unknown) => void, reject: (error: unknown) => void) => void} */
   then(resolve, reject) {
-    const settle = this.job?.settle.bind(this.job);
-    const fulfil = withObserver(settle, resolve);
+    const { job } = this;
+    const fulfil = job ? settleJob.bind(undefined, job, resolve) : resolve;
+    const fail = job ? settleJob.bind(undefined, job, reject) : reject;
     setContinuation(fulfil, this.node);
-    withContext(this.context, () => this.thenable.then(fulfil, withObserver(settle, reject)));
+    withContext(this.context, () => this.thenable.then(fulfil, fail));
   }
+}
+
+/** @type {(job: Job | undefined, settle: (outcome: unknown) => void, outcome: unknown) => void} */
+function settleJob(job, settle, outcome) {
+  job?.settle();
+  if (job?.queue.observer) job.queue.observer.settleJob(job, () => settle(outcome), outcome);
+  else settle(outcome);
 }
 
 /**
@@ -345,15 +353,16 @@ hooks.trackExecutor = (executor) => {
     executor(resolve, reject) {
       /** @param {any} value */
       const fulfil = (value) => {
-        if (isForwarded) return;
+        if (isForwarded || job?.isSettled) return;
         race.decide(LOST);
         callbacks.decide(DRAINING);
         isForwarded = typeof value?.then === "function" && !(value instanceof Adoption);
-        if (job && !isForwarded) {
-          job.queue.observer?.noteResolved(job, value);
-          job.settle();
+        if (isForwarded) {
+          resolve(new Adoption(value, node, job));
+          return;
         }
-        resolve(isForwarded ? new Adoption(value, node, job) : value);
+        job?.queue.observer?.noteResolved(job, value);
+        settleJob(job, resolve, value);
       };
       /** @param {unknown} error */
       const fail = (error) => {
@@ -362,8 +371,7 @@ hooks.trackExecutor = (executor) => {
         race.decide(levelAfter(error, LOST));
         callbacks.decide(levelAfter(error, DRAINING));
         if (job?.isSettled === false) job.isRejected = true;
-        job?.settle();
-        reject(error);
+        settleJob(job, reject, error);
       };
       Reflect.set(fulfil, RACE, race);
       if (job) job.reject = fail;

@@ -25,6 +25,7 @@ import { AWAITED, BACKGROUND, DETACHED, DRAINING, LOST, WaitNode, reaches } from
  * @typedef {object} BacklogObserver
  * @property {(job: Job, value: unknown) => void} noteResolved
  * @property {(job: Job) => void} noteSettled
+ * @property {(job: Job, settle: () => void, error?: unknown) => void} settleJob May postpone `settle`.
  * @property {(node: WaitNode) => void} noteChainedJob Called before a chain of promises starts its next job.
  */
 
@@ -32,6 +33,7 @@ import { AWAITED, BACKGROUND, DETACHED, DRAINING, LOST, WaitNode, reaches } from
 export const MAX_RESUMABLE_LOSERS = 500;
 /** A function whose body has a call. */
 const CALLING_SOURCE = /^[^{>]*[{>][^]*?[\w$)\].]\(/;
+const ENQUEUEING_SOURCE = /(?:push|splice|enqueue|acquire)\(/;
 
 /** @type {(node: Source) => boolean} */
 export const waitsForOperation = (node) => reaches(node, (it) => "completion" in it && it.completion === undefined);
@@ -68,6 +70,7 @@ export class Queue {
   constructor(source) {
     /** Whether the executor only stores its arguments, so that a task has to start outside it. */
     this.isDeferred = !CALLING_SOURCE.test(source);
+    this.hasWaiterList = ENQUEUEING_SOURCE.test(source);
   }
 
   get queue() {

@@ -155,7 +155,11 @@ def _is_acquiring(task: Any) -> bool:
     while code := getattr(coroutine, "cr_code", None):
         if code in (asyncio.Lock.acquire.__code__, asyncio.Semaphore.acquire.__code__):
             return True
-        coroutine = coroutine.cr_await
+        if code.co_qualname == "_AsyncGeneratorContextManager.__aenter__" and coroutine.cr_await:
+            # The awaitable of `anext` does not expose its generator.
+            coroutine = coroutine.cr_frame.f_locals["self"].gen.ag_await
+        else:
+            coroutine = coroutine.cr_await
     return False
 
 
