@@ -9,10 +9,12 @@ from concurrent.futures import Future
 from pathlib import Path
 from typing import Any
 
+from apache import run_apache
 from fixture import (
     LIMIT,
     Client,
     ClientTestCase,
+    Fault,
     Host,
     Proxy,
     Request,
@@ -46,7 +48,14 @@ def end_wait_early(request: Request) -> Response:
 def ignore_condition(request: Request) -> Response:
     del request.headers["if-none-match"]
     response = request.forward()
-    response.headers["etag"] = '"rewritten"'
+    response.headers["sprag-etag"] = '"rewritten"'
+    return response
+
+
+def omit_own_tag(request: Request) -> Response:
+    """The client then uses the ETag, as those of release 0.4.0 do."""
+    response = request.forward()
+    del response.headers["sprag-etag"]
     return response
 
 
@@ -72,6 +81,32 @@ class Watches(ClientTestCase):
 
         raw = client.next_item(watch_list(client, session, raw=True, count=1))
         self.assertEqual((raw["type"], json.loads(b64decode(raw["base64"]))), ("Listed", entries))
+
+    def test_a_watch_waits_if_apache_changes_the_etag(self) -> None:
+        tags = self.watch_behind_apache("AddSuffix", omit_own_tag)
+        self.assertTrue(tags["typescript"].endswith('-gzip"'), tags)
+
+    def test_a_watch_waits_if_apache_removes_the_etag(self) -> None:
+        self.watch_behind_apache("Remove")
+
+    def watch_behind_apache(self, alter_etag: str, *faults: Fault) -> dict[str, str]:
+        """Returns the tag with which each client has waited."""
+        session = new_session()
+        # Apache does not compress a short reply.
+        entries = [add_entry(self.clients[0], session) for _ in range(5)]
+        proxies = [Proxy(self.host, *faults or [Request.forward], end_wait_early) for _ in self.clients]
+        with run_apache([proxy.url for proxy in proxies], alter_etag) as urls:
+            watches = {
+                it: watch_list(it, session, url=url, count=2) for it, url in zip(self.clients, urls, strict=True)
+            }
+            until(lambda: all(len(it.requests) >= 3 for it in proxies) or any(it.done() for it in watches.values()))
+            entry = add_entry(self.clients[0], session)
+            for client, watch in watches.items():
+                self.assertEqual([client.next_item(watch), client.next_item(watch)], [entries, [*entries, entry]])
+        for proxy in proxies:
+            self.assertEqual([request.query.get("wait") for request in proxy.requests], [None, "1ms", "30000ms"])
+        tags = [proxy.requests[-1].headers["if-none-match"] for proxy in proxies]
+        return {client.name: tag for client, tag in zip(self.clients, tags, strict=True)}
 
     @each_client
     def test_early_responses_are_paced_and_repeat_no_reply(self, client: Client) -> None:

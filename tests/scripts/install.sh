@@ -37,6 +37,7 @@ find_missing() {
       ;;
     pgbouncer) have pgbouncer || [ -x /usr/sbin/pgbouncer ] || packages+=(pgbouncer) ;;
     libfaketime) compgen -G '/usr/lib/*/faketime/libfaketime.so.1' >/dev/null || packages+=(libfaketime) ;;
+    apache) [ -x /usr/sbin/apache2 ] || packages+=(apache2-bin) ;;
     tinyproxy) have tinyproxy || packages+=(tinyproxy-bin) ;;
     chromium)
       [ -n "${SPRAG_CHROMIUM:-}" ] || have chromium-headless-shell || have chromium || have chromium-browser ||

@@ -108,7 +108,8 @@ class Watcher {
       throw new SpragError(`${cause.message}; ${REQUIREMENT}`, { httpStatus: 400, code: cause.code, cause });
     }
     if (response.status === 304) return response;
-    const etag = response.headers.get("etag");
+    // A compressing proxy may remove the standard header. Release 0.4.0 sends only that one.
+    const etag = response.headers.get("sprag-etag") ?? response.headers.get("etag");
     if (!etag) {
       throw new SpragError(`${this.#connection.url} sent no ETag; ${REQUIREMENT}`, { httpStatus: response.status });
     }

@@ -52,11 +52,21 @@ pub(crate) async fn add_etag(response: Response, if_none_match: Option<HeaderVal
     response
 }
 
+/// Undoes the changes of a compressing proxy, which marks a tag as weak or appends the encoding, as in `"1f-gzip"`.
+/// Sprag's own tags are hexadecimal.
+pub fn original_tag(tag: &str) -> String {
+    let tag = tag.trim().trim_start_matches("W/");
+    match tag.split_once('-') {
+        Some((start, _encoding)) => format!("{start}\""),
+        None => tag.to_owned(),
+    }
+}
+
 /// The ETag of a body, and whether `If-None-Match` lists it. Two bodies do not share half a SHA-256 by accident.
 pub fn etag(body: &[u8], if_none_match: Option<&HeaderValue>) -> (HeaderValue, bool) {
     let tag = format!("\"{}\"", hex::encode(&Sha256::digest(body)[..16]));
-    let matches = if_none_match.and_then(|value| value.to_str().ok()).is_some_and(|known| {
-        known.split(',').map(|one| one.trim().trim_start_matches("W/")).any(|one| one == tag || one == "*")
-    });
+    let matches = if_none_match
+        .and_then(|value| value.to_str().ok())
+        .is_some_and(|known| known.split(',').map(original_tag).any(|one| one == tag || one == "*"));
     (HeaderValue::from_str(&tag).expect("hex in quotes"), matches)
 }

@@ -178,6 +178,7 @@ pub(super) fn describe_query(schemas: &mut SchemaGenerator, method: &Method) -> 
     responses["304"] = json!({ "description": "The answer still has a tag that `If-None-Match` lists" });
     for status in ["200", "204", "304", "422"] {
         responses[status]["headers"]["ETag"] = describe_header("Identifies the answer, for `If-None-Match`");
+        responses[status]["headers"]["Sprag-ETag"] = describe_header("The same tag, for proxies that remove `ETag`");
     }
     responses
 }

@@ -1,9 +1,10 @@
 //! The entity tags of queries' answers, and `If-None-Match` (RFC 9110, sections 8.8.3 and 13.1.2).
 
-use axum::http::{HeaderMap, HeaderValue, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use serde_json::json;
 use sprag_api::call::Answer;
 use sprag_core::ids::Digest;
+use sprag_server::headers::original_tag;
 
 const TAG_LENGTH: usize = 32;
 
@@ -20,6 +21,11 @@ pub(super) fn tag_of(answer: &Answer) -> HeaderValue {
     HeaderValue::try_from(format!("\"{}\"", &hash[..TAG_LENGTH])).expect("the hash is hexadecimal")
 }
 
+/// Some proxies remove `ETag` when they compress a response.
+pub(super) fn tag_headers(tag: HeaderValue) -> [(HeaderName, HeaderValue); 2] {
+    [(header::ETAG, tag.clone()), (HeaderName::from_static("sprag-etag"), tag)]
+}
+
 /// The tags of the answers that a client has.
 pub(super) struct KnownTags(Vec<String>);
 
@@ -27,8 +33,7 @@ impl KnownTags {
     pub(super) fn read(headers: &HeaderMap) -> Self {
         let lists = headers.get_all(header::IF_NONE_MATCH).iter().filter_map(|value| value.to_str().ok());
         let tags = lists.flat_map(|list| list.split(',')).map(str::trim).filter(|tag| !tag.is_empty());
-        // A proxy that compresses a response marks its tag as weak.
-        Self(tags.map(|tag| tag.strip_prefix("W/").unwrap_or(tag).to_owned()).collect())
+        Self(tags.map(original_tag).collect())
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -44,7 +49,7 @@ impl KnownTags {
 mod tests {
     use super::*;
 
-    /// The examples of RFC 9110, section 13.1.2.
+    /// The examples of RFC 9110, section 13.1.2, and the forms that compressing proxies produce.
     #[test]
     fn tags_are_compared_weakly() {
         for (list, matches) in [
@@ -52,6 +57,9 @@ mod tests {
             (r#"W/"xyzzy""#, true),
             (r#"W/"r2d2xxxx", W/"xyzzy", W/"c3piozzzz""#, true),
             ("*", true),
+            (r#""xyzzy-gzip""#, true),
+            (r#"W/"xyzzy-br""#, true),
+            (r#""xyzzy0-gzip""#, false),
             (r#""r2d2xxxx", "c3piozzzz""#, false),
             ("xyzzy", false),
         ] {

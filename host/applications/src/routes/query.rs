@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use axum::{
     Extension,
     extract::{Request, State},
-    http::{HeaderValue, Method, StatusCode, header},
+    http::{HeaderValue, Method, StatusCode},
     response::{IntoResponse, Response},
 };
 use sprag_api::{
@@ -28,7 +28,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::{
     answer,
-    etag::{KnownTags, tag_of},
+    etag::{KnownTags, tag_headers, tag_of},
     origin::ReservedOrigins,
     waiting::LiveSlots,
 };
@@ -117,9 +117,9 @@ fn respond_unless_known(answer: Answer, known: &KnownTags) -> Result<Response, H
     if known.contains(&tag) {
         return Err(tag);
     }
-    Ok(([(header::ETAG, tag)], answer::respond(answer)).into_response())
+    Ok((tag_headers(tag), answer::respond(answer)).into_response())
 }
 
 fn not_modified(tag: HeaderValue) -> Response {
-    (StatusCode::NOT_MODIFIED, [(header::ETAG, tag)]).into_response()
+    (StatusCode::NOT_MODIFIED, tag_headers(tag)).into_response()
 }

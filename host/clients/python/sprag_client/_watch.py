@@ -65,7 +65,8 @@ class Watcher:
                 raise SpragError(f"{error}; {REQUIREMENT}", http_status=400, code=error.code) from error
             raise
         if response.status_code != 304:
-            self.etag = response.headers.get("etag")
+            # A compressing proxy may remove the standard header. Release 0.4.0 sends only that one.
+            self.etag = response.headers.get("sprag-etag") or response.headers.get("etag")
             if not self.etag:
                 raise SpragError(f"{self.connection.url} sent no ETag; {REQUIREMENT}", http_status=response.status_code)
         return response
