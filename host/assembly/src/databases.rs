@@ -225,6 +225,11 @@ pub async fn inspect(
     skew.map(Some).map_err(|error| Problem::Away(error.to_string()))
 }
 
+/// The conditions of a PostgreSQL server that slow a host or stop it.
+pub async fn diagnose(config: &Config, name: &str, database: &Database) -> Result<Vec<postgres::Diagnosis>, Problem> {
+    Ok(PostgresStore::diagnose(&postgres_options(config, name, database)).await?)
+}
+
 /// The schema of a live check. No other schema may be created or dropped.
 fn temporary_schema(database: &Database) -> Result<&str, Problem> {
     let owns_inbox = database.kind != StoreKind::SqlServer || database.inbox_schema == database.schema;

@@ -5,4 +5,5 @@ mod engine;
 pub(crate) mod listeners;
 pub(crate) mod observers;
 pub(crate) mod processing;
+pub(crate) mod replication;
 pub(crate) mod supervision;

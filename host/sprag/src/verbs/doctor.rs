@@ -128,7 +128,7 @@ fn postgres_engine(config: &Config) -> Option<Finding> {
     Some(finding("engine", ok, text))
 }
 
-/// Compares each SQL database's clock with this machine's, and reports who has access to a PostgreSQL store.
+/// Compares each SQL database's clock with this machine's, and reports a PostgreSQL store's access and condition.
 fn stores(config: &Config) -> Vec<Finding> {
     let runtime = match resources::executor() {
         Ok(runtime) => runtime,
@@ -154,6 +154,13 @@ fn stores(config: &Config) -> Vec<Finding> {
                     continue;
                 }
                 _ => {}
+            }
+            if matches!(inspected, Ok(_) | Err(Problem::Schema(_))) {
+                match runtime.block_on(databases::diagnose(config, name, database)) {
+                    Ok(found) => findings
+                        .extend(found.into_iter().map(|it| finding(format!("{} {name}", it.topic), it.ok, it.text))),
+                    Err(problem) => findings.push(finding(format!("snapshot {name}"), false, problem.text())),
+                }
             }
         }
         let (ok, text) = match inspected {
@@ -320,9 +327,9 @@ fn ask_host(args: &HostArgs, who: &str) -> Result<Vec<Finding>, Failure> {
 fn of_health(health: &Health, who: &str) -> Vec<Finding> {
     let ready = if health.ready { "ready" } else { "not ready" };
     let first = finding("host", health.ready, format!("{who} is {ready}"));
-    let parts = health
-        .degraded()
-        .map(|check| finding(format!("host: {}", check.name), false, check.reason.clone().unwrap_or_default()));
+    let shown = health.checks.iter().filter(|check| !check.ok || check.name == "storage forecast");
+    let parts =
+        shown.map(|check| finding(format!("host: {}", check.name), check.ok, check.reason.clone().unwrap_or_default()));
     let stalls = health.stalls.iter().map(|stall| {
         let name = stall.endpoint.as_ref().map_or("stalled".to_owned(), |endpoint| format!("stalled: {endpoint}"));
         finding(name, false, stall.to_string())

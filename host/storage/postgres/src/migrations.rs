@@ -1,6 +1,5 @@
 //! Applies migrations of handlers' tables as the store's user, and grants the handlers' role access to new tables.
 
-mod blockers;
 mod history;
 
 use std::time::Duration;
@@ -12,6 +11,7 @@ use sprag_sql::{MIGRATION_TIMEOUT, pool::Lender as _};
 use tokio_postgres::error::{DbError, ErrorPosition, SqlState};
 
 use crate::{
+    blockers::{self, is_lock_conflict},
     connections::{Connection, OpenFault},
     driver::quoted,
     fault::{Fault, PostgresFault as _},
@@ -318,10 +318,6 @@ impl Run<'_> {
 /// The server's error, unless it ends the connection.
 fn rejection(fault: &Fault) -> Option<&DbError> {
     fault.rejection().and(fault.db_error())
-}
-
-fn is_lock_conflict(error: &DbError) -> bool {
-    [SqlState::LOCK_NOT_AVAILABLE, SqlState::T_R_DEADLOCK_DETECTED].contains(error.code())
 }
 
 /// Files put this before `CREATE INDEX` to remove the invalid index of an earlier attempt, so it must run again.

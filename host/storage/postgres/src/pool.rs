@@ -16,9 +16,10 @@ use crate::{
     abandoned,
     connections::{Connection, OpenFault, Probe},
     driver::quoted,
-    fault::{Peer, PostgresFault as _},
+    fault::{Fault, Peer, PostgresFault as _},
     login::{Login, LoginError, PoolLogin, Session},
     options::{OpenError, Options},
+    standby::{self, StandbyWait},
 };
 
 /// The shortest time between two probes.
@@ -39,6 +40,7 @@ struct Inner {
     idle_limit: Duration,
     probe_delay: Duration,
     probing: Arc<tokio::sync::Mutex<()>>,
+    standby: StandbyWait,
 }
 
 impl Connections {
@@ -65,7 +67,14 @@ impl Connections {
             idle_limit,
             probe_delay,
             probing: Arc::default(),
+            standby: StandbyWait::of(options),
         })))
+    }
+
+    /// For background tasks: returns the pool until its last user has dropped it.
+    pub(crate) fn downgrade(&self) -> impl Fn() -> Option<Self> + Send + Sync + use<> {
+        let inner = Arc::downgrade(&self.0);
+        move || inner.upgrade().map(Self)
     }
 
     pub(crate) fn peer(&self) -> &Peer {
@@ -108,6 +117,28 @@ impl Connections {
         Connection::new(client, self, self.0.patience, self.0.host_number)
     }
 
+    /// The login closes the connections to a former primary. It is outside the pool, which may be full of backends
+    /// that wait for a standby or for an abandoned transaction.
+    async fn probe(&self) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+        let state = &self.0.standby;
+        let client = self.0.pool.manager().create().await.inspect_err(|_| state.record_failed_probe())?;
+        match standby::find_wait(self.wrap(&client), standby::LONG_WAIT.min(self.0.probe_delay / 2)).await {
+            Ok(reason) => state.record(reason),
+            Err(error) => {
+                tracing::debug!(%error, "cannot tell whether commits wait for a standby");
+                state.record_failed_probe();
+            }
+        }
+        Ok(abandoned::terminate(self.wrap(&client)).await?)
+    }
+
+    /// Keeps the connection's slot until its backend has responded, or no commit waits for a standby.
+    async fn close_after_standby_wait(self, client: Pooled<PoolLogin>) {
+        let connection = self.wrap(&client);
+        let mut response = std::pin::pin!(client.batch_execute(""));
+        while matches!(connection.bounded(&mut response).await, Err(Fault::NoAnswer)) && self.0.standby.is_possible() {}
+    }
+
     /// Ends other hosts' [abandoned] transactions until the pool is dropped.
     pub(crate) fn watch_for_abandoned_transactions(&self) {
         let (inner, interval) = (Arc::downgrade(&self.0), self.0.idle_limit / 2);
@@ -138,7 +169,10 @@ impl Lender for Connections {
     type Lease = Lease;
 
     async fn lend(&self) -> Result<Lease, Error> {
-        Ok(Lease { client: self.0.pool.lend().await?, connections: self.clone() })
+        match (self.0.pool.lend().await, self.0.standby.reason()) {
+            (Err(Error::Unavailable(text)), Some(reason)) => Err(Error::Unavailable(format!("{text}: {reason}"))),
+            (client, _) => Ok(Lease { client: Some(client?), is_clean: false, connections: self.clone() }),
+        }
     }
 
     fn recycle(mut lease: Lease) {
@@ -151,21 +185,18 @@ impl Probe for Connections {
         self.0.probe_delay
     }
 
-    /// The probe's login closes the connections to a former primary. It then ends abandoned transactions, whose waiters
-    /// may occupy the whole pool.
+    /// Repeats while commits wait for a standby, to notice the end of that wait.
     fn start(&self) {
         let Ok(running) = Arc::clone(&self.0.probing).try_lock_owned() else { return };
-        let connections = self.clone();
+        let mut next = Some(self.clone());
         tokio::spawn(async move {
-            let result = match connections.0.pool.manager().create().await {
-                Ok(client) => abandoned::terminate(connections.wrap(&client)).await.map_err(|it| it.to_string()),
-                Err(error) => Err(error.to_string()),
-            };
-            if let Err(error) = result {
-                tracing::debug!(%error, "probing the database failed");
+            while let Some(connections) = next {
+                if let Err(error) = connections.probe().await {
+                    tracing::debug!(%error, "probing the database failed");
+                }
+                next = connections.0.standby.reason().is_some().then_some(connections);
+                tokio::time::sleep(PROBE_PAUSE).await;
             }
-            drop(connections);
-            tokio::time::sleep(PROBE_PAUSE).await;
             drop(running);
         });
     }
@@ -173,17 +204,31 @@ impl Probe for Connections {
 
 /// A lent connection. Dropping it closes the connection, unless it was marked as clean.
 pub(crate) struct Lease {
-    client: Pooled<PoolLogin>,
+    client: Option<Pooled<PoolLogin>>,
+    is_clean: bool,
     connections: Connections,
 }
 
 impl Lease {
     pub(crate) fn connection(&self) -> Connection<'_> {
-        self.connections.wrap(&self.client)
+        self.connections.wrap(self.client.as_ref().expect("only `drop` takes the client"))
     }
 
     pub(crate) fn set_clean(&mut self, is_clean: bool) {
-        self.client.set_clean(is_clean);
+        self.is_clean = is_clean;
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        let Some(mut client) = self.client.take() else { return };
+        client.set_clean(self.is_clean);
+        if !self.is_clean
+            && self.connections.0.standby.is_possible()
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            runtime.spawn(self.connections.clone().close_after_standby_wait(client));
+        }
     }
 }
 
@@ -209,12 +254,12 @@ fn settings(options: &Options, idle_limit: Duration) -> String {
     // Between statements a host may be uploading the next one. Migrations have no `idle_limit`, and may idle on purpose.
     let between_statements = options.idle_limit.map(|limit| limit.max(options.statement_timeout));
     let (keepalives, limits) = (abandoned::KEEPALIVES, abandoned::publish_limits(idle_limit, between_statements));
-    // A commit is reported only once it is on disk, whatever the server's default; stronger settings stay. A temporary
-    // table, which a handler can create with a SELECT, must not shadow the host's table of that name.
+    // A commit is reported only once it is on disk and on any synchronous standby, whatever the server's default. A
+    // temporary table, which a handler can create with a SELECT, must not shadow the host's table of that name.
     format!(
         "{send_limit}{keepalives}; {limits}; {basic}; SET {}; {STORE_PLANNER}; \
          SET default_transaction_isolation = 'read committed'; SET client_min_messages = 'warning'; SET standard_conforming_strings = on; \
-         SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'off'; \
+         SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') IN ('off', 'local'); \
          SELECT set_config('search_path', current_setting('search_path') || ', pg_temp', false) WHERE current_schema() IS NOT NULL",
         end_of_idle(Some(idle_limit), options.statement_timeout, Duration::ZERO)
     )

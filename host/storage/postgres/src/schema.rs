@@ -5,9 +5,13 @@
 //! old hosts come back while they are replaced one by one. Tables that are too new for this binary are refused, because writing into them could
 //! lose what the newer one keeps there.
 
-pub(crate) mod correlation_index;
+pub(crate) mod background_indexes;
 pub(crate) mod privileges;
+mod table_locks;
 
+use std::time::Duration;
+
+use sprag_clock::{Backoff, Instant};
 use sprag_sql::{
     SchemaSteps,
     common::schema::{Table, tables_of},
@@ -16,10 +20,12 @@ use tokio_postgres::{Row, error::SqlState};
 
 use self::privileges::Objects;
 use crate::{
+    blockers,
     connections::{Around, Connection, OpenFault, Step},
     driver::ReadColumn as _,
     fault::{Fault, PostgresFault as _},
     options::OpenError,
+    pool::Connections,
 };
 
 /// The version that this binary writes.
@@ -60,6 +66,8 @@ const VERSION_TABLE: &str = "CREATE TABLE IF NOT EXISTS sprag_schema (one boolea
 const OLDEST_SERVER: i32 = 13;
 
 const MIGRATION_LOCK: i64 = super::locks::AdvisoryLock::Schema.key();
+/// Running hosts catch up between two attempts at a migration.
+const RETRY_DELAYS: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
 
 /// The check ignores other tables and columns.
 fn expected() -> Vec<Table> {
@@ -106,14 +114,22 @@ fn sql_in(schema: Option<&str>, store_user: Option<&str>, from: i32) -> Result<S
         return Ok(String::new());
     }
     let place = schema.map(|schema| format!("SET LOCAL search_path TO {schema};\n")).unwrap_or_default();
-    let objects = objects();
-    let steps =
-        format!("{}{VERSION_TABLE}{}{}", objects.note_existing(), missing.concat(), objects.restrict_new(store_user));
+    let steps = script(missing, store_user);
     Ok(format!(
         "BEGIN;\n{place}{steps}\
          INSERT INTO sprag_schema (version, readable_from) VALUES ({VERSION}, {READABLE_FROM}) \
          ON CONFLICT (one) DO UPDATE SET version = EXCLUDED.version, readable_from = EXCLUDED.readable_from;\nCOMMIT;\n"
     ))
+}
+
+/// The body of a migration's transaction. `sprag_schema` is locked first: a dump blocks the migration there, where no
+/// running host queues behind it.
+fn script(missing: &[&str], store_user: Option<&str>) -> String {
+    let objects = objects();
+    let steps = missing.concat() + &background_indexes::create_on_small_tables();
+    let locks = if missing.len() < STEPS.len() { table_locks::lock_tables_of(&steps) } else { String::new() };
+    let existing = objects.note_existing();
+    [table_locks::SHORT_TIMEOUT, &existing, VERSION_TABLE, &locks, &steps, &objects.restrict_new(store_user)].concat()
 }
 
 /// The statements that are missing, for the schema that the store's own connection finds the tables in, or would make them in.
@@ -128,7 +144,11 @@ pub(crate) async fn steps(connection: Connection<'_>) -> Result<SchemaSteps, Ope
 }
 
 /// Makes sure of the tables, or says what is wrong with them.
-pub(crate) async fn prepare(connection: Connection<'_>, auto_create: bool) -> Result<(), OpenFault> {
+pub(crate) async fn prepare(
+    pool: &Connections,
+    connection: Connection<'_>,
+    auto_create: bool,
+) -> Result<(), OpenFault> {
     let server = connection
         .row("SELECT current_setting('server_version_num')::int, current_setting('server_encoding')", &[])
         .await?;
@@ -150,7 +170,7 @@ pub(crate) async fn prepare(connection: Connection<'_>, auto_create: bool) -> Re
     if found < VERSION {
         // A version that is not there is shown by what is missing, below.
         if auto_create {
-            migrate(&connection).await?;
+            migrate(pool, &connection).await?;
         } else if found > 0 {
             return Err(OpenError::Older { found, known: VERSION }.into());
         }
@@ -179,7 +199,7 @@ pub(super) async fn advance_sequences(connection: Connection<'_>) -> Result<(), 
 }
 
 /// 0: there are no tables yet. A newer version than this binary's is one that it can go on with.
-async fn version(connection: &Connection<'_>) -> Result<i32, OpenFault> {
+pub(crate) async fn version(connection: &Connection<'_>) -> Result<i32, OpenFault> {
     let there = connection.row("SELECT to_regclass('sprag_schema') IS NOT NULL", &[]).await?;
     if !there.is_some_and(|row| row.get(0)) {
         return Ok(0);
@@ -194,46 +214,63 @@ async fn version(connection: &Connection<'_>) -> Result<i32, OpenFault> {
     Ok(found)
 }
 
-/// One host after another. The lock is taken before the transaction begins: only the beginning of one makes a connection that has looked for a table
-/// in vain look again. A step over a large table may take as long as it needs, and so may another host that is at it.
-async fn migrate(connection: &Connection<'_>) -> Result<(), OpenFault> {
+/// Repeats an attempt that could not get a lock, for as long as a migration may take.
+async fn migrate(pool: &Connections, connection: &Connection<'_>) -> Result<(), OpenFault> {
     let connection = &connection.with_patience(sprag_sql::MIGRATION_TIMEOUT);
-    let usual = connection.row("SELECT current_setting('statement_timeout')", &[]).await?;
-    let usual: String = usual.map_or_else(|| "0".to_owned(), |row| row.get(0));
+    let session = connection.row("SELECT current_setting('statement_timeout'), pg_backend_pid()", &[]).await?;
+    let session = session.ok_or(Fault::NoAnswer)?;
+    let usual_timeout: String = session.read(0)?;
+    let pid: i32 = session.read(1)?;
     connection.batch(&format!("SET statement_timeout = {}", sprag_sql::MIGRATION_TIMEOUT.as_millis())).await?;
+    let began = Instant::now();
+    let mut backoff = RETRY_DELAYS;
+    let mut blocker = "another transaction".to_owned();
+    while !blockers::watch(pool, pid, Box::pin(try_to_migrate(connection)), |found| blocker = found).await? {
+        let text = format!("the migration of Sprag's tables is blocked by {blocker}");
+        if began.elapsed() >= sprag_sql::MIGRATION_TIMEOUT {
+            return Err(OpenError::Unavailable(format!("{text}; end that transaction and start again")).into());
+        }
+        tracing::warn!("{text}; retrying");
+        tokio::time::sleep(backoff.next_delay()).await;
+    }
+    connection.execute("SELECT set_config('statement_timeout', $1, false)", &[&usual_timeout]).await?;
+    Ok(())
+}
+
+/// Returns false after a lock timeout or a deadlock. After an error, closing the connection ends transaction and lock.
+///
+/// Hosts take turns. The advisory lock precedes the transaction, because only a new transaction makes a connection
+/// look again for a table that it has not found.
+async fn try_to_migrate(connection: &Connection<'_>) -> Result<bool, OpenFault> {
     connection.execute("SELECT pg_advisory_lock($1)", &[&MIGRATION_LOCK]).await?;
     connection.begin().await?;
-    take_steps(connection).await?;
-    connection.batch("COMMIT").await?;
-    // After an error the connection is closed, and with it go transaction, lock and setting.
-    let after = "SELECT pg_advisory_unlock($1), set_config('statement_timeout', $2, false)";
-    connection.execute(after, &[&MIGRATION_LOCK, &usual]).await?;
-    Ok(())
+    let is_done = match take_steps(connection).await {
+        Ok(()) => true,
+        Err(OpenFault::Fault(fault)) if fault.db_error().is_some_and(blockers::is_lock_conflict) => false,
+        Err(fault) => return Err(fault),
+    };
+    connection.batch(if is_done { "COMMIT" } else { "ROLLBACK" }).await?;
+    connection.execute("SELECT pg_advisory_unlock($1)", &[&MIGRATION_LOCK]).await?;
+    Ok(is_done)
 }
 
 async fn take_steps(connection: &Connection<'_>) -> Result<(), OpenFault> {
     let found = version(connection).await?;
-    // None: a newer host was here a moment ago.
-    let Some(missing) = usize::try_from(found).ok().and_then(|done| STEPS.get(done..)) else { return Ok(()) };
+    // Another host may have migrated meanwhile.
+    let Some(missing @ [_, ..]) = usize::try_from(found).ok().and_then(|done| STEPS.get(done..)) else { return Ok(()) };
     // A schema that is earlier on the search path may have appeared since the tables were created.
     let own_schema = "SELECT set_config('search_path', relnamespace::regnamespace || ', ' || current_setting('search_path'), true) \
                       FROM pg_class WHERE oid = to_regclass('sprag_schema')";
     connection.batch(own_schema).await?;
-    let objects = objects();
-    connection.batch(&objects.note_existing()).await?;
-    connection.batch(VERSION_TABLE).await?;
-    for step in missing {
-        connection.batch(step).await.map_err(|fault| match fault {
-            // A table of that name that is not ours: the check names what is wrong with it.
-            fault if fault.has_state(&SqlState::DUPLICATE_TABLE) => OpenFault::Open(OpenError::Schema(vec![
-                "a table whose name begins with sprag_ exists, but sprag_schema has no version row: \
+    connection.batch(&script(missing, None)).await.map_err(|fault| match fault {
+        // A table of that name that is not ours: the check names what is wrong with it.
+        fault if fault.has_state(&SqlState::DUPLICATE_TABLE) => OpenFault::Open(OpenError::Schema(vec![
+            "a table whose name begins with sprag_ exists, but sprag_schema has no version row: \
                      use another schema (search_path in the URL's options) or remove it"
-                    .to_owned(),
-            ])),
-            other => other.into(),
-        })?;
-    }
-    connection.batch(&objects.restrict_new(None)).await?;
+                .to_owned(),
+        ])),
+        other => other.into(),
+    })?;
     let note = "INSERT INTO sprag_schema (version, readable_from) VALUES ($1, $2) \
                 ON CONFLICT (one) DO UPDATE SET version = EXCLUDED.version, readable_from = EXCLUDED.readable_from";
     connection.execute(note, &[&VERSION, &READABLE_FROM]).await?;

@@ -5,11 +5,15 @@ use std::sync::Arc;
 use sprag_sql::{SchemaSteps, SqlStore};
 
 use crate::{
+    components::ComponentTable,
+    counts,
     driver::quoted,
+    failures,
     options::{IDLE_LIMIT, OpenError, Options},
     pool::Connections,
     schema,
     sql::{role, snapshot::Snapshots, transaction::Role},
+    workflows::index::PostgresWorkflows,
 };
 
 /// The lowest of the server's, the user's and the database's limit. `reserved_connections` is new in PostgreSQL 16.
@@ -42,6 +46,7 @@ impl PostgresStore {
     async fn prepare(connections: Connections, options: Options, will_write: bool) -> Result<SqlStore, OpenError> {
         let auto_create = options.auto_create_table;
         let role = options.sql_role.clone();
+        let pool = connections.clone();
         connections
             .open(move |connection| {
                 Box::pin(async move {
@@ -49,7 +54,7 @@ impl PostgresStore {
                     if let Some(role) = &role {
                         role::check(connection, role).await?;
                     }
-                    schema::prepare(connection, auto_create).await?;
+                    schema::prepare(&pool, connection, auto_create).await?;
                     if will_write {
                         schema::advance_sequences(connection).await?;
                     }
@@ -62,15 +67,20 @@ impl PostgresStore {
             .await?;
         if will_write {
             connections.watch_for_abandoned_transactions();
-            schema::correlation_index::ensure(&connections, auto_create).await?;
+            tokio::spawn(counts::keep_folding(connections.downgrade(), options.idle_limit.unwrap_or(IDLE_LIMIT) / 2));
+            schema::background_indexes::ensure(&connections, auto_create).await?;
         }
+        let components = ComponentTable(Arc::new(connections.clone()));
+        let workflows = PostgresWorkflows::new(connections.clone());
         let snapshots = Snapshots::new(connections.clone(), &options);
         let (timeout, idle_limit) = (options.statement_timeout, options.idle_limit);
         let role = options
             .sql_role
             .map(|role| Arc::new(Role { connections: connections.clone(), role, timeout, idle_limit }) as _);
         Ok(SqlStore::new(Arc::new(connections), options.pool_size, options.sql_endpoints, role)
-            .with_snapshots(snapshots))
+            .with_components(components)
+            .with_snapshots(snapshots)
+            .with_workflows(workflows))
     }
 
     /// Names the other roles that have access to Sprag's tables, and the privileges that the store's user lacks. Works
@@ -97,6 +107,13 @@ impl PostgresStore {
     /// The SQL that an administrator has to run. Changes nothing.
     pub async fn schema_steps(options: &Options) -> Result<SchemaSteps, OpenError> {
         Connections::new(options)?.open(|connection| Box::pin(schema::steps(connection))).await
+    }
+
+    /// Folds one batch of changes into the failure counts, as an open store does in the background. Returns whether
+    /// another batch should follow.
+    pub async fn fold_failures(options: &Options) -> Result<bool, OpenError> {
+        let connections = Connections::new(options)?;
+        connections.open(|connection| Box::pin(async move { Ok(failures::fold::fold_batch(connection).await?) })).await
     }
 
     pub async fn create_schema(options: &Options, schema: &str) -> Result<(), OpenError> {

@@ -13,7 +13,10 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_entities::{Letters, check_session};
-use sprag_sql::common::{fault::Fault, write::millis};
+use sprag_sql::{
+    common::{fault::Fault, write::millis},
+    sql_store::calls::Call as _,
+};
 use sprag_store::codec;
 use sprag_transport::{EntityInfo, Error, Part, Peeked, SessionInfo};
 use tokio_postgres::Row;
@@ -21,6 +24,7 @@ use tokio_postgres::Row;
 use super::{
     catalog::Entity,
     change,
+    has_messages::HasMessages,
     lane::{Lane, part},
     queues::{Queues, transport_error},
     routing,
@@ -47,21 +51,26 @@ macro_rules! select_messages {
 }
 
 /// Up to `$2` messages from number `$1` on, ending with the one that reaches [`sprag_transport::PAGE_BYTES`].
+/// In any order, a page has the lowest numbers, because the next one starts after its highest.
 macro_rules! select_page {
     ($condition:literal, $order:literal) => {
         select_messages!(
             "(SELECT *, sum(size) OVER (ORDER BY seq ROWS UNBOUNDED PRECEDING) - size AS before \
              FROM (SELECT * FROM sprag_message WHERE seq >= $1 AND ",
             $condition,
-            " ORDER BY ",
-            $order,
-            " LIMIT $2) m) m WHERE before < 4194304 ORDER BY ",
+            " ORDER BY seq LIMIT $2) m) m WHERE before < 4194304 ORDER BY ",
             $order
         )
     };
 }
 
 const PEEK: &str = select_page!("entity = $3 AND part = $4 AND ($5::text IS NULL OR session = $5)", "seq");
+/// Has the expressions of `sprag_message_session`. The additions keep the planner from using the primary key.
+const PEEK_INACTIVE: &str = select_page!(
+    "entity + 0 = $3 AND part + 0 = $4::smallint AND session = $5 \
+     AND part + 0 <> 0 AND hashtext(coalesce(session, '')) = hashtext($5)",
+    "seq"
+);
 const PEEK_ACTIVE: &str = select_page!("lane = $3 AND part = 0", "seq");
 const PEEK_PARKED: &str = select_page!("lane = $3 AND part = 2", "parked_as, seq");
 const READ_DEAD: &str =
@@ -173,13 +182,19 @@ pub(super) async fn peek(
         Part::Parked => (part, part::PARKED),
         Part::Active | Part::DeadLetters => (Part::DeadLetters, dead_part(letters)),
     };
+    if part == Part::DeadLetters {
+        let query = HasMessages { entity: entity.id, part: stored, from: from.0 };
+        if !query.submit(&queues.0.has_messages, &queues.0.pool).await.map_err(transport_error)? {
+            return Ok(Vec::new());
+        }
+    }
     let (sql, values): (_, Vec<Value<'static>>) = match (part, session) {
         (Part::Active | Part::Parked, Some(session)) if entity.spec.requires_session => (
             if part == Part::Active { PEEK_ACTIVE } else { PEEK_PARKED },
             vec![Box::new(from.0), limit(max), Box::new(Lane::session(entity.id, session).0)],
         ),
         _ => (
-            PEEK,
+            if session.is_some() && part != Part::Active { PEEK_INACTIVE } else { PEEK },
             vec![
                 Box::new(from.0),
                 limit(max),

@@ -114,12 +114,13 @@ const FORGET: &str = "DELETE FROM sprag_decision WHERE hash = ANY ($1::bytea[])"
 const CANCEL: &str = "DELETE FROM sprag_message WHERE id_hash = ANY ($1::bytea[]) AND part + 0 = 1";
 
 /// Creates or locks each lane, and makes an idle one ready. A row is locked even where the condition is false.
+/// The transaction gets its id before it reads the clock, as the [floors](super::floors) require.
 macro_rules! lock {
     ($filter:expr) => {
         concat!(
-            "INSERT INTO sprag_lane AS l (lane, entity, ready_at, head) SELECT q.lane, q.entity, ",
-            now!(once),
-            ", (SELECT nextval('sprag_sequence')) \
+            "INSERT INTO sprag_lane AS l (lane, entity, ready_at, head) SELECT q.lane, q.entity, (SELECT ",
+            now!(),
+            " WHERE pg_current_xact_id() IS NOT NULL), (SELECT nextval('sprag_sequence')) \
              FROM unnest((SELECT $1::bytea[]), (SELECT $2::int[])) AS q(lane, entity)",
             $filter,
             " ON CONFLICT (lane) DO UPDATE SET ready_at = EXCLUDED.ready_at WHERE l.ready_at IS NULL"

@@ -11,6 +11,7 @@ use super::{
     awaited::Target,
     calls::without_flush,
     catalog::Entity,
+    floors::{Floors, ranges},
     lane::Lane,
     lease::Lease,
     prefetch,
@@ -30,13 +31,21 @@ pub(super) const POLL: Duration = Duration::from_millis(250);
 const RECLAIM: &str = concat!(
     "WITH expired AS (UPDATE sprag_lane l SET token = NULL, ready_at = 0, single_until = (SELECT coalesce(max(seq), 0) \
      FROM (SELECT seq FROM sprag_message WHERE lane = l.lane AND part = 0 AND seq >= l.head ORDER BY seq LIMIT 64) m) \
-     WHERE lane = ANY (ARRAY(SELECT lane FROM sprag_lane WHERE entity = $1 AND token IS NOT NULL AND ready_at <= ",
-    now!(once),
-    " FOR UPDATE SKIP LOCKED)) RETURNING lane, head) \
+     WHERE lane = ANY (ARRAY(SELECT e.lane FROM ",
+    ranges!("$2", "$3", "$4", now!(once)),
+    ", LATERAL (SELECT lane FROM sprag_lane WHERE entity = $1 AND token IS NOT NULL AND ready_at BETWEEN low AND high \
+     FOR UPDATE SKIP LOCKED) e)) RETURNING lane, head) \
      UPDATE sprag_message SET deliveries = deliveries + 1 WHERE ctid = ANY (ARRAY(SELECT m.ctid FROM expired e, \
      LATERAL ((SELECT ctid FROM sprag_message WHERE lane = e.lane AND part = 0 AND seq >= e.head ORDER BY seq LIMIT 1) \
      UNION ALL (SELECT ctid FROM sprag_message WHERE lane = e.lane AND part = 2 ORDER BY parked_as, seq LIMIT 1)) m))"
 );
+
+fn reclaim_step(floors: &Floors, entity: i32) -> Step<'static> {
+    let (floors, open) = floors.watch(entity);
+    let mut values: Vec<Value<'static>> = vec![Box::new(entity), Box::new(floors.held)];
+    values.extend(open.values());
+    Step { sql: RECLAIM, values }
+}
 
 /// Does not wait for the disk: see [`without_flush`]. `sprag.lease_end` is for [`prefetch::after_claim`].
 macro_rules! claim {
@@ -54,12 +63,16 @@ macro_rules! claim {
 macro_rules! oldest {
     ($condition:literal, $limit:literal) => {
         concat!(
-            "ARRAY(SELECT lane FROM sprag_lane WHERE entity = $1 AND token IS NULL AND ready_at <= ",
-            now!(once),
+            "ARRAY(SELECT o.lane FROM ",
+            ranges!("$5", "$6", "$7", now!(once)),
+            ", LATERAL (SELECT lane FROM sprag_lane WHERE entity = $1 AND token IS NULL \
+             AND ready_at BETWEEN low AND high",
             $condition,
             " ORDER BY ready_at, head, lane LIMIT (",
             $limit,
-            ") FOR UPDATE SKIP LOCKED)"
+            ") FOR UPDATE SKIP LOCKED) o LIMIT (",
+            $limit,
+            "))"
         )
     };
 }
@@ -74,19 +87,19 @@ macro_rules! target_lane {
 
 const CLAIM_OLDEST: &str = claim!(oldest!("", "SELECT $4::bigint"));
 
-/// Takes the awaited lanes, and fills up with the oldest. `$5` are the avoided lanes. `coalesce` keeps the planner from
+/// Takes the awaited lanes, and fills up with the oldest. `$8` are the avoided lanes. `coalesce` keeps the planner from
 /// searching the index of all ready lanes for each awaited one.
 const CLAIM_SELECTED: &str = concat!(
-    "WITH awaited AS MATERIALIZED (SELECT l.lane FROM unnest((SELECT $6::bytea[]), $7::bigint[]) AS q(lane, seq), \
+    "WITH awaited AS MATERIALIZED (SELECT l.lane FROM unnest((SELECT $9::bytea[]), $10::bigint[]) AS q(lane, seq), \
      LATERAL (SELECT lane FROM sprag_lane WHERE lane = ",
     target_lane!(),
-    " AND coalesce(token IS NULL AND lane <> ALL ((SELECT $5::bytea[])::bytea[]) AND ready_at <= ",
+    " AND coalesce(token IS NULL AND lane <> ALL ((SELECT $8::bytea[])::bytea[]) AND ready_at <= ",
     now!(once),
     ", false) LIMIT 1 FOR UPDATE SKIP LOCKED) l) ",
     claim!(
         "ARRAY(SELECT lane FROM awaited) || ",
         oldest!(
-            " AND lane NOT IN (SELECT unnest((SELECT $5)) UNION ALL SELECT lane FROM awaited)",
+            " AND lane NOT IN (SELECT unnest((SELECT $8)) UNION ALL SELECT lane FROM awaited)",
             "SELECT greatest($4::bigint - count(*), 0) FROM awaited"
         )
     )
@@ -115,20 +128,23 @@ pub(super) struct Selection {
     pub(super) awaited: Vec<Target>,
     /// The oldest lanes are added until there are this many in all.
     pub(super) fill_to: usize,
-    /// Whether to end expired leases first.
+    /// Whether to end expired leases first, even if the last poll found none.
     pub(super) reclaims: bool,
     pub(super) avoided: Arc<Avoided>,
 }
 
 impl Selection {
     /// The last statement returns the claimed lanes.
-    fn steps(&self, entity: &Entity, token: i64) -> Vec<Step<'static>> {
-        let values: Vec<Value<'static>> = vec![
+    fn steps(&self, floors: &Floors, entity: &Entity, token: i64) -> Vec<Step<'static>> {
+        let (entity_floors, open) = floors.watch(entity.id);
+        let mut values: Vec<Value<'static>> = vec![
             Box::new(entity.id),
             Box::new(token),
             Box::new(millis(entity.spec.lock_duration)),
             Box::new(i64::try_from(self.fill_to).unwrap_or(i64::MAX)),
+            Box::new(entity_floors.ready),
         ];
+        values.extend(open.values());
         let mut claim = Step { sql: CLAIM_OLDEST, values };
         let avoided = self.avoided.lanes();
         if !avoided.is_empty() || !self.awaited.is_empty() {
@@ -136,7 +152,7 @@ impl Selection {
             claim.values.push(Box::new(avoided));
             claim.values.extend(target_columns(self.awaited.clone()));
         }
-        let reclaim = self.reclaims.then(|| Step { sql: RECLAIM, values: vec![Box::new(entity.id)] });
+        let reclaim = (self.reclaims || entity_floors.has_expired_lease).then(|| reclaim_step(floors, entity.id));
         reclaim.into_iter().chain([claim]).collect()
     }
 }
@@ -197,7 +213,8 @@ impl Queues {
     }
 
     async fn reclaim(&self, entity: i32) -> Result<(), Error> {
-        self.rows(RECLAIM, vec![Box::new(entity)]).await.map(drop).map_err(transport_error)
+        let Step { sql, values } = reclaim_step(&self.0.floors, entity);
+        self.rows(sql, values).await.map(drop).map_err(transport_error)
     }
 
     async fn take(
@@ -239,7 +256,8 @@ impl Queues {
     /// Claims and prefetches in one round trip.
     async fn take_selected(&self, entity: &Arc<Entity>, selection: &Selection) -> Result<Vec<Lease>, Error> {
         let token = self.new_token();
-        let steps = selection.steps(entity, token);
+        let steps = selection.steps(&self.0.floors, entity, token);
+        self.0.floors.count_claim();
         let around = if steps.len() > 1 { Around::Both } else { Around::Nothing };
         let queues = self.clone();
         let entity = Arc::clone(entity);

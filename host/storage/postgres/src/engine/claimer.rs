@@ -50,13 +50,14 @@ struct State {
 struct Request {
     scope: Scope,
     max: usize,
+    catalog_version: i64,
     woken: watch::Receiver<()>,
     task: JoinHandle<Result<Vec<Lease>, Error>>,
 }
 
-/// The last poll has found no ready lane, so the next waits for a hint or for [`POLL`].
+/// The last poll has found no ready lane, so the next waits for a hint. [`super::lane_poll`] replaces lost hints.
 struct Idle {
-    since: Instant,
+    catalog_version: i64,
     woken: watch::Receiver<()>,
 }
 
@@ -74,13 +75,23 @@ impl Claimer {
         let left = || wait.saturating_sub(began.elapsed());
         let state = &mut *self.state.lock().await;
         loop {
-            self.local.open(&self.queues.catalog().source(&self.source)?, max);
-            if let Some(idle) = state.idle.as_mut().filter(|idle| idle.since.elapsed() < POLL && !left().is_zero()) {
-                tokio::select! {
+            let catalog = self.queues.catalog();
+            self.local.open(&catalog.source(&self.source)?, max);
+            if let Some(idle) =
+                state.idle.as_mut().filter(|idle| idle.catalog_version == catalog.version && !wait.is_zero())
+            {
+                let is_woken = tokio::select! {
                     biased;
-                    _ = idle.woken.changed() => {}
+                    _ = idle.woken.changed() => true,
                     leases = self.local.receive() => return Ok(leases),
-                    () = sleep(left().min(POLL.saturating_sub(idle.since.elapsed()))) => {}
+                    () = sleep(left().min(POLL)) => false,
+                };
+                if !is_woken && !left().is_zero() {
+                    continue;
+                }
+                // A shorter wait may have fallen between two of the host's polls.
+                if !is_woken && wait > 4 * POLL {
+                    return Ok(Vec::new());
                 }
             }
             let is_resumed = state.request.is_some();
@@ -92,7 +103,9 @@ impl Claimer {
             };
             if request.scope == Scope::All {
                 self.local.set_backlog(leases.len() >= request.max);
-                state.idle = leases.is_empty().then(|| Idle { since: Instant::now(), woken: request.woken });
+                state.idle = leases
+                    .is_empty()
+                    .then_some(Idle { catalog_version: request.catalog_version, woken: request.woken });
             }
             leases.extend(self.local.take(leases.len()));
             leases.truncate(max);
@@ -129,15 +142,16 @@ impl Claimer {
 
     /// Finishes the request that is in flight, or a new one. Cancelling the call loses nothing.
     async fn poll(&self, state: &mut State, scope: Scope, max: usize) -> Result<(Request, Vec<Lease>), Error> {
-        let entity = self.queues.catalog().source(&self.source)?;
+        let catalog = self.queues.catalog();
+        let entity = catalog.source(&self.source)?;
         state.idle = None;
-        let running = state.request.get_or_insert_with(|| self.start(entity, scope, max));
+        let running = state.request.get_or_insert_with(|| self.start(entity, catalog.version, scope, max));
         let result = (&mut running.task).await;
         let request = state.request.take().expect("it has just finished");
         Ok((request, result.map_err(|error| Error::Unavailable(format!("claiming was aborted: {error}")))??))
     }
 
-    fn start(&self, entity: Arc<Entity>, scope: Scope, max: usize) -> Request {
+    fn start(&self, entity: Arc<Entity>, catalog_version: i64, scope: Scope, max: usize) -> Request {
         let woken = self.queues.0.wake.subscribe(entity.id);
         let queues = self.queues.clone();
         let poller = Arc::clone(&self.poller);
@@ -148,7 +162,7 @@ impl Claimer {
                 Scope::Awaited => poller.claim_awaited(&queues, &entity, max).await,
             }
         });
-        Request { scope, max, woken, task }
+        Request { scope, max, catalog_version, woken, task }
     }
 
     /// Releases the leases that no call has returned.
@@ -179,7 +193,8 @@ impl Poller {
         let awaited = &queues.0.awaited;
         let mut selection = self.select(max);
         let mut unused_hints = Vec::new();
-        if self.drained_at.is_some_and(|at| at.elapsed() < 2 * POLL) {
+        let empty_at = queues.0.floors.watch(entity.id).0.empty_at;
+        if self.drained_at.is_some() && self.drained_at.max(empty_at).is_some_and(|at| at.elapsed() < 2 * POLL) {
             // Without a backlog, the cheaper statement takes all ready lanes.
             unused_hints = awaited.take_hints(entity.id, usize::MAX);
         } else {

@@ -15,8 +15,8 @@ use sprag_store::membership::Membership;
 use tokio::{sync::OnceCell, task::JoinSet};
 
 use super::{
-    claimer::Claimer, commit::Endpoint, lease::Lease, liveness, local_claims::LocalClaims, queues::Queues, steps,
-    upkeep,
+    claimer::Claimer, commit::Endpoint, lane_poll, lease::Lease, liveness, local_claims::LocalClaims, queues::Queues,
+    steps, upkeep,
 };
 use crate::{
     options::{IDLE_LIMIT, OpenError, Options},
@@ -52,6 +52,7 @@ impl PostgresEngine {
         queues.load_catalog().await.map_err(unavailable)?;
         upkeep::stranded::rescue_stranded(&queues).await.map_err(unavailable)?;
         tokio::spawn(upkeep::run(Arc::downgrade(&queues.0)));
+        tokio::spawn(lane_poll::run(Arc::downgrade(&queues.0), Arc::clone(&queues.0.floors)));
         Ok(Self { queues, receivers: Arc::default(), local_claims: Arc::default(), liveness: Arc::default() })
     }
 

@@ -31,7 +31,7 @@ use tokio::time::{Instant, sleep};
 use tokio_postgres::Row;
 
 use super::{
-    calls::{FETCH_PARKED, Fetch, FetchSize, PARKED_SIZE, Release, Renew, Update},
+    calls::{Fetch, FetchParked, FetchSize, PARKED_SIZE, Release, Renew, Update},
     catalog::Entity,
     change::{Change, EXHAUSTED, EXPIRED, Move, Target},
     lane::{Lane, part, unique},
@@ -96,6 +96,17 @@ struct Held {
     next_row: Option<NextRow>,
     prefetched: Option<Result<Vec<Delivery>, Error>>,
     unsettled: Vec<Delivery>,
+}
+
+/// Puts a lease in doubt if a commit of its state is dropped, because that commit can still take effect.
+struct PendingState<'a>(Option<&'a Mutex<Held>>);
+
+impl Drop for PendingState<'_> {
+    fn drop(&mut self) {
+        if let Some(held) = self.0 {
+            held.lock().in_doubt = true;
+        }
+    }
 }
 
 impl Lease {
@@ -262,7 +273,7 @@ impl Lease {
     async fn rows(&self, origin: Origin, limit: usize, max_bytes: i64) -> Result<Vec<Row>, sprag_store::Error> {
         let lane = self.lane.clone();
         if origin == Origin::Parked {
-            return self.queues.rows(FETCH_PARKED, vec![Box::new(lane.0), Box::new(max_bytes)]).await;
+            return FetchParked { lane, max_bytes }.submit(&self.queues.0.parked_fetches, &self.queues.0.pool).await;
         }
         let limit = if self.held.lock().last_fetched < self.single_until { 1 } else { limit };
         Fetch { lane, head: self.head(), limit, max_bytes }.submit(&self.queues.0.fetches, &self.queues.0.pool).await
@@ -368,7 +379,10 @@ impl Lease {
         let began = Instant::now();
         let confirmed_at = change.requires.map(|_| began);
         writes[0].queues = Some(Box::new(change));
+        let changes_session = state.is_some() && self.lane.entity() == self.entity.id;
+        let mut pending = PendingState(changes_session.then_some(&self.held));
         let result = self.queues.0.store.commit_with(writes, transaction).await;
+        pending.0.take();
         self.keep_next_row(request.and_then(|request| request.found.lock().take()), began);
         let mut held = self.held.lock();
         match &result {

@@ -8,10 +8,14 @@ use sprag_transport::{Error, Head, HeadState, Upkeep};
 use tokio_postgres::Row;
 
 use super::{
+    floors::ranges,
     lane::Lane,
     queues::{Queues, transport_error},
 };
-use crate::driver::{ReadColumn as _, now};
+use crate::{
+    connections::Value,
+    driver::{ReadColumn as _, now},
+};
 
 /// Longer than the pause between two rounds of upkeep, and than one turn of its lease.
 const RECENT: Duration = Duration::from_secs(2);
@@ -22,18 +26,26 @@ const HEADS: &str = concat!(
     "WITH clock AS MATERIALIZED (SELECT ",
     now!(),
     " AS now), lanes AS (\
-     (SELECT lane, head, xmax AS locker, CASE WHEN ready_at > (SELECT now FROM clock) THEN 'held' ELSE 'ready' END AS state \
-      FROM sprag_lane WHERE entity = $1 AND token IS NOT NULL ORDER BY ready_at LIMIT (SELECT $2::bigint)) UNION ALL \
+     (SELECT h.* FROM ",
+    ranges!("$4", "$7", "$8", "9223372036854775807"),
+    ", LATERAL (SELECT lane, head, xmax AS locker, \
+      CASE WHEN ready_at > (SELECT now FROM clock) THEN 'held' ELSE 'ready' END AS state \
+      FROM sprag_lane WHERE entity = $1 AND token IS NOT NULL AND ready_at BETWEEN low AND high \
+      ORDER BY ready_at LIMIT (SELECT $2::bigint)) h LIMIT (SELECT $2::bigint)) UNION ALL \
      (SELECT lane, head, xmax, 'delayed' FROM sprag_lane WHERE entity = $1 AND token IS NULL \
       AND ready_at > (SELECT now FROM clock) ORDER BY ready_at LIMIT (SELECT $2::bigint)) UNION ALL \
-     (SELECT lane, head, xmax, 'ready' FROM sprag_lane WHERE entity = $1 AND token IS NULL \
-      AND ready_at <= (SELECT now FROM clock) ORDER BY ready_at, head, lane LIMIT (SELECT $3::bigint))) \
+     (SELECT o.*, 'ready' FROM ",
+    ranges!("$5", "$7", "$8", "(SELECT now FROM clock)"),
+    ", LATERAL (SELECT lane, head, xmax FROM sprag_lane WHERE entity = $1 AND token IS NULL \
+      AND ready_at BETWEEN low AND high ORDER BY ready_at, head, lane LIMIT (SELECT $3::bigint)) o \
+      LIMIT (SELECT $3::bigint))) \
      SELECT l.lane, m.seq, (SELECT seq FROM sprag_message WHERE lane = l.lane AND part = 2 ORDER BY parked_as, seq LIMIT 1), \
      l.state, a.pid FROM lanes l \
      CROSS JOIN LATERAL (SELECT seq FROM sprag_message WHERE lane = l.lane AND part = 0 AND seq >= l.head ORDER BY seq LIMIT 1) m \
      LEFT JOIN pg_stat_activity a ON a.backend_xid = l.locker \
      UNION ALL SELECT m.lane, m.seq, NULL, 'stranded', NULL \
-     FROM (SELECT lane, seq FROM sprag_message WHERE entity = $1 AND part = 0 ORDER BY seq LIMIT 1) m \
+     FROM (SELECT lane, seq FROM sprag_message WHERE entity = $1 AND part = (SELECT 0) AND seq >= (SELECT $6::bigint) \
+     ORDER BY seq LIMIT (SELECT 1)) m \
      WHERE (SELECT ready_at IS NOT NULL AND head <= m.seq FROM sprag_lane WHERE lane = m.lane) IS NOT TRUE"
 );
 
@@ -48,7 +60,17 @@ const PENDING: &str = concat!(
 pub(super) async fn heads(queues: &Queues, source: &EntityName) -> Result<Vec<Head>, Error> {
     let entity = queues.catalog().get(source)?.id;
     let (taken, ready) = (Head::MAX_TAKEN as i64, Head::MAX_READY as i64);
-    let rows = queues.rows(HEADS, vec![Box::new(entity), Box::new(taken), Box::new(ready)]).await;
+    let (floors, open) = queues.0.floors.watch(entity);
+    let mut values: Vec<Value<'static>> = vec![
+        Box::new(entity),
+        Box::new(taken),
+        Box::new(ready),
+        Box::new(floors.held),
+        Box::new(floors.ready),
+        Box::new(floors.message),
+    ];
+    values.extend(open.values());
+    let rows = queues.rows(HEADS, values).await;
     rows.and_then(|rows| Ok(rows.iter().map(read_head).collect::<Result<_, _>>()?)).map_err(transport_error)
 }
 

@@ -39,10 +39,11 @@ const PURGE_BATCH: i64 = 5_000;
 const PURGE_SEEN: &str = concat!(
     "DELETE FROM sprag_seen WHERE ctid = ANY (ARRAY(SELECT ctid FROM sprag_seen WHERE expires_at < ",
     now!(once),
-    " LIMIT $1 FOR UPDATE SKIP LOCKED))"
+    " ORDER BY expires_at LIMIT $1 FOR UPDATE SKIP LOCKED))"
 );
 
-/// Adds the counts of ended connections to this connection's.
+/// Adds the counts whose key is no connection's process id to this connection's. That includes all that
+/// `sprag_count` writes.
 const FOLD_DEPTH: &str = "WITH ended AS (DELETE FROM sprag_depth WHERE ctid = ANY (ARRAY(SELECT ctid FROM sprag_depth \
      WHERE backend <> ALL (ARRAY(SELECT pid FROM pg_stat_activity)) FOR UPDATE SKIP LOCKED)) RETURNING *) \
      INSERT INTO sprag_depth AS d SELECT entity, part, pg_backend_pid(), sum(messages), sum(bytes) FROM ended \

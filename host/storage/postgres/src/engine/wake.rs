@@ -1,4 +1,4 @@
-//! Hints that an entity has work, within this host and through `NOTIFY sprag, 'ID'`. Waiters also poll.
+//! Hints that an entity has work, within this host and through `NOTIFY sprag, 'ID'`. The host also polls.
 //! `NOTIFY sprag, 'call KEY'` wakes the callers of one call, and `'call *'` all of them.
 //!
 //! A transaction with `NOTIFY` holds a server-wide lock while it flushes, which would serialise all commits. Hints are
@@ -67,6 +67,10 @@ impl Wake {
     /// Wakes the waiters on all hosts.
     pub(super) fn notify(&self, ids: impl IntoIterator<Item = i32>) {
         ids.into_iter().for_each(|id| self.hints.notify(id));
+    }
+
+    pub(super) fn wake_locally(&self, ids: impl IntoIterator<Item = i32>) {
+        ids.into_iter().for_each(|id| self.hints.wake(id));
     }
 
     pub(super) fn listener(&self) -> Option<Backend> {

@@ -2,6 +2,7 @@
 
 mod conformance;
 mod engine;
+mod failures;
 mod hosts;
 mod interruptions;
 mod language;
@@ -9,8 +10,10 @@ mod opening;
 mod outage;
 mod privileges;
 mod routing;
+mod server_waits;
 mod sql;
 mod support;
 mod tls;
 mod trips;
 mod typed_sql;
+mod workflows;

@@ -17,7 +17,7 @@ use crate::{
 /// The user or the server may have defaults for these. Older servers lack some of them.
 const SETTINGS: &str = "SELECT set_config(name, '0', false) FROM pg_settings WHERE name IN ('statement_timeout', \
      'lock_timeout', 'idle_in_transaction_session_timeout', 'idle_session_timeout', 'transaction_timeout'); \
-     SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'off'";
+     SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') IN ('off', 'local')";
 
 const ADVANCE: &str = "SELECT setval(seqrelid, $2) FROM pg_sequence WHERE seqrelid = $1::text::regclass \
      AND seqincrement > 0 AND $2::bigint >= coalesce(pg_sequence_last_value(seqrelid), seqstart)";

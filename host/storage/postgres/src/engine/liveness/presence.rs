@@ -24,10 +24,14 @@ const SETTINGS: &str = "SET tcp_keepalives_idle = 300; SET tcp_keepalives_interv
      SET tcp_user_timeout = 0; SELECT set_config(name, '0', false) FROM pg_settings WHERE name = 'idle_session_timeout'; \
      SET default_transaction_isolation = 'read committed'; SET synchronous_commit = off; SET jit = off";
 
-/// The advisory locks that have a 64-bit key and are shared.
+/// The advisory locks that have a 64-bit key and are shared. This reads all of the server's locks, so only verdicts
+/// use it.
 const LOCKS: &str = "WITH locks AS MATERIALIZED (SELECT pid, classid::bigint << 32 | objid::bigint AS number FROM pg_locks \
      WHERE locktype = 'advisory' AND objsubid = 1 AND mode = 'ShareLock')";
 const HOLDS_LOCK: &str = "number IN (SELECT number FROM locks)";
+/// The same for the regular check, which tries to take the lock. A concurrent check can make it look held.
+const SEEMS_TO_HOLD_LOCK: &str =
+    "CASE WHEN pg_try_advisory_lock(number) THEN NOT pg_advisory_unlock(number) ELSE true END";
 const SERVER_STARTED_AT: &str = "(extract(epoch FROM pg_postmaster_start_time()) * 1000)::bigint";
 /// A dead host stays listed until its announcements and its leases on limits have expired.
 const IS_FORGOTTEN: &str = concat!("coalesce(died_at < ", now!(), " - 60000, false)");
@@ -68,8 +72,9 @@ pub(super) struct Presence {
 impl Presence {
     pub(super) async fn connect(pool: &Connections, id: HostId) -> Result<Self, PresenceError> {
         let session = pool.dedicated("").await?;
-        let sql =
-            format!("{}; {SETTINGS}; {}; SELECT pg_backend_pid()", hold_host_lock(id.number), pool.basic_settings());
+        // The lock is taken twice, so that a check can prove that it has it by releasing and retaking one.
+        let lock = hold_host_lock(id.number);
+        let sql = format!("{lock}; {lock}; {SETTINGS}; {}; SELECT pg_backend_pid()", pool.basic_settings());
         let rows = pool.wrap(&session.client).text_rows(&sql).await?;
         let backend = parse(rows.last().ok_or(Fault::NoAnswer)?, 0)?;
         Ok(Self { pool: pool.clone(), session, id, backend })
@@ -88,8 +93,9 @@ impl Presence {
     /// The hosts that have registered since the server started.
     pub(super) async fn read(&self) -> Result<Vec<Registration>, PresenceError> {
         let sql = format!(
-            "{LOCKS} SELECT (pg_backend_pid() = {backend} AND EXISTS (SELECT FROM locks WHERE pid = {backend} \
-             AND number = {own}))::text, number, started_at, ({HOLDS_LOCK})::text, (died_at IS NOT NULL)::text \
+            "SELECT (SELECT CASE WHEN pg_backend_pid() <> {backend} THEN false \
+             WHEN pg_advisory_unlock_shared({own}) THEN pg_try_advisory_lock_shared({own}) ELSE false END)::text, \
+             number, started_at, (number = {own} OR {SEEMS_TO_HOLD_LOCK})::text, (died_at IS NOT NULL)::text \
              FROM (SELECT) one LEFT JOIN sprag_host ON server_started_at = {SERVER_STARTED_AT} AND NOT {IS_FORGOTTEN}",
             backend = self.backend,
             own = self.id.number,

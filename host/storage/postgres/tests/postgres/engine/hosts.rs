@@ -18,7 +18,7 @@ use super::{
     DEADLINE, ORDERS, PAYMENTS, assert_consistent, claim, commit, complete, count, id, ids, message, open, peek, send,
     two_hosts,
 };
-use crate::support::{ask, options, shop, success, until};
+use crate::support::{ask, options, shop, success, until, until_blocking};
 
 /// Ends a session's lease or delay in the database, without notifying any host.
 async fn expire(client: &Client, session: &str) {
@@ -143,6 +143,24 @@ async fn a_read_of_session_state_waits_for_the_commit_that_changes_it() {
     let (written, state) = tokio::join!(held.set_state(Some("new".into())), read);
     written.unwrap();
     assert_eq!(state, Some("new".into()));
+}
+
+#[tokio::test]
+async fn a_dropped_change_of_session_state_is_not_followed_by_the_old_state() {
+    let (host, _, database) = two_hosts().await;
+    let blocker = database.client().await;
+    send(&host, "s", "m").await;
+    let (held, _) = claim(&host).await;
+    blocker.batch_execute("BEGIN; SELECT FROM sprag_lane FOR UPDATE").await.unwrap();
+    tokio::select! {
+        _ = held.set_state(Some("new".into())) => panic!("the lane is locked"),
+        _ = until_blocking(&blocker) => {}
+    }
+    blocker.batch_execute("COMMIT").await.unwrap();
+    until("the state is stored", async || count(&blocker, "sprag_lane WHERE state = 'new'").await == 1).await;
+    assert!(matches!(held.state().await, Err(Error::LockLost)));
+    held.release(Duration::ZERO).await.unwrap();
+    assert_eq!(claim(&host).await.0.state().await.unwrap(), Some("new".into()));
 }
 
 /// Both statements start while a third connection locks the lane, so neither has the other in its first snapshot.

@@ -6,6 +6,7 @@ mod conformance;
 mod hosts;
 mod local_claims;
 mod optimistic;
+mod polling;
 mod statements;
 
 use std::{sync::Arc, time::Duration};

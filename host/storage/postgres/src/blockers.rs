@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use sprag_sql::pool::Lender as _;
+use tokio_postgres::error::{DbError, SqlState};
 
 use crate::{fault::Fault, pool::Connections};
 
@@ -15,8 +16,12 @@ const BLOCKERS: &str = "SELECT string_agg(format('process %s (%s)', b.pid, conca
         || coalesce((SELECT ' on ' || min(relation::regclass::text) FROM pg_locks WHERE pid = $1 AND NOT granted), '') \
     FROM (SELECT DISTINCT unnest(pg_blocking_pids($1))) AS b(pid) LEFT JOIN pg_stat_activity USING (pid)";
 
+pub(crate) fn is_lock_conflict(error: &DbError) -> bool {
+    [SqlState::LOCK_NOT_AVAILABLE, SqlState::T_R_DEADLOCK_DETECTED].contains(error.code())
+}
+
 /// Runs `work`, and passes the blockers of the server process `pid` to `on_blocked` whenever it finds some.
-pub(super) async fn watch<T>(
+pub(crate) async fn watch<T>(
     connections: &Connections,
     pid: i32,
     work: impl Future<Output = T>,
