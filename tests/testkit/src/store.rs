@@ -9,6 +9,8 @@
 pub mod actions;
 pub mod batches;
 pub mod claims;
+pub mod components;
+pub mod counts;
 pub mod erase;
 pub mod expectations;
 pub mod expiry;
@@ -23,6 +25,7 @@ pub mod sample;
 pub mod sql;
 pub mod state;
 mod suite;
+pub mod workflows;
 pub mod writes;
 
 use std::sync::Arc;

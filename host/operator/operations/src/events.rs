@@ -69,14 +69,12 @@ impl Events for EventService {
             text.split_once(':').and_then(|(count, key)| Some((count.parse::<u64>().ok()?, key.to_owned())))
         };
         let after = page.after.as_deref().map(|text| parse(text).ok_or_else(|| invalid_cursor(text))).transpose()?;
+        let wanted = query::GroupPage { after, limit: page.limit.saturating_add(1) };
         let mut groups = Vec::new();
         for store in self.directory.stores().iter() {
-            groups.extend(store.failure_groups(&filter).await?.into_iter().map(convert::group));
+            groups.extend(store.largest_groups(&filter, &wanted).await?);
         }
-        groups.sort_by(|left, right| right.count.cmp(&left.count).then_with(|| left.key.cmp(&right.key)));
-        if let Some((count, key)) = after {
-            groups.retain(|group| group.count < count || (group.count == count && group.key > key));
-        }
+        let mut groups = Vec::from_iter(wanted.cut(groups).into_iter().map(convert::group));
         let more = groups.len() > page.limit as usize;
         groups.truncate(page.limit as usize);
         let next = groups.last().filter(|_| more).map(|last| format!("{}:{}", last.count, last.key));

@@ -13,9 +13,10 @@ use sprag_core::{
 };
 use sprag_macros::async_trait;
 use sprag_store::{
-    ActionRefused, Actions, Answer, ClaimFilter, Error, EventOwner, EventPurge, Events, Fences, InboxRecords,
-    NewAction, OpenedClaim, Outbox, OutboxRow, Purge, Question, Records, Retention, Sql, State, StoredOutcome, Try,
-    Versioned, Written,
+    AcceptedBatch, ActionCounts, ActionRefused, ActionTarget, Actions, Answer, ClaimFilter, Error, EventOwner,
+    EventPurge, Events, Fences, InboxRecords, KeyedAction, NewAction, OpenedClaim, Outbox, OutboxRow, Purge, Question,
+    Records, Retention, Sql, State, StoredOutcome, Try, Versioned, Written,
+    components::Components,
     lease::{Leased, Leases},
     query::*,
     race::ActionSnapshot,
@@ -193,6 +194,10 @@ impl Records for Engine {
 
 #[async_trait]
 impl State for Engine {
+    fn components(&self) -> Option<&dyn Components> {
+        Some(self)
+    }
+
     async fn state_get(&self, endpoint: &EndpointName, key: &str) -> Result<Option<Versioned>, Error> {
         let found = self.shared.read(|connection| match self.shared.endpoint(connection, endpoint)? {
             Some(endpoint) => Ok(self.shared.read_state(connection, endpoint, key, sprag_clock::now())?),
@@ -297,25 +302,49 @@ fn check_controls(shared: &Shared, requests: &[NewAction]) -> Result<(), Error> 
     Ok(())
 }
 
+fn action_targets(db: &Connection, endpoint: &EndpointName, ids: &[EventId]) -> rusqlite::Result<Vec<ActionTarget>> {
+    let mut targets = Vec::new();
+    for id in ids {
+        let values = (id_hash(endpoint.as_str(), id.as_str()), endpoint.as_str(), id.as_str());
+        // The plus signs leave the planner only the index on the hash.
+        let query = ("e.hash = ?1 AND +p.name = ?2 AND +e.event_id = ?3", values);
+        let add = |row| targets.push(ActionTarget { row, message: None });
+        listings::each_event(db, query, &EventFilter::default(), 1, add)?;
+    }
+    Ok(targets)
+}
+
 implement! { Actions(shared)
     create_actions(requests: Vec<NewAction>, audit: AuditEntry) -> Vec<Result<ActionId, ActionRefused>> = {
         check_controls(shared, &requests)?;
         let bytes = requests.iter().map(|request| 512 + request.control.body.len()).sum();
         shared.write(bytes, move |tx| actions::create(tx, &requests, &audit)).await
     };
+    append_actions(requests: Vec<NewAction>, entry: AuditEntry, audit: Option<i64>) -> AcceptedBatch = {
+        check_controls(shared, &requests)?;
+        let bytes = requests.iter().map(|request| 512 + request.control.body.len()).sum();
+        shared.write(bytes, move |tx| actions::append(tx, &requests, &entry, audit)).await
+    };
+    action_targets(endpoint: &EndpointName, ids: &[EventId]) -> Vec<ActionTarget> =
+        shared.read_long(move |db| Ok(action_targets(db, &endpoint, &ids)?)).await;
+    actions_of_keys(keys: &[String]) -> Vec<Option<KeyedAction>> =
+        shared.read_long(move |db| keys.iter().map(|key| Ok(actions::of_key(db, key)?)).collect()).await;
+    action_counts(audit: i64) -> ActionCounts = shared.read_long(move |db| Ok(actions::counts(db, audit)?)).await;
     action_snapshot() -> ActionSnapshot = shared.read(|db| Ok(actions::snapshot(db)?));
     open_actions(endpoint: &EndpointName, session: &SessionId) -> Vec<Action> =
         shared.read(|db| Ok(actions::open_in_session(db, &endpoint, &session)?));
     action(id: ActionId) -> Option<Action> = shared.read(|db| Ok(actions::find(db, id)?));
-    action_of_key(key: &str) -> Option<ActionId> = shared.read(|db| Ok(actions::of_key(db, &key)?));
+    action_of_key(key: &str) -> Option<ActionId> = shared.read(|db| Ok(actions::of_key(db, &key)?.map(|it| it.id)));
     audit(filter: &AuditFilter, page: &Page) -> Listing<AuditRow> =
         shared.read_long(move |db| listings::audit(db, &filter, &page)).await;
     add_audit(entry: AuditEntry) -> () = shared.write(512, move |tx| actions::add_audit(tx, &entry).map(drop)).await;
 }
 
 implement! { Events(shared)
-    events(filter: &EventFilter, page: &Page) -> Listing<EventRow> =
-        shared.read_long(move |db| listings::events(db, &filter, &page)).await;
+    events(filter: &EventFilter, page: &Page) -> Listing<EventRow> = {
+        let list = if filter.uses_group_index() { failures::group_events } else { listings::events };
+        shared.read_long(move |db| list(db, &filter, &page)).await
+    };
     find_events(id: &str) -> Vec<EventRow> = shared.read_long(move |db| listings::find_events(db, &id)).await;
     history(endpoint: &EndpointName, event_id: &EventId) -> Vec<HistoryLine> =
         shared.read(|db| listings::history(db, &endpoint, &event_id));
@@ -326,7 +355,9 @@ implement! { Events(shared)
     recording(endpoint: &EndpointName, event_id: &EventId) -> Option<Bytes> =
         shared.read(|db| Ok(listings::recording(db, &endpoint, &event_id)?.map(Bytes::from)));
     failure_groups(filter: &EventFilter) -> Vec<FailureGroup> =
-        shared.read_long(move |db| failures::failure_groups(db, &filter)).await;
+        shared.read_long(move |db| failures::failure_groups(db, &filter, &GroupPage::ALL)).await;
+    largest_groups(filter: &EventFilter, page: &GroupPage) -> Vec<FailureGroup> =
+        shared.read_long(move |db| Ok(page.cut(failures::failure_groups(db, &filter, &page)?))).await;
     blocked_sessions() -> Vec<(EndpointName, u64)> = shared.read_long(failures::blocked_sessions).await;
     skip_record(endpoint: &EndpointName, seen: &OutcomeWrite, line: HistoryLine) -> bool =
         shared.write(512, move |tx| tracking::skip_record(tx, &endpoint, &seen, &line)).await;

@@ -20,7 +20,7 @@ use crate::{
     id_hash::{correlation_hash, id_hash, inbox_hash, state_hash},
     leases,
     messages::{self, Prepared},
-    state,
+    session_index, state,
     writer::Tx,
 };
 
@@ -254,6 +254,7 @@ pub(crate) fn write(
         let event = rules::event_of(write);
         for change in &write.unit.writes {
             write_state(tx, endpoint, change)?;
+            crate::workflows::write::index_change(tx, endpoint, name, change)?;
         }
         for (entity, message) in &prepared.outgoing {
             sent += u64::from(leave(tx, endpoint, entity, message, event, direct)?);
@@ -493,6 +494,7 @@ fn write_event(
             with_event = outcome.is_some() && about.record.iter().any(|id| id.as_str() == event_id.as_str());
             insert_event(tx, about.endpoint, (hash, with_event), event_id, outcome, own_line)?;
             let event = tx.connection.last_insert_rowid();
+            session_index::after_insert(tx.connection, event)?;
             if let Some(keep) = keep.filter(|_| outcome.is_some()) {
                 keep_message(tx, event, keep, about.recording)?;
             }
@@ -507,7 +509,7 @@ fn write_event(
             }
             if let Some(line) = own_line {
                 tx.execute(
-                    "UPDATE event SET lines = lines + 1, duplicates = duplicates + ?2, at = iif(outcome IS NULL, max(at, ?3), at) WHERE id = ?1",
+                    "UPDATE OR FAIL event SET lines = lines + 1, duplicates = duplicates + ?2, at = iif(outcome IS NULL, max(at, ?3), at) WHERE id = ?1",
                     (head.id, line.kind == HistoryKind::Duplicate, line.at.0),
                 )?;
             }
@@ -533,6 +535,7 @@ fn id_columns<'a>(id: Option<&'a MessageId>, event_id: &EventId, flag: i64) -> (
     }
 }
 
+/// The table has triggers. Without `OR FAIL`, SQLite would copy each page that a write changes to a statement journal.
 fn insert_event(
     tx: &mut Tx<'_>,
     endpoint: i64,
@@ -546,7 +549,7 @@ fn insert_event(
     let duplicates = i64::from(line.is_some_and(|line| line.kind == HistoryKind::Duplicate));
     let Some(new) = outcome else {
         tx.execute(
-            "INSERT INTO event (hash, endpoint, event_id, flags, event_type, attempts, enqueued_at, at, lines, duplicates) \
+            "INSERT OR FAIL INTO event (hash, endpoint, event_id, flags, event_type, attempts, enqueued_at, at, lines, duplicates) \
              VALUES (?1, ?2, ?3, 0, '', 0, 0, ?4, ?5, ?6)",
             (hash, endpoint, event_id.as_str(), line.map_or(tx.now, |line| line.at).0, lines, duplicates),
         )?;
@@ -556,7 +559,7 @@ fn insert_event(
     let (message_id, message_flag) = id_columns(new.message_id.as_ref(), event_id, MESSAGE_ID_IS_EVENT_ID);
     let (source_id, source_flag) = id_columns(new.source_id.as_ref(), event_id, SOURCE_ID_IS_EVENT_ID);
     tx.execute(
-        "INSERT INTO event (hash, endpoint, event_id, flags, message_id, source_id, session, event_type, outcome, reason, error_kind, \
+        "INSERT OR FAIL INTO event (hash, endpoint, event_id, flags, message_id, source_id, session, event_type, outcome, reason, error_kind, \
          error_text, attempts, version, enqueued_at, at, lines, duplicates, recorded_at, correlation_id, correlation_hash) \
          VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13, ?14, ?15, ?16, ?17, ?18, ?19, ?20, ?21)",
         rusqlite::params![
@@ -629,7 +632,7 @@ fn update_event(tx: &mut Tx<'_>, event: i64, new: &OutcomeWrite) -> Result<(), S
     let (message_id, message_flag) = id_columns(filled.message_id.as_ref(), &filled.event_id, MESSAGE_ID_IS_EVENT_ID);
     let (source_id, source_flag) = id_columns(filled.source_id.as_ref(), &filled.event_id, SOURCE_ID_IS_EVENT_ID);
     tx.execute(
-        "UPDATE event SET flags = ?2, message_id = ?3, source_id = ?4, session = ?5, event_type = ?6, outcome = ?7, reason = ?8, \
+        "UPDATE OR FAIL event SET flags = ?2, message_id = ?3, source_id = ?4, session = ?5, event_type = ?6, outcome = ?7, reason = ?8, \
          error_kind = ?9, error_text = ?10, attempts = ?11, version = ?12, enqueued_at = ?13, at = ?14 WHERE id = ?1",
         rusqlite::params![
             event,
@@ -660,7 +663,7 @@ fn update_event(tx: &mut Tx<'_>, event: i64, new: &OutcomeWrite) -> Result<(), S
 fn keep_message(tx: &Tx<'_>, event: i64, keep: &Prepared, recording: Option<&[u8]>) -> Result<(), Stop> {
     let (header, body) = keep.parts();
     tx.execute(
-        "INSERT INTO kept (event, session, header, body, recording) VALUES (?1, ?2, ?3, ?4, ?5) \
+        "INSERT OR FAIL INTO kept (event, session, header, body, recording) VALUES (?1, ?2, ?3, ?4, ?5) \
          ON CONFLICT (event) DO UPDATE SET session = excluded.session, header = excluded.header, body = excluded.body, \
          recording = coalesce(excluded.recording, recording)",
         (event, keep.message.session_id.as_ref().map(SessionId::as_str), header, body, recording),

@@ -10,7 +10,7 @@ use sprag_sql::{
 use sprag_store::Error;
 
 use crate::{
-    actions, batch, check, driver, failures, fences, leases, listings, optimistic, outbox,
+    actions, batch, check, driver, erasure_reads, failures, fences, leases, listings, optimistic, outbox,
     pool::{Connections, Lease},
     purge, state,
 };
@@ -37,6 +37,23 @@ impl Connection for Lease {
 
     async fn commit_optimistically(&mut self, writes: &[&Prepared]) -> Result<bool, Fault> {
         optimistic::commit(self.connection(), writes).await
+    }
+
+    async fn counted_groups(
+        &mut self,
+        filter: &EventFilter,
+        page: &GroupPage,
+    ) -> Result<Option<Vec<FailureGroup>>, Fault> {
+        failures::counted_groups(self.connection(), filter, page).await
+    }
+
+    async fn group_events(
+        &mut self,
+        filter: &EventFilter,
+        after: Option<&Position>,
+        limit: i64,
+    ) -> Result<Option<Vec<Row>>, Fault> {
+        failures::group_events(self.connection(), filter, after, limit).await
     }
 
     async fn commit_transaction(&mut self) -> Result<(), Fault> {

@@ -14,7 +14,7 @@ use sprag_macros::async_trait;
 
 use crate::{
     error::Error,
-    failures::FailureGroup,
+    failures::{FailureGroup, GroupPage},
     paging::{Condition, Listing, Page},
 };
 
@@ -70,6 +70,24 @@ impl EventFilter {
     /// The outcomes that a matching event in a failure group can have.
     pub fn failure_outcomes(&self) -> Vec<Outcome> {
         FailureGroup::OUTCOMES.into_iter().filter(|outcome| self.has_outcome(*outcome)).collect()
+    }
+
+    /// The SQL expression for the number of matching events in a row of `sprag_failure_group`. `None`: those counts
+    /// cannot answer this filter.
+    pub fn group_size_sql(&self) -> Option<String> {
+        let rest = Self { endpoint: None, event_type: None, group: None, outcomes: Vec::new(), ..self.clone() };
+        let columns = Vec::from_iter(self.failure_outcomes().iter().map(|outcome| outcome.name().replace('-', "_")));
+        (rest == Self::default() && !columns.is_empty()).then(|| columns.join(" + "))
+    }
+
+    /// Whether a listing should walk the events of the filter's group. Sessions and correlation ids have more
+    /// selective indexes, and a search for text stays within [`EVENTS_READ`].
+    pub fn uses_group_index(&self) -> bool {
+        self.group.is_some()
+            && self.session.is_none()
+            && self.correlation_id.is_none()
+            && self.id_prefix.is_none()
+            && self.error_text.is_none()
     }
 
     fn has_outcome(&self, outcome: Outcome) -> bool {
@@ -145,6 +163,11 @@ pub trait Events: Send + Sync + 'static {
     async fn recording(&self, endpoint: &EndpointName, event_id: &EventId) -> Result<Option<Bytes>, Error>;
 
     async fn failure_groups(&self, filter: &EventFilter) -> Result<Vec<FailureGroup>, Error>;
+
+    /// One page of [`Self::failure_groups`]. A store that keeps counts reads only that page.
+    async fn largest_groups(&self, filter: &EventFilter, page: &GroupPage) -> Result<Vec<FailureGroup>, Error> {
+        Ok(page.cut(self.failure_groups(filter).await?))
+    }
 
     /// How many sessions of each endpoint have a failed or handed-off event. Endpoints without any are left out.
     async fn blocked_sessions(&self) -> Result<Vec<(EndpointName, u64)>, Error>;

@@ -9,7 +9,7 @@ use sprag_core::{
     effect::OutcomeWrite,
     error_summary,
     ids::{Digest, EndpointName, EventType},
-    outcome::Outcome,
+    outcome::{Failure, Outcome},
     time::Timestamp,
 };
 
@@ -29,6 +29,36 @@ pub struct FailureGroup {
     pub newest: Timestamp,
     /// The versions of the component that failed.
     pub digests: BTreeSet<Digest>,
+}
+
+/// A page of failure groups, which are ordered by descending count and then by key.
+#[derive(Debug, Clone)]
+pub struct GroupPage {
+    /// The count and key of the previous page's last group.
+    pub after: Option<(u64, String)>,
+    pub limit: u32,
+}
+
+impl GroupPage {
+    pub const ALL: Self = Self { after: None, limit: u32::MAX };
+
+    /// The count and key after which the page starts, as SQL parameters.
+    pub fn start(&self) -> (i64, &str) {
+        match &self.after {
+            Some((count, key)) => (i64::try_from(*count).unwrap_or(i64::MAX), key),
+            None => (i64::MAX, ""),
+        }
+    }
+
+    /// Selects the page from groups in any order.
+    pub fn cut(&self, mut groups: Vec<FailureGroup>) -> Vec<FailureGroup> {
+        if let Some((count, key)) = &self.after {
+            groups.retain(|group| group.count < *count || (group.count == *count && group.key > *key));
+        }
+        groups.sort_by(|left, right| right.count.cmp(&left.count).then_with(|| left.key.cmp(&right.key)));
+        groups.truncate(self.limit as usize);
+        groups
+    }
 }
 
 /// Merges groups that have the same key.
@@ -81,9 +111,14 @@ impl FailureGroup {
 
     /// The kind and text by which an event is grouped, if it belongs to a group.
     pub fn cause_of(event: &OutcomeWrite) -> Option<(&str, &str)> {
-        match &event.error {
-            Some(error) => Self::OUTCOMES.contains(&event.outcome).then_some((&error.kind, &error.text)),
-            None => (event.outcome == Outcome::Unsupported).then_some(Self::UNSUPPORTED),
+        Self::cause(event.outcome, event.error.as_ref())
+    }
+
+    /// Like [`Self::cause_of`], from the event's outcome and error.
+    pub fn cause(outcome: Outcome, error: Option<&Failure>) -> Option<(&str, &str)> {
+        match error {
+            Some(error) => Self::OUTCOMES.contains(&outcome).then_some((&error.kind, &error.text)),
+            None => (outcome == Outcome::Unsupported).then_some(Self::UNSUPPORTED),
         }
     }
 
@@ -93,6 +128,8 @@ impl FailureGroup {
         Some(Self::key_of(endpoint.as_str(), event.event_type.as_str(), kind, text))
     }
 
+    /// Stores keep these keys. A change to them, or to an error's signature, needs a migration that adds all failed
+    /// events to `sprag_failure_change`.
     pub fn key_of(endpoint: &str, event_type: &str, kind: &str, text: &str) -> String {
         let first_line = Self::first_line_of(text);
         let parts: String =

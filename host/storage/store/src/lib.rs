@@ -8,6 +8,7 @@
 mod actions;
 pub mod calls;
 pub mod codec;
+pub mod components;
 pub mod decision;
 mod erase;
 mod error;
@@ -16,6 +17,7 @@ mod failures;
 mod fences;
 pub mod inbox;
 mod inbox_records;
+pub mod jobs;
 pub mod lease;
 pub mod membership;
 pub mod memory;
@@ -30,9 +32,10 @@ pub mod shared;
 pub mod snapshot;
 pub mod sql;
 mod state;
+pub mod workflows;
 pub mod wrapper;
 
-pub use actions::{ActionRefused, Actions, NewAction};
+pub use actions::{AcceptedBatch, ActionCounts, ActionRefused, ActionTarget, Actions, KeyedAction, NewAction};
 pub use erase::Erase;
 pub use error::Error;
 pub use events::Events;
@@ -45,17 +48,24 @@ pub use records::{Question, Records, Written};
 pub use sprag_core::machine::{Answer, EventOwner, StoredOutcome};
 pub use sql::{Sql, Suspension};
 pub use state::{State, Versioned};
+pub use workflows::WorkflowIndex;
 
 /// All parts of a store. A call that has started runs to its end even if the caller stops waiting.
-pub trait Store: Records + Fences + State + InboxRecords + Events + Actions + Outbox + Pauses + Purge + Erase {}
+pub trait Store:
+    Records + Fences + State + InboxRecords + Events + Actions + Outbox + Pauses + Purge + Erase + WorkflowIndex
+{
+}
 
-impl<T: Records + Fences + State + InboxRecords + Events + Actions + Outbox + Pauses + Purge + Erase> Store for T {}
+impl<T: Records + Fences + State + InboxRecords + Events + Actions + Outbox + Pauses + Purge + Erase + WorkflowIndex>
+    Store for T
+{
+}
 
 /// Brings the methods of every part of [`Store`] into scope, for code that holds a concrete store.
 pub mod prelude {
     pub use crate::{
         Actions as _, Erase as _, Events as _, Fences as _, InboxRecords as _, Outbox as _, Pauses as _, Purge as _,
-        Records as _, State as _,
+        Records as _, State as _, WorkflowIndex as _,
     };
 }
 
@@ -63,8 +73,9 @@ pub mod prelude {
 pub mod query {
     pub use crate::{
         actions::{AuditEntry, AuditFilter, AuditRow},
+        erase::RecordingRow,
         events::{EVENTS_READ, EventFilter, EventRow},
-        failures::{FailureGroup, FailureGroups},
+        failures::{FailureGroup, FailureGroups, GroupPage},
         inbox_records::{InboxFilter, InboxRow, LeaseRow},
         outbox::{OUTBOX_COUNTED, OutboxListRow, OutboxSize},
         paging::{Condition, Listing, Page},

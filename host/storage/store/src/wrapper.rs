@@ -12,8 +12,11 @@ use sprag_core::{
 };
 
 use crate::{
-    ActionRefused, ClaimFilter, Error, EventPurge, NewAction, OpenedClaim, OutboxRow, Retention, Store, Try, Versioned,
-    query::*, race::ActionSnapshot,
+    AcceptedBatch, ActionCounts, ActionRefused, ActionTarget, ClaimFilter, Error, EventPurge, KeyedAction, NewAction,
+    OpenedClaim, OutboxRow, Retention, Store, Try, Versioned,
+    query::*,
+    race::ActionSnapshot,
+    workflows::{GroupCount, IndexedRecord, WorkflowQuery},
 };
 
 /// Provides every part of [`Store`] except [`crate::Records`] and [`crate::InboxRecords`], by forwarding.
@@ -58,11 +61,16 @@ forward! {
         original_message(endpoint: &EndpointName, event_id: &EventId) -> Option<Message>;
         recording(endpoint: &EndpointName, event_id: &EventId) -> Option<Bytes>;
         failure_groups(filter: &EventFilter) -> Vec<FailureGroup>;
+        largest_groups(filter: &EventFilter, page: &GroupPage) -> Vec<FailureGroup>;
         blocked_sessions() -> Vec<(EndpointName, u64)>;
         skip_record(endpoint: &EndpointName, seen: &OutcomeWrite, line: HistoryLine) -> bool;
     }
     Actions {
         create_actions(requests: Vec<NewAction>, audit: AuditEntry) -> Vec<Result<ActionId, ActionRefused>>;
+        append_actions(requests: Vec<NewAction>, entry: AuditEntry, audit: Option<i64>) -> AcceptedBatch;
+        action_targets(endpoint: &EndpointName, ids: &[EventId]) -> Vec<ActionTarget>;
+        actions_of_keys(keys: &[String]) -> Vec<Option<KeyedAction>>;
+        action_counts(audit: i64) -> ActionCounts;
         action_snapshot() -> ActionSnapshot;
         open_actions(endpoint: &EndpointName, session: &SessionId) -> Vec<Action>;
         action(id: ActionId) -> Option<Action>;
@@ -82,10 +90,17 @@ forward! {
     }
     Erase {
         erase_events(endpoint: &EndpointName, ids: &[EventId]) -> ();
+        recordings(page: &Page) -> Listing<RecordingRow>;
+        find_call_records(endpoint: &EndpointName, owners: &[String]) -> Option<Vec<String>>;
         erase_recordings(endpoint: &EndpointName, ids: &[EventId]) -> ();
         count_actions(session: &SessionId) -> u64;
         erase_actions(session: &SessionId) -> u64;
         erase_outbox(ids: &[i64]) -> u64;
+    }
+    WorkflowIndex {
+        workflow_groups(query: &WorkflowQuery) -> Vec<GroupCount>;
+        workflow_records(query: &WorkflowQuery, page: &Page) -> Listing<IndexedRecord>;
+        maintain_workflow_index() -> ();
     }
     Purge {
         purge_tracking(keep: &Retention, limit: u32) -> u32;

@@ -41,7 +41,9 @@ macro_rules! store_conformance {
             batches::concurrent_batches_and_fences_are_serializable
             batches::outcomes_are_replaced_as_the_rules_say
             batches::events_are_taken_as_the_rules_say
+            components::parts_are_kept_until_their_component_is_deleted
             erase::events_actions_and_unclaimed_outbox_rows_are_erased
+            erase::recordings_and_call_records_are_found
             expiry::an_expired_key_is_absent
             expiry::only_expired_keys_are_purged
             expiry::a_recording_lives_as_long_as_the_kept_message
@@ -59,6 +61,8 @@ macro_rules! store_conformance {
             state::a_scan_conflicts_with_a_new_key
             state::a_bounded_scan_holds_when_keys_beyond_it_change
             state::two_writers_of_one_key_have_one_winner
+            workflows::workflows_are_filtered_and_listed_newest_first
+            workflows::workflow_counts_follow_writes_deletions_and_expiry
             outbox::rows_leave_in_order_and_are_claimed_once
             outbox::a_lapsed_claim_is_given_again
             outbox::a_released_claim_is_given_again
@@ -79,6 +83,9 @@ macro_rules! store_conformance {
             actions::each_action_on_its_own_merits
             actions::an_idempotency_key_answers_with_the_first_action
             actions::the_message_of_an_accepted_action_waits_to_be_sent
+            actions::batches_share_one_audit_entry
+            actions::targets_are_the_events_of_one_endpoint
+            actions::concurrent_calls_get_their_own_actions
             actions::an_action_ends_once
             actions::a_conflict_ends_an_action_too
             actions::a_record_is_skipped_as_it_was_seen
@@ -101,6 +108,7 @@ macro_rules! store_conformance {
             listings::what_was_put_back_is_pending
             listings::find_events_knows_every_id
             listings::failure_groups_count_alike_failures
+            counts::counts_equal_a_recount
             listings::numbers_and_ids_make_no_group
             listings::sessions_with_an_unresolved_event_are_counted
             listings::inbox_rows_without_loss_or_repeat

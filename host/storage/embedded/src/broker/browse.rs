@@ -8,13 +8,13 @@ use sprag_core::{
 use sprag_entities::{EntityIndex, Letters, TRANSFER_DEAD_LETTER_SUFFIX, Topology};
 use sprag_macros::async_trait;
 use sprag_transport::{
-    EntityInfo, EntityMonitor, Error, Head, MessageBrowser, Part, Peeked, PendingInput, SessionInfo,
+    Depth, EntityInfo, EntityMonitor, Error, Head, MessageBrowser, Part, Peeked, PendingInput, SessionInfo,
 };
 
 use crate::{
     Engine,
     index::{Index, Place, Session},
-    peek,
+    peek, session_messages,
 };
 
 #[async_trait]
@@ -35,7 +35,17 @@ impl MessageBrowser for Engine {
             Part::Scheduled => matches!(place, Place::Scheduled(_)),
             Part::DeadLetters => place == if at.part == Letters::Transfer { Place::Transfer } else { Place::Dead },
         };
-        let select = |index: &Index, from, max| {
+        // In memory, scheduled messages are sorted only by their time.
+        let mut scheduled = None;
+        if let Some(session) = session.filter(|_| part == Part::Scheduled).cloned() {
+            let id = self.shared.topology().entities[at.entity].id;
+            scheduled =
+                Some(self.shared.read_long(move |db| Ok(session_messages::scheduled(db, id, &session)?)).await?);
+        }
+        let select = |index: &Index, from: i64, max: usize| {
+            if let Some(scheduled) = &scheduled {
+                return Vec::from_iter(scheduled.iter().filter(|(slot, _)| slot.seq >= from).take(max).copied());
+            }
             if part != Part::Parked || session.is_none() {
                 return index.browse(at.entity, session, from, max, wanted);
             }
@@ -125,6 +135,23 @@ impl EntityMonitor for Engine {
     async fn describe(&self, entity: &EntityName) -> Result<EntityInfo, Error> {
         let topology = self.shared.topology();
         Ok(describe(&topology, &self.shared.index.lock(), topology.address(entity)?.entity))
+    }
+
+    /// Asks the file for the oldest parked message, because a peek would visit every session in the index.
+    async fn depth(&self, entity: &EntityName) -> Result<Depth, Error> {
+        const OLDEST: &str = "SELECT coalesce(moved_at, enqueued_at) FROM message INDEXED BY sprag_message_parked \
+             WHERE entity = ?1 AND state = 2 AND seq NOT IN settled ORDER BY seq LIMIT 1";
+        let topology = self.shared.topology();
+        let at = topology.address(entity)?.entity;
+        let info = describe(&topology, &self.shared.index.lock(), at);
+        let oldest = match info.parked {
+            0 => None,
+            _ => self.shared.read(|connection| {
+                let mut query = connection.prepare_cached(OLDEST)?;
+                Ok(query.query_row([topology.entities[at].id], |row| row.get(0)).optional()?)
+            })?,
+        };
+        Ok(Depth { info, oldest_parked_at: oldest.map(Timestamp), caveat: None })
     }
 
     async fn entities(&self) -> Result<Vec<EntityInfo>, Error> {

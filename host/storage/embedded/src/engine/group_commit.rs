@@ -20,6 +20,7 @@ use tokio::runtime::Handle;
 
 use crate::{
     error::{SqlFailure, Stop},
+    failures,
     index::Change,
     messages,
     shared::Shared,
@@ -148,6 +149,7 @@ impl Writer {
             };
         }
         messages::sweep(&self.connection, &mut self.local, is_busy)?;
+        failures::fold::fold(&self.connection)?;
         self.local.save(&self.connection)?;
         // Afterwards, it would need read transactions of its own.
         let used_bytes = self.measure()?;

@@ -21,13 +21,14 @@ use super::{
 };
 use crate::{
     admin::{backup, entities},
+    failures,
     index::{Change, Index, NEVER, Slot},
     leases,
     memory::Memory,
     messages,
     meter::Meter,
     options::{OpenError, Options},
-    schema,
+    schema, session_index,
     shared::Shared,
     sql::transaction::Transactions,
     wal::Wal,
@@ -60,7 +61,9 @@ impl Engine {
             schema::Error::Newer { found } => OpenError::Newer { file: file.clone(), found, known: schema::VERSION },
             schema::Error::Sql(error) => failed(error),
         })?;
+        session_index::catch_up(&mut connection).map_err(failed)?;
         leases::void(&connection).map_err(failed)?;
+        failures::fold::catch_up(&mut connection).map_err(failed)?;
 
         let topology = Arc::new(entities::load(&connection).map_err(|error| bad_file(&error))?);
         // The scan reads each message's page once, and would fill the cache with timers that are not due for days.

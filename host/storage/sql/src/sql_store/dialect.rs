@@ -19,7 +19,7 @@ pub mod types {
     pub use sprag_store::{
         Answer, ClaimFilter, EventPurge, NewAction, Retention, Try,
         lease::Leased,
-        query::{AuditFilter, EventFilter, InboxFilter, Page},
+        query::{AuditFilter, EventFilter, FailureGroup, GroupPage, InboxFilter, Page},
     };
 
     pub use crate::common::{
@@ -46,15 +46,17 @@ macro_rules! dialect_items {
                 outbox_failed = outbox::FAILED;
                 outbox_retry = outbox::LET_GO;
                 outbox_discard = outbox::DROP;
-                find_action = actions::FIND;
+                find_actions = actions::FIND;
                 newest_action = actions::NEWEST;
-                action_of_key = actions::OF_KEY;
+                actions_of_keys = actions::OF_KEYS;
+                action_counts = actions::COUNTS;
+                extend_audit = actions::EXTEND_AUDIT;
+                small_messages = actions::SMALL_MESSAGES;
                 actions_of_audit = actions::OF_AUDIT;
                 actions_after = actions::ACCEPTED_AFTER;
-                open_action = actions::OPEN;
-                open_in_session = actions::OPEN_IN_SESSION;
+                open_actions = actions::OPEN;
                 open_in_snapshot = actions::OPEN_IN_SNAPSHOT;
-                event_exists = actions::EVENT;
+                decided_events = actions::DECIDED_EVENTS;
                 keep_original = actions::KEEP_ORIGINAL;
                 add_audit = actions::AUDIT;
                 history = listings::HISTORY;
@@ -96,7 +98,9 @@ macro_rules! dialect_items {
             /// Operators' actions, and purges.
             trait Maintenance {
                 begin_actions = actions::begin() -> ();
-                insert_action = actions::insert(request: &NewAction, target: &Key, at: Timestamp, audit: i64) -> i64;
+                insert_actions = actions::insert(new: &[(&NewAction, &Key)], at: Timestamp, audit: i64) -> Vec<i64>;
+                open_in_sessions = actions::open_in_sessions(sessions: &[&str]) -> Vec<Row>;
+                events_of_keys = actions::events(keys: Vec<Key>) -> Vec<Row>;
                 add_to_outbox = batch::leave(outgoing: &[&OutgoingRow]) -> ();
                 skip_record = batch::skip_record(at: Timestamp, attempts: i64, line: &Line) -> bool;
                 purge_inbox = purge::inbox(endpoint: EndpointName, before: Timestamp, limit: u32) -> u32;
@@ -115,6 +119,10 @@ macro_rules! dialect_items {
                     filter: &InboxFilter, page: &Page, after: Position
                 ) -> (Vec<Row>, Vec<Row>);
                 inbox_size = listings::inbox_size(endpoint: EndpointName) -> u64;
+                recordings = erasure_reads::recordings(after: Position, limit: i64) -> Vec<Row>;
+                find_call_records = erasure_reads::call_records(
+                    endpoint: EndpointName, owners: &[String]
+                ) -> Option<Vec<String>>;
                 list_audit = listings::audit(filter: AuditFilter, below: i64, limit: i64) -> Vec<Row>;
             }
         }
@@ -202,6 +210,25 @@ pub trait Connection: Driver + MessagePath + Maintenance + Listings + Send {
     /// Commits the writes in one round trip, if all are new and their reads hold. False: nothing was written.
     async fn commit_optimistically(&mut self, _writes: &[&Prepared]) -> Result<bool, Fault> {
         Ok(false)
+    }
+
+    /// At least the groups of the page. `None`: the dialect has no stored counts that answer the filter.
+    async fn counted_groups(
+        &mut self,
+        _filter: &EventFilter,
+        _page: &GroupPage,
+    ) -> Result<Option<Vec<FailureGroup>>, Fault> {
+        Ok(None)
+    }
+
+    /// Like [`Listings::newest_events`], through an index of groups. `None`: the dialect has no complete index.
+    async fn group_events(
+        &mut self,
+        _filter: &EventFilter,
+        _after: Option<&Position>,
+        _limit: i64,
+    ) -> Result<Option<Vec<Row>>, Fault> {
+        Ok(None)
     }
 
     async fn commit_transaction(&mut self) -> Result<(), Fault>;

@@ -1,21 +1,52 @@
 //! Failure groups and blocked sessions.
 
 use sprag_core::{ids::EndpointName, time::Timestamp};
-use sprag_store::query::{EventFilter, FailureGroup, FailureGroups};
+use sprag_store::query::{EventFilter, EventRow, FailureGroup, FailureGroups, GroupPage, Listing, Page};
 
 use super::{
     link::{Link, sql},
-    listings::{digest, failure},
+    listings::{self, BATCH, cursor, digest, failure, parse_cursor, read_event},
 };
 use crate::common::{
     fault::Fault,
-    row::{count, number, text},
+    row::{bytes, count, number, text},
 };
 
-pub(super) async fn failure_groups(link: &mut Link, filter: EventFilter) -> Result<Vec<FailureGroup>, Fault> {
+/// Lists one group's events, with the order and cursors of any other listing of events.
+pub(super) async fn group_events(link: &mut Link, filter: EventFilter, page: Page) -> Result<Listing<EventRow>, Fault> {
+    let mut after = page.cursor(parse_cursor)?;
+    let mut batch = page.rows_to_read()?;
+    let mut found = Vec::new();
+    loop {
+        let Some(rows) = link.group_events(&filter, after.as_ref(), batch).await? else {
+            return listings::events(link, filter, page).await;
+        };
+        for row in &rows {
+            let event = read_event(row)?;
+            let position = after.insert((event.outcome.at.0, bytes(row, 0)?.to_vec()));
+            if filter.takes(&event) {
+                found.push((position.clone(), event));
+            }
+        }
+        if found.len() > page.size()? || (rows.len() as i64) < batch {
+            return Ok(page.cut(found, cursor)?);
+        }
+        batch = BATCH.min(4 * batch);
+    }
+}
+
+/// Returns at least the groups of the page.
+pub(super) async fn failure_groups(
+    link: &mut Link,
+    filter: EventFilter,
+    page: &GroupPage,
+) -> Result<Vec<FailureGroup>, Fault> {
     let outcomes = filter.failure_outcomes();
     if outcomes.is_empty() {
         return Ok(Vec::new());
+    }
+    if let Some(groups) = link.counted_groups(&filter, page).await? {
+        return Ok(groups);
     }
     let mut groups = FailureGroups::default();
     for row in link.failure_groups(&filter, &outcomes).await? {

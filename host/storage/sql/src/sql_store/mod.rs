@@ -32,13 +32,16 @@ use sprag_core::{
 };
 use sprag_macros::async_trait;
 use sprag_store::{
-    ActionRefused, Actions, Answer, ClaimFilter, Erase, Error, EventPurge, Events, Fences, InboxRecords, NewAction,
-    OpenedClaim, Outbox, OutboxRow, Purge, Question, Records, Retention, Sql, State, Try, Versioned, Written,
+    AcceptedBatch, ActionCounts, ActionRefused, ActionTarget, Actions, Answer, ClaimFilter, Erase, Error, EventPurge,
+    Events, Fences, InboxRecords, KeyedAction, NewAction, OpenedClaim, Outbox, OutboxRow, Purge, Question, Records,
+    Retention, Sql, State, Try, Versioned, Written,
+    components::Components,
     lease::{Leased, Leases},
     query::{self, Listing, Page},
     race::ActionSnapshot,
     rules::{self, Standing},
     snapshot::{self, Snapshot},
+    workflows::{GroupCount, IndexedRecord, WorkflowIndex, WorkflowQuery, unindexed},
 };
 
 use crate::{
@@ -51,6 +54,7 @@ use crate::{
     pool::Lender as _,
     together::Together,
 };
+use actions::{FindAction, FindOpenActions};
 use calls::{Call, CloseClaim, ForgetDecisions, GetState, TakeFence};
 use link::{Link, Pool, sql};
 use transactions::{HandlerRole, SnapshotSource, Transactions};
@@ -64,10 +68,16 @@ pub struct SqlStore {
     fences: Together<TakeFence>,
     closed_claims: Together<CloseClaim>,
     state_reads: Together<GetState>,
+    action_reads: Together<FindAction>,
+    open_action_reads: Together<FindOpenActions>,
     decision_deletes: Together<ForgetDecisions>,
     transactions: Option<Arc<Transactions>>,
+    /// SQL Server is never a host's engine.
+    components: Option<Arc<dyn Components>>,
     /// SQL Server has no read-only transactions.
     snapshots: Option<Arc<dyn SnapshotSource>>,
+    /// SQL Server runs no workflows.
+    workflows: Option<Arc<dyn WorkflowIndex>>,
 }
 
 impl fmt::Debug for SqlStore {
@@ -86,10 +96,22 @@ impl SqlStore {
             fences: Together::new(in_flight),
             closed_claims: Together::new(in_flight),
             state_reads: Together::new(in_flight),
+            action_reads: Together::new(in_flight),
+            open_action_reads: Together::new(in_flight),
             decision_deletes: Together::new(in_flight),
             transactions: role.map(|role| Arc::new(Transactions::new(role, pool_size, sql_endpoints))),
+            components: None,
             snapshots: None,
+            workflows: None,
         }
+    }
+
+    pub fn with_components(self, components: impl Components + 'static) -> Self {
+        Self { components: Some(Arc::new(components)), ..self }
+    }
+
+    pub fn with_workflows(self, workflows: impl WorkflowIndex) -> Self {
+        Self { workflows: Some(Arc::new(workflows)), ..self }
     }
 
     pub fn with_snapshots(self, snapshots: impl SnapshotSource + 'static) -> Self {
@@ -124,10 +146,12 @@ impl SqlStore {
 }
 
 /// Implements a trait. Each method is one [`Lender::call`](crate::pool::Lender::call): its body has `$link` and owned arguments.
+/// Methods in braces are copied as they are.
 macro_rules! implement {
-    ($trait:ident($link:ident) $($name:ident($($arg:ident: $type:ty),*) -> $ok:ty = $body:expr;)*) => {
+    ($trait:ident($link:ident) $({ $($other:tt)* })? $($name:ident($($arg:ident: $type:ty),*) -> $ok:ty = $body:expr;)*) => {
         #[async_trait]
         impl $trait for SqlStore {
+            $($($other)*)?
             $(async fn $name(&self, $($arg: $type),*) -> Result<$ok, Error> {
                 $(let $arg = $arg.to_owned();)*
                 self.pool.call(move |$link| Box::pin(async move { $body })).await
@@ -194,6 +218,10 @@ impl Fences for SqlStore {
 
 #[async_trait]
 impl State for SqlStore {
+    fn components(&self) -> Option<&dyn Components> {
+        self.components.as_deref()
+    }
+
     async fn state_get(&self, endpoint: &EndpointName, key: &str) -> Result<Option<Versioned>, Error> {
         GetState(endpoint.clone(), key.to_owned()).submit(&self.state_reads, &self.pool).await
     }
@@ -210,6 +238,30 @@ impl State for SqlStore {
             Box::pin(async move { link.scan_state(&endpoint, &prefix, after.as_deref(), limit).await })
         });
         rows.await?.iter().map(|row| Ok((state_key(row)?.to_owned(), state_value(row)?))).collect()
+    }
+}
+
+#[async_trait]
+impl WorkflowIndex for SqlStore {
+    async fn workflow_groups(&self, query: &WorkflowQuery) -> Result<Vec<GroupCount>, Error> {
+        match &self.workflows {
+            Some(index) => index.workflow_groups(query).await,
+            None => unindexed::groups(self, query).await,
+        }
+    }
+
+    async fn workflow_records(&self, query: &WorkflowQuery, page: &Page) -> Result<Listing<IndexedRecord>, Error> {
+        match &self.workflows {
+            Some(index) => index.workflow_records(query, page).await,
+            None => unindexed::records(self, query, page).await,
+        }
+    }
+
+    async fn maintain_workflow_index(&self) -> Result<(), Error> {
+        match &self.workflows {
+            Some(index) => index.maintain_workflow_index().await,
+            None => Ok(()),
+        }
     }
 }
 
@@ -247,6 +299,9 @@ implement! { Erase(link)
         let keys = Vec::from_iter(ids.iter().map(|id| event_key(&endpoint, id)));
         sql!(link.execute(erase_events, keys)).map(drop)
     };
+    recordings(page: &Page) -> Listing<query::RecordingRow> = erase::recordings(link, page).await;
+    find_call_records(endpoint: &EndpointName, owners: &[String]) -> Option<Vec<String>> =
+        link.find_call_records(endpoint, &owners).await;
     erase_recordings(endpoint: &EndpointName, ids: &[EventId]) -> () = {
         let keys = Vec::from_iter(ids.iter().map(|id| event_key(&endpoint, id)));
         sql!(link.execute(erase_recordings, keys)).map(drop)
@@ -277,17 +332,29 @@ implement! { Outbox(link)
 }
 
 implement! { Actions(link)
+    {
+        async fn action(&self, id: ActionId) -> Result<Option<Action>, Error> {
+            FindAction(id).submit(&self.action_reads, &self.pool).await
+        }
+
+        async fn open_actions(&self, endpoint: &EndpointName, session: &SessionId) -> Result<Vec<Action>, Error> {
+            FindOpenActions(endpoint.clone(), session.clone()).submit(&self.open_action_reads, &self.pool).await
+        }
+    }
     create_actions(requests: Vec<NewAction>, audit: query::AuditEntry) -> Vec<Result<ActionId, ActionRefused>> = {
         let result = actions::create(link, &requests, audit).await;
         link.end(result).await
     };
     action_snapshot() -> ActionSnapshot = actions::snapshot(link).await;
-    open_actions(endpoint: &EndpointName, session: &SessionId) -> Vec<Action> = {
-        let rows = sql!(link.rows(open_in_session, endpoint.to_string(), session.to_string()))?;
-        rows.iter().map(actions::read).collect()
+    append_actions(requests: Vec<NewAction>, entry: query::AuditEntry, audit: Option<i64>) -> AcceptedBatch = {
+        let result = actions::append(link, &requests, entry, audit).await;
+        link.end(result).await
     };
-    action(id: ActionId) -> Option<Action> = sql!(link.rows(find_action, id.0))?.first().map(actions::read).transpose();
-    action_of_key(key: &str) -> Option<ActionId> = actions::of_key(link, &key).await;
+    action_targets(endpoint: &EndpointName, ids: &[EventId]) -> Vec<ActionTarget> =
+        actions::targets(link, &endpoint, &ids).await;
+    actions_of_keys(keys: &[String]) -> Vec<Option<KeyedAction>> = actions::of_keys(link, &keys).await;
+    action_of_key(key: &str) -> Option<ActionId> = Ok(actions::of_keys(link, &[key]).await?[0].map(|it| it.id));
+    action_counts(audit: i64) -> ActionCounts = actions::counts(link, audit).await;
     audit(filter: &query::AuditFilter, page: &Page) -> Listing<query::AuditRow> = actions::audit(link, filter, page).await;
     add_audit(entry: query::AuditEntry) -> () = actions::add_audit(link, entry).await.map(drop);
 }
@@ -295,8 +362,10 @@ implement! { Actions(link)
 implement! { Events(link)
     skip_record(endpoint: &EndpointName, seen: &OutcomeWrite, line: HistoryLine) -> bool =
         link.skip_record(seen.at, seen.attempts.into(), &Line::new(&endpoint, line)).await;
-    events(filter: &query::EventFilter, page: &Page) -> Listing<query::EventRow> =
-        listings::events(link, filter, page).await;
+    events(filter: &query::EventFilter, page: &Page) -> Listing<query::EventRow> = match filter.uses_group_index() {
+        true => failures::group_events(link, filter, page).await,
+        false => listings::events(link, filter, page).await,
+    };
     find_events(id: &str) -> Vec<query::EventRow> = listings::find_events(link, &id).await;
     history(endpoint: &EndpointName, event_id: &EventId) -> Vec<HistoryLine> =
         listings::history(link, &endpoint, &event_id).await;
@@ -308,6 +377,9 @@ implement! { Events(link)
         let rows = sql!(link.rows(recording, event_key(&endpoint, &event_id)))?;
         rows.first().map(|row| bytes(row, 0).map(Bytes::copy_from_slice)).transpose()
     };
-    failure_groups(filter: &query::EventFilter) -> Vec<query::FailureGroup> = failures::failure_groups(link, filter).await;
+    failure_groups(filter: &query::EventFilter) -> Vec<query::FailureGroup> =
+        failures::failure_groups(link, filter, &query::GroupPage::ALL).await;
+    largest_groups(filter: &query::EventFilter, page: &query::GroupPage) -> Vec<query::FailureGroup> =
+        Ok(page.cut(failures::failure_groups(link, filter, &page).await?));
     blocked_sessions() -> Vec<(EndpointName, u64)> = failures::blocked_sessions(link).await;
 }

@@ -64,6 +64,7 @@ pub(super) async fn violations(Ordering { plan, record, trace }: &Ordering, stor
         violations.extend(check_publications(plan.topology, &events, &published).err());
     }
     violations.extend(check_lists(&events, &state).err());
+    violations.extend(sprag_testkit::store::counts::check_totals(&*storage.store).await.err());
     let dead_letters = storage.peek(SOURCE, Part::DeadLetters).await.len();
     violations.extend((dead_letters > 0).then(|| format!("loss: {dead_letters} messages were dead-lettered")));
     events.iter().for_each(|event| event.count_occurrences(trace));
