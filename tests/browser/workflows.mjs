@@ -180,7 +180,7 @@ export function workflows(world) {
       assert.match(await region("Counts").innerText(), /3 wait for Go, the oldest for \d+ (second|minute)/);
       await page.getByRole("link", { name: "3 wait for Go" }).click();
       await loaded(page, /waiting_for=receive\+Go/);
-      assert.deepEqual(await column(page, "Session"), ["a", "b", "c"]);
+      assert.deepEqual((await column(page, "Session")).toSorted(), ["a", "b", "c"]);
       await page.getByRole("button", { name: "Signal matching…" }).click();
       await confirm(page, "Preview", { reason: null, Signal: "Go", Body: "not JSON" });
       await page.getByRole("dialog").getByRole("alert").getByText(/JSON/).waitFor();
@@ -247,7 +247,7 @@ export function workflows(world) {
     });
     await close(page);
 
-    await t.test("a reader sees no result and no action, and the full list does not refresh by itself", async () => {
+    await t.test("a reader sees no result and no action, and a list by age does not refresh by itself", async () => {
       const token = host.sprag("token", "create", "reader", "--role", "reader").stdout.trim();
       const reader = await tab(world.browser, host, { token, ...QUICK_REFRESH });
       await go(reader, host, orderTimeline);
@@ -262,7 +262,7 @@ export function workflows(world) {
         counts += 1;
         return route.continue();
       });
-      await go(reader, host, "workflows");
+      await go(reader, host, "workflows?until=1h");
       await reader.clock.runFor(60_000);
       // A refresh that the clock had started would be sent before this page's request.
       await go(reader, host, "audit");

@@ -21,10 +21,10 @@ use crate::{
 
 #[async_trait]
 pub trait Workflows {
-    /// Sorted by endpoint, then by session.
+    /// Sorted by start, newest first.
     async fn workflows(&self, filter: WorkflowFilter, page: Page, viewer: &Viewer) -> Result<Listing<WorkflowLine>>;
     async fn count_workflows(&self, filter: WorkflowFilter) -> Result<WorkflowCounts>;
-    /// One item for each endpoint that can run workflows. Unlike the other counts, this reads no workflow.
+    /// One item for each endpoint that can run workflows.
     async fn failing_workflows(&self) -> Result<Vec<FailingWorkflows>>;
     async fn workflow(&self, request: GetWorkflow, viewer: &Viewer) -> Result<WorkflowDetail>;
     async fn act_on_workflows(&self, action: WorkflowAction, caller: &Caller) -> Result<WorkflowActionResult>;

@@ -213,7 +213,7 @@ fn a_group_action_has_a_preview_a_cut_off_and_an_audit_entry() {
     start_at(&host, "other", &json!({ "receive": ["Stop"] }), "receive Stop");
     let listed = sprag(&place, "workflows").done().stdout;
     assert!(listed.starts_with("Script at work: 2 wait for Go, the oldest for "), "{listed}");
-    assert_eq!(texts(&json!(host.all_items("/api/workflows?limit=1")), "session"), ["a", "b", "other"]);
+    assert_eq!(texts(&json!(host.all_items("/api/workflows?limit=1")), "session"), ["other", "b", "a"]);
 
     let preview = sprag(&place, "workflows signal Go --waiting-for Go --body 1 --json").done().json();
     assert_eq!((&preview["applied"], &preview["count"]), (&json!(false), &json!(2)));
@@ -248,6 +248,33 @@ fn a_group_action_has_a_preview_a_cut_off_and_an_audit_entry() {
     sprag(&place, "workflows cancel --waiting-for Go --reason sold-out --yes").done();
     assert_eq!(call(&host, "late", &twice, "50s").json["text"], "sold-out");
     until_status(&host, "other", "waiting");
+}
+
+#[test]
+fn stored_counts_equal_those_of_the_records() {
+    let place = project("");
+    let host = place.run();
+    let types = ["Go", "Stop", "Item"];
+    let pairs = types.iter().flat_map(|a| types.iter().map(move |b| if a == b { vec![a] } else { vec![a, b] }));
+    let receives = Vec::from_iter(pairs.map(|types| json!({ "receive": types })));
+    // The index has no row for each of nine waits.
+    for (session, waits) in [("one", 1), ("two", 2), ("nine", 9)] {
+        start_at(&host, session, &json!({ "all": receives[..waits] }), "receive Go");
+    }
+    call(&host, "done", &json!({ "sleep": 0 }), "50s").ok();
+    for (filter, total) in [
+        ("type=Script", 4),
+        ("status=completed", 1),
+        ("waiting_for=Go", 3),
+        ("waiting_for=Stop", 2),
+        ("waiting_for=Item", 1),
+        ("waiting_for=sleep", 0),
+    ] {
+        let stored = host.get(&format!("/api/workflows/counts?{filter}"));
+        assert_eq!(stored["total"], total, "{filter}");
+        assert_eq!(stored, host.get(&format!("/api/workflows/counts?{filter}&until=2999-01-01T00:00:00Z")), "{filter}");
+        assert_eq!(host.all_items(&format!("/api/workflows?{filter}&limit=1")).len(), total, "{filter}");
+    }
 }
 
 #[test]

@@ -135,7 +135,7 @@ impl Turn {
         self.workflow
     }
 
-    /// The key lets the overview and the metrics find the failing workflows without reading all others.
+    /// Release 0.4.0 finds the failing workflows by this key.
     fn note_status(&mut self) {
         let status = self.workflow.overall_status();
         if status == self.stored_status {

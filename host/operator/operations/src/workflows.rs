@@ -16,20 +16,15 @@ use sprag_api::{
 };
 use sprag_core::{
     ids::SessionId,
-    workflow::{Phase, Workflow, keys},
+    workflow::{Phase, Workflow, WorkflowStatus},
 };
 use sprag_endpoints::{AuditWriter, DataMask, EndpointDirectory, MaskBudget, MessageMasking};
 use sprag_macros::async_trait;
+use sprag_store::workflows::{Position, WorkflowQuery};
 use sprag_worker::EndpointConfig;
 
 use self::{actions::ActionRunner, scan::WorkflowScan};
-use crate::{
-    actions::ActionService,
-    listings::{self, ListingCursor},
-};
-
-/// These keys have no values.
-const FAILING_STEP: u32 = 1_000;
+use crate::actions::ActionService;
 
 pub(crate) struct WorkflowService {
     pub(crate) directory: EndpointDirectory,
@@ -41,8 +36,7 @@ pub(crate) struct WorkflowService {
 #[async_trait]
 impl Workflows for WorkflowService {
     async fn workflows(&self, filter: WorkflowFilter, page: Page, viewer: &Viewer) -> Result<Listing<WorkflowLine>> {
-        let ListingCursor { place, within } = listings::cursor(&page)?;
-        let mut scan = WorkflowScan::new(&self.directory, &self.masking, &filter)?.resume(place, within);
+        let mut scan = WorkflowScan::new(&self.directory, &self.masking, &filter)?.resume(&page);
         let mut listing = Listing::whole(Vec::new());
         let mut cursor = None;
         while let Some((endpoint, workflow)) = scan.next().await? {
@@ -50,7 +44,7 @@ impl Workflows for WorkflowService {
                 return Ok(Listing { next: cursor, ..listing });
             }
             listing.items.push(self.line(endpoint, &workflow, viewer, &mut scan.budget).await?);
-            cursor = Some(scan.cursor());
+            cursor = Some(Position::of(&endpoint.name, &workflow).cursor());
         }
         Ok(listing)
     }
@@ -60,20 +54,18 @@ impl Workflows for WorkflowService {
     }
 
     async fn failing_workflows(&self) -> Result<Vec<FailingWorkflows>> {
+        let endpoints = Vec::from_iter(self.directory.endpoints().iter().filter(|endpoint| endpoint.is_atomic()));
+        let Some(first) = endpoints.first() else { return Ok(Vec::new()) };
+        let query = WorkflowQuery {
+            endpoints: endpoints.iter().map(|endpoint| endpoint.name.clone()).collect(),
+            statuses: vec![WorkflowStatus::Failing],
+            ..WorkflowQuery::default()
+        };
+        let groups = first.store.workflow_groups(&query).await?;
         let mut counts = Vec::new();
-        for endpoint in self.directory.endpoints().iter().filter(|endpoint| endpoint.is_atomic()) {
-            let mut count = 0;
-            let mut after = None;
-            loop {
-                let mut rows =
-                    endpoint.store.state_scan(&endpoint.name, keys::FAILING, after.as_deref(), FAILING_STEP).await?;
-                count += rows.len() as u64;
-                if rows.len() < FAILING_STEP as usize {
-                    break;
-                }
-                after = rows.pop().map(|(key, _)| key);
-            }
-            counts.push(FailingWorkflows { endpoint: endpoint.name.clone(), count });
+        for endpoint in query.endpoints {
+            let count = groups.iter().filter(|it| it.group.endpoint == endpoint).map(|it| it.count).sum();
+            counts.push(FailingWorkflows { endpoint, count });
         }
         Ok(counts)
     }

@@ -21,6 +21,7 @@ use crate::{
     connections::{Connection, Step, Value, borrowed, column},
     driver::{Text, convert, now},
     fault::Fault,
+    workflows::write::index_changes,
 };
 
 /// Above this many keys a write locks its endpoint alone instead: the server's table of locks is small and shared by everybody.
@@ -64,6 +65,8 @@ const PUT: &str = concat!(
      SET version = greatest(EXCLUDED.version, sprag_state.version + 1), \
      value = EXCLUDED.value, expires_at = EXCLUDED.expires_at"
 );
+/// Keeps a trigger from marking the transaction's workflow records as stale.
+const INDEXES_WORKFLOWS: &str = "SET LOCAL sprag.indexes_workflows = 'on'";
 const DELETE: &str = "DELETE FROM sprag_state WHERE ctid = ANY (ARRAY(SELECT s.ctid \
      FROM unnest($1::text[], $2::bytea[]) AS q(endpoint, key), \
      LATERAL (SELECT ctid FROM sprag_state WHERE endpoint = q.endpoint AND key = q.key LIMIT 1) s))";
@@ -97,6 +100,18 @@ pub(super) fn lock(batch: &[&Prepared]) -> Option<Step<'static>> {
     (!keys.is_empty()).then(|| Step { sql: LOCK, values: vec![Box::new(keys), Box::new(exclusive)] })
 }
 
+/// Takes the locks of a write to these keys.
+pub(crate) fn lock_keys(keys: &[(EndpointName, String)]) -> Step<'static> {
+    let mut locks = BTreeMap::new();
+    for (endpoint, key) in keys {
+        let endpoint = endpoint.as_str().as_bytes();
+        locks.insert(lock_key(&[endpoint]), false);
+        locks.insert(lock_key(&[endpoint, key.as_bytes()]), true);
+    }
+    let (keys, exclusive): (Vec<i64>, Vec<bool>) = locks.into_iter().unzip();
+    Step { sql: LOCK, values: vec![Box::new(keys), Box::new(exclusive)] }
+}
+
 /// Repeats the batch's reads, without the values.
 pub(super) fn reread<'a>(batch: &[&'a Prepared]) -> Vec<Step<'a>> {
     let (mut steps, mut keys) = (Vec::new(), Vec::new());
@@ -122,7 +137,12 @@ pub(super) fn apply<'a>(plan: &Plan<'a>) -> Vec<Step<'a>> {
         }
         (!rows.is_empty()).then_some(Step { sql, values })
     };
-    [(PUT, true), (DELETE, false)].into_iter().filter_map(step).collect()
+    let mut steps = Vec::from_iter([(PUT, true), (DELETE, false)].into_iter().filter_map(step));
+    if let Some(index) = index_changes(plan) {
+        steps.insert(0, Step { sql: INDEXES_WORKFLOWS, values: Vec::new() });
+        steps.push(index);
+    }
+    steps
 }
 
 fn get_values<'a>(reads: &[KeyRead<'a>]) -> Vec<Value<'a>> {

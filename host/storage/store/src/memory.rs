@@ -2,6 +2,7 @@
 //! call under one lock.
 
 mod actions;
+mod components;
 mod erase;
 mod events;
 mod inbox;
@@ -9,5 +10,6 @@ mod outbox;
 mod records;
 mod state;
 mod tables;
+mod workflows;
 
 pub use tables::MemoryStore;

@@ -157,8 +157,8 @@ export function workflows(main, { query }, life) {
     const ages = found.groups.map((group) => age(group.oldest_since));
     redraw(counts, found.total > 0 && keep("counts", [found, ages], () => countSection(found, query)));
   };
-  // With any other filter, the host reads every stored workflow.
-  life.manual = !query.session && query.status !== "failing";
+  // To count by age, the host reads every matching workflow.
+  life.manual = !query.session && Boolean(query.until);
   life.refresh = async () => {
     await Promise.all([loadCounts(), loadPage()]);
   };

@@ -11,7 +11,7 @@ impl Job<'_> {
     pub(super) async fn visit_callers(&mut self) -> Result<bool> {
         let engine = self.workflows.clone();
         let sources = engine.sources().await?;
-        let mut scan = engine.scan(sources.clone());
+        let mut scan = engine.scan_callers(sources.clone(), self.selection.sessions.iter().cloned().collect());
         let mut callers = Vec::new();
         while let Some(caller) = scan.next().await? {
             let workflow = &caller.workflow;

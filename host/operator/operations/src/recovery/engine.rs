@@ -5,10 +5,15 @@ use std::sync::Arc;
 use sprag_api::{Error, Result, shared::SharedState};
 use sprag_core::{
     ids::{EndpointName, EntityName, SessionId},
+    time::Timestamp,
     workflow::{Workflow, keys},
 };
 use sprag_endpoints::EndpointDirectory;
-use sprag_store::Store;
+use sprag_store::{
+    Store,
+    query::Page,
+    workflows::{IndexedRecord, WorkflowQuery},
+};
 use sprag_transport::Transport;
 
 use crate::sources::{Sources, atomic_sources};
@@ -48,7 +53,23 @@ impl WorkflowEngine {
     }
 
     pub(crate) fn scan(&self, sources: Sources) -> RunningScan<'_> {
-        RunningScan { store: &*self.store, sources, after: None, page: Vec::new() }
+        let query = WorkflowQuery::running(sources.keys().cloned().collect());
+        let next_page = (!sources.is_empty()).then_some(Page { after: None, limit: PAGE_SIZE });
+        RunningScan { store: &*self.store, sources, query, next_page, unread: Vec::new().into_iter() }
+    }
+
+    /// Includes every workflow that has an unanswered call, or a wake that is due by `cutoff`, and started by then.
+    pub(crate) fn scan_due(&self, sources: Sources, cutoff: Timestamp) -> RunningScan<'_> {
+        let mut scan = self.scan(sources);
+        scan.query.due_by = Some(cutoff);
+        scan
+    }
+
+    /// Includes every workflow that has an unanswered call to one of the sessions.
+    pub(crate) fn scan_callers(&self, sources: Sources, sessions: Vec<SessionId>) -> RunningScan<'_> {
+        let mut scan = self.scan(sources);
+        scan.query.calls_to = Some(sessions);
+        scan
     }
 
     /// The workflow's current record. `None` if it has ended or is being erased.
@@ -67,27 +88,26 @@ impl WorkflowEngine {
 
 pub(crate) struct RunningScan<'a> {
     store: &'a dyn Store,
-    /// The first is being read.
     sources: Sources,
-    after: Option<String>,
-    /// In reverse order.
-    page: Vec<Workflow>,
+    query: WorkflowQuery,
+    /// `None` after the last page.
+    next_page: Option<Page>,
+    unread: std::vec::IntoIter<IndexedRecord>,
 }
 
 impl RunningScan<'_> {
     pub(crate) async fn next(&mut self) -> Result<Option<RunningWorkflow>> {
-        while let Some((endpoint, source)) = self.sources.first_key_value() {
-            if let Some(workflow) = self.page.pop() {
-                return Ok(Some(RunningWorkflow { endpoint: endpoint.clone(), source: source.clone(), workflow }));
+        loop {
+            for IndexedRecord { endpoint, key, stored, .. } in self.unread.by_ref() {
+                if let Some(workflow) = decode_running(&key, &stored.value) {
+                    return Ok(Some(RunningWorkflow { source: self.sources[&endpoint].clone(), endpoint, workflow }));
+                }
             }
-            let mut rows = self.store.state_scan(endpoint, keys::RECORDS, self.after.as_deref(), PAGE_SIZE).await?;
-            self.page = rows.iter().rev().filter_map(|(key, row)| decode_running(key, &row.value)).collect();
-            self.after = rows.pop().map(|(key, _)| key);
-            if self.after.is_none() {
-                self.sources.pop_first();
-            }
+            let Some(page) = &self.next_page else { return Ok(None) };
+            let listing = self.store.workflow_records(&self.query, page).await?;
+            self.next_page = listing.next.map(|cursor| Page { after: Some(cursor), limit: PAGE_SIZE });
+            self.unread = listing.items.into_iter();
         }
-        Ok(None)
     }
 }
 

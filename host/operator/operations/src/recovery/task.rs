@@ -1,4 +1,4 @@
-//! Periodically checks this host's workflows for removed messages.
+//! Periodically checks this host's workflows for removed messages, and maintains their index.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,8 +11,9 @@ use super::{
     pass::RecoveryPass,
 };
 
-/// A pass reads every workflow's record, so the pause after it is at least this many times its duration.
+/// A backlog makes a pass long, so the pause after it is at least this many times its duration.
 const PAUSE_FACTOR: u32 = 50;
+const INDEX_INTERVAL: Duration = Duration::from_secs(10);
 
 pub struct WorkflowRecovery {
     pub engine: WorkflowEngine,
@@ -26,6 +27,21 @@ impl WorkflowRecovery {
         tokio::select! {
             _ = stop => {}
             () = self.repeat() => {}
+            () = self.maintain_index() => {}
+        }
+    }
+
+    async fn maintain_index(&self) {
+        let mut is_failing = false;
+        loop {
+            let result = self.engine.store.maintain_workflow_index().await;
+            if let Err(error) = &result
+                && !is_failing
+            {
+                tracing::warn!(%error, "cannot maintain the index of workflows; retrying");
+            }
+            is_failing = result.is_err();
+            sleep(INDEX_INTERVAL).await;
         }
     }
 
@@ -49,7 +65,7 @@ impl WorkflowRecovery {
             self.engine.directory.endpoint(name).is_ok() && self.handlers.stored_workflows(name).is_some()
         });
         let mut pass = RecoveryPass::new(&self.engine, &sources);
-        let mut scan = self.engine.scan(own);
+        let mut scan = self.engine.scan_due(own, self.engine.directory.now().before(self.interval));
         while let Some(running) = scan.next().await? {
             match self.check(&mut pass, &running).await {
                 Ok(()) => {}

@@ -117,24 +117,26 @@ impl<'a> ActionRunner<'a> {
     async fn find_targets(&self) -> Result<Vec<Target<'a>>> {
         let filter = &self.action.selection().filter;
         let mut scan = WorkflowScan::new(self.directory, self.masking, filter)?;
+        if filter.session.is_none() {
+            // A week's ended workflows would hide the refusals that matter.
+            scan.query.exclude_ended();
+        }
         let mut targets = Vec::new();
         while let Some((endpoint, workflow)) = scan.next().await? {
-            // A week's ended workflows would hide the refusals that matter.
-            if workflow.is_running() || filter.session.is_some() || filter.status.is_some() {
-                let blocker = find_blocker(endpoint, &workflow).await?;
-                let effect = self.choose_effect(endpoint, &workflow, blocker.as_ref());
-                let description =
-                    effect.as_ref().map(|effect| self.describe(effect, &workflow, blocker)).unwrap_or_default();
-                targets.push(Target {
-                    endpoint,
-                    effect,
-                    id: line::identify(endpoint, &workflow),
-                    status: workflow.overall_status(),
-                    started_at: workflow.started_at,
-                    description,
-                });
-            }
+            let blocker = find_blocker(endpoint, &workflow).await?;
+            let effect = self.choose_effect(endpoint, &workflow, blocker.as_ref());
+            let description =
+                effect.as_ref().map(|effect| self.describe(effect, &workflow, blocker)).unwrap_or_default();
+            targets.push(Target {
+                endpoint,
+                effect,
+                id: line::identify(endpoint, &workflow),
+                status: workflow.overall_status(),
+                started_at: workflow.started_at,
+                description,
+            });
         }
+        targets.sort_by(|a, b| (&a.id.endpoint, &a.id.session).cmp(&(&b.id.endpoint, &b.id.session)));
         Ok(targets)
     }
 

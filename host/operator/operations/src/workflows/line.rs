@@ -30,7 +30,7 @@ pub(super) fn describe(endpoint: &EndpointConfig, workflow: &Workflow) -> Workfl
     WorkflowLine {
         id: identify(endpoint, workflow),
         status: workflow.overall_status(),
-        waiting_for: operations.iter().map(|(name, _)| (*name).to_owned()).collect(),
+        waiting_for: operations.iter().map(|(name, _)| name.clone()).collect(),
         since: operations.first().map_or(workflow.status_since, |(_, opened_at)| *opened_at).into(),
         started_at: workflow.started_at.into(),
         cancelling: workflow.is_running() && workflow.cancellation.is_some(),

@@ -1,29 +1,32 @@
-//! Finds the workflows that match a filter. Only a session and the status `failing` have an index.
+//! Finds the workflows that match a filter. The index selects the records, and each is checked again once it is masked.
 
-use std::collections::VecDeque;
+use std::{cmp::Reverse, collections::VecDeque};
 
-use sprag_api::{Result, mask::HIDDEN, workflows::WorkflowFilter};
+use sprag_api::{Error, Result, mask::HIDDEN, workflows::WorkflowFilter};
 use sprag_core::{
-    ids::EventType,
+    ids::{EndpointName, SessionId},
     time::Timestamp,
-    workflow::{OpenOperation, Wait, Workflow, WorkflowStatus, keys},
+    workflow::{Wait, Workflow, WorkflowStatus},
 };
 use sprag_endpoints::{DataMask, EndpointDirectory, MaskBudget, MessageMasking};
+use sprag_store::{
+    query::Page,
+    workflows::{GroupCount, Position, VersionMoves, WaitCount, WorkflowQuery, current_waits},
+};
 use sprag_worker::{EndpointConfig, workflows::WorkflowRecords};
 
-const FAILING_STEP: u32 = 100;
+const PAGE_SIZE: u32 = 200;
 
 pub(super) struct WorkflowScan<'a, 'f> {
-    endpoints: &'a [EndpointConfig],
+    /// Their store is the engine's, so the first one can query the index for all.
+    endpoints: Vec<&'a EndpointConfig>,
     masking: &'a MessageMasking,
     filter: &'f WorkflowFilter,
+    pub(super) query: WorkflowQuery,
     pub(super) budget: MaskBudget,
-    /// The index of the endpoint that is being read.
-    place: usize,
-    /// The last key that was taken from `unread`.
-    after: Option<String>,
-    /// A workflow is `None` if it was deleted after its key had been read.
-    unread: VecDeque<(String, Option<Workflow>)>,
+    /// `None` after the last page.
+    next_page: Option<Page>,
+    unread: VecDeque<(&'a EndpointConfig, Workflow)>,
 }
 
 impl<'a, 'f> WorkflowScan<'a, 'f> {
@@ -32,45 +35,76 @@ impl<'a, 'f> WorkflowScan<'a, 'f> {
         masking: &'a MessageMasking,
         filter: &'f WorkflowFilter,
     ) -> Result<Self> {
-        let endpoints = directory.selected(filter.endpoint.as_ref())?;
+        let selected = directory.selected(filter.endpoint.as_ref())?;
+        let endpoints = Vec::from_iter(selected.iter().filter(|endpoint| endpoint.is_atomic()));
+        let query = to_query(filter, &endpoints);
         Ok(Self {
             endpoints,
             masking,
             filter,
+            query,
             budget: MaskBudget::for_listing(),
-            place: 0,
-            after: None,
+            next_page: Some(Page { after: None, limit: PAGE_SIZE }),
             unread: VecDeque::new(),
         })
     }
 
-    pub(super) fn resume(self, place: usize, after: Option<String>) -> Self {
-        Self { place, after, ..self }
+    /// Prepares to read a page of a listing, and the workflow after it.
+    pub(super) fn resume(self, page: &sprag_api::Page) -> Self {
+        let limit = page.limit.saturating_add(1).min(PAGE_SIZE);
+        Self { next_page: Some(Page { after: page.after.clone(), limit }), ..self }
     }
 
-    /// Continues after the workflow that was returned last.
-    pub(super) fn cursor(&self) -> String {
-        format!("{}:{}", self.place, self.after.as_deref().unwrap_or_default())
+    /// Starts again, with only a part of the workflows.
+    pub(super) fn restart(&mut self, status: WorkflowStatus, wait_count: WaitCount) {
+        self.query.statuses = vec![status];
+        self.query.wait_count = Some(wait_count);
+        self.next_page = Some(Page { after: None, limit: PAGE_SIZE });
+        self.unread.clear();
     }
 
-    pub(super) async fn next(&mut self) -> Result<Option<(&'a EndpointConfig, Workflow)>> {
-        while let Some(endpoint) = self.endpoints.get(self.place) {
-            if self.unread.is_empty() && endpoint.is_atomic() {
-                self.unread = self.read(endpoint).await?;
+    /// The stored counts. `None` if the filter has a condition that they cannot decide.
+    pub(super) async fn groups(&mut self) -> Result<Option<Vec<GroupCount>>> {
+        let filter = self.filter;
+        if filter.session.is_some() || filter.until.is_some() || has_placeholder(filter) {
+            return Ok(None);
+        }
+        let Some(&first) = self.endpoints.first() else { return Ok(Some(Vec::new())) };
+        self.load_moves(|_| filter.digest.is_some()).await?;
+        let groups = first.store.workflow_groups(&WorkflowQuery { includes_waits: true, ..self.query.clone() }).await?;
+        self.load_moves(|name| groups.iter().any(|counted| counted.group.endpoint == *name)).await?;
+        Ok(Some(groups))
+    }
+
+    /// Moves are read on demand, because most endpoints have no workflows.
+    async fn load_moves(&mut self, is_needed: impl Fn(&EndpointName) -> bool) -> Result<()> {
+        for endpoint in &self.endpoints {
+            if is_needed(&endpoint.name) && !self.query.moves.contains_key(&endpoint.name) {
+                let (moves, _) = VersionMoves::read(&*endpoint.store, &endpoint.name).await?;
+                self.query.moves.insert(endpoint.name.clone(), moves);
             }
-            let Some((key, workflow)) = self.unread.pop_front() else {
-                self.place += 1;
-                self.after = None;
+        }
+        Ok(())
+    }
+
+    /// Newest first.
+    pub(super) async fn next(&mut self) -> Result<Option<(&'a EndpointConfig, Workflow)>> {
+        loop {
+            let Some((endpoint, mut workflow)) = self.unread.pop_front() else {
+                let Some(page) = self.next_page.take() else { return Ok(None) };
+                match &self.filter.session {
+                    Some(session) => self.read_session(session, &page).await?,
+                    None => self.read_index(&page).await?,
+                }
                 continue;
             };
-            self.after = Some(key);
-            let Some(mut workflow) = workflow.filter(|workflow| matches_record(self.filter, workflow)) else {
+            self.load_moves(|name| *name == endpoint.name).await?;
+            self.query.moves[&endpoint.name].apply(&mut workflow);
+            if !matches_record(self.filter, &workflow) {
                 continue;
-            };
+            }
             if self.filter.masks_names {
-                // Masking cannot make a name match, unless the filter has a placeholder.
-                let has_placeholder = self.filter.waiting_for.as_ref().is_some_and(|name| name.contains(HIDDEN));
-                if !has_placeholder && !matches_wait(self.filter, &workflow) {
+                if !has_placeholder(self.filter) && !matches_wait(self.filter, &workflow) {
                     continue;
                 }
                 self.mask_names(endpoint, &mut workflow).await?;
@@ -79,7 +113,6 @@ impl<'a, 'f> WorkflowScan<'a, 'f> {
                 return Ok(Some((endpoint, workflow)));
             }
         }
-        Ok(None)
     }
 
     pub(super) async fn collect(mut self) -> Result<Vec<(&'a EndpointConfig, Workflow)>> {
@@ -105,20 +138,60 @@ impl<'a, 'f> WorkflowScan<'a, 'f> {
         Ok(())
     }
 
-    async fn read(&self, endpoint: &EndpointConfig) -> Result<VecDeque<(String, Option<Workflow>)>> {
-        let records = WorkflowRecords(endpoint);
-        let after = self.after.as_deref();
-        if self.filter.session.is_none() && self.filter.status == Some(WorkflowStatus::Failing) {
-            let mut found = VecDeque::new();
-            for (key, _) in endpoint.store.state_scan(&endpoint.name, keys::FAILING, after, FAILING_STEP).await? {
-                let stored = records.read(keys::record_of_failing(&key)).await?;
-                found.push_back((key, stored.workflow));
-            }
-            return Ok(found);
+    async fn read_index(&mut self, page: &Page) -> Result<()> {
+        let Some(&first) = self.endpoints.first() else { return Ok(()) };
+        let has_digest = self.filter.digest.is_some();
+        self.load_moves(|_| has_digest).await?;
+        let listing = first.store.workflow_records(&self.query, page).await?;
+        self.next_page = listing.next.map(|cursor| Page { after: Some(cursor), limit: PAGE_SIZE });
+        for record in listing.items {
+            let workflow = Workflow::decode(&record.stored.value).map_err(|error| {
+                Error::Invalid(format!("the stored workflow {} is unreadable: {error}", record.key))
+            })?;
+            let endpoint = self.endpoints.iter().find(|endpoint| endpoint.name == record.endpoint);
+            self.unread.extend(endpoint.map(|endpoint| (*endpoint, workflow)));
         }
-        let prefix = self.filter.session.as_ref().map_or_else(|| keys::RECORDS.to_owned(), keys::records_of);
-        Ok(records.page(&prefix, after).await?.into_iter().map(|stored| (stored.key, stored.workflow)).collect())
+        Ok(())
     }
+
+    async fn read_session(&mut self, session: &SessionId, page: &Page) -> Result<()> {
+        let bound = self.query.upper_bound(page)?;
+        let mut found = Vec::new();
+        for &endpoint in &self.endpoints {
+            for stored in WorkflowRecords(endpoint).of_session(session).await? {
+                found.extend(stored.workflow.map(|workflow| (endpoint, workflow)));
+            }
+        }
+        found.retain(|(endpoint, workflow)| Position::of(&endpoint.name, workflow) < bound);
+        found.sort_by_cached_key(|(endpoint, workflow)| Reverse(Position::of(&endpoint.name, workflow)));
+        self.unread = found.into();
+        Ok(())
+    }
+}
+
+/// Masking cannot make a name match, unless the filter has a placeholder.
+fn has_placeholder(filter: &WorkflowFilter) -> bool {
+    filter.masks_names && filter.waiting_for.as_ref().is_some_and(|name| name.contains(HIDDEN))
+}
+
+fn to_query(filter: &WorkflowFilter, endpoints: &[&EndpointConfig]) -> WorkflowQuery {
+    let until = filter.until.map(|until| until.0);
+    let mut query = WorkflowQuery {
+        endpoints: endpoints.iter().map(|endpoint| endpoint.name.clone()).collect(),
+        statuses: Vec::from_iter(filter.status),
+        event_type: filter.event_type.clone(),
+        digest: filter.digest.clone(),
+        // No wait or status begins before its workflow.
+        started_by: until,
+        ..WorkflowQuery::default()
+    };
+    if has_placeholder(filter) {
+        query.exclude_ended();
+    } else if filter.waiting_for.is_some() || filter.status.is_some() {
+        query.waiting_for = filter.waiting_for.clone();
+        query.since_by = until;
+    }
+    query
 }
 
 fn matches_record(filter: &WorkflowFilter, workflow: &Workflow) -> bool {
@@ -140,28 +213,8 @@ fn matches_wait(filter: &WorkflowFilter, workflow: &Workflow) -> bool {
 }
 
 /// The name and the opening of each operation that the workflow is at, oldest first. `wanted` selects among them.
-pub(super) fn current_operations<'w>(workflow: &'w Workflow, wanted: Option<&str>) -> Vec<(&'w str, Timestamp)> {
-    // The failed turn may have ended the waits that are stored as open.
-    if let Some(step) = workflow.failed_step.as_deref().filter(|_| workflow.is_running()) {
-        return Vec::from_iter(
-            wanted.is_none_or(|wanted| has_name(step, wanted)).then_some((step, workflow.status_since)),
-        );
-    }
-    let selected =
-        workflow.current_operations().filter(|operation| wanted.is_none_or(|wanted| is_named(operation, wanted)));
-    let mut operations = Vec::from_iter(selected.map(|operation| (operation.name.as_str(), operation.opened_at)));
-    operations.sort_by_key(|(_, opened_at)| *opened_at);
-    operations
-}
-
-/// A receive is also named by each of its types.
-fn is_named(operation: &OpenOperation, wanted: &str) -> bool {
-    let is_received = |name: &EventType| name.as_str() == wanted.strip_prefix("receive ").unwrap_or(wanted);
-    has_name(&operation.name, wanted)
-        || matches!(&operation.wait, Wait::Receive { event_types, .. } if event_types.iter().any(is_received))
-}
-
-/// The first word can be left out.
-fn has_name(name: &str, wanted: &str) -> bool {
-    name == wanted || name.split_once(' ').is_some_and(|(_, rest)| rest == wanted)
+pub(super) fn current_operations(workflow: &Workflow, wanted: Option<&str>) -> Vec<(String, Timestamp)> {
+    let waits = current_waits(workflow).into_iter();
+    let selected = waits.filter(|(wait, _)| wanted.is_none_or(|wanted| wait.matches(wanted)));
+    selected.map(|(wait, opened_at)| (wait.name, opened_at)).collect()
 }

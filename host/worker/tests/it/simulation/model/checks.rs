@@ -63,6 +63,7 @@ pub(super) async fn violations(scenario: &Model, storage: &Storage) -> Vec<Strin
         keys.extend(requests.into_iter().map(|(step, key)| (session.label(step), key)));
     }
     checks.push(check_one_to_one("keys", &keys));
+    checks.extend(evidence::check_indexes(storage).await.map(Err));
     checks.into_iter().filter_map(Result::err).collect()
 }
 

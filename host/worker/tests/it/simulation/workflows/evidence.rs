@@ -6,6 +6,7 @@ use sprag_core::{
     workflow::{Phase, Workflow, WorkflowStatus, keys},
 };
 use sprag_store::query::{EventFilter, EventRow, Page};
+use sprag_testkit::store::workflows::find_difference;
 use sprag_transport::Part;
 
 use super::{
@@ -15,7 +16,7 @@ use super::{
 use crate::{
     fake_workflow::Seen,
     simulation::storage::{READABLE, Storage, body_text},
-    world::OUT,
+    world::{ENDPOINT, OUT},
 };
 
 pub(super) struct Evidence {
@@ -69,8 +70,13 @@ pub(in crate::simulation) async fn workflows(storage: &Storage) -> Vec<Workflow>
     records.map(|(_, value)| Workflow::decode(value.as_bytes()).expect("the record is valid")).collect()
 }
 
+/// Compares the rows and counts of the workflow index, and the keys of failing workflows, with the records.
+pub(in crate::simulation) async fn check_indexes(storage: &Storage) -> Option<String> {
+    find_difference(&*storage.store, &ENDPOINT.into()).await.or(check_failing_index(storage).await)
+}
+
 /// Compares the index of failing workflows with their records, in one read of the state.
-pub(super) async fn check_failing_index(storage: &Storage) -> Option<String> {
+async fn check_failing_index(storage: &Storage) -> Option<String> {
     let state = storage.state().await;
     let indexed = state.keys().filter(|key| key.starts_with(keys::FAILING)).map(|key| keys::record_of_failing(key));
     let indexed = Vec::from_iter(indexed);

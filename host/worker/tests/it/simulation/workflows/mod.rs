@@ -99,7 +99,7 @@ impl Scenario for Workflows {
         occurrences::count(&self.plan, &evidence, &self.trace);
         let mut violations = checks::violations(&self.plan, &evidence, &answers);
         violations.extend(timelines::violations(cluster, &evidence).await);
-        violations.extend(cluster.read(async |storage| evidence::check_failing_index(storage).await).await);
+        violations.extend(cluster.read(async |storage| evidence::check_indexes(storage).await).await);
         violations.extend(evidence.record.violations);
         violations
     }

@@ -50,7 +50,7 @@ pub(super) async fn resolve(scenario: &Workflows, cluster: &Cluster) {
         for row in failed.iter().filter(|row| row.open_action.is_none()) {
             act(scenario, cluster, &row.outcome).await;
         }
-        if let Some(violation) = cluster.read(async |storage| evidence::check_failing_index(storage).await).await {
+        if let Some(violation) = cluster.read(async |storage| evidence::check_indexes(storage).await).await {
             scenario.record.lock().violations.push(violation);
         }
         if one_in(3) {

@@ -1,0 +1,49 @@
+//! The index of workflows: writes that bypass it, and the cost of its queries.
+
+use sprag_testkit::store::{sample::endpoint, workflows};
+
+use crate::support::open_inline;
+
+#[tokio::test]
+async fn the_index_follows_the_writes_of_an_older_release() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open_inline(dir.path());
+    workflows::populate(&engine, 0..150).await;
+    engine.close().await;
+    let connection = rusqlite::Connection::open(dir.path().join("engine.db")).unwrap();
+    let count = |table: &str| -> i64 {
+        connection.query_row(&format!("SELECT count(*) FROM {table}"), [], |row| row.get(0)).unwrap()
+    };
+    assert_eq!((count("sprag_workflow"), count("sprag_workflow_stale")), (225, 0));
+    let upsert = "INSERT OR FAIL INTO state (endpoint, key, version, value) \
+        SELECT endpoint, replace(key, '/s0', '/t0'), version, value FROM state WHERE true \
+        ON CONFLICT DO UPDATE SET version = version + 1";
+    let update = "UPDATE state SET value = CAST(replace(value, 'Go', 'Stop') AS BLOB) WHERE rowid % 3 > 0";
+    connection.execute_batch(&format!("{upsert}; {upsert}; {update}; DELETE FROM state WHERE rowid % 9 = 1")).unwrap();
+
+    let engine = open_inline(dir.path());
+    assert_eq!(workflows::find_difference(&engine, &endpoint()).await, None);
+    engine.close().await;
+    connection.execute_batch(&format!("{update}; DELETE FROM state")).unwrap();
+    assert_eq!(["sprag_workflow", "sprag_workflow_count", "sprag_workflow_stale"].map(count), [0; 3]);
+}
+
+/// An inline engine reads on the test's thread, with one system call per page.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn queries_read_at_most_twice_the_pages_for_ten_times_the_workflows() {
+    let reads = || -> u64 {
+        let counters = std::fs::read_to_string("/proc/thread-self/io").unwrap();
+        counters.lines().find_map(|line| line.strip_prefix("syscr: ")).unwrap().parse().unwrap()
+    };
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open_inline(dir.path());
+    let mut pages = Vec::new();
+    for numbers in [0..200, 200..2_000] {
+        workflows::populate(&engine, numbers).await;
+        let before = reads();
+        workflows::run_typical_queries(&engine).await;
+        pages.push(reads() - before);
+    }
+    assert!(pages[1] <= 2 * pages[0], "{pages:?}");
+}
