@@ -89,3 +89,36 @@ fn a_session_shows_the_failures_of_what_it_has_published() {
     let restricted = host.api().with_token(token.trim()).get("/api/sessions/detail?session=o1").unwrap().ok();
     assert_eq!(restricted["waiting"], json!([]));
 }
+
+#[test]
+fn a_session_is_found_behind_more_events_than_a_search_reads() {
+    const OLD: &str = "0123456789abcdef0123456789abcdef";
+    let place = project("embedded", EMBEDDED, "", &[]);
+    let message = |id: &str| json!({ "id": id, "session": "order-1", "type": "Write", "body": "" });
+    let host = place.run();
+    host.send("shop", &[message(OLD)]);
+    host.outcome(OLD, "completed");
+    assert_eq!(host.stop(), Some(0));
+    // The next event completes a batch of the index.
+    let fill = "UPDATE event SET at = at - 60000; \
+        WITH RECURSIVE n(n) AS (SELECT 2 UNION ALL SELECT n + 1 FROM n WHERE n < 5 * 4096 - 1) \
+        INSERT INTO event (id, hash, endpoint, event_id, flags, session, event_type, outcome, attempts, enqueued_at, \
+        at, lines, duplicates) SELECT n, n, endpoint, n, 3, n, event_type, 1, 1, at, at + n, 0, 0 FROM n, event";
+    rusqlite::Connection::open(place.database()).unwrap().execute_batch(fill).unwrap();
+
+    let host = place.run();
+    host.send("shop", &[message("batch-end"), message("tail")]);
+    host.outcome("tail", "completed");
+    let detail = place.sprag(&["sessions", "show", "order-1", "--json"]).done().json();
+    assert_eq!(fields(&detail["events"]["items"], "event_id"), ["tail", "batch-end", OLD]);
+    assert_eq!(host.get("/api/events?session=order-1"), detail["events"]);
+    let abbreviated = place.sprag(&["events", "show", &OLD[..12]]);
+    assert!(abbreviated.stderr.contains("only recent events were searched"), "{abbreviated:?}");
+    assert!(place.sprag(&["events", "--id", &OLD[..12], "--json"]).done().stdout.contains(OLD));
+
+    let database = rusqlite::Connection::open(place.database()).unwrap();
+    let count = "SELECT count(*) FROM sprag_session_event WHERE session = 'order-1'";
+    assert_eq!(database.query_row(count, [], |row| row.get(0)), Ok(2_i64));
+    place.sprag(&["forget", "--session", "order-1", "--reason", "requested", "--yes"]).done();
+    assert_eq!(database.query_row(count, [], |row| row.get(0)), Ok(0_i64));
+}

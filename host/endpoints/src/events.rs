@@ -7,12 +7,30 @@ use sprag_core::{
     ids::{EventId, MessageId},
     seal::Seal,
 };
-use sprag_store::query::EventRow;
+use sprag_store::{
+    Store,
+    query::{EventFilter, EventRow, Page},
+};
 use sprag_worker::EndpointConfig;
 
 pub async fn find_row(endpoint: &EndpointConfig, event: &EventId) -> Result<Option<EventRow>> {
     let rows = endpoint.store.find_events(event.as_str()).await?;
     Ok(rows.into_iter().find(|row| row.endpoint == endpoint.name && row.outcome.event_id == *event))
+}
+
+/// The newest `limit` matching events. Unlike one page of a listing, the result is short only if no more match.
+pub async fn newest_events(store: &dyn Store, filter: &EventFilter, limit: u32) -> Result<Vec<EventRow>> {
+    let mut found = Vec::new();
+    let mut page = Page { after: None, limit };
+    loop {
+        let listing = store.events(filter, &page).await?;
+        found.extend(listing.items);
+        page.after = listing.next;
+        if page.after.is_none() || found.len() >= limit as usize {
+            found.truncate(limit as usize);
+            return Ok(found);
+        }
+    }
 }
 
 /// Whether `is_wanted` holds for the default id of a message that a run has published, and that its entry counts but

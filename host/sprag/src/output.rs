@@ -159,11 +159,13 @@ pub(crate) fn listing<T: Serialize>(
     if as_json {
         return json(listing);
     }
-    if listing.items.is_empty() {
+    if !listing.items.is_empty() {
+        table(&listing.items, columns)?;
+    } else if listing.next.is_some() {
+        anstream::eprintln!("no match on this page; the search is not complete");
+    } else {
         anstream::eprintln!("{if_empty}");
-        return Ok(());
     }
-    table(&listing.items, columns)?;
     if let Some(next) = &listing.next {
         anstream::eprintln!("next page: --after {}", quote(next));
     }

@@ -102,6 +102,8 @@ impl Progress {
 }
 
 /// Stored as one line of JSON, followed by the reply's body.
+///
+/// The stores' indexes rely on the order of the fields: `fingerprint` is first, and `progress` follows `session`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     pub fingerprint: String,

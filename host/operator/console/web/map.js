@@ -45,7 +45,7 @@ function typeList({ name, senders, receivers }) {
     const origin = from.length > 0 && h("span", { class: "hint" }, " from ", longName(names(from)));
     return h("li", {}, type ? link("events", { type }, longName(type)) : "No type", origin);
   });
-  if (items.length === 0) return h("p", { class: "hint" }, "No recent messages");
+  if (items.length === 0) return h("p", { class: "hint" }, "No messages in the sample");
   const more = items.splice(LISTED_TYPES);
   return [
     h("ul", {}, items),
@@ -127,7 +127,7 @@ export function messageMap(map, problemsAt) {
     cells,
   );
   const about =
-    "Types come from each endpoint's recent events. A dashed arrow is a configured destination without recent messages.";
+    "Types come from a sample of the newest events. A dashed arrow is a configured destination that is not in it.";
   return h(
     "div",
     {},

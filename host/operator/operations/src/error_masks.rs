@@ -15,9 +15,9 @@ use sprag_core::{
     outcome::Outcome,
     seal::Seal,
 };
-use sprag_endpoints::{DataMask, EndpointDirectory, MaskBudget, MessageMasking};
+use sprag_endpoints::{DataMask, EndpointDirectory, MaskBudget, MessageMasking, events::newest_events};
 use sprag_macros::async_trait;
-use sprag_store::query::{EventFilter, FailureGroup, Page};
+use sprag_store::query::{EventFilter, FailureGroup};
 
 use crate::{detail, listings};
 
@@ -101,7 +101,7 @@ impl ErrorMasks for ErrorMaskService {
             ..EventFilter::default()
         };
         for store in self.directory.stores().iter() {
-            let Some(row) = store.events(&filter, &Page { after: None, limit: 1 }).await?.items.pop() else { continue };
+            let Some(row) = newest_events(&**store, &filter, 1).await?.pop() else { continue };
             // The line of an unsupported event is fixed.
             let Some(mut error) = row.outcome.error else { return Ok(group.first_line.clone()) };
             self.event_mask(&row.endpoint, &row.outcome.event_id).await?.apply(&mut error.text);

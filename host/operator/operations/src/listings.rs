@@ -96,18 +96,26 @@ async fn find_by_prefix(
     if !(SHORTEST_PREFIX..SHORTEST_ID).contains(&prefix.len()) || !is_hex(prefix) {
         return Ok(found);
     }
+    let mut is_complete = true;
     for (index, store) in directory.stores().iter().enumerate() {
         for outcome in Outcome::ALL {
             let endpoint = endpoint.cloned();
             let id_prefix = Some(prefix.to_owned());
             let filter = query::EventFilter { endpoint, id_prefix, outcomes: vec![outcome], ..Default::default() };
-            let rows = store.events(&filter, &query::Page::default()).await?.items;
-            found.extend(rows.into_iter().map(|row| (index, row)));
+            let listing = store.events(&filter, &query::Page::default()).await?;
+            is_complete &= listing.next.is_none();
+            found.extend(listing.items.into_iter().map(|row| (index, row)));
         }
     }
     let ids: BTreeSet<&str> = found.iter().map(|(_, row)| row.outcome.event_id.as_str()).collect();
     if !ids.iter().any(|id| id.len() >= SHORTEST_ID && is_hex(id)) {
-        return Ok(Vec::new());
+        if is_complete {
+            return Ok(Vec::new());
+        }
+        return Err(Error::NotFound(format!(
+            "no event has the whole id {prefix:?}, and only recent events were searched for an id that starts with \
+             it; `sprag events --id {prefix}` searches all"
+        )));
     }
     if ids.len() > 1 {
         return Err(Error::Conflict(format!("several event ids start with {prefix:?}; give more of the id")));

@@ -83,7 +83,15 @@ impl SessionDetailService {
         let endpoint = &reader.viewer.endpoint;
         let filter =
             EventFilter { endpoint: endpoint.clone(), session: Some(session.clone()), ..EventFilter::default() };
-        let mut events = self.events.events(filter, Page::default()).await?;
+        let size = Page::default().limit;
+        let mut events = self.events.events(filter.clone(), Page::default()).await?;
+        // While PostgreSQL builds the index by session, a page can stop before it has reached the session's events.
+        while events.next.is_some() && events.items.len() < size as usize {
+            let page = Page { after: events.next.take(), limit: size - events.items.len() as u32 };
+            let older = self.events.events(filter.clone(), page).await?;
+            events.items.extend(older.items);
+            events.next = older.next;
+        }
         reader.mask(&mut events.items).await?;
         let state_prefix = session_keys::prefix(session);
         let filter = StateFilter { endpoint: endpoint.clone(), prefix: Some(state_prefix.clone()) };

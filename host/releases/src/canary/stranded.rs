@@ -10,7 +10,7 @@ use sprag_api::Result;
 use sprag_core::{effect::HistoryLine, ids::MessageId, seal::Seal, time::Timestamp};
 use sprag_endpoints::{
     EndpointDirectory,
-    events::{find_row, has_unlisted},
+    events::{find_row, has_unlisted, newest_events},
 };
 use sprag_store::query::{EventFilter, EventRow, Page};
 
@@ -142,7 +142,7 @@ impl StrandedCounter {
                 ..EventFilter::default()
             };
             for store in self.directory.stores().iter() {
-                for event in store.events(&filter, &Page::default()).await?.items {
+                for event in newest_events(&**store, &filter, Page::default().limit).await? {
                     let lines = store.history(&event.endpoint, &event.outcome.event_id).await?;
                     if let Some(line) = lines.into_iter().rfind(|line| lists(line, id)) {
                         return Ok(Some(line));

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use rusqlite::{Connection, OptionalExtension as _, Params, Row, params_from_iter, types::Value};
 use sprag_core::{
     effect::{HistoryLine, Published},
-    ids::{ActionId, Digest, EndpointName, EventId},
+    ids::{ActionId, Digest, EndpointName, EventId, SessionId},
     message::Message,
     outcome::Outcome,
     time::Timestamp,
@@ -16,6 +16,7 @@ use crate::{
     actions, codec, codes, decision,
     error::ReadFailure,
     id_hash::{correlation_hash, id_hash},
+    session_index,
     tracking::{self, EVENT_COLUMNS, EVENT_TABLES, endpoint_id, optional_text, read_outcome},
 };
 
@@ -63,6 +64,30 @@ impl Conditions {
             Some(code) => self.add("e.outcome = ?", code),
             None => self.sql += " AND e.outcome IS NULL",
         }
+        self
+    }
+
+    /// Selects a partial index by session. The planner uses one only if the statement repeats its condition, and
+    /// could prefer `event_outcome` without the unary plus.
+    fn with_outcome_in_session(mut self, outcome: Outcome) -> Self {
+        match codes::event_outcome(outcome) {
+            Some(code) => self.add("e.outcome <> 1 AND +e.outcome = ?", code),
+            None => self.sql += " AND +e.outcome IS NULL",
+        }
+        self
+    }
+
+    fn completed_in(mut self, session: &SessionId, filter: &EventFilter, cursor: Option<i64>, limit: i64) -> Self {
+        // The statement has a limit, so it must apply the whole filter.
+        if let Some(prefix) = &filter.digest {
+            let condition =
+                "e.version IN (SELECT id FROM version WHERE digest IS NOT NULL AND instr(hex(digest), upper(?)) = 1)";
+            self.add(condition, prefix.clone());
+        }
+        let times = filter.scan_range(cursor).unwrap_or(i64::MIN..=i64::MAX);
+        self.sql = session_index::newest(&self.sql, self.values.len());
+        self.values.push(session.to_string().into());
+        self.values.extend([*times.start(), *times.end(), limit].map(Value::from));
         self
     }
 
@@ -127,7 +152,7 @@ pub(crate) fn each_event(
     matching.take(limit).try_for_each(|row| row.map(&mut take))
 }
 
-/// Scans `event_outcome` once per outcome, for at most one page each, and merges the results.
+/// Scans an index once per outcome, for at most one page each, and merges the results.
 pub(crate) fn events(connection: &Connection, filter: &EventFilter, page: &Page) -> Read<Listing<EventRow>> {
     let (limit, after) = (page.size()? + 1, page.cursor(parse_cursor::<2>)?);
     let floor = scan_floor(connection, filter, after.map(|[at, _]| at))?;
@@ -140,11 +165,13 @@ pub(crate) fn events(connection: &Connection, filter: &EventFilter, page: &Page)
             conditions.values.push(id.into());
             conditions.sql += &format!(" AND (e.at < ?{at} OR e.id < ?{})", at + 1);
         }
-        let of_outcome = |outcome| {
-            let mut conditions = conditions.clone().with_outcome(outcome);
-            // The planner uses the partial index `event_session` only if the statement repeats its condition.
-            conditions.sql += if has_session_index(filter, outcome) { " AND e.outcome <> 1" } else { "" };
-            conditions
+        let rows = page.rows_to_read()?;
+        let of_outcome = |outcome| match &filter.session {
+            None => conditions.clone().with_outcome(outcome),
+            Some(session) if outcome == Outcome::Completed => {
+                conditions.clone().completed_in(session, filter, after.map(|[at, _]| at), rows)
+            }
+            Some(_) => conditions.clone().with_outcome_in_session(outcome),
         };
         // With an outcome in the statement, the planner could prefer `event_outcome` to the correlation index.
         let scans = match filter.correlation_id {
@@ -160,16 +187,11 @@ pub(crate) fn events(connection: &Connection, filter: &EventFilter, page: &Page)
     Ok(Listing { items, next: next.or(floor.map(|floor| format!("{}:{}", floor.0 - 1, i64::MAX))) })
 }
 
-/// Whether `event_session` has the session's events of this outcome.
-fn has_session_index(filter: &EventFilter, outcome: Outcome) -> bool {
-    filter.session.is_some() && !matches!(outcome, Outcome::Completed | Outcome::Pending)
-}
-
 /// The oldest time that a page scans. `None`: it scans to the end.
 fn scan_floor(connection: &Connection, filter: &EventFilter, cursor: Option<i64>) -> Read<Option<Timestamp>> {
-    let Some(range) = filter.scan_range(cursor) else { return Ok(None) };
+    let Some(range) = filter.scan_range(cursor).filter(|_| filter.session.is_none()) else { return Ok(None) };
     let mut floor = None;
-    for outcome in filter.possible_outcomes().into_iter().filter(|outcome| !has_session_index(filter, *outcome)) {
+    for outcome in filter.possible_outcomes() {
         let mut conditions = Conditions::new().with_outcome(outcome);
         conditions.add("e.at <= ?", *range.end());
         conditions.add("e.at >= ?", *range.start());

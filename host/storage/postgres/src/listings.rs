@@ -74,6 +74,22 @@ fn is_by_session(filter: &EventFilter, outcome: Outcome) -> bool {
     filter.session.is_some() && outcome != Outcome::Completed
 }
 
+/// False while the index is being built in the background.
+pub(crate) async fn has_index(connection: Connection<'_>, name: &str) -> Result<bool, Fault> {
+    let sql = "SELECT FROM pg_index WHERE indexrelid = to_regclass($1) AND indisvalid";
+    Ok(connection.row(sql, &[&name]).await?.is_some())
+}
+
+/// The outcomes in `sprag_event_session_history`. The others are in `sprag_event_session`.
+const HISTORY_OUTCOMES: [Outcome; 2] = [Outcome::Completed, Outcome::Pending];
+
+/// Whether the filter needs `sprag_event_session_history`, and that index exists.
+async fn uses_session_history(connection: Connection<'_>, filter: &EventFilter) -> Result<bool, Fault> {
+    let is_needed =
+        filter.session.is_some() && filter.possible_outcomes().iter().any(|it| HISTORY_OUTCOMES.contains(it));
+    Ok(is_needed && has_index(connection, "sprag_event_session_history").await?)
+}
+
 pub(crate) fn names(outcomes: impl IntoIterator<Item = Outcome>) -> Vec<String> {
     outcomes.into_iter().map(|outcome| outcome.name().to_owned()).collect()
 }
@@ -93,6 +109,9 @@ pub(crate) async fn reach(
     let Some(range) = filter.scan_range(after.map(|(at, _)| *at)).filter(|_| !walked.is_empty()) else {
         return Ok(None);
     };
+    if uses_session_history(connection, filter).await? {
+        return Ok(None);
+    }
     let row = connection.row(REACH, &[&walked, range.end(), range.start(), &i64::from(EVENTS_READ)]).await?;
     Ok(row.map(|row| row.read::<Option<i64>>(0)).transpose()?.flatten().map(Timestamp))
 }
@@ -103,13 +122,18 @@ pub(crate) async fn newest_first(
     after: Option<&Position>,
     batch: i64,
 ) -> Result<Vec<Row>, Fault> {
-    let (sql, conditions) = newest_first_statement(filter, after, batch);
+    let uses_history = uses_session_history(connection, filter).await?;
+    let (sql, conditions) = newest_first_statement(filter, after, batch, uses_history);
     conditions.rows(connection, &sql).await
 }
 
-/// One walk per outcome along `sprag_event_outcome`, each no longer than the batch, then the newest of all of them. A session's events are found by
-/// `sprag_event_session`, but for completed and pending ones, which are not in it.
-fn newest_first_statement(filter: &EventFilter, after: Option<&Position>, batch: i64) -> (String, Conditions) {
+/// Reads at most a batch per outcome, from `sprag_event_outcome` or an index by session, and merges the results.
+fn newest_first_statement(
+    filter: &EventFilter,
+    after: Option<&Position>,
+    batch: i64,
+    uses_history: bool,
+) -> (String, Conditions) {
     let mut conditions = Conditions::of(filter.conditions());
     if let Some((at, key)) = after {
         let (at, key) = (conditions.value(*at), conditions.value(key.clone()));
@@ -125,14 +149,28 @@ fn newest_first_statement(filter: &EventFilter, after: Option<&Position>, batch:
         let matches = format!("SELECT * FROM sprag_event e WHERE true{text} {order}");
         return (format!("SELECT {EVENT_COLUMNS} FROM ({matches}) e {order}"), conditions);
     }
+    let (in_history, others): (Vec<Outcome>, Vec<Outcome>) =
+        filter.possible_outcomes().into_iter().partition(|outcome| uses_history && HISTORY_OUTCOMES.contains(outcome));
     let (pending, decided): (Vec<Outcome>, Vec<Outcome>) =
-        filter.possible_outcomes().into_iter().partition(|outcome| *outcome == Outcome::Pending);
+        others.into_iter().partition(|outcome| *outcome == Outcome::Pending);
     let (of_session, walked): (Vec<Outcome>, Vec<Outcome>) =
         decided.into_iter().partition(|outcome| is_by_session(filter, *outcome));
     let text = conditions.text.clone();
     let batch = conditions.value(batch);
     let order = format!("ORDER BY e.at DESC, e.hash LIMIT ${batch}");
     let mut parts = Vec::new();
+    if let Some(session) = filter.session.as_ref().filter(|_| uses_history) {
+        let session = conditions.value(Text(session.to_string()));
+        let kinds = conditions.value(Vec::from_iter(in_history.iter().map(|outcome| *outcome == Outcome::Pending)));
+        // These are the index's expressions. `sprag_event_outcome` matches none, so the planner cannot prefer it.
+        // With the hash in the order, it would read and sort all of the session's events.
+        parts.push(format!(
+            "(SELECT w.* FROM unnest(${kinds}::boolean[]) AS o(is_pending) CROSS JOIN LATERAL \
+             (SELECT * FROM sprag_event e WHERE hashtext(e.session) = hashtext(${session}) \
+             AND (e.outcome IS NULL) = o.is_pending AND coalesce(e.outcome, 'completed') = 'completed'{text} \
+             ORDER BY e.at DESC FETCH FIRST ${batch} ROWS WITH TIES) w)"
+        ));
+    }
     if !walked.is_empty() {
         let walked = conditions.value(names(walked));
         parts.push(format!(
@@ -142,8 +180,10 @@ fn newest_first_statement(filter: &EventFilter, after: Option<&Position>, batch:
     }
     if !of_session.is_empty() {
         let of_session = conditions.value(names(of_session));
+        // The concatenation keeps the planner from also reading all failures in `sprag_event_outcome`.
         parts.push(format!(
-            "(SELECT * FROM sprag_event e WHERE e.outcome <> 'completed' AND e.outcome = ANY(${of_session}::text[]){text} {order})"
+            "(SELECT * FROM sprag_event e WHERE e.outcome <> 'completed' \
+             AND e.outcome || '' = ANY(${of_session}::text[]){text} {order})"
         ));
     }
     if !pending.is_empty() {
@@ -296,12 +336,14 @@ mod tests {
         let by_start =
             EventFilter { id_prefix: Some("29".to_owned()), since: Some(Timestamp(25_000)), ..EventFilter::default() };
         let after = (20_000, vec![0; 32]);
-        let (all, all_values) = newest_first_statement(&EventFilter::default(), Some(&after), 101);
-        let (session, session_values) = newest_first_statement(&of_session, None, 101);
-        let (group, group_values) = newest_first_statement(&of_group, None, 1_000);
-        let (start, start_values) = newest_first_statement(&by_start, None, 101);
+        let (all, all_values) = newest_first_statement(&EventFilter::default(), Some(&after), 101, false);
+        let (session, session_values) = newest_first_statement(&of_session, None, 101, false);
+        let (group, group_values) = newest_first_statement(&of_group, None, 1_000, false);
+        let (start, start_values) = newest_first_statement(&by_start, None, 101, false);
         let correlated = EventFilter { correlation_id: Some("c".to_owned()), ..EventFilter::default() };
-        let (correlated, correlated_values) = newest_first_statement(&correlated, Some(&after), 101);
+        let (correlated, correlated_values) = newest_first_statement(&correlated, Some(&after), 101, false);
+        let whole = EventFilter { session: Some("7".into()), ..EventFilter::default() };
+        let (whole, whole_values) = newest_first_statement(&whole, Some(&after), 101, true);
         let far: Vec<Value<'static>> = vec![
             Box::new(names([Outcome::Completed, Outcome::Failed])),
             Box::new(i64::MAX),
@@ -312,6 +354,7 @@ mod tests {
         for (sql, values, indexes) in [
             (all.as_str(), all_values, &["sprag_event_outcome"][..]),
             (&session, session_values, &["sprag_event_session"]),
+            (&whole, whole_values, &["sprag_event_session_history"]),
             (&correlated, correlated_values, &["sprag_event_correlation"]),
             (&group, group_values, &["sprag_event_outcome"]),
             (&start, start_values, &["sprag_event_outcome"]),
@@ -337,6 +380,15 @@ mod tests {
         );
         database.client().await.batch_execute(&fill).await.unwrap();
         listings::a_search_goes_on_in_parts(&store).await;
+
+        // A search by session takes one page. Until its index is built, it has a cursor like any other search.
+        let client = database.client().await;
+        client.batch_execute("UPDATE sprag_event SET session = 'old' WHERE event_id = 'e-1'").await.unwrap();
+        let filter = EventFilter { session: Some("old".into()), ..EventFilter::default() };
+        let found = store.events(&filter, &Page::default()).await.unwrap();
+        assert_eq!((found.items.len(), found.next), (1, None));
+        client.batch_execute("DROP INDEX sprag_event_session_history").await.unwrap();
+        assert!(store.events(&filter, &Page::default()).await.unwrap().next.is_some());
     }
 
     /// A few are counted, though nobody has ever looked at the table; of many the planner knows about how many there are.

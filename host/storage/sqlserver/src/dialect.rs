@@ -7,7 +7,7 @@ use sprag_sql::sql_store::{
 use sprag_store::Error;
 
 use crate::{
-    actions, batch, check, driver, fences, leases, listings, listings as failures, outbox,
+    actions, batch, check, driver, erasure_reads, fences, leases, listings, listings as failures, outbox,
     pool::{Connections, Lease},
     purge,
     script::TICKS_A_MILLISECOND,

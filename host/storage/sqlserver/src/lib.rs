@@ -8,6 +8,7 @@ mod check;
 mod connections;
 mod dialect;
 mod driver;
+mod erasure_reads;
 mod fault;
 mod fences;
 mod leases;

@@ -1,15 +1,37 @@
 //! Erasing a session's records on request, whatever their age and outcome.
 
+use bytes::Bytes;
 use sprag_core::ids::{EndpointName, EventId, SessionId};
 use sprag_macros::async_trait;
 
-use crate::error::Error;
+use crate::{
+    error::Error,
+    paging::{Listing, Page},
+};
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RecordingRow {
+    pub endpoint: EndpointName,
+    pub event_id: EventId,
+    pub session: Option<SessionId>,
+    pub recording: Bytes,
+}
 
 /// Inbox records, final ids and leases stay, so that a redelivery does not run. They hold only message ids.
 #[async_trait]
 pub trait Erase: Send + Sync + 'static {
     /// Deletes events with their history, messages and recordings. Unknown ids are ignored.
     async fn erase_events(&self, endpoint: &EndpointName, ids: &[EventId]) -> Result<(), Error>;
+
+    /// Lists the recordings of all endpoints, in any order. A page may be empty and still have a `next`.
+    async fn recordings(&self, page: &Page) -> Result<Listing<RecordingRow>, Error>;
+
+    /// The state keys of the call records that have one of these owners. A record's owner is its session if it names
+    /// one, and otherwise its fingerprint. The result can include other keys, so the caller must check each record.
+    ///
+    /// `None`: the records are not indexed, and the caller must scan them.
+    async fn find_call_records(&self, endpoint: &EndpointName, owners: &[String])
+    -> Result<Option<Vec<String>>, Error>;
 
     /// Deletes only the recordings of events. Unknown ids are ignored.
     async fn erase_recordings(&self, endpoint: &EndpointName, ids: &[EventId]) -> Result<(), Error>;

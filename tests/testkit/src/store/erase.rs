@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use sprag_core::{
     action::ActionKind,
+    call::{self, Record, Reply, Ticket},
     effect::{HistoryKind, OutcomeWrite, StoreWrite},
     ids::{ActionId, EventId},
     outcome::Outcome,
@@ -15,7 +16,7 @@ use sprag_store::{
 
 use super::{
     Subject,
-    sample::{at, endpoint, is_recorded, line, message, outcome, record, write},
+    sample::{at, changes, endpoint, is_recorded, line, message, outcome, record, write},
 };
 
 /// Creates an open action, and its control message in the outbox.
@@ -78,4 +79,43 @@ pub async fn events_actions_and_unclaimed_outbox_rows_are_erased(store: &Subject
     let claimed = store.outbox_claim(&[endpoint()], Try::First, 1, Duration::from_secs(3_600)).await.expect("claimed");
     assert_eq!(store.erase_outbox(&all).await.expect("erased"), 1);
     assert_eq!(rows().await, vec![claimed[0].id]);
+}
+
+pub async fn recordings_and_call_records_are_found(store: &Subject) {
+    for (id, recording) in [("a", Some("1")), ("b", None), ("c", Some("3")), ("d", Some("4"))] {
+        let keep = Some(Box::new(message(id)));
+        let outcome = Some(OutcomeWrite { session: Some("s".into()), keep, ..outcome(id, Outcome::Completed) });
+        write(store, StoreWrite { outcome, recording: recording.map(Into::into), ..record(&[id]) }).await;
+    }
+    let mut found = Vec::new();
+    let mut page = Page { after: None, limit: 1 };
+    loop {
+        let listing = store.recordings(&page).await.expect("read");
+        for row in listing.items {
+            assert_eq!((row.endpoint, row.session), (endpoint(), Some("s".into())));
+            found.push(format!("{}={}", row.event_id, String::from_utf8_lossy(&row.recording)));
+        }
+        page.after = listing.next;
+        if page.after.is_none() {
+            break;
+        }
+    }
+    found.sort();
+    assert_eq!(found, ["a=1", "c=3", "d=4"]);
+
+    // Stores find the owner by the field names in the encoded record, which ids and replies can also contain.
+    let odd = "é\0\\,\"session\":\"x\",\"progress\":";
+    let long = "s".repeat(3_000);
+    let fingerprint = "0123456789abcdef";
+    for (id, session) in [("plain", Some("replaced")), ("plain", None), ("odd", Some(odd)), ("long", Some(&*long))] {
+        let mut stored = Record::new(Ticket { fingerprint, nonce: "n", id }, odd.into(), None);
+        stored.session = session.map(Into::into);
+        stored.reply = Some(Reply { body: [b"\xff", odd.as_bytes()].concat().into(), ..Reply::default() });
+        write(store, changes(vec![stored.to_write(call::key(id), Duration::from_secs(3_600))], Vec::new())).await;
+    }
+    for (owner, id) in [(fingerprint, Some("plain")), (odd, Some("odd")), (&*long, Some("long")), ("replaced", None)] {
+        if let Some(keys) = store.find_call_records(&endpoint(), &[owner.to_owned()]).await.expect("read") {
+            assert_eq!(keys, Vec::from_iter(id.map(call::key)), "{owner:?}");
+        }
+    }
 }

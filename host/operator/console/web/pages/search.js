@@ -115,10 +115,11 @@ export function search(main, { query: { q: text = "" } }, life) {
       (type) => type.toLowerCase().includes(text.toLowerCase()) && !(hasExactType && type === text),
     );
     const advice = "A message appears here once an endpoint has received it, and until its history is purged.";
+    const nothing = results.some(stoppedEarly) ? "No match among recent events" : "Nothing found";
     redraw(
       content,
-      matchList(text, results, similar, waits) || empty(types ? "Nothing found" : "Searching…", advice),
-      results.some(stoppedEarly) && h("div", { class: "tools" }, older, "Only recent events were searched."),
+      matchList(text, results, similar, waits) || empty(types ? nothing : "Searching…", advice),
+      results.some(stoppedEarly) && h("div", { class: "tools" }, older, "Older events may also match."),
       events.length > 0 && eventTable(events),
     );
   }

@@ -8,7 +8,7 @@ use sprag_core::{
     ids::EndpointName,
     workflow::{Workflow, control::unmarked_message, keys},
 };
-use sprag_store::Store;
+use sprag_store::{Store, Versioned};
 
 use super::{
     Job,
@@ -40,10 +40,7 @@ impl Job<'_> {
                 )));
             }
         }
-        let is_selected = |record: &Record| {
-            fingerprints.contains(&record.fingerprint) || self.selection.has_session(record.session.as_ref())
-        };
-        let found = visit_records(store, endpoint, &is_selected, self.erases).await?;
+        let found = self.visit_call_records(store, endpoint, &fingerprints).await?;
         self.call_answers.extend(found.into_iter().map(|key| (endpoint.clone(), key)));
         Ok(())
     }
@@ -54,33 +51,56 @@ impl Job<'_> {
         if config.transport.call_support().is_none() || config.engine.settings().await?.requires_session {
             return Ok(());
         }
-        let is_selected = |record: &Record| self.selection.has_session(record.session.as_ref());
-        visit_records(store, endpoint, &is_selected, true).await.map(drop)
+        self.visit_call_records(store, endpoint, &BTreeSet::new()).await.map(drop)
+    }
+
+    /// Returns the keys of the records that name a selected session or have one of the fingerprints.
+    async fn visit_call_records(
+        &self,
+        store: &dyn Store,
+        endpoint: &EndpointName,
+        fingerprints: &BTreeSet<String>,
+    ) -> Result<Vec<String>> {
+        // Not every key under the prefix is a record.
+        let is_selected = |row: &Versioned| {
+            Record::decode(&row.value).is_ok_and(|record| {
+                fingerprints.contains(&record.fingerprint) || self.selection.has_session(record.session.as_ref())
+            })
+        };
+        let mut owners = Vec::from_iter(fingerprints.iter().cloned());
+        owners.extend(self.selection.sessions.iter().map(ToString::to_string));
+        let candidates = match store.find_call_records(endpoint, &owners).await? {
+            Some(keys) => keys,
+            None => scan_records(store, endpoint, &is_selected).await?,
+        };
+        let mut found = Vec::new();
+        for batch in candidates.chunks(SCAN_STEP as usize) {
+            let mut erased = BTreeSet::new();
+            for key in batch {
+                if store.state_get(endpoint, key).await?.is_some_and(|row| is_selected(&row)) {
+                    found.push(key.clone());
+                    erased.extend([key.clone(), call::acceptance::key(key)]);
+                }
+            }
+            if self.erases && !erased.is_empty() {
+                delete_keys(store, endpoint, Vec::from_iter(erased)).await?;
+            }
+        }
+        Ok(found)
     }
 }
 
-/// Returns the keys of the selected records.
-async fn visit_records(
+/// Reads all of an endpoint's records, and returns the keys of the selected ones.
+async fn scan_records(
     store: &dyn Store,
     endpoint: &EndpointName,
-    is_selected: &(dyn Fn(&Record) -> bool + Sync),
-    erases: bool,
+    is_selected: &(dyn Fn(&Versioned) -> bool + Sync),
 ) -> Result<Vec<String>> {
     let mut found = Vec::new();
     let mut after = None;
     loop {
         let mut rows = store.state_scan(endpoint, call::KEY_PREFIX, after.as_deref(), SCAN_STEP).await?;
-        let mut erased = Vec::new();
-        for (key, row) in &rows {
-            // Not every key under the prefix is a record.
-            if Record::decode(&row.value).is_ok_and(|record| is_selected(&record)) {
-                found.push(key.clone());
-                erased.extend([key.clone(), call::acceptance::key(key)]);
-            }
-        }
-        if erases && !erased.is_empty() {
-            delete_keys(store, endpoint, erased).await?;
-        }
+        found.extend(rows.iter().filter(|(_, row)| is_selected(row)).map(|(key, _)| key.clone()));
         // The keys of workflows sort after those of records, which are hexadecimal.
         after = rows.pop().map(|(key, _)| key).filter(|key| !keys::is_key(key));
         if after.is_none() {

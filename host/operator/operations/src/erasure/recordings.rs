@@ -4,33 +4,35 @@ use sprag_api::Result;
 use sprag_replay::Recording;
 use sprag_store::{
     Store,
-    query::{EventFilter, EventRow, Page},
+    query::{Page, RecordingRow},
 };
 
 use super::Job;
+
+/// A page's recordings are in memory together, and each has up to 1 MiB.
+const PAGE_SIZE: u32 = 100;
 
 impl Job<'_> {
     /// The whole recording is erased, because the run may have copied the value into any of its effects.
     pub(super) async fn visit_recordings(&mut self, store: &dyn Store) -> Result<()> {
         let prefixes = self.prefixes();
-        let mut page = Page { after: None, limit: 1_000 };
+        let mut page = Page { after: None, limit: PAGE_SIZE };
         loop {
-            let listing = store.events(&EventFilter::default(), &page).await?;
-            for EventRow { endpoint, outcome, has_message, .. } in listing.items {
-                if !has_message || self.selection.has_session(outcome.session.as_ref()) {
+            let listing = store.recordings(&page).await?;
+            for RecordingRow { endpoint, event_id, session, recording } in listing.items {
+                if self.selection.has_session(session.as_ref()) {
                     continue;
                 }
-                let Some(bytes) = store.recording(&endpoint, &outcome.event_id).await? else { continue };
-                match Recording::decode(&bytes) {
+                match Recording::decode(&recording) {
                     Ok(recording) if has_erased_key(&recording, &prefixes) => {
                         self.report.counts.recordings += 1;
                         if self.erases {
-                            store.erase_recordings(&endpoint, &[outcome.event_id]).await?;
+                            store.erase_recordings(&endpoint, &[event_id]).await?;
                         }
                     }
                     Ok(_) => {}
                     Err(_) => {
-                        self.unreadable_recordings.insert((endpoint, outcome.event_id));
+                        self.unreadable_recordings.insert((endpoint, event_id));
                     }
                 }
             }

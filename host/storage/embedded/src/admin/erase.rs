@@ -5,14 +5,18 @@ use sprag_core::ids::{EndpointName, EventId, SessionId};
 use sprag_engine::{Eraser, QueueCounts, Selection};
 use sprag_entities::{EntityIndex, Topology};
 use sprag_macros::async_trait;
-use sprag_store::{Erase, Error};
+use sprag_store::{
+    Erase, Error,
+    query::{Listing, Page, RecordingRow},
+};
 
 use crate::{
-    Engine, codec,
+    Engine, codec, erasure_reads,
     error::{ReadFailure, Stop},
     id_hash::id_hash,
     index::{Change, Detached, Index, Place},
     messages, purge,
+    session_messages::{ACTIVE_KEY, WITH_KEYS},
     writer::{Queued, Tx},
 };
 
@@ -67,15 +71,18 @@ impl Engine {
     }
 }
 
-/// Scans the table. An index on `session` would slow down every send.
+/// Scans the active messages. Indexing those by session too would slow down every send.
 fn find(connection: &Connection, topology: &Topology, selection: &Selection) -> Result<Vec<Found>, ReadFailure> {
     let mut sessions = selection.caused_sessions();
     sessions.extend(selection.sessions.iter().map(SessionId::as_str));
-    let mut statement = connection.prepare(
-        "SELECT seq, entity, session, state, header FROM message \
-         WHERE coalesce(session, '') IN (SELECT value FROM json_each(?1)) AND seq NOT IN settled ORDER BY seq",
-    )?;
-    let (mut rows, mut found) = (statement.query([serde_json::json!(sessions).to_string()])?, Vec::new());
+    let mut keys = Vec::from_iter(sessions.into_iter().map(serde_json::Value::from));
+    keys.push(ACTIVE_KEY.into());
+    let mut statement = connection.prepare_cached(&format!(
+        "SELECT seq, entity, session, state, header FROM ({WITH_KEYS}) CROSS JOIN message USING (seq) \
+         WHERE coalesce(session, '') IN (SELECT value FROM json_each(?1)) AND seq NOT IN settled ORDER BY +seq"
+    ))?;
+    let mut rows = statement.query([serde_json::Value::from(keys).to_string()])?;
+    let mut found = Vec::new();
     while let Some(row) = rows.next()? {
         let (id, session): (i64, Option<String>) = (row.get(1)?, row.get(2)?);
         let Some(entity) = topology.entities.iter().position(|it| it.id == id && !it.is_gone()) else { continue };
@@ -168,7 +175,9 @@ fn apply(tx: &mut Tx<'_>, plan: &Plan, sessions: &[SessionId]) -> Result<(), Sto
         messages::set_session_state(tx, *entity, session, None)?;
     }
     for session in sessions {
-        tx.execute("DELETE FROM sprag_fence WHERE session = ?1", [session.as_str()])?;
+        // The index starts with the endpoint.
+        let sql = "DELETE FROM sprag_fence WHERE endpoint IN (SELECT id FROM endpoint) AND session = ?1";
+        tx.execute(sql, [session.as_str()])?;
     }
     Ok(())
 }
@@ -203,6 +212,21 @@ impl Engine {
 impl Erase for Engine {
     async fn erase_events(&self, endpoint: &EndpointName, ids: &[EventId]) -> Result<(), Error> {
         self.change_events(endpoint, ids, purge::delete_event).await
+    }
+
+    async fn recordings(&self, page: &Page) -> Result<Listing<RecordingRow>, Error> {
+        let page = page.clone();
+        Ok(self.shared.read_long(move |db| erasure_reads::recordings(db, &page)).await?)
+    }
+
+    async fn find_call_records(
+        &self,
+        endpoint: &EndpointName,
+        owners: &[String],
+    ) -> Result<Option<Vec<String>>, Error> {
+        let endpoint = endpoint.clone();
+        let owners = owners.to_vec();
+        Ok(Some(self.shared.read_long(move |db| erasure_reads::call_records(db, &endpoint, &owners)).await?))
     }
 
     async fn erase_recordings(&self, endpoint: &EndpointName, ids: &[EventId]) -> Result<(), Error> {

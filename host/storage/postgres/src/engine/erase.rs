@@ -44,18 +44,25 @@ macro_rules! staged {
 
 const COUNT_STAGED: &str = concat!("SELECT count(*) ", staged!());
 const ERASE_STAGED: &str = concat!("WITH erased AS (DELETE ", staged!(), " RETURNING 1) SELECT count(*) FROM erased");
+/// Only lanes of single messages are marked. Their keys start with one of `$2`, and eight bytes follow.
 const FIND_LANES: &str = concat!(
     "SELECT lane, ",
     is_held!(),
     ", coalesce(state <> ",
     marker!(),
-    ", false) FROM sprag_lane WHERE lane = ANY ($1::bytea[]) OR state = ",
-    marker!()
+    ", false) FROM (SELECT * FROM sprag_lane WHERE lane = ANY ($1::bytea[]) \
+     UNION ALL SELECT l.* FROM unnest($2::bytea[]) AS prefix, LATERAL (SELECT * FROM sprag_lane \
+     WHERE lane BETWEEN prefix AND prefix || '\\xffffffffffffffff'::bytea AND state = ",
+    marker!(),
+    " OFFSET 0) l) lanes"
 );
-/// Scans the table. An index on `session` would slow down every send.
+/// Scans the active messages, because indexing those by session would slow down every send. The others are in
+/// `sprag_message_session`.
 const FIND_MESSAGES: &str = "SELECT entity, part, seq, lane, session, CASE WHEN session = ANY ($1::text[]) THEN NULL \
-     ELSE header END FROM sprag_message WHERE session = ANY ($1::text[]) OR (part <> 2 \
-     AND coalesce(session, '') = ANY ($2::text[]) \
+     ELSE header END FROM (SELECT * FROM sprag_message WHERE part = 0 \
+     UNION ALL SELECT * FROM sprag_message WHERE part + 0 <> 0 AND hashtext(coalesce(session, '')) = \
+     ANY (ARRAY(SELECT hashtext(id) FROM unnest($1::text[] || $2::text[]) AS id))) m \
+     WHERE session = ANY ($1::text[]) OR (part <> 2 AND coalesce(session, '') = ANY ($2::text[]) \
      AND EXISTS (SELECT FROM unnest($3::bytea[]) AS id WHERE position(id IN header) > 0))";
 const LOCK: &str = "SELECT FROM sprag_lane WHERE lane = ANY ($1::bytea[]) ORDER BY lane FOR UPDATE";
 const REMOVE: &str = "DELETE FROM sprag_message WHERE ctid = ANY (ARRAY(SELECT m.ctid \
@@ -137,10 +144,12 @@ struct FoundLane {
 async fn find_lanes(queues: &Queues, selection: &Selection) -> Result<Vec<FoundLane>, Error> {
     queues.load_catalog().await?;
     let mut keys = Vec::new();
+    let mut prefixes = Vec::new();
     for entity in queues.catalog().all() {
+        prefixes.push(Lane::single_prefix(entity.id));
         keys.extend(selection.sessions.iter().map(|session| Lane::session(entity.id, session).0));
     }
-    let rows = queues.rows(FIND_LANES, vec![Box::new(keys)]).await?;
+    let rows = queues.rows(FIND_LANES, vec![Box::new(keys), Box::new(prefixes)]).await?;
     let lanes = rows.iter().map(|row| {
         Ok::<_, Fault>(FoundLane { lane: Lane(row.read(0)?), is_held: row.read(1)?, has_state: row.read(2)? })
     });

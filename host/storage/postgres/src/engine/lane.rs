@@ -32,7 +32,11 @@ impl Lane {
 
     /// A new lane for one message. The byte 255 does not occur in UTF-8, so no session has this key.
     pub(super) fn single(entity: i32) -> Self {
-        Self([&entity.to_be_bytes()[..], &[255], &unique().to_be_bytes()].concat())
+        Self([&Self::single_prefix(entity)[..], &unique().to_be_bytes()].concat())
+    }
+
+    pub(super) fn single_prefix(entity: i32) -> Vec<u8> {
+        [&entity.to_be_bytes()[..], &[255]].concat()
     }
 
     pub(super) fn entity(&self) -> i32 {

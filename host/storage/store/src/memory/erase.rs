@@ -4,13 +4,37 @@ use sprag_core::ids::{EndpointName, EventId, SessionId};
 use sprag_macros::async_trait;
 
 use super::tables::{MemoryStore, Tables};
-use crate::{Error, erase::Erase};
+use crate::{
+    Error,
+    erase::{Erase, RecordingRow},
+    paging::{Listing, Page},
+};
 
 #[async_trait]
 impl Erase for MemoryStore {
     async fn erase_events(&self, endpoint: &EndpointName, ids: &[EventId]) -> Result<(), Error> {
         self.tables.lock().endpoint(endpoint).events.retain(|id, _| !ids.contains(id));
         Ok(())
+    }
+
+    async fn recordings(&self, page: &Page) -> Result<Listing<RecordingRow>, Error> {
+        let mut rows = Vec::new();
+        for (endpoint, tables) in &self.tables.lock().endpoints {
+            for (event_id, event) in &tables.events {
+                let Some(recording) = event.kept.as_ref().and_then(|kept| kept.recording.clone()) else { continue };
+                let position = format!("{}:{endpoint}{event_id}", endpoint.as_str().len());
+                let session = event.outcome.session.clone();
+                let row = RecordingRow { endpoint: endpoint.clone(), event_id: event_id.clone(), session, recording };
+                rows.push((position, row));
+            }
+        }
+        rows.retain(|(position, _)| page.after.as_ref().is_none_or(|after| position > after));
+        rows.sort_by(|left, right| left.0.cmp(&right.0));
+        page.cut(rows, String::clone)
+    }
+
+    async fn find_call_records(&self, _: &EndpointName, _: &[String]) -> Result<Option<Vec<String>>, Error> {
+        Ok(None)
     }
 
     async fn erase_recordings(&self, endpoint: &EndpointName, ids: &[EventId]) -> Result<(), Error> {

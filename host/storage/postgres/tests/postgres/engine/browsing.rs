@@ -136,3 +136,17 @@ async fn sessions_are_paged_and_filtered_by_their_exact_ids() {
     assert_eq!(second.sessions(&ORDERS.into(), after.as_ref(), 1).await.unwrap(), []);
     assert_eq!(second.session(&ORDERS.into(), &"a ".into()).await.unwrap(), None);
 }
+
+#[tokio::test]
+async fn pages_of_parked_messages_skip_none() {
+    let (first, second, database) = two_hosts().await;
+    for id in ["1", "2", "3"] {
+        send(&first, "s", id).await;
+    }
+    let park_in_reverse = "UPDATE sprag_message SET part = 2, parked_as = (SELECT max(seq) FROM sprag_message) - seq";
+    database.client().await.batch_execute(park_in_reverse).await.unwrap();
+    let page = async |from| second.peek(&ORDERS.into(), Part::Parked, Some(&"s".into()), from, 2).await.unwrap();
+    let lowest = page(SequenceNumber(0)).await;
+    assert_eq!(ids(&lowest), ["2", "1"]);
+    assert_eq!(ids(&page(SequenceNumber(lowest[0].sequence.0 + 1)).await), ["3"]);
+}

@@ -1,0 +1,75 @@
+//! Finds the recordings and call records that an erasure has to examine.
+
+use sprag_core::ids::EndpointName;
+use sprag_sql::common::row::{Position, Row, number, state_key};
+
+use crate::{
+    connections::Connection,
+    driver::{Text, convert},
+    fault::Fault,
+    listings::has_index,
+};
+
+/// Oldest first, so that an event that changes during the scan moves to the part that is still to be read.
+const RECORDINGS: &str = "SELECT at, hash, endpoint, event_id, session, recording FROM sprag_event \
+    WHERE kept_header IS NOT NULL AND at >= $1 AND (at > $1 OR hash > $2) ORDER BY at, hash LIMIT $3";
+
+/// Records from before schema 10 have no owner. With this many of them, a scan is faster than reading each.
+const MAX_UNOWNED: u16 = 256;
+
+/// The condition on the key is that of `sprag_state_call_owner`. The endpoint is no condition, because the planner
+/// could then use the primary key, and the limit would not bound the rows that are read.
+const CALL_RECORDS: &str = "WITH calls AS NOT MATERIALIZED (SELECT * FROM sprag_state \
+    WHERE key > '$sprag/call/' AND key < '$sprag/call/g' AND length(key) = 44) \
+    SELECT true, key, endpoint = $1 FROM calls \
+    WHERE call_owner = ANY (ARRAY(SELECT substr(o, 1, 256) FROM unnest($2::bytea[]) o)) \
+    UNION ALL (SELECT false, key, endpoint = $1 FROM calls WHERE call_owner IS NULL LIMIT $3)";
+
+pub(crate) async fn recordings(connection: Connection<'_>, (at, key): Position, limit: i64) -> Result<Vec<Row>, Fault> {
+    convert(connection.rows(RECORDINGS, &[&at, &key, &limit]).await?)
+}
+
+pub(crate) async fn call_records(
+    connection: Connection<'_>,
+    endpoint: EndpointName,
+    owners: &[String],
+) -> Result<Option<Vec<String>>, Fault> {
+    if !has_index(connection, "sprag_state_call_owner").await? {
+        return Ok(None);
+    }
+    let owners = Vec::from_iter(owners.iter().map(|owner| serde_json::json!(owner).to_string().into_bytes()));
+    let rows = connection.rows(CALL_RECORDS, &[&Text(endpoint), &owners, &i64::from(MAX_UNOWNED)]).await?;
+    let mut keys = Vec::new();
+    let mut unowned = 0;
+    for row in convert(rows)? {
+        unowned += u16::from(number(&row, 0)? == 0);
+        if number(&row, 2)? == 1 {
+            keys.push(state_key(&row)?.to_owned());
+        }
+    }
+    Ok((unowned < MAX_UNOWNED).then_some(keys))
+}
+
+#[cfg(test)]
+mod tests {
+    use sprag_store::prelude::*;
+    use sprag_testkit::databases::migrated_database;
+
+    use crate::{Options, PostgresStore};
+
+    #[tokio::test]
+    async fn call_records_from_before_the_upgrade_are_not_missed() {
+        let database = migrated_database().await;
+        let store = PostgresStore::open(Options::new(database.url())).await.unwrap();
+        let client = database.client().await;
+        let fill = r#"INSERT INTO sprag_state SELECT 'shop', ('$sprag/call/' || md5(n::text))::bytea, n,
+            format('{"fingerprint":"%s","progress":"completed"}', lpad(n::text, 16, '0'))::bytea
+            FROM generate_series(1, 300) n"#;
+        client.batch_execute(fill).await.unwrap();
+        for (unowned, expected) in [(0_i64, Some(1)), (3, Some(4)), (299, None)] {
+            client.execute("UPDATE sprag_state SET call_owner = NULL WHERE version <= $1", &[&unowned]).await.unwrap();
+            let found = store.find_call_records(&"shop".into(), &[format!("{:016}", 300)]).await.unwrap();
+            assert_eq!(found.map(|keys| keys.len()), expected);
+        }
+    }
+}
