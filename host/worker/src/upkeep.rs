@@ -24,7 +24,9 @@ use crate::{
 const PURGE_BATCH: u32 = 1_000;
 /// How long a purge runs at full speed. After that it uses the store half of the time.
 const PURGE_BUDGET: Duration = Duration::from_secs(30);
-/// How often tracking is purged.
+/// The shortest interval between purges that a short retention can cause.
+const SOONEST_PURGE: Duration = Duration::from_secs(6);
+/// The longest interval between purges of tracking.
 const PURGE_TRACKING: Duration = Duration::from_secs(3_600);
 /// The first purge comes within this time after a start.
 const FIRST_PURGE: Duration = Duration::from_secs(300);
@@ -70,9 +72,10 @@ pub(crate) async fn follow_pause(endpoint: Arc<Endpoint>, stop: Stop) {
 /// Deletes an endpoint's expired inbox rows, for ever: at each interval in bounded batches until a short one.
 pub(crate) async fn purge_inbox(endpoint: Arc<Endpoint>, config: InboxConfig, stop: Stop) {
     endpoint.counters.purged_at.store(sprag_clock::now().0, Ordering::Relaxed);
-    let mut wait = first_pause(config.cleanup_interval);
+    let interval = purge_interval(config.retention, config.cleanup_interval);
+    let mut wait = first_pause(interval);
     while stop.pause(wait).await == Wait::Passed {
-        wait = spread(config.cleanup_interval);
+        wait = spread(interval);
         if let Err(error) = purge_expired(&endpoint, config.retention, &stop).await {
             Counters::add(&endpoint.counters.purge_errors);
             warn!(endpoint = %endpoint.config.name, %error, "the inbox could not be purged; retrying at the next interval");
@@ -210,22 +213,29 @@ fn spread(interval: Duration) -> Duration {
     interval.mul_f64(0.5 + 0.5 * random())
 }
 
-/// Deletes what tracking has kept for long enough.
-pub(crate) async fn purge_tracking(store: Named<dyn Store>, keep: Keep, stop: Stop) {
-    let mut wait = first_pause(PURGE_TRACKING);
+/// At most a tenth of the retention, so that expired rows add no more than that to the storage.
+fn purge_interval(retention: Duration, longest: Duration) -> Duration {
+    (retention / 10).max(SOONEST_PURGE).min(longest)
+}
+
+/// Deletes expired events, audit entries and state. `calls` is the shortest retention of calls and workflows there.
+pub(crate) async fn purge_tracking(store: Named<dyn Store>, keep: Keep, calls: Duration, stop: Stop) {
+    let interval = purge_interval(keep.bodies.min(keep.history).min(calls), PURGE_TRACKING);
+    let mut wait = first_pause(interval);
     while stop.pause(wait).await == Wait::Passed {
-        wait = spread(PURGE_TRACKING);
-        if let Err(error) = catch_up(&stop, || purge_old(&*store, keep)).await {
-            warn!(%error, "tracking could not be purged; retrying within an hour");
+        wait = spread(interval);
+        if let Err(error) = purge_old(&*store, keep, &stop).await {
+            warn!(%error, "tracking could not be purged; retrying at the next interval");
         }
     }
 }
 
-/// One batch. Hosts date these rows, so the earlier of the two clocks decides: skew can delay a purge but not hasten it.
-async fn purge_old(store: &dyn Store, keep: Keep) -> Result<u32, sprag_store::Error> {
+/// Hosts date these rows, so the earlier of the two clocks decides: skew can delay a purge but not hasten it. All
+/// batches have the same cut-off, so that a busy table cannot keep the purge from reaching the others.
+async fn purge_old(store: &dyn Store, keep: Keep, stop: &Stop) -> Result<(), sprag_store::Error> {
     let now = store.now().await?.min(sprag_clock::now());
     let keep = Retention { now, bodies: keep.bodies, outcomes: keep.history, audit: keep.audit };
-    store.purge_tracking(&keep, PURGE_BATCH).await
+    catch_up(stop, || store.purge_tracking(&keep, PURGE_BATCH)).await
 }
 
 /// Between the start and the first purge: soon, so that a host that is started often purges, too, and not all hosts together (A49).
@@ -245,12 +255,28 @@ mod tests {
         let store = Arc::new(FaultyStore::in_memory());
         let (_running, stop) = Stop::new();
         let named = Named::new("main", Arc::clone(&store) as _);
-        let purging = tokio::spawn(purge_tracking(named, Keep::default(), stop));
+        let purging = tokio::spawn(purge_tracking(named, Keep::default(), Duration::MAX, stop));
         tokio::time::sleep(FIRST_PURGE + Duration::from_secs(1)).await;
         assert_eq!(store.faults().calls(Call::Purge), 1);
         tokio::time::sleep(PURGE_TRACKING).await;
         assert!(store.faults().calls(Call::Purge) >= 2, "then again within an interval");
         purging.abort();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_short_retention_is_purged_ten_times_per_period() {
+        let period = Duration::from_secs(600);
+        for (keep, calls) in [
+            (Keep { history: period, ..Keep::default() }, Duration::MAX),
+            (Keep { bodies: period, ..Keep::default() }, Duration::MAX),
+            (Keep::default(), period),
+        ] {
+            let store = Arc::new(FaultyStore::in_memory());
+            let (_running, stop) = Stop::new();
+            tokio::spawn(purge_tracking(Named::new("main", Arc::clone(&store) as _), keep, calls, stop));
+            tokio::time::sleep(period).await;
+            assert!((10..=20).contains(&store.faults().calls(Call::Purge)));
+        }
     }
 
     #[tokio::test]
@@ -265,10 +291,12 @@ mod tests {
         let entry = AuditEntry { at: Timestamp(0), by, verb, endpoint: None, target, reason: None, count: 1 };
         store.add_audit(entry).await.unwrap();
         let keep = Keep { audit: Duration::from_secs(300), ..Keep::default() };
-        let _for_the_host = at(1_000);
-        assert_eq!(purge_old(&store, keep).await.unwrap(), 0);
-        let _for_the_host = at(301_000);
-        assert_eq!(purge_old(&store, keep).await.unwrap(), 1);
+        let (_running, stop) = Stop::new();
+        for (host_time, entries) in [(1_000, 1), (301_000, 0)] {
+            let _for_the_host = at(host_time);
+            purge_old(&store, keep, &stop).await.unwrap();
+            assert_eq!(store.audit(&Default::default(), &Default::default()).await.unwrap().items.len(), entries);
+        }
     }
 
     #[tokio::test(start_paused = true)]

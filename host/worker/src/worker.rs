@@ -207,9 +207,10 @@ impl Worker {
         }
         for store in once(self.endpoints.iter().map(|endpoint| &endpoint.config.records)) {
             let theirs = self.endpoints.iter().filter(|endpoint| endpoint.config.records.name == store.name);
+            let calls = theirs.clone().map(|it| it.config.call_records().retention).fold(Duration::MAX, Duration::min);
             upkeep.spawn(upkeep::measure_outbox(store.clone(), theirs.cloned().collect(), self.stop.clone()));
             if self.purges {
-                upkeep.spawn(upkeep::purge_tracking(store, self.keep, self.stop.clone()));
+                upkeep.spawn(upkeep::purge_tracking(store, self.keep, calls, self.stop.clone()));
             }
         }
         let mut relays = JoinSet::new();

@@ -1,9 +1,17 @@
-//! What is old goes, in pieces that the writer does beside its other work (P38).
+//! Deletes expired rows in batches, which the writer runs between its other commands.
+//!
+//! A batch holds up all writes, so its cost must not depend on the rows that stay.
 
 use sprag_core::{ids::EndpointName, time::Timestamp};
 use sprag_store::{EventPurge, Retention, rules};
 
 use crate::{codes, error::Stop, writer::Tx};
+
+#[cfg(test)]
+mod tests;
+
+const EXPIRED_LEASES: &str = "DELETE FROM sprag_lease WHERE id IN (SELECT id FROM sprag_lease \
+     INDEXED BY sprag_lease_expiry WHERE endpoint = ?1 AND expires_at < ?2 LIMIT ?3)";
 
 /// At most `limit` of the endpoint's inbox records, oldest first, and then of its leases that lapsed. `inbox_age` and `event_recorded` give them without looking at others.
 pub(crate) fn inbox(tx: &mut Tx<'_>, endpoint: &EndpointName, before: Timestamp, limit: u32) -> Result<u32, Stop> {
@@ -35,9 +43,8 @@ pub(crate) fn inbox(tx: &mut Tx<'_>, endpoint: &EndpointName, before: Timestamp,
         };
         tx.execute(sql, [id])?;
     }
-    // A lease lapses after it was taken, so the index gives the few that may be old.
     let lapsed = tx.execute(
-        "DELETE FROM sprag_lease WHERE id IN (SELECT id FROM sprag_lease WHERE endpoint = ?1 AND taken_at < ?2 AND expires_at < ?2 ORDER BY taken_at LIMIT ?3)",
+        EXPIRED_LEASES,
         (endpoint, before.0, i64::from(limit) - i64::try_from(old.len()).unwrap_or(i64::MAX)),
     )?;
     Ok(u32::try_from(old.len() + lapsed).unwrap_or(u32::MAX))
@@ -58,17 +65,21 @@ pub(crate) fn tracking(tx: &mut Tx<'_>, keep: &Retention, limit: u32) -> Result<
         room -= 1;
     }
     let resolved = format!(
-        "SELECT k.event FROM kept k JOIN event e ON e.id = k.event WHERE e.outcome IN {} AND e.at < ?1 LIMIT ?2",
+        "SELECT event FROM sprag_resolved_body INDEXED BY sprag_resolved_body_age \
+         WHERE endpoint IN (SELECT id FROM endpoint) AND outcome IN {} AND at < ?1 LIMIT ?2",
         codes::RESOLVED
     );
     for id in ids(tx, &resolved, bodies, room)? {
         tx.execute("DELETE FROM kept WHERE event = ?1", [id])?;
         room -= 1;
     }
-    // In time order by number; the first young one ends it.
-    for id in ids(tx, "SELECT id FROM (SELECT id, at FROM final ORDER BY id LIMIT ?2) WHERE at < ?1", outcomes, room)? {
-        tx.execute("DELETE FROM final WHERE id = ?1", [id])?;
-        room -= 1;
+    // The following tables are numbered in time order, so only their first rows can have expired.
+    for table in ["final", "decision"] {
+        let oldest = format!("SELECT id FROM (SELECT id, at FROM {table} ORDER BY id LIMIT ?2) WHERE at < ?1");
+        let delete = format!("DELETE FROM {table} WHERE id = ?1");
+        for id in ids(tx, &oldest, outcomes, room)? {
+            room -= tx.execute(&delete, [id])?;
+        }
     }
     for id in ids(tx, "SELECT id FROM (SELECT id, at FROM audit ORDER BY id LIMIT ?2) WHERE at < ?1", audit, room)? {
         tx.execute("DELETE FROM action WHERE audit = ?1 AND state <> 0", [id])?;
@@ -96,11 +107,13 @@ pub(crate) fn tracking(tx: &mut Tx<'_>, keep: &Retention, limit: u32) -> Result<
 pub(crate) fn selected(tx: &mut Tx<'_>, request: &EventPurge, limit: u32) -> Result<u32, Stop> {
     let endpoint = tx.local.endpoint(tx.connection, &request.endpoint)?;
     let outcome = codes::outcome(request.outcome);
-    // Most completed events have no stored message, so CROSS JOIN makes the planner start from those that do.
-    let from = if request.history { "event e" } else { "kept k CROSS JOIN event e ON e.id = k.event" };
-    let sql = format!(
-        "SELECT e.id FROM {from} WHERE e.outcome = {outcome} AND e.endpoint = {endpoint} AND e.at < ?1 LIMIT ?2"
-    );
+    let select = if request.history {
+        "SELECT id FROM event INDEXED BY sprag_event_purge"
+    } else {
+        "SELECT event FROM sprag_resolved_body INDEXED BY sprag_resolved_body_age"
+    };
+    let sql =
+        format!("{select} WHERE endpoint = {endpoint} AND outcome = {outcome} AND outcome <> 0 AND at < ?1 LIMIT ?2");
     let found = ids(tx, &sql, request.before.0, limit as usize)?;
     for &id in &found {
         if request.history {

@@ -228,7 +228,7 @@ async fn health_shows_a_purge_that_fails() {
     let world = World::start(Bench::Memory, short(), |_, _| End::Done).await;
     until("purges have begun", async || purge_check(&world).await.is_some_and(|check| check.ok)).await;
     let faults = world.memory().store.faults();
-    for nth in 1..=20 {
+    for nth in 1..=30 {
         faults.fail(Call::Purge, nth, Error::Unavailable("may not delete".into()));
     }
     sleep(5 * MINUTE).await;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use sprag_core::{
-    effect::{HistoryKind, OutcomeWrite, StoreWrite},
+    effect::{HistoryKind, OutcomeGuard, OutcomeWrite, StoreWrite},
     ids::{EndpointName, MessageId},
     outcome::Outcome,
     time::Timestamp,
@@ -116,6 +116,9 @@ pub async fn resolved_bodies_go_and_unresolved_stay(store: &Subject) {
     for unresolved in [Outcome::Failed, Outcome::Deferred, Outcome::Handoff, Outcome::Unsupported] {
         write(store, keeping(outcome(unresolved.name(), unresolved))).await;
     }
+    write(store, keeping(outcome("reopened", Outcome::DeadLettered))).await;
+    let guard = OutcomeGuard::Resubmitted;
+    write(store, only(OutcomeWrite { attempts: 2, guard, ..failed("reopened", "trap", "boom") })).await;
     let kept = |event: String| async move {
         store.kept_message(&endpoint(), &event.as_str().into()).await.expect("an answer").is_some()
     };
@@ -128,6 +131,7 @@ pub async fn resolved_bodies_go_and_unresolved_stay(store: &Subject) {
         assert!(!row.has_message);
     }
     purge_tracking(store, at(4_000 * DAY), 2).await;
+    assert!(kept("reopened".into()).await);
     for unresolved in [Outcome::Failed, Outcome::Deferred, Outcome::Handoff, Outcome::Unsupported] {
         assert!(kept(unresolved.name().into()).await, "{unresolved:?}");
         assert_eq!(store.find_events(unresolved.name()).await.expect("an answer").len(), 1, "{unresolved:?}");
