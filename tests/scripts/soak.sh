@@ -9,7 +9,8 @@ kills         hundreds of kills, reloads and database outages of the real proces
 cluster       several hosts under hundreds of faults, and idle hosts on Service Bus
 workflows     the workflow suite in each language, with duplicates and a crash at every point
 signals       workflows that are sent more signals than they may keep
-upgrade       workflows that a build of release 0.4.0 shares with this one
+retention     steady traffic through twelve retention periods, on both engines
+upgrade       rolling upgrades, rollbacks and killed backfills, with a build of release 0.4.0
 back-ends     scenarios and conformance suites that CI runs on another back end
 variants      process and worker tests that CI runs on another engine or in another language
 compilers     Intl in many locales, Python extensions, further builds, and pnpm, Cargo and uv workspaces
@@ -122,22 +123,32 @@ soak_signals() {
   run_long_forms "${soak_filters[signals]}" --test process "$@"
 }
 
+soak_retention() {
+  prepare_needs postgresql handlers samples
+  nextest soak --test process --run-ignored only --success-output final -E 'test(/^workflows::retention::/)' "$@"
+}
+
 # The commit of release 0.4.0. A shallow clone lacks it.
 released_commit=fa7de66d6464ecae88236c18857541a7adbec080
 
-# build_released_sprag DIRECTORY
+# build_released_sprag DIRECTORY PROFILE
 build_released_sprag() {
   mkdir -p "$1"
   git archive "$released_commit" | tar -x -C "$1"
-  (cd "$1" && RUSTC_WORKSPACE_WRAPPER='' cargo build --locked --bin sprag --target-dir target)
+  (cd "$1" && RUSTC_WORKSPACE_WRAPPER='' cargo build --locked --profile "$2" --bin sprag --target-dir target)
+}
+
+# prepare_released_binary dev|release
+prepare_released_binary() {
+  if [ -z "${SPRAG_RELEASED_BINARY:-}" ]; then
+    step 'Compile release 0.4.0' build_released_sprag "$work/released" "$1"
+    export SPRAG_RELEASED_BINARY=$work/released/target/${1/dev/debug}/sprag
+  fi
 }
 
 soak_upgrade() {
   prepare_needs postgresql handlers released
-  if [ -z "${SPRAG_RELEASED_BINARY:-}" ]; then
-    step 'Compile release 0.4.0' build_released_sprag "$work/released"
-    export SPRAG_RELEASED_BINARY=$work/released/target/debug/sprag
-  fi
+  prepare_released_binary dev
   nextest soak --test process --run-ignored only -E 'test(/^compatibility::rolling::/)' "$@"
 }
 
@@ -281,7 +292,7 @@ run_soak() {
     return
   fi
   for part in "${parts[@]}"; do
-    [[ $# -eq 0 || " ${!soak_filters[*]} rabbitmq postgresql upgrade " == *" $part "* ]] ||
+    [[ $# -eq 0 || " ${!soak_filters[*]} rabbitmq postgresql retention upgrade " == *" $part "* ]] ||
       die "soak: '$1' is not a part, and '$part' takes no nextest arguments; see ./x soak --list"
   done
   [ "${#parts[@]}" -gt 0 ] || parts=("${all_parts[@]}")
