@@ -99,6 +99,7 @@ export function repair(world) {
     await confirm(page, "Purge");
     await toast(page, "Purged 69 events");
     await page.locator(".health.good").waitFor();
+    await page.getByText(/^Storage: .* of 16.0 MiB in use/).waitFor();
     await close(page);
   });
 }

@@ -61,6 +61,7 @@ mod session_detail;
 mod short_form;
 mod stalls;
 mod state;
+mod storage;
 mod strange_state;
 mod telemetry;
 mod tidy;

@@ -218,7 +218,11 @@ fn a_full_engine_is_reported_and_can_be_freed() {
     assert_eq!(purge(), 0, "failures are never purged");
     place.sprag(&["skip", "--group", &group_keys(&host, "outcome=failed"), "--reason", "bad batch"]).done();
     assert_eq!(place.sprag(&["purge-events"]).code, Some(2));
-    assert_eq!(send("after").json["code"], "SPR0206");
+    let refusal = send("after").json;
+    assert_eq!(refusal["code"], "SPR0206");
+    for advice in [refusal.to_string(), warning()] {
+        assert!(advice.contains("`sprag purge-events --history --yes`"), "{advice}");
+    }
     assert_eq!(purge(), accepted);
     assert_eq!(warning(), "");
     assert!(host.scrape().text.contains("\nsprag_engine_full 0"));

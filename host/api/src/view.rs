@@ -761,6 +761,7 @@ pub struct HealthCheck {
     /// space), `rabbitmq <name>` (publishing), `connector <endpoint>` (consuming from RabbitMQ), `webhook <name>`,
     /// `progress <endpoint>` and `routing` (no stalls), `clock <store>` (no skew), `migrations <store>` (none pending),
     /// `staged` (rows of `sprag_send` are routed), `schedule <name>` (sending),
+    /// `storage forecast` (room for a week; it has a reason even if it passes),
     /// `reload`, or `amqp` and `administration` (port in use).
     pub name: String,
     pub ok: bool,

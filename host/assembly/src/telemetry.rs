@@ -19,6 +19,7 @@ use sprag_worker::signal::{CountersByEndpoint, Signals};
 use crate::{
     failure::{Exit, Failure},
     resources::{Resources, is_atomic},
+    storage::StorageMonitor,
 };
 
 pub(crate) struct HostTelemetry {
@@ -31,6 +32,7 @@ pub(crate) struct ObservedParts {
     pub hooks: View,
     pub ingresses: Arc<Ingresses>,
     pub kafka_monitors: Vec<Arc<Monitor>>,
+    pub storage: Arc<StorageMonitor>,
 }
 
 /// Starts counting and tracing. Call this before the worker starts, so that its first message is included.
@@ -40,7 +42,7 @@ pub(crate) fn start(
     counters: &Arc<CountersByEndpoint>,
     changes: &Arc<Changes>,
     resources: &Resources,
-    ObservedParts { hooks, ingresses, kafka_monitors }: ObservedParts,
+    ObservedParts { hooks, ingresses, kafka_monitors, storage }: ObservedParts,
 ) -> Result<HostTelemetry, Failure> {
     let exports = Arc::new(Exports::default());
     let server = |endpoint: &Endpoint| {
@@ -68,6 +70,7 @@ pub(crate) fn start(
         changes: Arc::clone(changes),
         exports,
         engine: Arc::new(move || engine.as_ref().map(figures)),
+        storage: Arc::new(move || storage.metrics()),
         hooks: Arc::new(move || hooks.figures().into_iter().map(hook).collect()),
         ingress: Arc::new(move || {
             let counts = ingresses.counts();

@@ -115,8 +115,9 @@ pub(crate) fn redact(mut response: Response) -> Response {
         StatusCode::NOT_FOUND => problem.detail.truncate(problem.detail.find("; ").unwrap_or(usize::MAX)),
         // The full entity can be one that the destination forwards to.
         StatusCode::INSUFFICIENT_STORAGE => {
-            problem.detail =
-                "the destination or the host's storage is full, and nothing was stored; retry later".into();
+            problem.detail = "the destination or the host's storage is full, and nothing was stored; retry later. \
+                 An operator can find the limit and its remedy with `sprag doctor`"
+                .into();
         }
         _ => return response,
     }

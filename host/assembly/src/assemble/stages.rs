@@ -29,6 +29,7 @@ use crate::{
     resources::{self, Resources},
     say::{self, Following},
     shared,
+    storage::StorageMonitor,
     telemetry::{self, HostTelemetry, ObservedParts},
     workflow_sources,
 };
@@ -140,6 +141,7 @@ pub(super) struct Observers {
     pub message_log: Option<Following>,
     pub signals: Signals,
     pub kafka_monitors: Vec<Arc<Monitor>>,
+    pub storage: Arc<StorageMonitor>,
 }
 
 impl Observers {
@@ -157,14 +159,16 @@ impl Observers {
         let hooks = hooks::start(config, &stores.resources, &signals)?;
         handlers.releases.files.signal_reloads(&signals);
         let ingresses = Ingresses::new(&config.ingresses);
+        let storage = StorageMonitor::new(config, stores.resources.engine.clone());
         let parts = ObservedParts {
+            storage: Arc::clone(&storage),
             hooks: hooks.view(),
             ingresses: Arc::clone(&ingresses),
             kafka_monitors: kafka_monitors.clone(),
         };
         let telemetry =
             telemetry::start(config, &signals, &counters, &handlers.file_changes, &stores.resources, parts)?;
-        Ok(Self { telemetry, ingresses, hooks, rates, counters, message_log, signals, kafka_monitors })
+        Ok(Self { telemetry, ingresses, hooks, rates, counters, message_log, signals, kafka_monitors, storage })
     }
 }
 

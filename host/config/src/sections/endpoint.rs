@@ -103,6 +103,7 @@ impl EndpointSection {
                 Source::Kafka(source) => endpoint.kafka = Some(source),
             }
             endpoint.check_entities(node, root, config);
+            endpoint.check_history_dropping(node);
             endpoint.check_requirements(&node.get("name"), root, config);
         }
         endpoint
@@ -133,6 +134,19 @@ impl Endpoint {
         if !self.queries.is_empty() && store.is_some_and(|store| store.kind == StoreKind::SqlServer) {
             let cause = "SQL Server has no read-only transactions";
             node.reject("queries", format!("`queries` needs an embedded, PostgreSQL or in-memory store; {cause}"));
+        }
+    }
+
+    fn check_history_dropping(&self, node: &Node<'_>) {
+        const KEY: &str = "drop_history_when_full";
+        if !self.drop_history_when_full {
+            return;
+        }
+        if !matches!(self.store, StoreRef::Embedded(_)) {
+            node.reject(KEY, format!("`{KEY}` needs the embedded store, because no other has a size limit; remove it"));
+        } else if self.remote.is_some() {
+            let cause = "a duplicate that waits there is recognised by its event's history";
+            node.reject(KEY, format!("`{KEY}` cannot be used with Service Bus, because {cause}; remove it"));
         }
     }
 

@@ -15,7 +15,7 @@ pub(crate) struct Retention {
     #[schemars(transform = duration("0s", "3650d"), extend("default" = "7d"))]
     bodies: Duration,
     /// Outcomes and history of resolved events.
-    #[schemars(transform = duration("1h", "3650d"), extend("default" = "30d"))]
+    #[schemars(transform = duration("1m", "3650d"), extend("default" = "30d"))]
     history: Duration,
     /// Audit log entries.
     #[schemars(transform = duration("1d", "3650d"), extend("default" = "365d"))]
@@ -50,6 +50,7 @@ mod tests {
         for (text, said) in [
             ("[host]\nmask = [\"$.a\", \"card\"]\n", "\"card\" is not a JSON path such as"),
             ("[retention]\nbodies = \"60d\"\n", "longer than `history`"),
+            ("[[endpoint]]\nname = 'e'\nstore = 'memory'\ndrop_history_when_full = true", "needs the embedded store"),
         ] {
             let findings = parse(text, Path::new("/base")).expect_err(text);
             assert_eq!(findings.len(), 1, "{findings:?}");

@@ -73,6 +73,10 @@ pub struct Endpoint {
     /// again.
     #[schemars(extend("default" = false))]
     pub keep_bodies: bool,
+    /// Delete the oldest completed events while the embedded engine uses over 75% of `max_size`, to keep room for new
+    /// messages. Inbox records and unresolved work stay (docs/retention.md).
+    #[schemars(extend("default" = false))]
+    pub drop_history_when_full: bool,
     /// The queue or subscription to receive from.
     #[serde(skip, default = "unresolved_source")]
     pub source: EntityName,
@@ -120,7 +124,7 @@ pub struct Inbox {
     /// How long after a message's success its duplicates may arrive and still be detected.
     #[schemars(transform = duration("1m", "3650d"), extend("default" = "7d"))]
     pub retention: Duration,
-    /// How often old records are purged.
+    /// Longest time between purges of old records. They are also purged ten times per `retention`.
     #[schemars(transform = duration("1s", "30d"), extend("default" = "1h"))]
     pub cleanup_interval: Duration,
 }

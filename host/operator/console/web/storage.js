@@ -5,11 +5,12 @@ import { may, post } from "./api.js";
 import { REASON, ask } from "./dialog.js";
 import { button, plural } from "./dom.js";
 
+// The first choice is the default. Most completed events have no stored message, so only their history frees space.
 /** @type {Record<string, { history?: boolean, dead_lettered?: boolean }>} */
 const SCOPES = {
-  "Stored messages": {},
   "Stored messages and history": { history: true },
-  "Both, and the stored messages of dead-lettered events": { history: true, dead_lettered: true },
+  "Only stored messages": {},
+  "History, and also the stored messages of dead-lettered events": { history: true, dead_lettered: true },
 };
 
 /**

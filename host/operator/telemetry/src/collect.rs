@@ -17,7 +17,7 @@ use sprag_worker::signal::{Counters, CountersByEndpoint};
 
 use crate::{
     snapshot::{Labels, Snapshot, series},
-    sources::{Engine, Hook, Sources},
+    sources::{Engine, Hook, Sources, Storage},
 };
 
 /// The values that have to be queried from transports and stores.
@@ -206,6 +206,14 @@ pub(crate) fn engine(out: &mut Snapshot, it: &Engine) {
     out.counter("sprag_engine_commits_total", "Group commits", it.commits);
     out.counter("sprag_engine_commands_total", "Commands that were committed", it.commands);
     out.counter("sprag_engine_checkpoints_total", "Write-ahead log checkpoints", it.checkpoints);
+}
+
+pub(crate) fn storage(out: &mut Snapshot, it: &Storage) {
+    let growth = it.bytes_per_second.map(|rate| series(&[], rate));
+    out.gauges("sprag_storage_growth_bytes_per_second", "Net growth of the engine's data over up to a day", growth);
+    let full_in = it.full_in.map(|time| series(&[], time.as_secs_f64()));
+    out.gauges("sprag_storage_full_in_seconds", "Forecast time until the embedded engine is full", full_in);
+    out.counter("sprag_storage_dropped_events_total", "Completed events dropped to make room", it.dropped_events);
 }
 
 pub(crate) fn host(out: &mut Snapshot, sources: &Sources, started_at: Timestamp) {

@@ -19,5 +19,5 @@ mod telemetry;
 mod tests;
 
 pub use prometheus_client::encoding::prometheus_text::CONTENT_TYPE;
-pub use sources::{BrokerOperation, Changes, Engine, Hook, IngressCount, Sources};
+pub use sources::{BrokerOperation, Changes, Engine, Hook, IngressCount, Sources, Storage};
 pub use telemetry::Telemetry;

@@ -55,6 +55,15 @@ pub struct Engine {
     pub credits: u64,
 }
 
+/// The engine's storage forecast. A value that is unknown has no series.
+#[derive(Debug, Clone, Default)]
+pub struct Storage {
+    pub bytes_per_second: Option<f64>,
+    pub full_in: Option<Duration>,
+    /// Completed events that were dropped to make room.
+    pub dropped_events: u64,
+}
+
 /// Totals for one kind of request from the embedded broker's network clients.
 #[derive(Debug, Clone)]
 pub struct BrokerOperation {
@@ -78,6 +87,7 @@ pub struct Sources {
     pub changes: Arc<Changes>,
     pub exports: Arc<Exports>,
     pub engine: Arc<dyn Fn() -> Option<Engine> + Send + Sync>,
+    pub storage: Arc<dyn Fn() -> Storage + Send + Sync>,
     pub hooks: Arc<dyn Fn() -> Vec<Hook> + Send + Sync>,
     pub ingress: Arc<dyn Fn() -> Vec<IngressCount> + Send + Sync>,
     /// Throttling responses received from all remote namespaces.

@@ -53,6 +53,7 @@ impl Telemetry {
         if let Some(engine) = (self.sources.engine)() {
             collect::engine(&mut out, &engine);
         }
+        collect::storage(&mut out, &(self.sources.storage)());
         collect::host(&mut out, &self.sources, self.started_at);
         let help = "Signals whose event type was beyond the cap and counted as other";
         out.counter("sprag_telemetry_folded_total", help, self.meters.folded.load(Relaxed));

@@ -27,6 +27,7 @@ fn telemetry(counters: &Arc<CountersByEndpoint>) -> Telemetry {
                 ..Engine::default()
             })
         }),
+        storage: Arc::new(Default::default),
         hooks: Arc::new(Vec::new),
         ingress: Arc::new(Vec::new),
         throttled: Arc::new(|| 780),

@@ -33,7 +33,8 @@ pub(crate) fn purge_events(args: &PurgeEventsArgs) -> Outcome {
         let text = format!("this permanently deletes the {what} of resolved events");
         return Err(Failure::usage(text).help("add --yes to confirm"));
     }
-    let client = Client::connect(&args.plain.host)?;
+    // A full engine can have tens of millions of events.
+    let client = Client::connect(&args.plain.host)?.without_timeout();
     let done: Done = client.submit("storage/purge", &args.request)?;
     if args.plain.json {
         output::json(&done)?;
@@ -44,7 +45,7 @@ pub(crate) fn purge_events(args: &PurgeEventsArgs) -> Outcome {
     if health.degraded().any(|check| check.name == "storage") {
         anstream::eprintln!(
             "storage is still low (see `sprag doctor`). To free more, skip or resubmit failures, use --history or \
-             --dead-lettered, or run `sprag dead-letters drop` or `sprag purge-inbox`"
+             --dead-lettered, run `sprag dead-letters drop`, or see `sprag explain SPR0206`"
         );
     }
     Ok(Exit::Done)

@@ -81,10 +81,15 @@ function checkItem(check, stalls) {
 function healthLine({ value, error }, reload) {
   if (error) return problem(error);
   const bad = value.checks.filter((check) => !check.ok);
-  if (value.ready && bad.length === 0) return h("p", { class: "health good" }, "Ready: all health checks pass.");
+  const forecast = value.checks.find((check) => check.name === "storage forecast" && check.ok);
+  const storage = forecast && h("p", { class: "hint" }, `Storage: ${forecast.reason}.`);
+  if (value.ready && bad.length === 0) {
+    return h("div", {}, h("p", { class: "health good" }, "Ready: all health checks pass."), storage);
+  }
   return h("div", { class: "problem", role: "status" }, h("p", { class: "what" }, value.ready ? "Ready, but degraded" : "Not ready"),
     h("ul", {}, bad.map((check) => checkItem(check, value.stalls))),
-    bad.some((check) => check.name === "storage") && freeSpaceButton(reload));
+    storage,
+    bad.some((check) => ["storage", "storage forecast"].includes(check.name)) && freeSpaceButton(reload));
 }
 
 const handlerTable = ({ items }) => (items.length === 0 ? empty(...NO_HANDLER) : table("Handlers", [

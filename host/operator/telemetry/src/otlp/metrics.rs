@@ -18,7 +18,7 @@ use super::settings::{Broker, Settings, destination};
 use crate::snapshot::{self, Labels, Series, Snapshot};
 
 /// The Prometheus name, the OpenTelemetry name and the UCUM unit. `tests/tests/otlp.rs` checks them against the docs.
-const NAMES: [(&str, &str, &str); 73] = [
+const NAMES: [(&str, &str, &str); 76] = [
     ("messaging_client_consumed_messages_total", "messaging.client.consumed.messages", "{message}"),
     ("messaging_client_sent_messages_total", "messaging.client.sent.messages", "{message}"),
     ("messaging_client_operation_duration_seconds", "messaging.client.operation.duration", "s"),
@@ -85,6 +85,9 @@ const NAMES: [(&str, &str, &str); 73] = [
     ("sprag_engine_commits_total", "sprag.engine.commits", "{commit}"),
     ("sprag_engine_commands_total", "sprag.engine.commands", "{command}"),
     ("sprag_engine_checkpoints_total", "sprag.engine.checkpoints", "{checkpoint}"),
+    ("sprag_storage_growth_bytes_per_second", "sprag.storage.growth", "By/s"),
+    ("sprag_storage_full_in_seconds", "sprag.storage.full_in", "s"),
+    ("sprag_storage_dropped_events_total", "sprag.storage.dropped_events", "{event}"),
     ("sprag_build_info", "sprag.build.info", "1"),
     ("process_start_time_seconds", "process.start_time", "s"),
     ("sprag_telemetry_folded_total", "sprag.telemetry.folded", "{signal}"),

@@ -4,5 +4,6 @@ pub(crate) mod backup;
 mod compact;
 pub(crate) mod entities;
 mod erase;
+pub(crate) mod history;
 mod idle;
 pub(crate) mod inventory;

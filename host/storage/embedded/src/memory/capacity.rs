@@ -9,6 +9,11 @@ use parking_lot::Mutex;
 use sprag_core::ids::EntityName;
 use sprag_entities::EntityIndex;
 
+/// What to do when the engine is full, or will be.
+pub const FULL_ADVICE: &str = "Resubmit or skip any failures and let backlogs drain, then run \
+     `sprag purge-events --history --yes`. To keep space free, raise [host] max_size, shorten [retention] history or \
+     inbox.retention, or set an endpoint's drop_history_when_full";
+
 /// The use of one size limit, in bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Usage {

@@ -8,7 +8,7 @@ use super::counters::Local;
 use crate::{
     error::Stop,
     index::Change,
-    memory::{Memory, cache::CachedMessage},
+    memory::{Memory, cache::CachedMessage, capacity::FULL_ADVICE},
 };
 
 pub(crate) struct Tx<'a> {
@@ -70,7 +70,8 @@ impl Tx<'_> {
             if self.shared.refusals.admit(scope, used, limit, bytes) {
                 return Ok(());
             }
-            Err(Stop::Full(format!("{name} is full: {used} of {limit} bytes are in use")))
+            let text = format!("{name} is full: {used} of {limit} bytes are in use");
+            Err(Stop::Full(if scope.is_none() { format!("{text}. {FULL_ADVICE}") } else { text }))
         };
         if let Some(limit) = self.shared.options.max_size {
             check(None, "the engine", self.shared.used_bytes(), limit)?;

@@ -114,6 +114,9 @@ impl Scenario for Retention {
             for row in rows {
                 let id = row.outcome.event_id.as_str();
                 let is_due = id != LONG_BLOCK || sprag_clock::now() >= row.outcome.at.after(DELAY);
+                if self.purges_history && row.outcome.outcome == Outcome::Failed && !is_due {
+                    cluster.read(async |storage| drop_history(storage).await).await;
+                }
                 if row.outcome.outcome != Outcome::Failed || row.open_action.is_some() || !is_due {
                     continue;
                 }
@@ -252,4 +255,9 @@ async fn purge_history(storage: &Storage) {
     let before = sprag_clock::now().after(POLL);
     let request = EventPurge { endpoint: ENDPOINT.into(), outcome: Outcome::Completed, before, history: true };
     storage.store.purge_events(&request, 100).await.expect(READABLE);
+}
+
+/// Acts like a full engine, which must keep the event that identifies the parked duplicate.
+async fn drop_history(storage: &Storage) {
+    storage.broker.drop_history(&[ENDPOINT.into()], 0, Default::default()).await.expect(READABLE);
 }
