@@ -1,18 +1,22 @@
-//! Stores a component as chunks, with one write each, so that no write's duration depends on the component's size.
+//! Uploads and reads a component: as compressed parts in the components' table, or as chunks in the state, where
+//! releases up to 0.4.0 find it. Each piece has its own write, so no write's duration depends on the component's size.
 //!
-//! An upload has a marker from before its first chunk until the record lists its version. Every write is conditional on
-//! that marker, so the chunks of an abandoned upload can be deleted while another host resumes it.
+//! An upload has a marker from before its first piece. The commit that lists its version is conditional on that marker,
+//! so an abandoned upload can be deleted while another host resumes it. Chunks need no marker after that commit. Parts
+//! belong to their marker, and are deleted once it is gone.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sprag_api::shared::{NAMESPACE, SharedState};
 use sprag_core::{
     effect::StoreWrite,
-    ids::HandlerName,
+    ids::{Digest, HandlerName},
     run::{StateRead, StateWrite, UnitOfWork},
     time::Timestamp,
 };
 use sprag_store::Error;
+
+use crate::{layout, parts, record::StoredVersion};
 
 /// Part of the stored format.
 const CHUNK_SIZE: usize = 512 << 10;
@@ -25,6 +29,8 @@ pub(crate) struct Upload {
     pub(crate) digest: String,
     pub(crate) size: usize,
     pub(crate) started_at: Timestamp,
+    /// Its id in the table, or `None` for chunks. No later upload has the same, so a late deletion cannot harm one.
+    pub(crate) id: Option<String>,
 }
 
 pub(crate) fn keys(name: &HandlerName, digest: &str, size: usize) -> impl Iterator<Item = String> {
@@ -35,26 +41,76 @@ pub(crate) fn marker_key(name: &HandlerName, digest: &str) -> String {
     format!("{UPLOADS}{name}/{digest}")
 }
 
-/// Writes the chunks that are missing. Returns the condition that the upload has not been deleted since.
+pub(crate) struct Uploaded {
+    /// Holds while the upload has not been deleted.
+    pub(crate) condition: StateRead,
+    pub(crate) is_in_table: bool,
+}
+
+/// Writes the pieces that are missing.
 pub(crate) async fn upload(
     state: &SharedState,
     name: &HandlerName,
-    digest: &str,
+    version: &StoredVersion,
     bytes: &Bytes,
-) -> Result<StateRead, Error> {
+) -> Result<Uploaded, Error> {
+    let digest = &version.digest;
     let key = marker_key(name, digest);
     let started_at = state.store().now().await?;
-    let upload = Upload { name: name.clone(), digest: digest.to_owned(), size: bytes.len(), started_at };
+    let is_in_table = layout::may_use_table(state, version.contract_patch).await?;
+    let id = is_in_table.then(|| format!("{digest}-{}-{:x}", started_at.0, sprag_clock::random().to_bits()));
+    let upload = Upload { name: name.clone(), digest: digest.clone(), size: bytes.len(), started_at, id };
     state.insert(&key, &upload, None).await?;
-    let (Some(_), version) = state.get::<Upload>(&key).await? else { return Err(Error::StateConflict) };
+    let (Some(upload), version) = state.get::<Upload>(&key).await? else { return Err(Error::StateConflict) };
     let condition = StateRead::Key { key, version };
+    if is_in_table && let Some((table, id)) = state.store().components().zip(upload.id) {
+        parts::write(table, &id, bytes).await?;
+        return Ok(Uploaded { condition, is_in_table });
+    }
     for (key, chunk) in keys(name, digest, bytes.len()).zip(bytes.chunks(CHUNK_SIZE)) {
         let stored = state.store().state_get(&NAMESPACE.into(), &key).await?;
         if stored.is_none_or(|stored| stored.value != chunk) {
             write(state, vec![condition.clone()], vec![(key, Some(bytes.slice_ref(chunk)))]).await?;
         }
     }
-    Ok(condition)
+    Ok(Uploaded { condition, is_in_table: false })
+}
+
+/// `None` if the component is incomplete or damaged.
+pub(crate) async fn read(
+    state: &SharedState,
+    name: &HandlerName,
+    version: &StoredVersion,
+) -> Result<Option<Vec<u8>>, Error> {
+    let is_intact = |bytes: &Vec<u8>| Digest::of(bytes).to_string() == version.digest;
+    let (upload, _) = state.get::<Upload>(&marker_key(name, &version.digest)).await?;
+    // An older host can have stored chunks beside an unfinished upload.
+    if let Some((table, id)) = state.store().components().zip(upload.and_then(|upload| upload.id))
+        && let Some(bytes) = parts::read(table, &id, version.size).await?.filter(is_intact)
+    {
+        return Ok(Some(bytes));
+    }
+    let mut bytes = Vec::with_capacity(version.size);
+    for key in keys(name, &version.digest, version.size) {
+        if let Some(chunk) = state.store().state_get(&NAMESPACE.into(), &key).await? {
+            bytes.extend_from_slice(&chunk.value);
+        }
+    }
+    Ok(Some(bytes).filter(is_intact))
+}
+
+/// Deletes the parts whose marker is gone.
+pub(crate) async fn delete_unmarked_parts(state: &SharedState) -> Result<(), Error> {
+    let Some(table) = state.store().components() else { return Ok(()) };
+    // In this order, because a marker is written before its parts.
+    let ids = table.component_ids().await?;
+    let uploads = state.list::<Upload>(UPLOADS, None).await?;
+    for id in ids {
+        if !uploads.iter().any(|(_, upload)| upload.id.as_ref() == Some(&id)) {
+            table.delete_component(&id).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Sets or deletes the keys in one commit, if the conditions hold.

@@ -61,6 +61,9 @@ pub(crate) enum LiveSource {
 pub(crate) struct StoredVersion {
     pub(crate) digest: String,
     pub(crate) size: usize,
+    /// Known only while the version is added, when it decides where the component is stored.
+    #[serde(skip)]
+    pub(crate) contract_patch: u32,
     pub(crate) event_types: Vec<EventType>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) workflows: Vec<Definition>,

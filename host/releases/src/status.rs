@@ -15,9 +15,6 @@ use tokio::sync::Notify;
 
 use crate::{record::ReleaseRecord, router::VersionRouter};
 
-/// The prefix of the hosts' status keys.
-pub(crate) const STATUS_KEYS: &str = "release-status/";
-
 /// What a host reports to the others.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -26,6 +23,8 @@ pub(crate) struct HostReleases {
     /// The handlers that its endpoints list. `None` if an endpoint takes all.
     listed: Option<BTreeSet<HandlerName>>,
     handlers: BTreeMap<HandlerName, HandlerStatus>,
+    /// For [`crate::layout`].
+    reads_component_table: bool,
 }
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -139,6 +138,6 @@ impl StatusBoard {
         for name in self.router.routes.draining_handlers() {
             handlers.entry(name).or_default().is_draining = true;
         }
-        HostReleases { host: self.host.clone(), listed, handlers }
+        HostReleases { host: self.host.clone(), listed, handlers, reads_component_table: true }
     }
 }

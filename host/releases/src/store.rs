@@ -1,18 +1,14 @@
-//! Keeps the record and the components in the engine's key-value state.
+//! Keeps the record and the components in the engine.
 //!
-//! A component is uploaded before the commit that adds its version to the record, and deleted in the commit that
-//! removes it. The record therefore never lists an incomplete component.
+//! A component is uploaded before the commit that adds its version to the record, and deleted no earlier than the
+//! commit that removes it. The record therefore never lists an incomplete component.
 
 use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::Bytes;
-use sprag_api::{
-    Error, Result,
-    releases::Component,
-    shared::{NAMESPACE, SharedState},
-};
+use sprag_api::{Error, Result, releases::Component, shared::SharedState};
 use sprag_core::{
-    ids::{Digest, EndpointName, HandlerName},
+    ids::{EndpointName, HandlerName},
     run::StateRead,
     time::Timestamp,
 };
@@ -62,25 +58,31 @@ impl ReleaseStore {
 
     /// `None` if the component is incomplete or damaged.
     pub(crate) async fn component(&self, name: &HandlerName, version: &StoredVersion) -> Result<Option<Vec<u8>>> {
-        let mut bytes = Vec::with_capacity(version.size);
-        for key in keys(name, version) {
-            if let Some(chunk) = self.state.store().state_get(&NAMESPACE.into(), &key).await? {
-                bytes.extend_from_slice(&chunk.value);
-            }
-        }
-        Ok((Digest::of(&bytes).to_string() == version.digest).then_some(bytes))
+        Ok(chunks::read(&self.state, name, version).await?)
     }
 
-    /// Deletes the chunks of uploads that began before `cutoff` and were never completed.
+    /// Deletes the uploads that began before `cutoff` and have no version: they were never completed, or an older host
+    /// has purged the version.
     pub(crate) async fn delete_abandoned_uploads(&self, cutoff: Timestamp) -> Result<()> {
-        for (suffix, _) in self.state.list::<Upload>(UPLOADS, None).await? {
+        let is_listed = |record: &ReleaseRecord, upload: &Upload| {
+            record.get(&upload.name).is_some_and(|release| release.number_of(&upload.digest).is_some())
+        };
+        let is_needed = |record: &ReleaseRecord, upload: &Upload| upload.id.is_some() && is_listed(record, upload);
+        let record = self.read().await?;
+        let mut uploads = self.state.list::<Upload>(UPLOADS, None).await?;
+        uploads.retain(|(_, upload)| !is_needed(&record, upload));
+        for (suffix, _) in uploads {
             let key = format!("{UPLOADS}{suffix}");
             let (upload, marker_version) = self.state.get::<Upload>(&key).await?;
             let Some(upload) = upload.filter(|upload| upload.started_at < cutoff) else { continue };
             let (record, version) = self.state.get::<ReleaseRecord>(RECORD).await?;
+            let record = record.unwrap_or_default();
+            if is_needed(&record, &upload) {
+                continue;
+            }
             let mut values = vec![(key.clone(), None)];
             // Another host may have added the version without this marker.
-            if record.and_then(|record| record.get(&upload.name)?.number_of(&upload.digest)).is_none() {
+            if !is_listed(&record, &upload) {
                 values.extend(chunks::keys(&upload.name, &upload.digest, upload.size).map(|key| (key, None)));
             }
             let conditions = vec![
@@ -93,7 +95,7 @@ impl ReleaseStore {
                 written => written?,
             }
         }
-        Ok(())
+        Ok(chunks::delete_unmarked_parts(&self.state).await?)
     }
 
     async fn commit<T>(&self, components: &[Component], change: impl Fn(&mut ReleaseRecord) -> Result<T>) -> Result<T> {
@@ -115,21 +117,31 @@ impl ReleaseStore {
             let mut conditions = vec![StateRead::Key { key: RECORD.to_owned(), version }];
             for (name, purged) in difference(&old, &new) {
                 values.extend(keys(name, purged).map(|key| (key, None)));
+                values.push((chunks::marker_key(name, &purged.digest), None));
             }
             for (name, added) in difference(&new, &old) {
                 let component = components.iter().find(|component| component.name == *name);
                 let missing = || Error::Invalid(format!("the content of {name} is missing"));
                 let bytes = &component.ok_or_else(missing)?.bytes;
-                match chunks::upload(&self.state, name, &added.digest, bytes).await {
+                let uploaded = match chunks::upload(&self.state, name, added, bytes).await {
                     Err(sprag_store::Error::StateConflict) => continue 'attempt,
-                    uploaded => conditions.push(uploaded?),
+                    uploaded => uploaded?,
+                };
+                conditions.push(uploaded.condition);
+                if !uploaded.is_in_table {
+                    values.push((chunks::marker_key(name, &added.digest), None));
                 }
-                values.push((chunks::marker_key(name, &added.digest), None));
             }
             match chunks::write(&self.state, conditions, values).await {
-                Err(sprag_store::Error::StateConflict) => {}
-                written => return Ok(written.map(|()| result)?),
+                Err(sprag_store::Error::StateConflict) => continue,
+                written => written?,
             }
+            if !difference(&old, &new).is_empty()
+                && let Err(error) = chunks::delete_unmarked_parts(&self.state).await
+            {
+                tracing::warn!(%error, "cannot delete the components of purged versions; retrying within an hour");
+            }
+            return Ok(result);
         }
     }
 }
@@ -145,6 +157,7 @@ pub(crate) fn version_of(handler: &Handler, bytes: &[u8], at: Timestamp) -> Stor
     StoredVersion {
         digest: handler.digest().to_string(),
         size: bytes.len(),
+        contract_patch: handler.contract_patch(),
         event_types: handler.info().event_types.clone(),
         workflows: handler.info().workflows.clone(),
         at,
@@ -164,6 +177,8 @@ fn difference<'a>(first: &'a ReleaseRecord, second: &ReleaseRecord) -> Vec<(&'a 
 
 #[cfg(test)]
 mod tests {
+    use sprag_api::shared::NAMESPACE;
+    use sprag_core::ids::Digest;
     use sprag_store::memory::MemoryStore;
 
     use super::*;
@@ -181,7 +196,7 @@ mod tests {
             Vec::from_iter(rows.into_iter().map(|(key, _)| key))
         };
 
-        let condition = chunks::upload(&state, &name, &digest, &bytes).await.unwrap();
+        let condition = chunks::upload(&state, &name, &version, &bytes).await.unwrap().condition;
         store.delete_abandoned_uploads(Timestamp(0)).await.unwrap();
         assert_eq!(stored_keys().await.len(), 4, "a recent upload keeps its marker and its three chunks");
         store.delete_abandoned_uploads(Timestamp(i64::MAX)).await.unwrap();
@@ -198,9 +213,42 @@ mod tests {
         assert_eq!(stored_keys().await, released_layout);
 
         // A slower host uploads the same version.
-        chunks::upload(&state, &name, &digest, &bytes).await.unwrap();
+        chunks::upload(&state, &name, &version, &bytes).await.unwrap();
         store.delete_abandoned_uploads(Timestamp(i64::MAX)).await.unwrap();
         assert_eq!(stored_keys().await, released_layout);
         assert!(store.component(&name, &version).await.unwrap().unwrap() == bytes);
+    }
+
+    #[tokio::test]
+    async fn parts_stay_as_long_as_their_version_or_their_upload() {
+        let state = SharedState::new(Arc::new(MemoryStore::new()));
+        crate::layout::initialize(&state, false).await.unwrap();
+        let store = ReleaseStore::new(state.clone(), Arc::default());
+        let table = state.store().components().unwrap();
+        let name = HandlerName::from("orders");
+        let bytes = Bytes::from(vec![7; (1 << 20) + 1]);
+        let digest = Digest::of(&bytes).to_string();
+        let version = StoredVersion { digest, size: bytes.len(), contract_patch: 5, ..StoredVersion::default() };
+        let ids_after_cleanup = async |cutoff| {
+            store.delete_abandoned_uploads(Timestamp(cutoff)).await.unwrap();
+            table.component_ids().await.unwrap()
+        };
+
+        chunks::upload(&state, &name, &version, &bytes).await.unwrap();
+        let abandoned = ids_after_cleanup(0).await.remove(0);
+        assert!(ids_after_cleanup(i64::MAX).await.is_empty());
+
+        let add = |record: &mut ReleaseRecord| Ok(record.entry(name.clone()).or_default().add(version.clone()));
+        store.update(&[Component { name: name.clone(), bytes: bytes.clone() }], add).await.unwrap();
+        // A slower host also deletes the abandoned upload.
+        table.delete_component(&abandoned).await.unwrap();
+        let id = ids_after_cleanup(i64::MAX).await.remove(0);
+        assert!(table.read_part(&id, 0).await.unwrap().unwrap().len() < 10_000);
+        assert!(store.component(&name, &version).await.unwrap().unwrap() == bytes);
+        assert_eq!(state.store().state_scan(&NAMESPACE.into(), "component/", None, 1).await.unwrap(), []);
+
+        // Release 0.4.0 purges a version without its marker and its parts.
+        state.delete(RECORD).await.unwrap();
+        assert!(ids_after_cleanup(i64::MAX).await.is_empty());
     }
 }

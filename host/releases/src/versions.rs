@@ -12,7 +12,7 @@ use sprag_runtime::{
     watch::{Configs, Control},
 };
 use sprag_schedules::Schedule;
-use sprag_store::membership::Membership;
+use sprag_store::{jobs::Jobs, membership::Membership};
 use sprag_worker::{handlers::Handlers, signal::Signals};
 use tokio::sync::{Notify, watch};
 
@@ -28,6 +28,7 @@ use crate::{
     },
     follower::RecordFollower,
     history::HistoryReader,
+    layout::{self, STATUS_KEYS},
     loader::VersionLoader,
     orphans::OrphanSearch,
     plan::ServingPlan,
@@ -36,7 +37,7 @@ use crate::{
     router::VersionRouter,
     service::ReleaseService,
     shadow::ShadowFactory,
-    status::{STATUS_KEYS, StatusBoard},
+    status::StatusBoard,
     steps::StepErrors,
     store::ReleaseStore,
     supervisor::TrialSupervisor,
@@ -79,6 +80,7 @@ pub struct HandlerVersions {
     notices: Arc<FileNotices>,
     wake_follower: Arc<Notify>,
     migrations: Arc<dyn MigrationCheck>,
+    jobs: Jobs,
     file_memory: FileMemory,
     handlers_folder: PathBuf,
     has_scanned: watch::Receiver<bool>,
@@ -91,6 +93,7 @@ impl HandlerVersions {
         let wake_follower = Arc::new(Notify::new());
         let store = ReleaseStore::new(config.state.clone(), Arc::clone(&wake_follower));
         let record = store.read().await?;
+        layout::initialize(&config.state, !record.is_empty()).await?;
         registry.set_deployed(ServingPlan::new(&registry, &record).overrides(|_| None));
         let components = Arc::new(ComponentLoader::new(config.runtime, config.configs));
         let pinned = PinnedVersions::new(Arc::clone(&registry), store.clone(), Arc::clone(&components));
@@ -99,6 +102,7 @@ impl HandlerVersions {
         let peers = config.is_shared.then(|| config.membership.topic(config.state, STATUS_KEYS));
         Ok(Self {
             file_memory: FileMemory::open(&config.data_folder)?,
+            jobs: Jobs::new(Arc::clone(store.state().store()), config.is_shared.then_some(config.membership)),
             components,
             status: Arc::new(StatusBoard::new(Arc::clone(&registry), Arc::clone(&router), peers)),
             notices: Arc::new(FileNotices::new(Arc::clone(&registry), config.handlers_folder.clone())),
@@ -204,6 +208,7 @@ impl HandlerVersions {
             wake: self.wake_follower,
         };
         let mover = WorkflowMover {
+            jobs: self.jobs,
             registry: registry.clone(),
             router: router.clone(),
             store: store.clone(),

@@ -72,6 +72,13 @@ impl Outside {
         self.imports("http") || self.imports.iter().any(|name| name.starts_with("wasi:http/"))
     }
 
+    /// The last number of the contract's version.
+    pub(crate) fn contract_patch(&self) -> u32 {
+        let imports = self.imports.iter().filter_map(|name| parts(name));
+        let versions = imports.filter(|(package, ..)| *package == "sprag:handler").map(|(.., version)| version);
+        versions.filter_map(|version| version.strip_prefix("0.1.")?.parse().ok()).max().unwrap_or(0)
+    }
+
     /// Every handler imports at least `types`, so its imports name the version that it was built against.
     pub(crate) fn reads_envelopes(&self) -> bool {
         let mut imports = self.imports.iter().filter_map(|name| parts(name));

@@ -86,6 +86,7 @@ pub struct Handler {
     info: Info,
     took: Duration,
     cached: bool,
+    contract_patch: u32,
     reads_envelopes: bool,
     /// Set only for a Rust handler with workflows.
     rust_hash_keys: Option<HashKeys>,
@@ -179,6 +180,7 @@ impl Runtime {
             info: Info { event_types: Vec::new(), workflows: Vec::new() },
             took: Duration::ZERO,
             cached,
+            contract_patch: outside.contract_patch(),
             reads_envelopes: outside.reads_envelopes(),
             rust_hash_keys,
             pre: link(component.engine(), &component, &outside)?,
@@ -281,6 +283,11 @@ impl Handler {
 
     pub fn info(&self) -> &Info {
         &self.info
+    }
+
+    /// For example, 4 if the component was built against contract 0.1.4.
+    pub fn contract_patch(&self) -> u32 {
+        self.contract_patch
     }
 
     /// Whether the component was built against a version of the contract that separates payload and envelope.

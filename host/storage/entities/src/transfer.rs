@@ -37,6 +37,7 @@ pub enum Part {
     State,
     /// The state of reserved endpoints: handler versions, schedule cursors and pauses.
     HostState,
+    Components,
     Inbox,
     Finals,
     Decisions,
@@ -59,6 +60,7 @@ impl Part {
             Self::SeenIds => "duplicate detection ids",
             Self::State => "state keys",
             Self::HostState => "rows of handler versions, schedules and pauses",
+            Self::Components => "parts of components",
             Self::Inbox => "inbox records",
             Self::Finals => "final outcomes",
             Self::Decisions => "unconfirmed decisions",

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use sprag_core::{ids::EndpointName, run::Version, time::Timestamp};
 use sprag_macros::async_trait;
 
-use crate::error::Error;
+use crate::{components::Components, error::Error};
 
 /// A value with its version.
 #[derive(Debug, Clone, PartialEq)]
@@ -17,6 +17,11 @@ pub struct Versioned {
 
 #[async_trait]
 pub trait State: Send + Sync + 'static {
+    /// The table for components, which are too large for the state. Only a store that can be an engine has it.
+    fn components(&self) -> Option<&dyn Components> {
+        None
+    }
+
     async fn state_get(&self, endpoint: &EndpointName, key: &str) -> Result<Option<Versioned>, Error>;
 
     /// At most `limit` entries whose key starts with `prefix` and follows `after`, in byte order.

@@ -82,6 +82,8 @@ impl Queries {
                 "substr(p.name, 1, 1) = char(1) AND substr(p.name, 2) NOT IN ('probe', 'event-types') \
                  AND t.key NOT GLOB 'release-status/*'",
             ),
+            Part::Components if self.schema < 11 => "SELECT NULL AS id, NULL AS part, NULL AS content WHERE 0".into(),
+            Part::Components => "SELECT id, part, content FROM sprag_component".into(),
             Part::Inbox => self.inbox(),
             Part::Finals => {
                 format!("SELECT p.name AS endpoint, t.message_id, t.at FROM {}", self.with_endpoint("final"))

@@ -10,7 +10,7 @@ use sprag_core::{
 use sprag_macros::async_trait;
 
 use super::tables::MemoryStore;
-use crate::{Error, State, Versioned, rules, snapshot::Snapshot};
+use crate::{Error, State, Versioned, components::Components, rules, snapshot::Snapshot};
 
 type Entries = BTreeMap<String, Versioned>;
 
@@ -37,6 +37,10 @@ pub(super) fn scan(
 
 #[async_trait]
 impl State for MemoryStore {
+    fn components(&self) -> Option<&dyn Components> {
+        Some(self)
+    }
+
     async fn state_get(&self, endpoint: &EndpointName, key: &str) -> Result<Option<Versioned>, Error> {
         Ok(get(&self.tables.lock().endpoint(endpoint).state, key, self.time()))
     }

@@ -53,6 +53,7 @@ pub(super) struct Tables {
     pub(super) actions: BTreeMap<ActionId, Action>,
     pub(super) idempotency_keys: HashMap<String, ActionId>,
     pub(super) audit: BTreeMap<i64, (AuditEntry, Vec<ActionId>)>,
+    pub(super) components: BTreeMap<String, BTreeMap<u32, Bytes>>,
     /// The source of all versions, tokens and row ids.
     counter: i64,
 }

@@ -86,7 +86,7 @@ const OUTBOX: &str = "endpoint entity session message_id event_id created_at tri
 const ACTION: &str = "kind endpoint event_id session reason by_whom at state text ended_at";
 
 /// History and the outbox get new numbers, in the order in which they are read.
-const MAPPINGS: [Mapping; 17] = [
+const MAPPINGS: [Mapping; 18] = [
     Mapping::messages(Part::Queued, "part = 0"),
     Mapping::messages(Part::Scheduled, "part = 1"),
     Mapping::messages(Part::Parked, "part = 2"),
@@ -105,6 +105,7 @@ const MAPPINGS: [Mapping; 17] = [
     },
     Mapping { condition: "ascii(endpoint) <> 1", ..Mapping::plain(Part::State, "sprag_state", STATE) },
     Mapping { condition: "ascii(endpoint) = 1", ..Mapping::plain(Part::HostState, "sprag_state", STATE) },
+    Mapping::plain(Part::Components, "sprag_component", "id part content"),
     Mapping::hashed(Part::Inbox, "sprag_inbox", "endpoint message_id recorded_at"),
     Mapping::hashed(Part::Finals, "sprag_final", "endpoint message_id at"),
     Mapping::hashed(Part::Decisions, "sprag_decision", "endpoint message_id outcome rest at"),
