@@ -6,9 +6,10 @@
 use sprag_api::shared::SharedState;
 use sprag_core::{
     ids::{EndpointName, EntityName},
-    workflow::{Workflow, keys},
+    workflow::Workflow,
 };
 use sprag_operations::sources::{ATOMIC_SOURCES, Sources, record_other_sources};
+use sprag_store::{query::Page, workflows::WorkflowQuery};
 use sprag_worker::EndpointConfig;
 
 use crate::{
@@ -16,8 +17,6 @@ use crate::{
     shared::unavailable,
     terminal,
 };
-
-const PAGE: u32 = 200;
 
 /// `state` is in the engine. `is_shared`: other hosts may serve the endpoints that this one lacks.
 pub(crate) async fn record(state: &SharedState, endpoints: &[EndpointConfig], is_shared: bool) -> Result<(), Failure> {
@@ -90,20 +89,9 @@ async fn warn_if_running(state: &SharedState, name: &EndpointName, source: &Enti
 }
 
 async fn find_running(state: &SharedState, endpoint: &EndpointName) -> Result<Option<Workflow>, Failure> {
-    let mut after = None;
-    loop {
-        let rows = state.store().state_scan(endpoint, keys::RECORDS, after.as_deref(), PAGE).await;
-        let rows = rows.map_err(unavailable)?;
-        if rows.is_empty() {
-            return Ok(None);
-        }
-        for (key, row) in rows {
-            let workflow = Workflow::decode(&row.value)
-                .map_err(|error| Failure::failed(format!("the stored workflow {key} is unreadable: {error}")))?;
-            if workflow.is_running() {
-                return Ok(Some(workflow));
-            }
-            after = Some(key);
-        }
-    }
+    let query = WorkflowQuery::running(vec![endpoint.clone()]);
+    let newest = state.store().workflow_records(&query, &Page { after: None, limit: 1 }).await.map_err(unavailable)?;
+    let Some(row) = newest.items.first() else { return Ok(None) };
+    let unreadable = |error| Failure::failed(format!("the stored workflow {} is unreadable: {error}", row.key));
+    Workflow::decode(&row.stored.value).map(Some).map_err(unreadable)
 }

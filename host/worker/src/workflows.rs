@@ -37,7 +37,7 @@ pub(crate) use self::{
 };
 pub use self::{
     error::WorkflowError,
-    moves::{MoveResult, move_waiting},
+    moves::{MoveMode, MoveTotals, WorkflowMove},
     records::{JournalReader, WorkflowRecords, may_repeat_operation},
     services::unsupported_reason,
     versions::{Fit, check_fit, serving_version},

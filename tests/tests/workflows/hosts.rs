@@ -25,12 +25,12 @@ fn stored_versions(host: &Host) -> Vec<u64> {
 }
 
 /// Its journal fits only the versions that give the `random` node's steps the same names.
-fn fragile() -> Value {
+pub(super) fn fragile() -> Value {
     json!({ "seq": [{ "random": true }, go()] })
 }
 
 /// Sends `Go`, and returns the digest of the version on which the workflow ends.
-fn finishing_version(host: &Host, session: &str) -> String {
+pub(super) fn finishing_version(host: &Host, session: &str) -> String {
     finish(host, session);
     let turns = host.items(&format!("/api/events?session={session}&type=Script.continue&limit=1"));
     turns[0]["digest"].as_str().unwrap().to_owned()

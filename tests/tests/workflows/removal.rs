@@ -229,8 +229,8 @@ fn starts_wait_visibly_while_a_component_is_stored_in_chunks() {
     component.extend([0, 0x80, 0x80, 0x40, 1, b'p']);
     component.resize(component.len() + (1 << 20) - 2, 0);
     fs::write(project.handler("work"), component).unwrap();
-    let second_chunk = "key NOT LIKE 'component/%/1'";
-    execute(&project, &format!("ALTER TABLE sprag_state ADD CONSTRAINT refuse CHECK ({second_chunk})"));
+    let second_chunk = "part <> 1";
+    execute(&project, &format!("ALTER TABLE sprag_component ADD CONSTRAINT refuse CHECK ({second_chunk})"));
     let host = project.run();
     call(&host, "a", &json!({ "step": "pay", "value": "paid" }), "1ms");
     let has_check = |text: &str| host.get("/api/health").to_string().contains(text);
@@ -240,8 +240,11 @@ fn starts_wait_visibly_while_a_component_is_stored_in_chunks() {
     });
 
     // The upload can finish only if its first chunk has committed by itself.
-    let first_chunk = "key NOT LIKE 'component/%/0'";
-    execute(&project, &format!("ALTER TABLE sprag_state DROP CONSTRAINT refuse, ADD CHECK ({first_chunk}) NOT VALID"));
+    let first_chunk = "part <> 0";
+    execute(
+        &project,
+        &format!("ALTER TABLE sprag_component DROP CONSTRAINT refuse, ADD CHECK ({first_chunk}) NOT VALID"),
+    );
     assert_eq!(answer(&host, "a").ok(), "paid");
     until("the check recovers", PATIENCE, || (!has_check(text)).then_some(()));
 }

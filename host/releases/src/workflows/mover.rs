@@ -1,23 +1,24 @@
-//! Moves waiting workflows to the version that serves, and purges the old versions that none needs.
+//! After each switch, submits the jobs that move waiting workflows, and purges the old versions that none needs.
 //!
-//! Every host does this after each switch. A move is conditional on the workflow's record, so none needs a leader.
+//! Every host does this. They derive the same job from a switch, so only one runs it.
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
-use sprag_api::{Error, Result};
-use sprag_core::{
-    ids::{Digest, EndpointName, HandlerName},
-    workflow::{StoredWorkflow, Workflow, keys},
-};
+use sprag_api::Result;
+use sprag_core::ids::HandlerName;
 use sprag_endpoints::EndpointDirectory;
 use sprag_runtime::Registry;
-use sprag_worker::{
-    EndpointConfig,
-    handlers::Handlers,
-    workflows::{MoveResult, WorkflowError, WorkflowRecords, move_waiting},
+use sprag_store::jobs::Jobs;
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep},
 };
-use tokio::time::Instant;
 
+use super::{
+    job::{self, MoveWorker},
+    switch::{Switch, current_switches},
+    usage,
+};
 use crate::{
     claims::endpoints_of,
     record::{Release, ReleaseRecord},
@@ -27,12 +28,9 @@ use crate::{
     store::ReleaseStore,
 };
 
-/// A workflow whose wake is nearer than this moves in its own turn.
-const QUIET_TIME: Duration = Duration::from_secs(10);
 /// How often old versions are checked for their last workflow, and how soon a failed pass is repeated.
 const PURGE_INTERVAL: Duration = Duration::from_secs(3_600);
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
-const PAGE: u32 = 200;
 
 pub(crate) struct WorkflowMover {
     pub(crate) registry: Arc<Registry>,
@@ -40,75 +38,86 @@ pub(crate) struct WorkflowMover {
     pub(crate) store: ReleaseStore,
     pub(crate) status: Arc<StatusBoard>,
     pub(crate) directory: EndpointDirectory,
+    pub(crate) jobs: Jobs,
     pub(crate) errors: Arc<StepErrors>,
-}
-
-/// What decides the serving version of a handler that has workflows.
-#[derive(PartialEq)]
-struct Choice {
-    name: HandlerName,
-    serving: Option<Digest>,
-    revision: u64,
-    has_active_canary: bool,
-}
-
-#[derive(Default)]
-struct Moves {
-    moved: u64,
-    kept: u64,
-    first_difference: Option<String>,
 }
 
 impl WorkflowMover {
     pub(crate) async fn run(&self) {
-        let mut handled = Vec::new();
-        let mut next_pass = Instant::now();
+        while self.switches().is_empty() {
+            sleep(POLL_INTERVAL).await;
+        }
+        let worker = MoveWorker {
+            state: self.store.state(),
+            handlers: &*self.router,
+            status: &self.status,
+            directory: &self.directory,
+            finished: Notify::new(),
+        };
+        tokio::join!(self.jobs.serve(&worker), self.follow_switches(&worker.finished));
+    }
+
+    fn switches(&self) -> Vec<Switch> {
+        current_switches(&self.status.applied(), self.directory.now())
+    }
+
+    async fn follow_switches(&self, job_finished: &Notify) {
+        let mut seen = Vec::new();
+        let mut submitted = Vec::new();
+        let mut next_cleanup = Instant::now();
         loop {
-            let choices = self.choices();
-            if !choices.is_empty() && (choices != handled || next_pass <= Instant::now()) {
-                let result = self.pass(choices != handled).await;
-                let has_failed = result.is_err();
-                self.errors.note("move waiting workflows to the serving versions", result);
-                if has_failed {
-                    tokio::time::sleep(RETRY_INTERVAL).await;
-                    continue;
-                }
-                handled = choices;
-                next_pass = Instant::now() + PURGE_INTERVAL;
+            let switches = self.switches();
+            if switches != seen || next_cleanup <= Instant::now() {
+                let result = self.clean_up(&switches).await;
+                next_cleanup = Instant::now() + if result.is_ok() { PURGE_INTERVAL } else { RETRY_INTERVAL };
+                self.errors.note("purge the versions that no workflow needs", result);
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            let result = self.submit_all(&switches, &mut submitted).await;
+            self.errors.note("move waiting workflows to the serving versions", result);
+            seen = switches;
+            tokio::select! {
+                () = sleep(POLL_INTERVAL) => {}
+                () = job_finished.notified() => next_cleanup = Instant::now(),
+            }
         }
     }
 
-    fn choices(&self) -> Vec<Choice> {
-        // A little earlier, so that the router has certainly switched.
-        let settled = self.directory.now().before(POLL_INTERVAL);
-        let record = self.status.record();
-        let with_workflows = record.iter().filter(|(_, release)| release.has_workflows());
-        with_workflows
-            .map(|(name, release)| Choice {
-                name: name.clone(),
-                serving: self.registry.get(name).map(|handler| handler.digest()),
-                revision: release.revision,
-                has_active_canary: release.canary().is_some_and(|canary| canary.is_active(settled)),
-            })
-            .collect()
+    async fn submit_all(&self, switches: &[Switch], submitted: &mut Vec<Switch>) -> Result<()> {
+        submitted.retain(|switch| switches.contains(switch));
+        for switch in switches {
+            if switch.target.is_none() || submitted.contains(switch) || !self.is_on_all_hosts(switch).await? {
+                continue;
+            }
+            // The cleanup may have changed the release, which is then another switch.
+            if let Some(release) =
+                self.store.read().await?.get(&switch.handler).filter(|it| it.revision == switch.revision)
+            {
+                for endpoint in endpoints_of(&self.registry, &switch.handler) {
+                    job::submit(&self.jobs, self.store.state(), &endpoint, switch, release).await?;
+                }
+            }
+            submitted.push(switch.clone());
+        }
+        Ok(())
     }
 
-    async fn pass(&self, has_switched: bool) -> Result<()> {
+    /// Until then, a host can start workflows on the old version behind the job's cursor.
+    async fn is_on_all_hosts(&self, switch: &Switch) -> Result<bool> {
+        let hosts = self.status.hosts_of(&switch.handler).await?;
+        let mut serving = hosts.iter().map(|(_, status)| status).filter(|status| status.serving.is_some());
+        Ok(serving.all(|status| status.revision == switch.revision && status.serving == switch.serving))
+    }
+
+    async fn clean_up(&self, switches: &[Switch]) -> Result<()> {
         let add_endpoints = |record: &mut ReleaseRecord| {
             self.add_endpoints(record);
             Ok(())
         };
         self.store.update(&[], add_endpoints).await?;
-        if has_switched {
-            for endpoint in self.directory.endpoints() {
-                if self.router.stored_workflows(&endpoint.name).is_some() {
-                    self.move_all(endpoint).await?;
-                }
-            }
-        }
         for (name, release) in &self.store.read().await? {
+            for endpoint in &release.workflow_endpoints {
+                usage::remove_stale_moves(self.store.state(), endpoint, switches).await?;
+            }
             self.purge(name, release).await?;
         }
         Ok(())
@@ -121,48 +130,6 @@ impl WorkflowMover {
         }
     }
 
-    async fn move_all(&self, endpoint: &EndpointConfig) -> Result<()> {
-        let mut moves = Moves::default();
-        let mut after = None;
-        loop {
-            let mut page = WorkflowRecords(endpoint).page(keys::RECORDS, after.as_deref()).await?;
-            for stored in &page {
-                self.move_one(endpoint, stored, &mut moves).await?;
-            }
-            let Some(last) = page.pop() else { break };
-            after = Some(last.key);
-        }
-        let Moves { moved, kept, first_difference } = moves;
-        if moved + kept > 0 {
-            tracing::info!(
-                endpoint = %endpoint.name,
-                moved,
-                kept,
-                first_difference,
-                "replayed the waiting workflows; those that do not fit the serving version keep their own"
-            );
-        }
-        Ok(())
-    }
-
-    async fn move_one(&self, endpoint: &EndpointConfig, stored: &StoredWorkflow, moves: &mut Moves) -> Result<()> {
-        let busy_until = || self.directory.now_at(endpoint).after(QUIET_TIME);
-        match move_waiting(endpoint, &*self.router, stored, &busy_until).await {
-            Ok(MoveResult::Moved) => moves.moved += 1,
-            Ok(MoveResult::Kept(difference)) => {
-                moves.kept += 1;
-                moves.first_difference.get_or_insert(difference);
-            }
-            Ok(MoveResult::Unchanged) => {}
-            Err(WorkflowError::Store(error)) => return Err(error.into()),
-            Err(error) => {
-                let session = stored.workflow.as_ref().map(|workflow| workflow.session.as_str());
-                tracing::warn!(endpoint = %endpoint.name, session, %error, "cannot replay a waiting workflow");
-            }
-        }
-        Ok(())
-    }
-
     async fn purge(&self, name: &HandlerName, seen: &Release) -> Result<()> {
         let mut unused = seen.kept_for_workflows();
         if unused.is_empty() {
@@ -171,7 +138,7 @@ impl WorkflowMover {
         let hosts = self.status.hosts_of(name).await?;
         let mut needed: HashSet<String> = hosts.into_iter().filter_map(|(_, status)| status.serving).collect();
         for endpoint in &seen.workflow_endpoints {
-            self.collect_digests(endpoint, &mut needed).await?;
+            needed.extend(usage::needed_digests(self.store.state(), endpoint).await?);
         }
         unused.retain(|number| seen.versions.get(number).is_some_and(|version| !needed.contains(&version.digest)));
         // After any change of the release, a workflow may have started on one of them.
@@ -182,24 +149,5 @@ impl WorkflowMover {
             Ok(())
         };
         self.store.update(&[], remove).await
-    }
-
-    /// Workflows are in the engine's own store, so this also reads the endpoints of other hosts.
-    async fn collect_digests(&self, endpoint: &EndpointName, digests: &mut HashSet<String>) -> Result<()> {
-        let mut after = None;
-        loop {
-            let rows = self.store.state().store().state_scan(endpoint, keys::RECORDS, after.as_deref(), PAGE).await?;
-            if rows.is_empty() {
-                return Ok(());
-            }
-            for (key, row) in rows {
-                let workflow = Workflow::decode(&row.value)
-                    .map_err(|error| Error::Invalid(format!("the stored workflow {key} is unreadable: {error}")))?;
-                if workflow.is_running() {
-                    digests.extend(workflow.version.map(|version| version.digest));
-                }
-                after = Some(key);
-            }
-        }
     }
 }

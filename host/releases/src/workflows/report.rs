@@ -1,14 +1,18 @@
 //! Counts the running workflows that fit a version, before a command switches to it.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use sprag_api::{
     Error, Result,
     releases::{UnfitWorkflow, WorkflowFit},
 };
-use sprag_core::workflow::{Workflow, keys};
+use sprag_core::workflow::Workflow;
 use sprag_endpoints::EndpointDirectory;
 use sprag_runtime::{Handler, Registry};
+use sprag_store::{
+    query::Page,
+    workflows::{GroupCount, WorkflowQuery},
+};
 use sprag_worker::{
     EndpointConfig,
     handlers::Handlers,
@@ -18,7 +22,7 @@ use tokio::time::Instant;
 
 use crate::{claims::endpoints_of, record::ReleaseRecord};
 
-/// A command replays for this long, and then only counts. The mover replays the rest.
+/// A command replays for this long, and takes the number of the others from the index.
 const REPLAY_TIME: Duration = Duration::from_secs(10);
 
 pub(crate) struct FitReporter {
@@ -54,17 +58,53 @@ impl FitReporter {
         let mut report = WorkflowFit::default();
         for name in endpoints_of(&self.registry, handler.name()) {
             let endpoint = self.directory.endpoint(&name)?;
-            let mut after = None;
-            loop {
-                let mut page = WorkflowRecords(endpoint).page(keys::RECORDS, after.as_deref()).await?;
-                for workflow in page.iter().filter_map(|stored| stored.workflow.as_ref()) {
-                    count(&mut report, endpoint, &*self.router, workflow, handler, deadline).await?;
+            let running = WorkflowQuery::running(vec![name]);
+            let mut cohorts: BTreeMap<_, u64> = BTreeMap::new();
+            for GroupCount { group, count, .. } in endpoint.store.workflow_groups(&running).await? {
+                let is_declared = handler.info().workflows.iter().any(|it| it.event_type == group.event_type);
+                if group.digest == Some(handler.digest().to_string()) {
+                    report.fit += count;
+                } else if is_declared || group.handler.as_ref() == Some(handler.name()) {
+                    *cohorts.entry((group.event_type, group.digest)).or_default() += count;
                 }
-                let Some(last) = page.pop() else { break };
-                after = Some(last.key);
+            }
+            for ((event_type, digest), size) in cohorts {
+                let query = WorkflowQuery { event_type: Some(event_type), digest, ..running.clone() };
+                if let Some(replayed) = self.replay(&mut report, endpoint, &query, handler, deadline).await? {
+                    report.unchecked += size.saturating_sub(replayed);
+                }
             }
         }
         Ok(Some(report).filter(|report| *report != WorkflowFit::default()))
+    }
+
+    /// If the deadline passes, returns how many workflows it has replayed.
+    async fn replay(
+        &self,
+        report: &mut WorkflowFit,
+        endpoint: &EndpointConfig,
+        query: &WorkflowQuery,
+        handler: &Handler,
+        deadline: Instant,
+    ) -> Result<Option<u64>> {
+        let mut page = Page::default();
+        let mut replayed = 0;
+        loop {
+            let listing = endpoint.store.workflow_records(query, &page).await?;
+            for row in listing.items {
+                if Instant::now() >= deadline {
+                    return Ok(Some(replayed));
+                }
+                if let Some(workflow) = WorkflowRecords(endpoint).decode(row.key, Some(row.stored))?.workflow {
+                    count(report, endpoint, &*self.router, &workflow, handler).await?;
+                }
+                replayed += 1;
+            }
+            page.after = listing.next;
+            if page.after.is_none() {
+                return Ok(None);
+            }
+        }
     }
 }
 
@@ -74,21 +114,7 @@ async fn count(
     handlers: &dyn Handlers,
     workflow: &Workflow,
     handler: &Handler,
-    deadline: Instant,
 ) -> Result<()> {
-    let Some(own) = workflow.version.as_ref().filter(|_| workflow.is_running()) else { return Ok(()) };
-    let is_declared = handler.info().workflows.iter().any(|definition| definition.event_type == workflow.event_type);
-    if own.handler != *handler.name() && !is_declared {
-        return Ok(());
-    }
-    if own.digest == handler.digest().to_string() {
-        report.fit += 1;
-        return Ok(());
-    }
-    if Instant::now() >= deadline {
-        report.unchecked += 1;
-        return Ok(());
-    }
     let difference = match check_fit(endpoint, handlers, workflow, handler).await {
         Ok(Fit::Fits(_)) => {
             report.fit += 1;

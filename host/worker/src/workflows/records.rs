@@ -43,7 +43,7 @@ impl WorkflowRecords<'_> {
         }
     }
 
-    pub(super) fn decode(self, key: String, found: Option<Versioned>) -> Result<StoredWorkflow, Error> {
+    pub fn decode(self, key: String, found: Option<Versioned>) -> Result<StoredWorkflow, Error> {
         let workflow = found.as_ref().map(|found| Workflow::decode(&found.value)).transpose();
         let workflow =
             workflow.map_err(|error| Error::Invalid(format!("the stored workflow {key} is unreadable: {error}")))?;

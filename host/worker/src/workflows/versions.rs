@@ -1,4 +1,5 @@
-//! Chooses the version that continues a workflow: the one that serves its session if that fits, or else its own.
+//! Chooses the version that continues a workflow: the first that fits of the one that serves its session, the one that
+//! a shared move has given it, and the one in its record.
 
 use std::sync::Arc;
 
@@ -8,6 +9,7 @@ use sprag_core::{
     workflow::{Mismatch, PinnedVersion, Workflow, kind},
 };
 use sprag_runtime::RunInput;
+use sprag_store::workflows::VersionMoves;
 
 use super::{
     error::WorkflowError,
@@ -118,6 +120,11 @@ impl WorkflowServices {
                 own.unfit = Some(version.digest);
             }
         }
+        if handler.is_none()
+            && let Some(loaded) = Box::pin(self.load_moved(workflow, &mut own, delivery)).await?
+        {
+            return Ok(loaded);
+        }
         let handler = match handler {
             Some(handler) => handler,
             None => self
@@ -128,6 +135,34 @@ impl WorkflowServices {
         };
         let instance = self.replay_own(&*handler, workflow, idle, delivery).await;
         Ok(Loaded { handler, version: own, instance })
+    }
+
+    /// A shared move does not prove that this workflow fits, so the journal is compared again.
+    async fn load_moved(
+        &self,
+        workflow: &Workflow,
+        own: &mut PinnedVersion,
+        delivery: &RunInput,
+    ) -> Result<Option<Loaded>, WorkflowError> {
+        if workflow.version.as_ref().is_some_and(|version| version.unfit.is_some()) {
+            return Ok(None);
+        }
+        let handlers = &*self.handlers;
+        let (moves, _) = VersionMoves::read(&*self.config.store, &self.config.name).await?;
+        let moved = moved_version(handlers, &moves, workflow).await?;
+        let Some((handler, mut version)) = moved.filter(|(_, it)| own.unfit.as_ref() != Some(&it.digest)) else {
+            return Ok(None);
+        };
+        let order = HashOrder::compare(self.records(), handlers, workflow, &*handler, &version, delivery).await?;
+        if let Ok(instance) = self.replay_on(&*handler, workflow, delivery, Purpose::Continue).await? {
+            if order.is_kept_by(&instance) {
+                version.unfit = own.unfit.take();
+                return Ok(Some(Loaded { handler, version, instance: Ok(instance) }));
+            }
+            instance.function.close().await;
+        }
+        own.unfit.get_or_insert(version.digest);
+        Ok(None)
     }
 
     /// Continues on the version that wrote the journal, with an idle instance if one fits.
@@ -172,6 +207,26 @@ pub fn serving_version(
     let Resolved::Handler(handler) = handlers.select_version(endpoint, resolved, subject) else { return None };
     let version = version_of(&*handler, event_type)?;
     Some((handler, version))
+}
+
+/// The version that a shared move has given the workflow, if it still loads. Release 0.4.0 can have purged it.
+pub(super) async fn moved_version(
+    handlers: &dyn Handlers,
+    moves: &VersionMoves,
+    workflow: &Workflow,
+) -> Result<Option<(Arc<dyn Handler>, PinnedVersion)>, WorkflowError> {
+    let Some(own) = workflow.version.as_ref().filter(|own| own.unfit.is_none()) else { return Ok(None) };
+    let Some(moved) = moves.0.iter().find(|it| it.event_type == workflow.event_type && it.from == own.digest) else {
+        return Ok(None);
+    };
+    match handlers.stored_version(&moved.handler, &moved.to).await {
+        Ok(handler) => Ok(version_of(&*handler, &workflow.event_type).map(|version| (handler, version))),
+        Err(VersionError::Store(text)) => Err(WorkflowError::Interrupted { text, store_failed: true }),
+        Err(VersionError::Unloadable(error)) => {
+            tracing::debug!(handler = %moved.handler, digest = moved.to, error, "a workflow keeps its earlier version");
+            Ok(None)
+        }
+    }
 }
 
 fn unavailable(version: &PinnedVersion, error: VersionError) -> WorkflowError {

@@ -2,11 +2,12 @@
 
 use std::{sync::Arc, time::Duration};
 
-use sprag_core::workflow::keys;
+use sprag_core::{ids::Digest, workflow::keys};
+use sprag_store::{Error, workflows::VersionMoves};
 use sprag_worker::{
     EndpointConfig,
     handlers::Handlers,
-    workflows::{MoveResult, WorkflowError, WorkflowRecords, move_waiting},
+    workflows::{MoveMode, MoveTotals, WorkflowMove, WorkflowRecords},
 };
 use tokio::time::sleep;
 
@@ -27,13 +28,16 @@ pub(in crate::simulation) async fn run(config: EndpointConfig, handlers: Arc<dyn
 }
 
 /// Unlike a real host, it also moves a workflow just before its wake, so that moves and turns conflict.
-async fn move_all(config: &EndpointConfig, handlers: &dyn Handlers, trace: &Trace) -> Result<(), WorkflowError> {
-    for stored in WorkflowRecords(config).page(keys::RECORDS, None).await? {
-        match move_waiting(config, handlers, &stored, &sprag_clock::now).await? {
-            MoveResult::Moved => trace.count(MOVED),
-            MoveResult::Kept(_) => trace.count(KEPT),
-            MoveResult::Unchanged => {}
-        }
+async fn move_all(config: &EndpointConfig, handlers: &dyn Handlers, trace: &Trace) -> Result<(), Error> {
+    let records = WorkflowRecords(config).page(keys::RECORDS, None).await?;
+    let earlier_moves = &VersionMoves::default();
+    for (number, mode) in [(1, MoveMode::Shared), (2, MoveMode::Individual)] {
+        let target = &Digest([number; 32]).to_string();
+        let mut totals = MoveTotals::default();
+        let batch = WorkflowMove { config, handlers, target, earlier_moves, busy_until: &sprag_clock::now };
+        batch.run(records.clone(), &mut Some(mode), &mut totals).await?;
+        (0..totals.moved).for_each(|_| trace.count(MOVED));
+        (0..totals.kept).for_each(|_| trace.count(KEPT));
     }
     Ok(())
 }
