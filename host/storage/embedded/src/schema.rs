@@ -8,7 +8,11 @@
 //! a busy file writes next to where it wrote before; what must be found by a text is found through the first eight bytes of a hash of
 //! it, because an index of small integers stays in the cache where an index of texts would not. A hit compares the text in the row.
 
-use rusqlite::{Connection, OptionalExtension as _};
+use std::path::Path;
+
+use rusqlite::{Connection, OptionalExtension as _, Transaction, TransactionBehavior};
+
+use crate::temp_files::with_temp_files;
 
 /// The version that this binary writes.
 pub const VERSION: i64 = 11;
@@ -55,8 +59,20 @@ pub(crate) fn migrate(connection: &mut Connection) -> Result<(), Error> {
     let Some(missing) = usize::try_from(found).ok().and_then(|done| STEPS.get(done..)) else {
         return Err(Error::Newer { found });
     };
+    match connection.path().map(Path::new).and_then(Path::parent) {
+        // A new index sorts its whole table, which may not fit in memory.
+        Some(directory) if (1..VERSION).contains(&found) => {
+            tracing::info!(from = found, to = VERSION, "migrating the database; a large one can take minutes");
+            with_temp_files(connection, directory, || run_steps(connection, found, missing))?;
+        }
+        _ => run_steps(connection, found, missing)?,
+    }
+    Ok(())
+}
+
+fn run_steps(connection: &Connection, found: i64, missing: &[&str]) -> rusqlite::Result<()> {
     for (number, step) in (found + 1..).zip(missing) {
-        let transaction = connection.transaction_with_behavior(rusqlite::TransactionBehavior::Immediate)?;
+        let transaction = Transaction::new_unchecked(connection, TransactionBehavior::Immediate)?;
         transaction.execute_batch(step)?;
         transaction
             .execute("INSERT OR REPLACE INTO counter (name, value) VALUES ('readable_from', ?1)", [READABLE_FROM])?;

@@ -10,7 +10,7 @@ use sprag_clock::Instant;
 use sprag_store::Error;
 use tokio::sync::oneshot;
 
-use crate::{Engine, error::Stop, messages, writer::BetweenGroups};
+use crate::{Engine, error::Stop, messages, temp_files::with_temp_files, writer::BetweenGroups};
 
 /// How long the first checkpoint waits for readers. Writes wait with it, so it starts short and doubles.
 const FIRST_WAIT: Duration = Duration::from_millis(50);
@@ -82,11 +82,7 @@ impl Engine {
 /// The temporary copy goes to an unnamed file in `directory`, whose free space the caller knows. By default it would
 /// be held in memory.
 fn vacuum(connection: &Connection, directory: &Path) -> rusqlite::Result<()> {
-    connection.pragma_update(None, "temp_store_directory", directory.to_string_lossy().as_ref())?;
-    connection.pragma_update(None, "temp_store", "FILE")?;
-    let result = connection.execute_batch("VACUUM");
-    connection.pragma_update(None, "temp_store", "MEMORY")?;
-    result
+    with_temp_files(connection, directory, || connection.execute_batch("VACUUM"))
 }
 
 /// Moves the log into the file and truncates both. Returns false if a reader has prevented that for `wait`.
