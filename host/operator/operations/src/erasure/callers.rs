@@ -30,6 +30,7 @@ impl Job<'_> {
             }));
             callers.push((caller, calls));
         }
+        self.report.callers.sort_by(|a, b| (&a.endpoint, &a.session).cmp(&(&b.endpoint, &b.session)));
         if self.erases && !callers.is_empty() {
             // A call that was sent during the scan must not run after its caller has seen it fail.
             self.stop_sessions().await?;
