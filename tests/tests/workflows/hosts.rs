@@ -99,6 +99,9 @@ fn an_unfit_workflow_keeps_its_version_until_it_ends() {
     host.kill();
     let host = place.run();
     until("version 1 is purged", PATIENCE, || (stored_versions(&host) == newest).then_some(()));
+    let database = rusqlite::Connection::open(place.database()).unwrap();
+    let count = || database.query_row("SELECT count(DISTINCT id) FROM sprag_component", [], |row| row.get(0));
+    until("only their components are left", PATIENCE, || (count() == Ok(10)).then_some(()));
 }
 
 #[test]
