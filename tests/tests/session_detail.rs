@@ -112,9 +112,9 @@ fn a_session_is_found_behind_more_events_than_a_search_reads() {
     let detail = place.sprag(&["sessions", "show", "order-1", "--json"]).done().json();
     assert_eq!(fields(&detail["events"]["items"], "event_id"), ["tail", "batch-end", OLD]);
     assert_eq!(host.get("/api/events?session=order-1"), detail["events"]);
-    let abbreviated = place.sprag(&["events", "show", &OLD[..12]]);
+    let abbreviated = place.sprag(&["resubmit", &OLD[..12]]);
     assert!(abbreviated.stderr.contains("only recent events were searched"), "{abbreviated:?}");
-    assert!(place.sprag(&["events", "--id", &OLD[..12], "--json"]).done().stdout.contains(OLD));
+    assert!(place.sprag(&["events", "show", &OLD[..12], "--json"]).done().stdout.contains(OLD));
 
     let database = rusqlite::Connection::open(place.database()).unwrap();
     let count = "SELECT count(*) FROM sprag_session_event WHERE session = 'order-1'";

@@ -2,17 +2,19 @@
 
 use rusqlite::Connection;
 use sprag_core::ids::EndpointName;
-use sprag_store::query::{Listing, Page, RecordingRow};
+use sprag_store::query::{Listing, Page, RecordingRow, RecordingScope};
 
 use crate::{
     error::ReadFailure,
     tracking::{endpoint_id, optional_text},
 };
 
-/// CROSS JOIN makes the planner start from `kept`, in which most events have no row.
-const RECORDINGS: &str = "SELECT k.event, p.name, e.event_id, e.session, k.recording \
-    FROM kept k CROSS JOIN event e ON e.id = k.event CROSS JOIN endpoint p ON p.id = e.endpoint \
-    WHERE k.event > ?1 AND k.recording IS NOT NULL ORDER BY k.event LIMIT ?2";
+/// The condition must equal that of the index.
+const CROSS_SESSION: &str = r#"kept INDEXED BY sprag_cross_session_recording
+  WHERE recording IS NOT NULL AND (CAST(substr(recording, 1, 13) AS TEXT) <> '{"version":1,'
+  OR instr(replace(CAST(recording AS TEXT),
+    '"$session/' || replace(replace(replace(coalesce(session, ''), '%', '%25'), '/', '%2F'), '\', '%5C') || '/', ''),
+    '"$session/') > 0)"#;
 
 /// The expressions must equal those of the index.
 const CALL_RECORDS: &str = r#"WITH RECURSIVE bucket(n) AS (SELECT 0 UNION ALL SELECT n + 1 FROM bucket WHERE n < 63)
@@ -24,8 +26,21 @@ const CALL_RECORDS: &str = r#"WITH RECURSIVE bucket(n) AS (SELECT 0 UNION ALL SE
     ELSE substr(value, 16, 18) END = ?2
   AND endpoint = ?1"#;
 
-pub(crate) fn recordings(connection: &Connection, page: &Page) -> Result<Listing<RecordingRow>, ReadFailure> {
-    let mut statement = connection.prepare_cached(RECORDINGS)?;
+pub(crate) fn recordings(
+    connection: &Connection,
+    scope: RecordingScope,
+    page: &Page,
+) -> Result<Listing<RecordingRow>, ReadFailure> {
+    let source = match scope {
+        RecordingScope::All => "kept WHERE recording IS NOT NULL",
+        RecordingScope::CrossSession => CROSS_SESSION,
+    };
+    // CROSS JOIN makes the planner start from `kept`, in which most events have no row.
+    let mut statement = connection.prepare_cached(&format!(
+        "SELECT k.event, p.name, e.event_id, e.session, k.recording FROM (SELECT event, recording FROM {source}) k \
+         CROSS JOIN event e ON e.id = k.event CROSS JOIN endpoint p ON p.id = e.endpoint \
+         WHERE k.event > ?1 ORDER BY k.event LIMIT ?2"
+    ))?;
     let rows = statement.query_map((page.after_id()?.unwrap_or(0), page.rows_to_read()?), |row| {
         let found = RecordingRow {
             endpoint: row.get::<_, String>(1)?.into(),

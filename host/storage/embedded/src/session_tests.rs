@@ -8,7 +8,7 @@ use std::sync::{
 };
 
 use rusqlite::Connection;
-use sprag_store::query::{EventFilter, Page};
+use sprag_store::query::{EventFilter, Page, RecordingScope};
 
 use crate::{erasure_reads, listings, schema, session_index, session_messages};
 
@@ -89,7 +89,7 @@ fn count_instructions(connection: &Connection) -> u64 {
     let old = listings::events(connection, &of_session("1"), &page).unwrap();
     assert_eq!((old.items.len(), old.next), (1, None));
     assert_eq!(listings::events(connection, &of_session("busy"), &page).unwrap().items.len(), 5);
-    assert_eq!(erasure_reads::recordings(connection, &page).unwrap().items, []);
+    assert_eq!(erasure_reads::recordings(connection, RecordingScope::CrossSession, &page).unwrap().items, []);
     assert_eq!(erasure_reads::call_records(connection, &"shop".into(), &[format!("{:016}", 1)]).unwrap().len(), 1);
     assert_eq!(session_messages::scheduled(connection, 1, &"1".into()).unwrap().len(), 1);
     connection.progress_handler(0, None::<fn() -> bool>).unwrap();
@@ -99,16 +99,18 @@ fn count_instructions(connection: &Connection) -> u64 {
 #[test]
 fn an_old_session_costs_the_same_behind_more_history() {
     let connection = open();
-    let calls_and_timers = r#"INSERT OR IGNORE INTO state (endpoint, key, version, value)
+    let other_rows = r#"INSERT OR IGNORE INTO state (endpoint, key, version, value)
         SELECT 1, format('$sprag/call/%032d', id), id, CAST(format('{"fingerprint":"%016d"}', id) AS BLOB)
         FROM event WHERE id % 8 = 1;
+        INSERT OR IGNORE INTO kept (event, session, header, body, recording) SELECT id, session, X'', X'',
+        CAST(format('{"version":1,"reads":[["$session/%s/k",null]]}', session) AS BLOB) FROM event WHERE outcome = 2;
         INSERT OR IGNORE INTO message (seq, entity, state, session, id_hash, enqueued_at, deliveries, flags, size,
         header, body) SELECT id, 1, 1, session, id % 3, 0, 0, 0, 0, X'', X'' FROM event WHERE id % 8 = 1"#;
     let costs = [(1, 4_096), (4_097, 24_576)].map(|(first, last)| {
         let columns = "n, iif(n % 2, n, 'busy'), CASE n % 20 WHEN 3 THEN NULL WHEN 5 THEN 2 ELSE 1 END, n";
         insert(&connection, first, last, columns);
         session_index::after_insert(&connection, last.into()).unwrap();
-        connection.execute_batch(calls_and_timers).unwrap();
+        connection.execute_batch(other_rows).unwrap();
         count_instructions(&connection)
     });
     assert!(costs[1] < costs[0] * 5 / 4, "{costs:?}");

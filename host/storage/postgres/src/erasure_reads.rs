@@ -2,6 +2,7 @@
 
 use sprag_core::ids::EndpointName;
 use sprag_sql::common::row::{Position, Row, number, state_key};
+use sprag_store::query::RecordingScope;
 
 use crate::{
     connections::Connection,
@@ -10,9 +11,12 @@ use crate::{
     listings::has_index,
 };
 
-/// Oldest first, so that an event that changes during the scan moves to the part that is still to be read.
-const RECORDINGS: &str = "SELECT at, hash, endpoint, event_id, session, recording FROM sprag_event \
-    WHERE kept_header IS NOT NULL AND at >= $1 AND (at > $1 OR hash > $2) ORDER BY at, hash LIMIT $3";
+/// The condition of `sprag_cross_session_recording`: a session's key remains when the own session's prefix is removed.
+/// A backslash becomes text that no prefix has, because it could match an escape in another session's key.
+const CROSS_SESSION: &str = r#"recording IS NOT NULL AND (substr(recording, 1, 13) <> '{"version":1,'
+  OR strpos(replace(encode(recording, 'escape'),
+    '"$session/' || replace(replace(replace(coalesce(session, ''), '%', '%25'), '/', '%2F'), chr(92), '%5C') || '/',
+    ''), '"$session/') > 0)"#;
 
 /// Records from before schema 10 have no owner. With this many of them, a scan is faster than reading each.
 const MAX_UNOWNED: u16 = 256;
@@ -25,8 +29,21 @@ const CALL_RECORDS: &str = "WITH calls AS NOT MATERIALIZED (SELECT * FROM sprag_
     WHERE call_owner = ANY (ARRAY(SELECT substr(o, 1, 256) FROM unnest($2::bytea[]) o)) \
     UNION ALL (SELECT false, key, endpoint = $1 FROM calls WHERE call_owner IS NULL LIMIT $3)";
 
-pub(crate) async fn recordings(connection: Connection<'_>, (at, key): Position, limit: i64) -> Result<Vec<Row>, Fault> {
-    convert(connection.rows(RECORDINGS, &[&at, &key, &limit]).await?)
+/// Oldest first, so that an event that changes during the scan moves to the part that is still to be read.
+pub(crate) async fn recordings(
+    connection: Connection<'_>,
+    scope: RecordingScope,
+    (at, key): Position,
+    limit: i64,
+) -> Result<Vec<Row>, Fault> {
+    let is_indexed =
+        scope == RecordingScope::CrossSession && has_index(connection, "sprag_cross_session_recording").await?;
+    let condition = if is_indexed { CROSS_SESSION } else { "kept_header IS NOT NULL" };
+    let sql = format!(
+        "SELECT at, hash, endpoint, event_id, session, recording FROM sprag_event \
+         WHERE {condition} AND at >= $1 AND (at > $1 OR hash > $2) ORDER BY at, hash LIMIT $3"
+    );
+    convert(connection.rows(&sql, &[&at, &key, &limit]).await?)
 }
 
 pub(crate) async fn call_records(

@@ -4,11 +4,17 @@ use std::future::{Ready, ready};
 
 use sprag_core::ids::EndpointName;
 use sprag_sql::common::row::{Position, Row};
+use sprag_store::query::RecordingScope;
 
 use crate::{connections::Connection, fault::Fault, script::Script};
 
 /// Pages through all events by their key, so every position has the time 0.
-pub(crate) async fn recordings(connection: &mut Connection, (_, key): Position, limit: i64) -> Result<Vec<Row>, Fault> {
+pub(crate) async fn recordings(
+    connection: &mut Connection,
+    _: RecordingScope,
+    (_, key): Position,
+    limit: i64,
+) -> Result<Vec<Row>, Fault> {
     let mut script = Script::default();
     let limit = script.place(limit.into());
     let key = script.hash(key.into());

@@ -9,6 +9,14 @@ use crate::{
     paging::{Listing, Page},
 };
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RecordingScope {
+    All,
+    /// At least the recordings that name a `$session/` key of another session than their own, and those in another
+    /// format than version 1. Both are rare, so stores can index them.
+    CrossSession,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordingRow {
     pub endpoint: EndpointName,
@@ -24,7 +32,7 @@ pub trait Erase: Send + Sync + 'static {
     async fn erase_events(&self, endpoint: &EndpointName, ids: &[EventId]) -> Result<(), Error>;
 
     /// Lists the recordings of all endpoints, in any order. A page may be empty and still have a `next`.
-    async fn recordings(&self, page: &Page) -> Result<Listing<RecordingRow>, Error>;
+    async fn recordings(&self, scope: RecordingScope, page: &Page) -> Result<Listing<RecordingRow>, Error>;
 
     /// The state keys of the call records that have one of these owners. A record's owner is its session if it names
     /// one, and otherwise its fingerprint. The result can include other keys, so the caller must check each record.

@@ -73,7 +73,7 @@ pub mod prelude {
 pub mod query {
     pub use crate::{
         actions::{AuditEntry, AuditFilter, AuditRow},
-        erase::RecordingRow,
+        erase::{RecordingRow, RecordingScope},
         events::{EVENTS_READ, EventFilter, EventRow},
         failures::{FailureGroup, FailureGroups, GroupPage},
         inbox_records::{InboxFilter, InboxRow, LeaseRow},

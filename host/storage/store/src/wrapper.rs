@@ -90,7 +90,7 @@ forward! {
     }
     Erase {
         erase_events(endpoint: &EndpointName, ids: &[EventId]) -> ();
-        recordings(page: &Page) -> Listing<RecordingRow>;
+        recordings(scope: RecordingScope, page: &Page) -> Listing<RecordingRow>;
         find_call_records(endpoint: &EndpointName, owners: &[String]) -> Option<Vec<String>>;
         erase_recordings(endpoint: &EndpointName, ids: &[EventId]) -> ();
         count_actions(session: &SessionId) -> u64;

@@ -8,10 +8,11 @@ use sprag_core::{
     effect::{HistoryKind, OutcomeWrite, StoreWrite},
     ids::{ActionId, EventId},
     outcome::Outcome,
+    session_keys,
 };
 use sprag_store::{
     NewAction, Try,
-    query::{AuditEntry, Page},
+    query::{AuditEntry, Page, RecordingScope},
 };
 
 use super::{
@@ -90,7 +91,7 @@ pub async fn recordings_and_call_records_are_found(store: &Subject) {
     let mut found = Vec::new();
     let mut page = Page { after: None, limit: 1 };
     loop {
-        let listing = store.recordings(&page).await.expect("read");
+        let listing = store.recordings(RecordingScope::All, &page).await.expect("read");
         for row in listing.items {
             assert_eq!((row.endpoint, row.session), (endpoint(), Some("s".into())));
             found.push(format!("{}={}", row.event_id, String::from_utf8_lossy(&row.recording)));
@@ -102,6 +103,21 @@ pub async fn recordings_and_call_records_are_found(store: &Subject) {
     }
     found.sort();
     assert_eq!(found, ["a=1", "c=3", "d=4"]);
+
+    // These own sessions resemble the other one, or its escaped forms.
+    let pairs = [(None, "x"), (Some("x"), "xy"), (Some("x"), "x/y"), (Some("x%2Fy"), "x/y"), (Some("\\n"), "\n")];
+    for (index, (own, other)) in pairs.into_iter().enumerate() {
+        let id = format!("cross-{index}");
+        let keys = [own.unwrap_or("none"), other].map(|session| session_keys::prefix(&session.into()) + "key");
+        let recording = Some(format!(r#"{{"version":1,"reads":{keys:?}}}"#).into());
+        let session = own.map(Into::into);
+        let keep = Some(Box::new(sprag_core::message::Message { session_id: session.clone(), ..message(&id) }));
+        let outcome = Some(OutcomeWrite { session, keep, ..outcome(&id, Outcome::Completed) });
+        write(store, StoreWrite { outcome, recording, ..record(&[&id]) }).await;
+    }
+    // The earlier recordings count too, because their format is unknown.
+    let listing = store.recordings(RecordingScope::CrossSession, &Page::default()).await.expect("read");
+    assert_eq!(listing.items.len(), found.len() + pairs.len());
 
     // Stores find the owner by the field names in the encoded record, which ids and replies can also contain.
     let odd = "é\0\\,\"session\":\"x\",\"progress\":";

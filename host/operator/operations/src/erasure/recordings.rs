@@ -4,7 +4,7 @@ use sprag_api::Result;
 use sprag_replay::Recording;
 use sprag_store::{
     Store,
-    query::{Page, RecordingRow},
+    query::{Page, RecordingRow, RecordingScope},
 };
 
 use super::Job;
@@ -16,9 +16,10 @@ impl Job<'_> {
     /// The whole recording is erased, because the run may have copied the value into any of its effects.
     pub(super) async fn visit_recordings(&mut self, store: &dyn Store) -> Result<()> {
         let prefixes = self.prefixes();
+        let scope = if self.requested_prefixes.is_empty() { RecordingScope::CrossSession } else { RecordingScope::All };
         let mut page = Page { after: None, limit: PAGE_SIZE };
         loop {
-            let listing = store.recordings(&page).await?;
+            let listing = store.recordings(scope, &page).await?;
             for RecordingRow { endpoint, event_id, session, recording } in listing.items {
                 if self.selection.has_session(session.as_ref()) {
                     continue;

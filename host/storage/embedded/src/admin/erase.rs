@@ -7,7 +7,7 @@ use sprag_entities::{EntityIndex, Topology};
 use sprag_macros::async_trait;
 use sprag_store::{
     Erase, Error,
-    query::{Listing, Page, RecordingRow},
+    query::{Listing, Page, RecordingRow, RecordingScope},
 };
 
 use crate::{
@@ -214,9 +214,9 @@ impl Erase for Engine {
         self.change_events(endpoint, ids, purge::delete_event).await
     }
 
-    async fn recordings(&self, page: &Page) -> Result<Listing<RecordingRow>, Error> {
+    async fn recordings(&self, scope: RecordingScope, page: &Page) -> Result<Listing<RecordingRow>, Error> {
         let page = page.clone();
-        Ok(self.shared.read_long(move |db| erasure_reads::recordings(db, &page)).await?)
+        Ok(self.shared.read_long(move |db| erasure_reads::recordings(db, scope, &page)).await?)
     }
 
     async fn find_call_records(

@@ -48,3 +48,11 @@ DROP INDEX message_id;
 CREATE INDEX message_id ON message (id_hash, CASE WHEN state = 0 OR id_hash <> 0 THEN 0 ELSE coalesce(session, '') END);
 CREATE INDEX sprag_message_session ON message (CASE WHEN state = 0 THEN 0 ELSE coalesce(session, '') END)
   WHERE id_hash <> 0;
+
+-- Recordings that still name a session's key when their own session's prefix is removed, or have another format. A
+-- backslash becomes text that no prefix has, because it could match a JSON escape in another session's key.
+CREATE INDEX sprag_cross_session_recording ON kept (event)
+  WHERE recording IS NOT NULL AND (CAST(substr(recording, 1, 13) AS TEXT) <> '{"version":1,'
+  OR instr(replace(CAST(recording AS TEXT),
+    '"$session/' || replace(replace(replace(coalesce(session, ''), '%', '%25'), '/', '%2F'), '\', '%5C') || '/', ''),
+    '"$session/') > 0);

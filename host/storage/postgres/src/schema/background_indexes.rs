@@ -32,6 +32,14 @@ const INDEXES: &[Index] = &[
         definition: "(hashtext(session), (outcome IS NULL), at) \
              WHERE session IS NOT NULL AND coalesce(outcome, 'completed') = 'completed'",
     },
+    Index {
+        name: "sprag_cross_session_recording",
+        table: "sprag_event",
+        definition: "(at) WHERE recording IS NOT NULL AND (substr(recording, 1, 13) <> '{\"version\":1,' \
+           OR strpos(replace(encode(recording, 'escape'), \
+             '\"$session/' || replace(replace(replace(coalesce(session, ''), '%', '%25'), '/', '%2F'), chr(92), '%5C') || '/', \
+             ''), '\"$session/') > 0)",
+    },
     Index { name: "sprag_action_session", table: "sprag_action", definition: "(hashtext(session))" },
     Index {
         name: "sprag_state_call_owner",

@@ -19,7 +19,7 @@ pub mod types {
     pub use sprag_store::{
         Answer, ClaimFilter, EventPurge, NewAction, Retention, Try,
         lease::Leased,
-        query::{AuditFilter, EventFilter, FailureGroup, GroupPage, InboxFilter, Page},
+        query::{AuditFilter, EventFilter, FailureGroup, GroupPage, InboxFilter, Page, RecordingScope},
     };
 
     pub use crate::common::{
@@ -119,7 +119,7 @@ macro_rules! dialect_items {
                     filter: &InboxFilter, page: &Page, after: Position
                 ) -> (Vec<Row>, Vec<Row>);
                 inbox_size = listings::inbox_size(endpoint: EndpointName) -> u64;
-                recordings = erasure_reads::recordings(after: Position, limit: i64) -> Vec<Row>;
+                recordings = erasure_reads::recordings(scope: RecordingScope, after: Position, limit: i64) -> Vec<Row>;
                 find_call_records = erasure_reads::call_records(
                     endpoint: EndpointName, owners: &[String]
                 ) -> Option<Vec<String>>;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use sprag_core::ids::SessionId;
-use sprag_store::query::{Listing, Page, RecordingRow};
+use sprag_store::query::{Listing, Page, RecordingRow, RecordingScope};
 
 use super::{
     link::{Link, sql},
@@ -26,10 +26,14 @@ pub(super) async fn actions(link: &mut Link, session: &SessionId) -> Result<Vec<
 }
 
 /// A dialect also returns events without a recording, so that each statement reads a bounded number of rows.
-pub(super) async fn recordings(link: &mut Link, page: Page) -> Result<Listing<RecordingRow>, Fault> {
+pub(super) async fn recordings(
+    link: &mut Link,
+    scope: RecordingScope,
+    page: Page,
+) -> Result<Listing<RecordingRow>, Fault> {
     let after = page.cursor(parse_cursor)?.unwrap_or((i64::MIN, vec![0; 32]));
     let mut rows = Vec::new();
-    for row in link.recordings(after, page.rows_to_read()?).await? {
+    for row in link.recordings(scope, after, page.rows_to_read()?).await? {
         rows.push(((number(&row, 0)?, bytes(&row, 1)?.to_vec()), row));
     }
     let listing = page.cut(rows, cursor)?;

@@ -299,7 +299,8 @@ implement! { Erase(link)
         let keys = Vec::from_iter(ids.iter().map(|id| event_key(&endpoint, id)));
         sql!(link.execute(erase_events, keys)).map(drop)
     };
-    recordings(page: &Page) -> Listing<query::RecordingRow> = erase::recordings(link, page).await;
+    recordings(scope: query::RecordingScope, page: &Page) -> Listing<query::RecordingRow> =
+        erase::recordings(link, scope, page).await;
     find_call_records(endpoint: &EndpointName, owners: &[String]) -> Option<Vec<String>> =
         link.find_call_records(endpoint, &owners).await;
     erase_recordings(endpoint: &EndpointName, ids: &[EventId]) -> () = {

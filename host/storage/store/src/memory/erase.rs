@@ -6,7 +6,7 @@ use sprag_macros::async_trait;
 use super::tables::{MemoryStore, Tables};
 use crate::{
     Error,
-    erase::{Erase, RecordingRow},
+    erase::{Erase, RecordingRow, RecordingScope},
     paging::{Listing, Page},
 };
 
@@ -17,7 +17,7 @@ impl Erase for MemoryStore {
         Ok(())
     }
 
-    async fn recordings(&self, page: &Page) -> Result<Listing<RecordingRow>, Error> {
+    async fn recordings(&self, _: RecordingScope, page: &Page) -> Result<Listing<RecordingRow>, Error> {
         let mut rows = Vec::new();
         for (endpoint, tables) in &self.tables.lock().endpoints {
             for (event_id, event) in &tables.events {
