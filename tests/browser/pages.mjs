@@ -8,7 +8,7 @@ import { PATIENCE, QUICK_REFRESH, go, loaded, tab, test, until } from "./host.mj
 
 const PAGES = [
   ["overview", "Overview"], ["live", "Live"], ["events", "Events"], ["groups", "Failed groups"], ["sessions", "Sessions"], ["workflows", "Workflows"], ["waiting", "Waiting"], ["parked", "Parked"],
-  ["scheduled", "Scheduled"], ["dead-letters", "Dead letters"], ["call", "Call or query"], ["inbox", "Inbox"], ["outbox", "Outbox"], ["state", "State"], ["handlers", "Handlers"], ["endpoints", "Endpoints"], ["schedules", "Schedules"], ["offsets", "Kafka"], ["tokens", "Tokens"], ["audit", "Audit"],
+  ["scheduled", "Scheduled"], ["dead-letters", "Dead letters"], ["call", "Call or query"], ["inbox", "Inbox"], ["outbox", "Outbox"], ["state", "State"], ["handlers", "Handlers"], ["endpoints", "Endpoints"], ["schedules", "Schedules"], ["offsets", "Kafka"], ["tokens", "Tokens"], ["jobs", "Jobs"], ["audit", "Audit"],
 ];
 const COUNT = Number(process.env.SPRAG_TEST_EVENTS ?? (process.env.SPRAG_SOAK ? 50_000 : 400));
 // The list goes on after the last page that is visited.
@@ -62,7 +62,7 @@ export function pages(world) {
   test("empty pages say what to do", async () => {
     const { host, browser } = world;
     const page = await tab(browser, host);
-    for (const path of ["events", "groups", "sessions", "sessions/nobody", "workflows", "workflows/nobody", "parked", "scheduled", "dead-letters", "inbox", "outbox", "state", "offsets", "audit"]) {
+    for (const path of ["events", "groups", "sessions", "sessions/nobody", "workflows", "workflows/nobody", "parked", "scheduled", "dead-letters", "inbox", "outbox", "state", "offsets", "jobs", "audit"]) {
       await go(page, host, path);
       const note = page.locator("main .empty");
       await note.waitFor();

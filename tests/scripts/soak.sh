@@ -46,7 +46,7 @@ add_soak_filter() {
 add_soak_filter model 'binary(worker) & test(/^simulation::model_/)'
 add_soak_filter simulation 'binary(worker) & test(/^simulation::[a-z_]+$/)'
 add_soak_filter engines '
-  binary(worker) & test(/^(accounting|scale)::|::sessions_run_side_by_side|::batches_read_and_write/)
+  binary(worker) & test(/^(accounting|jobs|scale)::|::sessions_run_side_by_side|::batches_read_and_write/)
   + binary(worker) & test(/::a_conflict_repeats_the_batch|::a_counter_that_all|::skipping_a_session_skips/)
   + binary(worker) & test(/::a_small_tenant_does_not_wait_for_(busy|a_backlog)|::a_long_journal_survives/)
   + binary(embedded) & test(/^counts::what_is_counted|^crash::killed_under/)

@@ -249,6 +249,43 @@ fn waits_for_running_handlers(backend: Backend) {
 }
 
 #[test]
+fn an_erasure_finishes_after_its_host_is_killed() {
+    let mut fixture = Fixture::start(Backend::Embedded);
+    let (host, place) = fixture.hosts.remove(0);
+    let write = json!([{ "op": "state-set", "key": format!("{SECRET}/mail"), "value": "1" }]);
+    host.send("work", &[message("ada", "first", write, done())]);
+    host.outcome("first", "completed");
+    let held = json!([{ "op": "http", "method": "GET", "url": fixture.gate.held_url() }]);
+    host.send("work", &[message("ada", "held", held, done())]);
+    fixture.gate.wait_for_requests(1);
+    let arguments = ["forget", "--session", "ada", "--state-prefix", SECRET, "--reason", "requested", "--yes"];
+    let job = thread::scope(|scope| {
+        let command = scope.spawn(|| place.sprag(&arguments));
+        let job = until("the job is stored", PATIENCE, || host.items("/api/jobs").pop());
+        host.kill();
+        assert_ne!(command.join().expect("the command ends").code, Some(0));
+        job
+    });
+    assert_eq!([&job["kind"], &job["state"]], ["forget", "running"]);
+
+    fixture.gate.open();
+    fixture.hosts.push((place.run(), place));
+    let host = fixture.host();
+    let path = format!("/api/jobs/{}?result=true", job["id"].as_str().expect("an id"));
+    let job = until("the job completes", PATIENCE, || Some(host.get(&path)).filter(|job| job["state"] == "completed"));
+    assert_eq!((&job["result"]["counts"]["state_keys"], &job["result"]["sessions"]), (&json!(1), &json!([])));
+    assert_eq!((host.items("/api/events").len(), host.items("/api/audit?verb=forget").len()), (0, 1));
+    assert_eq!(fixture.copies(SECRET), [""; 0]);
+
+    for (role, endpoint, listed) in [("operator", Value::Null, 1), ("owner", json!("work"), 0)] {
+        let token = host.api().post("/api/tokens", role, &json!({ "name": role, "role": role, "endpoint": endpoint }));
+        let api = host.api().with_token(token.unwrap().ok()["token"].as_str().unwrap());
+        assert_eq!(api.get(&path).unwrap().status, 403, "{role}");
+        assert_eq!(api.get("/api/jobs").unwrap().ok()["items"].as_array().unwrap().len(), listed, "{role}");
+    }
+}
+
+#[test]
 fn the_embedded_engine_keeps_no_copy() {
     erases_one_session_and_nothing_else(Backend::Embedded);
 }

@@ -196,6 +196,12 @@ fn a_group_is_resubmitted_up_to_its_cut_off() {
         host.items("/api/audit").into_iter().find(|line| line["verb"] == "resubmit-group").expect("an audit entry");
     assert_eq!((&line["count"], &line["by"], &line["reason"]), (&json!(10), &json!("olga"), &json!("mended")));
 
+    let jobs = place.sprag(&["jobs", "--json"]).done().json();
+    let job = jobs["items"][0]["id"].as_str().expect("the repair is a job");
+    assert_eq!(place.sprag(&["jobs", job, "--json"]).done().json()["result"], json);
+    let shown = place.sprag(&["jobs", job]).done();
+    assert!(shown.stdout.contains("completed") && shown.stdout.contains("10 of 10 events, applied 10"), "{shown:?}");
+
     // What would be left out is told with the reason.
     place.sprag(&["endpoints", "pause", "work", "--reason", "so that an action stays open"]).done();
     place.sprag(&["resubmit", "g10", "--no-wait"]).done();
@@ -228,9 +234,8 @@ fn a_kill_in_the_middle_of_a_group() {
     host.kill();
 
     let host = place.run();
-    // Whatever it answers, it starts nothing a second time.
     let again = host.api().post(&path, "the-group", &request).expect("answers");
-    assert!(again.status < 500, "{again:?}");
+    assert_eq!(again.ok(), first);
     for n in 0..count {
         let event = host.outcome(&format!("k{n}"), "completed");
         assert_eq!(log(&place, &format!("k{n}")), [format!("k{n}")], "{event}");

@@ -10,7 +10,7 @@ use crate::{Caller, Result, args::parse_id};
 
 #[async_trait]
 pub trait Erasure {
-    /// If this fails or is interrupted, repeating it erases the rest.
+    /// If this is interrupted, its job erases the rest. If it fails, repeating it does.
     async fn forget(&self, request: Forget, caller: &Caller) -> Result<ForgetReport>;
 }
 

@@ -1,5 +1,7 @@
 //! The errors of all operations.
 
+use sprag_store::jobs::JobError;
+
 /// Why an operation failed.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum Error {
@@ -42,6 +44,24 @@ impl From<sprag_store::Error> for Error {
             Invalid(text) | Refused(text) => Self::Invalid(text),
             Closed(_) => Self::Full(error.to_string()),
             _ => Self::Unavailable(error.to_string()),
+        }
+    }
+}
+
+impl From<JobError> for Error {
+    fn from(error: JobError) -> Self {
+        match error {
+            JobError::Failed(text) => Self::Conflict(text),
+            JobError::Retry(_) | JobError::LeaseLost => Self::Unavailable(error.to_string()),
+        }
+    }
+}
+
+impl From<Error> for JobError {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::Unavailable(text) | Error::Full(text) => Self::Retry(text),
+            _ => Self::Failed(error.to_string()),
         }
     }
 }

@@ -20,6 +20,7 @@ mod events;
 pub mod exchange;
 pub mod headers;
 mod inbox;
+pub mod jobs;
 pub mod mask;
 mod monitoring;
 pub mod offsets;

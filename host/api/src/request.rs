@@ -16,6 +16,8 @@ pub struct Caller {
     pub reason: Option<String>,
     /// A repeated request with the same key gets the response of the first.
     pub idempotency_key: Option<String>,
+    /// The id for the job that the request starts.
+    pub job: Option<String>,
     /// Set when the client has disconnected. A change still finishes then, but a scan of a remote queue stops.
     pub cancellation: Cancellation,
 }

@@ -5,15 +5,17 @@ use std::{collections::BTreeSet, fs, io, path::PathBuf, sync::Arc};
 use bytesize::ByteSize;
 use sprag_api::{Error, Result, erasure::NotReached};
 use sprag_config::{Config, StoreKind, StoreRef};
+use sprag_core::ids::SessionId;
 use sprag_embedded::Engine;
 use sprag_engine::Eraser;
 use sprag_macros::async_trait;
 use sprag_operations::erasure::{ErasureConfig, PATIENCE, Remnants};
+use sprag_server::idempotency::SavedResponses;
 use sprag_worker::Named;
 
 use crate::engine::HostEngine;
 
-pub(crate) fn config(engine: &HostEngine, config: &Config) -> ErasureConfig {
+pub(crate) fn config(engine: &HostEngine, config: &Config, responses: Arc<SavedResponses>) -> ErasureConfig {
     let queues: Arc<dyn Eraser> = match engine {
         HostEngine::Embedded(engine) => Arc::new(engine.clone()),
         HostEngine::Postgres(engine, _) => Arc::new(engine.clone()),
@@ -21,7 +23,7 @@ pub(crate) fn config(engine: &HostEngine, config: &Config) -> ErasureConfig {
     let store = config.host.engine.clone().map_or_else(StoreRef::default, StoreRef::Named);
     let data = config.host.data.clone();
     let configured = not_reached(config);
-    let remnants = Arc::new(DataDirectory { engine: engine.embedded().cloned(), data, configured });
+    let remnants = Arc::new(DataDirectory { engine: engine.embedded().cloned(), data, configured, responses });
     ErasureConfig { queues, store: Named::new(store.place(), engine.store()), remnants }
 }
 
@@ -30,6 +32,7 @@ struct DataDirectory {
     engine: Option<Engine>,
     data: PathBuf,
     configured: Vec<NotReached>,
+    responses: Arc<SavedResponses>,
 }
 
 impl DataDirectory {
@@ -51,7 +54,7 @@ impl Remnants for DataDirectory {
         let [free, needed] = [free, needed].map(|bytes| ByteSize(bytes).display().iec());
         Err(Error::Full(format!(
             "erasing rewrites the database, which needs {needed} of free space in {}, but there is only {free}. \
-             Free some space, or run `sprag purge-events`",
+             Free some space, or run `sprag purge-events --history --yes`",
             self.data.display()
         )))
     }
@@ -61,6 +64,10 @@ impl Remnants for DataDirectory {
         // Waiting for a handler can have taken a minute, and a full disk would stop the engine.
         self.check_room()?;
         Ok(engine.compact(PATIENCE).await?)
+    }
+
+    async fn visit_saved_responses(&self, sessions: &[SessionId], erases: bool) -> Result<u64> {
+        self.responses.erase(sessions, erases).await
     }
 
     fn not_reached(&self) -> Result<Vec<NotReached>> {

@@ -40,6 +40,7 @@ impl<S: Sync> FromRequestParts<S> for Authenticated {
             name: access.name.clone(),
             reason: None,
             idempotency_key: idempotency::read_key(&parts.headers)?,
+            job: None,
             cancellation: parts.extensions.remove().unwrap_or_default(),
         };
         Ok(Self { access, caller, digest: parts.extensions.remove(), pending_key: parts.extensions.remove() })

@@ -30,6 +30,7 @@ use crate::{
         flow::FlowArgs,
         forget::ForgetArgs,
         invoke::InvokeArgs,
+        jobs::JobsArgs,
         manual::{CompletionsArgs, ManArgs},
         migrate::MigrateArgs,
         move_engine::MoveArgs,
@@ -170,6 +171,8 @@ Examples:
     /// Show the offsets and lag of sources on Kafka, or move the offsets
     #[command(after_help = "Examples:\n  sprag offsets\n  sprag offsets seek billing --to 2026-11-29T12:00:00Z")]
     Offsets(WithDefault<OffsetsCommand, PlainArgs>),
+    /// Show the progress of group actions, erasures and moves of workflows
+    Jobs(JobsArgs),
     /// Show the audit log
     #[command(after_help = "Example:\n  sprag audit --endpoint billing --by on-call --since 1d")]
     Audit(ListArgs<AuditFilter>),

@@ -116,7 +116,7 @@ impl Client {
         Ok(Self { agent: builder.build(), base, token, from, post_timeout: Some(TIMEOUT) })
     }
 
-    /// For a change whose duration grows with a queue. The host stops it if the command gives up.
+    /// For a change whose duration grows with the stored data.
     pub(crate) fn without_timeout(self) -> Self {
         Self { post_timeout: None, ..self }
     }
@@ -245,6 +245,12 @@ impl Client {
         };
         if let Some(invalid) = cause.and_then(|cause| cause.downcast_ref::<InvalidVariable>()) {
             return invalid.clone().into();
+        }
+        if matches!(error, ureq::Error::Timeout(ureq::Timeout::Global)) {
+            let text = format!("no response from {} (from {}) within {TIMEOUT:?}", self.base, self.from);
+            let help =
+                "check the address; if the host is only busy, it may still finish the request: see `sprag audit`";
+            return Failure::new(Exit::TryAgain, text).code("SPR0301").help(help);
         }
         let text = format!("cannot connect to {} (from {}): {error}", self.base, self.from);
         let help = match is_secure(&self.base) {

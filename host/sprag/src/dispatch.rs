@@ -9,8 +9,8 @@ use crate::{
     verbs::{
         act, backup, call, check, demo, doctor, entities,
         exchange::{self, ParkedCommand},
-        explain, flow, forget, invoke, list, manual, migrate, move_engine, offsets, project, purge, releases, replay,
-        retire, schedules, schema, send, serve, session, state, tail, test, token, topology, workflows,
+        explain, flow, forget, invoke, jobs, list, manual, migrate, move_engine, offsets, project, purge, releases,
+        replay, retire, schedules, schema, send, serve, session, state, tail, test, token, topology, workflows,
     },
 };
 
@@ -58,6 +58,7 @@ pub(crate) fn run(cli: Cli) -> Outcome {
             EndpointsCommand::Resume { name, request, plain } => act::change_intake(&name, "resume", &request, &plain),
         },
         Command::Entities(args) => entities::run(args.or(entities::EntitiesCommand::List)),
+        Command::Jobs(args) => jobs::jobs(&args),
         Command::Audit(args) => list::audit(&args),
         Command::Outbox(args) => list::outbox(args.or(OutboxCommand::List)),
         Command::Peek(args) => list::peek(&args),

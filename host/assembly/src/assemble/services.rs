@@ -9,6 +9,7 @@ use sprag_endpoints::{AuditWriter, EndpointDirectory, MessageMasking};
 use sprag_operations::{Cluster, OperationsConfig, Watchdog, WorkflowEngine, WorkflowRecovery};
 use sprag_releases::ReleaseContext;
 use sprag_server::{HealthSource, RouteSet};
+use sprag_store::jobs::Jobs;
 use sprag_worker::{Running, handlers::Handlers};
 
 use super::stages::{EndpointStores, Foundation, Observers, ReleaseInputs};
@@ -85,7 +86,9 @@ impl Services {
             backup: Some(Arc::new(backup)),
             cluster: cluster.clone(),
             entities: Some(inventory),
-            erasure: Some(erasure::config(engine, config)),
+            erasure: Some(erasure::config(engine, config, Arc::clone(foundation.server.saved_responses()))),
+            jobs: Jobs::new(engine.store(), engine.embedded().is_none().then(|| foundation.membership.clone())),
+            batch_size: sprag_operations::BATCH_SIZE,
             other_checks: Arc::new(move || part_health.checks()),
             watchdog: watchdog.report(),
         });

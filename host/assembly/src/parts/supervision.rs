@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use sprag_api::Actions;
+use sprag_api::{Actions, jobs::Jobs};
 use sprag_operations::{Cluster, Watchdog, WorkflowRecovery};
 use sprag_releases::{ReleaseService, ReleaseTasks};
 use sprag_worker::Stop;
@@ -46,6 +46,23 @@ impl Part for WorkflowRecovery {
     fn start(self: Box<Self>, stop: &Stop) -> Result<Vec<StopStep>, Failure> {
         let stop = stop.clone();
         tokio::spawn(self.run(async move { stop.wait().await }));
+        Ok(Vec::new())
+    }
+}
+
+/// Continues interrupted group actions and erasures.
+pub(crate) struct JobsPart(pub Arc<dyn Jobs + Send + Sync>);
+
+impl Part for JobsPart {
+    fn start(self: Box<Self>, stop: &Stop) -> Result<Vec<StopStep>, Failure> {
+        let stop = stop.clone();
+        tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                () = stop.wait() => {}
+                () = self.0.resume_jobs() => {}
+            }
+        });
         Ok(Vec::new())
     }
 }

@@ -5,8 +5,8 @@ use std::{net::SocketAddr, ops::Deref, sync::Arc};
 use axum::{Json, extract::FromRequestParts, http::request::Parts};
 use sprag_api::{Caller, Operations, offsets::Offsets, releases::Releases, schedules::Schedules};
 use sprag_server::{
-    Documented, Route, Shutdown, access::Access, extract::Authenticated, idempotency::SavedResponses,
-    limit::SignInLimit, problem::Problem, tokens::TokenStore,
+    Documented, Route, Shutdown, access::Access, extract::Authenticated, limit::SignInLimit, problem::Problem,
+    tokens::TokenStore,
 };
 
 pub(crate) type ConsoleRoute = Route<Arc<ConsoleState>>;
@@ -19,7 +19,6 @@ pub(crate) struct ConsoleState {
     pub offsets: Arc<dyn Offsets>,
     pub tokens: Arc<TokenStore>,
     pub sign_ins: SignInLimit,
-    pub saved_responses: Arc<SavedResponses>,
     pub address: SocketAddr,
     pub shutdown: Shutdown,
 }

@@ -6,6 +6,7 @@ mod entities;
 mod erasure;
 mod exchange;
 mod handlers;
+mod jobs;
 mod listings;
 mod live;
 mod offsets;
@@ -42,7 +43,6 @@ pub fn routes(
         offsets,
         tokens: Arc::clone(server.tokens()),
         sign_ins: SignInLimit::default(),
-        saved_responses: Arc::clone(server.saved_responses()),
         address: server.address(),
         shutdown: server.shutdown().clone(),
     });
@@ -64,6 +64,7 @@ pub fn routes(
         erasure::routes(),
         workflows::routes(),
         offsets::routes(),
+        jobs::routes(),
     ];
     let sign_in = Router::new().route("/api/session", post(tokens::exchange).fallback(wrong_method));
     RouteSet::default()

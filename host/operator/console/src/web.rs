@@ -70,6 +70,7 @@ const FILES: &[File] = files! {
     "pages/events.js" SCRIPT,
     "pages/handler.js" SCRIPT,
     "pages/host.js" SCRIPT,
+    "pages/jobs.js" SCRIPT,
     "pages/live.js" SCRIPT,
     "pages/offsets.js" SCRIPT,
     "pages/overview.js" SCRIPT,

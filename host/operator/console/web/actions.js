@@ -1,6 +1,6 @@
 // What operators do, told in the same way everywhere: who may, what came of it, and what is still open.
 
-import { get, may } from "./api.js";
+import { find, get, may } from "./api.js";
 import { notify } from "./dialog.js";
 
 const AGAIN = 1_000;
@@ -34,13 +34,38 @@ export async function ended(id, signal) {
   }
 }
 
-// The actions of a group are applied one by one, as their sessions come to them. Their line in the audit counts them.
-export async function groupEnded(verb, key, tell) {
+/**
+ * Waits for a request that starts the job `id`, and reports the job's progress meanwhile. If the request fails but the
+ * job goes on, as after a proxy's timeout, this returns the job's result.
+ * @param {string} id
+ * @param {Promise<object>} request
+ * @param {(job: object) => void} report
+ */
+export async function jobResult(id, request, report) {
+  const settled = request.then((result) => ({ result }), (error) => ({ error }));
   for (;;) {
-    const { items } = await get("audit");
-    const actions = items.find((it) => it.verb === verb && it.target.startsWith(key))?.actions;
+    const response = await Promise.race([settled, pause()]);
+    if (response?.result) return response.result;
+    const job = await find(`jobs/${id}`, { result: true });
+    if (job?.result) return job.result;
+    if (job) report(job);
+    if (response) {
+      if (!job || job.error) throw response.error;
+      await pause();
+    }
+  }
+}
+
+/**
+ * Reports the counts of a job's actions until none is open. Returns null if the host does not have them.
+ * @param {string} id
+ * @param {(actions: { open: number, applied: number, conflict: number }) => void} report
+ */
+export async function groupEnded(id, report) {
+  for (;;) {
+    const actions = (await find(`jobs/${id}`))?.actions;
     if (!actions) return null;
-    tell(actions);
+    report(actions);
     if (actions.open === 0) return actions;
     await pause();
   }

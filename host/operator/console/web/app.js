@@ -8,6 +8,7 @@ import { event } from "./pages/event.js";
 import { events } from "./pages/events.js";
 import { handler } from "./pages/handler.js";
 import { endpoints, handlers } from "./pages/host.js";
+import { jobs } from "./pages/jobs.js";
 import { live } from "./pages/live.js";
 import { offsets } from "./pages/offsets.js";
 import { overview } from "./pages/overview.js";
@@ -41,6 +42,7 @@ const PAGES = [
   { path: "schedules", title: "Schedules", key: "u", render: schedules },
   { path: "offsets", title: "Kafka", key: "q", render: offsets },
   { path: "tokens", title: "Tokens", key: "y", render: tokens },
+  { path: "jobs", title: "Jobs", key: "b", render: jobs },
   { path: "audit", title: "Audit", key: "a", render: audit },
 ];
 // The page of one item, at `#/PATH/ID`.

@@ -1,10 +1,6 @@
 //! Accepts actions on events. The worker applies them under the session's lock.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    mem::take,
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use sprag_api::{Actions, Caller, Error, EventAction, GroupAction, Result, view};
 use sprag_clock::Backoff;
@@ -12,35 +8,34 @@ use sprag_core::{
     action::ActionKind,
     effect::Published,
     format,
-    ids::{ActionId, EndpointName, EventId},
+    ids::{ActionId, EndpointName},
     message::{Value, property},
-    outcome::{Outcome, kind},
     seal::Seal,
     session_state::SessionState,
-    time::Timestamp,
 };
 use sprag_endpoints::{AuditWriter, EndpointDirectory, MessageMasking, messages::fresh_id};
 use sprag_macros::async_trait;
-use sprag_store::{NewAction, query};
+use sprag_store::query;
 use sprag_worker::config::EndpointConfig;
 use tokio::time::Instant;
 
 use crate::{
-    draft::{Draft, idempotency_key, not_kept, resubmission},
-    exchange, listings,
-    race::{self, RaceGuard, Snapshots},
+    draft::{Draft, idempotency_key, resubmission},
+    exchange,
+    group_repair::GroupRepair,
+    listings,
+    outcome_rules::check_state,
+    race::{RaceGuard, Snapshots},
     reason::needs_reason,
     signal_repair,
 };
-
-/// A group's messages stay in memory until they are written, so a larger group takes several transactions.
-const GROUP_TRANSACTION_BYTES: usize = 64 << 20;
 
 pub(crate) struct ActionService {
     pub(crate) directory: EndpointDirectory,
     pub(crate) audit: AuditWriter,
     pub(crate) masking: MessageMasking,
     pub(crate) seal: Seal,
+    pub(crate) groups: Arc<GroupRepair>,
 }
 
 #[async_trait]
@@ -82,87 +77,7 @@ impl Actions for ActionService {
         request: GroupAction,
         caller: &Caller,
     ) -> Result<view::GroupResult> {
-        if !matches!(kind, ActionKind::Resubmit | ActionKind::Skip) {
-            return Err(Error::Invalid("a group of failures can be resubmitted or skipped".to_owned()));
-        }
-        if kind == ActionKind::Skip {
-            needs_reason("skipping a group of failures", request.reason.as_deref())?;
-        }
-        let cut_off = request.until.map_or_else(|| self.directory.now(), |until| until.0);
-        let snapshots = Snapshots::take(&self.directory, None).await?;
-        let mut found = Vec::new();
-        for key in keys.split(',').collect::<BTreeSet<_>>() {
-            let events = self.group_events(&request, key, cut_off).await?;
-            // A mistyped key among several would let the other groups overtake the one that was meant.
-            if events.is_empty() && !request.dry_run {
-                let group = group_target(key, &request);
-                let winner = race::last_in_group(&self.directory, key, request.session.as_ref()).await?;
-                return Err(Error::NotFound(format!("no failures are in group {group:?} until {cut_off}{winner}")));
-            }
-            found.extend(events);
-        }
-        // In order of arrival: a session can have many unsupported events, and they must not overtake each other.
-        found.sort_by_key(|(_, row)| row.ordinal);
-        let mut result = view::GroupResult {
-            group: keys.to_owned(),
-            kind,
-            dry_run: request.dry_run,
-            cut_off: cut_off.into(),
-            count: found.len() as u64,
-            accepted: 0,
-            refused: Vec::new(),
-            events: Vec::new(),
-            actions: Vec::new(),
-        };
-        let Some((store, first)) = found.first() else { return Ok(result) };
-        if found.iter().any(|(_, row)| row.endpoint != first.endpoint) {
-            return Err(Error::Invalid(
-                "these groups belong to different endpoints; act on one endpoint at a time".into(),
-            ));
-        }
-        let store = *store;
-        let endpoint = self.directory.endpoint(&first.endpoint)?;
-        let guard = snapshots.at(&self.directory, endpoint)?;
-        let mut actions = Vec::new();
-        let mut events: Vec<EventId> = Vec::new();
-        let mut bytes = 0;
-        for (_, row) in &found {
-            if bytes >= GROUP_TRANSACTION_BYTES {
-                self.accept_group(&guard, &request, caller, take(&mut events), take(&mut actions), &mut result).await?;
-                bytes = 0;
-            }
-            let event = EventAction::new(kind, row.outcome.event_id.as_str(), &row.endpoint);
-            let event = EventAction { reason: request.reason.clone(), ..event };
-            let draft = Draft { guard: &guard, seal: &self.seal, row, request: &event, caller };
-            let made = match guard.check_event(row).await.and_then(|()| check_state(&self.masking, kind, row, false)) {
-                Ok(()) if !request.dry_run => draft.complete(&*self.directory.stores()[store]).await.map(Some),
-                Ok(()) if kind == ActionKind::Resubmit && !row.has_message => Err(not_kept(row)),
-                Ok(()) => Ok(None),
-                Err(error) => Err(error),
-            };
-            match made {
-                Ok(action) => {
-                    bytes += action.as_ref().map_or(0, |action| action.control.body.len());
-                    actions.extend(action);
-                    events.push(row.outcome.event_id.clone());
-                }
-                Err(error @ (Error::Conflict(_) | Error::NotFound(_))) => {
-                    result
-                        .refused
-                        .push(view::Refused { event_id: row.outcome.event_id.clone(), text: error.to_string() });
-                }
-                Err(error) => return Err(error),
-            }
-        }
-        if request.dry_run {
-            result.count = events.len() as u64;
-            result.events = events;
-            return Ok(result);
-        }
-        if !actions.is_empty() {
-            self.accept_group(&guard, &request, caller, events, actions, &mut result).await?;
-        }
-        Ok(result)
+        self.groups.act(kind, keys, request, caller).await
     }
 
     async fn copy_to(
@@ -237,63 +152,6 @@ impl ActionService {
             checked => checked,
         }
     }
-
-    /// The events of a group that last changed at or before `until`.
-    async fn group_events(
-        &self,
-        request: &GroupAction,
-        key: &str,
-        until: Timestamp,
-    ) -> Result<Vec<(usize, query::EventRow)>> {
-        let filter = query::EventFilter {
-            outcomes: query::FailureGroup::OUTCOMES.to_vec(),
-            group: Some(key.to_owned()),
-            session: request.session.clone(),
-            digest: request.digest.clone(),
-            since: request.since.map(|since| since.0),
-            // The store's bound is exclusive, the operator's is not.
-            until: Some(until.after(Duration::from_millis(1))),
-            ..Default::default()
-        };
-        let mut found = Vec::new();
-        for (index, store) in self.directory.stores().iter().enumerate() {
-            let mut page = query::Page { after: None, limit: 1_000 };
-            loop {
-                let listing = store.events(&filter, &page).await?;
-                found.extend(listing.items.into_iter().map(|row| (index, row)));
-                page.after = listing.next;
-                if page.after.is_none() {
-                    break;
-                }
-            }
-        }
-        Ok(found)
-    }
-
-    /// Stores the actions in one transaction, so that after a crash either all are open or none is.
-    async fn accept_group(
-        &self,
-        guard: &RaceGuard<'_>,
-        request: &GroupAction,
-        caller: &Caller,
-        events: Vec<EventId>,
-        actions: Vec<NewAction>,
-        result: &mut view::GroupResult,
-    ) -> Result<()> {
-        let verb = format!("{}-group", result.kind.name());
-        let target = group_target(&result.group, request);
-        let name = Some(&guard.endpoint.name);
-        let count = actions.len() as u64;
-        let entry = self.audit.entry(name, caller, &verb, target, request.reason.clone(), count);
-        for (event_id, answer) in events.into_iter().zip(guard.accept(actions, entry).await?) {
-            match answer {
-                Ok(id) => result.actions.push(id),
-                Err(refusal) => result.refused.push(view::Refused { event_id, text: refusal.to_string() }),
-            }
-        }
-        result.accepted = result.actions.len() as u64;
-        Ok(())
-    }
 }
 
 /// Refuses changes to the headers that identify the event.
@@ -304,52 +162,6 @@ fn refuse_other_event(headers: &BTreeMap<String, Value>) -> Result<()> {
         Some(name) => Err(Error::Invalid(format!("header {name:?} is reserved and cannot be changed"))),
         None => Ok(()),
     }
-}
-
-/// Checks that the event's outcome allows the action (P13). A refusal names that outcome.
-pub(super) fn check_state(
-    masking: &MessageMasking,
-    kind: ActionKind,
-    row: &query::EventRow,
-    again: bool,
-) -> Result<()> {
-    let event = row.outcome.event_id.as_str();
-    let now = row.outcome.outcome;
-    // A handler's reason can quote a masked value.
-    let reason = row.outcome.reason.as_ref().filter(|_| masking.masks().is_empty());
-    let since = format!(
-        "event {event:?} has been {} since {}{}",
-        now.name(),
-        row.outcome.at,
-        reason.map(|reason| format!(" ({reason})")).unwrap_or_default()
-    );
-    let allowed = match kind {
-        ActionKind::Resubmit => match now {
-            Outcome::Failed | Outcome::DeadLettered | Outcome::Unsupported => true,
-            Outcome::Completed | Outcome::Skipped if again => true,
-            Outcome::Completed | Outcome::Skipped => {
-                return Err(Error::Conflict(format!("{since}; to run it as a new event add --again")));
-            }
-            Outcome::Pending | Outcome::Deferred | Outcome::Handoff => false,
-        },
-        ActionKind::Skip if now == Outcome::DeadLettered => {
-            return Err(Error::Conflict(format!("{since}; it blocks no messages, so there is nothing to skip")));
-        }
-        ActionKind::Skip => {
-            matches!(now, Outcome::Failed | Outcome::Handoff | Outcome::Deferred | Outcome::Unsupported)
-        }
-        // A completion may follow the deadline while the event still blocks (P14). The worker checks that.
-        ActionKind::HandoffComplete => {
-            now == Outcome::Handoff
-                || (now == Outcome::Failed
-                    && row.outcome.error.as_ref().is_some_and(|error| error.kind == kind::HANDOFF_EXPIRED))
-        }
-        ActionKind::HandoffFail => now == Outcome::Handoff,
-        ActionKind::SkipSession | ActionKind::MendSession => {
-            return Err(Error::Invalid(format!("{} does not apply to a single event", kind.name())));
-        }
-    };
-    if allowed { Ok(()) } else { Err(Error::Conflict(since)) }
 }
 
 /// Whether the event is resolved but still blocks its session (P9). That happens on a remote broker when a host stores
@@ -370,15 +182,4 @@ async fn ends_a_stuck_block(endpoint: &EndpointConfig, kind: ActionKind, row: &q
         Error::Conflict(format!("session {:?} of endpoint {:?}: {error}", id.as_str(), endpoint.name.as_str()))
     })?;
     Ok(state.is_blocked_by(&row.outcome.event_id))
-}
-
-/// The audit log's target: the groups, with the filters of the request.
-fn group_target(keys: &str, request: &GroupAction) -> String {
-    let parts = [
-        ("session", request.session.as_ref().map(ToString::to_string)),
-        ("version", request.digest.clone()),
-        ("since", request.since.as_ref().map(ToString::to_string)),
-    ];
-    let parts = parts.into_iter().filter_map(|(name, value)| Some(format!(" {name} {}", value?)));
-    std::iter::once(keys.to_owned()).chain(parts).collect()
 }

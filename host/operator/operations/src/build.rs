@@ -6,6 +6,7 @@ use sprag_api::{Operations, mask::Masks};
 use sprag_core::seal::Seal;
 use sprag_endpoints::{AuditWriter, EndpointDirectory, MessageMasking};
 use sprag_releases::HandlerCatalog;
+use sprag_store::{jobs::Jobs, memory::MemoryStore};
 use sprag_worker::{handlers::Handlers, signal::Signals};
 
 use crate::{
@@ -17,9 +18,12 @@ use crate::{
     error_masks::ErrorMaskService,
     events::EventService,
     exchange::ExchangeService,
+    group_repair::GroupRepair,
     handlers::HandlerService,
     inbox::InboxService,
     intake::EndpointService,
+    job_queue::JobQueue,
+    jobs::JobService,
     letters::DeadLetterService,
     monitoring::{HealthChecks, MonitoringService},
     outbox::OutboxService,
@@ -36,6 +40,9 @@ use crate::{
     watchdog::WatchdogReport,
     workflows::WorkflowService,
 };
+
+/// The events or sessions in one batch of a job.
+pub const BATCH_SIZE: usize = 200;
 
 /// The parts of a host that the services use. A request that needs an absent part is refused.
 pub struct OperationsConfig {
@@ -55,12 +62,14 @@ pub struct OperationsConfig {
     pub cluster: Option<Arc<Cluster>>,
     pub entities: Option<Arc<dyn EntityStore>>,
     pub erasure: Option<ErasureConfig>,
+    pub jobs: Jobs,
+    pub batch_size: usize,
     pub other_checks: HealthChecks,
     pub watchdog: WatchdogReport,
 }
 
 impl OperationsConfig {
-    /// A configuration without masks and without the optional parts.
+    /// A configuration without masks and without the optional parts. Its jobs are kept in memory.
     pub fn new(
         directory: EndpointDirectory,
         handlers: Arc<dyn Handlers>,
@@ -80,6 +89,8 @@ impl OperationsConfig {
             cluster: None,
             entities: None,
             erasure: None,
+            jobs: Jobs::new(Arc::new(MemoryStore::new()), None),
+            batch_size: BATCH_SIZE,
             other_checks: Arc::new(Vec::new),
             watchdog: WatchdogReport::default(),
         }
@@ -91,7 +102,16 @@ pub fn build(config: OperationsConfig) -> Operations {
     let audit = AuditWriter::new(directory.clone());
     let masking = MessageMasking::new(config.masks, directory.clone());
     // Other services use these.
+    let queue = JobQueue { jobs: config.jobs.clone(), batch_size: config.batch_size };
+    let groups = Arc::new(GroupRepair {
+        directory: directory.clone(),
+        audit: audit.clone(),
+        masking: masking.clone(),
+        seal: config.seal.clone(),
+        queue: queue.clone(),
+    });
     let actions = Arc::new(ActionService {
+        groups: Arc::clone(&groups),
         directory: directory.clone(),
         audit: audit.clone(),
         masking: masking.clone(),
@@ -123,6 +143,13 @@ pub fn build(config: OperationsConfig) -> Operations {
         masking: masking.clone(),
         actions: Arc::clone(&actions),
     });
+    let erasure = Arc::new(ErasureService {
+        directory: directory.clone(),
+        audit: audit.clone(),
+        handlers: Arc::clone(&config.handlers),
+        config: config.erasure,
+        queue,
+    });
     Operations {
         audit: Arc::new(AuditService { directory: directory.clone(), audit: audit.clone() }),
         dead_letters: Arc::new(DeadLetterService {
@@ -141,12 +168,8 @@ pub fn build(config: OperationsConfig) -> Operations {
             catalog: config.catalog.clone(),
             cluster: config.cluster.clone(),
         }),
-        erasure: Arc::new(ErasureService {
-            directory: directory.clone(),
-            audit: audit.clone(),
-            handlers: Arc::clone(&config.handlers),
-            config: config.erasure,
-        }),
+        erasure: erasure.clone(),
+        jobs: Arc::new(JobService { directory: directory.clone(), jobs: config.jobs, groups, erasure }),
         exchange: Arc::new(ExchangeService {
             directory: directory.clone(),
             audit: audit.clone(),

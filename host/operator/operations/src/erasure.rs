@@ -1,8 +1,8 @@
 //! `sprag forget`: erases sessions from a running host's engine and stores.
 //!
 //! The queues are emptied first. From then on no run of an erased message starts or commits, and running handlers are
-//! awaited. Every record is deleted before the one that leads to it, so a repeated request finds what an interrupted
-//! one has left.
+//! awaited. Every record is deleted before the one that leads to it, so a repeated batch or request finds what an
+//! interrupted one has left.
 
 mod callees;
 mod callers;
@@ -11,6 +11,7 @@ mod events;
 mod queues;
 mod recordings;
 mod state;
+mod stored_job;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -41,7 +42,8 @@ use sprag_worker::{
 
 use self::callees::{CalleeSearch, Callees};
 use crate::{
-    cluster::erase_live_events, reason::needs_reason, recovery::engine::WorkflowEngine, sources::atomic_sources,
+    cluster::erase_live_events, job_queue::JobQueue, reason::needs_reason, recovery::engine::WorkflowEngine,
+    sources::atomic_sources,
 };
 
 /// How long running handlers are awaited, and then readers of the old file.
@@ -69,6 +71,11 @@ pub trait Remnants: Send + Sync + 'static {
     async fn remove(&self) -> Result<()>;
 
     fn not_reached(&self) -> Result<Vec<NotReached>>;
+
+    /// Counts the saved API responses that name these sessions and, if `erases`, replaces them.
+    async fn visit_saved_responses(&self, _sessions: &[SessionId], _erases: bool) -> Result<u64> {
+        Ok(0)
+    }
 }
 
 pub(crate) struct ErasureService {
@@ -76,74 +83,43 @@ pub(crate) struct ErasureService {
     pub(crate) audit: AuditWriter,
     pub(crate) handlers: Arc<dyn Handlers>,
     pub(crate) config: Option<ErasureConfig>,
+    pub(crate) queue: JobQueue,
 }
 
 #[async_trait]
 impl Erasure for ErasureService {
     async fn forget(&self, request: Forget, caller: &Caller) -> Result<ForgetReport> {
-        let config = self.config.as_ref().ok_or_else(|| Error::Conflict("this host cannot erase sessions".into()))?;
+        let config = self.config()?;
         let mut job = Job::new(self, config, &request)?;
         let mut not_reached = config.remnants.not_reached()?;
         let room = config.remnants.check_room();
-        let requested = job.selection.sessions.clone();
         if request.confirm {
-            let reason = needs_reason("erasing a session", request.reason.as_deref())?;
+            let reason = needs_reason("erasing a session", request.reason.as_deref())?.to_owned();
             room?;
             if self.directory.endpoints().is_empty() {
                 return Err(Error::Conflict("this host has no endpoint, and therefore no audit log".into()));
             }
-            // First, so that an interrupted erasure is audited too.
-            self.write_audit(&requested, reason, caller).await?;
-            let callees = match request.follow_calls {
-                true => self.stop_callees(&mut job, reason, caller).await,
-                false => self.search().find(&requested).await,
-            };
-            let callees = callees.map_err(incomplete)?;
-            job.note_callees(&callees, request.follow_calls, &mut not_reached);
-            job.erase(if request.follow_calls { callees.levels } else { vec![requested] }).await.map_err(incomplete)?;
-        } else {
-            not_reached.extend(room.err().map(|error| NotReached::new("no-room", error.to_string())));
-            job.note_callees(&self.search().find(&requested).await?, request.follow_calls, &mut not_reached);
-            job.count_queues(&job.selection.clone(), &[]).await?;
-            job.visit_callers().await?;
-            job.visit_records().await?;
+            return self.start(Forget { reason: Some(reason), ..request }, not_reached, caller).await;
         }
-        Ok(job.into_report(not_reached))
+        not_reached.extend(room.err().map(|error| NotReached::new("no-room", error.to_string())));
+        let callees = self.search().find(&job.selection.sessions).await?;
+        job.note_callees(&callees, request.follow_calls, &mut not_reached);
+        job.count_queues(&job.selection.clone(), &[]).await?;
+        job.visit_callers().await?;
+        job.visit_records().await?;
+        job.report.counts.saved_responses = config.remnants.visit_saved_responses(&job.report.sessions, false).await?;
+        Ok(job.to_report(not_reached))
     }
 }
 
 impl ErasureService {
-    async fn write_audit(&self, sessions: &BTreeSet<SessionId>, reason: &str, caller: &Caller) -> Result<()> {
-        for session in sessions {
-            let entry = self.audit.entry(None, caller, "forget", session.to_string(), Some(reason.to_owned()), 1);
-            self.audit.write(entry).await?;
-        }
-        Ok(())
+    fn config(&self) -> Result<&ErasureConfig> {
+        self.config.as_ref().ok_or_else(|| Error::Conflict("this host cannot erase sessions".into()))
     }
 
     fn search(&self) -> CalleeSearch<'_> {
         CalleeSearch { directory: &self.directory, handlers: &*self.handlers }
     }
-
-    /// Empties the queues of the requested and the called sessions, until none of their workflows can call another.
-    async fn stop_callees(&self, job: &mut Job<'_>, reason: &str, caller: &Caller) -> Result<Callees> {
-        let requested = job.selection.sessions.clone();
-        loop {
-            job.stop_sessions().await?;
-            let callees = self.search().find(&requested).await?;
-            let found = &callees.called() - &job.selection.sessions;
-            if found.is_empty() {
-                return Ok(callees);
-            }
-            self.write_audit(&found, reason, caller).await?;
-            job.selection.sessions.extend(found);
-        }
-    }
-}
-
-fn incomplete(error: Error) -> Error {
-    let text = format!("the erasure is incomplete: {error}. Run the same command again to finish it");
-    if matches!(error, Error::Full(_)) { Error::Full(text) } else { Error::Unavailable(text) }
 }
 
 /// One request. A preview takes the same steps as an erasure, and skips the writes.
@@ -207,15 +183,6 @@ impl<'a> Job<'a> {
             self.report.sessions = self.selection.sessions.iter().cloned().collect();
             not_reached.extend(callees.not_reached());
         }
-    }
-
-    /// Callers go last, because their journals and events lead to their callees.
-    async fn erase(&mut self, levels: Vec<BTreeSet<SessionId>>) -> Result<()> {
-        for sessions in levels.into_iter().rev() {
-            self.selection.sessions = sessions;
-            self.erase_selection().await?;
-        }
-        self.config.remnants.remove().await
     }
 
     async fn erase_selection(&mut self) -> Result<()> {
@@ -304,8 +271,9 @@ impl<'a> Job<'a> {
         Ok(())
     }
 
-    fn into_report(mut self, mut not_reached: Vec<NotReached>) -> ForgetReport {
-        self.report.counts.call_answers = self.call_answers.len() as u64;
+    fn to_report(&self, mut not_reached: Vec<NotReached>) -> ForgetReport {
+        let mut report = self.report.clone();
+        report.counts.call_answers += self.call_answers.len() as u64;
         if self.requested_prefixes.is_empty() {
             let text = "State keys that were not written with `state.session`. Select them with --state-prefix.";
             not_reached.insert(0, NotReached::new("state", text));
@@ -332,10 +300,11 @@ impl<'a> Job<'a> {
             not_reached.insert(0, NotReached::new("unlisted-messages", text));
         }
         let is_erased = |session: &SessionId| self.report.sessions.contains(session);
-        let related = self.related.into_iter().filter(|((_, session), _)| !session.as_ref().is_some_and(is_erased));
+        let related =
+            self.related.clone().into_iter().filter(|((_, session), _)| !session.as_ref().is_some_and(is_erased));
         let related = related.map(|((entity, session), messages)| RelatedSession { entity, session, messages });
         let related = related.collect();
-        ForgetReport { related, not_reached, ..self.report }
+        ForgetReport { related, not_reached, ..report }
     }
 }
 

@@ -29,9 +29,9 @@ use sprag_transport::{DeadLetterAction, Peeked, SEARCH_LIMIT, Taken};
 use sprag_worker::{EndpointConfig, calls, dead_letters, signal::Signals};
 
 use crate::{
-    actions,
     draft::Draft,
     listings,
+    outcome_rules::check_state,
     queues::QueueService,
     race::{RaceGuard, Snapshots},
     reason::needs_reason,
@@ -302,11 +302,7 @@ impl DeadLetterService {
             return Ok(ReplayPlan::Requeue);
         }
         let request = EventAction::new(ActionKind::Resubmit, event, &endpoint.name);
-        match guard
-            .check_event(&row)
-            .await
-            .and_then(|()| actions::check_state(&self.masking, request.kind, &row, false))
-        {
+        match guard.check_event(&row).await.and_then(|()| check_state(&self.masking, request.kind, &row, false)) {
             Ok(()) => {
                 // The dead letter can be a copy from another sender, or older than an operator's edit.
                 let kept = endpoint.store.kept_message(&endpoint.name, &arrival.event_id).await?;

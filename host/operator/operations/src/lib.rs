@@ -17,16 +17,20 @@ mod error_masks;
 mod events;
 mod exchange;
 mod flow;
+mod group_repair;
 mod handlers;
 mod history;
 mod inbox;
 mod intake;
+mod job_queue;
+mod jobs;
 mod labels;
 mod letters;
 mod listings;
 mod live;
 mod monitoring;
 mod outbox;
+mod outcome_rules;
 mod queues;
 mod race;
 mod rates;
@@ -47,7 +51,7 @@ mod watchdog;
 mod workflows;
 
 pub use self::{
-    build::{OperationsConfig, build},
+    build::{BATCH_SIZE, OperationsConfig, build},
     cluster::Cluster,
     live::{event as live_event, missed as missed_event},
     monitoring::HealthChecks,

@@ -101,6 +101,19 @@ impl RaceGuard<'_> {
         Err(Error::Conflict(text + &self.last_on_event(row).await?))
     }
 
+    /// Refuses a job's action if an operator has changed the event since it had this time and attempt count.
+    pub(super) async fn check_planned(&self, row: &EventRow, at: Timestamp, attempts: u32) -> Result<()> {
+        let event = &row.outcome;
+        if event.at == at && event.attempts == attempts {
+            return Ok(());
+        }
+        if self.last_operator_entry(row).await?.is_none_or(|entry| entry.at <= at && entry.attempt <= attempts) {
+            return Ok(());
+        }
+        let text = format!("event {:?} is now {}", event.event_id.as_str(), event.outcome.name());
+        Err(Error::Conflict(text + &self.last_on_event(row).await?))
+    }
+
     /// Refuses to skip a session that another action is already unblocking.
     pub(super) async fn check_session(&self, line: &view::SessionLine) -> Result<()> {
         if let Some(winner) = self.open_skip(&line.session) {
@@ -195,14 +208,13 @@ impl RaceGuard<'_> {
         Error::Conflict(format!("event {event:?} has an open action already: {winner}"))
     }
 
-    /// Stores actions, whose control messages then go to the endpoint's source. Returns each one's public id or
-    /// refusal.
-    pub(super) async fn accept(&self, actions: Vec<NewAction>, entry: AuditEntry) -> Result<Vec<Result<ActionId>>> {
-        let results = self.endpoint.store.create_actions(actions, entry).await?;
-        self.endpoint.outbox.send_replace(());
-        let public = |id: ActionId| {
-            ActionId(self.directory.stores().public_id(self.directory.stores().index_of(self.endpoint), id.0))
-        };
+    pub(super) fn public_id(&self, id: ActionId) -> ActionId {
+        ActionId(self.directory.stores().public_id(self.directory.stores().index_of(self.endpoint), id.0))
+    }
+
+    /// Converts the store's result for an action into its public id or its refusal.
+    pub(super) fn public_result(&self, result: std::result::Result<ActionId, ActionRefused>) -> Result<ActionId> {
+        let public = |id| self.public_id(id);
         let refusal = |refused| match refused {
             ActionRefused::Open { id, kind, by } => {
                 Error::Conflict(format!("action {} ({}) by {by} is already open", public(id), kind.name()))
@@ -212,7 +224,14 @@ impl RaceGuard<'_> {
             }
             ActionRefused::NoSuchEvent => Error::NotFound("the event no longer exists".to_owned()),
         };
-        Ok(results.into_iter().map(|result| result.map(public).map_err(refusal)).collect())
+        result.map(public).map_err(refusal)
+    }
+
+    /// Stores actions, whose control messages then go to the endpoint's source.
+    pub(super) async fn accept(&self, actions: Vec<NewAction>, entry: AuditEntry) -> Result<Vec<Result<ActionId>>> {
+        let results = self.endpoint.store.create_actions(actions, entry).await?;
+        self.endpoint.outbox.send_replace(());
+        Ok(results.into_iter().map(|result| self.public_result(result)).collect())
     }
 
     pub(super) async fn accept_one(&self, action: NewAction, entry: AuditEntry) -> Result<ActionId> {

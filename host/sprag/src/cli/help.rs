@@ -7,7 +7,7 @@ use clap::{Command, Subcommand};
 pub(super) const GROUPS: [(&str, &str); 7] = [
     ("Develop", "demo new build dev invoke test"),
     ("Send", "send call query export import"),
-    ("Inspect", "console events flow tail sessions workflows parked peek scheduled offsets state inbox audit"),
+    ("Inspect", "console events flow tail sessions workflows parked peek scheduled offsets state inbox jobs audit"),
     ("Resolve failures", "replay resubmit skip skip-session repair-session handoff dead-letters outbox"),
     ("Deploy", "run deploy promote rollback check topology schema migrate"),
     ("Administer", "endpoints entities handlers schedules token backup restore move purge-inbox purge-events forget"),

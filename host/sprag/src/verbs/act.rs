@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use sprag_api::{
     EventActionRequest, GroupAction, RepairSession, SkipSession, Wait,
-    view::{Action, Copied, Done, EndpointTurned, GroupResult, SessionSkip, base64},
+    view::{Action, ActionCounts, Copied, Done, EndpointTurned, GroupResult, SessionSkip, base64},
 };
 use sprag_assembly::{
     failure::{Exit, Failure, Outcome},
@@ -13,6 +13,7 @@ use sprag_assembly::{
 };
 use sprag_core::ids::ActionId;
 
+use super::jobs::JobFollower;
 use crate::{
     args::{
         FollowArgs, HandoffCommand, PlainArgs, PurgeInboxArgs, ResubmitArgs, SessionArgs, SkipArgs, headers, read_body,
@@ -25,7 +26,7 @@ pub(crate) fn resubmit(args: ResubmitArgs) -> Outcome {
     let client = Client::connect(&args.follow.plain.host)?;
     let mut request = args.request;
     if let Some(keys) = &args.group.group {
-        return on_group(&client, keys, "resubmit", request, args.group.request, &args.follow);
+        return on_group(&client.without_timeout(), keys, "resubmit", request, args.group.request, &args.follow);
     }
     let event = args.event.as_deref().expect("clap asks for an event without a group");
     request.headers = headers(&args.headers)?;
@@ -43,7 +44,7 @@ pub(crate) fn skip(args: SkipArgs) -> Outcome {
     let client = Client::connect(&args.follow.plain.host)?;
     let request = EventActionRequest { endpoint: args.scope.endpoint, reason: Some(args.reason), ..Default::default() };
     if let Some(keys) = &args.group.group {
-        return on_group(&client, keys, "skip", request, args.group.request, &args.follow);
+        return on_group(&client.without_timeout(), keys, "skip", request, args.group.request, &args.follow);
     }
     let event = args.event.as_deref().expect("clap asks for an event without a group");
     on_event(&client, event, "skip", &request, &args.follow)
@@ -105,7 +106,7 @@ pub(crate) fn purge_inbox(args: &PurgeInboxArgs) -> Outcome {
         ))
         .help("add --yes to confirm"));
     }
-    let done: Done = Client::connect(&args.host)?.submit("inbox/purge", &args.request)?;
+    let done: Done = Client::connect(&args.host)?.without_timeout().submit("inbox/purge", &args.request)?;
     anstream::eprintln!("deleted: {}", done.count);
     Ok(Exit::Done)
 }
@@ -177,7 +178,9 @@ fn on_group(
         return Err(Failure::usage("--endpoint cannot be used with --group: the group determines the endpoint"));
     }
     let request = GroupAction { reason: common.reason, ..group };
-    let result: GroupResult = client.submit(&format!("groups/{}/{verb}", encode(keys)), &request)?;
+    let mut job = JobFollower::new(client);
+    let path = format!("groups/{}/{verb}", encode(keys));
+    let result: GroupResult = job.request(&path, |path| client.submit(path, &request))?;
     if result.dry_run {
         if follow.plain.json {
             output::json(&result)?;
@@ -199,20 +202,29 @@ fn on_group(
         return Ok(if result.refused.is_empty() { Exit::Done } else { Exit::Failed });
     }
     let deadline = deadline(follow);
-    let (mut applied, mut conflicts, mut open) = (0, 0, 0);
-    for id in &result.actions {
-        match wait(client, *id, deadline)?.state.as_str() {
-            "applied" => applied += 1,
-            "conflict" => conflicts += 1,
-            _ => open += 1,
-        }
-    }
-    anstream::eprintln!("{GOOD}applied {applied}{GOOD:#}, conflicts {conflicts}, still open {open}");
-    Ok(match (conflicts + result.refused.len(), open) {
+    let ActionCounts { open, applied, conflict } = match job.await_actions(deadline)? {
+        Some(counts) => counts,
+        None => wait_singly(client, &result.actions, deadline)?,
+    };
+    anstream::eprintln!("{GOOD}applied {applied}{GOOD:#}, conflicts {conflict}, still open {open}");
+    Ok(match (conflict + result.refused.len() as u64, open) {
         (0, 0) => Exit::Done,
         (0, _) => Exit::TryAgain,
         _ => Exit::Failed,
     })
+}
+
+/// For hosts up to 0.4.0, which have no jobs.
+fn wait_singly(client: &Client, ids: &[ActionId], deadline: Instant) -> Result<ActionCounts, Failure> {
+    let mut counts = ActionCounts::default();
+    for id in ids {
+        match wait(client, *id, deadline)?.state.as_str() {
+            "applied" => counts.applied += 1,
+            "conflict" => counts.conflict += 1,
+            _ => counts.open += 1,
+        }
+    }
+    Ok(counts)
 }
 
 fn tell_refused(result: &GroupResult) {

@@ -7,6 +7,7 @@ use sprag_assembly::{
     terminal,
 };
 
+use super::jobs::JobFollower;
 use crate::{
     args::PlainArgs,
     client::Client,
@@ -16,7 +17,7 @@ use crate::{
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Without --yes, nothing is changed. With it, the command waits for the session's running handlers, and the embedded
-engine stops writing while it rewrites its database file. If the command fails, run it again.
+engine stops writing while it rewrites its database file. An interrupted erasure continues: see `sprag jobs`.
 
 Examples:
   sprag forget --session customer-07 --state-prefix order/order-0026
@@ -31,15 +32,22 @@ pub(crate) struct ForgetArgs {
 
 pub(crate) fn forget(args: &ForgetArgs) -> Outcome {
     let body = serde_json::to_vec(&args.request).map_err(|error| Failure::failed(error.to_string()))?;
+    let client = Client::connect(&args.plain.host)?;
     // Unlike a post, an upload has no time limit. Rewriting a large database takes minutes.
-    let report: ForgetReport = Client::connect(&args.plain.host)?.upload("forget", "application/json", &body)?;
+    let send = |path: &str| client.upload(path, "application/json", &body);
+    let mut report: ForgetReport = JobFollower::new(&client).request("forget", send)?;
+    let is_summary = report.sessions.is_empty();
+    if is_summary {
+        report.sessions.clone_from(&args.request.sessions);
+        terminal::warn("the erasure finished in the background, so its report lists no keys or other sessions");
+    }
     if args.plain.json {
         output::json(&report)?;
         return Ok(Exit::Done);
     }
     print(&report)?;
     for prefix in &args.request.state_prefixes {
-        if !report.state.iter().any(|found| prefix.starts_with(&found.prefix)) {
+        if !is_summary && !report.state.iter().any(|found| prefix.starts_with(&found.prefix)) {
             terminal::warn(&format!("no state key starts with {prefix:?}"));
         }
     }

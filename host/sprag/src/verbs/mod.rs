@@ -13,6 +13,7 @@ pub(crate) mod explain;
 pub(crate) mod flow;
 pub(crate) mod forget;
 pub(crate) mod invoke;
+pub(crate) mod jobs;
 mod known_types;
 mod limits;
 pub(crate) mod list;

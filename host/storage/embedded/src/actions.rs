@@ -7,7 +7,7 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_store::{
-    ActionRefused, NewAction,
+    AcceptedBatch, ActionCounts, ActionRefused, KeyedAction, NewAction,
     query::AuditEntry,
     race::{self, ActionSnapshot, Rivals},
 };
@@ -25,15 +25,41 @@ type Accepted = Vec<Result<ActionId, ActionRefused>>;
 
 /// Each on its own merits; the control message of an accepted one is on its source in the same transaction, or on its way there.
 pub(crate) fn create(tx: &mut Tx<'_>, wishes: &[NewAction], entry: &AuditEntry) -> Result<Accepted, Stop> {
-    // What could refuse the whole comes before the first write.
-    let mut answers = Vec::with_capacity(wishes.len());
     let audit = add_audit(tx, entry)?;
-    let recent = accepted_after(tx.connection, race::oldest_snapshot(wishes))?;
-    let rivals = Rivals::new(&recent);
-    for wish in wishes {
-        answers.push(create_one(tx, wish, &rivals, entry.at, audit)?);
+    create_all(tx, wishes, entry.at, audit)
+}
+
+/// See [`sprag_store::Actions::append_actions`].
+pub(crate) fn append(
+    tx: &mut Tx<'_>,
+    requests: &[NewAction],
+    entry: &AuditEntry,
+    mut audit: Option<i64>,
+) -> Result<AcceptedBatch, Stop> {
+    for key in requests.iter().filter_map(|request| request.idempotency_key.as_ref()) {
+        if audit.is_some() {
+            break;
+        }
+        audit = of_key(tx.connection, key)?.map(|known| known.audit);
     }
-    Ok(answers)
+    let same_entry = "SELECT id FROM audit WHERE id = ?1 AND verb = ?2 AND target = ?3";
+    let audit = match tx.first(same_entry, (audit, &entry.verb, &entry.target), |row| row.get(0))? {
+        Some(audit) => audit,
+        None => add_audit(tx, &AuditEntry { count: 0, ..entry.clone() })?,
+    };
+    let newest = newest_id(tx.connection)?;
+    let results = create_all(tx, requests, entry.at, audit)?;
+    tx.execute(
+        "UPDATE audit SET count = count + (SELECT count(*) FROM action WHERE id > ?2) WHERE id = ?1",
+        (audit, newest),
+    )?;
+    Ok(AcceptedBatch { audit, results })
+}
+
+fn create_all(tx: &mut Tx<'_>, requests: &[NewAction], at: Timestamp, audit: i64) -> Result<Accepted, Stop> {
+    let recent = accepted_after(tx.connection, race::oldest_snapshot(requests))?;
+    let rivals = Rivals::new(&recent);
+    requests.iter().map(|request| create_one(tx, request, &rivals, at, audit)).collect()
 }
 
 fn create_one(
@@ -133,8 +159,12 @@ fn accepted_after(connection: &Connection, id: ActionId) -> rusqlite::Result<Vec
     connection.prepare_cached(&format!("{COLUMNS} WHERE a.id > ?1 ORDER BY a.id"))?.query_map([id.0], read)?.collect()
 }
 
+fn newest_id(connection: &Connection) -> rusqlite::Result<i64> {
+    connection.query_row("SELECT coalesce(max(id), 0) FROM action", [], |row| row.get(0))
+}
+
 pub(crate) fn snapshot(connection: &Connection) -> rusqlite::Result<ActionSnapshot> {
-    let newest: i64 = connection.query_row("SELECT coalesce(max(id), 0) FROM action", [], |row| row.get(0))?;
+    let newest = newest_id(connection)?;
     let mut open =
         connection.prepare_cached(&format!("{COLUMNS} WHERE a.state = 0 AND (a.event_id IS NULL OR a.id > ?1)"))?;
     let open = open.query_map([newest - race::SNAPSHOT_IDS], read)?.collect::<Result<_, _>>()?;
@@ -152,11 +182,22 @@ pub(crate) fn open_in_session(
         .collect()
 }
 
-pub(crate) fn of_key(connection: &Connection, key: &str) -> rusqlite::Result<Option<ActionId>> {
+pub(crate) fn of_key(connection: &Connection, key: &str) -> rusqlite::Result<Option<KeyedAction>> {
     connection
-        .prepare_cached("SELECT id FROM action WHERE idempotency_key = ?1")?
-        .query_row([key], |row| row.get(0).map(ActionId))
+        .prepare_cached("SELECT id, audit FROM action WHERE idempotency_key = ?1")?
+        .query_row([key], |row| Ok(KeyedAction { id: ActionId(row.get(0)?), audit: row.get(1)? }))
         .optional()
+}
+
+pub(crate) fn counts(connection: &Connection, audit: i64) -> rusqlite::Result<ActionCounts> {
+    let mut statement = connection.prepare_cached(
+        "SELECT count(*) FILTER (WHERE state = 0), count(*) FILTER (WHERE state = 1), \
+         count(*) FILTER (WHERE state > 1) FROM action WHERE audit = ?1",
+    )?;
+    statement.query_row([audit], |row| {
+        let count = |column: usize| row.get(column).map(i64::unsigned_abs);
+        Ok(ActionCounts { open: count(0)?, applied: count(1)?, conflict: count(2)? })
+    })
 }
 
 pub(crate) fn of_audit(connection: &Connection, audit: i64) -> rusqlite::Result<Vec<Action>> {

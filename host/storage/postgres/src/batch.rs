@@ -10,7 +10,7 @@ use sprag_core::{effect::OutcomeGuard, time::Timestamp};
 use sprag_sql::common::{
     plan::{self, Locked, Plan},
     row::keys,
-    write::{ActionEnd, Event, IdRow, Key, Line, OutgoingRow, Prepared, finals},
+    write::{Event, IdRow, Key, Line, OutgoingRow, Prepared, finals},
 };
 use sprag_store::Error;
 use tokio_postgres::{
@@ -141,8 +141,11 @@ pub(crate) const FORGET_DECISIONS: &str = "DELETE FROM sprag_decision WHERE ctid
      FROM unnest($1::bytea[]) AS q(hash), LATERAL (SELECT ctid FROM sprag_decision WHERE hash = q.hash LIMIT 1) d)) \
      AND (SELECT set_config('synchronous_commit', 'off', true)) = 'off'";
 
-const END_ACTION: &str =
-    "UPDATE sprag_action SET state = $2, text = $3, ended_at = $4 WHERE id = $1 AND state = 'open'";
+/// The first end of an action counts. With `state = 'open'`, the planner could walk the index of all open actions.
+const END_ACTIONS: &str = "UPDATE sprag_action SET state = ($2::text[])[array_position($1::bigint[], id)], \
+     text = ($3::text[])[array_position($1::bigint[], id)], \
+     ended_at = ($4::bigint[])[array_position($1::bigint[], id)] \
+     WHERE id = ANY ($1::bigint[]) AND state NOT IN ('applied', 'conflict')";
 
 /// The columns of the rows, in the order of the statement's places.
 macro_rules! columns {
@@ -267,11 +270,8 @@ pub(super) fn steps<'a>(plan: &'a Plan<'a>) -> Vec<Step<'a>> {
     if !outgoing.is_empty() {
         steps.push(send(outgoing));
     }
-    for ActionEnd { id, state, text, at } in actions {
-        steps.push(Step {
-            sql: END_ACTION,
-            values: vec![Box::new(id), Box::new(state), Box::new(text.bind()), Box::new(at)],
-        });
+    if !actions.is_empty() {
+        steps.push(Step { sql: END_ACTIONS, values: columns!(actions, id, state, text, at) });
     }
     steps.extend(change::steps(&change::of(plan)));
     steps

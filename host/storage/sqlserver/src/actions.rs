@@ -2,7 +2,7 @@
 
 use sprag_core::time::Timestamp;
 use sprag_sql::common::{
-    row::scalar,
+    row::{Row, scalar},
     write::{Key, digest_key},
 };
 use sprag_store::NewAction;
@@ -11,16 +11,22 @@ use super::{
     connections::Connection,
     driver,
     fault::Fault,
+    listings::EVENT,
     schema::ACCEPT_SLOT,
     script::{Script, optional},
 };
 
 /// Who accepts actions is alone, so two groups that name the same events do not wait for each other crosswise. Operators are few.
 const STAND_IN_LINE: &str = "UPDATE #gate SET passed = passed + 1 WHERE slot = ?";
-pub(crate) const OF_KEY: &str = "SELECT action_id FROM #action_key WHERE hash = CAST(? AS binary(32))";
-pub(crate) const EVENT: &str = "SELECT 1 FROM #event WHERE hash = CAST(? AS binary(32)) AND outcome IS NOT NULL";
-pub(crate) const OPEN: &str = "SELECT a.id, a.kind, a.by_whom FROM #open_action AS o INNER JOIN #action AS a ON a.id = o.action_id \
-     WHERE o.target = CAST(? AS binary(32))";
+pub(crate) const OF_KEYS: &str = "SELECT k.hash, a.id, a.audit FROM #action_key AS k \
+     INNER JOIN #action AS a ON a.id = k.action_id WHERE k.hash IN (...);";
+pub(crate) const DECIDED_EVENTS: &str = "SELECT hash FROM #event WHERE outcome IS NOT NULL AND hash IN (...);";
+pub(crate) const OPEN: &str = "SELECT a.id, a.kind, a.by_whom, o.target FROM #open_action AS o \
+     INNER JOIN #action AS a ON a.id = o.action_id WHERE o.target IN (...);";
+pub(crate) const SMALL_MESSAGES: &str = "SELECT kept_session, kept_header, kept_body, hash FROM #event \
+     WHERE kept_header IS NOT NULL AND DATALENGTH(kept_body) <= 65536 AND hash IN (...);";
+pub(crate) const COUNTS: &str = "SELECT state, COUNT(*) FROM #action WHERE audit = ? GROUP BY state";
+pub(crate) const EXTEND_AUDIT: &str = "UPDATE #audit SET events = events + ? WHERE id = ? AND verb = ? AND target = ?";
 /// Only the first time: what is changed again is no original.
 pub(crate) const KEEP_ORIGINAL: &str = "UPDATE #event SET original_session = kept_session, original_header = kept_header, original_body = kept_body \
      WHERE hash = CAST(? AS binary(32)) AND original_header IS NULL";
@@ -37,7 +43,7 @@ macro_rules! columns {
         "id, kind, endpoint, event_id, session_id, reason, by_whom, noted_at, state, end_text, ended_at"
     };
 }
-pub(crate) const FIND: &str = concat!("SELECT ", columns!(), " FROM #action WHERE id = ?");
+pub(crate) const FIND: &str = concat!("SELECT ", columns!(), " FROM #action WHERE id IN (...);");
 pub(crate) const NEWEST: &str = "SELECT COALESCE(MAX(id), 0) FROM #action";
 pub(crate) const ACCEPTED_AFTER: &str = concat!("SELECT ", columns!(), " FROM #action WHERE id > ? ORDER BY id");
 pub(crate) const OPEN_IN_SNAPSHOT: &str = concat!(
@@ -45,10 +51,10 @@ pub(crate) const OPEN_IN_SNAPSHOT: &str = concat!(
     columns!(),
     " FROM #action WHERE (event_id IS NULL OR id > ?) AND id IN (SELECT action_id FROM #open_action)"
 );
-pub(crate) const OPEN_IN_SESSION: &str = concat!(
+const OPEN_IN_SESSION: &str = concat!(
     "SELECT ",
     columns!(),
-    " FROM #action WHERE endpoint = ? AND session_id = ? AND id IN (SELECT action_id FROM #open_action)"
+    " FROM #action WHERE session_id = ? AND id IN (SELECT action_id FROM #open_action);"
 );
 pub(crate) const OF_AUDIT: &str =
     concat!("SELECT ", columns!(), ", audit FROM #action WHERE audit IN (...) ORDER BY id;");
@@ -58,7 +64,30 @@ pub(crate) async fn begin(connection: &mut Connection) -> Result<(), Fault> {
     driver::execute(connection, STAND_IN_LINE, vec![ACCEPT_SLOT.into()]).await.map(drop)
 }
 
+pub(crate) async fn open_in_sessions(connection: &mut Connection, sessions: &[&str]) -> Result<Vec<Row>, Fault> {
+    let scripts = Vec::from_iter(sessions.iter().map(|session| Script::of(OPEN_IN_SESSION, vec![(*session).into()])));
+    connection.all_rows(scripts).await
+}
+
+pub(crate) async fn events(connection: &mut Connection, keys: Vec<Key>) -> Result<Vec<Row>, Fault> {
+    let sql = format!("SELECT {EVENT} FROM #event AS e WHERE e.hash IN (...);");
+    driver::rows(connection, &sql, vec![keys.into()]).await
+}
+
 pub(crate) async fn insert(
+    connection: &mut Connection,
+    new: &[(&NewAction, &Key)],
+    at: Timestamp,
+    audit: i64,
+) -> Result<Vec<i64>, Fault> {
+    let mut ids = Vec::new();
+    for (request, target) in new {
+        ids.push(insert_one(connection, request, target, at, audit).await?);
+    }
+    Ok(ids)
+}
+
+async fn insert_one(
     connection: &mut Connection,
     wish: &NewAction,
     target: &Key,

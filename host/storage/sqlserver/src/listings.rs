@@ -55,7 +55,7 @@ const EVENT_COLUMNS: &str = "hash, endpoint, event_id, message_id, source_id, se
      handler, digest, enqueued_at, noted_at, kept_header, correlation_id";
 
 /// An event's columns.
-const EVENT: &str = "e.hash, e.endpoint, e.event_id, e.message_id, e.source_id, e.session_id, e.event_type, e.outcome, e.reason, e.error_kind, \
+pub(crate) const EVENT: &str = "e.hash, e.endpoint, e.event_id, e.message_id, e.source_id, e.session_id, e.event_type, e.outcome, e.reason, e.error_kind, \
      e.error_text, e.attempts, e.handler, e.digest, e.enqueued_at, e.noted_at, CASE WHEN e.kept_header IS NULL THEN 0 ELSE 1 END, \
      (SELECT COUNT(*) FROM #history AS h WHERE h.event = e.hash AND h.kind = 'duplicate'), \
      (SELECT o.action_id FROM #open_action AS o WHERE o.target = e.hash), \

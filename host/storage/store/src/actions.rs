@@ -10,6 +10,7 @@ use sprag_macros::async_trait;
 
 use crate::{
     error::Error,
+    events::EventRow,
     paging::{Condition, Listing, Page},
 };
 
@@ -115,6 +116,34 @@ impl AuditFilter {
     }
 }
 
+/// An event that an action is about to be drafted for.
+#[derive(Debug, Clone, PartialEq)]
+pub struct ActionTarget {
+    pub row: EventRow,
+    /// The kept message, if the store has read it too. SQL servers do that for bodies up to 64 KiB.
+    pub message: Option<Message>,
+}
+
+/// The action that has an idempotency key, and the id of its audit entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct KeyedAction {
+    pub id: ActionId,
+    pub audit: i64,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct AcceptedBatch {
+    pub audit: i64,
+    pub results: Vec<Result<ActionId, ActionRefused>>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ActionCounts {
+    pub open: u64,
+    pub applied: u64,
+    pub conflict: u64,
+}
+
 #[async_trait]
 pub trait Actions: Send + Sync + 'static {
     /// Accepts or refuses each request on its own, in one transaction, and returns the results in order. `audit`
@@ -127,6 +156,27 @@ pub trait Actions: Send + Sync + 'static {
         requests: Vec<NewAction>,
         audit: AuditEntry,
     ) -> Result<Vec<Result<ActionId, ActionRefused>>, Error>;
+
+    /// Like [`Self::create_actions`], for one of several batches that share an audit entry.
+    ///
+    /// The batch joins the entry `audit`, or without one that of its first known idempotency key. If that entry is
+    /// missing or has another verb or target, `entry` is added instead. The entry's count is that of the new actions of
+    /// all its batches, so repeating a batch changes nothing.
+    async fn append_actions(
+        &self,
+        requests: Vec<NewAction>,
+        entry: AuditEntry,
+        audit: Option<i64>,
+    ) -> Result<AcceptedBatch, Error>;
+
+    /// Those of the events that exist, in any order.
+    async fn action_targets(&self, endpoint: &EndpointName, ids: &[EventId]) -> Result<Vec<ActionTarget>, Error>;
+
+    /// One result per idempotency key, in order.
+    async fn actions_of_keys(&self, keys: &[String]) -> Result<Vec<Option<KeyedAction>>, Error>;
+
+    /// Counts the actions of an audit entry.
+    async fn action_counts(&self, audit: i64) -> Result<ActionCounts, Error>;
 
     async fn action_snapshot(&self) -> Result<ActionSnapshot, Error>;
 

@@ -32,6 +32,7 @@ mod fetch_size;
 mod handoff;
 mod identity;
 mod intake;
+mod jobs;
 mod lease;
 mod limits;
 mod observed;

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::future::join_all;
 use sprag_core::{
     action::{ActionKind, ActionState},
     effect::{ActionResult, ActionWrite, HistoryKind, HistoryLine, OutcomeGuard, OutcomeWrite, StoreWrite},
@@ -15,7 +16,7 @@ use super::{
     sample::{self, at, endpoint, failed, only, outcome, write},
 };
 use sprag_store::{
-    ActionRefused, NewAction, Retention, Try,
+    ActionCounts, ActionRefused, KeyedAction, NewAction, Retention, Try,
     query::{AuditEntry, Page},
 };
 
@@ -364,4 +365,76 @@ pub async fn unrelated_and_ineffective_actions_do_not_compete(store: &Subject) {
     ] {
         create_one(store, NewAction { newest_seen, ..request }).await.expect("accepted");
     }
+}
+
+/// Stores a failure for each event, in the session of the same name, and returns requests to skip them.
+pub async fn skips_of_failures(store: &Subject, events: &[&str]) -> Vec<NewAction> {
+    let mut requests = Vec::new();
+    for &event in events {
+        let session = Some(event.into());
+        let keep = Some(Box::new(sample::full_message(event)));
+        write(store, only(OutcomeWrite { session: session.clone(), keep, ..failed(event, "trap", "boom") })).await;
+        requests.push(NewAction {
+            session,
+            idempotency_key: Some(event.into()),
+            ..wish(ActionKind::Skip, event, "ida")
+        });
+    }
+    requests
+}
+
+/// Makes the store calls of a group's job and its workers, each kind for all events at once.
+pub async fn apply_concurrently(store: &Subject, requests: Vec<NewAction>) {
+    let name = endpoint();
+    let events = Vec::from_iter(requests.iter().filter_map(|request| request.event_id.clone()));
+    assert_eq!(store.action_targets(&name, &events).await.expect("the events").len(), events.len());
+    let batch = store.append_actions(requests, entry("skip-group", "key", "ida"), None).await.expect("accepted");
+    let ids = Vec::from_iter(batch.results.into_iter().map(|result| result.expect("accepted")));
+    assert!(ids.is_sorted());
+    let sessions = Vec::from_iter(events.iter().map(|event| SessionId::from(event.as_str())));
+    let open = join_all(sessions.iter().map(|session| store.open_actions(&name, session))).await;
+    join_all(ids.iter().map(|id| end(store, *id, applied(&id.to_string())))).await;
+    let states = join_all(ids.iter().map(|id| state(store, *id))).await;
+    for ((id, open), state) in ids.into_iter().zip(open).zip(states) {
+        assert_eq!(Vec::from_iter(open.expect("the open actions").iter().map(|action| action.id)), [id]);
+        assert_eq!(state, ActionState::Applied { text: id.to_string(), at: at(200) });
+    }
+}
+
+pub async fn concurrent_calls_get_their_own_actions(store: &Subject) {
+    apply_concurrently(store, skips_of_failures(store, &["e3", "e1", "e2"]).await).await;
+}
+
+pub async fn batches_share_one_audit_entry(store: &Subject) {
+    let requests = skips_of_failures(store, &["e1", "e2", "e3", "e4"]).await;
+    let append = async |batch: &[NewAction], target: &str, audit| {
+        store.append_actions(batch.to_vec(), entry("skip-group", target, "ida"), audit).await.expect("accepted")
+    };
+    let first = append(&requests[..2], "key", None).await;
+    let audit = first.audit;
+    assert_eq!(append(&requests[..2], "key", None).await, first);
+    assert_eq!(append(&requests[2..3], "key", Some(audit)).await.audit, audit);
+    assert_ne!(append(&requests[3..], "other", Some(audit)).await.audit, audit);
+    let entries = store.audit(&Default::default(), &Page::default()).await.expect("the audit log").items;
+    assert_eq!(Vec::from_iter(entries.iter().map(|row| (row.entry.count, row.actions.len()))), [(1, 1), (3, 3)]);
+
+    let ids = Vec::from_iter(first.results.into_iter().flatten());
+    let known = store.actions_of_keys(&["e2", "unknown", "e1"].map(String::from)).await.expect("the actions");
+    assert_eq!(known, [Some(KeyedAction { id: ids[1], audit }), None, Some(KeyedAction { id: ids[0], audit })]);
+    end(store, ids[0], applied("skipped")).await;
+    assert_eq!(store.action_counts(audit).await.expect("counts"), ActionCounts { open: 2, applied: 1, conflict: 0 });
+    end(store, ids[1], ActionResult::Conflict { text: "late".into() }).await;
+    assert_eq!(store.action_counts(audit).await.expect("counts"), ActionCounts { open: 1, applied: 1, conflict: 1 });
+}
+
+pub async fn targets_are_the_events_of_one_endpoint(store: &Subject) {
+    create(store, skips_of_failures(store, &["e1", "e2"]).await).await;
+    let ids = ["e2", "unknown"].map(EventId::from);
+    let targets = store.action_targets(&endpoint(), &ids).await.expect("the events");
+    let rows = Vec::from_iter(targets.iter().map(|target| target.row.clone()));
+    assert_eq!(rows, store.find_events("e2").await.expect("the event"));
+    let kept = store.kept_message(&endpoint(), &ids[0]).await.expect("the message");
+    assert!(kept.is_some() && (targets[0].message.is_none() || targets[0].message == kept));
+    assert_eq!(store.action_targets(&"other".into(), &ids).await.expect("no events"), []);
+    assert_eq!(store.action_targets(&endpoint(), &[]).await.expect("no events"), []);
 }

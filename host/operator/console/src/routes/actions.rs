@@ -13,6 +13,7 @@ use serde_json::json;
 use sprag_api::{
     CancelScheduled, DropDeadLetters, EventAction, EventActionRequest, EventFilter, GroupAction, OutboxResolution,
     Page, Pause, PurgeInbox, Reason, RepairSession, ReplayDeadLetters, SkipSession, Wait,
+    jobs::JobName,
     view::{Action, Copied, Done, EndpointTurned, GroupResult, Replayed, SessionSkip},
 };
 use sprag_core::{
@@ -82,8 +83,9 @@ fn on_event(path: &'static str, kind: ActionKind) -> ConsoleRoute {
 }
 
 fn on_group(path: &'static str, kind: ActionKind) -> ConsoleRoute {
-    let handler =
-        move |context, PathParams(keys), JsonBody(input): JsonBody<_>| act_on_group(context, kind, keys, input);
+    let handler = move |context, PathParams(keys), QueryParams(job), JsonBody(input): JsonBody<_>| {
+        act_on_group(context, kind, keys, job, input)
+    };
     route(Method::POST, path, Role::Operator, handler).returns::<GroupResult>()
 }
 
@@ -197,11 +199,13 @@ fn begun(is_dry_run: bool, result: impl Serialize) -> Response {
 struct SkipGroupInput(GroupAction);
 
 async fn act_on_group(
-    context: Context,
+    mut context: Context,
     kind: ActionKind,
     group: String,
+    job: JobName,
     input: GroupAction,
 ) -> Result<Response, Problem> {
+    context.caller.job = job.into_id()?;
     if let Some(only) = &context.access.endpoint {
         for key in group.split(',') {
             let filter =

@@ -1,8 +1,17 @@
 //! Erasing sessions.
 
 use axum::{Extension, Json, http::Method};
-use sprag_api::erasure::{Forget, ForgetReport};
-use sprag_server::{access::Role, extract::JsonBody, idempotency::NotSaved, problem::Problem, route};
+use sprag_api::{
+    erasure::{Forget, ForgetReport},
+    jobs::JobName,
+};
+use sprag_server::{
+    access::Role,
+    extract::{JsonBody, QueryParams},
+    idempotency::NotSaved,
+    problem::Problem,
+    route,
+};
 
 use crate::context::{ConsoleRoute, Context};
 
@@ -15,11 +24,12 @@ pub(super) fn routes() -> Vec<ConsoleRoute> {
 
 /// The report names the sessions, so it is not saved. Repeating the request is harmless.
 async fn forget(
-    context: Context,
+    mut context: Context,
+    QueryParams(job): QueryParams<JobName>,
     JsonBody(request): JsonBody<Forget>,
 ) -> Result<(Extension<NotSaved>, Json<ForgetReport>), Problem> {
     context.access.require_unrestricted("the erasure of sessions")?;
-    let mut report = context.operations.erasure.forget(request, &context.caller).await?;
-    report.counts.saved_responses = context.saved_responses.erase(&report.sessions, report.erased).await?;
+    context.caller.job = job.into_id()?;
+    let report = context.operations.erasure.forget(request, &context.caller).await?;
     Ok((Extension(NotSaved), Json(report)))
 }

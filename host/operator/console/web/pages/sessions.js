@@ -1,7 +1,7 @@
 // Who waits, and groups of events that failed alike. Both are acted upon as a whole, after a dry run has said what that would take.
 
-import { get, post } from "../api.js";
-import { ended, failed, groupEnded, operator, tellAction } from "../actions.js";
+import { get, post, randomKey } from "../api.js";
+import { ended, failed, groupEnded, jobResult, operator, tellAction } from "../actions.js";
 import { span } from "../chart.js";
 import { REASON, ask, notify, settle, show } from "../dialog.js";
 import { address, badge, button, code, digest, empty, eventLink, h, heading, link, number, plural, redraw, segment, sessionAddress, sessionLink, short, time } from "../dom.js";
@@ -87,13 +87,17 @@ async function actOnGroup(group, kind, only, done) {
     const leftAlone = ({ refused }) => show("Excluded events", table("Excluded events", [["Event", (it) => code(it.event_id)], ["Reason", (it) => it.text]], refused));
     if (dry.count === 0 && dry.refused.length) return leftAlone(dry);
     const takes = plural(dry.count, "event");
+    const job = randomKey().slice(0, 16);
+    const status = h("div", {});
+    const showProgress = (it) => redraw(status, h("progress", { max: it.total, value: it.done, "aria-label": `${verb}: progress` }),
+      ` ${number(it.done)} of ${plural(it.total, "event")}. The job continues if you leave this page.`);
     const answer = await ask({
       title: `${verb} ${takes}?`, verb: `${verb} ${takes}`, danger: kind === "skip",
       about: h("div", {}, h("p", {}, h("b", {}, group.kind), ": ", group.first_line),
         h("p", {}, `A dry run found ${plural(dry.count + dry.refused.length, "event")}. Failures after `, time(dry.cut_off), " are excluded."),
-        dry.refused.length > 0 && h("p", {}, `${plural(dry.refused.length, "event")} will be left out: ${dry.refused[0].text}`)),
+        dry.refused.length > 0 && h("p", {}, `${plural(dry.refused.length, "event")} will be left out: ${dry.refused[0].text}`), status),
       fields: [REASON],
-      run: ({ reason }) => post(path, { ...only, reason, until: dry.cut_off }),
+      run: ({ reason }) => jobResult(job, post(path, { ...only, reason, until: dry.cut_off }, { job }), showProgress),
     });
     if (answer === undefined) return;
     if (answer.refused.length) leftAlone(answer);
@@ -102,7 +106,7 @@ async function actOnGroup(group, kind, only, done) {
     const words = h("span", { "aria-live": "off" });
     const note = notify("busy", h("p", {}, `${verb}: ${number(answer.accepted)} of ${number(answer.count)} accepted${answer.refused.length ? `, ${number(answer.refused.length)} excluded` : ""}`), bar, " ", words);
     await done();
-    const end = answer.accepted > 0 && await groupEnded(`${kind}-group`, group.key, ({ open, applied, conflict }) => {
+    const end = answer.accepted > 0 && await groupEnded(job, ({ open, applied, conflict }) => {
       bar.value = applied + conflict;
       words.textContent = `${number(applied)} applied${conflict ? `, ${number(conflict)} in conflict` : ""}${open ? `, ${number(open)} open` : ""}`;
     });

@@ -44,11 +44,12 @@ const FETCH: &str = concat!(
      WHERE before < 524288 AND before + size <= q.max_bytes"
 );
 
-pub(super) const FETCH_PARKED: &str = concat!(
+const FETCH_PARKED: &str = concat!(
     "SELECT ",
     delivery_columns!(),
-    " FROM (SELECT * FROM sprag_message WHERE lane = $1 AND part = 2 ORDER BY parked_as, seq LIMIT 1) m \
-     WHERE size <= $2::bigint"
+    ", q.n FROM unnest((SELECT $1::bytea[]), (SELECT $2::bigint[])) WITH ORDINALITY AS q(lane, max_bytes, n), \
+     LATERAL (SELECT * FROM sprag_message WHERE lane = q.lane AND part = 2 ORDER BY parked_as, seq LIMIT 1) m \
+     WHERE size <= q.max_bytes"
 );
 
 /// The most bytes that [`FETCH`] reads from each lane. With a constant limit, the planner may read and sort the whole
@@ -86,12 +87,38 @@ impl Call for Fetch {
             column(&calls, limit),
             column(&calls, |it| it.max_bytes),
         ];
-        let mut found: HashMap<i64, Vec<Row>> = HashMap::new();
-        for row in lease.connection().rows(FETCH, &borrowed(&values)).await? {
-            found.entry(row.read(9)?).or_default().push(row);
-        }
-        Ok((1..).take(calls.len()).map(|n| Ok(found.remove(&n).unwrap_or_default())).collect())
+        split_by_call(lease.connection().rows(FETCH, &borrowed(&values)).await?, calls.len())
     }
+}
+
+/// Reads a lane's oldest parked message. After a group's repair, many sessions do that at once.
+pub(super) struct FetchParked {
+    pub(super) lane: Lane,
+    pub(super) max_bytes: i64,
+}
+
+#[async_trait]
+impl Call for FetchParked {
+    type Pool = Connections;
+    type Output = Vec<Row>;
+
+    fn weight(&self) -> usize {
+        4
+    }
+
+    async fn run(lease: &mut Lease, calls: &[Self]) -> Results<Vec<Row>> {
+        let calls = Vec::from_iter(calls);
+        let values = [column(&calls, |it| &it.lane.0), column(&calls, |it| it.max_bytes)];
+        split_by_call(lease.connection().rows(FETCH_PARKED, &borrowed(&values)).await?, calls.len())
+    }
+}
+
+fn split_by_call(rows: Vec<Row>, calls: usize) -> Results<Vec<Row>> {
+    let mut found: HashMap<i64, Vec<Row>> = HashMap::new();
+    for row in rows {
+        found.entry(row.read(9)?).or_default().push(row);
+    }
+    Ok((1..).take(calls).map(|n| Ok(found.remove(&n).unwrap_or_default())).collect())
 }
 
 /// Precedes every [`Fetch`] from a source that accepts large messages, as RabbitMQ sources do by default.

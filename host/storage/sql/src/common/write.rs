@@ -383,7 +383,7 @@ impl Prepared {
 
     /// A scan is validated against committed state only, so it cannot follow other writes in a transaction.
     pub fn may_be_shared(&self) -> bool {
-        !self.has_scanned() && self.action.is_none()
+        !self.has_scanned()
     }
 
     /// The state keys that it names, and whether it writes them.

@@ -2,7 +2,7 @@
 
 use sprag_core::{
     action::{Action, ActionState},
-    ids::{ActionId, EndpointName, SessionId},
+    ids::{ActionId, EndpointName, EventId, SessionId},
     outcome::Outcome,
     run::Outgoing,
     time::Timestamp,
@@ -11,7 +11,7 @@ use sprag_macros::async_trait;
 
 use super::tables::{MemoryStore, Tables};
 use crate::{
-    ActionRefused, Actions, Error, NewAction,
+    AcceptedBatch, ActionCounts, ActionRefused, ActionTarget, Actions, Error, Events as _, KeyedAction, NewAction,
     query::{AuditEntry, AuditFilter, AuditRow, Listing, Page},
     race::{self, ActionSnapshot, Rivals},
 };
@@ -55,6 +55,24 @@ fn accept(
     Ok(id)
 }
 
+fn accept_all(
+    tables: &mut Tables,
+    requests: Vec<NewAction>,
+    at: Timestamp,
+    now: Timestamp,
+) -> Vec<Result<ActionId, ActionRefused>> {
+    let oldest = race::oldest_snapshot(&requests);
+    let recent: Vec<Action> = tables.actions.values().filter(|action| action.id > oldest).cloned().collect();
+    let rivals = Rivals::new(&recent);
+    requests.into_iter().map(|request| accept(tables, request, &rivals, at, now)).collect()
+}
+
+fn of_key(tables: &Tables, key: &str) -> Option<KeyedAction> {
+    let id = *tables.idempotency_keys.get(key)?;
+    let (&audit, _) = tables.audit.iter().find(|(_, (_, actions))| actions.contains(&id))?;
+    Some(KeyedAction { id, audit })
+}
+
 #[async_trait]
 impl Actions for MemoryStore {
     async fn create_actions(
@@ -62,13 +80,60 @@ impl Actions for MemoryStore {
         requests: Vec<NewAction>,
         audit: AuditEntry,
     ) -> Result<Vec<Result<ActionId, ActionRefused>>, Error> {
-        let (mut tables, now, oldest) = (self.tables.lock(), self.time(), race::oldest_snapshot(&requests));
-        let recent: Vec<Action> = tables.actions.values().filter(|action| action.id > oldest).cloned().collect();
-        let rivals = Rivals::new(&recent);
-        let results: Vec<_> = requests.into_iter().map(|it| accept(&mut tables, it, &rivals, audit.at, now)).collect();
+        let mut tables = self.tables.lock();
+        let results = accept_all(&mut tables, requests, audit.at, self.time());
         let id = tables.next_id();
         tables.audit.insert(id, (audit, results.iter().flatten().copied().collect()));
         Ok(results)
+    }
+
+    async fn append_actions(
+        &self,
+        requests: Vec<NewAction>,
+        entry: AuditEntry,
+        audit: Option<i64>,
+    ) -> Result<AcceptedBatch, Error> {
+        let mut tables = self.tables.lock();
+        let known = requests.iter().find_map(|request| of_key(&tables, request.idempotency_key.as_ref()?));
+        let is_same = |(stored, _): &(AuditEntry, _)| stored.verb == entry.verb && stored.target == entry.target;
+        let joined = audit.or(known.map(|it| it.audit)).filter(|id| tables.audit.get(id).is_some_and(is_same));
+        let next_id = tables.next_id();
+        let audit = joined.unwrap_or(next_id);
+        let results = accept_all(&mut tables, requests, entry.at, self.time());
+        let created = Vec::from_iter(tables.actions.range(ActionId(next_id)..).map(|(id, _)| *id));
+        let (stored, actions) = tables.audit.entry(audit).or_insert((AuditEntry { count: 0, ..entry }, Vec::new()));
+        stored.count += created.len() as u64;
+        actions.extend(created);
+        Ok(AcceptedBatch { audit, results })
+    }
+
+    async fn action_targets(&self, endpoint: &EndpointName, ids: &[EventId]) -> Result<Vec<ActionTarget>, Error> {
+        let mut targets = Vec::new();
+        for id in ids {
+            let rows = self.find_events(id.as_str()).await?;
+            let row = rows.into_iter().find(|row| row.endpoint == *endpoint && row.outcome.event_id == *id);
+            targets.extend(row.map(|row| ActionTarget { row, message: None }));
+        }
+        Ok(targets)
+    }
+
+    async fn actions_of_keys(&self, keys: &[String]) -> Result<Vec<Option<KeyedAction>>, Error> {
+        let tables = self.tables.lock();
+        Ok(keys.iter().map(|key| of_key(&tables, key)).collect())
+    }
+
+    async fn action_counts(&self, audit: i64) -> Result<ActionCounts, Error> {
+        let tables = self.tables.lock();
+        let ids = tables.audit.get(&audit).into_iter().flat_map(|(_, actions)| actions);
+        let mut counts = ActionCounts::default();
+        for action in ids.filter_map(|id| tables.actions.get(id)) {
+            match action.state {
+                ActionState::Open => counts.open += 1,
+                ActionState::Applied { .. } => counts.applied += 1,
+                ActionState::Conflict { .. } => counts.conflict += 1,
+            }
+        }
+        Ok(counts)
     }
 
     async fn action_snapshot(&self) -> Result<ActionSnapshot, Error> {

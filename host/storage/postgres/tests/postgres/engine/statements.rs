@@ -1,9 +1,14 @@
 //! The statements that the server receives on a message's path.
 
+use std::sync::Arc;
+
 use futures_util::future::join_all;
 use sprag_core::{effect::StoreWrite, message::Origin};
 use sprag_store::Records as _;
-use sprag_testkit::databases::{Server, Setup};
+use sprag_testkit::{
+    databases::{Server, Setup},
+    store::{Subject, actions},
+};
 
 use super::{claim, open, send};
 use crate::support::{fresh, options, shop, success};
@@ -23,6 +28,18 @@ async fn sessions_share_the_query_for_their_fetch_sizes() {
     let sizes: Vec<u64> = sizes.into_iter().map(Result::unwrap).collect();
     assert!(sizes[0] > 0 && sizes[1..] == [3 * sizes[0], 2 * sizes[0]], "{sizes:?}");
     assert_eq!(server.log().matches("coalesce(sum(size").count(), 1);
+}
+
+#[tokio::test]
+async fn the_events_of_a_group_share_their_statements() {
+    let server = Server::start(Setup { settings: vec![("log_statement".into(), "all".into())], ..Setup::default() });
+    let store: Subject = Arc::new(crate::support::open(&server.url("postgres")).await);
+    let events = Vec::from_iter((0..100).map(|n| format!("e{n}")));
+    let requests = actions::skips_of_failures(&store, &Vec::from_iter(events.iter().map(String::as_str))).await;
+    let before = server.log().len();
+    actions::apply_concurrently(&store, requests).await;
+    let statements = server.log()[before..].matches("LOG:  execute").count();
+    assert!((10..events.len()).contains(&statements), "{statements}");
 }
 
 /// Hosts that locked rows in different orders would deadlock.
