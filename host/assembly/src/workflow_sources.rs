@@ -6,7 +6,7 @@
 use sprag_api::shared::SharedState;
 use sprag_core::{
     ids::{EndpointName, EntityName},
-    workflow::Workflow,
+    workflow::{Workflow, keys},
 };
 use sprag_operations::sources::{ATOMIC_SOURCES, Sources, record_other_sources};
 use sprag_store::{query::Page, workflows::WorkflowQuery};
@@ -89,6 +89,10 @@ async fn warn_if_running(state: &SharedState, name: &EndpointName, source: &Enti
 }
 
 async fn find_running(state: &SharedState, endpoint: &EndpointName) -> Result<Option<Workflow>, Failure> {
+    // After an upgrade, a query of the index waits until the workflows of all endpoints are indexed.
+    if state.store().state_scan(endpoint, keys::RECORDS, None, 1).await.map_err(unavailable)?.is_empty() {
+        return Ok(None);
+    }
     let query = WorkflowQuery::running(vec![endpoint.clone()]);
     let newest = state.store().workflow_records(&query, &Page { after: None, limit: 1 }).await.map_err(unavailable)?;
     let Some(row) = newest.items.first() else { return Ok(None) };
