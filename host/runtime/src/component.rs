@@ -72,6 +72,11 @@ impl Outside {
         self.imports("http") || self.imports.iter().any(|name| name.starts_with("wasi:http/"))
     }
 
+    /// For each interface that needs a grant or a setting, whether the component imports it.
+    pub(crate) fn gated_imports(&self) -> [bool; 4] {
+        [self.imports("state"), self.imports("sql"), self.imports("config"), self.imports_http()]
+    }
+
     /// The last number of the contract's version.
     pub(crate) fn contract_patch(&self) -> u32 {
         let imports = self.imports.iter().filter_map(|name| parts(name));

@@ -87,6 +87,7 @@ pub struct Handler {
     took: Duration,
     cached: bool,
     contract_patch: u32,
+    gated_imports: [bool; 4],
     reads_envelopes: bool,
     /// Set only for a Rust handler with workflows.
     rust_hash_keys: Option<HashKeys>,
@@ -181,6 +182,7 @@ impl Runtime {
             took: Duration::ZERO,
             cached,
             contract_patch: outside.contract_patch(),
+            gated_imports: outside.gated_imports(),
             reads_envelopes: outside.reads_envelopes(),
             rust_hash_keys,
             pre: link(component.engine(), &component, &outside)?,
@@ -283,6 +285,11 @@ impl Handler {
 
     pub fn info(&self) -> &Info {
         &self.info
+    }
+
+    /// Whether the grants that `other` needs to load are also enough for this component.
+    pub fn loads_with_grants_of(&self, other: &Self) -> bool {
+        self.gated_imports.into_iter().zip(other.gated_imports).all(|(own, others)| !own || others)
     }
 
     /// For example, 4 if the component was built against contract 0.1.4.

@@ -22,7 +22,7 @@ use sprag_store::{
 };
 use sprag_worker::{
     EndpointConfig,
-    handlers::Handlers,
+    handlers::VersionError,
     workflows::{MoveMode, MoveTotals, WorkflowMove, WorkflowRecords},
 };
 use tokio::sync::Notify;
@@ -31,13 +31,15 @@ use super::{
     switch::{Switch, current_switches},
     usage,
 };
-use crate::{record::Release, status::StatusBoard};
+use crate::{record::Release, router::VersionRouter, status::StatusBoard};
 
 const KIND: &str = "move-workflows";
-/// The prefix of the last job's id for each endpoint and handler. It outlasts the job, so no restart repeats that.
+/// The prefix of the [`LastJob`] of each endpoint and handler. It outlasts the job, so no restart repeats that.
 const LAST_JOBS: &str = "workflow-move/";
 /// A workflow whose wake is nearer than this moves in its own turn.
 const QUIET_TIME: Duration = Duration::from_secs(10);
+/// A job fails if no host has served its endpoint and version for this long.
+const HOST_WAIT: Duration = Duration::from_secs(86_400);
 const BATCH: u32 = 100;
 
 #[derive(Serialize, Deserialize)]
@@ -46,6 +48,23 @@ struct MoveRequest {
     switch: Switch,
     target: String,
     cohorts: Vec<Cohort>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct MoveResult {
+    moved: u64,
+    kept: u64,
+    is_superseded: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+struct LastJob {
+    /// No job has this id if the switch needed none.
+    id: String,
+    /// `None` for a canary.
+    live_target: Option<String>,
+    /// How many workflows an earlier job for that target has kept.
+    known_unfit: u64,
 }
 
 /// The workflows of one type that are pinned to one version.
@@ -80,15 +99,24 @@ pub(super) async fn submit(
     let hash = |value: Value| Digest::of(value.to_string().as_bytes()).to_string();
     let id = format!("move-{:.16}", hash(json!([endpoint, switch])));
     let key = format!("{LAST_JOBS}{}", hash(json!([endpoint, switch.handler])));
-    let (last, key_version) = state.get::<String>(&key).await?;
-    if last.as_ref() == Some(&id) {
+    let (last, key_version) = state.get::<LastJob>(&key).await?;
+    if last.as_ref().is_some_and(|last| last.id == id) {
         return Ok(());
     }
     let (moves, _) = VersionMoves::read(&**state.store(), endpoint).await?;
     let mut groups = state.store().workflow_groups(&unmoved(endpoint, &target.digest, &moves)).await?;
     groups.retain(|it| target.workflows.iter().any(|definition| definition.event_type == it.group.event_type));
-    if groups.iter().all(|it| it.group.unfit == switch.target) {
-        return Ok(());
+    let pending: u64 = groups.iter().filter(|it| it.group.unfit != switch.target).map(|it| it.count).sum();
+    // A shadow trial or a purge changes the revision, but the workflows that did not fit still do not.
+    let live_target = switch.target.clone().filter(|_| release.canary().is_none());
+    let mut known_unfit = 0;
+    if let Some(last) = last.filter(|last| live_target.is_some() && last.live_target == live_target) {
+        let result = jobs.result::<MoveResult>(&last.id).await?;
+        known_unfit = result.filter(|it| !it.is_superseded).map_or(last.known_unfit, |it| it.kept);
+    }
+    let last = LastJob { id: id.clone(), live_target, known_unfit };
+    if pending <= known_unfit {
+        return state.compare_and_set(&key, key_version, &last, None).await.map(drop);
     }
     let total = Some(groups.iter().map(|it| it.count).sum());
     let request = MoveRequest {
@@ -98,7 +126,7 @@ pub(super) async fn submit(
         cohorts: cohorts(groups, release),
     };
     let job = NewJob {
-        id: id.clone(),
+        id,
         kind: KIND.into(),
         by: "sprag".into(),
         endpoint: Some(endpoint.clone()),
@@ -107,12 +135,15 @@ pub(super) async fn submit(
         ..NewJob::default()
     };
     jobs.submit(job).await?;
-    state.compare_and_set(&key, key_version, &id, None).await.map(drop)
+    state.compare_and_set(&key, key_version, &last, None).await.map(drop)
 }
 
 /// A failed workflow moves when it is resubmitted.
 fn unmoved(endpoint: &EndpointName, target: &str, moves: &VersionMoves) -> WorkflowQuery {
-    let completed = VersionMoves(moves.0.iter().filter(|moved| moved.to == target).cloned().collect());
+    let newest_like =
+        |moved: &VersionMove| moves.0.iter().find(|it| it.event_type == moved.event_type && it.from == moved.from);
+    let completed =
+        VersionMoves(moves.0.iter().filter_map(newest_like).filter(|moved| moved.to == target).cloned().collect());
     WorkflowQuery {
         endpoints: vec![endpoint.clone()],
         statuses: vec![WorkflowStatus::Waiting, WorkflowStatus::Running, WorkflowStatus::Failing],
@@ -142,7 +173,7 @@ fn cohorts(groups: Vec<GroupCount>, release: &Release) -> Vec<Cohort> {
 
 pub(super) struct MoveWorker<'a> {
     pub(super) state: &'a SharedState,
-    pub(super) handlers: &'a dyn Handlers,
+    pub(super) router: &'a VersionRouter,
     pub(super) status: &'a StatusBoard,
     pub(super) directory: &'a EndpointDirectory,
     /// Notified when a job has moved its workflows.
@@ -157,7 +188,9 @@ impl JobWorker for MoveWorker<'_> {
         }
         // `work` reports an unreadable request, and ends a superseded job.
         let Ok(request) = MoveRequest::deserialize(&job.request) else { return true };
-        self.is_superseded(&request.switch) || self.serving_endpoint(&request).is_some()
+        self.directory.now().since(job.updated_at) > HOST_WAIT
+            || self.is_superseded(&request.switch)
+            || self.serving_endpoint(&request).is_some()
     }
 
     async fn work(&self, run: &JobRun) -> Result<Value, JobError> {
@@ -167,6 +200,10 @@ impl JobWorker for MoveWorker<'_> {
             let Some(endpoint) = self.serving_endpoint(&request) else {
                 if self.is_superseded(&request.switch) {
                     break;
+                }
+                if self.directory.now().since(run.job().created_at) > HOST_WAIT {
+                    let text = "no host serves the job's endpoint and version; its workflows move when they wake";
+                    return Err(JobError::Failed(text.to_owned()));
                 }
                 return Err(JobError::Retry("the host has stopped serving the job's version".to_owned()));
             };
@@ -187,7 +224,7 @@ impl JobWorker for MoveWorker<'_> {
             );
         }
         self.finished.notify_one();
-        Ok(json!({ "moved": moved, "kept": kept, "is_superseded": is_superseded }))
+        Ok(json!(MoveResult { moved, kept, is_superseded }))
     }
 }
 
@@ -200,6 +237,18 @@ impl MoveWorker<'_> {
     fn serving_endpoint(&self, request: &MoveRequest) -> Option<&EndpointConfig> {
         let is_current = current_switches(&self.status.applied(), self.directory.now()).contains(&request.switch);
         self.directory.endpoints().iter().find(|endpoint| is_current && endpoint.name == request.endpoint)
+    }
+
+    /// After a shared move, a turn can need the pinned version to prove the order of hash maps. By then an operator may
+    /// have revoked the grants that the target does not need.
+    async fn stays_loadable(&self, request: &MoveRequest, cohort: &Cohort) -> Result<bool, Error> {
+        let name = &request.switch.handler;
+        let pinned = &self.router.pinned;
+        match (pinned.get(name, &cohort.digest).await, pinned.get(name, &request.target).await) {
+            (Ok(own), Ok(target)) => Ok(own.loads_with_grants_of(&target)),
+            (Err(VersionError::Store(text)), _) | (_, Err(VersionError::Store(text))) => Err(Error::Unavailable(text)),
+            _ => Ok(false),
+        }
     }
 
     async fn move_batch(
@@ -224,8 +273,11 @@ impl MoveWorker<'_> {
         cursor.done += records.len() as u64;
         cursor.after = page.next;
         cursor.mode = cursor.mode.or(cohort.mode);
+        if cursor.mode.is_none() && !self.stays_loadable(request, cohort).await? {
+            cursor.mode = Some(MoveMode::Individual);
+        }
         let busy_until = &|| self.directory.now_at(config).after(QUIET_TIME);
-        let batch = WorkflowMove { config, handlers: self.handlers, target, earlier_moves: &moves, busy_until };
+        let batch = WorkflowMove { config, handlers: self.router, target, earlier_moves: &moves, busy_until };
         batch.run(records, &mut cursor.mode, &mut cursor.totals).await?;
         if cursor.after.is_some() {
             return Ok(());

@@ -49,7 +49,7 @@ impl WorkflowMover {
         }
         let worker = MoveWorker {
             state: self.store.state(),
-            handlers: &*self.router,
+            router: &self.router,
             status: &self.status,
             directory: &self.directory,
             finished: Notify::new(),

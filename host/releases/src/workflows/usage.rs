@@ -33,9 +33,9 @@ pub(super) async fn needed_digests(state: &SharedState, endpoint: &EndpointName)
     Ok(digests)
 }
 
-/// Replaces any move of the same workflows.
+/// The newest move is first. Earlier ones stay for the workflows that its job has skipped, which may not fit it.
 pub(super) async fn add_move(state: &SharedState, endpoint: &EndpointName, added: &VersionMove) -> Result<(), Error> {
-    let is_other = |it: &VersionMove| it.event_type != added.event_type || it.from != added.from;
+    let is_other = |it: &VersionMove| it != added;
     update(state, endpoint, &is_other, Some(added)).await
 }
 
@@ -53,7 +53,7 @@ pub(super) async fn remove_stale_moves(
     groups.retain(|it| it.group.unfit.is_none());
     stale.retain(|moved| {
         let from = Some(moved.from.clone());
-        switches.iter().any(|it| it.handler == moved.handler && (it.serving == from || it.target == from))
+        switches.iter().any(|it| it.handler == moved.handler && it.serving == from)
             || !groups.iter().any(|it| it.group.event_type == moved.event_type && it.group.digest == from)
     });
     update(state, endpoint, &|moved| !stale.contains(moved), None).await
@@ -78,7 +78,7 @@ async fn update(
         for moved in removed {
             state.set(&format!("{RECENT_TARGETS}{}", moved.to), &true, RECENT_TIME).await?;
         }
-        kept.extend(added.cloned());
+        kept.splice(..0, added.cloned());
         let json = serde_json::to_vec(&VersionMoves(kept)).map_err(|error| Error::Invalid(error.to_string()))?;
         let unit = UnitOfWork {
             reads: vec![StateRead::Key { key: VersionMoves::KEY.to_owned(), version }],
@@ -115,11 +115,12 @@ mod tests {
                 };
                 add_move(&state, &endpoint, &moved).await.unwrap();
             }
-            assert_eq!(needed().await, ["b".to_owned(), "c".to_owned()].into());
+            let targets = HashSet::from(["b".to_owned(), "c".to_owned()]);
             tokio::time::sleep(RECENT_TIME * 2).await;
-            assert_eq!(needed().await, ["c".to_owned()].into());
+            assert_eq!(needed().await, targets);
 
             remove_stale_moves(&state, &endpoint, &[]).await.unwrap();
+            assert_eq!(needed().await, targets);
             tokio::time::sleep(RECENT_TIME * 2).await;
             assert!(needed().await.is_empty());
         });

@@ -163,13 +163,14 @@ impl WorkflowMove<'_> {
 
     /// The version that an earlier shared move has given the workflow.
     async fn earlier_fit(&self, workflow: &Workflow) -> Result<Option<PinnedVersion>, WorkflowError> {
-        let Some((handler, _)) = moved_version(self.handlers, self.earlier_moves, workflow).await? else {
-            return Ok(None);
-        };
-        Ok(match check_fit(self.config, self.handlers, workflow, &*handler).await? {
-            Fit::Fits(version) => Some(version),
-            Fit::Differs(_) => None,
-        })
+        for moved in &self.earlier_moves.0 {
+            if let Some((handler, _)) = moved_version(self.handlers, moved, workflow).await?
+                && let Fit::Fits(version) = check_fit(self.config, self.handlers, workflow, &*handler).await?
+            {
+                return Ok(Some(version));
+            }
+        }
+        Ok(None)
     }
 
     /// Returns false, and writes nothing, if any of the workflows has changed meanwhile.

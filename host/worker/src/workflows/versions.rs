@@ -1,5 +1,5 @@
-//! Chooses the version that continues a workflow: the first that fits of the one that serves its session, the one that
-//! a shared move has given it, and the one in its record.
+//! Chooses the version that continues a workflow: the first that fits of the one that serves its session, those that
+//! shared moves have given it, and the one in its record.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use sprag_core::{
     workflow::{Mismatch, PinnedVersion, Workflow, kind},
 };
 use sprag_runtime::RunInput;
-use sprag_store::workflows::VersionMoves;
+use sprag_store::workflows::{VersionMove, VersionMoves};
 
 use super::{
     error::WorkflowError,
@@ -149,19 +149,21 @@ impl WorkflowServices {
         }
         let handlers = &*self.handlers;
         let (moves, _) = VersionMoves::read(&*self.config.store, &self.config.name).await?;
-        let moved = moved_version(handlers, &moves, workflow).await?;
-        let Some((handler, mut version)) = moved.filter(|(_, it)| own.unfit.as_ref() != Some(&it.digest)) else {
-            return Ok(None);
-        };
-        let order = HashOrder::compare(self.records(), handlers, workflow, &*handler, &version, delivery).await?;
-        if let Ok(instance) = self.replay_on(&*handler, workflow, delivery, Purpose::Continue).await? {
-            if order.is_kept_by(&instance) {
-                version.unfit = own.unfit.take();
-                return Ok(Some(Loaded { handler, version, instance: Ok(instance) }));
+        for moved in &moves.0 {
+            if own.unfit.as_ref() == Some(&moved.to) {
+                continue;
             }
-            instance.function.close().await;
+            let Some((handler, mut version)) = moved_version(handlers, moved, workflow).await? else { continue };
+            let order = HashOrder::compare(self.records(), handlers, workflow, &*handler, &version, delivery).await?;
+            if let Ok(instance) = self.replay_on(&*handler, workflow, delivery, Purpose::Continue).await? {
+                if order.is_kept_by(&instance) {
+                    version.unfit = own.unfit.take();
+                    return Ok(Some(Loaded { handler, version, instance: Ok(instance) }));
+                }
+                instance.function.close().await;
+            }
+            own.unfit.get_or_insert(version.digest);
         }
-        own.unfit.get_or_insert(version.digest);
         Ok(None)
     }
 
@@ -209,16 +211,16 @@ pub fn serving_version(
     Some((handler, version))
 }
 
-/// The version that a shared move has given the workflow, if it still loads. Release 0.4.0 can have purged it.
+/// A move's target, if the move covers the workflow and the target still loads. Release 0.4.0 can have purged it.
 pub(super) async fn moved_version(
     handlers: &dyn Handlers,
-    moves: &VersionMoves,
+    moved: &VersionMove,
     workflow: &Workflow,
 ) -> Result<Option<(Arc<dyn Handler>, PinnedVersion)>, WorkflowError> {
     let Some(own) = workflow.version.as_ref().filter(|own| own.unfit.is_none()) else { return Ok(None) };
-    let Some(moved) = moves.0.iter().find(|it| it.event_type == workflow.event_type && it.from == own.digest) else {
+    if moved.event_type != workflow.event_type || moved.from != own.digest {
         return Ok(None);
-    };
+    }
     match handlers.stored_version(&moved.handler, &moved.to).await {
         Ok(handler) => Ok(version_of(&*handler, &workflow.event_type).map(|version| (handler, version))),
         Err(VersionError::Store(text)) => Err(WorkflowError::Interrupted { text, store_failed: true }),
