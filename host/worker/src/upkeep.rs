@@ -220,7 +220,9 @@ fn purge_interval(retention: Duration, longest: Duration) -> Duration {
 
 /// Deletes expired events, audit entries and state. `calls` is the shortest retention of calls and workflows there.
 pub(crate) async fn purge_tracking(store: Named<dyn Store>, keep: Keep, calls: Duration, stop: Stop) {
-    let interval = purge_interval(keep.bodies.min(keep.history).min(calls), PURGE_TRACKING);
+    // `bodies` can be zero, which must not cause a purge of all tables every few seconds.
+    let bodies = keep.bodies.max(Duration::from_secs(600));
+    let interval = purge_interval(bodies.min(keep.history).min(calls), PURGE_TRACKING);
     let mut wait = first_pause(interval);
     while stop.pause(wait).await == Wait::Passed {
         wait = spread(interval);
@@ -268,7 +270,7 @@ mod tests {
         let period = Duration::from_secs(600);
         for (keep, calls) in [
             (Keep { history: period, ..Keep::default() }, Duration::MAX),
-            (Keep { bodies: period, ..Keep::default() }, Duration::MAX),
+            (Keep { bodies: Duration::ZERO, ..Keep::default() }, Duration::MAX),
             (Keep::default(), period),
         ] {
             let store = Arc::new(FaultyStore::in_memory());

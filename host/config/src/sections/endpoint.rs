@@ -104,6 +104,7 @@ impl EndpointSection {
             }
             endpoint.check_entities(node, root, config);
             endpoint.check_history_dropping(node);
+            endpoint.check_short_history(root, config);
             endpoint.check_requirements(&node.get("name"), root, config);
         }
         endpoint
@@ -134,6 +135,22 @@ impl Endpoint {
         if !self.queries.is_empty() && store.is_some_and(|store| store.kind == StoreKind::SqlServer) {
             let cause = "SQL Server has no read-only transactions";
             node.reject("queries", format!("`queries` needs an embedded, PostgreSQL or in-memory store; {cause}"));
+        }
+    }
+
+    /// The ids of skipped messages expire with the history, and so do results that a broker has yet to confirm.
+    fn check_short_history(&self, root: &Node<'_>, config: &Config) {
+        let history = config.keep.history;
+        let is_atomic =
+            self.remote.is_none() && self.store == config.host.default_store() && self.inbox_beside().is_none();
+        let covers_inbox = self.inbox.as_ref().is_some_and(|inbox| inbox.retention <= history);
+        if history.as_secs() < 3_600 && !(is_atomic && covers_inbox) {
+            let text = format!(
+                "with a `history` under 1h, endpoint {:?} could run a message twice; increase it, or give the endpoint \
+                 a source and store in the engine and an inbox.retention that is no longer",
+                self.name
+            );
+            root.get("retention").reject("history", text);
         }
     }
 

@@ -50,6 +50,7 @@ mod tests {
         for (text, said) in [
             ("[host]\nmask = [\"$.a\", \"card\"]\n", "\"card\" is not a JSON path such as"),
             ("[retention]\nbodies = \"60d\"\n", "longer than `history`"),
+            ("retention.history = '1m'\nendpoint = [{ name = 'e' }]", "could run a message twice"),
             ("[[endpoint]]\nname = 'e'\nstore = 'memory'\ndrop_history_when_full = true", "needs the embedded store"),
         ] {
             let findings = parse(text, Path::new("/base")).expect_err(text);

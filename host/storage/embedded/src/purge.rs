@@ -74,12 +74,8 @@ pub(crate) fn tracking(tx: &mut Tx<'_>, keep: &Retention, limit: u32) -> Result<
         room -= 1;
     }
     // The following tables are numbered in time order, so only their first rows can have expired.
-    for table in ["final", "decision"] {
-        let oldest = format!("SELECT id FROM (SELECT id, at FROM {table} ORDER BY id LIMIT ?2) WHERE at < ?1");
-        let delete = format!("DELETE FROM {table} WHERE id = ?1");
-        for id in ids(tx, &oldest, outcomes, room)? {
-            room -= tx.execute(&delete, [id])?;
-        }
+    for id in ids(tx, "SELECT id FROM (SELECT id, at FROM final ORDER BY id LIMIT ?2) WHERE at < ?1", outcomes, room)? {
+        room -= tx.execute("DELETE FROM final WHERE id = ?1", [id])?;
     }
     for id in ids(tx, "SELECT id FROM (SELECT id, at FROM audit ORDER BY id LIMIT ?2) WHERE at < ?1", audit, room)? {
         tx.execute("DELETE FROM action WHERE audit = ?1 AND state <> 0", [id])?;
