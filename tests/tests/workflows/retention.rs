@@ -47,6 +47,7 @@ fn assert_levels_off(engine: Engine) {
             run_round(&host, &format!("{period}-{round}"));
             pass((PERIOD * round / rounds).saturating_sub(started.elapsed()));
         }
+        assert_eq!(host.items("/api/events?outcome=failed").pop(), None, "failures never expire");
         let mut sizes = if engine == Engine::Embedded { embedded_sizes(&project) } else { postgres_sizes(&project) };
         sizes.insert(MEMORY_BYTES.to_owned(), anonymous_memory(&host));
         for (name, size) in sizes {
@@ -56,11 +57,12 @@ fn assert_levels_off(engine: Engine) {
     let mut growing = Vec::new();
     for (name, sizes) in &series {
         println!("{name}: {sizes:?}");
-        // Steady growth would add half between these two windows. A leak of one row per round would add `3 * rounds`.
-        let middle = sizes[2..6].iter().max().unwrap();
-        let end = sizes[8..].iter().min().unwrap();
-        let noise = if [FILE_BYTES, MEMORY_BYTES].contains(&name.as_str()) { 0 } else { i64::from(rounds) };
-        if *end > middle + middle / 5 + noise {
+        // The windows are six periods apart, so a leak of one row per round would add twice the tolerance.
+        let middle = sizes[2..6].iter().sum::<i64>() / 4;
+        let end = sizes[8..].iter().sum::<i64>() / 4;
+        let is_bytes = [FILE_BYTES, MEMORY_BYTES].contains(&name.as_str());
+        let tolerance = if is_bytes { middle / 5 } else { 3 * i64::from(rounds) };
+        if end > middle + tolerance {
             growing.push(name);
         }
     }
@@ -72,7 +74,7 @@ fn assert_levels_off(engine: Engine) {
 
 /// A completed and a skipped send, a call, and a workflow that calls another and receives a signal.
 fn run_round(host: &Host, id: &str) {
-    let completed = message(&format!("sent-{id}"), "Plain", json!({}));
+    let completed = message(&format!("sent-{id}"), "Script", json!({ "step": "only" }));
     let skipped = message(&format!("skipped-{id}"), "Plain", json!({ "discard": "unwanted" }));
     let messages = [completed, skipped].map(|mut message| {
         message["id"] = message["session"].clone();
