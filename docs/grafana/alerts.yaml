@@ -48,7 +48,14 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The engine of {{ $labels.instance }} uses at least 80% of max_size"
-          description: "Resubmit or skip failures, then run `sprag purge-events`; or raise max_size."
+          description: "Resubmit or skip failures, then run `sprag purge-events --history --yes`; or raise max_size."
+      - alert: SpragEngineFullSoon
+        expr: sprag_storage_full_in_seconds < 604800
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "The engine of {{ $labels.instance }} will be full within a week"
+          description: "`sprag doctor` shows the growth and the remedies."
       - alert: SpragEngineFull
         expr: sprag_engine_full == 1 or increase(sprag_engine_refused_sends_total[5m]) > 0
         labels: { severity: critical }
