@@ -46,7 +46,8 @@ export async function jobResult(id, request, report) {
   for (;;) {
     const response = await Promise.race([settled, pause()]);
     if (response?.result) return response.result;
-    const job = await find(`jobs/${id}`, { result: true });
+    // The request reports any problem with the host.
+    const job = await find(`jobs/${id}`, { result: true }).catch(() => null);
     if (job?.result) return job.result;
     if (job) report(job);
     if (response) {

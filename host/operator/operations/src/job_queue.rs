@@ -1,9 +1,13 @@
 //! Starts the jobs of operators' requests. A request runs its own job, and a background task continues it if necessary.
 
+use std::time::Duration;
+
 use sprag_api::{Caller, Error, Result};
 use sprag_endpoints::messages::fresh_id;
 use sprag_store::jobs::{JobRun, Jobs, NewJob};
 
+/// How long a job waits for a host that has its endpoints.
+pub(crate) const HOST_WAIT: Duration = Duration::from_secs(86_400);
 /// The length of a generated id, in hex digits.
 pub(crate) const ID_LENGTH: usize = 16;
 

@@ -1,6 +1,6 @@
 //! Lists stored jobs, and continues interrupted group actions and erasures.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use serde_json::Value;
 use sprag_api::{
@@ -15,10 +15,8 @@ use sprag_store::{
     query,
 };
 
-use crate::{erasure::ErasureService, group_repair::GroupRepair};
+use crate::{erasure::ErasureService, group_repair::GroupRepair, job_queue::HOST_WAIT};
 
-/// How long a job waits for a host that has its endpoints.
-const HOST_WAIT: Duration = Duration::from_secs(86_400);
 /// Longer ids are not looked up, because stores limit the length of keys.
 const LONGEST_ID: usize = 400;
 

@@ -14,12 +14,19 @@ use sprag_api::{
     jobs::{Job, JobQuery},
     view::{AuditLine, GroupResult},
 };
-use sprag_core::{action::ActionKind, outcome::Outcome, time::Timestamp};
+use sprag_core::{
+    action::ActionKind,
+    outcome::{Failure, Outcome},
+    time::Timestamp,
+};
 use sprag_engine::{Eraser, QueueCounts, Selection};
 use sprag_macros::async_trait;
 use sprag_operations::{OperationsConfig, erasure::ErasureConfig};
 use sprag_store::{Store, jobs::Jobs, membership::Membership, shared::NAMESPACE};
-use sprag_testkit::faulty_store::{Call, FaultyStore, Interceptor, Reply};
+use sprag_testkit::{
+    faulty_store::{Call, FaultyStore, Interceptor, Reply},
+    store::sample::only,
+};
 use sprag_worker::{EndpointConfig, Named};
 use tokio::{task::JoinHandle, time::sleep};
 
@@ -33,11 +40,13 @@ simulated! {
     a_repair_acts_once_wherever_its_host_stops
     a_repair_leaves_out_later_failures_and_other_operators_events
     a_repeated_request_gets_the_first_result
+    an_outdated_erasure_does_not_continue
     an_erasure_finishes_wherever_its_host_stops_and_keeps_no_session_id
 }
 
 const JOB: &str = "job-1";
 const EVENTS: [&str; 5] = ["E1", "E2", "E3", "E4", "E5"];
+const ERASED: [&str; 3] = ["customer-E1", "customer-E2", "customer-E3"];
 const BATCH_SIZE: usize = 2;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -151,6 +160,15 @@ impl Fixture {
         true
     }
 
+    async fn interrupt_after_first_batch<T>(&self, request: &mut JoinHandle<T>) {
+        while self.job().await.is_none_or(|job| job.done == 0) {
+            assert!(!request.is_finished());
+            tokio::task::yield_now().await;
+        }
+        self.point.at.store(0, Ordering::Relaxed);
+        assert!(self.interrupt(request).await);
+    }
+
     async fn job(&self) -> Option<Job> {
         match self.successor.jobs.job(JOB, JobQuery { result: true }).await {
             Err(Error::NotFound(_)) => None,
@@ -180,6 +198,18 @@ impl Fixture {
 
 fn named() -> Caller {
     Caller { job: Some(JOB.to_owned()), ..operator() }
+}
+
+fn forget(host: &Operations, caller: Caller) -> JoinHandle<Result<ForgetReport>> {
+    let request = Forget {
+        sessions: ERASED.map(Into::into).into(),
+        state_prefixes: vec!["customer-E1/".to_owned()],
+        follow_calls: false,
+        reason: Some("requested".to_owned()),
+        confirm: true,
+    };
+    let erasure = Arc::clone(&host.erasure);
+    tokio::spawn(async move { erasure.forget(request, &caller).await })
 }
 
 fn result_of<T: serde::de::DeserializeOwned>(job: Job) -> T {
@@ -221,23 +251,22 @@ async fn a_repair_acts_once_wherever_its_host_stops() {
 async fn a_repair_leaves_out_later_failures_and_other_operators_events() {
     let fixture = Fixture::start(Fault::Crash, usize::MAX).await;
     let mut request = fixture.resubmit(named()).await;
-    while fixture.job().await.is_none_or(|job| job.done == 0) {
-        assert!(!request.is_finished());
-        tokio::task::yield_now().await;
-    }
-    fixture.point.at.store(0, Ordering::Relaxed);
-    assert!(fixture.interrupt(&mut request).await);
+    fixture.interrupt_after_first_batch(&mut request).await;
     let world = &fixture.world;
     world.act_and_wait(ActionKind::Resubmit, "E3").await;
     world.store.erase_events(&world.endpoint.name, &["E4".into()]).await.expect("the event is erased");
+    let mut retried = world.row("E5").await.expect("the event has failed").outcome;
+    retried.error = Some(Failure::new("other", "another cause"));
+    retried.attempts += 1;
+    world.store.write(&world.endpoint.name, only(retried)).await.expect("the outcome is stored");
     world.send_events("other", &["later"]).await;
     world.until_outcome("later", Outcome::Failed).await;
 
     let result: GroupResult = result_of(fixture.finish().await.expect("the job is stored"));
     let refused = Vec::from_iter(result.refused.iter().map(|refused| refused.event_id.as_str()));
-    assert_eq!((result.count, result.accepted, refused), (5, 3, vec!["E3", "E4"]));
+    assert_eq!((result.count, result.accepted, refused), (5, 2, vec!["E3", "E4", "E5"]));
     assert!(result.refused[0].text.ends_with("(resubmit) by ada was accepted first"), "{result:?}");
-    assert_eq!((fixture.runs(), world.script.attempts("later").len()), ([2, 2, 2, 1, 2], 1));
+    assert_eq!((fixture.runs(), world.script.attempts("later").len()), ([2, 2, 2, 1, 1], 1));
     fixture.world.end().await;
 }
 
@@ -263,31 +292,22 @@ async fn a_repeated_request_gets_the_first_result() {
 }
 
 async fn an_erasure_finishes_wherever_its_host_stops_and_keeps_no_session_id() {
-    let sessions = ["customer-E1", "customer-E2", "customer-E3"];
     let mut progress = Vec::new();
     for at in (0..).step_by(soak_size(5, 1)) {
         let fixture = Fixture::start(Fault::Crash, at).await;
-        let forget = Forget {
-            sessions: sessions.map(Into::into).into(),
-            state_prefixes: vec!["customer-E1/".to_owned()],
-            follow_calls: false,
-            reason: Some("requested".to_owned()),
-            confirm: true,
-        };
-        let erasure = Arc::clone(&fixture.first.erasure);
-        let mut request = tokio::spawn(async move { erasure.forget(forget, &named()).await });
+        let mut request = forget(&fixture.first, named());
         let is_interrupted = fixture.interrupt(&mut request).await;
         let done = fixture.job().await.map(|job| job.done);
         progress.extend(done);
 
         let report = fixture.finish().await.map(result_of::<ForgetReport>);
-        let erased = if report.is_some() { sessions.len() } else { 0 };
+        let erased = if report.is_some() { ERASED.len() } else { 0 };
         assert!(report.map(|report| report.counts.events) >= done, "at {at}");
         for (index, id) in EVENTS.into_iter().enumerate() {
             assert_eq!(fixture.world.row(id).await.is_none(), index < erased, "{id} at {at}");
         }
         let audited = Vec::from_iter(fixture.audit().await.into_iter().rev().map(|line| line.target));
-        assert_eq!(audited, sessions[..erased], "at {at}");
+        assert_eq!(audited, ERASED[..erased], "at {at}");
         let stored = fixture.world.store.state_scan(&NAMESPACE.into(), "", None, 100).await.expect("shared values");
         assert!(!format!("{stored:?}").contains("customer"), "at {at}: {stored:?}");
         fixture.world.end().await;
@@ -297,4 +317,26 @@ async fn an_erasure_finishes_wherever_its_host_stops_and_keeps_no_session_id() {
     }
     progress.dedup();
     assert_eq!(progress, [0, 2, 3]);
+}
+
+async fn an_outdated_erasure_does_not_continue() {
+    for (is_repeated, expected) in [(true, "a later erasure"), (false, "over a day old")] {
+        let fixture = Fixture::start(Fault::Crash, usize::MAX).await;
+        fixture.interrupt_after_first_batch(&mut forget(&fixture.first, named())).await;
+        let world = &fixture.world;
+        if is_repeated {
+            forget(&fixture.successor, operator()).await.expect("no panic").expect("the sessions are erased");
+        } else {
+            world.stop().await;
+            tokio::time::advance(Duration::from_secs(86_400)).await;
+            world.go().await;
+        }
+        world.send_events(ERASED[2], &["new"]).await;
+        until("the session has a new event", async || world.row("new").await.is_some()).await;
+
+        let job = fixture.finish().await.expect("the job is stored");
+        assert!(job.state == "failed" && job.error.as_ref().is_some_and(|it| it.contains(expected)), "{job:?}");
+        assert!(world.row("new").await.is_some());
+        fixture.world.end().await;
+    }
 }

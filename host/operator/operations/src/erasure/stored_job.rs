@@ -22,7 +22,7 @@ use sprag_store::{
 };
 
 use super::{ErasureService, Job, callees::Callees};
-use crate::job_queue::continues;
+use crate::job_queue::{HOST_WAIT, continues};
 
 /// How often a batch is tried when no request waits for its error. The delays add up to a few minutes.
 const BACKGROUND_TRIES: u32 = 10;
@@ -80,6 +80,7 @@ impl ErasureService {
     }
 
     pub(crate) async fn resume(&self, run: &JobRun) -> std::result::Result<Value, JobError> {
+        self.check_still_wanted(run).await?;
         match self.erase(run).await {
             Ok(report) => Ok(to_value(&summary(&report))?),
             Err(error) if run.job().failures + 1 < BACKGROUND_TRIES => Err(JobError::Retry(log_failure(run, &error))),
@@ -90,6 +91,24 @@ impl ErasureService {
     pub(crate) fn has_endpoints(&self, job: &jobs::Job) -> bool {
         let request = ErasureRequest::deserialize(&job.request);
         request.is_ok_and(|request| request.endpoints.iter().all(|name| self.directory.endpoint(name).is_ok()))
+    }
+
+    /// The sessions may be in use again after a long interruption, or after the command was repeated. The audit log
+    /// also shows a repeat on a host without jobs.
+    async fn check_still_wanted(&self, run: &JobRun) -> Result<()> {
+        let cursor: Cursor = run.cursor()?.unwrap_or_default();
+        let Some(request) = &cursor.request else { return Ok(()) };
+        let ErasureRequest { at, .. } = run.request()?;
+        if self.directory.now().since(at) > HOST_WAIT {
+            return Err(Error::Conflict("the erasure is incomplete and over a day old; repeat the command".into()));
+        }
+        let later = AuditFilter { since: Some(at.after(Duration::from_millis(1))), ..AuditFilter::default() };
+        let repeated = self.audited_sessions(later).await?;
+        if request.sessions.iter().chain(cursor.batches.iter().flatten()).any(|session| repeated.contains(session)) {
+            let text = "a later erasure names one of its sessions. Unless that covered everything, repeat the command";
+            return Err(Error::Conflict(text.into()));
+        }
+        Ok(())
     }
 
     async fn erase(&self, run: &JobRun) -> Result<ForgetReport> {
@@ -161,7 +180,9 @@ impl ErasureService {
     async fn write_audit(&self, run: &JobRun, request: &Forget, sessions: &BTreeSet<SessionId>) -> Result<()> {
         let ErasureRequest { at, .. } = run.request()?;
         let caller = Caller { name: run.job().by.clone(), ..Caller::default() };
-        let audited = if run.job().runs > 1 { self.audited_sessions(&caller, at).await? } else { BTreeSet::new() };
+        let until = Some(at.after(Duration::from_millis(1)));
+        let own = AuditFilter { by: Some(caller.name.clone()), since: Some(at), until, ..AuditFilter::default() };
+        let audited = if run.job().runs > 1 { self.audited_sessions(own).await? } else { BTreeSet::new() };
         for session in sessions.difference(&audited) {
             let entry = self.audit.entry(None, &caller, FORGET, session.to_string(), request.reason.clone(), 1);
             self.audit.write(AuditEntry { at, ..entry }).await?;
@@ -169,15 +190,9 @@ impl ErasureService {
         Ok(())
     }
 
-    /// The sessions that an earlier run of the job has audited.
-    async fn audited_sessions(&self, caller: &Caller, at: Timestamp) -> Result<BTreeSet<SessionId>> {
-        let filter = AuditFilter {
-            by: Some(caller.name.clone()),
-            verb: Some(FORGET.to_owned()),
-            since: Some(at),
-            until: Some(at.after(Duration::from_millis(1))),
-            ..AuditFilter::default()
-        };
+    /// The sessions of the erasures that match the filter.
+    async fn audited_sessions(&self, filter: AuditFilter) -> Result<BTreeSet<SessionId>> {
+        let filter = AuditFilter { verb: Some(FORGET.to_owned()), ..filter };
         let mut sessions = BTreeSet::new();
         for store in self.directory.stores().iter() {
             let mut page = Page { after: None, limit: 1_000 };

@@ -16,7 +16,7 @@ use sprag_core::{
 use sprag_endpoints::MessageMasking;
 use sprag_store::{
     ActionTarget, NewAction,
-    query::{AuditEntry, EventRow},
+    query::{AuditEntry, EventRow, FailureGroup},
 };
 
 use crate::{
@@ -108,7 +108,12 @@ impl BatchWriter<'_> {
         let missing = || Error::NotFound("the event no longer exists".to_owned());
         let ActionTarget { mut row, message } = target.ok_or_else(missing)?;
         guard.check_planned(&row, event.at, event.attempts).await?;
+        let group = FailureGroup::key_of_event(&row.endpoint, &row.outcome);
         check_event(guard, masking, kind, &mut row).await?;
+        // An automatic retry can have handed the event off, or failed with another error.
+        if !self.request.result.group.split(',').any(|key| group.as_deref() == Some(key)) {
+            return Err(Error::Conflict(format!("event {:?} is no longer in the group", event.id.as_str())));
+        }
         let request = EventAction::new(kind, event.id.as_str(), &row.endpoint);
         let request = EventAction { reason: self.request.reason.clone(), ..request };
         let draft = Draft { guard, seal, row: &row, request: &request, caller };
