@@ -114,7 +114,7 @@ fn a_session_is_found_behind_more_events_than_a_search_reads() {
     assert_eq!(host.get("/api/events?session=order-1"), detail["events"]);
     let abbreviated = place.sprag(&["resubmit", &OLD[..12]]);
     assert!(abbreviated.stderr.contains("only recent events were searched"), "{abbreviated:?}");
-    assert!(place.sprag(&["events", "show", &OLD[..12], "--json"]).done().stdout.contains(OLD));
+    assert!(place.sprag(&["events", "show", &OLD[..12]]).done().stdout.contains(OLD));
 
     let database = rusqlite::Connection::open(place.database()).unwrap();
     let count = "SELECT count(*) FROM sprag_session_event WHERE session = 'order-1'";

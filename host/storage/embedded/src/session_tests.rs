@@ -1,7 +1,5 @@
 //! The indexes by session under plain SQL, which is how an older release writes.
 
-#![expect(clippy::unwrap_used, reason = "test helpers fail by panicking")]
-
 use std::sync::{
     Arc,
     atomic::{AtomicU64, Ordering},
@@ -77,7 +75,7 @@ fn the_index_follows_updates_deletes_and_reused_row_ids() {
 }
 
 /// The instructions that SQLite runs for the reads of a session's page and of an erasure.
-fn count_instructions(connection: &Connection) -> u64 {
+fn count_instructions(connection: &mut Connection) -> u64 {
     let count = Arc::new(AtomicU64::new(0));
     let counter = Arc::clone(&count);
     let handler = move || {
@@ -98,7 +96,7 @@ fn count_instructions(connection: &Connection) -> u64 {
 
 #[test]
 fn an_old_session_costs_the_same_behind_more_history() {
-    let connection = open();
+    let mut connection = open();
     let other_rows = r#"INSERT OR IGNORE INTO state (endpoint, key, version, value)
         SELECT 1, format('$sprag/call/%032d', id), id, CAST(format('{"fingerprint":"%016d"}', id) AS BLOB)
         FROM event WHERE id % 8 = 1;
@@ -111,7 +109,7 @@ fn an_old_session_costs_the_same_behind_more_history() {
         insert(&connection, first, last, columns);
         session_index::after_insert(&connection, last.into()).unwrap();
         connection.execute_batch(other_rows).unwrap();
-        count_instructions(&connection)
+        count_instructions(&mut connection)
     });
     assert!(costs[1] < costs[0] * 5 / 4, "{costs:?}");
 }
