@@ -169,7 +169,7 @@ async fn migrates_with_its_data(version: i32, downgrade: &str) {
     let (store, database) = crate::support::fresh().await;
     let migrate = async {
         let downgrade = format!(
-            "ALTER TABLE sprag_outbox DROP claimed_by; \
+            "ALTER TABLE sprag_outbox DROP claimed_by; ALTER TABLE sprag_state DROP call_owner CASCADE; \
              ALTER TABLE sprag_event DROP correlation_id, DROP correlation_key; {TO_VERSION_5}; {downgrade}; \
              UPDATE sprag_schema SET version = {version}"
         );

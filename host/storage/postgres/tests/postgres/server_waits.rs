@@ -1,7 +1,5 @@
 //! Commits that wait for a standby, and migrations that wait for a lock.
 
-use std::time::Duration;
-
 use sprag_postgres::{Options, PostgresStore, SCHEMA_VERSION, StandbyWait, schema_sql};
 use sprag_store::Records as _;
 use sprag_testkit::{
@@ -30,23 +28,12 @@ async fn a_commit_that_waits_for_a_standby_keeps_its_place_in_the_pool() {
         until("the commit waits, despite `local`", async || waiting().await == 1).await;
         skip(HANG_GUARD / 2).await;
         until("the probe finds the wait", async || standby.reason().is_some()).await;
-        loop {
-            skip(HANG_GUARD / 2).await;
-        }
+        // A paused clock jumps to each timeout.
+        tokio::time::pause();
     };
-    tokio::select! {
-        result = write("first") => assert!(result.is_err()),
-        () = pass_time => {}
-    }
-    let pass_time = async {
-        loop {
-            skip(Duration::from_secs(1)).await;
-        }
-    };
-    let error = tokio::select! {
-        result = write("second") => result.unwrap_err().to_string(),
-        never = pass_time => never,
-    };
+    tokio::join!(write("first"), pass_time).0.unwrap_err();
+    let error = write("second").await.unwrap_err().to_string();
+    tokio::time::resume();
     assert!(error.contains("no connection to the database became free"), "{error}");
     assert_eq!(waiting().await, 1);
     let found = PostgresStore::diagnose(&options).await.unwrap();
