@@ -3,7 +3,9 @@
 mod calls;
 mod effects;
 mod fixtures;
+mod indexes;
 mod interface;
+mod interruption;
 mod moving;
 mod operator;
 mod rolling;
@@ -17,9 +19,25 @@ use sprag_tests::host::{Host, Place};
 
 use fixtures::{Postgres, Release};
 
+/// The release's data directory, after a host was killed while it migrated it.
+fn interrupted_directory(release: Release) -> Place {
+    let place = release.unpack("embedded");
+    interruption::kill_embedded_migration(&place);
+    place
+}
+
+/// The release's database, after a host was killed while it migrated it.
+fn interrupted_database(place: &Place) -> Postgres {
+    let postgres = Postgres::restore(place);
+    interruption::kill_postgres_migration(place, &postgres);
+    postgres
+}
+
 fn resume_0_1_0(place: &Place) {
     let host = place.run();
+    indexes::check(&host);
     sessions::drain(Release::V0_1, place, &host);
+    indexes::check(&host);
     host.send("greetings", &[json!({ "id": "greeting", "type": "Greeting", "body": { "name": "world" } })]);
     host.outcome("greeting", "completed");
     assert_eq!(host.stop(), Some(0));
@@ -31,11 +49,13 @@ fn resume_orders(release: Release, place: &Place, store: &str) -> Host {
     effects::apply_another_migration(place);
     let host = place.run();
     operator::check_recorded_responses(place, &host);
+    indexes::check(&host);
     operator::import_recorded_export(place, &host);
     effects::check_overdue_timers(place, &host);
     effects::check_expiry_and_rows(&host, store);
     effects::replay_recorded_failure(place);
     sessions::drain(release, place, &host);
+    indexes::check(&host);
     host
 }
 
@@ -52,6 +72,7 @@ fn resume_orders_and_calls(release: Release, place: &Place, store: &str) -> Host
     let host = resume_orders(release, place, store);
     operator::check_tokens(place, &host);
     calls::check_recorded_answers(place, &host);
+    indexes::check_call_answer(&host);
     calls::finish(place, &host);
     versions::continue_and_withdraw_canary(place, &host);
     assert_eq!(host.stop(), Some(0));
@@ -64,19 +85,19 @@ fn resume_orders_and_calls(release: Release, place: &Place, store: &str) -> Host
 
 #[test]
 fn work_resumes_from_a_released_data_directory() {
-    resume_0_1_0(&Release::V0_1.unpack("embedded"));
+    resume_0_1_0(&interrupted_directory(Release::V0_1));
 }
 
 #[test]
 fn work_resumes_from_released_postgresql_tables() {
     let place = Release::V0_1.unpack("postgres");
-    let _postgres = Postgres::restore(&place);
+    let _postgres = interrupted_database(&place);
     resume_0_1_0(&place);
 }
 
 #[test]
 fn work_resumes_from_a_0_2_0_data_directory() {
-    resume_0_2_0(&Release::V0_2.unpack("embedded"), "embedded");
+    resume_0_2_0(&interrupted_directory(Release::V0_2), "embedded");
 }
 
 #[test]
@@ -104,7 +125,7 @@ fn work_resumes_from_a_0_2_0_backup() {
 #[test]
 fn work_resumes_from_a_0_2_0_postgresql_engine() {
     let place = Release::V0_2.unpack("postgres");
-    let postgres = Postgres::restore(&place);
+    let postgres = interrupted_database(&place);
     let host = resume_0_2_0(&place, "main");
 
     // The release's `sprag_send` staged the first message. The second call names all of its arguments.
@@ -121,7 +142,7 @@ fn work_resumes_from_a_0_2_0_postgresql_engine() {
 
 #[test]
 fn work_resumes_from_a_0_3_0_data_directory() {
-    resume_orders_and_calls(Release::V0_3, &Release::V0_3.unpack("embedded"), "embedded");
+    resume_orders_and_calls(Release::V0_3, &interrupted_directory(Release::V0_3), "embedded");
 }
 
 #[test]
@@ -135,13 +156,13 @@ fn work_resumes_after_restoring_and_moving_a_0_3_0_backup() {
 #[test]
 fn work_resumes_from_a_0_3_0_postgresql_engine() {
     let place = Release::V0_3.unpack("postgres");
-    let _postgres = Postgres::restore(&place);
+    let _postgres = interrupted_database(&place);
     resume_orders_and_calls(Release::V0_3, &place, "main").outcome("sql-1", "completed");
 }
 
 #[test]
 fn work_resumes_from_a_0_4_0_data_directory() {
-    resume_orders_and_calls(Release::V0_4, &Release::V0_4.unpack("embedded"), "embedded");
+    resume_orders_and_calls(Release::V0_4, &interrupted_directory(Release::V0_4), "embedded");
 }
 
 #[test]
@@ -155,6 +176,6 @@ fn work_resumes_after_restoring_and_moving_a_0_4_0_backup() {
 #[test]
 fn work_resumes_from_a_0_4_0_postgresql_engine() {
     let place = Release::V0_4.unpack("postgres");
-    let _postgres = Postgres::restore(&place);
+    let _postgres = interrupted_database(&place);
     resume_orders_and_calls(Release::V0_4, &place, "main").outcome("sql-1", "completed");
 }

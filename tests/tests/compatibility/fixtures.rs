@@ -1,9 +1,10 @@
 //! Unpacks the recordings in `tests/compatibility`.
 
 use std::{
-    fs,
+    env, fs,
     path::{Path, PathBuf},
     process::Command,
+    sync::atomic::{AtomicUsize, Ordering},
 };
 
 use serde::de::DeserializeOwned;
@@ -30,6 +31,25 @@ pub(super) fn read(path: &Path) -> String {
 /// A file that was recorded with the data.
 pub(super) fn read_json<T: DeserializeOwned>(place: &Place, name: &str) -> T {
     serde_json::from_str(&read(&place.path().join(name))).unwrap_or_else(|error| panic!("{name}: {error}"))
+}
+
+/// For ids and idempotency keys.
+pub(super) fn next_number() -> usize {
+    static NEXT: AtomicUsize = AtomicUsize::new(0);
+    NEXT.fetch_add(1, Ordering::Relaxed)
+}
+
+/// Like `Place::command`, with the binary of release 0.4.0.
+pub(super) fn released_command(place: &Place, arguments: &[&str]) -> Command {
+    let mut command = Command::new(env::var_os("SPRAG_RELEASED_BINARY").expect("SPRAG_RELEASED_BINARY is set"));
+    command.args(arguments).current_dir(place.path());
+    for (name, value) in place.command(&[]).get_envs() {
+        match value {
+            Some(value) => command.env(name, value),
+            None => command.env_remove(name),
+        };
+    }
+    command
 }
 
 impl Release {

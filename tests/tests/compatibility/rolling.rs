@@ -5,13 +5,11 @@
 
 #![allow(clippy::unwrap_used, reason = "a failing helper fails its test")]
 
-use std::{
-    collections::BTreeSet,
-    env, fs,
-    process::Command,
-    sync::atomic::{AtomicUsize, Ordering},
-    thread,
-};
+mod backfills;
+mod cluster;
+mod operations;
+
+use std::{collections::BTreeSet, fs, thread};
 
 use serde_json::{Value, json};
 use sprag_testkit::databases::{Database, fresh_database};
@@ -20,7 +18,7 @@ use sprag_tests::{
     host::{Host, PATIENCE, Place, until},
 };
 
-use super::fixtures::{Release, read};
+use super::fixtures::{Release, next_number, read, released_command};
 use crate::workflows::provider::Provider;
 
 #[test]
@@ -73,15 +71,7 @@ impl Node {
         if !self.is_released {
             return self.place.run();
         }
-        let mut command = Command::new(env::var_os("SPRAG_RELEASED_BINARY").expect("SPRAG_RELEASED_BINARY is set"));
-        command.arg("run").current_dir(self.place.path());
-        for (name, value) in self.place.command(&[]).get_envs() {
-            match value {
-                Some(value) => command.env(name, value),
-                None => command.env_remove(name),
-            };
-        }
-        let mut host = self.place.start(command);
+        let mut host = self.place.start(released_command(&self.place, &["run"]));
         host.ready();
         host
     }
@@ -118,11 +108,6 @@ fn send(host: &Host, session: &str, event_type: &str, body: Value) {
 fn retry(host: &Host, session: &str) {
     let request = json!({ "filter": { "session": session }, "confirm": true });
     host.api().post("/api/workflows/retry", &next_number().to_string(), &request).unwrap().ok();
-}
-
-fn next_number() -> usize {
-    static NEXT: AtomicUsize = AtomicUsize::new(0);
-    NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
 fn wait_for(host: &Host, session: &str, filter: &str) {

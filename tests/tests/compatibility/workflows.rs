@@ -14,6 +14,7 @@ use sprag_tests::host::{Host, PATIENCE, Place, until};
 use self::provider::{Provider, Requests};
 use super::{
     fixtures::{Postgres, Release, read_json},
+    interruption::{kill_stalled, migrate_without_host, stall_postgres_writes},
     moving::move_to_postgres,
     operator::assert_includes,
 };
@@ -109,6 +110,8 @@ fn check_paused_workflows(host: &Host, recorded: &Recorded) {
         ],
     );
     assert_eq!(host.items("/api/workflows/failing")[0]["count"], 2);
+    assert_eq!(host.items("/api/groups?outcome=failed")[0]["count"], 1);
+    assert_eq!(host.get("/api/workflows/counts?waiting_for=Approved")["total"], 6);
     for session in recorded.workflows.keys() {
         assert_unchanged(host, recorded, session);
     }
@@ -213,8 +216,14 @@ fn rust_resumes_after_restoring_and_moving_a_0_4_0_backup() {
 }
 
 #[test]
-fn rust_resumes_from_a_0_4_0_postgresql_engine() {
-    resume_from_postgresql("rust");
+fn rust_resumes_from_a_0_4_0_postgresql_engine_after_a_kill_during_the_backfills() {
+    let place = Release::V0_4.unpack_workflows("rust", "postgres");
+    let postgres = Postgres::restore(&place);
+    postgres.restore_component(&place);
+    let provider = Provider::start(&place);
+    migrate_without_host(&place, &postgres);
+    kill_stalled(stall_postgres_writes(&place, &postgres, &[("sprag_failure", 0), ("sprag_workflow", 0)]), &postgres);
+    resume(&place, &provider);
 }
 
 #[test]
