@@ -29,6 +29,7 @@ bench_binary() {
     reload | servicebus | limits | maintenance | outgoing | rabbitmq | scale-out | million | steady | refusals | large)
       step 'Build the test handlers' build_test_handlers
       ;;
+    aged) prepare_released_binary release ;;
     workflows) step 'Build the workflow handlers' "$sprag" build guests/workflows --out guests/out ;;
   esac
   [[ ! $part =~ ^(rabbitmq|steady)$ ]] ||
@@ -88,7 +89,7 @@ run_bench() {
   [[ $part =~ ^($embedded_only|backlog|scripts|requests|waiting-runs)$ ]] || tools+=(postgresql)
   [[ ! $part =~ ^(rabbitmq|steady)$ ]] || tools+=(rabbitmq)
   [ "$part" != kafka ] || tools+=(java libssl make util-linux)
-  [[ ! $part =~ ^(|$over_http|requests|postgres-requests|keyed-sends|install)$ ]] || tools+=(wrk)
+  [[ ! $part =~ ^(|$over_http|requests|postgres-requests|keyed-sends|install|aged|baseline)$ ]] || tools+=(wrk)
   install_tools "${tools[@]}"
   if [[ $part =~ ^($host)$ ]]; then
     bench_with_cargo "$profile" host speed "${options[@]}"

@@ -23,8 +23,8 @@ def find_programs() -> Path:
 
 
 @contextmanager
-def start_postgres_server() -> Iterator[tuple[Server, str]]:
-    """Yields the server and the URL of an empty database."""
+def start_postgres_server(*settings: str) -> Iterator[tuple[Server, str]]:
+    """Yields the server and the URL of an empty database. Each setting is NAME=VALUE."""
     programs = find_programs()
     port = str(free_port())
     as_user = []
@@ -38,6 +38,7 @@ def start_postgres_server() -> Iterator[tuple[Server, str]]:
         subprocess.run([*as_user, programs / "initdb", *options, data], cwd=name, check=True, stdout=subprocess.DEVNULL)
         address = ["-h", "127.0.0.1", "-p", port]
         command = [*as_user, programs / "postgres", "-D", data, "-k", name, *address, *SIZING]
+        command += [f"--{setting}" for setting in settings]
         with serve(command, Path(name, "log"), {}, signal.SIGQUIT) as server:
             server.wait_until(lambda: subprocess.run([programs / "pg_isready", "-q", *address]).returncode == 0)
             yield server, f"postgres://postgres@127.0.0.1:{port}/postgres?sslmode=disable"
