@@ -339,7 +339,6 @@ const V11: &str = concat!(
     include_str!("schema_v11/counts.sql"),
     include_str!("schema_v11/workflows.sql"),
     include_str!("schema_v11/releases.sql"),
-    include_str!("schema_v11/jobs.sql"),
     include_str!("schema_v11/retention.sql"),
 );
 

@@ -52,8 +52,6 @@ const STEPS: [&str; VERSION as usize] = [
         include_str!("schema_v10/counts.sql"),
         include_str!("schema_v10/workflows.sql"),
         include_str!("schema_v10/releases.sql"),
-        include_str!("schema_v10/jobs.sql"),
-        include_str!("schema_v10/retention.sql"),
         include_str!("schema_v10/postgres.sql"),
     ),
 ];

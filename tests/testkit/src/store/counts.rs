@@ -35,7 +35,7 @@ impl Workload {
 
     pub fn below(&mut self, bound: u8) -> u8 {
         self.draws += 1;
-        Digest::of(format!("{self:?}").as_bytes()).0[0] % bound
+        Digest::of(format!("{} {}", self.seed, self.draws).as_bytes()).0[0] % bound
     }
 
     fn pick<T: Clone>(&mut self, choices: &[T]) -> T {

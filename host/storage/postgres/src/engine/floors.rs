@@ -7,7 +7,7 @@
 //! Any other is written by a transaction that was open during the poll, because writers get their transaction id before
 //! they read the clock. The poll lists those ids, and a scan that sees one of them as ended starts lower.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{collections::HashMap, sync::Arc};
 
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
