@@ -338,6 +338,13 @@ fn stop(folder: &Path, signal: Signal) {
     while test_kill_process(found.pid).is_ok() {
         assert!(begun.elapsed() < HANG_GUARD, "postgres did not stop");
         pause();
+        // A connection that arrives during the shutdown gets a process that waits a minute for its startup packet.
+        // If its client is a task of this thread, that packet never comes.
+        if signal == Signal::QUIT {
+            for child in children(found.pid) {
+                let _ = kill_process(child, signal);
+            }
+        }
     }
     let _ = fs::remove_file(folder.join("data/postmaster.pid"));
 }
