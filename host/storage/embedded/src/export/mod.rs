@@ -330,9 +330,10 @@ mod tests {
 
     #[test]
     fn the_export_covers_the_current_schema() {
+        // Version 11's indexes and counts stay behind, because the target derives them from the copied rows.
         assert_eq!(
             schema::VERSION,
-            10,
+            11,
             "add the new tables and columns to `queries`, or a reason to leave them behind"
         );
     }
