@@ -10,21 +10,25 @@ async fn the_index_follows_the_writes_of_an_older_release() {
     let engine = open_inline(dir.path());
     workflows::populate(&engine, 0..150).await;
     engine.close().await;
+    open_inline(dir.path()).close().await;
     let connection = rusqlite::Connection::open(dir.path().join("engine.db")).unwrap();
     let count = |table: &str| -> i64 {
         connection.query_row(&format!("SELECT count(*) FROM {table}"), [], |row| row.get(0)).unwrap()
     };
     assert_eq!((count("sprag_workflow"), count("sprag_workflow_stale")), (225, 0));
-    let upsert = "INSERT OR FAIL INTO state (endpoint, key, version, value) \
-        SELECT endpoint, replace(key, '/s0', '/t0'), version, value FROM state WHERE true \
-        ON CONFLICT DO UPDATE SET version = version + 1";
-    let update = "UPDATE state SET value = CAST(replace(value, 'Go', 'Stop') AS BLOB) WHERE rowid % 3 > 0";
-    connection.execute_batch(&format!("{upsert}; {upsert}; {update}; DELETE FROM state WHERE rowid % 9 = 1")).unwrap();
+    let older_release = "CREATE TEMP VIEW next AS SELECT value FROM counter WHERE name = 'state_version';
+        INSERT INTO state (endpoint, key, version, value)
+            SELECT endpoint, replace(key, '/s0', '/t0'), (SELECT * FROM next), value FROM state WHERE key LIKE '%/s0%';
+        UPDATE state SET version = (SELECT * FROM next), value = CAST(replace(value, 'Go', 'Stop') AS BLOB)
+            WHERE rowid % 3 > 0;
+        DELETE FROM state WHERE rowid % 9 = 1;
+        UPDATE counter SET value = value + 10000 WHERE name = 'state_version'";
+    connection.execute_batch(older_release).unwrap();
 
     let engine = open_inline(dir.path());
     assert_eq!(workflows::find_difference(&engine, &endpoint()).await, None);
     engine.close().await;
-    connection.execute_batch(&format!("{update}; DELETE FROM state")).unwrap();
+    connection.execute_batch("DELETE FROM state").unwrap();
     assert_eq!(["sprag_workflow", "sprag_workflow_count", "sprag_workflow_stale"].map(count), [0; 3]);
 }
 

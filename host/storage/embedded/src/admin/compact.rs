@@ -1,7 +1,7 @@
 //! Rewrites the database, so that its files keep nothing of deleted rows.
 //!
 //! SQLite leaves deleted content in free pages, in the unused parts of live pages and in the write-ahead log.
-//! `secure_delete` would make every message pay for overwriting it, and would not reach what was deleted earlier.
+//! `secure_delete` is not enough: it misses the copies of a row that stay behind when SQLite rebalances its pages.
 
 use std::{path::Path, time::Duration};
 

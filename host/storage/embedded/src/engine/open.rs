@@ -32,6 +32,7 @@ use crate::{
     shared::Shared,
     sql::transaction::Transactions,
     wal::Wal,
+    workflows,
 };
 
 /// The bytes of pages that are cached while the index is loaded.
@@ -62,6 +63,7 @@ impl Engine {
             schema::Error::Sql(error) => failed(error),
         })?;
         session_index::catch_up(&mut connection).map_err(failed)?;
+        workflows::write::mark_unindexed(&mut connection).map_err(failed)?;
         leases::void(&connection).map_err(failed)?;
         failures::fold::catch_up(&mut connection).map_err(failed)?;
 

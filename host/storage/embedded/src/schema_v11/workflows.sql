@@ -18,22 +18,11 @@ CREATE TABLE sprag_workflow_count (
   PRIMARY KEY (scope, group_id)
 ) WITHOUT ROWID;
 
--- The records whose rows may be outdated. Every write adds its record, and writing the rows removes it.
+-- The records whose rows may be outdated; see `mark_unindexed` in workflows/write.rs.
 CREATE TABLE sprag_workflow_stale (
   endpoint INTEGER NOT NULL, key TEXT NOT NULL, PRIMARY KEY (endpoint, key)
 ) WITHOUT ROWID;
-INSERT INTO sprag_workflow_stale SELECT s.endpoint, s.key FROM endpoint e CROSS JOIN state s
-WHERE s.endpoint = e.id AND s.key >= '$sprag/call/workflow/' AND s.key < '$sprag/call/workflow0';
-
--- These use ON CONFLICT, because the outer statement's OR FAIL would override an OR IGNORE.
-CREATE TRIGGER sprag_workflow_record_inserted AFTER INSERT ON state
-WHEN NEW.key >= '$sprag/call/workflow/' AND NEW.key < '$sprag/call/workflow0' BEGIN
-  INSERT INTO sprag_workflow_stale VALUES (NEW.endpoint, NEW.key) ON CONFLICT DO NOTHING;
-END;
-CREATE TRIGGER sprag_workflow_record_updated AFTER UPDATE ON state
-WHEN NEW.key >= '$sprag/call/workflow/' AND NEW.key < '$sprag/call/workflow0' BEGIN
-  INSERT INTO sprag_workflow_stale VALUES (NEW.endpoint, NEW.key) ON CONFLICT DO NOTHING;
-END;
+INSERT OR REPLACE INTO counter (name, value) VALUES ('workflow_index', 0);
 
 CREATE TRIGGER sprag_workflow_record_deleted AFTER DELETE ON state
 WHEN OLD.key >= '$sprag/call/workflow/' AND OLD.key < '$sprag/call/workflow0' BEGIN

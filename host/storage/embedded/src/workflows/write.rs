@@ -1,5 +1,6 @@
 //! Keeps a workflow's index rows equal to its record. A trigger deletes them with the record.
 
+use rusqlite::{Connection, OptionalExtension as _};
 use sprag_core::{ids::EndpointName, run::StateWrite, workflow::keys};
 use sprag_store::workflows::{IndexRow, WorkflowGroup, index_rows};
 
@@ -24,6 +25,27 @@ pub(crate) fn index_change(tx: &Tx<'_>, endpoint: i64, name: &EndpointName, chan
     replace_rows(tx, endpoint, &change.key, &index_rows(name, &change.key, record), expires_at)
 }
 
+/// Marks the records that an older release has written. Every release advances the counter `state_version` before it
+/// commits a state write, but only one that maintains the index advances `workflow_index` with it.
+///
+/// A trigger on `state` would make SQLite keep a statement journal for every write, because an index of that table
+/// calls functions.
+pub(crate) fn mark_unindexed(connection: &mut Connection) -> rusqlite::Result<()> {
+    let counters = "SELECT i.value, s.value FROM counter i, counter s \
+        WHERE i.name = 'workflow_index' AND s.name = 'state_version' AND i.value < s.value";
+    let gap: Option<(i64, i64)> = connection.query_row(counters, [], |row| row.try_into()).optional()?;
+    let Some((indexed, reserved)) = gap else { return Ok(()) };
+    let transaction = connection.transaction()?;
+    transaction.execute(
+        "INSERT OR IGNORE INTO sprag_workflow_stale SELECT s.endpoint, s.key FROM endpoint e CROSS JOIN state s \
+         WHERE s.endpoint = e.id AND s.key >= '$sprag/call/workflow/' AND s.key < '$sprag/call/workflow0' \
+         AND s.version >= ?1",
+        [indexed],
+    )?;
+    transaction.execute("UPDATE counter SET value = ?1 WHERE name = 'workflow_index'", [reserved])?;
+    transaction.commit()
+}
+
 /// Indexes some of the records that were written without their rows. Returns whether more may remain.
 pub(super) fn repair(tx: &mut Tx<'_>) -> Result<bool, Stop> {
     let next = "SELECT w.endpoint, w.key, e.name, s.value, s.expires_at FROM sprag_workflow_stale w \
@@ -36,6 +58,7 @@ pub(super) fn repair(tx: &mut Tx<'_>) -> Result<bool, Stop> {
         })?;
         let Some((endpoint, key, rows, expires_at)) = found else { return Ok(false) };
         replace_rows(tx, endpoint, &key, &rows, expires_at)?;
+        tx.execute("DELETE FROM sprag_workflow_stale WHERE endpoint = ?1 AND key = ?2", (endpoint, key))?;
     }
     Ok(true)
 }
@@ -74,7 +97,6 @@ fn replace_rows(tx: &Tx<'_>, endpoint: i64, key: &str, rows: &[IndexRow], expire
             )?;
         }
     }
-    tx.execute("DELETE FROM sprag_workflow_stale WHERE endpoint = ?1 AND key = ?2", (endpoint, key))?;
     Ok(())
 }
 
