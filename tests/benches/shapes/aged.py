@@ -31,6 +31,7 @@ from report import Report
 SIZES = (Size(100_000, 10_000, 5_000), Size(1_000_000, 100_000, 50_000))
 QUICK_SIZES = (Size(2_000, 100, 100), Size(20_000, 1_000, 1_000))
 IDLE_ENDPOINTS = 50
+RETURNING_SESSIONS = itertools.cycle(range(20))
 # A round repeats a read for at least this long.
 ROUND_SECONDS = 0.3
 # These two queries return 0 once the backfills have ended.
@@ -39,10 +40,9 @@ POSTGRES_BACKFILL = """
     SELECT (EXISTS (TABLE sprag_workflow_backfill) OR EXISTS (TABLE sprag_failure_backfill)
         OR EXISTS (TABLE sprag_failure_change))::int"""
 VALID_INDEXES = "SELECT count(*) FROM pg_index WHERE indisvalid"
-# Call answers from before the upgrade are not indexed by session. A week later, new ones have replaced them.
-RENEW_ANSWERS = """
-    UPDATE sprag_state SET value = value WHERE key > '$sprag/call/' AND key < '$sprag/call/g';
-    VACUUM ANALYZE sprag_state"""
+UNINDEXED_ANSWERS = """
+    SELECT count(*) FROM (SELECT FROM sprag_state WHERE call_owner IS NULL
+        AND key > '$sprag/call/' AND key < '$sprag/call/g' AND length(key) = 44 ORDER BY call_owner LIMIT 1000) s"""
 # Connections report both numbers at the same moments, so their delay does not affect the quotient.
 READS_AND_EVENTS = """
     SELECT (SELECT sum(idx_tup_read) FROM pg_stat_user_indexes) + sum(seq_tup_read),
@@ -137,6 +137,11 @@ def time_call(host: Host) -> float:
     return time_once(lambda: expect("a call's answer", call(host, session, session), 1))
 
 
+def time_returning_call(host: Host) -> float:
+    session = f"returning-{next(RETURNING_SESSIONS)}"
+    return time_once(lambda: call(host, session, uuid4().hex))
+
+
 def time_send(host: Host) -> float:
     """Includes the time until the message has run."""
     session = uuid4().hex
@@ -218,6 +223,9 @@ class Benchmark:
                 self.record(f"{name}_serving", time.monotonic() - started, "s until the first call is answered")
                 host.server.wait_until(lambda: installation.number(backfill) == 0, 0.5)
                 host.server.wait_until(lambda: count_indexes(installation) == indexes, 0.5)
+                if installation.database:
+                    # The old host keeps adding some.
+                    host.server.wait_until(lambda: installation.number(UNINDEXED_ANSWERS) < 1000, 0.5)
                 self.record(f"{name}_finished", time.monotonic() - started, "s until background work has ended")
                 self.record(f"{name}_peak_mib", host.server.peak_mib(), "MiB")
                 growth = 100 * (installation.stored_bytes() / stored - 1)
@@ -225,6 +233,7 @@ class Benchmark:
                 rollout.close()
                 if installation.database:
                     self.record(f"{name}_wait", max(waits), f"ms, the longest of {len(waits)} calls to 0.4.0")
+                    host.server.wait_until(lambda: installation.number(UNINDEXED_ANSWERS) == 0, 0.5)
                     installation.psql("VACUUM ANALYZE")
                 yield Upgraded(installation, host, size)
 
@@ -256,7 +265,7 @@ class Benchmark:
 
     def measure_snapshot(self, side: Upgraded) -> None:
         """A call's host claims its session in the send. Other messages wait for a claim, which reads more."""
-        for name, time_message in {"call": time_call, "send": time_send}.items():
+        for name, time_message in {"call": time_call, "returning_call": time_returning_call, "send": time_send}.items():
             usual = self.measure_messages(side, time_message)
             with side.installation.hold_snapshot():
                 held = self.measure_messages(side, time_message)
@@ -313,10 +322,6 @@ class Benchmark:
                 os.sync()
                 sides.append(stack.enter_context(self.upgrade(installation, size, indexes)))
                 sides[-1].settle()
-            if self.engine == "postgres":
-                self.compare_read("forget_preview_first_week", sides, Upgraded.forget)
-                for side in sides:
-                    side.installation.psql(RENEW_ANSWERS)
             for name, read in READS.items():
                 self.compare_read(name, sides, read)
             self.compare_sizes("forget", sides, lambda side: time_once(partial(side.forget, confirm=True)))

@@ -27,7 +27,8 @@ async fn counts_equal_a_recount_after_writes_of_any_release() {
                 workload.verify(&engine).await;
             }
             engine.close().await;
-            let [outcome, rest] = [1 + workload.below(7), workload.below(4)];
+            let outcome = 1 + workload.below(7);
+            let rest = workload.below(4);
             // The new event takes the row id of the deleted one.
             let sql = format!(
                 "UPDATE event SET outcome = {outcome}, at = at + 1000 WHERE id % 4 = {rest};
