@@ -47,7 +47,7 @@ impl StandbyWait {
     pub(crate) fn record(&self, reason: Option<String>) {
         let mut state = self.0.lock();
         match (&*state, &reason) {
-            (State::Clear, Some(reason)) => tracing::warn!("{reason}"),
+            (State::Clear | State::Unknown, Some(reason)) => tracing::warn!("{reason}"),
             (State::Waiting(_) | State::Unknown, None) => tracing::info!("commits no longer wait for a standby"),
             _ => {}
         }

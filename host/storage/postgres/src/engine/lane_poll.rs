@@ -118,10 +118,14 @@ async fn poll_fully(inner: &Weak<Inner>, floors: &Floors, in_doubt: &Notify) {
             Ok((result, claimable)) => {
                 floors.replace(result);
                 queues.0.wake.wake_locally(claimable);
+                pause = (began.elapsed() * 100).clamp(MIN_FULL_PAUSE, MAX_FULL_PAUSE);
             }
-            Err(error) => tracing::debug!(%error, "a full poll for ready lanes failed; it will be repeated"),
+            Err(error) => {
+                tracing::debug!(%error, "a full poll for ready lanes failed; it will be repeated");
+                // After a crash of the server, lanes stay hidden until a full poll succeeds.
+                pause = (began.elapsed() * 10).clamp(POLL, MAX_FULL_PAUSE);
+            }
         }
-        pause = (began.elapsed() * 100).clamp(MIN_FULL_PAUSE, MAX_FULL_PAUSE);
     }
 }
 
