@@ -128,12 +128,14 @@ const ADD_LINES: &str = "INSERT INTO sprag_history (event, kind, at, message_id,
      unnest($11::text[]), unnest($12::text[]), unnest($13::text[]), unnest($14::text[]), unnest($15::bigint[]), \
      unnest($16::text[]), unnest($17::text[]), unnest($18::bigint[])";
 
+/// The transaction gets its id before the rows get theirs, as the [floor](crate::outbox_floor) requires.
 const SEND: &str = concat!(
     "INSERT INTO sprag_outbox (endpoint, entity, session, lane, message_id, event_id, header, body, created_at) \
      SELECT o.endpoint, o.entity, o.session, o.lane, o.id, o.event, o.header, o.body, ",
     now!(once),
     " FROM unnest($1::text[], $2::text[], $3::text[], $4::bytea[], $5::text[], $6::text[], $7::bytea[], $8::bytea[]) \
-     WITH ORDINALITY AS o(endpoint, entity, session, lane, id, event, header, body, n) ORDER BY o.n",
+     WITH ORDINALITY AS o(endpoint, entity, session, lane, id, event, header, body, n) \
+     WHERE (SELECT pg_current_xact_id()) IS NOT NULL ORDER BY o.n",
 );
 
 /// Does not wait for the disk. Losing this delete has the same effect as a host crash just before it.

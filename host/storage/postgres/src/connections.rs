@@ -9,12 +9,14 @@ use std::{
 
 use deadpool_postgres::ClientWrapper;
 use futures_util::future::{MaybeDone, maybe_done};
+use parking_lot::Mutex;
 use sprag_store::Error;
 use tokio_postgres::{Row, SimpleQueryMessage, SimpleQueryRow, Statement, error::SqlState, types::ToSql};
 
 use crate::{
     fault::{Fault, driver_fault},
     options::OpenError,
+    outbox_floor::OutboxFloor,
 };
 
 /// The parameters of a statement.
@@ -111,11 +113,19 @@ pub(crate) struct Connection<'c> {
     probe: &'c dyn Probe,
     patience: Duration,
     host_number: i64,
+    /// Shared by the pool's connections.
+    pub(crate) outbox_floor: &'c Mutex<OutboxFloor>,
 }
 
 impl<'c> Connection<'c> {
-    pub(crate) fn new(client: &'c ClientWrapper, probe: &'c dyn Probe, patience: Duration, host_number: i64) -> Self {
-        Self { client, probe, patience, host_number }
+    pub(crate) fn new(
+        client: &'c ClientWrapper,
+        probe: &'c dyn Probe,
+        patience: Duration,
+        host_number: i64,
+        outbox_floor: &'c Mutex<OutboxFloor>,
+    ) -> Self {
+        Self { client, probe, patience, host_number, outbox_floor }
     }
 
     pub(crate) fn host_number(&self) -> i64 {

@@ -11,32 +11,52 @@ use crate::{
     driver::{ReadColumn as _, Text, convert, now},
     fault::Fault,
     locks::AdvisoryLock,
+    outbox_floor::{Counters, Observation},
 };
 
-/// In the order of writing: rows that are due, and in each lane none behind one that is claimed, failing or poison. One that has failed comes behind none.
+/// Claims due rows in the order of writing. A row waits for an earlier one of its lane that is claimed, failing, poison
+/// or below the floor `$8`. A row that has failed waits for all earlier ones.
+///
+/// The arrays and the order by lane force the index of lanes. A plan for an empty table would use the primary key, and
+/// read all earlier rows for each one.
 macro_rules! claim {
     ($tries:literal) => {
         concat!(
             "WITH clock AS (SELECT ",
             now!(),
-            " AS now), due AS (SELECT o.id, octet_length(o.header)::bigint + octet_length(o.body) AS size \
+            " AS now), due AS (SELECT o.id, o.lane, octet_length(o.header)::bigint + octet_length(o.body) AS size \
              FROM sprag_outbox o CROSS JOIN clock c WHERE o.again_at <= c.now AND o.claimed_until <= c.now \
              AND o.endpoint = ANY($3::text[]) AND ",
             $tries,
             " AND (o.entity = ANY($4::text[])) = $5 \
-             AND NOT EXISTS (SELECT 1 FROM sprag_outbox p WHERE o.lane IS NOT NULL AND p.lane = o.lane AND p.id < o.id AND p.endpoint = ANY($3::text[]) \
-             AND (p.again_at IS NULL OR p.again_at > c.now OR p.claimed_until > c.now OR p.tries > 0 OR o.tries > 0)) ORDER BY o.id LIMIT $1), \
-             sized AS (SELECT id, sum(size) OVER (ORDER BY id) - size AS before FROM due) \
+             AND (o.lane IS NULL OR NOT EXISTS (SELECT FROM sprag_outbox p WHERE p.lane = ANY (ARRAY[o.lane]) \
+             AND p.id >= (SELECT $8::bigint) AND p.id < o.id AND p.endpoint = ANY($3::text[]) AND (p.again_at IS NULL \
+             OR p.again_at > c.now OR p.claimed_until > c.now OR p.tries > 0 OR o.tries > 0) \
+             AND p.lane IS NOT NULL ORDER BY p.lane, p.id OFFSET 0)) ORDER BY o.id LIMIT $1), \
+             hidden AS (SELECT lane FROM sprag_outbox WHERE lane = ANY (ARRAY(SELECT lane FROM due)) \
+             AND lane IS NOT NULL AND id < (SELECT $8) ORDER BY lane, id), \
+             sized AS (SELECT id, sum(size) OVER (ORDER BY id) - size AS before FROM due \
+             WHERE (lane = ANY (ARRAY(SELECT lane FROM hidden))) IS NOT TRUE) \
              UPDATE sprag_outbox o SET claimed_until = c.now + $2, claimed_by = (c.now + $2) # $7::bigint \
              FROM sized, clock c WHERE o.id = sized.id AND sized.before < $6::bigint \
              RETURNING o.id",
         )
     };
 }
-const CLAIM_FIRST: &str = claim!("o.tries = 0");
-const CLAIM_AGAIN: &str = claim!("o.tries > 0");
-/// Without statistics, the planner would examine the whole backlog and sort it, instead of reading an index in order.
-const LOCK_AND_READ_IN_ORDER: &str = "SELECT pg_advisory_xact_lock($1), set_config('enable_sort', 'off', true)";
+const CLAIM_FIRST: &str = claim!("o.tries = 0 AND o.id >= (SELECT $8::bigint)");
+/// The subquery saves a scan of the primary key while no row has failed.
+const CLAIM_AGAIN: &str =
+    claim!("o.tries > 0 AND (SELECT tries FROM sprag_outbox WHERE tries > 0 ORDER BY tries LIMIT (SELECT 1)) > 0");
+/// Returns an [`Observation`]. It reads the sequence before the next transaction id, which `age` reveals.
+///
+/// Without statistics, the claim would examine the whole backlog and sort it, instead of reading an index in order.
+const OBSERVE_AND_LOCK: &str = "SELECT last_id, pg_snapshot_xmax(s)::text::bigint + age(pg_snapshot_xmax(s)::xid), \
+     pg_snapshot_xmin(s)::text::bigint, \
+     (SELECT id FROM sprag_outbox WHERE id >= (SELECT $2::bigint) ORDER BY id LIMIT (SELECT 1)), \
+     pg_advisory_xact_lock($1), set_config('enable_sort', 'off', true) \
+     FROM pg_current_snapshot() AS s, coalesce((SELECT pg_sequence_last_value(name) \
+     FROM pg_get_serial_sequence('sprag_outbox', 'id') AS name \
+     WHERE has_sequence_privilege(name, 'SELECT, USAGE')), 0) AS last_id";
 const LOCK: &str = "SELECT pg_advisory_xact_lock($1)";
 /// Runs after the claim has committed: a frozen host must not hold its lock while the server sends the bodies.
 const READ: &str = "SELECT id, endpoint, entity, session, header, body, tries, created_at \
@@ -61,11 +81,12 @@ pub(crate) async fn claim(
     lease: Duration,
     filter: &ClaimFilter,
 ) -> Result<Vec<Row>, Fault> {
-    let (lock_sql, claim_sql) = match which {
-        Try::First => (LOCK_AND_READ_IN_ORDER, CLAIM_FIRST),
-        Try::Again => (LOCK, CLAIM_AGAIN),
+    let floor = connection.outbox_floor.lock().for_next_claim();
+    let key = Box::new(AdvisoryLock::OutboxClaim.key());
+    let (lock, claim_sql) = match which {
+        Try::First => (Step { sql: OBSERVE_AND_LOCK, values: vec![key, Box::new(floor.id)] }, CLAIM_FIRST),
+        Try::Again => (Step { sql: LOCK, values: vec![key] }, CLAIM_AGAIN),
     };
-    let lock = Step { sql: lock_sql, values: vec![Box::new(AdvisoryLock::OutboxClaim.key())] };
     let endpoints: Vec<_> = endpoints.iter().map(Text).collect();
     let max = i64::from(max);
     let (entities, are_included) = filter.destinations.names();
@@ -80,9 +101,19 @@ pub(crate) async fn claim(
             Box::new(are_included),
             Box::new(i64::from(filter.bytes)),
             Box::new(connection.host_number()),
+            Box::new(floor.id),
         ],
     };
-    let claimed = connection.together(Around::Both, &[lock, claim]).await?.remove(1);
-    let ids = claimed.iter().map(|row| row.read(0)).collect::<Result<Vec<i64>, _>>()?;
+    let results = connection.together(Around::Both, &[lock, claim]).await?;
+    if which == Try::First {
+        let row = &results[0][0];
+        let observation = Observation {
+            counters: Counters { last_id: row.read(0)?, next_transaction: row.read(1)? },
+            oldest_open_transaction: row.read(2)?,
+            first_id: row.read(3)?,
+        };
+        *connection.outbox_floor.lock() = floor.advance(&observation);
+    }
+    let ids = results[1].iter().map(|row| row.read(0)).collect::<Result<Vec<i64>, _>>()?;
     if ids.is_empty() { Ok(Vec::new()) } else { convert(connection.rows(READ, &[&ids]).await?) }
 }

@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use deadpool::managed::Manager as _;
 use deadpool_postgres::ClientWrapper;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use sprag_sql::{
     pool::{ConnectionPool, Lender, Pooled, check_limits},
     rotation::Rotating,
@@ -19,6 +20,7 @@ use crate::{
     fault::{Fault, Peer, PostgresFault as _},
     login::{Login, LoginError, PoolLogin, Session},
     options::{OpenError, Options},
+    outbox_floor::OutboxFloor,
     standby::{self, StandbyWait},
 };
 
@@ -41,6 +43,7 @@ struct Inner {
     probe_delay: Duration,
     probing: Arc<tokio::sync::Mutex<()>>,
     standby: StandbyWait,
+    outbox_floor: Mutex<OutboxFloor>,
 }
 
 impl Connections {
@@ -68,6 +71,7 @@ impl Connections {
             probe_delay,
             probing: Arc::default(),
             standby: StandbyWait::of(options),
+            outbox_floor: Mutex::default(),
         })))
     }
 
@@ -114,7 +118,7 @@ impl Connections {
     }
 
     pub(crate) fn wrap<'c>(&'c self, client: &'c ClientWrapper) -> Connection<'c> {
-        Connection::new(client, self, self.0.patience, self.0.host_number)
+        Connection::new(client, self, self.0.patience, self.0.host_number, &self.0.outbox_floor)
     }
 
     /// The login closes the connections to a former primary. It is outside the pool, which may be full of backends
@@ -237,6 +241,8 @@ impl Drop for Lease {
 pub(crate) const STORE_PLANNER: &str = "SET enable_seqscan = off; SET jit = off";
 /// For users' SQL, inside a transaction.
 pub(crate) const DEFAULT_PLANNER: &str = "SET LOCAL enable_seqscan TO DEFAULT; SET LOCAL jit TO DEFAULT";
+/// Commits write the index rows of workflows, so a trigger need not mark their records as stale.
+const INDEXES_WORKFLOWS: &str = "SET sprag.indexes_workflows = 'on'";
 
 fn basic_settings(options: &Options) -> String {
     let timeout = options.statement_timeout.as_millis();
@@ -257,7 +263,7 @@ fn settings(options: &Options, idle_limit: Duration) -> String {
     // A commit is reported only once it is on disk and on any synchronous standby, whatever the server's default. A
     // temporary table, which a handler can create with a SELECT, must not shadow the host's table of that name.
     format!(
-        "{send_limit}{keepalives}; {limits}; {basic}; SET {}; {STORE_PLANNER}; \
+        "{send_limit}{keepalives}; {limits}; {basic}; SET {}; {STORE_PLANNER}; {INDEXES_WORKFLOWS}; \
          SET default_transaction_isolation = 'read committed'; SET client_min_messages = 'warning'; SET standard_conforming_strings = on; \
          SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') IN ('off', 'local'); \
          SELECT set_config('search_path', current_setting('search_path') || ', pg_temp', false) WHERE current_schema() IS NOT NULL",

@@ -15,8 +15,8 @@ use tokio::time::Instant;
 use tokio_postgres::Row;
 
 use super::{
-    change::{self, Change, MessageKey},
-    lane::Lane,
+    change::{self, Change, LOCK_EXISTING, MessageKey},
+    lane::{Lane, select_lane},
     prefetch::delivery_columns,
     routing::{Routed, receipts},
     send_claim,
@@ -144,10 +144,14 @@ impl Call for FetchSize {
     }
 }
 
-const IS_HELD: &str = "SELECT (SELECT token FROM sprag_lane WHERE lane = q.lane) IS NOT DISTINCT FROM q.token \
+const IS_HELD: &str = concat!(
+    "SELECT (",
+    select_lane!("token"),
+    ") IS NOT DISTINCT FROM q.token \
      AND (SELECT true FROM sprag_message WHERE entity = q.entity AND part = q.part AND seq = q.seq LIMIT 1) IS NOT NULL \
      FROM unnest((SELECT $1::bytea[]), (SELECT $2::bigint[]), (SELECT $3::int[]), (SELECT $4::smallint[]), \
-     (SELECT $5::bigint[])) WITH ORDINALITY AS q(lane, token, entity, part, seq, n) ORDER BY n";
+     (SELECT $5::bigint[])) WITH ORDINALITY AS q(lane, token, entity, part, seq, n) ORDER BY n"
+);
 
 /// Whether the lane has this token and this message. In a backlog, all running sessions ask at about the same time.
 pub(super) struct IsHeld {
@@ -183,10 +187,6 @@ pub(super) struct Update {
     pub(super) millis: i64,
 }
 
-/// A statement of its own, so that the next one sees what senders committed while it waited.
-const LOCK: &str = "SELECT count(*) FROM unnest((SELECT $1::bytea[])) AS q(lane), \
-     LATERAL (SELECT 1 FROM sprag_lane WHERE lane = q.lane LIMIT 1 FOR UPDATE) l";
-
 /// The lanes that still have their token. Rows are then found by position, whatever the table's statistics say.
 macro_rules! held {
     ($more:literal) => {
@@ -195,8 +195,9 @@ macro_rules! held {
              (SELECT seq FROM sprag_message WHERE lane = q.lane AND part = 0 AND seq >= l.head ORDER BY seq LIMIT 1) AS next",
             $more,
             " FROM unnest((SELECT $1::bytea[]), (SELECT $2::bigint[]), (SELECT $3::bigint[])) \
-             AS q(lane, token, millis), \
-             LATERAL (SELECT ctid, token, head, state FROM sprag_lane WHERE lane = q.lane LIMIT 1) l WHERE l.token = q.token)"
+             AS q(lane, token, millis), LATERAL (",
+            select_lane!("ctid, token, head, state"),
+            ") l WHERE l.token = q.token)"
         )
     };
 }
@@ -226,7 +227,8 @@ async fn update(lease: &mut Lease, sql: &'static str, calls: Vec<&Update>) -> Re
     let mut lanes: Vec<_> = calls.iter().map(|it| &it.lane.0).collect();
     lanes.sort_unstable();
     let values = vec![column(&calls, |it| &it.lane.0), column(&calls, |it| it.token), column(&calls, |it| it.millis)];
-    let steps = [without_flush(), Step { sql: LOCK, values: vec![Box::new(lanes)] }, Step { sql, values }];
+    // The lock is a statement of its own, so that the next one sees what senders committed while it waited.
+    let steps = [without_flush(), Step { sql: LOCK_EXISTING, values: vec![Box::new(lanes)] }, Step { sql, values }];
     let rows = lease.connection().together(Around::Both, &steps).await?.remove(2);
     let held = rows.iter().map(|row| Ok(((row.read(0)?, row.read(1)?), row.read(2)?)));
     let held = held.collect::<Result<HashMap<(&[u8], i64), bool>, Fault>>()?;
@@ -272,9 +274,13 @@ pub(super) enum Durability {
 }
 
 /// Follows the locks of the lanes, so that none can be claimed before the commit.
-const SKIP_FLUSH: &str = "SELECT set_config('synchronous_commit', 'off', true) \
+const SKIP_FLUSH: &str = concat!(
+    "SELECT set_config('synchronous_commit', 'off', true) \
      WHERE pg_postmaster_start_time() = $2 AND NOT EXISTS (SELECT FROM unnest((SELECT $1::bytea[])) AS q(lane) \
-     WHERE (SELECT token FROM sprag_lane WHERE lane = q.lane) IS NOT NULL)";
+     WHERE (",
+    select_lane!("token"),
+    ") IS NOT NULL)"
+);
 
 pub(super) struct Insert {
     pub(super) change: Change,

@@ -17,7 +17,7 @@ use sprag_transport::Receipt;
 use tokio_postgres::Row;
 
 use super::{
-    lane::{Lane, part},
+    lane::{Lane, part, select_lane},
     prefetch, read_back,
     routing::{self, Routed},
 };
@@ -130,9 +130,19 @@ macro_rules! lock {
 const LOCK: &str = lock!("");
 pub(super) const LOCK_IF_NEW: &str = lock!(routing::if_new!());
 
-const FENCE: &str = "SELECT sprag_raise('SP001', 'the lease was lost') \
-     FROM unnest((SELECT $1::bytea[]), (SELECT $2::bigint[])) AS q(lane, token) \
-     WHERE q.token IS DISTINCT FROM (SELECT token FROM sprag_lane WHERE lane = q.lane)";
+/// Unlike [`LOCK`], this does not read all versions of a row.
+pub(super) const LOCK_EXISTING: &str = concat!(
+    "SELECT count(*) FROM unnest((SELECT $1::bytea[])) AS q(lane), LATERAL (",
+    select_lane!("1"),
+    " FOR UPDATE) l"
+);
+
+const FENCE: &str = concat!(
+    "SELECT sprag_raise('SP001', 'the lease was lost') \
+     FROM unnest((SELECT $1::bytea[]), (SELECT $2::bigint[])) AS q(lane, token) WHERE q.token IS DISTINCT FROM (",
+    select_lane!("token"),
+    ")"
+);
 
 /// Follows [`LOCK`]. An erasure takes the same lock before it deletes a lane's messages.
 const REQUIRE: &str = "SELECT sprag_raise('SP001', 'the message was erased') \
@@ -162,6 +172,15 @@ pub(super) fn lock<'a>(lanes: impl IntoIterator<Item = &'a Lane>) -> Option<Step
     let lanes = Vec::from_iter(BTreeSet::from_iter(lanes));
     let values = vec![column(&lanes, |lane| &lane.0), column(&lanes, Lane::entity)];
     (!lanes.is_empty()).then_some(Step { sql: LOCK, values })
+}
+
+/// A held lane exists and is not idle, or else [`FENCE`] fails. One statement takes all locks, to keep their order.
+fn lock_for_commit<'a>(held: BTreeSet<&'a Lane>, sent: &[&'a Routed]) -> Option<Step<'a>> {
+    let destinations = Vec::from_iter(sent.iter().flat_map(|it| it.lanes()));
+    if held.is_empty() || destinations.iter().any(|lane| !held.contains(lane)) {
+        return lock(held.into_iter().chain(destinations));
+    }
+    Some(Step { sql: LOCK_EXISTING, values: vec![column(&Vec::from_iter(held), |lane| &lane.0)] })
 }
 
 fn sent<'a>(changes: &[(&'a Change, bool)]) -> impl Iterator<Item = &'a Routed> {
@@ -201,7 +220,7 @@ pub(crate) fn steps<'a>(changes: &[(&'a Change, bool)]) -> Vec<Step<'a>> {
         read_back::step(&read_backs(changes)),
         by_keys(FORGET, all().flat_map(|it| &it.decisions).collect()),
         by_keys(CANCEL, all().flat_map(|it| &it.cancels).collect()),
-        lock(holds.iter().map(|it| &it.0).chain(sent.iter().flat_map(|it| it.lanes()))),
+        lock_for_commit(holds.iter().map(|it| &it.0).collect(), &sent),
         (!holds.is_empty())
             .then(|| Step { sql: FENCE, values: vec![column(&holds, |it| &it.0.0), column(&holds, |it| it.1)] }),
         (!required.is_empty()).then(|| Step {

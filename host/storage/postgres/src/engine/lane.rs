@@ -15,6 +15,15 @@ pub(super) mod part {
     pub(crate) const TRANSFER: i16 = 4;
 }
 
+/// Selects columns of the lane `q.lane`. An open snapshot keeps an index entry for each version of the row, and the
+/// current one is usually the last. The planner scans backwards for a range, but not for an equality.
+macro_rules! select_lane {
+    ($columns:literal) => {
+        concat!("SELECT ", $columns, " FROM sprag_lane WHERE lane BETWEEN q.lane AND q.lane ORDER BY lane DESC LIMIT 1")
+    };
+}
+pub(super) use select_lane;
+
 /// The entity's id in four big-endian bytes, then the session id. The lanes of an entity sort by session id.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Lane(pub(super) Vec<u8>);

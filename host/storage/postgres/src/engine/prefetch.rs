@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use parking_lot::Mutex;
 use tokio_postgres::Row;
 
-use super::lane::Lane;
+use super::lane::{Lane, select_lane};
 use crate::{
     connections::{Step, column},
     driver::now,
@@ -27,7 +27,7 @@ pub(super) use delivery_columns;
 
 /// With a constant limit, the planner may read and sort the whole lane.
 macro_rules! only_message {
-    ($lanes:literal, $join:literal) => {
+    ($lanes:expr, $join:literal) => {
         concat!(
             "SELECT ",
             delivery_columns!(),
@@ -48,8 +48,11 @@ pub(super) const SIZE_COLUMN: usize = 10;
 const AFTER_COMMIT: &str = only_message!("unnest((SELECT $1::bytea[]), (SELECT $2::bigint[]))", "LEFT JOIN");
 
 pub(super) const AFTER_SEND: &str = only_message!(
-    "(SELECT c.lane, l.head FROM unnest((SELECT $1::bytea[]), (SELECT $2::bigint[])) AS c(lane, token), \
-     LATERAL (SELECT head, token FROM sprag_lane WHERE lane = c.lane LIMIT 1) l WHERE l.token = c.token)",
+    concat!(
+        "(SELECT q.lane, l.head FROM unnest((SELECT $1::bytea[]), (SELECT $2::bigint[])) AS q(lane, token), LATERAL (",
+        select_lane!("head, token"),
+        ") l WHERE l.token = q.token)"
+    ),
     "JOIN"
 );
 

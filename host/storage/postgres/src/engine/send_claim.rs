@@ -6,22 +6,28 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_postgres::Row;
 
-use super::{lane::Lane, prefetch, routing};
+use super::{
+    lane::{Lane, select_lane},
+    prefetch, routing,
+};
 use crate::{
     connections::{Step, column},
     driver::now,
 };
 
-/// The send has locked the lanes. `coalesce` keeps the planner from searching the index of all ready lanes.
+/// The send has locked the lanes, so their rows cannot move. `coalesce` keeps the planner from searching the index of
+/// all ready lanes.
 macro_rules! claim {
     ($filter:expr) => {
         concat!(
             "UPDATE sprag_lane SET token = ($2::bigint[])[array_position($1::bytea[], lane)], \
              ready_at = ($3::bigint[])[array_position($1::bytea[], lane)] + ",
             now!(),
-            " WHERE lane = ANY ((SELECT $1::bytea[]",
+            " WHERE ctid = ANY (ARRAY(SELECT (",
+            select_lane!("ctid"),
+            ") FROM unnest((SELECT $1::bytea[])) AS q(lane)",
             $filter,
-            ")::bytea[]) AND coalesce(token IS NULL AND ready_at <= ",
+            ")) AND coalesce(token IS NULL AND ready_at <= ",
             now!(),
             ", false) RETURNING lane, head, single_until, state"
         )

@@ -24,13 +24,18 @@ use crate::{
 /// How often an idle host reads the status.
 pub(super) const IDLE_POLL: Duration = Duration::from_millis(250);
 
-/// Avoids `min()`, whose plan reads all rows if it was cached while the table was empty.
+/// Avoids `min()`, whose plan reads all rows if it was cached while the table was empty. The upper bounds skip the
+/// cancelled timers and completed messages that an open snapshot keeps.
 const STATUS: &str = concat!(
     "SELECT ",
     now!(),
     ", (SELECT coalesce(max(version), 0) FROM sprag_entity), \
-     (SELECT due_at FROM sprag_message WHERE part = 1 ORDER BY due_at LIMIT 1), \
-     (SELECT expires_at FROM sprag_message WHERE part IN (0, 2) AND expires_at IS NOT NULL ORDER BY 1 LIMIT 1), \
+     (SELECT due_at FROM sprag_message WHERE part = 1 AND due_at <= 1000 + ",
+    now!(once),
+    " ORDER BY due_at LIMIT (SELECT 1)), \
+     (SELECT expires_at FROM sprag_message WHERE part IN (0, 2) AND expires_at <= ",
+    now!(once),
+    " ORDER BY 1 LIMIT (SELECT 1)), \
      (SELECT id FROM sprag_staged WHERE coalesce(retry_at, 0) <= ",
     now!(once),
     " ORDER BY id LIMIT 1) IS NOT NULL, \
@@ -50,7 +55,9 @@ pub(super) struct Status {
     received_at: Timestamp,
     round_trip: Duration,
     pub(super) version: i64,
+    /// Looks one second ahead, which is beyond the next poll.
     pub(super) next_due: Option<Timestamp>,
+    /// Only a time that has passed.
     pub(super) next_expiry: Option<Timestamp>,
     pub(super) has_staged: bool,
     /// The requested outbox lanes that have rows.

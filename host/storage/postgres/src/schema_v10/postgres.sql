@@ -13,3 +13,20 @@ BEGIN
   DO UPDATE SET messages = d.messages + EXCLUDED.messages, bytes = d.bytes + EXCLUDED.bytes;
   RETURN NULL;
 END $$;
+
+-- As in sequences.sql, but reads each lane in the way of `select_lane!` in engine/lane.rs.
+CREATE OR REPLACE FUNCTION sprag_check_sequence(entities integer[], lanes bytea[]) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+  PERFORM FROM (SELECT coalesce(pg_sequence_last_value('sprag_sequence'), 0) AS drawn OFFSET 0) s
+  WHERE EXISTS (
+    SELECT FROM unnest((SELECT lanes)) AS q(lane),
+    LATERAL (SELECT head FROM sprag_lane WHERE lane BETWEEN q.lane AND q.lane ORDER BY lane DESC LIMIT 1) l
+    WHERE l.head > drawn
+  ) OR EXISTS (
+    SELECT FROM (SELECT DISTINCT unnest((SELECT entities))) AS q(entity), unnest('{0,1,2,3,4}'::smallint[]) AS p(part),
+    LATERAL (SELECT FROM sprag_message WHERE entity = q.entity AND part = p.part AND seq > drawn ORDER BY seq LIMIT 1) m
+  );
+  IF FOUND THEN
+    PERFORM sprag_advance_sequences();
+  END IF;
+END $$;
