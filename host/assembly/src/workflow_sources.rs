@@ -9,7 +9,6 @@ use sprag_core::{
     workflow::{Workflow, keys},
 };
 use sprag_operations::sources::{ATOMIC_SOURCES, Sources, record_other_sources};
-use sprag_store::{query::Page, workflows::WorkflowQuery};
 use sprag_worker::EndpointConfig;
 
 use crate::{
@@ -17,6 +16,8 @@ use crate::{
     shared::unavailable,
     terminal,
 };
+
+const PAGE: u32 = 200;
 
 /// `state` is in the engine. `is_shared`: other hosts may serve the endpoints that this one lacks.
 pub(crate) async fn record(state: &SharedState, endpoints: &[EndpointConfig], is_shared: bool) -> Result<(), Failure> {
@@ -88,14 +89,22 @@ async fn warn_if_running(state: &SharedState, name: &EndpointName, source: &Enti
     Ok(true)
 }
 
+/// Reads the records, because after an upgrade a query of the index waits until all endpoints are indexed.
 async fn find_running(state: &SharedState, endpoint: &EndpointName) -> Result<Option<Workflow>, Failure> {
-    // After an upgrade, a query of the index waits until the workflows of all endpoints are indexed.
-    if state.store().state_scan(endpoint, keys::RECORDS, None, 1).await.map_err(unavailable)?.is_empty() {
-        return Ok(None);
+    let mut after = None;
+    loop {
+        let rows = state.store().state_scan(endpoint, keys::RECORDS, after.as_deref(), PAGE).await;
+        let rows = rows.map_err(unavailable)?;
+        if rows.is_empty() {
+            return Ok(None);
+        }
+        for (key, row) in rows {
+            let workflow = Workflow::decode(&row.value)
+                .map_err(|error| Failure::failed(format!("the stored workflow {key} is unreadable: {error}")))?;
+            if workflow.is_running() {
+                return Ok(Some(workflow));
+            }
+            after = Some(key);
+        }
     }
-    let query = WorkflowQuery::running(vec![endpoint.clone()]);
-    let newest = state.store().workflow_records(&query, &Page { after: None, limit: 1 }).await.map_err(unavailable)?;
-    let Some(row) = newest.items.first() else { return Ok(None) };
-    let unreadable = |error| Failure::failed(format!("the stored workflow {} is unreadable: {error}", row.key));
-    Workflow::decode(&row.stored.value).map(Some).map_err(unreadable)
 }
