@@ -8,6 +8,7 @@ mod fixture;
 mod interruptions;
 mod joins;
 mod late_input;
+mod moves;
 mod overlap;
 mod round_trips;
 mod shared_commits;

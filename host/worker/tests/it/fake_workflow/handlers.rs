@@ -1,4 +1,4 @@
-//! An endpoint's handlers: two stored versions of a program, and a scripted handler for [`INVOICE`].
+//! An endpoint's handlers: three stored versions of a program, and a scripted handler for [`INVOICE`].
 
 use std::sync::{
     Arc,
@@ -64,7 +64,7 @@ pub(crate) fn definition(event_type: &str, receives: &[&str]) -> Definition {
 }
 
 impl FakeHandlers {
-    /// `serving` is the number of the version that new workflows start on: 1 or 2.
+    /// `serving` is the number of the version that new workflows start on, from 1 to 3.
     pub(crate) fn new(program: Arc<dyn Program>, plain: Arc<Script>, serving: Arc<AtomicU8>) -> Self {
         let definitions = vec![definition(ORDER, &[DECISION]), definition(SHIPMENT, &[]), definition(BATCH, &[BATCH])];
         Self::with_definitions(program, plain, definitions, move |_| serving.load(Ordering::SeqCst))
@@ -126,7 +126,7 @@ impl Handlers for FakeHandlers {
     }
 
     async fn stored_version(&self, name: &HandlerName, digest: &str) -> Result<Arc<dyn Handler>, VersionError> {
-        let versions = [self.version(1), self.version(2)];
+        let versions = [1, 2, 3].map(|number| self.version(number));
         let found = versions.into_iter().find(|it| it.name() == name && Some(it.digest()) == Digest::parse(digest));
         found.ok_or_else(|| VersionError::Unloadable(format!("version {digest} of {name} was never deployed")))
     }

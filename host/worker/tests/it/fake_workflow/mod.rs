@@ -3,6 +3,7 @@
 mod context;
 mod function;
 mod handlers;
+mod moves;
 
 use sprag_core::{
     identity,
@@ -17,6 +18,7 @@ use sprag_runtime::{RunInput, workflow::StepResult};
 pub(crate) use self::{
     context::{Context, Pending, Raised, race},
     handlers::{FakeHandlers, definition},
+    moves::share_moves,
 };
 use crate::world::OUT;
 

@@ -27,7 +27,7 @@ use sprag_worker::workflows::WorkflowRecords;
 use tokio::sync::watch;
 
 use crate::{
-    fake_workflow::{Context, FakeHandlers, ORDER, Program, Raised, StepTry, document, effects, message},
+    fake_workflow::{Context, FakeHandlers, ORDER, Program, Raised, StepTry, document, effects, message, share_moves},
     world::{Bench, OUT, SOURCE, Setup, World, until},
 };
 
@@ -139,6 +139,7 @@ impl Program for Recorder {
 pub(super) struct Fixture {
     pub(super) world: World,
     recorder: Arc<Recorder>,
+    serving: Arc<AtomicU8>,
 }
 
 impl Fixture {
@@ -184,15 +185,24 @@ impl Fixture {
         });
         let plain = Arc::clone(&recorder);
         let world = World::build(bench, setup, move |input, _| Arc::clone(&plain).run_plain(input)).await;
-        let fixture = Self { world, recorder };
+        let fixture = Self { world, recorder, serving: Arc::new(AtomicU8::new(1)) };
         fixture.start_host().await;
         fixture
     }
 
-    pub(super) async fn start_host(&self) {
+    fn handlers(&self) -> FakeHandlers {
         let program = Arc::clone(&self.recorder);
-        let handlers = FakeHandlers::new(program, Arc::clone(&self.world.script), Arc::new(AtomicU8::new(1)));
-        self.world.try_go_with(Arc::new(handlers)).await.expect("the worker starts");
+        FakeHandlers::new(program, Arc::clone(&self.world.script), Arc::clone(&self.serving))
+    }
+
+    pub(super) async fn start_host(&self) {
+        self.world.try_go_with(Arc::new(self.handlers())).await.expect("the worker starts");
+    }
+
+    /// Switches to a version, with a shared move that does not replay the `skipped` sessions.
+    pub(super) async fn deploy(&self, version: u8, skipped: &[&str]) {
+        self.serving.store(version, Ordering::SeqCst);
+        share_moves(&self.world.endpoint, &self.handlers(), version, skipped).await.expect("the store answers");
     }
 
     /// The step fails until it is repaired.

@@ -61,7 +61,7 @@ impl Application for Model {
         let operations = parts.operations(&script);
         let mut services = Services { handlers: handlers.clone(), ..Services::new(script, operations) };
         if self.plan.moves_waiting {
-            services.background = Box::pin(mover::run(parts.endpoint.clone(), handlers, Arc::clone(&self.trace)));
+            services.background = Box::pin(mover::run(parts.endpoint.clone(), handlers, None, Arc::clone(&self.trace)));
         }
         services
     }

@@ -26,6 +26,7 @@ pub(super) fn violations(plan: &Plan, evidence: &Evidence, answers: &BTreeMap<St
         checks.push(check_end(evidence, order, answers.get(&order.id)));
         checks.push(check_signal(evidence, order));
         checks.push(check_callees(evidence, order));
+        checks.push(check_decision_version(evidence, order));
         checks.push(check_versions(evidence, order));
     }
     checks.into_iter().filter_map(Result::err).collect()
@@ -183,6 +184,21 @@ pub(super) fn answer_of<'a>(history: &'a [Seen], callee: &str) -> Option<&'a Res
     history.iter().find(|seen| seen.operation.starts_with(&prefix)).map(|seen| &seen.resolution)
 }
 
+/// Version 3 waits for the decision with other operations, so it shares no such journal with the other versions.
+fn check_decision_version(evidence: &Evidence, order: &Order) -> Check {
+    let views = Vec::from_iter(evidence.record.views.iter().filter(|it| it.session == order.id && !it.is_replay));
+    // The wait follows the start, the first step and the sleep.
+    for view in views.iter().filter(|view| view.seen.len() > 3) {
+        if view.seen[3].operation.starts_with("step ") {
+            continue;
+        }
+        if !views.iter().any(|it| it.seen == view.seen[..3] && (it.version == 3) == (view.version == 3)) {
+            return Err(format!("versions: {} has run on version {}, which does not fit", order.id, view.version));
+        }
+    }
+    Ok(())
+}
+
 /// The versions differ after the payment, so only one of them may have continued from there.
 fn check_versions(evidence: &Evidence, order: &Order) -> Check {
     let payment = format!("step {PAY}");
@@ -199,7 +215,7 @@ fn check_versions(evidence: &Evidence, order: &Order) -> Check {
         }
     }
     if versions.len() > 1 {
-        return Err(format!("versions: {} has run on both versions after its payment", order.id));
+        return Err(format!("versions: {} has run on two versions after its payment", order.id));
     }
     Ok(())
 }

@@ -47,13 +47,14 @@ impl Application for Workflows {
     async fn start(self: Arc<Self>, parts: &HostParts) -> Services {
         let serving = Arc::clone(&self.serving);
         let trace = Arc::clone(&self.trace);
+        let shared_target = self.plan.shares_moves.then(|| Arc::clone(&serving));
         let program =
             Arc::new(Orders { scenario: self, process: Arc::clone(&parts.process), storage: parts.storage.clone() });
         let plain = Arc::clone(&program);
         let script = Script::new(&parts.setup, move |input, _| Arc::clone(&plain).invoice(input));
         let operations = parts.operations(&script);
         let handlers = Arc::new(FakeHandlers::new(program, Arc::clone(&script), serving));
-        let background = Box::pin(mover::run(parts.endpoint.clone(), handlers.clone(), trace));
+        let background = Box::pin(mover::run(parts.endpoint.clone(), handlers.clone(), shared_target, trace));
         Services { handlers, background, ..Services::new(script, operations) }
     }
 }

@@ -1,6 +1,12 @@
 //! Each host moves waiting workflows to the serving version, while their signals and answers arrive.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU8, Ordering},
+    },
+    time::Duration,
+};
 
 use sprag_core::{ids::Digest, workflow::keys};
 use sprag_store::{Error, workflows::VersionMoves};
@@ -11,17 +17,27 @@ use sprag_worker::{
 };
 use tokio::time::sleep;
 
-use crate::simulation::trace::Trace;
+use crate::{fake_workflow::share_moves, simulation::trace::Trace};
 
 pub(in crate::simulation) const OCCURRENCES: [&str; 2] = [MOVED, KEPT];
 const MOVED: &str = "waiting workflow that moved";
 const KEPT: &str = "waiting workflow that kept its version";
 const INTERVAL: Duration = Duration::from_millis(700);
 
-pub(in crate::simulation) async fn run(config: EndpointConfig, handlers: Arc<dyn Handlers>, trace: Arc<Trace>) {
+/// With a `shared_target`, it stores shared moves to that version.
+pub(in crate::simulation) async fn run(
+    config: EndpointConfig,
+    handlers: Arc<dyn Handlers>,
+    shared_target: Option<Arc<AtomicU8>>,
+    trace: Arc<Trace>,
+) {
     loop {
         sleep(INTERVAL).await;
-        if let Err(error) = move_all(&config, &*handlers, &trace).await {
+        let result = match &shared_target {
+            Some(target) => share_moves(&config, &*handlers, target.load(Ordering::SeqCst), &[]).await,
+            None => move_all(&config, &*handlers, &trace).await,
+        };
+        if let Err(error) = result {
             trace.log("mover", format_args!("fails: {error}"));
         }
     }

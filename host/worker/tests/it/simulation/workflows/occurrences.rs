@@ -14,7 +14,7 @@ use crate::{
     simulation::trace::Trace,
 };
 
-pub(super) const ALL: [&str; 22] = [
+pub(super) const ALL: [&str; 23] = [
     "shipped order",
     "compensated order",
     "skipped order",
@@ -31,6 +31,7 @@ pub(super) const ALL: [&str; 22] = [
     "move to version 2",
     "move back to version 1",
     "step on a stored version",
+    "shared move to a version that no longer serves",
     "split journal",
     "retracted failure",
     "cancelled order with a protected call",
@@ -41,7 +42,7 @@ pub(super) const ALL: [&str; 22] = [
 
 pub(super) fn count(plan: &Plan, evidence: &Evidence, trace: &Trace) {
     for order in &plan.orders {
-        for (name, has_occurred) in cases(evidence, order) {
+        for (name, has_occurred) in cases(plan, evidence, order) {
             if has_occurred {
                 trace.count(name);
             }
@@ -49,7 +50,7 @@ pub(super) fn count(plan: &Plan, evidence: &Evidence, trace: &Trace) {
     }
 }
 
-fn cases(evidence: &Evidence, order: &Order) -> [(&'static str, bool); 22] {
+fn cases(plan: &Plan, evidence: &Evidence, order: &Order) -> [(&'static str, bool); 23] {
     let id = order.id.as_str();
     let history = evidence.history(id);
     let tries: Vec<&Try> = evidence.record.tries.iter().filter(|tried| tried.session == id).collect();
@@ -59,6 +60,7 @@ fn cases(evidence: &Evidence, order: &Order) -> [(&'static str, bool); 22] {
         evidence.commit_of(session, step).is_some() && evidence.record.tries.iter().any(has_result)
     };
     let has_moved = |from: u8, to: u8| commits.windows(2).any(|pair| pair[0].version == from && pair[1].version == to);
+    let is_late_move = |pair: &[&Try]| pair[0].version == 1 && pair[1].version == 2 && pair[1].serving == 3;
     let has_kind = |resolution: &Resolution<String>, expected: &str| match resolution {
         Resolution::Failed(failure) => failure.kind == expected,
         _ => false,
@@ -91,6 +93,7 @@ fn cases(evidence: &Evidence, order: &Order) -> [(&'static str, bool); 22] {
         ("move to version 2", has_moved(1, 2)),
         ("move back to version 1", has_moved(2, 1)),
         ("step on a stored version", commits.iter().any(|tried| tried.version != tried.serving)),
+        ("shared move to a version that no longer serves", plan.shares_moves && commits.windows(2).any(is_late_move)),
         ("split journal", workflow.is_some_and(|workflow| workflow.journal.parts > 0)),
         ("retracted failure", workflow.is_some_and(|workflow| !workflow.journal.retracted.is_empty())),
         ("cancelled order with a protected call", is_cancelled && order.protects_invoice && is_invoiced),

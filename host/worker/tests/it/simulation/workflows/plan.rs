@@ -18,7 +18,7 @@ pub(super) const RESERVE: &str = "reserve";
 /// The steps before the payment and the packing. They share a name, so one order teaches its host about the next.
 pub(super) const CHECKS: [&str; 3] = ["check 1", "check 2", "check 3"];
 pub(super) const PAY: &str = "pay";
-/// Only version 2 has this step, so no journal that goes beyond the payment fits both versions.
+/// Only version 2 has this step, so no journal that goes beyond the payment fits it and another.
 pub(super) const AUDIT: &str = "audit";
 pub(super) const SHIP: &str = "ship";
 /// The compensation.
@@ -37,6 +37,8 @@ pub(super) struct Plan {
     pub(super) orders: Vec<Order>,
     /// Each version that begins to serve, with the delay since the previous one.
     pub(super) deployments: Vec<(Duration, u8)>,
+    /// The hosts store shared moves instead of rewriting the records that fit.
+    pub(super) shares_moves: bool,
 }
 
 /// The times of its messages count from the start of the workload.
@@ -57,7 +59,7 @@ pub(super) struct Order {
     pub(super) awaits_in_turn: bool,
     /// How long it waits for the decision.
     pub(super) timeout: Duration,
-    /// The timeout is a sleep that races the receive.
+    /// The timeout is a sleep that races the receive. Version 3 does the opposite, so it fits no other version's wait.
     pub(super) uses_race: bool,
     pub(super) give_up_after: Duration,
     /// How long its shipment sleeps.
@@ -96,10 +98,18 @@ impl Plan {
         let count = between(2, 3);
         let mut deployments = vec![(millis(&[(1, 1_500), (1, 4_000)]), 2)];
         deployments.extend(one_in(2).then(|| (millis(&[(1, 2_000)]), 1)));
+        let shares_moves = one_in(2);
+        if shares_moves && !one_in(3) {
+            // Around the mover's first pass, so that orders still wait when their move's target is replaced.
+            let second = Duration::from_millis(between(400, 700).into());
+            deployments = vec![(second, 2), (millis(&[(1, 1_000)]), 3)];
+            deployments.extend(one_in(2).then(|| (millis(&[(1, 3_000)]), choose(&[(1, 1), (1, 2)]))));
+        }
         let plan = Self {
             operator_interval: Duration::from_millis(between(500, 1_500).into()),
             orders: (1..=count).map(Order::draw).collect(),
             deployments,
+            shares_moves,
         };
         let faults = (0..between(0, 4)).map(|_| Fault::draw(topology, 12 * count)).collect();
         (Environment { topology, setup, faults }, plan)

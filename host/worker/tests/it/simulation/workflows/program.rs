@@ -61,7 +61,7 @@ async fn place(context: &Context, order: &Order) -> Result<Ending, Raised> {
 
 /// Returns false if no decision came in time.
 async fn prepare(context: &Context, order: &Order) -> Result<bool, Raised> {
-    let decision = if order.uses_race {
+    let decision = if order.uses_race != (context.version == 3) {
         race(context.receive(None), context.sleep(order.timeout)).await?
     } else {
         context.receive(Some(order.timeout)).await?
@@ -155,7 +155,12 @@ impl Program for Orders {
             let text = format!("{} on version {} sees {}", context.session, context.version, last.operation);
             trace.log(&self.process.name, format_args!("{text}: {outcome:.100}"));
         }
-        record.lock().views.push(View { session: context.session.clone(), seen: lasting(seen), is_replay });
+        record.lock().views.push(View {
+            session: context.session.clone(),
+            version: context.version,
+            seen: lasting(seen),
+            is_replay,
+        });
     }
 
     fn replays_after_steps(&self, context: &Context) -> bool {

@@ -64,6 +64,7 @@ impl Try {
 #[derive(Clone)]
 pub(super) struct View {
     pub(super) session: String,
+    pub(super) version: u8,
     pub(super) seen: Vec<Seen>,
     pub(super) is_replay: bool,
 }
