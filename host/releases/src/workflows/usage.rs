@@ -20,6 +20,8 @@ use super::switch::Switch;
 /// The prefix of the targets of removed moves. A turn that has read such a move may still pin its target.
 const RECENT_TARGETS: &str = "workflow-move-target/";
 const RECENT_TIME: Duration = Duration::from_secs(86_400);
+/// The moves that a cohort keeps. Each keeps its target stored, and a cohort can outlast any number of deployments.
+const KEPT_MOVES: usize = 10;
 
 pub(super) async fn needed_digests(state: &SharedState, endpoint: &EndpointName) -> Result<HashSet<String>, Error> {
     // A digest passes from each of these three to the later ones, so this order cannot miss it.
@@ -35,8 +37,10 @@ pub(super) async fn needed_digests(state: &SharedState, endpoint: &EndpointName)
 
 /// The newest move is first. Earlier ones stay for the workflows that its job has skipped, which may not fit it.
 pub(super) async fn add_move(state: &SharedState, endpoint: &EndpointName, added: &VersionMove) -> Result<(), Error> {
-    let is_other = |it: &VersionMove| it != added;
-    update(state, endpoint, &is_other, Some(added)).await
+    let (VersionMoves(mut earlier), _) = VersionMoves::read(&**state.store(), endpoint).await?;
+    earlier.retain(|it| it != added && it.event_type == added.event_type && it.from == added.from);
+    let oldest = earlier.get(KEPT_MOVES - 1..).unwrap_or_default();
+    update(state, endpoint, &|it| it != added && !oldest.contains(it), Some(added)).await
 }
 
 /// Removes the moves that have no workflows left, and those away from a version that serves again.
@@ -106,16 +110,17 @@ mod tests {
             let state = SharedState::new(Arc::new(MemoryStore::new()));
             let endpoint = EndpointName::from("orders");
             let needed = async || needed_digests(&state, &endpoint).await.unwrap();
-            for to in ["b", "c"] {
+            for to in 0..=KEPT_MOVES {
                 let moved = VersionMove {
                     event_type: "Order".into(),
                     from: "a".into(),
                     handler: "orders".into(),
-                    to: to.into(),
+                    to: to.to_string(),
                 };
                 add_move(&state, &endpoint, &moved).await.unwrap();
             }
-            let targets = HashSet::from(["b".to_owned(), "c".to_owned()]);
+            assert!(needed().await.contains("0"));
+            let targets: HashSet<String> = (1..=KEPT_MOVES).map(|to| to.to_string()).collect();
             tokio::time::sleep(RECENT_TIME * 2).await;
             assert_eq!(needed().await, targets);
 

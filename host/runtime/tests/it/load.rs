@@ -110,6 +110,14 @@ fn what_is_not_granted_is_refused_with_the_line_that_grants_it() {
 }
 
 #[test]
+fn a_component_loads_with_the_grants_of_one_that_imports_more() {
+    let noop = load(&runtime(), "noop", HandlerConfig::default());
+    let probe = probe();
+    assert!(noop.loads_with_grants_of(&probe) && probe.loads_with_grants_of(&probe));
+    assert!(!probe.loads_with_grants_of(&noop));
+}
+
+#[test]
 fn a_missing_folder_is_named() {
     let folder = sprag_runtime::Folder { path: "/nowhere/at/all".into(), guest: "/data".into(), write: false };
     let error = refused(&guest("wasi"), HandlerConfig { folders: vec![folder], ..HandlerConfig::named("wasi") });

@@ -225,7 +225,12 @@ pub(super) async fn moved_version(
         Ok(handler) => Ok(version_of(&*handler, &workflow.event_type).map(|version| (handler, version))),
         Err(VersionError::Store(text)) => Err(WorkflowError::Interrupted { text, store_failed: true }),
         Err(VersionError::Unloadable(error)) => {
-            tracing::debug!(handler = %moved.handler, digest = moved.to, error, "a workflow keeps its earlier version");
+            tracing::warn!(
+                handler = %moved.handler,
+                digest = moved.to,
+                error,
+                "cannot load the version that a workflow has moved to; it continues on an earlier one"
+            );
             Ok(None)
         }
     }
