@@ -7,7 +7,11 @@ mod batch;
 
 use std::{collections::BTreeSet, time::Duration};
 
-use sprag_api::{Caller, Error, GroupAction, Result, view::GroupResult};
+use futures_util::future::join_all;
+use sprag_api::{
+    Caller, Error, GroupAction, Result,
+    view::{GroupResult, Refused},
+};
 use sprag_core::{action::ActionKind, ids::Digest, seal::Seal, time::Timestamp};
 use sprag_endpoints::{AuditWriter, EndpointDirectory, MessageMasking, messages::fresh_id};
 use sprag_store::{
@@ -15,7 +19,7 @@ use sprag_store::{
     query::{self, EventRow},
 };
 
-use self::batch::{Batch, BatchWriter, PlannedEvent, RepairRequest, check_event, refusal};
+use self::batch::{Batch, BatchWriter, PlannedEvent, RepairRequest, check_outcome, refusal, remove_reason};
 use crate::{
     job_queue::{ID_LENGTH, JobQueue, continues},
     race::{self, RaceGuard, Snapshots},
@@ -28,6 +32,13 @@ pub(crate) struct GroupRepair {
     pub(crate) masking: MessageMasking,
     pub(crate) seal: Seal,
     pub(crate) queue: JobQueue,
+}
+
+#[derive(Default)]
+struct Plan {
+    batches: Vec<Batch>,
+    /// The batches' refusals with the handlers' reasons, which only the response has.
+    refused: Vec<Refused>,
 }
 
 impl GroupRepair {
@@ -70,14 +81,13 @@ impl GroupRepair {
         };
         let Some(first) = found.first() else { return Ok(result) };
         let endpoint = self.directory.endpoint(&first.endpoint)?;
-        let batches = self.plan(&snapshots.at(&self.directory, endpoint)?, kind, found).await?;
-        if request.dry_run || batches.iter().all(|batch| batch.planned.is_empty()) {
-            for batch in batches {
-                result.events.extend(batch.planned.into_iter().map(|event| event.id));
-                result.refused.extend(batch.refused);
-            }
+        let Plan { batches, refused } = self.plan(&snapshots.at(&self.directory, endpoint)?, kind, found).await?;
+        let planned = result.count - refused.len() as u64;
+        if request.dry_run || planned == 0 {
+            result.events = batches.into_iter().flat_map(|batch| batch.planned).map(|event| event.id).collect();
+            result.refused = refused;
             if request.dry_run {
-                result.count = result.events.len() as u64;
+                result.count = planned;
             }
             return Ok(result);
         }
@@ -85,10 +95,15 @@ impl GroupRepair {
             endpoint: endpoint.name.clone(),
             target: group_target(keys, &request),
             reason: request.reason,
+            planned,
             idempotency_key: caller.idempotency_key.clone().unwrap_or(fresh_id()?.to_string()),
             result,
         };
-        self.start(repair, batches, &caller).await
+        let mut result = self.start(repair, batches, &caller).await?;
+        let unplanned = BTreeSet::from_iter(refused.iter().map(|it| &it.event_id));
+        result.refused.retain(|it| !unplanned.contains(&it.event_id));
+        result.refused = [refused, result.refused].concat();
+        Ok(result)
     }
 
     /// Accepts the batches from the job's cursor on, and collects the results of all.
@@ -118,7 +133,7 @@ impl GroupRepair {
                         &job.kind,
                         target,
                         request.reason.clone(),
-                        0,
+                        request.planned,
                     ),
                 };
                 writer.accept(&mut batch, &mut audit).await?;
@@ -168,22 +183,30 @@ impl GroupRepair {
         }
     }
 
-    async fn plan(&self, guard: &RaceGuard<'_>, kind: ActionKind, mut rows: Vec<EventRow>) -> Result<Vec<Batch>> {
-        let mut batches = Vec::new();
+    async fn plan(&self, guard: &RaceGuard<'_>, kind: ActionKind, mut rows: Vec<EventRow>) -> Result<Plan> {
+        let mut plan = Plan::default();
         for rows in rows.chunks_mut(self.queue.batch_size) {
             let mut batch = Batch::default();
-            for row in rows {
+            // During another repair, each check reads an open action. Concurrent reads share a statement.
+            let checks = Vec::from_iter(rows.iter().map(|row| guard.check_event(row)));
+            let races = join_all(checks).await;
+            for (row, race) in rows.iter_mut().zip(races) {
                 let id = row.outcome.event_id.clone();
-                match check_event(guard, &self.masking, kind, row).await {
+                let check = |row: &EventRow| race.clone().and_then(|()| check_outcome(&self.masking, kind, row));
+                if let Err(error) = check(row) {
+                    plan.refused.push(refusal(id.clone(), error)?);
+                }
+                remove_reason(row);
+                match check(row) {
                     Ok(()) => {
                         batch.planned.push(PlannedEvent { id, at: row.outcome.at, attempts: row.outcome.attempts })
                     }
                     Err(error) => batch.refused.push(refusal(id, error)?),
                 }
             }
-            batches.push(batch);
+            plan.batches.push(batch);
         }
-        Ok(batches)
+        Ok(plan)
     }
 
     /// In order of arrival: a session can have many unsupported events, and they must not overtake each other.

@@ -19,6 +19,8 @@ use crate::{erasure::ErasureService, group_repair::GroupRepair, job_queue::HOST_
 
 /// Longer ids are not looked up, because stores limit the length of keys.
 const LONGEST_ID: usize = 400;
+/// How often a repair's batch is tried, which takes about an hour. A corrupt message looks like an outage of its store.
+const REPAIR_TRIES: u32 = 65;
 
 pub(crate) struct JobService {
     pub(crate) directory: EndpointDirectory,
@@ -81,7 +83,12 @@ impl JobWorker for JobService {
         if run.job().kind == FORGET {
             return self.erasure.resume(run).await;
         }
-        Ok(to_value(&self.groups.run(run).await?)?)
+        match self.groups.run(run).await.map_err(JobError::from) {
+            Err(JobError::Retry(text)) if run.job().failures + 1 >= REPAIR_TRIES => {
+                Err(JobError::Failed(format!("{text}. Repeat the command")))
+            }
+            result => Ok(to_value(&result?)?),
+        }
     }
 }
 

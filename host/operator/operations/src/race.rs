@@ -20,6 +20,7 @@ use sprag_store::{
     race::ActionSnapshot,
 };
 use sprag_worker::config::EndpointConfig;
+use tokio::sync::OnceCell;
 
 /// How long actions on a session and on its events exclude each other. Without a bound, one action whose control
 /// message was lost would leave no way to free the session.
@@ -62,6 +63,7 @@ impl Snapshots {
             endpoint,
             started: self.started,
             snapshot: snapshot.expect("a request acts on the endpoint that it names")?,
+            recent: OnceCell::new(),
         })
     }
 }
@@ -72,6 +74,8 @@ pub(super) struct RaceGuard<'h> {
     pub(super) endpoint: &'h EndpointConfig,
     started: Timestamp,
     snapshot: ActionSnapshot,
+    /// The actions that refusals can name. They include whole groups, so a batch of refusals reads them only once.
+    recent: OnceCell<Vec<Action>>,
 }
 
 impl RaceGuard<'_> {
@@ -166,15 +170,16 @@ impl RaceGuard<'_> {
             return Ok(String::new());
         };
         let event = &row.outcome;
-        let applies = |action: &Action| match &action.event_id {
+        let applies = |action: &&Action| match &action.event_id {
             Some(id) => *id == event.event_id,
             None => {
                 event.outcome == Outcome::Skipped && action.session == event.session && action.reason == event.reason
             }
         };
-        let winner = effective(recent_audit(self.directory, self.endpoint).await?).find(applies);
+        let read = || async { recent_audit(self.directory, self.endpoint).await.map(effective).map(Vec::from_iter) };
+        let winner = self.recent.get_or_try_init(read).await?.iter().find(applies);
         Ok(winner
-            .map_or_else(|| format!("; {by} acted on it last"), |it| came_first(self.directory, self.endpoint, &it)))
+            .map_or_else(|| format!("; {by} acted on it last"), |it| came_first(self.directory, self.endpoint, it)))
     }
 
     async fn last_operator_entry(&self, row: &EventRow) -> Result<Option<HistoryLine>> {

@@ -45,15 +45,9 @@ pub(crate) fn append(
     let same_entry = "SELECT id FROM audit WHERE id = ?1 AND verb = ?2 AND target = ?3";
     let audit = match tx.first(same_entry, (audit, &entry.verb, &entry.target), |row| row.get(0))? {
         Some(audit) => audit,
-        None => add_audit(tx, &AuditEntry { count: 0, ..entry.clone() })?,
+        None => add_audit(tx, entry)?,
     };
-    let newest = newest_id(tx.connection)?;
-    let results = create_all(tx, requests, entry.at, audit)?;
-    tx.execute(
-        "UPDATE audit SET count = count + (SELECT count(*) FROM action WHERE id > ?2) WHERE id = ?1",
-        (audit, newest),
-    )?;
-    Ok(AcceptedBatch { audit, results })
+    Ok(AcceptedBatch { audit, results: create_all(tx, requests, entry.at, audit)? })
 }
 
 fn create_all(tx: &mut Tx<'_>, requests: &[NewAction], at: Timestamp, audit: i64) -> Result<Accepted, Stop> {
@@ -159,12 +153,8 @@ fn accepted_after(connection: &Connection, id: ActionId) -> rusqlite::Result<Vec
     connection.prepare_cached(&format!("{COLUMNS} WHERE a.id > ?1 ORDER BY a.id"))?.query_map([id.0], read)?.collect()
 }
 
-fn newest_id(connection: &Connection) -> rusqlite::Result<i64> {
-    connection.query_row("SELECT coalesce(max(id), 0) FROM action", [], |row| row.get(0))
-}
-
 pub(crate) fn snapshot(connection: &Connection) -> rusqlite::Result<ActionSnapshot> {
-    let newest = newest_id(connection)?;
+    let newest: i64 = connection.query_row("SELECT coalesce(max(id), 0) FROM action", [], |row| row.get(0))?;
     let mut open =
         connection.prepare_cached(&format!("{COLUMNS} WHERE a.state = 0 AND (a.event_id IS NULL OR a.id > ?1)"))?;
     let open = open.query_map([newest - race::SNAPSHOT_IDS], read)?.collect::<Result<_, _>>()?;

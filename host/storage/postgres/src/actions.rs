@@ -26,8 +26,7 @@ pub(crate) const SMALL_MESSAGES: &str = "SELECT e.*, q.hash FROM unnest($1::byte
      LATERAL (SELECT kept_session, kept_header, kept_body FROM sprag_event WHERE hash = q.hash LIMIT 1) e \
      WHERE e.kept_header IS NOT NULL AND octet_length(e.kept_body) <= 65536";
 pub(crate) const COUNTS: &str = "SELECT state, count(*) FROM sprag_action WHERE audit = $1 GROUP BY state";
-pub(crate) const EXTEND_AUDIT: &str =
-    "UPDATE sprag_audit SET count = count + $1 WHERE id = $2 AND verb = $3 AND target = $4";
+pub(crate) const SAME_AUDIT: &str = "SELECT id FROM sprag_audit WHERE id = $1 AND verb = $2 AND target = $3";
 /// Only the first time: what is changed again is no original.
 pub(crate) const KEEP_ORIGINAL: &str = "UPDATE sprag_event SET original_session = kept_session, original_header = kept_header, original_body = kept_body \
      WHERE hash = $1 AND original_header IS NULL";

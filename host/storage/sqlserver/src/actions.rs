@@ -26,7 +26,7 @@ pub(crate) const OPEN: &str = "SELECT a.id, a.kind, a.by_whom, o.target FROM #op
 pub(crate) const SMALL_MESSAGES: &str = "SELECT kept_session, kept_header, kept_body, hash FROM #event \
      WHERE kept_header IS NOT NULL AND DATALENGTH(kept_body) <= 65536 AND hash IN (...);";
 pub(crate) const COUNTS: &str = "SELECT state, COUNT(*) FROM #action WHERE audit = ? GROUP BY state";
-pub(crate) const EXTEND_AUDIT: &str = "UPDATE #audit SET events = events + ? WHERE id = ? AND verb = ? AND target = ?";
+pub(crate) const SAME_AUDIT: &str = "SELECT id FROM #audit WHERE id = ? AND verb = ? AND target = ?";
 /// Only the first time: what is changed again is no original.
 pub(crate) const KEEP_ORIGINAL: &str = "UPDATE #event SET original_session = kept_session, original_header = kept_header, original_body = kept_body \
      WHERE hash = CAST(? AS binary(32)) AND original_header IS NULL";

@@ -160,8 +160,7 @@ pub trait Actions: Send + Sync + 'static {
     /// Like [`Self::create_actions`], for one of several batches that share an audit entry.
     ///
     /// The batch joins the entry `audit`, or without one that of its first known idempotency key. If that entry is
-    /// missing or has another verb or target, `entry` is added instead. The entry's count is that of the new actions of
-    /// all its batches, so repeating a batch changes nothing.
+    /// missing or has another verb or target, `entry` is added instead. Its count must cover all batches.
     async fn append_actions(
         &self,
         requests: Vec<NewAction>,

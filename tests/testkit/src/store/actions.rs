@@ -408,7 +408,8 @@ pub async fn concurrent_calls_get_their_own_actions(store: &Subject) {
 pub async fn batches_share_one_audit_entry(store: &Subject) {
     let requests = skips_of_failures(store, &["e1", "e2", "e3", "e4"]).await;
     let append = async |batch: &[NewAction], target: &str, audit| {
-        store.append_actions(batch.to_vec(), entry("skip-group", target, "ida"), audit).await.expect("accepted")
+        let entry = AuditEntry { count: 4, ..entry("skip-group", target, "ida") };
+        store.append_actions(batch.to_vec(), entry, audit).await.expect("accepted")
     };
     let first = append(&requests[..2], "key", None).await;
     let audit = first.audit;
@@ -416,7 +417,7 @@ pub async fn batches_share_one_audit_entry(store: &Subject) {
     assert_eq!(append(&requests[2..3], "key", Some(audit)).await.audit, audit);
     assert_ne!(append(&requests[3..], "other", Some(audit)).await.audit, audit);
     let entries = store.audit(&Default::default(), &Page::default()).await.expect("the audit log").items;
-    assert_eq!(Vec::from_iter(entries.iter().map(|row| (row.entry.count, row.actions.len()))), [(1, 1), (3, 3)]);
+    assert_eq!(Vec::from_iter(entries.iter().map(|row| (row.entry.count, row.actions.len()))), [(4, 1), (4, 3)]);
 
     let ids = Vec::from_iter(first.results.into_iter().flatten());
     let known = store.actions_of_keys(&["e2", "unknown", "e1"].map(String::from)).await.expect("the actions");

@@ -75,7 +75,13 @@ impl ErasureService {
             Ok(report) => Ok(to_value(&summary(report))?),
             Err(error) => Err(JobError::Failed(log_failure(&run, error) + ". Repeat the command")),
         };
-        run.end(outcome).await.map_err(|error| continues(&id, error.into()))?;
+        if let Err(error) = run.end(outcome).await {
+            if result.is_err() {
+                return Err(continues(&id, error.into()));
+            }
+            // Everything is erased, and this is the only copy of the full report.
+            tracing::warn!(job = id, %error, "cannot store the outcome of a job; it will continue from its cursor");
+        }
         result.map_err(incomplete)
     }
 

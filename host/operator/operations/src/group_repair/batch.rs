@@ -35,6 +35,8 @@ pub(super) struct RepairRequest {
     /// For the audit log.
     pub(super) target: String,
     pub(super) reason: Option<String>,
+    /// The events that have passed the request's checks. This is the audit entry's count.
+    pub(super) planned: u64,
     pub(super) idempotency_key: String,
     /// Without actions and refusals.
     pub(super) result: GroupResult,
@@ -109,7 +111,9 @@ impl BatchWriter<'_> {
         let ActionTarget { mut row, message } = target.ok_or_else(missing)?;
         guard.check_planned(&row, event.at, event.attempts).await?;
         let group = FailureGroup::key_of_event(&row.endpoint, &row.outcome);
-        check_event(guard, masking, kind, &mut row).await?;
+        guard.check_event(&row).await?;
+        remove_reason(&mut row);
+        check_outcome(masking, kind, &row)?;
         // An automatic retry can have handed the event off, or failed with another error.
         if !self.request.result.group.split(',').any(|key| group.as_deref() == Some(key)) {
             return Err(Error::Conflict(format!("event {:?} is no longer in the group", event.id.as_str())));
@@ -142,15 +146,12 @@ impl BatchWriter<'_> {
     }
 }
 
-/// Removes the handler's reason from `row`, because a refusal would quote it, and an erasure does not search jobs.
-pub(super) async fn check_event(
-    guard: &RaceGuard<'_>,
-    masking: &MessageMasking,
-    kind: ActionKind,
-    row: &mut EventRow,
-) -> Result<()> {
-    guard.check_event(row).await?;
+/// A stored refusal must not quote the handler's reason, because an erasure does not search jobs.
+pub(super) fn remove_reason(row: &mut EventRow) {
     row.outcome.reason = None;
+}
+
+pub(super) fn check_outcome(masking: &MessageMasking, kind: ActionKind, row: &EventRow) -> Result<()> {
     check_state(masking, kind, row, false)?;
     if kind == ActionKind::Resubmit && !row.has_message {
         return Err(not_kept(row));

@@ -65,13 +65,12 @@ pub(super) async fn append(
 ) -> Result<AcceptedBatch, Fault> {
     let batch = begin(link, requests).await?;
     let at = entry.at;
-    let count = batch.new.len() as u64;
     let audit = if let Some(id) = audit.or(batch.known_audit)
-        && sql!(link.execute(extend_audit, count.cast_signed(), id, entry.verb.clone(), entry.target.clone()))? > 0
+        && !sql!(link.rows(same_audit, id, entry.verb.clone(), entry.target.clone()))?.is_empty()
     {
         id
     } else {
-        add_audit(link, AuditEntry { count, ..entry }).await?
+        add_audit(link, entry).await?
     };
     Ok(AcceptedBatch { audit, results: insert(link, batch, at, audit).await? })
 }

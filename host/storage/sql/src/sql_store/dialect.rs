@@ -50,7 +50,7 @@ macro_rules! dialect_items {
                 newest_action = actions::NEWEST;
                 actions_of_keys = actions::OF_KEYS;
                 action_counts = actions::COUNTS;
-                extend_audit = actions::EXTEND_AUDIT;
+                same_audit = actions::SAME_AUDIT;
                 small_messages = actions::SMALL_MESSAGES;
                 actions_of_audit = actions::OF_AUDIT;
                 actions_after = actions::ACCEPTED_AFTER;

@@ -101,8 +101,7 @@ impl Actions for MemoryStore {
         let audit = joined.unwrap_or(next_id);
         let results = accept_all(&mut tables, requests, entry.at, self.time());
         let created = Vec::from_iter(tables.actions.range(ActionId(next_id)..).map(|(id, _)| *id));
-        let (stored, actions) = tables.audit.entry(audit).or_insert((AuditEntry { count: 0, ..entry }, Vec::new()));
-        stored.count += created.len() as u64;
+        let (_, actions) = tables.audit.entry(audit).or_insert((entry, Vec::new()));
         actions.extend(created);
         Ok(AcceptedBatch { audit, results })
     }
