@@ -396,7 +396,7 @@ fn calls_through_two_hosts_on_postgresql() {
     check_resubmitted_dead_letter(&hosts[1], &a);
     // The remaining calls are answered although the hosts lose their notification connections.
     let disconnect = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
-                      WHERE datname = current_database() AND query LIKE 'NOTIFY%'";
+                      WHERE datname = current_database() AND query ~ '^(NOTIFY|SELECT pg_notify)'";
     flow::execute(&runtime, &runtime.block_on(database.client()), disconnect);
     check_backlog(&hosts[0], [&a, &b], &gate);
     let [first, second] = hosts;

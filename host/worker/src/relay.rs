@@ -294,8 +294,9 @@ impl Relay {
         let noting = self.note(noted, rows.iter().map(|row| (row.id, row.tries)).collect(), &batch);
         let sending = async {
             let notes = notes;
-            // A sink limits its own concurrency.
-            let concurrency = if batch.target.sink.is_some() { usize::MAX } else { SIDE_BY_SIDE };
+            // A sink limits its own concurrency. The host's own engines store a group's actions in one transaction.
+            let is_group = self.transport.call_support().is_some() && rows.iter().all(|row| action_of(row).is_some());
+            let concurrency = if batch.target.sink.is_some() || is_group { usize::MAX } else { SIDE_BY_SIDE };
             let mut under_way = JoinSet::new();
             for lane in merge(lanes(rows), &batch.target) {
                 if under_way.len() == concurrency {

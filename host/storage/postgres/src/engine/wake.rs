@@ -179,9 +179,7 @@ impl Hints {
                 _ = timeout(HEARTBEAT, self.has_unsent.notified()).await;
                 let ids = std::mem::take(&mut *self.unsent.lock());
                 let calls = self.unsent_calls.lock().replace(BTreeSet::new()).unwrap_or_default();
-                let payloads = ids.iter().map(i32::to_string).chain(calls.iter().map(|key| format!("call {key}")));
-                let statements: String = payloads.map(|payload| format!("NOTIFY sprag, '{payload}';")).collect();
-                connection.batch(&statements).await?;
+                connection.batch(&notify_statements(&ids, &calls)).await?;
                 sleep(SPACING).await;
             }
         };
@@ -191,4 +189,14 @@ impl Hints {
         };
         result.map_err(|error| error.to_string())
     }
+}
+
+/// The calls share one statement, because each commit of a backlog or a group repair can add one.
+fn notify_statements(entities: &BTreeSet<i32>, calls: &BTreeSet<u64>) -> String {
+    let mut statements = Vec::from_iter(entities.iter().map(|id| format!("NOTIFY sprag, '{id}'")));
+    if !calls.is_empty() {
+        let payloads = Vec::from_iter(calls.iter().map(|key| format!("call {key}"))).join(",");
+        statements.push(format!("SELECT pg_notify('sprag', unnest('{{{payloads}}}'::text[]))"));
+    }
+    statements.join(";")
 }
