@@ -1,5 +1,7 @@
 //! Group actions and erasures whose host stops before each of its store calls. Only the soak tries them all.
 
+mod statements;
+
 use std::{
     sync::{
         Arc,
@@ -11,7 +13,7 @@ use std::{
 use sprag_api::{
     Caller, Error, GroupAction, Operations, Page, Result,
     erasure::{Forget, ForgetReport},
-    jobs::{Job, JobQuery},
+    jobs::{FORGET, Job, JobQuery},
     view::{AuditLine, GroupResult},
 };
 use sprag_core::{
@@ -22,7 +24,13 @@ use sprag_core::{
 use sprag_engine::{Eraser, QueueCounts, Selection};
 use sprag_macros::async_trait;
 use sprag_operations::{OperationsConfig, erasure::ErasureConfig};
-use sprag_store::{Store, jobs::Jobs, membership::Membership, shared::NAMESPACE};
+use sprag_store::{
+    Store,
+    jobs::{Jobs, NewJob},
+    membership::Membership,
+    query::FailureGroup,
+    shared::NAMESPACE,
+};
 use sprag_testkit::{
     faulty_store::{Call, FaultyStore, Interceptor, Reply},
     store::sample::only,
@@ -33,13 +41,15 @@ use tokio::{task::JoinHandle, time::sleep};
 use crate::{
     assembly,
     erasure::NoRemnants,
-    world::{Bench, Gate, Setup, World, event, fails, operator, simulated, soak_size, until},
+    world::{Bench, Gate, HOUR, Setup, World, event, fails, operator, simulated, soak_size, until},
 };
 
 simulated! {
     a_repair_acts_once_wherever_its_host_stops
     a_repair_leaves_out_later_failures_and_other_operators_events
     a_repeated_request_gets_the_first_result
+    only_the_response_quotes_a_handlers_reason
+    a_repair_that_cannot_finish_blocks_no_other_job_and_fails
     an_outdated_erasure_does_not_continue
     an_erasure_finishes_wherever_its_host_stops_and_keeps_no_session_id
 }
@@ -85,6 +95,21 @@ impl Interceptor for FaultPoint {
     async fn after(&self) {
         tokio::task::yield_now().await;
     }
+}
+
+/// Fails every call that a repair's batch can begin with.
+struct BrokenActions;
+
+#[async_trait]
+impl Interceptor for BrokenActions {
+    async fn before(&self, call: Call) -> std::result::Result<Reply, sprag_store::Error> {
+        match call {
+            Call::Actions => Err(sprag_store::Error::Unavailable("corrupt".to_owned())),
+            _ => Ok(Reply::Deliver),
+        }
+    }
+
+    async fn after(&self) {}
 }
 
 struct EmptyQueues;
@@ -155,8 +180,8 @@ impl Fixture {
         if self.point.fault == Fault::Crash {
             request.abort();
         }
-        // Virtual time: the accepted actions run, and their events fail again.
-        sleep(Duration::from_secs(1)).await;
+        let have_run = async || self.audit().await.iter().all(|line| line.actions.open == 0);
+        until("the accepted actions have run", have_run).await;
         true
     }
 
@@ -265,6 +290,8 @@ async fn a_repair_leaves_out_later_failures_and_other_operators_events() {
     let result: GroupResult = result_of(fixture.finish().await.expect("the job is stored"));
     let refused = Vec::from_iter(result.refused.iter().map(|refused| refused.event_id.as_str()));
     assert_eq!((result.count, result.accepted, refused), (5, 2, vec!["E3", "E4", "E5"]));
+    let entry = fixture.audit().await.pop().expect("the repair has the oldest entry");
+    assert_eq!((entry.count, entry.actions.applied), (5, 2));
     assert!(result.refused[0].text.ends_with("(resubmit) by ada was accepted first"), "{result:?}");
     assert_eq!((fixture.runs(), world.script.attempts("later").len()), ([2, 2, 2, 1, 1], 1));
     fixture.world.end().await;
@@ -288,6 +315,52 @@ async fn a_repeated_request_gets_the_first_result() {
     let newest = list(None).await.expect("the first page");
     let oldest = list(newest.next).await.expect("the second page");
     assert!(newest.items[0].id == JOB && oldest.items[0].id != JOB && oldest.next.is_none(), "{oldest:?}");
+    fixture.world.end().await;
+}
+
+async fn only_the_response_quotes_a_handlers_reason() {
+    let fixture = Fixture::start(Fault::Crash, usize::MAX).await;
+    let world = &fixture.world;
+    let mut dead = world.row("E3").await.expect("the event has failed").outcome;
+    let key = FailureGroup::key_of_event(&world.endpoint.name, &dead).expect("a failure has a group");
+    dead.outcome = Outcome::DeadLettered;
+    dead.reason = Some("card expired".to_owned());
+    world.store.write(&world.endpoint.name, only(dead)).await.expect("the outcome is stored");
+    for (dry_run, counts) in [(true, (4, 0)), (false, (5, 4))] {
+        let request = GroupAction { dry_run, reason: Some("obsolete".to_owned()), ..GroupAction::default() };
+        let result = fixture.first.actions.act_on_group(ActionKind::Skip, &key, request, &named()).await;
+        let result = result.expect("the group is accepted");
+        assert_eq!((result.count, result.accepted), counts);
+        assert!(matches!(&result.refused[..], [it] if it.text.contains(" (card expired); ")), "{result:?}");
+    }
+    let stored: GroupResult = result_of(fixture.finish().await.expect("the job is stored"));
+    assert!(matches!(&stored.refused[..], [it] if !it.text.contains("card")), "{stored:?}");
+    assert_eq!(fixture.audit().await[0].count, 4);
+    fixture.world.end().await;
+}
+
+async fn a_repair_that_cannot_finish_blocks_no_other_job_and_fails() {
+    let fixture = Fixture::start(Fault::Crash, usize::MAX).await;
+    fixture.interrupt_after_first_batch(&mut fixture.resubmit(named()).await).await;
+    let world = &fixture.world;
+    world.stop().await;
+    let store = FaultyStore::new(Arc::clone(&world.store)).with_interceptor(Arc::new(BrokenActions));
+    let broken = host(world, Arc::new(store), None);
+    let serving = tokio::spawn(async move { broken.jobs.resume_jobs().await });
+
+    // An erasure that has no rows left needs no actions.
+    let jobs = Jobs::new(Arc::clone(&world.store), None);
+    let request = serde_json::json!({ "endpoints": [], "at": sprag_clock::now() });
+    let later = NewJob { id: "job-2".to_owned(), kind: FORGET.to_owned(), request, ..NewJob::default() };
+    jobs.submit(later).await.expect("the store is up");
+    sleep(HOUR / 4).await;
+    let later = fixture.successor.jobs.job("job-2", JobQuery::default()).await.expect("the job is stored");
+    assert_eq!(later.state, "completed");
+    assert!(fixture.job().await.is_some_and(|job| job.ended_at.is_none() && job.error.is_some()));
+    sleep(HOUR).await;
+    let job = fixture.job().await.expect("the job is stored");
+    assert!(job.state == "failed" && job.error.as_ref().is_some_and(|it| it.contains("corrupt")), "{job:?}");
+    serving.abort();
     fixture.world.end().await;
 }
 
@@ -325,6 +398,8 @@ async fn an_outdated_erasure_does_not_continue() {
         fixture.interrupt_after_first_batch(&mut forget(&fixture.first, named())).await;
         let world = &fixture.world;
         if is_repeated {
+            // The audit log orders erasures by their time.
+            tokio::time::advance(Duration::from_secs(1)).await;
             forget(&fixture.successor, operator()).await.expect("no panic").expect("the sessions are erased");
         } else {
             world.stop().await;

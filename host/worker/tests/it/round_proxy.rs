@@ -1,10 +1,10 @@
-//! A proxy that counts consecutive round trips to PostgreSQL.
+//! A proxy that counts statements and consecutive round trips to PostgreSQL.
 //!
 //! It holds all responses until the server has answered every request and the host is idle, and then releases them as
 //! one round. The host must run on the test's thread with a stopped clock, so that only responses make it continue.
 //! Logins and the preparation of statements pass freely, because they depend on which connection the pool lends.
 
-use std::{io, path::Path, pin::pin};
+use std::{io, path::Path, pin::pin, time::Duration};
 
 use bytes::BytesMut;
 use futures_util::FutureExt as _;
@@ -25,6 +25,7 @@ pub(crate) struct RoundProxy {
     /// A change releases the held responses. While it is false, none are held.
     holding: watch::Sender<bool>,
     connections: watch::Sender<Vec<Traffic>>,
+    statements: watch::Sender<usize>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -56,11 +57,30 @@ impl RoundProxy {
                 () = &mut work => return rounds,
                 () = self.until_idle() => {}
             }
-            let has_responses = self.connections.borrow().iter().any(|traffic| traffic.is_held);
-            assert!(has_responses, "after {rounds} round trips, the host waits for a timer");
+            assert!(self.has_responses(), "after {rounds} round trips, the host waits for a timer");
             self.holding.send_replace(true);
             rounds += 1;
         }
+    }
+
+    /// The statements of `work` and of everything that it causes, including BEGIN and COMMIT.
+    pub(crate) async fn count_statements(&self, work: impl Future<Output = ()>) -> usize {
+        self.drain().await;
+        self.statements.send_replace(0);
+        self.count(work).await;
+        self.until_idle().await;
+        while self.has_responses() {
+            self.holding.send_replace(true);
+            self.until_idle().await;
+        }
+        // The host collects its notifications for 10 ms.
+        tokio::time::advance(Duration::from_millis(20)).await;
+        self.drain().await;
+        *self.statements.borrow()
+    }
+
+    fn has_responses(&self) -> bool {
+        self.connections.borrow().iter().any(|traffic| traffic.is_held)
     }
 
     /// Stops holding responses, and waits until the host is idle.
@@ -126,6 +146,7 @@ impl RoundProxy {
             while let Some(message) = next_message(&mut requests) {
                 traffic.unanswered += usize::from(matches!(message[0], b'S' | b'Q'));
                 traffic.is_held |= *holding.borrow() && is_statement(&message);
+                self.statements.send_modify(|count| *count += statements_in(&message));
                 server.write_all(&message).await?;
             }
             while let Some(message) = next_message(&mut responses) {
@@ -144,6 +165,14 @@ impl RoundProxy {
 fn is_statement(message: &[u8]) -> bool {
     let is_command = |command: &&str| message[5..].starts_with(command.as_bytes());
     message[0] == b'B' || message[0] == b'Q' && ["BEGIN", "COMMIT", "ROLLBACK"].iter().any(is_command)
+}
+
+fn statements_in(message: &[u8]) -> usize {
+    match message[0] {
+        b'B' => 1,
+        b'Q' => message[5..].split(|byte| b";\0".contains(byte)).filter(|text| !text.is_empty()).count(),
+        _ => 0,
+    }
 }
 
 /// A start-up message has no type byte. It begins with its length, whose first byte is 0.

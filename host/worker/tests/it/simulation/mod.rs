@@ -15,6 +15,7 @@ mod logs;
 mod model;
 mod ordering;
 mod random;
+mod repairs;
 mod requests;
 mod retention;
 mod runner;
@@ -25,7 +26,8 @@ mod workflows;
 
 use self::{
     canaries::Canaries, cluster::Topology, conflicts::Conflicts, erasure::Erasure, model::Model, ordering::Ordering,
-    requests::Requests, retention::Retention, runner::Suite, schedules::Schedules, workflows::Workflows,
+    repairs::Repairs, requests::Requests, retention::Retention, runner::Suite, schedules::Schedules,
+    workflows::Workflows,
 };
 
 /// Each row is a test: its family, its topology, and its number of seeds in CI and in the soak.
@@ -59,6 +61,8 @@ suites! {
     conflicts_shared: Conflicts, Shared, 3, 150;
     model_embedded: Model, Embedded, 15, 10_000;
     model_shared: Model, Shared, 15, 10_000;
+    repairs_embedded: Repairs, Embedded, 3, 150;
+    repairs_shared: Repairs, Shared, 3, 150;
 }
 
 /// CI checks a sample of the suites.
