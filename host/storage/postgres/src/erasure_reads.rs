@@ -18,7 +18,7 @@ const CROSS_SESSION: &str = r#"recording IS NOT NULL AND (substr(recording, 1, 1
     '"$session/' || replace(replace(replace(coalesce(session, ''), '%', '%25'), '/', '%2F'), chr(92), '%5C') || '/',
     ''), '"$session/') > 0)"#;
 
-/// Records from before schema 10 have no owner. With this many of them, a scan is faster than reading each.
+/// Records that await the backfill have no owner. With this many of them, a scan is faster than reading each.
 const MAX_UNOWNED: u16 = 256;
 
 /// The condition on the key is that of `sprag_state_call_owner`. The endpoint is no condition, because the planner
@@ -65,28 +65,4 @@ pub(crate) async fn call_records(
         }
     }
     Ok((unowned < MAX_UNOWNED).then_some(keys))
-}
-
-#[cfg(test)]
-mod tests {
-    use sprag_store::prelude::*;
-    use sprag_testkit::databases::migrated_database;
-
-    use crate::{Options, PostgresStore};
-
-    #[tokio::test]
-    async fn call_records_from_before_the_upgrade_are_not_missed() {
-        let database = migrated_database().await;
-        let store = PostgresStore::open(Options::new(database.url())).await.unwrap();
-        let client = database.client().await;
-        let fill = r#"INSERT INTO sprag_state SELECT 'shop', ('$sprag/call/' || md5(n::text))::bytea, n,
-            format('{"fingerprint":"%s","progress":"completed"}', lpad(n::text, 16, '0'))::bytea
-            FROM generate_series(1, 300) n"#;
-        client.batch_execute(fill).await.unwrap();
-        for (unowned, expected) in [(0_i64, Some(1)), (3, Some(4)), (299, None)] {
-            client.execute("UPDATE sprag_state SET call_owner = NULL WHERE version <= $1", &[&unowned]).await.unwrap();
-            let found = store.find_call_records(&"shop".into(), &[format!("{:016}", 300)]).await.unwrap();
-            assert_eq!(found.map(|keys| keys.len()), expected);
-        }
-    }
 }

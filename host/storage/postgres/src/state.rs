@@ -5,11 +5,12 @@
 //! shared; on each that it writes, alone. All in the order of their numbers, so no two wait for each other. Statements after the locks see what
 //! their previous holder has committed.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::Range};
 
 use sprag_core::{
+    call,
     ids::{Digest, EndpointName},
-    run::StateRead,
+    run::{StateRead, StateWrite},
 };
 use sprag_sql::common::{
     plan::{self, KeyRead, Plan},
@@ -57,16 +58,15 @@ macro_rules! scan {
 }
 /// A key's version rises even if the sequence has been reset.
 const PUT: &str = concat!(
-    "INSERT INTO sprag_state (endpoint, key, value, version, expires_at) \
-     SELECT w.endpoint, w.key, w.value, nextval('sprag_version'), w.ttl + ",
+    "INSERT INTO sprag_state (endpoint, key, value, call_owner, version, expires_at) \
+     SELECT w.endpoint, w.key, w.value, w.owner, nextval('sprag_version'), w.ttl + ",
     now!(once),
-    " FROM unnest($1::text[], $2::bytea[], $3::bytea[], $4::bigint[]) AS w(endpoint, key, value, ttl) \
+    " FROM (SELECT unnest($1::text[]), unnest($2::bytea[]), unnest($3::bytea[]), unnest($4::bigint[]), \
+     unnest($5::bytea[])) AS w(endpoint, key, value, ttl, owner) \
      ON CONFLICT (endpoint, key) DO UPDATE \
      SET version = greatest(EXCLUDED.version, sprag_state.version + 1), \
      value = EXCLUDED.value, expires_at = EXCLUDED.expires_at"
 );
-/// Keeps a trigger from marking the transaction's workflow records as stale.
-const INDEXES_WORKFLOWS: &str = "SET LOCAL sprag.indexes_workflows = 'on'";
 const DELETE: &str = "DELETE FROM sprag_state WHERE ctid = ANY (ARRAY(SELECT s.ctid \
      FROM unnest($1::text[], $2::bytea[]) AS q(endpoint, key), \
      LATERAL (SELECT ctid FROM sprag_state WHERE endpoint = q.endpoint AND key = q.key LIMIT 1) s))";
@@ -134,15 +134,29 @@ pub(super) fn apply<'a>(plan: &Plan<'a>) -> Vec<Step<'a>> {
         let mut values = vec![column(&rows, |row| Text(row.0)), column(&rows, |row| row.1.key.as_bytes())];
         if is_put {
             values.extend([column(&rows, |row| row.1.value.as_deref()), column(&rows, |row| ttl_millis(row.1))]);
+            values.push(column(&rows, |row| call_owner(row.1)));
         }
         (!rows.is_empty()).then_some(Step { sql, values })
     };
     let mut steps = Vec::from_iter([(PUT, true), (DELETE, false)].into_iter().filter_map(step));
-    if let Some(index) = index_changes(plan) {
-        steps.insert(0, Step { sql: INDEXES_WORKFLOWS, values: Vec::new() });
-        steps.push(index);
-    }
+    steps.extend(index_changes(plan));
     steps
+}
+
+/// The same result as `sprag_set_call_owner`, without the cost of a trigger. `None` unless the write is a call record.
+fn call_owner(write: &StateWrite) -> Option<&[u8]> {
+    const FINGERPRINT: Range<usize> = 15..33;
+    const SESSION_FIELD: &[u8] = br#","session":"#;
+    const MAX_OWNER_BYTES: usize = 256;
+    let find = |bytes: &[u8], field: &[u8]| bytes.windows(field.len()).position(|window| window == field);
+    if !write.key.strip_prefix(call::KEY_PREFIX)?.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return None;
+    }
+    let value = write.value.as_deref()?;
+    let head = &value[..find(value, br#","progress":"#)?];
+    let Some(start) = find(head, SESSION_FIELD) else { return head.get(FINGERPRINT) };
+    let session = &head[start + SESSION_FIELD.len()..];
+    Some(&session[..session.len().min(MAX_OWNER_BYTES)])
 }
 
 fn get_values<'a>(reads: &[KeyRead<'a>]) -> Vec<Value<'a>> {
@@ -171,7 +185,7 @@ pub(crate) async fn scan(
 
 #[cfg(test)]
 mod tests {
-    use sprag_core::run::{StateWrite, Version};
+    use sprag_core::run::Version;
     use sprag_testkit::store::sample::changes;
 
     use super::*;

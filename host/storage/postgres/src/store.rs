@@ -5,6 +5,7 @@ use std::sync::Arc;
 use sprag_sql::{SchemaSteps, SqlStore};
 
 use crate::{
+    call_owners,
     components::ComponentTable,
     counts,
     driver::quoted,
@@ -67,7 +68,9 @@ impl PostgresStore {
             .await?;
         if will_write {
             connections.watch_for_abandoned_transactions();
-            tokio::spawn(counts::keep_folding(connections.downgrade(), options.idle_limit.unwrap_or(IDLE_LIMIT) / 2));
+            let idle_limit = options.idle_limit.unwrap_or(IDLE_LIMIT);
+            tokio::spawn(counts::keep_folding(connections.downgrade(), idle_limit / 2));
+            tokio::spawn(call_owners::keep_backfilling(connections.downgrade(), idle_limit.saturating_mul(5)));
             schema::background_indexes::ensure(&connections, auto_create).await?;
         }
         let components = ComponentTable(Arc::new(connections.clone()));

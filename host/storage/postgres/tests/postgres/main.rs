@@ -1,5 +1,6 @@
 //! The store and the engine on a real PostgreSQL: see `sprag_testkit::databases`.
 
+mod call_owners;
 mod conformance;
 mod engine;
 mod failures;
