@@ -111,7 +111,8 @@ fn sql_in(schema: Option<&str>, store_user: Option<&str>, from: i32) -> Result<S
     if missing.is_empty() {
         return Ok(String::new());
     }
-    let place = schema.map(|schema| format!("SET LOCAL search_path TO {schema};\n")).unwrap_or_default();
+    // Triggers keep this path. Unless it names pg_temp, a handler's temporary table would shadow their tables.
+    let place = schema.map(|schema| format!("SET LOCAL search_path TO {schema}, pg_temp;\n")).unwrap_or_default();
     let steps = script(missing, store_user);
     Ok(format!(
         "BEGIN;\n{place}{steps}\

@@ -1,8 +1,13 @@
 //! Who has access to Sprag's objects. Roles belong to the whole server, so each test has its own.
 
+use sprag_core::{ids::Digest, outcome::Outcome};
 use sprag_migrations::{self as migrations, Dialect};
 use sprag_postgres::{OpenError, Options, PostgresStore, schema_sql};
-use sprag_testkit::databases::{Client, PASSWORD, Server, Setup};
+use sprag_store::prelude::*;
+use sprag_testkit::{
+    databases::{Client, PASSWORD, Server, Setup},
+    store::{sample, workflows},
+};
 
 use crate::{engine, support::options};
 
@@ -101,6 +106,32 @@ async fn an_administrators_script_admits_only_the_stores_user() {
     assert!(matches!(error, OpenError::MissingGrants { .. }), "{error:?}");
     fixture.follow(&error.to_string()).await;
     fixture.assert_engine_works("second").await;
+}
+
+#[tokio::test]
+async fn triggers_and_indexes_accept_long_texts_from_a_user_who_owns_no_table() {
+    let fixture = Fixture::new(&["host"]).await;
+    fixture.run(&PostgresStore::schema_steps(&fixture.options("host")).await.unwrap().sql).await;
+    let store = PostgresStore::open(fixture.options("host")).await.unwrap();
+    let endpoint = sample::endpoint();
+    // Even compressed, this exceeds the size of an index row.
+    let long = String::from_iter((0..=255).map(|byte| Digest::of(&[byte]).to_string()));
+    for mut event in [sample::failed("failed", &long, &long), sample::outcome("completed", Outcome::Completed)] {
+        event.session = Some(long.as_str().into());
+        event.event_type = long.as_str().into();
+        store.write(&endpoint, sample::only(event)).await.unwrap();
+    }
+    PostgresStore::fold_failures(&fixture.options("host")).await.unwrap();
+    assert_eq!(store.failure_groups(&Default::default()).await.unwrap().len(), 1);
+
+    // Engines limit a session id to 128 characters, of up to 4 bytes each.
+    let session = &long[..128 * 4];
+    let record = workflows::record(session, 1, &[&format!("receive {long}"), &format!("call {long}")]);
+    for write in [record, sample::delete(&workflows::key(session))] {
+        store.write(&endpoint, sample::changes(vec![write], vec![])).await.unwrap();
+        fixture.run("SET ROLE host; UPDATE sprag_state SET value = value; RESET ROLE").await;
+        assert_eq!(workflows::find_difference(&store, &endpoint).await, None);
+    }
 }
 
 #[tokio::test]
