@@ -117,7 +117,9 @@ impl Growth {
             return Some(Self { bytes_per_second: rate(first_purge, latest)?, expiry_in: None });
         }
         let is_overdue = now.oldest.is_some_and(|oldest| now.at.since(oldest) > history + PURGE_OVERDUE);
-        Some(Self { bytes_per_second: rate(latest, now)?, expiry_in: expiry_in(now).filter(|_| !is_overdue) })
+        // Purges pause while a quiet period expires. Measuring only that pause would hide the day's growth each night.
+        let start = first_purge.copied().filter(|_| !is_overdue).unwrap_or(latest);
+        Some(Self { bytes_per_second: rate(start, now)?, expiry_in: expiry_in(now).filter(|_| !is_overdue) })
     }
 
     fn bytes_in(&self, time: Duration) -> u64 {
@@ -227,6 +229,25 @@ mod tests {
         ] {
             model.assert_text(full_at - 6 * 24, LIMIT, "full in about 6 days at this rate. Resubmit");
             assert!(!model.forecast((full_at - 8 * 24) * 60, LIMIT).is_urgent());
+        }
+    }
+
+    #[test]
+    fn a_warning_lasts_through_a_night_without_traffic() {
+        // State grows by 20 MiB in each of the day's first eight hours, while the same hours of history expire.
+        let sample = |hour: u32| {
+            let oldest = if hour % 24 < 8 { hour } else { hour.next_multiple_of(24) };
+            let busy_hours = hour / 24 * 8 + (hour % 24).min(8);
+            Sample {
+                at: Timestamp(0).after(30 * DAY + hour * HOUR),
+                bytes: u64::from(9_500 + 20 * busy_hours) << 20,
+                oldest: Some(Timestamp(0).after(oldest * HOUR)),
+            }
+        };
+        for hour in 24..48 {
+            let earlier = Vec::from_iter((hour - 24..hour).map(sample));
+            let forecast = Forecast::new(&earlier, sample(hour), 30 * DAY, LIMIT);
+            assert!(forecast.is_urgent(), "at hour {hour}: {}", forecast.text);
         }
     }
 
