@@ -29,7 +29,9 @@ pub fn key(session: &str) -> String {
 /// A record as release 0.4.0 writes it, on version `v1`. Without waits it has completed. It got its status 10 ms after
 /// its start, opened its waits after 20 ms, and wakes after 1 s. `call S` is a call to the session `S`.
 pub fn record(session: &str, started_at: i64, waits: &[&str]) -> StateWrite {
-    let [status_since, opened_at, wake_at] = [10, 20, 1_000].map(|delay| started_at + delay);
+    let status_since = started_at + 10;
+    let opened_at = started_at + 20;
+    let wake_at = started_at + 1_000;
     let mut operations = Vec::new();
     for (id, name) in waits.iter().enumerate() {
         let wait = match name.split_once(' ') {

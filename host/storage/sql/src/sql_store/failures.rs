@@ -50,7 +50,9 @@ pub(super) async fn failure_groups(
     }
     let mut groups = FailureGroups::default();
     for row in link.failure_groups(&filter, &outcomes).await? {
-        let (error, version, newest) = (failure(&row, 2)?, digest(&row, 7)?, Timestamp(number(&row, 6)?));
+        let error = failure(&row, 2)?;
+        let version = digest(&row, 7)?;
+        let newest = Timestamp(number(&row, 6)?);
         let cause = error.as_ref().map_or(FailureGroup::UNSUPPORTED, |error| (&error.kind, &error.text));
         let group = FailureGroup {
             count: number(&row, 4)?.unsigned_abs(),
