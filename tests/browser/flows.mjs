@@ -140,6 +140,19 @@ export function flows(world) {
       assert.deepEqual(await page.locator("tbody td.id").allTextContents(), ["placed"]);
     });
 
+    await t.test("a search that stops early does not report absence", async () => {
+      const isSearch = (url) => url.pathname === "/api/events";
+      await page.route(isSearch, (route) => {
+        const next = new URL(route.request().url()).searchParams.has("after") ? null : "older";
+        return route.fulfill({ json: { items: [], next } });
+      });
+      await go(page, host, "search?q=absent");
+      await page.getByText("No match among recent events").waitFor();
+      await page.getByRole("button", { name: "Search older events" }).click();
+      await page.getByText("Nothing found").waitFor();
+      await page.unroute(isSearch);
+    });
+
     await t.test("validation errors are summarised, and grouped by field", async () => {
       await go(page, host, "events?id=z1");
       assert.equal(await page.locator("td.wide").textContent(), "exception ZodError: email: ann is no address");

@@ -5,6 +5,7 @@ mod azure;
 mod backup;
 mod bad_input;
 mod bank;
+mod bounded_searches;
 mod calls;
 mod clock_skew;
 mod cluster;
