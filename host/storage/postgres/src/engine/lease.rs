@@ -374,7 +374,8 @@ impl Lease {
         if writes.is_empty() {
             writes.push(Prepared { is_optimistic: true, ..Prepared::new(&"".into(), StoreWrite::default())? });
         }
-        let request = self.prefetch_request(&change, &moved);
+        let ends_action = writes.iter().any(|write| write.action.is_some());
+        let request = self.prefetch_request(&change, &moved, ends_action);
         change.prefetch.clone_from(&request);
         let began = Instant::now();
         let confirmed_at = change.requires.map(|_| began);
@@ -405,10 +406,11 @@ impl Lease {
     }
 
     /// A change that settles all fetched messages is followed by a fetch. A step waits for it, and so does a caller's
-    /// next call, whose send can only claim a lane that has been released.
-    fn prefetch_request(&self, change: &Change, moved: &[i64]) -> Option<Arc<prefetch::Request>> {
+    /// next call, whose send can only claim a lane that has been released. In a group repair, a separate fetch would
+    /// spread the sessions over more and smaller batches.
+    fn prefetch_request(&self, change: &Change, moved: &[i64], ends_action: bool) -> Option<Arc<prefetch::Request>> {
         let held = self.held.lock();
-        let is_awaited = change.has_call_record || change.lanes().any(|lane| *lane == self.lane);
+        let is_awaited = ends_action || change.has_call_record || change.lanes().any(|lane| *lane == self.lane);
         let continues =
             is_awaited && self.session.is_some() && held.unsettled.iter().all(|it| moved.contains(&it.sequence.0));
         let request = || prefetch::Request { lane: self.lane.clone(), head: held.head, found: Mutex::default() };
