@@ -165,7 +165,8 @@ fn a_store_frees_the_outbox_lock_of_a_cut_off_host() {
         let victim = PostgresStore::open(fixture.victim.clone()).await.unwrap();
         victim.write(&endpoint(), sample::sends(&[("payments", None, "m")])).await.unwrap();
         let claim = async |store: &SqlStore| store.outbox_claim(&[endpoint()], Try::First, 1, ENDLESS).await;
-        fixture.cut("UPDATE sprag_outbox", Message::Execute, claim(&victim)).await;
+        // The server shows only the first kilobyte of a statement.
+        fixture.cut("FROM sprag_outbox o CROSS JOIN clock", Message::Execute, claim(&victim)).await;
         let survivor = PostgresStore::open(fixture.survivor.clone()).await.unwrap();
         assert_eq!(guarded("the outbox is free", claim(&survivor)).await.unwrap().len(), 1);
     });

@@ -119,6 +119,7 @@ fn a_shared_move_outlasts_a_backup_and_a_change_of_engine_until_a_rollback() {
     fs::write(restored.path().join("sprag.toml"), config).unwrap();
     flow::set_url(&restored, database.url());
     sprag(&restored, "move").done();
+    fs::remove_file(restored.path().join(".sprag/engine.db")).unwrap();
     let host = restored.run();
     assert_eq!(waiting_on(&host, &renamed()), 101);
 
