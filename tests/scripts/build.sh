@@ -86,6 +86,8 @@ build_sample_handlers() {
       *) build_sample "$sample" ;;
     esac
   done
+  # Compiles the JavaScript engine for the imports of the bank, which would otherwise delay a test's host.
+  "$sprag" check --config samples/bank/sprag.toml
   # The workflow suite reuses the interpreters of the samples.
   "$sprag" build guests/workflows --out guests/out
 }
