@@ -355,6 +355,7 @@ fn a_second_host_on_the_folder_is_refused_and_the_first_is_unaffected() {
     // After SIGKILL a third one starts without any cleaning.
     let (_, _, folder) = host.end("-KILL");
     refused(&sprag(folder.path(), &["events"]), 75, &["cannot connect to"]);
+    refused(&sprag(folder.path(), &["resubmit", "--group", "k"]), 75, &["cannot connect to", "with `sprag jobs "]);
     let third = Host::in_folder(folder);
     assert_eq!(third.run(&["endpoints"]).exit, 0);
 }

@@ -179,7 +179,16 @@ impl<'a> JobFollower<'a> {
             self.print(&job);
             thread::park_timeout(POLL_INTERVAL);
         }
-        Err(if is_stored { failure.help(self.advice()) } else { failure })
+        if is_stored {
+            return Err(failure.help(self.advice()));
+        }
+        // SPR0301 is a failed connection. The host may have stored the job before it stopped.
+        if failure.code.as_deref() == Some("SPR0301") {
+            let hint = format!("if the request arrived, {}", self.advice());
+            let help: Vec<_> = failure.help.iter().cloned().chain([hint]).collect();
+            return Err(failure.help(help.join("; ")));
+        }
+        Err(failure)
     }
 
     fn print(&mut self, job: &Job) {
