@@ -225,6 +225,61 @@ typedef struct sprag_handler_sql_typed_rows_t {
   uint64_t   affected;
 } sprag_handler_sql_typed_rows_t;
 
+typedef struct sprag_handler_sql_text_parameter_t {
+  // PostgreSQL's input text. None is null.
+  bindings_option_string_t   value;
+  // 0 lets the database infer the type.
+  uint32_t   type_oid;
+} sprag_handler_sql_text_parameter_t;
+
+// A result column, as in PostgreSQL's `RowDescription` message. Names can repeat.
+typedef struct sprag_handler_sql_column_t {
+  bindings_string_t   name;
+  uint32_t   type_oid;
+  // -1 if the type has no length, precision or scale.
+  int32_t   type_modifier;
+} sprag_handler_sql_column_t;
+
+typedef struct {
+  sprag_handler_sql_column_t *ptr;
+  size_t len;
+} sprag_handler_sql_list_column_t;
+
+typedef struct {
+  bindings_option_string_t *ptr;
+  size_t len;
+} bindings_list_option_string_t;
+
+typedef struct {
+  bindings_list_option_string_t *ptr;
+  size_t len;
+} bindings_list_list_option_string_t;
+
+typedef struct sprag_handler_sql_text_rows_t {
+  sprag_handler_sql_list_column_t   columns;
+  // PostgreSQL's output text. None is null.
+  bindings_list_list_option_string_t   rows;
+  // The rows that were inserted, updated or deleted; for a `SELECT`, the rows that were found.
+  uint64_t   affected;
+} sprag_handler_sql_text_rows_t;
+
+typedef struct {
+  bindings_string_t f0;
+  bindings_string_t f1;
+} bindings_tuple2_string_string_t;
+
+typedef struct {
+  bindings_tuple2_string_string_t *ptr;
+  size_t len;
+} bindings_list_tuple2_string_string_t;
+
+typedef struct sprag_handler_sql_text_error_t {
+  sprag_handler_sql_sql_error_t   error;
+  // For `failed`, the error fields that the database reports, under node-postgres's names: `severity`, `detail`,
+  // `hint`, `position`, `where`, `schema`, `table`, `column`, `dataType`, `constraint`, `routine` and others.
+  bindings_list_tuple2_string_string_t   fields;
+} sprag_handler_sql_text_error_t;
+
 typedef struct {
   bool is_err;
   union {
@@ -250,14 +305,17 @@ typedef struct {
 } sprag_handler_sql_result_typed_rows_sql_error_t;
 
 typedef struct {
-  bindings_string_t f0;
-  bindings_string_t f1;
-} bindings_tuple2_string_string_t;
+  sprag_handler_sql_text_parameter_t *ptr;
+  size_t len;
+} sprag_handler_sql_list_text_parameter_t;
 
 typedef struct {
-  bindings_tuple2_string_string_t *ptr;
-  size_t len;
-} bindings_list_tuple2_string_string_t;
+  bool is_err;
+  union {
+    sprag_handler_sql_text_rows_t ok;
+    sprag_handler_sql_text_error_t err;
+  } val;
+} sprag_handler_sql_result_text_rows_text_error_t;
 
 // The message's W3C trace context, for calls to which Sprag does not add it.
 typedef struct sprag_handler_context_trace_context_t {
@@ -878,6 +936,9 @@ extern bool sprag_handler_sql_execute(bindings_string_t *database, bindings_stri
 // Executes one statement and converts each value by its SQL type. The embedded engine follows PostgreSQL's rules for
 // types, column names and error codes, and refuses a statement for which it cannot. SQL Server has no arrays.
 extern bool sprag_handler_sql_query_typed(bindings_string_t *database, bindings_string_t *statement, sprag_handler_sql_list_typed_value_t *parameters, sprag_handler_sql_typed_rows_t *ret, sprag_handler_sql_sql_error_t *err);
+// Executes one statement with values in PostgreSQL's text format, for database drivers. The embedded engine accepts
+// the same statements as for `query-typed`. SQL Server refuses the call.
+extern bool sprag_handler_sql_query_text(bindings_string_t *database, bindings_string_t *statement, sprag_handler_sql_list_text_parameter_t *parameters, sprag_handler_sql_text_rows_t *ret, sprag_handler_sql_text_error_t *err);
 
 // Imported Functions from `sprag:handler/config@0.1.5`
 // Returns a string unchanged, and any other value as JSON.
