@@ -24,6 +24,7 @@ import { forgetReadNumbers, parseJson } from './json.js';
 import { responseOf } from './library-errors.js';
 import { attributeError } from './message-errors.js';
 import { enterSession } from './session.js';
+import { beginSqlScope, endSqlScope } from './sql-scope.js';
 
 // The SDK's JSON, for text that does not pass through it, such as the bodies of `fetch`.
 export { JsonNumber, parseJson };
@@ -63,6 +64,7 @@ export function handler(functions) {
           throw failed('no-handler', `${message.eventType} is a workflow's signal, which needs an endpoint with sessions`);
         }
         if (run === undefined) throw failed('no-handler', `this handler does not claim ${message.eventType}`);
+        beginSqlScope();
         const value = runtime.run(() => run(message));
         // An `async` one ends when its promise does.
         return typeof value?.then === 'function' ? value.then(succeed, fail) : successOf(value);
@@ -75,7 +77,7 @@ export function handler(functions) {
 
 /** @type {(error: unknown) => never} */
 function fail(error) {
-  throw failureOf(error);
+  throw failureOf(endSqlScope() ?? error);
 }
 
 /** @param {unknown} value */
@@ -128,6 +130,14 @@ export class Message {
   // The business payload, without its envelope.
   payload() {
     return this.#payload ?? this.body;
+  }
+
+  /**
+   * As a method, `reply` can be type-checked against the message's declared reply.
+   * @param {import('./index.js').Content} content
+   */
+  reply(content) {
+    return reply(content);
   }
 
   // The payload as text.
@@ -198,6 +208,8 @@ export function explicitSuccess(value) {
 }
 
 function successOf(value) {
+  const sqlFailure = endSqlScope();
+  if (sqlFailure) throw sqlFailure;
   if (value === undefined || value === null) return { tag: 'done' };
   if (value[ended] !== undefined) return value[ended];
   if (value instanceof Error) throw value;

@@ -18,10 +18,12 @@ export type Parameter = null | undefined | boolean | number | bigint | string | 
 
 /** `R` is your description of a row; it is not checked. A statement that fails throws an error with its `code`. */
 export interface Database {
-  /** All rows. */
+  /** All rows. Of several columns with the same name, a row has the last, and a warning is logged. */
   query<R = Row>(statement: string, parameters?: readonly Parameter[]): R[];
   /** The first row, if there is one. */
   one<R = Row>(statement: string, parameters?: readonly Parameter[]): R | undefined;
+  /** All rows, each as an array in the order of the columns. */
+  arrays<R = Column[]>(statement: string, parameters?: readonly Parameter[]): R[];
   /** The number of affected rows. */
   execute(statement: string, parameters?: readonly Parameter[]): number;
   /** The whole result, for drivers of query builders. */

@@ -10,30 +10,55 @@ import * as sql from 'sprag:handler/sql@0.1.5';
 
 import * as check from './arguments.js';
 import { JsonNumber } from './exact-json.js';
-import { answered } from './index.js';
+import { answered, log } from './index.js';
+import { currentSqlScope } from './sql-scope.js';
 import { Json, fromTyped, toTyped } from './sql-values.js';
 
 // The granted store of this name. Its values are the same on the embedded engine and on PostgreSQL.
 export function database(name) {
-  const run = (statement, parameters = []) => runTyped(name, statement, parameters);
+  const run = (statement, parameters) => {
+    const { columns, rows, affected } = runTyped(name, statement, parameters);
+    return { columns, rows: toObjects(columns, rows, fromTyped), affected: Number(affected) };
+  };
   return {
     run,
     query: (statement, parameters) => run(statement, parameters).rows,
     one: (statement, parameters) => run(statement, parameters).rows[0],
-    execute: (statement, parameters) => run(statement, parameters).affected,
+    arrays: (statement, parameters) => runTyped(name, statement, parameters).rows.map((row) => row.map(fromTyped)),
+    execute: (statement, parameters) => Number(runTyped(name, statement, parameters).affected),
   };
 }
 
 export const json = (value) => new Json(value);
 
-function runTyped(name, statement, parameters) {
+/**
+ * If the run also uses `pg`, its driver keeps a transaction's rollback from undoing this statement.
+ * @type {(hostFunction: Function, call: [string, string, unknown[]]) => any}
+ */
+function callHost(hostFunction, call) {
+  const driver = currentSqlScope()?.driver;
+  if (!driver) return answered('sql', () => hostFunction(...call));
+  // The driver may repeat the call after the caller has changed a byte array.
+  const copy = structuredClone(call);
+  return answered('sql', () => driver.queryNow(call[1], () => hostFunction(...copy)));
+}
+
+/** @type {(columns: string[], rows: any[][], convert: (value: any) => unknown) => Record<string, unknown>[]} */
+function toObjects(columns, rows, convert) {
+  const objects = rows.map((row) => Object.fromEntries(row.map((value, i) => [columns[i], convert(value)])));
+  if (objects.length > 0 && Object.keys(objects[0]).length < columns.length) {
+    const names = [...new Set(columns.filter((name, i) => columns.indexOf(name) < i))].join(', ');
+    log.warn(`a row keeps only the last of several columns named ${names}; rename them with AS, or use db.arrays`);
+  }
+  return objects;
+}
+
+function runTyped(name, statement, parameters = []) {
   if (!Array.isArray(parameters)) throw check.wrongType('parameters', 'an array', parameters);
   const values = Array.from(parameters, (value, index) => toTyped(`parameters[${index}]`, value));
   const call = [check.toText('database', name), check.toText('statement', statement), values];
   try {
-    const { columns, rows, affected } = answered('sql', () => sql.queryTyped(...call));
-    const toObject = (row) => Object.fromEntries(row.map((value, i) => [columns[i], fromTyped(value)]));
-    return { columns, rows: rows.map(toObject), affected: Number(affected) };
+    return callHost(sql.queryTyped, call);
   } catch (error) {
     if (error.cause?.tag !== 'failed') throw error;
     throw Object.assign(error, { code: error.cause.val.code, constraint: error.cause.val.constraint });
@@ -42,13 +67,13 @@ function runTyped(name, statement, parameters) {
 
 // An array with an object for each row.
 export function query(database, statement, parameters = []) {
-  const { columns, rows } = answered('sql', () => sql.query(...toArguments(database, statement, parameters)));
-  return rows.map((row) => Object.fromEntries(row.map((value, i) => [columns[i], fromValue(value)])));
+  const { columns, rows } = callHost(sql.query, toArguments(database, statement, parameters));
+  return toObjects(columns, rows, fromValue);
 }
 
 // Returns the number of affected rows.
 export function execute(database, statement, parameters = []) {
-  return Number(answered('sql', () => sql.execute(...toArguments(database, statement, parameters))));
+  return Number(callHost(sql.execute, toArguments(database, statement, parameters)));
 }
 
 function toArguments(database, statement, parameters) {

@@ -10,6 +10,7 @@ import { Failure, explicitSuccess, failed, failureOf, log, transient } from "./i
 import { forgetStepNumbers, toJson, toStateJson, trackStepNumbers } from "./json.js";
 import { findResponse } from "./library-errors.js";
 import { findUnreadableMessage } from "./message-errors.js";
+import { beginSqlScope, endSqlScope } from "./sql-scope.js";
 import { AWAITED, LOST, WaitNode } from "./workflow-attention.js";
 import { CancellationRelay } from "./workflow-cancellation.js";
 import { installCombinators } from "./workflow-combinators.js";
@@ -300,6 +301,7 @@ export class Execution {
     const code = this.report.find(id)?.definition.code;
     if (!code) throw new Error(`the host asked for step ${id}, which the workflow is not waiting for`);
     this.#step = {};
+    beginSqlScope();
     trackStepNumbers();
     hooks.isActive = false;
     const completion = complete(code, (late) => this.#createFollower(() => this.#endStepAfterJobs(late))(), key);
@@ -320,7 +322,7 @@ export class Execution {
 
   /** @type {(completion: Completion) => Variant} */
   #endStep(completion) {
-    const misuse = this.#step?.misuse;
+    const misuse = endSqlScope() ?? this.#step?.misuse;
     if ("error" in completion) completion = { error: classifyResponse(completion.error) };
     // Classifying an HTTP error needs the step's requests, so they are dropped afterwards.
     const result = stepResultOf(misuse ? { error: misuse } : completion);

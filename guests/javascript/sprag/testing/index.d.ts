@@ -5,13 +5,14 @@
  */
 
 import type { Failure, Metadata, PlainValue, PropertyValue, handler } from "../index.js";
+import type { BodyOf, Field, TypeOf } from "../message-types.js";
 import type { Parameter } from "../sql.js";
-import type { WorkflowProgress } from "../workflow.js";
+import type { CANCEL_WORKFLOW, WorkflowProgress } from "../workflow.js";
 
 export type Handler = ReturnType<typeof handler>;
 
 /** A fake host that runs a handler in the test's process. Its options are also properties that a test can change. */
-export class TestHost {
+export class TestHost<Messages = unknown> {
   /** Pass the module of the handler. */
   constructor(handler: Handler, options?: HostOptions);
   /** Committed state. */
@@ -25,7 +26,7 @@ export class TestHost {
    * or ends. The result has the effects of those steps, and is the function's failure if it failed. The function is
    * replayed after every step, and the promise rejects if a replay does not fit the journal.
    */
-  deliver(eventType: string, message?: Delivery): Promise<RunResult>;
+  deliver(...delivery: DeliveryArguments<Messages>): Promise<RunResult>;
   /**
    * Moves the clock forward and leaves it frozen. Expires keys, fires due timers, continues workflows whose sleeps,
    * timeouts or retries are due, and returns those runs.
@@ -44,6 +45,11 @@ export interface HostOptions {
   http?: (request: HttpRequest) => HttpResponse | Error | undefined;
   /** Returns rows, the number of changed rows, or the database's error. */
   sql?: (statement: Statement) => Record<string, Parameter>[] | number | SqlError;
+  /**
+   * The URL of a PostgreSQL database for `pg` and `sql`, in place of the stub. Each run or step is a transaction that
+   * commits if it succeeds. The project needs the package `pg`.
+   */
+  database?: string;
   /** The queues and topics that the handler may publish to. Default: any. */
   destinations?: string[];
   limits?: Partial<Record<"body" | "outgoing" | "outgoingBytes" | "httpRequests" | "httpBytes", number>>;
@@ -139,6 +145,17 @@ export interface SessionState {
   /** The session's keys, in byte order. */
   keys(): string[];
 }
+
+/** An event type and its message. `TestHost<Messages>` accepts only declared types, with their bodies. */
+export type DeliveryArguments<Messages> = unknown extends Messages
+  ? [eventType: string, message?: Delivery]
+  : | [eventType: typeof CANCEL_WORKFLOW, message?: Delivery]
+    | {
+        [Type in TypeOf<Messages>]: undefined extends BodyOf<Messages[Type]>
+          ? [eventType: Type, message?: TypedDelivery<Messages[Type]>]
+          : [eventType: Type, message: TypedDelivery<Messages[Type]>];
+      }[TypeOf<Messages>];
+export type TypedDelivery<Entry> = Omit<Delivery, "json" | "body"> & Field<"json", BodyOf<Entry>>;
 
 export interface Delivery {
   json?: unknown;

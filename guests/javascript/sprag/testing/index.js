@@ -2,16 +2,31 @@
 
 import { toBody, toDuration, toOptions } from "../arguments.js";
 import { toInputJson } from "../json.js";
+import { closeTransaction, commitTransaction } from "./database.js";
 import { DEFAULT_LIMITS, Run } from "./run.js";
 import { State, toProperties } from "./values.js";
 import { Workflows } from "./workflows.js";
 
 /** @import { Delivery, Handler, HostOptions, RunResult, TestWorkflow, Timer } from "./index.js" */
 
-const HOST_OPTIONS = ["config", "now", "http", "sql", "destinations", "limits", "endpoint", "call", "crashSteps"];
+const HOST_OPTIONS = [
+  "config",
+  "now",
+  "http",
+  "sql",
+  "database",
+  "destinations",
+  "limits",
+  "endpoint",
+  "call",
+  "crashSteps",
+];
 const MESSAGE_FIELDS = ["messageId", "eventId", "sessionId", "correlationId", "contentType", "subject", "replyTo"];
 const CONTEXT_FIELDS = ["attempt", "deliveryCount", "metadata", "replyToSessionId"];
 const DELIVERY_KEYS = ["json", "body", "properties", ...CONTEXT_FIELDS, ...MESSAGE_FIELDS];
+
+/** @type {Promise<unknown>} Hosts with a database take turns, because a wait for a lock would block all of them. */
+let previousWithDatabase = Promise.resolve();
 
 export class TestHost {
   state = new State();
@@ -80,8 +95,12 @@ export class TestHost {
    * @type {(task: () => Promise<RunResult>) => Promise<RunResult>}
    */
   #enqueue(task) {
-    const result = this.#previous.then(task);
+    const { database } = /** @type {HostOptions} */ (this);
+    const result = database
+      ? Promise.all([this.#previous, previousWithDatabase]).then(task).finally(closeTransaction)
+      : this.#previous.then(task);
     this.#previous = Promise.allSettled([result]);
+    if (database) previousWithDatabase = this.#previous;
     return result;
   }
 
@@ -138,6 +157,7 @@ export class TestHost {
 
   /** @param {Run} run */
   #commit(run) {
+    commitTransaction(run);
     for (const [key, value] of run.writes) {
       if (value) this.state.set(key, value);
       else this.state.delete(key);

@@ -3,6 +3,7 @@
 import { register } from "node:module";
 import { format } from "node:util";
 
+import { testConnections } from "./database.js";
 import { fetchClient } from "./http.js";
 import { imports } from "./imports.js";
 import { isolateRuns } from "./network.js";
@@ -27,6 +28,13 @@ Reflect.set(globalThis, Symbol.for("sprag.runtime"), {
   format,
   resolvesOneSdk: true,
   scheduler,
+  eventLoop: {
+    afterJobs: setImmediate,
+    hasTimers: () => process.getActiveResourcesInfo().some((type) => type === "Timeout" || type === "Immediate"),
+    awaitsResponse: () => false,
+  },
+  testConnections,
+  findRun: () => Run.active() ?? {},
   sessionId: () => Run.current().message.sessionId,
   run: (/** @type {() => unknown} */ run) => run(),
   classifyHttpError: (/** @type {unknown} */ error) => fetchClient(Run.current()).classify(error),

@@ -1,7 +1,9 @@
-// The fake of the `sql` interface. It calls the test's stub.
+// The fake of the `sql` interface. It uses the test's database, or calls its stub.
 
 import { toInputJson } from "../json.js";
 import { fromTyped, toTyped } from "../sql-values.js";
+import { scalarFromDatabase, toDatabase, typedFromDatabase } from "./database-values.js";
+import { queryInRun, textError } from "./database.js";
 import { Run } from "./run.js";
 import { fromVariant, hostError, toVariant } from "./values.js";
 
@@ -34,12 +36,42 @@ function callStub([database, text, values], decode, encode) {
   return result;
 }
 
-export const query = (/** @type {SqlArguments} */ ...call) =>
-  callStub(
-    call,
-    (value) => fromVariant(value, 1000n),
-    (name, value) => toVariant(name, value, 1000n),
-  );
+/**
+ * @param {SqlArguments} call
+ * @param {(value: Variant) => any} decode
+ * @param {typeof typedFromDatabase} encode
+ */
+function callDatabase([database, text, values], decode, encode) {
+  const run = Run.current();
+  try {
+    const { columns, rows, affected } = queryInRun(run, text, values.map(toDatabase));
+    run.statements.push({ database, text, parameters: values.map(decode) });
+    const encoded = rows.map((row) => row.map((value, index) => encode(columns[index].typeOid, value)));
+    return { columns: columns.map(({ name }) => name), rows: encoded, affected };
+  } catch (/** @type {any} */ error) {
+    throw error.payload ? hostError(error.payload.error.tag, error.payload.error.val) : error;
+  }
+}
+
+export function query(/** @type {SqlArguments} */ ...call) {
+  const decode = (/** @type {Variant} */ value) => fromVariant(value, 1000n);
+  if (Run.current().options.database) return callDatabase(call, decode, scalarFromDatabase);
+  return callStub(call, decode, (name, value) => toVariant(name, value, 1000n));
+}
+
 export const execute = (/** @type {SqlArguments} */ ...call) => query(...call).affected;
-export const queryTyped = (/** @type {SqlArguments} */ ...call) =>
-  callStub(call, fromTyped, (name, value) => toTyped(name, value, toInputJson));
+
+export function queryTyped(/** @type {SqlArguments} */ ...call) {
+  if (Run.current().options.database) return callDatabase(call, fromTyped, typedFromDatabase);
+  return callStub(call, fromTyped, (name, value) => toTyped(name, value, toInputJson));
+}
+
+/** @type {(database: string, text: string, values: import("../pg/host.js").Parameter[]) => object} */
+export function queryText(database, text, values) {
+  const run = Run.current();
+  if (!run.options.database) run.failTest(textError("refused", "pg needs the test host's `database` option"));
+  const parameters = values.map(({ value }) => value ?? null);
+  const result = queryInRun(run, text, parameters);
+  run.statements.push({ database, text, parameters });
+  return result;
+}

@@ -1,9 +1,35 @@
-// Keeps a second instance of the SDK out of a bundle.
+// Resolves imports of the SDK, including those of its `pg` driver, and keeps a second instance out of a bundle.
 
-import { realpathSync } from "node:fs";
-import { basename, dirname } from "node:path";
+import { existsSync, readFileSync, readdirSync, realpathSync } from "node:fs";
+import { basename, dirname, join } from "node:path";
+import { fileURLToPath } from "node:url";
 
-import { isSdkDirectory, parseSdkImport, sdkFile } from "./resolution.mjs";
+import { isSdkDirectory, parseSdkImport, pgPlugin, sdkFile } from "./resolution.mjs";
+
+/** @type {(directory: string) => boolean} Whether the world of the project around this directory imports SQL. */
+function importsSql(directory) {
+  const wit = join(directory, "wit");
+  if (!existsSync(wit)) return dirname(directory) !== directory && importsSql(dirname(directory));
+  const files = readdirSync(wit).filter((name) => name.endsWith(".wit"));
+  const pattern = /^[^/\n]*\bsprag:handler\/sql\b/m;
+  return files.some((name) => pattern.test(readFileSync(join(wit, name), "utf8")));
+}
+
+/**
+ * A handler may import `pg` without using it, so the build continues if there can be no driver.
+ * @type {(sdk: string | undefined, directory: string) => string[]}
+ */
+function findPgModules(sdk, directory) {
+  if (!sdk || !existsSync(join(sdk, "pg/index.js"))) {
+    console.error("warning: pg cannot connect with this copy of the SDK; run `sprag build --update-sdk`");
+    return [];
+  }
+  if (!importsSql(directory)) {
+    console.error("warning: pg cannot connect unless wit/world.wit has `import sprag:handler/sql@0.1.5;`");
+    return [];
+  }
+  return [join(sdk, "pg/index.js"), fileURLToPath(new URL("./pg-event-loop.mjs", import.meta.url))];
+}
 
 /**
  * Resolves every import of an SDK in this directory. If it is empty, the first copy that is imported by path is used.
@@ -11,9 +37,12 @@ import { isSdkDirectory, parseSdkImport, sdkFile } from "./resolution.mjs";
  */
 export function sdkPlugin(directory) {
   let sdk = directory ? realpathSync(directory) : undefined;
+  /** @type {string[] | undefined} */
+  let pgModules;
   return {
     name: "one-sdk",
     setup(/** @type {any} */ build) {
+      pgPlugin(() => (pgModules ??= findPgModules(sdk, build.initialOptions.absWorkingDir))).setup(build);
       build.onResolve({ filter: /sprag/ }, (/** @type {any} */ { path, resolveDir }) => {
         const imported = parseSdkImport(path, resolveDir);
         sdk ??= imported?.copy;

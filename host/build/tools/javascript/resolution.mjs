@@ -111,6 +111,44 @@ export function sdkFile(sdk, module) {
   return [path, `${path}.js`, join(path, "index.js")].find(isFile) ?? path;
 }
 
+const PG_FILES =
+  /\/node_modules\/(pg-pool\/index|pgpass\/lib\/index|pg\/lib\/(index|client|connection|sasl|(crypto|native)\/.*))\.js$/;
+
+/** @type {(path: string) => string} */
+function adaptPgFile(path) {
+  /** @type {(name: string, argument: string) => string} */
+  const exported = (name, argument) => `\n;module.exports = require("sprag-pg").${name}(${argument});`;
+  if (path.endsWith("/pg-pool/index.js")) return readFileSync(path, "utf8") + exported("adaptPool", "module.exports");
+  if (path.endsWith("/lib/client.js")) return readFileSync(path, "utf8") + exported("adaptClient", "module.exports");
+  if (path.endsWith("/pg/lib/index.js")) return readFileSync(path, "utf8") + exported("addWarmUp", "module.exports");
+  if (path.endsWith("/connection.js")) return exported("createConnectionClass", 'require("pg-protocol").DatabaseError');
+  if (path.includes("/pg/lib/native/")) return failingModule("MODULE_NOT_FOUND", "handlers have no pg-native").contents;
+  // The remaining files authenticate a connection.
+  return "module.exports = {};";
+}
+
+/**
+ * Makes the `pg` package use the run's transaction. `findModules` returns the SDK's driver and any modules to evaluate
+ * before it, or nothing to leave the package unchanged.
+ * @type {(findModules: () => string[]) => { name: string, setup(build: any): void }}
+ */
+export const pgPlugin = (findModules) => ({
+  name: "pg",
+  setup(build) {
+    build.onLoad({ filter: PG_FILES, namespace: "file" }, (/** @type {{ path: string }} */ { path }) =>
+      findModules().length > 0 ? { contents: adaptPgFile(path) } : undefined,
+    );
+    // In a unit test, Node.js loads the SDK, and only an ES module can import it.
+    build.onResolve({ filter: /^sprag-pg$/ }, () => ({ path: "driver", namespace: "sprag-pg" }));
+    build.onLoad({ filter: /^/, namespace: "sprag-pg" }, () => {
+      const [driver, ...others] = findModules().map((path) => JSON.stringify(path));
+      const imports = others.map((path) => `import ${path};`).join("");
+      const contents = `${imports} export { adaptClient, adaptPool, addWarmUp, createConnectionClass } from ${driver};`;
+      return { contents, resolveDir: "/" };
+    });
+  },
+});
+
 export const resolutionPlugin = {
   name: "resolution",
   /** @param {any} build */

@@ -33,6 +33,9 @@ let isTurnQueued = false;
 let lastId = 0;
 const latestId = new Uint32Array(new ArrayBuffer(4));
 
+// For pg-event-loop.mjs.
+Reflect.get(globalThis, Symbol.for("sprag.runtime")).awaitsResponse = () => waiters.size > 0;
+
 function queueTurn() {
   if (!isTurnQueued) queueTask(takeTurn);
   isTurnQueued = true;

@@ -1,0 +1,164 @@
+// Maps the transactions of several connections to the run's single stack of savepoints.
+//
+// Each savepoint starts a segment, which has consecutive statements of one transaction and then any statements that
+// count as committed. A rollback also undoes the later statements of other connections, so it repeats them.
+
+import { failed } from "../index.js";
+import { errorFields, queryText } from "./host.js";
+import { NO_SETTINGS, Settings } from "./settings.js";
+
+/** @import { Values } from "./settings.js" */
+/** @import { Statement } from "./statement.js" */
+
+/**
+ * @typedef {{ result?: any, error?: unknown }} Outcome
+ *
+ * @typedef {object} Entry
+ * @property {Transaction | undefined} owner
+ * @property {Statement} statement
+ * @property {{ call(): unknown, seen: string, before: Values, after: Values }} [redo] Absent if no other transaction
+ *   can undo the statement.
+ *
+ * @typedef {object} Segment
+ * @property {number} id Increases along the stack.
+ * @property {Transaction | undefined} owner Undefined after its rollback.
+ * @property {Values} settings Those at its start.
+ * @property {Entry[]} entries
+ */
+
+export class Transaction {
+  isOpen = true;
+  isFailed = false;
+  isReadOnly = false;
+  settings = NO_SETTINGS;
+  /** @type {{ name: string, position: number, settings: Values, isReadOnly: boolean }[]} */
+  savepoints = [];
+}
+
+/** @type {(call: () => unknown) => Outcome} */
+function attempt(call) {
+  try {
+    return { result: call() };
+  } catch (error) {
+    return { error };
+  }
+}
+
+/** @type {(outcome: Outcome) => string} */
+function fingerprint({ result, error }) {
+  if (error) return errorFields(error)?.message ?? String(error);
+  return JSON.stringify(result, (_, value) => (typeof value === "bigint" ? String(value) : value));
+}
+
+/** @type {(segment: Segment) => boolean} */
+const isShared = ({ owner, entries }) => entries.length > 0 && entries[entries.length - 1].owner !== owner;
+
+/** @type {(segment: Segment) => boolean} */
+const hasOwnWrite = ({ owner, entries }) => entries.some((entry) => entry.owner === owner && entry.statement.mayWrite);
+
+/**
+ * Whether a transaction's statements at this position can belong to the segment, because no rollback separates them.
+ * @type {(segment: Segment | undefined, owner: Transaction, position: number) => boolean}
+ */
+function canExtend(segment, owner, position) {
+  if (segment?.owner !== owner || isShared(segment)) return false;
+  return !owner.savepoints.some((savepoint) => savepoint.position > segment.id && savepoint.position <= position);
+}
+
+/** If a method throws, the database no longer matches the journal, and the run must fail. */
+export class Journal {
+  /** The id of the next segment. */
+  position = 0;
+  /** @type {Segment[]} */
+  #segments = [];
+  #settings = new Settings();
+
+  get isEmpty() {
+    return this.#segments.length === 0;
+  }
+
+  /** @param {Transaction} owner */
+  hasWrites(owner) {
+    return this.#segments.some((segment) => segment.owner === owner && hasOwnWrite(segment));
+  }
+
+  /** @type {(owner: Transaction | undefined, statement: Statement, call: () => unknown, names: string[]) => Outcome} */
+  execute(owner, statement, call, settingNames) {
+    const settings = this.#settings;
+    const before = owner?.settings ?? NO_SETTINGS;
+    if (owner && !canExtend(this.#segments.at(-1), owner, this.position)) this.#open(this.position++, owner);
+    settings.apply(before);
+    if (settingNames.length > 0) {
+      const saved = attempt(() => settings.saveOriginals(settingNames));
+      if (saved.error) return saved;
+    }
+    const outcome = attempt(call);
+    if (settingNames.length > 0 && !outcome.error) settings.readChanges(settingNames);
+    if (owner) owner.settings = settings.applied;
+    if (this.isEmpty) return outcome;
+    const isExposed = this.#segments.some((segment) => segment.owner !== owner && segment.owner?.isOpen);
+    const redo = isExposed ? { call, seen: fingerprint(outcome), before, after: settings.applied } : undefined;
+    this.#segments.at(-1)?.entries.push({ owner, statement, redo });
+    return outcome;
+  }
+
+  /**
+   * Undoes the transaction's statements from this position on.
+   * @type {(owner: Transaction, position: number) => void}
+   */
+  rollBack(owner, position) {
+    const undone = this.#segments.filter((segment) => segment.owner === owner && segment.id >= position);
+    if (undone.length === 0) return;
+    const affected = this.#segments.slice(this.#segments.indexOf(undone[0]));
+    const affectsOthers = affected.some((segment) => segment.owner !== owner || isShared(segment));
+    // A repeated statement may give another result, so repeat as few as possible.
+    const target = affectsOthers ? undone.find(hasOwnWrite) : undone[0];
+    for (const segment of undone) {
+      segment.entries = segment.entries.filter((entry) => entry.owner !== owner);
+      segment.owner = undefined;
+    }
+    if (!target) return;
+    queryText(`ROLLBACK TO SAVEPOINT sprag_driver_${target.id}`);
+    this.#settings.applied = target.settings;
+    for (const segment of affected.slice(affected.indexOf(target))) {
+      if (segment !== target) queryText(`SAVEPOINT sprag_driver_${segment.id}`);
+      segment.settings = this.#settings.applied;
+      for (const entry of segment.entries) this.#repeat(entry);
+    }
+  }
+
+  /** Releases the savepoints at the top of the stack that no rollback needs any more. */
+  compact() {
+    const segments = this.#segments;
+    let released;
+    while (segments.length > 0) {
+      const top = segments[segments.length - 1];
+      const previous = segments.at(-2);
+      if (top.owner?.isOpen && !canExtend(previous, top.owner, top.id)) break;
+      if (previous) top.entries.forEach((entry) => previous.entries.push(entry));
+      released = segments.pop();
+    }
+    if (released) queryText(`RELEASE SAVEPOINT sprag_driver_${released.id}`);
+  }
+
+  /** @type {(id: number, owner: Transaction) => void} */
+  #open(id, owner) {
+    queryText(`SAVEPOINT sprag_driver_${id}`);
+    this.#segments.push({ id, owner, settings: this.#settings.applied, entries: [] });
+  }
+
+  /** @param {Entry} entry */
+  #repeat({ statement, redo }) {
+    if (!redo) throw new Error("the pg driver cannot repeat a statement that a rollback has undone");
+    this.#settings.apply(redo.before);
+    if (fingerprint(attempt(redo.call)) !== redo.seen) {
+      throw failed(
+        "sql-overlap",
+        `a statement (${statement.command} on ${statement.effects.tables[0] ?? "no table"}) ran while another ` +
+          "connection's transaction was open, and gives a different result after that transaction's rollback; " +
+          "move it before or after the transaction, or run it on the transaction's connection",
+      );
+    }
+    this.#settings.applied = redo.after;
+  }
+}

@@ -1,0 +1,11 @@
+// Shows the SDK's `pg` driver whether a run has stalled. The SDK's pg/turns.js documents these functions.
+
+import { engine, queueTask } from "./event-loop.mjs";
+
+const runtime = Reflect.get(globalThis, Symbol.for("sprag.runtime"));
+
+runtime.eventLoop = {
+  afterJobs: queueTask,
+  hasTimers: engine.hasTimers,
+  awaitsResponse: () => runtime.awaitsResponse?.() ?? false,
+};
