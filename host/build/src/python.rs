@@ -6,18 +6,21 @@
 mod extensions;
 mod packages;
 mod startup;
+mod unavailable;
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sprag_runtime::{Folder, HandlerConfig, Limits, Runtime, RuntimeConfig};
 
 use self::extensions::{Extensions, NativeModule};
 use self::packages::{Requirements, TIME_ZONES};
+use self::unavailable::UnavailablePackages;
 use crate::component::{self, Compiled, Wit};
 use crate::error::Doing;
 use crate::files::{self, read_binary};
@@ -29,20 +32,26 @@ use crate::toolbox::run;
 use crate::{Error, Progress, Project, Report, Toolbox, embedded, sdk_use};
 
 const IMPORT_TIME: Duration = Duration::from_secs(300);
-const BUNDLER: [embedded::File; 14] = [
+const BUNDLER: [embedded::File; 20] = [
     // The file overlay comes first, because some standard modules keep their own reference to `open`.
     ("_sprag_start.py", "import _sprag_files\nfrom _sprag_main import WitWorld\n"),
-    ("_sprag_main.py", include_str!("../tools/python/_sprag_main.py")),
-    ("_sprag_files.py", include_str!("../tools/python/_sprag_files.py")),
     ("_sprag_bundle.py", include_str!("../tools/python/_sprag_bundle.py")),
+    ("_sprag_bytecode.py", include_str!("../tools/python/_sprag_bytecode.py")),
+    ("_sprag_environment.py", include_str!("../tools/python/_sprag_environment.py")),
     ("_sprag_extensions.py", include_str!("../tools/python/_sprag_extensions.py")),
+    ("_sprag_files.py", include_str!("../tools/python/_sprag_files.py")),
     ("_sprag_freeze.py", include_str!("../tools/python/_sprag_freeze.py")),
     ("_sprag_hashes.py", include_str!("../tools/python/_sprag_hashes.py")),
+    ("_sprag_libraries.py", include_str!("../tools/python/_sprag_libraries.py")),
+    ("_sprag_listed.py", include_str!("../tools/python/_sprag_listed.py")),
+    ("_sprag_main.py", include_str!("../tools/python/_sprag_main.py")),
     ("_sprag_network.py", include_str!("../tools/python/_sprag_network.py")),
     ("_sprag_packages.py", include_str!("../tools/python/_sprag_packages.py")),
+    ("_sprag_placeholders.py", include_str!("../tools/python/_sprag_placeholders.py")),
     ("_sprag_set_copies.py", include_str!("../tools/python/_sprag_set_copies.py")),
     ("_sprag_slots.py", include_str!("../tools/python/_sprag_slots.py")),
     ("_sprag_stdlib.py", include_str!("../tools/python/_sprag_stdlib.py")),
+    ("_sprag_survey.py", include_str!("../tools/python/_sprag_survey.py")),
     ("_sprag_top_level.py", include_str!("../tools/python/_sprag_top_level.py")),
     ("_sprag_unavailable.py", include_str!("../tools/python/_sprag_unavailable.py")),
 ];
@@ -90,12 +99,14 @@ impl Componentizer {
             return Ok(Compiled { component: read_binary(&scratch.path().join("component.wasm"))?, files_read });
         }
 
+        let mut unavailable = UnavailablePackages::listed_by(project)?;
         let declared = Requirements::declared_by(project)?;
         let packages = declared.install(project, &tools, toolbox, report)?;
         files_read.extend(declared.files);
         fs::create_dir(&empty).doing(|| format!("creating {}", empty.display()))?;
         let installed = installed.unwrap_or_else(|| empty.clone());
-        let mut extensions = Extensions::find(project, toolbox, [&sources, &packages, &installed])?;
+        let mut extensions = Extensions::find(project, toolbox, [&sources, &packages, &installed], &unavailable)?;
+        let mut pass = Pass::Import;
         let mut needs_hashes = false;
         loop {
             let key = digest((self.version() + &wit.fingerprint + &extensions.fingerprint()).as_bytes());
@@ -114,40 +125,69 @@ impl Componentizer {
             });
             let interpreter = read_binary(&interpreter.map_err(without_backtrace)?.join("component.wasm"))?;
 
-            report(Progress::Step(&step));
-            let generators = extensions.with_generators();
-            let request = json!({ "entry": module, "native_generators": generators, "needs_hashes": needs_hashes });
+            if pass == Pass::Import {
+                report(Progress::Step(&step));
+            }
+            let placeholders = unavailable.names();
+            let request = json!({
+                "entry": module,
+                "pass": pass,
+                "native_generators": extensions.with_generators(),
+                "needs_hashes": needs_hashes,
+                "unavailable": placeholders,
+            });
             files::write(&build.join("request.json"), &request.to_string())?;
             files::write(&build.join("report.json"), "{}")?;
-            let mounts = [("/0", &sources), ("/1", &packages), ("/2", &installed), ("/build", &build)];
-            let mount = |(guest, path): (&str, &PathBuf)| Folder {
-                path: path.clone(),
-                guest: guest.to_owned(),
-                write: guest == "/build",
-            };
-            let config = HandlerConfig {
-                folders: mounts.map(mount).into(),
-                limits: Limits { time: IMPORT_TIME, memory: usize::MAX, ..Limits::default() },
-                ..HandlerConfig::named(name.as_str())
-            };
-            let component = import_handler(&interpreter, config, &build, toolbox);
+            let component = import_handler(name, &interpreter, [&sources, &packages, &installed, &build], toolbox);
             let found: ImportReport = serde_json::from_slice(&read_binary(&build.join("report.json"))?)
                 .map_err(|error| Error::Step { step: step.clone(), output: format!("its import report: {error}") })?;
             needs_hashes |= found.needs_hashes;
-            if extensions.compile(found.missing, &tools, report)?
-                || (component.is_ok() && extensions.remove_unused(&found.loaded))
-                || found.needs_hashes
-            {
+            let has_new_extension = extensions.compile(found.missing, &mut unavailable, &tools, report)?;
+            // The other errors may follow from the lack of that extension.
+            if has_new_extension || found.needs_hashes {
+                continue;
+            }
+            for (package, reason) in found.unimportable {
+                unavailable.add(package, reason);
+            }
+            let lacks_variables = pass == Pass::Import && component.is_err() && found.environment_read.is_some();
+            if lacks_variables || unavailable.names() != placeholders {
+                pass = Pass::Survey;
+                continue;
+            }
+            unavailable.check(project)?;
+            if pass != Pass::Defer && component.is_ok() && extensions.remove_unused(&found.loaded) {
                 continue;
             }
             extensions.remember()?;
-            let component = component.map_err(|output| without_backtrace(Error::Step { step, output }))?;
+            let failed = |output| without_backtrace(Error::Step { step: step.clone(), output });
+            let mut component = component.map_err(failed)?;
             for warning in found.warnings {
                 report(Progress::Warning(&format!("{name}: {warning}")));
             }
+            if let Some(read) = &found.environment_read {
+                report(Progress::Step(&format!("{name}: {read}, so top-level code runs when the handler is loaded")));
+            }
+            if pass == Pass::Survey || found.environment_read.is_some() {
+                pass = Pass::Defer;
+                continue;
+            }
+            sprag_runtime::mark_initialization(&mut component, pass == Pass::Defer);
             return Ok(Compiled { component, files_read });
         }
     }
+}
+
+/// One run of the interpreter. Each starts from the prepared memory, and most builds need only the first.
+#[derive(Clone, Copy, PartialEq, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum Pass {
+    /// Runs top-level code. Its memory is the component's, unless that code reads the environment.
+    Import,
+    /// Runs top-level code past its errors, to find everything that it needs.
+    Survey,
+    /// Saves the files and bytecode that the earlier passes found, and leaves top-level code for the load.
+    Defer,
 }
 
 /// What `_sprag_main.py` found while it imported the handler, whether or not the import succeeded.
@@ -160,6 +200,10 @@ struct ImportReport {
     loaded: Vec<String>,
     /// A package or a dynamic import has loaded `sprag.workflow`, too late for repeatable hashes to be installed.
     needs_hashes: bool,
+    /// The packages that reject the platform or need a system library, each with its error.
+    unimportable: BTreeMap<String, String>,
+    /// One place where top-level code depends on a variable.
+    environment_read: Option<String>,
 }
 
 /// The command that writes `component.wasm` into `out`.
@@ -178,29 +222,21 @@ fn componentize(tools: &Path, wit: &Wit, python_path: &[&PathBuf], module: &str,
     command
 }
 
-fn import_handler(
-    interpreter: &[u8],
-    config: HandlerConfig,
-    build: &Path,
-    toolbox: &Toolbox,
-) -> Result<Vec<u8>, String> {
+fn import_handler(name: &str, interpreter: &[u8], mounts: [&Path; 4], toolbox: &Toolbox) -> Result<Vec<u8>, String> {
+    let mount = |(guest, path): (&str, &Path)| Folder {
+        path: path.to_owned(),
+        guest: guest.to_owned(),
+        write: guest == "/build",
+    };
+    let config = HandlerConfig {
+        folders: ["/0", "/1", "/2", "/build"].into_iter().zip(mounts).map(mount).collect(),
+        limits: Limits { time: IMPORT_TIME, memory: usize::MAX, ..Limits::default() },
+        ..HandlerConfig::named(name)
+    };
     // This is the host's cache, and the finished handler has the same code, so the host need not compile it again.
     let cache_dir = sprag_runtime::default_cache_dir();
     let runtime = Runtime::new(RuntimeConfig { cache_dir, max_instances: 4, max_kept: 0, ..RuntimeConfig::default() });
-    let edit = |memory: &mut [u8]| make_immortal(memory, &build.join("immortal.bin"));
-    runtime.map_err(|error| error.to_string())?.preinitialize(interpreter, config, edit, || toolbox.is_over())
-}
-
-/// Makes the objects that `_sprag_freeze.py` listed immortal (PEP 683), which Python code cannot do.
-fn make_immortal(memory: &mut [u8], list: &Path) -> Result<(), String> {
-    /// `_Py_IMMORTAL_INITIAL_REFCNT` of a 32-bit CPython 3.14. The count is an object's first field.
-    const IMMORTAL: u32 = 5 << 28;
-    for address in read_binary(list).map_err(|error| error.to_string())?.as_chunks().0 {
-        let object = memory.get_mut(u32::from_le_bytes(*address) as usize..).and_then(<[u8]>::first_chunk_mut);
-        let count = object.ok_or("the interpreter listed an object outside its memory")?;
-        *count = u32::from_le_bytes(*count).max(IMMORTAL).to_le_bytes();
-    }
-    Ok(())
+    runtime.map_err(|error| error.to_string())?.preinitialize(interpreter, config, || toolbox.is_over())
 }
 
 /// Keeps the handler's own traceback. componentize-py wraps it in its own, repeats it, and adds a native backtrace.

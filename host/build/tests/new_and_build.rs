@@ -210,16 +210,29 @@ fn typescript_dependencies_are_installed_and_count_as_inputs() {
 }
 
 #[test]
-fn a_python_package_that_needs_native_code_is_named() {
+fn one_build_names_all_python_packages_that_need_native_code() {
     let parent = tempfile::tempdir().unwrap();
     let folder = new(parent.path(), "native", Language::Python, sample_imports(Language::Python)).unwrap();
-    let package = folder.join(".venv/lib/python3.11/site-packages/fake");
-    fs::create_dir_all(&package).unwrap();
-    fs::write(package.join("__init__.py"), "from ._core import run").unwrap();
-    fs::write(package.join("_core.cpython-311-x86_64-linux-gnu.so"), "").unwrap();
-    append(&folder.join("handler.py"), "import fake");
+    for (name, source) in [
+        ("first", "from ._core import run"),
+        ("second", "raise ImportError('libsecond was not found')"),
+        ("listed", "from ._core import run"),
+        ("optional", "try:\n    from ._core import run\nexcept ImportError:\n    run = print"),
+    ] {
+        let package = folder.join(".venv/lib/python3.11/site-packages").join(name);
+        fs::create_dir_all(&package).unwrap();
+        fs::write(package.join("__init__.py"), source).unwrap();
+        let metadata = package.with_file_name(format!("{name}-1.0.dist-info"));
+        fs::create_dir(&metadata).unwrap();
+        fs::write(metadata.join("RECORD"), format!("{name}/__init__.py,,")).unwrap();
+        fs::write(package.join("_core.cpython-311-x86_64-linux-gnu.so"), "").unwrap();
+    }
+    fs::write(folder.join("pyproject.toml"), "[tool.sprag]\nunavailable-packages = ['listed']").unwrap();
+    append(&folder.join("handler.py"), "import os, optional, listed, first\nos.environ['KEY']\nimport second");
     let error = build_one(&folder).unwrap_err().to_string();
-    assert!(error.contains("the package fake needs native code") && !error.contains("_sprag_"), "{error}");
+    assert!(error.contains("first: it needs native code (first._core)"), "{error}");
+    assert!(error.contains("second: ImportError: libsecond was not found"), "{error}");
+    assert!(error.contains(r#"unavailable-packages = ["first", "listed", "second"]"#), "{error}");
 }
 
 #[test]

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use self::source::Distribution;
+use super::unavailable::UnavailablePackages;
 use crate::error::Doing;
 use crate::files::{read_binary, replace};
 use crate::project::digest;
@@ -33,6 +34,12 @@ pub(super) struct NativeModule {
     is_required: bool,
 }
 
+impl NativeModule {
+    fn package(&self) -> &str {
+        self.module.split('.').next().unwrap_or_default()
+    }
+}
+
 pub(super) struct Extensions<'a> {
     project: &'a Project,
     toolbox: &'a Toolbox,
@@ -47,7 +54,12 @@ pub(super) struct Extensions<'a> {
 
 impl<'a> Extensions<'a> {
     /// Starts with the modules that packages ship, and with those that the project's last build needed.
-    pub(super) fn find(project: &'a Project, toolbox: &'a Toolbox, roots: [&'a Path; 3]) -> Result<Self, Error> {
+    pub(super) fn find(
+        project: &'a Project,
+        toolbox: &'a Toolbox,
+        roots: [&'a Path; 3],
+        unavailable: &UnavailablePackages,
+    ) -> Result<Self, Error> {
         let mut linked = BTreeMap::new();
         for root in roots.iter().rev() {
             find_shipped(root, "", &mut linked)?;
@@ -58,6 +70,7 @@ impl<'a> Extensions<'a> {
             fs::read(extensions.list_file()).ok().and_then(|list| serde_json::from_slice(&list).ok());
         for native in list.unwrap_or_default() {
             if let Ok(Some(distribution)) = extensions.distribution_of(&native)
+                && !unavailable.contains(native.package())
                 && toolbox.has(&cargo::cache_name(&distribution, &native.module))
                 && !extensions.linked.contains_key(&native.module)
             {
@@ -90,29 +103,28 @@ impl<'a> Extensions<'a> {
     }
 
     /// Compiles the modules that an import has missed. Returns whether there is a new one to try the import with.
+    /// Adds the required packages that cannot be compiled to `unavailable`.
     pub(super) fn compile(
         &mut self,
         mut missing: Vec<NativeModule>,
+        unavailable: &mut UnavailablePackages,
         tools: &Path,
         report: Report<'_>,
     ) -> Result<bool, Error> {
         let count = self.linked.len();
         missing.sort_by_key(|native| !native.is_required);
         for native in missing {
-            if !self.attempted.insert(native.module.clone()) {
+            let package = native.package().to_owned();
+            if unavailable.contains(&package) || self.linked.contains_key(&native.module) {
                 continue;
             }
-            let package = native.module.split('.').next().unwrap_or_default();
-            let Some(distribution) = self.distribution_of(&native)? else {
-                if !native.is_required {
-                    continue;
+            let is_first_attempt = self.attempted.insert(native.module.clone());
+            let distribution = if is_first_attempt { self.distribution_of(&native)? } else { None };
+            let Some(distribution) = distribution else {
+                if native.is_required {
+                    unavailable.add(package, format!("it needs native code ({})", native.module));
                 }
-                return Err(Error::Unsupported(format!(
-                    "{}: the package {package} needs native code ({}), and Sprag compiles only extensions that are \
-                     written in Rust with PyO3. Use a pure Python package instead, or a wheel that is built for WASI \
-                     (with a `*{SUFFIX}` file).",
-                    self.project.name, native.module
-                )));
+                continue;
             };
             let binary = cargo::cached(self.toolbox, &distribution, &native.module, |output| {
                 let name = &self.project.name;
@@ -133,6 +145,10 @@ impl<'a> Extensions<'a> {
             });
             match binary.map_err(|error| with_alternative(error, &distribution)) {
                 Ok(binary) => self.add(native, binary),
+                Err(error @ Error::Step { .. }) if native.is_required && !self.toolbox.is_over() => {
+                    report(Progress::Warning(&format!("{}: {error}", self.project.name)));
+                    unavailable.add(package, format!("its native code ({}) does not compile", native.module));
+                }
                 Err(error) if native.is_required || self.toolbox.is_over() => return Err(error),
                 Err(error) => report(Progress::Warning(&format!(
                     "{}: code that imports {package} at run time will fail: {error}",

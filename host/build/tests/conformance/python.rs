@@ -1,4 +1,4 @@
-//! What a Python handler's top-level code leaves in the snapshot, and extension modules.
+//! What a Python handler's top-level code leaves in the snapshot, its environment, and extension modules.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -28,6 +28,7 @@ fn project(parent: &Path, source: &str) -> PathBuf {
 struct Outcome {
     warnings: Vec<String>,
     steps: Vec<String>,
+    component: Vec<u8>,
     /// The results of two messages.
     runs: [Vec<Json>; 2],
 }
@@ -40,17 +41,53 @@ fn build_and_run(directory: &Path) -> Outcome {
         Progress::Detail(_) => {}
     };
     let built = build(&[directory.to_owned()], None, &toolbox(), &mut report).unwrap_or_else(|error| panic!("{error}"));
+    let component = fs::read(&built[0].file).unwrap();
+    let runs = load_and_run(&component, &[("REGION", "eu"), ("MODE", "live")]).unwrap();
+    Outcome { warnings, steps, component, runs }
+}
+
+fn load_and_run(component: &[u8], variables: &[(&str, &str)]) -> Result<[Vec<Json>; 2], String> {
     let cache_dir = sprag_runtime::default_cache_dir();
     let host = Runtime::new(RuntimeConfig { cache_dir, max_instances: 4, max_kept: 1, ..RuntimeConfig::default() });
     let config = HandlerConfig {
         grant: ["state", "http:localhost"].map(String::from).into(),
         config: Some([].into()),
+        env: variables.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect(),
         limits: Limits { time: Duration::from_secs(3600), ..Limits::default() },
         ..HandlerConfig::default()
     };
-    let guest = Guest { handler: host.unwrap().load(&fs::read(&built[0].file).unwrap(), config, |_| {}).unwrap() };
+    let guest = Guest { handler: host.unwrap().load(component, config, |_| {}).map_err(|error| error.to_string())? };
     let tokio = runtime();
-    Outcome { warnings, steps, runs: [(); 2].map(|()| tokio.block_on(guest.results(guest.input(json!({}))))) }
+    Ok([(); 2].map(|()| tokio.block_on(guest.results(guest.input(json!({}))))))
+}
+
+#[test]
+fn top_level_code_sees_the_variables_of_each_load_and_listed_packages_fail_on_use() {
+    let parent = tempfile::tempdir().unwrap();
+    let directory = project(parent.path(), include_str!("cases/python_environment.py"));
+    let packages = directory.join(".venv/lib/python3.11/site-packages");
+    fs::create_dir_all(packages.join("imaging")).unwrap();
+    for (file, text) in [
+        ("imaging/__init__.py", "FORMATS = ['png']"),
+        ("imaging/codec.py", "from ._core import *"),
+        ("imaging/_core.cpython-311-x86_64-linux-gnu.so", ""),
+        ("mailer.py", "import os\nregion = os.getenv('REGION')"),
+    ] {
+        fs::write(packages.join(file), text).unwrap();
+    }
+    fs::write(directory.join("pyproject.toml"), "[tool.sprag]\nunavailable-packages = ['imaging']").unwrap();
+    fs::write(directory.join("placeholders.py"), include_str!("cases/python_placeholders.py")).unwrap();
+    let Outcome { warnings, component, runs: [first, second], .. } = build_and_run(&directory);
+    assert!(warnings.len() == 1 && warnings[0].contains("reads random data"), "{warnings:#?}");
+    assert_eq!(first[0], json!(["eu", "eu", "live"]));
+    // An id from top-level code stays, and a generator gets a new seed.
+    assert_eq!(first[..2], second[..2]);
+    assert_ne!(first[2], second[2]);
+
+    let [other, _] = load_and_run(&component, &[("REGION", "Zürich")]).unwrap();
+    assert_eq!(other[..2], [json!(["Zürich", "Zürich", "default"]), first[1].clone()]);
+    let error = load_and_run(&component, &[]).unwrap_err();
+    assert!(error.contains("KeyError: 'REGION'") && !error.contains("_sprag_"), "{error}");
 }
 
 #[test]
@@ -88,6 +125,17 @@ fn hash_order_depends_on_neither_the_interpreter_nor_addresses() {
     // CPython uses FNV on WASI. This is its 32-bit hash of "a" with a seed of zero.
     assert_eq!(first[..2], [json!(-468_864_544), json!([])]);
     assert_eq!(first, second);
+}
+
+/// Builds twice, so only the soak runs it.
+#[test]
+fn deferred_top_level_code_has_the_same_hash_order() {
+    let [built, deferred] = ["", "import os\nos.environ['REGION']\n"].map(|read| {
+        let parent = tempfile::tempdir().unwrap();
+        let source = format!("{}{read}", include_str!("cases/python_hash_order.py"));
+        build_and_run(&project(parent.path(), &source)).runs
+    });
+    assert_eq!(built, deferred);
 }
 
 /// Takes minutes with an empty toolbox, so only the soak runs it.

@@ -1,4 +1,4 @@
-"""Imports the handler during the build, and decides which files the component needs at run time."""
+"""Imports the handler, and decides which files the component needs at run time."""
 
 import ast
 import functools
@@ -6,12 +6,15 @@ import importlib
 import os
 import sys
 from collections.abc import Iterator
+from contextlib import suppress
 from types import ModuleType
 
 import _sprag_extensions
+import _sprag_libraries
+import _sprag_listed
 import _sprag_network
 import _sprag_packages
-from _sprag_files import PROJECT, embed
+from _sprag_files import PROJECT, embed, opened
 from _sprag_packages import DECLARED, VENV
 
 # componentize-py mounts the directories that it is given under their position.
@@ -31,35 +34,67 @@ def prepare() -> None:
 
 
 def load(entry: str) -> ModuleType:
+    """Imports the handler during the build."""
     preload_clients = _sprag_network.install()
     try:
         module = importlib.import_module(entry)
     except Exception as error:
-        _sprag_extensions.record_missing(error, PROJECT, DECLARED, VENV)
+        record_failure(error)
         if _sprag_extensions.missing:
             # Each attempt prepares an interpreter, so look for further extensions now.
             _sprag_extensions.import_native_dependencies(_scan(entry)[0])
         elif isinstance(error, ModuleNotFoundError) and error.name not in sys.stdlib_module_names:
             error.add_note("List dependencies in requirements.txt, or in [project] dependencies of pyproject.toml.")
         raise
-    imports, names, _ = _scan(entry)
     # Every message gets a fresh instance, so a module that is not loaded now is compiled again for each message.
-    for name in sorted(imports):
+    for name in libraries(entry):
         try:
             importlib.import_module(name)
         except Exception as error:
             # The import may be optional or never reached. If it is reached, it raises this error again.
             _sprag_extensions.record_missing(error, DECLARED)
     preload_clients()
+    _sprag_libraries.preload()
     _sprag_extensions.import_native_dependencies(list(sys.modules))
-    embed(dict.fromkeys(_needed_files(names)))
     return module
 
 
-def source_files(entry: str) -> set[str]:
-    """The files of all loaded modules, and of the project's modules that the handler imports later."""
-    loaded = (vars(module).get("__file__") for module in list(sys.modules.values()) if type(module) is ModuleType)
-    return {path for path in loaded if path and path.endswith(".py") and os.path.exists(path)} | _scan(entry)[2]
+def load_deferred(entry: str, preloaded: list[str]) -> ModuleType:
+    """Imports the handler from the embedded files, when the host loads it."""
+    preload_clients = _sprag_network.install()
+    module = importlib.import_module(entry)
+    for name in preloaded:
+        # As in `load`, an import that is reached raises this error again.
+        with suppress(Exception):
+            importlib.import_module(name)
+    preload_clients()
+    _sprag_libraries.preload()
+    return module
+
+
+def record_failure(error: BaseException) -> None:
+    """Notes the package that has stopped top-level code, if any."""
+    if not _sprag_extensions.record_missing(error, PROJECT, DECLARED, VENV):
+        _sprag_listed.record_unimportable(error)
+
+
+def libraries(entry: str) -> list[str]:
+    """The libraries that the handler's modules import anywhere, also inside functions."""
+    return sorted(_scan(entry)[0])
+
+
+def needed_files(entry: str) -> list[str]:
+    return list(dict.fromkeys(_needed_files(_scan(entry)[1], set(sys.modules))))
+
+
+def needed_files_at_load(entry: str) -> list[str]:
+    """With other values, top-level code can import other packages, such as a backend that its settings name."""
+    imports, names = _scan(entry)
+    modules = {name.partition(".")[0] for name in [*sys.modules, *imports, *names]}
+    # A database URL can choose this driver.
+    if modules & {"django", "sqlalchemy"}:
+        modules.add("psycopg")
+    return list(dict.fromkeys([*_needed_files(names, modules), *sorted(opened)]))
 
 
 def imports_workflows(entry: str) -> bool:
@@ -80,9 +115,8 @@ def _walk(path: str) -> Iterator[str]:
 
 
 @functools.cache
-def _scan(entry: str) -> tuple[set[str], set[str], set[str]]:
-    """The libraries that the handler's modules import, the path segments in their string literals, and their files."""
-    sources: set[str] = set()
+def _scan(entry: str) -> tuple[set[str], set[str]]:
+    """The libraries that the handler's modules import, and the path segments in their string literals."""
     libraries: set[str] = set()
     names: set[str] = set()
     pending, seen = [entry], {"sprag"}
@@ -98,7 +132,6 @@ def _scan(entry: str) -> tuple[set[str], set[str], set[str]]:
             libraries.add(module)
         for path in files:
             seen.add(top)
-            sources.add(path)
             with open(path, "rb") as file:
                 tree = ast.parse(file.read(), path)
             for node in ast.walk(tree):
@@ -107,7 +140,7 @@ def _scan(entry: str) -> tuple[set[str], set[str], set[str]]:
                 elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
                     pending.extend([node.module, *(f"{node.module}.{alias.name}" for alias in node.names)])
                 names.update(segment for text in _path_literals(node) for segment in text.split("/"))
-    return libraries, names, sources
+    return libraries, names
 
 
 def _path_literals(node: ast.AST) -> list[str]:
@@ -123,17 +156,17 @@ def _path_literals(node: ast.AST) -> list[str]:
     return [item.value for item in operands if isinstance(item, ast.Constant) and isinstance(item.value, str)]
 
 
-def _needed_files(names: set[str]) -> Iterator[str]:
+def _needed_files(names: set[str], modules: set[str]) -> Iterator[str]:
     # The project's directory may hold the host's configuration and secrets, which must stay out of the component.
     for name in os.listdir(PROJECT):
         has_data = name in names or os.path.exists(f"{PROJECT}/{name}/__init__.py")
         yield from (path for path in _walk(f"{PROJECT}/{name}") if has_data or path.endswith(".py"))
     # A virtual environment also holds development tools.
     for name in os.listdir(VENV):
-        if name.removesuffix(".py") in sys.modules:
+        if name.removesuffix(".py") in modules:
             yield from _walk(f"{VENV}/{name}")
     # Libraries read their own metadata, and import some dependencies only when they are used.
-    for distribution in _sprag_packages.providing(list(sys.modules)):
+    for distribution in _sprag_packages.providing(modules):
         if distribution.root == VENV:
             for name in {path.partition("/")[0] for path in distribution.files}:
                 yield from _walk(f"{VENV}/{name}")

@@ -23,6 +23,8 @@ _HERE = os.path.dirname(__file__)
 linked = {name.removesuffix(_SUFFIX): f"{_HERE}/{name}" for name in os.listdir(_HERE) if name.endswith(_SUFFIX)}
 #: For each module that is not linked: its native file, and whether the handler cannot be imported without it.
 missing: dict[str, tuple[str, bool]] = {}
+#: The packages whose extensions the project does without. See `_sprag_listed.py`.
+listed: set[str] = set()
 # Includes the failed imports that a package has handled by falling back to Python code.
 _failed_imports: dict[str, str] = {}
 
@@ -32,7 +34,7 @@ class NativeCodeError(ModuleNotFoundError):
         super().__init__(
             f"the package {module.partition('.')[0]} needs native code ({module}), which is not part of this handler. "
             f"If it is written in Rust, add `import {module}` to the handler so that the build compiles it. "
-            "Otherwise, use a pure Python package."
+            "If the handler does not use it, list it in [tool.sprag] unavailable-packages in pyproject.toml."
         )
         self.module = module
 
@@ -43,6 +45,9 @@ class _Finder(machinery.FileFinder):
     _path_cache: set[str]
 
     def find_spec(self, fullname: str, target: ModuleType | None = None) -> machinery.ModuleSpec | None:
+        # A library that tests for a listed package must choose its fallback.
+        if fullname in listed and not _is_importing():
+            return None
         spec = super().find_spec(fullname, target)
         # A directory of type stubs that has the extension's name looks like a namespace package.
         if spec and spec.loader and fullname not in linked:
@@ -70,20 +75,28 @@ def install() -> None:
     sys.path_importer_cache.clear()
 
 
-def record_missing(error: BaseException, *required_in: str) -> None:
-    """Records the extension that caused this failed import, if any. It is required if it is in one of these roots."""
-    cause: BaseException | None = error
-    while cause and not isinstance(cause, NativeCodeError):
-        cause = cause.__cause__ or cause.__context__
-    modules = [cause.module] if isinstance(cause, NativeCodeError) else []
+def native_cause(error: BaseException | None) -> NativeCodeError | None:
+    while error and not isinstance(error, NativeCodeError):
+        error = error.__cause__ or error.__context__
+    return error if isinstance(error, NativeCodeError) else None
+
+
+def record_missing(error: BaseException, *required_in: str) -> bool:
+    """Records the extension that caused this failed import, and returns whether there is one.
+
+    It is required if it is in one of these roots."""
+    cause = native_cause(error)
+    modules = [cause.module] if cause else []
     if not cause and isinstance(error, ImportError):
         # The package may have caught the error and raised its own later.
         names = [frame.f_globals.get("__name__", "") for frame, _ in traceback.walk_tb(error.__traceback__)]
         modules = [name for name in _failed_imports if name.partition(".")[0] == names[-1].partition(".")[0]]
+    modules = [module for module in modules if module.partition(".")[0] not in listed]
     for module in modules:
         path = _failed_imports[module]
         if path.startswith(required_in) or module not in missing:
             missing[module] = (path, path.startswith(required_in))
+    return bool(modules)
 
 
 def import_native_dependencies(modules: Iterable[str]) -> None:
@@ -92,7 +105,7 @@ def import_native_dependencies(modules: Iterable[str]) -> None:
         for dependency in library.dependencies():
             if not any(path.endswith(NATIVE) for path in dependency.files):
                 continue
-            for name in sorted(dependency.modules - sys.modules.keys()):
+            for name in sorted(dependency.modules - sys.modules.keys() - listed):
                 if _imports_unconditionally(library, name):
                     try:
                         importlib.import_module(name)

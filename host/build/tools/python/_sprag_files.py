@@ -23,6 +23,8 @@ _MACHINE_CODE = re.compile(r"\.(so(\.\d+)*|pyd|dylib)$")
 _files: dict[str, tuple[int, bytes]] = {}
 _directories: dict[str, set[str]] = {}
 _real_access = os.access
+#: The project's files that have been opened during the build.
+opened: set[str] = set()
 
 
 def embed(paths: Iterable[str]) -> None:
@@ -127,7 +129,15 @@ def _is_mounted(path: str) -> bool:
 
 
 def _overlay(modules: list[Any], name: str, embedded: Callable[..., Any]) -> None:
-    real = getattr(modules[0], name)
+    original = getattr(modules[0], name)
+
+    def open_and_record(*args: Any, **options: Any) -> Any:
+        file = original(*args, **options)
+        if PROJECT not in _directories and (path := os.path.normpath(str(file.name))).startswith(f"{PROJECT}/"):
+            opened.add(path)
+        return file
+
+    real = open_and_record if name == "open" else original
 
     def dispatch(*args: Any, **options: Any) -> Any:
         if not args and (keyword := next((key for key in ("file", "path") if key in options), None)):
@@ -142,6 +152,9 @@ def _overlay(modules: list[Any], name: str, embedded: Callable[..., Any]) -> Non
             # The working directory is `/`, so `abspath` turns the project's `data/a` into `/data/a`. And during the
             # build, the project's files are mounted but not yet embedded.
             in_project = os.path.normpath(f"{PROJECT}/{os.fsdecode(args[0])}")
+            # Libraries search for configuration files from the working directory, so it has to exist.
+            if in_project == PROJECT and embedded is _stat and args[0]:
+                return _stat("/")
             if in_project == PROJECT or _is_mounted(os.fsdecode(args[0])):
                 raise
             if _find(in_project):

@@ -1,7 +1,6 @@
 """Keeps messages from writing to the snapshot's objects, because the host must restore every page that they write."""
 
 import abc
-import array
 import enum
 import functools
 import gc
@@ -10,6 +9,8 @@ import sys
 import types
 from collections.abc import Callable
 from typing import Any
+
+import _sprag_slots
 
 _TOOL = 4
 # These have no finalizer, and a handler rarely drops one that its top-level code created.
@@ -21,8 +22,6 @@ _IMMORTAL_TYPES = {
     *(types.MethodDescriptorType, types.WrapperDescriptorType),
 }
 
-# The build writes to these objects later, so their addresses must stay valid.
-_immortal: list[object] = []
 _fillers: list[object] = []
 
 # The allocator's blocks are multiples of 16 bytes. That of `bytes(n)` needs 21 more than n.
@@ -33,7 +32,7 @@ _LARGE_BLOCK = 8192
 
 
 def freeze() -> None:
-    """Lists the objects whose reference counts `make_immortal` in python.rs sets, and hides all from the collector."""
+    """Makes the long-lived objects immortal, and hides all objects from the collector."""
     gc.collect()
     tracked = gc.get_objects()
     # Types are compared by id, because a metaclass can make them unhashable.
@@ -44,9 +43,7 @@ def freeze() -> None:
         codes += [it for it in code.co_consts if type(it) is types.CodeType and id(it) not in found]
         found.update(zip(map(id, code.co_consts), code.co_consts, strict=True))
     _update_instrumentation(codes)
-    _immortal.extend(found.values())
-    with open("/build/immortal.bin", "wb") as file:
-        file.write(array.array("I", found))
+    _sprag_slots.make_immortal(list(found.values()))
     gc.freeze()
 
 

@@ -17,6 +17,7 @@ class Distribution:
     def __init__(self, root: str, directory: str) -> None:
         self.root, self.directory = root, f"{root}/{directory}"
         self.name = _normalize(directory.partition("-")[0])
+        self.version = directory.removesuffix(".dist-info").partition("-")[2]
 
     def _read(self, name: str) -> str:
         try:
@@ -52,7 +53,9 @@ class Distribution:
 @cache
 def installed() -> dict[str, Distribution]:
     """Distributions by name. A declared one hides the virtual environment's, as it does on `sys.path`."""
-    entries = ((root, name) for root in (VENV, DECLARED) for name in sorted(os.listdir(root)))
+    # An empty directory is not embedded.
+    roots = filter(os.path.isdir, (VENV, DECLARED))
+    entries = ((root, name) for root in roots for name in sorted(os.listdir(root)))
     found = (Distribution(root, name) for root, name in entries if name.endswith(".dist-info"))
     return {distribution.name: distribution for distribution in found}
 

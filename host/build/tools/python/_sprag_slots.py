@@ -1,4 +1,4 @@
-"""Replaces special methods of built-in types, by writing to CPython 3.14's structures. It runs only during a build."""
+"""Replaces special methods of built-in types and sets reference counts, by writing to CPython 3.14's structures."""
 
 import functools
 import gc
@@ -24,6 +24,8 @@ _FROZENSET_HASH = 6
 _NOT_CACHED = -1
 # The offset of `ctx_vars`, the hash trie of a context.
 _CONTEXT_VARIABLES = 3
+# `_Py_IMMORTAL_INITIAL_REFCNT` on a 32-bit platform.
+_IMMORTAL = 5 << 28
 
 
 def _load_memory() -> memoryview:
@@ -47,6 +49,14 @@ def _read(target: object, offset: int) -> int:
 
 def _write(target: object, offset: int, value: int) -> None:
     _WORD.pack_into(_memory, id(target) + offset * _WORD.size, value)
+
+
+def make_immortal(objects: list[object]) -> None:
+    """Stops the counting of their references (PEP 683). The count is an object's first field."""
+    words = _memory[: len(_memory) // 4 * 4].cast("I")
+    for address in map(id, objects):
+        if words[address // 4] < _IMMORTAL:
+            words[address // 4] = _IMMORTAL
 
 
 def replace(base: type, name: str, method: Callable[[Any], object]) -> None:

@@ -17,7 +17,7 @@ from importlib.machinery import ModuleSpec, PathFinder
 from types import ModuleType
 from typing import Any, NoReturn
 
-from _sprag_unavailable import explain
+from _sprag_placeholders import explain
 
 _NO_THREADS = "Call the function directly, or use asyncio or concurrent.futures.ThreadPoolExecutor."
 _NO_PROCESSES = "Do the work in the handler, or call a service with sprag.http."
@@ -55,17 +55,7 @@ def _replace_builtin(module: ModuleType, name: str, function: Callable[..., obje
     setattr(module, name, staticmethod(function))
 
 
-class _Environment(os._Environ):  # type: ignore[type-arg,unused-ignore]
-    def __getitem__(self, key: str) -> Any:
-        try:
-            return super().__getitem__(key)
-        except KeyError as error:
-            error.add_note("A handler has no environment variables. Call sprag.config.get in the handler instead.")
-            raise
-
-
 def _patch_os(module: Any) -> None:
-    module.environ.__class__ = _Environment
     _replace_builtin(module, "getpid", lambda: process_id)
     users = "A handler has no operating system user; read settings with sprag.config."
     processes = "fork forkpty system execv execve posix_spawn kill killpg wait waitpid pipe getppid"
@@ -132,30 +122,39 @@ def _patch_threading(module: Any) -> None:
     module.Thread.start = _refusal(RuntimeError, "threading.Thread.start", _NO_THREADS)
 
 
+def run_inline(function: Callable[..., object], /, *args: object, **options: object) -> Future[object]:
+    """Runs a worker thread's task at once, which is one of the orders that threads could produce."""
+    future: Future[object] = Future()
+    future.set_running_or_notify_cancel()
+    # A worker thread does not have its submitter's event loop.
+    loop = asyncio._get_running_loop()
+    task = _swap_task(loop, None) if loop else None
+    asyncio._set_running_loop(None)
+    try:
+        future.set_result(function(*args, **options))
+    except BaseException as error:
+        future.set_exception(error)
+    finally:
+        asyncio._set_running_loop(loop)
+        if loop:
+            _swap_task(loop, task)
+    return future
+
+
 def _patch_thread_pool(module: Any) -> None:
     def submit(pool: Any, function: Callable[..., object], /, *args: object, **options: object) -> Future[object]:
-        """Runs the task at once, which is one of the orders that threads could produce."""
         if pool._shutdown:
             raise RuntimeError("cannot schedule new futures after shutdown")
-        future: Future[object] = Future()
-        future.set_running_or_notify_cancel()
-        # A worker thread has neither its submitter's event loop nor its context variables.
-        loop = asyncio._get_running_loop()
-        task = _swap_task(loop, None) if loop else None
-        asyncio._set_running_loop(None)
-        try:
+
+        def work() -> object:
+            # A worker thread has context variables of its own.
             if not hasattr(pool, "_worker"):
                 worker, pool._variables = pool._create_worker_context(), contextvars.Context()
                 pool._variables.run(worker.initialize)
                 pool._worker = worker
-            future.set_result(pool._variables.copy().run(function, *args, **options))
-        except BaseException as error:
-            future.set_exception(error)
-        finally:
-            asyncio._set_running_loop(loop)
-            if loop:
-                _swap_task(loop, task)
-        return future
+            return pool._variables.copy().run(function, *args, **options)
+
+        return run_inline(work)
 
     async def shutdown_default_executor(loop: Any, timeout: float | None = None) -> None:
         """The original starts a thread to wait for the workers."""
@@ -232,7 +231,7 @@ def _patch_tempfile(module: Any) -> None:
     module._mkstemp_inner, module.mkdtemp = explained(module._mkstemp_inner), explained(module.mkdtemp)
 
 
-_ON_IMPORT = {
+ON_IMPORT = {
     "concurrent.futures.process": _patch_process_pool,
     "concurrent.futures.thread": _patch_thread_pool,
     "hashlib": _patch_hashlib,
@@ -246,13 +245,13 @@ class _PatchingFinder:
 
     @staticmethod
     def find_spec(name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
-        spec: Any = PathFinder.find_spec(name, path) if name in _ON_IMPORT else None
+        spec: Any = PathFinder.find_spec(name, path) if name in ON_IMPORT else None
         if spec:
             execute = spec.loader.exec_module
 
             def execute_and_patch(module: ModuleType) -> None:
                 execute(module)
-                _ON_IMPORT[name](module)
+                ON_IMPORT[name](module)
 
             spec.loader.exec_module = execute_and_patch
         return spec  # type: ignore[no-any-return,unused-ignore]
@@ -266,6 +265,6 @@ def install() -> None:
     _explain_attributes(signal, {"alarm setitimer pause pthread_kill pthread_sigmask sigwait": _NO_SIGNALS})
     no_processes = _refusal(lambda text: OSError(errno.ENOTSUP, text), "subprocess", _NO_PROCESSES)
     subprocess.Popen.__init__ = no_processes  # type: ignore[method-assign]
-    for name in _ON_IMPORT.keys() & sys.modules.keys():
-        _ON_IMPORT[name](sys.modules[name])
+    for name in ON_IMPORT.keys() & sys.modules.keys():
+        ON_IMPORT[name](sys.modules[name])
     sys.meta_path.insert(0, _PatchingFinder)

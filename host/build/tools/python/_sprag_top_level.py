@@ -4,7 +4,6 @@ It reports reads of the clock and of entropy, and finds the generators that need
 `sys.monitoring` sees calls of built-in methods such as `datetime.now`, and leaves no wrapper behind in the snapshot.
 """
 
-import ast
 import datetime
 import functools
 import linecache
@@ -30,7 +29,7 @@ _SOURCES: dict[object, str] = {
 }
 _CLOCK_BY_DEFAULT = {time.gmtime, time.localtime, time.ctime, time.asctime}
 # These modules use the clock or entropy for log records, timeouts and scratch names, not for their callers' results.
-_HARMLESS = {"logging", "tempfile", "asyncio", "threading", "queue", "_strptime"}
+_HARMLESS = {"logging", "tempfile", "asyncio", "threading", "queue", "_strptime", "billiard", "celery"}
 _LIBRARIES = (f"{_sprag_packages.DECLARED}/", f"{_sprag_packages.VENV}/")
 _TOOL = 4
 
@@ -46,21 +45,25 @@ def is_own(path: str) -> bool:
     return package != "sprag" and (path.startswith(f"{PROJECT}/") or _is_own_package(package))
 
 
+def is_library(path: str) -> bool:
+    return path.startswith(_LIBRARIES) and not is_own(path)
+
+
 @functools.cache
 def _is_own_package(name: str) -> bool:
     owners = [it for it in _sprag_packages.installed().values() if name in it.modules]
     return not owners or any(owner.is_local for owner in owners)
 
 
-def _location(path: str, line: int) -> str:
-    return f"{path.split('/', 2)[2]}:{line}"
+def location(path: str, line: int) -> str:
+    return f"{path.split('/', 2)[-1]}:{line}"
 
 
 def _callers(frame: FrameType) -> list[FrameType]:
     """This frame and its callers, up to the top level of the module that is being imported."""
     frames = []
     for caller, _ in traceback.walk_stack(frame):
-        if caller.f_code.co_filename.startswith("<frozen importlib"):
+        if caller.f_code.co_filename.startswith("<frozen importlib") or caller.f_code.co_name == "execute_statements":
             break
         frames.append(caller)
     return frames
@@ -111,7 +114,7 @@ class Observer:
         if (path, line) not in self.warnings:
             return False
         self.warnings[path, line] = (
-            f"{_location(path, line)}: top-level code seeds a generator from the clock or random data. Sprag replaces "
+            f"{location(path, line)}: top-level code seeds a generator from the clock or random data. Sprag replaces "
             "this seed for every message. Remove the argument, or move the call into the handler."
             f"\n    {_source_line(path, line)}"
         )
@@ -152,14 +155,14 @@ class Observer:
         # Libraries often note the time of their import. Random data is rarer, and tends to end up in identifiers.
         if not own and (source in (_CLOCK, _TIMER) or not path.startswith(_LIBRARIES)):
             return
-        place = _location(path, line)
+        place = location(path, line)
         if top is not blamed and is_own(top.f_code.co_filename):
-            place += f" (called from {_location(top.f_code.co_filename, top.f_lineno)})"
+            place += f" (called from {location(top.f_code.co_filename, top.f_lineno)})"
         if source == _NATIVE:
             problem = "calls an extension that has its own random generator. If this call seeds it during the build,"
             problem += " every message gets the same random values"
         else:
-            problem = f"reads {source}. It runs once, during the build, so every message sees the same value"
+            problem = f"reads {source}. It runs only once, so every message sees the same value"
         advice = "Move the call into the handler." if own else "Check that the package does not need a unique value."
         self.warnings[path, line] = f"{place}: top-level code {problem}. {advice}\n    {_source_line(path, line)}"
 
@@ -168,40 +171,3 @@ def _source_line(path: str, line: int) -> str:
     text = linecache.getline(path, line).strip()
     linecache.clearcache()
     return text
-
-
-def environment_warnings(paths: Iterable[str]) -> Iterator[str]:
-    """Finds reads of environment variables that the author's code does not set itself. They would yield defaults."""
-    reads: dict[tuple[str, int], object] = {}
-    written: set[object] = set(os.environ)
-    for path in sorted(paths):
-        with open(path, "rb") as file:
-            source = file.read()
-        if b"environ" not in source and b"getenv" not in source:
-            continue
-        for node in ast.walk(ast.parse(source, path)):
-            match node:
-                case ast.Subscript(value=target, slice=key, ctx=context) if _is_os(target, "environ"):
-                    is_read = isinstance(context, ast.Load)
-                case ast.Call(func=ast.Attribute(value=target, attr=name), args=[key, *_]) if _is_os(target, "environ"):
-                    is_read = name == "get"
-                case ast.Call(func=target, args=[key, *_]) if _is_os(target, "getenv"):
-                    is_read = True
-                case ast.Compare(left=key, comparators=[target]) if _is_os(target, "environ"):
-                    is_read = True
-                case _:
-                    continue
-            if is_read:
-                reads[path, node.lineno] = key.value if isinstance(key, ast.Constant) else None
-            elif isinstance(key, ast.Constant):
-                written.add(key.value)
-    for (path, line), variable in sorted(reads.items()):
-        if variable not in written:
-            yield (
-                f"{_location(path, line)}: a handler has no environment variables, so {variable or 'this one'} is "
-                f"never set. Call sprag.config.get in the handler instead.\n    {_source_line(path, line)}"
-            )
-
-
-def _is_os(node: ast.expr, name: str) -> bool:
-    return isinstance(node, ast.Name | ast.Attribute) and ast.unparse(node) in (name, f"os.{name}")

@@ -4,13 +4,14 @@ Libraries often import such a module for a feature that a handler never uses, so
 An import inside `try` still raises ImportError, because the library then has a fallback that works.
 """
 
-import dis
+import struct
 import sys
-import traceback
 from collections.abc import Sequence
 from importlib.machinery import ModuleSpec, PathFinder
-from types import FrameType, ModuleType
-from typing import NoReturn
+from types import ModuleType
+from typing import Any
+
+from _sprag_placeholders import Module, UnavailableError, callers, explain, is_guarded
 
 _COMPRESSION = "Use gzip or zlib instead."
 _SYSTEM = "A handler has no terminal, users or processes; read settings with sprag.config."
@@ -25,44 +26,34 @@ _ALTERNATIVES = {
 }
 # Libraries test for these attributes to recognise Windows.
 _WINDOWS_PREFIXES = ("win", "Win", "WIN", "oledll", "OleDLL")
+# Libraries compute the limits of C's types from their sizes. These are the types' formats in `struct`.
+_C_TYPES = {
+    **{"c_char": "c", "c_short": "h", "c_int": "i", "c_long": "l", "c_longlong": "q", "c_ssize_t": "n"},
+    **{"c_ushort": "H", "c_uint": "I", "c_ulong": "L", "c_ulonglong": "Q", "c_size_t": "N"},
+    **{"c_float": "f", "c_double": "d", "c_void_p": "P", "c_char_p": "P"},
+}
 
 _loaded: set[str] = set()
 
 
-def explain(api: str, alternative: str) -> str:
-    return f"{api} is not available in a Sprag handler. {alternative}"
-
-
-class UnavailableError(NotImplementedError, OSError):
+class UnavailableSystemError(UnavailableError, OSError):
     """Also an OSError, which libraries expect when they probe for a system library or a terminal."""
 
 
-class _Placeholder(type):
-    """The type of a missing function, class or constant. It can be named, subclassed and listed in `except`."""
+class _Module(Module):
+    _sprag_error = UnavailableSystemError
+    _sprag_is_lazy = False
 
-    _message: str
-
-    def _refuse(cls, *_: object, **__: object) -> NoReturn:
-        raise UnavailableError(cls._message)
-
-    __call__ = __int__ = __index__ = __iter__ = __add__ = __radd__ = __sub__ = __mul__ = __rmul__ = __and__ = _refuse
-
-    def __getattr__(cls, name: str) -> NoReturn:
-        raise AttributeError(cls._message)
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith(_WINDOWS_PREFIXES):
+            raise AttributeError(explain(f"{self.__name__}.{name}", self._sprag_alternative))
+        return _sizeof if (self.__name__, name) == ("ctypes", "sizeof") else super().__getattr__(name)
 
 
-class _Module(ModuleType):
-    _alternative: str
-
-    def __getattr__(self, name: str) -> type:
-        message = explain(f"{self.__name__}.{name}", self._alternative)
-        if name == "__all__":
-            raise ImportError(explain(self.__name__, self._alternative), name=self.__name__)
-        if name.startswith(("__", *_WINDOWS_PREFIXES)):
-            raise AttributeError(message)
-        placeholder = _Placeholder(name, (Exception,), {"_message": message, "__module__": self.__name__})
-        setattr(self, name, placeholder)
-        return placeholder
+def _sizeof(c_type: type) -> int:
+    if c_type.__name__ not in _C_TYPES:
+        raise UnavailableSystemError(explain(f"ctypes.sizeof({c_type.__name__})", _ALTERNATIVES["ctypes"]))
+    return struct.calcsize(_C_TYPES[c_type.__name__])
 
 
 class _Importer:
@@ -77,10 +68,11 @@ class _Importer:
         return ModuleSpec(name, self, loader_state=alternative, is_package=True)  # type: ignore[arg-type]
 
     def create_module(self, spec: ModuleSpec) -> ModuleType:
-        if not _is_unconditional(sys._getframe(1)):
+        frames = callers(sys._getframe(1))
+        if frames and (frames[0].f_code.co_name != "<module>" or is_guarded(frames[0])):
             raise ModuleNotFoundError(explain(spec.name, spec.loader_state), name=spec.name)
         module = _Module(spec.name)
-        module._alternative = spec.loader_state
+        module._sprag_alternative = spec.loader_state
         return module
 
     def exec_module(self, module: ModuleType) -> None:
@@ -91,27 +83,6 @@ def unload() -> None:
     """Removes the placeholders from `sys.modules`, where the next guarded import would find them."""
     while _loaded:
         sys.modules.pop(_loaded.pop(), None)
-
-
-def _is_unconditional(start: FrameType) -> bool:
-    """Whether the import is at a module's top level, and no caller short of Sprag's own code would catch its error."""
-    is_importer = True
-    for frame, _ in traceback.walk_stack(start):
-        code, package = frame.f_code, frame.f_globals.get("__name__", "").partition(".")[0]
-        if package == "sprag" or package.startswith("_sprag_"):
-            break
-        if package == "importlib" or code.co_filename.startswith("<frozen importlib"):
-            continue
-        is_top_level = code.co_name == "<module>"
-        if is_importer and not is_top_level:
-            return False
-        is_importer = False
-        if is_top_level or {"ImportError", "ModuleNotFoundError"}.intersection(code.co_names):
-            for entry in dis._parse_exception_table(code):  # type: ignore[attr-defined]
-                # `lasti` marks the entries of `with` blocks and of the compiler's own cleanup code.
-                if entry.start <= frame.f_lasti < entry.end and (not entry.lasti or "suppress" in code.co_names):
-                    return False
-    return True
 
 
 def install() -> None:

@@ -59,7 +59,8 @@ os.environ["MODE"] = "test"
 
 def results():
     assert os.environ["MODE"] == "test"
-    assert os.getenv("REGION") is None  # warns: REGION is never set
+    assert os.getenv("REGION") == "eu"
+    assert os.getenv("PATH") is None
     generators = {"plain": plain, "dice": dice, "reset": reset, "timed": timed, "copied": copied, "global": random}
     values = {name: generator.random() for name, generator in generators.items()}
     try:

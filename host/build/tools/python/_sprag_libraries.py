@@ -1,0 +1,77 @@
+"""Makes libraries call a function directly where they would start a thread for it."""
+
+import asyncio
+import contextvars
+import importlib
+import sys
+from collections.abc import Callable
+from concurrent.futures import Future
+from contextlib import suppress
+from typing import Any
+
+from _sprag_stdlib import ON_IMPORT, run_inline
+
+# Libraries import these on first use, which would compile them for every message.
+_LAZY_IMPORTS = {
+    "anyio.to_thread": "anyio._backends._asyncio",
+    "celery.app.base": "celery.app.builtins celery.app.task celery.backends.base celery.loaders.app",
+    "celery.fixups.django": "celery.contrib.django.task",
+    "django.db.models": "django.db.models.sql.compiler",
+}
+
+
+def _patch_anyio(module: Any) -> None:
+    async def run_sync(backend: Any, function: Any, args: Any, *_: object, limiter: Any = None, **__: object) -> Any:
+        await backend.checkpoint()
+        loop = asyncio.get_running_loop()
+
+        def work() -> Any:
+            outer = vars(module.threadlocals).copy()
+            try:
+                with module.claim_worker_thread(backend, loop):
+                    module.threadlocals.current_cancel_scope = None
+                    return function(*args)
+            finally:
+                vars(module.threadlocals).update(outer)
+
+        async with limiter or backend.current_default_thread_limiter():
+            return run_inline(contextvars.copy_context().run, work).result()
+
+    def run_async(function: Any, args: Any, token: object) -> Any:
+        """The caller's event loop cannot run until the worker has returned."""
+        return asyncio.run(function(*args))
+
+    # anyio 3 has no such class, and fails when it starts a thread.
+    if backend := getattr(module, "AsyncIOBackend", None):
+        backend.run_sync_in_worker_thread = classmethod(run_sync)
+        backend.run_async_from_thread = staticmethod(run_async)
+        backend.run_sync_from_thread = staticmethod(lambda function, args, token: function(*args))
+
+
+def _patch_asgiref(module: Any) -> None:
+    call = module.AsyncToSync.__call__
+
+    def call_in_new_loop(self: Any, /, *args: object, **options: object) -> Any:
+        """An outer event loop cannot run until this call has returned."""
+        self.force_new_loop = True
+        self.main_event_loop = module.SyncToAsync.threadlocal.main_event_loop = None
+        return call(self, *args, **options)
+
+    def submit(_: object, function: Callable[..., object], /, *args: object, **options: object) -> Future[object]:
+        return run_inline(function, *args, **options)
+
+    module.AsyncToSync.__call__ = call_in_new_loop
+    module.CurrentThreadExecutor.submit = submit
+
+
+def install() -> None:
+    ON_IMPORT["anyio._backends._asyncio"] = _patch_anyio
+    ON_IMPORT["asgiref.sync"] = _patch_asgiref
+
+
+def preload() -> None:
+    for library, modules in _LAZY_IMPORTS.items():
+        for module in modules.split() if library in sys.modules else ():
+            # Another version may lack the module. If the library needs it, it reports the error itself.
+            with suppress(Exception):
+                importlib.import_module(module)
