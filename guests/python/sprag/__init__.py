@@ -49,6 +49,7 @@ from wit_world.imports import envelope, outgoing, types
 
 from . import _arguments as _check
 from . import _asyncio, _json, _logging, _session, _text, log
+from ._db import imports as _db_imports
 from ._json import JsonNumber as JsonNumber
 from ._net.traffic import Traffic as _Traffic
 
@@ -61,6 +62,8 @@ Property = types.Property
 _functions: dict[str, Callable[["Message"], Optional["Success"]]] = {}
 # `sprag.workflow` adds its definitions here.
 _workflows: dict[str, Any] = {}
+
+_db_imports.install()
 
 
 def on(*event_types: str):

@@ -10,7 +10,6 @@ functions `query` and `execute` depend on the engine.
 """
 
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import contextmanager
 from datetime import datetime, timedelta, timezone
 from decimal import Decimal
 from typing import Any, Optional
@@ -19,8 +18,9 @@ from uuid import UUID
 from componentize_py_types import Err
 from wit_world.imports import sql
 
-from . import Failure, JsonNumber, failed, transient
+from . import Failure, JsonNumber, failed, log, transient
 from . import _arguments as _check
+from ._net import traffic
 from ._sql_values import Json as Json
 from ._sql_values import from_typed, to_typed
 
@@ -49,12 +49,23 @@ class SqlFailed(Failure):
         super().__init__(failure.failure, str(failure))
 
 
-@contextmanager
-def _answered():
+def _call(function: Callable[..., Any], database: str, statement: str, values: list[Any]) -> Any:
+    scope = traffic.current()
     try:
-        yield
+        if scope and scope.transactions:
+            return scope.transactions.execute_for_sdk(statement, lambda: function(database, statement, values))
+        return function(database, statement, values)
     except Err as error:
-        raise SqlFailed(error.value) from error
+        # A driver's statement that restores a setting fails with a `TextError`.
+        raise SqlFailed(getattr(error.value, "error", error.value)) from error
+
+
+def _to_dictionaries(result: Any, convert: Callable[[Any], Any]) -> list[dict[str, Any]]:
+    rows = [dict(zip(result.columns, map(convert, row))) for row in result.rows]
+    if rows and len(rows[0]) < len(result.columns):
+        names = ", ".join(name for name in rows[0] if result.columns.count(name) > 1)
+        log.warn(f"several columns are named {names}, and each row keeps only the last; use AS, or Database.tuples")
+    return rows
 
 
 class Database:
@@ -66,9 +77,12 @@ class Database:
         self.name = name
 
     def query(self, statement: str, parameters: Iterable[Any] = ()) -> list[dict[str, Any]]:
-        """Returns a dictionary for each row."""
-        result = self._run(statement, parameters)
-        return [dict(zip(result.columns, map(from_typed, row))) for row in result.rows]
+        """Returns a dictionary for each row. Of columns with the same name it keeps the last, and logs a warning."""
+        return _to_dictionaries(self._run(statement, parameters), from_typed)
+
+    def tuples(self, statement: str, parameters: Iterable[Any] = ()) -> list[tuple[Any, ...]]:
+        """Returns each row's values by position, so that columns can have the same name."""
+        return [tuple(map(from_typed, row)) for row in self._run(statement, parameters).rows]
 
     def one(self, statement: str, parameters: Iterable[Any] = ()) -> Optional[dict[str, Any]]:
         """Returns the first row, if there is one."""
@@ -79,8 +93,7 @@ class Database:
         return self._run(statement, parameters).affected
 
     def _run(self, statement: str, parameters: Iterable[Any]) -> sql.TypedRows:
-        with _answered():
-            return sql.query_typed(*_to_arguments(self.name, statement, parameters, to_typed))
+        return _call(sql.query_typed, *_to_arguments(self.name, statement, parameters, to_typed))
 
 
 def database(name: str) -> Database:
@@ -92,15 +105,13 @@ def query(database: str, statement: str, parameters: list[Any] = []) -> list[dic
     """Untyped: a dictionary for each row. The statement reaches the engine unchanged, and values depend on the engine.
 
     There are no arrays, and dates and JSON are returned as text. Prefer `database`."""
-    with _answered():
-        found = sql.query(*_to_arguments(database, statement, parameters, _to_value))
-    return [dict(zip(found.columns, map(_from_value, row))) for row in found.rows]
+    found = _call(sql.query, *_to_arguments(database, statement, parameters, _to_value))
+    return _to_dictionaries(found, _from_value)
 
 
 def execute(database: str, statement: str, parameters: list[Any] = []) -> int:
     """Untyped, like `query`. Returns the number of affected rows."""
-    with _answered():
-        return sql.execute(*_to_arguments(database, statement, parameters, _to_value))
+    return _call(sql.execute, *_to_arguments(database, statement, parameters, _to_value))
 
 
 def _to_arguments(

@@ -26,6 +26,7 @@ LAZY_IMPORTS = {
     "ssl": "encodings.ascii encodings.idna",
     "requests": "netrc",
     "httpx": "certifi httpcore anyio._backends._asyncio anyio.streams.tls",
+    "sqlalchemy": "sprag.sqlalchemy",
 }
 
 

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 from threading import get_ident
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from .connection import Connection
@@ -29,6 +29,9 @@ def suspend() -> Iterator[None]:
 class Traffic:
     """The scope of a run. Leaving it closes the connections, and turns an uncaught HTTP error into a `Failure`."""
 
+    #: The `Coordinator` of the database drivers, once the run has used one.
+    transactions: Any = None
+
     def __init__(self, *, is_step: bool = False) -> None:
         self._is_step = is_step
         self.connections: list[Connection] = []
@@ -45,3 +48,5 @@ class Traffic:
                 conclude(self.connections, error, self._is_step)
         finally:
             _running[get_ident()] = self._outer
+            if self.transactions:
+                self.transactions.finish(has_failed=error is not None)

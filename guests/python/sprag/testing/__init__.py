@@ -81,6 +81,8 @@ class TestHost:
     handler: ModuleType
     _: KW_ONLY
     config: dict[str, Any] = field(default_factory=dict)
+    env: dict[str, str] = field(default_factory=dict)
+    """The variables in `os.environ` during a run. Top-level code sees those of the test's process instead."""
     now: datetime | None = None
     """Freezes the clock inside the handler. Needs the package `time-machine`. A naive time is UTC. A workflow's
     message sets it if it is None."""
@@ -89,6 +91,9 @@ class TestHost:
     `ConnectionRefusedError`, a `TimeoutError`, or None to deny the request."""
     sql: Callable[[Statement], list[dict[str, Any]] | int | SqlError] | None = None
     """Returns rows, the number of changed rows, or the database's error."""
+    database: str | None = field(default=None, repr=False)
+    """The URL of a PostgreSQL database for all SQL, in place of the `sql` stub. Each run or step is one transaction,
+    which commits if it succeeds. Needs the package `psycopg`."""
     call: Callable[[Call], Any] | None = None
     """Gets the calls of workflows. Returns the reply as a JSON value or bytes, `sprag.failed(...)`, or `NO_ANSWER`.
     Without a stub, every call waits for `answer`."""
@@ -164,9 +169,9 @@ class TestHost:
             run.attempt = attempt
             run.delivery_count = delivery_count
             result = run.execute(self._world().handle)
-        result.requests, result.logs = run.requests, run.logs
-        if result.result in ("done", "handoff"):
-            self._commit(run, result)
+            result.requests, result.logs = run.requests, run.logs
+            if result.result in ("done", "handoff"):
+                self._commit(run, result)
         return result
 
     def advance(self, duration: timedelta) -> list[RunResult]:
@@ -230,9 +235,14 @@ class TestHost:
         self.state.update({key: to_bytes(f"state[{key!r}]", value, "set_json") for key, value in self.state.items()})
         self._expire_keys()
         with _freeze_clock(self.now) as clock, _capture_logging(), _isolation.refusing_native_clients():
-            yield Run(self, message, 1, metadata, list(self.timers), dict(self._expiries)), clock
+            run = Run(self, message, 1, metadata, list(self.timers), dict(self._expiries))
+            try:
+                yield run, clock
+            finally:
+                run.end_transaction(commit=False)
 
     def _commit(self, run: Run, result: RunResult) -> None:
+        run.end_transaction(commit=True)
         result.published += run.published
         result.statements += run.statements
         self.timers, self._expiries = run.timers, run.expiries

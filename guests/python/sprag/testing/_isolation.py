@@ -17,6 +17,8 @@ from urllib.parse import urlsplit
 from urllib.request import getproxies
 
 from .._asyncio import Loop
+from .._db import imports
+from .._db.libpq_functions import NO_NETWORK
 from .._net import traffic
 from .._net.connection import ambient_proxies
 from .._net.errors import not_http
@@ -27,7 +29,7 @@ _PROCESS_EVENTS = {"subprocess.Popen", "os.system", "os.exec", "os.fork", "os.fo
 _THREAD_EVENTS = {"_thread.start_new_thread", "_thread.start_joinable_thread"}
 #: Packages that open sockets in machine code, where Python cannot intercept them. `sprag build` rejects them.
 _NATIVE_CLIENTS = {
-    *("psycopg", "psycopg2", "MySQLdb", "mariadb", "pymssql", "pyodbc", "oracledb", "asyncpg"),
+    *("psycopg2", "MySQLdb", "mariadb", "pymssql", "pyodbc", "oracledb", "asyncpg"),
     *("confluent_kafka", "curl_cffi", "grpc", "pycurl", "uvloop", "zmq"),
 }
 
@@ -59,6 +61,22 @@ def install() -> None:
         # `multiprocessing` calls this directly, without an audit event.
         divert(processes, "fork_exec", _refuse_process)
     sys.addaudithook(_audit)
+    imports.disable_psycopg_speedups()
+    imports.add_hooks({"psycopg": _divert_psycopg})
+    if psycopg := sys.modules.get("psycopg"):
+        _divert_psycopg(psycopg, lambda: None)
+
+
+def _divert_psycopg(psycopg: Any, execute: Callable[[], None]) -> None:
+    """A run can use psycopg only through `sprag.dbapi`, whose connections call neither method."""
+    execute()
+    for connection in (psycopg.Connection, psycopg.AsyncConnection):
+        divert(connection, "_get_connection_params", _refuse_psycopg)
+        divert(connection, "wait", _refuse_psycopg)
+
+
+def _refuse_psycopg(*_: object, **__: object) -> NoReturn:
+    raise RuntimeError(NO_NETWORK)
 
 
 @contextmanager

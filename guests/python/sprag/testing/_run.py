@@ -76,6 +76,8 @@ class Run:
     writes: dict[str, bytes | None] = field(default_factory=dict)
     published: list[Published] = field(default_factory=list)
     statements: list[Statement] = field(default_factory=list)
+    #: The open transaction on the test's database.
+    database: Any = None
     requests: list[Request] = field(default_factory=list)
     logs: list[LogLine] = field(default_factory=list)
     #: Published messages and timers so far.
@@ -88,6 +90,12 @@ class Run:
     stub_error: BaseException | None = None
     #: The test's environment variables, which the handler does not see.
     variables: dict[Any, Any] = field(default_factory=dict)
+
+    def end_transaction(self, *, commit: bool) -> None:
+        if database := self.database:
+            self.database = None
+            with traffic.suspend():
+                database.close(commit=commit)
 
     @contextmanager
     def calling_stub(self) -> Iterator[None]:
@@ -103,8 +111,9 @@ class Run:
         token = active.set(self)
         try:
             # As in a component. It also hides the developer's proxies and credentials from libraries.
-            home = {os.environ.encodekey("HOME"): os.environ.encodevalue("/nonexistent")}
-            with _environment(home) as self.variables:
+            variables = {"HOME": "/nonexistent", **self.host.env}
+            encoded = {os.environ.encodekey(name): os.environ.encodevalue(value) for name, value in variables.items()}
+            with _environment(encoded) as self.variables:
                 returned = handle(self.message)
         except Err as error:
             if isinstance(error.__cause__, KeyboardInterrupt):

@@ -1,4 +1,4 @@
-"""The fake of the `sql` interface. It calls the test's stub."""
+"""The fake of the `sql` interface. It calls the test's stub, or uses its database."""
 
 from typing import Any
 
@@ -12,11 +12,10 @@ from ._run import current, current_for
 from ._values import SqlError, Statement
 
 
-def _call_stub(database: str, text: str, parameters: list[Any]) -> list[dict[str, Any]] | int:
+def _call_stub(statement: Statement) -> list[dict[str, Any]] | int:
     run = current_for("use SQL")
     if run.host.sql is None:
         raise Err(sql.SqlError_Refused("the test host has no sql stub"))
-    statement = Statement(database, text, parameters)
     with run.calling_stub():
         result = run.host.sql(statement)
         if not isinstance(result, list | int | SqlError):
@@ -27,8 +26,35 @@ def _call_stub(database: str, text: str, parameters: list[Any]) -> list[dict[str
     return result
 
 
+def _call_database(function: str, statement: Statement, parameters: list[Any]) -> Any:
+    run = current_for("use SQL")
+    with run.calling_stub():
+        # Imported late because it needs psycopg.
+        from ._database import Database
+
+        run.database = run.database or Database(str(run.host.database))
+        try:
+            result = getattr(run.database, function)(statement.text, parameters)
+        except Err as error:
+            result = error
+    if isinstance(result, Err):
+        raise result
+    run.statements.append(statement)
+    return result
+
+
+def query_text(database: str, text: str, parameters: list[sql.TextParameter]) -> sql.TextRows:
+    if current_for("use SQL").host.database is None:
+        reason = 'a database driver needs a real database; use TestHost(handler, database="postgresql://...")'
+        raise Err(sql.TextError(sql.SqlError_Refused(reason), []))
+    return _call_database("query_text", Statement(database, text, [it.value for it in parameters]), parameters)
+
+
 def query(database: str, text: str, parameters: list[sql.Value]) -> sql.Rows:
-    rows = _call_stub(database, text, [_from_value(value) for value in parameters])
+    statement = Statement(database, text, [_from_value(value) for value in parameters])
+    if current().host.database is not None:
+        return _call_database("query", statement, parameters)
+    rows = _call_stub(statement)
     if isinstance(rows, int) or not rows:
         return sql.Rows([], [])
     with current().calling_stub():
@@ -36,12 +62,18 @@ def query(database: str, text: str, parameters: list[sql.Value]) -> sql.Rows:
 
 
 def execute(database: str, text: str, parameters: list[sql.Value]) -> int:
-    result = _call_stub(database, text, [_from_value(value) for value in parameters])
+    statement = Statement(database, text, [_from_value(value) for value in parameters])
+    if current().host.database is not None:
+        return _call_database("execute", statement, parameters)
+    result = _call_stub(statement)
     return result if isinstance(result, int) else len(result)
 
 
 def query_typed(database: str, text: str, parameters: list[sql.TypedValue]) -> sql.TypedRows:
-    rows = _call_stub(database, text, [from_typed(value) for value in parameters])
+    statement = Statement(database, text, [from_typed(value) for value in parameters])
+    if current().host.database is not None:
+        return _call_database("query_typed", statement, parameters)
+    rows = _call_stub(statement)
     if isinstance(rows, int):
         return sql.TypedRows([], [], rows)
     columns = list(rows[0]) if rows else []

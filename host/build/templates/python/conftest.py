@@ -5,6 +5,8 @@ both, and of the shared packages that import `sprag`.
 """
 
 import sys
+from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 from types import FunctionType, ModuleType
 
@@ -58,6 +60,9 @@ class HandlerScope:
             ACTIVE.append(self)
             self.swap_modules()
             sys.path[:] = dict.fromkeys([*map(str, PATHS), str(SDK), *sys.path])
+            if find_spec("psycopg"):
+                # Prepares psycopg and registers sprag:// before the application's models are imported.
+                import_module("sprag.testing")
 
     def leave(self) -> None:
         if [self] == ACTIVE:

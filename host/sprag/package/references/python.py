@@ -1,6 +1,7 @@
 """Writes the reference of the Python SDK or client with pdoc: python.py PACKAGE OUT"""
 
 import importlib
+import pkgutil
 import sys
 import warnings
 from collections.abc import Iterator
@@ -22,12 +23,15 @@ PRIVATE_DEFINITIONS = {
     "sprag.testing": ["testing._values.State"],
     "sprag_client": ["_client.Options"],
 }
+# These have the interfaces of psycopg and the ORMs, and cannot be imported without them. The manual describes them.
+DRIVERS = ("dbapi", "django", "sqlalchemy")
 
 
 def expose_private_definitions(name: str) -> None:
     module = importlib.import_module(name)
     public = [member.name for member in Module(module).members.values() if not member.name.startswith("_")]
-    public += [submodule.name for submodule in Module(module).submodules]
+    submodules = [submodule.name for submodule in pkgutil.iter_modules(getattr(module, "__path__", []))]
+    public += [submodule for submodule in submodules if not submodule.startswith("_") and submodule not in DRIVERS]
     for definition in PRIVATE_DEFINITIONS[name]:
         source, _, member = f"{name.partition('.')[0]}.{definition}".rpartition(".")
         setattr(module, member, getattr(importlib.import_module(source), member))

@@ -114,7 +114,11 @@ _add_variant(_state, "StateError", "Invalid", empty="Unavailable")
 _sql = _add_interface(
     "sql",
     "_sql",
-    "query execute query_typed",
+    "query execute query_typed query_text",
+    TextParameter="value type_oid",
+    Column="name type_oid type_modifier",
+    TextRows="columns rows affected",
+    TextError="error fields",
     Rows="columns rows",
     TypedRows="columns rows affected",
     Failure="code constraint text",

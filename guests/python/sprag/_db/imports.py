@@ -1,0 +1,94 @@
+"""Adapts SQLAlchemy and psycopg when they are imported. A handler that imports neither loads only this module."""
+
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from importlib import import_module
+from importlib.machinery import ModuleSpec
+from importlib.util import find_spec
+from types import ModuleType, SimpleNamespace
+from typing import Any
+
+#: Gets a module, and the function that executes its code.
+Hook = Callable[[Any, Callable[[], None]], None]
+
+
+class _Finder:
+    def __init__(self, hooks: dict[str, Hook]) -> None:
+        self._hooks = hooks
+
+    def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
+        if name not in self._hooks:
+            return None
+        for finder in sys.meta_path[sys.meta_path.index(self) + 1 :]:
+            if spec := finder.find_spec(name, path, target):
+                spec.loader = _Loader(spec.loader, self._hooks[name])  # type: ignore[assignment]
+                return spec
+        return None
+
+
+class _Loader:
+    def __init__(self, loader: Any, hook: Hook) -> None:
+        self._loader = loader
+        self._hook = hook
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._loader, name)
+
+    def exec_module(self, module: ModuleType) -> None:
+        self._hook(module, lambda: self._loader.exec_module(module))
+
+
+def add_hooks(hooks: dict[str, Hook]) -> None:
+    sys.meta_path.insert(0, _Finder(hooks))
+
+
+def install() -> None:
+    hooks: dict[str, Hook] = {"sqlalchemy.dialects": _register_dialect, "sqlalchemy.util.concurrency": _supply_greenlet}
+    if sys.platform == "wasi":
+        hooks["psycopg.pq"] = _replace_libpq
+    add_hooks(hooks)
+    if dialects := sys.modules.get("sqlalchemy.dialects"):
+        _register_dialect(dialects, lambda: None)
+
+
+def disable_psycopg_speedups() -> None:
+    """The C versions of psycopg's adapters accept only libpq's connections. Has no effect once psycopg is imported."""
+    placeholder: Any = SimpleNamespace(__version__=None, _psycopg=None)
+    sys.modules.setdefault("psycopg._cmodule", placeholder)
+
+
+@contextmanager
+def _replacing(modules: dict[str, Any]) -> Iterator[None]:
+    """Other packages must not find these modules. None makes an import fail."""
+    previous = {name: sys.modules[name] for name in modules if name in sys.modules}
+    sys.modules.update(modules)
+    try:
+        yield
+    finally:
+        for name in modules:
+            del sys.modules[name]
+        sys.modules.update(previous)
+
+
+def _register_dialect(dialects: Any, execute: Callable[[], None]) -> None:
+    execute()
+    dialects.registry.register("sprag", "sprag.sqlalchemy", "Dialect")
+    dialects.registry.register("postgresql.sprag", "sprag.sqlalchemy", "Dialect")
+
+
+def _supply_greenlet(concurrency: Any, execute: Callable[[], None]) -> None:
+    if sys.platform != "wasi" and ("greenlet" in sys.modules or find_spec("greenlet")):
+        execute()
+        return
+    with _replacing({"greenlet": import_module("sprag._db.inline_greenlet")}):
+        execute()
+        # SQLAlchemy 2.1 would import greenlet on first use.
+        if hasattr(concurrency, "_concurrency_shim"):
+            concurrency._concurrency_shim._initialize()
+
+
+def _replace_libpq(_pq: Any, execute: Callable[[], None]) -> None:
+    library = import_module("sprag._db.libpq_functions")
+    with _replacing({"psycopg_c": None, "psycopg_binary": None, "psycopg.pq.pq_ctypes": library}):
+        execute()

@@ -1,0 +1,199 @@
+"""The connection and result objects that psycopg expects from libpq. Every statement has ended when it is sent."""
+
+import sys
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import cached_property
+from typing import Any, NoReturn
+
+from wit_world.imports import sql
+
+from .._net import traffic
+from .backend import Backend, Result, Server, describe_server
+from .imports import disable_psycopg_speedups
+from .libpq_functions import Escaping
+
+disable_psycopg_speedups()
+try:
+    import psycopg
+    from psycopg import pq
+except ModuleNotFoundError as error:
+    error.add_note("Sprag's database drivers need psycopg. Add psycopg to requirements.txt or pyproject.toml.")
+    raise
+
+#: The host's error fields, by their letters in PostgreSQL's protocol.
+ERROR_FIELDS = {
+    "S": "severity",
+    "V": "severity",
+    "C": "code",
+    "M": "message",
+    "D": "detail",
+    "H": "hint",
+    "P": "position",
+    "p": "internalPosition",
+    "q": "internalQuery",
+    "W": "where",
+    "s": "schema",
+    "t": "table",
+    "c": "column",
+    "d": "dataType",
+    "n": "constraint",
+    "F": "file",
+    "L": "line",
+    "R": "routine",
+}
+_MESSAGE_LINES = {"message": "", "detail": "DETAIL:  ", "hint": "HINT:  ", "where": "CONTEXT:  "}
+_PARAMETERS = {
+    b"client_encoding": b"UTF8",
+    b"DateStyle": b"ISO, MDY",
+    b"IntervalStyle": b"postgres",
+    b"standard_conforming_strings": b"on",
+}
+
+
+class PGresult:
+    def __init__(self, result: Result) -> None:
+        self.result = result
+        self.nfields = len(result.columns)
+        self.ntuples = len(result.rows)
+        self.command_status = result.tag.encode()
+        self.command_tuples = result.affected
+        if result.error:
+            self.status = pq.ExecStatus.FATAL_ERROR
+        elif result.columns or result.tag.startswith("SELECT"):
+            self.status = pq.ExecStatus.TUPLES_OK
+        else:
+            self.status = pq.ExecStatus.COMMAND_OK if result.tag else pq.ExecStatus.EMPTY_QUERY
+
+    def fname(self, column: int) -> bytes:
+        return self.result.columns[column].name.encode()
+
+    def ftype(self, column: int) -> int:
+        return self.result.columns[column].type_oid
+
+    def fmod(self, column: int) -> int:
+        return self.result.columns[column].type_modifier
+
+    def fsize(self, _column: int) -> int:
+        return -1
+
+    def fformat(self, _column: int) -> int:
+        return pq.Format.TEXT
+
+    def get_value(self, row: int, column: int) -> bytes | None:
+        text = self.result.rows[row][column]
+        return None if text is None else text.encode()
+
+    def error_field(self, code: int) -> bytes | None:
+        text = self.result.error.get(ERROR_FIELDS[chr(code)])
+        return None if text is None else text.encode()
+
+    def get_error_message(self, _encoding: str = "") -> str:
+        fields = self.result.error
+        return "\n".join(label + fields[name] for name, label in _MESSAGE_LINES.items() if name in fields)
+
+
+class PGconn:
+    _encoding = "utf-8"
+    db = host = user = b"sprag"
+    port = b"5432"
+    pipeline_status = pq.PipelineStatus.OFF
+
+    def __init__(self, settings: dict[str, str]) -> None:
+        self.backend = Backend(settings)
+        self.status = pq.ConnStatus.OK
+        self._results: list[PGresult] = []
+
+    @cached_property
+    def server(self) -> Server:
+        return describe_server()
+
+    @property
+    def server_version(self) -> int:
+        return self.server.version
+
+    @property
+    def transaction_status(self) -> int:
+        if self.status != pq.ConnStatus.OK:
+            return pq.TransactionStatus.UNKNOWN
+        if transaction := self.backend.transaction:
+            return pq.TransactionStatus.INERROR if transaction.has_failed else pq.TransactionStatus.INTRANS
+        return pq.TransactionStatus.IDLE
+
+    def parameter_status(self, name: bytes) -> bytes | None:
+        if value := (self.backend.transaction or self.backend).settings.get(name.decode().lower()):
+            return value.encode()
+        return self.server.time_zone.encode() if name == b"TimeZone" else _PARAMETERS.get(name)
+
+    def send_query(self, command: bytes) -> None:
+        self.send_query_params(command, None)
+
+    def send_query_params(
+        self,
+        command: bytes,
+        param_values: Sequence[bytes | None] | None,
+        param_types: Sequence[int] | None = None,
+        param_formats: Sequence[int] | None = None,
+        result_format: int = 0,
+    ) -> None:
+        if self.status != pq.ConnStatus.OK:
+            raise psycopg.OperationalError("the connection is closed")
+        if result_format or any(param_formats or ()):
+            raise psycopg.NotSupportedError("a handler's SQL has no binary format; use %s, and remove binary=True")
+        parameters = [
+            sql.TextParameter(None if value is None else str(value, "utf-8"), type_oid)
+            for value, type_oid in zip(param_values or (), param_types or (), strict=True)
+        ]
+        self._results = [PGresult(result) for result in reversed(self.backend.execute(command.decode(), parameters))]
+
+    def set_single_row_mode(self) -> None:
+        """`Cursor.stream` expects a result for each row, and then an empty one."""
+        whole = self._results[-1].result
+        self._results = [PGresult(replace(whole, rows=[]))]
+        for row in reversed(whole.rows):
+            self._results.append(PGresult(replace(whole, rows=[row])))
+            self._results[-1].status = pq.ExecStatus.SINGLE_TUPLE
+
+    def get_result(self) -> PGresult | None:
+        return self._results.pop() if self._results else None
+
+    def flush(self) -> int:
+        return 0
+
+    def is_busy(self) -> int:
+        return 0
+
+    def notifies(self) -> None:
+        return None
+
+    def enter_pipeline_mode(self) -> NoReturn:
+        raise psycopg.NotSupportedError("a handler's SQL has no pipeline mode; execute the statements directly")
+
+    def finish(self) -> None:
+        self.status = pq.ConnStatus.BAD
+        self.backend.end(commit=False)
+
+
+def _share_psycopg() -> None:
+    """In a unit test, psycopg also serves connections of the real libpq."""
+    if sys.modules["psycopg._cmodule"]._psycopg:
+        raise RuntimeError(
+            "psycopg has loaded its C adapters, which cannot use Sprag's connections. Import sprag.testing before "
+            "psycopg, for example in conftest.py, or set PSYCOPG_IMPL=python"
+        )
+    real_escaping = pq.Escaping
+    has_pipelines = psycopg.Pipeline.is_supported()
+
+    def create_escaping(conn: Any = None) -> Any:
+        return Escaping(conn) if isinstance(conn, PGconn) else real_escaping(conn)
+
+    for name in ("psycopg.pq", "psycopg.sql", "psycopg.types.string"):
+        vars(sys.modules[name])["Escaping"] = create_escaping
+    for pipeline in (psycopg.Pipeline, psycopg.AsyncPipeline):
+        pipeline.is_supported = staticmethod(lambda: has_pipelines and not traffic.current())
+
+
+if tuple(map(int, psycopg.__version__.split(".")[:2])) in ((3, 0), (3, 1)):
+    raise ImportError(f"Sprag's database drivers need psycopg 3.2 or later; upgrade it from {psycopg.__version__}")
+if sys.platform != "wasi":
+    _share_psycopg()

@@ -1,0 +1,51 @@
+"""Django loads a backend's `DatabaseWrapper` from a module of this name."""
+
+from collections.abc import Callable
+from importlib import import_module
+from typing import Any
+
+from django.db.backends.postgresql import base
+
+from .. import dbapi
+
+
+class DatabaseWrapper(base.DatabaseWrapper):
+    """A connection on the run's transaction."""
+
+    Database = dbapi
+    pool = None
+
+    def __init__(self, settings_dict: dict[str, Any], *arguments: Any, **options: Any) -> None:
+        super().__init__(settings_dict | {"NAME": settings_dict["NAME"] or "sprag"}, *arguments, **options)
+        # Django would import it in every message.
+        import_module(self.ops.compiler_module)
+
+    def connect(self) -> None:
+        """Connects, and runs the receivers of `connection_created`."""
+        with self.execute_wrapper(self._skip_missing_catalog):
+            super().connect()
+
+    def chunked_cursor(self) -> Any:
+        """The host returns whole results, so `QuerySet.iterator` uses an ordinary cursor."""
+        return self.cursor()
+
+    def check_database_version_supported(self) -> None:
+        """Checks PostgreSQL's version. The embedded engine has none."""
+        if self.connection.pgconn.server.has_catalogs:
+            super().check_database_version_supported()
+
+    def ensure_timezone(self) -> bool:
+        """Gives the connection's statements Django's time zone. Returns False, because that needs no commit."""
+        return self.connection is not None and self._configure_timezone(self.connection)
+
+    def _configure_timezone(self, connection: Any) -> bool:
+        if self.timezone_name not in (None, connection.info.parameter_status("TimeZone").removeprefix("Etc/")):
+            backend = connection.pgconn.backend
+            backend.settings = backend.settings | {"timezone": self.timezone_name}
+        return False
+
+    def _skip_missing_catalog(self, execute: Callable[..., Any], sql: str, parameters: Any, *context: Any) -> Any:
+        """`django.contrib.postgres` looks for extension types, of which the embedded engine has none."""
+        if " FROM pg_type " in str(sql) and not self.connection.pgconn.server.has_catalogs:
+            return execute("SELECT 0, 0 WHERE false", None, *context)
+        return execute(sql, parameters, *context)

@@ -1,0 +1,115 @@
+"""Executes a run's SQL in one transaction of a real PostgreSQL database."""
+
+from datetime import date
+from decimal import Decimal
+from typing import Any
+from uuid import UUID
+
+import psycopg
+from componentize_py_types import Err
+from psycopg import pq
+from wit_world.imports import sql
+
+from .._db.libpq import ERROR_FIELDS
+from .._db.statements import split
+from .._sql_values import from_typed, to_typed
+from ..sql import _from_value, _to_value
+
+_COMMANDS = ("select", "insert", "update", "delete", "merge", "values", "table", "show")
+_JSON_TYPES = (114, 3802)
+
+
+class Database:
+    def __init__(self, url: str) -> None:
+        self._connection = psycopg.connect(url, autocommit=True, client_encoding="UTF8")
+        self._connection.execute("BEGIN")
+        self._transformer = psycopg.adapt.Transformer(self._connection)
+
+    def close(self, *, commit: bool) -> None:
+        with self._connection:
+            self._connection.execute("COMMIT" if commit else "ROLLBACK")
+
+    def query_text(self, text: str, parameters: list[sql.TextParameter]) -> sql.TextRows:
+        """As in the host, a failed statement leaves the transaction usable."""
+        is_savepoint_command = check_statement(text)
+        pgconn = self._connection.pgconn
+        pgconn.exec_(b"SAVEPOINT sprag_statement")
+        values = [None if it.value is None else it.value.encode() for it in parameters]
+        result = pgconn.exec_params(text.encode(), values, [it.type_oid for it in parameters])
+        if result.status == pq.ExecStatus.FATAL_ERROR:
+            pgconn.exec_(b"ROLLBACK TO sprag_statement; RELEASE sprag_statement")
+            raise Err(_to_error(result))
+        if not is_savepoint_command:
+            pgconn.exec_(b"RELEASE sprag_statement")
+        indexes = range(result.nfields)
+        columns = [sql.Column(_decode(result.fname(it)), result.ftype(it), result.fmod(it)) for it in indexes]
+        rows = [[_decode(result.get_value(row, it)) for it in indexes] for row in range(result.ntuples)]
+        return sql.TextRows(columns, rows, result.command_tuples or 0)
+
+    def query_typed(self, text: str, parameters: list[sql.TypedValue]) -> sql.TypedRows:
+        found = self._query_values(text, list(map(_from_parameter, parameters)))
+        rows = [list(map(self._load_typed, found.columns, row)) for row in found.rows]
+        return sql.TypedRows([column.name for column in found.columns], rows, found.affected)
+
+    def query(self, text: str, parameters: list[sql.Value]) -> sql.Rows:
+        found = self._query_values(text, list(map(_from_value, parameters)))
+        rows = [list(map(self._load_untyped, found.columns, row)) for row in found.rows]
+        return sql.Rows([column.name for column in found.columns], rows)
+
+    def execute(self, text: str, parameters: list[sql.Value]) -> int:
+        return self._query_values(text, list(map(_from_value, parameters))).affected
+
+    def _query_values(self, text: str, values: list[Any]) -> sql.TextRows:
+        dumped = self._transformer.dump_sequence(values, [psycopg.adapt.PyFormat.TEXT] * len(values))
+        try:
+            return self.query_text(text, [sql.TextParameter(_decode(value), 0) for value in dumped])
+        except Err as error:
+            raise Err(error.value.error) from error
+
+    def _load(self, column: sql.Column, text: str | None) -> Any:
+        """Types that `sprag.sql` has no value for stay text."""
+        if text is None or column.type_oid in _JSON_TYPES:
+            return text
+        value = self._transformer.get_loader(column.type_oid, pq.Format.TEXT).load(text.encode())
+        elements = value if isinstance(value, list) else [value]
+        known = int | float | str | bytes | Decimal | UUID | date | dict | None
+        return value if all(isinstance(element, known) for element in elements) else text
+
+    def _load_typed(self, column: sql.Column, text: str | None) -> sql.TypedValue:
+        if text is not None and column.type_oid in _JSON_TYPES:
+            return sql.TypedValue_Scalar(sql.Scalar_Json(text))
+        return to_typed(column.name, self._load(column, text))
+
+    def _load_untyped(self, column: sql.Column, text: str | None) -> sql.Value:
+        value = self._load(column, text)
+        return _to_value(column.name, text if type(value) in (list, date) else value)
+
+
+def check_statement(text: str) -> bool:
+    """Refuses the kinds of statements that the host refuses. Returns whether this one manages a savepoint."""
+    match split(text):
+        case [one] if one.command in ("savepoint", "release") or (one.command == "rollback" and "to" in one.tokens):
+            return True
+        case [one] if one.command in _COMMANDS or one.tokens[:2] in (["set", "local"], ["set", "constraints"]):
+            return False
+    reason = "a handler can send only one statement that reads or changes rows, manages a savepoint, or is SET LOCAL"
+    raise Err(sql.TextError(sql.SqlError_Refused(reason), []))
+
+
+def _from_parameter(value: sql.TypedValue) -> Any:
+    """JSON stays text."""
+    if isinstance(value, sql.TypedValue_Array):
+        return [_from_parameter(sql.TypedValue_Scalar(element)) for element in value.value]
+    return value.value.value if isinstance(value.value, sql.Scalar_Json) else from_typed(value)
+
+
+def _decode(data: bytes | None) -> str | None:
+    return None if data is None else str(data, "utf-8")
+
+
+def _to_error(result: Any) -> sql.TextError:
+    fields = {name: text for code, name in ERROR_FIELDS.items() if (text := _decode(result.error_field(ord(code))))}
+    if "code" not in fields:
+        raise psycopg.OperationalError(result.get_error_message())
+    failure = sql.Failure(fields.pop("code"), fields.get("constraint"), fields.pop("message"))
+    return sql.TextError(sql.SqlError_Failed(failure), list(fields.items()))

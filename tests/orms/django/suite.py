@@ -1,0 +1,191 @@
+"""Django's ORM. Results are compared as `repr`, so that their types count too."""
+
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from typing import Any
+from uuid import UUID
+
+import django
+from django.contrib.postgres.aggregates import ArrayAgg
+from django.contrib.postgres.search import SearchQuery, SearchVector
+from django.db import DatabaseError, IntegrityError, connection, connections, transaction
+from django.db.models import Count, F, Sum, Value
+from django.db.models.functions import TruncDay
+
+os.environ["DJANGO_SETTINGS_MODULE"] = "shop.settings"
+django.setup()
+
+from shop.models import Customer, Order, Sample  # noqa: E402
+
+cases: dict[str, Callable[[], Any]] = {}
+AWKWARD = "'; -- \\ \" %s $1 {é,😀}\n"
+INSTANT = datetime.fromisoformat("2030-06-01T04:00:00.5+05:30")
+
+
+def case(function: Callable[[], Any]) -> None:
+    cases[function.__name__] = lambda: repr(function())
+
+
+def add_credit(name: str, amount: int, alias: str = "default") -> int:
+    return Customer.objects.using(alias).filter(name=name).update(credit=F("credit") + amount)
+
+
+def describe_error(action: Callable[[], object]) -> list[object]:
+    try:
+        action()
+    except DatabaseError as error:
+        return [type(error), type(error.__cause__), str(error)]
+    raise AssertionError("the action succeeded")
+
+
+@case
+@transaction.atomic
+def write() -> None:
+    customer = Customer.objects.select_for_update().get(name="a")
+    customer.credit += 7
+    customer.save()
+
+
+@case
+def joins_and_relations() -> object:
+    Customer.objects.create(name="d").orders.create(total=Decimal("1.01")).watchers.set([1, 3])
+    orders = Order.objects.select_related("customer").prefetch_related("watchers")
+    totals = Customer.objects.annotate(Count("orders"), Sum("orders__total")).order_by("name")
+    return [
+        [(order.id, order.customer.id, order.total, [it.name for it in order.watchers.all()]) for order in orders],
+        list(totals.values_list()),
+        Customer.objects.aggregate(names=ArrayAgg("name", order_by="-name")),
+        sorted(Customer.objects.get(name="a").delete()[1].items()),
+    ]
+
+
+@case
+def column_types() -> object:
+    Sample.objects.create()
+    Sample.objects.create(
+        big=-(2**63),
+        ratio=0.1 + 0.2,
+        flag=False,
+        note=AWKWARD,
+        data=bytes(range(256)),
+        key=UUID(int=7),
+        day=date(1, 2, 3),
+        clock=time(23, 59, 59, 999999),
+        instant=INSTANT,
+        span=timedelta(days=-3, microseconds=1),
+        document={"a": [1, None, AWKWARD]},
+        address="2001:db8::1",
+        tags=[AWKWARD, None, "NULL", ""],
+        attributes={AWKWARD: None, "b": AWKWARD},
+        seats=(1, 5),
+        period=(INSTANT, None),
+        words=SearchVector(Value("The quick foxes"), config="english"),
+    )
+    matches = Sample.objects.filter(
+        note__icontains=AWKWARD,
+        document__a__0=1,
+        tags__overlap=[""],
+        attributes__b=AWKWARD,
+        seats__contains=3,
+        words=SearchQuery("fox", config="english"),
+    )
+    return list(Sample.objects.order_by("id").values()), matches.get().id
+
+
+@case
+def time_zones() -> object:
+    Sample.objects.create(instant=INSTANT)
+    found = []
+    for alias in ("tokyo", "default"):
+        found.append(Sample.objects.using(alias).values_list("instant", TruncDay("instant")).get())
+        with connections[alias].cursor() as cursor:
+            cursor.execute("SELECT instant::date FROM shop_sample")
+            found.append(cursor.fetchone())
+    return found
+
+
+@case
+def bulk_statements() -> object:
+    customers = Customer.objects.bulk_create(Customer(name=f"n{n}") for n in range(5))
+    for customer in customers:
+        customer.credit = customer.id
+    changed = Customer.objects.bulk_update(customers, ["credit"])
+    with connection.cursor() as cursor:
+        cursor.executemany("DELETE FROM shop_customer WHERE name = %s", [["n0"], ["n1"], ["missing"]])
+        return changed, cursor.rowcount, list(Customer.objects.values_list().iterator(chunk_size=2))
+
+
+@case
+@transaction.atomic
+def get_or_create() -> object:
+    return [
+        Customer.objects.get_or_create(name="a"),
+        Customer.objects.get_or_create(name="d"),
+        describe_error(lambda: Customer.objects.get_or_create(name="a", credit=1)),
+        Customer.objects.update_or_create(name="b", defaults={"credit": 3}),
+    ]
+
+
+@case
+def nested_transactions() -> object:
+    events = []
+    with transaction.atomic(durable=True):
+        add_credit("a", 1)
+        transaction.on_commit(lambda: events.append(add_credit("c", 16)))
+        with suppress(IntegrityError), transaction.atomic():
+            with transaction.atomic():
+                add_credit("b", 2)
+                transaction.on_commit(lambda: events.append("inner"))
+            Customer.objects.create(name="a")
+        events.append("before the commit")
+    with suppress(KeyError), transaction.atomic():
+        add_credit("a", 8)
+        transaction.on_commit(lambda: events.append("rolled back"))
+        raise KeyError
+    return events
+
+
+@case
+def failed_transactions() -> object:
+    errors = [describe_error(lambda: add_credit("c", -1))]
+    with transaction.atomic():
+        add_credit("a", 1)
+        errors += [describe_error(lambda: Customer.objects.create(name="a")), describe_error(Customer.objects.count)]
+    with transaction.atomic(), connection.cursor() as cursor:
+        add_credit("a", 2)
+        errors += [describe_error(lambda: cursor.execute("SELECT 1 / 0")), describe_error(Customer.objects.count)]
+    return errors, add_credit("b", 4)
+
+
+@case
+def deferred_constraints() -> object:
+    with transaction.atomic():
+        Order.objects.create(customer_id=9, total=1)
+        error = describe_error(connection.check_constraints)
+    with transaction.atomic():
+        Order.objects.create(customer_id=9, total=2)
+        Customer.objects.create(id=9, name="d")
+    return error
+
+
+@case
+def overlapping_transactions() -> object:
+    with transaction.atomic():
+        add_credit("a", 1)
+        add_credit("b", 2, "audit")
+        with transaction.atomic("audit"):
+            add_credit("c", 4, "audit")
+            add_credit("a", 8)
+        transaction.set_rollback(True)
+    return list(Customer.objects.values_list())
+
+
+async def async_queries() -> object:
+    await Customer.objects.aget_or_create(name="d")
+    return [customer.name async for customer in Customer.objects.all()]
+
+
+cases["async_queries"] = async_queries

@@ -1,0 +1,44 @@
+"""Runs the driver on the test host's database. The suite creates tables, so the check of statements is left out."""
+
+import os
+from importlib import import_module
+from typing import Any
+
+import pytest
+from sprag._db import transactions
+from sprag._net import traffic
+from sprag.dbapi import psycopg
+from sprag.testing import _database
+from wit_world.imports import sql
+
+pytest.register_assert_rewrite("sqlalchemy.testing.assertions")
+
+from sqlalchemy.testing.plugin.pytestplugin import *  # noqa: E402, F403
+
+with psycopg.connect(os.environ["DATABASE_URL"]) as setup:
+    setup.execute("CREATE SCHEMA test_schema; CREATE SCHEMA test_schema_2; CREATE EXTENSION hstore")
+
+database = _database.Database(os.environ["DATABASE_URL"])
+
+
+def query_text(_database: str, text: str, parameters: list[Any]) -> Any:
+    """Commits after the last savepoint, as the end of a run would. One transaction could not hold all the locks."""
+    result = database.query_text(text, parameters)
+    if text == "RELEASE SAVEPOINT sprag_driver_0":
+        database._connection.pgconn.exec_(b"COMMIT; BEGIN")
+    return result
+
+
+if os.environ["DRIVER"] == "sprag":
+    sql.query_text = query_text
+    _database.check_statement = lambda text: "SAVEPOINT sprag_driver_" in text
+    dialect = import_module("sprag.sqlalchemy").Dialect
+    dialect.load_provisioning = lambda: import_module("sqlalchemy.dialects.postgresql.provision")
+    traffic.Traffic().__enter__()
+
+
+@pytest.fixture(autouse=True)
+def forget_failure() -> None:
+    """All tests share one run, which an overlap would fail permanently."""
+    if traffic.current():
+        transactions.current()._failure = None
