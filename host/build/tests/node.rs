@@ -14,7 +14,7 @@ use sprag_core::message::Body;
 use sprag_core::run::End;
 use sprag_runtime::{Destinations, Handler, HandlerConfig, Limits, RunInput, Runtime, RuntimeConfig};
 
-const FILES: [(&str, &str); 10] = [
+const FILES: &[(&str, &str)] = &[
     ("package.json", r#"{"type": "module", "main": "handler.js", "sprag": {"nodeBuilds": ["selected"]}}"#),
     ("node_modules/selected/package.json", r#"{"browser": "../library/parser.js"}"#),
     ("node_modules/selected/index.js", "module.exports = 'Node build';"),
@@ -24,6 +24,22 @@ const FILES: [(&str, &str); 10] = [
     ("node_modules/library/package.json", r#"{"browser": {"./parser.js": "./parser.browser.js"}}"#),
     ("node_modules/library/parser.js", "module.exports = 'portable';"),
     ("node_modules/library/parser.browser.js", "module.exports = new DOMParser();"),
+    ("wasm.mjs", include_str!("node/wasm.mjs")),
+    // (module (type (func (param v128))))
+    ("vectors.wasm", "\0asm\x01\0\0\0\x01\x05\x01\x60\x01\x7b\0"),
+    ("imports.mjs", "export const double = (value) => value * 2n;"),
+    ("views/tsconfig.json", r#"{"compilerOptions": {"jsx": "preserve"}}"#),
+    ("views/automatic.tsx", "export default <a />;"),
+    ("views/pragma.jsx", "/** @jsx String */ export default <b />;"),
+    ("views/factory/tsconfig.json", r#"{"compilerOptions": {"jsx": "preserve", "jsxFactory": "String"}}"#),
+    ("views/factory/index.tsx", "export default <i />;"),
+    ("node_modules/react/jsx-runtime.js", "export const jsx = (tag) => `automatic ${tag}`;"),
+    ("node_modules/addon/package.json", r#"{"binary": {}}"#),
+    ("node_modules/addon/index.js", "module.exports = require('./addon.node');"),
+    ("node_modules/addon/addon.node", ""),
+    ("node_modules/addon/fallback.js", "try { exports.kind = require('addon'); } catch { exports.kind = 'plain'; }"),
+    ("node_modules/ioredis/package.json", r#"{"main": "built/Redis.js"}"#),
+    ("node_modules/ioredis/built/Redis.js", ""),
     // The source map, {"version":3,"sources":[],"names":[],"mappings":"A"}, has a segment without a source.
     (
         "node_modules/library/mapped.js",
@@ -32,8 +48,10 @@ const FILES: [(&str, &str); 10] = [
     ),
 ];
 
+const UNSUPPORTED_WASM: &str = "the WebAssembly module in vectors.wasm cannot run in a handler: it uses SIMD";
+
 /// An event type of `node/handler.js`, and a part of its result.
-const CASES: [(&str, &str); 17] = [
+const CASES: &[(&str, &str)] = &[
     ("Selected", "published Node build"),
     ("ReadFile", "node:fs.readFileSync is not available in handlers. Import the file"),
     ("ReadFileLater", "node:fs/promises.readFile is not available"),
@@ -44,9 +62,17 @@ const CASES: [(&str, &str); 17] = [
     ("PublicKeyUse", "node:crypto with a public or private key is not available"),
     ("GenerateKey", "crypto.subtle.generateKey is not available"),
     ("ImportKey", "importKey for PBKDF2 in raw format is not available in handlers. Use pbkdf2"),
-    ("WebAssembly", "ReferenceError: WebAssembly is not available"),
-    ("Variable", "process.env.API_URL is not available in handlers. Put the value into the handler's config"),
-    ("ImportedVariable", "process.env.API_URL is not available"),
+    ("UnknownWasm", "a handler cannot compile WebAssembly while it runs"),
+    ("UnsupportedWasm", UNSUPPORTED_WASM),
+    ("WasmExport", "published 6"),
+    ("Socket", "ReferenceError: WebSocket is not available"),
+    ("Jsx", "published automatic a,b,i"),
+    ("Addon", "addon.resize is not available in handlers. The package needs a native addon"),
+    ("AddonFallback", "published plain"),
+    ("Redis", "ioredis.Redis.get is not available in handlers"),
+    ("Context", "AsyncLocalStorage.run is not available in handlers"),
+    ("Variable", "published default"),
+    ("ImportedVariable", "published default"),
     ("Mode", "published undefined"),
     ("Tick", "SyntaxError"),
     (
@@ -99,7 +125,11 @@ async fn deliver(handler: &Arc<Handler>, event_type: &str) -> String {
 }
 
 fn results_on_node(project: &Path) -> String {
-    let script = "import { results } from './same.mjs'; console.log('published', (await results()).join('\\n'))";
+    let script = "import { readFileSync } from 'node:fs';
+        import { results } from './same.mjs';
+        import { wasmResults } from './wasm.mjs';
+        const wasm = await wasmResults(new WebAssembly.Module(readFileSync('module.wasm')));
+        console.log('published', [...(await results()), wasm].join('\\n'))";
     let output =
         Command::new("node").args(["--input-type=module", "-e", script]).current_dir(project).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -114,8 +144,10 @@ async fn node_apis_give_the_results_of_node_or_name_an_alternative() {
         fs::create_dir_all(project.join(name).parent().unwrap()).unwrap();
         fs::write(project.join(name), text).unwrap();
     }
+    fs::write(project.join("module.wasm"), include_bytes!("node/module.wasm")).unwrap();
     let (component, steps) = build_project(&project);
-    assert!(steps.contains("process.env.NODE_ENV is always undefined"), "{steps}");
+    assert!(steps.contains(UNSUPPORTED_WASM), "{steps}");
+    assert!(!steps.contains("NODE_ENV"), "{steps}");
 
     let cache_dir = sprag_runtime::default_cache_dir();
     let runtime = Runtime::new(RuntimeConfig { cache_dir, max_instances: 4, max_kept: 0, ..RuntimeConfig::default() });

@@ -8,7 +8,9 @@ import { dirname, extname, join, resolve } from "node:path";
 import { fileURLToPath, pathToFileURL } from "node:url";
 
 import { loadEsbuild } from "./esbuild.js";
-import { RESOLUTION, parseSdkImport, resolutionPlugin, sdkFile } from "./resolution.js";
+import { jsxPlugin } from "./jsx-plugin.js";
+import { RESOLUTION, parseSdkImport, pgPlugin, resolutionPlugin, sdkFile } from "./resolution.js";
+import { wasmImports } from "./wasm-imports.js";
 
 /** Starts a specifier that Node.js must resolve, from the file that had it before bundling. */
 export const EXTERNAL = "sprag-external:";
@@ -19,6 +21,11 @@ const SCRIPT = /\.m?[jt]sx?$/;
 const HOST_INTERFACE = /^(sprag|wasi):/;
 
 const OPTIONS = { ...RESOLUTION, bundle: true, format: "esm", metafile: true, write: false, logLevel: "silent" };
+
+const pgDriver = pgPlugin(() => [join(SDK, "pg/index.js")]);
+const wasmFiles = wasmImports(
+  (path) => `export default new WebAssembly.Module(require("node:fs").readFileSync(${JSON.stringify(path)}));`,
+);
 
 const isFile = (/** @type {string} */ path) => statSync(path, { throwIfNoEntry: false })?.isFile();
 const isPackage = (/** @type {string} */ path) => path.includes("/node_modules/");
@@ -82,7 +89,7 @@ const externals = (isTool) => ({
       if (pluginData || kind === "entry-point") return undefined;
       if (HOST_INTERFACE.test(path) || path.startsWith("node:")) return { path, external: true };
       const sdkModule = resolveSdkImport(path, resolveDir);
-      if (sdkModule) return { path: sdkModule, external: true };
+      if (sdkModule || isSdk(path)) return { path: sdkModule ?? path, external: true };
       if (isPackage(importer) && !isBuiltin(path)) return undefined;
       const resolved = await build.resolve(path, { importer, kind, resolveDir, pluginData: true });
       const target = resolved.errors.length === 0 ? resolved.path : undefined;
@@ -114,12 +121,23 @@ const locations = (isHelper) => ({
   },
 });
 
+/** Matches from the end of `typeof process` if the test protects a read of a variable. The build has the same rule. */
+const GUARDS_ENV =
+  /^(?:\s*===?\s*["']undefined["']\)(?:(?!process\??\.)[^])*|(?:(?!process\??\.)[^;])*)process\??\.env\b/;
+const GUARD_DISTANCE = 500;
+
+/** @type {(test: string, offset: number, source: string) => string} */
+function hideProcess(test, offset, source) {
+  const end = offset + test.length;
+  return GUARDS_ENV.test(source.slice(end, end + GUARD_DISTANCE)) ? test : "typeof void(0)";
+}
+
 /** As in a component, a package that tests for `process` must take its portable code path, not the one with sockets. */
 const withoutProcess = {
   name: "without-process",
   setup(/** @type {any} */ build) {
     build.onLoad({ filter: /\/node_modules\/.*\.[cm]?js$/, namespace: "file" }, (/** @type {any} */ { path }) => ({
-      contents: readFileSync(path, "utf8").replace(/\btypeof process(?![\w$.[(?])/g, "typeof void(0)"),
+      contents: readFileSync(path, "utf8").replace(/\btypeof process(?![\w$.[(?])/g, hideProcess),
     }));
   },
 };
@@ -129,7 +147,7 @@ const withoutProcess = {
  * @type {(esbuild: any, project: string, entry: string) => Promise<{ files: Set<string>, imported: Set<string> }>}
  */
 async function listHandlerFiles(esbuild, project, entry) {
-  const plugins = [externals(() => false), resolutionPlugin];
+  const plugins = [pgDriver, externals(() => false), jsxPlugin(), wasmFiles, resolutionPlugin];
   const options = { ...OPTIONS, absWorkingDir: project, entryPoints: [entry], plugins };
   const { metafile } = await esbuild.build(options);
   const [files, imported] = [new Set(), new Set([entry])];
@@ -178,7 +196,10 @@ export async function bundleWithHandler(url, nodeOptions) {
     define: { self: "globalThis", "process.env.NODE_ENV": "process.env.NODE_ENV" },
     banner: { js: `const require = (await import("node:module")).createRequire(import.meta.url);` },
     plugins: [
+      pgDriver,
       externals(isTool),
+      jsxPlugin(),
+      wasmFiles,
       resolutionPlugin,
       withoutProcess,
       locations((path) => path !== file && isTestCode(path)),

@@ -226,6 +226,21 @@ const probes = {
       const comparators = [(a, b) => (a % 7 > b % 7 ? 1 : -1), (a, b) => (a % 2 < b % 2 ? -1 : 1), (a, b) => a < b];
       return [...comparators, () => -1].map((compare) => items.toSorted(compare).join());
     }),
+  MessageChannel: async () => {
+    const { port1, port2 } = new MessageChannel();
+    const sent = { count: 1 };
+    const seen = [sent instanceof SharedArrayBuffer];
+    port2.postMessage(sent);
+    sent.count++;
+    await new Promise((resolve) => {
+      port1.onmessage = ({ data }) => seen.push(data);
+      port1.addEventListener("message", ({ data }) => data === null && resolve());
+      port2.postMessage(null);
+      queueMicrotask(() => seen.push("job"));
+    });
+    port1.close();
+    return seen;
+  },
   "web APIs": async () => {
     const pieces = ReadableStream.from(["\ud83d", "\ude00"]).pipeThrough(new TextEncoderStream());
     return [

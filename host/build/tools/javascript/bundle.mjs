@@ -10,11 +10,15 @@ import { build, formatMessages } from "esbuild";
 
 import fetchExtension from "./fetch/extension.mjs";
 import { intl } from "./intl/extension.mjs";
+import { jsxPlugin } from "./jsx-plugin.mjs";
 import { node } from "./node/extension.mjs";
+import { keepNodeEnv } from "./node/globals-plugin.mjs";
 import { rejectSecondSdk, sdkPlugin } from "./one-sdk.mjs";
+import { prismaPlugin } from "./prisma/plugin.mjs";
 import { hasWorkflows, hookAsyncFunctions, promisePlugin } from "./promise-plugin.mjs";
 import { RESOLUTION, SDK_DIRECTORY, resolutionPlugin } from "./resolution.mjs";
 import { compileAsyncFunctions } from "./top-level/compile-async.mjs";
+import { wasm } from "./wasm/extension.mjs";
 
 const TOOLS = dirname(fileURLToPath(import.meta.url));
 /** Contains the scripts and every package that is installed for them. */
@@ -35,9 +39,10 @@ const MISSING_SDK_EXPORT = new RegExp(String.raw`^No matching export in "(.*/)?$
 const EXTENSIONS = [
   // Polyfills are evaluated in this order. The scheduler needs the engine's own timers, which `node` may replace.
   { polyfills: (code) => (hasWorkflows(code) ? ["./workflow-scheduler.mjs"] : []) },
-  { plugins: [promisePlugin] },
+  { plugins: [promisePlugin, jsxPlugin(keepNodeEnv), prismaPlugin] },
   intl,
   node,
+  wasm,
   fetchExtension,
 ];
 
@@ -74,7 +79,7 @@ export async function bundle(entry, outfile, sdk, withPrelude) {
     return source ? `${table.files[source[0]]}:${source[1]}` : position;
   };
   const files = Object.keys(metafile.inputs).filter((input) => !GENERATED.test(input));
-  const inputs = files.map((file) => resolve(directory, file));
+  const inputs = files.map((file) => resolve(directory, file.replace(/(?<=\.wasm)\?\w+$/, "")));
   rejectSecondSdk(inputs);
   return [inputs, (text) => text.replace(/[./]*bundle\.js:(\d+)(?::\d+)?/g, locate)];
 }

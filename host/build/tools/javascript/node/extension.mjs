@@ -2,5 +2,6 @@
 
 import { modulesPlugin } from "./modules-plugin.mjs";
 import { globalsPlugin, neededGlobals } from "./globals-plugin.mjs";
+import { placeholdersPlugin } from "./placeholders-plugin.mjs";
 
-export const node = { plugins: [modulesPlugin, globalsPlugin], polyfills: neededGlobals };
+export const node = { plugins: [modulesPlugin, placeholdersPlugin, globalsPlugin], polyfills: neededGlobals };

@@ -10,7 +10,7 @@ const HERE = dirname(fileURLToPath(import.meta.url));
 const NAMESPACE = "sprag-node";
 
 /** Modules whose purpose is unavailable, although a few of their helpers are implemented. */
-const PARTIAL = new Set(["fs", "http", "https", "module", "net", "tty"]);
+const PARTIAL = new Set(["async_hooks", "dns", "fs", "http", "https", "module", "net", "tty"]);
 /** Modules that are a member of another module. */
 const MEMBERS = /** @type {Record<string, string>} */ ({
   "assert/strict": 'require("node:assert").strict',
@@ -64,7 +64,7 @@ function moduleSource(name) {
  * Whether the importer catches a failure to load the module. esbuild knows, and then reports no error for it.
  * @type {(esbuild: any, request: { importer: string, path: string }) => Promise<boolean>}
  */
-function isOptional(esbuild, { importer, path }) {
+export function isOptional(esbuild, { importer, path }) {
   const others = (/** @type {any} */ other) =>
     other.kind === "entry-point" || other.path === path ? undefined : { external: true };
   const plugins = [{ name: "others", setup: (/** @type {any} */ build) => build.onResolve({ filter: /^/ }, others) }];

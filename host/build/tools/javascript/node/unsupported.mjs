@@ -18,7 +18,7 @@ const ALTERNATIVES = /** @type {[RegExp, string][]} */ ([
   [/^node:module/, "Use import, or require with a literal name, so that the module is bundled."],
   [/^node:vm/, "Use new Function."],
   [/^node:zlib/, "Use gzip or deflate, or a JavaScript package such as brotli or fzstd."],
-  [/^node:os|^process\.(env|chdir)/, "Put the value into the handler's config table and read it with sprag/config.js."],
+  [/^node:os|^process\.chdir/, "Put the value into the handler's config table and read it with sprag/config.js."],
   [/^process\./, "A handler is not a process. Return to finish the run, or throw to fail it."],
   [/^(node:)?crypto.*(ipher|crypt\b|rapKey|AES)/, CIPHERS],
   [/^crypto\.subtle.*(derive|PBKDF2|HKDF)/, "Use pbkdf2, hkdf or scrypt from node:crypto, or @noble/curves for ECDH."],
@@ -32,11 +32,11 @@ const ALTERNATIVES = /** @type {[RegExp, string][]} */ ([
     /^(DOMParser|document)$/,
     `Use linkedom, or select the package's Node build with "sprag.nodeBuilds" in package.json.`,
   ],
-  [/^WebAssembly/, "Use the package's plain JavaScript build, or write the handler in Rust or C."],
+  [/^WebAssembly/, "Import the .wasm file, so that the build translates it, or use a plain JavaScript package."],
 ]);
 
 export const MISSING_GLOBALS = [
-  ...["WebAssembly", "SharedArrayBuffer", "Atomics", "Worker", "MessageChannel", "BroadcastChannel"],
+  ...["WebAssembly", "SharedArrayBuffer", "Atomics", "Worker", "BroadcastChannel"],
   ...["WebSocket", "XMLHttpRequest", "DOMParser", "document"],
 ];
 

@@ -11,6 +11,7 @@ Object.defineProperty(globalThis, "spragHidden", { value: hidden });
  */
 export function defineHidden(name, fallback, globalName = name) {
   Object.defineProperty(hidden, name, {
+    configurable: true,
     get: () => Reflect.get(globalThis, globalName) ?? fallback(),
     set(value) {
       Reflect.set(globalThis, globalName, value);

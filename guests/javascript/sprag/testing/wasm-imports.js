@@ -1,0 +1,1 @@
+../../../../host/build/tools/javascript/wasm/imports.mjs
