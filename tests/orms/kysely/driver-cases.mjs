@@ -1,0 +1,1 @@
+../drizzle/driver-cases.mjs

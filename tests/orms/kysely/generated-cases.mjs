@@ -1,0 +1,1 @@
+../drizzle/generated-cases.mjs
