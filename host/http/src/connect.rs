@@ -4,17 +4,18 @@
 //! record that changes afterwards has no effect.
 
 mod eof;
+mod network;
 
 use std::{
     io,
     net::{IpAddr, SocketAddr},
     path::PathBuf,
+    sync::Arc,
     time::Duration,
 };
 
 use tokio::{
-    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
-    net::TcpStream,
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
     sync::Semaphore,
     time::timeout,
 };
@@ -23,10 +24,12 @@ use tokio_rustls::{
     rustls::{self, pki_types::ServerName},
 };
 
-use self::eof::LenientEof;
+pub use self::network::{IoFuture, Network, Wire};
+use self::{eof::LenientEof, network::SystemNetwork};
 pub use crate::place::Place;
 use crate::{
     Error,
+    address::is_public,
     proxy::{InvalidVariable, Proxy, ProxyError, Settings, tunnel},
     tcp, tls,
 };
@@ -35,10 +38,8 @@ use crate::{
 /// and has its own limit on lookups, so that it cannot hold up those that connections need.
 const PROXIED_LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
 static PROXIED_LOOKUPS: Semaphore = Semaphore::const_new(16);
-
-/// A connection's byte stream.
-pub trait Wire: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Wire for T {}
+/// Third parties choose these names and run their DNS servers. Slow ones must not hold up the host's other lookups.
+static PUBLIC_LOOKUPS: Semaphore = Semaphore::const_new(64);
 
 /// Why there is no connection.
 #[derive(Debug, thiserror::Error)]
@@ -48,6 +49,8 @@ pub enum Fault {
     /// These addresses of the host are not allowed.
     #[error("its name resolves to {}", list(.0))]
     Addresses(Vec<IpAddr>),
+    #[error("its name has no public address; it resolves to {}", list(.0))]
+    NotPublic(Vec<IpAddr>),
     #[error("cannot connect: {0}")]
     Connect(io::Error),
     #[error(transparent)]
@@ -71,17 +74,23 @@ pub struct Connector {
     /// `None` if this machine has no CA certificates.
     tls: Option<TlsConnector>,
     proxies: Settings,
+    network: Arc<dyn Network>,
 }
 
 impl Connector {
     /// Trusts the system's CA certificates and those in these PEM files. Without any, only plain HTTP works.
     pub fn new(ca_files: &[PathBuf]) -> Result<Self, Error> {
+        Self::with_network(ca_files, Settings::from_env(), Arc::new(SystemNetwork))
+    }
+
+    /// Like [`Self::new`], but makes every lookup and connection through `network`.
+    pub fn with_network(ca_files: &[PathBuf], proxies: Settings, network: Arc<dyn Network>) -> Result<Self, Error> {
         let tls = match tls::connector(ca_files) {
             Ok(connector) => Some(connector),
             Err(Error::Nobody) => None,
             Err(error) => return Err(error),
         };
-        Ok(Self { tls, proxies: Settings::from_env() })
+        Ok(Self { tls, proxies, network })
     }
 
     pub fn proxies(&self) -> &Settings {
@@ -91,18 +100,54 @@ impl Connector {
     /// Connects to the host, with TLS if `to` asks for it.
     pub async fn connect(&self, to: &Place, is_allowed: impl Fn(IpAddr) -> bool) -> Result<Box<dyn Wire>, Fault> {
         if let Some(proxy) = self.proxies.proxy_for(to)? {
-            check_proxied_addresses(to, is_allowed).await?;
+            self.check_proxied_addresses(to, is_allowed).await?;
             return self.handshake(&to.host, self.tunnel(proxy, to).await?).await;
         }
-        let stream = connect_directly(to, is_allowed).await?;
-        if to.secure { self.handshake(&to.host, stream).await } else { Ok(Box::new(stream)) }
+        let allowed = filter_addresses(self.resolve(to, &tcp::LOOKUPS).await?, is_allowed).map_err(Fault::Addresses)?;
+        self.connect_directly(to, allowed).await
+    }
+
+    /// Connects to a public address of a host whose name is not trusted.
+    ///
+    /// A proxy gets the checked address instead of the name, which it could resolve differently.
+    pub async fn connect_public(&self, to: &Place) -> Result<Box<dyn Wire>, Fault> {
+        let proxy = self.proxies.proxy_for(to)?;
+        let public = filter_addresses(self.resolve(to, &PUBLIC_LOOKUPS).await?, is_public).map_err(Fault::NotPublic)?;
+        let Some(proxy) = proxy else { return self.connect_directly(to, public).await };
+        let open_tunnel = |address: SocketAddr| async move {
+            self.tunnel(proxy, &Place { host: address.ip().to_canonical().to_string(), ..*to }).await
+        };
+        let stream = tcp::race(public, open_tunnel)
+            .await
+            .map_err(|mut failures| failures.pop().map_or_else(|| Fault::Connect(tcp::no_address()), Fault::Proxy))?;
+        self.handshake(&to.host, stream).await
+    }
+
+    async fn resolve(&self, to: &Place, limit: &'static Semaphore) -> Result<Vec<SocketAddr>, Fault> {
+        self.network.resolve(to, limit).await.map_err(|error| Fault::Lookup(error.to_string()))
+    }
+
+    async fn connect_directly(&self, to: &Place, addresses: Vec<SocketAddr>) -> Result<Box<dyn Wire>, Fault> {
+        let stream = self.network.connect(addresses).await.map_err(Fault::Connect)?;
+        if to.secure { self.handshake(&to.host, stream).await } else { Ok(stream) }
+    }
+
+    /// The proxy needs the name for its own rules and may choose any of its addresses, so all of them must be allowed.
+    /// A name that does not resolve here is left to the proxy.
+    async fn check_proxied_addresses(&self, to: &Place, is_allowed: impl Fn(IpAddr) -> bool) -> Result<(), Fault> {
+        let Ok(Ok(found)) = timeout(PROXIED_LOOKUP_TIMEOUT, self.resolve(to, &PROXIED_LOOKUPS)).await else {
+            return Ok(());
+        };
+        let forbidden: Vec<IpAddr> = found.iter().map(SocketAddr::ip).filter(|address| !is_allowed(*address)).collect();
+        if forbidden.is_empty() { Ok(()) } else { Err(Fault::Addresses(forbidden)) }
     }
 
     /// Opens a tunnel through an HTTP proxy. The caller must speak TLS in it.
     pub async fn tunnel(&self, proxy: &Proxy, to: &Place) -> Result<Box<dyn Wire>, ProxyError> {
-        let Place { host, port, secure } = &proxy.place;
+        let Place { host, secure, .. } = &proxy.place;
         let unusable = |error: io::Error| ProxyError::unusable(proxy, error);
-        let mut stream: Box<dyn Wire> = Box::new(tcp::connect(host, *port).await.map_err(unusable)?);
+        let addresses = self.network.resolve(&proxy.place, &tcp::LOOKUPS).await.map_err(unusable)?;
+        let mut stream = self.network.connect(addresses).await.map_err(unusable)?;
         if *secure {
             stream = self.handshake(host, stream).await.map_err(|fault| ProxyError::unusable(proxy, fault))?;
         }
@@ -131,22 +176,13 @@ impl Connector {
     }
 }
 
-async fn connect_directly(to: &Place, is_allowed: impl Fn(IpAddr) -> bool) -> Result<TcpStream, Fault> {
-    let found = tcp::look_up(&to.host, to.port).await.map_err(|error| Fault::Lookup(error.to_string()))?;
-    let allowed: Vec<SocketAddr> = found.iter().copied().filter(|address| is_allowed(address.ip())).collect();
-    if allowed.is_empty() {
-        return Err(Fault::Addresses(found.iter().map(SocketAddr::ip).collect()));
-    }
-    tcp::connect_to_any(allowed).await.map_err(Fault::Connect)
-}
-
-/// The proxy needs the name for its own rules and may choose any of its addresses, so all of them must be allowed.
-/// A name that does not resolve here is left to the proxy.
-async fn check_proxied_addresses(to: &Place, is_allowed: impl Fn(IpAddr) -> bool) -> Result<(), Fault> {
-    let lookup = tcp::look_up_within(&PROXIED_LOOKUPS, &to.host, to.port);
-    let Ok(Ok(found)) = timeout(PROXIED_LOOKUP_TIMEOUT, lookup).await else { return Ok(()) };
-    let forbidden: Vec<IpAddr> = found.iter().map(SocketAddr::ip).filter(|address| !is_allowed(*address)).collect();
-    if forbidden.is_empty() { Ok(()) } else { Err(Fault::Addresses(forbidden)) }
+/// Fails with the refused addresses if none is allowed.
+fn filter_addresses(
+    found: Vec<SocketAddr>,
+    is_allowed: impl Fn(IpAddr) -> bool,
+) -> Result<Vec<SocketAddr>, Vec<IpAddr>> {
+    let (allowed, refused): (Vec<_>, Vec<_>) = found.into_iter().partition(|address| is_allowed(address.ip()));
+    if allowed.is_empty() { Err(refused.iter().map(SocketAddr::ip).collect()) } else { Ok(allowed) }
 }
 
 #[cfg(test)]
@@ -164,14 +200,18 @@ mod tests {
     }
 
     fn connector(proxy: &Proxy) -> Connector {
-        Connector { tls: Some(tls::connector(&[certificate("root.pem")]).unwrap()), proxies: proxy.clone().into() }
+        Connector {
+            tls: Some(tls::connector(&[certificate("root.pem")]).unwrap()),
+            proxies: proxy.clone().into(),
+            network: Arc::new(SystemNetwork),
+        }
     }
 
     #[tokio::test]
     async fn only_an_allowed_address_is_connected_to() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let to = place("localhost", listener.local_addr().expect("it is bound").port(), false);
-        let connector = Connector { tls: None, proxies: Settings::default() };
+        let connector = Connector { tls: None, proxies: Settings::default(), network: Arc::new(SystemNetwork) };
         let refused = connector.connect(&to, |_| false).await.err().expect("no address is allowed");
         assert!(matches!(&refused, Fault::Addresses(found) if found.iter().all(IpAddr::is_loopback)), "{refused}");
         connector.connect(&to, |address| address.is_loopback()).await.expect("it is there");

@@ -4,6 +4,7 @@
 //! ureq agent elsewhere: it would read the proxy variables by other rules, and panic at an `https` URL for lack of a
 //! crypto provider. Handlers' requests must not block, and get their connections from [`connect`].
 
+pub mod address;
 mod agent;
 pub mod connect;
 mod place;

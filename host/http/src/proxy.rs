@@ -91,7 +91,6 @@ impl Settings {
     }
 }
 
-#[cfg(test)]
 impl From<Proxy> for Settings {
     fn from(proxy: Proxy) -> Self {
         Self { proxy: Some(Ok(proxy)), ..Self::default() }

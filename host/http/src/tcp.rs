@@ -15,7 +15,7 @@ use tokio::{net::TcpStream, sync::Semaphore};
 const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(200);
 
 /// Limits the concurrent lookups of the process. Each holds a blocking thread for as long as the resolver takes.
-static LOOKUPS: Semaphore = Semaphore::const_new(32);
+pub(crate) static LOOKUPS: Semaphore = Semaphore::const_new(32);
 
 /// Connects to whichever address of `host` accepts first.
 pub async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
@@ -89,7 +89,7 @@ pub(crate) async fn look_up_within(limit: &'static Semaphore, host: &str, port: 
     if found.is_empty() { Err(no_address()) } else { Ok(found) }
 }
 
-fn no_address() -> io::Error {
+pub(crate) fn no_address() -> io::Error {
     io::Error::new(io::ErrorKind::NotFound, "its name has no address")
 }
 

@@ -54,7 +54,7 @@ use self::{
     connection::Connection,
     convert::MAX_FIELDS,
     exchanges::Exchanges,
-    grant::Wanted,
+    grant::{Access, Refusal, Wanted},
     pending::{Answered, PendingResponse, Worker},
     pool::{Lease, Origin},
     timer::{Expired, Timer},
@@ -202,27 +202,38 @@ impl Calls {
         }))
     }
 
+    fn check_grants(&self, to: &Place) -> Result<Access, Error> {
+        let Shared { name, config, http, .. } = &*self.shared;
+        let (reason, error) = match http.as_ref().map(|http| http.allowed.check(to)) {
+            Some(Ok(access)) => return Ok(access),
+            // A third party may have chosen the URL, so the log does not suggest a grant for it.
+            Some(Err(Refusal::NotPublic)) => ("its host is not public".to_owned(), Error::DestinationIpProhibited),
+            Some(Err(Refusal::PublicPort)) => {
+                let reason = format!("to allow this port on public hosts, grant \"http:*:{}\"", to.port);
+                (reason, Error::DestinationIpProhibited)
+            }
+            Some(Err(Refusal::NotGranted)) | None => {
+                let grant = config.grant_with(&Wanted(to).to_string());
+                (format!("to allow it: [handler.{name}] {grant}"), Error::HttpRequestDenied)
+            }
+        };
+        self.sink.line(Level::Warn, &format!("a request to {} was refused; {reason}", Shown(to)));
+        Err(error)
+    }
+
     fn admit(&mut self, request: &mut Request<WasiBody>) -> Result<Call, Error> {
         let to = place(request.uri()).ok_or(Error::HttpRequestUriInvalid)?;
         // It asks for a way to somewhere else.
         if request.method() == Method::CONNECT {
             return Err(Error::HttpRequestMethodInvalid);
         }
-        let Shared { name, config, http, .. } = &*self.shared;
-        if !http.as_ref().is_some_and(|http| http.allowed.allows(&to)) {
-            let grant = config.grant_with(&Wanted(&to).to_string());
-            self.sink.line(
-                Level::Warn,
-                &format!("a request to {} was refused; to allow it: [handler.{name}] {grant}", Shown(&to)),
-            );
-            return Err(Error::HttpRequestDenied);
-        }
+        let access = self.check_grants(&to)?;
         let Some(run) = &mut self.run else {
             self.sink.line(Level::Warn, "a request was refused: `describe` cannot make HTTP requests");
             return Err(Error::HttpRequestDenied);
         };
         let Some(left) = run.left.checked_sub(1) else {
-            let limit = config.limits.http_requests;
+            let limit = self.shared.config.limits.http_requests;
             let why = format!("a request was refused: the run has made {limit} of them (limits.http_requests)");
             self.sink.line(Level::Warn, &why);
             return Err(Error::ConnectionLimitReached);
@@ -232,6 +243,7 @@ impl Calls {
             shared: self.shared.clone(),
             sink: self.sink.clone(),
             to,
+            access,
             client: Client::take_from(request),
             trace: run.trace.clone(),
             clock: Arc::clone(&run.clock),
@@ -278,6 +290,7 @@ struct Call {
     shared: Arc<Shared>,
     sink: Arc<Sink>,
     to: Place,
+    access: Access,
     client: Client,
     trace: Option<Trace>,
     clock: Arc<RunClock>,
@@ -363,10 +376,14 @@ impl Call {
     }
 
     async fn connect(&self, Outbound { allowed, connector, .. }: &Outbound) -> Result<Box<dyn Wire>, Error> {
-        connector.connect(&self.to, |address| allowed.leads(&self.to, address)).await.map_err(|fault| {
+        let connected = match self.access {
+            Access::Named => connector.connect(&self.to, |address| allowed.leads(&self.to, address)).await,
+            Access::Public => connector.connect_public(&self.to).await,
+        };
+        connected.map_err(|fault| {
             let error = match &fault {
                 Fault::Lookup(problem) => Error::DnsError { rcode: Some(problem.clone()), info_code: None },
-                Fault::Addresses(_) => Error::DestinationIpProhibited,
+                Fault::Addresses(_) | Fault::NotPublic(_) => Error::DestinationIpProhibited,
                 Fault::Connect(error) if error.kind() == std::io::ErrorKind::ConnectionRefused => {
                     Error::ConnectionRefused
                 }

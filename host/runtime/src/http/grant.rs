@@ -1,6 +1,7 @@
 //! Where a handler may send requests: its grants `http:HOST` and `http:HOST:PORT`.
 //!
 //! Without a port it is TLS on 443 and nothing else. With one it is that port, whatever the handler speaks there, because a port speaks one thing.
+//! The host `*` stands for any public address, and also takes the port `*`.
 
 use std::{
     fmt,
@@ -8,7 +9,7 @@ use std::{
     str::FromStr,
 };
 
-use sprag_http::connect::Place;
+use sprag_http::{address::is_public, connect::Place};
 
 use crate::config::HandlerConfig;
 
@@ -20,7 +21,15 @@ const MAX_NAME: usize = 253;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HttpGrant {
     host: Host,
-    port: Option<u16>,
+    port: Port,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Port {
+    /// 443, with TLS.
+    Https,
+    Number(u16),
+    Any,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,6 +39,8 @@ enum Host {
     /// `*.example.com`: every name that ends so. Holds the end with its dot.
     Below(String),
     Address(IpAddr),
+    /// `*`: any host, at its public addresses.
+    Public,
 }
 
 impl FromStr for HttpGrant {
@@ -46,11 +57,12 @@ impl FromStr for HttpGrant {
         };
         let port = match port.strip_prefix(':') {
             Some(port) if port.contains(':') => return Err("an IPv6 address must be in brackets".to_owned()),
+            Some("*") if host == "*" => Port::Any,
             Some(port) => match port.parse() {
-                Ok(port) if port > 0 => Some(port),
+                Ok(port) if port > 0 => Port::Number(port),
                 _ => return Err(format!("{port:?} is not a valid port")),
             },
-            None if port.is_empty() => None,
+            None if port.is_empty() => Port::Https,
             None => return Err("only a colon and a port may follow the host".to_owned()),
         };
         Ok(Self { host: host.parse()?, port })
@@ -61,6 +73,9 @@ impl FromStr for Host {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
+        if text == "*" {
+            return Ok(Self::Public);
+        }
         if let Ok(address) = text.parse::<IpAddr>() {
             return Ok(Self::Address(address.to_canonical()));
         }
@@ -82,25 +97,30 @@ impl FromStr for Host {
         match text.starts_with("*.") {
             false => Ok(Self::Name(name)),
             true if name.contains('.') => Ok(Self::Below(format!(".{name}"))),
-            true => Err(format!("{text:?} matches every host of a shared domain")),
+            true => Err(format!("{text:?} matches every host of a shared domain; \"http:*\" allows all public hosts")),
         }
     }
 }
 
 impl HttpGrant {
-    fn allows(&self, to: &Place) -> bool {
-        let port = match self.port {
-            Some(port) => to.port == port,
-            None => to.secure && to.port == SECURE,
-        };
-        port && match (&self.host, to.host.parse::<IpAddr>()) {
-            (Host::Address(address), Ok(other)) => *address == other.to_canonical(),
-            (Host::Name(name), Err(_)) => to.host.eq_ignore_ascii_case(name),
-            (Host::Below(end), Err(_)) => {
-                to.host.to_ascii_lowercase().strip_suffix(end).is_some_and(|it| !it.is_empty())
-            }
-            _ => false,
+    fn covers_port(&self, to: &Place) -> bool {
+        match self.port {
+            Port::Https => to.secure && to.port == SECURE,
+            Port::Number(port) => to.port == port,
+            Port::Any => true,
         }
+    }
+
+    fn allows(&self, to: &Place) -> bool {
+        self.covers_port(to)
+            && match (&self.host, to.host.parse::<IpAddr>()) {
+                (Host::Address(address), Ok(other)) => *address == other.to_canonical(),
+                (Host::Name(name), Err(_)) => to.host.eq_ignore_ascii_case(name),
+                (Host::Below(end), Err(_)) => {
+                    to.host.to_ascii_lowercase().strip_suffix(end).is_some_and(|it| !it.is_empty())
+                }
+                _ => false,
+            }
     }
 }
 
@@ -118,6 +138,22 @@ impl fmt::Display for Wanted<'_> {
     }
 }
 
+/// What the grants allow for an origin. It depends on nothing else, so it also holds for a pooled connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Access {
+    /// A grant names the host. [`Allowed::leads`] checks its addresses.
+    Named,
+    /// Only the host's public addresses.
+    Public,
+}
+
+pub(super) enum Refusal {
+    NotGranted,
+    NotPublic,
+    /// Public hosts are granted, but on other ports.
+    PublicPort,
+}
+
 /// Everything that one handler may call.
 pub(crate) struct Allowed(Vec<HttpGrant>);
 
@@ -133,7 +169,22 @@ impl Allowed {
             .map(Self)
     }
 
-    pub(super) fn allows(&self, to: &Place) -> bool {
+    pub(super) fn check(&self, to: &Place) -> Result<Access, Refusal> {
+        if self.allows(to) {
+            return Ok(Access::Named);
+        }
+        let mut public_grants = self.0.iter().filter(|grant| grant.host == Host::Public).peekable();
+        if public_grants.peek().is_none() {
+            return Err(Refusal::NotGranted);
+        }
+        if !may_be_public(to) {
+            return Err(Refusal::NotPublic);
+        }
+        if public_grants.any(|grant| grant.covers_port(to)) { Ok(Access::Public) } else { Err(Refusal::PublicPort) }
+    }
+
+    /// Whether a grant names the host, which `*` does not.
+    fn allows(&self, to: &Place) -> bool {
         self.0.iter().any(|grant| grant.allows(to))
     }
 
@@ -143,6 +194,15 @@ impl Allowed {
         let address = address.to_canonical();
         let is_here = address.is_loopback() && to.is_here();
         is_here || !is_guarded(address) || self.allows(&Place { host: address.to_string(), ..to.clone() })
+    }
+}
+
+/// The part of the check that needs no lookup, and therefore also applies to a scenario's stubs.
+fn may_be_public(to: &Place) -> bool {
+    match to.host.strip_suffix('.').unwrap_or(&to.host).parse::<Host>() {
+        Ok(Host::Address(address)) => is_public(address),
+        Ok(Host::Name(_)) => !to.is_here(),
+        _ => false,
     }
 }
 
@@ -248,7 +308,8 @@ mod tests {
         for (grant, says) in [
             ("//api.example.com/v1", "\"http:api.example.com\""),
             ("", "not a valid host name"),
-            ("*", "not a valid host name"),
+            ("*.*", "not a valid host name"),
+            ("host:*", "not a valid port"),
             ("*.com", "shared domain"),
             ("a..b", "not a valid host name"),
             ("user@host", "not a valid host name"),

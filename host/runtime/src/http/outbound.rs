@@ -32,7 +32,7 @@ impl Outbound {
         Self::with_connector(config, Arc::clone(&self.connector))
     }
 
-    fn with_connector(config: &HandlerConfig, connector: Arc<Connector>) -> Result<Self, LoadError> {
+    pub(crate) fn with_connector(config: &HandlerConfig, connector: Arc<Connector>) -> Result<Self, LoadError> {
         let allowed = Allowed::of(config).map_err(LoadError::Http)?;
         Ok(Self { allowed, connector, pool: Pool::default(), warned_types: Mutex::default() })
     }

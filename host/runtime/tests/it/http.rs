@@ -85,7 +85,11 @@ impl Server {
 }
 
 pub(crate) fn acceptor() -> TlsAcceptor {
-    let chain = vec![CertificateDer::from_pem_file(certificate("server.pem")).unwrap()];
+    acceptor_with("server.pem")
+}
+
+pub(crate) fn acceptor_with(certificate_file: &str) -> TlsAcceptor {
+    let chain = vec![CertificateDer::from_pem_file(certificate(certificate_file)).unwrap()];
     let key = PrivateKeyDer::from_pem_file(certificate("server-key.pem")).unwrap();
     let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()

@@ -85,7 +85,7 @@ function describeFailure(url, code, detail) {
     return { kind: "http-denied", text: detail ? text : `${text}; add "${grant}" to the handler's grants` };
   }
   if (code === "destination-IP-prohibited") {
-    return { kind: "http-denied", text: `${text}; the log shows the grant that its address needs` };
+    return { kind: "http-denied", text: `${text}; the host's log has the reason` };
   }
   if (code === "connection-limit-reached") {
     return { kind: "http-too-much", text: `${url.host}: ${detail ?? "too many requests (limits.http_requests)"}` };
