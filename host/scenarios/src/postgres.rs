@@ -15,7 +15,7 @@ use sprag_core::{
 };
 use sprag_engine::{Claim, CommitError, Committed, Decided, Written};
 use sprag_macros::async_trait;
-use sprag_postgres::scratch::ScratchTables;
+use sprag_postgres::scratch::{QueryTransaction, ScratchTables};
 use sprag_runtime::{
     RunInput, RunOutput, RunSql,
     query::{READ_ONLY, forbidden},
@@ -44,7 +44,7 @@ impl Postgres {
     }
 
     pub(crate) fn redirect(self: &Arc<Self>, inner: Arc<dyn RunSql>) -> Arc<dyn RunSql> {
-        Arc::new(RedirectedSql { inner, postgres: Arc::clone(self), is_query: false, rejected: OnceLock::new() })
+        Arc::new(RedirectedSql { inner, postgres: Arc::clone(self), query: None, rejected: OnceLock::new() })
     }
 
     /// A rollback does not reset sequences. As with random numbers, only a run that crashes gets other values than the
@@ -68,10 +68,16 @@ impl Postgres {
 
     pub(crate) async fn run_query(self: &Arc<Self>, handler: &dyn Handler, mut input: RunInput) -> RunOutput {
         let Some(inner) = input.sql.take() else { return handler.run(input).await };
-        let sql =
-            Arc::new(RedirectedSql { inner, postgres: Arc::clone(self), is_query: true, rejected: OnceLock::new() });
+        let sql = Arc::new(RedirectedSql {
+            inner,
+            postgres: Arc::clone(self),
+            query: Some(QueryTransaction::default()),
+            rejected: OnceLock::new(),
+        });
         input.sql = Some(Arc::clone(&sql) as _);
         let mut output = handler.run(input).await;
+        // A reused instance can keep `sql` alive.
+        sql.query.iter().for_each(QueryTransaction::end);
         if let Some(text) = sql.rejected.get() {
             output.end = End::failed(READ_ONLY, text);
         }
@@ -118,16 +124,16 @@ pub(crate) fn accept_numbers(expected: &[Value], actual: &mut [Value]) {
 struct RedirectedSql {
     inner: Arc<dyn RunSql>,
     postgres: Arc<Postgres>,
-    is_query: bool,
+    query: Option<QueryTransaction>,
     /// The failure of a query that tried to write.
     rejected: OnceLock<String>,
 }
 
 impl RedirectedSql {
     async fn execute(&self, statement: Statement) -> Result<Rows, StatementError> {
-        if self.is_query {
+        if let Some(query) = &self.query {
             let start = excerpt(&statement.text, 200).into_owned();
-            return self.postgres.tables.read_only(statement).await?.ok_or_else(|| {
+            return self.postgres.tables.read_only(query, statement).await?.ok_or_else(|| {
                 let text = self.rejected.get_or_init(|| forbidden(&format!("execute SQL that writes ({start})")));
                 StatementError::Aborted(text.clone())
             });

@@ -224,7 +224,10 @@ impl Address {
         match &target.host {
             Host::Tcp(name) => one.host(name),
             #[cfg(unix)]
-            Host::Unix(path) => one.host_path(path),
+            Host::Unix(path) => match target.ip {
+                Some(ip) => one.host(ip.to_string()),
+                None => one.host_path(path),
+            },
         };
         one.port(target.port).ssl_mode(all.get_ssl_mode()).ssl_negotiation(all.get_ssl_negotiation());
         one.channel_binding(all.get_channel_binding());

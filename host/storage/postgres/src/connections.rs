@@ -19,6 +19,9 @@ use crate::{
     outbox_floor::OutboxFloor,
 };
 
+/// See [`Around::BeginWithGenericPlans`].
+pub(crate) const GENERIC_PLANS: &str = "SET LOCAL plan_cache_mode = force_generic_plan";
+
 /// The parameters of a statement.
 pub(crate) type Values<'a> = &'a [&'a (dyn ToSql + Sync)];
 

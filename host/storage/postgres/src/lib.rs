@@ -41,6 +41,7 @@ mod standby;
 mod state;
 mod store;
 mod tls;
+mod wire;
 mod workflows;
 
 pub use diagnosis::Diagnosis;

@@ -1,5 +1,10 @@
 //! The keys of Sprag's advisory locks.
 
+use std::ops::RangeInclusive;
+
+/// Contains every [`AdvisoryLock`], with room for later versions. Handlers cannot take these keys.
+pub(super) const RESERVED_KEYS: RangeInclusive<i64> = 0x73_70_72_61_67_00_00_00..=0x73_70_72_61_67_00_00_1f;
+
 /// Each key starts with "sprag" in ASCII. The compiler rejects duplicates. Hosts of different versions share a
 /// database during an upgrade, so a key never changes its meaning.
 #[derive(Debug, Clone, Copy)]

@@ -2,11 +2,17 @@
 //!
 //! The driver's own loop over hosts limits only the TCP handshake, so this module gives it one address at a time.
 
-use std::{error::Error as _, future::poll_fn, io, sync::Arc, time::Duration};
+use std::{
+    error::Error as _,
+    io,
+    ops::Deref,
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
 
 use deadpool::managed::{Manager, Metrics, RecycleError, RecycleResult};
 use deadpool_postgres::ClientWrapper;
-use futures_util::FutureExt as _;
+use futures_util::{FutureExt as _, StreamExt as _};
 use sprag_sql::{
     TokenError, entra, pool,
     rotation::{Rotating, impl_connector},
@@ -31,15 +37,34 @@ use crate::{
     options::{OpenError, Options},
     pooler::{self, Probe, Verdict},
     tls,
+    wire::{
+        connect::{self, ConnectError, Connected},
+        stream::Wire,
+    },
 };
 
 /// `transaction_read_only` is also on for a standby.
 const IDENTIFY: &str =
     "SELECT current_setting('transaction_read_only'), extract(epoch FROM pg_postmaster_start_time()), pg_backend_pid()";
 
+pub(super) struct ConnectedClient {
+    driver: ClientWrapper,
+    pub(super) wire: Wire,
+    /// The connection has the prepared statements that accompany handlers' SQL.
+    pub(super) is_prepared_for_handlers: AtomicBool,
+}
+
+impl Deref for ConnectedClient {
+    type Target = ClientWrapper;
+
+    fn deref(&self) -> &ClientWrapper {
+        &self.driver
+    }
+}
+
 /// Dropping the client closes the connection.
 pub(super) struct Session {
-    pub(super) client: ClientWrapper,
+    pub(super) client: ConnectedClient,
     pub(super) notifications: mpsc::Receiver<Notification>,
 }
 
@@ -141,7 +166,10 @@ impl Login {
             self.failover.record_silent(target);
             return Err(unreachable("the connection timed out").into());
         };
-        let (session, driver) = connected.map_err(|error| self.failure(target, &error))?;
+        let (session, driver) = connected.map_err(|error| match &error {
+            ConnectError::Driver(error) => self.failure(target, error),
+            ConnectError::UnixSocket(_) => unreachable(&chain(&error)).into(),
+        })?;
         let client = &session.client;
 
         let left = self.timeout().saturating_sub(began.elapsed());
@@ -172,11 +200,11 @@ impl Login {
     }
 
     /// Logs in, and starts the task that drives the connection.
-    async fn open(&self, config: &Config) -> Result<(Session, AbortHandle), tokio_postgres::Error> {
-        let (client, mut connection) = config.connect(self.tls.clone()).await?;
+    async fn open(&self, config: &Config) -> Result<(Session, AbortHandle), ConnectError> {
+        let Connected { client, wire, mut messages } = connect::connect(config, self.tls.clone()).await?;
         let (sender, notifications) = mpsc::channel(64);
         let task = tokio::spawn(async move {
-            while let Some(message) = poll_fn(|context| connection.poll_message(context)).await {
+            while let Some(message) = messages.next().await {
                 match message {
                     // Only the listener keeps the receiver.
                     Ok(AsyncMessage::Notification(notification)) => drop(sender.send(notification).await),
@@ -186,7 +214,9 @@ impl Login {
             }
         });
         let driver = task.abort_handle();
-        Ok((Session { client: ClientWrapper::new(client, task), notifications }, driver))
+        let client =
+            ConnectedClient { driver: ClientWrapper::new(client, task), wire, is_prepared_for_handlers: false.into() };
+        Ok((Session { client, notifications }, driver))
     }
 
     /// Probes every login that a pooler has answered. Also probes the first login at each address, because a pooler
@@ -216,7 +246,7 @@ impl Login {
         let open_witness = || async {
             let opened = timeout(self.timeout(), self.open(config)).await;
             let opened = opened.map_err(|_| "the connection timed out".to_owned())?;
-            opened.map(|(session, _)| session.client).map_err(|error| chain(&error))
+            opened.map(|(session, _)| session.client.driver).map_err(|error| chain(&error))
         };
         match (Probe { client, is_relayed, is_first, timeout: self.timeout() }).run(open_witness).await {
             Verdict::Shared => {
@@ -312,15 +342,15 @@ impl pool::Manager for PoolLogin {
 }
 
 impl Manager for PoolLogin {
-    type Type = ClientWrapper;
+    type Type = ConnectedClient;
     type Error = LoginError;
 
-    async fn create(&self) -> Result<ClientWrapper, LoginError> {
+    async fn create(&self) -> Result<ConnectedClient, LoginError> {
         // Boxing keeps the login's large future out of every call that takes a connection.
         Ok(self.connect(&self.settings).boxed().await?.client)
     }
 
-    async fn recycle(&self, client: &mut ClientWrapper, _: &Metrics) -> RecycleResult<LoginError> {
+    async fn recycle(&self, client: &mut ConnectedClient, _: &Metrics) -> RecycleResult<LoginError> {
         if client.is_closed() { Err(RecycleError::message("the connection is closed")) } else { Ok(()) }
     }
 }

@@ -18,7 +18,7 @@ use crate::{
     connections::{Connection, OpenFault, Probe},
     driver::quoted,
     fault::{Fault, Peer, PostgresFault as _},
-    login::{Login, LoginError, PoolLogin, Session},
+    login::{ConnectedClient, Login, LoginError, PoolLogin, Session},
     options::{OpenError, Options},
     outbox_floor::OutboxFloor,
     standby::{self, StandbyWait},
@@ -215,7 +215,11 @@ pub(crate) struct Lease {
 
 impl Lease {
     pub(crate) fn connection(&self) -> Connection<'_> {
-        self.connections.wrap(self.client.as_ref().expect("only `drop` takes the client"))
+        self.connections.wrap(self.client())
+    }
+
+    pub(crate) fn client(&self) -> &ConnectedClient {
+        self.client.as_ref().expect("only `drop` takes the client")
     }
 
     pub(crate) fn set_clean(&mut self, is_clean: bool) {

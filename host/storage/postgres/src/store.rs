@@ -13,7 +13,7 @@ use crate::{
     options::{IDLE_LIMIT, OpenError, Options},
     pool::Connections,
     schema,
-    sql::{role, snapshot::Snapshots, transaction::Role},
+    sql::{executor::RoleContext, role, row_security, snapshot::Snapshots, transaction::Role},
     workflows::index::PostgresWorkflows,
 };
 
@@ -75,19 +75,19 @@ impl PostgresStore {
         }
         let components = ComponentTable(Arc::new(connections.clone()));
         let workflows = PostgresWorkflows::new(connections.clone());
-        let snapshots = Snapshots::new(connections.clone(), &options);
-        let (timeout, idle_limit) = (options.statement_timeout, options.idle_limit);
-        let role = options
-            .sql_role
-            .map(|role| Arc::new(Role { connections: connections.clone(), role, timeout, idle_limit }) as _);
+        let context = options.sql_role.as_deref().map(RoleContext::for_store);
+        let snapshots = Snapshots::new(connections.clone(), context.clone(), &options);
+        let Options { statement_timeout: timeout, idle_limit, .. } = options;
+        let role = context
+            .map(|context| Arc::new(Role { connections: connections.clone(), context, timeout, idle_limit }) as _);
         Ok(SqlStore::new(Arc::new(connections), options.pool_size, options.sql_endpoints, role)
             .with_components(components)
             .with_snapshots(snapshots)
             .with_workflows(workflows))
     }
 
-    /// Names the other roles that have access to Sprag's tables, and the privileges that the store's user lacks. Works
-    /// with any version of the schema, and changes nothing.
+    /// Names the other roles that have access to Sprag's tables, the privileges that the store's user lacks, and the
+    /// tables whose rows are hidden from handlers. Works with any version of the schema, and changes nothing.
     pub async fn access_warnings(options: &Options) -> Result<Vec<String>, OpenError> {
         Ok(Self::survey(options).await?.0)
     }
@@ -95,11 +95,15 @@ impl PostgresStore {
     /// The [access warnings](Self::access_warnings), and how many connections the server allows the store's user.
     pub async fn survey(options: &Options) -> Result<(Vec<String>, Option<usize>), OpenError> {
         let connections = Connections::new(options)?;
+        let role = options.sql_role.clone();
         let warnings = connections.open(|connection| {
             Box::pin(async move {
                 let objects = schema::objects();
                 let mut warnings = Vec::from_iter(objects.check_own_access(connection).await?);
                 warnings.extend(objects.exposure(connection).await?);
+                if let Some(role) = &role {
+                    warnings.extend(row_security::warning(connection, role).await?);
+                }
                 let limit = connection.row(CONNECTION_LIMIT, &[]).await?;
                 Ok((warnings, limit.and_then(|row| usize::try_from(row.get::<_, i32>(0)).ok())))
             })

@@ -4,4 +4,4 @@ mod reservation;
 mod tables;
 
 pub use reservation::{EmptyScratch, Layout, Scratch, ScratchError};
-pub use tables::{PreparedCommit, ScratchTables};
+pub use tables::{PreparedCommit, QueryTransaction, ScratchTables};

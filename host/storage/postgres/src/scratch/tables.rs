@@ -23,7 +23,7 @@ use crate::{
     login::Session,
     migrations::{EXECUTE, describe, line_of},
     pool::Connections,
-    sql::{snapshot::Snapshots, transaction::Role},
+    sql::{executor::RoleContext, snapshot::Snapshots, transaction::Role},
 };
 
 /// The relations of the kind `$1` in the schema `$2`, or in all schemas: a name for SQL, and one for reports.
@@ -42,6 +42,16 @@ pub struct ScratchTables {
     open: Mutex<Option<Box<dyn OpenTransaction>>>,
 }
 
+/// The transaction of one query, which begins with its first statement.
+#[derive(Default)]
+pub struct QueryTransaction(Mutex<Option<Box<dyn Snapshot>>>);
+
+impl QueryTransaction {
+    pub fn end(&self) {
+        self.0.lock().take();
+    }
+}
+
 /// A transaction whose deferred constraints hold. Dropping it rolls back.
 pub struct PreparedCommit(Option<Link>);
 
@@ -52,12 +62,17 @@ impl EmptyScratch {
         owner.client.batch_execute(&self.grants()).await?;
         let timeout = self.options.statement_timeout;
         let role = |role: &String| {
-            Arc::new(Role { connections: connections.clone(), role: role.clone(), timeout, idle_limit: None })
+            let context = RoleContext::for_scratch(role);
+            Arc::new(Role { connections: connections.clone(), context, timeout, idle_limit: None })
         };
         let tables = ScratchTables {
             as_handler: role(self.layout.role.as_ref().unwrap_or(&self.user)),
             as_owner: role(&self.user),
-            snapshots: Snapshots::new(connections.clone(), &self.options),
+            snapshots: Snapshots::new(
+                connections.clone(),
+                self.options.sql_role.as_deref().map(RoleContext::for_scratch),
+                &self.options,
+            ),
             open: Mutex::default(),
             owner,
             scratch: self,
@@ -174,15 +189,30 @@ impl ScratchTables {
         result
     }
 
-    /// Executes a query handler's statement in a read-only transaction. `None`: it writes.
-    pub async fn read_only(&self, statement: Statement) -> Result<Option<Rows>, StatementError> {
+    /// Executes a query handler's statement in its read-only transaction. `None`: it writes.
+    pub async fn read_only(
+        &self,
+        query: &QueryTransaction,
+        statement: Statement,
+    ) -> Result<Option<Rows>, StatementError> {
         self.scratch.admit(&statement)?;
+        let open = query.0.lock().take();
+        let snapshot = match open {
+            Some(snapshot) => snapshot,
+            None => self.open_snapshot().await?,
+        };
+        let result = snapshot.statement(statement).await;
+        *query.0.lock() = Some(snapshot);
+        result
+    }
+
+    async fn open_snapshot(&self) -> Result<Box<dyn Snapshot>, StatementError> {
         let unavailable = StatementError::Unavailable;
         // The previous snapshot has been dropped, so this waits only for its rollback.
         let deadline = (Instant::now() + Duration::from_secs(3600)).into_std();
         let opened = self.snapshots.open(&"scenario".into(), deadline, None).await;
         let snapshot: Option<Box<dyn Snapshot>> = opened.map_err(|error| unavailable(error.to_string()))?;
-        snapshot.ok_or_else(|| unavailable("no connection became free".to_owned()))?.statement(statement).await
+        snapshot.ok_or_else(|| unavailable("no connection became free".to_owned()))
     }
 
     pub async fn roll_back(&self) {

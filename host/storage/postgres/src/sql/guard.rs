@@ -1,58 +1,27 @@
-//! What a handler's statement may be (P37): one that reads or changes rows, and nothing by which it could become another role or leave something behind on
-//! the connection, which the host's own calls have next.
+//! Refuses statements that could leave the handlers' role, end the transaction, or affect the connection's next user.
 //!
-//! It is read with `standard_conforming_strings` on, as every connection has it. Who the statement acts as is decided by the server. But a session that has taken a role may always give it back, in more ways than `RESET ROLE`: so
-//! statements begin with one of a few words, and functions that set parameters or carry out text are refused by name, as is nearly all that is the server's own.
+//! The server enforces the role's privileges, but lets a session give up its role in many ways. Statements must
+//! therefore begin with one of a few keywords, and functions that execute text are refused by name.
 
-use sprag_core::sql_text::{comment_length, quoted_length};
+use std::{borrow::Cow, collections::BTreeSet};
 
-/// How a statement may begin.
-const BEGINNINGS: [&str; 8] = ["select", "insert", "update", "delete", "merge", "with", "values", "table"];
+use sprag_core::sql::Value;
+use tokio_postgres::types::Type;
 
-/// Functions that carry out text, set what outlives the statement, or read and write the server's files.
-const REFUSED: [&str; 5] = ["set_config", "ts_stat", "ts_rewrite", "lo_import", "lo_export"];
+use super::{
+    advisory_locks,
+    lexer::{Token, tokenize},
+    settings::{self, Setting},
+    system_names,
+};
 
-/// Functions that carry out text, by how their names begin: PostgreSQL's own, and those of the extensions that come with it.
+const BEGINNINGS: [&str; 9] = ["select", "insert", "update", "delete", "merge", "with", "values", "table", "show"];
+
+/// Functions that execute text or access the server's files.
+const REFUSED: [&str; 4] = ["ts_stat", "ts_rewrite", "lo_import", "lo_export"];
+
+/// Prefixes of functions that execute text, in PostgreSQL and its bundled extensions.
 const TEXT_FUNCTIONS: [&str; 6] = ["query_to_xml", "cursor_to_xml", "dblink", "crosstab", "connectby", "xpath_table"];
-
-/// What is the server's own begins so: locks, by which hosts take turns; files, processes and the log; and `pg_settings`, a view that sets what is written to it.
-const OF_THE_SERVER: &str = "pg_";
-
-/// What handlers may have of it.
-const HARMLESS: [&str; 6] =
-    ["pg_catalog", "pg_typeof", "pg_column_size", "pg_get_serial_sequence", "pg_notify", "pg_sleep"];
-
-/// Why the statement is not sent, or nothing.
-pub(crate) fn check(text: &str) -> Result<(), String> {
-    let names = names(text)?;
-    let Some(first) = names.first() else { return Err("the statement is empty".to_owned()) };
-    if first.is_quoted || !BEGINNINGS.contains(&first.text.as_str()) {
-        return Err(format!(
-            "a handler's statement must begin with {} or {}; this one begins with {:?}",
-            BEGINNINGS[..BEGINNINGS.len() - 1].join(", ").to_uppercase(),
-            BEGINNINGS[BEGINNINGS.len() - 1].to_uppercase(),
-            first.text
-        ));
-    }
-    let refused = names.iter().find(|name| {
-        let name = name.text.to_lowercase();
-        REFUSED.contains(&name.as_str())
-            || TEXT_FUNCTIONS.iter().any(|start| name.starts_with(start))
-            || name.starts_with(OF_THE_SERVER) && !HARMLESS.contains(&name.as_str())
-    });
-    match refused {
-        Some(name) => Err(format!(
-            "{:?} is not allowed in handlers: its effect could go beyond their transaction and their tables",
-            name.text
-        )),
-        None => Ok(()),
-    }
-}
-
-/// Whether the statement calls `pg_notify`.
-pub(super) fn notifies(text: &str) -> bool {
-    names(text).is_ok_and(|names| names.iter().any(|name| name.text == "pg_notify"))
-}
 
 /// Keywords that can precede a parenthesis, and built-in functions that leave nothing in a transaction.
 const STATELESS_CALLS: &str = "select from join on using where and or not in exists any all as by having case when \
@@ -60,77 +29,98 @@ const STATELESS_CALLS: &str = "select from join on using where and or not in exi
     cast numeric varchar coalesce nullif greatest least count sum avg min max bool_and bool_or string_agg array_agg \
     json_agg jsonb_agg to_json to_jsonb row_to_json json_build_object jsonb_build_object json_build_array \
     jsonb_build_array row_number rank abs round floor ceil concat lower upper length substring replace trim now \
-    date_trunc extract to_char unnest cardinality gen_random_uuid";
+    date_trunc extract to_char unnest cardinality gen_random_uuid current_setting current_schema to_regtype version";
 
-/// Whether the statement calls a function that could take an advisory lock, change a setting or notify.
-pub(super) fn may_leave_state(text: &str) -> bool {
-    let is_known = |name: &Name| !name.is_quoted && STATELESS_CALLS.split(' ').any(|known| known == name.text);
-    !names(text).is_ok_and(|names| names.iter().filter(|name| name.is_called).all(is_known))
+/// An allowed statement, and the conditions for executing it.
+#[derive(Default)]
+pub(super) struct Checked<'a> {
+    /// The text to send. It differs from the handler's only if it takes advisory locks.
+    pub(super) text: Cow<'a, str>,
+    pub(super) takes_advisory_locks: bool,
+    pub(super) settings: BTreeSet<Setting>,
+    /// Parameters whose types the handler may not choose, by index.
+    pub(super) pinned_types: Vec<(usize, Type)>,
+    /// `pg_` names that the server must confirm as the user's own.
+    pub(super) unknown_names: BTreeSet<String>,
+    pub(super) notifies: bool,
+    /// It could take an advisory lock, change a setting or notify.
+    pub(super) may_leave_state: bool,
 }
 
-struct Name {
-    /// An opening parenthesis follows it.
-    is_called: bool,
-    text: String,
-    is_quoted: bool,
-}
-
-/// Every name and keyword of the statement: what stands outside of literals and comments. Unquoted ones in lower case.
-fn names(mut rest: &str) -> Result<Vec<Name>, String> {
-    let is_start = |c: char| c.is_alphabetic() || c == '_' || !c.is_ascii();
-    let is_part = |c: char| is_start(c) || c.is_ascii_digit() || c == '$';
-    let unfinished = |what: &str| format!("{what} in the statement is unterminated");
-    let mut names: Vec<Name> = Vec::new();
-    let mut follows_name = false;
-    while let Some(first) = rest.chars().next() {
-        if let Some(name) = names.last_mut().filter(|_| follows_name && first == '(') {
-            name.is_called = true;
+/// The server rejects text with several statements. Savepoint statements are not passed here.
+pub(super) fn check<'a>(text: &'a str, parameters: &[Value]) -> Result<Checked<'a>, String> {
+    let tokens = tokenize(text)?;
+    let mut checked = check_beginning(&tokens)?;
+    let mut edits = Vec::new();
+    let may_update = tokens.iter().any(|token| token.is_word("update"));
+    for (position, token) in tokens.iter().enumerate() {
+        let Some(name) = token.name() else { continue };
+        let is_called = tokens.get(position + 1).is_some_and(|next| next.is('('));
+        if is_called && !checked.may_leave_state {
+            checked.may_leave_state = !STATELESS_CALLS.split(' ').any(|known| token.is_word(known));
         }
-        let is_blank = first.is_whitespace() || rest.starts_with("--") || rest.starts_with("/*");
-        let count = names.len();
-        let length = match first {
-            // As the server has it, either character ends the line.
-            '-' if rest.starts_with("--") => rest.find(['\n', '\r']).unwrap_or(rest.len()),
-            '/' if rest.starts_with("/*") => comment_length(rest, true).ok_or_else(|| unfinished("a comment"))?,
-            '\'' => quoted_length(rest, b'\'', false).ok_or_else(|| unfinished("a string"))?,
-            'e' | 'E' if rest[1..].starts_with('\'') => {
-                1 + quoted_length(&rest[1..], b'\'', true).ok_or_else(|| unfinished("a string"))?
+        match name {
+            "set_config" => {
+                let setting = settings::check_set_config(&tokens, position, parameters, &mut checked.pinned_types)?;
+                checked.settings.insert(setting);
             }
-            // Names written in escapes could be any name.
-            'u' | 'U' if rest[1..].starts_with("&\"") => {
-                return Err("names in Unicode escapes (U&\"…\") are not allowed in handlers".to_owned());
+            "pg_notify" => checked.notifies = true,
+            // Updating this view changes settings.
+            "pg_settings" if may_update => return Err(system_names::refusal(name)),
+            "pg_settings" => {}
+            _ if advisory_locks::FUNCTIONS.contains(&name) => {
+                edits.extend(advisory_locks::check_call(&tokens, position, name)?);
             }
-            '"' => {
-                let length = quoted_length(rest, b'"', false).ok_or_else(|| unfinished("a quoted name"))?;
-                names.push(Name { text: rest[1..length - 1].replace("\"\"", "\""), is_quoted: true, is_called: false });
-                length
+            _ if REFUSED.contains(&name) || TEXT_FUNCTIONS.iter().any(|prefix| name.starts_with(prefix)) => {
+                return Err(system_names::refusal(name));
             }
-            '$' if rest[1..].starts_with(|c: char| c == '$' || is_start(c)) => {
-                dollar_quoted_length(rest).ok_or_else(|| unfinished("a dollar-quoted string"))?
+            _ if system_names::is_restricted(name) => {
+                if is_called && !is_insert_target(&tokens[..position]) {
+                    return Err(system_names::refusal(name));
+                }
+                checked.unknown_names.insert(name.to_owned());
             }
-            c if is_start(c) => {
-                let length = rest.find(|c: char| !is_part(c)).unwrap_or(rest.len());
-                names.push(Name { text: rest[..length].to_lowercase(), is_quoted: false, is_called: false });
-                length
-            }
-            '0'..='9' => rest.find(|c: char| !c.is_ascii_alphanumeric() && c != '.' && c != '_').unwrap_or(rest.len()),
-            other => other.len_utf8(),
-        };
-        follows_name = names.len() > count || follows_name && is_blank;
-        rest = &rest[length..];
+            _ => {}
+        }
     }
-    Ok(names)
+    checked.takes_advisory_locks = !edits.is_empty();
+    checked.text = advisory_locks::apply(text, edits);
+    Ok(checked)
 }
 
-/// The length of `$tag$ … $tag$`.
-fn dollar_quoted_length(text: &str) -> Option<usize> {
-    let (tag, body) = text.split_at(text[1..].find('$')? + 2);
-    Some(body.find(tag)? + 2 * tag.len())
+fn check_beginning(tokens: &[Token<'_>]) -> Result<Checked<'static>, String> {
+    let first = tokens.iter().position(|token| token.name().is_some()).ok_or("the statement is empty")?;
+    if tokens[first].is_word("set") {
+        let settings = settings::check_set(&tokens[first + 1..])?.into_iter().collect();
+        return Ok(Checked { settings, may_leave_state: true, ..Checked::default() });
+    }
+    if BEGINNINGS.iter().any(|keyword| tokens[first].is_word(keyword)) {
+        return Ok(Checked::default());
+    }
+    Err(format!(
+        "a handler's statement must begin with {}, SET LOCAL or SET CONSTRAINTS, or be one savepoint statement; this \
+         one begins with {:?}",
+        BEGINNINGS.join(", ").to_uppercase(),
+        tokens[first].name().unwrap_or_default()
+    ))
+}
+
+fn is_insert_target(preceding: &[Token<'_>]) -> bool {
+    match preceding {
+        [.., into, _schema, dot] if dot.is('.') => into.is_word("into"),
+        _ => preceding.last().is_some_and(|token| token.is_word("into")),
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    fn check(text: &str) -> Result<(), String> {
+        super::check(text, &[]).map(drop)
+    }
+
+    fn may_leave_state(text: &str) -> bool {
+        super::check(text, &[]).expect("the statement is allowed").may_leave_state
+    }
 
     #[test]
     fn only_unknown_functions_may_leave_state() {
@@ -182,8 +172,30 @@ mod tests {
             "SELECT query_to_xml('SELECT ' || 'set_' || 'config(1)', true, true, '')",
             "SELECT pg_advisory_lock(1)",
             "SELECT pg_try_advisory_lock_shared(1)",
-            "SELECT pg_advisory_xact_lock(1)",
-            "SELECT pg_catalog.pg_try_advisory_xact_lock_shared(1, 2)",
+            "SELECT $1.pg_advisory_xact_lock",
+            "SELECT pg_advisory_xact_lock(1], [2)",
+            "SELECT other.pg_advisory_xact_lock(1)",
+            "SET app.tenant = 1",
+            "SET local.tenant = 1",
+            "SET constraints.tenant = 1",
+            "SET LOCAL ROLE postgres",
+            "SET LOCAL \"Role\" TO postgres",
+            "SET LOCAL SESSION AUTHORIZATION DEFAULT",
+            "SET LOCAL SCHEMA 'other'",
+            "SET LOCAL NAMES 'SJIS'",
+            "SET LOCAL search_path = other",
+            "SET LOCAL standard_conforming_strings = off",
+            "SET LOCAL synchronous_commit = off",
+            "SET LOCAL \"SPRAG\" . are_new = 1",
+            "SET TRANSACTION READ WRITE",
+            "SELECT set_config('app.tenant', '1', false)",
+            "SELECT set_config('app.tenant', '1', true AND false)",
+            "SELECT set_config('role.x'::varchar(4), 'none', true)",
+            "SELECT set_config('spr'\n'ag.x', '1', true)",
+            "SELECT set_config('app.x', set_config('role', 'none', true), true)",
+            "SELECT set_config($1, 'none', true)",
+            "SELECT E''\n'\\'', set_config('role', 'none', true) --'",
+            "SELECT 1a$$, set_config('role', 'none', true) --$$",
             "UPDATE pg_settings SET setting = 'other' WHERE name = 'search_path'",
             "UPDATE pg_catalog.\"pg_settings\" SET setting = '0' WHERE name = 'statement_timeout'",
             "SELECT * FROM xpath_table('id', 'x', 't', '/a', 'true; RESET ROLE; SELECT 1, 2') AS t(a int, b text)",

@@ -1,7 +1,17 @@
 //! Handlers' SQL ([`sprag_store::Sql`]): the transactions of runs and the snapshots of queries.
 
+mod advisory_locks;
+mod errors;
+pub(crate) mod executor;
 mod guard;
+mod lexer;
+mod pipeline;
+mod response;
 pub(crate) mod role;
+pub(crate) mod row_security;
+mod settings;
+mod signature;
 pub(crate) mod snapshot;
+mod system_names;
 pub(crate) mod transaction;
 mod values;

@@ -25,14 +25,11 @@ use sprag_store::{Error, Versioned, snapshot::Snapshot};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio_postgres::error::SqlState;
 
-use super::{
-    guard,
-    transaction::{execute, switch_role, unavailable},
-};
+use super::executor::{Executor, Request, RoleContext};
 use crate::{
     connections::Connection,
     options::Options,
-    pool::{Connections, Lease},
+    pool::{Connections, Lease, STORE_PLANNER},
     state,
 };
 
@@ -41,17 +38,19 @@ const POOL_SHARE: usize = 4;
 
 pub(crate) struct Snapshots {
     connections: Connections,
-    role: Option<String>,
+    role: Option<Arc<RoleContext>>,
+    statement_timeout: Duration,
     /// Other hosts end a transaction that stays idle for too long.
     ping_interval: Duration,
     permits: Arc<Semaphore>,
 }
 
 impl Snapshots {
-    pub(crate) fn new(connections: Connections, options: &Options) -> Self {
+    pub(crate) fn new(connections: Connections, role: Option<Arc<RoleContext>>, options: &Options) -> Self {
         Self {
             connections,
-            role: options.sql_role.clone(),
+            role,
+            statement_timeout: options.statement_timeout,
             ping_interval: options.idle_limit.unwrap_or(options.statement_timeout) / 4,
             permits: Arc::new(Semaphore::new((options.pool_size / POOL_SHARE).max(1))),
         }
@@ -74,8 +73,12 @@ impl SnapshotSource for Snapshots {
             (permits, self.connections.lend().await)
         };
         let Ok((permits, lease)) = tokio::time::timeout_at(deadline.into(), acquire).await else { return Ok(None) };
-        let transaction =
-            ReadTransaction { lease: lease?, endpoint: endpoint.clone(), role: self.role.clone(), is_in_role: false };
+        let transaction = ReadTransaction {
+            lease: lease?,
+            endpoint: endpoint.clone(),
+            executor: self.role.clone().map(|role| Executor::new(role, Vec::new())),
+            statement_timeout: self.statement_timeout,
+        };
         let (reads, receiver) = mpsc::channel(1);
         let (begun, has_begun) = oneshot::channel();
         let ping_interval = self.ping_interval;
@@ -101,9 +104,9 @@ enum Read {
 struct ReadTransaction {
     lease: Lease,
     endpoint: EndpointName,
-    role: Option<String>,
-    /// The connection acts as the handlers' role, which cannot read state.
-    is_in_role: bool,
+    /// `None` if the store has no role for handlers.
+    executor: Option<Executor>,
+    statement_timeout: Duration,
 }
 
 /// Sends a result to the query, unless that has been cancelled. Returns whether it was a success.
@@ -160,27 +163,26 @@ impl ReadTransaction {
         }
     }
 
+    /// The handlers' role cannot read state. The query's savepoints and settings stay in place.
     async fn as_store(&mut self) -> Result<Connection<'_>, Fault> {
         let connection = self.lease.connection();
-        if std::mem::take(&mut self.is_in_role) {
-            // This restores the role, the search path and the timeouts, and keeps the snapshot.
-            connection.batch("ROLLBACK TO SAVEPOINT handler; RELEASE SAVEPOINT handler").await?;
+        if let Some(leave) = self.executor.as_mut().and_then(Executor::suspend_role) {
+            let timeout = self.statement_timeout.as_millis();
+            let limits = format!("SET LOCAL statement_timeout = {timeout}; SET LOCAL lock_timeout TO DEFAULT");
+            connection.batch(&format!("{leave}; {limits}; {STORE_PLANNER}")).await?;
         }
         Ok(connection)
     }
 
     async fn statement(&mut self, statement: &Statement) -> Result<Option<Rows>, StatementError> {
-        let role = self.role.as_deref().ok_or_else(|| StatementError::Refused("the store has no SQL".to_owned()))?;
-        guard::check(&statement.text).map_err(StatementError::Refused)?;
+        let executor =
+            self.executor.as_mut().ok_or_else(|| StatementError::Refused("the store has no SQL".to_owned()))?;
+        let request = Request::new(statement)?;
         // A read-only transaction accepts a notification, and the rollback would discard it silently.
-        if guard::notifies(&statement.text) {
+        if matches!(&request, Request::Statement(_, checked) if checked.notifies) {
             return Ok(None);
         }
-        let connection = self.lease.connection();
-        if !std::mem::replace(&mut self.is_in_role, true) {
-            connection.batch(&format!("SAVEPOINT handler; {}", switch_role(role))).await.map_err(unavailable)?;
-        }
-        match execute(connection, statement, role).await {
+        match executor.execute(&self.lease, request).await {
             Err(StatementError::Failed { code, .. }) if code == SqlState::READ_ONLY_SQL_TRANSACTION.code() => Ok(None),
             result => result.map(Some),
         }

@@ -1,14 +1,10 @@
-//! Values between handlers and PostgreSQL. Parameters go as text, so that the server reads them as whatever its statement needs; results come in the
-//! driver's binary form.
+//! Decodes the binary form of the types that have a [`Value`] of their own. Unlike text, no setting changes it.
 
 use std::error::Error;
 
-use bytes::{BufMut as _, Bytes, BytesMut};
+use bytes::Bytes;
 use sprag_core::sql::Value;
-use tokio_postgres::{
-    Row,
-    types::{Format, FromSql, IsNull, Kind, ToSql, Type, to_sql_checked},
-};
+use tokio_postgres::types::{FromSql, Kind, Type};
 
 type Failure = Box<dyn Error + Sync + Send>;
 
@@ -16,63 +12,27 @@ type Failure = Box<dyn Error + Sync + Send>;
 const EPOCH: i64 = 946_684_800_000_000;
 const DAYS_OF_YEARS_1_TO_9999: std::ops::RangeInclusive<i32> = -730_119..=2_921_939;
 
-/// A parameter.
-#[derive(Debug)]
-pub(crate) struct Parameter<'a>(pub(crate) &'a Value);
+#[rustfmt::skip]
+static SCALARS: [Type; 21] = [
+    Type::BOOL, Type::INT2, Type::INT4, Type::INT8, Type::OID, Type::FLOAT4, Type::FLOAT8, Type::NUMERIC, Type::BYTEA,
+    Type::TIMESTAMP, Type::TIMESTAMPTZ, Type::DATE, Type::UUID, Type::JSON, Type::JSONB, Type::TEXT, Type::VARCHAR,
+    Type::BPCHAR, Type::NAME, Type::UNKNOWN, Type::VOID,
+];
 
-impl ToSql for Parameter<'_> {
-    fn to_sql(&self, kind: &Type, out: &mut BytesMut) -> Result<IsNull, Failure> {
-        match self.0 {
-            Value::Null => return Ok(IsNull::Yes),
-            Value::Bytes(bytes) if *kind == Type::BYTEA => out.put_slice(bytes),
-            Value::Bytes(_) => return Err(format!("bytes are given where the statement needs {kind}").into()),
-            Value::Array(_) if !matches!(kind.kind(), Kind::Array(_)) => {
-                return Err(format!(
-                    "an array is given where the statement needs {kind}; use = ANY($1) for a list, or pass JSON"
-                )
-                .into());
-            }
-            value => out.put_slice(value.to_literal().unwrap_or_default().as_bytes()),
-        }
-        Ok(IsNull::No)
+/// Columns of other types are requested as text.
+pub(super) fn has_decoder(column: &Type, typed: bool) -> bool {
+    match column.kind() {
+        Kind::Array(inner) | Kind::Domain(inner) => typed && has_decoder(inner, typed),
+        Kind::Enum(_) => true,
+        _ => SCALARS.contains(column),
     }
-
-    fn accepts(_: &Type) -> bool {
-        true
-    }
-
-    fn encode_format(&self, _: &Type) -> Format {
-        match self.0 {
-            Value::Bytes(_) => Format::Binary,
-            _ => Format::Text,
-        }
-    }
-
-    to_sql_checked!();
 }
 
-/// The values of a row, or why one has no counterpart.
-pub(crate) fn row(row: &Row, typed: bool) -> Result<Vec<Value>, String> {
-    let value = |(i, column): (usize, &tokio_postgres::Column)| {
-        let value = match typed {
-            true => row.try_get::<_, Cell<true>>(i).map(|cell| cell.0),
-            false => row.try_get::<_, Cell<false>>(i).map(|cell| cell.0),
-        };
-        value.map_err(|error| {
-            if typed && let Some(cause) = error.source() {
-                let (name, kind) = (column.name(), column.type_());
-                return format!(
-                    "cannot read column {name:?} of type {kind}: {cause}; cast it, for instance to text or jsonb"
-                );
-            }
-            format!(
-                "column {:?} is of type {}, which handlers cannot read: cast it, for instance to text or jsonb",
-                column.name(),
-                column.type_()
-            )
-        })
-    };
-    row.columns().iter().enumerate().map(value).collect()
+pub(super) fn decode(column: &Type, raw: Option<&[u8]>, typed: bool) -> Result<Value, Failure> {
+    match typed {
+        true => Cell::<true>::from_sql_nullable(column, raw).map(|cell| cell.0),
+        false => Cell::<false>::from_sql_nullable(column, raw).map(|cell| cell.0),
+    }
 }
 
 /// A value in a result. A `TYPED` statement can also read arrays and domains, and has its own reals and dates.

@@ -1,5 +1,10 @@
 //! The suite for SQL of runs on PostgreSQL, and what only this database has.
 
+mod fixture;
+mod results;
+mod row_security;
+mod transaction_state;
+
 use std::sync::Arc;
 
 use sprag_core::sql::{Statement, StatementError, Value};
@@ -32,6 +37,7 @@ async fn fresh() -> (Arc<SqlStore>, Database) {
 }
 
 sprag_testkit::sql_conformance!(fresh, flavor = "multi_thread");
+sprag_testkit::sql_driver_conformance!(fresh, flavor = "multi_thread");
 
 #[tokio::test]
 async fn handlers_keep_the_servers_planner_settings() {
@@ -84,9 +90,9 @@ async fn types_have_their_counterparts() {
             decimal("10000"),
         ]
     );
-    let refused =
+    let array =
         store.sql().expect("the store has SQL").statement(id, statement("SELECT ARRAY[1, 2] AS many", vec![])).await;
-    assert!(matches!(&refused, Err(StatementError::Refused(text)) if text.contains("many")), "{refused:?}");
+    assert_eq!(array.unwrap().rows, [[Value::Text("{1,2}".to_owned())]]);
     store.sql().expect("the store has SQL").roll_back(id);
 }
 

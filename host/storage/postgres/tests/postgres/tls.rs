@@ -2,8 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
+use sprag_core::sql::{Statement, Value};
 use sprag_postgres::{OpenError, Options, PostgresStore};
-use sprag_testkit::databases::{Server, Setup};
+use sprag_store::Records as _;
+use sprag_testkit::{
+    databases::{Server, Setup},
+    store::sample,
+};
 use tokio_postgres::NoTls;
 
 use crate::support::options;
@@ -86,4 +91,21 @@ async fn a_version_1_certificate_is_accepted_without_verification() {
     for mode in ["prefer", "require&channel_binding=require"] {
         PostgresStore::schema_steps(&options(&server.url("postgres").replace("prefer", mode))).await.expect(mode);
     }
+}
+
+#[tokio::test]
+async fn handlers_statements_share_a_connection_with_channel_binding() {
+    let server = server("server.pem");
+    server.client("postgres").await.batch_execute("CREATE ROLE handlers").await.unwrap();
+    let url = server.url("postgres").replace("prefer", "require&channel_binding=require");
+    let store = PostgresStore::open(Options { sql_role: Some("handlers".to_owned()), ..options(&url) }).await.unwrap();
+    let sql = store.sql().unwrap();
+    let id = sql.begin(&sample::endpoint()).await.unwrap();
+    // It exceeds the sockets' buffers.
+    let large = vec![Value::Text("x".repeat(8 << 20))];
+    let echo = Statement { max_bytes: usize::MAX, ..sample::statement("SELECT $1::text", large.clone()) };
+    assert!(sql.statement(id, echo).await.unwrap().rows == [large]);
+    let mut write = sample::record(&["m"]);
+    write.unit.transaction = Some(id);
+    store.write(&sample::endpoint(), write).await.unwrap();
 }

@@ -61,6 +61,11 @@ pub(super) async fn with_handler_sql(link: &mut Link, write: &Prepared) -> Resul
         Err(fault) if link.dialect().lost_race_is_error && fault.may_be_repeated() => {}
         Err(fault) => return Err(fault),
     }
+    without_handler_sql(link, write).await
+}
+
+/// Continues after the handler's statements were rolled back. Only the write of a duplicate can still commit.
+pub(super) async fn without_handler_sql(link: &mut Link, write: &Prepared) -> Result<Written, Fault> {
     match with_retries(link, &[write], HandlerSql::RolledBack).await?.remove(0)? {
         Standing::New => Err(Error::StateConflict.into()),
         _ => Ok(Written::AlreadyDecided),

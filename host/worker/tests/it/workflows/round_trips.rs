@@ -4,9 +4,13 @@ use sprag_api::call::{Answer, CallState};
 use sprag_core::{
     message::Message,
     run::{End, StateRead, StateWrite, UnitOfWork},
+    sql::{Mode, Statement},
 };
 use sprag_runtime::RunInput;
-use sprag_testkit::wait::{guarded, with_stopped_clock};
+use sprag_testkit::{
+    store::sample,
+    wait::{guarded, with_stopped_clock},
+};
 use tokio::sync::watch;
 
 use super::fixture::{COUNTER, Fixture, final_answer};
@@ -16,13 +20,19 @@ use crate::{
     world::{Bench, SOURCE, Setup, World, event},
 };
 
-/// Reads and writes a key if the message's id begins with `state`.
+/// Reads and writes a key if the message's id begins with `state`. For `sql`, it acts as an ORM's transaction.
 async fn handle(input: RunInput, _: u32) -> (End, UnitOfWork) {
     let mut unit = UnitOfWork::default();
     if input.event_id.as_str().starts_with("state") {
         let (_, version) = input.state.get(&input.endpoint, "key").await.expect("the store is up").unwrap_or_default();
         unit.reads.push(StateRead::Key { key: "key".to_owned(), version });
         unit.writes.push(StateWrite { key: "key".to_owned(), value: Some("value".into()), ttl: None });
+    }
+    if let Some(sql) = input.sql.as_ref().filter(|_| input.event_id.as_str() == "sql") {
+        for text in ["SAVEPOINT orm", "SELECT 1", "SELECT txid_current()", "RELEASE orm"] {
+            let mode = Mode::Text { parameter_types: Vec::new() };
+            sql.statement(Statement { mode, ..sample::statement(text, Vec::new()) }).await.expect(text);
+        }
     }
     (End::Done, unit)
 }
@@ -53,6 +63,7 @@ async fn a_call_takes_three_and_one_for_a_read() {
             ("no id", Message { message_id: None, ..event("s", "anonymous") }, 3),
             ("a missing key", event("s", "state-1"), 4),
             ("a stored key", event("s", "state-2"), 4),
+            ("two SQL statements", event("s", "sql"), 5),
         ] {
             proxy.drain().await;
             assert_eq!(proxy.count(call(&world, message)).await, expected, "{case}");

@@ -6,13 +6,14 @@ use sprag_core::{
     run::{StateRead, StateWrite, Version},
 };
 use sprag_engine::{CommitError, Written};
+use sprag_postgres::Options;
 use sprag_store::prelude::*;
 use sprag_testkit::{
-    databases::{Server, Setup},
+    databases::{Server, Setup, migrated_database},
     store::sample,
 };
 
-use super::{assert_consistent, claim, commit, id, open, send};
+use super::{assert_consistent, claim, commit, count, id, open, send};
 use crate::support::{options, shop};
 
 /// A run that has found no value under its id, and stores one.
@@ -53,4 +54,41 @@ async fn a_wrong_assumption_affects_only_its_own_write() {
     let (claim, delivery) = &claims[2];
     assert!(matches!(commit(&**claim, delivery, create("conflict")).await, Err(CommitError::StateConflict)));
     assert_eq!(server.log().matches("ERROR:  state was changed").count(), 1, "a conflict pauses optimistic commits");
+}
+
+#[tokio::test]
+async fn a_handlers_sql_commits_only_with_a_new_message() {
+    let database = migrated_database().await;
+    let role = database.role().await;
+    let client = database.client().await;
+    let table = format!("CREATE TABLE item (id text UNIQUE INITIALLY DEFERRED); GRANT ALL ON item TO {role}");
+    client.batch_execute(&table).await.unwrap();
+    let host = open(Options { sql_role: Some(role), ..options(database.url()) }).await;
+    let store = host.store();
+    let sql = store.sql().unwrap();
+    store.write(&shop(), sample::record(&["duplicate"])).await.unwrap();
+    store.write(&shop(), StoreWrite { record: Vec::new(), ..create("conflict") }).await.unwrap();
+    let mut claims = Vec::new();
+    for (id, item, expected) in [
+        ("new", "a", "Ok(Done)"),
+        ("violation", "a", "Err(Refused("),
+        ("duplicate", "b", "Ok(AlreadyDecided)"),
+        ("conflict", "c", "Err(StateConflict)"),
+    ] {
+        send(&host, id, id).await;
+        let (claim, delivery) = claim(&host).await;
+        let transaction = sql.begin(&shop()).await.unwrap();
+        sql.statement(transaction, sample::statement(&format!("INSERT INTO item VALUES ('{item}')"), vec![]))
+            .await
+            .unwrap();
+        let mut write = create(id);
+        write.unit.transaction = Some(transaction);
+        let result = format!("{:?}", commit(&*claim, &delivery, write).await);
+        assert!(result.starts_with(expected), "{id}: {result}");
+        assert_eq!(count(&client, "item").await, 1, "{id}");
+        claims.push(claim);
+    }
+    assert_eq!(count(&client, "sprag_inbox").await, 2);
+    assert_eq!(count(&client, "sprag_message").await, 2);
+    assert_consistent(&client).await;
 }
