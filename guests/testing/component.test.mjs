@@ -159,7 +159,7 @@ async function checkWorkflows(t, topLevel, cases) {
   const built = await build(
     `import { workflow } from "./sprag/workflow.js"; ${topLevel}`,
     `Flow: workflow({ receives: ["A", "B"] }, (w, message) => cases[message.sessionId].run(w)),
-     Echo: (message) => void sdk.reply({ eventType: "Reply", json: message.json() }),`,
+     Echo: (message) => void message.reply({ eventType: "Reply", json: message.json() }),`,
   );
   assert.equal(built.code, undefined, built.stderr);
 

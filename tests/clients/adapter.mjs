@@ -36,7 +36,7 @@ function connect({ url, token, env }) {
   if (clients.has(key)) return clients.get(key);
   Object.assign(process.env, env);
   try {
-    return clients.set(key, new Sprag({ url, token })).get(key);
+    return clients.set(key, new Sprag({ url, token }).typed()).get(key);
   } finally {
     for (const name of Object.keys(env ?? {})) delete process.env[name];
   }

@@ -131,6 +131,7 @@ class Clients(ClientTestCase):
         root = HERE.parent.parent
         for sdk, client in [
             ("javascript/sprag/exact-json.js", "typescript/exact-json.js"),
+            ("javascript/sprag/message-types.d.ts", "typescript/message-types.d.ts"),
             ("python/sprag/_json.py", "python/sprag_client/_json.py"),
         ]:
             self.assertEqual((root / "guests" / sdk).read_text(), (root / "host/clients" / client).read_text())

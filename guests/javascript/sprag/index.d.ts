@@ -7,6 +7,8 @@
  * @module
  */
 
+import type { BodyOf, Field, Received, ReplyOf, TypeOf } from './message-types.js';
+
 export type PropertyValue =
   | { tag: 'null' }
   | { tag: 'boolean'; val: boolean }
@@ -106,6 +108,29 @@ export class Message {
   property(name: string): PlainValue | undefined;
 }
 
+/** A received message of a declared type. For several types, it is a union that `eventType` narrows. */
+export type TypedMessage<Messages, Type> = Type extends keyof Messages
+  ? {
+      eventType: Type;
+      /** The declared body. It is not validated at run time. */
+      json(): Received<BodyOf<Messages[Type]>>;
+    } & Message
+  : never;
+
+/** The message of a plain function, which can send the declared reply. A workflow returns its reply instead. */
+export type TypedRequest<Messages, Type extends keyof Messages> = TypedMessage<Messages, Type> & {
+  /** Like the function `reply`, for the declared reply of this message's type. */
+  reply(content: Omit<Content, 'json' | 'body'> & Field<'json', ReplyOf<Messages[Type]>>): string;
+};
+
+/** `Base` with a declared event type and its body. Without a declaration, it is `Base`. */
+export type Declared<Messages, Base> = unknown extends Messages
+  ? Base
+  : {
+      [Type in TypeOf<Messages>]: Omit<Base, 'eventType' | 'json' | 'body'> & { eventType: Type } &
+        Field<'json', BodyOf<Messages[Type]>>;
+    }[TypeOf<Messages>];
+
 /** @internal */
 declare const ended: unique symbol;
 /** The result of `discard` or `handoff`. */
@@ -121,18 +146,38 @@ export class Failure extends Error {
   details?: any;
 }
 
+/** @internal */
+declare const declared: unique symbol;
 /** The result of `workflow()` in `./sprag/workflow.js`. Pass it to `handler`. */
-export class WorkflowDefinition {
+export class WorkflowDefinition<Messages = unknown, Type = unknown> {
+  /** @internal Lets `workflow()` infer its types from its place in `handler<Messages>()`. */
+  readonly [declared]?: (messages: Messages, type: Type) => void;
   /** The types of the workflow's signals. */
   readonly receives: readonly string[];
 }
 
+/** @internal `NoInfer`, which TypeScript has only from 5.4. */
+export type NotInferred<T> = [T][T extends unknown ? 0 : never];
+
+/** The code for one event type. */
+export type HandlerFunction<Input = Message> = (message: Input) => Success | void | Promise<Success | void>;
+
+/** The functions and workflows for some of the declared types. */
+export type TypedFunctions<Messages> = {
+  [Type in TypeOf<Messages>]?: HandlerFunction<TypedRequest<Messages, Type>> | WorkflowDefinition<Messages, Type>;
+} & { '*'?: HandlerFunction };
+
 /**
  * Builds the component's exports from one function or workflow per event type. `'*'` matches types that no other
  * handler claims. A type cannot both have a plain function and be a workflow's signal.
+ *
+ * `Messages` optionally declares each type's body and reply, such as `{ PlaceOrder: { body: Order; reply: Receipt } }`.
+ * `publish`, `schedule`, `setTimer`, `TestHost` and the client accept the same declaration.
  */
-export function handler(
-  functions: Record<string, ((message: Message) => Success | void | Promise<Success | void>) | WorkflowDefinition>,
+export function handler<Messages = unknown>(
+  functions: unknown extends Messages
+    ? Record<string, HandlerFunction | WorkflowDefinition<unknown, never>>
+    : NotInferred<TypedFunctions<Messages>>,
 ): {
   /** Returns the event types. The host calls it. */
   describe(): { eventTypes: string[] };
@@ -182,9 +227,9 @@ export interface OutgoingMessage {
  * id that stays the same when the run is repeated. Returns that id; a `publish_format` that requires GUIDs sends one
  * derived from it.
  */
-export function publish(message: OutgoingMessage): string;
+export function publish<Messages = unknown>(message: Declared<Messages, OutgoingMessage>): string;
 /** Like `publish`, but delivered at a `Date`, or at milliseconds since 1970. */
-export function schedule(message: OutgoingMessage, at: Date | number): string;
+export function schedule<Messages = unknown>(message: Declared<Messages, OutgoingMessage>, at: Date | number): string;
 
 /** A reply or a timer's message. The host addresses it. */
 export type Content = Omit<OutgoingMessage, 'entity' | 'messageId' | 'sessionId' | 'replyTo'>;
@@ -198,7 +243,7 @@ export function reply(content: Content): string;
  * Delivers a message to this endpoint and session after `delay` milliseconds, at most 3,650 days. Replaces the
  * session's timer of the same name.
  */
-export function setTimer(name: string, delay: number, content: Content): void;
+export function setTimer<Messages = unknown>(name: string, delay: number, content: Declared<Messages, Content>): void;
 /** Cancels the session's timer of this name, if there is one. */
 export function cancelTimer(name: string): void;
 

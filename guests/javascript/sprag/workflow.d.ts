@@ -20,7 +20,8 @@
  * @module
  */
 
-import type { JsonNumber, Message, WorkflowDefinition } from "./index.js";
+import type { JsonNumber, Message, NotInferred, Success, TypedMessage, WorkflowDefinition } from "./index.js";
+import type { BodyOf, Field, Received, ReplyOf, TypeOf } from "./message-types.js";
 
 /**
  * The code of a workflow. It returns its result as a JSON value, `w.restart(input)` or `discard(reason)`. An uncaught
@@ -31,16 +32,66 @@ export type WorkflowFunction<Signal extends string = string> = (
   message: Message,
 ) => unknown;
 
+/** The code of a workflow in `handler<Messages>()`. Without a declaration, it is a {@link WorkflowFunction}. */
+export type TypedWorkflowFunction<Messages, Type, Signal extends string> = unknown extends Messages
+  ? WorkflowFunction<Signal>
+  : (
+      w: TypedWorkflowContext<Messages, Type & keyof Messages, Signal>,
+      message: TypedMessage<Messages, Type>,
+    ) => WorkflowResult<Messages[Type & keyof Messages]> | Promise<WorkflowResult<Messages[Type & keyof Messages]>>;
+
+/** What a workflow of a declared type returns. */
+export type WorkflowResult<Entry> =
+  ReplyOf<Entry> | (undefined extends ReplyOf<Entry> ? void : never) | Restart | Success;
+
+/** A {@link WorkflowContext} whose signals, calls and restarts follow a declaration. */
+export interface TypedWorkflowContext<
+  Messages,
+  Type extends keyof Messages,
+  Signal extends string = never,
+> extends Omit<WorkflowContext<Signal>, "receive" | "call" | "restart"> {
+  /** Waits for the next signal of one of these types. */
+  receive<Chosen extends Signal>(
+    types: Chosen | readonly Chosen[],
+    options?: ReceiveOptions & { timeout?: undefined },
+  ): Promise<TypedMessage<Messages, Chosen>>;
+  /** Waits for the next signal of one of these types. Gives undefined after `timeout` milliseconds. */
+  receive<Chosen extends Signal>(
+    types: Chosen | readonly Chosen[],
+    options: ReceiveOptions,
+  ): Promise<TypedMessage<Messages, Chosen> | undefined>;
+  /** Sends a declared message, and waits for its declared reply. */
+  call<Called extends TypeOf<Messages>>(
+    entity: string,
+    request: Omit<CallRequest, "type" | "json"> & { type: Called } & Field<"json", BodyOf<Messages[Called]>>,
+  ): Promise<Received<ReplyOf<Messages[Called]>>>;
+  /** With the reply's type as an explicit type argument, a call is not checked. */
+  call<Reply = never>(
+    entity: string,
+    request: [Reply] extends [never] ? never : CallRequest,
+  ): Promise<NotInferred<Reply>>;
+  /** Return it to start the function again with this body. */
+  restart(
+    ...input: undefined extends BodyOf<Messages[Type]> ? [BodyOf<Messages[Type]>?] : [BodyOf<Messages[Type]>]
+  ): Restart;
+}
+
 /** Defines a workflow without signals. Pass it to `handler`, under the event type that starts it. */
-export function workflow(run: WorkflowFunction<never>): WorkflowDefinition;
+export function workflow<Messages = unknown, Type = unknown>(
+  run: TypedWorkflowFunction<Messages, Type, never>,
+): WorkflowDefinition<Messages, Type>;
 /**
  * Defines a workflow. Pass it to `handler`, under the event type that starts it. `receives` lists the types of its
  * signals, which the handler then also claims.
  */
-export function workflow<const Signal extends string = never>(
+export function workflow<
+  const Signal extends (unknown extends Messages ? string : TypeOf<Messages>) = never,
+  Messages = unknown,
+  Type = unknown,
+>(
   options: { receives?: readonly Signal[] },
-  run: WorkflowFunction<Signal>,
-): WorkflowDefinition;
+  run: TypedWorkflowFunction<Messages, Type, Signal>,
+): WorkflowDefinition<Messages, Type>;
 
 /**
  * The operations of a workflow. Each starts when it is called, so `Promise.all` runs several concurrently.

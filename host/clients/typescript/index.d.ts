@@ -1,3 +1,5 @@
+import type { BodyOf, Field, Received, ReplyOf, TypeOf } from "./message-types.js";
+
 export interface SpragOptions {
   /** The host's address. It may have a path prefix. */
   url: string | URL;
@@ -102,6 +104,12 @@ export class JsonNumber extends Number {
 export class Sprag {
   constructor(options: SpragOptions);
 
+  /**
+   * Returns this client, with types from a declaration such as `{ PlaceOrder: { body: Order; reply: Receipt } }`.
+   * Nothing is validated at run time.
+   */
+  typed<Messages extends Record<keyof Messages, MessageType>>(): TypedSprag<Messages>;
+
   /** Stores a message and returns its id. */
   send(entity: string, message: Message & RequestOptions): Promise<string>;
 
@@ -147,6 +155,69 @@ export class Sprag {
   awaitWorkflow<Result = unknown>(start: CallReference, options?: RequestOptions): Promise<Result | undefined>;
   /** Like `awaitWorkflow`, but returns the result without parsing it. */
   awaitWorkflowRaw(start: CallReference, options?: RequestOptions): Promise<RawReply | undefined>;
+}
+
+/** One entry of a declaration. Its body cannot be a string, which the client would send as text instead of JSON. */
+export interface MessageType {
+  body?: object | number | boolean | null | undefined;
+  reply?: unknown;
+}
+
+/** `Base` with a declared type and its body. */
+export type Declared<Messages, Type extends keyof Messages, Base> = { type: Type } & Omit<Base, "type" | "body"> &
+  { [Each in Type]: { type: Each } & Field<"body", BodyOf<Messages[Each]>> }[Type];
+
+/** @internal */
+declare const result: unique symbol;
+/** The start of a workflow whose result has a declared type. */
+export interface WorkflowReference<Result> extends CallReference {
+  /** @internal */
+  readonly [result]?: Result;
+}
+
+/** A client that accepts only declared messages, and returns their declared replies. Raw methods are not checked. */
+export interface TypedSprag<Messages> extends Pick<Sprag, "wait" | "cancelWorkflow" | (keyof Sprag & `${string}Raw`)> {
+  /** See {@link Sprag.send}. */
+  send<Type extends TypeOf<Messages>>(
+    entity: string,
+    message: Declared<Messages, Type, Message & RequestOptions>,
+  ): Promise<string>;
+  /** See {@link Sprag.sendBatch}. */
+  sendBatch(
+    entity: string,
+    messages: Iterable<Declared<Messages, TypeOf<Messages>, Message>>,
+    options?: RequestOptions,
+  ): Promise<string[]>;
+  /** See {@link Sprag.call}. */
+  call<Type extends TypeOf<Messages>>(
+    entity: string,
+    call: Declared<Messages, Type, Call & RequestOptions>,
+  ): Promise<Received<ReplyOf<Messages[Type]>> | undefined>;
+  /** See {@link Sprag.query}. */
+  query<Type extends TypeOf<Messages>>(
+    endpoint: string,
+    query: Declared<Messages, Type, Query & RequestOptions>,
+  ): Promise<Received<ReplyOf<Messages[Type]>> | undefined>;
+  /** See {@link Sprag.watch}. */
+  watch<Type extends TypeOf<Messages>>(
+    endpoint: string,
+    query: Declared<Messages, Type, Watch>,
+  ): AsyncIterableIterator<Received<ReplyOf<Messages[Type]>> | undefined>;
+  /** See {@link Sprag.startWorkflow}. */
+  startWorkflow<Type extends TypeOf<Messages>>(
+    entity: string,
+    start: Declared<Messages, Type, Call & RequestOptions & { session: string }>,
+  ): Promise<WorkflowReference<Received<ReplyOf<Messages[Type]>>>>;
+  /** See {@link Sprag.signalWorkflow}. */
+  signalWorkflow<Type extends TypeOf<Messages>>(
+    entity: string,
+    message: Declared<Messages, Type, Message & RequestOptions & { session: string }>,
+  ): Promise<string>;
+  /** See {@link Sprag.awaitWorkflow}. */
+  awaitWorkflow<Result = unknown>(
+    start: WorkflowReference<Result>,
+    options?: RequestOptions,
+  ): Promise<Result | undefined>;
 }
 
 export interface ErrorDetails {

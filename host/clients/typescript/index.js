@@ -32,6 +32,11 @@ export class Sprag {
     this.#connection = { url: address, token: token.trim(), timeout, fetch: fetch ?? defaultFetch(base) };
   }
 
+  /** @type {api.Sprag["typed"]} */
+  typed() {
+    return /** @type {any} */ (this);
+  }
+
   /** @type {api.Sprag["send"]} */
   async send(entity, message) {
     return (await this.sendBatch(entity, [message], message))[0];
