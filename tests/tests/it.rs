@@ -19,6 +19,7 @@ mod deploys;
 mod dev_loop;
 mod entities;
 mod entra;
+mod environment;
 mod exchange;
 mod failover;
 mod features;

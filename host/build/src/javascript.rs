@@ -131,8 +131,12 @@ impl Componentizer {
         })?;
         let template = files::read_binary(&engine.join("component.wasm"))?;
         let snapshot = files::read_binary(&scratch.path().join("snapshot.wasm"))?;
-        let component =
+        let mut component =
             sprag_runtime::replace_snapshot(&template, &snapshot).map_err(|output| Error::Step { step, output })?;
+        let needs = read(&scratch.path().join("initialization.txt"))?;
+        if needs != "nothing" {
+            sprag_runtime::mark_initialization(&mut component, needs == "code");
+        }
         let files_read = read(&scratch.path().join("inputs.txt"))?.lines().map(Into::into).collect();
         Ok(Compiled { component, files_read })
     }

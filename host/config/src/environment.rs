@@ -170,6 +170,7 @@ impl<'i> Override<'i> {
         let known: Vec<String> = map.keys().map(|name| name.get_ref().to_string()).collect();
         let matching = match known.iter().any(|known| variable_part(known) == name) {
             true => known[self.find_entry(&known, key, "", name, &[])?].clone(),
+            false if key.name == "env" => name.to_owned(),
             false => name.to_lowercase(),
         };
         // A number in the file stays a number.

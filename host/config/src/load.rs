@@ -83,6 +83,9 @@ impl Config {
             for (name, value) in config.config.iter().flatten() {
                 values.insert(format!("handler.{handler}.config.{name}"), value);
             }
+            for (name, value) in &config.env {
+                values.insert(format!("handler.{handler}.env.{name}"), value);
+            }
         }
         values
     }

@@ -13,6 +13,9 @@ pub trait Platform: Sync {
     /// Creates an empty file that has no name, for mapping into memory.
     fn anonymous_file(&self) -> io::Result<File>;
 
+    /// Whether an [anonymous file](Self::anonymous_file) is in memory, and not on a disk.
+    fn has_memory_files(&self) -> bool;
+
     /// A path that opens this very file for as long as it stays open, even if it is renamed or replaced.
     fn descriptor_path(&self, file: &File) -> PathBuf;
 

@@ -32,6 +32,10 @@ impl Platform for Linux {
         Ok(memfd_create("sprag-snapshot", MemfdFlags::CLOEXEC)?.into())
     }
 
+    fn has_memory_files(&self) -> bool {
+        true
+    }
+
     fn descriptor_path(&self, file: &File) -> PathBuf {
         format!("/proc/self/fd/{}", file.as_raw_fd()).into()
     }

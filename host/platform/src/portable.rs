@@ -17,6 +17,10 @@ impl Platform for Portable {
         tempfile::tempfile()
     }
 
+    fn has_memory_files(&self) -> bool {
+        false
+    }
+
     fn descriptor_path(&self, file: &File) -> PathBuf {
         format!("/dev/fd/{}", file.as_raw_fd()).into()
     }

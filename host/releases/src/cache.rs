@@ -76,18 +76,18 @@ impl VersionCache {
     }
 
     /// Applies new secrets, if there are any.
-    pub(crate) fn refresh_secrets(&mut self) {
+    pub(crate) async fn refresh_secrets(&mut self) {
         if !self.components.take_reconfigured() {
             return;
         }
-        self.versions.retain(|(name, number), cached| {
-            // A bad secret may have been the reason for a refusal.
-            let Ok(handler) = &mut cached.result else { return false };
-            match handler.reconfigure(self.components.config_of(name).config) {
+        // A bad secret may have been the reason for a refusal.
+        self.versions.retain(|_, cached| cached.result.is_ok());
+        for ((name, number), cached) in &mut self.versions {
+            let Ok(handler) = &mut cached.result else { continue };
+            match handler.reconfigure_async(self.components.config_of(name)).await {
                 Ok(updated) => *handler = updated,
                 Err(error) => tracing::error!(handler = %name, %error, "version {number} keeps its previous secrets"),
             }
-            true
-        });
+        }
     }
 }

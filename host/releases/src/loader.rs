@@ -41,7 +41,7 @@ pub(crate) struct VersionLoader {
 impl VersionLoader {
     /// Switches all handlers at once, after all of them are loaded. An error leaves everything as it was.
     pub(crate) async fn apply(&mut self) -> Result<()> {
-        self.cache.refresh_secrets();
+        self.cache.refresh_secrets().await;
         let mut record = self.store.read().await?;
         self.router.pinned.follow(&record);
         record.retain(|name, _| !endpoints_of(&self.registry, name).is_empty());

@@ -15,6 +15,7 @@ use sprag_core::{
     ids::{Digest, EndpointName},
     run::Version,
     sql::{Rows, Statement, StatementError},
+    sql_savepoints::{Command, Savepoints},
     time::Timestamp,
 };
 use sprag_macros::async_trait;
@@ -47,9 +48,9 @@ impl StubSource {
 
 /// The URL that stubs are matched against. A pattern could otherwise guess a secret one character at a time.
 fn without_secrets(url: &str, config: &HandlerConfig) -> String {
-    let secrets = config.config.iter().flatten().filter(|(key, _)| config.secret_keys.contains(*key));
+    let secrets = config.secrets();
     // A bare origin is its own stand-in, and so is each secret of an upload.
-    let secrets = secrets.filter(|(key, value)| stand_in(key, value) != **value);
+    let secrets = secrets.iter().filter(|(key, value)| stand_in(key, value) != **value);
     let urls = secrets.clone().filter(|(_, value)| value.contains("://"));
     let mut url = urls.fold(url.to_owned(), |url, (key, value)| url.replace(value.as_str(), &stand_in(key, value)));
     Redactor::new(secrets).redact_text(&mut url);
@@ -72,6 +73,7 @@ pub(crate) struct Playback {
     wall_readings: AtomicUsize,
     monotonic_readings: AtomicUsize,
     unused_sql: Mutex<Vec<SqlCall>>,
+    savepoints: Mutex<Savepoints>,
     unused_http: Mutex<Vec<HttpCall>>,
     unrecorded: Mutex<BTreeSet<String>>,
     stubs: StubSource,
@@ -92,6 +94,7 @@ impl Playback {
             wall_readings: AtomicUsize::new(0),
             monotonic_readings: AtomicUsize::new(0),
             unused_sql: Mutex::new(std::mem::take(&mut recording.sql)),
+            savepoints: Mutex::default(),
             unused_http: Mutex::new(std::mem::take(&mut recording.http)),
             unrecorded: Mutex::default(),
             stubs,
@@ -177,7 +180,13 @@ impl RunSql for Playback {
     async fn statement(&self, statement: Statement) -> Result<Rows, StatementError> {
         let wanted = SqlStatement::from(&statement);
         let call = self.unused_sql.lock().extract_if(.., |call| call.statement == wanted).next();
-        call.and_then(SqlCall::into_result).unwrap_or_else(|| {
+        let recorded = call.and_then(SqlCall::into_result);
+        // Savepoints read nothing, and ORMs generate their names, so they need no counterpart in the recording.
+        if let Some(command) = Command::of(&statement) {
+            recorded.transpose()?;
+            return self.savepoints.lock().apply(command).map(|_| Rows::default());
+        }
+        recorded.unwrap_or_else(|| {
             // A fix usually gets further than the failed run did. Letting it continue shows the rest of its effects.
             self.report(format!("SQL {} (assumed to affect one row and return none)", wanted.text));
             Ok(Rows { affected: 1, ..Rows::default() })

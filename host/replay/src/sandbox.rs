@@ -69,6 +69,14 @@ impl Sandbox {
                 substituted.insert(key.clone());
             }
         }
+        for (name, value) in config.env.iter_mut().filter(|(name, _)| config.secret_variables.contains(*name)) {
+            let key = format!("env.{name}");
+            let replacement = stand_in(&key, value);
+            if *value != replacement {
+                *value = replacement;
+                substituted.insert(key);
+            }
+        }
         let handler = deployed.runtime().load_async(bytes, config, |_| {}).await?;
         let is_new_version = handler.info().event_types.iter().any(|name| deployed.info().event_types.contains(name));
         Ok(Self {
@@ -114,7 +122,9 @@ impl Sandbox {
         }
         let logs = std::mem::take(&mut *collector.logs.lock());
         let recording = collector.recording.lock().take();
-        let substituted = self.substituted.intersection(&collector.config_keys.lock()).cloned().collect();
+        // The host cannot see which variables a run reads.
+        let was_read = |key: &&String| key.starts_with("env.") || collector.config_keys.lock().contains(*key);
+        let substituted = self.substituted.iter().filter(was_read).cloned().collect();
         Ok(Run {
             recording: recording.ok_or_else(|| NotHandled::Host(RunResult::from(&output.end).detail))?,
             logs,

@@ -43,6 +43,10 @@ pub enum LoadError {
     Limits(String),
     #[error("{0}")]
     Http(String),
+    #[error("top-level code failed with the variables in `env` of [handler.{handler}]: {cause}")]
+    TopLevel { handler: String, cause: String },
+    #[error("the new values in `env` change the event types that it handles; restart the host to apply them")]
+    ChangedTypes,
     #[error("`describe` failed: {0}")]
     Describe(String),
     #[error("`describe` names no event type")]

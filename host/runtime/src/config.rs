@@ -80,7 +80,7 @@ pub struct Folder {
 pub struct Limits {
     /// Wall time, in guest code and in host calls alike (`timeout`).
     pub time: Duration,
-    /// Bytes of linear memory, all memories of the instance together (`memory-limit`). Also bounds what the host holds for the
+    /// Bytes of linear memory that a run may add to its snapshot (`memory-limit`). Also bounds what the host holds for the
     /// run in state that it read.
     pub memory: usize,
     /// Elements of all tables together (`memory-limit`).
@@ -142,6 +142,10 @@ pub struct HandlerConfig {
     pub config: Option<BTreeMap<String, String>>,
     /// The keys of `config` whose values came from `env:` or `file:`.
     pub secret_keys: BTreeSet<String>,
+    /// Environment variables.
+    pub env: BTreeMap<String, String>,
+    /// The names in `env` whose values came from `env:` or `file:`.
+    pub secret_variables: BTreeSet<String>,
     pub limits: Limits,
     pub isolation: Isolation,
     pub folders: Vec<Folder>,
@@ -150,6 +154,23 @@ pub struct HandlerConfig {
 impl HandlerConfig {
     pub fn named(name: impl Into<HandlerName>) -> Self {
         Self { name: Some(name.into()), ..Self::default() }
+    }
+
+    /// The secrets in `config` by their keys, and those in `env` as `env.NAME`.
+    pub fn secrets(&self) -> BTreeMap<String, String> {
+        self.select_values(|_, is_secret| is_secret)
+    }
+
+    /// The same for the values that `is_wanted` accepts, which also gets whether a value is a secret.
+    pub(crate) fn select_values(&self, is_wanted: fn(&str, bool) -> bool) -> BTreeMap<String, String> {
+        let mut selected = self.config.clone().unwrap_or_default();
+        selected.retain(|key, value| is_wanted(value, self.secret_keys.contains(key)));
+        for (name, value) in &self.env {
+            if is_wanted(value, self.secret_variables.contains(name)) {
+                selected.insert(format!("env.{name}"), value.clone());
+            }
+        }
+        selected
     }
 
     pub(crate) fn name(&self) -> HandlerName {

@@ -49,7 +49,12 @@ pub(crate) enum Came {
 }
 
 /// The run's end.
-pub(crate) fn name(came: Came, state: &RunState) -> End {
+pub(crate) fn name(mut came: Came, state: &RunState) -> End {
+    if let (Some(mask), Came::Answered(answer)) = (&state.shared.mask, &mut came) {
+        for text in explanations(answer) {
+            *text = mask.apply(text);
+        }
+    }
     if let Some(text) = &state.faults.store {
         return End::transient(format!("state could not be read: {text}"));
     }
@@ -74,6 +79,17 @@ pub(crate) fn name(came: Came, state: &RunState) -> End {
         Came::Answered(Err(failure)) => failed(failure, denied),
         Came::TimedOut => timeout(denied, state),
         Came::Broke(error) => broke(&error, state, denied),
+    }
+}
+
+fn explanations(answer: &mut Result<wit::Success, wit::Failure>) -> Vec<&mut String> {
+    match answer {
+        Ok(wit::Success::Done) => Vec::new(),
+        Ok(wit::Success::Discard(reason)) => vec![reason],
+        Ok(wit::Success::Handoff(handoff)) => vec![&mut handoff.reason],
+        Err(wit::Failure::Transient(failure)) => vec![&mut failure.text],
+        Err(wit::Failure::Failed(failure)) => vec![&mut failure.text],
+        Err(wit::Failure::DeadLetter(failure)) => vec![&mut failure.reason, &mut failure.text],
     }
 }
 

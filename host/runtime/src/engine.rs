@@ -181,8 +181,14 @@ impl Runtime {
             return Ok(engine.clone());
         }
         let mut config = engine_config(stack, None);
-        config.memory_reservation(memory::RESERVATION as u64).memory_guard_size(memory::GUARD as u64);
-        config.memory_may_move(false).memory_init_cow(false).with_host_memory(Arc::new(ImageMemories));
+        if matches!(self.mode(), Mode::Pool { .. }) {
+            config.memory_reservation(memory::RESERVATION as u64).memory_guard_size(memory::GUARD as u64);
+            config.memory_may_move(false);
+        } else {
+            // Address space may be short, so the code checks each access against the memory's size.
+            config.memory_reservation(0).memory_guard_size(memory::SMALL_GUARD as u64);
+        }
+        config.memory_init_cow(false).with_host_memory(Arc::new(ImageMemories));
         Ok(engines.entry(stack).or_insert(Engine::new(&config)?).clone())
     }
 }

@@ -2,6 +2,7 @@
 
 mod compile;
 mod file_access;
+mod initialize;
 mod overflow;
 pub mod query;
 mod reconfigure;
@@ -31,7 +32,11 @@ use wasmtime_wasi::{
     p2::bindings::{clocks, random},
 };
 
-use self::{compile::Compiled, overflow::Overflow};
+use self::{
+    compile::Compiled,
+    initialize::{Uninitialized, read_mark},
+    overflow::Overflow,
+};
 use crate::{
     bindings::{EverythingPre, sprag::handler as wit},
     component::{self, LoadError, Outside},
@@ -44,11 +49,12 @@ use crate::{
     instances::{Kept, Key, Live, Restored},
     log::{Pipe, Sink, Stdio},
     random::HashKeys,
-    recording::Redactor,
+    recording::{Redactor, SecretMask},
     run_clock::RunClock,
-    run_state::{MAX_HANDLES, RunState, Wasi},
+    run_state::{MAX_HANDLES, MAX_SNAPSHOT, RunState, Wasi},
     shared::Shared,
     snapshot::{
+        MIN_DATA,
         faults::{PageFaults, watch_faults},
         hash_order::hash_order,
         memory::Image,
@@ -94,6 +100,9 @@ pub struct Handler {
     pre: EverythingPre<RunState>,
     overflow: Arc<Overflow>,
     image: Option<Arc<Image>>,
+    uninitialized: Option<Arc<Uninitialized>>,
+    /// The initial memory that does not count against `limits.memory`. A small file cannot hold a snapshot.
+    max_snapshot: usize,
     kept: Kept,
     restored: Restored,
     running: AtomicUsize,
@@ -127,6 +136,7 @@ impl Runtime {
     ) -> Result<Arc<Handler>, LoadError> {
         let started = sprag_clock::real::instant();
         let mut handler = self.prepare(bytes, config, component::check, false, &progress)?;
+        handler.initialize()?;
         handler.info = handler.describe()?;
         if !handler.info.workflows.is_empty() {
             let order = match handler.rust_hash_keys {
@@ -138,7 +148,7 @@ impl Runtime {
             }
         }
         handler.took = started.elapsed();
-        Ok(Arc::new_cyclic(|this| Handler { this: this.clone(), ..handler }))
+        Ok(handler.into_arc())
     }
 
     /// Checks, compiles and links a component without running it.
@@ -161,12 +171,15 @@ impl Runtime {
             name,
             imports_wasi: outside.imports_wasi(),
             inherits_correlation: outside.inherits_correlation(),
+            mask: SecretMask::for_handler(&config),
             config,
             http,
             redactor,
         });
         shared.config.folders.iter().try_for_each(check_folder)?;
 
+        let mark = read_mark(&whole).map_err(|error| invalid(&error))?;
+        let needs_snapshot = needs_snapshot || mark.is_some();
         let prepared = if outside.imports("workflow") { HashKeys::prepare(&whole) } else { Ok(None) };
         let (rust_hash_keys, rewritten) = prepared.map_err(|error| invalid(&error))?.unzip();
         let whole = rewritten.flatten().map_or(whole, Into::into);
@@ -187,6 +200,8 @@ impl Runtime {
             rust_hash_keys,
             pre: link(component.engine(), &component, &outside)?,
             overflow: Overflow::new(outside),
+            uninitialized: mark.zip(image.clone()).map(|(mark, image)| Arc::new(Uninitialized { mark, image })),
+            max_snapshot: if bytes.len() >= MIN_DATA { MAX_SNAPSHOT } else { 0 },
             image,
             kept: Kept::new(self.inner.kept.clone()),
             restored: Restored::new(self.inner.restored.clone()),
@@ -274,6 +289,10 @@ fn link(engine: &Engine, component: &Component, outside: &Outside) -> Result<Eve
 }
 
 impl Handler {
+    fn into_arc(self) -> Arc<Self> {
+        Arc::new_cyclic(|this| Self { this: this.clone(), ..self })
+    }
+
     pub fn name(&self) -> &HandlerName {
         &self.shared.name
     }
@@ -471,7 +490,7 @@ impl Handler {
     }
 
     fn store(&self, input: Arc<RunInput>, clock: Arc<RunClock>) -> Result<Store<RunState>, Stop> {
-        let sink = Sink::new(self.shared.name.clone(), input.clone(), self.shared.config.limits.log);
+        let sink = Sink::new(self.name().clone(), self.shared.mask.clone(), input.clone(), self.config().limits.log);
         let wasi = if self.shared.imports_wasi { Some(Box::new(self.wasi(&sink)?)) } else { None };
         let (engine, pool_slot) = self.allocate();
         let mut store = Store::new(engine, RunState::new(self.shared.clone(), input, clock, wasi, sink));
@@ -495,6 +514,12 @@ impl Handler {
         let mut builder = WasiCtx::builder();
         builder.stdout(Stdio { sink: sink.clone(), pipe: Pipe::Stdout });
         builder.stderr(Stdio { sink: sink.clone(), pipe: Pipe::Stderr });
+        // An interpreter has its variables in its image.
+        if self.uninitialized.is_none() {
+            for (name, value) in &self.config().env {
+                builder.env(name, value);
+            }
+        }
         // Some toolchains import sockets whether they use them or not: linked, and closed.
         builder.allow_tcp(false).allow_udp(false).allow_ip_name_lookup(false);
         // A handler with folders runs on its own thread, which keeps its file I/O out of the shared blocking pool.

@@ -24,6 +24,7 @@ mod handler;
 mod headroom;
 mod host;
 mod http;
+mod initialization;
 mod input;
 mod instances;
 mod keyvalue;
@@ -53,6 +54,7 @@ pub use self::{
     handler::{Compile, Handler, Info, query},
     headroom::Headroom,
     http::{HttpGrant, RequestGate, SimulatedHttp},
+    initialization::mark_initialization,
     input::{
         Anywhere, Destinations, NoState, PendingRequest, ProgressReporter, RunInput, RunOutput, RunSql, RunningSteps,
         StateReader, StepInput, Trace, Unavailable, http_after_write_warning,

@@ -15,7 +15,7 @@ use wasmtime_wasi::{
 };
 
 use self::tail::LogTail;
-use crate::{config::HandlerConfig, input::RunInput};
+use crate::{config::HandlerConfig, input::RunInput, recording::SecretMask};
 
 /// Bytes kept of what was said last on the way to a trap.
 const LAST_WORDS: usize = 4_096;
@@ -43,6 +43,7 @@ pub(crate) struct Sink {
 }
 
 struct Lines {
+    mask: Option<Arc<SecretMask>>,
     input: Arc<RunInput>,
     room: usize,
     /// A workflow is being replayed.
@@ -57,8 +58,14 @@ struct Lines {
 }
 
 impl Sink {
-    pub(crate) fn new(handler: HandlerName, input: Arc<RunInput>, room: usize) -> Arc<Self> {
+    pub(crate) fn new(
+        handler: HandlerName,
+        mask: Option<Arc<SecretMask>>,
+        input: Arc<RunInput>,
+        room: usize,
+    ) -> Arc<Self> {
         let lines = Lines {
+            mask,
             input,
             room,
             is_muted: false,
@@ -179,12 +186,15 @@ impl Sink {
         let lines = self.lines.lock();
         let words = lines.last_words.trim();
         let from = words.rfind("panicked at").unwrap_or(0);
-        (!words.is_empty()).then(|| words[from..].to_owned())
+        let words = &words[from..];
+        (!words.is_empty()).then(|| lines.mask.as_ref().map_or_else(|| words.to_owned(), |mask| mask.apply(words)))
     }
 }
 
 impl Lines {
     fn write(&mut self, handler: &HandlerName, level: Level, text: &str) {
+        let masked = self.mask.as_ref().map(|mask| mask.apply(text));
+        let text = masked.as_deref().unwrap_or(text);
         // Also beyond `limits.log`: a stack trace comes last.
         let label = match level {
             Level::Debug => "DEBUG ",

@@ -5,6 +5,8 @@ mod finish;
 mod inputs;
 pub(crate) mod recorder;
 mod redact;
+#[cfg(test)]
+mod sql_tests;
 mod value;
 
 use std::collections::BTreeMap;
@@ -13,9 +15,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sprag_core::{
     ids::{EndpointName, EntityName, EventId, EventType, HandlerName, MessageId, SessionId},
+    sql_savepoints::without_rolled_back,
     time::Timestamp,
 };
 
+pub(crate) use self::redact::SecretMask;
 use self::value::visit_text;
 pub use self::{
     effects::{Effects, HttpRequest, Published, RunResult, SqlStatement, StateChange, Status},
@@ -149,7 +153,7 @@ impl Recording {
             result: self.result.clone(),
             state: self.writes.clone(),
             published: self.published.clone(),
-            sql: committed.map(|call| call.statement.clone()).collect(),
+            sql: without_rolled_back(committed.map(|call| call.statement.clone()), |statement| &statement.text),
             http: self.http.iter().map(|call| call.request.clone()).collect(),
         }
     }

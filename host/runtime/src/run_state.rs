@@ -37,6 +37,9 @@ use crate::{
 /// Resources (streams, descriptors, pollables) one instance may hold at a time. Host memory that linear memory does not see (A67).
 pub(crate) const MAX_HANDLES: usize = 10_000;
 
+/// The initial memory that an interpreter may have in addition to `limits.memory`.
+pub(crate) const MAX_SNAPSHOT: usize = 1 << 30;
+
 pub(crate) struct RunState {
     pub(crate) shared: Arc<Shared>,
     pub(crate) limiter: Limiter,
@@ -254,6 +257,11 @@ impl Limiter {
     /// Counts only the growth beyond this size from now on, so that a handler's libraries take no room from its runs.
     pub(crate) fn exclude_snapshot(&mut self, size: usize) {
         self.snapshot = size;
+    }
+
+    /// Lowers the excluded size to that of the instance, which has just been created.
+    pub(crate) fn fit_snapshot(&mut self) {
+        self.snapshot = self.snapshot.min(self.memory);
     }
 
     /// Forgets the growth of an instance that was restored to this size.

@@ -1,8 +1,14 @@
 //! The settings of a loaded handler, which all its runs share.
 
+use std::sync::Arc;
+
 use sprag_core::ids::HandlerName;
 
-use crate::{config::HandlerConfig, http::Outbound, recording::Redactor};
+use crate::{
+    config::HandlerConfig,
+    http::Outbound,
+    recording::{Redactor, SecretMask},
+};
 
 /// The bytes that a guest may pass in one call in addition to a body: properties, ids, or a state value of 1 MiB.
 const CALL_EXTRA: usize = 2 << 20;
@@ -15,6 +21,7 @@ pub(crate) struct Shared {
     /// Set only if the component imports `http` or `wasi:http`.
     pub(crate) http: Option<Outbound>,
     pub(crate) redactor: Redactor,
+    pub(crate) mask: Option<Arc<SecretMask>>,
 }
 
 impl Shared {

@@ -26,9 +26,10 @@ use self::{
     binary::{WASM_PAGE, constant, memory_type, sections},
     reset::CoreModule,
 };
+use crate::initialization::mark_in;
 
 /// Wasmtime's pool instantiates a component with less data faster than a snapshot engine does.
-const MIN_DATA: usize = 1 << 20;
+pub(crate) const MIN_DATA: usize = 1 << 20;
 /// With these features, running code can change memory and globals but not tables, segments or task state.
 const FEATURES: WasmFeatures = WasmFeatures::LIME1.union(WasmFeatures::SIMD).union(WasmFeatures::COMPONENT_MODEL);
 
@@ -201,9 +202,13 @@ fn inspect(component: &[u8]) -> Result<(wasmparser::types::Types, usize)> {
     bail!("the component is truncated")
 }
 
+/// Leaves out the initialisation mark, which differs between builds that share their code.
 pub(crate) fn map_modules(component: &[u8], map: impl Fn(&[u8]) -> Result<Cow<'_, [u8]>>) -> Result<Vec<u8>> {
     let mut output = wasm_encoder::Component::new();
     for (id, section) in sections(component)? {
+        if mark_in(id, section).is_some() {
+            continue;
+        }
         let data = if id == ComponentSectionId::CoreModule as u8 { map(section)? } else { section.into() };
         output.section(&wasm_encoder::RawSection { id, data: &data });
     }

@@ -549,7 +549,7 @@ impl Folder {
             self.hold_for_conflicts();
         }
         // Secrets may have been reloaded during compilation.
-        let configured = handler.reconfigure((self.config.configs)(&name).config);
+        let configured = handler.reconfigure((self.config.configs)(&name));
         match configured.and_then(|handler| self.registry.insert(handler)) {
             Ok(before) => {
                 self.config.roster.entries.insert(name.clone(), roster::Entry::Active { event_types });

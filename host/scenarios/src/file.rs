@@ -68,6 +68,7 @@ pub(crate) struct Given {
     time: Option<Spanned<Json>>,
     pub state: ByName<BTreeMap<String, Json>>,
     pub config: ByName<BTreeMap<String, Json>>,
+    pub env: ByName<BTreeMap<String, Json>>,
     pub sql: Vec<Spanned<String>>,
 }
 

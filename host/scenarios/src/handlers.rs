@@ -28,12 +28,13 @@ const CRASH_SKEW: Duration = Duration::from_secs(1);
 pub(crate) fn configure(project: &Registry, scenario: &Scenario) -> Result<Arc<Registry>, Problem> {
     let handlers = project.handlers();
     let names: Vec<&str> = handlers.iter().map(|handler| handler.name().as_str()).collect();
-    scenario.given.config.keys().try_for_each(|name| scenario.check_name("handler", name, &names))?;
+    let mut configured = scenario.given.config.keys().chain(scenario.given.env.keys());
+    configured.try_for_each(|name| scenario.check_name("handler", name, &names))?;
     let registry = Registry::new(project.endpoints());
     for handler in &handlers {
-        let mut values = handler.config().config.clone();
+        let mut values = handler.config().clone();
         if let Some(given) = scenario.given.config.get(handler.name().as_str()) {
-            values.get_or_insert_default().extend(given.iter().map(|(key, value)| (key.clone(), value.text())));
+            values.config.get_or_insert_default().extend(given.iter().map(|(key, value)| (key.clone(), value.text())));
         }
         let configured = handler.reconfigure(values).and_then(|handler| handler.sandboxed());
         configured.and_then(|handler| registry.insert(handler)).map_err(Problem::error)?;
@@ -279,7 +280,7 @@ impl RunSql for ProbedSql {
     }
 
     async fn statement(&self, statement: Statement) -> Result<Rows, StatementError> {
-        self.probe.journal.lock().open_sql.push(format!("{} {:?}", statement.text, statement.parameters));
+        self.probe.journal.lock().open_sql.push(statement.clone());
         self.inner.statement(statement).await
     }
 

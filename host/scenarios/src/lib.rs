@@ -25,6 +25,7 @@ mod schedule;
 mod simulator;
 
 use std::{
+    collections::BTreeMap,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -39,6 +40,19 @@ pub struct Report {
     pub took: Duration,
     pub result: Result<(), Problem>,
     pub warnings: Warnings,
+}
+
+/// Environment variables by handler and name.
+pub type Variables = BTreeMap<String, BTreeMap<String, String>>;
+
+/// The scenario's `given.env`. The caller loads the project with it, because top-level code may fail without it.
+pub fn variables(file: &Path) -> Result<Variables, Problem> {
+    let mut variables = Variables::new();
+    for (handler, given) in &Scenario::load(file)?.given.env {
+        let values = given.iter().map(|(name, value)| (name.clone(), value.text())).collect();
+        variables.insert(handler.get_ref().clone(), values);
+    }
+    Ok(variables)
 }
 
 /// Runs one scenario file, and stops at the first schedule that fails. Must not be called from async code.

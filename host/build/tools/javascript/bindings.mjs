@@ -218,12 +218,18 @@ function apiName(name) {
 const refuseImports = (imports) => `
   {
     const real = [${imports}];
-    ${imports.map((name) => `${name} = () => host.refuse("${apiName(name)}");`).join(" ")}
+    host.refuseImports = () => {
+      ${imports.map((name) => `${name} = () => host.refuse("${apiName(name)}");`).join(" ")}
+    };
+    host.allowImports = () => void ([${imports}] = real);
+    host.warmUp = runWarmUps;
+    host.refuseImports();
     const bind = bindExports;
     bindExports = (name) => {
-      [${imports}] = real;
+      host.allowImports();
       host.finishLoading();
       bind(name);
+      if (host.wrapHandle) handle = host.wrapHandle(handle);
     };
   }`;
 

@@ -1,4 +1,4 @@
-// node driver.mjs ENTRY ENGINE SDK [prelude]: writes snapshot.wasm and inputs.txt for a JavaScript or TypeScript handler.
+// node driver.mjs ENTRY ENGINE SDK [prelude]: writes a handler's snapshot.wasm, inputs.txt and initialization.txt.
 // SDK is the directory of the handler's SDK, or empty if the build does not know it.
 
 import { writeFile } from 'node:fs/promises';
@@ -13,7 +13,7 @@ const sourcePath = join(process.cwd(), 'bundle.js');
 try {
   const [inputs, withSourceLines] = await bundle(entry, sourcePath, sdk, flags.includes('prelude'));
   await writeFile('inputs.txt', inputs.join('\n'));
-  await snapshotHandler(engine, withSourceLines);
+  await writeFile('initialization.txt', await snapshotHandler(engine, withSourceLines));
 } catch (error) {
   console.error(error.message ?? error);
   process.exit(1);

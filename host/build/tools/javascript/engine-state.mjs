@@ -43,6 +43,7 @@ export const LAYOUT = {
  * @property {() => boolean} hasJobs Whether a promise job is queued.
  * @property {() => boolean} hasTimers Whether the event loop has a timer, or another task of a web API.
  * @property {() => boolean} isCalled Whether the host is still waiting for an export's result.
+ * @property {() => void} forgetFirstCall Makes the next call seed `Math.random` and set the time origin again.
  * @property {() => void} disableAsyncStacks Stops capturing a stack whenever a promise is created or settled.
  * @property {(bytes: number) => void} setCollectionThreshold The engine collects garbage when its objects, or its
  *   strings and buffers, have grown to 1.5 times this size, or that of the live ones if it is larger.
@@ -108,6 +109,9 @@ export function openEngineState(global, memory, layout) {
     hasJobs: () => words[jobCount] !== 0,
     hasTimers: () => words[tasksStart] !== words[tasksEnd],
     isCalled: () => words[activeCalls] !== 0,
+    forgetFirstCall() {
+      bytes[layout.isFirstCall] = 1;
+    },
     disableAsyncStacks() {
       bytes[context + layout.asyncStackOffset] &= ~1;
     },

@@ -2,7 +2,7 @@
 
 /* global SPRAG_HAS_NATIVE_ASYNC, SPRAG_UTIL_SOURCE, spragSourceLines */
 
-import { engine } from "./event-loop.mjs";
+import { engine, hasTasks, queueTask } from "./event-loop.mjs";
 import { failOnUnhandledRejection } from "./rejections.mjs";
 
 // These captures are most of a promise's cost. Only the stack traces of native async functions use them.
@@ -45,6 +45,9 @@ Reflect.set(globalThis, Symbol.for("sprag.runtime"), {
   util,
   run: failOnUnhandledRejection,
   warmUps,
+  hasTasks,
+  queueTask,
+  findSource,
 });
 
 for (const level of /** @type {const} */ (["log", "debug", "info", "warn", "error"])) {
@@ -56,11 +59,17 @@ for (const level of /** @type {const} */ (["log", "debug", "info", "warn", "erro
 // @ts-expect-error: the driver appends this function to the bundle.
 const { files, lines } = spragSourceLines();
 
+/** @type {(line: number) => string | undefined} The author's file and line for a line of the bundle. */
+function findSource(line) {
+  const source = lines[line - 1];
+  return source ? `${files[source[0]]}:${source[1]}` : undefined;
+}
+
 /** @type {(frame: string) => string} */
 function formatFrame(frame) {
   const [, name, line] = /^(.*)@.*bundle\.js:(\d+):\d+$/.exec(frame) ?? [];
-  const source = lines[Number(line) - 1];
-  return source ? `\n    at ${name || "<anonymous>"} (${files[source[0]]}:${source[1]})` : "";
+  const source = findSource(Number(line));
+  return source ? `\n    at ${name || "<anonymous>"} (${source})` : "";
 }
 
 /** @type {(error: object, stack: string) => string} */

@@ -93,6 +93,20 @@ fn every_kind_of_value_can_be_given() {
 }
 
 #[test]
+fn a_handlers_variable_keeps_its_name_and_is_checked() {
+    let handler = parse_with(&[("SPRAG_HANDLER__PAYMENT__ENV__API_KEY", "k")]).unwrap().handler(&"payment".into());
+    assert_eq!(handler.secrets(), [("env.API_KEY".to_owned(), "k".to_owned())].into());
+    for (table, expected) in [
+        (r#"{ "A=B" = 1 }"#, "cannot name a variable"),
+        (r#"{ A = "hunter2\u0000" }"#, "the variable A contains a NUL byte"),
+        (r#"{ A = "env:UNSET_VARIABLE" }"#, "UNSET_VARIABLE is not set"),
+    ] {
+        let error = parse_with(&[("SPRAG_HANDLER__PAYMENT__ENV", table)]).unwrap_err();
+        assert!(error.contains(expected) && !error.contains("hunter2"), "{error}");
+    }
+}
+
+#[test]
 fn an_error_names_its_variable() {
     for (name, value, expected) in [
         (

@@ -1,6 +1,10 @@
 //! The `[handler.NAME]` section.
 
-use std::{collections::BTreeMap, path::PathBuf, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    time::Duration,
+};
 
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -23,6 +27,9 @@ pub(crate) struct HandlerSection {
     /// Values the handler can read; implies the `config` grant. `env:NAME` and `file:PATH` are resolved.
     #[schemars(example = json!({ "currency": "EUR" }))]
     config: Option<BTreeMap<String, Value>>,
+    /// Environment variables (docs/environment.md). `env:NAME` and `file:PATH` are resolved, and kept out of logs.
+    #[schemars(example = json!({ "LOG_LEVEL": "info" }))]
+    env: Option<BTreeMap<String, Value>>,
     /// Capabilities in addition to context, outgoing, log, clocks and random: state, config, sql:NAME (the endpoint's
     /// store), http:HOST (docs/outgoing-http.md).
     #[schemars(example = ["state"])]
@@ -48,7 +55,7 @@ struct LimitKeys {
     /// Wall time, host calls included. A workflow step's waits do not count.
     #[schemars(transform = duration("1ms", "1h"), extend("default" = "5s"))]
     time: Duration,
-    /// Linear memory.
+    /// Memory that a run may add to the handler's snapshot.
     #[schemars(transform = size("64KiB", "4GiB"), extend("default" = "64MiB"))]
     memory: usize,
     /// Stack size.
@@ -115,23 +122,53 @@ impl HandlerSection {
             }
             folders.push(Folder { path: node.document.base.join(host), guest, write });
         }
-        let is_secret = |entry: Node<'_>| entry.is_override() || entry.text().is_some_and(secrets::is_reference);
-        let names = node.get("config").names().into_iter();
-        let secret_keys = names.filter(|name| is_secret(node.get("config").entry(name))).map(str::to_owned).collect();
-        // Values come from the TOML tree, which keeps the digits of decimal numbers.
-        let read = |name: String| {
-            let entry = node.get("config").entry(&name);
-            let Some(text) = entry.text() else { return Some((name, to_json(entry.value?))) };
-            Some((name, entry.check(SECRET, node.document.dereference(text))?))
-        };
+        let secret_keys = secret_names(&node.get("config"));
+        let secret_variables = secret_names(&node.get("env"));
+        let env =
+            self.env.into_iter().flatten().filter_map(|(name, _)| read_variable(&node.get("env"), name)).collect();
+        let read = |name: String| read_value(&node.get("config").entry(&name)).map(|value| (name, value));
         // The presence of the table grants the import; `grant = ["config"]` alone grants an empty table.
         let table = self.config.or_else(|| grant.iter().any(|grant| grant == "config").then(BTreeMap::new));
         let config = table.map(|table| table.into_keys().filter_map(read).collect());
         grant.retain(|grant| grant != "config");
         let authorities = node.document.paths(&self.ca_files);
         let isolation = self.isolation.into();
-        HandlerConfig { name: None, grant, authorities, config, secret_keys, limits, isolation, folders }
+        HandlerConfig {
+            name: None,
+            grant,
+            authorities,
+            config,
+            secret_keys,
+            env,
+            secret_variables,
+            limits,
+            isolation,
+            folders,
+        }
     }
+}
+
+fn secret_names(table: &Node<'_>) -> BTreeSet<String> {
+    let is_secret = |entry: Node<'_>| entry.is_override() || entry.text().is_some_and(secrets::is_reference);
+    table.names().into_iter().filter(|name| is_secret(table.entry(name))).map(str::to_owned).collect()
+}
+
+/// Values come from the TOML tree, which keeps the digits of decimal numbers.
+fn read_value(entry: &Node<'_>) -> Option<String> {
+    let Some(text) = entry.text() else { return entry.value.map(to_json) };
+    entry.check(SECRET, entry.document.dereference(text))
+}
+
+fn read_variable(table: &Node<'_>, name: String) -> Option<(String, String)> {
+    let entry = table.entry(&name);
+    if name.is_empty() || name.contains(['=', '\0']) {
+        entry.report(BAD_VALUE, format!("{name:?} cannot name a variable: it is empty, or contains `=` or a NUL byte"));
+    }
+    let value = read_value(&entry)?;
+    if value.contains('\0') {
+        entry.report(BAD_VALUE, format!("the variable {name} contains a NUL byte; encode binary data, as with Base64"));
+    }
+    Some((name, value))
 }
 
 fn check_grant(node: &Node<'_>, grant: &str, handler: &str, config: &Config) {

@@ -26,7 +26,8 @@ pub enum Entry {
     Opened {
         id: OperationId,
         name: String,
-        /// The digest of a step's arguments, or of a receive's key.
+        /// The digest of a step's arguments, or of a receive's key. If the arguments contain a secret, a space and the
+        /// digest without the secret follow. Either may match, so that the secret can be rotated.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         arguments: Option<String>,
     },
@@ -218,7 +219,9 @@ impl ReplayCheck {
                 Some(Entry::Opened { id: new_id, name: new_name, arguments: new }),
             ) if *id == new_id && *name == new_name => {
                 // A version may begin or cease to declare them.
-                if arguments.is_some() && new.is_some() && *arguments != new {
+                if let (Some(recorded), Some(new)) = (arguments, &new)
+                    && !recorded.split(' ').any(|digest| new.split(' ').any(|other| other == digest))
+                {
                     let found = format!("`{name}` with other arguments");
                     return Err(Mismatch { found, ..self.mismatch(Some(entry), None) });
                 }

@@ -128,8 +128,12 @@ impl PinnedVersions {
     fn cached(&self, key: &VersionKey) -> Result<Option<Arc<Handler>>, VersionError> {
         let mut loaded = self.loaded.lock();
         let Some((handler, used_at)) = loaded.get_mut(key) else { return Ok(None) };
-        let values = self.components.config_of(&key.0).config;
-        if values != handler.config().config {
+        let values = self.components.config_of(&key.0);
+        if values.env != handler.config().env {
+            // Its top-level code has to run again, which takes too long to hold the lock.
+            return Ok(None);
+        }
+        if values.config != handler.config().config {
             *handler = handler.reconfigure(values).map_err(|error| VersionError::Unloadable(error.to_string()))?;
         }
         *used_at = Instant::now();

@@ -1,9 +1,8 @@
 //! Gives a loaded handler new settings without reading or compiling its file again.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, atomic::AtomicUsize},
-};
+use std::sync::{Arc, Weak, atomic::AtomicUsize};
+
+use sprag_http::connect::Connector;
 
 use super::Handler;
 use crate::{
@@ -11,18 +10,37 @@ use crate::{
     config::HandlerConfig,
     http::Outbound,
     instances::{Kept, Restored},
-    recording::Redactor,
+    recording::{Redactor, SecretMask},
     shared::Shared,
 };
 
 impl Handler {
-    /// Returns the same code with these `config` values and freshly read CA files. Reusable instances are not carried
-    /// over, because a guest may have cached the old values.
-    pub fn reconfigure(self: &Arc<Self>, values: Option<BTreeMap<String, String>>) -> Result<Arc<Self>, LoadError> {
-        if values == self.config().config && self.config().authorities.is_empty() {
+    /// Returns the same code with the `config` and `env` of `values`, and freshly read CA files. Reusable instances are
+    /// not carried over, because a guest may have cached the old values. Blocks while top-level code runs again.
+    pub fn reconfigure(self: &Arc<Self>, values: HandlerConfig) -> Result<Arc<Self>, LoadError> {
+        let HandlerConfig { config, env, secret_variables, .. } = values;
+        let has_same_variables = env == self.config().env;
+        if has_same_variables && config == self.config().config && self.config().authorities.is_empty() {
             return Ok(Arc::clone(self));
         }
-        self.with_config(HandlerConfig { config: values, ..self.config().clone() })
+        let config = HandlerConfig { config, env, secret_variables, ..self.config().clone() };
+        if has_same_variables {
+            return self.with_config(config);
+        }
+        let http = self.shared.http.as_ref().map(|_| Outbound::of(&config)).transpose()?;
+        let mut handler = self.with_outbound(config, http);
+        handler.initialize()?;
+        if handler.describe()?.event_types != self.info.event_types {
+            return Err(LoadError::ChangedTypes);
+        }
+        Ok(handler.into_arc())
+    }
+
+    /// The same without blocking the calling task.
+    pub async fn reconfigure_async(self: &Arc<Self>, values: HandlerConfig) -> Result<Arc<Self>, LoadError> {
+        let handler = Arc::clone(self);
+        let result = tokio::task::spawn_blocking(move || handler.reconfigure(values)).await;
+        result.map_err(|error| LoadError::Invalid(format!("the loading task failed: {error}")))?
     }
 
     /// Returns the same code with read-only folders. It shares no instance with `self`.
@@ -38,7 +56,6 @@ impl Handler {
     }
 
     pub(super) fn with_config(&self, config: HandlerConfig) -> Result<Arc<Self>, LoadError> {
-        let redactor = Redactor::for_handler(&config);
         // Each run of a scenario gets a sandbox, and should not parse the system's CA certificates again.
         let is_reload = config.config != self.config().config || !config.authorities.is_empty();
         let http = match &self.shared.http {
@@ -46,20 +63,33 @@ impl Handler {
             Some(http) => Some(http.reuse_connector(&config)?),
             None => None,
         };
-        Ok(Arc::new_cyclic(|this| Self {
-            this: this.clone(),
+        Ok(self.with_outbound(config, http).into_arc())
+    }
+
+    /// Returns the same handler with another connector, such as one on a test's fake network.
+    pub fn with_connector(&self, connector: Connector) -> Result<Arc<Self>, LoadError> {
+        let http = Outbound::with_connector(self.config(), Arc::new(connector))?;
+        Ok(self.with_outbound(self.config().clone(), Some(http)).into_arc())
+    }
+
+    fn with_outbound(&self, config: HandlerConfig, http: Option<Outbound>) -> Self {
+        let redactor = Redactor::for_handler(&config);
+        let mask = SecretMask::for_handler(&config);
+        Self {
+            this: Weak::new(),
             runtime: self.runtime.clone(),
             engine: self.engine.clone(),
-            shared: Arc::new(Shared { name: self.name().clone(), config, http, redactor, ..*self.shared }),
+            shared: Arc::new(Shared { name: self.name().clone(), config, http, redactor, mask, ..*self.shared }),
             info: self.info.clone(),
             pre: self.pre.clone(),
             overflow: Arc::clone(&self.overflow),
             kept: Kept::new(self.runtime.inner.kept.clone()),
             image: self.image.clone(),
+            uninitialized: self.uninitialized.clone(),
             restored: Restored::new(self.runtime.inner.restored.clone()),
             running: AtomicUsize::new(0),
             query_handler: Default::default(),
             ..*self
-        }))
+        }
     }
 }

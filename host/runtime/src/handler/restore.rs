@@ -11,13 +11,13 @@ use super::Handler;
 use crate::{
     bindings::Everything,
     config::HandlerConfig,
-    engine::Runtime,
+    engine::{Mode, Runtime},
     input::{RunInput, nothing},
     instances::Live,
     log::Sink,
     run_clock::RunClock,
     run_state::{RunState, SnapshotInstance},
-    snapshot::{Data, RESET, RESET_WASI, START, faults::PageFaults, handles::HandleRange},
+    snapshot::{Data, RESET, RESET_WASI, START, faults::PageFaults, handles::HandleRange, memory::GuestMemory},
 };
 
 const CANCEL_POLL: Duration = Duration::from_millis(100);
@@ -29,11 +29,18 @@ static NO_INPUT: LazyLock<Arc<RunInput>> = LazyLock::new(|| Arc::new(nothing()))
 
 impl Handler {
     pub(super) async fn instantiate(&self, store: &mut Store<RunState>) -> Result<Everything> {
-        let Some(image) = &self.image else { return self.code_for(store.engine()).instantiate_async(store).await };
+        store.data_mut().limiter.exclude_snapshot(self.max_snapshot);
+        let Some(image) = &self.image else {
+            let exports = self.code_for(store.engine()).instantiate_async(&mut *store).await?;
+            store.data_mut().limiter.fit_snapshot();
+            return Ok(exports);
+        };
         // Wasmtime reports only the declared size to the limiter.
         let fits = store.data_mut().limiter.memory_growing(image.declared_size, image.size, None)?;
         ensure!(fits, "the snapshot exceeds limits.memory");
-        let (instance, memory) = image.instantiate(self.pre.instance_pre().instantiate_async(&mut *store)).await?;
+        let max_growth = matches!(self.runtime.mode(), Mode::OnDemand { .. }).then_some(self.config().limits.memory);
+        let instantiation = self.pre.instance_pre().instantiate_async(&mut *store);
+        let (instance, memory) = image.instantiate(max_growth, instantiation).await?;
         store.data_mut().limiter.exclude_snapshot(image.size);
         let reset = instance.get_typed_func(&mut *store, RESET)?;
         let start = image.has_start.then(|| instance.get_typed_func(&mut *store, START)).transpose()?;
@@ -70,7 +77,7 @@ impl Handler {
         if resources > 0 {
             // Dropping the old context closes the run's streams and aborts its tasks. A task that is still being
             // polled on another thread keeps the old sink, so it cannot write to the next message's log.
-            state.sink = Sink::new(self.name().clone(), NO_INPUT.clone(), 0);
+            state.sink = Sink::new(self.name().clone(), self.shared.mask.clone(), NO_INPUT.clone(), 0);
             state.wasi = Some(Box::new(self.wasi(&state.sink)?));
             // Each handle refers to a resource of its own, and both tables reuse free slots before they grow.
             handles = HandleRange(resources + 1);
@@ -87,14 +94,20 @@ impl Handler {
             Err(error) => store.data().sink.last_words().into_iter().chain([error.root_cause().to_string()]).collect(),
         };
         ensure!(errors.is_empty(), "{}", errors.join("\n"));
-        let Some(snapshot) = store.data_mut().snapshot.take() else { bail!("the component has no usable snapshot") };
-        ensure!(snapshot.start.is_none(), "a start function would run again on the snapshot");
-        suspend_deadline(&mut store);
-        snapshot.instance.get_typed_func::<(), ()>(&mut store, RESET_WASI)?.call_async(&mut store, ()).await?;
+        let memory = detach_memory(&mut store).await?;
         #[expect(unsafe_code, reason = "reads the guest's memory")]
         // SAFETY: the instance is not called again.
-        Ok(unsafe { snapshot.memory.contents() }.to_vec())
+        Ok(unsafe { memory.contents() }.to_vec())
     }
+}
+
+/// Returns the instance's memory in a state from which other instances can start.
+pub(super) async fn detach_memory(store: &mut Store<RunState>) -> Result<Arc<GuestMemory>> {
+    let Some(snapshot) = store.data_mut().snapshot.take() else { bail!("the component has no usable snapshot") };
+    ensure!(snapshot.start.is_none(), "a start function would run again on the snapshot");
+    suspend_deadline(store);
+    snapshot.instance.get_typed_func::<(), ()>(&mut *store, RESET_WASI)?.call_async(store, ()).await?;
+    Ok(snapshot.memory)
 }
 
 /// Completes a restore. The start function belongs to the next run, because it can call the host.
@@ -124,13 +137,11 @@ impl Runtime {
     /// Calls `describe` on an interpreter, and returns the component with the memory that the call left behind.
     ///
     /// The interpreter uses this call to load a program from `config.folders`. It returns error messages in place of
-    /// event types, and must leave its globals as it found them. `edit` can change the memory before it is saved.
-    /// Blocks, and does not check grants.
+    /// event types, and must leave its globals as it found them. Blocks, and does not check grants.
     pub fn preinitialize(
         &self,
         component: &[u8],
         config: HandlerConfig,
-        edit: impl FnOnce(&mut [u8]) -> Result<(), String>,
         is_cancelled: impl Fn() -> bool + Sync,
     ) -> Result<Vec<u8>, String> {
         let limit = config.limits.time;
@@ -154,8 +165,7 @@ impl Runtime {
         // The caller may be a task, which must not block on another executor.
         let result = std::thread::scope(|scope| scope.spawn(run).join());
         let result = result.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-        let mut memory = result.map_err(|error| format!("{error:#}"))?;
-        edit(&mut memory)?;
+        let memory = result.map_err(|error| format!("{error:#}"))?;
         Data::from_memory(&memory).write_into(component).map_err(|error| format!("{error:#}"))
     }
 }

@@ -9,7 +9,7 @@ use std::{
     cmp::Reverse,
     collections::BTreeMap,
     hash::{BuildHasher as _, RandomState},
-    sync::LazyLock,
+    sync::{Arc, LazyLock},
 };
 
 use base64::{Engine as _, prelude::BASE64_STANDARD_NO_PAD};
@@ -61,8 +61,7 @@ pub struct Redactor {
 impl Redactor {
     /// Any setting may be a secret, except a literal number: a changed limit must not rewrite recorded amounts.
     pub fn for_handler(config: &HandlerConfig) -> Self {
-        let values = config.config.iter().flatten();
-        Self::new(values.filter(|(key, value)| config.secret_keys.contains(*key) || value.parse::<f64>().is_err()))
+        Self::new(&config.select_values(|value, is_secret| is_secret || value.parse::<f64>().is_err()))
     }
 
     pub fn new<'a>(config: impl IntoIterator<Item = (&'a String, &'a String)>) -> Self {
@@ -134,6 +133,44 @@ impl Redactor {
     }
 }
 
+/// Replaces the values of a handler's secret variables with `[env:NAME]`.
+pub(crate) struct SecretMask {
+    /// Also finds the parts of a value, such as the password in a URL.
+    parts: Replacer,
+    values: Replacer,
+}
+
+impl SecretMask {
+    /// `None` if the handler has no secret variable.
+    pub(crate) fn for_handler(config: &HandlerConfig) -> Option<Arc<Self>> {
+        let replacer = |parts_per_value| {
+            let mut pairs = Vec::new();
+            for (name, value) in config.env.iter().filter(|(name, _)| config.secret_variables.contains(*name)) {
+                for part in parts(value).iter().take(parts_per_value).filter(|part| part.len() >= MIN_SECRET) {
+                    pairs.extend(encodings(part).map(|(text, _)| (text, format!("[env:{name}]"))));
+                }
+            }
+            Replacer::new(pairs)
+        };
+        let has_secrets = !config.secret_variables.is_empty();
+        has_secrets.then(|| Arc::new(Self { parts: replacer(usize::MAX), values: replacer(1) }))
+    }
+
+    /// For a log line or an error.
+    pub(crate) fn apply(&self, text: &str) -> String {
+        let mut text = text.to_owned();
+        visit_text(&mut text, &mut |data| self.parts.apply(data));
+        text
+    }
+
+    /// Replaces only whole values, so that the members of a list stay distinct. `None` if there are none.
+    pub(crate) fn without_values(&self, bytes: &[u8]) -> Option<Data> {
+        let mut data = Data(bytes.to_vec().into());
+        self.values.apply(&mut data);
+        (data.0[..] != *bytes).then_some(data)
+    }
+}
+
 /// The value that an untrusted component reads in place of a secret. A URL keeps its origin, which grants must match.
 pub fn stand_in(key: &str, value: &str) -> String {
     let name = format!("redacted-{}", utf8_percent_encode(key, URL_RESERVED));
@@ -144,6 +181,8 @@ pub fn stand_in(key: &str, value: &str) -> String {
             let origin = format!("{scheme}://{host}{port}");
             if value.trim_end_matches('/') == origin { value.to_owned() } else { format!("{origin}/{name}") }
         }
+        // Top-level code often checks that a variable is a URL of the right kind.
+        (Some(scheme), _) if key.starts_with("env.") => format!("{scheme}://{name}"),
         _ => name,
     }
 }
@@ -216,9 +255,18 @@ fn collect_fields(recording: &mut Recording, found: &mut Vec<String>) {
     let writes = recording.writes.iter().filter_map(|write| Some((&write.key, write.value.as_ref()?)));
     let scanned = recording.scans.iter().flat_map(|scan| &scan.entries).map(|(key, value)| (key, value));
     let properties = recording.published.iter().flat_map(|message| &message.properties);
-    let scalars = recording.sql.iter().flat_map(SqlCall::cells).chain(properties).map(|(name, it)| (name, &it.value));
-    for (_, value) in reads.chain(writes).chain(scanned).chain(scalars).filter(|(name, _)| is_credential_field(name)) {
+    let properties = properties.map(|(name, property)| (name, &property.value));
+    let named = reads.chain(writes).chain(scanned).chain(properties).filter(|(name, _)| is_credential_field(name));
+    let cells = recording.sql.iter().flat_map(|call| call.cells(is_credential_field));
+    for value in named.map(|(_, value)| value).chain(cells.map(|cell| &cell.value)) {
         found.push(serde_json::from_slice(&value.0).unwrap_or_else(|_| value.to_string()));
+    }
+    // A failing row has no column names, and its long values are truncated, so no secret in it could be recognised.
+    found.extend(recording.sql.iter().filter_map(SqlCall::violating_row).map(str::to_owned));
+    for (columns, values) in recording.sql.iter().filter_map(SqlCall::violating_key) {
+        if columns.into_iter().any(is_credential_field) {
+            found.push(values.to_owned());
+        }
     }
 }
 

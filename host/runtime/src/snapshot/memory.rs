@@ -19,12 +19,14 @@ use rustix::mm::{self, MapFlags, MprotectFlags, ProtFlags};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use wasmtime::{LinearMemory, MemoryCreator, MemoryType};
 
-use super::{Split, faults::PageFaults};
+use super::{Data, Split, binary::WASM_PAGE, faults::PageFaults};
 use crate::headroom::{self, COMPACTED_BYTES, Usage};
 
 /// All that a 32-bit guest can address. With the guard after it, compiled code needs no bounds checks.
 pub(crate) const RESERVATION: usize = 4 << 30;
 pub(crate) const GUARD: usize = 32 << 20;
+/// Of a smaller reservation, whose code checks its bounds.
+pub(crate) const SMALL_GUARD: usize = 64 << 10;
 /// Bounds the memories of dropped instances that all handlers keep for their next new instances.
 static IDLE_SLOTS: Semaphore = Semaphore::const_new(64);
 /// How much of a memory's growth is zeroed and stays resident, which saves the next run its page faults.
@@ -41,18 +43,19 @@ const WORD: usize = size_of::<u32>();
 /// Address space, inaccessible until parts of it are mapped, with a guard on both sides.
 struct Mapping {
     base: usize,
+    capacity: usize,
+    guard: usize,
     restores: AtomicUsize,
 }
 
 impl Mapping {
-    const SIZE: usize = GUARD + RESERVATION + GUARD;
-
-    fn new(file: &File, size: usize, protection: ProtFlags) -> io::Result<Self> {
-        assert!(size <= RESERVATION);
+    fn new(file: &File, size: usize, capacity: usize, protection: ProtFlags) -> io::Result<Self> {
+        assert!(size <= capacity && capacity <= RESERVATION);
+        let guard = if capacity == RESERVATION { GUARD } else { SMALL_GUARD };
         let flags = MapFlags::PRIVATE | MapFlags::NORESERVE;
         // SAFETY: the kernel chooses an unused address.
-        let start = unsafe { mm::mmap_anonymous(ptr::null_mut(), Self::SIZE, ProtFlags::empty(), flags)? };
-        let mapping = Self { base: start.expose_provenance() + GUARD, restores: AtomicUsize::new(1) };
+        let start = unsafe { mm::mmap_anonymous(ptr::null_mut(), capacity + 2 * guard, ProtFlags::empty(), flags)? };
+        let mapping = Self { base: start.expose_provenance() + guard, capacity, guard, restores: AtomicUsize::new(1) };
         // SAFETY: this replaces a part of the reservation that was just made.
         unsafe { mm::mmap(mapping.at(0), size, protection, flags | MapFlags::FIXED, file, 0)? };
         Ok(mapping)
@@ -65,8 +68,9 @@ impl Mapping {
 
 impl Drop for Mapping {
     fn drop(&mut self) {
+        let start = ptr::with_exposed_provenance_mut(self.base - self.guard);
         // SAFETY: this is the range that `new` reserved, and nothing refers to it any more.
-        if let Err(error) = unsafe { mm::munmap(ptr::with_exposed_provenance_mut(self.base - GUARD), Self::SIZE) } {
+        if let Err(error) = unsafe { mm::munmap(start, self.capacity + 2 * self.guard) } {
             tracing::warn!("cannot unmap guest memory: {error}");
         }
     }
@@ -84,6 +88,8 @@ pub(crate) struct Image {
     pub(crate) has_start: bool,
     file: File,
     original: Mapping,
+    /// The offsets of the blocks in which `original` differs from the file. Each instance gets a copy of them.
+    private_blocks: Vec<usize>,
     /// Restored mappings, whose pages are already resident.
     idle: Mutex<Vec<(Mapping, SemaphorePermit<'static>)>>,
 }
@@ -91,25 +97,71 @@ pub(crate) struct Image {
 impl Image {
     pub(crate) fn new(split: &Split<'_>) -> io::Result<Arc<Self>> {
         let size = split.data.size;
-        let file = sprag_platform::current().anonymous_file()?;
-        file.set_len(size as u64)?;
-        for (offset, bytes) in &split.data.segments {
-            file.write_all_at(bytes, *offset as u64)?;
-        }
-        let original = Mapping::new(&file, size, ProtFlags::READ)?;
+        let file = write_file(&split.data, size)?;
+        let original = Mapping::new(&file, size, size, ProtFlags::READ)?;
         let Split { declared_size, has_start, .. } = *split;
-        Ok(Arc::new(Self { size, declared_size, has_start, file, original, idle: Mutex::default() }))
+        let private_blocks = Vec::new();
+        Ok(Arc::new(Self { size, declared_size, has_start, file, original, private_blocks, idle: Mutex::default() }))
+    }
+
+    /// An image of an instance's memory. That may hold secrets, so its changes are never written to a file on a disk.
+    pub(crate) fn with_contents(&self, memory: &[u8]) -> io::Result<Arc<Self>> {
+        assert!(self.private_blocks.is_empty() && memory.len() >= self.size);
+        let size = memory.len();
+        let is_file_safe = sprag_platform::current().has_memory_files();
+        // SAFETY: the mapping has this size, and is read-only.
+        let public: &[u8] = unsafe { std::slice::from_raw_parts(self.original.at(0), self.size) };
+        let file = write_file(&Data::from_memory(if is_file_safe { memory } else { public }), size)?;
+        let original = Mapping::new(&file, size, size, ProtFlags::READ | ProtFlags::WRITE)?;
+        let mut private_blocks = Vec::new();
+        if !is_file_safe {
+            // SAFETY: the mapping has this size, and nothing else refers to it yet.
+            let contents: &mut [u8] = unsafe { std::slice::from_raw_parts_mut(original.at(0), size) };
+            for (index, (block, wanted)) in contents.chunks_mut(BLOCK).zip(memory.chunks(BLOCK)).enumerate() {
+                if *block != *wanted {
+                    block.copy_from_slice(wanted);
+                    private_blocks.push(index * BLOCK);
+                }
+            }
+        }
+        // SAFETY: the range is that of the mapping, which is no longer borrowed.
+        unsafe { mm::mprotect(original.at(0), size, MprotectFlags::READ)? };
+        Ok(Arc::new(Self { size, file, original, private_blocks, idle: Mutex::default(), ..*self }))
+    }
+
+    pub(crate) fn release_idle(&self) {
+        self.idle.lock().clear();
+    }
+
+    fn map(&self, capacity: usize) -> io::Result<Mapping> {
+        let mapping = Mapping::new(&self.file, self.size, capacity, ProtFlags::READ | ProtFlags::WRITE)?;
+        // SAFETY: the mapping is new.
+        unsafe { self.copy_private_blocks(&mapping) };
+        Ok(mapping)
+    }
+
+    /// # Safety
+    /// `mapping` must be a writable mapping of this image's file, and not in use.
+    unsafe fn copy_private_blocks(&self, mapping: &Mapping) {
+        for &offset in &self.private_blocks {
+            // SAFETY: the block lies within the image's size, which both mappings cover.
+            unsafe { ptr::copy_nonoverlapping::<u8>(self.original.at(offset), mapping.at(offset), BLOCK) };
+        }
     }
 
     /// Awaits `instantiation`, and gives the instance that it creates a copy of this image as its memory.
+    ///
+    /// `max_growth` saves address space, and needs code that checks its bounds.
     pub(crate) async fn instantiate<T>(
         self: &Arc<Self>,
+        max_growth: Option<usize>,
         instantiation: impl Future<Output = wasmtime::Result<T>>,
     ) -> wasmtime::Result<(T, Arc<GuestMemory>)> {
+        let wanted = max_growth.map_or(RESERVATION, |growth| self.size.saturating_add(growth));
+        let capacity = wanted.min(RESERVATION).next_multiple_of(WASM_PAGE);
         let idle = self.idle.lock().pop().map(|(mapping, _slot)| mapping);
-        let mapping = idle
-            .map_or_else(|| Mapping::new(&self.file, self.size, ProtFlags::READ | ProtFlags::WRITE), Ok)
-            .map_err(NoMemory)?;
+        let idle = idle.filter(|mapping| mapping.capacity == capacity);
+        let mapping = idle.map_or_else(|| self.map(capacity), Ok).map_err(NoMemory)?;
         let memory = Arc::new(GuestMemory {
             image: self.clone(),
             mapping: Some(mapping),
@@ -119,6 +171,15 @@ impl Image {
         });
         Ok((NEXT_MEMORY.scope(Mutex::new(Some(memory.clone())), instantiation).await?, memory))
     }
+}
+
+fn write_file(data: &Data<'_>, size: usize) -> io::Result<File> {
+    let file = sprag_platform::current().anonymous_file()?;
+    file.set_len(size as u64)?;
+    for (offset, bytes) in &data.segments {
+        file.write_all_at(bytes, *offset as u64)?;
+    }
+    Ok(file)
 }
 
 /// The memory of one instance.
@@ -219,7 +280,11 @@ impl GuestMemory {
             return Ok(());
         }
         // SAFETY: the range is a private, writable mapping of the image, and is not in use.
-        unsafe { platform.discard_writes(mapping.at(0), image.size, &image.file) }
+        unsafe {
+            platform.discard_writes(mapping.at(0), image.size, &image.file)?;
+            image.copy_private_blocks(mapping);
+        }
+        Ok(())
     }
 
     /// Makes the memory beyond the image's size zero and inaccessible.
@@ -287,6 +352,8 @@ pub(crate) struct Compacted<'a> {
 
 impl Drop for Compacted<'_> {
     fn drop(&mut self) {
+        // SAFETY: the caller of `compact` rules out other access.
+        unsafe { self.memory.image.copy_private_blocks(self.memory.mapping()) };
         let mut encoded = self.lines.iter().copied();
         while let Some((line, mut mask)) = encoded.next().zip(encoded.next()) {
             for word in encoded.by_ref().take(mask.count_ones() as usize) {
@@ -317,8 +384,9 @@ unsafe impl MemoryCreator for ImageMemories {
         reservation: Option<usize>,
         guard: usize,
     ) -> Result<Box<dyn LinearMemory>, String> {
+        let fits = |mapping: &Mapping| reservation <= Some(mapping.capacity) && guard <= mapping.guard;
         match NEXT_MEMORY.try_with(|next| next.lock().take()) {
-            Ok(Some(memory)) if minimum <= memory.image.size && reservation <= Some(RESERVATION) && guard <= GUARD => {
+            Ok(Some(memory)) if minimum <= memory.image.size && fits(memory.mapping()) => {
                 Ok(Box::new(AttachedMemory(memory)))
             }
             _ => Err("no snapshot matches the requested memory".to_owned()),
@@ -335,12 +403,12 @@ unsafe impl LinearMemory for AttachedMemory {
     }
 
     fn byte_capacity(&self) -> usize {
-        RESERVATION
+        self.0.mapping().capacity
     }
 
     fn grow_to(&mut self, size: usize) -> wasmtime::Result<()> {
         let old = self.byte_size();
-        wasmtime::ensure!((old..=RESERVATION).contains(&size), "a memory cannot exceed 4 GiB");
+        wasmtime::ensure!((old..=self.byte_capacity()).contains(&size), "a memory cannot exceed its reservation");
         // SAFETY: the range lies within the reservation.
         unsafe { mm::mprotect(self.0.mapping().at(old), size - old, MprotectFlags::READ | MprotectFlags::WRITE)? };
         self.0.size.store(size, Relaxed);

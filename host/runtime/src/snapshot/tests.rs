@@ -59,7 +59,7 @@ impl Guest {
         let mut store = Store::new(&engine, ());
         store.set_epoch_deadline(u32::MAX.into());
         let (instance, memory) =
-            image.instantiate(Linker::new(&engine).instantiate_async(&mut store, &code)).await.unwrap();
+            image.instantiate(None, Linker::new(&engine).instantiate_async(&mut store, &code)).await.unwrap();
         Self { store, instance, memory }
     }
 

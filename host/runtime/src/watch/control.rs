@@ -40,7 +40,7 @@ impl Control {
         })
     }
 
-    /// Applies new `config` values and re-reads CA files. Returns one error for each handler that keeps its old ones.
+    /// Applies new values and re-reads CA files. Returns one error for each handler that keeps its old ones.
     pub fn reconfigure(&self, configs: Configs) -> Vec<String> {
         self.execute(move |folder| folder.reconfigure(configs)).unwrap_or_else(|error| vec![error.to_string()])
     }
@@ -146,7 +146,7 @@ impl Folder {
         }
         let mut errors = Vec::new();
         for handler in self.registry.files() {
-            let updated = handler.reconfigure((self.config.configs)(handler.name()).config);
+            let updated = handler.reconfigure((self.config.configs)(handler.name()));
             if let Err(error) = updated.and_then(|handler| self.registry.insert(handler)) {
                 errors.push(format!("[handler.{}]: {error}", handler.name()));
             }

@@ -11,7 +11,7 @@ use sprag_core::{
 };
 
 use super::function::Signal;
-use crate::{bindings::sprag::handler::workflow as wit, convert::owned_message};
+use crate::{bindings::sprag::handler::workflow as wit, convert::owned_message, recording::SecretMask};
 
 pub(super) fn from_document(document: Option<wit::Document>) -> Option<Document> {
     document.map(|document| Document { content_type: document.content_type, body: Blob(document.body.into()) })
@@ -38,14 +38,18 @@ pub(super) fn from_command(command: wit::Command) -> Command {
 }
 
 /// Fails if a key is not JSON.
-pub(super) fn add_notes(commands: &mut Vec<Command>, notes: Vec<wit::Note>) -> Result<(), serde_json::Error> {
+pub(super) fn add_notes(
+    commands: &mut Vec<Command>,
+    notes: Vec<wit::Note>,
+    mask: Option<&SecretMask>,
+) -> Result<(), serde_json::Error> {
     let mut digests = HashMap::new();
     let mut step_limits = HashMap::new();
     let mut keys = HashMap::<_, serde_json::Value>::new();
     let has_ended = matches!(commands.last(), Some(Command::End(_)));
     for note in notes {
         match note {
-            wit::Note::Arguments((id, bytes)) => _ = digests.insert(id, Operation::digest_arguments(&bytes)),
+            wit::Note::Arguments((id, bytes)) => _ = digests.insert(id, digest_arguments(&bytes, mask)),
             wit::Note::Key((id, text)) => _ = keys.insert(id, serde_json::from_str(&text)?),
             wit::Note::Limits((id, wit::StepLimits { timeout, max_attempts })) => {
                 step_limits.insert(id, StepLimits { timeout: timeout.map(Duration::from_millis), max_attempts });
@@ -66,6 +70,15 @@ pub(super) fn add_notes(commands: &mut Vec<Command>, notes: Vec<wit::Note>) -> R
         }
     }
     Ok(())
+}
+
+/// Arguments with a secret get a second digest, which still matches after the secret is rotated.
+fn digest_arguments(bytes: &[u8], mask: Option<&SecretMask>) -> String {
+    let digest = Operation::digest_arguments(bytes);
+    match mask.and_then(|mask| mask.without_values(bytes)) {
+        Some(masked) => format!("{digest} {}", Operation::digest_arguments(&masked.0)),
+        None => digest,
+    }
 }
 
 fn from_attention(attention: wit::Attention) -> Attention {

@@ -149,7 +149,7 @@ impl RunState {
             Section::Stopping => return Ok(wit::Instruction::Stop),
         }
         let mut commands: Vec<Command> = commands.into_iter().map(convert::from_command).collect();
-        convert::add_notes(&mut commands, notes).map_err(|error| {
+        convert::add_notes(&mut commands, notes, self.shared.mask.as_deref()).map_err(|error| {
             Error::new(Stop::Workflow(kind::INVALID, format!("the key of a receive is not JSON: {error}")))
         })?;
         commands.iter().try_for_each(|command| self.check_size(command))?;

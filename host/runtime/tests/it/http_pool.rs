@@ -161,7 +161,8 @@ async fn connections_belong_to_one_handler_configuration_and_origin() {
     let config = HandlerConfig { authorities: vec![certificate("root.pem")], ..with(&[grant], Limits::default()) };
     let runtime = runtime();
     let (first, second) = (load(&runtime, "http", config.clone()), load(&runtime, "http", config));
-    let reconfigured = first.reconfigure(Some(BTreeMap::new())).unwrap();
+    let values = sprag_runtime::HandlerConfig { config: Some(BTreeMap::new()), ..Default::default() };
+    let reconfigured = first.reconfigure(values).unwrap();
     let get = |host: &str| format!("get https://{host}:{}/ok", server.port);
     for (handler, host) in
         [(&first, "localhost"), (&first, "LOCALHOST"), (&second, "localhost"), (&reconfigured, "localhost")]

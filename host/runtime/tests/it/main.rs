@@ -5,9 +5,11 @@
 mod cache;
 mod capabilities;
 mod ends;
+mod fake_network;
 mod http;
 mod http_import;
 mod http_pool;
+mod http_public;
 mod http_responses;
 mod isolation;
 mod load;
@@ -19,3 +21,4 @@ mod restore;
 mod speculation;
 mod state;
 mod support;
+mod variables;

@@ -105,8 +105,8 @@ pub(crate) fn invoke(args: &InvokeArgs) -> Outcome {
         })
     })?;
 
-    let secrets = settings.config.iter().flatten().filter(|(key, _)| settings.secret_keys.contains(*key));
-    Redactor::new(secrets).redact(&mut recording, &mut logs.iter_mut().map(|line| &mut line.text).collect::<Vec<_>>());
+    let redactor = Redactor::new(&settings.secrets());
+    redactor.redact(&mut recording, &mut logs.iter_mut().map(|line| &mut line.text).collect::<Vec<_>>());
     let invocation = Invocation { effects: recording.effects(), logs, truncated: recording.truncated };
     if args.json { output::json(&invocation) } else { invocation.print() }?;
     if environment.blocked_http.load(Relaxed) {
@@ -213,7 +213,11 @@ fn load(file: &Path, bytes: &[u8], settings: HandlerConfig, config: &Config) -> 
         }
     };
     runtime.load(bytes, settings, announce).and_then(|handler| Sandbox::new(&handler)).map_err(|error| {
-        let exit = if matches!(error, LoadError::NotGranted { .. }) { Exit::Configuration } else { Exit::Usage };
+        let exit = if matches!(error, LoadError::NotGranted { .. } | LoadError::TopLevel { .. }) {
+            Exit::Configuration
+        } else {
+            Exit::Usage
+        };
         Failure::new(exit, format!("cannot load {}: {error}", file.display())).code("SPR0405")
     })
 }

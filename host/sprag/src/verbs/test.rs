@@ -79,9 +79,11 @@ pub(crate) fn test(args: &TestArgs) -> Outcome {
     let config_of = |file: &Path| args.config.clone().unwrap_or_else(|| find_config(file));
     let server = args.database.as_ref().map(|url| DatabaseServer::connect(url, args.temporary_database)).transpose()?;
     let mut reports = Vec::new();
-    for files in files.chunk_by(|a, b| config_of(a) == config_of(b)) {
+    // An invalid scenario is reported when it runs.
+    let variables_of = |file: &Path| sprag_scenarios::variables(file).unwrap_or_default();
+    for files in files.chunk_by(|a, b| config_of(a) == config_of(b) && variables_of(a) == variables_of(b)) {
         let config_file = config_of(&files[0]);
-        let sandbox = Sandbox::load(&config_file, !args.no_build)?;
+        let sandbox = Sandbox::load(&config_file, variables_of(&files[0]), !args.no_build)?;
         let production = config_file.exists().then(|| Config::load_offline(&config_file)).transpose()?;
         let on_postgres = server.as_ref().map(|server| server.host(&sandbox, production.as_ref())).transpose()?;
         let project = on_postgres.as_ref().map_or(&sandbox as &dyn Project, |project| project);

@@ -15,7 +15,7 @@ const HERE = dirname(fileURLToPath(import.meta.url));
  * For these, `typeof` gives "undefined". A package that tests for one keeps its portable code path, and code that uses
  * one without a test gets the polyfill, or an error that names the alternative.
  */
-const HIDDEN = ["process", "__dirname", "__filename", ...MISSING_GLOBALS];
+const HIDDEN = ["process", "__dirname", "__filename", "MessageChannel", ...MISSING_GLOBALS];
 
 const DEFINE = {
   global: "spragGlobal",
@@ -23,8 +23,10 @@ const DEFINE = {
   setImmediate: "spragGlobal.setImmediate",
   clearImmediate: "spragGlobal.clearImmediate",
   ...Object.fromEntries(HIDDEN.map((name) => [name, `spragHidden.${name}`])),
-  // As on Node without the variable. A constant lets esbuild drop the branch that is not taken.
-  "process.env.NODE_ENV": "undefined",
+  "globalThis.process": "spragHidden.globalProcess",
+  "global.process": "spragHidden.globalProcess",
+  // A constant lets esbuild drop a package's development build.
+  "process.env.NODE_ENV": '"production"',
   "import.meta.url": '"file:///handler.js"',
 };
 
@@ -33,6 +35,8 @@ const POLYFILLS = Object.entries({
   global: /\bspragGlobal\b/,
   hidden: /\bspragHidden\./,
   process: /\bspragHidden\.(process|handlerProcess)\b/,
+  "message-channel": /\bspragHidden\.MessageChannel\b/,
+  "shared-array-buffer": /\binstanceof spragHidden\.SharedArrayBuffer\b/,
   buffer: /\.Buffer\b/,
   immediate: /\.(set|clear)Immediate\b/,
   timeout: /\.(unref|hasRef)\(\)/,
@@ -64,35 +68,59 @@ const withNodeVersion = (code) =>
   code.replace(/\bspragHidden\.process\.version(s\.node)?(?=\.\w)/g, (_, isBare) => `"${isBare ? "" : "v"}20.19.0"`);
 
 /**
+ * Matches from the end of `typeof process` if the test protects a read of a variable: in the same statement, or after
+ * an early exit. The SDK's testing/bundle.js has the same rule.
+ */
+const GUARDS_ENV =
+  /^(?:\s*===?\s*["']undefined["']\)(?:(?![pP]rocess\??\.)[^])*|(?:(?![pP]rocess\??\.)[^;])*)[pP]rocess\??\.env\b/;
+const GUARD_DISTANCE = 500;
+
+/**
+ * The handler's own files have a `process`. A package sees it only where it looks for a variable.
+ * @type {(prefix: string, isBare: boolean, following: string, isOwnFile: boolean) => string}
+ */
+function rewriteProcess(prefix, isBare, following, isOwnFile) {
+  if (isOwnFile) return `${prefix}spragHidden.handlerProcess`;
+  const isTest = prefix !== "" && !/^[.[(?]/.test(following);
+  const isRead =
+    isBare ||
+    /^\??\.env\b/.test(following) ||
+    (/^(?: &&|\) ===? null)/.test(following) && /^[^;]*\.env\b/.test(following));
+  const isVisible = isTest ? GUARDS_ENV.test(following) : isRead;
+  return prefix + (isVisible ? "spragHidden.process" : "globalThis.process");
+}
+
+/**
  * Applies the `typeof` rule, and gives the handler's own files their stricter `process`. Keeps the line numbers.
  * @type {(code: string, inputs: object, isOwn: (input: string) => boolean) => string}
  */
 function rewrite(code, inputs, isOwn) {
   let isOwnFile = false;
   // esbuild starts each file's code with a comment that holds its path.
-  const pattern = /^\/\/ (.+)$|\btypeof spragHidden\.(\w+)(?![\w.[(?])|\bspragHidden\.process\b/gm;
-  return withNodeVersion(code).replace(pattern, (text, input, tested) => {
+  const pattern =
+    /^\/\/ (.+)$|\b(typeof )?spragHidden\.(process|globalProcess)\b|\btypeof spragHidden\.(\w+)(?![\w.[(?])/gm;
+  return withNodeVersion(code).replace(pattern, (text, input, prefix, name, tested, offset, whole) => {
     if (tested) return `typeof globalThis.${tested}`;
-    if (!input) return isOwnFile ? "spragHidden.handlerProcess" : text;
+    if (name) {
+      const end = offset + text.length;
+      return rewriteProcess(prefix ?? "", name === "process", whole.slice(end, end + GUARD_DISTANCE), isOwnFile);
+    }
     if (Object.hasOwn(inputs, input)) isOwnFile = isOwn(input);
     return text;
   });
 }
 
-const checkedFiles = new Set();
+/** As long as the real name, so that columns stay valid. */
+const RENAMED_NODE_ENV = "NODE$ENV";
 
 /**
- * Other variables throw when they are read. This one is replaced at build time.
- * @type {(input: string, path: string) => void}
+ * Hides `NODE_ENV` from `define` in the handler's own files, which read it like any other variable.
+ * @type {(path: string, source: string) => string}
  */
-function warnAboutNodeEnv(input, path) {
-  if (checkedFiles.has(path)) return;
-  checkedFiles.add(path);
-  const lines = readFileSync(path, "utf8").split("\n");
-  const line = lines.findIndex((text) => /\bprocess\??\.env(\??\.|\[["'])NODE_ENV\b/.test(text)) + 1;
-  const advice = "process.env.NODE_ENV is always undefined in a handler; read settings with sprag/config.js";
-  if (line > 0) console.error(`warning: ${input}:${line}: ${advice}`);
-}
+export const keepNodeEnv = (path, source) =>
+  isPackageFile(path)
+    ? source
+    : source.replace(/(?<=\bprocess\s*\??\.env\s*(?:\??\.|(?:\?\.)?\[["'`]))NODE_ENV\b/g, RENAMED_NODE_ENV);
 
 export const globalsPlugin = {
   name: "node-globals",
@@ -103,13 +131,17 @@ export const globalsPlugin = {
     const pathOf = (/** @type {string} */ input) => resolve(options.absWorkingDir, input);
     const isOwn = (/** @type {string} */ input) =>
       !isPackageFile(input) && !/^<|^[\w()-]+:/.test(input) && !pathOf(input).startsWith(dirname(HERE));
+    build.onLoad({ filter: /\.[cm]?[jt]sx?$/, namespace: "file" }, (/** @type {{ path: string }} */ { path }) => {
+      if (!isOwn(path)) return undefined;
+      const source = readFileSync(path, "utf8");
+      const contents = keepNodeEnv(path, source);
+      return contents === source ? undefined : { contents, loader: "default" };
+    });
     build.onEnd((/** @type {any} */ { errors, outputFiles, metafile }) => {
       if (errors.length > 0) return;
-      for (const input of Object.keys(metafile.inputs).filter(isOwn)) warnAboutNodeEnv(input, pathOf(input));
       const bundle = outputFiles[1];
-      if (bundle.text.includes("spragHidden.")) {
-        bundle.contents = Buffer.from(rewrite(bundle.text, metafile.inputs, isOwn));
-      }
+      const code = bundle.text.replaceAll(RENAMED_NODE_ENV, "NODE_ENV");
+      bundle.contents = Buffer.from(code.includes("spragHidden.") ? rewrite(code, metafile.inputs, isOwn) : code);
     });
   },
 };

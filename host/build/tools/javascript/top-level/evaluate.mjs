@@ -1,57 +1,18 @@
-// Takes the handler's snapshot, and decides what to do about top-level code that needs entropy, a clock or the host.
+// Takes the handler's snapshot, and decides what to do about top-level code that needs environment variables,
+// entropy, a clock or the host.
 
 import { readFile, writeFile } from "node:fs/promises";
 
 import { SDK_DIRECTORY } from "../resolution.mjs";
 import { checkExports, evaluateBundle } from "../snapshot.mjs";
 import { warmUp } from "../warm-up.mjs";
+import { createCallRules } from "./calls.mjs";
 import { deferFrom } from "./defer.mjs";
+import { initializerScript } from "./initialize.mjs";
 
-/**
- * @typedef {object} Call
- * @property {import("./guards.mjs").Kind} kind
- * @property {string} api
- * @property {string} caller The file and line that made the call.
- * @property {string} [origin] The author's line that led to it, if there is one.
- * @property {number} statement The bundle's line in the outermost frame.
- */
+/** @typedef {import("./calls.mjs").Call} Call */
 
-const PACKAGE = /(^|\/)node_modules\//;
-const PACKAGE_NAME = /.*node_modules\/([^/]+)/;
-const SDK = new RegExp(String.raw`(^|/)${SDK_DIRECTORY}/\w+\.js:`);
-/** esbuild's helpers that evaluate a module. The frames below one of them only import that module. */
-const MODULE_LOADER = /^__(require|init)\d*@/;
-
-/**
- * Calls of loading packages whose results never reach a handler, so they need neither a warning nor deferral: core-js
- * names private properties, it and bignumber.js test the engine, and lodash limits how often it renames functions.
- * @type {Record<string, RegExp | undefined>}
- */
-const HARMLESS = {
-  entropy: /\/(bignumber\.js\/|core-js(-pure)?\/internals\/(uid|object-prototype-accessors-forced)\.js:)/,
-  clock: /\/(core-js(-pure)?|lodash[\w.-]*)\//,
-};
-
-/** @type {(report: import("../snapshot.mjs").Report, locate: (text: string) => string) => Call[]} */
-function toCalls({ kind, api, stack }, locate) {
-  const loader = stack.findIndex((frame) => MODULE_LOADER.test(frame));
-  const positions = stack.slice(0, loader < 0 ? undefined : loader).map((frame) => frame.replace(/.*@/, ""));
-  // Frames in Sprag's own scripts have no source line.
-  const frames = positions.map(locate).filter((frame, index) => frame !== positions[index]);
-  const caller = frames.find((frame) => !SDK.test(frame)) ?? frames[0] ?? (kind === "host" && "the handler");
-  const origin = frames.find((frame) => !SDK.test(frame) && !PACKAGE.test(frame));
-  if (!caller) return [];
-  // Another package may call into a harmless one for a random value that it keeps.
-  const isOwnUse = kind === "clock" || new Set(frames.map((frame) => PACKAGE_NAME.exec(frame)?.[1])).size === 1;
-  if (!origin && isOwnUse && HARMLESS[kind]?.test(caller)) return [];
-  return [{ kind, api, caller, origin, statement: Number(stack.at(-1)?.split(":").at(-1)) }];
-}
-
-/** @type {(call: Call) => string} */
-function describe({ api, caller, origin }) {
-  const through = origin && origin !== caller ? ` through ${caller}` : "";
-  return `${origin ?? caller}: top-level code calls ${api}${through}`;
-}
+const { toCalls, describe, explainRepetition } = createCallRules(SDK_DIRECTORY);
 
 /** @type {(call: Call) => boolean} */
 const isAuthors = ({ caller, origin }) => caller === origin;
@@ -60,7 +21,7 @@ const isAuthors = ({ caller, origin }) => caller === origin;
 const isFatal = (call) => call.kind === "host" || (call.kind === "entropy" && isAuthors(call));
 
 /** @type {(call: Call) => boolean} */
-const needsDeferral = ({ kind }) => kind === "entropy" || kind === "timer";
+const needsDeferral = ({ kind }) => kind === "entropy" || kind === "timer" || kind === "environment";
 
 /** @type {(calls: Call[], text: (call: Call) => string) => string[]} */
 const distinct = (calls, text) => [...new Map(calls.map((call) => [call.origin ?? call.caller, text(call)])).values()];
@@ -70,12 +31,24 @@ const explainRefusal = (call) =>
   `${describe(call)}. Top-level code runs once, during the build, where this call is not available. ` +
   "Move the call into the handler.";
 
+/** @type {(failure: string) => string} */
+function explainFailureWithoutVariables(failure) {
+  const cause = /^\S+:\d+ .*/m.exec(failure)?.[0] ?? failure.replace(/.*\n/, "").replace(/\s+/g, " ");
+  return `top-level code fails without environment variables; \`sprag check\` runs it with them: ${cause}`;
+}
+
 /** @type {(engine: string, locate: (text: string) => string) => Promise<Call[]>} */
 async function evaluate(engine, locate) {
   const { reports, failure } = await evaluateBundle(engine);
   const calls = reports.flatMap((report) => toCalls(report, locate));
-  const refused = calls.filter(isFatal);
+  const firstRead = calls.findIndex((call) => call.kind === "environment");
+  const refused = calls.slice(0, firstRead < 0 ? undefined : firstRead).filter(isFatal);
   if (refused.length > 0) throw new Error(distinct(refused, explainRefusal).join("\n"));
+  if (firstRead >= 0) {
+    // With its variables, the code may take another path.
+    if (failure) console.error(`warning: ${explainFailureWithoutVariables(locate(failure))}`);
+    return calls;
+  }
   try {
     if (failure) throw new Error(locate(failure));
     checkExports(new Uint8Array(await readFile("snapshot.wasm")));
@@ -90,28 +63,40 @@ async function evaluate(engine, locate) {
 /**
  * Writes snapshot.wasm for bundle.js. A package that seeds a generator while it loads would give every message the
  * same values, so the snapshot ends before that statement, and each instance runs the rest with the host's entropy.
- * @type {(engine: string, locate: (text: string) => string) => Promise<void>}
+ * It also ends before the first read of a variable, from where the host continues once, when it loads the handler.
+ * Returns what that load has to add.
+ * @type {(engine: string, locate: (text: string) => string) => Promise<"nothing" | "variables" | "code">}
  */
 export async function snapshotHandler(engine, locate) {
   const bundle = await readFile("bundle.js", "utf8");
-  let calls = await evaluate(engine, locate);
+  const hasEnvironment = bundle.includes(".noteEnvironmentRead(");
+  /** @type {(code: string, runsAtLoad: boolean) => Promise<void>} */
+  const write = (code, runsAtLoad) =>
+    writeFile("bundle.js", hasEnvironment ? code + initializerScript(bundle, runsAtLoad) : code);
+  await write(bundle, false);
+  const allCalls = await evaluate(engine, locate);
+  let calls = allCalls;
+  let runsAtLoad = false;
   let deferred;
   for (let first, line = Infinity; (first = calls.find(needsDeferral)); deferred = first) {
     // The outermost frame of a promise callback is not the statement that started it, which may come earlier.
     if (line === 1) throw new Error(explainRefusal(first));
     line = first.statement < line ? first.statement : 1;
-    await writeFile("bundle.js", deferFrom(bundle, line));
+    runsAtLoad = first.kind === "environment";
+    await write(deferFrom(bundle, line, runsAtLoad), runsAtLoad);
     calls = await evaluate(engine, locate);
   }
-  if (deferred) {
-    const advice = deferred.origin ? "Move the call into the handler" : "Import this package after the others";
-    console.error(
-      `warning: ${describe(deferred)}. So that messages do not share the result, the top-level code from there on ` +
-        `runs again for each message, which takes time. ${advice} to keep that part short.`,
-    );
+  if (runsAtLoad) {
+    // The load will probably make the same calls.
+    calls = allCalls.filter((call) => call.kind !== "environment");
+    deferred = calls.find(needsDeferral);
+    if (deferred) calls = calls.slice(0, calls.indexOf(deferred));
   }
+  if (deferred) console.error(`warning: ${explainRepetition(deferred)}`);
   for (const warning of distinct(calls, explainFrozenCall)) console.error(`warning: ${warning}`);
   await writeFile("snapshot.wasm", warmUp(new Uint8Array(await readFile("snapshot.wasm"))));
+  if (runsAtLoad) return "code";
+  return hasEnvironment ? "variables" : "nothing";
 }
 
 /** @type {(call: Call) => string} */

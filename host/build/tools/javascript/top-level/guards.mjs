@@ -1,7 +1,8 @@
-// Observes what top-level code does while the build evaluates it. The engine then has no host and no entropy, and any
-// value that the code computes is saved in the snapshot from which every message starts.
+// Observes what top-level code does while the build or the host's load evaluates it. It then has no message and no
+// entropy, and any value that it computes is saved in the snapshot from which every message starts.
 
-/** @typedef {"entropy" | "clock" | "timer" | "request" | "host"} Kind */
+/** @typedef {"entropy" | "clock" | "timer" | "request" | "host" | "environment"} Kind */
+/** @typedef {{ kind: Kind, api: string, stack: string[] }} Report */
 
 /**
  * Runs inside the engine, from its source text, so it can use nothing else in this module. Prints one line for each
@@ -15,10 +16,14 @@ export function installGuards(global, marker) {
   /** @type {(() => void)[]} */
   const undo = [];
   let isLoading = true;
+  /** @type {((report: Report) => void) | undefined} Set while the host loads the handler. */
+  let listener;
 
   /** @type {(kind: Kind, api: string) => void} */
   function report(kind, api) {
+    if (listener && (kind === "clock" || kind === "environment")) return;
     const stack = new Error().stack?.match(/^.*@.*bundle\.js:\d+/gm) ?? [];
+    if (listener) return listener({ kind, api, stack });
     const line = marker + JSON.stringify({ kind, api, stack });
     if (!printed.has(line)) print(line);
     printed.add(line);
@@ -45,22 +50,25 @@ export function installGuards(global, marker) {
   // The substitutes let the build check the rest of the code. It keeps their values only where they are harmless.
   let state = 1;
   const random = () => (state = (state * 48271) % 0x7fffffff) / 0x7fffffff;
-  guard("entropy", "Math.random", random);
-  guard("entropy", "crypto.getRandomValues", (array) => {
-    const bytes = new Uint8Array(array.buffer, array.byteOffset, array.byteLength);
-    bytes.forEach((_, index) => (bytes[index] = random() * 256));
-    return array;
-  });
-  guard("entropy", "crypto.randomUUID", () =>
-    "xxxxxxxx-xxxx-4xxx-8xxx-xxxxxxxxxxxx".replace(/x/g, () => Math.floor(random() * 16).toString(16)),
-  );
+  function guardFunctions() {
+    guard("entropy", "Math.random", random);
+    guard("entropy", "crypto.getRandomValues", (array) => {
+      const bytes = new Uint8Array(array.buffer, array.byteOffset, array.byteLength);
+      bytes.forEach((_, index) => (bytes[index] = random() * 256));
+      return array;
+    });
+    guard("entropy", "crypto.randomUUID", () =>
+      "xxxxxxxx-xxxx-4xxx-8xxx-xxxxxxxxxxxx".replace(/x/g, () => Math.floor(random() * 16).toString(16)),
+    );
+    guard("timer", "setTimeout", () => 0);
+    guard("timer", "setInterval", () => 0);
+    guard("timer", "AbortSignal.timeout", () => new global.AbortController().signal);
+    guard("request", "fetch", () => {
+      throw new global.TypeError("fetch cannot be called at the top level");
+    });
+  }
+  guardFunctions();
   guard("clock", "Date.now");
-  guard("timer", "setTimeout", () => 0);
-  guard("timer", "setInterval", () => 0);
-  guard("timer", "AbortSignal.timeout", () => new global.AbortController().signal);
-  guard("request", "fetch", () => {
-    throw new global.TypeError("fetch cannot be called at the top level");
-  });
 
   // Unlike the wall clock, this one does not exist until the first message. Its properties cannot be redefined.
   const { performance } = global;
@@ -87,6 +95,17 @@ export function installGuards(global, marker) {
   return {
     /** @type {Record<string, object>} The world's interfaces, by their names without a version. */
     imports: {},
+    /** @type {Record<string, string>} The contents of `process.env`. */
+    variables: new global.Object(),
+    noteEnvironmentRead() {
+      if (isLoading) report("environment", "process.env");
+    },
+    /** @param {(report: Report) => void} onReport */
+    resumeLoading(onReport) {
+      isLoading = true;
+      listener = onReport;
+      guardFunctions();
+    },
     get isLoading() {
       return isLoading;
     },
@@ -98,7 +117,7 @@ export function installGuards(global, marker) {
     finishLoading() {
       isLoading = false;
       printed.clear();
-      for (const step of undo) step();
+      for (const step of undo.splice(0)) step();
     },
   };
 }

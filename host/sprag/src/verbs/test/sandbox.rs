@@ -15,7 +15,7 @@ use sprag_core::{ids::EntityName, retry::Jitter};
 use sprag_embedded::{Engine, FilterSpec, Tier};
 use sprag_macros::async_trait;
 use sprag_runtime::{Registry, watch::Roster};
-use sprag_scenarios::Project;
+use sprag_scenarios::{Project, Variables};
 use sprag_worker::EndpointConfig;
 
 /// Locks expire in real time, so they get the longest duration that the engine allows.
@@ -30,7 +30,7 @@ pub(super) struct Sandbox {
 }
 
 impl Sandbox {
-    pub(super) fn load(file: &Path, should_build: bool) -> Result<Self, Failure> {
+    pub(super) fn load(file: &Path, variables: Variables, should_build: bool) -> Result<Self, Failure> {
         let directory = file.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
         let mut config = if file.exists() { Config::load_offline(file) } else { Config::for_folder(directory) }?;
         let has_default_endpoint = config.file.is_none() || config.endpoints.is_empty();
@@ -39,7 +39,7 @@ impl Sandbox {
         }
         build(directory, &config.host.handlers, should_build).map_err(|error| Failure::failed(error.to_string()))?;
         let registry = Registry::new(if has_default_endpoint { Vec::new() } else { resources::handlers_of(&config) });
-        load_handlers(&config, &registry)?;
+        load_handlers(&config, variables, &registry)?;
         if has_default_endpoint {
             config = sprag_assembly::endpoints_for(directory, config, &registry);
             registry.set_endpoints(resources::handlers_of(&config));
@@ -90,8 +90,14 @@ fn build(directory: &Path, out: &Path, should_build: bool) -> Result<(), sprag_b
     Ok(())
 }
 
-fn load_handlers(config: &Config, registry: &Arc<Registry>) -> Result<(), Failure> {
+fn load_handlers(config: &Config, variables: Variables, registry: &Arc<Registry>) -> Result<(), Failure> {
     let mut settings = config.clone();
+    for (name, given) in variables {
+        let name = name.as_str().into();
+        let mut handler = config.handler(&name);
+        handler.env.extend(given);
+        settings.handlers.insert(name, handler);
+    }
     for handler in settings.handlers.values_mut() {
         // HTTP is stubbed, and the CA files may exist only in production.
         handler.authorities.clear();

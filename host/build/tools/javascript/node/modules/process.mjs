@@ -1,7 +1,7 @@
 // `process`. It has no Node version and sets `browser`, as bundlers do, so that packages take their portable path.
 
 import { checkFunction, runScheduled } from "../errors.mjs";
-import { unsupported, unsupportedError } from "../unsupported.mjs";
+import { unsupported } from "../unsupported.mjs";
 
 /** @type {[Function, unknown[]][]} */
 const ticks = [];
@@ -50,8 +50,30 @@ const logStream = (fd, level) =>
     },
   });
 
-/** @type {Record<string | symbol, string>} */
-const variables = {};
+const host = Reflect.get(globalThis, Symbol.for("sprag.host"));
+
+/** @type {(variables: object, name: string | symbol) => object} Notes a read whose result the build cannot know. */
+function observe(variables, name) {
+  if (typeof name === "string" && !(name in variables)) host.noteEnvironmentRead();
+  return variables;
+}
+
+/** @type {ProxyHandler<Record<string, string>>} */
+const traps = {
+  get: (variables, name) => Reflect.get(observe(variables, name), name),
+  has: (variables, name) => name in observe(variables, name),
+  getOwnPropertyDescriptor: (variables, name) => Reflect.getOwnPropertyDescriptor(observe(variables, name), name),
+  ownKeys(variables) {
+    host.noteEnvironmentRead();
+    return Reflect.ownKeys(variables);
+  },
+  deleteProperty(variables, name) {
+    // The host would otherwise add the variable afterwards.
+    host.noteEnvironmentRead();
+    return Reflect.deleteProperty(variables, name);
+  },
+  set: (variables, name, value) => Reflect.set(variables, name, `${value}`),
+};
 
 const common = {
   browser: true,
@@ -77,25 +99,18 @@ for (const name of ["exit", "abort", "kill", "chdir", "umask", "memoryUsage", "c
   Reflect.set(common, name, unsupported(`process.${name}`));
 }
 
-/** Packages routinely read optional variables and register exit listeners. For them, none is set or fires. */
-export const packageProcess = withoutEvents({ ...common, env: variables });
+/** Packages routinely register exit listeners, which never fire. */
+export const packageProcess = withoutEvents({ ...common, env: new Proxy(host.variables, traps) });
 
-/** @type {(name: string | symbol) => void} */
-function checkIsSet(name) {
-  if (typeof name === "string" && !(name in variables)) throw unsupportedError(`process.env.${name}`);
-}
-
-/** The handler's own code relies on its variables and listeners, so they fail instead of being absent. */
+/** The handler's own code relies on its listeners and its time zone, so they fail instead of having no effect. */
 export const handlerProcess = {
   ...packageProcess,
   on: unsupported("process.on"),
   once: unsupported("process.once"),
   addListener: unsupported("process.addListener"),
-  env: new Proxy(variables, {
-    get: (_, name) => (checkIsSet(name), variables[name]),
-    has: (_, name) => (checkIsSet(name), name in variables),
-    ownKeys: unsupported("process.env"),
-    set(_, name, value) {
+  env: new Proxy(host.variables, {
+    ...traps,
+    set(variables, name, value) {
       if (name === "TZ" && value !== "UTC") throw new Error("process.env.TZ has no effect: handlers run in UTC");
       return Reflect.set(variables, name, `${value}`);
     },

@@ -1,0 +1,46 @@
+// The handler of environment.rs.
+
+import "./defaults.js";
+import { env } from "node:process";
+import library from "library";
+
+import { handler } from "./sprag/index.js";
+import { workflow } from "./sprag/workflow.js";
+
+const key = process.env.MAIL_KEY;
+if (!key?.startsWith("key-")) throw new Error(`MAIL_KEY is invalid: ${key}`);
+console.log(`top level with ${key}`);
+const loadedAt = Date.now();
+const text = `a;
+b;
+c`;
+const seed = library.seed();
+
+const settings = () => ({
+  // Replies are stored, and the test searches the database for the secret.
+  key: key.toUpperCase(),
+  text,
+  all: { ...env, MAIL_KEY: "MAIL_KEY" in env },
+  unset: process.env.PATH ?? "default",
+  guarded: typeof process !== "undefined" && process.env.REGION,
+  mode: process.env.NODE_ENV,
+  library: library.probe(),
+});
+
+export const { describe, handle } = handler({
+  Read(message) {
+    message.reply({ eventType: "Settings", json: { settings: settings(), loadedAt, seed, random: Math.random() } });
+    process.env.LEFT_OVER = 1;
+  },
+  Fail() {
+    console.error(`refused ${key}`);
+    throw new Error(`the provider refused ${key}`);
+  },
+  "*": (message) => void message.reply({ eventType: "Other", json: message.eventType }),
+  Ship: workflow({ receives: ["Go"] }, async (w) => {
+    const send = (_, secret, region) => `${region} ${secret.length}`;
+    const first = await w.step("send", send, { args: [key, env.REGION] });
+    await w.receive("Go");
+    return [first, await w.step("send", send, { args: [key, env.REGION] })];
+  }),
+});
