@@ -98,20 +98,24 @@ fn typed_sql_passes_arrays_and_checks_column_types() {
         const EVENT_TYPES: &[&str] = &["Load"];
 
         fn handle(_: Message) -> Result<Success, Failure> {
-            let rows = sql::database("db").query("SELECT", &[[Some(1), None][..].into(), "30.30".into()])?;
+            let rows = sql::database("db").query("SELECT", &[[Some(1), None][..].into(), "30.30".into(), 7.into()])?;
             assert_eq!(rows[0].get::<Vec<Option<i64>>>("ids")?, [Some(1), None]);
             assert_eq!(rows[0].get::<String>("total")?, "30.30");
             assert!(rows[0].get::<f64>("total").is_err() && rows[0].get::<bool>("missing").is_err());
+            assert_eq!(rows[0].get_at::<i64>(2)?, 7);
+            assert!(rows[0].get_at::<i64>(3).is_err());
             Ok(Success::Done)
         }
     }
 
     let mut host = TestHost::new::<Orders>();
     host.sql(|statement| {
-        let columns = vec!["ids".to_owned(), "total".to_owned()];
+        let columns = vec!["ids".to_owned(), "total".to_owned(), "total".to_owned()];
         SqlResult::TypedRows(Rows { columns, rows: vec![statement.typed_parameters.clone()], affected: 1 })
     });
-    assert_eq!(host.deliver(Message::new("Load", "")).statements.len(), 1);
+    let result = host.deliver(Message::new("Load", ""));
+    assert_eq!(result.statements.len(), 1);
+    assert!(matches!(&result.logs[..], [line] if line.text.starts_with("several columns are named \"total\"")));
 }
 
 #[test]

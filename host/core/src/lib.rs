@@ -29,6 +29,7 @@ pub mod seal;
 pub mod session_keys;
 pub mod session_state;
 pub mod sql;
+pub mod sql_savepoints;
 pub mod sql_text;
 pub mod time;
 pub mod timer;

@@ -4,7 +4,7 @@ use std::{borrow::Cow, time::Duration};
 
 use bytes::Bytes;
 
-use crate::time::Timestamp;
+use crate::{hex::hex, time::Timestamp};
 
 /// A transaction that a run has opened in its endpoint's store and that a write ends, or nobody (then nothing of it takes effect).
 /// The number means something in the process that opened it, and only while it is open.
@@ -27,9 +27,9 @@ pub enum Value {
     /// In the canonical form.
     Uuid(String),
     Json(String),
-    /// `YYYY-MM-DD`. Only in [typed](Statement::typed) statements.
+    /// `YYYY-MM-DD`. Only in [typed](Mode::Typed) statements.
     Date(String),
-    /// One dimension. Only in [typed](Statement::typed) statements.
+    /// One dimension. Only in [typed](Mode::Typed) statements.
     Array(Vec<Value>),
 }
 
@@ -59,7 +59,7 @@ impl Value {
             Self::Text(text) | Self::Decimal(text) | Self::Uuid(text) | Self::Json(text) | Self::Date(text) => {
                 text.into()
             }
-            Self::Bytes(bytes) => bytes.iter().fold(r"\x".to_owned(), |hex, byte| hex + &format!("{byte:02x}")).into(),
+            Self::Bytes(bytes) => format!(r"\x{}", hex(bytes)).into(),
             Self::Timestamp(time) => Self::time_text(*time).into(),
             Self::Array(elements) => {
                 let quote = |text: Cow<'_, str>| format!("\"{}\"", text.replace('\\', r"\\").replace('"', "\\\""));
@@ -82,13 +82,32 @@ impl Value {
     }
 }
 
+/// How a statement's parameters and results are represented.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Mode {
+    /// The database's own dialect and values.
+    Untyped,
+    /// Values are converted by their SQL types, and the embedded engine follows PostgreSQL's rules.
+    Typed,
+    /// For drivers: as `Typed`, but every value is null or PostgreSQL's text, and the result has column types.
+    Text {
+        /// One type OID for each parameter. 0 lets the database infer the type.
+        parameter_types: Vec<u32>,
+    },
+}
+
+impl Mode {
+    pub fn is_text(&self) -> bool {
+        matches!(self, Self::Text { .. })
+    }
+}
+
 /// One statement with its parameters and with what its result may be.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Statement {
     pub text: String,
     pub parameters: Vec<Value>,
-    /// Values are converted by their SQL types, and the embedded engine follows PostgreSQL's rules.
-    pub typed: bool,
+    pub mode: Mode,
     /// Most rows that are given back; one more is [`StatementError::TooMuch`].
     pub max_rows: usize,
     /// Most bytes of values that are given back.
@@ -99,10 +118,20 @@ pub struct Statement {
     pub run_time: Duration,
 }
 
+/// A column's type, as in PostgreSQL's `RowDescription` message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ColumnType {
+    pub oid: u32,
+    /// -1 if the type has no length, precision or scale.
+    pub modifier: i32,
+}
+
 /// What a statement gave.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Rows {
     pub columns: Vec<String>,
+    /// One for each column in [`Mode::Text`], and otherwise empty.
+    pub column_types: Vec<ColumnType>,
     pub rows: Vec<Vec<Value>>,
     /// Rows that it inserted, changed or deleted; for one that only reads, the rows that it found.
     pub affected: u64,
@@ -122,6 +151,8 @@ pub enum StatementError {
         /// The constraint that it would break, where the database tells.
         constraint: Option<String>,
         text: String,
+        /// PostgreSQL's other error fields, under node-postgres's names. They can contain the values of rows.
+        fields: Vec<(String, String)>,
     },
     /// More rows or bytes than the handler's limits allow. The transaction goes on.
     #[error("{0}")]
@@ -138,6 +169,13 @@ pub enum StatementError {
     /// The database could not be reached or did not answer. The transaction is over; the run ends as transient (P6).
     #[error("{0}")]
     Unavailable(String),
+}
+
+impl StatementError {
+    /// A failure without a constraint or fields.
+    pub fn failed(code: &str, text: impl Into<String>) -> Self {
+        Self::Failed { code: code.to_owned(), constraint: None, text: text.into(), fields: Vec::new() }
+    }
 }
 
 #[cfg(test)]

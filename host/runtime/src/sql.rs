@@ -3,7 +3,7 @@
 //! Nothing is carried out here; what a statement may be is for the database that carries it out to say (P37).
 
 use bytes::Bytes;
-use sprag_core::sql::{Rows, Statement, StatementError, Value};
+use sprag_core::sql::{Mode, Rows, Statement, StatementError, Value};
 
 use crate::{
     bindings::sprag::handler::sql::{self, Host, Scalar, SqlError, TypedValue},
@@ -18,12 +18,13 @@ const MAX_STATEMENT: usize = 1 << 20;
 /// The embedded store's name. A component can use it for any store of its endpoint, so it survives `sprag move`.
 pub const EMBEDDED: &str = "embedded";
 
-type Answer<T> = wasmtime::Result<Result<T, SqlError>>;
+type Answer<T, E = SqlError> = wasmtime::Result<Result<T, E>>;
 
 impl Host for RunState {
     async fn query(&mut self, database: String, statement: String, parameters: Vec<sql::Value>) -> Answer<sql::Rows> {
         let parameters = parameters.into_iter().map(from_guest).collect();
-        Ok(self.carry_out(database, statement, parameters, false).await?.map(|Rows { columns, rows, .. }| sql::Rows {
+        let result = self.carry_out(database, statement, parameters, Mode::Untyped).await?;
+        Ok(result.map_err(to_guest_error).map(|Rows { columns, rows, .. }| sql::Rows {
             columns,
             rows: rows.into_iter().map(|row| row.into_iter().map(to_guest).collect()).collect(),
         }))
@@ -31,7 +32,8 @@ impl Host for RunState {
 
     async fn execute(&mut self, database: String, statement: String, parameters: Vec<sql::Value>) -> Answer<u64> {
         let parameters = parameters.into_iter().map(from_guest).collect();
-        Ok(self.carry_out(database, statement, parameters, false).await?.map(|rows| rows.affected))
+        let result = self.carry_out(database, statement, parameters, Mode::Untyped).await?;
+        Ok(result.map_err(to_guest_error).map(|rows| rows.affected))
     }
 
     async fn query_typed(
@@ -41,18 +43,37 @@ impl Host for RunState {
         parameters: Vec<TypedValue>,
     ) -> Answer<sql::TypedRows> {
         let parameters = parameters.into_iter().map(from_typed).collect();
-        Ok(self.carry_out(database, statement, parameters, true).await?.map(|Rows { columns, rows, affected }| {
+        let result = self.carry_out(database, statement, parameters, Mode::Typed).await?;
+        Ok(result.map_err(to_guest_error).map(|Rows { columns, rows, affected, .. }| {
             let rows = rows.into_iter().map(|row| row.into_iter().map(to_typed).collect()).collect();
             sql::TypedRows { columns, rows, affected }
         }))
     }
+
+    async fn query_text(
+        &mut self,
+        database: String,
+        statement: String,
+        parameters: Vec<sql::TextParameter>,
+    ) -> Answer<sql::TextRows, sql::TextError> {
+        let mode = Mode::Text { parameter_types: parameters.iter().map(|parameter| parameter.type_oid).collect() };
+        let values = parameters.into_iter().map(|parameter| parameter.value.map_or(Value::Null, Value::Text)).collect();
+        let result = self.carry_out(database, statement, values, mode).await?;
+        Ok(result.map(to_text_rows).map_err(to_text_error))
+    }
 }
 
 impl RunState {
-    async fn carry_out(&mut self, database: String, text: String, parameters: Vec<Value>, typed: bool) -> Answer<Rows> {
+    async fn carry_out(
+        &mut self,
+        database: String,
+        text: String,
+        parameters: Vec<Value>,
+        mode: Mode,
+    ) -> Answer<Rows, StatementError> {
         self.require_step("execute SQL")?;
         self.begin_external_call()?;
-        let refuse = |text: String| Ok(Err(SqlError::Refused(text)));
+        let refuse = |text: String| Ok(Err(StatementError::Refused(text)));
         let Some(sql) = self.input.sql.clone().filter(|sql| sql.database() == database || database == EMBEDDED) else {
             return refuse(match &self.input.sql {
                 Some(sql) => format!("the endpoint's store is {:?}, not {database:?}", sql.database()),
@@ -69,10 +90,11 @@ impl RunState {
         let limits = &self.shared.config.limits;
         self.clock.stopwatch.scope(sprag_clock::queued(self.input.state.wait_for_turn())).await;
         self.clock.stopwatch.scope(sprag_clock::queued(crate::waiting::enter_gate())).await;
+        let is_text = mode.is_text();
         let statement = Statement {
             text,
             parameters,
-            typed,
+            mode,
             max_rows: limits.sql_rows as usize,
             max_bytes: limits.sql_bytes,
             time: limits.sql_time.min(self.clock.remaining_work()),
@@ -85,6 +107,10 @@ impl RunState {
             // A database that wakes up ends what had waited for it as if it had been slow.
             Err(error @ (StatementError::Failed { .. } | StatementError::Over(_))) if is_late => {
                 Err(StatementError::Unavailable(format!("the database responded too late: {error}")))
+            }
+            // The fields can quote rows, so they are recorded only if the handler gets them.
+            Err(StatementError::Failed { code, constraint, text, .. }) if !is_text => {
+                Err(StatementError::Failed { code, constraint, text, fields: Vec::new() })
             }
             answer => answer,
         };
@@ -100,18 +126,53 @@ impl RunState {
                 }
                 Ok(Ok(rows))
             }
-            Err(StatementError::Refused(text)) => Ok(Err(SqlError::Refused(text))),
-            Err(StatementError::Failed { code, constraint, text }) => {
-                Ok(Err(SqlError::Failed(sql::Failure { code, constraint, text })))
+            Err(error @ (StatementError::Refused(_) | StatementError::Failed { .. } | StatementError::TooMuch(_))) => {
+                Ok(Err(error))
             }
-            Err(StatementError::TooMuch(text)) => Ok(Err(SqlError::TooMuch(text))),
             Err(error) => {
-                let text = error.to_string();
-                self.faults.transaction.get_or_insert(error);
-                Ok(Err(SqlError::Over(text)))
+                self.faults.transaction.get_or_insert_with(|| error.clone());
+                Ok(Err(error))
             }
         }
     }
+}
+
+fn to_guest_error(error: StatementError) -> SqlError {
+    match error {
+        StatementError::Refused(text) => SqlError::Refused(text),
+        StatementError::Failed { code, constraint, text, .. } => {
+            SqlError::Failed(sql::Failure { code, constraint, text })
+        }
+        StatementError::TooMuch(text) => SqlError::TooMuch(text),
+        error => SqlError::Over(error.to_string()),
+    }
+}
+
+fn to_text_error(mut error: StatementError) -> sql::TextError {
+    let StatementError::Failed { constraint, fields, .. } = &mut error else {
+        return sql::TextError { error: to_guest_error(error), fields: Vec::new() };
+    };
+    let mut fields = std::mem::take(fields);
+    for (name, value) in [("severity", Some("ERROR")), ("constraint", constraint.as_deref())] {
+        if let Some(value) = value
+            && fields.iter().all(|(present, _)| present != name)
+        {
+            fields.push((name.to_owned(), value.to_owned()));
+        }
+    }
+    sql::TextError { error: to_guest_error(error), fields }
+}
+
+fn to_text_rows(Rows { columns, column_types, rows, affected }: Rows) -> sql::TextRows {
+    let columns = columns.into_iter().zip(column_types);
+    let columns = columns.map(|(name, ty)| sql::Column { name, type_oid: ty.oid, type_modifier: ty.modifier });
+    let cell = |value: Value| match value {
+        Value::Text(text) => Some(text),
+        // Null, or bytes from a recording.
+        other => other.to_literal().map(std::borrow::Cow::into_owned),
+    };
+    let rows = rows.into_iter().map(|row| row.into_iter().map(cell).collect()).collect();
+    sql::TextRows { columns: columns.collect(), rows, affected }
 }
 
 fn from_guest(value: sql::Value) -> Value {

@@ -4,7 +4,9 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use sprag_core::{effect::Effect, ids::SessionId, message::Delivery, run::Outgoing};
+use sprag_core::{
+    effect::Effect, ids::SessionId, message::Delivery, run::Outgoing, sql_savepoints::without_rolled_back,
+};
 use sprag_engine::{
     Claim, CommitError, Committed, Decided, Engine, EntitySettings, Error, Fencing, Note, Parked, Provenance, Written,
 };
@@ -88,7 +90,9 @@ impl ProbedClaim {
                 }
                 if write.unit.transaction.is_some() {
                     let statements = std::mem::take(&mut journal.open_sql);
-                    journal.committed_sql.extend(statements);
+                    for statement in without_rolled_back(statements, |statement| &statement.text) {
+                        journal.committed_sql.push(format!("{} {:?}", statement.text, statement.parameters));
+                    }
                 }
                 for outgoing in write.unit.outgoing.iter().filter(|outgoing| !outgoing.message.is_direct()) {
                     journal.published.push(effects::published(outgoing));

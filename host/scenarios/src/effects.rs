@@ -9,7 +9,7 @@ use sprag_core::{
     ids::{EndpointName, EventType},
     message::{self, Body, Message, property},
     run::Outgoing,
-    sql::{self, Statement},
+    sql::{self, Mode, Statement},
     workflow::{self, Document, Phase, Workflow},
 };
 use sprag_embedded::Engine;
@@ -64,7 +64,7 @@ pub(crate) fn statement(text: &str) -> Statement {
     Statement {
         text: text.to_owned(),
         parameters: vec![],
-        typed: false,
+        mode: Mode::Untyped,
         max_rows: unlimited,
         max_bytes: unlimited,
         time,
@@ -73,7 +73,7 @@ pub(crate) fn statement(text: &str) -> Statement {
 }
 
 pub(crate) fn typed_statement(text: &str) -> Statement {
-    Statement { typed: true, ..statement(text) }
+    Statement { mode: Mode::Typed, ..statement(text) }
 }
 
 pub(crate) async fn query(broker: &Engine, text: &str) -> Result<Vec<Value>, Problem> {

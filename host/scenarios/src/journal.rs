@@ -38,7 +38,7 @@ pub(crate) struct Journal {
     /// Messages that reached the broker, with their step.
     pub sent: Vec<(usize, Outgoing)>,
     /// The SQL of the latest run.
-    pub open_sql: Vec<String>,
+    pub open_sql: Vec<sprag_core::sql::Statement>,
     pub committed_sql: Vec<String>,
     /// The places at which another execution can crash.
     pub crash_points: Vec<(Schedule, String)>,

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use sprag_core::{
     ids::EndpointName,
     sql::{Rows, Statement, StatementError, TransactionId},
+    sql_savepoints::Command,
 };
 use sprag_macros::async_trait;
 use sprag_runtime::{RunSql, execution_gate::Entered, waiting};
@@ -167,7 +168,9 @@ impl RunSql for Transaction {
                 id
             }
         };
-        self.is_suspended.store(false, Relaxed);
+        // A savepoint statement accesses no rows, so it ends no suspension, and runs take no turns on it.
+        let is_savepoint = Command::of(&statement).is_some();
+        self.is_suspended.fetch_and(is_savepoint, Relaxed);
         let resource = Resource::of_statement(&statement);
         let length = statement.text.len();
         let result = sql.statement(id, statement).await;
@@ -175,7 +178,7 @@ impl RunSql for Transaction {
         let (statements, bytes) = &mut *self.log.lock();
         if result == Err(StatementError::Conflict) {
             self.conflict.lock().get_or_insert(resource);
-        } else if *bytes < MAX_LOG_BYTES {
+        } else if !is_savepoint && *bytes < MAX_LOG_BYTES {
             *bytes += length;
             statements.push(resource);
         }

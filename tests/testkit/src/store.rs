@@ -23,6 +23,7 @@ pub mod pauses;
 pub mod purge;
 pub mod sample;
 pub mod sql;
+pub mod sql_drivers;
 pub mod state;
 mod suite;
 pub mod workflows;

@@ -2,7 +2,7 @@
 
 use std::{fs, process::Command, time::Duration};
 
-use sprag_core::sql::{Statement, Value};
+use sprag_core::sql::{Mode, Statement, Value};
 use sprag_postgres::{Options, PostgresStore};
 use sprag_store::{Outbox as _, Records as _};
 use sprag_testkit::databases::{Client, Database, fresh_database, until_blocking};
@@ -63,8 +63,15 @@ impl Fixture {
             let store = PostgresStore::open(options).await.expect("the store opens");
             let sql = store.sql().expect("the store has SQL");
             let (text, time) = (format!("SELECT count(*) FROM {table}"), PATIENCE);
-            let statement =
-                Statement { text, parameters: vec![], typed: false, max_rows: 1, max_bytes: 99, time, run_time: time };
+            let statement = Statement {
+                text,
+                parameters: vec![],
+                mode: Mode::Untyped,
+                max_rows: 1,
+                max_bytes: 99,
+                time,
+                run_time: time,
+            };
             let id = sql.begin(&"q".into()).await.expect("a transaction begins");
             let rows = sql.statement(id, statement).await;
             sql.roll_back(id);

@@ -31,6 +31,7 @@ const CYCLES: &[(&str, Exception, &str)] = &[
             "sql::typed::rows",
             "sql::typed::scope",
             "sql::typed::translator",
+            "sql::typed::violation",
             "sql::typed::write",
         ]),
         "expressions contain queries, queries contain expressions, and a name can be a view, which is a statement",

@@ -65,6 +65,10 @@ pub(crate) async fn of_event(
                 mask.add_cell(column, &cell.value.to_string());
             }
         }
+        // A driver's exception can repeat the key in the run's error.
+        for (columns, values) in recording.sql.iter().filter_map(SqlCall::violating_key) {
+            columns.iter().for_each(|column| mask.add_cell(column, values));
+        }
     }
     remove_internal_reads(&mut recording);
     recorded.run = Some(describe(recording, &mask));

@@ -216,7 +216,12 @@ mod tests {
         let effects = |number: u8| {
             let mut effects = Effects { state: writes("key", "1").state, ..publishes("{}") };
             let parameters = [7, number].map(|number| (&Value::Integer(number.into())).into()).to_vec();
-            effects.sql.push(SqlStatement { text: "CALL add($1, $2)".into(), parameters, typed: false });
+            effects.sql.push(SqlStatement {
+                text: "CALL add($1, $2)".into(),
+                parameters,
+                typed: false,
+                parameter_types: None,
+            });
             effects.state[0].ttl_ms = Some(number.into());
             effects.published[0].scheduled_for = Some(Timestamp(number.into()));
             effects

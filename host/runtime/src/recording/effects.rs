@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use sprag_core::{
     message::Body,
     run::{End, Outgoing, StateWrite},
+    sql::Mode,
     time::Timestamp,
 };
 
@@ -174,19 +175,44 @@ pub struct SqlStatement {
     /// A typed statement has other results than the same text without types, so neither replays as the other.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub typed: bool,
+    /// Set for a statement in text mode.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parameter_types: Option<Vec<u32>>,
 }
 
 impl From<&sprag_core::sql::Statement> for SqlStatement {
     fn from(statement: &sprag_core::sql::Statement) -> Self {
-        Self {
-            text: statement.text.clone(),
-            parameters: statement.parameters.iter().map(Scalar::from).collect(),
-            typed: statement.typed,
-        }
+        let parameter_types = match &statement.mode {
+            Mode::Text { parameter_types } => Some(parameter_types.clone()),
+            Mode::Untyped | Mode::Typed => None,
+        };
+        let typed = statement.mode == Mode::Typed;
+        let recorded = Self { text: statement.text.clone(), parameters: Vec::new(), typed, parameter_types };
+        Self { parameters: recorded.scalars(&statement.parameters), ..recorded }
     }
 }
 
 impl SqlStatement {
+    /// The recorded form of this statement's parameters, or of a row of its result.
+    pub(super) fn scalars(&self, values: &[sprag_core::sql::Value]) -> Vec<Scalar> {
+        match self.parameter_types {
+            Some(_) => values.iter().map(Scalar::from_sql_text).collect(),
+            None => values.iter().map(Scalar::from).collect(),
+        }
+    }
+
+    /// The column behind an ORM's label, as in `users.password AS users_password`.
+    pub(super) fn labelled_column(&self, label: &str) -> Option<&str> {
+        self.parameter_types.as_ref()?;
+        let is_boundary = |it: char| !it.is_alphanumeric() && it != '_';
+        let mut aliases = self.text.match_indices(" AS ").chain(self.text.match_indices(" as "));
+        let (at, _) = aliases.find(|(at, keyword)| {
+            let rest = self.text[at + keyword.len()..].trim_start_matches('"').strip_prefix(label);
+            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(is_boundary))
+        })?;
+        self.text[..at].trim_end_matches('"').rsplit(is_boundary).next()
+    }
+
     pub(super) fn visit(&mut self, visit: &mut Visitor<'_>) {
         visit_text(&mut self.text, visit);
         self.parameters.iter_mut().for_each(|parameter| parameter.visit(visit));

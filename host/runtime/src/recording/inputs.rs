@@ -1,7 +1,7 @@
 //! The results that a run received from its store, its database and the network.
 
 use serde::{Deserialize, Serialize};
-use sprag_core::sql::{Rows, StatementError};
+use sprag_core::sql::{ColumnType, Rows, StatementError};
 
 use super::{
     effects::{HttpRequest, SqlStatement},
@@ -38,9 +38,22 @@ pub struct SqlCall {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum SqlResult {
-    Rows { columns: Vec<String>, rows: Vec<Vec<Scalar>>, affected: u64 },
+    Rows {
+        columns: Vec<String>,
+        /// The OID and the modifier of each column, in text mode.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        column_types: Vec<(u32, i32)>,
+        rows: Vec<Vec<Scalar>>,
+        affected: u64,
+    },
     Refused(String),
-    Failed { code: String, constraint: Option<String>, text: String },
+    Failed {
+        code: String,
+        constraint: Option<String>,
+        text: String,
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        fields: Vec<(String, String)>,
+    },
     TooLarge(String),
     TimedOut(String),
     Aborted(String),
@@ -57,12 +70,15 @@ pub struct RecordedRows<'a> {
 impl SqlCall {
     pub(super) fn new(statement: SqlStatement, result: Result<Rows, StatementError>) -> Self {
         let result = match result {
-            Ok(Rows { columns, rows, affected }) => {
-                let rows = rows.iter().map(|row| row.iter().map(Scalar::from).collect()).collect();
-                SqlResult::Rows { columns, rows, affected }
+            Ok(Rows { columns, column_types, rows, affected }) => {
+                let rows = rows.iter().map(|row| statement.scalars(row)).collect();
+                let column_types = column_types.iter().map(|ty| (ty.oid, ty.modifier)).collect();
+                SqlResult::Rows { columns, column_types, rows, affected }
             }
             Err(StatementError::Refused(text)) => SqlResult::Refused(text),
-            Err(StatementError::Failed { code, constraint, text }) => SqlResult::Failed { code, constraint, text },
+            Err(StatementError::Failed { code, constraint, text, fields }) => {
+                SqlResult::Failed { code, constraint, text, fields }
+            }
             Err(StatementError::TooMuch(text)) => SqlResult::TooLarge(text),
             Err(StatementError::Over(text)) => SqlResult::TimedOut(text),
             Err(StatementError::Aborted(text)) => SqlResult::Aborted(text),
@@ -72,17 +88,43 @@ impl SqlCall {
         Self { statement, result }
     }
 
-    /// Each value of the result, with the name of its column.
-    pub(super) fn cells(&self) -> Vec<(&String, &Scalar)> {
+    /// The values in the result's columns that have a wanted name, or are a label for a column with one.
+    pub(super) fn cells(&self, is_wanted: fn(&str) -> bool) -> Vec<&Scalar> {
         let SqlResult::Rows { columns, rows, .. } = &self.result else { return Vec::new() };
-        let cells = rows.iter().flat_map(|row| columns.iter().zip(row));
-        cells.flat_map(|(name, cell)| cell.elements.iter().chain([cell]).map(move |value| (name, value))).collect()
+        let mut cells = Vec::new();
+        for (index, name) in columns.iter().enumerate() {
+            if is_wanted(name) || self.statement.labelled_column(name).is_some_and(is_wanted) {
+                let column = rows.iter().filter_map(|row| row.get(index));
+                cells.extend(column.flat_map(|cell| cell.elements.iter().chain([cell])));
+            }
+        }
+        cells
+    }
+
+    /// The detail of a constraint violation.
+    fn violation(&self) -> Option<&str> {
+        let SqlResult::Failed { code, fields, .. } = &self.result else { return None };
+        fields.iter().find(|(name, _)| name == "detail" && code.starts_with("23")).map(|(_, detail)| detail.as_str())
+    }
+
+    /// The column names and the values in a detail such as `Key (a, b)=(1, 2) already exists.`
+    pub fn violating_key(&self) -> Option<(Vec<&str>, &str)> {
+        let (names, rest) = self.violation()?.split_once('(')?.1.split_once(")=(")?;
+        let names = names.split(|it: char| !it.is_alphanumeric() && it != '_').filter(|name| !name.is_empty());
+        Some((names.collect(), rest.rsplit_once(')')?.0))
+    }
+
+    /// The parenthesised values in a detail such as `Failing row contains (1, null).`
+    pub(super) fn violating_row(&self) -> Option<&str> {
+        let SqlResult::Failed { code, .. } = &self.result else { return None };
+        let detail = self.violation().filter(|_| code == "23502" || code == "23514")?;
+        detail.get(detail.find('(')?..=detail.rfind(')')?)
     }
 
     /// The result, or the error's text.
     pub fn outcome(&self) -> Result<RecordedRows<'_>, String> {
         match &self.result {
-            SqlResult::Rows { columns, rows, affected } => Ok(RecordedRows { columns, rows, affected: *affected }),
+            SqlResult::Rows { columns, rows, affected, .. } => Ok(RecordedRows { columns, rows, affected: *affected }),
             SqlResult::Failed { code, text, .. } => Err(format!("{code}: {text}")),
             SqlResult::Conflict => Err(StatementError::Conflict.to_string()),
             SqlResult::Refused(text)
@@ -100,12 +142,16 @@ impl SqlCall {
     /// `None` if redaction has made a value unreadable.
     pub fn into_result(self) -> Option<Result<Rows, StatementError>> {
         Some(match self.result {
-            SqlResult::Rows { columns, rows, affected } => {
+            SqlResult::Rows { columns, column_types, rows, affected } => {
                 let rows = rows.iter().map(|row| row.iter().map(Scalar::to_sql).collect()).collect::<Option<_>>()?;
-                Ok(Rows { columns, rows, affected })
+                let column_types =
+                    column_types.into_iter().map(|(oid, modifier)| ColumnType { oid, modifier }).collect();
+                Ok(Rows { columns, column_types, rows, affected })
             }
             SqlResult::Refused(text) => Err(StatementError::Refused(text)),
-            SqlResult::Failed { code, constraint, text } => Err(StatementError::Failed { code, constraint, text }),
+            SqlResult::Failed { code, constraint, text, fields } => {
+                Err(StatementError::Failed { code, constraint, text, fields })
+            }
             SqlResult::TooLarge(text) => Err(StatementError::TooMuch(text)),
             SqlResult::TimedOut(text) => Err(StatementError::Over(text)),
             SqlResult::Aborted(text) => Err(StatementError::Aborted(text)),
@@ -121,8 +167,11 @@ impl SqlCall {
                 columns.iter_mut().for_each(|name| visit_text(name, visit));
                 rows.iter_mut().flatten().for_each(|cell| cell.visit(visit));
             }
+            SqlResult::Failed { text, fields, .. } => {
+                visit_text(text, visit);
+                fields.iter_mut().for_each(|(_, value)| visit_text(value, visit));
+            }
             SqlResult::Refused(text)
-            | SqlResult::Failed { text, .. }
             | SqlResult::TooLarge(text)
             | SqlResult::TimedOut(text)
             | SqlResult::Aborted(text)

@@ -92,6 +92,9 @@ impl Recorder {
             Ok(Rows { columns, rows, .. }) => {
                 columns.iter().map(String::len).chain(rows.iter().flatten().map(Value::bytes)).sum()
             }
+            Err(StatementError::Failed { text, fields, .. }) => {
+                text.len() + fields.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>()
+            }
             Err(error) => error.to_string().len(),
         };
         if self.budget.charge(bytes) {

@@ -91,6 +91,16 @@ impl Scalar {
         Self { kind, value: value.to_string().into(), elements: Vec::new() }
     }
 
+    /// A value in PostgreSQL's text format. A `bytea` is decoded, so that redaction and masking see its content.
+    pub(super) fn from_sql_text(value: &sql::Value) -> Self {
+        if let sql::Value::Text(text) = value
+            && let Some(bytes) = decode_bytea(text)
+        {
+            return Self::from(&sql::Value::Bytes(bytes));
+        }
+        Self::from(value)
+    }
+
     /// Visits each element of an array separately, so that redaction sees it without quoting.
     pub(super) fn visit(&mut self, visit: &mut Visitor<'_>) {
         visit(&mut self.value);
@@ -116,6 +126,17 @@ impl Scalar {
             ScalarType::Array => Value::Array(self.elements.iter().map(Self::to_sql).collect::<Option<_>>()?),
         })
     }
+}
+
+/// Accepts only the spelling that encoding the bytes gives back, so it is lossless for a text that resembles a `bytea`.
+fn decode_bytea(text: &str) -> Option<Bytes> {
+    let digit = |byte: u8| match byte {
+        b'0'..=b'9' => Some(byte - b'0'),
+        b'a'..=b'f' => Some(byte - b'a' + 10),
+        _ => None,
+    };
+    let pairs = text.strip_prefix(r"\x")?.as_bytes().chunks(2);
+    pairs.map(|pair| Some(digit(pair[0])? * 16 + digit(*pair.get(1)?)?)).collect()
 }
 
 impl From<&sql::Value> for Scalar {

@@ -132,11 +132,11 @@ impl RunSql for FakeDatabase {
         let mut statements = self.statements.lock();
         statements.push(statement.text.clone());
         if !statement.text.starts_with("SELECT") {
-            return Err(StatementError::Failed { code: "42601".into(), constraint: None, text: "syntax".into() });
+            return Err(StatementError::failed("42601", "syntax"));
         }
         if statement.text == "SELECT password" {
             let rows = vec![vec![Value::Text("column-4711".into())]];
-            return Ok(Rows { columns: vec!["password".into()], rows, affected: 0 });
+            return Ok(Rows { columns: vec!["password".into()], rows, ..Rows::default() });
         }
         let count = Value::Integer(statements.len() as i64);
         let row = vec![count, Value::Float(f64::NAN), Value::Bytes(Bytes::from_static(&[255]))];
@@ -171,6 +171,17 @@ async fn sql_results_replay_in_order_and_new_statements_are_reported() {
     assert_eq!((fixed.verdict, fixed.conclusive), (Verdict::Fixed, false));
     assert_eq!(differences(&fixed)[1..], ["sql SELECT n + ()", "sql INSERT + ()"]);
     assert_eq!(fixed.unrecorded, ["SQL INSERT (assumed to affect one row and return none)"]);
+}
+
+#[tokio::test]
+async fn savepoints_need_no_recording_and_rolled_back_statements_are_no_effects() {
+    let handler = sql_handler();
+    let input = RunInput { sql: Some(Arc::new(FakeDatabase::default())), ..input("SELECT n") };
+    let recording = record(&handler, input).await;
+    assert_reproduced(&replay(&handler, &recording, "SAVEPOINT a\nSELECT n\nRELEASE a").await);
+    let undone = replay(&handler, &recording, "SAVEPOINT a\nSELECT n\nROLLBACK TO a").await;
+    assert_eq!(differences(&undone), ["sql SELECT n - ()"]);
+    assert_eq!(replay(&handler, &recording, "SELECT n\nRELEASE a").await.verdict, Verdict::Broken);
 }
 
 #[tokio::test]

@@ -126,6 +126,10 @@ impl SqlFailure {
     pub(crate) fn into_stop(self) -> Stop {
         match self.code {
             ErrorCode::DiskFull => Stop::Full(format!("the disk is full: {}", self.text)),
+            // Only handlers' tables have foreign keys. A deferred one is checked at the commit.
+            ErrorCode::ConstraintViolation if self.text.starts_with("FOREIGN KEY") => {
+                sprag_store::Error::Refused(format!("the database refused the commit: {}", self.text)).into()
+            }
             _ => Stop::Unavailable(self.text),
         }
     }

@@ -45,6 +45,7 @@ mod threaded {
     use super::fresh;
 
     sprag_testkit::sql_conformance!(fresh, flavor = "multi_thread");
+    sprag_testkit::sql_driver_conformance!(fresh, flavor = "multi_thread");
 }
 
 /// P37: what SQLite has beside tables.
@@ -131,4 +132,31 @@ async fn a_commit_is_on_the_disk() {
     let id = engine.begin(&sample::endpoint()).await.unwrap();
     let rows = statement(&engine, id, "SELECT text FROM note", LONG).await.unwrap();
     assert_eq!(rows.rows, [vec![Value::Text("kept".to_owned())]]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_violated_deferred_foreign_key_fails_the_run_and_is_no_outage() {
+    let (engine, _dir) = fresh().await;
+    let id = engine.begin(&sample::endpoint()).await.unwrap();
+    let create = "CREATE TABLE card (owner text REFERENCES account DEFERRABLE INITIALLY DEFERRED)";
+    for text in [create, "INSERT INTO card VALUES ('nobody')"] {
+        statement(&engine, id, text, LONG).await.unwrap();
+    }
+    let result = commit(&engine, id, "m").await;
+    assert!(matches!(&result, Err(Error::Refused(text)) if text.contains("FOREIGN KEY")), "{result:?}");
+    assert_eq!(engine.write(&sample::endpoint(), sample::record(&["m"])).await.unwrap(), Written::Done);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_savepoint_statement_neither_ends_a_suspension_nor_hides_an_outdated_read() {
+    let (engine, _dir) = fresh().await;
+    let id = engine.begin(&sample::endpoint()).await.unwrap();
+    statement(&engine, id, "SAVEPOINT a", LONG).await.unwrap();
+    statement(&engine, id, "SELECT * FROM account", LONG).await.unwrap();
+    engine.suspend(id);
+    let other = engine.begin(&sample::endpoint()).await.unwrap();
+    statement(&engine, other, "DELETE FROM account", LONG).await.unwrap();
+    commit(&engine, other, "other").await.unwrap();
+    statement(&engine, id, "ROLLBACK TO a", LONG).await.unwrap();
+    assert_eq!(statement(&engine, id, "DELETE FROM note", LONG).await, Err(StatementError::Conflict));
 }

@@ -9,7 +9,7 @@ use sprag_core::{
     machine,
     outcome::Failure,
     run::{StateRead, StateWrite, UnitOfWork, Version},
-    sql::Statement,
+    sql::{Mode, Statement},
 };
 use sprag_runtime::RunSql as _;
 use sprag_store::Error;
@@ -74,7 +74,7 @@ async fn probe(endpoint: &Endpoint) -> bool {
         let statement = Statement {
             text: "SELECT 1".to_owned(),
             parameters: vec![],
-            typed: false,
+            mode: Mode::Untyped,
             max_rows: 1,
             max_bytes: 1 << 10,
             time: PROBE_TIME,

@@ -8,7 +8,7 @@ use sprag_core::{
     effect::HistoryKind,
     outcome::Outcome,
     run::{End, StateWrite, UnitOfWork},
-    sql::{Statement, Value},
+    sql::{self, Statement, Value},
 };
 use sprag_runtime::RunInput;
 use sprag_transport::Part;
@@ -78,10 +78,14 @@ pub(crate) async fn make_table(world: &World) {
 }
 
 pub(crate) async fn count_up(input: &RunInput) {
+    execute(input, "INSERT INTO done VALUES ($1)", vec![Value::Text(input.event_id.to_string())]).await;
+}
+
+async fn execute(input: &RunInput, text: &str, parameters: Vec<Value>) {
     let statement = Statement {
-        text: "INSERT INTO done VALUES ($1)".to_owned(),
-        parameters: vec![Value::Text(input.event_id.to_string())],
-        typed: false,
+        text: text.to_owned(),
+        parameters,
+        mode: sql::Mode::Untyped,
         max_rows: 1,
         max_bytes: 100,
         time: HANG_GUARD,
@@ -98,6 +102,12 @@ async fn cut(mode: Mode, bench: Bench, failing: bool, effects: usize) -> Seen {
         let held = held.clone();
         async move {
             held.pass().await;
+            // No crash may bring this row back, or lose the next one, whose savepoint is still open at the commit.
+            if bench == Bench::Postgres {
+                execute(&input, "SAVEPOINT run", vec![]).await;
+                count_up(&input).await;
+                execute(&input, "ROLLBACK TO run", vec![]).await;
+            }
             if mode == Mode::Transaction {
                 count_up(&input).await;
             }

@@ -7,7 +7,7 @@ use sprag_core::{
     action::ActionKind,
     outcome::{Outcome, kind},
     run::{End, UnitOfWork},
-    sql::{Rows, Statement, StatementError, Value},
+    sql::{Mode, Rows, Statement, StatementError, Value},
 };
 use sprag_runtime::{RunInput, execution_gate::ExecutionGate, waiting};
 
@@ -42,7 +42,7 @@ async fn statement(input: &RunInput, text: &str, time: Duration) -> Result<Rows,
     let statement = Statement {
         text,
         parameters: vec![],
-        typed: false,
+        mode: Mode::Untyped,
         max_rows: 10,
         max_bytes: 1_000,
         time,
@@ -65,7 +65,7 @@ async fn counted(world: &World) -> i64 {
     let statement = Statement {
         text: "SELECT count(*) FROM counter_of_test".to_owned(),
         parameters: vec![],
-        typed: false,
+        mode: Mode::Untyped,
         max_rows: 1,
         max_bytes: 1_000,
         time: HANG_GUARD,
@@ -87,7 +87,11 @@ async fn counted(world: &World) -> i64 {
 async fn only_the_run_that_is_done_takes_effect(bench: Bench) {
     let world = World::start_with(bench, Setup::default(), move |input, number| async move {
         assert_eq!(input.sql.as_ref().map(|sql| sql.database()), bench.sql());
-        count_up(&input).await;
+        for end in ["RELEASE run", "ROLLBACK TO run"] {
+            statement(&input, "SAVEPOINT run", HANG_GUARD).await.expect("it runs");
+            count_up(&input).await;
+            statement(&input, end, HANG_GUARD).await.expect("it runs");
+        }
         let end = match (input.event_id.as_str(), number) {
             ("E1", 1) => End::transient("not now"),
             ("E1", 2) => fails("no"),

@@ -8,7 +8,7 @@ use sprag_core::{
     action::ActionKind,
     outcome::{Failure, Outcome, kind},
     run::{End, StateWrite, UnitOfWork},
-    sql::{Statement, StatementError},
+    sql::{Mode, Statement, StatementError},
 };
 use sprag_testkit::faulty_store::Call;
 use sprag_transport::{Part, Settlement};
@@ -145,7 +145,7 @@ async fn any_error_code_at_any_step_fails_only_its_event() {
         };
         let (time, run_time) = (HANG_GUARD, HANG_GUARD);
         let statement =
-            Statement { text, parameters: vec![], typed: false, max_rows: 1, max_bytes: 100, time, run_time };
+            Statement { text, parameters: vec![], mode: Mode::Untyped, max_rows: 1, max_bytes: 100, time, run_time };
         match input.sql.unwrap().statement(statement).await {
             Err(StatementError::Failed { text, .. }) => (End::failed("caught", text), unit),
             // The commit reports any other error.

@@ -10,7 +10,7 @@ use sprag_core::{
     outcome::{Failure, Outcome},
     run::{Outgoing, StateRead, StateWrite, UnitOfWork, Version},
     session_state::SessionState,
-    sql::{self, Statement},
+    sql::{self, Mode, Statement},
     time::Timestamp,
 };
 
@@ -34,7 +34,7 @@ pub fn statement(text: &str, parameters: Vec<sql::Value>) -> Statement {
     Statement {
         text: text.to_owned(),
         parameters,
-        typed: false,
+        mode: Mode::Untyped,
         max_rows: 1_000,
         max_bytes: 1 << 20,
         time,

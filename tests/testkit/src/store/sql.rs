@@ -17,18 +17,23 @@ use super::{
 use crate::wait::guarded;
 use sprag_store::{Error, Written};
 
-async fn begin(store: &Subject) -> TransactionId {
+pub(super) async fn begin(store: &Subject) -> TransactionId {
     store.sql().expect("a store with SQL").begin(&sample::endpoint()).await.expect("a transaction begins")
 }
 
-async fn run(store: &Subject, id: TransactionId, text: &str, parameters: Vec<Value>) -> Result<Rows, StatementError> {
+pub(super) async fn run(
+    store: &Subject,
+    id: TransactionId,
+    text: &str,
+    parameters: Vec<Value>,
+) -> Result<Rows, StatementError> {
     store.sql().expect("a store with SQL").statement(id, statement(text, parameters)).await
 }
 
 const TAKE: &str = "UPDATE account SET balance = balance - $1 WHERE name = 'ada'";
 const GIVE: &str = "UPDATE account SET balance = balance + $1 WHERE name = 'bob'";
 
-async fn transfer(store: &Subject, id: TransactionId, amount: i64) {
+pub(super) async fn transfer(store: &Subject, id: TransactionId, amount: i64) {
     for text in [TAKE, GIVE] {
         assert_eq!(run(store, id, text, vec![Value::Integer(amount)]).await.expect("it is carried out").affected, 1);
     }
@@ -39,12 +44,12 @@ fn with_run(id: TransactionId, write: StoreWrite) -> StoreWrite {
     StoreWrite { unit, ..write }
 }
 
-async fn commit(store: &Subject, id: TransactionId, message: &str) -> Result<Written, Error> {
+pub(super) async fn commit(store: &Subject, id: TransactionId, message: &str) -> Result<Written, Error> {
     store.write(&sample::endpoint(), with_run(id, sample::record(&[message]))).await
 }
 
 /// What both have, as a new transaction sees it.
-async fn balances(store: &Subject) -> [i64; 2] {
+pub(super) async fn balances(store: &Subject) -> [i64; 2] {
     let id = begin(store).await;
     let rows = run(store, id, "SELECT balance FROM account ORDER BY name", vec![]).await.expect("a query");
     store.sql().expect("a store with SQL").roll_back(id);
@@ -216,7 +221,7 @@ pub async fn parameters_are_counted(store: &Subject) {
 pub async fn the_transaction_is_not_the_handlers_to_end(store: &Subject) {
     let id = begin(store).await;
     transfer(store, id, 10).await;
-    for text in ["COMMIT", "rollback", "BEGIN", "SAVEPOINT s", "/* x */ END", "RELEASE run", "ROLLBACK TO run"] {
+    for text in ["COMMIT", "rollback", "BEGIN", "/* x */ END"] {
         let refused = run(store, id, text, vec![]).await;
         assert!(matches!(refused, Err(StatementError::Refused(_))), "{text}: {refused:?}");
     }

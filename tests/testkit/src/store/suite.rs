@@ -178,6 +178,24 @@ macro_rules! sql_conformance {
     };
 }
 
+/// Like [`sql_conformance!`](crate::sql_conformance), for a store that can carry a PostgreSQL driver.
+#[macro_export]
+macro_rules! sql_driver_conformance {
+    ($make:path $(, $option:ident = $value:expr)*) => {
+        mod sql_drivers {
+            use super::*;
+
+            $crate::store_conformance!(@rules $make, ($($option = $value),*),
+                sql_drivers::a_rollback_undoes_only_the_writes_since_its_savepoint
+                sql_drivers::no_name_reaches_a_savepoint_of_the_host
+                sql_drivers::savepoints_survive_a_suspension
+                sql_drivers::queries_have_savepoints_and_text
+                sql_drivers::text_results_have_every_column_and_errors_have_fields
+            );
+        }
+    };
+}
+
 /// Like [`store_conformance!`](crate::store_conformance), for an [`Inbox`](sprag_store::inbox::Inbox).
 #[macro_export]
 macro_rules! inbox_conformance {

@@ -92,9 +92,9 @@ pub(crate) fn why_not(action: &AuthAction<'_>) -> Option<String> {
         A::Function { function_name } => function_name
             .eq_ignore_ascii_case("load_extension")
             .then(|| "load_extension is not allowed in handlers".to_owned()),
-        A::Transaction { .. } | A::Savepoint { .. } => {
-            Some("the host runs a handler's statements in one transaction; do not use BEGIN, COMMIT, ROLLBACK or SAVEPOINT".to_owned())
-        }
+        A::Transaction { .. } => Some("the host ends the transaction; do not use BEGIN, COMMIT or ROLLBACK".to_owned()),
+        // The host executes a handler's savepoint statements itself, under other names.
+        A::Savepoint { .. } => Some("a savepoint needs its own statement in a handler, and a valid name".to_owned()),
         A::Pragma { pragma_name, .. } => Some(format!("PRAGMA {pragma_name} is not allowed in handlers")),
         A::Attach { .. } | A::Detach { .. } => Some("other files are not allowed in handlers".to_owned()),
         _ => Some("the statement is not allowed in handlers, which can select, insert, update, delete, and create tables, indexes and views".to_owned()),

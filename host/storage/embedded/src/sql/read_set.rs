@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use sprag_core::sql::{Rows, Statement, StatementError, Value};
+use sprag_core::sql::{Mode, Rows, Statement, StatementError, Value};
 
 /// A transaction whose statements and parameters are larger is not suspended.
 const MAX_BYTES: usize = 1 << 20;
@@ -61,8 +61,8 @@ fn locks_rows_or_is_volatile(statement: &Statement) -> bool {
         match word {
             "update" | "share" | "no" | "key" => follows_for,
             "random" | "randomblob" | "gen_random_uuid" => true,
-            "now" | "current_timestamp" | "current_time" | "unixepoch" => !statement.typed,
-            _ => false,
+            "now" | "current_timestamp" | "current_time" | "unixepoch" => statement.mode == Mode::Untyped,
+            _ => word.contains("advisory_xact_lock"),
         }
     })
 }

@@ -38,7 +38,7 @@ pub(super) fn collect(
         }
         rows.push(values);
     }
-    Ok(Rows { affected: rows.len() as u64, columns, rows })
+    Ok(Rows { affected: rows.len() as u64, columns, column_types: Vec::new(), rows })
 }
 
 /// Classifies a statement's error by SQLite's extended result code.
@@ -49,13 +49,7 @@ pub(super) fn failed(error: Error) -> StatementError {
         Error::MultipleStatement => {
             return StatementError::Refused("one statement at a time".to_owned());
         }
-        _ => {
-            return StatementError::Failed {
-                code: "SQLITE_MISUSE".to_owned(),
-                constraint: None,
-                text: error.to_string(),
-            };
-        }
+        _ => return StatementError::failed("SQLITE_MISUSE", error.to_string()),
     };
     let text = text.unwrap_or_else(|| error.to_string());
     match code.code {
@@ -67,14 +61,12 @@ pub(super) fn failed(error: Error) -> StatementError {
         | ErrorCode::CannotOpen
         | ErrorCode::OutOfMemory => StatementError::Unavailable(text),
         ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked => StatementError::Conflict,
-        ErrorCode::OperationInterrupted => StatementError::Failed {
-            code: "SQLITE_INTERRUPT".to_owned(),
-            constraint: None,
-            text: "the statement timed out (limits.sql_time)".to_owned(),
-        },
+        ErrorCode::OperationInterrupted => {
+            StatementError::failed("SQLITE_INTERRUPT", "the statement timed out (limits.sql_time)")
+        }
         _ => {
             let constraint = text.split_once("constraint failed: ").map(|(_, name)| name.to_owned());
-            StatementError::Failed { code: name(code.extended_code), constraint, text }
+            StatementError::Failed { code: name(code.extended_code), constraint, text, fields: Vec::new() }
         }
     }
 }

@@ -8,6 +8,7 @@ use rusqlite::Connection;
 use sprag_core::{
     ids::EndpointName,
     sql::{Rows, Statement, StatementError},
+    sql_savepoints::{Command, Savepoints},
     time::Timestamp,
 };
 use sprag_macros::async_trait;
@@ -26,6 +27,8 @@ struct ReadTransaction {
     /// `None`: nothing has been written for the endpoint.
     endpoint: Option<i64>,
     now: Timestamp,
+    /// Only their names matter, because there are no writes to undo.
+    savepoints: Savepoints,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -48,7 +51,14 @@ impl ReadTransaction {
         // This first read fixes the snapshot.
         let endpoint = tracking::endpoint_id(&connection, name)?;
         let (shared, now) = (Arc::clone(shared), sprag_clock::now());
-        Ok(Self { shared, connection: Some(connection), endpoint, now, _permit: permit })
+        Ok(Self {
+            shared,
+            connection: Some(connection),
+            endpoint,
+            now,
+            savepoints: Savepoints::default(),
+            _permit: permit,
+        })
     }
 
     fn read_state<T: Default>(
@@ -60,6 +70,9 @@ impl ReadTransaction {
     }
 
     fn execute(&mut self, statement: &Statement) -> Result<Option<Rows>, StatementError> {
+        if let Some(command) = Command::of(statement) {
+            return self.savepoints.apply(command).map(|_| Some(Rows::default()));
+        }
         let connection = self.connection.as_mut().expect("the transaction has not been dropped");
         // The guard stays on the pooled connection, where it is inactive outside `during`.
         let guard = Guard::default();

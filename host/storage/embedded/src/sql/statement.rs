@@ -7,7 +7,7 @@ use rusqlite::{
     Connection, Error,
     types::{ToSqlOutput, ValueRef},
 };
-use sprag_core::sql::{Rows, Statement, StatementError, Value};
+use sprag_core::sql::{Mode, Rows, Statement, StatementError, Value};
 
 use super::{
     results::{collect, failed},
@@ -19,7 +19,7 @@ type Answer = Result<Rows, StatementError>;
 
 /// Carries out a statement that only reads. None: it writes, and was not carried out.
 pub(super) fn read(connection: &Connection, statement: &Statement, now: Duration) -> Option<Answer> {
-    if statement.typed {
+    if statement.mode != Mode::Untyped {
         return typed::read(connection, statement, now);
     }
     match connection.prepare(&statement.text) {
@@ -37,7 +37,7 @@ pub(super) fn write(tx: &Tx<'_>, statement: &Statement) -> Answer {
         let text = format!("the store is full ([host] max_size, {max} bytes)");
         return Err(StatementError::Unavailable(text));
     }
-    if statement.typed {
+    if statement.mode != Mode::Untyped {
         return typed::write(tx.connection, statement);
     }
     let before = tx.connection.total_changes();
@@ -56,7 +56,7 @@ fn run(mut prepared: rusqlite::Statement<'_>, statement: &Statement) -> Answer {
 
 /// `$1` and `?1` are the first parameter, `?` the next one.
 fn bind(prepared: &mut rusqlite::Statement<'_>, parameters: &[Value]) -> Result<(), StatementError> {
-    let wrong = |text: String| StatementError::Failed { code: "SQLITE_RANGE".to_owned(), constraint: None, text };
+    let wrong = |text: String| StatementError::failed("SQLITE_RANGE", text);
     let mut most = 0;
     for place in 1..=prepared.parameter_count() {
         let number = match prepared.parameter_name(place) {

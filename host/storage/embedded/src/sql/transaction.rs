@@ -25,7 +25,8 @@ use rusqlite::Connection;
 use sprag_clock::{Instant, queued, real};
 use sprag_core::{
     ids::EndpointName,
-    sql::{Rows, Statement, StatementError, TransactionId},
+    sql::{Mode, Rows, Statement, StatementError, TransactionId},
+    sql_savepoints::{Command, Operation, Savepoints},
 };
 use sprag_engine::Committed;
 use sprag_store::Suspension;
@@ -59,6 +60,8 @@ struct Transaction {
     endpoint: EndpointName,
     stage: Stage,
     reads: ReadSet,
+    /// SQLite gets them only once the transaction writes.
+    savepoints: Savepoints,
     /// `None` while it is suspended.
     room: Option<OwnedSemaphorePermit>,
 }
@@ -84,8 +87,22 @@ struct Writing {
     pin: LatePin,
 }
 
+impl Writing {
+    fn send_savepoints(&self, operations: impl IntoIterator<Item = Operation>) {
+        for operation in operations {
+            // If the turn is over, the next statement or the commit says why.
+            let _ = self.orders.send(Order::Savepoint(operation));
+        }
+    }
+}
+
 enum Order {
-    Statement { statement: Statement, reply: oneshot::Sender<Result<Rows, StatementError>> },
+    Statement {
+        statement: Statement,
+        reply: oneshot::Sender<Result<Rows, StatementError>>,
+    },
+    /// Needs no reply: its failure ends the turn, so the run cannot commit.
+    Savepoint(Operation),
     Finish(Finish),
 }
 
@@ -99,7 +116,13 @@ impl Transactions {
 
     pub(super) async fn begin(&self, endpoint: &EndpointName) -> Result<TransactionId, StatementError> {
         let stage = Stage::Reading(None);
-        let mut transaction = Transaction { endpoint: endpoint.clone(), stage, reads: ReadSet::default(), room: None };
+        let mut transaction = Transaction {
+            endpoint: endpoint.clone(),
+            stage,
+            reads: ReadSet::default(),
+            savepoints: Savepoints::default(),
+            room: None,
+        };
         self.wait_for_room(&mut transaction).await;
         let id = TransactionId(self.next.fetch_add(1, Relaxed));
         self.open.lock().insert(id, Arc::new(transaction.into()));
@@ -174,6 +197,12 @@ impl Transactions {
             return Err(StatementError::Over("the transaction has ended".to_owned()));
         };
         let mut transaction = transaction.lock_owned().await;
+        // An ORM's commit after a request reads nothing, so it must not turn outdated reads into a conflict.
+        if matches!(transaction.stage, Stage::Suspended(_))
+            && let Some(command) = Command::of(&statement)
+        {
+            return transaction.savepoints.apply(command).map(|_| Rows::default());
+        }
         self.wait_for_room(&mut transaction).await;
         // A task, so that cancelling the caller cannot leave the transaction between two stages.
         let task = tokio::spawn(async move {
@@ -195,8 +224,16 @@ impl Transactions {
                     self.resume(transaction).await;
                     continue;
                 }
-                Stage::Reading(reader) => reader.take(),
+                Stage::Reading(reader) => match Command::of(&statement) {
+                    Some(command) => return transaction.savepoints.apply(command).map(|_| Rows::default()),
+                    None => reader.take(),
+                },
                 Stage::Writing(writing) => {
+                    if let Some(command) = Command::of(&statement) {
+                        writing.send_savepoints(transaction.savepoints.apply(command)?);
+                        return Ok(Rows::default());
+                    }
+                    writing.send_savepoints(transaction.savepoints.establish());
                     let (time, (reply, result)) = (statement.time, oneshot::channel());
                     // If the turn is over, this drops `reply`.
                     let _ = writing.orders.send(Order::Statement { statement, reply });
@@ -334,6 +371,9 @@ impl Turn {
                 Poll::Ready(Some(Order::Statement { statement, reply })) => {
                     self.execute(tx, &statement, reply, deadline - Instant::now())?;
                 }
+                Poll::Ready(Some(Order::Savepoint(operation))) => {
+                    tx.connection.execute_batch(&operation.to_string())?
+                }
                 Poll::Ready(Some(Order::Finish(finish))) => break Ok(finish),
                 Poll::Pending if !self.shared.queue.has_ended() => {
                     let timeout = self.timeout.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(deadline)));
@@ -368,14 +408,14 @@ impl Turn {
         remaining: Duration,
     ) -> Result<(), Stop> {
         // A typed statement can fail after its writes, while its results are converted.
-        if statement.typed {
+        if statement.mode != Mode::Untyped {
             tx.execute("SAVEPOINT statement", [])?;
         }
         let deadline = real::instant() + remaining;
         let result = self.guard.during(deadline, || statement::write(tx, statement));
         // SQLite rolls the whole group back to stop a statement that takes too long, or when the disk is full.
         let is_rolled_back = tx.connection.is_autocommit();
-        if statement.typed && !is_rolled_back {
+        if statement.mode != Mode::Untyped && !is_rolled_back {
             if result.is_err() {
                 tx.execute("ROLLBACK TO statement", [])?;
             }

@@ -19,7 +19,10 @@ use guard::{Checked, Piece};
 use reach::Reach;
 use role::Cookie;
 use sprag_clock::real;
-use sprag_core::sql::{Rows, Statement, StatementError, Value};
+use sprag_core::{
+    sql::{Mode, Rows, Statement, StatementError, Value},
+    sql_savepoints::Command,
+};
 use sprag_macros::async_trait;
 use sprag_sql::sql_store::{
     link::Link,
@@ -77,7 +80,16 @@ impl Role {
 #[async_trait]
 impl HandlerRole for Role {
     fn check(&self, statement: &Statement) -> Result<(), StatementError> {
-        self.query(statement).map(drop)
+        let missing = if statement.mode.is_text() {
+            "PostgreSQL drivers"
+        } else if Command::of(statement).is_some() {
+            "savepoints"
+        } else {
+            return self.query(statement).map(drop);
+        };
+        Err(StatementError::Refused(format!(
+            "handlers cannot use {missing} on SQL Server; use a PostgreSQL store or the embedded engine"
+        )))
     }
 
     async fn begin(self: Arc<Self>, _: Duration) -> Result<Box<dyn OpenTransaction>, StatementError> {
@@ -115,7 +127,7 @@ fn query<'a>(checked: &Checked, parameters: &'a [Value]) -> Result<Query<'a>, St
     if checked.places != parameters.len() {
         let text = format!("the statement has {} parameters, {} were given", checked.places, parameters.len());
         // As the server says it of one that is not given.
-        return Err(StatementError::Failed { code: "8178".to_owned(), constraint: None, text });
+        return Err(StatementError::failed("8178", text));
     }
     let (mut text, mut bound, mut names) = (String::new(), Vec::new(), Vec::new());
     for value in parameters {
@@ -254,7 +266,7 @@ impl Reading {
 
     fn keep(&mut self, row: Row, statement: &Statement) {
         let Statement { max_rows, max_bytes, .. } = statement;
-        let convert = if statement.typed { values::typed_value } else { values::value };
+        let convert = if statement.mode == Mode::Typed { values::typed_value } else { values::value };
         let values: Vec<Value> = row.into_iter().map(convert).collect();
         self.bytes += values.iter().map(Value::bytes).sum::<usize>();
         let problem = if self.rows.rows.len() == *max_rows {
@@ -306,6 +318,7 @@ fn failed(error: tiberius::error::Error) -> StatementError {
             // It stands in the text alone, in the server's language.
             constraint: None,
             text: told.message().to_owned(),
+            fields: Vec::new(),
         },
         _ => unavailable(fault),
     }

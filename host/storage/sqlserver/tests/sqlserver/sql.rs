@@ -383,3 +383,18 @@ async fn a_user_with_rights_on_the_hosts_tables_is_refused() {
     let without = SqlServerStore::open(options(&fake.url())).await.expect("without SQL it opens");
     assert!(without.sql().is_none());
 }
+
+#[tokio::test]
+async fn savepoints_and_drivers_are_refused_by_name() {
+    let (store, _server) = fresh().await;
+    let sql = store.sql().unwrap();
+    let id = sql.begin(&sample::endpoint()).await.unwrap();
+    let mode = sprag_core::sql::Mode::Text { parameter_types: Vec::new() };
+    let as_text = Statement { mode, ..statement("SELECT 1", vec![]) };
+    let savepoints = ["SAVEPOINT s", "RELEASE run", "ROLLBACK TO run"].map(|text| statement(text, vec![]));
+    for refused in savepoints.into_iter().chain([as_text]) {
+        let result = sql.statement(id, refused).await;
+        assert!(matches!(&result, Err(StatementError::Refused(text)) if text.contains("on SQL Server")), "{result:?}");
+    }
+    sql.roll_back(id);
+}

@@ -8,6 +8,7 @@ use sqlparser::ast::{
 use super::{
     error::{Result, failure, unsupported},
     expression::require_order,
+    rows::plain_arguments,
     scope::simple_name,
     time,
     translator::{Operand, Translator, fold, join, quote},
@@ -39,9 +40,42 @@ fn json_kind(function: &str) -> Kind {
     if function.contains("jsonb") { Kind::Jsonb } else { Kind::Json }
 }
 
+fn function_name(function: &ast::Function) -> Result<String> {
+    match function.name.0.iter().filter_map(|part| part.as_ident().map(fold)).collect::<Vec<_>>().as_slice() {
+        [schema, name] if schema == "pg_catalog" => Ok(name.clone()),
+        _ => simple_name(&function.name),
+    }
+}
+
+fn arguments_of(function: &ast::Function) -> Result<Vec<&ast::Expr>> {
+    let FunctionArguments::List(list) = &function.args else { return Err(unsupported(function)) };
+    plain_arguments(&list.args).filter(|list| !list.is_empty()).ok_or_else(|| unsupported(function))
+}
+
 impl Translator<'_> {
+    /// Runs that use SQL are serialised, so every lock is free, and a key's hash need not be computed.
+    fn advisory_lock(&mut self, function: &ast::Function, result: Kind) -> Result<Operand> {
+        let mut keys = Vec::new();
+        for key in arguments_of(function)? {
+            if let ast::Expr::Function(hash) = key
+                && matches!(function_name(hash)?.as_str(), "hashtext" | "hashtextextended")
+            {
+                let arguments = self.expressions(arguments_of(hash)?)?;
+                keys.extend(self.expect_all(arguments, &[Kind::Text, Kind::BigInt])?);
+            } else {
+                keys.push(self.expression_of(key, Kind::BigInt)?);
+            }
+        }
+        Ok(Operand::call("lock", result, &keys))
+    }
+
     pub(super) fn function(&mut self, function: &ast::Function) -> Result<Operand> {
-        let name = simple_name(&function.name)?;
+        let name = function_name(function)?;
+        match name.strip_suffix("_shared").unwrap_or(&name) {
+            "pg_advisory_xact_lock" => return self.advisory_lock(function, Kind::Void),
+            "pg_try_advisory_xact_lock" => return self.advisory_lock(function, Kind::Boolean),
+            _ => {}
+        }
         let (mut arguments, mut clauses) = (Vec::new(), Clauses::default());
         match &function.args {
             _ if !function.within_group.is_empty() || function.null_treatment.is_some() => {
@@ -106,18 +140,27 @@ impl Translator<'_> {
         }
         sql += &self.order_by(&window.order_by, &[])?;
         if let Some(ast::WindowFrame { units, start_bound, end_bound }) = &window.window_frame {
-            use ast::WindowFrameBound::{CurrentRow, Following, Preceding};
-            let end_bound = end_bound.as_ref().unwrap_or(&CurrentRow);
-            for bound in [start_bound, end_bound] {
-                if let Preceding(Some(offset)) | Following(Some(offset)) = bound
-                    && (*units == ast::WindowFrameUnits::Range || offset.to_string().parse::<u32>().is_err())
-                {
-                    return Err(unsupported(format_args!("the window frame {units} {bound}")));
-                }
-            }
-            sql += &format!(" {units} BETWEEN {start_bound} AND {end_bound}");
+            let start = self.frame_bound(*units, start_bound)?;
+            let end = self.frame_bound(*units, end_bound.as_ref().unwrap_or(&ast::WindowFrameBound::CurrentRow))?;
+            sql += &format!(" {units} BETWEEN {start} AND {end}");
         }
         Ok(sql)
+    }
+
+    fn frame_bound(&mut self, units: ast::WindowFrameUnits, bound: &ast::WindowFrameBound) -> Result<String> {
+        let (offset, direction) = match bound {
+            ast::WindowFrameBound::Preceding(Some(offset)) => (offset, "PRECEDING"),
+            ast::WindowFrameBound::Following(Some(offset)) => (offset, "FOLLOWING"),
+            _ => return Ok(bound.to_string()),
+        };
+        if units != ast::WindowFrameUnits::Range {
+            let offset = self.expression_of(offset, Kind::BigInt)?.sql;
+            // SQLite takes only a literal or a parameter.
+            if offset.trim_matches(['(', ')', '?']).parse::<u32>().is_ok() {
+                return Ok(format!("{offset} {direction}"));
+            }
+        }
+        Err(unsupported(format_args!("the window frame {units} {bound}")))
     }
 
     /// `None`: this is neither an aggregate nor a window function.
@@ -131,11 +174,11 @@ impl Translator<'_> {
             ("min" | "max", [_]) => {
                 let value = first()?;
                 require_order(value.ty)?;
-                clauses.call(name, &value.collated(), value.ty)
+                clauses.call(name, &value.collated(), Type { is_varchar: false, ..value.ty.of_result() })
             }
             ("first_value" | "last_value" | "lag" | "lead", [_]) => {
                 let value = first()?;
-                clauses.call(name, &value.sql, value.ty)
+                clauses.call(name, &value.sql, value.ty.of_result())
             }
             ("lag" | "lead", [value, offset, default @ ..]) if default.len() <= 1 => {
                 let (mut operands, ty) = self.unify([value].into_iter().chain(default).cloned().collect())?;
@@ -182,7 +225,7 @@ impl Translator<'_> {
                             Operand::call("string_agg", Kind::Text, [&array, &separator])
                         }
                     }
-                    ("array_agg", [_]) if !value.ty.is_array => list("array_element", value.ty.array()),
+                    ("array_agg", [_]) if !value.ty.is_array => list("array_element", value.ty.of_result().array()),
                     ("json_agg" | "jsonb_agg", [_]) => {
                         let function =
                             if clauses.takes_row || value.ty.is_array { "json_agg_lines" } else { "json_agg" };
@@ -208,9 +251,9 @@ impl Translator<'_> {
                 let (mut arguments, ty) = self.unify(arguments)?;
                 if arguments.len() == 1 { arguments.remove(0) } else { native("coalesce", ty, &arguments) }
             }
-            ("nullif", [_, _]) => {
+            ("nullif", [first, _]) => {
                 let (arguments, ty) = self.unify(arguments)?;
-                native("nullif", ty, &arguments)
+                native("nullif", if first.base() == ty && !first.kind.is_text() { *first } else { ty }, &arguments)
             }
             ("greatest" | "least", [_, ..]) => {
                 let (arguments, ty) = self.unify(arguments)?;
@@ -228,7 +271,7 @@ impl Translator<'_> {
                 Operand::call(name, Numeric, &self.expect_all(arguments, &[Numeric, Integer])?)
             }
 
-            ("lower" | "upper", [_]) => Operand::call(name, Text, &self.expect_all(arguments, &[Text])?),
+            ("lower" | "upper" | "reverse", [_]) => Operand::call(name, Text, &self.expect_all(arguments, &[Text])?),
             ("length" | "octet_length", [ty]) if ty.scalar() == Some(Bytes) => native("length", Integer, &arguments),
             ("length" | "char_length", [_]) => native("length", Integer, &self.expect_all(arguments, &[Text])?),
             ("octet_length", [_]) => native(name, Integer, &self.expect_all(arguments, &[Text])?),
@@ -256,9 +299,15 @@ impl Translator<'_> {
                 Operand::call("uuid", Kind::Uuid, [&Operand::new("randomblob(16)".to_owned(), Bytes)])
             }
 
-            ("now" | "current_timestamp", []) => self.bind(Value::Timestamp(self.now), TimestampTz),
+            ("now" | "current_timestamp" | "statement_timestamp" | "transaction_timestamp", []) => {
+                self.bind(Value::Timestamp(self.now), TimestampTz)
+            }
             ("localtimestamp", []) => self.bind(Value::Timestamp(self.now), Timestamp),
             ("current_date", []) => self.bind(time::to_value(self.now, Date)?, Date),
+            ("timezone", [_, ty]) if ty.is(Kind::is_time) => {
+                let (from, to) = if ty.kind == Timestamp { (Timestamp, TimestampTz) } else { (TimestampTz, Timestamp) };
+                Operand::call(name, to, &self.expect_all(arguments, &[Text, from])?)
+            }
             ("date", [_]) => self.cast(arguments.remove(0), Date.into())?,
             ("date_trunc", [_, ty]) if ty.is(Kind::is_time) => {
                 let kind = if ty.kind == Timestamp { Timestamp } else { TimestampTz };
@@ -298,6 +347,9 @@ impl Translator<'_> {
             }
             ("json_build_array" | "jsonb_build_array", _) => {
                 Operand::call("json_array", json_kind(name), &self.resolve_all(arguments)?)
+            }
+            ("json_typeof" | "jsonb_typeof", [_]) => {
+                Operand::call("json_typeof", Text, &self.expect_all(arguments, &[json_kind(name)])?)
             }
             ("jsonb_set", [_, _, _]) => {
                 let types = [Kind::Jsonb.into(), Type::from(Text).array(), Kind::Jsonb.into()];

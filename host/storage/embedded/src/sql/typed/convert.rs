@@ -43,7 +43,8 @@ pub(super) fn parse(text: &str, ty: Type) -> Result<Value> {
             let number: f64 = trimmed.parse().map_err(|_| invalid(text, ty))?;
             float(number, trimmed.contains(['i', 'I']), ty)?
         }
-        Kind::Unknown | Kind::Text => Value::Text(text.to_owned()),
+        Kind::Unknown | Kind::Text | Kind::Void => Value::Text(text.to_owned()),
+        Kind::TimeOfDay => Value::Text(time::time_of_day(text, 6)?),
         Kind::Char => Value::Text(text.trim_end_matches(' ').to_owned()),
         Kind::Bytes => Value::Bytes(match text.strip_prefix(r"\x") {
             Some(digits) => from_hex(digits).ok_or_else(|| invalid(text, ty))?.into(),
@@ -194,6 +195,9 @@ fn round(value: Value, ty: Type) -> Result<Value> {
             let step = 10_i64.pow(6 - digits);
             Value::Timestamp((micros + step / 2).div_euclid(step) * step)
         }
+        (Value::Text(text), Some(digits @ ..6)) if ty.kind == Kind::TimeOfDay => {
+            Value::Text(time::time_of_day(&text, digits)?)
+        }
         (value, _) => value,
     })
 }
@@ -301,9 +305,18 @@ pub(super) fn store(value: Value, ty: Type, column: &str) -> Result<Value> {
 pub(super) fn to_result(stored: ValueRef<'_>, ty: Type) -> Result<Value> {
     map_elements(load(stored, ty)?, &|value| {
         Ok(match (value, ty.kind) {
+            (_, Kind::Void) => Value::Null,
             (Value::Float(number), Kind::Real) => Value::real(number as f32),
             (value @ Value::Text(_), Kind::Char) => Value::Text(to_output(&value, ty)?),
             (value, _) => value,
         })
     })
+}
+
+/// A value in PostgreSQL's text format.
+pub(super) fn to_text_result(stored: ValueRef<'_>, ty: Type) -> Result<Value> {
+    match load(stored, ty)? {
+        Value::Null => Ok(Value::Null),
+        value => to_output(&value, ty).map(Value::Text),
+    }
 }

@@ -6,42 +6,22 @@
 use std::collections::HashMap;
 
 use sprag_core::sql::Value;
-use sqlparser::{
-    dialect::{PostgreSqlDialect, SQLiteDialect},
-    keywords::Keyword,
-    parser::Parser,
-    tokenizer::{Token, Tokenizer},
-};
+use sqlparser::{dialect::PostgreSqlDialect, keywords::Keyword, parser::Parser, tokenizer::Token};
 
 use super::{
     error::{Result, unsupported},
     scope::Column,
+    tokens::{is_keyword, split_term, tokenize},
     translator::{Operand, Translator},
 };
 
 /// The tokens of each default, by the column's name in lower case.
 pub(super) struct Defaults(HashMap<String, Vec<Token>>);
 
-fn is_keyword(token: &Token, keyword: Keyword) -> bool {
-    matches!(token, Token::Word(word) if word.keyword == keyword)
-}
-
-/// Splits off one token, or one group in parentheses.
-fn split_term(tokens: &[Token]) -> (&[Token], &[Token]) {
-    let mut depth = 0;
-    let end = tokens.iter().position(|token| {
-        depth += i32::from(*token == Token::LParen) - i32::from(*token == Token::RParen);
-        depth <= 0 && !matches!(token, Token::Minus | Token::Plus)
-    });
-    tokens.split_at(end.map_or(tokens.len(), |end| end + 1))
-}
-
 impl Defaults {
     /// Reads a `CREATE TABLE` that SQLite has accepted. It need not be valid on PostgreSQL.
     pub(super) fn parse(definition: &str) -> Result<Self> {
-        let tokens = Tokenizer::new(&SQLiteDialect {}, definition).tokenize();
-        let mut tokens = tokens.map_err(|error| unsupported(format_args!("the table's definition ({error})")))?;
-        tokens.retain(|token| !matches!(token, Token::Whitespace(_)));
+        let tokens = tokenize(definition)?;
         let mut rest = tokens.splitn(2, |token| *token == Token::LParen).nth(1).unwrap_or_default();
         let (mut defaults, mut column, mut previous) = (HashMap::new(), String::new(), &Token::Comma);
         while let Some(token) = rest.first() {

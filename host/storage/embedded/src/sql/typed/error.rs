@@ -13,7 +13,7 @@ const MARKER: &str = "sprag error ";
 const REFUSED: &str = "refused";
 
 pub(super) fn failure(code: &str, text: impl Display) -> StatementError {
-    StatementError::Failed { code: code.to_owned(), constraint: None, text: clip(&text.to_string()).to_string() }
+    StatementError::failed(code, clip(&text.to_string()).to_string())
 }
 
 /// PostgreSQL may accept the statement, but the embedded engine cannot give the same result.
@@ -35,7 +35,7 @@ pub(super) fn to_sqlite(error: StatementError) -> rusqlite::Error {
 
 pub(super) fn from_sqlite(error: rusqlite::Error) -> StatementError {
     let error = results::failed(error);
-    let StatementError::Failed { code, constraint, text } = error else { return error };
+    let StatementError::Failed { code, constraint, text, fields } = error else { return error };
     match text.strip_prefix(MARKER).and_then(|rest| rest.split_once(':')) {
         Some((REFUSED, text)) => return StatementError::Refused(text.to_owned()),
         Some((code, text)) => return failure(code, text),
@@ -51,5 +51,5 @@ pub(super) fn from_sqlite(error: rusqlite::Error) -> StatementError {
         "SQLITE_INTERRUPT" => "57014",
         other => other,
     };
-    StatementError::Failed { code: code.to_owned(), constraint, text }
+    StatementError::Failed { code: code.to_owned(), constraint, text, fields }
 }

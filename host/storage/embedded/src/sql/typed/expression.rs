@@ -10,6 +10,7 @@ use super::{
     convert,
     error::{Result, failure, unsupported},
     query::Translated,
+    scope::simple_name,
     translator::{Operand, Translator, fold, join},
     types::{Kind, Type},
 };
@@ -32,8 +33,28 @@ pub(super) fn without_parentheses(mut expr: &Expr) -> &Expr {
     expr
 }
 
+/// Types of PostgreSQL and its common extensions that the parser takes for an application's own.
+const OTHER_TYPES: &str = "bpchar cidr citext cube geography geometry halfvec hstore inet jsonpath ltree macaddr \
+    macaddr8 money name oid regconfig regnamespace regproc regrole regtype vector xid xid8 xml";
+
 fn parse_type(data_type: &ast::DataType) -> Result<Type> {
-    Type::parse(&data_type.to_string()).ok_or_else(|| unsupported(format_args!("the type {data_type}")))
+    let ty = Type::parse(&data_type.to_string()).or_else(|| enum_type(data_type));
+    ty.ok_or_else(|| unsupported(format_args!("the type {data_type}")))
+}
+
+/// ORMs cast values to an application's enums, whose columns are text here.
+fn enum_type(data_type: &ast::DataType) -> Option<Type> {
+    match data_type {
+        ast::DataType::Array(ast::ArrayElemTypeDef::SquareBracket(element, None)) => {
+            enum_type(element).map(Type::array)
+        }
+        ast::DataType::Custom(name, modifiers) if modifiers.is_empty() => {
+            let name = simple_name(name).ok()?;
+            let is_other = name.ends_with("range") || OTHER_TYPES.split(' ').any(|other| other == name);
+            (!is_other).then(|| Type::parse(&name).unwrap_or(Kind::Text.into()))
+        }
+        _ => None,
+    }
 }
 
 /// Arrays and JSON are held as text, whose order is not PostgreSQL's.
@@ -138,14 +159,8 @@ impl Translator<'_> {
             Expr::Collate { expr, collation } if collation.to_string() == "\"C\"" => {
                 self.expression_of(expr, Kind::Text)?
             }
-            Expr::AtTimeZone { timestamp, time_zone } if time_zone.to_string().eq_ignore_ascii_case("'utc'") => {
-                let time = self.expression(timestamp)?;
-                let kind = match time.ty.scalar() {
-                    Some(Kind::Timestamp) => Kind::TimestampTz,
-                    Some(Kind::TimestampTz) => Kind::Timestamp,
-                    _ => return Err(unsupported(expr)),
-                };
-                Operand::new(time.sql, kind)
+            Expr::AtTimeZone { timestamp, time_zone } => {
+                self.keyword_function("timezone", [Some(&**time_zone), Some(&**timestamp)])?
             }
             Expr::Cast { kind: CastKind::Cast | CastKind::DoubleColon, expr, data_type, format: None } => {
                 let ty = parse_type(data_type)?;
@@ -156,20 +171,7 @@ impl Translator<'_> {
                 self.cast(operand, ty)?
             }
             Expr::Array(array) => self.array(array, None)?,
-            Expr::CompoundFieldAccess { root, access_chain } => {
-                let (array, index) = match (&**root, access_chain.as_slice()) {
-                    (root, [AccessExpr::Subscript(Subscript::Index { index })]) => (self.expression(root)?, index),
-                    (
-                        Expr::Identifier(table),
-                        [AccessExpr::Dot(Expr::Identifier(name)), AccessExpr::Subscript(Subscript::Index { index })],
-                    ) => (self.column(Some(&fold(table)), &fold(name))?, index),
-                    _ => return Err(unsupported(expr)),
-                };
-                if !array.ty.is_array {
-                    return Err(unsupported(expr));
-                }
-                Operand::call("subscript", array.ty.element(), [&array, &self.expression_of(index, Kind::BigInt)?])
-            }
+            Expr::CompoundFieldAccess { root, access_chain } => self.subscripts(root, access_chain)?,
 
             Expr::IsNull(inner) => self.null_test(inner, "IS NULL")?,
             Expr::IsNotNull(inner) => self.null_test(inner, "IS NOT NULL")?,
@@ -255,6 +257,31 @@ impl Translator<'_> {
             }
             _ => return Err(unsupported(expr)),
         })
+    }
+
+    fn subscripts(&mut self, root: &Expr, chain: &[AccessExpr]) -> Result<Operand> {
+        use AccessExpr::Dot;
+        let (mut value, subscripts) = match (root, chain) {
+            (Expr::Identifier(_), [Dot(Expr::Identifier(table)), Dot(Expr::Identifier(name)), rest @ ..])
+            | (Expr::Identifier(table), [Dot(Expr::Identifier(name)), rest @ ..]) => {
+                (self.column(Some(&fold(table)), &fold(name))?, rest)
+            }
+            _ => (self.expression(root)?, chain),
+        };
+        for subscript in subscripts {
+            let refused = || unsupported(format_args!("{subscript} on a value of type {}", value.ty));
+            let AccessExpr::Subscript(Subscript::Index { index }) = subscript else { return Err(refused()) };
+            value = if value.ty.is_array && subscripts.len() == 1 {
+                Operand::call("subscript", value.ty.element(), [&value, &self.expression_of(index, Kind::BigInt)?])
+            } else if value.ty.scalar() == Some(Kind::Jsonb) {
+                let key = self.expression(index)?;
+                let path = Operand::call("array", Type::from(Kind::Text).array(), [&self.coerce(key, Kind::Text)?]);
+                Operand::call("#>", Kind::Jsonb, [&value, &path])
+            } else {
+                return Err(refused());
+            };
+        }
+        Ok(value)
     }
 
     fn null_test(&mut self, expr: &Expr, test: &str) -> Result<Operand> {
@@ -374,6 +401,9 @@ impl Translator<'_> {
                 Ok(Operand::call(&name, if name == "->" { left.ty } else { Kind::Text.into() }, [&left, &key]))
             }
             "?" if is_jsonb(&left) => Ok(Operand::call("?", Kind::Boolean, [&left, &self.expect(right, Kind::Text)?])),
+            "?|" | "?&" if is_jsonb(&left) => {
+                Ok(Operand::call(&name, Kind::Boolean, [&left, &self.expect(right, Type::from(Kind::Text).array())?]))
+            }
             "@>" | "<@" | "&&" if is_container(&left) || is_container(&right) => {
                 let (operands, _) = self.unify(if name == "<@" { vec![right, left] } else { vec![left, right] })?;
                 Ok(Operand::call(if name == "&&" { "&&" } else { "@>" }, Kind::Boolean, &operands))
@@ -443,7 +473,13 @@ impl Translator<'_> {
         for (left, right) in pairs {
             let (left, right) = (self.expression(left)?, self.expression(right)?);
             let ty = Type::of_operands(left.ty, right.ty)?;
-            if matches!(operator, "<" | "<=" | ">" | ">=") || ty.kind == Kind::Interval {
+            let is_ordering = matches!(operator, "<" | "<=" | ">" | ">=");
+            if is_ordering && ty.scalar() == Some(Kind::Jsonb) {
+                lefts.push(Operand::call("json_compare", Kind::Integer, &self.unify(vec![left, right])?.0).sql);
+                rights.push("0".to_owned());
+                continue;
+            }
+            if is_ordering || ty.kind == Kind::Interval {
                 require_order(ty)?;
             }
             lefts.push(self.coerce(left, ty)?.collated());

@@ -88,6 +88,8 @@ fn evaluate(name: &str, ty: Type, values: &[Value], types: &[Type]) -> Result<Va
         }
         _ if values.contains(&Null) => Null,
 
+        ("lock", _) if ty.kind == Kind::Void => Text(String::new()),
+        ("lock", _) => Boolean(true),
         ("load", [value]) => value.clone(),
         ("cast", [value]) => convert::constrain(convert::cast(value.clone(), types[0], ty)?, ty, true)?,
         ("store", [value, Text(column)]) => {
@@ -155,6 +157,7 @@ fn evaluate(name: &str, ty: Type, values: &[Value], types: &[Type]) -> Result<Va
             let index = if *position < 0 { parts.len() as i64 + position } else { position - 1 };
             Text(usize::try_from(index).ok().and_then(|index| parts.get(index)).copied().unwrap_or_default().to_owned())
         }
+        ("reverse", [Text(text)]) => Text(text.chars().rev().collect()),
         ("starts_with", [Text(text), Text(prefix)]) => Boolean(text.starts_with(prefix)),
         ("glob", [Text(pattern), Text(escape)]) => Text(like_to_glob(pattern, escape.chars().next())?),
         ("uuid", [Bytes(random)]) if random.len() == 16 => {
@@ -163,6 +166,7 @@ fn evaluate(name: &str, ty: Type, values: &[Value], types: &[Type]) -> Result<Va
             Value::Uuid(sprag_core::message::uuid_text(&bytes))
         }
 
+        ("timezone", [Text(zone), Timestamp(micros)]) => Timestamp(time::at_zone(*micros, zone, ty.kind)?),
         ("date_trunc", [Text(unit), Timestamp(micros)]) => Timestamp(time::truncate(unit, *micros)?),
         ("extract", [Text(field), time]) => convert::parse(&time::extract(field, micros(time)?, types[1].kind)?, ty)?,
 
@@ -228,6 +232,12 @@ fn evaluate(name: &str, ty: Type, values: &[Value], types: &[Type]) -> Result<Va
         ("->", [Json(text), key]) => json::get(text, key).map_or(Null, |found| Json(found.to_owned())),
         ("->>", [Json(text), key]) => json::get(text, key).map(json::unquote).transpose()?.flatten().map_or(Null, Text),
         ("?", [Json(text), Text(key)]) => Boolean(json::has_key(text, key)),
+        ("?|" | "?&", [Json(text), Array(keys)]) => {
+            let mut found = keys.iter().filter_map(Value::to_literal).map(|key| json::has_key(text, &key));
+            Boolean(if name == "?|" { found.any(|it| it) } else { found.all(|it| it) })
+        }
+        ("json_typeof", [Json(text)]) => Text(json::type_name(text).to_owned()),
+        ("json_compare", [Json(left), Json(right)]) => Integer(json::compare(left, right)? as i64),
         ("@>", [Json(outer), Json(inner)]) => Boolean(json::contains(outer, inner)),
         ("||", [Json(left), Json(right)]) => Json(json::concatenate(left, right)?),
         ("json_array_length", [Json(text)]) => {

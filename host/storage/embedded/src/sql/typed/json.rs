@@ -1,6 +1,6 @@
 //! `json` and `jsonb`, held as text so that numbers keep their digits.
 
-use std::collections::BTreeMap;
+use std::{cmp::Ordering, collections::BTreeMap};
 
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -116,6 +116,30 @@ pub(super) fn set(text: &str, path: &[Value], value: &str) -> Result<String> {
 /// A value as `->>` returns it.
 pub(super) fn unquote(text: &str) -> Result<Option<String>> {
     if text == "null" || text.starts_with('"') { read(text) } else { Ok(Some(text.to_owned())) }
+}
+
+pub(super) fn type_name(text: &str) -> &'static str {
+    match text.trim_start().as_bytes().first() {
+        Some(b'{') => "object",
+        Some(b'[') => "array",
+        Some(b'"') => "string",
+        Some(b't' | b'f') => "boolean",
+        Some(b'n') => "null",
+        _ => "number",
+    }
+}
+
+/// The order of normalized values, unless both are arrays or both are objects.
+pub(super) fn compare(left: &str, right: &str) -> Result<Ordering> {
+    // In PostgreSQL, an empty array sorts before everything else.
+    let order = ["null", "string", "number", "boolean", "array", "object"];
+    let rank = |text: &str| order.iter().position(|name| *name == type_name(text)).filter(|_| text != "[]");
+    Ok(match type_name(left) {
+        _ if rank(left) != rank(right) || left == right => rank(left).cmp(&rank(right)),
+        "number" => decimal::compare(left, right),
+        "array" | "object" => return Err(unsupported("the order of two JSON arrays or objects")),
+        _ => unquote(left)?.cmp(&unquote(right)?),
+    })
 }
 
 /// The `?` operator.

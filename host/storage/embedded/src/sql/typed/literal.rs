@@ -18,7 +18,7 @@ impl Converter {
     /// Types that the embedded engine lacks, such as enums, are passed on as text for the server to check.
     pub(crate) fn new(target_type: &str) -> Self {
         let text = Type { is_array: target_type.ends_with("[]"), ..Kind::Text.into() };
-        let known = Type::parse(target_type).filter(|ty| ty.kind != Kind::Interval);
+        let known = Type::parse(target_type).filter(|ty| !matches!(ty.kind, Kind::Interval | Kind::TimeOfDay));
         Self { ty: known.unwrap_or(text), is_known: known.is_some() }
     }
 

@@ -7,6 +7,7 @@
 
 mod calls;
 mod changes;
+mod constraints;
 mod convert;
 mod decimal;
 mod defaults;
@@ -19,14 +20,16 @@ mod query;
 mod rows;
 mod scope;
 mod time;
+mod tokens;
 mod translator;
 mod types;
+mod violation;
 mod write;
 
 use std::time::Duration;
 
 use rusqlite::Connection;
-use sprag_core::sql::{Rows, Statement, StatementError};
+use sprag_core::sql::{Mode, Rows, Statement, StatementError};
 use sqlparser::{
     ast,
     dialect::PostgreSqlDialect,
@@ -41,6 +44,7 @@ use self::{
     error::{Result, failure, from_sqlite, refusal, unsupported},
     translator::Translator,
     types::Kind,
+    violation::Diagnosis,
 };
 use super::results;
 
@@ -81,13 +85,21 @@ fn parse(text: &str) -> Result<ast::Statement> {
         return Err(refusal(problem, "split the statement, or pass lists as arrays"));
     }
     // The parser nests a type once for each `[]`, and prints it recursively with large frames.
-    let mut significant = tokens.iter().map(|it| &it.token).filter(|it| !matches!(it, Token::Whitespace(_))).peekable();
-    while let Some(token) = significant.next() {
-        if *token == Token::RBracket && significant.peek() == Some(&&Token::LBracket) {
+    let significant = tokens.iter().map(|it| &it.token).filter(|it| !matches!(it, Token::Whitespace(_)));
+    let mut dimensions = 0;
+    for token in significant {
+        // A type has at most a number in its brackets. Other subscripts, such as those of JSON, end the count.
+        match token {
+            Token::LBracket => dimensions += 1,
+            Token::RBracket | Token::Number(..) => {}
+            _ => dimensions = 0,
+        }
+        if dimensions > 1 {
             return Err(unsupported("arrays with more than one dimension"));
         }
     }
     remove_key_lock_words(&mut tokens);
+    split_negative_indexes(&mut tokens);
     let parsed = Parser::new(&dialect).with_tokens_with_locations(tokens).parse_statements();
     match <[_; 1]>::try_from(parsed.map_err(|error| syntax_error(&error))?) {
         Ok([statement]) => Ok(statement),
@@ -108,10 +120,27 @@ fn remove_key_lock_words(tokens: &mut Vec<TokenWithSpan>) {
     });
 }
 
+/// Prisma writes `a->-1`, in which the tokenizer takes the sign for a part of the operator.
+fn split_negative_indexes(tokens: &mut Vec<TokenWithSpan>) {
+    for index in (0..tokens.len()).rev() {
+        tokens[index].token = match &tokens[index].token {
+            Token::CustomBinaryOperator(operator) if operator == "->-" => Token::Arrow,
+            Token::CustomBinaryOperator(operator) if operator == "->>-" => Token::LongArrow,
+            _ => continue,
+        };
+        tokens.insert(index + 1, TokenWithSpan::wrap(Token::Minus));
+    }
+}
+
 fn execute(connection: &Connection, statement: &Statement, tree: &ast::Statement, now: Duration) -> Result<Rows> {
     let mut translator = Translator::new(connection, &statement.parameters);
     translator.now = i64::try_from(now.as_micros()).unwrap_or(i64::MAX);
+    if let Mode::Text { parameter_types } = &statement.mode {
+        translator.declare_parameters(parameter_types)?;
+        translator.keeps_attempt = true;
+    }
     let translated = translator.statement(tree)?;
+    let attempt = translator.attempt.take();
     let bound = translator.finish()?;
     if translated.columns.iter().any(|column| column.ty.kind == Kind::Interval) {
         return Err(unsupported("an interval as a result"));
@@ -121,9 +150,15 @@ fn execute(connection: &Connection, statement: &Statement, tree: &ast::Statement
         prepared.raw_bind_parameter(index + 1, value).map_err(from_sqlite)?;
     }
     let names = translated.columns.iter().map(|column| column.name.clone()).collect();
-    let convert =
-        |index: usize, stored: rusqlite::types::ValueRef<'_>| convert::to_result(stored, translated.columns[index].ty);
-    let rows = results::collect(&mut prepared, statement, names, convert, from_sqlite)?;
+    let to_value = if statement.mode.is_text() { convert::to_text_result } else { convert::to_result };
+    let convert = |index: usize, stored: rusqlite::types::ValueRef<'_>| to_value(stored, translated.columns[index].ty);
+    let mut rows = match (results::collect(&mut prepared, statement, names, convert, from_sqlite), &attempt) {
+        (Err(error), Some(attempt)) => return Err(Diagnosis { connection, attempt, bound: &bound }.explain(error)),
+        (result, _) => result?,
+    };
+    if statement.mode.is_text() {
+        rows.column_types = translated.columns.iter().map(|column| column.ty.describe()).collect();
+    }
     // Unlike the connection's total, this count leaves out the rows that foreign keys changed.
     Ok(if prepared.readonly() { rows } else { Rows { affected: connection.changes(), ..rows } })
 }

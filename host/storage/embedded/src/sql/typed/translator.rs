@@ -6,9 +6,10 @@ use sqlparser::ast::Ident;
 
 use super::{
     convert,
-    error::{Result, failure, refusal},
+    error::{Result, failure, refusal, unsupported},
     scope::{Relation, Scope},
     types::{Kind, Type},
+    write::Attempt,
 };
 
 /// SQLite's own limit on the depth of an expression. It also ends a view that refers to itself.
@@ -33,6 +34,9 @@ pub(super) struct Translator<'a> {
     pub(super) changed_table: Option<String>,
     /// Microseconds since 1970.
     pub(super) now: i64,
+    /// Whether a write sets `attempt`.
+    pub(super) keeps_attempt: bool,
+    pub(super) attempt: Option<Attempt>,
     names: usize,
     depth: usize,
     steps: usize,
@@ -109,10 +113,21 @@ impl<'a> Translator<'a> {
             common_tables: Vec::new(),
             changed_table: None,
             now: i64::try_from(sprag_clock::since_epoch().as_micros()).unwrap_or(i64::MAX),
+            keeps_attempt: false,
+            attempt: None,
             names: 0,
             depth: 0,
             steps: 0,
         }
+    }
+
+    /// Takes the parameters' type OIDs from a driver.
+    pub(super) fn declare_parameters(&mut self, oids: &[u32]) -> Result<()> {
+        for (declared, oid) in self.parameter_types.iter_mut().zip(oids).filter(|(_, oid)| **oid != 0) {
+            let ty = Type::from_oid(*oid).ok_or_else(|| unsupported(format_args!("the type with OID {oid}")))?;
+            *declared = Some(ty).filter(|ty| !ty.is_unknown());
+        }
+        Ok(())
     }
 
     /// Returns the values to bind.
@@ -220,7 +235,7 @@ impl<'a> Translator<'a> {
         let ty = ty.into().base();
         let operand = self.resolve(operand, ty)?;
         let from = operand.ty.base();
-        let is_widened = from.is(Kind::is_integer) && ty.is(Kind::is_integer) && from.kind < ty.kind;
+        let is_widened = from.is_narrower_integer(ty);
         Ok(if from == ty || is_widened { Operand::new(operand.sql, ty) } else { Operand::call("cast", ty, [&operand]) })
     }
 
@@ -244,7 +259,8 @@ impl<'a> Translator<'a> {
         if !operand.ty.is_castable_to(ty) {
             return Err(failure("42846", format_args!("cannot cast type {} to {ty}", operand.ty)));
         }
-        Ok(if operand.ty == ty { operand } else { Operand::call("cast", ty, [&operand]) })
+        let is_unchanged = operand.ty.has_same_values(ty) || operand.ty.is_narrower_integer(ty);
+        Ok(if is_unchanged { Operand { ty, ..operand } } else { Operand::call("cast", ty, [&operand]) })
     }
 
     /// The SQL that writes an operand to a column.
@@ -254,7 +270,7 @@ impl<'a> Translator<'a> {
             let text = format_args!("column {column:?} is of type {ty} but expression is of type {}", operand.ty);
             return Err(failure("42804", text));
         }
-        if operand.ty == ty && ty.size.is_none() && ty.kind != Kind::Numeric && !ty.kind.is_json() {
+        if operand.ty.has_same_values(ty) && ty.size.is_none() && ty.kind != Kind::Numeric && !ty.kind.is_json() {
             return Ok(operand.sql);
         }
         Ok(Operand::call("store", ty, [&operand, &Operand::text(column)]).sql)

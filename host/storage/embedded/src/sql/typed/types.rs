@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use sprag_core::sql::ColumnType;
+
 use super::error::{Result, failure};
 
 /// Within each family, a later kind can represent the earlier ones.
@@ -26,10 +28,12 @@ pub(super) enum Kind {
     Uuid,
     Json,
     Jsonb,
+    TimeOfDay,
+    Void,
 }
 
 /// The names of each kind, in the order of [`Kind`]. Messages use the first name.
-const NAMES: [(Kind, &[&str]); 18] = [
+const NAMES: [(Kind, &[&str]); 20] = [
     (Kind::Unknown, &["unknown"]),
     (Kind::Boolean, &["boolean", "bool"]),
     (Kind::SmallInt, &["smallint", "int2", "smallserial", "serial2"]),
@@ -48,9 +52,39 @@ const NAMES: [(Kind, &[&str]); 18] = [
     (Kind::Uuid, &["uuid"]),
     (Kind::Json, &["json"]),
     (Kind::Jsonb, &["jsonb"]),
+    (Kind::TimeOfDay, &["time", "time without time zone"]),
+    (Kind::Void, &["void"]),
 ];
 
+const VARCHAR_OIDS: [u32; 2] = [1043, 1015];
+
 impl Kind {
+    /// The OIDs of the type and of its arrays.
+    fn oids(self) -> [u32; 2] {
+        match self {
+            Self::Unknown => [705, 705],
+            Self::Boolean => [16, 1000],
+            Self::SmallInt => [21, 1005],
+            Self::Integer => [23, 1007],
+            Self::BigInt => [20, 1016],
+            Self::Numeric => [1700, 1231],
+            Self::Real => [700, 1021],
+            Self::Double => [701, 1022],
+            Self::Char => [1042, 1014],
+            Self::Text => [25, 1009],
+            Self::Bytes => [17, 1001],
+            Self::Date => [1082, 1182],
+            Self::Timestamp => [1114, 1115],
+            Self::TimestampTz => [1184, 1185],
+            Self::Interval => [1186, 1187],
+            Self::Uuid => [2950, 2951],
+            Self::Json => [114, 199],
+            Self::Jsonb => [3802, 3807],
+            Self::TimeOfDay => [1083, 1183],
+            Self::Void => [2278, 2278],
+        }
+    }
+
     pub(super) fn is_integer(self) -> bool {
         (Self::SmallInt..=Self::BigInt).contains(&self)
     }
@@ -89,11 +123,13 @@ pub(super) struct Type {
     pub(super) size: Option<u32>,
     /// The fractional digits of a numeric that has a size.
     pub(super) scale: u16,
+    /// A `varchar` behaves like `text`, but has its own OID.
+    pub(super) is_varchar: bool,
 }
 
 impl From<Kind> for Type {
     fn from(kind: Kind) -> Self {
-        Self { kind, is_array: false, size: None, scale: 0 }
+        Self { kind, is_array: false, size: None, scale: 0, is_varchar: false }
     }
 }
 
@@ -115,7 +151,40 @@ impl Type {
             (Kind::Numeric, Some(1_001..)) | (_, Some(10_485_761..)) => return None,
             other => other,
         };
-        Some(Self { kind, is_array: element.is_some(), size, scale: scale.trim().parse().ok()? })
+        let is_varchar = kind == Kind::Text && (name != "text" || size.is_some());
+        Some(Self { kind, is_array: element.is_some(), size, scale: scale.trim().parse().ok()?, is_varchar })
+    }
+
+    pub(super) fn from_oid(oid: u32) -> Option<Self> {
+        let mut known = NAMES.iter().map(|(kind, _)| (*kind, kind.oids())).chain([(Kind::Text, VARCHAR_OIDS)]);
+        let (kind, [scalar, _]) = known.find(|(_, oids)| oids.contains(&oid))?;
+        Some(Self { is_array: oid != scalar, ..kind.into() })
+    }
+
+    pub(super) fn describe(self) -> ColumnType {
+        // The modifier of a type of variable length includes its header.
+        const HEADER: i32 = 4;
+        let modifier = match (self.kind, self.size.map(u32::cast_signed)) {
+            (Kind::Numeric, Some(size)) => (size << 16) + i32::from(self.scale) + HEADER,
+            (Kind::Char | Kind::Text, Some(size)) => size + HEADER,
+            (Kind::Timestamp | Kind::TimestampTz | Kind::TimeOfDay, Some(size)) => size,
+            _ => -1,
+        };
+        let oids = if self.is_varchar { VARCHAR_OIDS } else { self.kind.oids() };
+        ColumnType { oid: oids[usize::from(self.is_array)], modifier }
+    }
+
+    pub(super) fn is_narrower_integer(self, other: Self) -> bool {
+        self.is(Kind::is_integer) && other.is(Kind::is_integer) && self.kind < other.kind
+    }
+
+    pub(super) fn has_same_values(self, other: Self) -> bool {
+        self.encode() == other.encode()
+    }
+
+    /// The type of a function that returns one of its inputs. Only `char` keeps its modifier, for its padding.
+    pub(super) fn of_result(self) -> Self {
+        if self.kind == Kind::Char { self } else { Self { is_varchar: self.is_varchar, ..self.base() } }
     }
 
     /// The type as an integer literal, for the arguments of SQL functions.
@@ -127,12 +196,12 @@ impl Type {
     pub(super) fn decode(code: i64) -> Option<Self> {
         let (kind, _) = *NAMES.get((code & 0x7f) as usize)?;
         let size = u32::try_from(code >> 24).ok()?.checked_sub(1);
-        Some(Self { kind, is_array: code & 0x80 != 0, size, scale: (code >> 8) as u16 })
+        Some(Self { kind, is_array: code & 0x80 != 0, size, scale: (code >> 8) as u16, is_varchar: false })
     }
 
     /// Without modifiers.
     pub(super) fn base(self) -> Self {
-        Self { size: None, scale: 0, ..self }
+        Self { size: None, scale: 0, is_varchar: false, ..self }
     }
 
     pub(super) fn element(self) -> Self {
@@ -183,6 +252,7 @@ impl Type {
     pub(super) fn is_castable_to(self, target: Self) -> bool {
         let is_special = match (self.kind, target.kind) {
             (Kind::Boolean, Kind::Integer) | (Kind::Integer, Kind::Boolean) => true,
+            (Kind::Timestamp | Kind::TimestampTz, Kind::TimeOfDay) => true,
             (Kind::Jsonb, to) => to.is_number() || to == Kind::Boolean,
             (from, to) => from.is_text() || to.is_text(),
         };

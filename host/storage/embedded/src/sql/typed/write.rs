@@ -1,5 +1,7 @@
 //! Translates `INSERT`, `UPDATE` and `DELETE`.
 
+use std::fmt::Display;
+
 use sprag_core::sql::StatementError;
 use sqlparser::ast::{
     self, AssignmentTarget, ConflictTarget, Expr, FromTable, OnConflictAction, OnInsert, SelectItem, SetExpr,
@@ -7,8 +9,9 @@ use sqlparser::ast::{
 };
 
 use super::{
+    constraints,
     defaults::Defaults,
-    error::{Result, failure, from_sqlite, unsupported},
+    error::{Result, failure, from_sqlite, refusal, unsupported},
     query::Translated,
     scope::{Column, Definition, Relation, Scope, simple_name},
     translator::{Operand, Translator, fold, join, quote},
@@ -32,6 +35,31 @@ pub(super) fn is_write(statement: &Statement) -> bool {
 
 fn is_default(expr: &Expr) -> bool {
     matches!(expr, Expr::Identifier(name) if name.quote_style.is_none() && fold(name) == "default")
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Change {
+    Insert,
+    /// An insert with `ON CONFLICT`, which may write other values than its own.
+    Upsert,
+    Update,
+    Delete,
+}
+
+/// The rows that a statement tries to write or delete, for explaining a constraint violation.
+pub(super) struct Attempt {
+    pub(super) change: Change,
+    pub(super) table: String,
+    pub(super) relation: Relation,
+    /// A query with each column of the table, and then the row id.
+    pub(super) rows: String,
+}
+
+/// The names of columns, each with the SQL of its new value.
+type NewValues = Vec<(String, String)>;
+
+fn set_list(values: &[(String, String)]) -> String {
+    join(values.iter().map(|(column, value)| format!("{} = {value}", quote(column))))
 }
 
 /// The table that a statement writes.
@@ -61,18 +89,40 @@ impl Translator<'_> {
             Statement::Query(query) => match inner_write(query) {
                 Some(write) => {
                     let with = self.with(query.with.as_ref())?;
-                    self.statement(write).map(|write| Translated { sql: with + &write.sql, ..write })
+                    let write = self.statement(write)?;
+                    if let Some(attempt) = &mut self.attempt {
+                        attempt.rows.insert_str(0, &with);
+                    }
+                    Ok(Translated { sql: with + &write.sql, ..write })
                 }
                 None => self.query(query, &[]),
             },
             Statement::Insert(insert) => self.insert(insert),
             Statement::Update(update) => self.update(update),
             Statement::Delete(delete) => self.delete(delete),
+            Statement::Set(_) | Statement::ShowVariable { .. } => {
+                Err(refusal("has no settings for SET or SHOW", "develop this handler on PostgreSQL"))
+            }
             Statement::Merge(_) => Err(unsupported("MERGE (use INSERT ... ON CONFLICT)")),
             _ => Err(StatementError::Refused(
                 "handlers can run SELECT, INSERT, UPDATE and DELETE; create tables in a migration".to_owned(),
             )),
         }
+    }
+
+    /// `source` is the text after `FROM` that gives the rows for `values`.
+    fn keep_attempt(&mut self, target: &Target, change: Change, values: &[(String, String)], source: impl Display) {
+        if !self.keeps_attempt {
+            return;
+        }
+        let value = |name: &str| match values.iter().find(|(column, _)| column == name) {
+            Some((_, value)) => value.clone(),
+            None if matches!(change, Change::Insert | Change::Upsert) => "NULL".to_owned(),
+            None => format!("{}.{}", quote(&target.relation.name), quote(name)),
+        };
+        let names = target.relation.columns.iter().map(|column| column.name.as_str()).chain(["_rowid_"]);
+        let rows = format!("SELECT {} FROM {source}", join(names.map(value)));
+        self.attempt = Some(Attempt { change, table: target.name.clone(), relation: target.relation.clone(), rows });
     }
 
     fn target(&mut self, name: &ast::ObjectName, alias: Option<&ast::Ident>) -> Result<Target> {
@@ -131,7 +181,7 @@ impl Translator<'_> {
         self.store(target, column, value)
     }
 
-    fn assignments(&mut self, target: &Target, assignments: &[ast::Assignment]) -> Result<String> {
+    fn assignments(&mut self, target: &Target, assignments: &[ast::Assignment]) -> Result<NewValues> {
         let (mut list, mut assigned) = (Vec::new(), Vec::new());
         for assignment in assignments {
             let pairs: Vec<_> = match (&assignment.target, &assignment.value) {
@@ -153,10 +203,10 @@ impl Translator<'_> {
                     let value = self.expression(value)?;
                     self.store(target, column, value)?
                 };
-                list.push(format!("{} = {sql}", quote(&column.name)));
+                list.push((column.name.clone(), sql));
             }
         }
-        Ok(join(list))
+        Ok(list)
     }
 
     fn update(&mut self, update: &ast::Update) -> Result<Translated> {
@@ -172,7 +222,10 @@ impl Translator<'_> {
         };
         // PostgreSQL reads the condition first, which decides the type of a parameter that both clauses use.
         let filter = self.filter(" WHERE ", update.selection.as_ref())?;
-        let assignments = self.assignments(&target, &update.assignments)?;
+        let values = self.assignments(&target, &update.assignments)?;
+        let others = from.replacen(" FROM ", ", ", 1);
+        self.keep_attempt(&target, Change::Update, &values, format_args!("{}{others}{filter}", target.sql()));
+        let assignments = set_list(&values);
         // With a FROM clause, SQLite computes all new values before it changes a row that a subquery might read.
         if from.is_empty() && assignments.contains("SELECT ") {
             from = " FROM (SELECT 1)".to_owned();
@@ -195,6 +248,7 @@ impl Translator<'_> {
         if !using.is_empty() {
             filter = format!(" WHERE EXISTS (SELECT 1{using}{filter})");
         }
+        self.keep_attempt(&target, Change::Delete, &[], format_args!("{}{filter}", target.sql()));
         self.returning(format!("DELETE FROM {}{filter}", target.sql()), target, delete.returning.as_deref())
     }
 
@@ -301,13 +355,26 @@ impl Translator<'_> {
             written.push(&column.name);
         }
         let names = join(written.iter().map(|name| quote(name)));
-        Ok(match from {
+        let change = if insert.on.is_some() { Change::Upsert } else { Change::Insert };
+        let rows = match from {
             // Without WHERE, SQLite would read ON CONFLICT as a join condition.
-            Some(from) => format!("({names}) SELECT {} FROM {from} WHERE 1", join(rows.remove(0))),
+            Some(from) => format!("SELECT {} FROM {from} WHERE 1", join(rows.remove(0))),
             None if written.is_empty() && rows.len() > 1 => return Err(unsupported("several rows of only defaults")),
-            None if written.is_empty() => "DEFAULT VALUES".to_owned(),
-            None => format!("({names}) VALUES {}", join(rows.into_iter().map(|row| format!("({})", join(row))))),
-        })
+            None if written.is_empty() => {
+                self.keep_attempt(target, change, &[], "(SELECT 1)");
+                return Ok("DEFAULT VALUES".to_owned());
+            }
+            None => format!("VALUES {}", join(rows.into_iter().map(|row| format!("({})", join(row))))),
+        };
+        let values: NewValues = written.into_iter().map(|name| (name.clone(), quote(name))).collect();
+        let name = self.unique_name();
+        self.keep_attempt(
+            target,
+            change,
+            &values,
+            format_args!("(WITH {name}({names}) AS ({rows}) SELECT * FROM {name})"),
+        );
+        Ok(format!("({names}) {rows}"))
     }
 
     fn highest_serial(&self, target: &Target, column: &Column) -> Result<i64> {
@@ -323,13 +390,21 @@ impl Translator<'_> {
                 // The predicate selects a partial index, so it must stay as the migration wrote it.
                 sql.extend(predicate.iter().map(|predicate| format!(" WHERE {predicate}")));
             }
-            Some(ConflictTarget::OnConstraint(_)) => return Err(unsupported("ON CONSTRAINT (name its columns)")),
+            Some(ConflictTarget::OnConstraint(name)) => {
+                let name = simple_name(name)?;
+                let constraints = constraints::of_table(&target.name, &target.definition)?;
+                let Some(key) = constraints.iter().find(|it| it.name == name && it.is_unique()) else {
+                    let text = format!("constraint {name:?} for table {:?} does not exist", target.name);
+                    return Err(failure("42704", text));
+                };
+                sql += &format!(" ({})", join(key.columns.iter().map(|column| quote(column))));
+            }
             None => {}
         }
         let OnConflictAction::DoUpdate(update) = &conflict.action else { return Ok(sql + " DO NOTHING") };
         let excluded = Relation { name: "excluded".to_owned(), ..target.relation.clone() };
         self.scopes.push(Scope { relations: vec![target.relation.clone(), excluded], ..Scope::default() });
-        let assignments = self.assignments(target, &update.assignments)?;
+        let assignments = set_list(&self.assignments(target, &update.assignments)?);
         let filter = self.filter(" WHERE ", update.selection.as_ref())?;
         self.scopes.pop();
         Ok(format!("{sql} DO UPDATE SET {assignments}{filter}"))

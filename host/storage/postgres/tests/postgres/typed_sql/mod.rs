@@ -3,7 +3,7 @@
 use std::{fs, path::Path};
 
 use serde_json::Value as Json;
-use sprag_core::sql::{Rows, Statement, StatementError, TransactionId, Value};
+use sprag_core::sql::{Mode, Rows, Statement, StatementError, TransactionId, Value};
 use sprag_embedded::Engine;
 use sprag_migrations::{self as migrations, Dialect};
 use sprag_postgres::{Options, PostgresStore};
@@ -19,6 +19,7 @@ struct Case<'a> {
     fails: Option<&'a str>,
     /// Part of the message with which only the embedded engine refuses.
     embedded_refuses: Option<&'a str>,
+    has_other_detail: bool,
 }
 
 fn parameter(json: &Json) -> Value {
@@ -42,14 +43,27 @@ fn parameter(json: &Json) -> Value {
 }
 
 fn typed(text: &str, parameters: Vec<Value>) -> Statement {
-    Statement { typed: true, time: HANG_GUARD, ..sample::statement(text, parameters) }
+    Statement { mode: Mode::Typed, time: HANG_GUARD, ..sample::statement(text, parameters) }
 }
 
-fn parse_case(line: &str) -> Case<'_> {
+fn parse_case(line: &str, as_text: bool) -> Case<'_> {
     let note = |name: &str| line.split(" -- ").skip(1).find_map(|note| note.strip_prefix(name));
     let parameters: Vec<Json> = serde_json::from_str(note("with ").unwrap_or("[]")).expect("parameters are JSON");
-    let statement = typed(line.split(" -- ").next().expect("a statement"), parameters.iter().map(parameter).collect());
-    Case { statement, fails: note("fails "), embedded_refuses: note("embedded refuses ") }
+    let mut statement =
+        typed(line.split(" -- ").next().expect("a statement"), parameters.iter().map(parameter).collect());
+    if as_text {
+        let oids = note("types ").map(|oids| serde_json::from_str(oids).expect("types are OIDs"));
+        statement.mode = Mode::Text { parameter_types: oids.unwrap_or_else(|| vec![0; parameters.len()]) };
+        for value in &mut statement.parameters {
+            *value = value.to_literal().map_or(Value::Null, |text| Value::Text(text.into_owned()));
+        }
+    }
+    Case {
+        statement,
+        fails: note("fails "),
+        embedded_refuses: note("embedded refuses "),
+        has_other_detail: note("other detail").is_some(),
+    }
 }
 
 fn error_code(result: &Result<Rows, StatementError>) -> Option<&str> {
@@ -58,6 +72,15 @@ fn error_code(result: &Result<Rows, StatementError>) -> Option<&str> {
         Err(StatementError::Refused(_)) => Some("refused"),
         _ => None,
     }
+}
+
+/// The message, the constraint and the fields of a constraint violation.
+fn violation(result: &Result<Rows, StatementError>, case: &Case<'_>) -> Option<String> {
+    let Err(StatementError::Failed { code, constraint, text, fields }) = result else { return None };
+    let field = |wanted: &str| fields.iter().find(|(name, _)| name == wanted);
+    let detail = field("detail").filter(|_| !case.has_other_detail);
+    let described = format!("{text} {constraint:?} {:?} {detail:?}", ["schema", "table", "column"].map(field));
+    (code.starts_with("23") && case.statement.mode.is_text()).then_some(described)
 }
 
 async fn open_embedded(data: &Path, migrations: &Path) -> (Engine, TransactionId) {
@@ -70,29 +93,45 @@ async fn open_embedded(data: &Path, migrations: &Path) -> (Engine, TransactionId
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_embedded_engine_gives_the_results_of_postgresql() {
+    compare_engines(false).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_embedded_engine_gives_the_text_types_and_error_fields_of_postgresql() {
+    compare_engines(true).await;
+}
+
+async fn compare_engines(as_text: bool) {
     let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/postgres/typed_sql");
     let database = migrated_database().await;
     let role = database.role().await;
-    let migration = fs::read_to_string(files.join("migrations/001_shop.sql")).unwrap();
+    let migration = fs::read_to_string(files.join("migrations/001_shop.sql")).expect("the migration is readable");
     let setup = format!(
         "DO $$ BEGIN EXECUTE format('ALTER DATABASE %I SET timezone = UTC', current_database()); END $$;
          ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO {role};
          ALTER DEFAULT PRIVILEGES GRANT ALL ON SEQUENCES TO {role};
+         CREATE TYPE \"Plan\" AS ENUM ('FREE', 'PRO');
          SET timezone = UTC; {migration}"
     );
-    database.client().await.batch_execute(&setup).await.unwrap();
-    let store = PostgresStore::open(Options { sql_role: Some(role), ..options(database.url()) }).await.unwrap();
-    let postgres = store.sql().unwrap();
-    let on_postgres = postgres.begin(&sample::endpoint()).await.unwrap();
-    let data = tempfile::tempdir().unwrap();
+    database.client().await.batch_execute(&setup).await.expect("the tables are created");
+    let store = PostgresStore::open(Options { sql_role: Some(role), ..options(database.url()) })
+        .await
+        .expect("the store opens");
+    let postgres = store.sql().expect("the store has SQL");
+    let on_postgres = postgres.begin(&sample::endpoint()).await.expect("a transaction begins");
+    let data = tempfile::tempdir().expect("a temporary directory");
     let (embedded, on_embedded) = open_embedded(data.path(), &files.join("migrations")).await;
 
-    let script = fs::read_to_string(files.join("statements.sql")).unwrap();
+    let script = fs::read_to_string(files.join("statements.sql")).expect("the statements are readable");
     let mut differences = Vec::new();
     for line in script.lines().filter(|line| !line.is_empty() && !line.starts_with("--")) {
-        let case = parse_case(line);
+        let case = parse_case(line, as_text);
+        // These cases are about values that typed statements cannot represent.
+        if as_text && case.fails == Some("refused") {
+            continue;
+        }
         let expected = postgres.statement(on_postgres, case.statement.clone()).await;
-        let actual = embedded.statement(on_embedded, case.statement).await;
+        let actual = embedded.statement(on_embedded, case.statement.clone()).await;
         let agrees = match (case.fails, case.embedded_refuses) {
             (Some(code), _) => error_code(&expected) == Some(code) && error_code(&actual) == Some(code),
             (_, Some(part)) => {
@@ -100,7 +139,7 @@ async fn the_embedded_engine_gives_the_results_of_postgresql() {
             }
             _ => expected.is_ok() && actual == expected,
         };
-        if !agrees {
+        if !agrees || violation(&expected, &case) != violation(&actual, &case) {
             differences.push(format!("{line}\n  PostgreSQL: {expected:?}\n  embedded:   {actual:?}"));
         }
     }

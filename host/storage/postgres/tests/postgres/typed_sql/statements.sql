@@ -1,7 +1,9 @@
 -- One statement per line. Both engines must return the same column names, values and row count, unless a note says:
 --   fails CODE              both fail with this SQLSTATE, or both refuse
 --   embedded refuses TEXT   PostgreSQL succeeds, and the embedded engine refuses with this text
--- The note `with` gives the parameters as JSON.
+-- The note `with` gives the parameters as JSON, and `types` their OIDs in text mode. That mode also compares column
+-- types and the fields of constraint violations, except as these notes say:
+--   other detail            the detail has random values, or the embedded engine leaves out some
 
 -- Columns, defaults and RETURNING
 SELECT * FROM orders
@@ -31,7 +33,7 @@ SELECT max(total)::text = '30.3', max(total)::text < '4' FROM orders
 UPDATE customers SET balance = balance + $1 -- with [0.1]
 UPDATE customers SET balance = balance + $1 -- with ["0.2"]
 UPDATE customers SET balance = balance - $1 WHERE name = 'ada' AND balance >= $1 RETURNING balance, balance = 0 -- with [{"decimal": "0.30"}]
-UPDATE customers SET balance = balance - 0.01 -- fails 23514
+UPDATE customers SET balance = balance - 0.01 -- fails 23514 -- other detail
 UPDATE customers SET balance = 1e10 -- fails 22003
 UPDATE customers SET balance = $1 -- with ["ten"] -- fails 22P02
 SELECT total / 0 FROM orders -- fails 22012
@@ -118,8 +120,8 @@ INSERT INTO customers (id, name, balance) VALUES ($1, 'bob', 1.10) ON CONFLICT (
 INSERT INTO customers (id, name) VALUES (gen_random_uuid(), 'bob') ON CONFLICT DO NOTHING
 INSERT INTO customers (id, name) VALUES (gen_random_uuid(), 'bob') -- fails 23505
 INSERT INTO customers (id, name) VALUES (gen_random_uuid(), 'bob') ON CONFLICT (name) DO UPDATE SET balance = balance + 1 -- fails 42702
-INSERT INTO customers (id) VALUES (gen_random_uuid()) -- fails 23502
-UPDATE orders SET customer = gen_random_uuid() -- fails 23503
+INSERT INTO customers (id) VALUES (gen_random_uuid()) -- fails 23502 -- other detail
+UPDATE orders SET customer = gen_random_uuid() -- fails 23503 -- other detail
 UPDATE orders o SET total = o.total + c.balance FROM customers c WHERE c.id = o.customer AND c.name = 'bob' RETURNING o.total
 DELETE FROM orders o USING customers c WHERE c.id = o.customer AND c.name = 'bob' RETURNING o.id
 WITH gone AS (SELECT id FROM customers WHERE name = 'ada') DELETE FROM customers WHERE id IN (SELECT id FROM gone)
@@ -196,9 +198,9 @@ INSERT INTO "Authors" ("fullName") VALUES ('dee') RETURNING *
 insert into "Authors" ("id", "fullName", "active", "rate") values (default, $1, default, $2), (default, $3, $4, default) returning "id", "active", "rate" -- with ["eve", 2.345, "fay", false]
 INSERT INTO "Authors" (id, "fullName") VALUES (-9, 'i'), (DEFAULT, 'j') RETURNING id < 0
 INSERT INTO "Authors" ("fullName", rate) SELECT p0::VARCHAR, p1::NUMERIC(5, 2) FROM (VALUES ($1::VARCHAR, $2::NUMERIC(5, 2), 0), ($3::VARCHAR, $4::NUMERIC(5, 2), 1)) AS imp_sen(p0, p1, sen_counter) ORDER BY sen_counter RETURNING "Authors".rate, "Authors"."fullName" AS id__1 -- with ["gus", 1, "hal", 2]
-INSERT INTO posts (slug) VALUES ($1) -- with [null] -- fails 23502
-INSERT INTO posts (views) VALUES (1) -- fails 23502
-UPDATE posts SET slug = NULL WHERE slug = 'a' -- fails 23502
+INSERT INTO posts (slug) VALUES ($1) -- with [null] -- fails 23502 -- other detail
+INSERT INTO posts (views) VALUES (1) -- fails 23502 -- other detail
+UPDATE posts SET slug = NULL WHERE slug = 'a' -- fails 23502 -- other detail
 INSERT INTO posts (slug, views, views) VALUES ('q', 1, 2) -- fails 42701
 UPDATE posts SET views = 1, views = 2 -- fails 42601
 INSERT INTO posts (slug) VALUES ('d') RETURNING created = now(), day = current_date, meta
@@ -215,6 +217,44 @@ UPDATE posts SET views = DEFAULT, price = DEFAULT WHERE slug = 'b' RETURNING vie
 UPDATE posts SET views = (SELECT sum(views) FROM posts q WHERE q.slug <= posts.slug)
 WITH old AS (SELECT slug, views FROM posts) UPDATE posts SET views = (SELECT sum(views) FROM old WHERE old.slug <= posts.slug)
 SELECT slug, views FROM posts ORDER BY slug
+
+-- Forms that Prisma, Django and SQLAlchemy write. Only PostgreSQL has the enum "Plan".
+INSERT INTO "public"."Team" ("id","shortName","plan","opens","data") VALUES ($1,$2,CAST($3::text AS "public"."Plan"),$4,$5) RETURNING "public"."Team"."id", "public"."Team"."plan"::text, "public"."Team"."opens" -- with [1, "red", "PRO", "09:30:00.250", "{\"a\": {\"b\": [5, \"x\"]}, \"n\": 10}"]
+INSERT INTO "Team" ("id", "shortName", "seats") SELECT * FROM UNNEST(($1)::integer[], ($2)::varchar[], ($3)::integer[]) RETURNING "Team"."id" -- with [[2, 3], ["green", "blue"], [4, null]] -- types [1005, 0, 1005]
+SELECT COUNT(*) AS "_count$_all" FROM (SELECT "public"."Team"."id" FROM "public"."Team" WHERE (1=1 AND "public"."Team"."shortName"::text LIKE ('%' || $1 || '%')) OFFSET $2) AS "sub" -- with ["re", "0"]
+SELECT CAST($1::text[] AS "public"."Plan"[])::text[] AS plans, "public"."Team".* FROM "public"."Team" ORDER BY 2 -- with [["PRO"]]
+SELECT id FROM "Team" WHERE ("public"."Team"."data"#>ARRAY[$1]::text[])::jsonb > $2 AND JSONB_TYPEOF(("data"#>ARRAY[$1]::text[])::jsonb) = 'number' -- with ["n", "9"]
+SELECT a, b, a < b, a >= b, jsonb_typeof(a) FROM jsonb_array_elements($1) WITH ORDINALITY x(a, i), jsonb_array_elements($1) WITH ORDINALITY y(b, j) ORDER BY i, j -- with [{"json": [null, "a", "b", 9, 10, false, true, [], [1], {}]}]
+SELECT t.data[$1::TEXT][$2::TEXT][$3::INT], data['n'], data ?| $4, data ?& $4 FROM "Team" t ORDER BY id -- with ["a", "b", -1, ["n", "z"]]
+SELECT $1 AS "a" FROM "Team" WHERE UPPER("Team"."shortName"::text) LIKE UPPER($2) AND "Team"."id" < $3 LIMIT 1 FOR UPDATE OF "Team" SKIP LOCKED -- with [1, "R%", 3000] -- types [21, 0, 20]
+UPDATE "Team" SET "seats" = (CASE WHEN ("Team"."id" = $1) THEN $2 ELSE NULL END)::integer WHERE "Team"."id" IN ($1) -- with [2, 7] -- types [21, 21]
+SELECT DATE_TRUNC($1, created AT TIME ZONE $2), (created AT TIME ZONE $2)::date, (created AT TIME ZONE $2)::time, EXTRACT(ISOYEAR FROM created AT TIME ZONE 'UTC'), extract(doy FROM created), created + $3, created < STATEMENT_TIMESTAMP() FROM posts WHERE slug = 'b' -- with ["month", "America/Chicago", "1 day 0:30:00"] -- types [0, 0, 1186]
+SELECT TIMESTAMP '2026-03-29 02:30' AT TIME ZONE 'Europe/Paris', timezone('europe/paris', TIMESTAMP '2026-10-25 02:30'), pg_catalog.reverse('äb')
+SELECT opens > '09:30', opens < '10:00', opens::time(1), to_json(opens) FROM "Team" ORDER BY opens, id
+INSERT INTO "Team" (id, "shortName") VALUES (3, 'navy') ON CONFLICT ON CONSTRAINT "Team_pk" DO UPDATE SET "shortName" = excluded."shortName" RETURNING "shortName"
+INSERT INTO "Team" (id, "shortName") VALUES (3, 'navy') ON CONFLICT ON CONSTRAINT missing DO NOTHING -- fails 42704
+SELECT pg_advisory_xact_lock(hashtext($1)), pg_try_advisory_xact_lock($2), pg_try_advisory_xact_lock_shared(1, 2) -- with ["a", 7]
+SELECT created + '-1 day 23:00:00'::interval, created - '-3 days 0:00:00.000001'::interval, meta->'a'->-1, sum(views) OVER (ORDER BY slug ROWS $1::INTEGER PRECEDING) FROM posts WHERE slug < 'd' ORDER BY slug -- with [1] -- types [21]
+SELECT '10.0.0.1'::inet::text -- embedded refuses the type inet
+
+-- Constraint violations
+INSERT INTO members VALUES (1, 1, NULL, 'a@x', 1, 1), (2, 1, 1, 'b@x', 2, 2)
+INSERT INTO "Team" (id, "shortName") VALUES (8, 'new'), (9, $1) RETURNING id -- with ["red"] -- fails 23505
+INSERT INTO "Team" (id, "shortName") VALUES (7, 'o'), (8, 'p'), (8, 'q') -- fails 23505
+WITH s AS (SELECT 2 AS n) INSERT INTO members (id, email) SELECT n, 'c@x' FROM s -- fails 23505
+UPDATE members m SET level = t.id FROM "Team" t WHERE t.id = m."teamId" -- fails 23505
+UPDATE members SET a_number_with_a_name_that_is_too_long_for_its_constraint = 5 -- fails 23505
+INSERT INTO members (id, email) VALUES (3, 'A@x') -- fails 23505 -- other detail
+INSERT INTO members (id, email) VALUES (3, 'c@x'), (4, NULL) -- fails 23502
+UPDATE "Team" SET seats = -1 WHERE id = 1 -- fails 23514
+INSERT INTO members (id, email, level) VALUES (3, $1 || $1 || $1, 10) -- with ["äbcdefghijklmnopqrstuvwxyz"] -- fails 23514
+UPDATE members SET mentor = id WHERE id = 2 -- fails 23514
+INSERT INTO members (id, email, level) VALUES (999, 'c@x', 5) -- fails 23514
+INSERT INTO members (id, "teamId", email) VALUES (3, 2, 'c@x'), (4, 77, 'd@x') RETURNING id -- fails 23503
+INSERT INTO members (id, mentor, email) VALUES (3, 4, 'c@x'), (4, 77, 'd@x') -- fails 23503
+UPDATE members SET mentor = $1 -- with [77] -- fails 23503
+DELETE FROM "public"."Team" WHERE "public"."Team"."id" < $1 -- with [3] -- fails 23503
+DELETE FROM members WHERE id = 1 -- fails 23503
 
 -- Refusals come last, because PostgreSQL applies these writes.
 UPDATE samples SET wide = 1234567890.1234567891 -- embedded refuses 15 significant digits

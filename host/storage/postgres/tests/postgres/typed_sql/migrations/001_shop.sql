@@ -80,3 +80,28 @@ INSERT INTO posts (slug, author, views, price, created, day) VALUES
     ('a', -3, 5, 10.10, '2026-01-01', '2026-01-01'),
     ('b', -3, 9, 9.5, '2026-01-03 06:00:00.5', '2026-01-03'),
     ('c', -2, 9, NULL, '2026-01-02', NULL);
+
+CREATE TABLE "Team" (
+    "id" INTEGER NOT NULL,
+    "shortName" TEXT NOT NULL,
+    "plan" TEXT NOT NULL DEFAULT 'FREE',
+    "seats" INTEGER CHECK ("seats" >= 0),
+    "opens" TIME,
+    "data" JSONB,
+    CONSTRAINT "Team_pk" PRIMARY KEY ("id")
+);
+CREATE UNIQUE INDEX "Team_shortName_key" ON "Team"("shortName");
+
+CREATE TABLE members (
+    id INTEGER PRIMARY KEY,
+    "teamId" INTEGER REFERENCES "Team" ON DELETE RESTRICT,
+    mentor INTEGER,
+    email VARCHAR(100) NOT NULL,
+    level INTEGER CONSTRAINT Known_Level CHECK (level < 10),
+    a_number_with_a_name_that_is_too_long_for_its_constraint INTEGER UNIQUE,
+    UNIQUE ("teamId", level),
+    CHECK (id <> mentor),
+    CHECK (id + level < 1000),
+    CONSTRAINT has_mentor FOREIGN KEY (mentor) REFERENCES members (id)
+);
+CREATE UNIQUE INDEX one_address ON members (lower(email));
