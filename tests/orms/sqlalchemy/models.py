@@ -2,6 +2,7 @@
 
 import enum
 import os
+import sys
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from uuid import UUID
@@ -11,7 +12,8 @@ from sqlalchemy.dialects.postgresql import ARRAY, HSTORE, INET, INT4RANGE, JSONB
 from sqlalchemy.ext.asyncio import AsyncAttrs, async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, relationship, sessionmaker
 
-URL = os.environ.get("DATABASE_URL", "sprag://").replace("postgres://", "postgresql+psycopg://")
+# Reading a variable would repeat the imports at each start of the host. The Django suite covers that path.
+URL = "sprag://" if sys.platform == "wasi" else os.environ["DATABASE_URL"].replace("postgres:", "postgresql+psycopg:")
 engine = create_engine(URL, pool_size=3, pool_pre_ping=True)
 async_engine = create_async_engine(URL, pool_size=2, max_overflow=0)
 Session = sessionmaker(engine)
