@@ -60,9 +60,9 @@ fn a_malformed_deployment_is_refused_with_its_cause() {
 
     // A client that waits for `100 Continue` is refused without sending anything.
     for (query, length, cause) in [
-        ("handlers=a".to_owned(), 128 * MIB + 1, "the limit is 128 MiB"),
-        (format!("handlers=a,b&sizes=1,{}", usize::MAX), 4, "the limit is 128 MiB"),
-        (format!("handlers=a,b,c&sizes=1,{0},{0}", 128 * MIB), 256 * MIB + 1, "at most 256 MiB"),
+        ("handlers=a".to_owned(), 256 * MIB + 1, "the limit is 256 MiB"),
+        (format!("handlers=a,b&sizes=1,{}", usize::MAX), 4, "the limit is 256 MiB"),
+        (format!("handlers=a,b,c&sizes=1,{0},{0}", 256 * MIB), 512 * MIB + 1, "at most 512 MiB"),
     ] {
         let response = post_raw(&deployer, &query, &format!("Expect: 100-continue\r\nContent-Length: {length}"), "");
         assert!(response.starts_with("HTTP/1.1 413") && response.contains(cause), "{query}: {response}");

@@ -117,6 +117,13 @@ pub(crate) fn build(args: &BuildArgs) -> Outcome {
             size.display().iec(),
             one.took.as_secs_f64()
         );
+        if one.bytes > sprag_console::MAX_COMPONENT as u64 {
+            terminal::warn(&format!(
+                "{} exceeds the {} MiB that `sprag deploy` accepts; import fewer packages, or split the handler",
+                one.name,
+                sprag_console::MAX_COMPONENT >> 20
+            ));
+        }
         output::line(&one.file.display().to_string())?;
     }
     Ok(Exit::Done)

@@ -48,7 +48,7 @@ fn bad_deployments_are_rejected_before_a_host_is_contacted() {
         ("x,y.wasm", header),
         ("text.wasm", "text"),
     ]);
-    for (name, size) in [("huge", (128 << 20) + 1), ("half-1", 128 << 20), ("half-2", 128 << 20)] {
+    for (name, size) in [("huge", (256 << 20) + 1), ("half-1", 256 << 20), ("half-2", 256 << 20)] {
         let mut file = fs::File::create(directory.path().join(format!("{name}.wasm"))).unwrap();
         file.write_all(header.as_bytes()).unwrap();
         file.set_len(size).unwrap();
@@ -60,8 +60,8 @@ fn bad_deployments_are_rejected_before_a_host_is_contacted() {
         ("a --name pay", "--name needs a single component, but there are 2"),
         ("a b", "a/pay.wasm and b/pay.wasm are both the handler pay"),
         ("x,y.wasm", "without commas"),
-        ("huge.wasm", "128 MiB"),
-        ("b half-1.wasm half-2.wasm", "256 MiB per deployment"),
+        ("huge.wasm", "256 MiB"),
+        ("b half-1.wasm half-2.wasm", "512 MiB per deployment"),
         ("b --canary 0.1", "not a percentage such as 10%"),
         ("b --canary 10% --shadow", "cannot be used with"),
     ] {
