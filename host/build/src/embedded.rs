@@ -55,7 +55,10 @@ pub(crate) const JAVASCRIPT: &[File] = files!("javascript/sprag":
     "index.js", "index.d.ts", "http.js", "http.d.ts", "sql.js", "sql.d.ts", "state.js", "state.d.ts", "config.js", "config.d.ts",
     "arguments.js", "json.js", "exact-json.js", "http-fields.js", "library-errors.js", "sql-values.js", "session.js",
     "workflow.js", "workflow.d.ts", "workflow-execution.js", "workflow-operation.js", "message-errors.js",
+    "message-types.d.ts",
     "workflow-arguments.js", "workflow-attention.js", "workflow-combinators.js", "workflow-errors.js",
+    "sql-scope.js", "pg/connection.js", "pg/control.js", "pg/driver.js", "pg/host.js", "pg/index.js", "pg/journal.js",
+    "pg/lexer.js", "pg/session.js", "pg/settings.js", "pg/statement.js", "pg/turns.js",
     "workflow-backlog.js", "workflow-cancellation.js", "workflow-chains.js", "workflow-preview.js",
     "workflow-promises.js", "workflow-queues.js", "workflow-report.js", "workflow-scheduler.js",
 );
@@ -69,6 +72,9 @@ pub(crate) const PYTHON: &[File] = files!("python/sprag":
     "_net/outcome.py", "_net/parser.py", "_net/setup.py", "_net/sockets.py", "_net/step_errors.py",
     "_net/tls.py", "_net/traffic.py",
     "_net/transport.py", "_net/warm_up.py",
+    "dbapi.py", "sqlalchemy.py", "django/__init__.py", "django/base.py", "_db/__init__.py", "_db/backend.py",
+    "_db/imports.py", "_db/inline_greenlet.py", "_db/libpq.py", "_db/libpq_functions.py", "_db/statements.py",
+    "_db/transactions.py",
 );
 
 pub(crate) const C: &[File] = files!("c/sprag":
@@ -107,10 +113,11 @@ fn test_host(language: Language) -> &'static [File] {
             "sql.js", "state.js", "values.js", "content-coding.js", "bundle.js", "esbuild.js", "fetch.js", "network.js",
             "resolution.js", "workflow-agenda.js", "workflow-globals.js", "workflow-record.js", "workflow-turn.js",
             "workflows.js", "wasi-http.js", "promise-hooks.js", "workflow-recovery.js",
+            "database.js", "database-values.js", "database-worker.js", "jsx-plugin.js", "wasm-imports.js",
         ),
         Language::Python => test_host!("python/sprag", "testing":
             "__init__.py", "_context.py", "_http.py", "_outgoing.py", "_run.py", "_sql.py", "_state.py", "_values.py",
-            "_isolation.py",
+            "_isolation.py", "_database.py",
             "bindings/componentize_py_async_support.py", "bindings/componentize_py_types.py", "bindings/wit_world.py",
             "_content_coding.py", "_workflow.py", "_workflow_host.py", "_workflow_mailbox.py", "_wasi_http.py",
             "_workflow_recovery.py",
