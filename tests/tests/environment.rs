@@ -216,8 +216,9 @@ fn top_level_entropy_is_drawn_for_each_message(place: &Place) {
 fn stored_versions_get_new_values(place: &Place) {
     let host = place.run();
     let mut component = fs::read(place.handler("work")).expect("the component is built");
-    // A custom section changes its digest.
-    component.extend([0, 3, 1, b'v', 2]);
+    // The file ends with the mark's seed, `…,N]}`. Another seed changes the digest, but not the compiled code.
+    let digit = component.len() - 3;
+    component[digit] ^= 1;
     fs::write(place.path().join("work.wasm"), component).expect("the file is written");
     place.sprag(&["deploy", "work.wasm"]).done();
     change(place, &host, "key", "key-of-version-2", RELOADED);
