@@ -1,0 +1,64 @@
+// node orm.mjs fill|work TOTAL KEYS PROBES: the `orm` benchmark's job in a DBOS transaction. DATABASE holds the URL.
+// Each account's jobs run one at a time.
+
+import { EventEmitter, once } from "node:events";
+
+import { DBOS } from "@dbos-inc/dbos-sdk";
+import { DrizzleDataSource } from "@dbos-inc/drizzle-datasource";
+
+import { deposit } from "./job.mjs";
+import { measure } from "./measure.mjs";
+
+const CONNECTIONS = 16;
+
+const mode = process.argv[2];
+const [total, keys, probes] = process.argv.slice(3).map(Number);
+const connectionString = process.env.DATABASE;
+const config = {
+  name: "bench",
+  systemDatabaseUrl: connectionString,
+  logLevel: "error",
+  enableOTLP: false,
+  runAdminServer: false,
+};
+const source = new DrizzleDataSource("application", { connectionString, max: CONNECTIONS });
+const transaction = source.registerTransaction((job) => deposit(source.client, job), { name: "deposit" });
+const progress = new EventEmitter();
+let applied = 0;
+
+/** @type {(job: object) => Promise<void>} */
+async function handle(job) {
+  await transaction(job);
+  progress.emit(`${++applied}`);
+}
+
+const workflow = DBOS.registerWorkflow(handle, { name: "handle" });
+
+/** @type {(number: number) => Promise<unknown>} */
+function enqueue(number) {
+  const account = `s${number % keys}`;
+  const options = { workflowID: `m${number}`, queueName: "q", enqueueOptions: { queuePartitionKey: account } };
+  return DBOS.startWorkflow(workflow, options)({ account, amount: 1, pad: "x".repeat(1000) });
+}
+
+if (mode === "fill") {
+  DBOS.setConfig({ ...config, listenQueues: [] });
+  await DBOS.launch();
+  await DBOS.registerQueue("q", { partitionConcurrency: 1, minPollingIntervalMs: 10 });
+  for (let start = 0; start < total; start += keys) {
+    await Promise.all(Array.from({ length: keys }, (_, index) => enqueue(start + index)));
+  }
+  await DBOS.shutdown();
+  if (applied > 0) throw new Error("jobs ran while the queue was filled");
+  process.exit(0);
+}
+
+const drained = once(progress, `${total}`);
+DBOS.setConfig(config);
+await DBOS.launch();
+await measure({
+  total: total - applied,
+  probes,
+  drain: () => drained,
+  probe: (index) => Promise.all([once(progress, `${applied + 1}`), enqueue(total + index)]),
+});
