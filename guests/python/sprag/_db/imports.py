@@ -1,5 +1,6 @@
 """Adapts SQLAlchemy and psycopg when they are imported. A handler that imports neither loads only this module."""
 
+import os
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -46,7 +47,7 @@ def add_hooks(hooks: dict[str, Hook]) -> None:
 def install() -> None:
     hooks: dict[str, Hook] = {"sqlalchemy.dialects": _register_dialect, "sqlalchemy.util.concurrency": _supply_greenlet}
     if sys.platform == "wasi":
-        hooks["psycopg.pq"] = _replace_libpq
+        hooks["psycopg"] = _replace_libpq
     add_hooks(hooks)
     if dialects := sys.modules.get("sqlalchemy.dialects"):
         _register_dialect(dialects, lambda: None)
@@ -60,7 +61,7 @@ def disable_psycopg_speedups() -> None:
 
 @contextmanager
 def _replacing(modules: dict[str, Any]) -> Iterator[None]:
-    """Other packages must not find these modules. None makes an import fail."""
+    """Other packages must not find these modules."""
     previous = {name: sys.modules[name] for name in modules if name in sys.modules}
     sys.modules.update(modules)
     try:
@@ -88,7 +89,13 @@ def _supply_greenlet(concurrency: Any, execute: Callable[[], None]) -> None:
             concurrency._concurrency_shim._initialize()
 
 
-def _replace_libpq(_pq: Any, execute: Callable[[], None]) -> None:
-    library = import_module("sprag._db.libpq_functions")
-    with _replacing({"psycopg_c": None, "psycopg_binary": None, "psycopg.pq.pq_ctypes": library}):
-        execute()
+def _replace_libpq(_psycopg: Any, execute: Callable[[], None]) -> None:
+    # If psycopg read these from the handler's variables, all top-level code would have to run again at each load.
+    variables = {"PSYCOPG_IMPL": "python", "PSYCOPG_WAIT_FUNC": "wait_select"}
+    os.environ.update(variables)
+    try:
+        with _replacing({"psycopg.pq.pq_ctypes": import_module("sprag._db.libpq_functions")}):
+            execute()
+    finally:
+        for name in variables:
+            del os.environ[name]
