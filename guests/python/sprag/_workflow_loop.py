@@ -75,6 +75,7 @@ def from_document(document: host.Document | None) -> Any:
 
 
 def _add_done_callback(future: Any, callback: Any, /, *, context: contextvars.Context | None = None) -> None:
+    """Like `asyncio.Future.add_done_callback`."""
     asyncio.Future.add_done_callback(
         future, callback, context=contextvars.copy_context() if context is None else context
     )
