@@ -112,7 +112,7 @@ export function sdkFile(sdk, module) {
 }
 
 const PG_FILES =
-  /\/node_modules\/(pg-pool\/index|pgpass\/lib\/index|pg\/lib\/(index|client|connection|sasl|(crypto|native)\/.*))\.js$/;
+  /\/node_modules\/(pg-pool\/index|pgpass\/.*|pg\/lib\/(index|client|connection|sasl|(crypto|native)\/.*))\.js$/;
 
 /** @type {(path: string) => string} */
 function adaptPgFile(path) {
