@@ -19,14 +19,10 @@ def work():
     return results
 
 
-async def main():
+async def run(_):
     tenant.set("caller")
     results = await to_thread.run_sync(work, limiter=anyio.CapacityLimiter(1))
     try:
         await to_thread.run_sync(int, "x")
     except ValueError as error:
         return [results, tenant.get(), str(error)]
-
-
-def run(_):
-    return asyncio.run(main())

@@ -22,5 +22,5 @@ async def main():
         return [local.path, str(error)]
 
 
-def run(_):
-    return [asyncio.run(main()), async_to_sync(main)()]
+async def run(_):
+    return [await main(), await asyncio.to_thread(async_to_sync(main))]
