@@ -21,6 +21,10 @@ use crate::{
 };
 
 const RECORD: &str = "releases";
+/// The most chunks of a component that one commit deletes. Many more can exceed a database's statement timeout.
+const DELETE_BATCH: usize = 32;
+/// The start time in the marker of a purged version, whose chunks can be deleted at once.
+const PURGED: Timestamp = Timestamp(0);
 /// Why [`ReleaseStore::component`] has found no component.
 pub(crate) const DAMAGED: &str = "the stored component does not match its digest";
 
@@ -64,38 +68,49 @@ impl ReleaseStore {
     /// Deletes the uploads that began before `cutoff` and have no version: they were never completed, or an older host
     /// has purged the version.
     pub(crate) async fn delete_abandoned_uploads(&self, cutoff: Timestamp) -> Result<()> {
-        let is_listed = |record: &ReleaseRecord, upload: &Upload| {
-            record.get(&upload.name).is_some_and(|release| release.number_of(&upload.digest).is_some())
-        };
-        let is_needed = |record: &ReleaseRecord, upload: &Upload| upload.id.is_some() && is_listed(record, upload);
         let record = self.read().await?;
         let mut uploads = self.state.list::<Upload>(UPLOADS, None).await?;
         uploads.retain(|(_, upload)| !is_needed(&record, upload));
         for (suffix, _) in uploads {
-            let key = format!("{UPLOADS}{suffix}");
-            let (upload, marker_version) = self.state.get::<Upload>(&key).await?;
-            let Some(upload) = upload.filter(|upload| upload.started_at < cutoff) else { continue };
-            let (record, version) = self.state.get::<ReleaseRecord>(RECORD).await?;
-            let record = record.unwrap_or_default();
-            if is_needed(&record, &upload) {
-                continue;
-            }
-            let mut values = vec![(key.clone(), None)];
-            // Another host may have added the version without this marker.
-            if !is_listed(&record, &upload) {
-                values.extend(chunks::keys(&upload.name, &upload.digest, upload.size).map(|key| (key, None)));
-            }
-            let conditions = vec![
-                StateRead::Key { key, version: marker_version },
-                StateRead::Key { key: RECORD.to_owned(), version },
-            ];
-            match chunks::write(&self.state, conditions, values).await {
+            match self.delete_upload(&format!("{UPLOADS}{suffix}"), cutoff).await {
                 // The next call decides again.
                 Err(sprag_store::Error::StateConflict) => {}
-                written => written?,
+                deleted => deleted?,
             }
         }
         Ok(chunks::delete_unmarked_parts(&self.state).await?)
+    }
+
+    /// Deletes an abandoned upload's chunks in batches, and its marker with the last one.
+    async fn delete_upload(&self, key: &str, cutoff: Timestamp) -> std::result::Result<(), sprag_store::Error> {
+        let mut deleted = 0;
+        loop {
+            let (upload, marker_version) = self.state.get::<Upload>(key).await?;
+            let Some(upload) = upload.filter(|upload| upload.started_at < cutoff) else { return Ok(()) };
+            let (record, version) = self.state.get::<ReleaseRecord>(RECORD).await?;
+            let record = record.unwrap_or_default();
+            if is_needed(&record, &upload) {
+                return Ok(());
+            }
+            let mut values = Vec::new();
+            // Another host may have added the version without this marker.
+            if !is_listed(&record, &upload) {
+                let batch = chunks::keys(&upload.name, &upload.digest, upload.size).skip(deleted).take(DELETE_BATCH);
+                values.extend(batch.map(|key| (key, None)));
+            }
+            let is_last = values.len() < DELETE_BATCH;
+            // Each batch writes the marker, so that a host that is resuming the upload checks its chunks again.
+            values.push((key.to_owned(), (!is_last).then(|| encode_marker(&upload))));
+            let conditions = vec![
+                StateRead::Key { key: key.to_owned(), version: marker_version },
+                StateRead::Key { key: RECORD.to_owned(), version },
+            ];
+            chunks::write(&self.state, conditions, values).await?;
+            if is_last {
+                return Ok(());
+            }
+            deleted += DELETE_BATCH;
+        }
     }
 
     async fn commit<T>(&self, components: &[Component], change: impl Fn(&mut ReleaseRecord) -> Result<T>) -> Result<T> {
@@ -116,8 +131,7 @@ impl ReleaseStore {
             // A purge of uploaded chunks changes the record, so this condition also covers them.
             let mut conditions = vec![StateRead::Key { key: RECORD.to_owned(), version }];
             for (name, purged) in difference(&old, &new) {
-                values.extend(keys(name, purged).map(|key| (key, None)));
-                values.push((chunks::marker_key(name, &purged.digest), None));
+                values.extend(purge_writes(name, purged));
             }
             for (name, added) in difference(&new, &old) {
                 let component = components.iter().find(|component| component.name == *name);
@@ -137,7 +151,7 @@ impl ReleaseStore {
                 written => written?,
             }
             if !difference(&old, &new).is_empty()
-                && let Err(error) = chunks::delete_unmarked_parts(&self.state).await
+                && let Err(error) = self.delete_abandoned_uploads(Timestamp(PURGED.0 + 1)).await
             {
                 tracing::warn!(%error, "cannot delete the components of purged versions; retrying within an hour");
             }
@@ -165,8 +179,28 @@ pub(crate) fn version_of(handler: &Handler, bytes: &[u8], at: Timestamp) -> Stor
     }
 }
 
-fn keys(name: &HandlerName, version: &StoredVersion) -> impl Iterator<Item = String> {
-    chunks::keys(name, &version.digest, version.size)
+fn is_listed(record: &ReleaseRecord, upload: &Upload) -> bool {
+    record.get(&upload.name).is_some_and(|release| release.number_of(&upload.digest).is_some())
+}
+
+fn is_needed(record: &ReleaseRecord, upload: &Upload) -> bool {
+    upload.id.is_some() && is_listed(record, upload)
+}
+
+fn encode_marker(upload: &Upload) -> Bytes {
+    serde_json::json!(upload).to_string().into()
+}
+
+/// Deletes a small version's keys. A large version becomes an abandoned upload, which is deleted after the commit.
+fn purge_writes(name: &HandlerName, version: &StoredVersion) -> Vec<(String, Option<Bytes>)> {
+    let marker = chunks::marker_key(name, &version.digest);
+    let keys = Vec::from_iter(chunks::keys(name, &version.digest, version.size));
+    if keys.len() <= DELETE_BATCH {
+        return keys.into_iter().chain([marker]).map(|key| (key, None)).collect();
+    }
+    let upload =
+        Upload { name: name.clone(), digest: version.digest.clone(), size: version.size, started_at: PURGED, id: None };
+    vec![(marker, Some(encode_marker(&upload)))]
 }
 
 /// The versions that only the first record has.

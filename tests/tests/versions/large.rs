@@ -113,4 +113,9 @@ fn the_largest_component_deploys_on_postgresql() {
         project(&format!("{}engine = 'db'\n[store.db]\nkind = 'postgres'\nurl = 'file:database.txt'", config()));
     flow::set_url(&place, database.url());
     deploy_reload_and_purge(&place);
+    let check = "DO $$ BEGIN
+        ASSERT NOT EXISTS (SELECT FROM sprag_component), 'parts are left';
+        ASSERT (SELECT sum(length(value)) FROM sprag_state) < 2 << 20, 'chunks are left';
+    END $$";
+    flow::execute(&runtime, &runtime.block_on(database.client()), check);
 }

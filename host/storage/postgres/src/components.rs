@@ -13,7 +13,9 @@ use sprag_store::{Error, components::Components};
 const INSERT: &str = "INSERT INTO sprag_component (id, part, content) VALUES ($1, $2, $3) ON CONFLICT DO NOTHING";
 const READ: &str = "SELECT content FROM sprag_component WHERE id = $1 AND part = $2";
 const IDS: &str = "SELECT DISTINCT id FROM sprag_component ORDER BY id";
-const DELETE: &str = "DELETE FROM sprag_component WHERE id = $1";
+/// Deleting all parts of a large component at once can exceed the statement timeout.
+const DELETE_BATCH: &str = "DELETE FROM sprag_component WHERE id = $1 \
+    AND part IN (SELECT part FROM sprag_component WHERE id = $1 ORDER BY part LIMIT 32) RETURNING id";
 
 pub(crate) struct ComponentTable(pub(crate) Pool);
 
@@ -48,6 +50,7 @@ impl Components for ComponentTable {
     }
 
     async fn delete_component(&self, id: &str) -> Result<(), Error> {
-        self.execute(DELETE, vec![id.to_owned().into()]).await
+        while !self.query(DELETE_BATCH, vec![id.to_owned().into()], |_| Ok(())).await?.is_empty() {}
+        Ok(())
     }
 }
