@@ -17,7 +17,7 @@ usage() {
       services                Rust tests with RabbitMQ, Service Bus, several hosts, the database fakes and the samples
       kafka                   a build with the `kafka` feature, against Apache Kafka and its Java client
       guests                  tests of the handler SDKs, the templates and the shop sample
-      libraries               an npm package in a handler, compared with Node.js
+      libraries               Drizzle and SQLAlchemy in handlers, compared with their real drivers
       demo                    the demo
       azure                   the Azure Service Bus SDKs against the embedded broker
       api                     the HTTP API under a fuzzer

@@ -20,6 +20,7 @@ rabbitmq      a RabbitMQ 4.2 cluster that loses a node
 kafka         three Kafka brokers and two cells under faults, and the Kafka sample
 postgresql    the PostgreSQL tests on version 18
 libraries     all npm and PyPI packages of docs/libraries.md
+orms          all ORMs against their real drivers, and the dialect suite of SQLAlchemy
 azure-faults  the Python, JavaScript and Rust SDKs for Service Bus under random faults
 azure-sdks    the Go and Java SDKs for Service Bus, and lock renewal
 features      the optional azservicebus client, and Clippy with all features
@@ -215,6 +216,15 @@ soak_libraries() {
   compile_sprag
   start_step 'npm packages' tests/libraries/run "$sprag" npm
   try_step 'PyPI packages' tests/libraries/run "$sprag" pypi
+  finish_steps
+}
+
+soak_orms() {
+  install_tools compilers postgresql util-linux
+  announce_compilers
+  compile_sprag
+  start_step "SQLAlchemy's dialect suite" tests/orms/sqlalchemy-dialect/run
+  try_step 'ORMs' env SPRAG_SOAK="$soak_factor" tests/orms/run "$sprag"
   finish_steps
 }
 

@@ -3,7 +3,7 @@
 # These parts run their tests in parallel and have deadlines, so each runs alone.
 parallel_parts=(builds crates services azure)
 # These run one test at a time, so several run at once. The longest start first.
-serial_parts=(kafka browser guests clients libraries demo api ingress deploy oidc)
+serial_parts=(kafka libraries browser guests clients demo api ingress deploy oidc)
 extended_parts=("${parallel_parts[@]}" "${serial_parts[@]}" lint)
 # With SPRAG_PREPARE_ONLY, these parts only install their packages, and `guests` also compiles its tests.
 parts_with_packages=(azure kafka browser clients api ingress deploy oidc)
@@ -16,7 +16,7 @@ declare -A tools_of=(
   [services]="$nextest postgresql util-linux curl libfaketime rabbitmq pgbouncer tinyproxy collector groff systemd-analyze"
   [builds]="$nextest postgresql util-linux curl"
   [guests]='make'
-  [libraries]=''
+  [libraries]='postgresql util-linux'
   [demo]=''
   [azure]=''
   [api]=''
@@ -57,7 +57,7 @@ test_guests() {
   guests/testing/run "$sprag"
 }
 
-test_libraries() { tests/libraries/run "$sprag" --ci; }
+test_libraries() { tests/orms/run "$sprag" --ci; }
 test_demo() { ./x demo --exit --sprag "$sprag"; }
 test_api() { SPRAG_TOOLS="$work/fuzz" tests/fuzz/run "$sprag" guests/out/test-ledger.wasm; }
 test_browser() { SPRAG_TOOLS="$work/browser" tests/browser/run "$sprag" "$@"; }

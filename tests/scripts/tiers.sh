@@ -3,17 +3,17 @@
 # Only in the soak: rare mistakes in a project, and builds that CI has in another language or through another command.
 # Each compiles the Rust SDK or several handlers again.
 slow_build_tests='
-  binary(guests) & test(/^new_and_build::(a_python_package_that_needs_native|two_rust_handlers_of_one_name)/)
+  binary(guests) & test(/^new_and_build::(one_build_names_all_python_packages|two_rust_handlers_of_one_name)/)
   + binary(guests) & test(/^new_and_build::(rust$|a_rust_library_that_exports_no|a_changed_file_outside)/)
   + binary(process) & test(/^first_handler::(a_rust_handler_is_built|dev_builds_what_changes)/)
-  + binary(process) & test(/^repositories::an_npm_workspace_is_tested/)'
+  + binary(process) & test(/^repositories::an_npm_workspace_is_tested|^environment::slow_/)'
 
 # Tests that run Cargo or npm, or compile an interpreter to native code. They run apart from all others, and before the
 # service tests, which use the samples' cached code.
 build_tests="(
-  binary(guests) & test(/^(intl|new_and_build|node)::|^conformance::test_hosts::|^conformance::python::generators/)
+  binary(guests) & test(/^(intl|new_and_build|node)::|^conformance::test_hosts::|^conformance::python::(gen|top_level)/)
   + binary(process) & test(/^(demo|first_handler)::|^dev_loop::first_steps|^scenarios::the_shop_and_the_bank/)
-  + binary(process) & test(/^repositories::/) - test(/^repositories::slow::/)
+  + binary(process) & test(/^(environment|repositories)::/) - test(/^repositories::slow::/)
 ) - ($slow_build_tests)"
 
 # The store's conformance rules that CI also checks on SQL Server: at least one for each table and kind of conflict.
@@ -48,6 +48,8 @@ process_variants='
   + test(/^workflows::(protections::tokens_are_enforced|timeouts::a_scheduled_signal).*_on_postgres/)
   + test(/^versions::canaries::new_types_are_routed.*_on_two_postgres_hosts$|^crash_limit::in_a_drain_on_service_bus$/)
   + test(/^migrations::the_fake_sql_server_gives_way|^live_check::fakes_of_sql_server/)
+  + test(/^workflows::overlap::python_on_the_embedded_engine$|^crash_limit::on_service_bus_without_sessions$/)
+  + test(/^payment_inbox::|^hosts::two_hosts_share_sessions_and_are_killed_in_turn$/)
   + test(/^stalls::on_remote_rabbitmq|^rabbitmq::a_host_without_the_broker/)'
 
 # CI runs all of these worker tests on the embedded engine. On PostgreSQL it keeps those of ordering, leases, commits
@@ -85,7 +87,7 @@ repeated_tests="
   + binary(sqlserver) & test(/^conformance::/) - ($sql_server_rules)
   + binary(sqlserver) & test(/^sql::by_the_text::sql::/) - test(/hosts_tables|handlers_to_end|with_its_record/)
   + binary(process) & ($repeated_on_postgresql)
-  + binary(guests) & test(/^conformance::python::extensions/) + ($slow_build_tests)
+  + binary(guests) & test(/^conformance::python::(extensions|deferred)/) + ($slow_build_tests)
   + binary(process) & test(/^compatibility::workflows::(javascript|python)_resumes_after_restoring/)
   + binary(process) & test(/^azure::searches_of_a_long_queue/)
   + binary(servicebus) & test(/^scans::a_dead_letter_beyond_the_limit/)
@@ -97,6 +99,7 @@ repeated_tests="
 # and hundreds of sessions on the gateway.
 long_tests='
   binary(process) & test(/^failover::three_hosts_apply|^workflows::orders::every_order/)
+  + binary(process) & test(/^versions::large::/)
   + binary(explorer) & test(=failures_of_both_events_and_two_crashes)
   + binary(gateway) & test(/^crowd::a_thousand_connections/)
   + binary(worker) & test(/^scale::(memory|service_bus|threaded_service_bus)::/)'
