@@ -16,6 +16,7 @@ from pathlib import Path
 from processes import LOOPBACK_IDENTITY, start_host
 
 HERE = Path(__file__).resolve().parent
+MAKE_VENV = HERE.parents[1] / "scripts/make-venv"
 # Handlers run in UTC. The caller's own database settings must not reach a suite.
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith(("PG", "DATABASE_URL"))}
 ENVIRONMENT |= LOOPBACK_IDENTITY | {"TZ": "UTC", "LC_ALL": "C.UTF-8"}
@@ -104,7 +105,7 @@ class Project:
         if self.is_python:
             shutil.copy(HERE / "handler.py", self.directory)
             (self.directory / "requirements.txt").write_text("\n".join(packages))
-            install = [sys.executable, "-m", "pip", "install", "--no-compile", "--target", self.reference]
+            install = [MAKE_VENV, self.directory.parent / "installer", "--no-compile", "--target", self.reference]
             self.run(*install, *packages, *self.settings.get("reference_packages", []))
             shutil.copytree(self.suite, self.reference, dirs_exist_ok=True)
             shutil.copy(HERE / "reference.py", self.reference)
