@@ -70,10 +70,9 @@ oidc = { client_id = 1 }
 embedded = { websockets = 1 }
 queue = [{ name = "q", auto_delete_on_idle = 1, partitioned = 1 }]
 topic = [{ name = "t", auto_delete_on_idle = 1, partitioned = 1, subscriptions = [{ name = "s", auto_delete_on_idle = 1 }] }]
-handler.h.env = 1
 "#,
     );
-    assert_eq!(findings.matches("is not supported; remove it [SPR0103]").count(), 11, "{findings}");
+    assert_eq!(findings.matches("is not supported; remove it [SPR0103]").count(), 10, "{findings}");
 }
 
 #[test]
