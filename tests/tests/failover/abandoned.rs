@@ -172,7 +172,7 @@ fn a_store_frees_the_outbox_lock_of_a_cut_off_host() {
     });
 }
 
-/// After a Close the backend is idle in its transaction, but the server's timer for that state does not run.
+/// Between an Execute and its Sync, the backend holds the row, and none of the server's timers runs.
 #[test]
 fn a_store_frees_the_rows_of_a_cut_off_handler() {
     let runtime = flow::runtime();
@@ -180,7 +180,7 @@ fn a_store_frees_the_rows_of_a_cut_off_handler() {
     runtime.block_on(async {
         let victim = Options { statement_timeout: IDLE_LIMIT * 2, ..fixture.victim.clone() };
         let victim = PostgresStore::open(victim).await.unwrap();
-        fixture.cut("INSERT INTO ledger", Message::Close, insert_row(&victim)).await;
+        fixture.cut("INSERT INTO ledger", Message::Execute, insert_row(&victim)).await;
         let survivor = PostgresStore::open(fixture.survivor.clone()).await.unwrap();
         assert_eq!(survivor.write(&endpoint(), insert_row(&survivor).await).await.unwrap(), Written::Done);
     });
