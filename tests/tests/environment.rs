@@ -177,6 +177,8 @@ fn secrets_are_neither_logged_nor_stored(place: &Place, host: Host) {
     send(&host, "Fail", "failing");
     let event = host.outcome("failing-Fail", "failed").to_string();
     assert!(event.contains("the provider refused [env:MAIL_KEY]"), "{event}");
+    let refusal = format!("{:?}", call(&host, "Refuse", "refusing", "50s"));
+    assert!(refusal.contains("401 /SEND?KEY=[ENV:MAIL_KEY] with [env:MAIL_KEY]"), "{refusal}");
     assert!(!host.log().contains("hunter2"), "{}", host.log());
     host.stop();
     let mut search = Command::new("grep");

@@ -4,7 +4,7 @@ import "./defaults.js";
 import { env } from "node:process";
 import library from "library";
 
-import { handler } from "./sprag/index.js";
+import { discard, failed, handler } from "./sprag/index.js";
 import { workflow } from "./sprag/workflow.js";
 
 const key = process.env.MAIL_KEY;
@@ -37,6 +37,13 @@ export const { describe, handle } = handler({
     throw new Error(`the provider refused ${key}`);
   },
   "*": (message) => void message.reply({ eventType: "Other", json: message.eventType }),
+  Refuse: workflow(async (w) => {
+    const refuse = () => {
+      throw Object.assign(failed("refused"), { status: 401, url: `/send?key=${key}` });
+    };
+    const error = await w.step("send", refuse).catch((error) => error);
+    return discard(`${error.status} ${error.url.toUpperCase()} with ${key}`);
+  }),
   Ship: workflow({ receives: ["Go"] }, async (w) => {
     const send = (_, secret, region) => `${region} ${secret.length}`;
     const first = await w.step("send", send, { args: [key, env.REGION] });

@@ -163,6 +163,19 @@ impl SecretMask {
         text
     }
 
+    /// Masks only the strings, so that the document stays valid and its numbers stay exact.
+    pub(crate) fn apply_to_json(&self, mut json: &str) -> String {
+        let mut masked = String::new();
+        while let Some(start) = json.find('"') {
+            let mut strings = serde_json::Deserializer::from_str(&json[start..]).into_iter::<String>();
+            let Some(Ok(text)) = strings.next() else { return masked + &self.apply(json) };
+            masked.push_str(&json[..start]);
+            masked.push_str(&serde_json::Value::from(self.apply(&text)).to_string());
+            json = &json[start + strings.byte_offset()..];
+        }
+        masked + json
+    }
+
     /// Replaces only whole values, so that the members of a list stay distinct. `None` if there are none.
     pub(crate) fn without_values(&self, bytes: &[u8]) -> Option<Data> {
         let mut data = Data(bytes.to_vec().into());

@@ -25,13 +25,16 @@ fn to_problem(failure: Failure) -> wit::Problem {
     wit::Problem { kind: failure.kind, text: failure.text }
 }
 
-pub(super) fn from_command(command: wit::Command) -> Command {
+pub(super) fn from_command(command: wit::Command, mask: Option<&SecretMask>) -> Command {
     match command {
         wit::Command::Open(opening) => Command::Open(opening.id, from_operation(opening.operation)),
         wit::Command::Abandon(id) => Command::Abandon(id),
         wit::Command::SetStatus(status) => Command::SetStatus(from_document(status)),
         wit::Command::End(wit::Ending::Returned(output)) => Command::End(Ending::Returned(from_document(output))),
-        wit::Command::End(wit::Ending::Discarded(reason)) => Command::End(Ending::Discarded(reason)),
+        wit::Command::End(wit::Ending::Discarded(reason)) => {
+            let masked = mask.map(|mask| mask.apply(&reason));
+            Command::End(Ending::Discarded(masked.unwrap_or(reason)))
+        }
         wit::Command::End(wit::Ending::Cancelled) => Command::End(Ending::Cancelled),
         wit::Command::End(wit::Ending::Restarted(input)) => Command::End(Ending::Restarted(from_document(input))),
     }

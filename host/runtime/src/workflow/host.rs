@@ -47,7 +47,10 @@ impl wit::Host for RunState {
         self.pass_commands(commands, notes).await
     }
 
-    async fn describe_error(&mut self, details: wit::ErrorDetails) -> Result<()> {
+    async fn describe_error(&mut self, mut details: wit::ErrorDetails) -> Result<()> {
+        if let (Some(mask), Some(data)) = (&self.shared.mask, &mut details.data) {
+            *data = mask.apply_to_json(data);
+        }
         let length = details.data.as_ref().map_or(0, String::len);
         if length > MAX_ERROR_DATA {
             let text = format!("the error's data has {}; the limit is {}", size(length), size(MAX_ERROR_DATA));
@@ -148,8 +151,9 @@ impl RunState {
             Section::Step { .. } => bail!("`next` was called during a step"),
             Section::Stopping => return Ok(wit::Instruction::Stop),
         }
-        let mut commands: Vec<Command> = commands.into_iter().map(convert::from_command).collect();
-        convert::add_notes(&mut commands, notes, self.shared.mask.as_deref()).map_err(|error| {
+        let mask = self.shared.mask.as_deref();
+        let mut commands: Vec<Command> = commands.into_iter().map(|it| convert::from_command(it, mask)).collect();
+        convert::add_notes(&mut commands, notes, mask).map_err(|error| {
             Error::new(Stop::Workflow(kind::INVALID, format!("the key of a receive is not JSON: {error}")))
         })?;
         commands.iter().try_for_each(|command| self.check_size(command))?;
