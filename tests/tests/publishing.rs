@@ -194,22 +194,27 @@ fn joining_or_leaving_a_group_strands_no_webhook() {
     let runtime = flow::runtime();
     let server = runtime.block_on(Fake::start_migrated());
     let broker = Broker::start();
-    let config = |is_alone: bool| {
+    let config = |settings: &str| {
         format!(
-            "{EMBEDDED}\nendpoint = [{{ {DIRECT}, store = 'main', single_host = {is_alone} }}]\n\
-             ingress = [{{ {WEBHOOK}, entity = 'bus:missing' }}]"
+            "{EMBEDDED}\nendpoint = [{{ {DIRECT}, {settings} }}]\ningress = [{{ {WEBHOOK}, entity = 'bus:missing' }}]"
         )
     };
-    for is_alone in [true, false] {
-        let place = project(&broker, &config(is_alone), "sqlserver", &server.url());
-        let host = place.run();
-        post_webhook(&place, &host, "1");
-        host.stop();
-        broker.configure(&place, &format!("{COMMON}{}", config(!is_alone)), "sqlserver", &server.url());
+    let fresh = |settings: &str| project(&broker, &config(settings), "sqlserver", &server.url());
+    let assert_is_refused = |place: &Place| {
         let mut host = place.spawn(&["run"]);
         assert!(!host.wait(PATIENCE).success());
         assert!(host.log().contains("schedules or webhooks are unsent"), "{}", host.log());
+    };
+    for (before, after) in [("single_host = true", "store = 'main'"), ("store = 'main'", "single_host = true")] {
+        let place = fresh(before);
+        let host = place.run();
+        post_webhook(&place, &host, "1");
+        host.stop();
+        broker.configure(&place, &format!("{COMMON}{}", config(after)), "sqlserver", &server.url());
+        assert_is_refused(&place);
     }
+    assert_is_refused(&fresh("single_host = true"));
+    assert_eq!(fresh("store = 'main', single_host = true").run().items("/api/outbox").len(), 1);
 }
 
 #[test]
@@ -290,6 +295,35 @@ fn connector_mode_serves_queries_schedules_and_webhooks() {
         until("the schedule has fired", PATIENCE, || (query("get tick") == "fired").then_some(()));
         post_webhook(&place, &host, "1");
         host.outcome("hook:1", "unsupported");
+    }
+}
+
+#[test]
+fn calls_and_sends_take_the_name_of_a_connectors_endpoint_or_queue() {
+    let runtime = flow::runtime();
+    let database = runtime.block_on(migrated_database());
+    let broker = Broker::start();
+    let endpoint = CONNECTOR.replace("name = 'returns'", "name = 'shop'");
+    let place = project(&broker, &format!("{EMBEDDED}\nendpoint = [{{ {endpoint} }}]"), "postgres", database.url());
+    let host = place.run();
+    for name in ["shop", "returns", "shop.inbound"] {
+        let message = [name, "--type", "probe", "--session", "s", "--body", "ok"];
+        place.sprag(&[&["call"], &message[..]].concat()).done();
+        let sent = place.sprag(&[&["send", "--json", "--id", name], &message[..]].concat()).done().stdout;
+        // Only the engine numbers a message at once, so this shows that Service Bus's queue keeps its name.
+        assert_eq!(sent.replace(' ', "").contains("\"sequence_number\":null"), name == "returns", "{sent}");
+        host.outcome(name, "completed");
+    }
+
+    let agent = ureq::Agent::from(ureq::Agent::config_builder().proxy(None).http_status_as_error(false).build());
+    for (entity, status, names_queue) in
+        [("shop.inbound", 204, false), ("returns", 403, true), ("invoices", 403, false)]
+    {
+        let token = place.sprag(&["token", "create", entity, "--role", "app", "--entity", entity]).done().stdout;
+        let request = agent.post(format!("{}/api/call/returns?type=probe&session=s", host.address()));
+        let mut response = request.header("authorization", format!("Bearer {}", token.trim())).send("ok").unwrap();
+        let body = response.body_mut().read_to_string().unwrap();
+        assert_eq!((response.status().as_u16(), body.contains("shop.inbound")), (status, names_queue), "{body}");
     }
 }
 

@@ -56,11 +56,12 @@ pub(crate) async fn assemble(
     let handlers = LoadedHandlers::load(plan, persistent, &foundation).await?;
     let config = &plan.config;
     let router = handlers.releases.versions.router();
-    let kafka = KafkaConnectors::new(config, &foundation.engine, &router)?;
+    let mut kafka = KafkaConnectors::new(config, &foundation.engine, &router)?;
     kafka.load_naming().await?;
     resources::refuse_unsafe_topology(config).await?;
     let stores =
         EndpointStores::open(plan, persistent, &foundation, kafka.monitors.clone(), lifecycle.stop_signal()).await?;
+    kafka.attach(&stores.endpoints).await?;
     let observers = Observers::subscribe(plan, &stores, &handlers, kafka.monitors.clone())?;
     let service_bus = ServiceBusConnectors::new(config, &stores.resources, &router);
     let connectors = Connectors::new(config, foundation.engine.ingress(), &router)?;
@@ -85,6 +86,7 @@ pub(crate) async fn assemble(
     let files = Arc::clone(&handlers.releases.files);
     let context = services::ServiceContext { config, foundation: &foundation, stores: &stores, observers: &observers };
     let services = Services::build(context, handlers.releases, inventory, worker.running(), lifecycle.health()).await?;
+    foundation.handover.finish().await?;
 
     let Foundation { engine, server, network, .. } = foundation;
     persistent.sockets = Some(server.handover().map_err(|error| Failure::failed(error.to_string()))?);

@@ -1,7 +1,7 @@
 //! Handler versions of a host group: hosts that share a store, but have their own embedded engines.
 //!
 //! The record is in the shared store. A joining host merges its engine's record into it, and then keeps that record as
-//! a copy. It therefore serves the same versions after it leaves the group, or after a rollback to release 0.4.0.
+//! a copy. It therefore serves the same versions without the store, or after a rollback to release 0.4.0.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -50,7 +50,8 @@ impl GroupMember {
             shared: ReleaseStore::new(group.state, Arc::default()),
             engine_id,
         };
-        let merged: Revisions = member.engine.state().get(&member.revisions_key()).await?.0.unwrap_or_default();
+        let merged: Revisions =
+            member.engine.state().get(&revisions_key(member.shared.state())).await?.0.unwrap_or_default();
         for (name, mut own) in member.engine.read().await? {
             if !group.imports {
                 own.versions.retain(|_, version| !version.workflows.is_empty());
@@ -84,23 +85,11 @@ impl GroupMember {
         }
     }
 
-    /// Downloads only the versions that the host would need by itself.
     pub(crate) async fn copy(&self, record: &ReleaseRecord) -> Result<()> {
         let mut stored = self.engine.read().await?;
         for (name, release) in record {
             let old = stored.remove(name).unwrap_or_default();
-            let mut copy = release.clone();
-            copy.revision = old.revision.max(release.revision);
-            let newest = release.versions.keys().next_back();
-            copy.versions.retain(|number, version| {
-                release.is_essential(*number) || Some(number) == newest || old.number_of(&version.digest).is_some()
-            });
-            let components = read_components(&self.shared, name, &mut copy, &old).await?;
-            let replace = |record: &mut ReleaseRecord| {
-                record.insert(name.clone(), copy.clone());
-                Ok(())
-            };
-            self.engine.update(&components, replace).await?;
+            copy_release(&self.shared, &self.engine, name, release, &old).await?;
             self.save_revisions().await?;
         }
         Ok(())
@@ -117,14 +106,10 @@ impl GroupMember {
         Ok(engines.into_iter().flat_map(|(_, digests)| digests).collect())
     }
 
-    fn revisions_key(&self) -> String {
-        format!("merged-releases/{}", self.shared.state().namespace())
-    }
-
     async fn save_revisions(&self) -> Result<()> {
         let record = self.engine.read().await?;
         let revisions: Revisions = record.into_iter().map(|(name, release)| (name, release.revision)).collect();
-        replace(self.engine.state(), &self.revisions_key(), &revisions).await
+        replace(self.engine.state(), &revisions_key(self.shared.state()), &revisions).await
     }
 }
 
@@ -132,14 +117,46 @@ impl GroupMember {
 pub async fn adopt_versions(group: &SharedState, engine: &SharedState) -> Result<()> {
     let source = ReleaseStore::new(group.clone(), Arc::default());
     let target = ReleaseStore::new(engine.clone(), Arc::default());
+    let copied: Revisions = engine.get(&revisions_key(group)).await?.0.unwrap_or_default();
+    let stored = target.read().await?;
     for (name, release) in source.read().await? {
-        import(&source, &target, &name, release).await?;
+        // Merging into an outdated copy would undo a rollback or a retirement that the copy has missed.
+        match stored.get(&name).filter(|old| copied.get(&name) == Some(&old.revision)) {
+            Some(old) => copy_release(&source, &target, &name, &release, old).await?,
+            None => import(&source, &target, &name, release).await?,
+        }
     }
     Ok(())
 }
 
+fn revisions_key(group: &SharedState) -> String {
+    format!("merged-releases/{}", group.namespace())
+}
+
+/// Replaces the engine's `old` release. Downloads only the versions that the host would need by itself.
+async fn copy_release(
+    group: &ReleaseStore,
+    engine: &ReleaseStore,
+    name: &HandlerName,
+    release: &Release,
+    old: &Release,
+) -> Result<()> {
+    let mut copy = release.clone();
+    copy.revision = old.revision.max(release.revision);
+    let newest = release.versions.keys().next_back();
+    copy.versions.retain(|number, version| {
+        release.is_essential(*number) || Some(number) == newest || old.number_of(&version.digest).is_some()
+    });
+    let components = read_components(group, name, &mut copy, old).await?;
+    let replace = |record: &mut ReleaseRecord| {
+        record.insert(name.clone(), copy.clone());
+        Ok(())
+    };
+    engine.update(&components, replace).await
+}
+
 async fn import(source: &ReleaseStore, target: &ReleaseStore, name: &HandlerName, mut own: Release) -> Result<()> {
-    tracing::info!(handler = %name, "importing stored versions into the shared database");
+    tracing::info!(handler = %name, "importing stored versions");
     let components = read_components(source, name, &mut own, &Release::default()).await?;
     let now = target.state().store().now().await?;
     let merge = |record: &mut ReleaseRecord| {

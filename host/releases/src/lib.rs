@@ -50,6 +50,7 @@ pub use self::{
     retirement::Retirement,
     service::ReleaseService,
     shadow::erase::{erase_event_examples, erase_examples},
+    status::running_hosts,
     store::workflow_endpoints,
     tasks::ReleaseTasks,
     versions::{HandlerVersions, ReleaseContext, VersionsConfig},

@@ -7,13 +7,13 @@ use std::{
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use sprag_api::Result;
+use sprag_api::{Result, shared::SharedState};
 use sprag_core::ids::HandlerName;
 use sprag_runtime::Registry;
 use sprag_store::membership::Topic;
 use tokio::sync::Notify;
 
-use crate::{record::ReleaseRecord, router::VersionRouter};
+use crate::{layout::STATUS_KEYS, record::ReleaseRecord, router::VersionRouter};
 
 /// What a host reports to the others.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -140,4 +140,10 @@ impl StatusBoard {
         }
         HostReleases { host: self.host.clone(), listed, handlers, reads_component_table: true }
     }
+}
+
+/// The names of the hosts that report their status in `state`. A killed host is listed until its status expires.
+pub async fn running_hosts(state: &SharedState) -> Result<Vec<String>> {
+    let statuses = state.list::<HostReleases>(STATUS_KEYS, None).await?;
+    Ok(statuses.into_iter().map(|(_, status)| status.host).collect())
 }

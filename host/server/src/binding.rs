@@ -2,9 +2,13 @@
 
 use std::{io, net::SocketAddr, path::PathBuf, sync::Arc};
 
+use sprag_store::shared::SharedState;
 use tokio::net::TcpListener;
 
-use crate::{error::ServerError, tokens::Tokens};
+use crate::{
+    error::ServerError,
+    tokens::{OwnTokens, Tokens},
+};
 
 #[derive(Clone)]
 pub struct ServerConfig {
@@ -47,6 +51,11 @@ impl ServerBinding {
         let socket =
             ListeningSocket::open(listen, previous.and_then(|previous| previous.applications.as_ref())).await?;
         Ok(Self { applications: Some(socket), ..self })
+    }
+
+    /// The tokens in the configured file or, without one, in `engine`.
+    pub fn own_tokens(&self, engine: SharedState) -> OwnTokens {
+        OwnTokens::new(engine, &self.tokens)
     }
 
     /// Whether a socket holds the port of one of these addresses, and cannot be reused for it.

@@ -65,10 +65,11 @@ impl Server {
     pub async fn in_group(
         binding: ServerBinding,
         provider: Option<Provider>,
-        state: SharedState,
+        engine: SharedState,
+        group: SharedState,
         imports: bool,
-    ) -> Result<Self, sprag_store::Error> {
-        let tokens = TokenStore::join(Arc::clone(&binding.tokens), state, imports).await?;
+    ) -> sprag_api::Result<Self> {
+        let tokens = TokenStore::join(Arc::clone(&binding.tokens), engine, group, imports).await?;
         Ok(Self::with_tokens(binding, provider, Arc::new(tokens), SavedResponses::local()))
     }
 

@@ -8,6 +8,7 @@
 
 mod credentials;
 mod file;
+mod group;
 mod hash;
 mod local;
 mod store;
@@ -18,8 +19,9 @@ mod views;
 
 pub use self::{
     file::TokenFileError,
+    group::{OwnTokens, discard_group_tokens},
     local::{Grant, TokenError, Tokens},
-    store::{TokenStore, adopt_tokens, revoke_in_group, shared_tokens, token_hashes},
+    store::{TokenStore, shared_tokens},
     views::{NewToken, Revoked, TokenLine},
 };
 pub(crate) use self::{

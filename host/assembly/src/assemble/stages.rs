@@ -25,7 +25,7 @@ use crate::{
     engine::HostEngine,
     failure::Failure,
     handlers, hooks,
-    host_group::{self, HostGroup},
+    host_group::{Handover, HostGroup},
     http, migrations,
     network::Network,
     persistent::Persistent,
@@ -46,6 +46,7 @@ pub(super) struct Foundation {
     /// None with the embedded engine.
     pub shared_state: Option<SharedState>,
     pub group: Option<HostGroup>,
+    pub handover: Handover,
     pub membership: Membership,
     pub engine: HostEngine,
     databases: OpenedDatabases,
@@ -60,22 +61,20 @@ impl Foundation {
         let membership = engine.join().await;
         let shared_state = engine.shared_state();
         let databases = databases::open_all(config, engine.store()).await?;
-        if let Some(state) = &shared_state {
-            host_group::adopt_into_engine(config, state, &databases).await?;
-        }
         let group = HostGroup::find(config, engine.store(), &databases).await?;
-        if shared_state.is_none() {
-            host_group::hand_over(config, &SharedState::new(engine.store()), &databases, group.as_ref()).await?;
-        }
+        let engine_state = SharedState::new(engine.store());
+        let tokens = binding.own_tokens(engine_state.clone());
+        let handover = Handover::begin(config, engine_state.clone(), tokens, &databases, group.as_ref()).await?;
         let server = match &group {
             Some(group) => {
-                let server = Server::in_group(binding, provider, group.state.clone(), group.imports).await;
+                let server =
+                    Server::in_group(binding, provider, engine_state, group.state.clone(), group.imports).await;
                 server.map_err(|error| group.failure(error))?
             }
             None => http::server(config, binding, provider, shared_state.clone(), &membership).await?,
         };
         let network = Network::bind(&config.embedded, plan.show.is_some(), engine.embedded()).await?;
-        Ok(Self { network, server, shared_state, group, membership, engine, databases })
+        Ok(Self { network, server, shared_state, group, handover, membership, engine, databases })
     }
 }
 
@@ -112,7 +111,7 @@ impl LoadedHandlers {
         let versions =
             handlers::open_versions(&wasm, &registry, &plan.config, engine, group, membership, &files).await?;
         if let Some(group) = group {
-            group.remember(&plan.config, engine.store()).await?;
+            group.remember(engine.store()).await?;
         }
         let watcher = handlers::start(&wasm, &registry, plan, roster.clone(), files.clone(), file_changes.clone())?;
         let folder = FolderControl::start(watcher.control(), shared_state.clone(), roster.entries);

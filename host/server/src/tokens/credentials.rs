@@ -12,6 +12,9 @@ use sprag_core::{
 use super::{hash::TokenHash, stored, views::TokenLine};
 use crate::access::{Access, Origin, Role};
 
+/// The key of [`Credentials`] in the shared state.
+pub(super) const KEY: &str = "tokens";
+
 #[derive(Default, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Credentials {
     pub entries: Vec<CreatedToken>,

@@ -24,19 +24,17 @@ pub enum TokenFileError {
 struct FileEntry {
     /// In hexadecimal.
     sha256: String,
+    /// Any change outside the host group removes this mark, also one by release 0.4.0.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    group_copy: bool,
     #[serde(flatten, with = "stored")]
     line: TokenLine,
 }
 
 /// A missing file has no tokens.
 pub(super) fn read(path: &Path) -> Result<Vec<CreatedToken>, TokenFileError> {
-    let text = match fs::read_to_string(path) {
-        Ok(text) => text,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(error) => return Err(error.into()),
-    };
     let mut tokens = Vec::new();
-    for FileEntry { sha256, line } in serde_json::from_str::<Vec<FileEntry>>(&text)? {
+    for FileEntry { sha256, line, .. } in read_entries(path)? {
         let Some(hash) = hex::decode(&sha256).and_then(|bytes| <[u8; 32]>::try_from(bytes).ok()) else {
             return Err(TokenFileError::InvalidHash(line.name));
         };
@@ -45,9 +43,39 @@ pub(super) fn read(path: &Path) -> Result<Vec<CreatedToken>, TokenFileError> {
     Ok(tokens)
 }
 
+/// Whether the file was last written by [`write_group_copy`].
+pub(super) fn is_group_copy(path: &Path) -> Result<bool, TokenFileError> {
+    Ok(read_entries(path)?.iter().any(|entry| entry.group_copy))
+}
+
+fn read_entries(path: &Path) -> Result<Vec<FileEntry>, TokenFileError> {
+    match fs::read_to_string(path) {
+        Ok(text) => Ok(serde_json::from_str(&text)?),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) => Err(error.into()),
+    }
+}
+
 /// Replaces the file atomically and durably.
 pub(super) fn write(path: &Path, tokens: &[CreatedToken]) -> io::Result<()> {
-    let to_entry = |token: &CreatedToken| FileEntry { sha256: hex::encode(&token.hash.0), line: token.line.clone() };
+    write_entries(path, tokens, false)
+}
+
+/// An empty list cannot carry the mark, so it deletes the file.
+pub(super) fn write_group_copy(path: &Path, tokens: &[CreatedToken]) -> io::Result<()> {
+    if !tokens.is_empty() {
+        return write_entries(path, tokens, true);
+    }
+    match fs::remove_file(path) {
+        Ok(()) => fs::File::open(path.with_file_name("."))?.sync_all(),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+fn write_entries(path: &Path, tokens: &[CreatedToken], group_copy: bool) -> io::Result<()> {
+    let to_entry =
+        |token: &CreatedToken| FileEntry { sha256: hex::encode(&token.hash.0), group_copy, line: token.line.clone() };
     fs::create_dir_all(path.parent().unwrap_or(Path::new(".")))?;
     let mut text = serde_json::to_vec_pretty(&Vec::from_iter(tokens.iter().map(to_entry)))?;
     text.push(b'\n');

@@ -1,6 +1,11 @@
 //! One host's credentials: creates, checks and revokes them.
 
-use std::{io, num::NonZeroU32, path::PathBuf, time::Duration};
+use std::{
+    io,
+    num::NonZeroU32,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use sprag_api::time::Time;
@@ -147,6 +152,17 @@ impl Tokens {
         self.credentials.lock().entries.clone()
     }
 
+    /// For use before the host serves requests.
+    pub(super) fn update_entries(&self, change: impl Fn(&mut Vec<CreatedToken>)) -> Result<(), TokenError> {
+        let entries = &mut self.credentials.lock().entries;
+        change(entries);
+        self.save(entries)
+    }
+
+    pub(super) fn file(&self) -> Option<&Path> {
+        self.file.as_deref()
+    }
+
     pub fn list(&self) -> Vec<TokenLine> {
         self.credentials.lock().entries.iter().map(|entry| entry.line.clone()).collect()
     }
@@ -247,16 +263,13 @@ impl Tokens {
         Some((token, access))
     }
 
-    /// Replaces this host's copy of the shared tokens and sessions, and its token file if it has one.
+    /// Replaces this host's copy of the shared tokens and sessions.
     pub(super) fn copy_from(&self, shared: Credentials) {
         *self.shared_browsers.lock() = shared.browsers;
         let entries = &mut self.credentials.lock().entries;
         if *entries != shared.entries {
             *entries = shared.entries;
             self.revocations.notify_waiters();
-            if let Err(error) = self.save(entries) {
-                tracing::warn!(%error, "cannot update this host's copy of the shared tokens");
-            }
         }
     }
 

@@ -7,39 +7,71 @@ use sprag_store::shared::SharedState;
 use tokio::time::{Instant, timeout};
 
 use super::{
-    credentials::{CreatedToken, Credentials},
+    credentials::{CreatedToken, Credentials, KEY},
     file::{self, TokenFileError},
+    group::{OwnTokens, Tombstone, merge, tombstone_key},
     local::Tokens,
 };
-use crate::{access::Access, hex};
+use crate::access::Access;
 
-type StoreResult<T> = std::result::Result<T, sprag_store::Error>;
-
-const KEY: &str = "tokens";
 /// Operators need the console during a database outage, so authentication then uses the last copy.
 const TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const SAVE_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// Applies changes to the shared credentials, or to the host's own if it shares none.
 pub struct TokenStore {
     local: Arc<Tokens>,
     state: Option<SharedState>,
-    /// The hosts have their own engines, and each keeps a copy of the tokens in its file.
-    is_group: bool,
+    /// `None` outside a host group.
+    group_copy: Option<tokio::sync::Mutex<GroupCopy>>,
     /// When the last successful read began.
     read_at: tokio::sync::Mutex<Option<Instant>>,
 }
 
+/// A member's copy of its group's tokens, which release 0.4.0 uses after a rollback.
+struct GroupCopy {
+    own: OwnTokens,
+    saved: Vec<CreatedToken>,
+    failed_at: Option<Instant>,
+}
+
+impl GroupCopy {
+    async fn save(&mut self, local: &Tokens) {
+        let current = local.entries();
+        if current == self.saved || self.failed_at.is_some_and(|at| at.elapsed() < SAVE_RETRY_DELAY) {
+            return;
+        }
+        match self.own.save_copy(&self.saved, &current).await {
+            Ok(()) => self.saved = current,
+            Err(error) => {
+                tracing::warn!(%error, "cannot update this host's copy of the shared tokens; retrying");
+                self.failed_at = Some(Instant::now());
+            }
+        }
+    }
+}
+
 impl TokenStore {
     pub(crate) fn new(local: Arc<Tokens>, state: Option<SharedState>) -> Self {
-        Self { local, state, is_group: false, read_at: tokio::sync::Mutex::default() }
+        Self { local, state, group_copy: None, read_at: tokio::sync::Mutex::default() }
     }
 
     /// Shares the tokens with a host group. If `imports`, the group gets those of `local` that it has not revoked.
-    pub(crate) async fn join(local: Arc<Tokens>, state: SharedState, imports: bool) -> StoreResult<Self> {
-        let own = if imports { local.entries() } else { Vec::new() };
-        local.copy_from(merge(&state, &own).await?);
-        Ok(Self { is_group: true, ..Self::new(local, Some(state)) })
+    pub(crate) async fn join(
+        local: Arc<Tokens>,
+        engine: SharedState,
+        group: SharedState,
+        imports: bool,
+    ) -> Result<Self> {
+        let own = OwnTokens::new(engine, &local);
+        own.report_revocations(&group).await?;
+        let previous = if imports { local.entries() } else { Vec::new() };
+        local.copy_from(merge(&group, &previous).await?);
+        let saved = local.entries();
+        own.save_copy(&previous, &saved).await?;
+        let copy = GroupCopy { own, saved, failed_at: None };
+        Ok(Self { group_copy: Some(copy.into()), ..Self::new(local, Some(group)) })
     }
 
     /// This host's credentials, with its copy of the shared ones.
@@ -57,6 +89,9 @@ impl TokenStore {
                 let started = Instant::now();
                 self.local.copy_from(state.get::<Credentials>(KEY).await?.0.unwrap_or_default());
                 *read_at = Some(started);
+                if let Some(copy) = &self.group_copy {
+                    copy.lock().await.save(&self.local).await;
+                }
             }
             Ok(())
         })
@@ -84,11 +119,11 @@ impl TokenStore {
             if after == before {
                 return Ok(result);
             }
-            let changes_files = self.is_group && after.entries != before.entries;
+            let changes_files = self.group_copy.is_some() && after.entries != before.entries;
             if changes_files {
                 // Before the removal, so that a starting host finds either the token or its revocation.
                 for removed in before.entries.iter().filter(|entry| !after.entries.contains(entry)) {
-                    state.insert(&revocation_key(removed), &true, None).await?;
+                    state.insert(&tombstone_key(removed), &Tombstone::Revoked, None).await?;
                 }
             }
             if state.compare_and_set(KEY, version, &after, None).await? {
@@ -115,64 +150,6 @@ impl TokenStore {
     }
 }
 
-/// Adds a host group's tokens to those of the engine that replaces the group.
-pub async fn adopt_tokens(group: &SharedState, engine: &SharedState) -> StoreResult<()> {
-    let credentials: Credentials = group.get(KEY).await?.0.unwrap_or_default();
-    merge(engine, &credentials.entries).await.map(drop)
-}
-
-/// The hashes in a token file, in hexadecimal.
-pub fn token_hashes(file: &Path) -> std::result::Result<Vec<String>, TokenFileError> {
-    Ok(file::read(file)?.iter().map(|token| hex::encode(&token.hash.0)).collect())
-}
-
-/// Revokes a host group's tokens by their [`token_hashes`].
-pub async fn revoke_in_group(group: &SharedState, hashes: &[String]) -> StoreResult<()> {
-    let is_revoked = |token: &CreatedToken| hashes.contains(&hex::encode(&token.hash.0));
-    loop {
-        let (credentials, version) = group.get::<Credentials>(KEY).await?;
-        let Some(mut credentials) = credentials.filter(|it| it.entries.iter().any(is_revoked)) else { return Ok(()) };
-        for token in &credentials.entries {
-            if is_revoked(token) {
-                tracing::info!(token = token.line.name, "revoking a token that this host revoked outside its group");
-                group.insert(&revocation_key(token), &true, None).await?;
-            }
-        }
-        credentials.entries.retain(|token| !is_revoked(token));
-        if group.compare_and_set(KEY, version, &credentials, None).await? {
-            return Ok(());
-        }
-    }
-}
-
-/// Marks a token as revoked or expired. It is permanent, because a host with an old file can start at any time.
-fn revocation_key(token: &CreatedToken) -> String {
-    format!("revoked-token/{}", hex::encode(&token.hash.0))
-}
-
-/// Adds the tokens that the database has never had, and returns all credentials.
-async fn merge(state: &SharedState, own: &[CreatedToken]) -> StoreResult<Credentials> {
-    loop {
-        let (credentials, version) = state.get::<Credentials>(KEY).await?;
-        let mut credentials = credentials.unwrap_or_default();
-        let mut added = Vec::new();
-        for token in own {
-            let is_listed = credentials.entries.iter().any(|entry| entry.hash == token.hash);
-            if !is_listed && state.get::<bool>(&revocation_key(token)).await?.0.is_none() {
-                credentials.entries.push(token.clone());
-                added.push(token.line.name.as_str());
-            }
-        }
-        if added.is_empty() {
-            return Ok(credentials);
-        }
-        if state.compare_and_set(KEY, version, &credentials, None).await? {
-            tracing::info!(tokens = added.join(", "), "imported tokens, which are now valid on all hosts");
-            return Ok(credentials);
-        }
-    }
-}
-
 async fn with_timeout<T>(query: impl Future<Output = Result<T>>) -> Result<T> {
     let result = timeout(TIMEOUT, query).await;
     result.map_err(|_| Error::Unavailable("the database that holds the tokens did not respond in time".to_owned()))?
@@ -187,7 +164,13 @@ pub fn shared_tokens(file: &Path) -> std::result::Result<Option<(&'static str, s
 
 /// Copies a token file into a database that has no credentials yet. Merging could bring a revoked token back.
 pub(crate) async fn import(state: &SharedState, file: &Path) -> std::result::Result<(), TokenFileError> {
-    if let Some((key, credentials)) = shared_tokens(file)? {
+    if file::is_group_copy(file)? {
+        tracing::warn!(
+            "{} is ignored because it is a host group's copy, which can contain revoked tokens; the engine imports a \
+             group's tokens from the group's store, if that is in the configuration",
+            file.display()
+        );
+    } else if let Some((key, credentials)) = shared_tokens(file)? {
         match state.insert(key, &credentials, None).await? {
             None => tracing::info!("imported the tokens in {} into the database", file.display()),
             Some(_) => tracing::warn!("{} is ignored because the database holds the tokens", file.display()),
