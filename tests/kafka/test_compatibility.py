@@ -55,6 +55,19 @@ class Compatibility(unittest.TestCase):
         subprocess.run(psql, input=dump, text=True, check=True, stdout=subprocess.DEVNULL)
         self.resume()
 
+    def soak_a_replaced_consumers_expired_offsets_stop_the_upgrade(self) -> None:
+        self.unpack("embedded")
+        self.replace_topic_id(".sprag/engine.db")
+        self.host.edit('"earliest"', '"committed"')
+        self.java.produce("orders", [record("empty", "{}", partition=3)])
+        self.assertIn("--partitions 3 --to stored", self.host.start().until_problem("group-expired"))
+        self.assertEqual(self.host.offsets(), [4, 3, 2, 0])
+        self.run_command("offsets", "seek", "orders", "--partitions", "3", "--to", "stored")
+        self.host.until_caught_up()
+        self.host.stop()
+        # The failed and the queued record hold their partitions' offsets.
+        self.assertEqual(self.java.group_offsets("orders"), {0: 4, 1: 1, 2: 1, 3: 0})
+
     def extract(self, archive: str, *arguments: str) -> None:
         subprocess.run(["tar", "-xf", RELEASE / archive, *arguments], cwd=self.host.directory, check=True)
 

@@ -113,6 +113,67 @@ class Replacement(KafkaTestCase):
         self.verify(host)
 
 
+class Rollback(KafkaTestCase):
+    """The Java consumer comes back without a hand-over."""
+
+    def take_over(self, database: str | None = None) -> Host:
+        """Offsets 0 and 2 complete, 1 fails, 3 is parked, and 4 and 5 stay queued."""
+        self.java.create(self.name, 1)
+        self.java("commit", self.name, group=self.name, partition=0, offset=0)
+        host = self.host('start = "committed"', database=database).start()
+        self.produce(record("a", "0"), record("b", "1", ("fail", "")), record("a", "2"), record("b", "3"))
+        self.ledger.wait_for(2, host)
+        host.until("a record is parked", lambda: host.items("endpoints")[0]["parked"] == 1)
+        host.command("endpoints", "pause", self.name, "--reason", "test")
+        self.produce(record("a", "4"), record("c", "5"))
+        host.until("records are queued", lambda: host.items("endpoints")[0]["active"] == 2)
+        host.until("the failed record is committed", lambda: self.java.group_offsets(self.name) == {0: 1})
+        return host
+
+    def come_back(self, host: Host, overlap: str, remaining: list[str]) -> None:
+        host.command("endpoints", "resume", self.name)
+        host.until_problem("group-ahead")
+        self.assertIn(f"offsets {overlap} of partition 0", host.problems()["delivered-twice"])
+        self.assertIn("another consumer may have processed", host.failing_checks()[f"intake {self.name}"])
+        follow_advice(host, "group-ahead")
+        self.produce(*(record(key, "last") for key in "abc"))
+        expected = ["0", "2", *remaining, *["last"] * 3]
+        self.assertCountEqual([it["body"] for it in self.ledger.wait_for(len(expected), host)], expected)
+        earlier = host.log()
+        host.stop()
+        self.assertEqual(self.java.group_offsets(self.name), {0: 9})
+        self.assertNotIn("hand-over", host.log().removeprefix(earlier))
+
+    def check_kill(self, host: Host) -> None:
+        host.kill()
+        self.java("join", self.name, group=self.name)
+        self.assertEqual(self.java("work"), list("12345"))
+        self.java("leave")
+        self.come_back(host.start(), "1-5", [])
+
+    def test_a_kill_skips_nothing_and_the_return_repeats_nothing(self) -> None:
+        self.check_kill(self.take_over())
+
+    def soak_a_kill_on_postgresql(self) -> None:
+        self.check_kill(self.take_over(create_database(self.name)))
+
+    def soak_the_consumer_stops_within_the_stored_records(self) -> None:
+        host = self.take_over()
+        host.stop()
+        self.assertIn(f"sprag offsets hand-over {self.name}", host.log())
+        self.java("commit", self.name, group=self.name, partition=0, offset=3)
+        self.come_back(host.start(), "1-2", list("345"))
+
+    def soak_the_consumer_joins_a_running_host(self) -> None:
+        host = self.take_over()
+        self.java("join", self.name, group=self.name, protocol="consumer")
+        self.assertIn("offsets 1-5 of partition 0", host.until_problem("delivered-twice"))
+        host.command("endpoints", "resume", self.name)
+        self.assertEqual(self.java("work"), list("12345"))
+        self.java("leave")
+        self.come_back(host, "1-5", [])
+
+
 class Mirrors(KafkaTestCase):
     """The Java client copies the records, with their partitions and timestamps."""
 

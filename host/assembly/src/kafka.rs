@@ -3,6 +3,7 @@
 pub(crate) mod connectors;
 pub(crate) mod offsets;
 mod registry;
+mod rollback;
 mod unfinished;
 
 use std::sync::Arc;

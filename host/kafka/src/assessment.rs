@@ -1,12 +1,16 @@
 //! Decides which partitions an installation may read. No I/O.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 use sprag_core::time::Timestamp;
 
 use crate::{
     claim::Claim,
     client::{GroupMembers, GroupOffset, Partition, TopicState},
+    group_record::GroupRecord,
     options::{SourceOptions, StartPosition},
     partitions::PartitionSet,
     position::{Position, partition_count},
@@ -22,6 +26,7 @@ pub(crate) struct Facts<'a> {
     pub(crate) known_cells: &'a BTreeMap<Partition, Claim>,
     pub(crate) committed: &'a BTreeMap<Partition, GroupOffset>,
     pub(crate) expired_commits: &'a BTreeSet<Partition>,
+    pub(crate) group: &'a GroupRecord,
     pub(crate) now: Timestamp,
 }
 
@@ -55,12 +60,10 @@ enum Verdict {
 impl Facts<'_> {
     pub(crate) fn assess(&self) -> Assessment {
         if let Some(problem) = self.fatal_problem() {
-            let mut owned = BTreeSet::new();
-            if matches!(problem, Problem::HandedOver) && self.members == GroupMembers::Absent {
-                // A delayed commit of another host can have replaced the final one.
-                owned.extend(self.outdated_commits().into_iter().filter(|it| self.has_own_claim(*it)));
-            }
-            return Assessment { owned, problems: vec![problem], ..Assessment::default() };
+            let twice = self.delivered_twice();
+            let mut problems = vec![problem];
+            problems.extend((!twice.is_empty()).then_some(Problem::DeliveredTwice(twice)));
+            return Assessment { problems, ..Assessment::default() };
         }
         let verdicts = BTreeMap::from_iter(self.topic.partitions.keys().map(|it| (*it, self.verdict(*it))));
         let with = |wanted: &[Verdict]| -> BTreeSet<Partition> {
@@ -149,16 +152,68 @@ impl Facts<'_> {
         Some(self.uncommitted.range(partition).map_or(stable, |range| range.end.max(stable)))
     }
 
-    /// The stored offsets of this installation's partitions.
-    pub(crate) fn own_offsets(&self) -> impl Iterator<Item = (Partition, i64)> {
-        let listed = self.topic.partitions.keys().copied().filter(|it| self.options.includes(*it));
-        listed.filter(|it| self.cell_claim(*it).is_none()).filter_map(|it| Some((it, self.position.offset(it)?)))
+    pub(crate) fn is_own(&self, partition: Partition) -> bool {
+        self.options.includes(partition) && self.cell_claim(partition).is_none()
     }
 
-    /// The partitions with records that another consumer has committed, but Sprag has not read. A reset with Kafka's
-    /// tools looks the same, so only an operator knows whether they were processed.
+    /// Whether the group is or was another consumer's. Its offsets then count only finished records.
+    pub(crate) fn is_taken_over(&self) -> bool {
+        self.group.is_taken_over
+            || self.options.start == StartPosition::Committed
+            || self.position.is_handed_over
+            || (self.position.cursors.is_empty() && self.has_other_consumers_commits())
+    }
+
+    pub(crate) fn has_other_consumers_commits(&self) -> bool {
+        self.committed.values().any(|committed| Claim::of(committed).is_none())
+    }
+
+    /// A restored claim has no offset.
+    pub(crate) fn has_offset(&self, partition: Partition) -> bool {
+        self.committed.get(&partition).is_some_and(|it| Claim::of(it).is_none_or(|claim| !claim.is_restored))
+    }
+
+    pub(crate) fn own_commit(&self, partition: Partition) -> Option<i64> {
+        (self.has_own_claim(partition) && self.has_offset(partition)).then(|| self.committed[&partition].offset)
+    }
+
+    /// Where another consumer begins, or has begun.
+    pub(crate) fn last_commit(&self, partition: Partition, stored: i64) -> i64 {
+        let commit = self.own_commit(partition).or_else(|| self.group.last_commit(self.position, partition));
+        commit.map_or(stored, |offset| offset.min(stored))
+    }
+
+    /// For each of this installation's partitions, the range from its last commit to its stored offset.
+    pub(crate) fn shared_offsets(&self) -> impl Iterator<Item = (Partition, Range<i64>)> {
+        let own = self.topic.partitions.keys().copied().filter(|it| self.is_own(*it));
+        own.filter_map(|it| self.position.offset(it).map(|stored| (it, self.last_commit(it, stored)..stored)))
+    }
+
+    /// The partitions in which another consumer has got past Sprag's last commit. A reset with Kafka's tools looks the
+    /// same, so only an operator knows whether the records were processed.
     pub(crate) fn group_ahead(&self) -> PartitionSet {
-        self.own_offsets().filter(|(it, offset)| self.is_group_past(*it, *offset)).map(|(it, _)| it).collect()
+        self.shared_offsets().filter(|(it, range)| self.is_group_past(*it, range.start)).map(|(it, _)| it).collect()
+    }
+
+    /// The stored records that another consumer has got, or is about to get.
+    fn delivered_twice(&self) -> Vec<(Partition, Range<i64>)> {
+        let mut all = Vec::from_iter(self.shared_offsets().filter(|_| self.position.belongs_to(self.topic)));
+        if self.members != GroupMembers::Reading {
+            all.retain(|(partition, range)| self.is_group_past(*partition, range.start));
+            for (partition, range) in &mut all {
+                range.end = range.end.min(self.committed[partition].offset);
+            }
+        }
+        all.retain(|(_, range)| !range.is_empty());
+        all
+    }
+
+    /// Whether handlers must wait, because another consumer may have processed records that are in the queue.
+    pub(crate) fn holds_handlers(&self) -> bool {
+        let is_moving = !self.position.belongs_to(self.topic)
+            || self.position.cursors.iter().any(|(partition, cursor)| cursor.is_stale && self.is_own(*partition));
+        let is_unknown = is_moving || !self.expired_commits.is_empty();
+        self.group.shares_records(self.position) && (is_unknown || !self.delivered_twice().is_empty())
     }
 
     /// Another installation counts as a consumer only if this one was set up to continue the group's work.
@@ -168,14 +223,13 @@ impl Facts<'_> {
             || (self.options.start == StartPosition::Committed && !self.has_own_claim(partition))
     }
 
-    /// The partitions in which a consumer of the group would repeat or skip records.
-    pub(crate) fn outdated_commits(&self) -> BTreeSet<Partition> {
-        let is_outdated = |(partition, offset): &(Partition, i64)| match self.committed.get(partition) {
-            Some(committed) if self.has_own_claim(*partition) => committed.offset != *offset,
-            Some(committed) => committed.offset < *offset,
-            None => true,
-        };
-        self.own_offsets().filter(is_outdated).map(|(partition, _)| partition).collect()
+    /// Those of `wanted` that the group lacks, and that would not erase another consumer's progress.
+    pub(crate) fn outdated_commits(&self, wanted: &BTreeMap<Partition, i64>) -> BTreeMap<Partition, i64> {
+        let free = self.shared_offsets().filter(|(partition, range)| !self.is_group_past(*partition, range.start));
+        let offsets = free.filter_map(|(partition, _)| Some((partition, *wanted.get(&partition)?)));
+        offsets
+            .filter(|(partition, offset)| self.committed.get(partition).is_none_or(|it| it.offset != *offset))
+            .collect()
     }
 
     /// The commits that restore other cells' expired claims, so that a new installation sees them too.
@@ -247,6 +301,9 @@ pub(crate) fn position_under_other_name(
     if options.topics.len() > 1 && !is_similar(name) {
         // Another topic may take over the same position.
         position.id_scope = Some(options.topic.clone());
+        position.jumps.former_names.clear();
+    } else if !options.topics.contains(name) {
+        position.jumps.former_names.push(name.clone());
     }
     Some(position)
 }

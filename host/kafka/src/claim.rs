@@ -23,12 +23,21 @@ pub(crate) struct Claim {
     /// Kafka had deleted the claim, and another cell has committed it again without knowing its offset.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_restored: bool,
+    /// The stored offset, if it is past the committed one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) stored: Option<i64>,
 }
 
 impl Claim {
     pub(crate) fn new(position: &Position, options: &SourceOptions) -> Self {
         let installation = position.installation.clone();
-        Self { installation, partitions: options.partitions.clone(), at: sprag_clock::now(), is_restored: false }
+        Self {
+            installation,
+            partitions: options.partitions.clone(),
+            at: sprag_clock::now(),
+            is_restored: false,
+            stored: None,
+        }
     }
 
     /// `None` for the commit of another program.

@@ -1,9 +1,9 @@
-//! Detects group offsets that Kafka deleted while Sprag was not reading. Another consumer may have advanced them.
+//! Maintains the [`GroupRecord`], and detects group offsets that Kafka deleted while Sprag was not reading.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
+use sprag_core::run::Version;
 use sprag_engine::POSITIONS;
 use sprag_store::{Store, shared::SharedState};
 use tokio::time::Instant;
@@ -12,18 +12,12 @@ use crate::{
     assessment::Facts,
     client::{GroupMembers, Partition},
     error::Error,
-    options::{SourceOptions, StartPosition},
+    group_record::GroupRecord,
+    options::SourceOptions,
 };
 
 /// The minimum of `offsets.retention.minutes`. No commit can be made and expire within this time.
 const MIN_RETENTION: Duration = Duration::from_secs(60);
-
-#[derive(Serialize, Deserialize)]
-struct ExpectedCommits {
-    topic_id: Option<String>,
-    /// The partitions that had an offset in a group that another consumer is known to use.
-    partitions: BTreeSet<Partition>,
-}
 
 pub(crate) struct CommitHistory {
     state: SharedState,
@@ -32,53 +26,80 @@ pub(crate) struct CommitHistory {
     exclusive_at: Mutex<Option<Instant>>,
 }
 
+fn key_of(options: &SourceOptions, topic: &str) -> String {
+    format!("kafka-commits/{}/{topic}/{}", options.endpoint, options.group)
+}
+
 impl CommitHistory {
     pub(crate) fn new(store: Arc<dyn Store>, options: &SourceOptions) -> Self {
-        let key = format!("kafka-commits/{}/{}/{}", options.endpoint, options.topic, options.group);
+        let key = key_of(options, &options.topic);
         Self { state: SharedState::in_namespace(store, POSITIONS), key, exclusive_at: Mutex::new(None) }
     }
 
-    /// Records which partitions have a commit. Returns those with an expired commit and unread records.
-    pub(crate) async fn update(&self, facts: &Facts<'_>) -> Result<BTreeSet<Partition>, Error> {
-        if !facts.position.belongs_to(facts.topic) {
-            return Ok(BTreeSet::new());
+    pub(crate) async fn load(&self) -> Result<(GroupRecord, Version), Error> {
+        let (record, version) = self.state.get::<GroupRecord>(&self.key).await?;
+        Ok((record.unwrap_or_default(), version))
+    }
+
+    pub(crate) async fn edit(&self, change: impl Fn(&mut GroupRecord)) -> Result<(), Error> {
+        loop {
+            let (stored, version) = self.load().await?;
+            let mut record = stored.clone();
+            change(&mut record);
+            if record == stored || self.state.compare_and_set(&self.key, version, &record, None).await? {
+                return Ok(());
+            }
         }
-        let (stored, version) = self.state.get::<ExpectedCommits>(&self.key).await?;
-        let known = stored.filter(|it| it.topic_id == facts.topic.id).map(|it| it.partitions).unwrap_or_default();
+    }
+
+    /// The record for another topic of the endpoint.
+    pub(crate) async fn load_other(&self, options: &SourceOptions, topic: &str) -> Result<GroupRecord, Error> {
+        Ok(self.state.get(&key_of(options, topic)).await?.0.unwrap_or_default())
+    }
+
+    /// Returns the new record, and the partitions with an expired commit and records after it. `None`: the record in
+    /// `facts` no longer has `version`.
+    pub(crate) async fn update(
+        &self,
+        facts: &Facts<'_>,
+        version: Version,
+    ) -> Result<Option<(GroupRecord, BTreeSet<Partition>)>, Error> {
+        let Facts { position, options, .. } = facts;
+        let mut record = GroupRecord { is_taken_over: facts.is_taken_over(), ..facts.group.clone() };
+        let mut expired = BTreeSet::new();
+        if !position.belongs_to(facts.topic) {
+            return Ok(Some((record, expired)));
+        }
+        let mut expected = std::mem::take(&mut record.partitions);
+        expected.retain(|_| record.topic_id == facts.topic.id);
+        record.topic_id.clone_from(&facts.topic.id);
+        // Release 0.4.0 stored neither the cluster's id nor this record, so any group that it was given may be shared.
+        let is_upgrade = version == Version::default() && position.cluster_id.is_none();
+        if is_upgrade && (record.is_taken_over || options.group != options.endpoint.as_str()) {
+            expected.extend(position.cursors.keys());
+        }
         let was_exclusive = self.exclusive_at.lock().is_some_and(|at| at.elapsed() < MIN_RETENTION);
         let is_shared =
-            facts.position.is_handed_over || facts.members == GroupMembers::Reading || !facts.group_ahead().is_empty();
-        let mut current = ExpectedCommits { topic_id: facts.topic.id.clone(), partitions: BTreeSet::new() };
-        let mut expired = BTreeSet::new();
-        for (partition, offset) in facts.own_offsets() {
-            if facts.committed.contains_key(&partition) {
-                if is_shared || facts.options.start == StartPosition::Committed {
-                    current.partitions.insert(partition);
-                }
-            } else if known.contains(&partition) && !was_exclusive {
-                current.partitions.insert(partition);
-                if facts.high_watermark(partition).is_none_or(|end| end > offset) {
+            position.is_handed_over || facts.members == GroupMembers::Reading || !facts.group_ahead().is_empty();
+        let is_tracked = is_shared || record.is_taken_over;
+        record.commits.retain(|it, _| facts.is_own(*it) && (is_tracked || !facts.has_own_claim(*it)));
+        for (partition, range) in facts.shared_offsets() {
+            if is_tracked && let Some(offset) = facts.own_commit(partition) {
+                record.commits.entry(partition).or_insert(position.jumps.current(partition, offset));
+            }
+            if facts.has_offset(partition) {
+                record.partitions.extend(is_tracked.then_some(partition));
+            } else if expected.contains(&partition) && !was_exclusive {
+                record.partitions.insert(partition);
+                if facts.high_watermark(partition).is_none_or(|end| end > range.start) {
                     expired.insert(partition);
                 }
             }
         }
+        if record != *facts.group && !self.state.compare_and_set(&self.key, version, &record, None).await? {
+            return Ok(None);
+        }
         *self.exclusive_at.lock() = (!is_shared && expired.is_empty()).then(Instant::now);
-        if current.partitions != known {
-            // After a conflict with another host, the next survey tries again.
-            self.state.compare_and_set(&self.key, version, &current, None).await?;
-        }
-        Ok(expired)
-    }
-
-    /// Stops expecting commits for partitions whose offsets an operator has chosen.
-    pub(crate) async fn clear(&self, partitions: &BTreeSet<Partition>) -> Result<(), Error> {
-        loop {
-            let (stored, version) = self.state.get::<ExpectedCommits>(&self.key).await?;
-            let Some(mut stored) = stored else { return Ok(()) };
-            stored.partitions.retain(|partition| !partitions.contains(partition));
-            if self.state.compare_and_set(&self.key, version, &stored, None).await? {
-                return Ok(());
-            }
-        }
+        Ok(Some((record, expired)))
     }
 }

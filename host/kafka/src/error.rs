@@ -34,7 +34,9 @@ pub enum Error {
     /// A partition has lost records that were already read, and has other records at their offsets.
     #[error("Kafka has replaced records that were already read")]
     Diverged(Divergence),
-    #[error("cannot access the stored offsets: {0}")]
+    #[error("cannot read the endpoint's queue: {0}")]
+    Queue(#[source] sprag_transport::Error),
+    #[error("cannot access the stored offsets or keys: {0}")]
     Store(#[from] sprag_store::Error),
 }
 

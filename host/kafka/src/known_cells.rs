@@ -39,7 +39,9 @@ impl KnownCells {
         let facts = survey.facts(options);
         for (&partition, _) in survey.committed.iter().filter(|(_, offset)| Claim::of(offset).is_some()) {
             match facts.cell_claim(partition) {
-                Some(claim) => claims.insert(partition, Claim { at: Timestamp(0), is_restored: true, ..claim }),
+                Some(claim) => {
+                    claims.insert(partition, Claim { at: Timestamp(0), is_restored: true, stored: None, ..claim })
+                }
                 None => claims.remove(&partition),
             };
         }

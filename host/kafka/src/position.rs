@@ -14,6 +14,7 @@ use crate::{
     client::{LogPosition, Partition, Record, TopicState},
     error::{Divergence, Error},
     fingerprint::{Fingerprint, RecordPlace},
+    jumps::Jumps,
     naming::Naming,
     options::SourceOptions,
     placement::Misplaced,
@@ -36,6 +37,8 @@ pub(crate) struct Position {
     pub(crate) id_scope: Option<String>,
     #[serde(default = "Naming::legacy")]
     pub(crate) naming: Naming,
+    /// The URL of the Schema Registry that has decoded records of the topic.
+    pub(crate) verified_registry: Option<String>,
     /// How many partitions the topic had at first. `start` applies only to those.
     pub(crate) initial_partitions: Partition,
     /// Counts the changes other than storing records. A reader starts again after one.
@@ -44,6 +47,8 @@ pub(crate) struct Position {
     pub(crate) divergence: Option<Divergence>,
     /// Stored here so that every host reports it.
     pub(crate) misplaced: Option<Misplaced>,
+    #[serde(default)]
+    pub(crate) jumps: Jumps,
     pub(crate) cursors: BTreeMap<Partition, Cursor>,
 }
 
@@ -112,10 +117,12 @@ impl Position {
             is_handed_over: false,
             id_scope: None,
             naming: Naming::NEW,
+            verified_registry: None,
             initial_partitions: partition_count(topic),
             revision: 0,
             divergence: None,
             misplaced: None,
+            jumps: Jumps::default(),
             cursors: BTreeMap::new(),
         }
     }

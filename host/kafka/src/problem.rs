@@ -1,11 +1,13 @@
 //! What can be wrong with a source, in the words that operators see.
 
+use std::ops::Range;
+
 use sprag_api::offsets::SourceProblem;
 
 use crate::{
     error::{Divergence, Error},
     options::SourceOptions,
-    partitions::PartitionSet,
+    partitions::{Partition, PartitionSet},
     placement::Misplaced,
 };
 
@@ -23,6 +25,8 @@ pub(crate) enum Problem {
     ActiveMembers,
     GroupAhead(PartitionSet),
     GroupExpired(PartitionSet),
+    /// Accompanies the problem that has stopped reading.
+    DeliveredTwice(Vec<(Partition, Range<i64>)>),
     OpenTransaction(PartitionSet),
     /// This topic of the same cell has another number of partitions.
     UnequalPartitions(String),
@@ -50,6 +54,7 @@ impl Problem {
             Self::CommitFailed(_)
                 | Self::Contested(_)
                 | Self::SharedGroup
+                | Self::DeliveredTwice(_)
                 | Self::Unread(_)
                 | Self::MissingPartitions(_)
                 | Self::Misplaced(_)
@@ -79,7 +84,7 @@ impl Problem {
             Self::Failed(Error::Registry(_)) => "schema-registry",
             Self::Failed(Error::Denied(_)) => "access-denied",
             Self::Failed(Error::GroupInUse(_)) | Self::SharedGroup | Self::ActiveMembers => "shared-group",
-            Self::Failed(Error::Refused(_) | Error::Delayed(_) | Error::Store(_)) => "read-failed",
+            Self::Failed(Error::Refused(_) | Error::Delayed(_) | Error::Queue(_) | Error::Store(_)) => "read-failed",
             Self::CommitFailed(_) => "commit-failed",
             Self::Recreated => "recreated",
             Self::OtherCluster => "other-cluster",
@@ -87,6 +92,7 @@ impl Problem {
             Self::HandedOver => "handed-over",
             Self::GroupAhead(_) => "group-ahead",
             Self::GroupExpired(_) => "group-expired",
+            Self::DeliveredTwice(_) => "delivered-twice",
             Self::OpenTransaction(_) => "open-transaction",
             Self::Failed(Error::Diverged(_)) | Self::Diverged(_) | Self::Truncated(_) => "truncated",
             Self::NoCommittedOffsets => "no-committed-offsets",
@@ -129,7 +135,7 @@ impl Problem {
                  another `group`"
             ),
             Self::GroupAhead(set) => format!(
-                "another consumer has moved the group {group:?} past the stored offsets in {} of {topic:?}, so reading \
+                "another consumer has moved the group {group:?} past Sprag's offsets in {} of {topic:?}, so reading \
                  has stopped; to continue after its records, run `{seek} --to committed`. If it has not processed \
                  them, run `{seek} --to stored`",
                 set.label()
@@ -139,6 +145,11 @@ impl Problem {
                  another consumer has run since Sprag last read, run `{seek} --partitions {set} --to TIME` with a time \
                  just after its last record. Otherwise run `{seek} --partitions {set} --to stored`",
                 set.label()
+            ),
+            Self::DeliveredTwice(ranges) => format!(
+                "Sprag has stored records of {topic:?} that another consumer of the group also gets, so both process \
+                 those that Sprag has finished: {}",
+                describe_ranges(ranges)
             ),
             Self::OpenTransaction(set) => format!(
                 "a producer's transaction has been open for over a minute in {} of {topic:?}, and Kafka withholds all \
@@ -196,4 +207,12 @@ impl Problem {
             Self::BrokerDown(id) => format!("broker {id}, which has a replica of {topic:?}, is down"),
         }
     }
+}
+
+fn describe_ranges(ranges: &[(Partition, Range<i64>)]) -> String {
+    let describe = |(partition, Range { start, end }): &(Partition, Range<i64>)| match end - start {
+        1 => format!("offset {start} of partition {partition}"),
+        _ => format!("offsets {start}-{} of partition {partition}", end - 1),
+    };
+    Vec::from_iter(ranges.iter().map(describe)).join(", ")
 }

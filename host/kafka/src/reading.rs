@@ -6,14 +6,14 @@ use sprag_connector::SourceBatch;
 use sprag_engine::Inbound;
 use tokio::{
     sync::watch,
-    time::{Instant, sleep},
+    time::{Instant, sleep, timeout_at},
 };
 use tracing::warn;
 
 use crate::{
     client::{Fetched, Record, RecordStream},
     error::{Divergence, Error},
-    mapping::{self, Decoder},
+    mapping::{self, Decoder, RegistryCheck},
     monitor::{Assignment, Monitor, SURVEY_INTERVAL},
     placement::Misplaced,
     position::Position,
@@ -24,6 +24,11 @@ use crate::{
 /// A client continues at its old offsets in a topic that was deleted and created again, but takes longer than this to
 /// find the new one. Records that arrive this soon after a check of the topic's id are therefore the old topic's.
 const TOPIC_ID_VALID: Duration = Duration::from_millis(200);
+
+/// The limits of a batch that is extended, so that later records can show whether the registry is at fault.
+const LOOK_AHEAD: Duration = Duration::from_millis(500);
+const LOOK_AHEAD_RECORDS: usize = 1_000;
+const LOOK_AHEAD_BYTES: usize = 4 << 20;
 
 /// A stream, and the position up to which it has been handed out.
 struct Progress {
@@ -38,7 +43,7 @@ impl Progress {
     fn advance(&mut self, fetched: Fetched, decoder: &mut Decoder<'_>, topic: &TrackedTopic) -> Vec<Inbound> {
         let options = &topic.options;
         self.position.note_records(&fetched.records);
-        let Position { cursors, misplaced, id_scope, .. } = &mut self.position;
+        let Position { cursors, jumps, misplaced, id_scope, .. } = &mut self.position;
         let partitioner = |key: &[u8]| topic.client.partition_of(key, self.assignment.partition_count);
         let mut messages = Vec::with_capacity(fetched.records.len());
         for record in fetched.records {
@@ -56,6 +61,7 @@ impl Progress {
             if let Some(scope) = id_scope {
                 mapping::scope_id(Arc::make_mut(&mut inbound.message), scope);
             }
+            jumps.tag(partition, Arc::make_mut(&mut inbound.message));
             messages.push(inbound);
         }
         for (partition, next) in fetched.positions {
@@ -72,11 +78,20 @@ pub(crate) struct Reader {
     /// `None`: the next batch starts from the stored position.
     progress: Option<Progress>,
     has_warned_of_sessions: bool,
+    registry_check: RegistryCheck,
+    looks_ahead: bool,
 }
 
 impl Reader {
     pub(crate) fn new(monitor: Arc<Monitor>) -> Self {
-        Self { assignments: monitor.assignment.subscribe(), monitor, progress: None, has_warned_of_sessions: false }
+        Self {
+            assignments: monitor.assignment.subscribe(),
+            monitor,
+            progress: None,
+            has_warned_of_sessions: false,
+            registry_check: RegistryCheck::default(),
+            looks_ahead: false,
+        }
     }
 
     /// Fixes the start offsets at once, even if the queue has no room yet.
@@ -127,7 +142,7 @@ impl Reader {
             Some(progress) => progress,
             None => self.open().await?,
         };
-        let fetched = match self.fetch(&mut progress).await {
+        let fetched = match self.fetch_ahead(&mut progress).await {
             Ok(Some(fetched)) => fetched,
             Ok(None) => return Ok(None),
             Err(Error::Diverged(divergence)) => {
@@ -144,6 +159,13 @@ impl Reader {
             }
         }
         let mut decoder = Decoder::new(&fetched.records, progress.position.naming, &topic.options).await?;
+        let mut verified = progress.position.verified_registry.clone();
+        let checked =
+            self.registry_check.check(&fetched.records, &decoder.schemas, &mut verified, &topic.options).await;
+        let has_looked_ahead = std::mem::replace(&mut self.looks_ahead, checked.is_err());
+        if let Err(error) = checked {
+            return if has_looked_ahead { Err(error) } else { Ok(None) };
+        }
         self.monitor.clear_registry_error();
         let (stored, version) = topic.positions.load().await?;
         if stored.as_ref() != Some(&progress.position) {
@@ -151,7 +173,12 @@ impl Reader {
         }
         let advance = || progress.advance(fetched, &mut decoder, topic);
         let messages = if topic.options.registry.is_some() { stacker::grow(STACK_BYTES, advance) } else { advance() };
+        progress.position.verified_registry = verified;
         self.monitor.note_naming(decoder.naming);
+        if topic.options.may_decode_keys() {
+            self.monitor.announce_keys().await?;
+            self.monitor.keys.remember(&messages, &topic.options).await?;
+        }
         if decoder.has_kept_session && !self.has_warned_of_sessions {
             self.has_warned_of_sessions = true;
             warn!(
@@ -165,6 +192,22 @@ impl Reader {
         let position = Some(topic.positions.write(&progress.position, version));
         self.progress = Some(progress);
         Ok(Some(SourceBatch { received: messages.len() as u64, messages, position, receipt: () }))
+    }
+
+    async fn fetch_ahead(&mut self, progress: &mut Progress) -> Result<Option<Fetched>, Error> {
+        let Some(mut fetched) = self.fetch(progress).await? else { return Ok(None) };
+        let deadline = Instant::now() + LOOK_AHEAD;
+        let size = |record: &Record| record.value.as_deref().map_or(0, <[u8]>::len);
+        while self.looks_ahead
+            && fetched.records.len() < LOOK_AHEAD_RECORDS
+            && fetched.records.iter().map(size).sum::<usize>() < LOOK_AHEAD_BYTES
+            && let Ok(more) = timeout_at(deadline, self.fetch(progress)).await
+        {
+            let Some(more) = more? else { return Ok(None) };
+            fetched.records.extend(more.records);
+            fetched.positions.extend(more.positions);
+        }
+        Ok(Some(fetched))
     }
 
     /// `None` if the stream has ended, or the monitor has found other partitions to read.

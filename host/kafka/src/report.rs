@@ -9,6 +9,7 @@ use crate::{
     claim::Claim,
     client::{GroupMembers, TopicClient},
     error::Error,
+    group_record::GroupRecord,
     options::SourceOptions,
     position::{Cursor, Position},
     problem::Problem,
@@ -77,8 +78,9 @@ async fn survey_from_group(options: &SourceOptions, client: &dyn TopicClient) ->
     let own = claims.find(|claim| claim.partitions == options.partitions);
     let mut position = Position::new(own.map(|claim| claim.installation).unwrap_or_default(), &topic);
     for (partition, offset) in &committed {
-        if Claim::of(offset).is_some_and(|claim| claim.installation == position.installation && !claim.is_restored) {
-            position.cursors.insert(*partition, Cursor::at(offset.offset));
+        if let Some(claim) = Claim::of(offset).filter(|it| it.installation == position.installation && !it.is_restored)
+        {
+            position.cursors.insert(*partition, Cursor::at(claim.stored.unwrap_or(offset.offset)));
         }
     }
     Ok(Survey {
@@ -87,6 +89,7 @@ async fn survey_from_group(options: &SourceOptions, client: &dyn TopicClient) ->
         members,
         known_cells: BTreeMap::new(),
         committed,
+        group: GroupRecord::default(),
         expired_commits: BTreeSet::new(),
         position,
         version: Version::default(),

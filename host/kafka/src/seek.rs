@@ -14,6 +14,8 @@ use sprag_core::run::Version;
 use crate::{
     client::{GroupMembers, Partition},
     error::Error,
+    group_record::GroupRecord,
+    jumps::Jump,
     partitions::PartitionSet,
     position::{Cursor, Position, partition_count},
     seek_plan::{SeekPlan, Target},
@@ -64,13 +66,17 @@ pub(crate) async fn seek(topic: &TrackedTopic, request: &Seek) -> Result<Vec<Off
         if listed.is_none() && !plan.only_translates {
             position.is_handed_over = false;
         }
-        if topic.positions.revise(position, version).await? {
+        if topic.positions.revise(position.clone(), version).await? {
+            survey.position = position;
             break changes;
         }
     };
-    if !plan.only_translates {
-        topic.commit_history.clear(&partitions).await?;
-    }
+    let accept = |group: &mut GroupRecord| {
+        group.is_taken_over |= plan.takes_over;
+        group.set_commits(&survey.position, &plan.commits);
+        group.partitions.retain(|partition| plan.only_translates || !partitions.contains(partition));
+    };
+    topic.commit_history.edit(accept).await?;
     let explain = |error| format!("the offsets are set, but reading has not resumed: {error}; repeat the command");
     claim(topic, &survey, &claims.after).await.map_err(|error| ApiError::Conflict(explain(error)))?;
     Ok(changes)
@@ -149,6 +155,11 @@ fn move_cursors(position: &mut Position, topic: &TrackedTopic, survey: &Survey, 
     let has_diverged = position.divergence.take().is_some();
     for (&partition, &offset) in plan.offsets.iter().filter(|(partition, _)| !plan.unchanged.contains(partition)) {
         let cursor = position.cursors.entry(partition).or_insert(Cursor::at(offset));
+        if let Some(range) = plan.moved.get(&partition) {
+            position.jumps.push(partition, Jump::Moved(range.clone()));
+        } else if plan.takes_over && offset < cursor.next.offset {
+            position.jumps.push(partition, Jump::Rewind(offset));
+        }
         if cursor.is_stale && plan.keeps_ids.contains(&partition) {
             cursor.begin_identical_copy();
         } else if cursor.is_stale {
@@ -158,5 +169,8 @@ fn move_cursors(position: &mut Position, topic: &TrackedTopic, survey: &Survey, 
         }
         cursor.last = None;
         cursor.move_to(survey.topic.position_at(partition, offset));
+    }
+    for (partition, range) in &plan.superseded {
+        position.jumps.push(*partition, Jump::Superseded(range.clone()));
     }
 }

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Range,
     str::FromStr,
 };
 
@@ -9,7 +10,6 @@ use sprag_api::Error as ApiError;
 
 use crate::{
     assessment::Facts,
-    claim::Claim,
     client::{OffsetRange, Partition},
     mirror::{self, Comparison, SearchError},
     options::StartPosition,
@@ -17,6 +17,7 @@ use crate::{
     position::Cursor,
     survey::Survey,
     topic::TrackedTopic,
+    unfinished::ScanState,
 };
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -59,6 +60,13 @@ pub(crate) struct SeekPlan {
     pub(crate) keeps_ids: BTreeSet<Partition>,
     /// The seek carries the position over to a copy, and decides nothing about another consumer's work.
     pub(crate) only_translates: bool,
+    /// In a topic with other offsets, the range from the first unfinished record to the end of the stored ones.
+    pub(crate) moved: BTreeMap<Partition, Range<i64>>,
+    /// The stored records that another consumer has processed.
+    pub(crate) superseded: BTreeMap<Partition, Range<i64>>,
+    /// The group's new offsets, where another consumer has or may have moved them.
+    pub(crate) commits: BTreeMap<Partition, i64>,
+    pub(crate) takes_over: bool,
 }
 
 /// The commits before and after the position is stored.
@@ -93,6 +101,12 @@ impl SeekPlan {
             plan.correct_committed(&facts, partitions)?;
         }
         plan.translate(topic, &facts, partitions, target).await?;
+        plan.locate_unfinished(topic, survey).await?;
+        if !plan.only_translates {
+            plan.accept_progress(&facts, target);
+            plan.check_superseded(&facts)?;
+        }
+        plan.takes_over = facts.is_taken_over() || (target == COMMITTED && facts.has_other_consumers_commits());
         if survey.position.divergence.is_some() {
             // Only a cursor that is placed again accepts the new leader's log.
             plan.unchanged.clear();
@@ -140,17 +154,16 @@ impl SeekPlan {
         let is_resuming = facts.position.is_handed_over || !facts.group_ahead().is_empty();
         for &partition in partitions {
             let committed = facts.committed.get(&partition);
-            let is_known = committed.is_some_and(|it| Claim::of(it).is_none_or(|claim| !claim.is_restored));
-            if !is_known
+            if !facts.has_offset(partition)
                 && (facts.cell_claim(partition).is_some()
                     || facts.expired_commits.contains(&partition)
                     || facts.position.is_handed_over && facts.position.offset(partition).is_some())
             {
                 return Err(expired(&format!("partition {partition}")));
             }
-            if let Some(stored) = facts.position.offset(partition)
-                && (facts.has_own_claim(partition) || committed.is_none_or(|it| is_resuming && it.offset <= stored))
-            {
+            let Some(stored) = facts.position.offset(partition) else { continue };
+            let lowest = if is_resuming { 0 } else { facts.last_commit(partition, stored) };
+            if facts.has_own_claim(partition) || committed.is_none_or(|it| (lowest..=stored).contains(&it.offset)) {
                 self.keep(partition, stored);
             }
         }
@@ -192,11 +205,74 @@ impl SeekPlan {
                     unknown.insert(partition, error);
                     continue;
                 }
-                _ => continue,
+                _ => self.offsets[&partition],
             };
+            if !self.keeps_ids.contains(&partition) {
+                let end = result.and_then(|found| found.as_ref().ok()).copied().unwrap_or(offset);
+                self.moved.insert(partition, end..end);
+            }
             self.offsets.insert(partition, offset);
         }
         refuse_unknown(facts, &unknown)
+    }
+
+    /// Extends `moved` to the unfinished records. No record precedes the first offset with its timestamp.
+    async fn locate_unfinished(&mut self, topic: &TrackedTopic, survey: &Survey) -> Result<(), ApiError> {
+        if self.moved.is_empty() || !survey.group.is_taken_over {
+            return Ok(());
+        }
+        let unfinished = topic.scan(&survey.position, &survey.topic).run(&mut ScanState::default()).await?;
+        for (partition, range) in &mut self.moved {
+            let first = unfinished[partition];
+            if first.offset < survey.position.cursors[partition].next.offset {
+                let start = first.time.map_or(StartPosition::Earliest, StartPosition::Time);
+                range.start = topic.resolve(start, vec![*partition], survey).await?[partition].min(range.end);
+            }
+        }
+        Ok(())
+    }
+
+    /// Where another consumer has or may have run, the target says how far it got. Stored records are not read again.
+    fn accept_progress(&mut self, facts: &Facts<'_>, target: Target) {
+        for (partition, planned) in self.offsets.clone() {
+            let Some(cursor) = facts.position.cursors.get(&partition) else { continue };
+            let stored = cursor.next.offset;
+            let shared = self.moved.get(&partition).cloned().unwrap_or(facts.last_commit(partition, stored)..stored);
+            let reached = if facts.is_group_past(partition, shared.start) {
+                planned.min(facts.committed[&partition].offset)
+            } else if facts.expired_commits.contains(&partition) {
+                planned
+            } else {
+                continue;
+            };
+            if matches!(target, Target::Stored | Target::Start(StartPosition::Earliest)) || planned < shared.start {
+                self.commits.insert(partition, planned.min(shared.start));
+                continue;
+            }
+            self.commits.insert(partition, reached);
+            self.superseded.insert(partition, shared.start..shared.end.min(reached));
+            if planned <= stored && !cursor.is_stale && facts.high_watermark(partition) >= Some(stored) {
+                self.keep(partition, stored);
+            }
+        }
+        self.superseded.retain(|_, range| !range.is_empty());
+    }
+
+    /// Records from before a move have only a range of offsets, so a consumer must have passed all of them or none.
+    fn check_superseded(&self, facts: &Facts<'_>) -> Result<(), ApiError> {
+        for (partition, processed) in &self.superseded {
+            let moved = self.moved.get(partition).or_else(|| facts.position.jumps.last_move(*partition));
+            if let Some(range) = moved.filter(|range| range.start < processed.end && processed.end < range.end) {
+                return Err(ApiError::Conflict(format!(
+                    "partition {partition} has unfinished records from before the move to this mirror, and Sprag \
+                     cannot tell which of them the other consumer has processed; let it reach offset {}, or run them \
+                     all with `{seek} --to mirrored` and then `{seek} --to stored`",
+                    range.end,
+                    seek = format_args!("{} --partitions {partition}", facts.options.seek_command())
+                )));
+            }
+        }
+        Ok(())
     }
 
     fn check_ranges(&self, facts: &Facts<'_>) -> Result<(), ApiError> {
@@ -216,6 +292,12 @@ impl SeekPlan {
     pub(crate) fn claims(&self, facts: &Facts<'_>) -> SeekClaims {
         let mut claims = SeekClaims::default();
         for (&partition, &offset) in self.offsets.iter().filter(|(partition, _)| !facts.has_own_claim(**partition)) {
+            let first = match self.moved.get(&partition) {
+                Some(range) => range.start,
+                None if self.keeps_ids.contains(&partition) => facts.last_commit(partition, offset),
+                None => offset,
+            };
+            let offset = self.commits.get(&partition).copied().unwrap_or(first);
             let is_group_past = facts.is_group_past(partition, offset);
             if facts.cell_claim(partition).is_some() || (is_group_past && !self.only_translates) {
                 claims.after.insert(partition, offset);

@@ -146,7 +146,7 @@ impl BrokerConnection for TopicConnection {
         Ok(TopicSubscription { monitors: self.monitors.clone(), readers: readers.lock_owned().await })
     }
 
-    /// Commits once more, so that the group has the exact offsets of an installation that has stopped.
+    /// Commits once more, so that a group of Sprag's own has the exact offsets of an installation that has stopped.
     async fn close(&self) {
         let commits = Vec::from_iter(self.monitors.iter().map(|monitor| monitor.refresh()));
         if self.readers.is_some() && timeout(FINAL_COMMIT_TIMEOUT, join_all(commits)).await.is_err() {

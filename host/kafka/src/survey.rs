@@ -8,6 +8,7 @@ use crate::{
     assessment::{Assessment, Facts},
     claim::Claim,
     client::{GroupMembers, GroupOffset, Partition, TopicState},
+    group_record::GroupRecord,
     options::SourceOptions,
     position::Position,
 };
@@ -23,6 +24,7 @@ pub(crate) struct Survey {
     pub(crate) committed: BTreeMap<Partition, GroupOffset>,
     /// The partitions in which it is no longer known how far another consumer has read.
     pub(crate) expired_commits: BTreeSet<Partition>,
+    pub(crate) group: GroupRecord,
     pub(crate) position: Position,
     /// The version of the stored position.
     pub(crate) version: Version,
@@ -40,6 +42,7 @@ impl Survey {
             known_cells,
             committed,
             expired_commits: &self.expired_commits,
+            group: &self.group,
             now: sprag_clock::now(),
         }
     }

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -22,6 +22,7 @@ use crate::{
     partitions::PartitionSet,
     position::{Cursor, Position, PositionStore},
     survey::Survey,
+    unfinished::{Backlog, Scan},
 };
 
 const CLAIM_SETTLES: Duration = Duration::from_secs(3);
@@ -31,6 +32,7 @@ pub(crate) struct TrackedTopic {
     pub(crate) client: Arc<dyn TopicClient>,
     pub(crate) positions: PositionStore,
     pub(crate) commit_history: CommitHistory,
+    pub(crate) backlog: OnceLock<Backlog>,
     known_cells: KnownCells,
     /// Set once this host has looked for a position under another name.
     renaming_checked: OnceCell<()>,
@@ -42,6 +44,7 @@ impl TrackedTopic {
         Self {
             commit_history: CommitHistory::new(Arc::clone(&store), &options),
             positions: PositionStore::new(store, &options),
+            backlog: OnceLock::new(),
             known_cells,
             renaming_checked: OnceCell::new(),
             options,
@@ -60,6 +63,8 @@ impl TrackedTopic {
             // Before the offsets, so that they include the last commit of a member that has left.
             let members = self.client.group_members().await?;
             let committed = self.client.group_offsets(topic.partitions.keys().copied().collect()).await?;
+            // A seek changes the position first, so the position must not be the older of these two.
+            let (group, group_version) = self.commit_history.load().await?;
             let (position, version) = self.positions.load().await?;
             let (Some(earlier), Some(position)) = (earlier, position) else {
                 self.create_position(&topic).await?;
@@ -68,11 +73,22 @@ impl TrackedTopic {
             extend_ends(&mut topic, &earlier, &position);
             let known_cells = BTreeMap::new();
             let expired_commits = BTreeSet::new();
-            let mut survey =
-                Survey { topic, uncommitted, members, known_cells, committed, expired_commits, position, version };
+            let mut survey = Survey {
+                topic,
+                uncommitted,
+                members,
+                known_cells,
+                committed,
+                expired_commits,
+                group,
+                position,
+                version,
+            };
             survey.known_cells = self.known_cells.update(&survey, &self.options).await?;
-            survey.expired_commits = self.commit_history.update(&survey.facts(&self.options)).await?;
-            return Ok(survey);
+            if let Some(updated) = self.commit_history.update(&survey.facts(&self.options), group_version).await? {
+                (survey.group, survey.expired_commits) = updated;
+                return Ok(survey);
+            }
         }
     }
 
@@ -84,6 +100,10 @@ impl TrackedTopic {
             let Some(other) = position_under_other_name(&self.options, topic, own.as_ref(), &all) else {
                 return Ok(());
             };
+            if let Some(name) = other.jumps.former_names.last() {
+                let inherited = self.commit_history.load_other(&self.options, name).await?;
+                self.commit_history.edit(|group| group.clone_from(&inherited)).await?;
+            }
             if self.positions.revise(other, version).await? {
                 return Ok(());
             }
@@ -128,7 +148,7 @@ impl TrackedTopic {
     async fn reclaim(&self, survey: &Survey, owned: &BTreeSet<Partition>) -> Result<(), Error> {
         let facts = survey.facts(&self.options);
         if survey.members == GroupMembers::Absent && !owned.iter().all(|partition| facts.has_own_claim(*partition)) {
-            self.commit(&survey.position, owned).await?;
+            self.renew_claims(survey, owned).await?;
         }
         Ok(())
     }
@@ -185,14 +205,13 @@ impl TrackedTopic {
     /// Kafka has no compare-and-set for offsets. Two cells that both found a partition free therefore both commit, wait
     /// for longer than that takes, and accept the last commit.
     pub(crate) async fn claim(&self, survey: &Survey, offsets: &BTreeMap<Partition, i64>) -> Result<bool, Error> {
-        let claim = Claim::new(&survey.position, &self.options);
-        self.client.commit(offsets.iter().map(|(partition, at)| (*partition, claim.at_offset(*at))).collect()).await?;
+        self.commit(survey, offsets).await?;
         if self.options.partitions.is_none() {
             return Ok(true);
         }
         sleep(CLAIM_SETTLES).await;
         let committed = self.client.group_offsets(offsets.keys().copied().collect()).await?;
-        let is_own = |offset| Claim::of(offset).is_some_and(|it| it.installation == claim.installation);
+        let is_own = |offset| Claim::of(offset).is_some_and(|it| it.installation == survey.position.installation);
         Ok(offsets.keys().all(|partition| committed.get(partition).is_some_and(is_own)))
     }
 
@@ -226,15 +245,35 @@ impl TrackedTopic {
         Ok(offsets)
     }
 
-    /// Copies offsets to the consumer group, which also renews this installation's claim to the partitions.
-    pub(crate) async fn commit(&self, position: &Position, partitions: &BTreeSet<Partition>) -> Result<(), Error> {
-        let claim = Claim::new(position, &self.options);
-        let offset_of = |partition: &Partition| Some((*partition, claim.at_offset(position.offset(*partition)?)));
-        let offsets = BTreeMap::from_iter(partitions.iter().filter_map(offset_of));
+    /// Commits the stored offsets. A group that was taken over keeps its offsets, which only a scan can advance.
+    pub(crate) async fn renew_claims(&self, survey: &Survey, partitions: &BTreeSet<Partition>) -> Result<(), Error> {
+        let mut offsets = BTreeMap::new();
+        for (partition, range) in survey.facts(&self.options).shared_offsets().filter(|it| partitions.contains(&it.0)) {
+            offsets.insert(partition, if survey.group.is_taken_over { range.start } else { range.end });
+        }
+        self.commit(survey, &offsets).await
+    }
+
+    pub(crate) async fn commit(&self, survey: &Survey, offsets: &BTreeMap<Partition, i64>) -> Result<(), Error> {
         if offsets.is_empty() {
             return Ok(());
         }
-        self.client.commit(offsets).await
+        let mut claim = Claim::new(&survey.position, &self.options);
+        let mut commits = BTreeMap::new();
+        for (&partition, &offset) in offsets {
+            claim.stored = survey.position.offset(partition).filter(|stored| *stored > offset);
+            commits.insert(partition, claim.at_offset(offset));
+        }
+        self.client.commit(commits).await?;
+        if survey.group.is_taken_over {
+            self.commit_history.edit(|group| group.set_commits(&survey.position, offsets)).await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn scan<'a>(&'a self, position: &'a Position, topic: &'a TopicState) -> Scan<'a> {
+        let backlog = self.backlog.get().expect("a monitor is attached before it runs");
+        Scan { backlog, options: &self.options, topic, position }
     }
 }
 

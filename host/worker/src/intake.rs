@@ -1,4 +1,4 @@
-//! Admission control for one endpoint: an operator's pause, a disabled source and the circuit breaker.
+//! Admission control for one endpoint: an operator's pause, a disabled source, a hold and the circuit breaker.
 //!
 //! A loop gets a [`Pass`] from [`Intake::until_admitted`] before it receives, and checks [`Intake::admits`] before each
 //! further message of a session. When admission ends, running messages finish and settle, and the loop releases its
@@ -8,8 +8,9 @@
 //! belongs to one host and starts closed.
 
 use std::{
+    collections::BTreeMap,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -19,6 +20,8 @@ use parking_lot::Mutex;
 use sprag_core::{
     circuit::{self, Admission, Change, Circuit, State, Verdict},
     ids::EndpointName,
+    machine::Arrival,
+    message::{Message, MessageType},
     run::End,
 };
 pub use sprag_store::Paused;
@@ -40,6 +43,8 @@ pub enum Shown {
     Paused(Paused),
     /// The broker has disabled the source, for this reason.
     Disabled(String),
+    /// A connector holds the messages back, for this reason.
+    Held(String),
     /// The circuit is not closed.
     Circuit {
         state: State,
@@ -94,6 +99,8 @@ struct Inner {
     pause: Option<Option<Paused>>,
     /// Why the broker's source is disabled.
     disabled: Option<String>,
+    /// The reason for each hold, by the name of the connector's source.
+    holds: BTreeMap<String, String>,
     circuit: Option<Circuit>,
     /// The reason for the circuit's last change.
     reason: String,
@@ -106,13 +113,16 @@ struct Inner {
 
 impl Inner {
     fn is_unpaused(&self) -> bool {
-        matches!(self.pause, Some(None)) && self.disabled.is_none()
+        matches!(self.pause, Some(None)) && self.disabled.is_none() && self.holds.is_empty()
     }
 
     fn current_probe<'a>(&self, pass: &'a Pass) -> Option<&'a Probe> {
         pass.probe.as_ref().filter(|probe| probe.number == self.newest_probe)
     }
 }
+
+/// Returns the reason if a message must be discarded instead of run.
+type DiscardFilter = Box<dyn Fn(&Message) -> Option<String> + Send + Sync>;
 
 /// Shared by an endpoint's loops and its operators.
 pub struct Intake {
@@ -126,6 +136,7 @@ pub struct Intake {
     /// A receive or a commit has failed, possibly because the source is disabled.
     pub(crate) source_error: Notify,
     is_follower: AtomicBool,
+    discard_filter: OnceLock<DiscardFilter>,
 }
 
 impl Intake {
@@ -138,6 +149,7 @@ impl Intake {
             remote_change: Notify::new(),
             source_error: Notify::new(),
             is_follower: AtomicBool::new(false),
+            discard_filter: OnceLock::new(),
         })
     }
 
@@ -286,6 +298,34 @@ impl Intake {
         self.wake.send_replace(());
     }
 
+    /// Admits nothing on this host until the hold of `source` is set to `None`. An operator cannot resume it.
+    pub fn set_hold(&self, endpoint: &EndpointName, source: &str, reason: Option<String>) {
+        let mut inner = self.inner.lock();
+        if inner.holds.get(source) == reason.as_ref() {
+            return;
+        }
+        if let Some(reason) = reason {
+            info!(%endpoint, source, "messages are on hold: {reason}");
+            inner.holds.insert(source.to_owned(), reason);
+        } else {
+            info!(%endpoint, source, "messages are no longer on hold");
+            inner.holds.remove(source);
+        }
+        inner.epoch += 1;
+        self.wake.send_replace(());
+    }
+
+    /// Only the first call has an effect.
+    pub fn set_discard_filter(&self, filter: DiscardFilter) {
+        self.discard_filter.get_or_init(|| filter);
+    }
+
+    /// The result of a message that must not run. An operator's resubmission always runs.
+    pub(crate) fn discard(&self, arrival: &Arrival) -> Option<End> {
+        let filter = self.discard_filter.get().filter(|_| arrival.kind != MessageType::Resubmission)?;
+        filter(&arrival.message).map(|reason| End::Discard { reason })
+    }
+
     /// Pauses the endpoint or replaces its pause, with effect once the store has it.
     pub async fn pause(&self, store: &dyn Store, endpoint: &EndpointName, paused: Paused) -> Result<(), Error> {
         let _guard = self.store_access.lock().await;
@@ -314,6 +354,9 @@ impl Intake {
         let inner = self.inner.lock();
         if let (Some(None), Some(reason)) = (&inner.pause, &inner.disabled) {
             return Shown::Disabled(reason.clone());
+        }
+        if let (Some(None), Some(reason)) = (&inner.pause, inner.holds.values().next()) {
+            return Shown::Held(reason.clone());
         }
         match (&inner.pause, &inner.circuit) {
             (None, _) => Shown::Unknown,

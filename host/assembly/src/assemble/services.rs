@@ -59,8 +59,6 @@ impl Services {
         let applications = context.applications(&directory, Arc::clone(&handlers), masking.clone());
         let schedules = Arc::new(ScheduleService::new(directory.clone(), Arc::clone(&scheduler)));
         let audit = AuditWriter::new(directory.clone());
-        let offsets =
-            Arc::new(OffsetService { monitors: observers.kafka_monitors.clone(), directory: directory.clone(), audit });
         let (service, tasks) = versions.into_service(ReleaseContext {
             masking,
             directory: directory.clone(),
@@ -71,7 +69,8 @@ impl Services {
         let cluster = context.join_cluster(&directory, &inventory).await?;
         let rates = Arc::clone(&observers.rates);
         let watchdog =
-            Watchdog::new(directory.clone(), Arc::clone(&handlers), rates.clone(), running, config.host.stall_after);
+            Watchdog::new(directory.clone(), Arc::clone(&handlers), rates.clone(), running, config.host.stall_after)
+                .with_sinks(config.remote_destinations().cloned().collect());
         let recovery = WorkflowRecovery {
             engine: WorkflowEngine { directory: directory.clone(), store: engine.store() },
             handlers: Arc::clone(&handlers),
@@ -80,7 +79,7 @@ impl Services {
         let backup = backup::Folder { engine: engine.embedded().cloned(), data: config.host.data.clone() };
         let group = foundation.group.as_ref().map(|group| group.state.clone());
         let operations = sprag_operations::build(OperationsConfig {
-            directory,
+            directory: directory.clone(),
             handlers,
             seal: stores.seal.clone(),
             signals: observers.signals.clone(),
@@ -97,6 +96,8 @@ impl Services {
             watchdog: watchdog.report(),
         });
         let releases = ReleasesPart { service: Arc::new(service), tasks, actions: Arc::clone(&operations.actions) };
+        let actions = Arc::clone(&operations.actions);
+        let offsets = Arc::new(OffsetService { monitors: observers.kafka_monitors.clone(), directory, audit, actions });
         let server = &foundation.server;
         let routes = sprag_console::routes(server, operations.clone(), releases.service.clone(), schedules, offsets)
             .merge(sprag_applications::routes(applications, server.shutdown().clone()));
@@ -121,6 +122,7 @@ impl ServiceContext<'_> {
             ingresses: Arc::clone(ingresses),
             outbox: self.stores.outbox.clone(),
             masking,
+            connector_names: sprag_config::DestinationNames::new(self.config).connector_names(),
             reserved_id_prefixes: reserved_ids::prefixes(self.config).map(|(prefix, _)| prefix).collect(),
         }
     }

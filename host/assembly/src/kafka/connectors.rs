@@ -7,11 +7,11 @@ use sprag_config::Config;
 use sprag_connector::{Connector, ConnectorStatus};
 use sprag_core::message::Message;
 use sprag_engine::Ingress;
-use sprag_kafka::{Destination, Monitor, Publisher, StartPosition, TopicSource, run_connector};
+use sprag_kafka::{Destination, Monitor, PublishedKeys, Publisher, TopicSource, run_connector};
 use sprag_macros::async_trait;
-use sprag_worker::{Sink, Sinks, Stop, handlers::Handlers};
+use sprag_worker::{Sink, Sinks, Stop, config::EndpointConfig, handlers::Handlers};
 
-use super::{cluster, source_options, sources, unfinished::Replacement};
+use super::{cluster, rollback::KafkaEndpoint, source_options, sources};
 use crate::{
     connector_tasks::{ConnectorTasks, connector_options, health_check},
     engine::HostEngine,
@@ -36,8 +36,8 @@ impl Sink for TopicSink {
         std::time::Duration::from_secs(30)
     }
 
-    fn drains_at_shutdown(&self) -> bool {
-        true
+    fn begin_shutdown(&self) {
+        self.0.begin_shutdown();
     }
 
     /// One request to a broker carries a record of each session.
@@ -51,7 +51,7 @@ pub(crate) struct KafkaConnectors {
     pub sinks: Sinks,
     sources: Vec<Connector<TopicSource>>,
     publishers: Vec<Publisher>,
-    replacements: Vec<Replacement>,
+    endpoints: Vec<KafkaEndpoint>,
     statuses: Vec<ConnectorStatus>,
     ingress: Arc<dyn Ingress>,
 }
@@ -64,12 +64,13 @@ impl KafkaConnectors {
             sinks: Sinks::new(),
             sources: Vec::new(),
             publishers: Vec::new(),
-            replacements: Vec::new(),
+            endpoints: Vec::new(),
             statuses: Vec::new(),
             ingress: engine.ingress(),
         };
         for (name, section) in &config.kafka {
             let cluster = cluster(name, section)?;
+            let first_monitor = this.monitors.len();
             for (endpoint, source) in sources(config, name) {
                 let mut monitors = Vec::new();
                 for topic in &source.topics {
@@ -84,20 +85,14 @@ impl KafkaConnectors {
                 let status = this.add_status(&format!("connector {}", endpoint.name));
                 this.sources.push(Connector::new(TopicSource::new(monitors.clone()), options, status));
                 this.monitors.extend(monitors);
-                if source.start == StartPosition::Committed {
-                    this.replacements.push(Replacement {
-                        endpoint: endpoint.name.clone(),
-                        queue: endpoint.source.clone(),
-                        transport: engine.transport(),
-                    });
-                }
             }
             if section.topics.is_empty() {
                 continue;
             }
             let mut publisher = Publisher::new(cluster.producer(), this.add_status(&format!("kafka {name}")));
             for topic in &section.topics {
-                this.sinks.insert(topic.clone(), Arc::new(TopicSink(publisher.add_destination(topic.as_str()))));
+                let keys = PublishedKeys::new(topic.as_str(), engine.store(), &this.monitors[first_monitor..]);
+                this.sinks.insert(topic.clone(), Arc::new(TopicSink(publisher.add_destination(topic.as_str(), keys))));
             }
             this.publishers.push(publisher);
         }
@@ -108,6 +103,20 @@ impl KafkaConnectors {
     pub(crate) async fn load_naming(&self) -> Result<(), Failure> {
         for monitor in &self.monitors {
             monitor.load_naming().await.map_err(|error| Failure::new(Exit::TryAgain, error.to_string()))?;
+        }
+        Ok(())
+    }
+
+    /// Must finish before handlers run, because another consumer may have processed their queued records.
+    pub(crate) async fn attach(&mut self, endpoints: &[EndpointConfig]) -> Result<(), Failure> {
+        for config in endpoints {
+            let monitors =
+                Vec::from_iter(self.monitors.iter().filter(|it| it.options().endpoint == config.name).cloned());
+            if !monitors.is_empty() {
+                let endpoint = KafkaEndpoint { config: config.clone(), monitors };
+                endpoint.attach().await.map_err(|error| Failure::new(Exit::TryAgain, error.to_string()))?;
+                self.endpoints.push(endpoint);
+            }
         }
         Ok(())
     }
@@ -147,15 +156,14 @@ impl Part for KafkaConnectors {
             tasks.spawn_reader(|shutdown| run_connector(source, Arc::clone(&self.ingress), shutdown));
         }
         for publisher in self.publishers {
-            tasks.spawn_reader(|stopping| publisher.watch_shutdown(stopping));
             tasks.spawn_publisher(|shutdown| publisher.run(shutdown));
         }
-        for replacement in self.replacements {
+        for endpoint in self.endpoints {
             // A publisher's task ends after the worker has stopped.
             tasks.spawn_publisher(|shutdown| {
                 Box::pin(async move {
                     shutdown.await;
-                    replacement.warn_if_unfinished().await;
+                    endpoint.finish().await;
                 })
             });
         }

@@ -3,21 +3,23 @@
 use std::sync::Arc;
 
 use sprag_api::{
-    Caller, Error, Result,
+    Actions, Caller, Error, EventAction, Result,
     offsets::{HandOver, HandOverResult, OffsetChange, Offsets, Seek, SeekResult, SourceOffsets},
     view::Listing,
 };
-use sprag_core::ids::EndpointName;
+use sprag_core::{action::ActionKind, ids::EndpointName};
 use sprag_endpoints::{AuditWriter, EndpointDirectory};
 use sprag_kafka::Monitor;
 use sprag_macros::async_trait;
+use tracing::info;
 
-use super::unfinished::unfinished_work;
+use super::{rollback::SUPERSEDED, unfinished::unfinished_work};
 
 pub(crate) struct OffsetService {
     pub(crate) monitors: Vec<Arc<Monitor>>,
     pub(crate) directory: EndpointDirectory,
     pub(crate) audit: AuditWriter,
+    pub(crate) actions: Arc<dyn Actions + Send + Sync>,
 }
 
 impl OffsetService {
@@ -28,6 +30,21 @@ impl OffsetService {
             return Err(Error::NotFound(format!("no endpoint {endpoint:?} reads from Kafka")));
         }
         Ok(monitors)
+    }
+
+    /// Unblocks the sessions whose failed records another consumer has processed. The worker discards the queued ones.
+    async fn skip_superseded(&self, monitor: &Monitor, caller: &Caller) -> Result<()> {
+        let endpoint = &monitor.options().endpoint;
+        for event in monitor.superseded_events().await? {
+            let skip = EventAction::new(ActionKind::Skip, event.as_str(), endpoint);
+            match self.actions.act(EventAction { reason: Some(SUPERSEDED.to_owned()), ..skip }, caller).await {
+                Ok(_) => {}
+                // Its retry has been discarded meanwhile, or it has an open action.
+                Err(Error::Conflict(reason)) => info!(%endpoint, %event, "the seek does not skip this event: {reason}"),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
     }
 
     fn monitor_of(&self, endpoint: &EndpointName, topic: Option<&str>) -> Result<&Arc<Monitor>> {
@@ -59,6 +76,12 @@ impl Offsets for OffsetService {
         let target = format!("{topic} {}", Vec::from_iter(partitions.iter().map(describe)).join(", "));
         let count = partitions.len() as u64;
         let done = self.audit.record_done(Some(endpoint), caller, "seek", target, request.reason, count).await;
+        self.skip_superseded(monitor, caller).await.map_err(|error| {
+            Error::Unavailable(format!(
+                "the offsets are set, but the failed events that another consumer has processed are not all skipped: \
+                 {error}; seek again with `--to stored`"
+            ))
+        })?;
         Ok(SeekResult { topic, partitions, audit_error: done.audit_error })
     }
 
@@ -73,10 +96,11 @@ impl Offsets for OffsetService {
                 audit_error = audit_error.or(done.audit_error);
             }
         }
+        // First, so that the offsets are final if nothing is unfinished.
+        let unfinished = unfinished_work(self.directory.endpoint(endpoint)?).await?;
         for monitor in &monitors {
             monitor.commit_final_offsets().await?;
         }
-        let unfinished = unfinished_work(self.directory.endpoint(endpoint)?).await?;
         Ok(HandOverResult { group: monitors[0].options().group.clone(), unfinished, audit_error })
     }
 }

@@ -1,47 +1,12 @@
-//! Finds the work that is behind an endpoint's committed offsets, and that another consumer would therefore skip.
-
-use std::sync::Arc;
+//! Finds the work that an endpoint must finish before another consumer can continue exactly.
 
 use sprag_api::{Result, offsets::UnfinishedWork};
-use sprag_core::{
-    ids::{EndpointName, EntityName},
-    outcome::Outcome,
-    workflow::WorkflowStatus,
-};
+use sprag_core::{outcome::Outcome, workflow::WorkflowStatus};
 use sprag_store::{
     query::{EventFilter, Page},
     workflows::WorkflowQuery,
 };
-use sprag_transport::Transport;
 use sprag_worker::config::EndpointConfig;
-use tracing::{debug, warn};
-
-use crate::terminal;
-
-/// An endpoint that has replaced a consumer, to which a rollback may return without a hand-over.
-pub(super) struct Replacement {
-    pub(super) endpoint: EndpointName,
-    pub(super) queue: EntityName,
-    pub(super) transport: Arc<dyn Transport>,
-}
-
-impl Replacement {
-    pub(super) async fn warn_if_unfinished(&self) {
-        let endpoint = &self.endpoint;
-        match self.transport.describe(&self.queue).await {
-            Ok(queue) if queue.active + queue.parked == 0 => {}
-            Ok(queue) => warn!(
-                %endpoint,
-                queued = queue.active,
-                parked = queue.parked,
-                "another consumer of the Kafka group would skip the stored records; before going back to one, run \
-                 `sprag offsets hand-over {}` on a running host",
-                terminal::quote(endpoint.as_str())
-            ),
-            Err(error) => debug!(%endpoint, %error, "cannot count the stored records"),
-        }
-    }
-}
 
 pub(super) async fn unfinished_work(endpoint: &EndpointConfig) -> Result<Vec<UnfinishedWork>> {
     let found = find_work(endpoint).await?;

@@ -10,6 +10,7 @@ use crate::{
     claim::Claim,
     client::{GroupMembers, GroupOffset, LogPosition, OffsetRange, Partition, TopicState},
     error::Divergence,
+    group_record::GroupRecord,
     naming::Naming,
     options::{SourceOptions, StartPosition},
     placement::Misplaced,
@@ -46,6 +47,7 @@ impl Case {
         let claim = Claim {
             installation: "other".into(),
             is_restored: false,
+            stored: None,
             partitions: setting.map(|text| text.parse().unwrap()),
             at: Timestamp(NOW.0 - age_seconds * 1_000),
         };
@@ -66,6 +68,7 @@ impl Case {
             known_cells,
             committed,
             expired_commits: &BTreeSet::new(),
+            group: &GroupRecord::default(),
             now: NOW,
         }
         .assess();

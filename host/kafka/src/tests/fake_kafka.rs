@@ -51,6 +51,8 @@ pub(super) struct FakeLog {
     pub(super) epoch: i32,
     pub(super) partitions: Vec<Vec<Entry>>,
     pub(super) committed: BTreeMap<Partition, GroupOffset>,
+    /// Retention has deleted the earlier offsets of every partition.
+    pub(super) start: i64,
     pub(super) has_faults: bool,
     /// A record's key is the number of its partition. With this, Sprag would publish the key 0 to partition 3.
     pub(super) misplaces_a_key: bool,
@@ -68,6 +70,7 @@ impl FakeLog {
             epoch: 0,
             partitions: vec![Vec::new(); partitions],
             committed: BTreeMap::new(),
+            start: 0,
             has_faults: false,
             misplaces_a_key: false,
             open_transaction: None,
@@ -76,7 +79,7 @@ impl FakeLog {
 
     fn describe(&self, end: Option<usize>) -> TopicState {
         let ends = self.partitions.iter().map(|entries| end.unwrap_or(entries.len()) as i64);
-        let ranges = ends.map(|end| Some(OffsetRange { start: 0, end, epoch: Some(self.epoch) }));
+        let ranges = ends.map(|end| Some(OffsetRange { start: self.start, end, epoch: Some(self.epoch) }));
         let id = Some(self.incarnation.to_string());
         TopicState {
             id,

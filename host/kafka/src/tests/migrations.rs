@@ -37,7 +37,7 @@ fn named(topic: &str, topics: &[&str]) -> SourceOptions {
 }
 
 /// Repeats an operator's command while its host cannot reach Kafka.
-async fn command<T>(run: impl AsyncFn() -> Result<T, ApiError>) -> Result<T, ApiError> {
+pub(super) async fn command<T>(run: impl AsyncFn() -> Result<T, ApiError>) -> Result<T, ApiError> {
     loop {
         match run().await {
             Err(error) if error.to_string().contains("cut off") => sleep(Duration::from_secs(1)).await,
@@ -46,7 +46,7 @@ async fn command<T>(run: impl AsyncFn() -> Result<T, ApiError>) -> Result<T, Api
     }
 }
 
-async fn seek(cell: &Cell, to: &str, partitions: Option<&str>) -> Result<(), ApiError> {
+pub(super) async fn seek(cell: &Cell, to: &str, partitions: Option<&str>) -> Result<(), ApiError> {
     let partitions = partitions.map(str::to_owned);
     let request = Seek { to: to.into(), topic: None, partitions, dry_run: false, reason: None };
     command(async || cell.hosts[0].monitors[0].seek(&request).await).await.map(drop)

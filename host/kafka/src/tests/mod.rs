@@ -5,6 +5,7 @@ mod cells;
 mod fake_kafka;
 mod faulty_feed;
 mod migrations;
+mod rollbacks;
 mod simulation;
 
 use sprag_core::format::FormatConfig;

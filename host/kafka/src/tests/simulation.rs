@@ -39,14 +39,16 @@ use super::{
     faulty_feed::Faulty,
     options,
 };
-use crate::{Monitor, SourceOptions, TopicSource, run_connector};
+use crate::{Backlog, Monitor, SourceOptions, TopicSource, run_connector};
 
-const QUEUE: &str = "billing.inbound";
+pub(super) const QUEUE: &str = "billing.inbound";
+const EMPTY_QUEUE: &str = "empty";
 pub(super) const PATIENCE: Duration = Duration::from_secs(120);
 
 pub(super) struct Host {
     pub(super) monitors: Vec<Arc<Monitor>>,
-    cut_until: Arc<Mutex<Instant>>,
+    pub(super) is_held: Arc<AtomicBool>,
+    pub(super) cut_until: Arc<Mutex<Instant>>,
     tasks: JoinSet<()>,
     stop: oneshot::Sender<()>,
 }
@@ -55,7 +57,9 @@ pub(super) type Topics = Vec<(SourceOptions, Arc<Mutex<FakeLog>>)>;
 
 pub(super) struct Cell {
     pub(super) topics: Topics,
-    engine: Faulty<Engine>,
+    pub(super) engine: Faulty<Engine>,
+    /// Where new hosts look for unfinished records. By default it is empty, so stored records count as finished.
+    pub(super) backlog: &'static str,
     pub(super) hosts: Vec<Host>,
     _directory: TempDir,
 }
@@ -73,9 +77,9 @@ impl Cell {
         let directory = tempfile::tempdir().unwrap();
         let inner = Engine::open(Options { inline: true, ..Options::new(directory.path()) }).unwrap();
         let queue = EntitySpec { lock_duration: Duration::from_secs(3), ..EntitySpec::queue(QUEUE).with_sessions() };
-        inner.declare(vec![queue]).await.unwrap();
+        inner.declare(vec![queue, EntitySpec::queue(EMPTY_QUEUE)]).await.unwrap();
         let engine = Faulty { inner, has_faults: Arc::clone(has_faults) };
-        let mut cell = Self { topics, engine, hosts: Vec::new(), _directory: directory };
+        let mut cell = Self { topics, engine, backlog: EMPTY_QUEUE, hosts: Vec::new(), _directory: directory };
         cell.start_host();
         cell.start_host();
         cell
@@ -96,11 +100,17 @@ impl Cell {
         let (stop, stopped) = oneshot::channel();
         let stopped = stopped.map(drop).shared();
         let mut tasks = JoinSet::new();
+        let is_held = Arc::new(AtomicBool::new(false));
         for monitor in &monitors {
+            let engine = Arc::new(self.engine.inner.clone());
+            let backlog = Backlog { queue: self.backlog.into(), transport: engine.clone(), store: engine };
+            let is_held = Arc::clone(&is_held);
+            let attached = monitor.attach(backlog, move |reason| is_held.store(reason.is_some(), Relaxed));
+            attached.now_or_never().expect("an inline engine reads at once").expect("the engine is open");
             tasks.spawn(Arc::clone(monitor).run(Box::pin(stopped.clone())));
         }
         tasks.spawn(run_connector(connector, Arc::new(self.engine.clone()), Box::pin(stopped)));
-        self.hosts.push(Host { monitors, cut_until, tasks, stop });
+        self.hosts.push(Host { monitors, is_held, cut_until, tasks, stop });
     }
 
     pub(super) async fn stop(&mut self) {

@@ -172,6 +172,7 @@ pub(super) fn closed(endpoint: &EndpointConfig) -> Option<(&'static str, String)
         Shown::Open => return None,
         Shown::Paused(Paused { by, reason, at }) => ("paused", format!("paused by {by} at {at}: {reason}")),
         Shown::Disabled(reason) => ("paused", format!("{reason}; enable it there to resume")),
+        Shown::Held(reason) => ("paused", reason),
         Shown::Unknown => ("stopped", "its pause state has not been read from the store".to_owned()),
         Shown::Circuit { state, reason, wait } => ("circuit-open", circuit(state, &reason, wait)),
     })

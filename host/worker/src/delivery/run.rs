@@ -100,7 +100,8 @@ async fn execute(
         let output = timers::not_run(End::Failed { failure, retry_after: None });
         return Ok(Ok(Run { output, summary: runner.summary(), reply: None, started_at, transaction: None }));
     }
-    if let Some(end) = config.nimbus.routing_keys.as_ref().and_then(|keys| keys.reject(&config.name, arrival)) {
+    let rejection = config.nimbus.routing_keys.as_ref().and_then(|keys| keys.reject(&config.name, arrival));
+    if let Some(end) = rejection.or_else(|| config.intake.discard(arrival)) {
         // Without a version, the result counts against neither a canary nor the circuit breaker.
         let summary = RunSummary { version: None, ..runner.summary() };
         return Ok(Ok(Run { output: timers::not_run(end), summary, reply: None, started_at, transaction: None }));

@@ -91,7 +91,7 @@ pub(super) async fn of_queue(endpoint: &EndpointConfig, info: SessionInfo) -> Re
     if info.active > 0 {
         let count = if info.active == 1 { "1 message is".to_owned() } else { format!("{} messages are", info.active) };
         let cause = match endpoint.intake.shown() {
-            Shown::Paused(_) | Shown::Disabled(_) => ", and the endpoint is paused",
+            Shown::Paused(_) | Shown::Disabled(_) | Shown::Held(_) => ", and the endpoint is paused",
             Shown::Circuit { .. } => ", and the endpoint's circuit breaker is open",
             Shown::Open | Shown::Unknown => "",
         };
