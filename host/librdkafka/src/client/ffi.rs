@@ -11,7 +11,7 @@ use std::{
 use bytes::Bytes;
 use rdkafka::{
     ClientContext, TopicPartitionList,
-    bindings::{self as sys, rd_kafka_resp_err_t as RawCode},
+    bindings::{self as sys, rd_kafka_admin_op_t as Request, rd_kafka_resp_err_t as RawCode},
     client::Client,
     error::RDKafkaErrorCode as Code,
     message::BorrowedMessage,
@@ -30,44 +30,97 @@ impl<T> Drop for Owned<T> {
     }
 }
 
+/// An administration request for one topic or group. Its methods block.
+pub(super) struct Describe<'a, C: ClientContext> {
+    pub(super) client: &'a Client<C>,
+    pub(super) timeout: Duration,
+    /// Also asks which operations the user is authorized for.
+    pub(super) with_operations: bool,
+}
+
+pub(super) struct Description<T> {
+    /// Points into the event.
+    pub(super) native: *const T,
+    _event: Owned<sys::rd_kafka_event_t>,
+}
+
+impl<C: ClientContext> Describe<'_, C> {
+    pub(super) fn topic(&self, name: &str) -> Result<Description<sys::rd_kafka_TopicDescription_t>, Code> {
+        let name = CString::new(name).map_err(|_| Code::InvalidTopic)?;
+        // SAFETY: the request copies its arguments, and its result has `count` descriptions that belong to `event`.
+        unsafe {
+            let topics = sys::rd_kafka_TopicCollection_of_topic_names([name.as_ptr()].as_mut_ptr(), 1);
+            let topics = Owned(topics, sys::rd_kafka_TopicCollection_destroy);
+            let event = self.run(Request::RD_KAFKA_ADMIN_OP_DESCRIBETOPICS, |options, queue| {
+                sys::rd_kafka_DescribeTopics(self.client.native_ptr(), topics.0, options, queue);
+            })?;
+            let mut count = 0;
+            let result = sys::rd_kafka_event_DescribeTopics_result(event.0);
+            let all = sys::rd_kafka_DescribeTopics_result_topics(result, &raw mut count);
+            let native = (count == 1).then(|| all.read()).ok_or(Code::BadMessage)?;
+            check(sys::rd_kafka_error_code(sys::rd_kafka_TopicDescription_error(native)))?;
+            Ok(Description { native, _event: event })
+        }
+    }
+
+    pub(super) fn group(&self, name: &str) -> Result<Description<sys::rd_kafka_ConsumerGroupDescription_t>, Code> {
+        let name = CString::new(name).map_err(|_| Code::InvalidGroupId)?;
+        let mut names = [name.as_ptr()];
+        // SAFETY: as in `topic`.
+        unsafe {
+            let event = self.run(Request::RD_KAFKA_ADMIN_OP_DESCRIBECONSUMERGROUPS, |options, queue| {
+                sys::rd_kafka_DescribeConsumerGroups(self.client.native_ptr(), names.as_mut_ptr(), 1, options, queue);
+            })?;
+            let mut count = 0;
+            let result = sys::rd_kafka_event_DescribeConsumerGroups_result(event.0);
+            let all = sys::rd_kafka_DescribeConsumerGroups_result_groups(result, &raw mut count);
+            let native = (count == 1).then(|| all.read()).ok_or(Code::BadMessage)?;
+            check(sys::rd_kafka_error_code(sys::rd_kafka_ConsumerGroupDescription_error(native)))?;
+            Ok(Description { native, _event: event })
+        }
+    }
+
+    /// Returns the result of the request that `send` starts.
+    fn run(
+        &self,
+        request: Request,
+        send: impl FnOnce(*mut sys::rd_kafka_AdminOptions_t, *mut sys::rd_kafka_queue_t),
+    ) -> Result<Owned<sys::rd_kafka_event_t>, Code> {
+        let millis = i32::try_from(self.timeout.as_millis()).unwrap_or(i32::MAX);
+        let native = self.client.native_ptr();
+        // SAFETY: the client keeps `native` alive, and a polled event no longer needs its queue.
+        unsafe {
+            let queue = Owned(sys::rd_kafka_queue_new(native), sys::rd_kafka_queue_destroy);
+            let options = Owned(sys::rd_kafka_AdminOptions_new(native, request), sys::rd_kafka_AdminOptions_destroy);
+            let mut text = [0; 128];
+            check(sys::rd_kafka_AdminOptions_set_request_timeout(options.0, millis, text.as_mut_ptr(), text.len()))?;
+            if self.with_operations {
+                let error = sys::rd_kafka_AdminOptions_set_include_authorized_operations(options.0, 1);
+                let error = Owned(error, sys::rd_kafka_error_destroy);
+                check(sys::rd_kafka_error_code(error.0))?;
+            }
+            send(options.0, queue.0);
+            // The request ends by itself at its timeout.
+            let event = Owned(sys::rd_kafka_queue_poll(queue.0, millis.saturating_mul(3)), sys::rd_kafka_event_destroy);
+            if event.0.is_null() {
+                return Err(Code::OperationTimedOut);
+            }
+            check(sys::rd_kafka_event_error(event.0))?;
+            Ok(event)
+        }
+    }
+}
+
 /// `None` if the brokers have no topic ids. Blocks.
 pub(super) fn topic_id<C: ClientContext>(
     client: &Client<C>,
     topic: &str,
     timeout: Duration,
 ) -> Result<Option<String>, Code> {
-    let name = CString::new(topic).map_err(|_| Code::InvalidTopic)?;
-    let millis = i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX);
-    let native = client.native_ptr();
-    // SAFETY: `client` keeps `native` alive. The request copies its arguments, and everything that is read from the
-    // result belongs to `event`, which lives until the end of the block.
+    let topic = Describe { client, timeout, with_operations: false }.topic(topic)?;
+    // SAFETY: the id belongs to `topic`.
     unsafe {
-        let queue = Owned(sys::rd_kafka_queue_new(native), sys::rd_kafka_queue_destroy);
-        let topics = Owned(
-            sys::rd_kafka_TopicCollection_of_topic_names([name.as_ptr()].as_mut_ptr(), 1),
-            sys::rd_kafka_TopicCollection_destroy,
-        );
-        let options = Owned(
-            sys::rd_kafka_AdminOptions_new(native, sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBETOPICS),
-            sys::rd_kafka_AdminOptions_destroy,
-        );
-        let mut text = [0; 128];
-        check(sys::rd_kafka_AdminOptions_set_request_timeout(options.0, millis, text.as_mut_ptr(), text.len()))?;
-        sys::rd_kafka_DescribeTopics(native, topics.0, options.0, queue.0);
-        // The request ends by itself at its timeout.
-        let event = Owned(sys::rd_kafka_queue_poll(queue.0, millis.saturating_mul(2)), sys::rd_kafka_event_destroy);
-        if event.0.is_null() {
-            return Err(Code::OperationTimedOut);
-        }
-        check(sys::rd_kafka_event_error(event.0))?;
-        let mut count = 0;
-        let result = sys::rd_kafka_event_DescribeTopics_result(event.0);
-        let descriptions = sys::rd_kafka_DescribeTopics_result_topics(result, &raw mut count);
-        if count != 1 {
-            return Err(Code::BadMessage);
-        }
-        check(sys::rd_kafka_error_code(sys::rd_kafka_TopicDescription_error(*descriptions)))?;
-        let id = sys::rd_kafka_TopicDescription_topic_id(*descriptions);
+        let id = sys::rd_kafka_TopicDescription_topic_id(topic.native);
         let high = sys::rd_kafka_Uuid_most_significant_bits(id);
         let low = sys::rd_kafka_Uuid_least_significant_bits(id);
         Ok((high != 0 || low != 0).then(|| format!("{high:016x}{low:016x}")))
@@ -96,30 +149,10 @@ pub(super) fn group_members<C: ClientContext>(
     topic: &str,
     timeout: Duration,
 ) -> Result<GroupMembers, Code> {
-    let name = CString::new(group).map_err(|_| Code::InvalidGroupId)?;
-    let millis = i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX);
-    let native = client.native_ptr();
-    // SAFETY: as in `topic_id`. A member's assignment is part of the member, and its list has `cnt` entries.
+    let group = Describe { client, timeout, with_operations: false }.group(group)?;
+    let description = group.native;
+    // SAFETY: the members and their assignments belong to `group`, and each list has `cnt` entries.
     unsafe {
-        let queue = Owned(sys::rd_kafka_queue_new(native), sys::rd_kafka_queue_destroy);
-        let operation = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBECONSUMERGROUPS;
-        let options = Owned(sys::rd_kafka_AdminOptions_new(native, operation), sys::rd_kafka_AdminOptions_destroy);
-        let mut text = [0; 128];
-        check(sys::rd_kafka_AdminOptions_set_request_timeout(options.0, millis, text.as_mut_ptr(), text.len()))?;
-        sys::rd_kafka_DescribeConsumerGroups(native, [name.as_ptr()].as_mut_ptr(), 1, options.0, queue.0);
-        let event = Owned(sys::rd_kafka_queue_poll(queue.0, millis.saturating_mul(3)), sys::rd_kafka_event_destroy);
-        if event.0.is_null() {
-            return Err(Code::OperationTimedOut);
-        }
-        check(sys::rd_kafka_event_error(event.0))?;
-        let mut count = 0;
-        let result = sys::rd_kafka_event_DescribeConsumerGroups_result(event.0);
-        let descriptions = sys::rd_kafka_DescribeConsumerGroups_result_groups(result, &raw mut count);
-        if count != 1 {
-            return Err(Code::BadMessage);
-        }
-        let description = *descriptions;
-        check(sys::rd_kafka_error_code(sys::rd_kafka_ConsumerGroupDescription_error(description)))?;
         let members = sys::rd_kafka_ConsumerGroupDescription_member_count(description);
         if members == 0 {
             return Ok(GroupMembers::Absent);
