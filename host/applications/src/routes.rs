@@ -1,5 +1,6 @@
 //! The HTTP routes for applications. Both listeners serve them.
 
+mod aliases;
 mod answer;
 mod call;
 mod etag;
@@ -9,14 +10,16 @@ mod send;
 mod strict;
 mod waiting;
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
+use sprag_core::ids::EntityName;
 use sprag_endpoints::MessageMasking;
 use sprag_server::{RouteSet, Shutdown};
 use sprag_worker::outbox::HostOutbox;
 
 pub use self::answer::FailureProblem;
 use self::{
+    aliases::Aliases,
     call::CallRoutes,
     origin::ReservedOrigins,
     query::QueryRoutes,
@@ -35,18 +38,22 @@ pub struct ApplicationServices {
     pub outbox: HostOutbox,
     /// Applies to the replies and failures that an operator gets.
     pub masking: MessageMasking,
+    /// For the names of connectors' endpoints and sources: the queue that is meant, or the error for the caller.
+    pub connector_names: BTreeMap<EntityName, Result<EntityName, String>>,
     /// How the message ids of webhooks and schedules begin.
     pub reserved_id_prefixes: Vec<String>,
 }
 
 /// A waiting call gets its 202 response, and a waiting query its 304, when the `shutdown` begins.
 pub fn routes(services: ApplicationServices, shutdown: Shutdown) -> RouteSet {
-    let ApplicationServices { sends, calls, queries, ingresses, outbox, masking, reserved_id_prefixes } = services;
+    let ApplicationServices { sends, calls, queries, ingresses, outbox, masking, reserved_id_prefixes, .. } = services;
+    let aliases = Aliases { directory: sends.directory.clone(), names: services.connector_names };
     let origins = ReservedOrigins::new(reserved_id_prefixes);
     let webhooks = ingresses.router(sends.sender.clone().with_outbox(outbox));
-    let sends = SendRoutes { sends, origins: origins.clone() };
+    let sends = SendRoutes { sends, aliases: aliases.clone(), origins: origins.clone() };
     let calls = CallRoutes {
         calls,
+        aliases,
         origins: origins.clone(),
         masking: masking.clone(),
         post_slots: Slots::default(),

@@ -127,7 +127,13 @@ impl Destinations for EndpointDestinations {
     }
 
     fn check_call(&self, name: &EntityName) -> Result<(), String> {
-        self.check_permission(name, &self.find_from(None, name)?)
+        let destination = self.find_from(None, name)?;
+        if !matches!(destination, Destination::Engine(_))
+            && let Some(advice) = self.names.connector_advice(name)
+        {
+            return Err(advice);
+        }
+        self.check_permission(name, &destination)
     }
 
     fn resolve(&self, name: &EntityName) -> Result<ResolvedDestination, String> {

@@ -1,6 +1,6 @@
 //! Finds the broker that a destination's name refers to.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use sprag_core::ids::EntityName;
 
@@ -42,6 +42,34 @@ pub struct DestinationNames {
     namespaces: Vec<String>,
     /// The Service Bus queues and topics that endpoints read, each with its namespace.
     sources: BTreeSet<(String, EntityName)>,
+    connectors: Vec<ConnectorNames>,
+}
+
+/// The names that a user may take for the queue of an endpoint with a connector.
+#[derive(Debug, Clone)]
+struct ConnectorNames {
+    queue: EntityName,
+    /// The endpoint's name, and its queue on the broker.
+    own: Vec<EntityName>,
+    /// These can have other readers.
+    topics: Vec<EntityName>,
+}
+
+impl ConnectorNames {
+    fn of(endpoint: &Endpoint) -> Option<Self> {
+        let mut own = vec![EntityName::from(endpoint.name.as_str())];
+        let mut topics = Vec::new();
+        if let Some(source) = &endpoint.kafka {
+            topics.extend(source.topics.iter().map(|topic| EntityName::from(topic.as_str())));
+        } else if let Some(source) = &endpoint.rabbitmq {
+            own.push(source.queue.as_str().into());
+        } else {
+            let source = endpoint.servicebus.as_ref()?;
+            own.push(source.queue.clone());
+            topics.extend(source.remote.subscription.iter().map(|it| it.topic.clone()));
+        }
+        Some(Self { queue: endpoint.source.clone(), own, topics })
+    }
 }
 
 impl DestinationNames {
@@ -56,7 +84,29 @@ impl DestinationNames {
             sinks: config.remote_destinations().cloned().collect(),
             namespaces: config.namespaces.clone(),
             sources,
+            connectors: config.endpoints.iter().filter_map(ConnectorNames::of).collect(),
         }
+    }
+
+    /// For the names of connectors' endpoints and sources: the engine's queue, or advice if the name can mean more.
+    pub fn connector_names(&self) -> BTreeMap<EntityName, Result<EntityName, String>> {
+        let meaning = |name: &EntityName| match self.connectors_named(name)[..] {
+            [only] if only.own.contains(name) && !self.sinks.contains(name) => Some(Ok(only.queue.clone())),
+            _ => self.connector_advice(name).map(Err),
+        };
+        let names = self.connectors.iter().flat_map(|it| it.own.iter().chain(&it.topics));
+        names.filter_map(|name| Some((name.clone(), meaning(name)?))).collect()
+    }
+
+    /// Which queue to use, if `name` is that of a connector's endpoint or source.
+    pub fn connector_advice(&self, name: &EntityName) -> Option<String> {
+        let queues = Vec::from_iter(self.connectors_named(name).into_iter().map(|it| format!("{:?}", it.queue)));
+        let advice = format!("to reach an endpoint with a connector, use its queue {}", queues.join(" or "));
+        (!queues.is_empty()).then(|| format!("the engine has no queue or topic {name:?}; {advice}"))
+    }
+
+    fn connectors_named(&self, name: &EntityName) -> Vec<&ConnectorNames> {
+        self.connectors.iter().filter(|it| it.own.contains(name) || it.topics.contains(name)).collect()
     }
 
     /// The prefix of a namespace's or the engine's entities in the outbox. It must not begin any other name.
@@ -124,7 +174,7 @@ impl DestinationNames {
             (Some(one), Some(other)) => {
                 Err(format!("{name:?} is ambiguous; write \"{one}:{name}\" or \"{other}:{name}\""))
             }
-            (None, _) => Err(self.unknown(name)),
+            (None, _) => Err(self.connector_advice(name).unwrap_or_else(|| self.unknown(name))),
         }
     }
 
@@ -242,6 +292,30 @@ mod tests {
     ";
 
     #[test]
+    fn only_an_unambiguous_name_means_a_connectors_queue() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("sprag.toml");
+        let text = "
+            kafka.main = { brokers = ['kafka:9092'], topics = ['audit'] }
+            rabbitmq.mq = {}
+            endpoint = [
+                { name = 'orders', source = { transport = 'main', topic = 'orders', start = 'latest' } },
+                { name = 'billing', source = { transport = 'main', topic = 'orders', start = 'latest' } },
+                { name = 'audit', source = { transport = 'main', topic = 'changes', start = 'latest' } },
+                { name = 'mail', inbox = true, source = { transport = 'mq', queue = 'letters' } },
+            ]
+        ";
+        std::fs::write(&file, text).unwrap();
+        let names = DestinationNames::new(&Config::load_offline(&file).unwrap()).connector_names();
+        for (name, queue) in [("billing", "billing.inbound"), ("mail", "mail.inbound"), ("letters", "mail.inbound")] {
+            assert_eq!(names[name], Ok(queue.into()));
+        }
+        for (name, queue) in [("orders", "billing.inbound"), ("audit", "audit.inbound"), ("changes", "audit.inbound")] {
+            assert!(names[name].as_ref().unwrap_err().contains(queue), "{name}");
+        }
+    }
+
+    #[test]
     fn a_schedule_names_one_destination() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("sprag.toml");
@@ -251,6 +325,7 @@ mod tests {
             ("eu:jobs", Ok("eu:jobs")),
             ("us:orders", Ok("us:orders")),
             ("Shop:Paid", Ok("Shop:Paid")),
+            ("b", Err("b.inbound")),
             ("d", Ok("us:d/d")),
             ("us:d", Ok("us:d/d")),
             ("orders", Err("is ambiguous")),

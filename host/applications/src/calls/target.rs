@@ -32,7 +32,7 @@ pub(super) async fn select<'a>(
     let support = directory.transport_of(entity).await?.call_support().ok_or_else(|| {
         Error::Invalid(format!(
             "{entity} is on a remote broker, and calls need the embedded or the PostgreSQL engine; set \
-             `mode = \"connector\"` on the source and call ENDPOINT.inbound, or send a message with a reply-to queue"
+             `mode = \"connector\"` on the source, or send a message with a reply-to queue"
         ))
     })?;
     let candidates = named.map_or(directory.endpoints(), std::slice::from_ref);

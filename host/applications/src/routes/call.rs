@@ -36,6 +36,7 @@ use sprag_server::{
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::{
+    aliases::Aliases,
     answer::{self, encoded_header, percent_encode},
     origin::ReservedOrigins,
     waiting::Slots,
@@ -47,6 +48,7 @@ const LAST_READ: Duration = Duration::from_secs(1);
 
 pub(super) struct CallRoutes {
     pub calls: CallService,
+    pub aliases: Aliases,
     pub origins: ReservedOrigins,
     pub masking: MessageMasking,
     /// The methods are limited separately, so that callers who wait on blocked sessions do not keep new calls out.
@@ -80,6 +82,7 @@ async fn call(
     headers: HeaderMap,
     content: Body,
 ) -> Result<Response, Problem> {
+    let entity = state.aliases.resolve_call(&access, entity).await?;
     let endpoint = state.authorize(&access, &entity, request.endpoint.take())?;
     let limit = state.calls.max_message_size(&entity).await;
     let content = body::read_message(&headers, content, limit, format!("{entity} (`max_message_size`)")).await?;
@@ -114,6 +117,7 @@ async fn await_call(
     }
     let earlier = request.request.as_deref().map(str::parse).transpose();
     let earlier = earlier.map_err(|error| Problem::new(BAD_REQUEST, format!("invalid `request`: {error}")))?;
+    let entity = state.aliases.resolve_call(&access, entity).await?;
     let endpoint = state.authorize(&access, &entity, request.endpoint)?;
     let is_allowed = |endpoint: &_| access.authorize_endpoint(&state.calls.directory, endpoint).is_ok();
     let call = state.calls.open_call(&entity, endpoint.as_ref(), &is_allowed, request.id, earlier).await?;

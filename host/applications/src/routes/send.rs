@@ -27,6 +27,7 @@ use sprag_server::{
 };
 
 use super::{
+    aliases::Aliases,
     answer::read_trace,
     origin::ReservedOrigins,
     strict::{self, MAX_MESSAGES},
@@ -38,6 +39,7 @@ const MAX_HEADERS: usize = 100_000;
 
 pub(super) struct SendRoutes {
     pub sends: SendService,
+    pub aliases: Aliases,
     pub origins: ReservedOrigins,
 }
 
@@ -100,12 +102,12 @@ async fn send(
 ) -> Result<Json<AllSent>, Problem> {
     let (entity, reason, messages) = match strict::parse_envelope(&text) {
         Some(strict::Envelope { entity, reason, messages }) => {
-            let now = state.begin(&sender.access, &entity).await?;
+            let (entity, now) = state.begin(&sender.access, entity).await?;
             (entity, reason, read_list(messages.into_iter().map(Ok), now)?)
         }
         None => {
             let SendInput { entity, reason, messages } = parse_json(&text)?;
-            let now = state.begin(&sender.access, &entity).await?;
+            let (entity, now) = state.begin(&sender.access, entity).await?;
             (entity, reason, read_list(messages.into_iter().map(NewMessage::from_json), now)?)
         }
     };
@@ -121,7 +123,7 @@ async fn send_file(
     Traced(trace): Traced,
     TextBody(text): TextBody,
 ) -> Result<Json<AllSent>, Problem> {
-    let now = state.begin(&sender.access, &entity).await?;
+    let (entity, now) = state.begin(&sender.access, entity).await?;
     let messages = match strict::parse_list(&text).map(|messages| read_list(messages.into_iter().map(Ok), now)) {
         Some(Ok(messages)) => messages,
         // Only the file reader can name the line of an invalid message.
@@ -132,10 +134,12 @@ async fn send_file(
 }
 
 impl SendRoutes {
-    /// Checks that the caller can send to `entity`, and returns the time on the clock of its broker.
-    async fn begin(&self, access: &Access, entity: &EntityName) -> Result<Timestamp, Problem> {
-        access.authorize_entity(&self.sends.directory, entity)?;
-        Ok(self.sends.clock_skew(entity).await.apply(sprag_clock::now()))
+    /// Checks that the caller can send to `name`. Returns its entity, and the time on the clock of its broker.
+    async fn begin(&self, access: &Access, name: EntityName) -> Result<(EntityName, Timestamp), Problem> {
+        let entity = self.aliases.resolve_send(access, name).await?;
+        access.authorize_entity(&self.sends.directory, &entity)?;
+        let now = self.sends.clock_skew(&entity).await.apply(sprag_clock::now());
+        Ok((entity, now))
     }
 
     async fn submit(
