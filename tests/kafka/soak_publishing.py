@@ -35,22 +35,42 @@ class Publishing(KafkaTestCase):
         self.java.create(self.name, 1)
         self.java.create(self.output.topic, 1)
 
-    def test_delayed_messages_survive_a_kill_and_arrive_once_in_order(self):
-        database = create_database(self.name)
+    def scripted_host(self, database=None):
         more = 'inbox = true\nhandlers = ["conformance"]\n[handler.conformance]\n'
         more += 'grant = ["state", "config", "http:127.0.0.1:1"]'
-        hosts = [self.host('start = "earliest"', more, database=database, topics=[self.output.topic]) for _ in range(2)]
-        for host in hosts:
-            shutil.copy(MIRROR.with_name("conformance-rust.wasm"), host.directory / "handlers/conformance.wasm")
-            host.start()
+        host = self.host('start = "earliest"', more, database=database, topics=[self.output.topic])
+        shutil.copy(MIRROR.with_name("conformance-rust.wasm"), host.directory / "handlers/conformance.wasm")
+        return host.start()
+
+    def test_an_overdue_message_without_a_destination_is_reported_and_sent_later(self):
+        host = self.scripted_host()
+        call = ["call", self.name, "--session", "s", "--type", "Conformance", "--body"]
+        host.run(*call, '{"steps": []}')
+        step = {"op": "schedule", "entity": self.output.topic, "event_type": "T", "message_id": "late"}
+        host.run(*call, json.dumps({"steps": [step | {"at": int(time.time() + 15) * 1000}]}))
+        host.until("it is listed", lambda: host.items("scheduled"))
+        host.stop()
+        host.edit("\ntopics =", "\n# topics =")
+        host.environment["SPRAG_HOST__STALL_AFTER"] = "1s"
+        host.start().until("it is reported", lambda: "delayed message is due" in str(host.failing_checks()))
+        host.stop()
+        host.edit("# topics", "topics")
+        host.start().until("it arrives", lambda: self.ids() == ["late"])
+
+    def test_delayed_messages_survive_a_kill_and_arrive_once_in_order(self):
+        database = create_database(self.name)
+        hosts = [self.scripted_host(database) for _ in range(2)]
         message = {"entity": self.output.topic, "event_type": "T"}
         send = ["send", f"{self.name}.inbound", "--session", "s", "--type", "Conformance", "--wait", "--timeout", "5m"]
         hosts[0].command(*send, "--body", '{"steps": []}')
         due = time.time() + 15
         steps = [message | {"op": "publish", "message_id": "now"}]
-        steps += [message | {"op": "schedule", "at": int(due * 1000), "message_id": str(it)} for it in range(80)]
+        steps += [message | {"op": "schedule", "at": int(due * 1000), "message_id": str(it)} for it in range(81)]
         hosts[0].command(*send, "--body", json.dumps({"steps": steps}))
         hosts[0].until("the messages are held", lambda: not hosts[0].items("outbox"))
+        *_, last = hosts[1].items("scheduled?limit=100")
+        cancelled = hosts[1].run("scheduled", "cancel", self.output.topic, str(last["sequence_number"]))
+        self.assertEqual((last["message_id"], cancelled.returncode), ("80", 0), cancelled.stderr)
         hosts[0].kill()
         hosts[0].start()
         hosts[0].until("a delayed message arrives", lambda: len(self.output.read()) > 1)

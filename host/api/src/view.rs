@@ -339,10 +339,10 @@ pub struct ParkedMessage {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ScheduledMessage {
     pub entity: EntityName,
-    /// The endpoint that reads the entity, if any.
+    /// The endpoint that reads the entity, if any, or that has published an `outgoing` message.
     pub endpoint: Option<EndpointName>,
     pub sequence_number: SequenceNumber,
-    /// `event`, `retry`, `handoff-deadline`, `drain` or `action`.
+    /// `event`, `retry`, `handoff-deadline`, `drain`, `action`, or `outgoing` for RabbitMQ and Kafka.
     pub kind: String,
     pub event_id: EventId,
     pub message_id: Option<MessageId>,

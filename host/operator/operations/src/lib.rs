@@ -9,6 +9,7 @@ mod audit;
 mod build;
 mod cluster;
 mod convert;
+mod delayed;
 mod detail;
 mod draft;
 pub mod entities;

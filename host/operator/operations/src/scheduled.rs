@@ -20,7 +20,7 @@ use sprag_macros::async_trait;
 use sprag_transport::{Part, Peeked};
 use sprag_worker::{calls, config::EndpointConfig, dead_letters};
 
-use crate::{convert, history, labels::Label, queues::QueueService};
+use crate::{convert, delayed, history, labels::Label, listings::cursor, queues::QueueService};
 
 pub(crate) struct ScheduledMessageService {
     pub(crate) directory: EndpointDirectory,
@@ -29,9 +29,8 @@ pub(crate) struct ScheduledMessageService {
     pub(crate) queues: Arc<QueueService>,
 }
 
-#[async_trait]
-impl ScheduledMessages for ScheduledMessageService {
-    async fn scheduled(&self, filter: PlaceFilter, page: Page) -> Result<view::Listing<view::ScheduledMessage>> {
+impl ScheduledMessageService {
+    async fn list_queues(&self, filter: &PlaceFilter, page: Page) -> Result<view::Listing<view::ScheduledMessage>> {
         let part = sprag_api::Part::Scheduled;
         let describe = |entity: &EntityName, endpoint: Option<&EndpointName>, label: Label, peeked: Peeked| {
             let timer = Timer::of(&peeked.message);
@@ -52,7 +51,7 @@ impl ScheduledMessages for ScheduledMessageService {
             };
             Some((message, timer.map(|timer| timer.id.to_owned())))
         };
-        let found = self.queues.peek_places(&filter, true, part, page, usize::MAX, describe).await?;
+        let found = self.queues.peek_places(filter, true, part, page, usize::MAX, describe).await?;
         let mut items = Vec::new();
         for (mut message, timer_id) in found.items {
             if let (Some(endpoint), Some(name), Some(id)) = (&message.endpoint, &message.timer, timer_id) {
@@ -64,11 +63,38 @@ impl ScheduledMessages for ScheduledMessageService {
         }
         Ok(view::Listing { items, next: found.next })
     }
+}
+
+#[async_trait]
+impl ScheduledMessages for ScheduledMessageService {
+    /// The queues' messages come first, and then those for RabbitMQ and Kafka.
+    async fn scheduled(&self, filter: PlaceFilter, page: Page) -> Result<view::Listing<view::ScheduledMessage>> {
+        let limit = page.limit;
+        let after = page.after.as_ref().and_then(|it| it.strip_prefix(delayed::CURSOR_PREFIX)).map(str::to_owned);
+        let senders = delayed::senders(&self.directory, filter.entity.as_ref()).await?;
+        let mut items = Vec::new();
+        if after.is_none() {
+            match self.list_queues(&filter, page).await {
+                Ok(listing) if listing.next.is_none() => items = listing.items,
+                Err(Error::NotFound(_)) if senders.iter().any(|sender| sender.matches(&filter)) => {}
+                result => return result,
+            }
+        }
+        let from = cursor(&Page { after, limit })?;
+        let rest = delayed::list(&senders, &filter, from, limit as usize - items.len()).await?;
+        items.extend(rest.items);
+        Ok(view::Listing { items, next: rest.next })
+    }
 
     async fn cancel_scheduled(&self, request: CancelScheduled, caller: &Caller) -> Result<view::Done> {
         let entity = &request.entity;
         let sequence = request.sequence_number;
         let caller = &caller.because(request.reason);
+        let target = format!("{entity}#{sequence}");
+        if let Some(sender) = delayed::cancel(&self.directory, entity, sequence).await? {
+            let endpoint = Some(&sender).filter(|name| self.directory.endpoint(name).is_ok());
+            return Ok(self.audit.record_done(endpoint, caller, "scheduled-cancel", target, None, 1).await);
+        }
         let transport = self.directory.transport_of(entity).await?;
         let endpoint = self.directory.reader_of(entity);
         // Peek first, because a cancelled message cannot be identified.
@@ -121,7 +147,6 @@ impl ScheduledMessages for ScheduledMessageService {
                 tracing::warn!(%endpoint, %event, %error, "cannot record a cancellation in the event's history");
             }
         }
-        let target = format!("{entity}#{sequence}");
         Ok(self.audit.record_done(endpoint.map(|it| &it.name), caller, "scheduled-cancel", target, None, 1).await)
     }
 }

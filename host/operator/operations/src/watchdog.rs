@@ -7,7 +7,7 @@
 mod endpoint;
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::{BTreeSet, HashMap, HashSet},
     hash::Hash,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
@@ -15,13 +15,13 @@ use std::{
 
 use parking_lot::Mutex;
 use sprag_api::view::{HealthCheck, Stall, StallKind};
-use sprag_core::time::Skew;
+use sprag_core::{ids::EntityName, time::Skew};
 use sprag_endpoints::EndpointDirectory;
 use sprag_store::{Store, query};
 use sprag_worker::{Named, Running, handlers::Handlers, outbox};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::rates::Rates;
+use crate::{delayed, rates::Rates};
 use endpoint::EndpointWatch;
 
 /// Samples per `stall_after`.
@@ -59,6 +59,8 @@ pub struct Watchdog {
     stall_after: Duration,
     endpoints: Vec<EndpointWatch>,
     outboxes: Vec<FirstSeen<i64>>,
+    delayed: FirstSeen<i64>,
+    sinks: BTreeSet<EntityName>,
     routing: FirstSeen<(&'static str, i64)>,
     /// For each store, when its clock was last compared, and the result.
     clocks: Vec<Option<(Instant, Skew)>>,
@@ -76,6 +78,8 @@ impl Watchdog {
             endpoints: directory.endpoints().iter().map(|_| EndpointWatch::new(stall_after)).collect(),
             outboxes: directory.stores().iter().map(|_| FirstSeen::default()).collect(),
             clocks: vec![None; directory.stores().len()],
+            delayed: FirstSeen::default(),
+            sinks: BTreeSet::new(),
             routing: FirstSeen::default(),
             report: WatchdogReport::default(),
             directory,
@@ -86,11 +90,24 @@ impl Watchdog {
         }
     }
 
+    /// The host's exchanges and Kafka topics. Delayed messages for other destinations are reported at startup.
+    pub fn with_sinks(self, sinks: BTreeSet<EntityName>) -> Self {
+        Self { sinks, ..self }
+    }
+
     pub fn report(&self) -> WatchdogReport {
         self.report.clone()
     }
 
     pub async fn run(mut self, stop: impl Future) {
+        let directory = self.directory.clone();
+        let sinks = self.sinks.clone();
+        let check_destinations = async {
+            if let Err(error) = delayed::warn_about_stranded(&directory, &sinks).await {
+                tracing::warn!(%error, "cannot check that all delayed messages still have a destination");
+            }
+            std::future::pending::<()>().await;
+        };
         let watch = async {
             loop {
                 let report = self.sample().await;
@@ -101,6 +118,7 @@ impl Watchdog {
         };
         tokio::select! {
             _ = stop => {}
+            () = check_destinations => {}
             () = watch => {}
         }
     }
@@ -108,7 +126,7 @@ impl Watchdog {
     async fn sample(&mut self) -> WatchdogSample {
         let directory = self.directory.clone();
         let mut report = WatchdogSample::default();
-        let mut unsent = Vec::new();
+        let mut unsent = self.sample_delayed().await;
         for (index, store) in directory.stores().iter().enumerate() {
             report.checks.extend(self.compare_clock(index, store).await);
             unsent.extend(self.sample_outbox(index, store).await);
@@ -172,6 +190,26 @@ impl Watchdog {
             }
         };
         rows.into_iter().zip(ages).filter(|(_, age)| *age >= self.stall_after).map(stall).collect()
+    }
+
+    /// Delayed messages that are due, and that no host moves to the outbox.
+    async fn sample_delayed(&mut self) -> Vec<Stall> {
+        let Some(due) = query(delayed::due(&self.directory)).await else { return Vec::new() };
+        let ages = self.delayed.update(due.iter().map(|(_, message)| message.number.0));
+        let mut stalls = Vec::new();
+        for ((endpoint, message), age) in due.into_iter().zip(ages).filter(|(_, age)| *age >= self.stall_after) {
+            let cause = format!(
+                "a delayed message is due, but no host has both endpoint {endpoint} and this destination; see \
+                 `sprag scheduled`"
+            );
+            let is_own = self.directory.endpoint(&endpoint).is_ok();
+            stalls.push(Stall {
+                endpoint: Some(if is_own { endpoint } else { outbox::HOST.into() }),
+                entity: Some(message.outgoing.entity),
+                ..Stall::new(StallKind::Outbox, age, cause)
+            });
+        }
+        stalls
     }
 
     /// `None` if the host's engine has no background routing, or does not respond.

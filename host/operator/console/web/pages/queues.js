@@ -28,7 +28,7 @@ const page = ({ path, from = path, part, title, about, fields = [], columns, non
 };
 
 // What lies in a queue that no endpoint reads has no event here.
-const eventOf = (it) => (it.endpoint ? eventLink(it.event_id, it.endpoint) : idCode(it.event_id));
+const eventOf = (it) => (it.endpoint && it.kind !== "outgoing" ? eventLink(it.event_id, it.endpoint) : idCode(it.event_id));
 
 const WAITING = { path: "waiting", title: "Waiting", about: "Queued messages in arrival order. They appear under Events once they are received." };
 
@@ -86,7 +86,7 @@ export const scheduled = page({
   columns: (again) => [
     ["Event", eventOf, "id"], ["Kind", scheduledKind], ["Due", scheduledDue], ["Attempt", (it) => text(it.attempt), "count"],
     ["Type", (it) => short(it.event_type)], ["Session", (it) => sessionLink(it.session)], ["Queue", (it) => short(it.entity)],
-    ["", (it) => h("div", { class: "row" }, look("scheduled", it), !it.cancelled && sure("Cancel…", `Cancel ${it.event_id}`, {
+    ["", (it) => h("div", { class: "row" }, it.kind !== "outgoing" && look("scheduled", it), !it.cancelled && sure("Cancel…", `Cancel ${it.event_id}`, {
       title: "Cancel this scheduled message?", verb: "Cancel message", danger: true, done: "Cancelled",
       about: h("p", {}, h("code", {}, it.event_id), ` on ${it.entity}, number ${it.sequence_number}, will not be delivered.`),
       run: (why) => post("scheduled/cancel", { entity: it.entity, sequence_number: it.sequence_number, ...why }),
