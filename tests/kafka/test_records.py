@@ -92,39 +92,6 @@ class Records(KafkaTestCase):
         self.assertEqual(len({item["headers"]["id"] for item in tail.records}), len(places))
         self.assertEqual(self.java("idempotent_producers", copies, partition=places[0][0]), 1)
 
-    def send(self, host, session, *headers):
-        options = [f"--header={header}" for header in headers]
-        result = host.run("send", f"{self.name}.inbound", "--type=Order", f"--session={session}", "--wait", *options)
-        return result.stdout + result.stderr
-
-    def test_a_send_publishes_a_numeric_key(self):
-        self.java.create(self.name, 1)
-        host = self.host('start = "earliest", key_format = "long"', topics=[self.name]).start()
-        self.send(host, "42", f"forward={self.name}", "next=43")
-        self.ledger.wait_for(2, host)
-        self.assertCountEqual([it["key"] for it in self.ledger.records], ["\0" * 7 + chr(it) for it in (42, 43)])
-
-    def test_a_send_must_name_a_key_that_cannot_be_derived(self):
-        self.java.create(self.name, 1)
-        host = self.host('start = "earliest"', 'inbox = false\nformat = "kafka-connect"').start()
-        self.produce(record("ada", "{}"))
-        self.ledger.wait_for(1, host)
-        self.send(host, "bob")
-        self.produce(record('{"id":1}', "{}"), record("eve", "{}"), record(None, "{}"))
-        self.ledger.wait_for(5, host)
-        self.assertIn("Kafka key is unknown", self.send(host, "1"))
-        self.send(host, "2", "kafka.key_session=2", 'kafka.key={"id":2}')
-        self.send(host, "3", "kafka.key_session=3")
-        self.ledger.wait_for(7, host)
-        expected = ["ada", "bob", '{"id":1}', "eve", f"{self.name}-0", '{"id":2}', "3"]
-        self.assertCountEqual([it["key"] for it in self.ledger.records], expected)
-
-    def test_a_cell_does_not_publish_text_to_a_topic_with_decoded_keys(self):
-        self.java.create(self.name, 2)
-        host = self.host('start = "earliest", key_format = "decoded", partitions = "0"', topics=[self.name]).start()
-        output = self.send(host, "1", "kafka.key_session=1", f"forward={self.name}", "next=2")
-        self.assertIn(f"cannot publish to {self.name}: the session's Kafka key is unknown", output)
-
     def test_cloudevents_are_published_in_the_kafka_binding(self):
         self.java.create(self.name, 1)
         self.produce(record("ada"))

@@ -55,12 +55,12 @@ class Registry(KafkaTestCase):
         seen = [(it["session"], it["type"], json.loads(it["body"])) for it in self.ledger.entries()]
         expected = [("42", case["type"], case["json"]) for case in cases]
         self.assertCountEqual(seen, expected, host.items("dead-letters"))
-        self.assertCountEqual([it["key"] for it in self.ledger.records], [case["record"]["key"] for case in cases])
+        self.assertEqual({it["key"] for it in self.ledger.records}, {cases[0]["record"]["key"]})
         return host
 
     def test_records_become_json_or_dead_letters(self):
         url = self.enterContext(self.registry.serve())
-        cases = serialize(url, self.name, "avro", "guid", "json", "protobuf")
+        cases = serialize(url, self.name, "guid", "avro", "json", "protobuf")
         nested = self.framed("\x04\0\0" + "\x0a\x05\x0a\x01a\x10\x07" + "\x12\x02\x08\x09", PROTO_SOURCE, "PROTOBUF")
         cases.append(
             {"record": nested, "type": "shop.Outer.Inner", "json": {"counts": {"a": 7}, "total": 9, "day": None}}
@@ -82,7 +82,8 @@ class Registry(KafkaTestCase):
         self.produce(*bad.values())
         letters = self.check_cases(url, cases).items("dead-letters")
         self.assertIn('{"id":42,"region":""}', [it["properties"].get("kafka.key_json") for it in self.ledger.entries()])
-        self.assertEqual(sum("__key_schema_id" in it["headers"] for it in self.ledger.records), 1)
+        header = dict(cases[0]["record"]["headers"]).get("__key_schema_id")
+        self.assertEqual({it["headers"]["__key_schema_id"] for it in self.ledger.records}, {header})
         for letter, reason in zip(letters, bad, strict=True):
             self.assertIn(reason, json.dumps(letter))
 
@@ -107,6 +108,41 @@ class Registry(KafkaTestCase):
         self.assertEqual(host.offsets(), [0])
         (host.directory / "password").write_text("hunter2")
         self.check_recovery(host)
+
+    def start_without_schemas(self, count):
+        """Returns a paused host whose registry has only the first `count` schemas, and the missing ones."""
+        missing = self.registry.schemas[count:]
+        del self.registry.schemas[count:]
+        url = self.enterContext(self.registry.serve())
+        host = self.host(login=f'schema_registry = {{ url = "{url}" }}').start()
+        self.assertIn(f"Check that {url} is the registry of their producers", host.until_problem("schema-registry"))
+        return host, missing
+
+    def test_a_lagging_registry_pauses_reading(self):
+        self.produce(self.framed("\x02", '"long"'), self.framed("\x04", '"int"'))
+        host, missing = self.start_without_schemas(1)
+        self.registry.schemas += missing
+        self.check_recovery(host)
+
+    def soak_a_registry_with_other_schemas_pauses_until_the_url_is_corrected(self):
+        self.produce(self.framed("\x02", '"long"'), self.framed("\x04", '"long"'))
+        right_url = self.enterContext(self.registry.serve())
+        self.registry = FakeRegistry()
+        self.registry.register("any", {"schema": '"double"'})
+        host, _ = self.start_without_schemas(1)
+        host.stop()
+        host.edit("schema_registry = ", f'schema_registry = "{right_url}" # ')
+        self.check_recovery(host.start())
+        host.stop()
+        self.produce(record("42", frame(999, "?")))
+        host.start().until("the stray record is a dead letter", lambda: host.items("dead-letters"))
+
+    def soak_records_of_a_deleted_schema_can_be_dead_lettered(self):
+        self.produce(*[self.framed("\x02", '"long"')] * 20)
+        host, _ = self.start_without_schemas(0)
+        host.stop()
+        host.edit("{ url", "{ dead_letter_unknown = true, url")
+        host.start().until("all are dead letters", lambda: len(host.items("dead-letters")) == 20)
 
     def soak_outages_pause_reading(self):
         host = self.secure_host()

@@ -9,7 +9,7 @@ use sprag_kafka::{KeyFormat, Monitor, numeric_key};
 use sprag_macros::async_trait;
 use sprag_operations::sources::{self, Sources};
 use sprag_transport::Error;
-use sprag_worker::readers::{Reader, Readers};
+use sprag_worker::readers::{KafkaKey, Reader, Readers};
 
 pub(crate) struct HostReaders {
     own: Sources,
@@ -38,7 +38,7 @@ impl Readers for HostReaders {
             return Ok(if may_be_read { Reader::Local } else { Reader::Missing });
         };
         for monitor in self.monitors.iter().filter(|monitor| monitor.options().endpoint == *endpoint) {
-            if monitor.options().partitions.is_some() && monitor.session_format() != KeyFormat::Raw {
+            if monitor.cell_format() != KeyFormat::Raw {
                 return Ok(Reader::AnyCell { endpoint: endpoint.clone() });
             }
         }
@@ -56,35 +56,19 @@ impl Readers for HostReaders {
         entity: &EntityName,
         session: &SessionId,
         owner: Option<&EndpointName>,
-    ) -> Result<Option<Vec<u8>>, String> {
+    ) -> Result<Option<KafkaKey>, String> {
         let is_topic = self.topics.contains(entity);
         for reader in self.monitors.iter().filter(|it| is_topic && it.options().topic == entity.as_str()) {
-            match reader.session_format() {
-                KeyFormat::Raw => {}
-                // The text is read as the same session, from whichever partition.
-                KeyFormat::Decoded if reader.options().partitions.is_none() => {}
-                format => return numeric_key(session.as_str(), format).map(Some).ok_or_else(|| unknown_key(reader)),
+            reader.check_number(session)?;
+            // Only the cell that reads a row has its key.
+            if owner.is_none() && reader.cell_format() == KeyFormat::Decoded {
+                return Err(reader.explain_unknown_key());
             }
         }
-        for source in self.monitors.iter().filter(|it| owner == Some(&it.options().endpoint)) {
-            match source.session_format() {
-                KeyFormat::Raw => {}
-                KeyFormat::Decoded if is_topic => return Err(unknown_key(source)),
-                format => return Ok(numeric_key(session.as_str(), format)),
-            }
-        }
-        Ok(None)
+        let source = self.monitors.iter().find(|it| owner == Some(&it.options().endpoint) && it.may_decode_sessions());
+        Ok(source
+            .map(|it| numeric_key(session.as_str(), it.session_format()).map_or(KafkaKey::Stored, KafkaKey::Number)))
     }
-}
-
-fn unknown_key(source: &Monitor) -> String {
-    format!(
-        "the session's Kafka key is unknown, because {} decodes the keys of {:?}, and its text could reach another \
-         partition. Set the property `kafka.key_session` to the session, and `kafka.key` to the key unless that is the \
-         same text. If all keys are plain text, set the source's `key_format = \"raw\"`",
-        source.options().endpoint,
-        source.options().topic
-    )
 }
 
 fn unavailable(error: impl std::error::Error) -> Error {

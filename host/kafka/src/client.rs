@@ -171,6 +171,8 @@ pub struct Record {
 #[derive(Debug, Clone, PartialEq)]
 pub struct OutgoingRecord {
     pub key: Option<Bytes>,
+    /// Chooses the partition in place of `key`.
+    pub partition_key: Option<Bytes>,
     pub value: Option<Bytes>,
     pub headers: Vec<Header>,
 }

@@ -43,7 +43,7 @@ pub(crate) const SURVEY_INTERVAL: Duration = Duration::from_secs(2);
 /// once a consumer has joined, so that consumer repeats the work of up to two intervals.
 const GROUP_INTERVAL: Duration = Duration::from_millis(200);
 /// The pause after a scan for unfinished records, as a multiple of its duration.
-const SCAN_PAUSE: u32 = 20;
+const SCAN_PAUSE: u32 = 10;
 const MAX_SCAN_PAUSE: Duration = Duration::from_secs(10);
 /// A reader starts again one interval after an error, so a lasting error stays in the report.
 const READ_ERROR_SHOWN: Duration = SURVEY_INTERVAL.saturating_mul(3);

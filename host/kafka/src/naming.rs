@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 /// The setting `key_format`. The numbers are those of Java's serializers.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum KeyFormat {
     Raw,

@@ -8,7 +8,7 @@ use sprag_core::message::Message;
 use sprag_transport::Error as SendError;
 use tokio::time::sleep;
 
-use crate::{client::Producer, error::Error, mapping};
+use crate::{client::Producer, error::Error, keys::published::PublishedKeys, mapping};
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -24,18 +24,9 @@ impl Publisher {
         Self { producer, topics: Vec::new(), status }
     }
 
-    pub fn add_destination(&mut self, topic: &str) -> Destination {
+    pub fn add_destination(&mut self, topic: &str, keys: PublishedKeys) -> Destination {
         self.topics.push(topic.to_owned());
-        Destination { producer: Arc::clone(&self.producer), topic: topic.to_owned() }
-    }
-
-    /// Returns queued records to the outbox once `stopping` completes.
-    pub fn watch_shutdown(&self, stopping: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
-        let producer = Arc::clone(&self.producer);
-        Box::pin(async move {
-            stopping.await;
-            producer.begin_shutdown();
-        })
+        Destination { producer: Arc::clone(&self.producer), topic: topic.to_owned(), keys }
     }
 
     /// Reports whether the topics can be reached, until `shutdown` completes.
@@ -68,6 +59,7 @@ impl Publisher {
 pub struct Destination {
     producer: Arc<dyn Producer>,
     topic: String,
+    keys: PublishedKeys,
 }
 
 impl Destination {
@@ -75,9 +67,15 @@ impl Destination {
     #[inline(never)]
     pub fn send<'a>(&'a self, message: &'a Message) -> BoxFuture<'a, Result<(), SendError>> {
         Box::pin(async move {
-            let record = mapping::outbound(message).map_err(|error| SendError::Refused(error.to_string()))?;
+            let mut record = mapping::outbound(message).map_err(|error| SendError::Refused(error.to_string()))?;
+            self.keys.apply(message, &mut record).await.map_err(send_error)?;
             self.producer.send(&self.topic, record).await.map_err(send_error)
         })
+    }
+
+    /// Fails the cluster's queued records.
+    pub fn begin_shutdown(&self) {
+        self.producer.begin_shutdown();
     }
 
     /// Fails only if this host cannot reach the cluster.
@@ -93,9 +91,12 @@ impl Destination {
 /// A failed login or a missing permission is temporary, because the message is not at fault.
 fn send_error(error: Error) -> SendError {
     match error {
-        Error::Unreachable(_) | Error::LoginRefused(_) | Error::NoLeader(..) | Error::Denied(_) | Error::Delayed(_) => {
-            SendError::Unavailable(error.to_string())
-        }
+        Error::Unreachable(_)
+        | Error::LoginRefused(_)
+        | Error::NoLeader(..)
+        | Error::Denied(_)
+        | Error::Delayed(_)
+        | Error::Store(_) => SendError::Unavailable(error.to_string()),
         _ => SendError::Refused(error.to_string()),
     }
 }

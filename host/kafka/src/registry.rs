@@ -15,6 +15,11 @@ pub trait SchemaRegistry: fmt::Debug + Send + Sync {
 
     /// Checks the address and the login.
     async fn probe(&self) -> Result<(), String>;
+
+    fn url(&self) -> &str;
+
+    /// The setting `dead_letter_unknown`.
+    fn dead_letters_unknown(&self) -> bool;
 }
 
 pub trait Schema: Send + Sync {
@@ -52,10 +57,15 @@ pub struct Document {
     pub type_name: Option<String>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum SchemaError {
     /// The registry is down or refuses the request. Reading must wait.
+    #[error("{0}")]
     Unavailable(String),
-    /// The schema does not exist or is invalid. Its records become dead letters.
+    /// The registry has no schema with this id.
+    #[error("{0}")]
+    Unknown(String),
+    /// The schema is invalid.
+    #[error("{0}")]
     Unusable(String),
 }

@@ -7,6 +7,7 @@ pub struct RegistryOptions {
     pub url: String,
     pub ca_files: Vec<PathBuf>,
     pub login: Option<Login>,
+    pub dead_letter_unknown: bool,
 }
 
 pub struct Login {

@@ -2,12 +2,12 @@
 //! the key was encoded.
 
 use sprag_core::{
-    format::kafka::{KEY, KEY_SESSION},
+    format::kafka::{KEY, KEY_ENDPOINT, KEY_SESSION},
     ids::EntityName,
     message::{Message, Value},
 };
 
-use crate::config::EndpointConfig;
+use crate::{config::EndpointConfig, readers::KafkaKey};
 
 /// Confluent's serializers can put the key's schema id into this header, without which nobody can read the key.
 const KEY_SCHEMA_HEADER: &str = "__key_schema_id";
@@ -19,11 +19,12 @@ pub(crate) fn inherit(config: &EndpointConfig, entity: &EntityName, message: &mu
     {
         return;
     }
-    let properties = [KEY_SESSION, KEY, KEY_SCHEMA_HEADER].map(|name| (name, cause.property(name).cloned()));
+    let properties =
+        [KEY_SESSION, KEY, KEY_ENDPOINT, KEY_SCHEMA_HEADER].map(|name| (name, cause.property(name).cloned()));
     replace_properties(config, entity, message, properties);
 }
 
-/// For a message that has inherited no key. Fails if the session's text could reach another partition than its key.
+/// For a message that has inherited no key. Fails if the topic's reader could not place the message.
 pub(crate) fn derive(
     config: &EndpointConfig,
     entity: &EntityName,
@@ -36,9 +37,14 @@ pub(crate) fn derive(
     }
     let owner = (message.session_id == cause.session_id).then_some(&config.name);
     if let Some(key) = readers.kafka_key(entity, session, owner)? {
+        let (number, endpoint) = match key {
+            KafkaKey::Number(bytes) => (Some(Value::Binary(bytes.into())), None),
+            KafkaKey::Stored => (None, Some(Value::string(config.name.as_str()))),
+        };
         let properties = [
             (KEY_SESSION, Some(Value::string(session.as_str()))),
-            (KEY, Some(Value::Binary(key.into()))),
+            (KEY, number),
+            (KEY_ENDPOINT, endpoint),
             (KEY_SCHEMA_HEADER, None),
         ];
         replace_properties(config, entity, message, properties);
@@ -50,7 +56,7 @@ fn replace_properties(
     config: &EndpointConfig,
     entity: &EntityName,
     message: &mut Message,
-    properties: [(&str, Option<Value>); 3],
+    properties: [(&str, Option<Value>); 4],
 ) {
     let mut with_key = message.clone();
     for (name, value) in properties {

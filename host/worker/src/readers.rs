@@ -16,19 +16,27 @@ pub enum Reader {
     AnyCell { endpoint: EndpointName },
 }
 
+/// The Kafka key of a message that has inherited none.
+pub enum KafkaKey {
+    /// The session in the sender's numeric `key_format`.
+    Number(Vec<u8>),
+    /// The key that the sender has read for the session, if any. The publisher looks it up.
+    Stored,
+}
+
 #[async_trait]
 pub trait Readers: Send + Sync + 'static {
     /// `entity` is on the host's engine.
     async fn find(&self, entity: &EntityName, session: &SessionId) -> Result<Reader, Error>;
 
-    /// The Kafka key for a message to `entity` that has inherited none, if it is not the session's text. `owner` is the
-    /// sender, if the message stays in its session. Fails if Kafka would get the message, and its key is unknown.
+    /// `None` if the sender's source does not decide the key. `owner` is the sender, if the message stays in its session.
+    /// Fails if `entity` is a Kafka topic whose reader needs a key that the message cannot get.
     fn kafka_key(
         &self,
         _entity: &EntityName,
         _session: &SessionId,
         _owner: Option<&EndpointName>,
-    ) -> Result<Option<Vec<u8>>, String> {
+    ) -> Result<Option<KafkaKey>, String> {
         Ok(None)
     }
 }

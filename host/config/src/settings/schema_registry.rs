@@ -24,6 +24,9 @@ pub struct SchemaRegistry {
     /// PEM files with CA certificates to trust in addition to the system's and the cluster's `ca_files`.
     #[schemars(example = ["registry-ca.pem"])]
     pub ca_files: Vec<PathBuf>,
+    /// Dead-letter all records whose schema is unknown or does not match, instead of pausing for a wrong registry.
+    #[schemars(extend("default" = false))]
+    pub dead_letter_unknown: bool,
     #[serde(skip)]
     pub(crate) secret_file: Option<SecretFile>,
 }

@@ -34,7 +34,7 @@ use crate::{
 
 /// The reason that the engines give.
 const TOO_LARGE: &str = "MessageSizeExceeded";
-const KEY_JSON: &str = "kafka.key_json";
+pub(crate) const KEY_JSON: &str = "kafka.key_json";
 /// No queue accepts more, so a dead letter keeps no larger value.
 const MAX_VALUE_BYTES: usize = 100 << 20;
 /// Covers the encoding of a message's fields, so that this check comes before the queue's own.
@@ -46,7 +46,7 @@ type Fault = (&'static str, String);
 /// Converts one batch of records.
 pub(crate) struct Decoder<'a> {
     options: &'a SourceOptions,
-    schemas: Schemas,
+    pub(crate) schemas: Schemas,
     key_format: KeyFormat,
     /// Must be stored with the batch.
     pub(crate) naming: Naming,

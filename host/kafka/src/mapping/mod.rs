@@ -9,15 +9,21 @@ mod key;
 mod outbound;
 #[cfg(test)]
 mod producer_tests;
+mod registry_check;
+#[cfg(test)]
+mod registry_tests;
 mod schemas;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod value;
 
 pub(crate) use id_scope::scope_id;
-pub(crate) use inbound::Decoder;
+pub(crate) use inbound::{Decoder, KEY_JSON};
 pub use key::numeric_key;
 pub(crate) use outbound::{key_of, outbound, session_key};
+pub(crate) use registry_check::RegistryCheck;
+pub(crate) use schemas::KEY_HEADER;
+pub(crate) use value::deletes_row;
 
 /// Starts the names of the properties that describe a record. They are neither taken from headers nor published.
 const PREFIX: &str = "kafka.";

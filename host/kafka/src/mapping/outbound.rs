@@ -51,11 +51,11 @@ pub(crate) fn outbound(message: &Message) -> Result<OutgoingRecord, MappingError
         headers.retain(|(name, _)| name != KEY_HEADER);
     }
     if !is_tombstone(message, &value) {
-        return Ok(OutgoingRecord { key, value: Some(value), headers });
+        return Ok(OutgoingRecord { key, partition_key: None, value: Some(value), headers });
     }
     // It would announce an envelope that the record does not have.
     headers.retain(|(name, _)| name != CONTENT_TYPE_HEADER);
-    Ok(OutgoingRecord { key, value: None, headers })
+    Ok(OutgoingRecord { key, partition_key: None, value: None, headers })
 }
 
 /// A copied key applies only while the message stays in that key's session.

@@ -14,14 +14,14 @@ use crate::{
 };
 
 /// Confluent's serializers can write the start of a frame into these headers instead.
-pub(super) const KEY_HEADER: &str = "__key_schema_id";
+pub(crate) const KEY_HEADER: &str = "__key_schema_id";
 pub(super) const VALUE_HEADER: &str = "__value_schema_id";
 
 /// A key or value that names its schema.
 pub(super) struct Frame<'a> {
     pub(super) id: SchemaId,
     pub(super) payload: Cow<'a, [u8]>,
-    part: RecordPart,
+    pub(super) part: RecordPart,
 }
 
 impl<'a> Frame<'a> {
@@ -47,33 +47,45 @@ pub(super) fn split_id(bytes: &[u8]) -> Option<(i32, &[u8])> {
     (id > 0).then_some((id, payload))
 }
 
-#[derive(Default)]
-pub(super) struct Schemas(BTreeMap<SchemaId, Result<Arc<dyn Schema>, String>>);
+pub(crate) struct Schemas {
+    by_id: BTreeMap<SchemaId, Result<Arc<dyn Schema>, SchemaError>>,
+    parts: Vec<RecordPart>,
+}
 
 impl Schemas {
     pub(super) async fn load(records: &[Record], parts: &[RecordPart], options: &SourceOptions) -> Result<Self, Error> {
-        let mut schemas = Self::default();
+        let mut schemas = Self { by_id: BTreeMap::new(), parts: parts.to_vec() };
         let Some(registry) = &options.registry else { return Ok(schemas) };
         let mut ids = BTreeSet::new();
         for part in parts {
             ids.extend(records.iter().filter_map(|record| Some(Frame::of(record, *part)?.id)));
         }
         for id in ids {
-            let schema = match registry.schema(id).await {
-                Ok(schema) => Ok(schema),
-                Err(SchemaError::Unusable(reason)) => Err(reason),
-                Err(SchemaError::Unavailable(reason)) => return Err(Error::Registry(reason)),
-            };
-            schemas.0.insert(id, schema);
+            let schema = registry.schema(id).await;
+            if let Err(SchemaError::Unavailable(reason)) = schema {
+                return Err(Error::Registry(reason));
+            }
+            schemas.by_id.insert(id, schema);
         }
         Ok(schemas)
     }
 
+    /// The frames without which the record is a dead letter.
+    pub(super) fn required_frames<'a>(&self, record: &'a Record, options: &SourceOptions) -> Vec<Frame<'a>> {
+        let needs_key = options.session_from.is_none() || options.key_field().is_some();
+        let parts = self.parts.iter().filter(|part| needs_key || **part == RecordPart::Value);
+        parts.filter_map(|part| Frame::of(record, *part)).collect()
+    }
+
+    pub(super) fn is_unknown(&self, id: SchemaId) -> bool {
+        matches!(self.by_id.get(&id), Some(Err(SchemaError::Unknown(_))))
+    }
+
     /// `None` if the source has no registry.
     pub(super) fn decode(&self, frame: &Frame<'_>) -> Result<Option<Document>, String> {
-        let decoded = match self.0.get(&frame.id) {
+        let decoded = match self.by_id.get(&frame.id) {
             Some(Ok(schema)) => schema.decode(&frame.payload, frame.part),
-            Some(Err(reason)) => Err(reason.clone()),
+            Some(Err(error)) => Err(error.to_string()),
             None => return Ok(None),
         };
         decoded.map(Some).map_err(|reason| format!("Schema Registry's schema {}: {reason}", frame.id))

@@ -12,7 +12,7 @@ use sprag_engine::Inbound;
 use super::{Decoder, identifier, outbound};
 use crate::{client::Record, naming::Naming, options::SourceOptions, tests::options};
 
-pub(super) fn record(value: &[u8], headers: &[(&str, &str)]) -> Record {
+pub(crate) fn record(value: &[u8], headers: &[(&str, &str)]) -> Record {
     let header = |(name, value): &(&str, &str)| ((*name).to_owned(), Some(Bytes::from((*value).to_owned())));
     Record {
         partition: 2,
@@ -29,7 +29,7 @@ fn partitioner(key: &[u8]) -> i32 {
     key.iter().copied().map(i32::from).sum::<i32>() % 8
 }
 
-pub(super) fn inbound(record: Record, generation: u32, options: &SourceOptions) -> Inbound {
+pub(crate) fn inbound(record: Record, generation: u32, options: &SourceOptions) -> Inbound {
     let decoder = Decoder::new(std::slice::from_ref(&record), Naming::NEW, options).now_or_never();
     decoder.expect("there is no registry").expect("the topic is new").convert(&record, generation, &partitioner)
 }

@@ -94,6 +94,12 @@ pub(super) fn read(
     Ok(())
 }
 
+/// Debezium can be set to write no tombstone after a delete.
+pub(crate) fn deletes_row(message: &Message, options: &SourceOptions) -> bool {
+    let is_delete = message.subject.as_deref().is_some_and(|name| name.ends_with(".deleted"));
+    message.property(TOMBSTONE).is_some() || (is_delete && options.formats.format == Some(Format::Debezium))
+}
+
 fn has_type(message: &Message) -> bool {
     message.subject.is_some() || message.property("ce_type").is_some()
 }

@@ -1,13 +1,6 @@
 //! An idempotent producer that chooses partitions as Java's client does.
 
-use std::{
-    collections::HashMap,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use rdkafka::{
@@ -20,6 +13,7 @@ use sprag_kafka::{
     Error, PartitionSet,
     client::{OutgoingRecord, Permission, Producer},
     progress::{PendingRecord, TopicProgress},
+    send_window::SendWindow,
 };
 use sprag_macros::async_trait;
 use tokio::time::timeout;
@@ -32,7 +26,7 @@ use super::{
 };
 use crate::options::ClusterOptions;
 
-const SETTINGS: [(&str, &str); 9] = [
+const SETTINGS: [(&str, &str); 8] = [
     ("enable.idempotence", "true"),
     ("acks", "all"),
     ("partitioner", "murmur2_random"),
@@ -42,7 +36,6 @@ const SETTINGS: [(&str, &str); 9] = [
     ("batch.size", "16384"),
     // `TopicProgress` decides how long a record waits.
     ("message.timeout.ms", "0"),
-    ("statistics.interval.ms", "1000"),
     // Finds added partitions, created topics and granted permissions.
     ("topic.metadata.refresh.interval.ms", "2000"),
     // How long a record waits for a missing topic.
@@ -64,7 +57,7 @@ pub(super) struct KafkaProducer {
     /// A broker serves a connection's requests in order, so the sender's probes would wait behind throttled records.
     prober: Arc<SharedHandle<Client>>,
     topics: Arc<Mutex<HashMap<String, TopicProgress>>>,
-    is_stopping: Arc<AtomicBool>,
+    window: Arc<SendWindow>,
 }
 
 impl KafkaProducer {
@@ -74,7 +67,7 @@ impl KafkaProducer {
             sender: Arc::new(SharedHandle::new()),
             prober: Arc::new(SharedHandle::new()),
             topics: Arc::default(),
-            is_stopping: Arc::default(),
+            window: Arc::default(),
         }
     }
 
@@ -140,7 +133,7 @@ impl KafkaProducer {
             ))),
             Err(error) => Err(error),
         };
-        if result.is_err() || self.is_stopping.load(Relaxed) {
+        if result.is_err() || self.window.is_closed() {
             self.retire(handle)?;
         }
         result
@@ -165,14 +158,25 @@ impl KafkaProducer {
     }
 }
 
-fn enqueue(handle: &Handle<Client>, topic: &str, record: &OutgoingRecord) -> Result<DeliveryFuture, Error> {
+fn record_size(record: &OutgoingRecord) -> usize {
+    let length = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
+    let headers: usize = record.headers.iter().map(|(name, value)| name.len() + length(value.as_deref())).sum();
+    headers + length(record.key.as_deref()) + length(record.value.as_deref())
+}
+
+fn enqueue(
+    handle: &Handle<Client>,
+    topic: &str,
+    record: &OutgoingRecord,
+    partition: Option<i32>,
+) -> Result<DeliveryFuture, Error> {
     let mut headers = OwnedHeaders::new_with_capacity(record.headers.len());
     for (key, value) in &record.headers {
         headers = headers.insert(Header { key, value: value.as_deref() });
     }
     let record = FutureRecord {
         topic,
-        partition: None,
+        partition: partition.filter(|_| record.partition_key.is_some()),
         payload: record.value.as_deref(),
         key: record.key.as_deref(),
         timestamp: None,
@@ -195,21 +199,26 @@ fn explain(handle: &Handle<Client>, error: &KafkaError, topic: &str) -> Error {
 #[async_trait]
 impl Producer for KafkaProducer {
     async fn send(&self, topic: &str, record: OutgoingRecord) -> Result<(), Error> {
+        let throttled_until = || self.sender.current()?.context.throttled_until().map(Into::into);
+        let slot = self.window.admit(record_size(&record), throttled_until).await?;
         let partition = self.with_progress(topic, |progress| {
             let count = progress.partition_count;
-            let partition = record.key.as_ref().filter(|_| count > 0).map(|key| ffi::partition_of(key, count));
+            if count == 0 && record.partition_key.is_some() {
+                return Err(Error::Delayed(format!("the partitions of topic {topic:?} are not known yet")));
+            }
+            let key = record.partition_key.as_ref().or(record.key.as_ref());
+            let partition = key.filter(|_| count > 0).map(|key| ffi::partition_of(key, count));
             // Enough records that wait for a leader would delay those of other partitions.
             progress.check_leader(partition).map(|()| partition)
         })?;
         let handle = match self.sender.current() {
             Some(handle) => handle,
-            None if self.is_stopping.load(Relaxed) => return Err(Error::Delayed("the host is stopping".to_owned())),
             None => {
                 let this = self.clone();
                 unblock(move || this.refresh_sender()).await?
             }
         };
-        let mut delivery = enqueue(&handle, topic, &record)?;
+        let mut delivery = enqueue(&handle, topic, &record, partition)?;
         // The limit lets the client repeat a request that has timed out.
         let pending = PendingRecord { partition, sent_at: instant(), limit: self.request_timeout() * 2 };
         loop {
@@ -220,6 +229,7 @@ impl Producer for KafkaProducer {
                 Err(_) => self.check_progress(&handle, topic, &pending)?,
             }
         }
+        slot.acknowledge();
         self.with_progress(topic, |progress| progress.record_acknowledgement(partition, instant()));
         Ok(())
     }
@@ -242,7 +252,7 @@ impl Producer for KafkaProducer {
     }
 
     fn begin_shutdown(&self) {
-        self.is_stopping.store(true, Relaxed);
+        self.window.close();
     }
 
     async fn check_permission(&self, permission: Permission) -> Result<(), Error> {

@@ -26,6 +26,7 @@ use sprag_api::{
 };
 use sprag_core::{
     effect::Published,
+    format::kafka,
     ids::{EndpointName, EntityName, EventId, MessageId, SessionId},
     session_keys,
 };
@@ -261,6 +262,8 @@ impl<'a> Job<'a> {
         }
         if self.erases {
             self.erase_limit_keys().await?;
+            let entries = self.selection.sessions.iter().map(kafka::keys_entry).collect();
+            state::delete_keys(&*self.config.store, &kafka::KEYS_NAMESPACE.into(), entries).await?;
         }
         self.report.counts.live_events +=
             erase_live_events(&self.shared, &self.selection.sessions, self.erases).await?;

@@ -98,7 +98,7 @@ impl Api {
         let collection = if matches!(id, SchemaId::Guid(_)) { "guids" } else { "ids" };
         let response = self.get(&format!("schemas/{collection}/{id}")).map_err(SchemaError::Unavailable)?;
         if response.body["error_code"] == SCHEMA_NOT_FOUND {
-            return Err(SchemaError::Unusable(format!("{} has no such schema", self.url)));
+            return Err(SchemaError::Unknown(format!("{} has no such schema", self.url)));
         }
         response.into_schema()
     }

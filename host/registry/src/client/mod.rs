@@ -63,6 +63,14 @@ impl SchemaRegistry for Client {
     async fn probe(&self) -> Result<(), String> {
         self.request(|api| api.probe()).await?
     }
+
+    fn url(&self) -> &str {
+        &self.options.url
+    }
+
+    fn dead_letters_unknown(&self) -> bool {
+        self.options.dead_letter_unknown
+    }
 }
 
 fn load(api: &Api, id: SchemaId) -> Result<Arc<dyn Schema>, SchemaError> {

@@ -28,8 +28,8 @@ pub(super) const REFUSAL: &str = "this advisory lock key is reserved for Sprag; 
 
 /// The host's own state is locked like that of endpoints with these names. One that is missing here is reserved only
 /// while it has rows.
-const NAMESPACES: [&str; 8] =
-    ["cluster", "event-types", "inbox-purges", "limits", "locks", "positions", "probe", "sprag"];
+const NAMESPACES: [&str; 9] =
+    ["cluster", "event-types", "inbox-purges", "kafka-keys", "limits", "locks", "positions", "probe", "sprag"];
 
 /// The statement that precedes a handler's locks, as the store's user. It takes the marker, and stores a regular
 /// expression for the reserved keys, in which a pair is `first,second`.
