@@ -11,7 +11,7 @@ use std::{
 use sprag_api::shared::SharedState;
 use sprag_config::{Config, Endpoint};
 use sprag_core::ids::EntityName;
-use sprag_embedded::{DeclareError, Engine, OpenError, Options};
+use sprag_embedded::{DeclareError, Engine, EntitySpec, EntityStatus, OpenError, Options};
 use sprag_engine::Ingress;
 use sprag_postgres::PostgresEngine;
 use sprag_store::{Store, membership::Membership};
@@ -48,11 +48,7 @@ impl HostEngine {
     }
 
     pub async fn declare(&self, config: &Config) -> Result<(), Failure> {
-        let declared = match self {
-            Self::Embedded(engine) => engine.declare(entities::specs(config)).await,
-            Self::Postgres(engine, _) => engine.declare(entities::specs(config)).await,
-        };
-        declared.map_err(|error| match (error, self) {
+        self.declare_configured(config).await.map_err(|error| match (error, self) {
             (DeclareError::Store(error), Self::Embedded(_)) => Failure::failed(error.to_string()).code("SPR0406"),
             (DeclareError::Store(error), Self::Postgres(..)) => crate::shared::unavailable(error),
             (error, _) => {
@@ -60,6 +56,44 @@ impl HostEngine {
                 Failure::new(Exit::Configuration, format!("{file}{error}")).code("SPR0104")
             }
         })
+    }
+
+    /// The queue of a Service Bus connector keeps its status, which fences the hosts of a previous mode.
+    async fn declare_configured(&self, config: &Config) -> Result<(), DeclareError> {
+        let mut specs = entities::specs(config);
+        for spec in &mut specs {
+            if config.endpoints.iter().any(|endpoint| endpoint.servicebus.is_some() && endpoint.source == spec.name)
+                && let Some(stored) = self.find_entity(&spec.name).await?
+            {
+                spec.status = stored.status;
+            }
+        }
+        self.declare_specs(specs).await
+    }
+
+    async fn declare_specs(&self, specs: Vec<EntitySpec>) -> Result<(), DeclareError> {
+        match self {
+            Self::Embedded(engine) => engine.declare(specs).await,
+            Self::Postgres(engine, _) => engine.declare(specs).await,
+        }
+    }
+
+    async fn find_entity(&self, name: &EntityName) -> Result<Option<EntitySpec>, DeclareError> {
+        match self {
+            Self::Embedded(engine) => match engine.entity(name) {
+                Err(DeclareError::NoSuchEntity(_)) => Ok(None),
+                view => Ok(Some(view?.spec)),
+            },
+            Self::Postgres(engine, _) => engine.find_entity(name).await,
+        }
+    }
+
+    /// Applies to every send that commits afterwards, on any host. Does nothing if the queue is missing.
+    pub(crate) async fn set_status(&self, queue: &EntityName, status: EntityStatus) -> Result<(), DeclareError> {
+        match self.find_entity(queue).await? {
+            Some(spec) if spec.status != status => self.declare_specs(vec![EntitySpec { status, ..spec }]).await,
+            _ => Ok(()),
+        }
     }
 
     pub async fn close(&self) {

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use sprag_servicebus::{
-    ReceivePermits, ServiceBus, TokenSource,
+    ServiceBus, TokenSource,
     administration::{self, Administration},
     topology::{self, Problem, Wanted},
 };
@@ -24,15 +24,6 @@ pub fn transport(
     config: &Config,
     name: &str,
     namespace: &config::ServiceBus,
-) -> Result<Arc<dyn ReceivingTransport>, Failure> {
-    transport_with_permits(config, name, namespace, ReceivePermits::default())
-}
-
-pub(crate) fn transport_with_permits(
-    config: &Config,
-    name: &str,
-    namespace: &config::ServiceBus,
-    permits: ReceivePermits,
 ) -> Result<Arc<dyn ReceivingTransport>, Failure> {
     let entities = endpoints(config, name).map(|(endpoint, remote)| sprag_servicebus::EntitySettings {
         name: entity(endpoint).clone(),
@@ -57,7 +48,6 @@ pub(crate) fn transport_with_permits(
                 (subscription != *entity(endpoint)).then(|| (entity(endpoint).clone(), subscription))
             })
             .collect(),
-        permits,
         settle: namespace.settle,
         websockets: namespace.websockets,
         proxy: namespace.proxy.clone(),

@@ -17,8 +17,8 @@ use sprag_core::{
 use sprag_embedded::Tier;
 use sprag_kafka::Monitor;
 use sprag_runtime::{Runtime, RuntimeConfig, registry::EndpointHandlers};
-use sprag_servicebus::{ReceivePermits, administration, topology::Severity};
-use sprag_split::SplitEngine;
+use sprag_servicebus::{administration, topology::Severity};
+use sprag_split::{EndpointFence, SplitEngine};
 use sprag_store::{
     Store,
     inbox::{Inbox, InboxBeside, InboxOf},
@@ -65,8 +65,8 @@ pub struct Resources {
     /// The engine's transport. Listings and relays recognise a shared transport by its pointer.
     local: Arc<dyn ReceivingTransport>,
     remote: BTreeMap<String, Arc<dyn ReceivingTransport>>,
-    /// By namespace, as `remote`.
-    pub(crate) receive_permits: BTreeMap<String, ReceivePermits>,
+    /// Omits the endpoints whose store is in memory.
+    fences: BTreeMap<EndpointName, EndpointFence>,
     memory: Arc<dyn Store>,
     databases: BTreeMap<String, Opened>,
     kafka_monitors: Vec<Arc<Monitor>>,
@@ -89,19 +89,17 @@ impl Resources {
         databases: databases::OpenedDatabases,
     ) -> Result<Self, Failure> {
         let mut remote: BTreeMap<String, Arc<dyn ReceivingTransport>> = BTreeMap::new();
-        let mut receive_permits = BTreeMap::new();
         for (name, namespace) in &config.servicebus {
-            let permits = ReceivePermits::default();
-            remote.insert(name.clone(), namespaces::transport_with_permits(config, name, namespace, permits.clone())?);
-            receive_permits.insert(name.clone(), permits);
+            remote.insert(name.clone(), namespaces::transport(config, name, namespace)?);
         }
+        let durable = config.endpoints.iter().filter(|endpoint| !matches!(endpoint.store, StoreRef::Memory(_)));
         Ok(Self {
             local: engine.transport(),
             memory: Arc::new(MemoryStore::new()),
             engine: engine.clone(),
             membership,
             remote,
-            receive_permits,
+            fences: durable.map(|endpoint| (endpoint.name.clone(), EndpointFence::default())).collect(),
             databases,
             kafka_monitors: Vec::new(),
             locations: BTreeMap::new(),
@@ -130,6 +128,10 @@ impl Resources {
         Arc::clone(name.map_or(&self.local, |name| &self.remote[name]))
     }
 
+    pub(crate) fn fence(&self, endpoint: &EndpointName) -> EndpointFence {
+        self.fences.get(endpoint).cloned().unwrap_or_default()
+    }
+
     pub fn endpoint(&self, endpoint: &config::Endpoint, config: &Config) -> EndpointConfig {
         let transport = self.transport(endpoint.transport());
         let records = Named::new(endpoint.store.place(), self.store(&endpoint.store));
@@ -155,6 +157,7 @@ impl Resources {
                 }),
                 is_shared,
                 external: external_destinations(config),
+                endpoint_fence: self.fence(&endpoint.name),
             })),
         };
         let destinations = self.destinations(endpoint, config);
@@ -183,6 +186,7 @@ impl Resources {
                 retention: inbox.retention,
                 cleanup_interval: inbox.cleanup_interval,
                 lease: (inbox.mode == config::Mode::Lease).then_some(inbox.lease),
+                has_broker_times: endpoint.servicebus.is_some(),
             }),
             sql: endpoint.has_sql().then(|| endpoint.store.name().into()),
             retry: endpoint.retry.clone(),
@@ -207,8 +211,9 @@ impl Resources {
             resolver: resolver(endpoint),
             nimbus: NimbusConfig {
                 commands: endpoint.nimbus_commands,
-                routing_keys: nimbus_topic(endpoint)
-                    .map(|_| sprag_worker::routing_keys::RoutingKeys::new(endpoint.routing_keys.clone())),
+                // `sprag test` moves the source to the embedded engine, and keeps the keys.
+                routing_keys: (nimbus_topic(endpoint).is_some() || !endpoint.routing_keys.is_empty())
+                    .then(|| sprag_worker::routing_keys::RoutingKeys::new(endpoint.routing_keys.clone())),
                 topic: nimbus_topic(endpoint).filter(|_| {
                     !endpoint.has_publish_format || endpoint.formats.publish_format != PublishFormat::Plain
                 }),

@@ -119,6 +119,7 @@ pub(crate) async fn handle(context: ClaimContext<'_>, request: Request, delivery
         host_ended: 0,
         lease: machine::Lease::Off,
         too_large: None,
+        former_blockers: &[],
     };
     let commit = |reply| context.commit_one(delivery, arrival, machine::acknowledge(rules, arrival, &known, reply));
     let fence = Fence { claim: context.claim, delivery };
@@ -138,6 +139,12 @@ pub(crate) async fn handle(context: ClaimContext<'_>, request: Request, delivery
             Step::Settled
         }
         Err(CommitError::LockLost) => Step::LockLost,
+        Err(error @ (CommitError::Broker(_) | CommitError::Partial(_))) => {
+            if let Some(suppressed) = endpoint.commit_warnings.admit() {
+                tracing::warn!(endpoint = %config.name, %error, suppressed, "cannot settle a NimBus request on the broker; retrying");
+            }
+            Step::release(config.back_off)
+        }
         Err(error) => {
             endpoint.gate.log(&config.name, &error);
             Step::release(config.back_off)

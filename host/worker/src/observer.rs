@@ -297,7 +297,7 @@ impl<'a> DeliveryObserver<'a> {
                 Counters::add(&counters.lease_lost);
                 warn!(%endpoint, %event, "the lease was lost before the commit: nothing changed, and the message will be redelivered");
             }
-            CommitError::Partial(_) => {
+            CommitError::Partial(_) | CommitError::Broker(_) => {
                 Counters::add(&counters.store_errors);
                 if let Some(suppressed) = self.endpoint.commit_warnings.admit() {
                     warn!(%endpoint, %event, %error, suppressed, "cannot finish a commit on the broker; retrying");

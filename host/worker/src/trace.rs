@@ -116,7 +116,7 @@ pub(crate) fn kind(error: &CommitError) -> &'static str {
         CommitError::LeaseLost => "lease-lost",
         CommitError::StateConflict => "state-conflict",
         CommitError::EventChanged => "event-changed",
-        CommitError::Unavailable(_) => "unavailable",
+        CommitError::Unavailable(_) | CommitError::Broker(_) => "unavailable",
         CommitError::Partial(_) => "partial",
         CommitError::TooLarge(_) => "too-large",
         CommitError::Refused(_) => "refused",

@@ -104,6 +104,7 @@ impl Host {
                 expected: None,
                 is_shared: false,
                 external: Default::default(),
+                endpoint_fence: Default::default(),
             })),
         };
         let (stop, stopped) = Stop::new();

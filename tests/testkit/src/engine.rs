@@ -28,6 +28,7 @@ pub fn split(bench: &Bench, source: EntityName) -> Arc<dyn Engine> {
         expected: None,
         is_shared: true,
         external: Default::default(),
+        endpoint_fence: Default::default(),
     }))
 }
 

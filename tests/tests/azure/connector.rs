@@ -25,6 +25,18 @@ impl Fixture {
     }
 }
 
+/// Moves the client to the PostgreSQL engine, and returns another directory with the same configuration.
+fn add_second_host(fixture: &Fixture, database_url: &str) -> Place {
+    fs::write(fixture.client.path().join("database.txt"), database_url).expect("written");
+    let engine = "store.db = { kind = 'postgres', url = 'file:database.txt' }\n[host]\nengine = 'db'";
+    fixture.edit("sprag.toml", "[host]", engine);
+    let other = Place::new("", &[("test-ledger", "ledger")]);
+    for file in ["sprag.toml", "database.txt", "connection.txt", "key.txt"] {
+        fs::copy(fixture.client.path().join(file), other.path().join(file)).expect("copied");
+    }
+    other
+}
+
 fn stop_when_sent(host: Host) {
     until("the outbox is empty", PATIENCE, || host.items("/api/outbox").is_empty().then_some(()));
     assert_eq!(host.stop(), Some(0));
@@ -53,6 +65,8 @@ fn the_mode_changes_only_without_unfinished_work_and_keeps_the_inbox() {
         host.outcome(&marker, "completed");
         assert_eq!(host.outcome(from, "completed")["duplicates"], 1);
     }
+    let stranded = fixture.client.sprag(&["send", "work.inbound", "--type", "Work", "--session", "s"]);
+    assert!(stranded.stderr.contains("does not accept messages"), "{}", stranded.stderr);
 }
 
 #[test]
@@ -102,20 +116,63 @@ fn scenarios_send_to_the_names_on_service_bus() {
     }
 }
 
+/// The old host's announcements expire at once. Like a host whose clocks stood still, it therefore runs on after the
+/// change with valid locks and leases.
+fn assert_fenced(from: &str, to: &str, has_sessions: bool) {
+    let runtime = flow::runtime();
+    let database = runtime.block_on(migrated_database());
+    let fixture =
+        Fixture::new(BROKER, "", &format!("queue = 'work', requires_session = {has_sessions}, mode = '{from}'"));
+    let expire = "CREATE FUNCTION expire() RETURNS trigger LANGUAGE plpgsql AS \
+                  $$ BEGIN NEW.expires_at = 0; RETURN NEW; END $$; \
+                  CREATE TRIGGER expire BEFORE INSERT ON sprag_state FOR EACH ROW \
+                  WHEN (NEW.endpoint LIKE '_event-types') EXECUTE FUNCTION expire()";
+    runtime.block_on(async { database.client().await.batch_execute(expire).await }).expect("the SQL is valid");
+    fixture.edit("sprag.toml", "single_host = true", "");
+    let other = add_second_host(&fixture, database.url());
+    fixture.change_mode(from, to);
+    fixture.client.sprag(&["topology", "apply"]).done();
+    let mut old = other.run();
+    assert_eq!(fixture.client.run().stop(), Some(0));
+
+    fixture.broker.send("work", &[event("s", "late", "ok")]);
+    assert_eq!(old.wait(PATIENCE).code(), Some(78), "{}", old.log());
+    assert_eq!(fixture.broker.items("/api/peek?entity=work").len(), 1, "{}", old.log());
+    assert_eq!(fixture.client.run().outcome("late", "completed")["duplicates"], 0);
+}
+
+#[test]
+fn a_change_fences_a_host_in_direct_mode() {
+    assert_fenced("direct", "connector", true);
+}
+
+#[test]
+#[ignore = "waits for three hosts to notice the change; the soak runs it"]
+fn soak_a_change_fences_a_connector_and_a_source_without_sessions() {
+    assert_fenced("direct", "connector", false);
+    assert_fenced("connector", "direct", true);
+    assert_fenced("connector", "direct", false);
+}
+
+#[test]
+fn a_change_to_direct_mode_needs_the_engine_of_the_connector() {
+    let runtime = flow::runtime();
+    let database = runtime.block_on(migrated_database());
+    let fixture = Fixture::new(BROKER, "", "queue = 'work', requires_session = false, mode = 'connector'");
+    fixture.edit("sprag.toml", "inbox = {}", "inbox = {}\nstore = 'db'");
+    assert_eq!(add_second_host(&fixture, database.url()).run().stop(), Some(0));
+    fixture.edit("sprag.toml", "engine = 'db'", "");
+    fixture.assert_refused("connector", "direct", "in another engine");
+}
+
 #[test]
 #[ignore = "waits 20 s for heartbeats; the soak runs it"]
 fn soak_a_running_host_prevents_a_change_of_mode_and_a_frozen_one_stops_afterwards() {
     let runtime = flow::runtime();
     let database = runtime.block_on(migrated_database());
     let fixture = Fixture::new(BROKER, "", "queue = 'work', mode = 'direct'");
-    fs::write(fixture.client.path().join("database.txt"), database.url()).unwrap();
     fixture.edit("sprag.toml", "single_host = true", "");
-    let engine = "store.db = { kind = 'postgres', url = 'file:database.txt' }\n[host]\nengine = 'db'";
-    fixture.edit("sprag.toml", "[host]", engine);
-    let other = Place::new("", &[("test-ledger", "ledger")]);
-    for file in ["sprag.toml", "database.txt", "connection.txt", "key.txt"] {
-        fs::copy(fixture.client.path().join(file), other.path().join(file)).unwrap();
-    }
+    let other = add_second_host(&fixture, database.url());
     let mut direct = other.run();
     fixture.broker.send("work", &[event("s", "first", "ok")]);
     direct.outcome("first", "completed");

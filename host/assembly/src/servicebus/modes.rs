@@ -1,53 +1,59 @@
 //! Refuses a change between direct and connector mode that would strand or reorder messages.
 //!
-//! An endpoint's mode is recorded in its store, which all its hosts share in both modes. A copy in the engine reveals
-//! that the store was replaced in the same step. Hosts of 0.4.0 record nothing, and are in direct mode.
+//! A host of the old mode may be frozen rather than stopped, so the change fences it. In direct mode, its commits carry
+//! the endpoint's token. In connector mode, it finds the engine's queue empty and closed to new messages.
 
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::select_all;
+use serde::{Deserialize, Serialize};
 use sprag_config::{Config, SourceMode, StoreRef};
-use sprag_core::run::Version;
-use sprag_servicebus::{ReceivePermits, connector::SourceQueue};
-use sprag_store::{
-    membership::{HEARTBEAT, TTL},
-    shared::SharedState,
-};
+use sprag_core::{ids::EntityName, run::Version};
+use sprag_embedded::EntityStatus;
+use sprag_servicebus::connector::SourceQueue;
+use sprag_split::EndpointFence;
+use sprag_store::{Store, membership::HEARTBEAT, shared::SharedState};
 use sprag_worker::{EndpointConfig, announced_hosts};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
-use tracing::{debug, info, warn};
+use tokio::time::{sleep, timeout};
+use tracing::{info, warn};
 
 use super::{
     stored_mode::{ModeRecord, StoredMode},
     unfinished::{self, Search},
 };
 use crate::{
+    engine::HostEngine,
     failure::{Exit, Failure},
     resources::Resources,
 };
 
+/// Has each endpoint's [`LastSource`].
 const NAMESPACE: &str = "\u{1}source-modes";
 const CODE: &str = "SPR0509";
 const HOST_POLL: Duration = Duration::from_millis(250);
-/// Shorter than the time for which a renewal prevents a change.
-const PERMIT: Duration = TTL.saturating_sub(HEARTBEAT);
-const RENEW_RETRY: Duration = Duration::from_secs(1);
 const BROKER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The modes of a host's endpoints on Service Bus.
-#[derive(Clone)]
 pub(crate) struct SourceModes(Vec<EndpointMode>);
 
-#[derive(Clone)]
+/// The source of the last host that started. The store and the engine each have a copy, which reveals that the other
+/// was replaced together with the mode. Hosts of 0.4.0 record nothing.
+#[derive(PartialEq, Serialize, Deserialize)]
+struct LastSource {
+    mode: SourceMode,
+    queue: EntityName,
+}
+
 struct EndpointMode {
     endpoint: EndpointConfig,
     mode: SourceMode,
     queue: SourceQueue,
-    permits: ReceivePermits,
-    store: StoredMode,
-    engine: StoredMode,
-    /// The version of the store's record before the search for obstacles.
-    checked: Version,
+    engine: HostEngine,
+    stored: StoredMode,
+    /// `None` if the lock on the data directory already excludes other hosts.
+    fence: Option<EndpointFence>,
+    /// The change that this host has begun.
+    change: Option<Version>,
 }
 
 impl SourceModes {
@@ -60,29 +66,26 @@ impl SourceModes {
         let mut modes = Vec::new();
         for (settings, endpoint) in config.endpoints.iter().zip(endpoints) {
             let Some((queue, remote)) = settings.service_bus_entity() else { continue };
-            let engine = SharedState::in_namespace(resources.engine.store(), NAMESPACE);
             let store = match settings.store {
-                StoreRef::Memory(_) => engine.clone(),
-                _ => SharedState::in_namespace(Arc::clone(&endpoint.records.it), NAMESPACE),
+                StoreRef::Memory(_) => resources.engine.store(),
+                _ => Arc::clone(&endpoint.records.it),
             };
+            let is_on_server = config.host.engine.is_some() || matches!(settings.store, StoreRef::Named(_));
             let mode = if settings.servicebus.is_some() { SourceMode::Connector } else { SourceMode::Direct };
-            let configured = ModeRecord { mode, queue: queue.clone() };
-            let stored = |state| StoredMode { state, endpoint: endpoint.name.clone(), configured: configured.clone() };
             let mut mode = EndpointMode {
                 endpoint: endpoint.clone(),
                 mode,
                 queue: SourceQueue { transport: resources.transport(Some(&remote.transport)), name: queue.clone() },
-                permits: resources.receive_permits[&remote.transport].clone(),
-                store: stored(store),
-                engine: stored(engine),
-                checked: Version::default(),
+                engine: resources.engine.clone(),
+                stored: StoredMode {
+                    state: SharedState::in_namespace(store, endpoint.name.as_str()),
+                    configured: mode,
+                },
+                fence: is_on_server.then(|| resources.fence(&endpoint.name)),
+                change: None,
             };
-            let obstacle = mode.find_obstacle(resources).await.map_err(|error| mode.unavailable(&*error))?;
-            if let Some(obstacle) = obstacle {
+            if let Some(obstacle) = mode.find_obstacle().await.map_err(|error| mode.unavailable(&*error))? {
                 return Err(mode.refusal(&obstacle));
-            }
-            if endpoint.engine.is_shared() {
-                mode.permits.revoke(queue);
             }
             modes.push(mode);
         }
@@ -91,19 +94,17 @@ impl SourceModes {
 
     pub(crate) async fn record(&self) -> Result<(), Failure> {
         for mode in &self.0 {
-            if !mode.store.write(Some(mode.checked)).await.map_err(|error| mode.unavailable(&error))? {
+            if !mode.activate().await.map_err(|error| mode.unavailable(&*error))? {
                 return Err(mode.refusal(&mode.still_served()));
             }
-            mode.engine.write(None).await.map_err(|error| mode.unavailable(&error))?;
         }
         Ok(())
     }
 
-    /// Returns if another host has changed a mode. It can do so while this one is starting, frozen or cut off.
-    /// Shared endpoints receive only while this runs.
+    /// Returns if another host has fenced this one. It can do so while this one is starting, frozen or cut off.
     pub(crate) async fn wait_until_changed(&self) -> Failure {
-        let shared = self.0.iter().filter(|mode| mode.endpoint.engine.is_shared());
-        let watches: Vec<_> = shared.map(|mode| Box::pin(mode.wait_until_changed())).collect();
+        let watches = self.0.iter().filter_map(|mode| Some(Box::pin(mode.wait_until_fenced(mode.fence.as_ref()?))));
+        let watches = Vec::from_iter(watches);
         if watches.is_empty() {
             return std::future::pending().await;
         }
@@ -136,66 +137,120 @@ impl EndpointMode {
         format!("another host still serves it in {} mode", self.names()[1])
     }
 
-    /// Hosts of 0.4.0 have only their announcements.
-    async fn heartbeats(&self) -> Search<Vec<(String, Version)>> {
-        let mut heartbeats = announced_hosts(&self.endpoint).await?;
-        heartbeats.extend(self.store.heartbeat().await?);
-        Ok(heartbeats)
+    fn store(&self) -> Arc<dyn Store> {
+        Arc::clone(self.stored.state.store())
+    }
+
+    async fn last_source(&self, store: Arc<dyn Store>) -> Search<Option<LastSource>> {
+        Ok(SharedState::in_namespace(store, NAMESPACE).get(self.endpoint.name.as_str()).await?.0)
     }
 
     async fn is_recorded(&self) -> Search<bool> {
-        Ok(self.store.read().await?.0.is_some_and(|record| record.mode == self.mode))
+        Ok(self.stored.read().await?.0.mode == self.mode)
     }
 
-    async fn find_obstacle(&mut self, resources: &Resources) -> Search {
-        let (previous, version) = self.store.read().await?;
-        self.checked = version;
-        if previous.is_none() && self.engine.read().await?.0.is_some_and(|record| record.mode != self.mode) {
+    async fn find_obstacle(&mut self) -> Search {
+        let engine_mode = self.last_source(self.engine.store()).await?.map(|source| source.mode);
+        let previous = self.last_source(self.store()).await?;
+        if previous.is_none() && engine_mode.is_some_and(|mode| mode != self.mode) {
             let text = "its `store` has changed too, which would leave its inbox and state behind; keep the store";
             return Ok(Some(text.to_owned()));
         }
-        if previous.as_ref().map_or(SourceMode::Direct, |record| record.mode) == self.mode {
+        if self.is_recorded().await? {
             return Ok(None);
         }
-        let still_served = self.still_served();
-        let obstacle = if self.has_running_hosts().await? {
-            Some(still_served)
+        let obstacle = if self.mode == SourceMode::Direct && engine_mode != Some(SourceMode::Connector) {
+            let text = "its connector has stored messages in another engine; change the mode first on a host with the \
+                        same `[host] engine` or data directory";
+            Some(text.to_owned())
         } else {
-            let work = self.find_unfinished(resources, previous).await?;
-            // A frozen host can wake during the search.
-            if self.heartbeats().await?.is_empty() { work } else { Some(still_served) }
+            self.begin_change(previous.as_ref()).await?
         };
         // If another host has made the change meanwhile, the work that was found belongs to the new mode.
         Ok(if self.is_recorded().await? { None } else { obstacle })
     }
 
+    /// Returns the obstacle, if there is one.
+    async fn begin_change(&mut self, previous: Option<&LastSource>) -> Search {
+        if self.has_running_hosts().await? {
+            return Ok(Some(self.still_served()));
+        }
+        // A change that is going to be refused should fence no host.
+        if previous.is_some()
+            && let Some(work) = self.find_unfinished(previous).await?
+        {
+            return Ok(Some(work));
+        }
+        self.change = Some(self.stored.begin_change().await?);
+        self.update_inbound_status().await?;
+        let work = self.find_unfinished(previous).await?;
+        // Hosts of 0.4.0 ignore the fence, and one may have started during the search.
+        Ok(if announced_hosts(&self.endpoint).await?.is_empty() { work } else { Some(self.still_served()) })
+    }
+
+    /// Lets the engine's queue accept messages only in connector mode. The mode can be in another database, so this
+    /// repeats if another host has changed it meanwhile.
+    async fn update_inbound_status(&self) -> Search<()> {
+        let mut applied = Version::default();
+        loop {
+            let (record, version) = self.stored.read().await?;
+            if version == applied {
+                return Ok(());
+            }
+            let is_open = record == ModeRecord::active(SourceMode::Connector);
+            let status = if is_open { EntityStatus::Active } else { EntityStatus::SendDisabled };
+            self.engine.set_status(&unfinished::inbound_queue(&self.endpoint), status).await?;
+            applied = version;
+        }
+    }
+
+    /// Returns false if a host has started in the other mode since the check.
+    async fn activate(&self) -> Search<bool> {
+        let Some(token) = self.stored.activate(self.change).await? else { return Ok(false) };
+        if let Some(fence) = &self.fence {
+            fence.set_token(token);
+        }
+        self.update_inbound_status().await?;
+        let key = self.endpoint.name.as_str();
+        let source = LastSource { mode: self.mode, queue: self.queue.name.clone() };
+        for store in [self.store(), self.engine.store()] {
+            let state = SharedState::in_namespace(store, NAMESPACE);
+            let (stored, version) = state.get::<LastSource>(key).await?;
+            if stored.as_ref() != Some(&source) {
+                // A conflict means that another host has just recorded its own start.
+                state.compare_and_set(key, version, &source, None).await?;
+            }
+        }
+        Ok(true)
+    }
+
     /// A stopped host's announcement lasts for some seconds, so this waits until all expire or one is renewed.
     async fn has_running_hosts(&self) -> Search<bool> {
-        let first = self.heartbeats().await?;
+        let first = announced_hosts(&self.endpoint).await?;
         if first.is_empty() {
             return Ok(false);
         }
         info!(endpoint = %self.endpoint.name, "the source's mode has changed; checking that its hosts have stopped");
         loop {
             sleep(HOST_POLL).await;
-            let hosts = self.heartbeats().await?;
+            let hosts = announced_hosts(&self.endpoint).await?;
             if hosts.is_empty() || hosts.iter().any(|host| !first.contains(host)) {
                 return Ok(!hosts.is_empty());
             }
         }
     }
 
-    async fn find_unfinished(&self, resources: &Resources, previous: Option<ModeRecord>) -> Search {
+    async fn find_unfinished(&self, previous: Option<&LastSource>) -> Search {
         let endpoint = &self.endpoint;
         if let Some(work) = unfinished::in_store(endpoint).await? {
             return Ok(Some(work));
         }
         let is_new = previous.is_none() && !unfinished::has_events(endpoint, Vec::new()).await?;
-        let name = previous.map_or_else(|| self.queue.name.clone(), |record| record.queue);
+        let name = previous.map_or(&self.queue.name, |source| &source.queue).clone();
         let queue = SourceQueue { name, ..self.queue.clone() };
         if self.mode == SourceMode::Direct {
-            let engine = resources.transport(None);
-            return unfinished::in_engine(endpoint, &queue, &*engine, resources.engine.store()).await;
+            let engine = self.engine.transport();
+            return unfinished::in_engine(endpoint, &queue, &*engine, self.engine.store()).await;
         }
         let search = timeout(BROKER_TIMEOUT, unfinished::on_broker(endpoint, &queue, queue.name == self.queue.name));
         match search.await.unwrap_or_else(|_| Err("Service Bus does not respond".into())) {
@@ -208,22 +263,16 @@ impl EndpointMode {
         }
     }
 
-    async fn wait_until_changed(&self) -> Failure {
+    /// The polling only stops an idle host. The fence does not depend on it.
+    async fn wait_until_fenced(&self, fence: &EndpointFence) -> Failure {
         let name = &self.endpoint.name;
-        loop {
-            let began = Instant::now();
-            let renew = async { Search::Ok(timeout(PERMIT, self.store.renew()).await??) };
-            match self.permits.renew_if(&self.queue.name, PERMIT, renew).await {
-                Ok(false) => break,
-                Ok(true) => tokio::select! {
-                    () = sleep_until(began + HEARTBEAT) => {}
-                    () = self.permits.wait_until_revoked(&self.queue.name) => {}
-                },
-                Err(error) => {
-                    debug!(endpoint = %name, %error, "cannot confirm the source's mode; retrying");
-                    sleep_until(began + RENEW_RETRY).await;
-                }
-            }
+        while timeout(HEARTBEAT, fence.wait_until_revoked()).await.is_err() {
+            fence.refresh(&*self.store(), name).await;
+        }
+        // A supervisor must not restart a host whose mode is outdated, because it could change the mode back.
+        if matches!(self.is_recorded().await, Ok(true)) {
+            let text = format!("another host has tried to change the `mode` of endpoint {name:?}");
+            return Failure::new(Exit::TryAgain, text).code(CODE).help("start this host again");
         }
         let text = format!("another host has changed endpoint {name:?} to `mode = \"{}\"`", self.names()[1]);
         Failure::new(Exit::Configuration, text).code(CODE).help("give all of the endpoint's hosts the same mode")

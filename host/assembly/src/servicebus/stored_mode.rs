@@ -1,75 +1,65 @@
-//! An endpoint's mode in a store, and the writes that keep a change apart from hosts that still receive.
+//! An endpoint's mode in its store. The record's version is the endpoint's fencing token.
 //!
-//! A host renews its permit by writing a heartbeat and then rewriting the record. A changing host reads the record,
-//! waits for the heartbeat to expire, and writes against the version that it read. So it sees an earlier renewal in
-//! the heartbeat, and a later one as a conflict.
+//! A change takes two writes. The first fences the hosts of the old mode, so that they can leave no further work. The
+//! second follows the search for that work, and fails if a host has started in the old mode in between.
 
 use serde::{Deserialize, Serialize};
 use sprag_config::SourceMode;
-use sprag_core::{
-    ids::{EndpointName, EntityName},
-    run::Version,
-};
-use sprag_store::{Error, membership::TTL, shared::SharedState};
+use sprag_core::run::Version;
+use sprag_store::{ENDPOINT_FENCE_KEY, Error, shared::SharedState};
 
-#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub(super) struct ModeRecord {
     pub(super) mode: SourceMode,
-    pub(super) queue: EntityName,
+    /// A host has begun to leave `mode`.
+    is_changing: bool,
 }
 
-#[derive(Clone)]
+impl ModeRecord {
+    pub(super) fn active(mode: SourceMode) -> Self {
+        Self { mode, is_changing: false }
+    }
+}
+
 pub(super) struct StoredMode {
+    /// In the endpoint's own namespace.
     pub(super) state: SharedState,
-    pub(super) endpoint: EndpointName,
-    pub(super) configured: ModeRecord,
+    pub(super) configured: SourceMode,
 }
 
 impl StoredMode {
-    pub(super) async fn read(&self) -> Result<(Option<ModeRecord>, Version), Error> {
-        self.state.get(self.endpoint.as_str()).await
+    /// An endpoint that has never left direct mode has no record.
+    pub(super) async fn read(&self) -> Result<(ModeRecord, Version), Error> {
+        let (record, version) = self.state.get(ENDPOINT_FENCE_KEY).await?;
+        Ok((record.unwrap_or(ModeRecord::active(SourceMode::Direct)), version))
     }
 
-    /// Returns false if the other mode is recorded with another version than `checked`. `None` replaces any record.
-    pub(super) async fn write(&self, checked: Option<Version>) -> Result<bool, Error> {
+    /// Revokes the other mode's token. Returns the version for [`Self::activate`].
+    pub(super) async fn begin_change(&self) -> Result<Version, Error> {
         loop {
-            let (stored, version) = self.read().await?;
-            let is_change = stored.as_ref().is_some_and(|stored| stored.mode != self.configured.mode);
-            if is_change && checked.is_some_and(|checked| checked != version) {
-                return Ok(false);
+            let (record, version) = self.read().await?;
+            if record.is_changing || record.mode == self.configured {
+                return Ok(version);
             }
-            if stored.as_ref() == Some(&self.configured)
-                || self.state.compare_and_set(self.endpoint.as_str(), version, &self.configured, None).await?
-            {
-                return Ok(true);
-            }
+            let changing = ModeRecord { is_changing: true, ..record };
+            self.state.compare_and_set(ENDPOINT_FENCE_KEY, version, &changing, None).await?;
         }
     }
 
-    /// Prevents a change for [`TTL`]. Returns false if the mode has changed already.
-    pub(super) async fn renew(&self) -> Result<bool, Error> {
+    /// Finishes `change`, or cancels a change away from the configured mode. Returns the token, or `None` if the other
+    /// mode has been activated since this host's check.
+    pub(super) async fn activate(&self, change: Option<Version>) -> Result<Option<Version>, Error> {
+        let active = ModeRecord::active(self.configured);
         loop {
-            let (stored, version) = self.read().await?;
-            let record = stored.as_ref().unwrap_or(&self.configured);
-            if record.mode != self.configured.mode {
-                return Ok(false);
+            let (record, version) = self.read().await?;
+            if record == active {
+                return Ok(Some(version));
             }
-            self.state.set(&self.heartbeat_key(), &true, TTL).await?;
-            if self.state.compare_and_set(self.endpoint.as_str(), version, record, None).await? {
-                return Ok(true);
+            if record.mode != self.configured && change != Some(version) {
+                return Ok(None);
             }
+            self.state.compare_and_set(ENDPOINT_FENCE_KEY, version, &active, None).await?;
         }
-    }
-
-    /// The key and version of the last renewal, until it expires.
-    pub(super) async fn heartbeat(&self) -> Result<Option<(String, Version)>, Error> {
-        let key = self.heartbeat_key();
-        let (value, version) = self.state.get::<bool>(&key).await?;
-        Ok(value.map(|_| (key, version)))
-    }
-
-    fn heartbeat_key(&self) -> String {
-        format!("{}\u{1}heartbeat", self.endpoint)
     }
 }
 
@@ -82,26 +72,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_renewal_and_a_change_of_mode_exclude_each_other() {
+    fn a_start_and_a_change_of_mode_exclude_each_other() {
+        assert!(sprag_core::call::is_key(ENDPOINT_FENCE_KEY), "handlers must not reach the record");
         sprag_clock::simulate(1, async {
             let state = SharedState::new(Arc::new(MemoryStore::new()));
-            let [old, new] = [SourceMode::Direct, SourceMode::Connector].map(|mode| StoredMode {
-                state: state.clone(),
-                endpoint: "shop".into(),
-                configured: ModeRecord { mode, queue: "orders".into() },
-            });
-            assert!(old.write(None).await.unwrap());
+            let [direct, connector] = [SourceMode::Direct, SourceMode::Connector]
+                .map(|configured| StoredMode { state: state.clone(), configured });
+            for (old, new) in [(&direct, &connector), (&connector, &direct)] {
+                let token = old.activate(None).await.unwrap().unwrap();
+                assert_eq!(old.activate(None).await.unwrap(), Some(token), "hosts of one mode share the token");
 
-            let (_, checked) = new.read().await.unwrap();
-            assert!(old.renew().await.unwrap());
-            assert!(new.heartbeat().await.unwrap().is_some());
-            assert!(!new.write(Some(checked)).await.unwrap(), "the old host woke after the check");
+                let change = new.begin_change().await.unwrap();
+                assert_ne!(change, token);
+                assert!(old.activate(None).await.unwrap().is_some());
+                assert_eq!(new.activate(Some(change)).await.unwrap(), None, "a host has started after the check");
 
-            let (_, checked) = new.read().await.unwrap();
-            assert!(new.write(Some(checked)).await.unwrap());
-            assert!(new.write(Some(checked)).await.unwrap(), "two hosts may make the same change");
-            assert!(!old.renew().await.unwrap());
-            assert!(!old.write(Some(checked)).await.unwrap(), "a starting host must not undo the change");
+                let change = new.begin_change().await.unwrap();
+                assert_eq!(new.begin_change().await.unwrap(), change, "two hosts may make the same change");
+                let token = new.activate(Some(change)).await.unwrap().unwrap();
+                assert_eq!(new.activate(Some(change)).await.unwrap(), Some(token));
+                assert_eq!(old.activate(None).await.unwrap(), None, "a starting host must not undo the change");
+            }
         });
     }
 }

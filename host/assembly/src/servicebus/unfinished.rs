@@ -80,6 +80,11 @@ pub(super) async fn on_broker(endpoint: &EndpointConfig, queue: &SourceQueue, is
     Ok(None)
 }
 
+/// The endpoint's queue in the engine, which outlasts connector mode.
+pub(super) fn inbound_queue(endpoint: &EndpointConfig) -> EntityName {
+    format!("{}.inbound", endpoint.name).into()
+}
+
 /// What the connector of `queue` has left in the engine.
 pub(super) async fn in_engine(
     endpoint: &EndpointConfig,
@@ -87,7 +92,7 @@ pub(super) async fn in_engine(
     engine: &dyn Transport,
     engine_store: Arc<dyn Store>,
 ) -> Search {
-    let inbound = EntityName::from(format!("{}.inbound", endpoint.name));
+    let inbound = inbound_queue(endpoint);
     for part in [Part::Parked, Part::Active, Part::DeadLetters] {
         if has_messages(engine, &inbound, part).await? {
             return Ok(Some(describe(&inbound, part)));

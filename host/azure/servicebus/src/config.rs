@@ -6,7 +6,7 @@ use sprag_core::ids::{EndpointName, EntityName};
 use sprag_http::connect::Wire;
 pub use sprag_http::proxy::Proxy;
 
-use crate::{connection_string::ConnectionString, permits::ReceivePermits, token::TokenSource};
+use crate::{connection_string::ConnectionString, token::TokenSource};
 
 /// How deliveries are settled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -60,7 +60,6 @@ pub struct Config {
     /// Pairs of an entity and the subscription (`topic/subscription`) that forwards to it. Messages that cannot be
     /// forwarded become that subscription's dead letters.
     pub ingress: Vec<(EntityName, EntityName)>,
-    pub permits: ReceivePermits,
     pub settle: Settle,
     /// Replaces TCP, TLS and WebSockets. The administration API is then used only if `administration_port` is set.
     pub connector: Option<Connector>,
@@ -75,7 +74,7 @@ pub struct Config {
     pub dead_letter_interval: Duration,
     /// The first delay after a throttled operation. Azure asks for two seconds.
     pub throttle_delay: Duration,
-    /// How long one request, send or link may take. Default 30 s.
+    /// How long one request or link may take. A send gets a multiple of it. Default 30 s.
     pub operation_timeout: Duration,
     /// A connection that is silent this long is dead. Heartbeats are requested twice as often. Default 30 s.
     pub idle_timeout: Duration,
@@ -100,7 +99,6 @@ impl Config {
             entities: Vec::new(),
             nimbus: Vec::new(),
             ingress: Vec::new(),
-            permits: ReceivePermits::default(),
             settle: Settle::default(),
             connector: None,
             websockets: None,

@@ -30,7 +30,6 @@ mod fault;
 mod identity;
 mod links;
 mod message;
-mod permits;
 mod route;
 mod sessions;
 mod token;
@@ -42,6 +41,5 @@ pub use connection_string::{ConnectionString, Credential, Malformed};
 #[cfg(feature = "azure-identity")]
 pub use identity::{Identity, IdentityError};
 pub use links::client::Counts;
-pub use permits::ReceivePermits;
 pub use token::{Token, TokenError, TokenSource};
 pub use transport::native::ServiceBus;

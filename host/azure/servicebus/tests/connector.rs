@@ -2,16 +2,16 @@
 
 use std::{collections::BTreeMap, future::pending, sync::Arc, time::Duration};
 
-use sprag_clock::VirtualClock;
 use sprag_connector::{Connector, ConnectorOptions, ConnectorStatus};
 use sprag_core::{
     ids::SequenceNumber,
     message::{Body, Message},
+    time::Timestamp,
 };
 use sprag_embedded::{Engine, EntitySpec, EntityStatus, Options};
 use sprag_engine::POSITIONS;
 use sprag_servicebus::{
-    ReceivePermits, ServiceBus,
+    ServiceBus,
     administration::Setting,
     connector::{QueueSource, SourceAlerts, SourceOptions, SourceQueue, run_connector},
     topology,
@@ -43,7 +43,6 @@ const UNLIMITED: u64 = 1_000_000;
 struct Fixture {
     broker: SimulatedBroker,
     engine: Engine,
-    permits: ReceivePermits,
     _folder: tempfile::TempDir,
 }
 
@@ -54,6 +53,17 @@ struct RunningConnector {
     alerts: SourceAlerts,
 }
 
+impl RunningConnector {
+    /// The machine vanishes without closing its connection, so its locks expire.
+    async fn crash(self) {
+        self.network.set_stalled(true);
+        self.task.abort();
+        sleep(3 * LOCK).await;
+        self.network.set_refusing(true);
+        self.network.cut();
+    }
+}
+
 impl Fixture {
     async fn new(requires_session: bool, max_delivery_count: u32) -> Self {
         let spec = EntitySpec { lock_duration: LOCK, ..EntitySpec::queue(QUEUE) };
@@ -62,7 +72,7 @@ impl Fixture {
         let engine = Engine::open(Options { inline: true, ..Options::new(folder.path()) }).expect("the folder opens");
         engine.declare(vec![spec]).await.expect("the queue is valid");
         let broker = SimulatedBroker::start(vec![remote]).await;
-        Self { broker, engine, permits: ReceivePermits::default(), _folder: folder }
+        Self { broker, engine, _folder: folder }
     }
 
     /// The client assumes a delivery limit of 10. It thus prefetches where a limit of 1 exposes every lost delivery.
@@ -72,15 +82,21 @@ impl Fixture {
 
     fn connect(&self, max_delivery_count: u32) -> (ServiceBus, Network) {
         self.broker.connect(|config| {
-            config.permits = self.permits.clone();
             for entity in &mut config.entities {
                 entity.max_delivery_count = max_delivery_count;
             }
         })
     }
 
-    async fn permit(&self, validity: Duration) {
-        assert_eq!(self.permits.renew_if(&QUEUE.into(), validity, async { Ok::<_, ()>(true) }).await, Ok(true));
+    async fn ledger_entries(&self) -> usize {
+        let store: &dyn Store = &self.engine;
+        let position = store.state_get(&POSITIONS.into(), "servicebus/orders").await.expect("the engine works");
+        position.map_or(0, |row| row.value.len() / 16)
+    }
+
+    async fn has_watermark_passed(&self, time: Timestamp) -> bool {
+        let pending = self.engine.pending_input(&QUEUE.into(), &"s0".into(), time).await.expect("the queue exists");
+        pending.is_some_and(|pending| matches!(pending.watermark, Watermark::At(at) if at > time))
     }
 
     fn start_on(&self, (client, network): (ServiceBus, Network), max_backlog: u64) -> RunningConnector {
@@ -207,9 +223,7 @@ fn messages_without_ids_are_stored_once_through_kills_cuts_and_lost_locks() {
             sleep(130 * SECOND).await;
             fixture.send([numbered(0, 180)]).await;
             fixture.wait_until_drained().await;
-            let store: &dyn Store = &fixture.engine;
-            let position = store.state_get(&POSITIONS.into(), "servicebus/orders").await.unwrap().unwrap();
-            assert_eq!(position.value.len(), 16, "only the last message is left in the position");
+            assert_eq!(fixture.ledger_entries().await, 1, "only the last message is left in the position");
         });
     }
 }
@@ -268,10 +282,7 @@ fn busy_sessions_do_not_starve_a_quiet_one() {
 fn the_watermark_waits_for_a_held_session_but_not_for_scheduled_messages_or_an_idle_queue() {
     simulate(async {
         let fixture = Fixture::new(true, 10).await;
-        let has_passed = async |time| {
-            let pending = fixture.engine.pending_input(&QUEUE.into(), &"s0".into(), time).await.unwrap().unwrap();
-            matches!(pending.watermark, Watermark::At(at) if at > time)
-        };
+        let has_passed = async |time| fixture.has_watermark_passed(time).await;
         let scheduled = |delay| Message { scheduled_for: Some(sprag_clock::now().after(delay)), ..numbered(0, 0) };
         fixture.send([scheduled(3_600 * SECOND), scheduled(2 * SECOND)]).await;
         let due_at = sprag_clock::now().after(2 * SECOND);
@@ -330,56 +341,60 @@ fn a_queue_that_refuses_receivers_stays_unhealthy_until_it_is_enabled() {
 }
 
 #[test]
-fn nothing_is_received_while_the_permit_is_expired() {
-    for has_sessions in [true, false] {
+fn a_crash_loop_stores_each_message_and_keeps_the_ledger_small() {
+    for (has_sessions, limit) in [(true, 1), (true, 3), (false, 3)] {
         simulate(async {
-            let fixture = Fixture::new(has_sessions, 1).await;
-            // With sessions, the permit expires while an accept is open.
-            let validity = if has_sessions { SECOND } else { Duration::ZERO };
-            fixture.permit(validity).await;
-            fixture.start(UNLIMITED);
-            sleep(2 * SECOND).await;
-            fixture.send([numbered(0, 0), numbered(0, 1)]).await;
-            sleep(100 * SECOND).await;
-            assert_eq!(active(&fixture.engine).await, 0);
-
-            fixture.permit(10 * SECOND).await;
-            fixture.wait_until_drained().await;
-            assert_each_once(&fixture.stored().await, 2, has_sessions);
+            let fixture = Fixture::new(has_sessions, limit).await;
+            // Each life is longer than the last, so several in a row end at each step of a turn.
+            for life in 0..60 {
+                fixture.send([numbered(life % 2, life)]).await;
+                let connector = fixture.start_on(fixture.connect(limit), UNLIMITED);
+                until(async || connector.status.problem().is_none()).await;
+                sleep(LATENCY.mul_f64(life as f64 / 4.0)).await;
+                connector.crash().await;
+            }
+            for number in 60..65 {
+                fixture.send([numbered(0, number)]).await;
+                let connector = fixture.start_on(fixture.connect(limit), UNLIMITED);
+                until(async || active(&fixture.broker.engine).await == 0).await;
+                connector.crash().await;
+            }
+            assert_each_once(&fixture.stored().await, 65, has_sessions);
+            assert_eq!(fixture.ledger_entries().await, 1);
         });
     }
 }
 
 #[test]
-fn a_permit_ends_when_another_clock_overtakes_the_monotonic_one() {
-    for has_sessions in [true, false] {
-        simulate(async {
-            let fixture = Fixture::new(has_sessions, 10).await;
-            let queue = QUEUE.into();
-            let (client, _network) = fixture.connect(10);
-            fixture.send((0..5).map(|number| numbered(number, number))).await;
-            let can_receive = async || {
-                if has_sessions {
-                    return client.accept_next(&queue, SECOND).await.unwrap().is_some();
-                }
-                !client.receive(&queue, 1, SECOND).await.unwrap().is_empty()
-            };
-            fixture.permit(10 * SECOND).await;
-            assert_eq!(can_receive().await, !has_sessions, "the first session needs a renewal");
-            fixture.permit(10 * SECOND).await;
-            assert!(can_receive().await);
+fn a_recreated_queue_is_read_from_its_start_and_holds_back_the_watermark() {
+    simulate(async {
+        let old = Fixture::new(true, 10).await;
+        let new = Fixture::new(true, 10).await;
+        let scheduled = Message { scheduled_for: Some(sprag_clock::now().after(3_600 * SECOND)), ..numbered(0, 99) };
+        let networks = [old.connect(10).1, new.connect(10).1];
+        let first_network = networks[0].clone();
+        let recreated_at = Instant::now() + 10 * SECOND;
+        let connect = move || networks[usize::from(Instant::now() >= recreated_at)].connect();
+        let (client, _) =
+            old.broker.connect(|config| config.connector = Some(sprag_servicebus::Connector::new(connect)));
+        old.send([scheduled.clone()]).await;
+        old.send((0..5).map(|number| numbered(0, number))).await;
+        old.send([scheduled.clone()]).await;
+        // The backlog fills, so no receiver is open to notice the deletion.
+        let connector = old.start_on((client, first_network), 5);
+        sleep(10 * SECOND).await;
 
-            if has_sessions {
-                // To the client, a later expiry looks like a suspension that stopped both of its clocks.
-                fixture.broker.set_lock_duration(QUEUE, LOCK + 15 * SECOND).await;
-            } else {
-                VirtualClock::current().unwrap().set(sprag_clock::now().after(15 * SECOND));
-            }
-            assert!(!can_receive().await);
-            fixture.permit(10 * SECOND).await;
-            assert!(can_receive().await);
-        });
-    }
+        new.send([scheduled]).await;
+        new.send((5..8).map(|number| numbered(0, number))).await;
+        let sent_at = sprag_clock::now();
+        connector.network.cut();
+        sleep(20 * SECOND).await;
+        assert!(!old.has_watermark_passed(sent_at).await);
+        let mut messages = old.take(5).await;
+        until(async || old.has_watermark_passed(sent_at).await).await;
+        messages.extend(old.stored().await);
+        assert_each_once(&messages, 8, true);
+    });
 }
 
 #[test]
@@ -408,7 +423,7 @@ fn a_buffered_message_that_another_host_has_completed_is_not_stored() {
 }
 
 #[test]
-fn repeated_lock_expiries_dead_letter_only_the_first_message() {
+fn crashes_during_an_outage_do_not_use_up_the_last_delivery() {
     for (has_sessions, limit) in [(true, 1), (true, 2), (true, 3), (false, 1), (false, 2), (false, 3)] {
         simulate(async {
             let fixture = Fixture::new(has_sessions, limit).await;
@@ -418,17 +433,15 @@ fn repeated_lock_expiries_dead_letter_only_the_first_message() {
                 let connector = fixture.start_on(fixture.connect(limit), UNLIMITED);
                 until(async || connector.status.problem().is_some()).await;
                 sleep(SECOND).await;
-                connector.network.set_stalled(true);
-                connector.task.abort();
-                sleep(3 * LOCK).await;
-                connector.network.set_refusing(true);
-                connector.network.cut();
+                connector.crash().await;
             }
             set_status(&fixture.engine, EntityStatus::Active).await;
             fixture.start_on(fixture.connect(limit), UNLIMITED);
             until(async || active(&fixture.broker.engine).await == 0).await;
             let stored = Vec::from_iter(fixture.stored().await.iter().map(number_of));
-            assert_eq!(stored, Vec::from_iter(1..20), "sessions: {has_sessions}, limit: {limit}");
+            // Without sessions, only redeliveries are stored early.
+            let first = usize::from(!has_sessions && limit == 1);
+            assert_eq!(stored, Vec::from_iter(first..20), "sessions: {has_sessions}, limit: {limit}");
         });
     }
 }

@@ -46,6 +46,7 @@ impl Host {
             expected: None,
             is_shared: false,
             external: Default::default(),
+            endpoint_fence: Default::default(),
         });
         let session = engine.claim(1, EVENTUALLY).await.expect("accepting works").pop();
         Self {
@@ -113,6 +114,7 @@ fn known<'a>(state: &'a SessionState, answer: &'a Answer) -> Known<'a> {
         host_ended: 0,
         lease: machine::Lease::Off,
         too_large: None,
+        former_blockers: &[],
     }
 }
 

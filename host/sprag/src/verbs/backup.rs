@@ -134,6 +134,9 @@ pub(crate) fn restore(args: &RestoreArgs) -> Outcome {
         anstream::eprintln!("moved the previous data to {}", replaced.display());
     }
     anstream::eprintln!("restored into {}; messages processed since the backup may be processed again", data.display());
+    anstream::eprintln!(
+        "messages accepted since then are missing, including those that a connector took from Service Bus or RabbitMQ"
+    );
     tokens.print();
     Ok(Exit::Done)
 }

@@ -13,7 +13,10 @@ use sprag_core::{
 use sprag_engine::{Claim, CommitError, Committed, Decided, Error, Fencing, Note, Parked, Provenance};
 use sprag_macros::async_trait;
 use sprag_transport::Settlement;
-use tokio::{sync::oneshot, time::Instant};
+use tokio::{
+    sync::{OnceCell, oneshot},
+    time::Instant,
+};
 
 use crate::{
     cleanup::Cleanup,
@@ -36,6 +39,8 @@ const FINISH_TIME: Duration = Duration::from_secs(2);
 pub(crate) struct SplitClaim {
     pipeline: Arc<Pipeline>,
     window: Mutex<Window>,
+    /// Set once the endpoint's token has been compared. The claims of one receive share it.
+    fence_check: Arc<OnceCell<()>>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -52,12 +57,24 @@ struct Window {
 }
 
 impl SplitClaim {
-    pub(crate) fn new(parts: &Arc<Parts>, cleanup: &Arc<Cleanup>, own: &Arc<OwnClaims>, lock: Lock) -> Self {
+    pub(crate) fn new(
+        parts: &Arc<Parts>,
+        cleanup: &Arc<Cleanup>,
+        own: &Arc<OwnClaims>,
+        fence_check: &Arc<OnceCell<()>>,
+        lock: Lock,
+    ) -> Self {
         let record = ClaimRecord::new(Arc::clone(parts), Arc::clone(own));
         Self {
             pipeline: Arc::new(Pipeline::new(Arc::clone(parts), Arc::clone(cleanup), record, lock)),
             window: Mutex::new(Window { size: 1, ..Window::default() }),
+            fence_check: Arc::clone(fence_check),
         }
+    }
+
+    async fn check_endpoint_fence(&self) {
+        let Parts { endpoint, store, endpoint_fence, .. } = &*self.pipeline.parts;
+        self.fence_check.get_or_init(|| endpoint_fence.refresh(&**store, endpoint)).await;
     }
 
     async fn clear_crashes(&self) {
@@ -75,7 +92,12 @@ fn is_progress(decided: &Decided) -> bool {
 #[async_trait]
 impl Fencing for SplitClaim {
     async fn confirm(&self, delivery: &Delivery) -> Result<(), Error> {
+        self.check_endpoint_fence().await;
         self.pipeline.confirm_message(delivery).await
+    }
+
+    async fn confirm_ahead(&self, _delivery: &Delivery) {
+        self.check_endpoint_fence().await;
     }
 
     async fn note(&self, delivery: &Delivery, note: Note) -> Result<(), sprag_store::Error> {
@@ -95,7 +117,8 @@ impl Claim for SplitClaim {
     async fn state(&self) -> Result<Option<Bytes>, Error> {
         let Lock::Session(session) = &self.pipeline.lock else { return Ok(None) };
         session.prefetch(1);
-        self.pipeline.fence_and_read_state().await
+        let (state, ()) = tokio::join!(biased; self.pipeline.fence_and_read_state(), self.check_endpoint_fence());
+        if self.pipeline.parts.endpoint_fence.is_revoked() { Err(Error::LockLost) } else { state }
     }
 
     async fn set_state(&self, state: Option<Bytes>) -> Result<(), Error> {

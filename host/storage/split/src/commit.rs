@@ -94,7 +94,7 @@ impl Pipeline {
 
     /// Removes the store writes from the batch and commits them. `None` if there are none.
     async fn write(&self, batch: &mut [Decided], is_recorded: bool) -> Result<Option<Written>, CommitError> {
-        let Parts { endpoint, store, .. } = &*self.parts;
+        let Parts { endpoint, store, endpoint_fence, .. } = &*self.parts;
         let mut writes = Vec::with_capacity(batch.len());
         for Decided { commit, .. } in &mut *batch {
             if matches!(commit.effects.first(), Some(Effect::Store(_)))
@@ -113,12 +113,17 @@ impl Pipeline {
             write.fence = self.fence.get().cloned();
             write.decision.take_if(|_| is_recorded);
         }
+        if let Some(first) = writes.first_mut() {
+            endpoint_fence.guard(first);
+        }
         if writes.len() > 1 {
-            return store.write_all(endpoint, writes).await.map(|()| Some(Written::Done)).map_err(store_error);
+            let result = store.write_all(endpoint, writes).await.map(|()| Some(Written::Done));
+            return endpoint_fence.classify(&**store, endpoint, result).await.map_err(store_error);
         }
         let Some(write) = writes.pop() else { return Ok(None) };
         let decision = write.decision.clone();
-        let written = store.write(endpoint, write).await.map_err(store_error)?;
+        let result = store.write(endpoint, write).await;
+        let written = endpoint_fence.classify(&**store, endpoint, result).await.map_err(store_error)?;
         if let (Written::AlreadyDecided, Some(own)) = (written, decision) {
             let (message_id, event_id) = (Some(&own.message_id), &"".into());
             let query = Question { endpoint, message_id, source_id: None, event_id, inbox: false, outcome: false };
@@ -245,8 +250,11 @@ impl Pipeline {
         }
     }
 
-    /// Fails if the message has been erased.
+    /// Fails if the message has been erased, or the endpoint's token is known to be outdated.
     pub(crate) async fn confirm_message(&self, delivery: &Delivery) -> Result<(), Error> {
+        if self.parts.endpoint_fence.is_revoked() {
+            return Err(Error::LockLost);
+        }
         match &self.lock {
             Lock::Session(session) => session.confirm(delivery.lock).await,
             Lock::Message { .. } => self.parts.transport.confirm(&self.parts.source, delivery.lock).await,
@@ -310,13 +318,15 @@ fn needs_no_decision(decided: &Decided) -> bool {
 fn broker_error(error: Error) -> CommitError {
     match error {
         Error::LockLost => CommitError::LockLost,
-        error => CommitError::Unavailable(error.to_string()),
+        error => CommitError::Broker(error.to_string()),
     }
 }
 
 fn store_error(error: sprag_store::Error) -> CommitError {
     if matches!(error, sprag_store::Error::Fenced) {
-        warn!("the store refused a commit with an outdated fencing token; the session has been claimed again");
+        warn!(
+            "the store refused a commit with an outdated fencing token; the session or its endpoint has a new holder"
+        );
     }
     sprag_engine::commit_error(error)
 }

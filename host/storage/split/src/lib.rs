@@ -6,6 +6,7 @@
 mod claim;
 mod cleanup;
 mod commit;
+mod endpoint_fence;
 mod notes;
 mod open_claims;
 mod parts;
@@ -24,6 +25,7 @@ use tokio::{
 };
 
 use crate::{claim::SplitClaim, cleanup::Cleanup, commit::Lock, open_claims::OwnClaims};
+pub use endpoint_fence::EndpointFence;
 pub use parts::Parts;
 
 /// An accept that succeeds within this time suggests a backlog. Additional accepts wait no longer than this.
@@ -85,7 +87,8 @@ impl SplitEngine {
         let (parts, cleanup, own) = (Arc::clone(&self.parts), Arc::clone(&self.cleanup), Arc::clone(&self.own_claims));
         let began = Instant::now();
         let claims = async move {
-            let claim = |lock| Arc::new(SplitClaim::new(&parts, &cleanup, &own, lock)) as Arc<dyn Claim>;
+            let fence_check = Arc::default();
+            let claim = |lock| Arc::new(SplitClaim::new(&parts, &cleanup, &own, &fence_check, lock)) as Arc<dyn Claim>;
             if settings.requires_session {
                 let session = parts.transport.accept_next(&parts.source, wait).await?;
                 return Ok(session.into_iter().map(Lock::Session).map(claim).collect());
@@ -135,6 +138,9 @@ impl Engine for SplitEngine {
     }
 
     async fn claim(&self, max: usize, wait: Duration) -> Result<Vec<Arc<dyn Claim>>, Error> {
+        if self.parts.endpoint_fence.is_revoked() {
+            return Err(Error::Refused("another host has taken the endpoint over".to_owned()));
+        }
         let settings = self.settings().await?;
         let deadline = Instant::now() + wait;
         let mut requests = self.requests.lock().await;

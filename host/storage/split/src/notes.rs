@@ -14,19 +14,20 @@ use crate::{commit::Pipeline, parts::Parts};
 const PEEK_TIME: Duration = Duration::from_secs(1);
 
 pub(crate) async fn write(pipeline: &Pipeline, delivery: &Delivery, note: Note) -> Result<(), Error> {
-    let Parts { endpoint, store, .. } = &*pipeline.parts;
-    match note {
-        Note::Tracking(write) => store.write(endpoint, fence(pipeline, delivery, write).await?).await?,
-        Note::CallReservation(write) => store.reserve_call(endpoint, fence(pipeline, delivery, write).await?).await?,
-        Note::LostLock(_) if is_gone(&pipeline.parts, delivery).await => return Ok(()),
+    let Parts { endpoint, store, endpoint_fence, .. } = &*pipeline.parts;
+    let result = match note {
+        Note::Tracking(write) => store.write(endpoint, fence(pipeline, delivery, write).await?).await,
+        Note::CallReservation(write) => store.reserve_call(endpoint, fence(pipeline, delivery, write).await?).await,
+        Note::LostLock(_) if endpoint_fence.is_revoked() || is_gone(&pipeline.parts, delivery).await => return Ok(()),
         Note::LostLock(line) => {
-            store.write(endpoint, StoreWrite { history: Some(line), ..StoreWrite::default() }).await?
+            store.write(endpoint, StoreWrite { history: Some(line), ..StoreWrite::default() }).await
         }
     };
-    Ok(())
+    endpoint_fence.classify(&**store, endpoint, result).await.map(drop)
 }
 
-async fn fence(pipeline: &Pipeline, delivery: &Delivery, write: StoreWrite) -> Result<StoreWrite, Error> {
+async fn fence(pipeline: &Pipeline, delivery: &Delivery, mut write: StoreWrite) -> Result<StoreWrite, Error> {
+    pipeline.parts.endpoint_fence.guard(&mut write);
     if pipeline.has_expired() {
         return Err(Error::Fenced);
     }

@@ -6,6 +6,8 @@ use sprag_core::ids::{EndpointName, EntityName};
 use sprag_store::Store;
 use sprag_transport::{EntitySettings, ReceivingTransport};
 
+use crate::endpoint_fence::EndpointFence;
+
 pub struct Parts {
     pub endpoint: EndpointName,
     pub source: EntityName,
@@ -17,6 +19,7 @@ pub struct Parts {
     pub is_shared: bool,
     /// The destinations, and the prefixes of brokers, that `transport` does not have.
     pub external: BTreeSet<EntityName>,
+    pub endpoint_fence: EndpointFence,
 }
 
 impl Parts {

@@ -19,6 +19,7 @@ use sprag_sql::common::{
     row::{Cell, Row},
     write::{Key, Prepared, digest_key, key_range, ttl_millis},
 };
+use sprag_store::ENDPOINT_FENCE_KEY;
 
 use super::{
     connections::Connection,
@@ -77,12 +78,23 @@ fn slot(hash: &Key) -> i64 {
     STATE_SLOT + i64::from(hash[0]) % STATE_SLOTS
 }
 
-/// The rows of `gate` that the batch locks.
+/// The rows of `gate` that the batch locks. A writer of the endpoint's fence takes all, so its readers need only any
+/// one, and do not wait for each other.
 fn slots(batch: &[&Prepared]) -> BTreeSet<i64> {
-    if batch.iter().any(|write| write.has_scanned()) {
-        return (STATE_SLOT..STATE_SLOT + STATE_SLOTS).collect();
+    let mut slots = BTreeSet::new();
+    let mut fence_slot = None;
+    for write in batch {
+        let mut keys = write.state_keys();
+        let writes_fence = keys.remove(ENDPOINT_FENCE_KEY);
+        if write.has_scanned() || writes_fence == Some(true) {
+            return (STATE_SLOT..STATE_SLOT + STATE_SLOTS).collect();
+        }
+        if writes_fence.is_some() {
+            fence_slot = Some(write.event.as_ref().map_or(STATE_SLOT, |event| slot(&event.hash)));
+        }
+        slots.extend(keys.into_keys().map(|key| slot(&hash(&write.endpoint, key))));
     }
-    batch.iter().flat_map(|write| write.state_keys().into_keys().map(|key| slot(&hash(&write.endpoint, key)))).collect()
+    if slots.is_empty() { BTreeSet::from_iter(fence_slot) } else { slots }
 }
 
 /// Locks the batch's keys and repeats its reads, without the values.
@@ -241,6 +253,9 @@ mod tests {
         assert!(change(vec![], vec![]).is_empty());
         let one = change(vec![read("a")], vec![write("a")]);
         assert_eq!(one, BTreeSet::from([slot(&hash(&endpoint, "a"))]));
+        assert_eq!(change(vec![read("a"), read(ENDPOINT_FENCE_KEY)], vec![]), one);
+        assert_eq!(change(vec![read(ENDPOINT_FENCE_KEY)], vec![]).len(), 1);
+        assert_eq!(change(vec![], vec![write(ENDPOINT_FENCE_KEY)]).len() as i64, STATE_SLOTS);
         let scan = StateRead::Scan { prefix: String::new(), after: None, limit: 1, found: vec![] };
         assert_eq!(change(vec![scan], vec![]).len() as i64, STATE_SLOTS);
         assert!(one.iter().all(|slot| (STATE_SLOT..STATE_SLOT + STATE_SLOTS).contains(slot)));

@@ -5,6 +5,11 @@ use sprag_macros::async_trait;
 
 use crate::error::Error;
 
+/// The state key whose version fences a whole endpoint. Its prefix hides it from handlers and operators.
+///
+/// Every commit may read it, so a store must not serialise its readers.
+pub const ENDPOINT_FENCE_KEY: &str = "$sprag/call/source-mode";
+
 /// The result of [`Fences::open_claim`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OpenedClaim {

@@ -39,7 +39,7 @@ pub use actions::{AcceptedBatch, ActionCounts, ActionRefused, ActionTarget, Acti
 pub use erase::Erase;
 pub use error::Error;
 pub use events::Events;
-pub use fences::{Fences, OpenedClaim};
+pub use fences::{ENDPOINT_FENCE_KEY, Fences, OpenedClaim};
 pub use inbox_records::InboxRecords;
 pub use outbox::{
     ClaimFilter, ClaimSelector, Destinations, Outbox, OutboxRow, Try, has_destination, split_destination,

@@ -506,6 +506,12 @@ pub trait SessionChecks: Send + Sync {
     async fn next_fetch_size(&self, _origin: Origin) -> Result<u64, Error> {
         Ok(0)
     }
+
+    /// Up to `max` of the first messages as a receive would return them, but without locking them or counting a
+    /// delivery. Empty if there is none, or if the transport cannot tell.
+    async fn preview(&self, _max: usize) -> Result<Vec<Delivery>, Error> {
+        Ok(Vec::new())
+    }
 }
 
 /// A session that this host holds. Dropping it without [`Session::release`] gives it back when its lock lapses at the latest.
@@ -569,6 +575,9 @@ pub enum CommitError {
     /// Nothing was changed, or it is not known; the delivery comes again and finds out (P1, P5).
     #[error("{0}")]
     Unavailable(String),
+    /// A request to the broker failed, and the store was not written. The message is redelivered.
+    #[error("{0}")]
+    Broker(String),
     /// The first effect took place and a later one did not; the redelivery carries out the rest (P1).
     #[error("partially applied: {0}")]
     Partial(String),

@@ -28,7 +28,10 @@ pub(super) async fn recover(
         let lost = match context.claim.claim.renew().await {
             Ok(_) => None,
             Err(sprag_engine::Error::LockLost) => Some(CommitError::LockLost),
-            Err(error) => Some(CommitError::Unavailable(error.to_string())),
+            Err(error) if context.claim.endpoint.config.engine.is_atomic() => {
+                Some(CommitError::Unavailable(error.to_string()))
+            }
+            Err(error) => Some(CommitError::Broker(error.to_string())),
         };
         if let Some(error) = lost {
             return Recovery::Stop(context.observer.not_committed(&error).await);

@@ -238,6 +238,7 @@ impl World {
                 expected: None,
                 is_shared: bench == Bench::ServiceBus,
                 external: Default::default(),
+                endpoint_fence: Default::default(),
             })),
         };
         let observed = Arc::new(ObservedEngine::new(Arc::clone(&inner), bench, &setup));

@@ -1,6 +1,7 @@
 //! Cut after every effect, and what each failure is called. The rules for every engine are in [`crate::engine`].
 
 mod beside;
+mod endpoint_fence;
 mod pipelining;
 
 use std::{sync::Arc, time::Duration};
@@ -82,6 +83,7 @@ fn engine(
         expected: None,
         is_shared,
         external: Default::default(),
+        endpoint_fence: Default::default(),
     };
     CrashingEngine::new(Arc::new(SplitEngine::new(parts)))
 }

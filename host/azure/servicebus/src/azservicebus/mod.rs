@@ -115,16 +115,9 @@ impl Driver for Arc<Threads> {
 #[async_trait]
 impl MessageReceiver for AzServiceBus {
     async fn accept_next(&self, source: &EntityName, wait: Duration) -> Result<Option<Arc<dyn Session>>, Error> {
-        let permits = &self.namespace.client.config.permits;
-        if !permits.wait_until_valid(source, wait).await {
-            return Ok(None);
-        }
         match self.lock(source, Wanted::Next(wait)).await {
             Err(fault) if fault.is(condition::TIMEOUT) => Ok(None),
-            locked => {
-                let session = locked.for_entity(source)?;
-                permits.keep_if_valid(source, session).await
-            }
+            locked => locked.map(Some).for_entity(source),
         }
     }
 
@@ -136,7 +129,7 @@ impl MessageReceiver for AzServiceBus {
     }
 
     async fn receive(&self, source: &EntityName, max: usize, wait: Duration) -> Result<Vec<Delivery>, Error> {
-        if max == 0 || !self.namespace.client.config.permits.wait_until_valid(source, wait).await {
+        if max == 0 {
             return Ok(Vec::new());
         }
         let deadline = tokio::time::Instant::now() + wait;

@@ -13,12 +13,14 @@ use sprag_core::{
 };
 use sprag_engine::{POSITIONS, PositionWrite};
 use sprag_store::Store;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tracing::debug;
 
 use super::{error::SourceError, queue::SourceQueue};
 
 const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
+/// How long pruning may delay a takeover.
+const BRIEF_PRUNE: Duration = Duration::from_secs(1);
 
 /// Has the enqueue time, because a queue that is created again reuses its sequence numbers.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -98,6 +100,15 @@ impl Ledger {
             if let Err(error) = self.prune(&queue, old).await {
                 debug!(queue = %queue.name, %error, "cannot prune the connector's position; retrying later");
             }
+        }
+    }
+
+    /// Each lease leaves its last batch behind, so a crash loop would otherwise grow the ledger without bound.
+    pub(super) async fn prune_briefly(&self, queue: &SourceQueue) {
+        let all = self.entries.lock().clone();
+        let result = timeout(BRIEF_PRUNE, self.prune(queue, all)).await;
+        if !matches!(result, Ok(Ok(()))) {
+            debug!(queue = %queue.name, ?result, "cannot finish pruning the connector's position; retrying later");
         }
     }
 

@@ -5,13 +5,29 @@ use std::{mem, sync::Arc, time::Duration};
 use sprag_core::{
     identity,
     ids::{EntityName, MessageId},
-    message::{Delivery, MessageType, property},
+    message::{Delivery, LockToken, MessageType, Origin, property},
     reserved_ids::mark_unverified,
 };
 use sprag_engine::{Inbound, Rejection};
+use sprag_transport::Peeked;
 
 /// Azure expresses "never" as a time to live of thousands of years, or as the largest that AMQP's header can hold.
 const UNLIMITED_TTL: Duration = Duration::from_millis(u32::MAX as u64);
+
+/// The result can be stored, but not settled.
+pub(super) fn unlocked_delivery(peeked: Peeked) -> Delivery {
+    Delivery {
+        sequence: peeked.sequence,
+        origin: Origin::Main,
+        lock: LockToken(0),
+        delivery_count: peeked.delivery_count,
+        max_delivery_count: u32::MAX,
+        enqueued_at: peeked.enqueued_at,
+        parked_as: None,
+        id_assigned: peeked.id_assigned,
+        message: Arc::new(peeked.message),
+    }
+}
 
 /// Takes the message out of the delivery.
 pub(super) fn take_inbound(queue: &EntityName, delivery: &mut Delivery) -> Inbound {

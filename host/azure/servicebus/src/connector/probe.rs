@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use sprag_clock::Backoff;
 use sprag_connector::BrokerProbe;
-use sprag_core::ids::SequenceNumber;
+use sprag_core::{ids::SequenceNumber, time::Timestamp};
 use sprag_transport::{Error, Part, Peeked};
 use tokio::time::sleep;
 
@@ -20,15 +20,37 @@ pub struct QueueProbe {
     queue: SourceQueue,
     /// No earlier message will be delivered. A scheduled one gets a new number when it is due.
     cursor: i64,
+    /// The number and enqueue time of the first message in any state, at the last peek.
+    first: Option<(SequenceNumber, Timestamp)>,
 }
 
 impl QueueProbe {
     pub(super) fn new(queue: SourceQueue) -> Self {
-        Self { queue, cursor: 0 }
+        Self { queue, cursor: 0, first: None }
+    }
+
+    /// Fails once if the queue has been created again, because its numbers have restarted.
+    async fn peek_first(&mut self) -> Result<Option<Peeked>, Error> {
+        let peeked = self.queue.peek(SequenceNumber(0), 1).await?.pop();
+        let first = peeked.as_ref().map(|peeked| (peeked.sequence, peeked.enqueued_at));
+        let Some((old, new)) = std::mem::replace(&mut self.first, first).zip(first) else {
+            self.cursor = 0;
+            return Ok(peeked);
+        };
+        if new != old && new.0 <= old.0 {
+            self.cursor = 0;
+            return Err(Error::Unavailable(format!("the sequence numbers of {} have restarted", self.queue.name)));
+        }
+        Ok(peeked)
     }
 
     /// The number of the oldest message that waits for delivery or completion.
     async fn find_head(&mut self) -> Result<Option<i64>, Error> {
+        let Some(first) = self.peek_first().await? else { return Ok(None) };
+        if is_deliverable(&first) {
+            self.cursor = first.sequence.0;
+            return Ok(Some(self.cursor));
+        }
         let mut count = 1;
         loop {
             let page = self.queue.peek(SequenceNumber(self.cursor), count).await?;

@@ -14,12 +14,12 @@ use std::{
 
 use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use sprag_core::{
-    ids::SessionId,
+    ids::{SequenceNumber, SessionId},
     message::{Delivery, LockToken},
     session_state::SessionState,
 };
 use sprag_engine::Inbound;
-use sprag_transport::{Error, Session, Settlement};
+use sprag_transport::{Error, Part, Session, Settlement};
 use tokio::{
     sync::{Mutex, mpsc, oneshot, watch},
     time::{Instant, sleep},
@@ -42,6 +42,8 @@ const PREFETCH_BYTES: usize = 16 << 20;
 const MAX_LINK_BYTES: usize = 64 << 20;
 /// With a lower delivery limit, a message has no delivery to spare for a prefetch.
 const MIN_DELIVERY_LIMIT: u32 = 3;
+/// A peek's response has a size limit, so it can omit the successor of a larger message.
+const SMALL_BODY: usize = 64 << 10;
 /// After this long, a session makes room for the others.
 const TURN: Duration = Duration::from_secs(2);
 /// An accept that succeeds within this time suggests a backlog. Additional accepts wait no longer.
@@ -185,28 +187,39 @@ impl Reader {
         let mut delay = Duration::ZERO;
         let read = async {
             let _in_turn = lock.lock().await;
-            // The first message shows whether more may be prefetched. It shares the state's round trip.
-            session.prefetch(1);
+            // The second message only shows whether the first is alone.
+            let (state, preview) = tokio::join!(session.state(), session.preview(2));
             // State that Sprag cannot read belongs to another application, and holds no block of direct mode.
-            let state = SessionState::from_bytes(session.state().await?.as_deref());
+            let state = SessionState::from_bytes(state?.as_deref());
             if state.is_ok_and(|state| state.block.is_some() || state.parked > 0) {
                 self.alerts.report_blocked(&self.queue.name, session.id());
                 delay = BLOCKED_RECHECK;
                 return Ok(());
             }
-            self.read_session(&*session).await
+            self.read_session(&*session, preview?).await
         };
         let result = self.while_renewing(read, || async { session.renew().await.map(drop) }).await;
         result.and(session.release(delay).await)
     }
 
-    async fn read_session(&self, session: &dyn Session) -> Result<(), Error> {
+    /// The broker dead-letters a message whose last lock expires, and its session continues. A redelivery is therefore
+    /// stored from the preview, before it is locked again. Later messages of a turn have a delivery to spare.
+    async fn read_session(&self, session: &dyn Session, mut preview: Vec<Delivery>) -> Result<(), Error> {
         let began = Instant::now();
         let complete = |lock| session.settle(lock, Settlement::Complete);
-        let mut stored = session.receive_many(1).await?;
-        let mut wanted = self.demand.window(allows_prefetch(&stored)) - 1;
-        if wanted > 0 {
-            session.prefetch(wanted);
+        let is_alone = matches!(&*preview, [only] if only.message.body.len() < SMALL_BODY);
+        preview.truncate(1);
+        let is_delivered_once = preview.iter().any(|first| first.max_delivery_count == 1);
+        if is_delivered_once || preview.iter().any(|first| first.delivery_count > 1) {
+            self.store(&mut preview).await?;
+        }
+        let mut wanted = self.demand.window(!is_alone && allows_prefetch(&preview));
+        drop(preview);
+        let mut stored = session.receive_many(wanted).await?;
+        wanted -= stored.len();
+        if is_alone || is_delivered_once {
+            self.store(&mut stored).await?;
+            return self.complete(&stored, complete).await;
         }
         while !stored.is_empty() {
             self.store(&mut stored).await?;
@@ -234,6 +247,9 @@ impl Reader {
         let mut is_prefetching = self.demand.is_prefetching.load(Relaxed);
         let mut may_be_stale = !is_prefetching;
         let mut wanted = self.demand.window(is_prefetching);
+        if !is_prefetching && let Err(error) = self.store_redeliveries().await {
+            return self.report(Err(error));
+        }
         let mut stored = Vec::new();
         loop {
             let receive = self.until_paused(transport.receive(name, wanted, IDLE_WAIT));
@@ -268,6 +284,15 @@ impl Reader {
                 wanted = wanted.max(self.demand.window(is_prefetching));
             }
         }
+    }
+
+    /// A crash loop locks the front of a queue without sessions again and again. Storing its redeliveries from a peek
+    /// lets them run even if the broker then dead-letters them.
+    async fn store_redeliveries(&self) -> Result<(), Error> {
+        let mut page = self.queue.peek(SequenceNumber(0), self.demand.window(true)).await?;
+        page.retain(|peeked| peeked.part == Part::Active && peeked.delivery_count > 0);
+        let mut redeliveries = Vec::from_iter(page.into_iter().map(mapping::unlocked_delivery));
+        self.store(&mut redeliveries).await
     }
 
     /// Keeps locks while the engine is slow or full, because each expiry would use up a delivery.

@@ -57,7 +57,8 @@ impl QueueSource {
     }
 }
 
-/// Boxes [`Connector::run`], so that it is compiled in this crate.
+/// Compiles [`Connector::run`] at this crate's optimisation level. A shared, generic function would get its caller's.
+#[inline(never)]
 pub fn run_connector(
     connector: Connector<QueueSource>,
     ingress: Arc<dyn Ingress>,
@@ -120,6 +121,7 @@ impl BrokerConnection for QueueConnection {
     /// A frozen host cannot disturb the order, because its session locks also cover the later messages.
     async fn take_over(&mut self) -> Result<(), SourceError> {
         self.ledger.load().await?;
+        self.ledger.prune_briefly(self.queue()).await;
         let pruning = Arc::clone(&self.ledger).keep_pruning(self.queue().clone());
         self.pruning.spawn(pruning);
         Ok(())

@@ -87,11 +87,22 @@ impl<'a> Management<'a> {
         }
     }
 
-    /// Whether a message can be received. The first one is peeked alone, because a page includes every body.
+    /// Whether a message can be received.
     pub(crate) async fn has_active(&self, from: SequenceNumber) -> Result<bool, Fault> {
-        let Some(first) = self.peek(from, 1).await?.pop() else { return Ok(false) };
+        Ok(!self.peek_active(from, 1).await?.is_empty())
+    }
+
+    /// Up to `max` messages that can be received. A page includes every body, so a full one is peeked only to get past
+    /// scheduled or deferred messages.
+    pub(crate) async fn peek_active(&self, from: SequenceNumber, max: usize) -> Result<Vec<Received>, Fault> {
         let is_active = |received: &Received| received.state == State::Active;
-        Ok(is_active(&first) || self.peek(first.next_sequence(), PAGE).await?.iter().any(is_active))
+        let mut page = self.peek(from, max).await?;
+        if !page.iter().all(is_active)
+            && let Some(next) = page.last().map(Received::next_sequence)
+        {
+            page.extend(self.peek(next, PAGE).await?);
+        }
+        Ok(page.into_iter().filter(is_active).take(max).collect())
     }
 
     /// Peeks one page. Only an empty page marks the end. In a session, Azure is reliable only for the lock's holder.

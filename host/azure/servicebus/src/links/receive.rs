@@ -41,7 +41,6 @@ const DETACH_TIMEOUT: Duration = Duration::from_secs(5);
 const LONGEST_ACCEPT: Duration = Duration::from_secs(60);
 /// The most that a link requests ahead. Credit counts messages, so each is assumed to have the maximum size.
 const PREFETCH_BYTES: u64 = 16 << 20;
-const LOCKED_UNTIL: &str = "com.microsoft:locked-until-utc";
 /// An `amqp-value` section that holds null.
 const NULL_BODY: [u8; 4] = [0, 0x53, 0x77, 0x40];
 
@@ -69,8 +68,6 @@ pub(crate) struct ReceiveLink {
     pub(crate) client: Arc<Client>,
     /// The session that the broker has locked for this link.
     pub(crate) session: Option<SessionId>,
-    /// When that lock first expires on the broker's clock, counted from the year 1.
-    pub(crate) locked_until: Option<Duration>,
     pub(super) connection: Arc<PooledConnection>,
     pub(super) name: String,
     pub(crate) path: String,
@@ -129,9 +126,7 @@ impl ReceiveLink {
             };
             let (name, session) = (receiver.name().to_owned(), locked_session(&receiver));
             let (buffer, (commands, queue)) = (Arc::<Buffer>::default(), mpsc::unbounded_channel());
-            let locked_until = locked_until(&receiver);
-            let link =
-                Self { client, session, locked_until, connection, name, path, buffer: Arc::clone(&buffer), commands };
+            let link = Self { client, session, connection, name, path, buffer: Arc::clone(&buffer), commands };
             // If the caller was cancelled, this drops the link, which closes it.
             drop(reply.send(Ok(link)));
             run(receiver, amqp_session, &buffer, queue, &amqp).await;
@@ -308,13 +303,6 @@ fn locked_session(receiver: &Receiver) -> Option<SessionId> {
     };
     let Value::String(id) = filter else { return None };
     Some(id.as_str().into())
-}
-
-/// The broker's attach has the time in .NET ticks of 100 ns.
-fn locked_until(receiver: &Receiver) -> Option<Duration> {
-    let value = receiver.properties(|fields| fields.as_ref()?.get(&Symbol::from(LOCKED_UNTIL)).cloned());
-    let Some(Value::Long(ticks)) = value else { return None };
-    u64::try_from(ticks / 10).ok().map(Duration::from_micros)
 }
 
 async fn run(

@@ -19,7 +19,7 @@ use tracing::debug;
 use super::{
     lock::{PEEKED_WAIT, RENEW_AT, SessionLock, is_start_uncertain},
     namespace::Namespace,
-    settlement::{Unsettled, settle},
+    settlement::{Unsettled, new_lock_token, settle},
 };
 use crate::{
     fault::{Fault, ForEntity as _, condition},
@@ -63,9 +63,6 @@ impl HeldSession {
             let granted = async {
                 let link = ReceiveLink::open(&namespace.client, source, Scope::NextSession(wait)).await?;
                 let id = link.session.clone().ok_or_else(|| Fault::gone("the broker grants no session"))?;
-                if let Some(time) = link.locked_until {
-                    namespace.client.config.permits.observe_broker_clock(source, time);
-                }
                 let mut requested_at = start;
                 if is_start_uncertain(start, lock_duration) {
                     requested_at = Instant::now();
@@ -157,7 +154,18 @@ impl HeldSession {
     }
 }
 
-impl sprag_transport::SessionChecks for HeldSession {}
+#[async_trait]
+impl sprag_transport::SessionChecks for HeldSession {
+    async fn preview(&self, max: usize) -> Result<Vec<Delivery>, Error> {
+        self.check()?;
+        let page = Management::of_link(&self.link).peek_active(SequenceNumber(0), max).await;
+        let deliveries = page.map_err(|fault| self.failed(fault))?.into_iter().map(|mut received| {
+            self.route.restore(&mut received.message);
+            received.take_delivery(new_lock_token(), Origin::Main, self.lock.source.max_delivery_count)
+        });
+        Ok(deliveries.collect())
+    }
+}
 
 #[async_trait]
 impl Session for HeldSession {

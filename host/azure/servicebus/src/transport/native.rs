@@ -48,13 +48,8 @@ impl ServiceBus {
 impl MessageReceiver for ServiceBus {
     async fn accept_next(&self, source: &EntityName, wait: Duration) -> Result<Option<Arc<dyn Session>>, Error> {
         self.namespace.client.throttle.admit().await;
-        let permits = &self.namespace.client.config.permits;
-        if !permits.wait_until_valid(source, wait).await {
-            return Ok(None);
-        }
         let session = HeldSession::accept_next(&self.namespace, source, wait).await.for_entity(source)?;
-        let Some(session) = session else { return Ok(None) };
-        permits.keep_if_valid(source, Arc::new(session)).await
+        Ok(session.map(|session| Arc::new(session) as _))
     }
 
     async fn accept(&self, source: &EntityName, id: &SessionId, wait: Duration) -> Result<Arc<dyn Session>, Error> {
@@ -67,9 +62,6 @@ impl MessageReceiver for ServiceBus {
 
     async fn receive(&self, source: &EntityName, max: usize, wait: Duration) -> Result<Vec<Delivery>, Error> {
         self.namespace.client.throttle.admit().await;
-        if !self.namespace.client.config.permits.wait_until_valid(source, wait).await {
-            return Ok(Vec::new());
-        }
         self.receiver(source).receive(max, wait).await
     }
 

@@ -38,6 +38,13 @@ impl PostgresEngine {
         }
     }
 
+    /// The entity's current settings, if it exists.
+    pub async fn find_entity(&self, name: &EntityName) -> Result<Option<EntitySpec>, DeclareError> {
+        self.queues.load_catalog().await?;
+        let catalog = self.queues.catalog();
+        Ok(catalog.topology.position(name).map(|index| catalog.all()[index].spec.clone()))
+    }
+
     async fn try_declare(&self, specs: &[EntitySpec]) -> Result<(), DeclareError> {
         let current = self.queues.catalog();
         let (merged, mut steps) = (current.merge(specs)?, Vec::new());

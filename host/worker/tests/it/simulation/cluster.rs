@@ -346,6 +346,7 @@ impl Cluster {
             }),
             is_shared: true,
             external: Default::default(),
+            endpoint_fence: Default::default(),
         });
         assembly::endpoint(&self.setup, transport, store, Arc::new(engine))
     }

@@ -170,6 +170,7 @@ async fn a_single_host_fences_its_own_earlier_claim_on_a_remote_source() {
         expected: Some(world.engine.settings().await.unwrap()),
         is_shared: false,
         external: Default::default(),
+        endpoint_fence: Default::default(),
     });
     let old = claim(&engine).await;
     let delivery = next(&*old).await;
@@ -247,5 +248,18 @@ async fn a_finished_turn_fetches_only_what_was_prefetched() {
             tokio::time::advance(run_time).await;
         }
         assert_eq!(sizes, expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_broker_request_is_not_a_store_error() {
+    let world = World::filled("plain", 1, |_| None).await;
+    let held = claim(&world.host("plain")).await;
+    let delivery = next(&*held).await;
+    let only_complete = Commit { endpoint: sample::endpoint(), effects: vec![Effect::Complete] };
+    for call in [Call::Renew, Call::Settle] {
+        world.transport.faults().fail(call, 1, Error::Unavailable("planned".into()));
+        let result = commit_one(&held, &delivery, only_complete.clone()).await;
+        assert!(matches!(result, Err(CommitError::Broker(_))), "{call:?}: {result:?}");
     }
 }
