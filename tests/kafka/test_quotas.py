@@ -15,7 +15,7 @@ class Quotas(KafkaTestCase):
         host.until("the outbox is empty", lambda: not host.items("outbox"))
         self.assertEqual(len(self.ledger.read()), len(self.produced))
         self.assertIn("Kafka throttles this producer", host.log())
-        self.assertNotIn("cannot reach the broker", host.log())
+        self.assertNotIn("cannot send to the broker", host.log())
 
     def soak_a_quota_repeats_nothing(self):
         host = self.limited_host("producer_byte_rate", 100_000)
@@ -23,20 +23,31 @@ class Quotas(KafkaTestCase):
         self.assert_only_throttled(host.start())
 
     def soak_one_delay_outlasts_the_timeouts_and_the_claim(self):
-        """The first record delays the connection by about 40 s."""
+        """Each record delays the connection by about 40 s."""
         host = self.limited_host("producer_byte_rate", 10_000)
         host.edit("client_id", 'request_timeout = "5s"\nclient_id')
-        self.produce(*(record(f"k{it}", f"{it:500000}") for it in range(8)))
+        self.produce(*(record(f"k{it}", f"{it:500000}") for it in range(2)))
         self.assert_only_throttled(host.start())
 
-    def soak_a_restart_under_a_quota_repeats_nothing(self):
-        host = self.limited_host("producer_byte_rate", 50_000)
-        self.produce(*(record(f"k{it}", f"{it:20000}") for it in range(200)))
+    def restart_while_throttled(self, rate, count, size):
+        host = self.limited_host("producer_byte_rate", rate)
+        self.produce(*(record(f"k{it}", f"{it:{size}}") for it in range(count)))
         host.start().until("it is throttled", lambda: "Kafka throttles" in host.log())
         host.stop()
-        self.assertLess(len(self.ledger.read()), 200)
+        self.assertLess(len(self.ledger.read()), count)
         self.java("quota", client=self.name, name="producer_byte_rate", value=10**9)
         self.assert_only_throttled(host.start())
+        self.assertNotIn("may be published again", host.log())
+
+    def soak_a_restart_under_a_quota_repeats_nothing(self):
+        self.restart_while_throttled(50_000, count=200, size=20_000)
+
+    def soak_a_restart_during_a_delay_longer_than_the_grace_period(self):
+        """Each record delays the connection by 40 s or more."""
+        self.restart_while_throttled(10_000, count=8, size=500_000)
+
+    def soak_a_restart_with_small_records_and_a_tiny_quota(self):
+        self.restart_while_throttled(1_024, count=300, size=100)
 
     def soak_quotas_on_requests_and_fetches(self):
         host = self.limited_host("request_percentage", 0.5)

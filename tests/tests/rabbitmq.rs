@@ -355,9 +355,9 @@ fn a_host_without_the_broker_leaves_publishing_to_the_others() {
     closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
     let [line_port, silent_port, closed_port] =
         [line.address(), silent.address(), closed.local_addr().unwrap()].map(|address| address.port());
-    // The second broker's exchange `direct` delivers to the queue of that name. No heartbeat reveals the partition.
-    let host_with = |main: &[u16]| {
-        let place = project(POSTGRES, &url_with_ports(&server, main), "heartbeat = '5m'", &["work"]);
+    // The second broker's exchange `direct` delivers to the queue of that name.
+    let host_with = |main: &[u16], keys: &str| {
+        let place = project(POSTGRES, &url_with_ports(&server, main), keys, &["work"]);
         let file = place.path().join("sprag.toml");
         let section = "[rabbitmq.second]\nurl = 'file:second.txt'\nexchanges = [{ name = 'direct', exchange = '' }]";
         // The queue has to move from the killed host without its lease expiring.
@@ -383,25 +383,25 @@ fn a_host_without_the_broker_leaves_publishing_to_the_others() {
         });
     };
 
-    let partitioned = host_with(&[closed_port, line_port]);
+    let partitioned = host_with(&[closed_port, line_port], "heartbeat = '1s'");
     apply_topology(&server, &partitioned);
     server.pika("channel.queue_declare('direct', durable=True)");
     let partitioned = partitioned.run();
     await_health(&partitioned, "rabbitmq main", None);
     line.silence(true);
     publish_numbers(&partitioned, 0..4);
-    await_outbox_error(&partitioned, "out", "did not respond");
+    await_outbox_error(&partitioned, "out", "connect");
     publish_numbers(&partitioned, 4..8);
     publish(&partitioned, "marker", "work-0", "publish-done direct");
     until("the other broker gets its message", PATIENCE, || (counts(&server, "direct").0 == 1).then_some(()));
     await_free_rows(8);
 
-    let refused = host_with(&[closed_port]);
+    let refused = host_with(&[closed_port], "");
     let refused = refused.run();
     await_outbox_error(&refused, "out", "refused");
     await_free_rows(8);
 
-    let healthy = host_with(&[silent_port, server.port()]);
+    let healthy = host_with(&[silent_port, server.port()], "heartbeat = '5m'");
     let healthy = healthy.run();
     publish_numbers(&refused, 8..12);
     expect_numbers(&server, &["work"], 0..12);
@@ -413,6 +413,72 @@ fn a_host_without_the_broker_leaves_publishing_to_the_others() {
     server.ctl(&["close_all_connections", "test"]);
     round_trip(&server, 12..16);
     assert_eq!(silent.accepted(), attempts);
+}
+
+#[test]
+#[ignore = "takes a minute; ./x soak runs it"]
+fn a_slow_broker_gets_each_message_once() {
+    let server = RabbitMq::start(Setup::default());
+    let runtime = flow::runtime();
+    let database = runtime.block_on(migrated_database());
+    let line = Proxy::start(&runtime, ([127, 0, 0, 1], server.port()).into(), Slowness::default());
+    let place = project(POSTGRES, &url_with_ports(&server, &[line.address().port()]), "heartbeat = '30s'", &["work"]);
+    flow::set_url(&place, database.url());
+    apply_topology(&server, &place);
+    let host = place.run();
+    let silence = |is_on: bool| line.silence(is_on);
+    let alarm = |is_on: bool| drop(server.ctl(&["set_vm_memory_high_watermark", if is_on { "0" } else { "0.9" }]));
+    let faults: [(&dyn Fn(bool), u64); 3] = [(&|_| {}, 0), (&silence, 15), (&alarm, 35)];
+    for (round, (set_fault, seconds)) in faults.into_iter().enumerate() {
+        set_fault(true);
+        let message = |n: usize| {
+            let id = format!("{round}-{n}");
+            json!({ "id": id, "type": "probe", "session": format!("s{}", n % 10), "body": format!("publish-id {id}") })
+        };
+        host.send("work.inbound", &Vec::from_iter((0..30).map(message)));
+        for n in 0..30 {
+            host.outcome(&format!("{round}-{n}"), "completed");
+        }
+        #[allow(clippy::disallowed_methods, reason = "the duration of the fault; the alarm outlasts a claim")]
+        std::thread::sleep(std::time::Duration::from_secs(seconds));
+        set_fault(false);
+        until("the outbox is empty", PATIENCE, || host.items("/api/outbox").is_empty().then_some(()));
+        assert_eq!(counts(&server, "results").0, 30 * (round + 1), "{}", host.log());
+    }
+}
+
+/// Delayed messages wait in the store, so the broker need not respond.
+#[test]
+fn delayed_messages_can_be_listed_and_cancelled_also_without_their_destination() {
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let place = project(EMBEDDED, &format!("amqp://{}", closed.local_addr().unwrap()), "", &["work"]);
+    let mut host = place.run();
+    let messages = ["a", "b", "c"].map(|id| json!({ "id": id, "type": "probe", "session": id, "body": "schedule" }));
+    host.send("work", &messages);
+    let all = until("all are listed", PATIENCE, || Some(host.items("/api/scheduled")).filter(|all| all.len() == 3));
+    assert_eq!([&all[0]["kind"], &all[0]["endpoint"], &all[0]["entity"]], ["outgoing", "work", "out"]);
+    assert!(contains(&all[0]["due_at"], "2100-01-01") && all[0]["sequence_number"].as_i64() < Some(1 << 53));
+    let first = host.get("/api/scheduled?limit=2");
+    assert_eq!(host.items(&format!("/api/scheduled?after={}", first["next"].as_str().unwrap())), all[2..]);
+    for (filter, count) in [("session=b", 1), ("endpoint=work", 3), ("until=2099-01-01T00:00:00Z", 0), ("type=X", 0)] {
+        assert_eq!(host.items(&format!("/api/scheduled?{filter}")).len(), count, "{filter}");
+    }
+
+    let file = place.path().join("sprag.toml");
+    let removals =
+        [("name = 'out'", "no longer in `exchanges`"), ("name = 'work'", "not in this host's configuration")];
+    for (index, (name, warning)) in removals.into_iter().enumerate() {
+        host.stop();
+        fs::write(&file, fs::read_to_string(&file).unwrap().replace(name, &format!("name = 'new-{index}'"))).unwrap();
+        host = place.run();
+        until(warning, PATIENCE, || host.log().contains(warning).then_some(()));
+        let cancel = ["scheduled", "cancel", "out", &all[index]["sequence_number"].to_string()];
+        place.sprag(&cancel).done();
+        assert!(place.sprag(&cancel).stderr.contains("has no delayed message"));
+        assert_eq!(host.items("/api/scheduled?entity=out"), all[index + 1..]);
+    }
+    assert_eq!(host.items("/api/audit?verb=scheduled-cancel").len(), 2);
 }
 
 /// `work` has a single active consumer. `plain` has none, so RabbitMQ also keeps counting its dead consumer.

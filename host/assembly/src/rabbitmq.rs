@@ -50,6 +50,10 @@ impl Sink for ExchangeSink {
     async fn probe(&self) -> Result<(), sprag_transport::Error> {
         self.0.probe().await
     }
+
+    fn begin_shutdown(&self) {
+        self.0.begin_shutdown();
+    }
 }
 
 #[derive(Clone, Default)]

@@ -2,8 +2,15 @@
 //!
 //! A channel carries one message at a time. lapin attaches a returned message to whichever confirm arrives next, and
 //! RabbitMQ closes the channel for a missing exchange, so sharing one would fail the wrong messages.
+//!
+//! RabbitMQ slows a publisher by not reading from its connection, and a message that waits there still arrives. So a
+//! send waits for its confirm while heartbeats show that the connection is alive.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    pin::pin,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use futures_util::future::BoxFuture;
 use lapin::{
@@ -16,7 +23,7 @@ use sprag_connector::{ConnectorStatus, RECONNECT};
 use sprag_core::message::Message;
 use sprag_transport::Error as SendError;
 use tokio::{
-    sync::{Semaphore, watch},
+    sync::{Semaphore, SemaphorePermit, watch},
     time::{Instant, sleep, timeout},
 };
 
@@ -28,8 +35,11 @@ use crate::{
 
 /// Unconfirmed messages per destination.
 const MAX_IN_FLIGHT: usize = 64;
-const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
-/// After this long without a reply, a destination takes one message at a time and fails the others at once.
+/// Stalled messages per destination that do not count as in flight, so that one stuck queue does not block the others.
+const MAX_STALLED: usize = 128;
+/// A queue without a quorum may never confirm. An alarm restarts this time.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(300);
+/// While a message has been unconfirmed this long, others with its routing key fail without being sent.
 const STALLED: Duration = Duration::from_secs(2);
 const STATUS_POLL: Duration = Duration::from_millis(200);
 /// The bytes of a content header frame other than the properties.
@@ -69,7 +79,7 @@ impl Publisher {
 
     pub fn destination(&self, options: DestinationOptions) -> Destination {
         let permits = Semaphore::new(MAX_IN_FLIGHT);
-        Destination { options, state: self.state.subscribe(), permits, waiting_since: Mutex::new(None) }
+        Destination { options, state: self.state.subscribe(), permits, stalled: Mutex::default() }
     }
 
     /// Stays connected until `shutdown` completes.
@@ -119,8 +129,8 @@ pub struct Destination {
     options: DestinationOptions,
     state: watch::Receiver<ConnectionState>,
     permits: Semaphore,
-    /// The start of the first send since the last reply.
-    waiting_since: Mutex<Option<Instant>>,
+    /// The routing key of each stalled send, which owns it.
+    stalled: Mutex<Vec<Weak<str>>>,
 }
 
 impl Destination {
@@ -136,19 +146,15 @@ impl Destination {
         }
         let outbound = mapping::outbound(message, &self.options.routing_key)
             .map_err(|error| SendError::Refused(error.to_string()))?;
-        let is_stalled = self.waiting_since.lock().get_or_insert_with(Instant::now).elapsed() > STALLED;
-        if (!is_stalled || self.permits.available_permits() == MAX_IN_FLIGHT)
-            && !self.is_blocked()
-            && let Ok(result) = timeout(CONFIRM_TIMEOUT, self.publish(outbound)).await
-        {
-            *self.waiting_since.lock() = None;
-            return result.map_err(|error| match error {
-                Error::Unavailable(text) => SendError::Unavailable(text),
-                error => SendError::Refused(error.to_string()),
-            });
-        }
-        let reason = if self.is_blocked() { BLOCKED } else { "RabbitMQ is not confirming messages" };
-        Err(SendError::Unavailable(reason.to_owned()))
+        self.publish(outbound).await.map_err(|error| match error {
+            Error::Unavailable(text) => SendError::Unavailable(text),
+            error => SendError::Refused(error.to_string()),
+        })
+    }
+
+    /// Fails the sends that wait for their turn, and later ones.
+    pub fn begin_shutdown(&self) {
+        self.permits.close();
     }
 
     /// Makes a round trip on the publishing connection. Every error is `Unavailable`.
@@ -163,11 +169,7 @@ impl Destination {
             pool.idle.lock().push(channel);
             Ok(())
         };
-        request(round_trip).await.map_err(|error| {
-            // The connection was at fault, so the destination does not count as stalled afterwards.
-            *self.waiting_since.lock() = None;
-            SendError::Unavailable(error.to_string())
-        })
+        request(round_trip).await.map_err(|error| SendError::Unavailable(error.to_string()))
     }
 
     fn is_blocked(&self) -> bool {
@@ -180,9 +182,46 @@ impl Destination {
         state.ok_or_else(Error::connection_lost)?.map_err(|error| Error::Unavailable(error.to_string()))
     }
 
-    async fn publish(&self, Outbound { routing_key, properties, body }: Outbound) -> Result<(), Error> {
-        let _permit = self.permits.acquire().await.expect("the semaphore is never closed");
+    async fn publish(&self, outbound: Outbound) -> Result<(), Error> {
+        let permit = self.permits.acquire().await.map_err(|_| Error::Unavailable("the host is stopping".to_owned()))?;
         let pool = self.pool().await?;
+        if self.is_blocked() {
+            return Err(Error::Unavailable(BLOCKED.to_owned()));
+        }
+        let key = Arc::<str>::from(outbound.routing_key.as_str());
+        if self.stalled.lock().iter().any(|stalled| stalled.upgrade().is_some_and(|stalled| stalled == key)) {
+            return Err(Error::Unavailable("RabbitMQ has yet to confirm earlier messages".to_owned()));
+        }
+        let mut confirm = pin!(self.publish_on(&pool, outbound));
+        if let Ok(result) = timeout(STALLED, &mut confirm).await {
+            return result;
+        }
+        let _permit = self.mark_stalled(&key, permit);
+        let mut since = Instant::now();
+        while since.elapsed() < CONFIRM_TIMEOUT {
+            if let Ok(result) = timeout(STATUS_POLL, &mut confirm).await {
+                return result;
+            }
+            pool.connection.ensure_connected()?;
+            if self.is_blocked() {
+                since = Instant::now();
+            }
+        }
+        Err(Error::Unavailable(format!(
+            "RabbitMQ has not confirmed the message for {CONFIRM_TIMEOUT:?}, so it may arrive twice; check its queues"
+        )))
+    }
+
+    /// Returns the permit if the send must keep it.
+    fn mark_stalled<'a>(&self, key: &Arc<str>, permit: SemaphorePermit<'a>) -> Option<SemaphorePermit<'a>> {
+        let mut stalled = self.stalled.lock();
+        stalled.retain(|key| key.strong_count() > 0);
+        stalled.push(Arc::downgrade(key));
+        (stalled.len() > MAX_STALLED).then_some(permit)
+    }
+
+    async fn publish_on(&self, pool: &ChannelPool, outbound: Outbound) -> Result<(), Error> {
+        let Outbound { routing_key, properties, body } = outbound;
         // Properties that exceed one frame would close the connection for all destinations.
         let limit = u64::from(pool.connection.configuration().frame_max()) - HEADER_OVERHEAD;
         let size = gen_properties(&properties)(Vec::new().into())

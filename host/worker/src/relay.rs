@@ -12,7 +12,9 @@
 //!
 //! Each [`Target`] gets its own batches. One can hang while the others work, so the relay continues to claim rows while
 //! a slow batch is in progress. Rows for a target that this host cannot reach are left to the other hosts.
-//! The claims of a batch are renewed while its sends are in progress, so a slow broker gets no row twice.
+//!
+//! A send in progress is never abandoned: its claim is renewed, and a stop waits for it. Only the broker's client can
+//! tell a slow broker from a lost connection, so it decides when a send has failed.
 //!
 //! What was sent is marked while others are sent, whatever has come together at a time. A crash in between sends it again, in its order and under the
 //! same ids.
@@ -23,10 +25,7 @@ mod targets;
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::Arc,
     time::Duration,
 };
 
@@ -66,6 +65,8 @@ const POLL: Duration = Duration::from_secs(1);
 /// How long a claimed row is left to one relay.
 pub(crate) const LEASE: Duration = Duration::from_secs(30);
 const MIN_LEASE: Duration = Duration::from_secs(5);
+/// How long a stop waits for a claim. Short, because the store may be unreachable.
+const CLAIM_GRACE: Duration = Duration::from_secs(1);
 /// How long a batch delays the next claim, and how many batches may be in progress for one sink.
 const SLOW_BATCH: Duration = Duration::from_millis(250);
 const MAX_SLOW_BATCHES: usize = 16;
@@ -130,8 +131,6 @@ struct Failure {
 struct Batch {
     target: Arc<Target>,
     claimed_at: Instant,
-    /// The claims were given up early, because the target is unreachable.
-    is_released: AtomicBool,
     stop: Stop,
 }
 
@@ -237,7 +236,15 @@ impl Relay {
         let _watchers = (which == Try::First).then(|| self.targets.watch());
         let (mut nudge, mut in_flight) = (self.nudge.subscribe(), InFlight::default());
         loop {
-            let goes_on = self.claim_and_send(which, &mut in_flight, &stop).await;
+            let stopped = async {
+                stop.wait().await;
+                tokio::time::sleep(CLAIM_GRACE).await;
+            };
+            let goes_on = tokio::select! {
+                biased;
+                goes_on = self.claim_and_send(which, &mut in_flight, &stop) => goes_on,
+                () = stopped => break,
+            };
             tokio::select! {
                 biased;
                 // The end of a batch makes the later rows of its sessions available.
@@ -299,8 +306,7 @@ impl Relay {
         }
         let mut started = HashSet::new();
         for (index, rows) in by_target {
-            let batch =
-                Batch { target: self.targets.get(index), claimed_at, is_released: false.into(), stop: stop.clone() };
+            let batch = Batch { target: self.targets.get(index), claimed_at, stop: stop.clone() };
             let bytes = rows.iter().map(size).sum();
             let id = in_flight.tasks.spawn(Arc::clone(self).send(rows, Arc::new(batch))).id();
             in_flight.loads.insert(id, (index, bytes));
@@ -344,7 +350,7 @@ impl Relay {
 
     /// In a session the rows behind one that is not sent are given back.
     async fn send_lane(self: Arc<Self>, lane: Vec<OutboxRow>, batch: Arc<Batch>, notes: mpsc::Sender<(i64, Became)>) {
-        let Batch { target, claimed_at, is_released, stop } = &*batch;
+        let Batch { target, claimed_at, stop } = &*batch;
         let (mut rest, mut may_batch, mut is_blocked) = (&lane[..], target.accepts_batch(&lane[0]), false);
         // The rows of a refused batch that have yet to be accepted singly.
         let mut suspects = 0;
@@ -352,8 +358,8 @@ impl Relay {
             let (rows, later) = rest.split_at(if may_batch { batch_len(rest.iter()) } else { 1 });
             // A send that the stop interrupts may arrive, and is then repeated.
             let is_stopping = stop.is_set() && claimed_at.elapsed() >= SLOW_BATCH;
-            let may_send = !is_blocked && !is_stopping && !is_released.load(Relaxed) && !self.is_late(*claimed_at);
-            let sent = if may_send { Some(self.send_rows(target, rows).await) } else { None };
+            let may_send = !is_blocked && !is_stopping && target.is_ready() && !self.is_late(*claimed_at);
+            let mut sent = if may_send { Some(self.send_rows(target, rows).await) } else { None };
             let mut outage = None;
             match &sent {
                 Some(Err(error)) if rows.len() > 1 && is_for_good(error) => {
@@ -366,6 +372,8 @@ impl Relay {
                         target.stop_batching(&rows[0]);
                     }
                 }
+                // A sink fails its queued sends at a stop. The next host should send them without a backoff delay.
+                Some(Err(Error::Unavailable(_))) if stop.is_set() => sent = None,
                 Some(Err(Error::Unavailable(_))) => (suspects, outage) = (0, target.check().await),
                 _ => suspects = 0,
             }
@@ -452,25 +460,21 @@ impl Relay {
     }
 
     /// Records results in groups until all lanes have ended. `held` has the failed tries of each row that is still
-    /// claimed. If the target stops responding, those rows are released without waiting for the sends in progress.
+    /// claimed.
     async fn note(&self, mut noted: mpsc::Receiver<(i64, Became)>, mut held: HashMap<i64, u32>, batch: &Batch) {
-        let (mut some, mut sent, mut _suspension) = (vec![], vec![], None);
-        let mut outage = std::pin::pin!(batch.target.until_unreachable());
+        let mut some = vec![];
+        let mut sent = vec![];
         let mut expires_at = batch.claimed_at + self.lease;
         let mut renew_at = batch.claimed_at + self.lease / 3;
         loop {
             tokio::select! {
                 biased;
                 () = tokio::time::sleep_until(renew_at), if !held.is_empty() && renew_at < expires_at => {
+                    self.warn_about_delay(batch);
                     expires_at = self.renew(held.keys().chain(&sent).copied().collect(), expires_at).await;
                     renew_at = Instant::now() + self.lease / 3;
                 }
                 count = noted.recv_many(&mut some, usize::MAX) => if count == 0 { break },
-                reason = &mut outage, if !batch.is_released.load(Relaxed) => {
-                    batch.is_released.store(true, Relaxed);
-                    _suspension = Some(batch.target.suspend());
-                    some.extend(held.keys().map(|id| (*id, Became::Unreachable(reason.clone()))));
-                }
             }
             // Expired claims may be another relay's by now.
             let is_claimed = Instant::now() < expires_at;
@@ -499,6 +503,22 @@ impl Relay {
             {
                 warn!(%error, "cannot release unsent outbox rows; they are sent when their claims expire");
             }
+        }
+        // A short outage of the store must not repeat the messages that the broker has.
+        let mut backoff = BACKOFF;
+        while !sent.is_empty() && Instant::now() < expires_at {
+            let wait = batch.stop.pause(backoff.next_delay()).await;
+            self.mark(&mut sent).await;
+            if wait == Wait::Stopped {
+                break;
+            }
+        }
+    }
+
+    fn warn_about_delay(&self, batch: &Batch) {
+        let entity = &batch.target.entity;
+        if self.told.is_news(Some(&format!("slow {entity}").into())) {
+            warn!(%entity, "the broker is slow to confirm messages; still waiting, so that none is repeated");
         }
     }
 

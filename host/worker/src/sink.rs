@@ -14,22 +14,20 @@ pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 #[async_trait]
 pub trait Sink: Send + Sync + 'static {
     /// Returns once the message is durable. The sink limits its own concurrency, and fails at once during an outage.
-    /// It may wait for a slow broker, because the relay renews its claim. It never gets a scheduled message.
+    /// It waits for a slow broker, because the relay repeats a failed send. It never gets a scheduled message.
     async fn send(&self, message: &Message) -> Result<(), Error>;
 
     /// Makes a round trip to the broker. `Unavailable` means that this host cannot send to it.
     async fn probe(&self) -> Result<(), Error>;
 
-    /// A broker counts as unreachable if for this long neither a probe ends nor a send succeeds.
+    /// After a failed send, a broker counts as unreachable if for this long neither a probe ends nor a send succeeds.
     fn probe_timeout(&self) -> Duration {
         PROBE_TIMEOUT
     }
 
-    /// Whether a shutdown gives its sends the whole grace period. Such a sink fails its queued sends by itself, and the
-    /// rest would reach the broker even after the host's exit.
-    fn drains_at_shutdown(&self) -> bool {
-        false
-    }
+    /// Fails the sends that have not left this host, now and later. A backlog could outlast the shutdown, and the
+    /// messages that were unconfirmed at the exit would be published again.
+    fn begin_shutdown(&self) {}
 
     /// How many rows the relay should claim at once. Consecutive rows often share a session, so a sink that combines
     /// concurrent sends needs many rows.

@@ -47,8 +47,6 @@ use crate::{
 
 /// How long the turns that a stop aborts have to release their sessions.
 const ABORT_GRACE: Duration = Duration::from_secs(2);
-/// How long a stop waits for outbox sends in progress. Short, because the broker may be unreachable.
-const RELAY_GRACE: Duration = Duration::from_secs(1);
 
 /// What all endpoints share.
 pub struct WorkerConfig {
@@ -266,13 +264,15 @@ impl Worker {
         }
         self.stop.wait().await;
         let over = async { while loops.join_next().await.is_some() {} };
-        let drains = self.sinks.values().any(|sink| sink.drains_at_shutdown());
-        let relay_grace = if drains { grace } else { RELAY_GRACE.min(grace) };
+        self.sinks.values().for_each(|sink| sink.begin_shutdown());
         // Rows that an aborted relay has claimed wait for its lease to expire, also for other hosts.
-        let relayed = tokio::time::timeout(relay_grace, async { while relays.join_next().await.is_some() {} });
+        let relayed = tokio::time::timeout(grace, async { while relays.join_next().await.is_some() {} });
         let (mut finished, relayed) = tokio::join!(tokio::time::timeout(grace, over), relayed);
         if relayed.is_err() {
-            tracing::debug!("stopping during an outbox send; its messages are sent when their claim expires");
+            warn!(
+                "outbox sends are still unconfirmed after `shutdown_grace`; their messages may be published again, \
+                 under the same ids"
+            );
         }
         if finished.is_err() && self.running.abort_turns() {
             finished = tokio::time::timeout(ABORT_GRACE, async { while loops.join_next().await.is_some() {} }).await;

@@ -55,6 +55,31 @@ async fn stall_with_session(idle: Duration, operation: Duration) -> (Bench, Arc<
     (bench, held)
 }
 
+#[test]
+fn a_send_waits_for_a_slow_broker_but_not_for_a_dead_connection() {
+    simulate(async {
+        let operation = Duration::from_secs(5);
+        let (bench, _held) = stall_with_session(Duration::from_secs(30), operation).await;
+        let orders = "orders".into();
+        let recover = async {
+            time::sleep(operation * 2).await;
+            bench.network.set_stalled(false);
+        };
+        let (sent, ()) = tokio::join!(bench.transport.send(&orders, vec![message(Some("s"), "2")]), recover);
+        sent.expect("the broker confirms the first attempt");
+
+        bench.network.set_stalled(true);
+        let error = bench.transport.send(&orders, vec![message(Some("s"), "3")]).await.expect_err("no response");
+        assert!(error.to_string().contains("the connection is gone"), "{error}");
+
+        let begun = Instant::now();
+        let send = || bench.transport.send(&orders, vec![message(Some("s"), "4")]);
+        let results = <[_; 4]>::from(tokio::join!(send(), send(), send(), send()));
+        assert!(results.iter().all(Result::is_err));
+        assert!(begun.elapsed() < operation * 2, "the sends share one attempt to connect");
+    });
+}
+
 /// A86, A27: who holds a session over a connection that is cut learns of it at the next call, and the session comes anew.
 #[test]
 fn a_session_is_lost_with_its_connection() {

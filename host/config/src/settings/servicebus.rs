@@ -66,7 +66,7 @@ pub struct ServiceBusOptions {
     /// How often to poll for messages that the broker has dead-lettered.
     #[schemars(transform = duration("1s", "1h"), extend("default" = "1m"))]
     pub dead_letter_interval: Duration,
-    /// Timeout for a request, send or link attach.
+    /// Timeout for a request or link attach. A send may take ten times as long.
     #[schemars(transform = duration("1s", "5m"), extend("default" = "30s"))]
     pub operation_timeout: Duration,
     /// Treat the connection as lost after this long without traffic or heartbeats.

@@ -19,9 +19,12 @@ use rdkafka::{
     metadata::Metadata,
 };
 use sprag_kafka::{Error, client::Permission};
-use tracing::{debug, warn};
+use tracing::debug;
 
-use super::{advice, oauth, throttle::Throttle};
+use super::{
+    advice, oauth,
+    throttle::{self, Throttle},
+};
 use crate::options::{ClusterOptions, Sasl};
 
 /// librdkafka reports a lasting failure again every 30 s.
@@ -54,6 +57,7 @@ impl Context {
 
     pub(super) fn attach(&self, client: *mut rd_kafka_t) {
         self.native.get_or_init(|| AtomicPtr::new(client));
+        throttle::watch(client, &self.throttle);
     }
 
     /// A broker has responded, which ends its failure. Another broker's is kept, because it is not soon reported again.
@@ -196,12 +200,6 @@ impl ClientContext for Context {
             && let Some(reason) = advice::for_connection(message, &self.options)
         {
             self.record_failure(Code::BrokerTransportFailure, reason);
-        }
-    }
-
-    fn stats_raw(&self, statistics: &[u8]) {
-        if let Err(error) = self.throttle.lock().update(statistics) {
-            warn!(%error, "cannot read librdkafka's statistics, so throttling is not detected");
         }
     }
 

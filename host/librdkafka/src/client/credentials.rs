@@ -71,7 +71,6 @@ impl Credentials {
             .set("security.protocol", protocol)
             .set("allow.auto.create.topics", "false")
             .set("enable.metrics.push", "false")
-            .set("statistics.interval.ms", "10000")
             // Azure's load balancers silently drop a connection that is idle for 240 s.
             .set("connections.max.idle.ms", "180000")
             .set("metadata.max.age.ms", "180000")

@@ -1,7 +1,8 @@
 //! Where a relay sends rows, and whether this host can reach each of those targets.
 //!
 //! A failed row is delayed for all hosts. That is right if the broker fails it, but not if only this host has lost the
-//! broker. A probe that involves no row tells the two cases apart, and later detects the recovery.
+//! broker. A probe that involves no row tells the two cases apart, and later detects the recovery. Meanwhile this host
+//! starts no sends, but those in progress continue.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -25,7 +26,7 @@ use tracing::{info, warn};
 
 use crate::sink::{Broker, Brokers, CLAIM_SIZE, PROBE_TIMEOUT, Sink, Sinks};
 
-/// The time between probes, during an outage and while a batch is slow.
+/// The time between probes during an outage.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// After this long, rows are tried again anyway, in case the probe fails while sends work.
 const MAX_OUTAGE: Duration = Duration::from_secs(300);
@@ -52,7 +53,6 @@ impl Targets {
             outage: watch::Sender::new(None),
             last_probe: tokio::sync::Mutex::new(None),
             successes: AtomicU64::new(0),
-            suspensions: Arc::new(()),
             unbatched: Mutex::default(),
         };
         let mut all = vec![target(own, own.source.as_ref().unwrap_or(&"".into()))];
@@ -111,7 +111,7 @@ pub(super) struct Target {
     /// The transport is probed through a source, because the host may only be permitted to send to other entities.
     source: Option<EntityName>,
     /// The target's name in the log.
-    entity: EntityName,
+    pub(super) entity: EntityName,
     /// The length of the broker's prefix in the destinations of its rows.
     prefix_len: usize,
     /// How many sends the broker has confirmed.
@@ -120,8 +120,6 @@ pub(super) struct Target {
     outage: watch::Sender<Option<String>>,
     /// When the last probe of [`Self::check`] ended.
     last_probe: tokio::sync::Mutex<Option<Instant>>,
-    /// Has another owner for each result of [`Self::suspend`].
-    suspensions: Arc<()>,
     /// The results of [`batch_kind`] that the broker accepts only singly.
     unbatched: Mutex<HashSet<(EntityName, bool)>>,
 }
@@ -152,13 +150,8 @@ impl Target {
         }
     }
 
-    fn is_ready(&self) -> bool {
-        self.outage.borrow().is_none() && Arc::strong_count(&self.suspensions) == 1
-    }
-
-    /// Stops claims until the result is dropped, so that this host does not repeat a send that it still has in progress.
-    pub(super) fn suspend(&self) -> Arc<()> {
-        Arc::clone(&self.suspensions)
+    pub(super) fn is_ready(&self) -> bool {
+        self.outage.borrow().is_none()
     }
 
     /// Returns why the target is unreachable, if it is. Concurrent callers share one probe.
@@ -172,24 +165,12 @@ impl Target {
             let error = timeout(limit, self.probe()).await.unwrap_or_else(|_| silence());
             // On a slow connection the probe waits behind the sends, whose success is the better evidence.
             if let Some(error) = error.filter(|_| self.successes.load(Relaxed) == successes) {
-                warn!(entity = %self.entity, error, "cannot reach the broker; messages stay in the outbox until this host or another can send them");
+                warn!(entity = %self.entity, error, "cannot send to the broker; messages stay in the outbox until this host or another can send them");
                 self.outage.send_replace(Some(error));
             }
             *last_probe = Some(Instant::now());
         }
         self.outage.borrow().clone()
-    }
-
-    /// Probes the target at intervals, and returns why it is unreachable.
-    pub(super) async fn until_unreachable(self: &Arc<Self>) -> String {
-        loop {
-            sleep(PROBE_INTERVAL).await;
-            // The caller does not poll this future while it writes to the store, which must not time out the probe.
-            let target = Arc::clone(self);
-            if let Ok(Some(reason)) = tokio::spawn(async move { target.check().await }).await {
-                return reason;
-            }
-        }
     }
 
     /// Any reply proves that the broker is reachable, also a refusal.

@@ -40,6 +40,9 @@ simulated! {
     a_refused_batch_blames_only_its_poison_row
     a_destination_that_refuses_batches_gets_only_one
     rows_for_an_unreachable_transport_are_left_to_other_hosts
+    a_silent_broker_keeps_its_rows_and_delays_no_other
+    a_stop_records_the_send_in_progress_and_starts_no_other
+    a_short_outage_of_the_store_repeats_nothing
     a_throttled_sink_gets_each_message_once
     delayed_messages_reach_a_sink_by_time_and_block_nothing
 }
@@ -91,6 +94,12 @@ async fn sent(world: &World) -> Vec<String> {
     found.iter().filter_map(|peeked| peeked.message.message_id.as_ref()).map(ToString::to_string).collect()
 }
 
+async fn fail_store_for(world: &World, time: Duration) {
+    world.memory().store.faults().outage(Some(sprag_store::Error::Unavailable("planned".to_owned())));
+    sleep(time).await;
+    world.memory().store.faults().outage(None);
+}
+
 /// A failed send keeps the later messages of its session back, and no other's.
 async fn a_session_waits_for_its_message_that_failed() {
     let world = world().await;
@@ -108,8 +117,9 @@ async fn a_claim_that_lapsed_is_not_used() {
     let world = world().await;
     world.memory().transport.freeze();
     leave_pairs(&world, 40).await;
-    // The relay claims them, and waits in its first sends.
-    sleep(Duration::from_secs(40)).await;
+    // The relay claims them, waits in its first sends, and cannot renew its claims.
+    sleep(Duration::from_secs(5)).await;
+    fail_store_for(&world, Duration::from_secs(35)).await;
     let hour = Duration::from_secs(3_600);
     let others = world.store.outbox_claim(&[ENDPOINT.into()], Try::First, 100, hour).await.expect("it answers");
     assert_eq!(others.len(), 80, "the relay's claims have lapsed");
@@ -249,35 +259,29 @@ impl Sink for CountingSink {
 
 /// The test's own claims stand for another host.
 async fn rows_for_an_unreachable_transport_are_left_to_other_hosts() {
-    for is_silent in [false, true] {
-        let handle = |_, _| async { (End::Done, UnitOfWork::default()) };
-        let (mut world, sink) = (World::build(Bench::Memory, Setup::default(), handle).await, Arc::default());
-        world.sinks.insert("exchange".into(), Arc::<CountingSink>::clone(&sink));
-        world.go().await;
-        let transport = &world.memory().transport;
-        match is_silent {
-            true => transport.freeze(),
-            false => transport.faults().outage(Some(Error::Unavailable("connection refused".to_owned()))),
-        }
-        leave(&world, &[("s", "1"), ("s", "2")]).await;
-        sleep(Duration::from_secs(5)).await;
-        assert!(waiting(&world).await[0].error.is_some(), "an operator sees why the row waits");
-        let sends = transport.faults().calls(Call::Send);
+    let handle = |_, _| async { (End::Done, UnitOfWork::default()) };
+    let (mut world, sink) = (World::build(Bench::Memory, Setup::default(), handle).await, Arc::default());
+    world.sinks.insert("exchange".into(), Arc::<CountingSink>::clone(&sink));
+    world.go().await;
+    let transport = &world.memory().transport;
+    transport.faults().outage(Some(Error::Unavailable("connection refused".to_owned())));
+    leave(&world, &[("s", "1"), ("s", "2")]).await;
+    sleep(Duration::from_secs(5)).await;
+    assert!(waiting(&world).await[0].error.is_some(), "an operator sees why the row waits");
+    let sends = transport.faults().calls(Call::Send);
 
-        leave(&world, &[("s", "3"), ("t", "4")]).await;
-        leave_for(&world, "exchange", &[("s", "5")]).await;
-        sleep(Duration::from_secs(2)).await;
-        assert_eq!((sink.0.load(Ordering::SeqCst), transport.faults().calls(Call::Send)), (1, sends));
-        let others = world.store.outbox_claim(&[ENDPOINT.into()], Try::First, 100, WITH_PAUSES).await.expect("a claim");
-        assert_eq!(others.len(), 4, "no row is claimed or delayed");
+    leave(&world, &[("s", "3"), ("t", "4")]).await;
+    leave_for(&world, "exchange", &[("s", "5")]).await;
+    sleep(Duration::from_secs(2)).await;
+    assert_eq!((sink.0.load(Ordering::SeqCst), transport.faults().calls(Call::Send)), (1, sends));
+    let others = world.store.outbox_claim(&[ENDPOINT.into()], Try::First, 100, WITH_PAUSES).await.expect("a claim");
+    assert_eq!(others.len(), 4, "no row is claimed or delayed");
 
-        world.store.outbox_release(&Vec::from_iter(others.iter().map(|row| row.id))).await.expect("a release");
-        transport.faults().outage(None);
-        transport.thaw();
-        until("all are sent", async || waiting(&world).await.is_empty()).await;
-        assert_eq!(sent(&world).await, ["1", "2", "3", "4"]);
-        world.end().await;
-    }
+    world.store.outbox_release(&Vec::from_iter(others.iter().map(|row| row.id))).await.expect("a release");
+    transport.faults().outage(None);
+    until("all are sent", async || waiting(&world).await.is_empty()).await;
+    assert_eq!(sent(&world).await, ["1", "2", "3", "4"]);
+    world.end().await;
 }
 
 /// A fake broker with one connection, on which each send takes `delay`. Probes wait behind the sends.
@@ -311,6 +315,44 @@ async fn world_with_sink(delay: Duration) -> (World, Arc<SerialSink>) {
     world.sinks.insert("topic".into(), Arc::<SerialSink>::clone(&sink));
     world.go().await;
     (world, sink)
+}
+
+async fn a_silent_broker_keeps_its_rows_and_delays_no_other() {
+    let (world, sink) = world_with_sink(Duration::ZERO).await;
+    world.memory().transport.freeze();
+    leave(&world, &[("s", "1"), ("s", "2")]).await;
+    for _ in 0..20 {
+        sleep(Duration::from_secs(5)).await;
+        let others = world.store.outbox_claim(&[ENDPOINT.into()], Try::First, 100, WITH_PAUSES).await.expect("a claim");
+        assert_eq!(others, [], "another host would repeat the send in progress");
+    }
+    leave_for(&world, "topic", &[("s", "3")]).await;
+    until("the other broker has its message", async || *sink.received.lock() == ["3"]).await;
+    world.memory().transport.thaw();
+    until("all are sent", async || waiting(&world).await.is_empty()).await;
+    assert_eq!(sent(&world).await, ["1", "2"]);
+    world.end().await;
+}
+
+async fn a_stop_records_the_send_in_progress_and_starts_no_other() {
+    let (world, sink) = world_with_sink(Duration::from_secs(3)).await;
+    leave_for(&world, "topic", &[("s", "1"), ("s", "2")]).await;
+    until("a send is in progress", async || sink.connection.try_lock().is_err()).await;
+    world.stop().await;
+    assert_eq!(*sink.received.lock(), ["1"]);
+    let rest = world.store.outbox_claim(&[ENDPOINT.into()], Try::First, 100, WITH_PAUSES).await.expect("a claim");
+    assert_eq!(Vec::from_iter(rest.into_iter().map(|row| row.message.message_id)), [Some("2".into())]);
+    world.end().await;
+}
+
+async fn a_short_outage_of_the_store_repeats_nothing() {
+    let (world, sink) = world_with_sink(Duration::from_secs(1)).await;
+    leave_for(&world, "topic", &[("s", "1")]).await;
+    until("a send is in progress", async || sink.connection.try_lock().is_err()).await;
+    fail_store_for(&world, Duration::from_secs(2)).await;
+    sleep(WITH_PAUSES).await;
+    assert_eq!(*sink.received.lock(), ["1"]);
+    world.end().await;
 }
 
 /// The first sends alone take longer than two leases.

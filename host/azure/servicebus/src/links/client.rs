@@ -61,6 +61,8 @@ struct Pool {
     open: Vec<Arc<PooledConnection>>,
     backoff: Backoff,
     not_before: Instant,
+    /// When the last attempt to connect failed, unless one has succeeded since.
+    failure: Option<(Instant, Fault)>,
 }
 
 /// A connection with its tokens and shared links.
@@ -92,7 +94,7 @@ impl Client {
             receive_disabled: parking_lot::Mutex::default(),
             rotation: source.map(|source| Arc::new(Rotation::new(source, config.connection.clone()))),
             dialer: Dialer::new(&config)?,
-            pool: Mutex::new(Pool { open: Vec::new(), backoff, not_before: Instant::now() }),
+            pool: Mutex::new(Pool { open: Vec::new(), backoff, not_before: Instant::now(), failure: None }),
             config,
         })
     }
@@ -148,22 +150,29 @@ impl Client {
     }
 
     async fn find_or_open<T>(&self, take: impl Fn(&Arc<PooledConnection>) -> Option<T>) -> Result<T, Fault> {
+        let called = Instant::now();
         let mut pool = self.pool.lock().await;
         pool.open.retain(|open| !open.amqp.is_dead());
         if let Some(taken) = pool.open.iter().find_map(&take) {
             return Ok(taken);
+        }
+        // Callers share the attempt that they waited for. With one each, a send could keep its outbox rows for minutes.
+        if let Some((_, fault)) = pool.failure.as_ref().filter(|(at, _)| *at > called) {
+            return Err(fault.clone());
         }
         tokio::time::sleep_until(pool.not_before).await;
         let Config { connection, operation_timeout, backoff, .. } = &self.config;
         let opened =
             within(*operation_timeout, Box::pin(Connection::open(&self.dialer, &self.config, &self.names))).await;
         let amqp = Arc::new(opened.inspect_err(|fault| {
+            pool.failure = Some((Instant::now(), fault.clone()));
             let pause = pool.backoff.next_delay();
             pool.not_before = Instant::now() + pause;
             warn!(host = %connection.host, %fault, ?pause, "no connection to Service Bus");
         })?);
         info!(host = %connection.host, "connected to Service Bus");
         pool.backoff.reset();
+        pool.failure = None;
         // Avoids a tight loop if each connection breaks right after it opens.
         pool.not_before = Instant::now() + backoff.0;
         let open = Arc::new(PooledConnection {

@@ -23,6 +23,9 @@ use crate::{
 
 /// Batches that wait to be written.
 const QUEUE: usize = 64;
+/// How many operation timeouts a send may take. A slow broker still stores a transfer that has timed out, so its retry
+/// would be a duplicate. A dead connection ends the wait earlier, at its idle timeout.
+const TIMEOUT_FACTOR: u32 = 10;
 
 pub(super) struct SendLink {
     jobs: mpsc::Sender<Job>,
@@ -44,7 +47,7 @@ impl SendLink {
             write(sender, queue).await;
             drop(session);
         });
-        Ok(Self { jobs, timeout: connection.timeout })
+        Ok(Self { jobs, timeout: connection.timeout * TIMEOUT_FACTOR })
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -109,6 +112,10 @@ async fn write(mut sender: Sender, mut queue: mpsc::Receiver<Job>) {
             }
         };
         let Some(Job { transfer, done }) = job else { break };
+        // The caller has given up, and may send these messages again.
+        if done.is_closed() {
+            continue;
+        }
         match start_transfer(&mut sender, &transfer, std::mem::take(&mut is_first)).await {
             Ok(outcome) => {
                 tokio::spawn(async move { drop(done.send(to_result(outcome.await))) });
