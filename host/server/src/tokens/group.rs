@@ -1,6 +1,6 @@
 //! Moves tokens between a host group and a host's file or PostgreSQL engine, without reviving a revoked one.
 //!
-//! A group keeps a tombstone for each revoked token. Outside it, and in release 0.4.0, a revocation only removes the
+//! A database keeps a tombstone for each revoked token. In a file, and in release 0.4.0, a revocation only removes the
 //! token from a list. The engine therefore records which tokens came from a group: a missing one has been revoked.
 
 use std::{collections::BTreeSet, fmt::Display, path::Path, sync::Arc};
@@ -19,7 +19,7 @@ use crate::hex;
 /// In the engine: the hashes of the tokens that came from a group.
 const COPIED: &str = "host-group-tokens";
 
-/// Keeps a token out of a group. It is permanent, because a host with an old file can start at any time.
+/// Keeps a token out of a database. It is permanent, because a host with an old file can start at any time.
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Tombstone {
@@ -78,7 +78,12 @@ impl OwnTokens {
 
     /// Adds the tokens of `group`. Call [`Self::report_revocations`] first.
     pub async fn adopt(&self, group: &SharedState) -> Result<()> {
-        let shared = read(group).await?;
+        let mut shared = Vec::new();
+        for token in read(group).await? {
+            if tombstone(&self.engine, &token).await?.is_none() {
+                shared.push(token);
+            }
+        }
         let add = |entries: &mut Vec<CreatedToken>| {
             let known = hashes(entries);
             entries.extend(shared.iter().filter(|token| !known.contains(&hash_text(token))).cloned());
@@ -190,8 +195,8 @@ pub(super) fn tombstone_key(token: &CreatedToken) -> String {
     format!("revoked-token/{}", hash_text(token))
 }
 
-async fn tombstone(group: &SharedState, token: &CreatedToken) -> Result<Option<Tombstone>> {
-    Ok(group.get(&tombstone_key(token)).await?.0)
+async fn tombstone(state: &SharedState, token: &CreatedToken) -> Result<Option<Tombstone>> {
+    Ok(state.get(&tombstone_key(token)).await?.0)
 }
 
 async fn revoke(group: &SharedState, selects_hash: impl Fn(&str) -> bool) -> Result<()> {

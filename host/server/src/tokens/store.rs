@@ -119,13 +119,11 @@ impl TokenStore {
             if after == before {
                 return Ok(result);
             }
-            let changes_files = self.group_copy.is_some() && after.entries != before.entries;
-            if changes_files {
-                // Before the removal, so that a starting host finds either the token or its revocation.
-                for removed in before.entries.iter().filter(|entry| !after.entries.contains(entry)) {
-                    state.insert(&tombstone_key(removed), &Tombstone::Revoked, None).await?;
-                }
+            // Before the removal, so that a starting host finds either the token or its revocation.
+            for removed in before.entries.iter().filter(|entry| !after.entries.contains(entry)) {
+                state.insert(&tombstone_key(removed), &Tombstone::Revoked, None).await?;
             }
+            let changes_files = self.group_copy.is_some() && after.entries != before.entries;
             if state.compare_and_set(KEY, version, &after, None).await? {
                 if changes_files && let Err(error) = self.refresh().await {
                     tracing::debug!(%error, "cannot refresh the shared tokens; the next poll retries");

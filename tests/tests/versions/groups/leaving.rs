@@ -227,3 +227,20 @@ fn an_outdated_copy_brings_no_revoked_token_into_the_postgres_engine() {
         assert_eq!([accepts(&host, &revoked), accepts(&host, &kept)], [false, keeps_store], "{}", host.log());
     }
 }
+
+#[test]
+fn a_group_with_an_old_token_file_revives_nothing_in_the_postgres_engine() {
+    let services = Services::start();
+    let database = services.runtime.block_on(migrated_database());
+    let [old, new] = [project(""), project("")];
+    let host = services.run(&old, "orders", ALONE);
+    let token = create_token(&host, "ci");
+    host.stop();
+    configure_with_postgres(&services, &new, database.url(), ON_POSTGRES, MEMBER);
+    new.sprag(&["move", "--from", old.path().join(".sprag").to_str().unwrap()]).done();
+    let host = new.run();
+    revoke(&host, "ci");
+    host.stop();
+    services.run(&old, "orders", MEMBER).stop();
+    assert!(!accepts(&new.run(), &token));
+}
