@@ -10,7 +10,7 @@ use sprag_core::{
     effect::Commit,
     machine::{self, Arrival, Known},
     message::Delivery,
-    session_state::SessionState,
+    session_state::{Block, SessionState},
 };
 use sprag_engine::{Claim, CommitError, Committed, Decided};
 use tokio::sync::OwnedSemaphorePermit;
@@ -27,9 +27,15 @@ pub(crate) struct ClaimContext<'a> {
     pub(crate) permit: &'a Mutex<Option<Permit>>,
     /// Created by the claim's first workflow turn.
     pub(crate) step_tries: &'a OnceLock<Arc<ClaimTries>>,
+    /// Set with the session's state, which no other program can reset during the claim.
+    pub(crate) former_blockers: &'a OnceLock<Vec<Block>>,
 }
 
-impl ClaimContext<'_> {
+impl<'a> ClaimContext<'a> {
+    pub(crate) fn former_blockers(&self) -> &'a [Block] {
+        self.former_blockers.get().map_or(&[], Vec::as_slice)
+    }
+
     /// Without sessions, lets the next message be received during this one's commit. It runs only after the commit.
     /// A concurrency of one is left strictly sequential.
     pub(crate) fn prefetch_successor(&self) {

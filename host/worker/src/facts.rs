@@ -1,6 +1,6 @@
 //! Gathers what the store and the flight recorder know about messages, before the machine decides on them.
 
-use std::{borrow::Cow, slice, time::Duration};
+use std::{borrow::Cow, time::Duration};
 
 use sprag_core::{
     action::Action,
@@ -19,7 +19,6 @@ use crate::{
     endpoint::Endpoint,
     fence::Fence,
     handlers::{self, Resolved},
-    handoff_copies,
     identify::{self, Identified},
     lease::Lease,
     nimbus,
@@ -48,15 +47,16 @@ impl Facts {
     /// The machine's input.
     pub(crate) fn known<'a>(
         &'a self,
-        now: Timestamp,
+        context: ClaimContext<'a>,
         live: &'a Live,
         handler: &Resolved,
         too_large: Option<&'a str>,
     ) -> Known<'a> {
         Known {
-            now,
+            now: context.endpoint.now(),
             state: &live.state,
             state_changed: live.changed,
+            former_blockers: context.former_blockers(),
             answer: &self.identified.answer,
             action: self.action.as_ref(),
             call: self.call.as_deref(),
@@ -160,10 +160,6 @@ async fn query(
     if is_delayed_duplicate(endpoint, &identified.arrival, &identified.answer).await? {
         identified.answer.own_recorded = true;
     }
-    // A message behind a block is checked when it is drained.
-    if state.block.is_none() && handoff_copies::position(endpoint, slice::from_ref(&identified)).await?.is_some() {
-        identified.answer.is_final = true;
-    }
     let Identified { arrival, answer, .. } = &identified;
     if call.is_none()
         && config.transport.call_support().is_some()
@@ -208,20 +204,13 @@ fn can_run_ahead(endpoint: &Endpoint, arrival: &Arrival, state: &SessionState) -
         && !workflows::may_concern(&endpoint.workflows, arrival, state, &resolved)
 }
 
-async fn identify_batch(endpoint: &Endpoint, arrivals: &[&Arrival]) -> Result<Vec<Identified>, sprag_store::Error> {
-    let mut identified = identify::identify_new(&endpoint.config, &endpoint.reservations, arrivals).await?;
-    if let Some(index) = handoff_copies::position(endpoint, &identified).await? {
-        identified.truncate(index);
-    }
-    Ok(identified)
-}
-
 /// The facts of the leading messages that can form a batch, from one query. Empty if there are none.
 pub(crate) async fn gather_batch(context: ClaimContext<'_>, waiting: &[Incoming], state: &SessionState) -> Vec<Facts> {
     let ClaimContext { endpoint, claim, .. } = context;
     let config = &endpoint.config;
     let is_eligible = |Incoming { delivery, arrival, .. }: &&Incoming| {
         machine::may_run_ahead(arrival, state)
+            && !machine::copies_former_blocker(arrival, context.former_blockers())
             && acceptance::unrecorded(&arrival.message).is_none()
             && evidence(endpoint, claim.provenance(delivery)).is_empty()
             && !endpoint.store_faults.is_suspect(claim.provenance(delivery).key)
@@ -233,7 +222,7 @@ pub(crate) async fn gather_batch(context: ClaimContext<'_>, waiting: &[Incoming]
         return vec![];
     }
     let queried_at = endpoint.now();
-    let identified = identify_batch(endpoint, &arrivals).await.unwrap_or_else(|error| {
+    let identified = identify::identify_new(config, &endpoint.reservations, &arrivals).await.unwrap_or_else(|error| {
         // The first message is then processed alone, and waits for the store.
         Counters::add(&endpoint.counters.store_errors);
         endpoint.gate.log(&config.name, &error);

@@ -21,7 +21,6 @@ mod facts;
 mod fence;
 mod flight;
 pub mod handlers;
-mod handoff_copies;
 mod identify;
 pub mod inbox_purges;
 mod input_backlog;

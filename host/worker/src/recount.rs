@@ -3,21 +3,19 @@
 use std::time::Duration;
 
 use sprag_core::{
-    effect::StoreWrite,
+    effect::OutcomeWrite,
     ids::{SequenceNumber, SessionId},
     machine::{self, ParkedCopies, StateEvidence},
     message::Message,
-    session_state::{BlockKind, SessionState},
+    outcome::Outcome,
+    session_state::{Block, SessionState},
 };
 use sprag_engine::{Claim, Error, Parked};
+use sprag_store::query::{EventFilter, EventRow, Listing, Page};
 use sprag_transport::Part;
 use tracing::warn;
 
-use crate::{
-    endpoint::Endpoint,
-    parking_hints::DeferredEvents,
-    unreadable::{blocker, deferred_events},
-};
+use crate::{endpoint::Endpoint, parking_hints::DeferredEvents};
 
 /// How long a receive must stay empty before expected parked messages are taken to be missing.
 pub(crate) const EMPTY_WAIT: Duration = Duration::from_secs(5);
@@ -31,19 +29,51 @@ pub(crate) struct Recount<'a> {
 }
 
 impl Recount<'_> {
-    /// Corrects the state that a claim has read from `stored`. Returns whether it has counted the parked messages.
-    pub(crate) async fn verify(&self, state: &mut SessionState, stored: Option<&[u8]>) -> Result<bool, Error> {
+    /// All failed and handed-off events of the session, and a page of its deferred ones. It usually takes one query.
+    pub(crate) async fn unresolved_events(
+        &self,
+        state: &SessionState,
+        is_foreign: bool,
+    ) -> Result<Vec<OutcomeWrite>, Error> {
         let config = &self.endpoint.config;
-        let is_foreign = state.to_bytes().as_deref() != stored;
+        // The PostgreSQL engine has no other receivers.
+        if config.engine.is_shared() && config.transport.metered().is_none() && !is_foreign {
+            return Ok(Vec::new());
+        }
+        let mut rows = Vec::new();
+        // Reading the events of a long block for each further message would take quadratic time.
+        if is_foreign || state.parked < PAGE_SIZE {
+            let page = self.events(&[Outcome::Failed, Outcome::Handoff, Outcome::Deferred], None).await?;
+            if page.next.is_none() {
+                return Ok(page.items.into_iter().map(|row| row.outcome).collect());
+            }
+            rows = self.events(&[Outcome::Deferred], None).await?.items;
+        }
+        let mut after = None;
+        loop {
+            let page = self.events(&[Outcome::Failed, Outcome::Handoff], after).await?;
+            rows.extend(page.items);
+            after = page.next;
+            if after.is_none() {
+                return Ok(rows.into_iter().map(|row| row.outcome).collect());
+            }
+        }
+    }
+
+    /// Corrects the state that a claim has read. Returns whether it has counted the parked messages.
+    pub(crate) async fn verify(
+        &self,
+        state: &mut SessionState,
+        is_foreign: bool,
+        events: &[OutcomeWrite],
+    ) -> Result<bool, Error> {
+        let config = &self.endpoint.config;
         if is_foreign {
-            Box::pin(self.restore_block(state)).await?;
+            restore_block(state, events);
         }
         let mut deferred = DeferredEvents::default();
         let expected = if config.transport.metered().is_some() {
-            // Reading all events of a long block for each further message would take quadratic time.
-            if is_foreign || state.parked < PAGE_SIZE {
-                deferred = Box::pin(self.deferred_events()).await?;
-            }
+            deferred = self.count_deferred(events);
             if deferred.count == 0 && (is_foreign || state.is_idle()) {
                 u32::from(self.has_nimbus_copies().await?)
             } else {
@@ -66,17 +96,6 @@ impl Recount<'_> {
         self.correct(state, StateEvidence::default(), DeferredEvents::default()).await
     }
 
-    /// NimBus keeps only the blocker's ids. Without the kind and the attempt, its retry or deadline would be ignored.
-    async fn restore_block(&self, state: &mut SessionState) -> Result<(), Error> {
-        let config = &self.endpoint.config;
-        let Some(block) = state.block.as_mut().filter(|block| block.attempt == 0) else { return Ok(()) };
-        let recorded = self.query(|| blocker(&*config.store, &config.name, self.session)).await?;
-        if let Some(recorded) = recorded.filter(|recorded| recorded.is_of(&block.event_id) && recorded.attempt > 0) {
-            *block = recorded;
-        }
-        Ok(())
-    }
-
     /// The messages that NimBus parks have no events, and it can park one whenever no host holds the session.
     async fn has_nimbus_copies(&self) -> Result<bool, Error> {
         let config = &self.endpoint.config;
@@ -88,28 +107,32 @@ impl Recount<'_> {
         Ok(!page.is_empty())
     }
 
-    async fn deferred_events(&self) -> Result<DeferredEvents, Error> {
-        let Endpoint { config, parking_hints, .. } = self.endpoint;
-        let rows = self.query(|| deferred_events(&*config.store, &config.name, self.session, PAGE_SIZE)).await?;
-        let deferred = DeferredEvents {
-            count: u32::try_from(rows.len()).unwrap_or(PAGE_SIZE),
-            changed_at: rows.first().map(|newest| newest.outcome.at).unwrap_or_default(),
-        };
-        let mut missing = parking_hints.missing.lock();
+    fn count_deferred(&self, events: &[OutcomeWrite]) -> DeferredEvents {
+        let mut deferred = DeferredEvents::default();
+        for event in events.iter().filter(|event| event.outcome == Outcome::Deferred) {
+            deferred.count += 1;
+            deferred.changed_at = deferred.changed_at.max(event.at);
+        }
+        let mut missing = self.endpoint.parking_hints.missing.lock();
         if missing.get(self.session) == Some(&deferred) {
-            return Ok(DeferredEvents::default());
+            return DeferredEvents::default();
         }
         missing.remove(self.session);
-        Ok(deferred)
+        deferred
     }
 
     /// Keeps the lock while the store is unavailable, as the inbox check does.
-    async fn query<T, F>(&self, request: impl Fn() -> F) -> Result<T, Error>
-    where
-        F: Future<Output = Result<T, sprag_store::Error>>,
-    {
+    async fn events(&self, outcomes: &[Outcome], after: Option<String>) -> Result<Listing<EventRow>, Error> {
+        let config = &self.endpoint.config;
+        let filter = EventFilter {
+            endpoint: Some(config.name.clone()),
+            session: Some(self.session.clone()),
+            outcomes: outcomes.to_vec(),
+            ..EventFilter::default()
+        };
+        let page = Page { after, limit: PAGE_SIZE };
         loop {
-            match request().await {
+            match config.store.events(&filter, &page).await {
                 Ok(result) => return Ok(result),
                 Err(error) if self.endpoint.wait_for_store(&error).await => {}
                 Err(_) => return Err(stopping()),
@@ -137,7 +160,6 @@ impl Recount<'_> {
             return Ok(());
         }
         if corrected.block.is_none() && corrected.parked > 0 {
-            self.protect_handoff().await?;
             // The session's next message may be one that starts no drain, such as a skip or a duplicate.
             let mut trigger = new_trigger(self.endpoint, self.session);
             rules.seal.sign(&mut trigger);
@@ -153,17 +175,6 @@ impl Recount<'_> {
             );
         }
         *state = corrected;
-        Ok(())
-    }
-
-    /// Without the block, a final id keeps the parked copies of a handed-off message from starting its job again.
-    async fn protect_handoff(&self) -> Result<(), Error> {
-        let config = &self.endpoint.config;
-        let recorded = self.query(|| blocker(&*config.store, &config.name, self.session)).await?;
-        if let Some(id) = recorded.filter(|block| block.kind == BlockKind::Handoff).and_then(|block| block.source_id) {
-            let write = StoreWrite { finals: vec![id], ..StoreWrite::default() };
-            self.query(|| config.store.write(&config.name, write.clone())).await?;
-        }
         Ok(())
     }
 
@@ -198,6 +209,15 @@ impl Recount<'_> {
                 Ok(ParkedCopies { count: found.count.max(1), ..found })
             }
         }
+    }
+}
+
+/// NimBus keeps only the blocker's ids. Without the kind and the attempt, its retry or deadline would be ignored.
+fn restore_block(state: &mut SessionState, events: &[OutcomeWrite]) {
+    let Some(block) = state.block.as_mut().filter(|block| block.attempt == 0) else { return };
+    let recorded = events.iter().find(|event| block.is_of(&event.event_id));
+    if let Some(event) = recorded.filter(|event| event.outcome != Outcome::Deferred && event.attempts > 0) {
+        *block = Block::from(event);
     }
 }
 

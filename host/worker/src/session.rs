@@ -69,6 +69,7 @@ pub(crate) async fn hold(
     let renewed = endpoint.renewals.add(&claim);
     let (slot, permit) = (Some(slot).into(), Default::default());
     let step_tries = OnceLock::new();
+    let former_blockers = OnceLock::new();
     let context = ClaimContext {
         endpoint: &endpoint,
         claim: &*claim,
@@ -76,6 +77,7 @@ pub(crate) async fn hold(
         slot: &slot,
         permit: &permit,
         step_tries: &step_tries,
+        former_blockers: &former_blockers,
     };
     let (live, memory) = Default::default();
     let mut holder =
@@ -167,18 +169,7 @@ impl Holder<'_> {
         if endpoint.config.limiter.is_some() {
             self.turn = endpoint.turns.acquire().await.ok();
         }
-        let stored = claim.state().await.map_err(|error| self.lost(&error))?;
-        match SessionState::from_bytes(stored.as_deref()) {
-            Ok(state) => {
-                self.live.state = state;
-                let result = Recount { endpoint, claim, session }.verify(&mut self.live.state, stored.as_deref()).await;
-                self.has_recounted = result.map_err(|error| self.lost(&error))?;
-            }
-            Err(error) => {
-                self.live.state = Box::pin(repair::recover(endpoint, claim, session, &error)).await?;
-                self.has_recounted = true;
-            }
-        }
+        self.load_state(session).await?;
         endpoint.config.unreadable.forget(session);
         self.since = Instant::now();
         while self.has_pending_tries() || self.has_turn() || self.may_continue() && claim.finish_prefetch() {
@@ -193,6 +184,28 @@ impl Holder<'_> {
             let next = next.min(by_time).min(FETCH_BYTES / largest.max(1)).min(endpoint.config.max_batch);
             endpoint.fetch_limit.store(next.max(1), Ordering::Relaxed);
             result?;
+        }
+        Ok(())
+    }
+
+    async fn load_state(&mut self, session: &SessionId) -> Flow {
+        let ClaimContext { endpoint, claim, former_blockers, .. } = self.context;
+        let stored = claim.state().await.map_err(|error| self.lost(&error))?;
+        self.live.state = match SessionState::from_bytes(stored.as_deref()) {
+            Ok(state) => state,
+            Err(error) => {
+                self.has_recounted = true;
+                Box::pin(repair::recover(endpoint, claim, session, &error)).await?
+            }
+        };
+        let is_foreign = !self.has_recounted && self.live.state.to_bytes().as_deref() != stored.as_deref();
+        let recount = Recount { endpoint, claim, session };
+        let events =
+            recount.unresolved_events(&self.live.state, is_foreign).await.map_err(|error| self.lost(&error))?;
+        former_blockers.get_or_init(|| machine::former_blockers(&self.live.state, &events));
+        if !self.has_recounted {
+            let result = recount.verify(&mut self.live.state, is_foreign, &events).await;
+            self.has_recounted = result.map_err(|error| self.lost(&error))?;
         }
         Ok(())
     }

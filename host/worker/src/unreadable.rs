@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use sprag_core::{
     ids::{EndpointName, SequenceNumber, SessionId},
     outcome::Outcome,
-    session_state::{Block, BlockKind},
+    session_state::Block,
 };
 use sprag_store::{Store, query};
 use tokio::time::Instant;
@@ -83,14 +83,7 @@ pub async fn blocker(
         ..query::EventFilter::default()
     };
     let newest = store.events(&filter, &query::Page { after: None, limit: 1 }).await?.items.pop();
-    Ok(newest.map(|row| Block {
-        event_id: row.outcome.event_id,
-        source_id: row.outcome.source_id,
-        kind: if row.outcome.outcome == Outcome::Handoff { BlockKind::Handoff } else { BlockKind::Failure },
-        attempt: row.outcome.attempts,
-        since_attempt: 0,
-        since: row.outcome.at,
-    }))
+    Ok(newest.map(|row| Block::from(&row.outcome)))
 }
 
 /// The session's deferred events, newest first. Every store has an index for this query.

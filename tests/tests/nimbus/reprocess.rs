@@ -61,7 +61,9 @@ fn a_running_host_repeats_no_handoff_and_overtakes_nothing_that_nimbus_parks() {
     let handoff = event("job", &json!({ "end": { "as": "handoff", "reason": "import" } }));
     system.exchange("shop", handoff.clone(), "PendingHandoffResponse");
     system.set_session_state(&Json::Null);
-    system.exchange("shop", handoff, "SkipResponse");
+    system.exchange("shop", handoff.clone(), "SkipResponse");
+    let under_message_id = with(handoff, &[("To", "billing"), ("From", "shop"), ("EventId", "job")]);
+    system.exchange("billing", under_message_id, "SkipResponse");
 
     system.set_session_state(&json!({ "BlockedByEventId": "other", "DeferredCount": 1, "NextDeferralSequence": 8 }));
     system.send("billing", parked_copy());

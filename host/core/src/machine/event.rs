@@ -3,6 +3,7 @@
 use super::{
     Arrival, Claim, Known, Lease, Next, Rules, build,
     facts::{is_backing_off, is_drainable},
+    recount::copies_former_blocker,
     workflows,
 };
 use crate::{
@@ -22,7 +23,9 @@ pub(super) fn decide(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Nex
     // A message without an id has no decision, so its block may only be missing because of a crash.
     let has_lost_block =
         awaits_job && rules.sessions && arrival.message_id.is_some() && !known.state.is_blocked_by(&arrival.event_id);
-    if recorded || known.answer.is_final || handed_off || has_lost_block {
+    let is_new_event = build::attempts(arrival, known) == 0 && !known.state.is_blocked_by(&arrival.event_id);
+    let is_second_event = is_new_event && copies_former_blocker(arrival, known.former_blockers);
+    if recorded || known.answer.is_final || handed_off || has_lost_block || is_second_event {
         return Next::Commit(build::duplicate(rules, arrival, known));
     }
     if arrival.unsigned_control.is_some() && !known.state.is_blocked_by(&arrival.event_id) {

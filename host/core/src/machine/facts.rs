@@ -14,7 +14,7 @@ use crate::{
     retry::RetryPolicy,
     run::{End, UnitOfWork},
     seal::Seal,
-    session_state::{Backoff, SessionState},
+    session_state::{Backoff, Block, SessionState},
     time::Timestamp,
     workflow::StoredWorkflow,
 };
@@ -108,6 +108,8 @@ pub struct Known<'a> {
     pub state: &'a SessionState,
     /// The state differs from what the transport holds: the next commit writes it.
     pub state_changed: bool,
+    /// The session's [`former_blockers`](super::former_blockers) when it was claimed.
+    pub former_blockers: &'a [Block],
     pub answer: &'a Answer,
     /// The operator's action that the delivery carries.
     pub action: Option<&'a Action>,

@@ -43,7 +43,10 @@ pub use end::keeps_completed;
 pub use facts::{Answer, Claim, Concluded, Ended, EventOwner, Known, Lease, Next, Rules, StoredOutcome};
 pub use guards::{CrashEvidence, Crashes, after_conflict, isolation_note, next_hop, sharing_note, uncommitted_note};
 pub use ownership::Ownership;
-pub use recount::{ParkedCopies, StateEvidence, after_recount, drain_trigger, needs_recount, requests_recount};
+pub use recount::{
+    ParkedCopies, StateEvidence, after_recount, copies_former_blocker, drain_trigger, former_blockers, needs_recount,
+    requests_recount,
+};
 pub(crate) use suffix::with_suffix;
 pub use suffix::without_suffix;
 pub use transient::{backoff_delay, delivery_count, pause_drain};

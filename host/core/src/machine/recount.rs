@@ -2,11 +2,13 @@
 
 use super::Arrival;
 use crate::{
-    effect::Effect,
+    call::Ticket,
+    effect::{Effect, OutcomeWrite},
     format::nimbus,
     ids::{MessageId, SessionId},
     message::{Message, MessageType, Origin, Value, property},
-    session_state::SessionState,
+    outcome::Outcome,
+    session_state::{Block, BlockKind, SessionState},
 };
 
 /// What is known about a session's state without reading its parked messages.
@@ -60,6 +62,39 @@ pub fn after_recount(state: &SessionState, evidence: StateEvidence, found: Parke
     let next_sequence = state.next_sequence.max(found.next_sequence).max(parked.saturating_sub(1));
     let backoff = state.backoff.clone().filter(|_| parked > 0 || state.block.is_some());
     SessionState { parked, next_sequence, backoff, ..state.clone() }
+}
+
+/// The blocks that resets have cleared, from the session's events. Such an event still awaits its job, its retry or an
+/// operator. It is deferred while its retry is parked.
+pub fn former_blockers<'a>(state: &SessionState, events: impl IntoIterator<Item = &'a OutcomeWrite>) -> Vec<Block> {
+    let has_blocked = |event: &&OutcomeWrite| match event.outcome {
+        Outcome::Failed | Outcome::Handoff => true,
+        Outcome::Deferred => event.attempts > 0,
+        _ => false,
+    };
+    let blockers = events.into_iter().filter(has_blocked);
+    blockers.filter(|event| !state.is_blocked_by(&event.event_id)).map(Block::from).collect()
+}
+
+/// Whether the message would run a former blocker as a second event. A handoff leaves no inbox record, so the two
+/// events could each start the job.
+pub fn copies_former_blocker(arrival: &Arrival, blockers: &[Block]) -> bool {
+    blockers.iter().any(|block| !block.is_of(&arrival.event_id) && arrival.is_copy_of(block))
+        // A repeated call is recognised by its record.
+        && Ticket::of(&arrival.message).is_none()
+}
+
+impl From<&OutcomeWrite> for Block {
+    fn from(event: &OutcomeWrite) -> Self {
+        Self {
+            event_id: event.event_id.clone(),
+            source_id: event.source_id.clone(),
+            kind: if event.outcome == Outcome::Handoff { BlockKind::Handoff } else { BlockKind::Failure },
+            attempt: event.attempts,
+            since_attempt: 0,
+            since: event.at,
+        }
+    }
 }
 
 /// After a reset, a stored decision can write its block again. It must not forget the messages parked since.

@@ -114,6 +114,7 @@ impl Case {
             host_ended: self.host_ended,
             lease: self.lease.clone(),
             too_large: self.too_large,
+            former_blockers: &[],
         }
     }
 

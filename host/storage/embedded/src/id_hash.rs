@@ -33,6 +33,11 @@ pub(crate) fn state_hash(endpoint: i64, key: &str) -> i64 {
     hasher.finish().cast_signed()
 }
 
+/// Stands for a session in the Bloom filter. No endpoint has a negative number.
+pub(crate) fn session_hash(session: &str) -> i64 {
+    state_hash(-1, session)
+}
+
 pub(crate) fn inbox_hash(endpoint: &EndpointName, id: &MessageId) -> i64 {
     id_hash(endpoint.as_str(), id.as_str())
 }

@@ -72,6 +72,7 @@ impl Conditions {
     fn with_outcome_in_session(mut self, outcome: Outcome) -> Self {
         match codes::event_outcome(outcome) {
             Some(3) => self.sql += " AND +e.outcome = 3",
+            Some(code @ (2 | 7)) => self.add("+e.outcome IN (2, 7) AND +e.outcome = ?", code),
             Some(code) => self.add("e.outcome <> 1 AND +e.outcome = ?", code),
             None => self.sql += " AND +e.outcome IS NULL",
         }

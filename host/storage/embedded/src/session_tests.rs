@@ -6,6 +6,7 @@ use std::sync::{
 };
 
 use rusqlite::Connection;
+use sprag_core::outcome::Outcome;
 use sprag_store::query::{EventFilter, Page, RecordingScope};
 
 use crate::{erasure_reads, listings, schema, session_index, session_messages};
@@ -74,7 +75,7 @@ fn the_index_follows_updates_deletes_and_reused_row_ids() {
     }
 }
 
-/// The instructions that SQLite runs for the reads of a session's page and of an erasure.
+/// The instructions that SQLite runs for the reads of a session's page, a claim and an erasure.
 fn count_instructions(connection: &mut Connection) -> u64 {
     let count = Arc::new(AtomicU64::new(0));
     let counter = Arc::clone(&count);
@@ -87,6 +88,9 @@ fn count_instructions(connection: &mut Connection) -> u64 {
     let old = listings::events(connection, &of_session("1"), &page).unwrap();
     assert_eq!((old.items.len(), old.next), (1, None));
     assert_eq!(listings::events(connection, &of_session("busy"), &page).unwrap().items.len(), 5);
+    let outcomes = vec![Outcome::Failed, Outcome::Handoff, Outcome::Deferred];
+    let of_claim = EventFilter { endpoint: Some("shop".into()), outcomes, ..of_session("skips") };
+    assert!(listings::events(connection, &of_claim, &page).unwrap().items.is_empty());
     assert_eq!(erasure_reads::recordings(connection, RecordingScope::CrossSession, &page).unwrap().items, []);
     assert_eq!(erasure_reads::call_records(connection, &"shop".into(), &[format!("{:016}", 1)]).unwrap().len(), 1);
     assert_eq!(session_messages::scheduled(connection, 1, &"1".into()).unwrap().len(), 1);
@@ -105,7 +109,8 @@ fn an_old_session_costs_the_same_behind_more_history() {
         INSERT OR IGNORE INTO message (seq, entity, state, session, id_hash, enqueued_at, deliveries, flags, size,
         header, body) SELECT id, 1, 1, session, id % 3, 0, 0, 0, 0, X'', X'' FROM event WHERE id % 8 = 1"#;
     let costs = [(1, 4_096), (4_097, 24_576)].map(|(first, last)| {
-        let columns = "n, iif(n % 2, n, 'busy'), CASE n % 20 WHEN 3 THEN NULL WHEN 5 THEN 2 ELSE 1 END, n";
+        let columns = "n, iif(n % 20 = 7, 'skips', iif(n % 2, n, 'busy')), \
+            CASE n % 20 WHEN 3 THEN NULL WHEN 5 THEN 2 WHEN 7 THEN 4 ELSE 1 END, n";
         insert(&connection, first, last, columns);
         session_index::after_insert(&connection, last.into()).unwrap();
         connection.execute_batch(other_rows).unwrap();

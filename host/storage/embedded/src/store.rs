@@ -344,6 +344,9 @@ implement! { Actions(shared)
 
 implement! { Events(shared)
     events(filter: &EventFilter, page: &Page) -> Listing<EventRow> = {
+        if page.after.is_none() && page.size().is_ok() && shared.known.excludes_events(&filter) {
+            return Ok(Listing { items: Vec::new(), next: None });
+        }
         let list = if filter.uses_group_index() { failures::group_events } else { listings::events };
         shared.read_long(move |db| list(db, &filter, &page)).await
     };

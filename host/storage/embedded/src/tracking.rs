@@ -555,6 +555,7 @@ fn insert_event(
         )?;
         return Ok(());
     };
+    tx.shared.known.insert_session(new);
     let version = tx.local.version(tx.connection, new.handler.as_ref(), new.digest.as_ref())?;
     let (message_id, message_flag) = id_columns(new.message_id.as_ref(), event_id, MESSAGE_ID_IS_EVENT_ID);
     let (source_id, source_flag) = id_columns(new.source_id.as_ref(), event_id, SOURCE_ID_IS_EVENT_ID);
@@ -628,6 +629,7 @@ fn stored_outcome(tx: &Tx<'_>, event: i64) -> Result<OutcomeWrite, Stop> {
 fn update_event(tx: &mut Tx<'_>, event: i64, new: &OutcomeWrite) -> Result<(), Stop> {
     let stored = stored_outcome(tx, event)?;
     let filled = rules::merge_outcome(new.clone(), &stored);
+    tx.shared.known.insert_session(&filled);
     let version = tx.local.version(tx.connection, filled.handler.as_ref(), filled.digest.as_ref())?;
     let (message_id, message_flag) = id_columns(filled.message_id.as_ref(), &filled.event_id, MESSAGE_ID_IS_EVENT_ID);
     let (source_id, source_flag) = id_columns(filled.source_id.as_ref(), &filled.event_id, SOURCE_ID_IS_EVENT_ID);

@@ -127,6 +127,20 @@ pub(crate) async fn newest_first(
     conditions.rows(connection, &sql).await
 }
 
+/// The predicates of the partial indexes that hold exactly these outcomes. They spare the query of each claim on a
+/// remote broker the session's skipped events.
+fn index_predicates(outcomes: &[Outcome]) -> Option<&'static [&'static str]> {
+    const DEFERRED: &str = "= 'deferred'";
+    const BLOCKING: &str = "IN ('failed', 'handoff')";
+    let has_blocking = outcomes.contains(&Outcome::Failed) && outcomes.contains(&Outcome::Handoff);
+    match (outcomes.len(), outcomes.contains(&Outcome::Deferred), has_blocking) {
+        (1, true, _) => Some(&[DEFERRED]),
+        (2, _, true) => Some(&[BLOCKING]),
+        (3, true, true) => Some(&[DEFERRED, BLOCKING]),
+        _ => None,
+    }
+}
+
 /// Reads at most a batch per outcome, from `sprag_event_outcome` or an index by session, and merges the results.
 fn newest_first_statement(
     filter: &EventFilter,
@@ -178,14 +192,15 @@ fn newest_first_statement(
              (SELECT * FROM sprag_event e WHERE e.outcome = o.name{text} {order}) w)"
         ));
     }
-    if let Some(session) = filter.session.as_ref().filter(|_| of_session == [Outcome::Deferred]) {
-        // Each claim on a remote broker asks this. `sprag_event_deferred` spares it the session's skipped events, and
-        // `sprag_event_session` serves until that index is built.
+    if let Some((session, predicates)) = filter.session.as_ref().zip(index_predicates(&of_session)) {
+        // `sprag_event_session` serves until the partial indexes are built.
         let session = conditions.value(Text(session.to_string()));
-        parts.push(format!(
-            "(SELECT * FROM sprag_event e WHERE e.outcome <> 'completed' AND e.outcome || '' = 'deferred' \
-             AND hashtext(e.session) = hashtext(${session}){text} {order})"
-        ));
+        for predicate in predicates {
+            parts.push(format!(
+                "(SELECT * FROM sprag_event e WHERE e.outcome <> 'completed' AND e.outcome || '' {predicate} \
+                 AND hashtext(e.session) = hashtext(${session}){text} {order})"
+            ));
+        }
     } else if !of_session.is_empty() {
         let of_session = conditions.value(names(of_session));
         // The concatenation keeps the planner from also reading all failures in `sprag_event_outcome`.
@@ -346,6 +361,9 @@ mod tests {
         let after = (20_000, vec![0; 32]);
         let (all, all_values) = newest_first_statement(&EventFilter::default(), Some(&after), 101, false);
         let (session, session_values) = newest_first_statement(&of_session, None, 101, false);
+        let outcomes = vec![Outcome::Failed, Outcome::Handoff, Outcome::Deferred];
+        let of_claim = EventFilter { outcomes, ..of_session.clone() };
+        let (claim, claim_values) = newest_first_statement(&of_claim, None, 101, false);
         let deferred = EventFilter { outcomes: vec![Outcome::Deferred], ..of_session };
         let (deferred, deferred_values) = newest_first_statement(&deferred, None, 101, false);
         let (group, group_values) = newest_first_statement(&of_group, None, 1_000, false);
@@ -365,6 +383,7 @@ mod tests {
             (all.as_str(), all_values, &["sprag_event_outcome"][..]),
             (&session, session_values, &["sprag_event_session"]),
             (&deferred, deferred_values, &["sprag_event_deferred"]),
+            (&claim, claim_values, &["sprag_event_deferred", "sprag_event_blocking"]),
             (&whole, whole_values, &["sprag_event_session_history"]),
             (&correlated, correlated_values, &["sprag_event_correlation"]),
             (&group, group_values, &["sprag_event_outcome"]),

@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use sprag_core::{
-    ids::SessionId,
-    message::{Delivery, LockToken},
-};
+use sprag_core::message::{Delivery, LockToken};
 use sprag_macros::async_trait;
 
 use crate::error::Error;
@@ -19,7 +16,4 @@ pub trait DeferredProcessor: Send + Sync {
     async fn complete(&self, lock: LockToken) -> Result<(), Error>;
 
     async fn dead_letter(&self, lock: LockToken, reason: &str) -> Result<(), Error>;
-
-    /// The sessions that have parked messages, including those that NimBus parked.
-    async fn parked_sessions(&self) -> Result<Vec<SessionId>, Error>;
 }

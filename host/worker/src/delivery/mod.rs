@@ -59,7 +59,7 @@ pub(crate) async fn process<'a>(
     let mut workflow = None;
     if workflows::may_concern(&endpoint.workflows, arrival, &before.state, &handler) {
         let step_tries = claim.step_tries.get_or_init(Arc::default);
-        let known = facts.known(endpoint.now(), &before, &handler, too_large);
+        let known = facts.known(claim, &before, &handler, too_large);
         let Facts { workflows: records, passes_block, .. } = facts;
         let routing =
             workflows::route(&endpoint.workflows, step_tries, arrival, &known, &handler, records, *passes_block);
@@ -73,7 +73,7 @@ pub(crate) async fn process<'a>(
             }
         }
     }
-    let mut known = facts.known(endpoint.now(), &before, &handler, too_large);
+    let mut known = facts.known(claim, &before, &handler, too_large);
     known.workflow = workflow.as_ref().and_then(WorkflowFacts::decided);
     known.claim =
         workflow.as_ref().and_then(|workflow| workflow.turn.as_ref()).map_or(known.claim, |turn| turn.claim());

@@ -3,7 +3,13 @@
 use std::time::Duration;
 
 use sprag_api::{Page, RepairSession, SessionFilter, view};
-use sprag_core::{action::ActionKind, machine, message::Message, outcome::Outcome, run::End};
+use sprag_core::{
+    action::ActionKind,
+    machine,
+    message::{Message, Value, property},
+    outcome::Outcome,
+    run::End,
+};
 use sprag_transport::{MessageReceiver as _, Settlement};
 use tokio::time::Instant;
 
@@ -26,6 +32,7 @@ on_amqp_brokers! {
     a_rewritten_block_keeps_its_attempt_and_its_order
     a_handoff_can_be_completed_without_its_block
     a_copy_repeats_no_handoff_when_nothing_is_parked
+    a_copy_of_a_former_blocker_is_a_duplicate_under_any_event_id
 }
 
 on_every_bench! {
@@ -36,6 +43,7 @@ on_every_bench! {
 simulated! {
     an_outdated_count_of_nimbus_causes_no_wait
     purged_messages_are_reported_once
+    a_former_blocker_is_found_behind_a_page_of_deferred_events
 }
 
 /// What Reprocess writes in NimBus 3.1.2 and in later versions, and two edits of the counts.
@@ -106,7 +114,7 @@ async fn a_rewritten_block_keeps_its_attempt_and_its_order(bench: Bench) {
 }
 
 async fn a_handoff_can_be_completed_without_its_block(bench: Bench) {
-    let world = blocked(bench, End::Handoff { reason: "job".into(), external_id: None, expected_by: None }).await;
+    let world = blocked(bench, handoff()).await;
     overwrite(&world, None).await;
     let copy = Message { message_id: event("s", "E1").message_id, ..event("s", "copy") };
     world.send(vec![event("s", "E1"), copy]).await;
@@ -117,7 +125,7 @@ async fn a_handoff_can_be_completed_without_its_block(bench: Bench) {
 
 async fn a_copy_repeats_no_handoff_when_nothing_is_parked(bench: Bench) {
     let world = World::start(bench, Setup::default(), |input, _| match input.event_id.as_str() {
-        "E1" | "E2" => End::Handoff { reason: "job".into(), external_id: None, expected_by: None },
+        "E1" | "E2" => handoff(),
         _ => End::Done,
     })
     .await;
@@ -135,6 +143,49 @@ async fn a_copy_repeats_no_handoff_when_nothing_is_parked(bench: Bench) {
         world.act_and_wait(ActionKind::HandoffComplete, original).await;
     }
     assert_drained(world, &["E2", "E3", "E4", "E5"]).await;
+}
+
+fn handoff() -> End {
+    End::Handoff { reason: "job".into(), external_id: None, expected_by: None }
+}
+
+/// The message `job`, with or without an `EventId`.
+fn job(event_id: Option<&str>) -> Message {
+    let mut message = Message { message_id: Some("job".into()), ..event("s", "job") };
+    message.properties.remove(property::EVENT_ID);
+    if let Some(id) = event_id {
+        message.set_property(property::EVENT_ID, Value::string(id));
+    }
+    message
+}
+
+async fn a_copy_of_a_former_blocker_is_a_duplicate_under_any_event_id(bench: Bench) {
+    for (end, event_id) in [(handoff(), None), (handoff(), Some("job")), (fails("no"), Some("other"))] {
+        let world = World::start(bench, Setup::default(), move |input, _| match input.event_id.as_str() {
+            "E1" => end.clone(),
+            _ => End::Done,
+        })
+        .await;
+        world.send(vec![job(Some("E1"))]).await;
+        world.until_idle_but_blocked("s").await;
+        overwrite(&world, None).await;
+        world.send(vec![event("s", "E2"), event("s", "E3"), job(event_id), event("s", "E4")]).await;
+        world.until_outcome("E4", Outcome::Completed).await;
+        world.act_and_wait(ActionKind::Skip, "E1").await;
+        assert_drained(world, &["E2", "E3", "E4"]).await;
+    }
+}
+
+async fn a_former_blocker_is_found_behind_a_page_of_deferred_events() {
+    let world = blocked(Bench::Embedded, handoff()).await;
+    let ids = Vec::from_iter((2..105).map(|number| format!("E{number}")));
+    let ids = Vec::from_iter(ids.iter().map(String::as_str));
+    world.send_events("s", &ids[2..]).await;
+    world.until_idle_but_blocked("s").await;
+    overwrite(&world, None).await;
+    world.send(vec![Message { message_id: event("s", "E1").message_id, ..event("s", "copy") }]).await;
+    world.act_and_wait(ActionKind::HandoffComplete, "E1").await;
+    assert_drained(world, &ids).await;
 }
 
 async fn a_request_drains_but_passes_no_block(bench: Bench) {

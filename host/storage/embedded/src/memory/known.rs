@@ -3,6 +3,7 @@
 //! Nearly every message is new, and the answer to "what is known of it?" is "nothing". The filter gives that answer without a look at the
 //! file: a Bloom filter never forgets an id, and takes about one in five hundred unknown ones for known, which then costs the look that it
 //! saves the others. It holds the hashes of the rows of `event`, `inbox`, `final` and `decision`, and of the keys of `state`.
+//! It also holds the sessions that have a failed, handed-off or deferred event, because each claim queries those.
 //!
 //! A thread fills it from the file after the engine was opened; until then every question goes to the file. Rows that were purged stay in it,
 //! so it is filled anew, by the same thread, each time it has doubled.
@@ -13,8 +14,14 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
 use parking_lot::{Condvar, Mutex, RwLock};
 use rusqlite::Connection;
+use sprag_core::{effect::OutcomeWrite, outcome::Outcome};
+use sprag_store::query::EventFilter;
 
-use crate::{error::ReadFailure, id_hash::state_hash};
+use crate::{
+    codes,
+    error::ReadFailure,
+    id_hash::{session_hash, state_hash},
+};
 
 /// Bits for each id: with [`PROBES`] bits set in one block, 0.2 % of unknown ids look known in a full segment.
 const BITS_PER_ID: usize = 16;
@@ -26,6 +33,7 @@ const FIRST_SEGMENT: usize = 1 << 18;
 const REFILL_FROM: usize = 4 << 20;
 /// Rows read at once while it is filled, so that no read keeps the log from being moved into the file for long.
 const CHUNK: i64 = 50_000;
+const UNRESOLVED: [Outcome; 3] = [Outcome::Failed, Outcome::Handoff, Outcome::Deferred];
 
 /// Sixty-four bytes, a cache line: a look touches one per segment.
 type Block = [AtomicU64; BLOCK_BITS / 64];
@@ -176,6 +184,20 @@ impl Known {
         }
     }
 
+    /// Call it before the event is committed.
+    pub(crate) fn insert_session(&self, event: &OutcomeWrite) {
+        if let Some(session) = event.session.as_ref().filter(|_| UNRESOLVED.contains(&event.outcome)) {
+            self.insert_if_new(session_hash(session.as_str()));
+        }
+    }
+
+    /// True only if no event can match the filter.
+    pub(crate) fn excludes_events(&self, filter: &EventFilter) -> bool {
+        !filter.outcomes.is_empty()
+            && filter.outcomes.iter().all(|outcome| UNRESOLVED.contains(outcome))
+            && filter.session.as_ref().is_some_and(|session| self.excludes(session_hash(session.as_str())))
+    }
+
     /// The file holds no row yet.
     fn start_empty(&self) {
         self.filters.write().serve(Filter::default());
@@ -283,6 +305,9 @@ impl Known {
             }
         }
         self.load_state_keys(connection)?;
+        for outcome in UNRESOLVED {
+            self.load_sessions(connection, outcome)?;
+        }
         if self.ends() {
             return Ok(());
         }
@@ -291,6 +316,27 @@ impl Known {
             filters.serve(filled);
         }
         tracing::debug!(took = ?sprag_clock::real::instant() - started, "the Bloom filter of message ids is loaded");
+        Ok(())
+    }
+
+    fn load_sessions(&self, connection: &Connection, outcome: Outcome) -> rusqlite::Result<()> {
+        let mut statement = connection.prepare(
+            "SELECT at, id, session FROM event INDEXED BY event_outcome \
+             WHERE outcome = ?1 AND (at, id) > (?2, ?3) AND session IS NOT NULL ORDER BY at, id LIMIT ?4",
+        )?;
+        let mut last = (i64::MIN, i64::MIN);
+        while !self.ends() {
+            let mut hashes = Vec::new();
+            let mut rows = statement.query((codes::outcome(outcome), last.0, last.1, CHUNK))?;
+            while let Some(row) = rows.next()? {
+                last = (row.get(0)?, row.get(1)?);
+                hashes.push(session_hash(&row.get::<_, String>(2)?));
+            }
+            if hashes.is_empty() {
+                break;
+            }
+            self.fill(&hashes);
+        }
         Ok(())
     }
 
@@ -321,7 +367,7 @@ mod tests {
         ids::{EndpointName, EventId, MessageId},
         run::{StateWrite, UnitOfWork},
     };
-    use sprag_store::{Question, Records as _, State as _};
+    use sprag_store::{Events as _, Question, Records as _, State as _, query::Page};
 
     use super::*;
     use crate::{Engine, Options, id_hash::id_hash};
@@ -396,6 +442,34 @@ mod tests {
             assert!(engine.state_get(&endpoint(), "other").await.unwrap().is_none());
             engine.close().await;
         }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn unresolved_sessions_are_found_after_the_filter_loads() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = Engine::open(Options::new(dir.path())).unwrap();
+        for outcome in UNRESOLVED {
+            let pending = OutcomeWrite::pending(outcome.name().into(), sprag_clock::now());
+            let event = OutcomeWrite { outcome, session: Some(outcome.name().into()), ..pending };
+            engine.write(&endpoint(), StoreWrite { outcome: Some(event), ..StoreWrite::default() }).await.unwrap();
+        }
+        engine.close().await;
+        drop(engine);
+        let engine = Engine::open(Options::new(dir.path())).unwrap();
+        let filter = |session: &str| EventFilter {
+            session: Some(session.into()),
+            outcomes: UNRESOLVED.to_vec(),
+            ..EventFilter::default()
+        };
+        let mut is_loaded = false;
+        while !is_loaded {
+            is_loaded = engine.shared.known.filters.read().serving.is_some();
+            for outcome in UNRESOLVED {
+                let found = engine.events(&filter(outcome.name()), &Page::default()).await.unwrap();
+                assert_eq!(found.items.len(), 1, "{outcome:?}");
+            }
+        }
+        assert!(engine.shared.known.excludes_events(&filter("other")));
     }
 
     /// Records from before the engine was opened are found while the filter is filled and afterwards; those that come meanwhile too.

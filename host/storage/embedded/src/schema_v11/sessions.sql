@@ -31,6 +31,7 @@ END;
 -- A listing repeats the unary plus, which keeps the planner from choosing event_outcome.
 CREATE INDEX sprag_event_pending ON event (session, at) WHERE +outcome IS NULL AND session IS NOT NULL;
 CREATE INDEX sprag_event_deferred ON event (session, at) WHERE +outcome = 3;
+CREATE INDEX sprag_event_blocking ON event (session, at) WHERE +outcome IN (2, 7) AND session IS NOT NULL;
 CREATE INDEX sprag_action_session ON action (session);
 
 -- Call records by their owner, as a JSON string: the session if the record names one, and otherwise the fingerprint.

@@ -45,6 +45,11 @@ const INDEXES: &[Index] = &[
         table: "sprag_event",
         definition: "(hashtext(session), at) WHERE outcome || '' = 'deferred'",
     },
+    Index {
+        name: "sprag_event_blocking",
+        table: "sprag_event",
+        definition: "(hashtext(session), at) WHERE outcome || '' IN ('failed', 'handoff')",
+    },
     Index { name: "sprag_action_session", table: "sprag_action", definition: "(hashtext(session))" },
     Index {
         name: "sprag_state_call_owner",

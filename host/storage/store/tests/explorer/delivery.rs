@@ -32,7 +32,12 @@ impl Search<'_> {
 
     fn handle(&mut self, mut world: World, state: &SessionState, state_changed: bool, origin: Origin) {
         assert!(world.schedule.len() < 4_000, "processing does not terminate{}", world.schedule);
-        let arrival = world.receive(origin, &self.rules.seal);
+        let mut arrival = world.receive(origin, &self.rules.seal);
+        if let Some(block) =
+            state.block.as_ref().filter(|it| arrival.kind == MessageType::Event && arrival.is_copy_of(it))
+        {
+            arrival.event_id = block.event_id.clone();
+        }
         world.note(format_args!("receive {:?} {:.8} from {origin:?}", arrival.kind, arrival.event_id.as_str()));
         world.ids.extend(arrival.message_id.clone());
         let event = arrival.event_id.as_str();
@@ -43,6 +48,7 @@ impl Search<'_> {
         let call = machine::call_id(&arrival, state).map(|id| world.call(id));
         let answer = world.check(arrival.message_id.as_ref(), arrival.stands_for.as_ref(), &arrival.event_id);
         let action = world.actions.iter().find(|action| Some(action.id) == arrival.action).cloned();
+        let former_blockers = self.former_blockers.clone();
         let known = Known {
             now: NOW,
             state,
@@ -55,6 +61,7 @@ impl Search<'_> {
             host_ended: 0,
             lease,
             too_large: None,
+            former_blockers: &former_blockers,
         };
         match machine::decide(&self.rules, &arrival, &known) {
             Next::Commit(commit) => self.commit(world, &arrival, &known, &commit),

@@ -123,3 +123,18 @@ fn a_reset_during_a_handoff() {
 fn a_duplicate_of_a_handoff_that_has_lost_its_block() {
     Scope::new("aba", &[Handoff, Reset]).explore();
 }
+
+#[test]
+fn a_copy_with_its_own_event_id_after_a_reset() {
+    Scope::new("aA", &[Handoff, Reset, SettleHandoff, Crash]).explore();
+}
+
+#[test]
+fn a_copy_that_was_parked_before_its_original_blocked() {
+    Scope::new("abcB", &[Failure, Handoff, Reset]).explore();
+}
+
+#[test]
+fn a_copy_that_is_parked_before_the_retry_of_its_original() {
+    Scope::new("abcB", &[Failure, Failure, Failure, Reset]).explore();
+}

@@ -35,7 +35,7 @@ impl Search<'_> {
         self.visit(world);
     }
 
-    pub(crate) fn recount(&self, world: &mut World) {
+    pub(crate) fn recount(&mut self, world: &mut World) {
         if !self.scope.incidents.contains(&Incident::Reset) {
             return;
         }
@@ -43,8 +43,10 @@ impl Search<'_> {
         for (number, _) in &world.broker.parked {
             found.add(Some(*number));
         }
-        let is_deferred = |event: &String| u32::from(world.outcome(event) == Some(Outcome::Deferred));
-        let expected = if world.atomic { found.count } else { self.scope.events().iter().map(is_deferred).sum() };
+        let events = world.events();
+        self.former_blockers = machine::former_blockers(&world.broker.state, &events);
+        let deferred = events.iter().map(|event| u32::from(event.outcome == Outcome::Deferred)).sum();
+        let expected = if world.atomic { found.count } else { deferred };
         let evidence = StateEvidence { is_foreign: world.broker.is_foreign, expected };
         let is_requested = machine::requests_recount(&world.receive(Origin::Main, &self.rules.seal));
         if is_requested || machine::needs_recount(&world.broker.state, evidence) {

@@ -14,6 +14,7 @@ use sprag_core::{
     outcome::Outcome,
     retry::{Jitter, RetryPolicy, Schedule, Strategy},
     seal::Seal,
+    session_state::Block,
 };
 
 use crate::world::{Incident, World, endpoint};
@@ -22,7 +23,8 @@ use crate::world::{Incident, World, endpoint};
 pub(crate) const MAX_WORLDS: usize = 200_000;
 
 pub(crate) struct Scope {
-    /// One letter per message, which is its id. First occurrences are in alphabetical order.
+    /// One letter per message, which is its id. First occurrences are in alphabetical order. A capital letter is a
+    /// copy of the small letter's message with its own event id.
     pub(crate) messages: &'static str,
     pub(crate) incidents: &'static [Incident],
     pub(crate) sessions: bool,
@@ -41,13 +43,23 @@ impl Scope {
         for atomic in [true, false] {
             let mut start = World::new(atomic, self.inbox, self.incidents);
             for (nonce, id) in self.messages.chars().map(String::from).enumerate() {
-                let mut message = self.message(&id);
+                let mut message = self.message(&id.to_lowercase());
+                if id != id.to_lowercase() {
+                    message.set_property(property::EVENT_ID, Value::string(id.as_str()));
+                    start.ids.insert(id.as_str().into());
+                }
                 if self.calls {
                     Ticket::attach(&mut message, &id.as_str().into(), &nonce.to_string());
                 }
                 start.broker.enqueue(message);
             }
-            let mut search = Search { scope: self, rules: self.rules(), seen: HashSet::new(), open: VecDeque::new() };
+            let mut search = Search {
+                scope: self,
+                rules: self.rules(),
+                former_blockers: vec![],
+                seen: HashSet::new(),
+                open: VecDeque::new(),
+            };
             search.visit(start);
             let mut used_whole_budget = false;
             while let Some(world) = search.open.pop_front() {
@@ -60,7 +72,7 @@ impl Scope {
     }
 
     pub(crate) fn events(&self) -> BTreeSet<String> {
-        self.messages.chars().map(String::from).collect()
+        self.messages.to_lowercase().chars().map(String::from).collect()
     }
 
     fn message(&self, id: &str) -> Message {
@@ -93,6 +105,8 @@ impl Scope {
 pub(crate) struct Search<'a> {
     pub(crate) scope: &'a Scope,
     pub(crate) rules: Rules,
+    /// Those of the current claim.
+    pub(crate) former_blockers: Vec<Block>,
     seen: HashSet<u64>,
     open: VecDeque<World>,
 }
@@ -217,6 +231,7 @@ impl Search<'_> {
     pub(crate) fn check_run(&self, world: &World, arrival: &Arrival, answer: &Answer) {
         let (event, schedule) = (arrival.event_id.as_str(), &world.schedule);
         assert!(!answer.own_recorded && !answer.source_recorded, "a recorded message runs{schedule}");
+        assert!(self.scope.events().contains(event), "a copy runs as a second event{schedule}");
         let is_reopened = world.reopened.contains(event) && arrival.kind != MessageType::Event;
         assert!(!answer.is_final || is_reopened, "a message with a final outcome runs{schedule}");
         for earlier in self.scope.events().iter().filter(|other| self.scope.sessions && other.as_str() < event) {

@@ -12,7 +12,7 @@ use futures_util::FutureExt as _;
 use sprag_core::{
     action::{Action, ActionKind, ActionState},
     call::{self, Record, StoredCall},
-    effect::{Commit, Effect, StoreWrite},
+    effect::{Commit, Effect, OutcomeWrite, StoreWrite},
     ids::{ActionId, EndpointName, EventId, LeaseOwner, MessageId, SequenceNumber},
     machine::{self, Arrival},
     message::{Delivery, LockToken, Message, Origin, Value, property},
@@ -241,6 +241,11 @@ impl World {
 
     pub(crate) fn outcome(&self, event: &str) -> Option<Outcome> {
         self.check(None, None, &event.into()).outcome.map(|stored| stored.outcome)
+    }
+
+    pub(crate) fn events(&self) -> Vec<OutcomeWrite> {
+        let listing = ready(self.store.events(&Default::default(), &Default::default()));
+        listing.items.into_iter().map(|row| row.outcome).collect()
     }
 
     pub(crate) fn is_resolved(&self, event: &str) -> bool {

@@ -159,6 +159,7 @@ impl Search {
             host_ended: 0,
             lease: Lease::Off,
             too_large: None,
+            former_blockers: &[],
         };
         match machine::decide(&self.rules, &arrival, &known) {
             Next::Commit(commit) => self.commit(state, &arrival, &known, commit),
