@@ -180,3 +180,28 @@ fn a_no_break_space_in_a_scenario_is_named() {
     let (ended, _place) = run(CONFIG, &[step("").replace("send = ", "send =\u{a0}")]);
     assert_fails(&ended, "0.toml:2: unexpected no-break space (U+00A0)");
 }
+
+#[test]
+fn routing_keys_are_set_and_checked() {
+    let config = r#"
+        host = { control_key = "env:UNSET_KEY" }
+        servicebus.prod = { connection = "env:UNSET_CONNECTION" }
+        handler.h = { limits.time = "1h", grant = ["state", "http:api.invalid"], config.token = "none" }
+        [[endpoint]]
+        name = "billing"
+        source = { topology = "nimbus", transport = "prod" }
+        single_host = true
+        inbox = { mode = "record" }
+        routing_keys = [{ types = ["Conformance", "Invoice"], from = "$.Instance", accept = ["01"] }]
+    "#;
+    let publish = r#"{ op = 'publish', entity = 'billing', event_type = 'Invoice', body = '{"Instance":"07"}' }"#;
+    let scenario = [
+        &step("Instance = '02', steps = []"),
+        "expect.events = [{ id = 'step-1', outcome = 'dead-lettered' }]\n",
+        &step(&format!("Instance = '01', steps = [{publish}]")),
+        "expect.events = [{ type = 'Invoice', outcome = 'unsupported' }]\n",
+        "expect.published = [{ type = 'Invoice', headers = { RoutingKey = '07' } }]\n",
+    ];
+    let (ended, _place) = run(config, &[scenario.concat()]);
+    assert!(ended.done().stdout.ends_with("1 passed, 0 failed\n"));
+}
