@@ -220,7 +220,7 @@ impl Monitor {
         Ok(partition.filter(|partition| !self.options().includes(*partition)))
     }
 
-    /// Must finish before the monitor and the handlers run. `hold` gets the reason why handlers have to wait, or `None`.
+    /// Must finish before the monitor and the handlers run. `hold` gets the reason why handlers must wait, or `None`.
     pub async fn attach(
         &self,
         backlog: Backlog,

@@ -3,17 +3,16 @@
 use std::sync::Arc;
 
 use sprag_api::{
-    Actions, Caller, Error, EventAction, Result,
+    Actions, Caller, Error, Result,
     offsets::{HandOver, HandOverResult, OffsetChange, Offsets, Seek, SeekResult, SourceOffsets},
     view::Listing,
 };
-use sprag_core::{action::ActionKind, ids::EndpointName};
+use sprag_core::ids::EndpointName;
 use sprag_endpoints::{AuditWriter, EndpointDirectory};
 use sprag_kafka::Monitor;
 use sprag_macros::async_trait;
-use tracing::info;
 
-use super::{rollback::SUPERSEDED, unfinished::unfinished_work};
+use super::{rollback::skip_superseded, unfinished::unfinished_work};
 
 pub(crate) struct OffsetService {
     pub(crate) monitors: Vec<Arc<Monitor>>,
@@ -30,21 +29,6 @@ impl OffsetService {
             return Err(Error::NotFound(format!("no endpoint {endpoint:?} reads from Kafka")));
         }
         Ok(monitors)
-    }
-
-    /// Unblocks the sessions whose failed records another consumer has processed. The worker discards the queued ones.
-    async fn skip_superseded(&self, monitor: &Monitor, caller: &Caller) -> Result<()> {
-        let endpoint = &monitor.options().endpoint;
-        for event in monitor.superseded_events().await? {
-            let skip = EventAction::new(ActionKind::Skip, event.as_str(), endpoint);
-            match self.actions.act(EventAction { reason: Some(SUPERSEDED.to_owned()), ..skip }, caller).await {
-                Ok(_) => {}
-                // Its retry has been discarded meanwhile, or it has an open action.
-                Err(Error::Conflict(reason)) => info!(%endpoint, %event, "the seek does not skip this event: {reason}"),
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(())
     }
 
     fn monitor_of(&self, endpoint: &EndpointName, topic: Option<&str>) -> Result<&Arc<Monitor>> {
@@ -76,12 +60,7 @@ impl Offsets for OffsetService {
         let target = format!("{topic} {}", Vec::from_iter(partitions.iter().map(describe)).join(", "));
         let count = partitions.len() as u64;
         let done = self.audit.record_done(Some(endpoint), caller, "seek", target, request.reason, count).await;
-        self.skip_superseded(monitor, caller).await.map_err(|error| {
-            Error::Unavailable(format!(
-                "the offsets are set, but the failed events that another consumer has processed are not all skipped: \
-                 {error}; seek again with `--to stored`"
-            ))
-        })?;
+        skip_superseded(Arc::clone(monitor), Arc::clone(&self.actions), caller.clone()).await?;
         Ok(SeekResult { topic, partitions, audit_error: done.audit_error })
     }
 

@@ -261,7 +261,7 @@ fn a_kill_skips_nothing_and_the_return_repeats_nothing() {
     }
 }
 
-/// Partition 0 has a completed, a failed, a completed and a parked record. Partition 1 has two completed and two queued.
+/// Partition 0 has a completed, a failed, a completed and a parked record. In partition 1, the last two are queued.
 async fn with_unfinished_records() -> Result<Rollback> {
     let mut world = Rollback::start(replacing(None)).await;
     world.produce(4);
