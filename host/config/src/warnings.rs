@@ -79,10 +79,9 @@ fn volatile_store(endpoint: &Endpoint) -> Option<String> {
     ))
 }
 
-/// The inbox's purge waits for a backlog in the host's engine, but not for one on Service Bus. In direct mode, the
-/// event's history detects a duplicate for as long as it outlasts the inbox record.
+/// The inbox's purge waits for a backlog in the host's engine, but not for one on Service Bus. There, the event's
+/// history detects a duplicate for as long as it outlasts the inbox record.
 fn remote_backlog(endpoint: &Endpoint, history: Duration) -> Option<String> {
-    let history = if endpoint.remote.is_some() { history } else { Duration::ZERO };
     let retention = endpoint.inbox.as_ref()?.retention.max(history);
     if endpoint.service_bus_entity().is_none() || endpoint.has_retention_key {
         return None;

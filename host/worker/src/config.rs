@@ -208,10 +208,18 @@ pub struct InboxConfig {
     /// Mode `lease`: how long the lease on a message in hand lasts unless it is renewed, above zero. For sources without sessions and stores with leases.
     /// None: mode `record`.
     pub lease: Option<Duration>,
+    /// A message's `first_stored_at` is its arrival at the connector's broker. On Kafka and RabbitMQ it is not, because
+    /// the producer sets that time.
+    pub has_broker_times: bool,
 }
 
 impl Default for InboxConfig {
     fn default() -> Self {
-        Self { retention: Duration::from_secs(7 * 86_400), cleanup_interval: Duration::from_secs(3_600), lease: None }
+        Self {
+            retention: Duration::from_secs(7 * 86_400),
+            cleanup_interval: Duration::from_secs(3_600),
+            lease: None,
+            has_broker_times: false,
+        }
     }
 }

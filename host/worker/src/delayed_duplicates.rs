@@ -38,7 +38,8 @@ pub(crate) async fn is_delayed_duplicate(
     }
     // A scheduled message that is due while all hosts are down is enqueued only when one starts.
     let was_due_in_time = arrival.message.scheduled_for.is_some_and(|due| (completed_at..=expired_at).contains(&due));
-    if arrival.enqueued_at > expired_at && !was_due_in_time {
+    let arrived_at = arrival.message.first_stored_at.filter(|_| inbox.has_broker_times).unwrap_or(arrival.enqueued_at);
+    if arrived_at > expired_at && !was_due_in_time {
         return Ok(false);
     }
     Ok(!inbox_purges::was_purged(config, completed_at).await?)

@@ -33,6 +33,7 @@ simulated! {
 on_bench! { embedded Embedded:
     two_parked_copies_run_once
     a_copy_that_was_due_in_time_is_a_duplicate
+    a_copy_that_reached_a_connectors_broker_in_time_is_a_duplicate
     a_message_runs_again_after_an_operator_purges_its_record
     a_purged_message_runs_again_however_long_its_copy_waits
 }
@@ -155,6 +156,21 @@ async fn a_duplicate_that_waits_on_a_remote_broker_is_detected(bench: Bench) {
 
     sleep(SECOND).await;
     world.send_events("s", &["E"]).await;
+    world.until_began("E", 2).await;
+    world.until_idle().await;
+    world.end().await;
+}
+
+async fn a_copy_that_reached_a_connectors_broker_in_time_is_a_duplicate(bench: Bench) {
+    let mut setup = ten_second_retention();
+    setup.remembers.has_broker_times = true;
+    let world = start_and_complete(bench, setup).await;
+    let completed_at = world.row("E").await.expect("it has completed").outcome.at;
+    until_purged(&world).await;
+    world.send(vec![Message { first_stored_at: Some(completed_at), ..event("s", "E") }]).await;
+    until_duplicate(&world).await;
+
+    world.send(vec![Message { first_stored_at: Some(completed_at.after(11 * SECOND)), ..event("s", "E") }]).await;
     world.until_began("E", 2).await;
     world.until_idle().await;
     world.end().await;

@@ -25,7 +25,7 @@ async fn an_inbox_is_measured_and_purged() {
     let handle = |_, _| async { (End::Done, UnitOfWork::default()) };
     let mut world = World::build(Bench::Memory, Setup::default(), handle).await;
     let (retention, cleanup_interval) = (Duration::from_secs(600), Duration::from_secs(60));
-    world.endpoint.inbox = Some(InboxConfig { retention, cleanup_interval, lease: None });
+    world.endpoint.inbox = Some(InboxConfig { retention, cleanup_interval, ..InboxConfig::default() });
     world.go().await;
     let counters = world.counters.of(&ENDPOINT.into());
     let told = || (counters.inbox_size.load(Relaxed), counters.purged.load(Relaxed));

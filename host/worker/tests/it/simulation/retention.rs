@@ -80,7 +80,7 @@ impl Scenario for Retention {
             deliveries: 30,
             runs_ahead: one_in(2),
             latency: millis(&[(1, 3)]),
-            remembers: InboxConfig { retention: RETENTION, cleanup_interval: CLEANUP_INTERVAL, lease: None },
+            remembers: InboxConfig { retention: RETENTION, cleanup_interval: CLEANUP_INTERVAL, ..Default::default() },
             ..Setup::default()
         };
         let faults = (0..between(2, 4)).map(|_| Fault::draw(topology, 12)).collect();
