@@ -29,7 +29,7 @@ pub trait Readers: Send + Sync + 'static {
     /// `entity` is on the host's engine.
     async fn find(&self, entity: &EntityName, session: &SessionId) -> Result<Reader, Error>;
 
-    /// `None` if the sender's source does not decide the key. `owner` is the sender, if the message stays in its session.
+    /// `None` if the sender's source decides no key. `owner` is the sender, if the message stays in its session.
     /// Fails if `entity` is a Kafka topic whose reader needs a key that the message cannot get.
     fn kafka_key(
         &self,
