@@ -341,7 +341,8 @@ fn a_queue_that_refuses_receivers_stays_unhealthy_until_it_is_enabled() {
 }
 
 #[test]
-fn a_crash_loop_stores_each_message_and_keeps_the_ledger_small() {
+#[ignore = "starts 195 connectors; the soak runs it"]
+fn soak_a_crash_loop_stores_each_message_and_keeps_the_ledger_small() {
     for (has_sessions, limit) in [(true, 1), (true, 3), (false, 3)] {
         simulate(async {
             let fixture = Fixture::new(has_sessions, limit).await;
