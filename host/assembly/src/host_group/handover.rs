@@ -4,13 +4,14 @@
 //! Ownership changes only while the owner's hosts are stopped. Whichever side cannot read the owner's tokens discards
 //! its own copy of them, because any of them may have been revoked.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use sprag_api::{Error, Result, shared::SharedState};
 use sprag_applications::adopt_cursor;
 use sprag_config::{Config, Destination};
 use sprag_server::tokens::{OwnTokens, discard_group_tokens};
 use sprag_store::membership::TTL;
+use tokio::time::{Instant, sleep};
 
 use super::membership::{ENGINE_ID, FormerGroup, HostGroup, SUCCESSOR, former_groups, is_successor, stores};
 use crate::{
@@ -21,6 +22,7 @@ use crate::{
 
 /// In the engine: the id of the group that owns the tokens which were copied here.
 const CURRENT_GROUP: &str = "current-host-group";
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) struct Handover {
     engine: SharedState,
@@ -188,16 +190,22 @@ impl Handover {
 
 /// Hosts on both sides would fire each schedule twice, and miss each other's revocations.
 async fn check_stopped(owner: &SharedState, store_name: &str) -> Result<()> {
-    let hosts = sprag_releases::running_hosts(owner).await?;
-    if hosts.is_empty() {
-        return Ok(());
+    // A host that was killed, or could not withdraw its status in time, is listed until that expires.
+    let deadline = Instant::now() + TTL + POLL_INTERVAL;
+    loop {
+        let is_last = Instant::now() >= deadline;
+        let hosts = sprag_releases::running_hosts(owner).await?;
+        if hosts.is_empty() {
+            return Ok(());
+        }
+        if is_last {
+            return Err(Error::Conflict(format!(
+                "hosts with the previous configuration still use [store.{store_name}] ({}); stop them first",
+                hosts.join(", ")
+            )));
+        }
+        sleep(POLL_INTERVAL).await;
     }
-    Err(Error::Conflict(format!(
-        "hosts with the previous configuration still use [store.{store_name}] ({}); stop them first. A killed host \
-         counts for {} more seconds",
-        hosts.join(", "),
-        TTL.as_secs()
-    )))
 }
 
 /// No relay would send the rows that stay behind.

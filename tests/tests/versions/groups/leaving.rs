@@ -194,7 +194,7 @@ fn revocations_survive_a_move_to_the_postgres_engine_and_back() {
     let [first, second, kept] = ["first", "second", "kept"].map(|name| create_token(&host, name));
     deploy(&old, "round-up", "");
     assert_is_refused(&new);
-    host.stop();
+    host.kill();
 
     let host = new.run();
     wait_for_version(&host, 2);
