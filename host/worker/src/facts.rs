@@ -22,6 +22,7 @@ use crate::{
     identify::{self, Identified},
     lease::Lease,
     nimbus,
+    overtaken::is_overtaken_by_copy,
     signal::Counters,
     workflows::{self, PrefetchedRecords},
 };
@@ -159,6 +160,9 @@ async fn query(
     };
     if is_delayed_duplicate(endpoint, &identified.arrival, &identified.answer).await? {
         identified.answer.own_recorded = true;
+    }
+    if is_overtaken_by_copy(config, &identified.arrival).await? {
+        identified.answer.source_recorded = true;
     }
     let Identified { arrival, answer, .. } = &identified;
     if call.is_none()

@@ -36,6 +36,7 @@ mod originals;
 pub mod outbox;
 mod outgoing;
 mod pacer;
+mod overtaken;
 mod parking_hints;
 pub mod progress;
 pub mod query;

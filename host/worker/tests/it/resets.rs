@@ -44,6 +44,7 @@ simulated! {
     an_outdated_count_of_nimbus_causes_no_wait
     purged_messages_are_reported_once
     a_former_blocker_is_found_behind_a_page_of_deferred_events
+    a_parked_resubmission_repeats_no_job_of_a_copy_in_a_long_drain
 }
 
 /// What Reprocess writes in NimBus 3.1.2 and in later versions, and two edits of the counts.
@@ -186,6 +187,33 @@ async fn a_former_blocker_is_found_behind_a_page_of_deferred_events() {
     world.send(vec![Message { message_id: event("s", "E1").message_id, ..event("s", "copy") }]).await;
     world.act_and_wait(ActionKind::HandoffComplete, "E1").await;
     assert_drained(world, &ids).await;
+}
+
+async fn a_parked_resubmission_repeats_no_job_of_a_copy_in_a_long_drain() {
+    let world = World::start(Bench::Embedded, Setup::default(), |input, run| match (input.event_id.as_str(), run) {
+        ("E1" | "original" | "E2", 1) => fails("no"),
+        ("original" | "copy", _) => handoff(),
+        _ => End::Done,
+    })
+    .await;
+    world.send(vec![event("s", "E1"), job(Some("original")), event("s", "E2"), job(Some("copy"))]).await;
+    world.until_idle_but_blocked("s").await;
+    world.act_and_wait(ActionKind::Skip, "E1").await;
+    world.until_outcome("original", Outcome::Failed).await;
+    world.until_idle_but_blocked("s").await;
+    overwrite(&world, None).await;
+    world.act(ActionKind::Resubmit, "original").await.expect("the event has failed");
+    world.until_outcome("original", Outcome::Deferred).await;
+    world.send((3..=110).map(|number| event("s", &format!("E{number}"))).collect()).await;
+    world.until_idle_but_blocked("s").await;
+
+    world.act_and_wait(ActionKind::Skip, "E2").await;
+    world.until_outcome("copy", Outcome::Handoff).await;
+    world.act_and_wait(ActionKind::HandoffComplete, "copy").await;
+    world.until_outcomes(&["original", "E110"], Outcome::Completed).await;
+    assert_eq!(world.script.runs_of("original"), 1);
+    world.until_idle().await;
+    world.end().await;
 }
 
 async fn a_request_drains_but_passes_no_block(bench: Bench) {
