@@ -218,6 +218,7 @@ impl Resources {
                     !endpoint.has_publish_format || endpoint.formats.publish_format != PublishFormat::Plain
                 }),
             },
+            mode_token: self.fence(&endpoint.name).shared_token(),
             reply_scope: endpoint.publish.is_none().then(|| Arc::new(ReplyScope(Arc::clone(&destinations))) as _),
             destinations,
             readers: Some(Arc::new(HostReaders::new(config, self.engine.shared_state(), self.kafka_monitors.clone()))),

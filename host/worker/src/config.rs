@@ -68,6 +68,7 @@ pub struct EndpointConfig {
     pub source: EntityName,
     /// A connector fills the source from a remote broker.
     pub has_connector: bool,
+    pub mode_token: ModeToken,
     /// Claims, fetches and commits its messages.
     pub engine: Arc<dyn Engine>,
     /// For the outbox relay, dead letters and operators.
@@ -117,6 +118,9 @@ pub struct EndpointConfig {
     /// Told when something is left in an outbox. One for all endpoints of a host, and for its operators.
     pub outbox: watch::Sender<()>,
 }
+
+/// The version of [`sprag_store::ENDPOINT_FENCE_KEY`] at the host's start. Unset if no other host can change the mode.
+pub type ModeToken = Arc<std::sync::OnceLock<sprag_core::run::Version>>;
 
 impl EndpointConfig {
     /// Whether its source and its store are the host's own engine, which changes both in one transaction.

@@ -21,6 +21,7 @@
 //!
 //! A broker that takes nothing now will take it later: that never makes a message poison. What it refuses for good does, after some tries.
 
+mod mode_tokens;
 mod targets;
 
 use std::{
@@ -86,6 +87,7 @@ pub(crate) struct Relay {
     pub(crate) lease: Duration,
     /// Those whose messages leave through this transport.
     pub(crate) endpoints: Vec<EndpointName>,
+    pub(crate) mode_tokens: mode_tokens::ModeTokens,
     /// The endpoints that can have [`delayed`] messages.
     pub(crate) delaying: Vec<EndpointName>,
     /// A commit has left something. Else it is looked for now and then, for what another host left.
@@ -304,6 +306,15 @@ impl Relay {
             let index = if is_for_source(&row) { Targets::TRANSPORT } else { self.targets.index_of(&row.entity) };
             by_target.entry(index).or_default().push(row);
         }
+        if let Some(rows) = by_target.get(&Targets::TRANSPORT)
+            && let Err(error) = mode_tokens::check(&self.mode_tokens, &*self.store, rows).await
+        {
+            if self.told.is_news(None) {
+                warn!(%error, "cannot confirm the source's mode, so its messages stay in the outbox");
+            }
+            self.release(&Vec::from_iter(by_target.values().flatten().map(|row| row.id))).await;
+            return false;
+        }
         let mut started = HashSet::new();
         for (index, rows) in by_target {
             let batch = Batch { target: self.targets.get(index), claimed_at, stop: stop.clone() };
@@ -498,11 +509,7 @@ impl Relay {
                     warn!(%error, rows = ids.len(), "cannot record failed sends; they are retried when their claims expire");
                 }
             }
-            if !back.is_empty()
-                && let Err(error) = self.store.outbox_release(&back).await
-            {
-                warn!(%error, "cannot release unsent outbox rows; they are sent when their claims expire");
-            }
+            self.release(&back).await;
         }
         // A short outage of the store must not repeat the messages that the broker has.
         let mut backoff = BACKOFF;
@@ -512,6 +519,14 @@ impl Relay {
             if wait == Wait::Stopped {
                 break;
             }
+        }
+    }
+
+    async fn release(&self, ids: &[i64]) {
+        if !ids.is_empty()
+            && let Err(error) = self.store.outbox_release(ids).await
+        {
+            warn!(%error, "cannot release unsent outbox rows; they are sent when their claims expire");
         }
     }
 

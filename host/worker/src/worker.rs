@@ -301,6 +301,7 @@ impl Worker {
             let lease = relay::lease(*has_connector || !self.sinks.is_empty(), endpoint.lock_duration);
             relay.lease = relay.lease.min(lease);
             relay.endpoints.push(name.clone());
+            relay.mode_tokens.insert(name.clone(), Arc::clone(&endpoint.config.mode_token));
             if !self.sinks.is_empty() {
                 relay.endpoints.push(delayed::namespace(name));
                 relay.delaying.push(name.clone());
@@ -323,6 +324,7 @@ impl Worker {
             targets: relay::Targets::new(own, &self.sinks, &self.brokers),
             lease: relay::LEASE,
             endpoints: Vec::new(),
+            mode_tokens: Default::default(),
             delaying: Vec::new(),
             nudge: nudge.clone(),
             counters: Arc::clone(&self.counters),

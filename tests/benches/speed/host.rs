@@ -118,6 +118,7 @@ impl Host {
                     unreadable: Arc::default(),
                     readers: None,
                     reply_scope: None,
+                    mode_token: Arc::default(),
                     outbox: tokio::sync::watch::Sender::default(),
                     name: endpoint(),
                     source: source(),

@@ -22,6 +22,10 @@ pub struct EndpointFence {
 }
 
 impl EndpointFence {
+    pub fn shared_token(&self) -> Arc<OnceLock<Version>> {
+        Arc::clone(&self.token)
+    }
+
     /// Only the first call has an effect.
     pub fn set_token(&self, version: Version) {
         self.token.get_or_init(|| version);

@@ -164,6 +164,7 @@ pub(crate) fn endpoint(
         nimbus: Default::default(),
         destinations: Arc::new(Anywhere),
         reply_scope: None,
+        mode_token: Arc::default(),
         max_body: 1 << 20,
         back_off: Duration::from_millis(20),
         intake: Intake::new(setup.circuit.clone()),

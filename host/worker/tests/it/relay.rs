@@ -16,8 +16,9 @@ use sprag_core::{
     run::{End, Outgoing, UnitOfWork},
 };
 use sprag_store::{
-    Try,
+    ENDPOINT_FENCE_KEY, Try,
     query::{OutboxListRow, Page},
+    shared::SharedState,
 };
 use sprag_testkit::memory_transport::Call;
 use sprag_transport::{Error, Part};
@@ -32,6 +33,7 @@ use crate::{
 simulated! {
     a_session_waits_for_its_message_that_failed
     a_claim_that_lapsed_is_not_used
+    a_host_of_the_former_mode_sends_nothing
     sent_messages_are_marked_together
     an_outage_makes_nothing_poison
     what_is_refused_for_good_becomes_poison
@@ -398,4 +400,18 @@ async fn delayed_messages_reach_a_sink_by_time_and_block_nothing() {
     sleep(WITH_PAUSES).await;
     assert_eq!(sink.received.lock()[2..], late);
     world.end().await;
+}
+
+async fn a_host_of_the_former_mode_sends_nothing() {
+    let world = world().await;
+    world.endpoint.mode_token.get_or_init(Default::default);
+    leave(&world, &[("s", "before")]).await;
+    until("the message is sent", async || waiting(&world).await.is_empty()).await;
+
+    let state = SharedState::in_namespace(world.store.clone(), ENDPOINT);
+    state.insert(ENDPOINT_FENCE_KEY, &true, None).await.expect("the store works");
+    leave(&world, &[("s", "after")]).await;
+    // In virtual time, the relay polls many times meanwhile.
+    sleep(WITH_PAUSES).await;
+    assert_eq!(Vec::from_iter(waiting(&world).await.iter().map(|row| row.tries)), [0]);
 }
