@@ -153,7 +153,7 @@ prepare_released_binary() {
 soak_upgrade() {
   prepare_needs postgresql handlers released
   prepare_released_binary dev
-  nextest soak --test process --run-ignored only -E 'test(/^compatibility::rolling::/)' "$@"
+  nextest soak --test process --run-ignored only -E 'test(/^compatibility::rolling::|by_the_released_binary/)' "$@"
 }
 
 soak_back_ends() {
