@@ -82,9 +82,12 @@ impl CommitHistory {
         let is_shared =
             position.is_handed_over || facts.members == GroupMembers::Reading || !facts.group_ahead().is_empty();
         let is_tracked = is_shared || record.is_taken_over;
-        record.commits.retain(|it, _| facts.is_own(*it) && (is_tracked || !facts.has_own_claim(*it)));
+        // During a rollout, a 0.4.0 reader commits past queued records without updating this record.
+        let has_old_reader = position.cluster_id.is_none() && facts.topic.cluster_id.is_some();
+        let keeps_commits = is_shared || (record.is_taken_over && !has_old_reader);
+        record.commits.retain(|it, _| facts.is_own(*it) && (keeps_commits || !facts.has_own_claim(*it)));
         for (partition, range) in facts.shared_offsets() {
-            if is_tracked && let Some(offset) = facts.own_commit(partition) {
+            if keeps_commits && let Some(offset) = facts.own_commit(partition) {
                 record.commits.entry(partition).or_insert(position.jumps.current(partition, offset));
             }
             if facts.has_offset(partition) {

@@ -201,6 +201,17 @@ impl Rollback {
         Ok(command(async || Ok(monitor.commit_at_shutdown().await?)).await?)
     }
 
+    /// Removes the group's record and the cluster's id, which 0.4.0 does not store.
+    async fn restore_old_format(&self) -> Result {
+        let state = SharedState::in_namespace(Arc::new(self.cell.engine.inner.clone()), POSITIONS);
+        state.delete(&format!("kafka-commits/billing/orders/{}", self.cell.topics[0].0.group)).await?;
+        let (position, version) = state.get::<serde_json::Value>("kafka/billing/orders").await?;
+        let mut position = position.ok_or("no position")?;
+        position["cluster_id"].take();
+        state.compare_and_set("kafka/billing/orders", version, &position, None).await?;
+        Ok(())
+    }
+
     async fn finish(&mut self) -> Result {
         self.set_faults(false);
         let deadline = Instant::now() + PATIENCE;
@@ -387,16 +398,10 @@ fn an_upgrade_waits_only_if_a_group_that_may_be_shared_has_lost_its_offsets() {
     ];
     for (options, has_expired, waits) in cases {
         sprag_clock::simulate(0, async {
-            let record = format!("kafka-commits/billing/orders/{}", options.group);
             let mut world = Rollback::start(options).await;
             world.produce(2);
             world.finish().await.unwrap();
-            let state = SharedState::in_namespace(Arc::new(world.cell.engine.inner.clone()), POSITIONS);
-            state.delete(&record).await.unwrap();
-            let (position, version) = state.get::<serde_json::Value>("kafka/billing/orders").await.unwrap();
-            let mut position = position.unwrap();
-            position["cluster_id"].take();
-            state.compare_and_set("kafka/billing/orders", version, &position, None).await.unwrap();
+            world.restore_old_format().await.unwrap();
             world.log.lock().committed.retain(|_, _| !has_expired);
             world.produce(2);
             world.restart();
@@ -408,4 +413,22 @@ fn an_upgrade_waits_only_if_a_group_that_may_be_shared_has_lost_its_offsets() {
             world.until_stored().await;
         });
     }
+}
+
+#[test]
+fn records_behind_an_old_hosts_commit_run_after_a_rollback() {
+    sprag_clock::simulate(0, async {
+        let mut world = with_unfinished_records().await.unwrap();
+        let standby = Arc::clone(&world.cell.hosts[0].monitors[0]);
+        world.stop().await.unwrap();
+        world.restore_old_format().await.unwrap();
+        standby.topic.survey().await.unwrap();
+        // The 0.4.0 host commits its stored offsets.
+        world.log.lock().committed.values_mut().for_each(|commit| commit.offset = 4);
+        world.produce(1);
+        world.consume(1);
+        world.restart();
+        seek(&world.cell, "committed", None).await.unwrap();
+        world.finish().await.unwrap();
+    });
 }
