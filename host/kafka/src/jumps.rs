@@ -25,6 +25,8 @@ pub(crate) enum Jump {
     Moved(Range<i64>),
     /// Another consumer has processed these offsets.
     Superseded(Range<i64>),
+    /// The topic may lack these records, so passing their offsets does not show that a consumer has processed them.
+    Unconfirmed,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -98,11 +100,15 @@ impl Jumps {
     /// The offsets that the record can have now, which are none in a new topic. `None` if it is superseded.
     pub(crate) fn locate(&self, record: &StoredRecord) -> Option<Range<i64>> {
         let mut found = record.at.offset..record.at.offset.saturating_add(1);
+        let mut is_in_topic = true;
         for jump in self.after(record.partition, record.at) {
             match jump {
                 _ if found.is_empty() => break,
                 Jump::Moved(range) => found = range.clone(),
-                Jump::Superseded(range) if range.start <= found.start && found.end <= range.end => return None,
+                Jump::Unconfirmed => is_in_topic = false,
+                Jump::Superseded(range) if is_in_topic && range.start <= found.start && found.end <= range.end => {
+                    return None;
+                }
                 Jump::Superseded(_) | Jump::Rewind(_) => {}
             }
         }
@@ -114,7 +120,7 @@ impl Jumps {
         self.after(record.partition, record.at).iter().fold(record.at.offset, |lowest, jump| match jump {
             Jump::Rewind(to) => lowest.min(*to),
             Jump::Moved(range) => range.start,
-            Jump::Superseded(_) => lowest,
+            Jump::Superseded(_) | Jump::Unconfirmed => lowest,
         })
     }
 
@@ -122,7 +128,7 @@ impl Jumps {
     pub(crate) fn translate_commit(&self, partition: Partition, commit: StoredOffset) -> i64 {
         self.after(partition, commit).iter().fold(commit.offset, |offset, jump| match jump {
             Jump::Moved(range) => range.start,
-            Jump::Rewind(_) | Jump::Superseded(_) => offset,
+            Jump::Rewind(_) | Jump::Superseded(_) | Jump::Unconfirmed => offset,
         })
     }
 }

@@ -160,12 +160,17 @@ fn move_cursors(position: &mut Position, topic: &TrackedTopic, survey: &Survey, 
         } else if plan.takes_over && offset < cursor.next.offset {
             position.jumps.push(partition, Jump::Rewind(offset));
         }
+        let mut may_lack_records = plan.unconfirmed.contains(&partition);
         if cursor.is_stale && plan.keeps_ids.contains(&partition) {
             cursor.begin_identical_copy();
         } else if cursor.is_stale {
             cursor.begin_new_topic();
         } else if has_diverged || survey.position.offset(partition) > facts.high_watermark(partition) {
             cursor.note_truncation();
+            may_lack_records = true;
+        }
+        if may_lack_records && plan.takes_over {
+            position.jumps.push(partition, Jump::Unconfirmed);
         }
         cursor.last = None;
         cursor.move_to(survey.topic.position_at(partition, offset));

@@ -62,6 +62,8 @@ pub(crate) struct SeekPlan {
     pub(crate) only_translates: bool,
     /// In a topic with other offsets, the range from the first unfinished record to the end of the stored ones.
     pub(crate) moved: BTreeMap<Partition, Range<i64>>,
+    /// Those of `moved` in which the last stored record was not located.
+    pub(crate) unconfirmed: BTreeSet<Partition>,
     /// The stored records that another consumer has processed.
     pub(crate) superseded: BTreeMap<Partition, Range<i64>>,
     /// The group's new offsets, where another consumer has or may have moved them.
@@ -210,6 +212,7 @@ impl SeekPlan {
             if !self.keeps_ids.contains(&partition) {
                 let end = result.and_then(|found| found.as_ref().ok()).copied().unwrap_or(offset);
                 self.moved.insert(partition, end..end);
+                self.unconfirmed.extend(result.is_none().then_some(partition));
             }
             self.offsets.insert(partition, offset);
         }

@@ -432,3 +432,24 @@ fn records_behind_an_old_hosts_commit_run_after_a_rollback() {
         world.finish().await.unwrap();
     });
 }
+
+#[test]
+fn records_that_kafka_has_lost_run_after_a_rollback() {
+    for is_recreated in [true, false] {
+        sprag_clock::simulate(0, async {
+            let mut world = with_unfinished_records().await.unwrap();
+            world.stop().await.unwrap();
+            {
+                let mut log = world.log.lock();
+                log.incarnation += u32::from(is_recreated);
+                log.partitions.iter_mut().for_each(Vec::clear);
+                log.committed.clear();
+            }
+            world.produce(3);
+            world.consume(3);
+            world.restart();
+            seek(&world.cell, "latest", None).await.unwrap();
+            world.finish().await.unwrap();
+        });
+    }
+}
