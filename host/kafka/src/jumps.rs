@@ -83,7 +83,9 @@ impl Jumps {
         let number = |name: &str| message.property(name).and_then(Value::as_i64);
         let name = message.text_property("kafka.topic")?;
         let is_of_topic = name == topic || self.former_names.iter().any(|former| former == name);
-        if !is_of_topic || message.is_timer() || number(property::HOP_COUNT) != number(HOPS) {
+        // A signal that a workflow rejects returns to the queue with the properties of its finished record.
+        let is_copy = message.is_timer() || message.is_for_workflow() || number(property::HOP_COUNT) != number(HOPS);
+        if !is_of_topic || is_copy {
             return None;
         }
         Some(StoredRecord {

@@ -15,7 +15,8 @@ use parking_lot::Mutex;
 use sprag_core::{
     effect::{OutcomeGuard, OutcomeWrite, StoreWrite},
     message::{Body, Message, Value, property},
-    outcome::Outcome,
+    outcome::{Failure, Outcome},
+    workflow::control::{Control, Rejection},
 };
 use sprag_engine::POSITIONS;
 use sprag_store::{Store, shared::SharedState};
@@ -452,4 +453,21 @@ fn records_that_kafka_has_lost_run_after_a_rollback() {
             world.finish().await.unwrap();
         });
     }
+}
+
+#[test]
+fn a_rejected_signal_is_not_superseded() {
+    sprag_clock::simulate(0, async {
+        let mut world = with_unfinished_records().await.unwrap();
+        world.stop().await.unwrap();
+        world.consume(100);
+        world.restart();
+        seek(&world.cell, "committed", None).await.unwrap();
+        let monitor = &world.cell.hosts[0].monitors[0];
+        let mut signal = world.failed.values().next().unwrap().clone();
+        assert!(monitor.is_superseded(&signal));
+        let failure = Failure::new("not-received", "the workflow has ended");
+        Control::Rejected(Rejection { failure, original: None }).mark(&mut signal);
+        assert!(!monitor.is_superseded(&signal));
+    });
 }
