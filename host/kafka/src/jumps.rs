@@ -85,7 +85,9 @@ impl Jumps {
         let is_of_topic = name == topic || self.former_names.iter().any(|former| former == name);
         // A signal that a workflow rejects returns to the queue with the properties of its finished record.
         let is_copy = message.is_timer() || message.is_for_workflow() || number(property::HOP_COUNT) != number(HOPS);
-        if !is_of_topic || is_copy {
+        // Another endpoint on the same topic can forward its dead letters to this one.
+        let is_forwarded = message.rare.as_ref().is_some_and(|rare| rare.dead_letter_source.is_some());
+        if !is_of_topic || is_copy || is_forwarded {
             return None;
         }
         Some(StoredRecord {

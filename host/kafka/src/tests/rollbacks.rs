@@ -456,7 +456,7 @@ fn records_that_kafka_has_lost_run_after_a_rollback() {
 }
 
 #[test]
-fn a_rejected_signal_is_not_superseded() {
+fn rejected_signals_and_forwarded_dead_letters_are_not_superseded() {
     sprag_clock::simulate(0, async {
         let mut world = with_unfinished_records().await.unwrap();
         world.stop().await.unwrap();
@@ -466,6 +466,9 @@ fn a_rejected_signal_is_not_superseded() {
         let monitor = &world.cell.hosts[0].monitors[0];
         let mut signal = world.failed.values().next().unwrap().clone();
         assert!(monitor.is_superseded(&signal));
+        let mut forwarded = signal.clone();
+        forwarded.rare_mut().dead_letter_source = Some("shipping.inbound".into());
+        assert!(!monitor.is_superseded(&forwarded));
         let failure = Failure::new("not-received", "the workflow has ended");
         Control::Rejected(Rejection { failure, original: None }).mark(&mut signal);
         assert!(!monitor.is_superseded(&signal));

@@ -4,17 +4,20 @@ use std::{pin::pin, sync::Arc, time::Duration};
 
 use sprag_core::{
     call::Reply,
-    identity, machine,
-    outcome::kind,
+    identity,
+    machine::{self, Arrival},
+    message::MessageType,
+    outcome::{Outcome, kind},
     run::{End, UnitOfWork},
     time::Timestamp,
 };
-use sprag_engine::CommitError;
+use sprag_engine::{CommitError, commit_error};
 use sprag_runtime::{RequestGate, RunInput, RunOutput, RunSql, waiting};
 use tracing::warn;
 
 use super::{admission, context::DeliveryContext, interruption, runner::Runner, store_errors};
 use crate::{
+    config::EndpointConfig,
     contention::LockingReader,
     context::Step,
     handlers::RunSummary,
@@ -101,7 +104,7 @@ async fn execute(
         return Ok(Ok(Run { output, summary: runner.summary(), reply: None, started_at, transaction: None }));
     }
     let rejection = config.nimbus.routing_keys.as_ref().and_then(|keys| keys.reject(&config.name, arrival));
-    if let Some(end) = rejection.or_else(|| config.intake.discard(arrival)) {
+    if let Some(end) = rejection.or(discard(config, arrival).await?) {
         // Without a version, the result counts against neither a canary nor the circuit breaker.
         let summary = RunSummary { version: None, ..runner.summary() };
         return Ok(Ok(Run { output: timers::not_run(end), summary, reply: None, started_at, transaction: None }));
@@ -270,4 +273,15 @@ impl Run {
             _ => self.had_sql_conflict().then_some(CommitError::StateConflict),
         }
     }
+}
+
+/// Applies the intake's filter, except to the retries of a skipped event that an operator has resubmitted.
+async fn discard(config: &EndpointConfig, arrival: &Arrival) -> Result<Option<End>, CommitError> {
+    let end = config.intake.discard(arrival);
+    if end.is_none() || arrival.kind != MessageType::Retry {
+        return Ok(end);
+    }
+    let history = config.store.history(&config.name, &arrival.event_id).await.map_err(commit_error)?;
+    let was_skipped = history.iter().any(|line| line.outcome == Some(Outcome::Skipped));
+    Ok(end.filter(|_| !was_skipped))
 }

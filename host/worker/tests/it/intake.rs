@@ -12,7 +12,9 @@ use sprag_core::{
 };
 use sprag_transport::Part;
 
-use crate::world::{Bench, ENDPOINT, Gate, Setup, World, event, fails, on_every_bench, operator, until};
+use crate::world::{
+    Bench, ENDPOINT, Gate, Setup, World, event, fails, on_every_bench, operator, retries, simulated, until,
+};
 
 on_every_bench! {
     a_pause_keeps_order_and_counts
@@ -22,6 +24,23 @@ on_every_bench! {
     a_circuit_that_opens_twelve_times_burns_no_delivery
     one_probe_and_no_more
     resuming_closes_the_circuit
+}
+
+simulated! {
+    a_resubmission_of_a_discarded_message_keeps_its_retries
+}
+
+async fn a_resubmission_of_a_discarded_message_keeps_its_retries() {
+    let setup = Setup { retry: retries(5), ..Setup::default() };
+    let world = World::start(Bench::Embedded, setup, |_, run| if run == 1 { fails("no") } else { End::Done }).await;
+    world.endpoint.intake.set_discard_filter(Box::new(|_| Some("processed elsewhere".to_owned())));
+    world.send_events("s", &["E"]).await;
+    world.until_outcome("E", Outcome::Skipped).await;
+    assert_eq!(world.script.runs_of("E"), 0);
+    world.act_again("E").await;
+    world.until_outcome("E", Outcome::Completed).await;
+    assert_eq!(world.script.runs_of("E"), 2);
+    world.end().await;
 }
 
 impl World {
