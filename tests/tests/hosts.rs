@@ -272,6 +272,8 @@ fn a_host_cut_off_from_service_bus_leaves_its_outbox_rows_to_the_other() {
         until(&format!("{count} rows have {condition}"), PATIENCE, || (found() == Ok(count)).then_some(()));
     };
     world.execute(&format!("SELECT pg_advisory_lock({CLAIM_LOCK})"));
+    // Until the connection counts as lost, the broker may only be slow, so the host keeps its rows.
+    world.configure(0, "idle_timeout = \"4m\"", "idle_timeout = \"4s\"");
     let _cut_off = world.run(0);
     flow::send(&world.broker, 0..1);
     await_rows("true", flow::SESSIONS);

@@ -244,7 +244,8 @@ async fn a_caller_does_not_queue_for_the_processor_behind_a_backlog() {
     world.go().await;
     world.until_completed(151).await;
     let overtaking = world.script.ended().iter().position(|event| event == "call").expect("it has run");
-    assert!((1..=2 * HOPS).contains(&overtaking), "{overtaking} runs");
+    // The simulated engine has no Bloom filter, so the claim's query for unresolved events is a further hop.
+    assert!((1..=2 * (HOPS + 1)).contains(&overtaking), "{overtaking} runs");
     drop(call);
     world.end().await;
 }
