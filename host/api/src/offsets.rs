@@ -51,7 +51,14 @@ pub struct SourceProblem {
     pub text: String,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, clap::Args)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, clap::ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub enum UnfinishedRecords {
+    Skip,
+    Keep,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, clap::Args)]
 #[serde(deny_unknown_fields)]
 pub struct Seek {
     /// earliest, latest, committed (the group's offsets), stored (Sprag's offsets), mirrored (after the last stored
@@ -64,6 +71,10 @@ pub struct Seek {
     /// Only these partitions, such as 3 or 0-3,8. Default: all that the endpoint reads
     #[arg(long, alias = "partition", value_name = "LIST")]
     pub partitions: Option<String>,
+    /// What to do with Sprag's unfinished records that another consumer's offsets have passed. Default: skip, unless
+    /// release 0.4.0 has read the topic
+    #[arg(long, value_name = "ACTION")]
+    pub unfinished: Option<UnfinishedRecords>,
     /// Show the new offsets without setting them
     #[arg(long)]
     #[serde(default)]

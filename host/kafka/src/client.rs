@@ -139,7 +139,7 @@ pub struct GroupOffset {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogPosition {
     pub offset: i64,
-    /// The epoch of a leader that had the records before `offset`, by which Kafka can tell that they have been replaced.
+    /// The epoch of a leader that had the records before `offset`, by which Kafka detects their replacement.
     pub epoch: Option<i32>,
 }
 

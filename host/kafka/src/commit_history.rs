@@ -66,6 +66,8 @@ impl CommitHistory {
     ) -> Result<Option<(GroupRecord, BTreeSet<Partition>)>, Error> {
         let Facts { position, options, .. } = facts;
         let mut record = GroupRecord { is_taken_over: facts.is_taken_over(), ..facts.group.clone() };
+        let has_old_reader = position.cluster_id.is_none() && facts.topic.cluster_id.is_some();
+        record.has_had_old_reader |= has_old_reader;
         let mut expired = BTreeSet::new();
         if !position.belongs_to(facts.topic) {
             return Ok(Some((record, expired)));
@@ -82,8 +84,6 @@ impl CommitHistory {
         let is_shared =
             position.is_handed_over || facts.members == GroupMembers::Reading || !facts.group_ahead().is_empty();
         let is_tracked = is_shared || record.is_taken_over;
-        // During a rollout, a 0.4.0 reader commits past queued records without updating this record.
-        let has_old_reader = position.cluster_id.is_none() && facts.topic.cluster_id.is_some();
         let keeps_commits = is_shared || (record.is_taken_over && !has_old_reader);
         record.commits.retain(|it, _| facts.is_own(*it) && (keeps_commits || !facts.has_own_claim(*it)));
         for (partition, range) in facts.shared_offsets() {

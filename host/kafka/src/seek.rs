@@ -52,7 +52,7 @@ pub(crate) async fn seek(topic: &TrackedTopic, request: &Seek) -> Result<Vec<Off
     }
     survey.position.switch_to(&survey.topic);
     let partitions = choose_partitions(topic, &survey, listed.as_ref())?;
-    let plan = SeekPlan::new(topic, &survey, &partitions, target).await?;
+    let plan = SeekPlan::new(topic, &survey, &partitions, target, request.unfinished).await?;
     if request.dry_run {
         return Ok(changes(&survey.position, &plan));
     }

@@ -6,7 +6,7 @@ use std::{
     str::FromStr,
 };
 
-use sprag_api::Error as ApiError;
+use sprag_api::{Error as ApiError, offsets::UnfinishedRecords};
 
 use crate::{
     assessment::Facts,
@@ -86,6 +86,7 @@ impl SeekPlan {
         survey: &Survey,
         partitions: &BTreeSet<Partition>,
         target: Target,
+        unfinished: Option<UnfinishedRecords>,
     ) -> Result<Self, ApiError> {
         let facts = survey.facts(&topic.options);
         let mut plan = Self { only_translates: target == Target::Mirrored, ..Self::default() };
@@ -106,6 +107,7 @@ impl SeekPlan {
         plan.locate_unfinished(topic, survey).await?;
         if !plan.only_translates {
             plan.accept_progress(&facts, target);
+            plan.decide_unfinished(&facts, unfinished)?;
             plan.check_superseded(&facts)?;
         }
         plan.takes_over = facts.is_taken_over() || (target == COMMITTED && facts.has_other_consumers_commits());
@@ -259,6 +261,22 @@ impl SeekPlan {
             }
         }
         self.superseded.retain(|_, range| !range.is_empty());
+    }
+
+    /// A consumer's offsets show where it stopped, but not where it began.
+    fn decide_unfinished(&mut self, facts: &Facts<'_>, choice: Option<UnfinishedRecords>) -> Result<(), ApiError> {
+        if choice == Some(UnfinishedRecords::Keep) {
+            self.superseded.clear();
+        }
+        if choice.is_some() || self.superseded.is_empty() || !facts.group.has_had_old_reader {
+            return Ok(());
+        }
+        Err(ApiError::Conflict(format!(
+            "cannot tell whether the other consumer has processed Sprag's unfinished records of {}, so nothing was \
+             changed. If the last host to read the topic before that consumer ran Sprag 0.4.0, the consumer began \
+             after them: repeat this command with `--unfinished keep`. Otherwise repeat it with `--unfinished skip`",
+            PartitionSet::from_iter(self.superseded.keys().copied()).label()
+        )))
     }
 
     /// Records from before a move have only a range of offsets, so a consumer must have passed all of them or none.

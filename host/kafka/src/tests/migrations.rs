@@ -48,7 +48,7 @@ pub(super) async fn command<T>(run: impl AsyncFn() -> Result<T, ApiError>) -> Re
 
 pub(super) async fn seek(cell: &Cell, to: &str, partitions: Option<&str>) -> Result<(), ApiError> {
     let partitions = partitions.map(str::to_owned);
-    let request = Seek { to: to.into(), topic: None, partitions, dry_run: false, reason: None };
+    let request = Seek { to: to.into(), partitions, ..Seek::default() };
     command(async || cell.hosts[0].monitors[0].seek(&request).await).await.map(drop)
 }
 

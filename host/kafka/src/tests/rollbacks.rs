@@ -12,6 +12,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use sprag_api::offsets::{Seek, UnfinishedRecords};
 use sprag_core::{
     effect::{OutcomeGuard, OutcomeWrite, StoreWrite},
     message::{Body, Message, Value, property},
@@ -432,6 +433,37 @@ fn records_behind_an_old_hosts_commit_run_after_a_rollback() {
         seek(&world.cell, "committed", None).await.unwrap();
         world.finish().await.unwrap();
     });
+}
+
+#[test]
+fn a_seek_asks_where_the_consumer_began_if_an_old_host_may_have_come_back() {
+    for choice in [UnfinishedRecords::Keep, UnfinishedRecords::Skip] {
+        sprag_clock::simulate(0, async {
+            let mut world = with_unfinished_records().await.unwrap();
+            world.stop().await.unwrap();
+            world.restore_old_format().await.unwrap();
+            world.produce(1);
+            world.restart();
+            world.until_stored().await;
+            world.stop().await.unwrap();
+            assert_eq!(world.committed(), [1, 2]);
+            if choice == UnfinishedRecords::Keep {
+                // The 0.4.0 host stores no batch, and commits the stored offsets.
+                world.log.lock().committed.values_mut().for_each(|commit| commit.offset = 5);
+            }
+            world.produce(1);
+            world.consume(100);
+            world.restart();
+            let error = seek(&world.cell, "committed", None).await.unwrap_err().to_string();
+            assert!(error.contains("`--unfinished keep`"), "{error}");
+            assert!(world.is_held());
+
+            let request = Seek { to: "committed".into(), unfinished: Some(choice), ..Seek::default() };
+            world.cell.hosts[0].monitors[0].seek(&request).await.unwrap();
+            world.produce(1);
+            world.finish().await.unwrap();
+        });
+    }
 }
 
 #[test]

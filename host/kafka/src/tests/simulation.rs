@@ -185,7 +185,7 @@ impl World {
         let (cell, partition) = [(0, 0), (1, 2), (1, 3)][below(3) as usize];
         let end = self.log.lock().partitions[partition].len() as u64;
         let partitions = Some(partition.to_string());
-        let request = Seek { to: below(end + 1).to_string(), partitions, topic: None, dry_run: false, reason: None };
+        let request = Seek { to: below(end + 1).to_string(), partitions, ..Seek::default() };
         match self.cells[cell].hosts[0].monitors[0].seek(&request).await {
             Ok(changes) => self.seeks.extend(changes),
             Err(error) => assert!(error.to_string().contains("cut off"), "seed {}: {error}", self.seed),
@@ -276,7 +276,7 @@ impl World {
     /// A new leader lacks the end of partition 0, which is fully read, and soon has other records at those offsets.
     async fn truncate_partition(&mut self) {
         let monitor = Arc::clone(&self.cells[0].hosts[0].monitors[0]);
-        let seek_to = |to: String| Seek { to, partitions: Some("0".into()), topic: None, dry_run: false, reason: None };
+        let seek_to = |to: String| Seek { to, partitions: Some("0".into()), ..Seek::default() };
         if below(2) == 0 {
             monitor.seek(&seek_to("latest".into())).await.unwrap();
             // In virtual time, the reader starts again at a cursor that has read no record.
@@ -311,7 +311,7 @@ impl World {
         }
         self.produce(150);
         self.until("both cells stop", || self.cells.iter().all(|cell| cell.problems() == ["recreated"])).await;
-        let request = Seek { to: "earliest".into(), partitions: None, topic: None, dry_run: false, reason: None };
+        let request = Seek { to: "earliest".into(), ..Seek::default() };
         let seek = async |cell: &Cell| {
             let monitor = &cell.hosts[0].monitors[0];
             if let Err(error) = monitor.seek(&request).await {
