@@ -1,9 +1,9 @@
 //! Replies to NimBus's requests, in the format of its `ReplyDispatcher`.
 //!
-//! The requester takes the first message of its reply session. A request can reach several endpoints, and handlers do
-//! not declare whether they answer it, so an observer's error could take the place of the responder's reply.
+//! The requester takes the first message of its reply session. A request can reach several endpoints, so an endpoint
+//! that only observes it must send nothing.
 
-use std::{collections::HashMap, time::Duration};
+use std::{collections::HashSet, time::Duration};
 
 use parking_lot::Mutex;
 use sprag_core::{
@@ -25,11 +25,9 @@ const STATUS: &str = "ReplyStatus";
 const ERROR_TYPE: &str = "ErrorType";
 const ERROR_TEXT: &str = "ErrorText";
 const TIME_TO_LIVE: Duration = Duration::from_secs(300);
-/// How long another endpoint has to answer first, while this one could be either a responder or an observer.
-const UNKNOWN_ROLE_DELAY: Duration = Duration::from_secs(2);
 
-/// For each type of request that has succeeded since the host started, whether any run has replied.
-pub(crate) type AnsweredTypes = Mutex<HashMap<EventType, bool>>;
+/// The types of request that an endpoint has replied to since the host started.
+pub(crate) type AnsweredTypes = Mutex<HashSet<EventType>>;
 
 /// Where a NimBus requester waits.
 pub(crate) struct ReplyAddress<'a> {
@@ -71,9 +69,8 @@ pub(crate) async fn error_reply(
 ) -> Option<Outgoing> {
     let is_first = matches!((arrival.kind, arrival.follows), (MessageType::Event, _) | (MessageType::Retry, 0));
     let address = ReplyAddress::of(&arrival.message).filter(|_| is_first)?;
-    let has_replied = write.unit.outgoing.iter().any(|outgoing| outgoing.message.property(STATUS).is_some());
-    if has_replied || matches!(end, Some(End::Done)) {
-        *answered.lock().entry(arrival.event_type.clone()).or_default() |= has_replied;
+    if write.unit.outgoing.iter().any(|outgoing| outgoing.message.property(STATUS).is_some()) {
+        answered.lock().insert(arrival.event_type.clone());
     }
     let entity = EntityName::from(address.topic);
     config.destinations_for(&arrival.message).check(&entity).ok()?;
@@ -82,9 +79,8 @@ pub(crate) async fn error_reply(
         log_no_reply(config, arrival, "it has the message id of an earlier request");
     }
     let failure = failure(write, end?)?;
-    let is_listed = !config.destinations.listed().is_empty();
-    let is_responder = if is_listed { Some(true) } else { answered.lock().get(&arrival.event_type).copied() };
-    if is_responder == Some(false) {
+    // An observer's error would take the place of the responder's reply.
+    if config.destinations.listed().is_empty() && !answered.lock().contains(&arrival.event_type) {
         if !matches!(end, Some(End::Discard { .. })) {
             let reason = format!("if this endpoint answers {}, list {entity} in its `publish`", arrival.event_type);
             log_no_reply(config, arrival, &reason);
@@ -95,7 +91,6 @@ pub(crate) async fn error_reply(
         message_id: Some(identity::outgoing_id(&config.name, address.session, &arrival.place, 0)),
         session_id: Some(address.session.into()),
         correlation_id: arrival.message.correlation_id.clone(),
-        scheduled_for: is_responder.is_none().then(|| sprag_clock::now().after(UNKNOWN_ROLE_DELAY)),
         body: Body::Data(Vec::new().into()),
         ..Message::default()
     };

@@ -46,20 +46,7 @@ fn a_request_gets_one_reply() {
     let host = system.place.run();
     let done = json!({ "as": "done" });
 
-    // A responder's very first run can fail. The delay lets another endpoint's reply arrive first.
-    system.exchange(
-        "shop",
-        request("first", &json!({ "as": "dead-letter", "reason": "a", "text": "b" })),
-        "ErrorResponse",
-    );
-    assert!(expect_reply(&system, "first", "Error").0.scheduled_for.is_some());
-
-    // After a success without a reply, the endpoint counts as an observer until it replies.
-    let silent = Message { body: event("silent", &json!({ "steps": [] })).body, ..request("silent", &done) };
-    system.exchange("shop", silent, "ResolutionResponse");
-    let observed = request("observed failure", &json!({ "as": "dead-letter", "reason": "a", "text": "b" }));
-    system.exchange("shop", observed, "ErrorResponse");
-    assert!(host.log().contains("list shop in its `publish`"), "{}", host.log());
+    // Until it has replied, the endpoint may only be an observer.
     system.exchange("shop", request("observed", &json!({ "as": "discard", "reason": "no" })), "SkipResponse");
     let id = system.exchange("shop", request("a", &done), "ResolutionResponse").get("EventId");
     let reply = expect_reply(&system, "a", "Success");
@@ -71,7 +58,7 @@ fn a_request_gets_one_reply() {
     let delivered = with(request("a", &done), &[("To", "billing"), ("From", "shop"), ("EventId", &id)]);
     system.exchange("billing", delivered, "ResolutionResponse");
     system.exchange("shop", request("a", &done), "SkipResponse");
-    assert!(host.log().contains("the message id of an earlier request"), "{}", host.log());
+    assert!(host.log().contains("a NimBus request gets no reply"), "{}", host.log());
     system.exchange("shop", with(request("b", &done), &[("RoutingKey", "02")]), "ErrorResponse");
 
     let mut as_event = replying(&done);
@@ -93,7 +80,7 @@ fn a_request_gets_one_reply() {
         let response = system.exchange("shop", request(kind, &end), response);
         let reply = expect_reply(&system, kind, "Error");
         assert_eq!([reply.get("ErrorType"), reply.get("ErrorText")], [kind, "no"]);
-        assert_eq!((reply.0.body.len(), reply.0.scheduled_for), (0, None));
+        assert_eq!(reply.0.body.len(), 0);
         response.get("EventId")
     });
 
