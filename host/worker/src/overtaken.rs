@@ -24,6 +24,10 @@ pub(crate) async fn is_overtaken_by_copy(config: &EndpointConfig, arrival: &Arri
             && row.outcome.source_id.as_ref() == Some(source_id)
     });
     let Some(own) = rows.iter().find(|row| row.outcome.event_id == arrival.event_id) else { return Ok(false) };
+    // An event that has never run was no blocker, so only the inbox decides whether it is a duplicate.
+    if own.outcome.attempts == 0 {
+        return Ok(false);
+    }
     Ok(rows.iter().any(|row| {
         row.outcome.event_id != arrival.event_id
             && matches!(row.outcome.outcome, Outcome::Handoff | Outcome::Completed)

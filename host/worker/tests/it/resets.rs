@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use crate::{
     bench::on_bench,
     warnings::Warnings,
-    world::{Bench, HANG_GUARD, SOURCE, Setup, World, event, fails, on_every_bench, operator, simulated},
+    world::{Bench, HANG_GUARD, SOURCE, Setup, World, event, event_of, fails, on_every_bench, operator, simulated},
 };
 
 macro_rules! on_amqp_brokers {
@@ -45,6 +45,7 @@ simulated! {
     purged_messages_are_reported_once
     a_former_blocker_is_found_behind_a_page_of_deferred_events
     a_parked_resubmission_repeats_no_job_of_a_copy_in_a_long_drain
+    without_an_inbox_an_unsupported_event_runs_after_its_copy
 }
 
 /// What Reprocess writes in NimBus 3.1.2 and in later versions, and two edits of the counts.
@@ -214,6 +215,26 @@ async fn a_parked_resubmission_repeats_no_job_of_a_copy_in_a_long_drain() {
     assert_eq!(world.script.runs_of("original"), 1);
     world.until_idle().await;
     world.end().await;
+}
+
+async fn without_an_inbox_an_unsupported_event_runs_after_its_copy() {
+    let setup = Setup { inbox: false, ..Setup::default() };
+    let world = World::start(Bench::Embedded, setup, |input, _| match input.event_id.as_str() {
+        "E1" => fails("no"),
+        _ => End::Done,
+    })
+    .await;
+    let with_same_id = |event| Message { message_id: Some("job".into()), ..event_of("s", event, "Odd") };
+    world.script.claim("Odd", false);
+    world.send(vec![with_same_id("original")]).await;
+    world.until_outcome("original", Outcome::Unsupported).await;
+    world.script.claim("Odd", true);
+    world.send(vec![event("s", "E1"), with_same_id("copy")]).await;
+    world.until_outcome("copy", Outcome::Deferred).await;
+    world.act(ActionKind::Resubmit, "original").await.expect("the event is unsupported");
+    world.until_outcome("original", Outcome::Deferred).await;
+    world.act_and_wait(ActionKind::Skip, "E1").await;
+    assert_drained(world, &["copy", "original"]).await;
 }
 
 async fn a_request_drains_but_passes_no_block(bench: Bench) {
