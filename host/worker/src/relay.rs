@@ -21,6 +21,7 @@
 //!
 //! A broker that takes nothing now will take it later: that never makes a message poison. What it refuses for good does, after some tries.
 
+mod in_flight;
 mod mode_tokens;
 mod targets;
 
@@ -35,7 +36,6 @@ use sprag_clock::Backoff;
 use sprag_core::{
     effect::{ActionResult, ActionWrite, StoreWrite},
     ids::{ActionId, EndpointName, EntityName},
-    limits,
     message::{Message, property},
     time::Timestamp,
 };
@@ -43,13 +43,16 @@ use sprag_store::{ClaimFilter, OutboxRow, Store, Try};
 use sprag_transport::Error;
 use tokio::{
     sync::{mpsc, watch},
-    task::{self, JoinError, JoinSet},
+    task::JoinSet,
     time::Instant,
 };
 use tracing::{error, warn};
 
-use self::targets::Target;
 pub(crate) use self::targets::Targets;
+use self::{
+    in_flight::{BATCH_BYTES, InFlight, Load, size},
+    targets::Target,
+};
 use crate::{
     config::Named,
     outbox::{self, delayed},
@@ -58,19 +61,17 @@ use crate::{
     trace,
 };
 
-/// A claim ends at this size. No more is claimed for a target while as much is being sent to it.
-const BATCH_BYTES: u32 = 4 << 20;
 /// Lanes that are sent at the same time.
 const SIDE_BY_SIDE: usize = 32;
 const POLL: Duration = Duration::from_secs(1);
 /// How long a claimed row is left to one relay.
 pub(crate) const LEASE: Duration = Duration::from_secs(30);
 const MIN_LEASE: Duration = Duration::from_secs(5);
+const RENEW_RETRY: Duration = Duration::from_millis(500);
 /// How long a stop waits for a claim. Short, because the store may be unreachable.
 const CLAIM_GRACE: Duration = Duration::from_secs(1);
-/// How long a batch delays the next claim, and how many batches may be in progress for one sink.
+/// How long a batch delays the next claim.
 const SLOW_BATCH: Duration = Duration::from_millis(250);
-const MAX_SLOW_BATCHES: usize = 16;
 /// Failed tries after which a row that the broker refuses waits for an operator.
 const MAX_TRIES: u32 = 10;
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
@@ -134,31 +135,7 @@ struct Batch {
     target: Arc<Target>,
     claimed_at: Instant,
     stop: Stop,
-}
-
-/// The batches in progress, with the index of their target and their bytes.
-#[derive(Default)]
-struct InFlight {
-    tasks: JoinSet<()>,
-    loads: HashMap<task::Id, (usize, usize)>,
-}
-
-impl InFlight {
-    fn has_room(&self, target: usize, is_sink: bool) -> bool {
-        let sizes = || self.loads.values().filter(|(index, _)| *index == target).map(|(_, bytes)| bytes);
-        let max_batches = if is_sink { MAX_SLOW_BATCHES } else { 1 };
-        sizes().count() < max_batches && sizes().sum::<usize>() < BATCH_BYTES as usize
-    }
-
-    /// Waits for a batch to end. `None` if there is none.
-    async fn join_next(&mut self) -> Option<()> {
-        let ended = self.tasks.join_next_with_id().await?;
-        self.loads.remove(&ended.as_ref().map_or_else(JoinError::id, |(id, ())| *id));
-        if let Err(error) = ended {
-            error!(%error, "sending an outbox batch failed; its rows are sent when their claims expire");
-        }
-        Some(())
-    }
+    load: Arc<Load>,
 }
 
 /// What will not mend itself. All else may, however long it takes.
@@ -211,10 +188,6 @@ fn batch_len<'a>(rows: impl Iterator<Item = &'a OutboxRow>) -> usize {
         is_plain && bytes <= SEND_BYTES && *first.get_or_insert(key) == key
     };
     rows.take_while(fits).count().max(1)
-}
-
-fn size(row: &OutboxRow) -> usize {
-    row.message.body.len() + limits::header_size(&row.message)
 }
 
 fn action_of(row: &OutboxRow) -> Option<ActionId> {
@@ -285,10 +258,10 @@ impl Relay {
 
     /// Returns whether more rows are probably waiting.
     async fn claim_and_send(self: &Arc<Self>, which: Try, in_flight: &mut InFlight, stop: &Stop) -> bool {
-        let has_room = |index| in_flight.has_room(index, self.targets.get(index).sink.is_some());
+        let limit = self.targets.claim_size();
+        let has_room = |index| in_flight.has_room(index, self.targets.get(index).sink.is_some(), limit);
         let Some(destinations) = self.targets.claimable(has_room) else { return false };
         let (filter, claimed_at) = (ClaimFilter { destinations, bytes: BATCH_BYTES }, Instant::now());
-        let limit = self.targets.claim_size();
         let rows = match self.store.outbox_claim_filtered(&self.endpoints, which, limit, self.lease, &filter).await {
             Ok(rows) => rows,
             Err(error) => {
@@ -317,18 +290,17 @@ impl Relay {
         }
         let mut started = HashSet::new();
         for (index, rows) in by_target {
-            let batch = Batch { target: self.targets.get(index), claimed_at, stop: stop.clone() };
-            let bytes = rows.iter().map(size).sum();
-            let id = in_flight.tasks.spawn(Arc::clone(self).send(rows, Arc::new(batch))).id();
-            in_flight.loads.insert(id, (index, bytes));
-            started.insert(id);
+            let load = Load::new(index, &rows);
+            let batch =
+                Batch { target: self.targets.get(index), claimed_at, stop: stop.clone(), load: Arc::clone(&load) };
+            started.insert(in_flight.spawn(load, Arc::clone(self).send(rows, Arc::new(batch))));
         }
-        let expected = in_flight.loads.len() - started.len();
+        let expected = in_flight.count() - started.len();
         let deadline = Instant::now() + SLOW_BATCH;
-        while started.iter().any(|id| in_flight.loads.contains_key(id))
+        while started.iter().any(|id| in_flight.contains(*id))
             && tokio::time::timeout_at(deadline, in_flight.join_next()).await.is_ok()
         {}
-        is_full || in_flight.loads.len() < expected || self.is_late(claimed_at)
+        is_full || in_flight.count() < expected || self.is_late(claimed_at)
     }
 
     /// Another relay may soon take the claimed rows, so no further send begins.
@@ -361,7 +333,7 @@ impl Relay {
 
     /// In a session the rows behind one that is not sent are given back.
     async fn send_lane(self: Arc<Self>, lane: Vec<OutboxRow>, batch: Arc<Batch>, notes: mpsc::Sender<(i64, Became)>) {
-        let Batch { target, claimed_at, stop } = &*batch;
+        let Batch { target, claimed_at, stop, load } = &*batch;
         let (mut rest, mut may_batch, mut is_blocked) = (&lane[..], target.accepts_batch(&lane[0]), false);
         // The rows of a refused batch that have yet to be accepted singly.
         let mut suspects = 0;
@@ -405,6 +377,7 @@ impl Relay {
             }
             rest = later;
         }
+        load.subtract(&lane);
     }
 
     /// The host's own engines keep the time of the commit, which a workflow compares with its timers.
@@ -482,8 +455,9 @@ impl Relay {
                 biased;
                 () = tokio::time::sleep_until(renew_at), if !held.is_empty() && renew_at < expires_at => {
                     self.warn_about_delay(batch);
-                    expires_at = self.renew(held.keys().chain(&sent).copied().collect(), expires_at).await;
-                    renew_at = Instant::now() + self.lease / 3;
+                    let renewed = self.renew(held.keys().chain(&sent).copied().collect(), expires_at).await;
+                    renew_at = Instant::now() + if renewed > expires_at { self.lease / 3 } else { RENEW_RETRY };
+                    expires_at = renewed;
                 }
                 count = noted.recv_many(&mut some, usize::MAX) => if count == 0 { break },
             }
@@ -494,7 +468,7 @@ impl Relay {
             for (id, became) in some.drain(..) {
                 match (became, held.remove(&id)) {
                     (Became::Sent, _) => sent.push(id),
-                    (Became::Failed(failure), Some(_)) => failed.entry(failure).or_default().push(id),
+                    (Became::Failed(failure), Some(_)) if is_claimed => failed.entry(failure).or_default().push(id),
                     (Became::Unreachable(error), Some(tries)) if is_claimed => {
                         failed.entry(Failure { error, tries, again: Some(Duration::ZERO) }).or_default().push(id);
                     }
@@ -548,7 +522,9 @@ impl Relay {
             Ok(()) if Instant::now() < expires_at => began + self.lease,
             Ok(()) => expires_at,
             Err(error) => {
-                warn!(%error, "cannot renew the claims of outbox rows; if they expire, the rows are sent again");
+                if self.told.is_news(Some(&"claim renewal".into())) {
+                    warn!(%error, "cannot renew the claims of outbox rows; if they expire, the rows are sent again");
+                }
                 expires_at
             }
         }

@@ -45,6 +45,7 @@ simulated! {
     a_silent_broker_keeps_its_rows_and_delays_no_other
     a_stop_records_the_send_in_progress_and_starts_no_other
     a_short_outage_of_the_store_repeats_nothing
+    unconfirmed_messages_do_not_stop_their_sink
     a_throttled_sink_gets_each_message_once
     delayed_messages_reach_a_sink_by_time_and_block_nothing
 }
@@ -291,6 +292,8 @@ async fn rows_for_an_unreachable_transport_are_left_to_other_hosts() {
 struct SerialSink {
     delay: Duration,
     connection: tokio::sync::Mutex<()>,
+    /// Messages with the id `stuck` wait for this first.
+    stuck_queue: tokio::sync::Mutex<()>,
     received: parking_lot::Mutex<Vec<String>>,
 }
 
@@ -298,6 +301,9 @@ struct SerialSink {
 impl Sink for SerialSink {
     async fn send(&self, message: &Message) -> Result<(), Error> {
         assert_eq!(message.scheduled_for, None);
+        if message.message_id == Some("stuck".into()) {
+            drop(self.stuck_queue.lock().await);
+        }
         let _connection = self.connection.lock().await;
         sleep(self.delay).await;
         self.received.lock().extend(message.message_id.as_ref().map(ToString::to_string));
@@ -347,13 +353,29 @@ async fn a_stop_records_the_send_in_progress_and_starts_no_other() {
     world.end().await;
 }
 
+/// The longer outage covers both regular renewals of the claim.
 async fn a_short_outage_of_the_store_repeats_nothing() {
-    let (world, sink) = world_with_sink(Duration::from_secs(1)).await;
-    leave_for(&world, "topic", &[("s", "1")]).await;
-    until("a send is in progress", async || sink.connection.try_lock().is_err()).await;
-    fail_store_for(&world, Duration::from_secs(2)).await;
-    sleep(WITH_PAUSES).await;
-    assert_eq!(*sink.received.lock(), ["1"]);
+    for (send_seconds, outage_seconds) in [(1, 2), (40, 25)] {
+        let (world, sink) = world_with_sink(Duration::from_secs(send_seconds)).await;
+        leave_for(&world, "topic", &[("s", "1")]).await;
+        until("a send is in progress", async || sink.connection.try_lock().is_err()).await;
+        fail_store_for(&world, Duration::from_secs(outage_seconds)).await;
+        sleep(WITH_PAUSES * 2).await;
+        assert_eq!(*sink.received.lock(), ["1"]);
+        world.end().await;
+    }
+}
+
+async fn unconfirmed_messages_do_not_stop_their_sink() {
+    let (world, sink) = world_with_sink(Duration::ZERO).await;
+    let without_quorum = sink.stuck_queue.lock().await;
+    for count in 1..=40 {
+        leave_for(&world, "topic", &[(&format!("s{count}"), "stuck"), ("healthy", "1")]).await;
+        until("the healthy queue has its message", async || sink.received.lock().len() == count).await;
+    }
+    drop(without_quorum);
+    until("all are sent", async || waiting(&world).await.is_empty()).await;
+    assert_eq!(sink.received.lock().len(), 80);
     world.end().await;
 }
 
