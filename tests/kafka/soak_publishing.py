@@ -57,6 +57,17 @@ class Publishing(KafkaTestCase):
         host.edit("# topics", "topics")
         host.start().until("it arrives", lambda: self.ids() == ["late"])
 
+    def test_forget_erases_the_delayed_messages_of_a_renamed_endpoint(self):
+        host = self.scripted_host()
+        step = {"op": "schedule", "entity": self.output.topic, "event_type": "T", "at": int(time.time() + 3600) * 1000}
+        host.run("call", self.name, "--session", "s", "--type", "Conformance", "--body", json.dumps({"steps": [step]}))
+        host.until("it is held", lambda: host.items("scheduled") and not host.items("outbox"))
+        host.stop()
+        host.edit(f'name = "{self.name}"', 'name = "renamed"')
+        self.assertEqual(len(host.start().items("scheduled")), 1)
+        host.command("forget", "--session=s", "--reason=test", "--yes")
+        self.assertEqual(host.items("scheduled"), [])
+
     def test_delayed_messages_survive_a_kill_and_arrive_once_in_order(self):
         database = create_database(self.name)
         hosts = [self.scripted_host(database) for _ in range(2)]

@@ -73,12 +73,14 @@ impl Job<'_> {
                 || caused.is_some_and(|caused| caused.session == message.session_id)
         };
         let mut count = 0;
-        for endpoint in self.directory.endpoints() {
-            let keys = delayed::find(&*endpoint.records, &endpoint.name, &is_selected).await?;
-            if erases {
-                delayed::erase(&*endpoint.records, &endpoint.name, &keys).await?;
+        for store in &self.stores {
+            for endpoint in delayed::senders(&**store).await?.into_keys() {
+                let keys = delayed::find(&**store, &endpoint, &is_selected).await?;
+                if erases {
+                    delayed::erase(&**store, &endpoint, &keys).await?;
+                }
+                count += keys.len() as u64;
             }
-            count += keys.len() as u64;
         }
         Ok(count)
     }
