@@ -47,12 +47,13 @@ class Keys(KafkaTestCase):
         host.until("all are published", lambda: len(tail.read()) == 5)
         self.assertCountEqual([it["key"] for it in tail.records], [ROW, '{"id":2}', ROW, ROW, "chosen"])
 
-    def test_a_send_before_the_first_record_fixes_the_key(self):
+    def test_a_send_before_the_first_record_fixes_only_the_partition(self):
         host = self.host(f'{SOURCE}, session_from = "kafka.key.id"', CONNECT).start()
         self.send(host, "1")
         self.keys(1, host)
         self.produce(record(ROW, "{}"))
-        self.assertEqual(self.keys(2, host), ["1", "1"])
+        self.assertEqual(self.keys(2, host), ["1", ROW])
+        self.assertEqual(len({it["partition"] for it in self.ledger.records}), 1)
 
     def test_rows_of_two_topics_keep_their_keys_in_one_partition(self):
         orders = f"{self.name}-orders"

@@ -68,8 +68,9 @@ impl TryFrom<String> for Key {
 struct Source {
     endpoint: String,
     topic: String,
+    /// The row is deleted, or the topic has events, whose keys nothing ever deletes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    is_deleted: bool,
+    may_expire: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,18 +88,18 @@ pub(super) struct Entry(Vec<KnownKey>);
 
 impl Entry {
     pub(super) fn has_live_row(&self) -> bool {
-        self.0.iter().flat_map(|known| &known.sources).any(|source| !source.is_deleted)
+        self.0.iter().flat_map(|known| &known.sources).any(|source| !source.may_expire)
     }
 
-    pub(super) fn note_record(&mut self, key: &Key, endpoint: &str, topic: &str, is_deleted: bool) {
+    pub(super) fn note_record(&mut self, key: &Key, endpoint: &str, topic: &str, may_expire: bool) {
         let is_same = |source: &Source| source.endpoint == endpoint && source.topic == topic;
         let sources = &mut self.find_or_add(key).sources;
         if !sources.iter().any(is_same) {
-            sources.push(Source { endpoint: endpoint.to_owned(), topic: topic.to_owned(), is_deleted });
+            sources.push(Source { endpoint: endpoint.to_owned(), topic: topic.to_owned(), may_expire });
         }
         // This includes the row's keys from before a change of their schema.
         for source in self.0.iter_mut().flat_map(|known| &mut known.sources).filter(|source| is_same(source)) {
-            source.is_deleted = is_deleted;
+            source.may_expire = may_expire;
         }
     }
 
@@ -132,7 +133,7 @@ impl Entry {
             return false;
         }
         // A key that no source has stored is the handler's choice.
-        self.origin(own).is_none_or(|origin| !pinned.is_plain(session) && self.origin(pinned) != Some(origin))
+        self.origin(own).is_none_or(|origin| self.origin(pinned) != Some(origin))
     }
 
     fn find_or_add(&mut self, key: &Key) -> &mut KnownKey {

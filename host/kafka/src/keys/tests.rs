@@ -97,13 +97,15 @@ async fn every_sequence_of_senders_keeps_a_session_in_one_partition() {
             };
             let record = fixture.publish("out", &message).await;
             let key = record.key.unwrap();
-            assert!(sender != 5 || key == ORDER || key == "7", "{senders:?}");
+            assert!(sender != 5 || key == ORDER, "{senders:?}");
+            assert!(!matches!(sender, 2 | 3) || key.starts_with(br#"{"customer":7"#), "{senders:?}");
             assert!(sender != 6 || key == "chosen", "{senders:?}");
             partition_keys.insert(record.partition_key.unwrap_or(key.clone()));
             keys.insert(key);
         }
         assert_eq!(partition_keys.len(), 1, "{senders:?}");
-        assert!(keys.len() == 1 || senders.iter().any(|sender| *sender >= 5), "{senders:?}");
+        let is_one_row = matches!(senders[0], 2 | 3) && senders.iter().all(|sender| *sender < 5);
+        assert!(keys.len() == 1 || !is_one_row, "{senders:?}");
     }
 }
 
@@ -144,6 +146,15 @@ async fn an_entry_is_written_only_for_changes_and_expires_without_a_row() {
         fixture.read("customers", CUSTOMER, deletion).await;
         assert!(fixture.stored().await.unwrap().expires_at.is_some());
     }
+}
+
+#[tokio::test]
+async fn the_keys_of_an_event_topic_expire() {
+    let fixture = Fixture::new(Some(KeyFormat::Decoded)).await;
+    let events = SourceOptions { key_format: Some(KeyFormat::Decoded), ..options(None) };
+    let record = Record { key: Some(ORDER.into()), ..mapping::tests::record(b"{}", &[]) };
+    fixture.keys().remember(&[inbound(record, 0, &events)], &events).await.unwrap();
+    assert!(fixture.stored().await.unwrap().expires_at.is_some());
 }
 
 #[tokio::test]
