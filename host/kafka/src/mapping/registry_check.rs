@@ -75,6 +75,8 @@ impl RegistryCheck {
         }
         failures.retain(|id, _| !self.working.contains(id) && !registry.dead_letters_unknown());
         let is_trusted = verified.as_deref() == Some(registry.url()) || readable * 2 > records.len();
+        // Every id is examined, so that their grace periods run together.
+        let mut result = Ok(());
         for (id, failure) in failures {
             let mut suspect = match self.suspects.remove(&id) {
                 Some(suspect) => suspect,
@@ -95,8 +97,8 @@ impl RegistryCheck {
                 self.suspects.pop_last();
             }
             self.suspects.insert(id, suspect);
-            if !is_stray {
-                return Err(Error::Registry(format!(
+            if !is_stray && result.is_ok() {
+                result = Err(Error::Registry(format!(
                     "records of {:?} cannot be decoded ({}). Check that {} is the registry of their producers, and is \
                      up to date. If the records are at fault, set `dead_letter_unknown = true` in `schema_registry`",
                     options.topic,
@@ -105,7 +107,7 @@ impl RegistryCheck {
                 )));
             }
         }
-        Ok(())
+        result
     }
 
     /// Whether the frame's schema has decoded this or an earlier record.

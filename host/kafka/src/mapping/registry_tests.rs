@@ -97,3 +97,11 @@ async fn the_tenth_record_with_an_unknown_id_pauses_a_verified_registry() {
         assert_eq!(fixture.pauses(&[GOOD, FAR_ID]).await, count == 10);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_stray_records_of_a_batch_wait_together() {
+    let mut fixture = Fixture::default();
+    assert!(fixture.pauses(&[FAR_ID, NEXT_ID]).await);
+    tokio::time::advance(Duration::from_secs(300)).await;
+    assert!(!fixture.pauses(&[FAR_ID, NEXT_ID]).await);
+}
