@@ -113,8 +113,9 @@ impl GroupMember {
     }
 }
 
-/// Adds a host group's versions to those of the engine that replaces the group.
-pub async fn adopt_versions(group: &SharedState, engine: &SharedState) -> Result<()> {
+/// Adds a host group's versions to those of the engine that replaces the group. `was_member`: the group has decided
+/// the engine's versions until now.
+pub async fn adopt_versions(group: &SharedState, engine: &SharedState, was_member: bool) -> Result<()> {
     let source = ReleaseStore::new(group.clone(), Arc::default());
     let target = ReleaseStore::new(engine.clone(), Arc::default());
     let copied: Revisions = engine.get(&revisions_key(group)).await?.0.unwrap_or_default();
@@ -123,10 +124,35 @@ pub async fn adopt_versions(group: &SharedState, engine: &SharedState) -> Result
         // Merging into an outdated copy would undo a rollback or a retirement that the copy has missed.
         match stored.get(&name).filter(|old| copied.get(&name) == Some(&old.revision)) {
             Some(old) => copy_release(&source, &target, &name, &release, old).await?,
+            None if was_member && !copied.contains_key(&name) => catch_up(&source, &target, &name, release).await?,
             None => import(&source, &target, &name, release).await?,
         }
     }
     Ok(())
+}
+
+/// Brings a group's handlers up to date with the engine that had replaced the group.
+pub async fn return_versions(engine: &SharedState, group: &SharedState) -> Result<()> {
+    let source = ReleaseStore::new(engine.clone(), Arc::default());
+    let target = ReleaseStore::new(group.clone(), Arc::default());
+    let known = target.read().await?;
+    for (name, release) in source.read().await? {
+        if known.contains_key(&name) {
+            catch_up(&source, &target, &name, release).await?;
+        }
+    }
+    // The engine's record is no longer a copy of the group's.
+    Ok(engine.delete(&revisions_key(group)).await?)
+}
+
+async fn catch_up(source: &ReleaseStore, target: &ReleaseStore, name: &HandlerName, mut newer: Release) -> Result<()> {
+    let components = read_components(source, name, &mut newer, &Release::default()).await?;
+    let now = target.state().store().now().await?;
+    let change = |record: &mut ReleaseRecord| {
+        record.entry(name.clone()).or_default().catch_up_with(&newer, now);
+        Ok(())
+    };
+    target.update(&components, change).await
 }
 
 fn revisions_key(group: &SharedState) -> String {

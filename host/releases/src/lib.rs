@@ -46,7 +46,7 @@ pub use self::{
         roster::{ROSTER_KEY, import_roster},
         states::FileStates,
     },
-    group::{GroupConfig, adopt_versions},
+    group::{GroupConfig, adopt_versions, return_versions},
     retirement::Retirement,
     service::ReleaseService,
     shadow::erase::{erase_event_examples, erase_examples},

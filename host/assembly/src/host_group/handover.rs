@@ -99,7 +99,7 @@ impl Handover {
                 continue;
             }
             if adopts {
-                self.adopt(config, &group).await?;
+                self.adopt(config, &group, was_member).await?;
                 self.adopted.push(group);
                 continue;
             }
@@ -118,12 +118,12 @@ impl Handover {
         Ok(())
     }
 
-    async fn adopt(&self, config: &Config, group: &FormerGroup) -> Result<()> {
+    async fn adopt(&self, config: &Config, group: &FormerGroup, was_member: bool) -> Result<()> {
         self.tokens.adopt(&group.state).await?;
         for schedule in &config.schedules {
             adopt_cursor(schedule, &group.state, &self.engine).await?;
         }
-        sprag_releases::adopt_versions(&group.state, &self.engine).await
+        sprag_releases::adopt_versions(&group.state, &self.engine, was_member).await
     }
 
     async fn discard_copy(&self) -> Result<()> {
@@ -167,11 +167,13 @@ impl Handover {
                 for schedule in &config.schedules {
                     adopt_cursor(schedule, &engine, &group.state).await?;
                 }
+                sprag_releases::return_versions(&engine, &group.state).await?;
                 engine.insert(CURRENT_GROUP, &group.id, None).await?;
                 return OwnTokens::in_engine(engine).return_to(&group.state).await;
             }
         }
         if is_successor(&self.engine, &group.state).await? {
+            sprag_releases::return_versions(&self.engine, &group.state).await?;
             return self.tokens.return_to(&group.state).await;
         }
         // Another host may have taken the group back meanwhile.

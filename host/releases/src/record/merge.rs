@@ -2,7 +2,7 @@
 
 use sprag_core::time::Timestamp;
 
-use super::{KEPT_VERSIONS, LiveSource, Release, StoredVersion};
+use super::{KEPT_VERSIONS, LiveSource, Release, StoredTrial, StoredVersion};
 
 impl Release {
     /// Whether a version serves, is the target of a rollback, or may have running workflows.
@@ -41,6 +41,27 @@ impl Release {
         }
     }
 
+    /// Merges a release that has been in use instead of this one, and takes over all of its decisions.
+    pub(crate) fn catch_up_with(&mut self, newer: &Self, now: Timestamp) {
+        self.merge(newer, now);
+        let merged = self.clone();
+        let renumber = |number: u32| merged.number_of(&newer.versions.get(&number)?.digest);
+        let Some(live) = newer.live.and_then(renumber) else { return };
+        self.switch(live, newer.source, now);
+        self.is_retired = newer.is_retired;
+        self.trial = newer.trial.and_then(|trial| Some(StoredTrial { version: renumber(trial.version)?, ..trial }));
+        for (&number, decided) in &newer.versions {
+            if let Some(version) = renumber(number).and_then(|number| self.versions.get_mut(&number)) {
+                version.replaced = decided.replaced.and_then(renumber);
+                version.withdrawal.clone_from(&decided.withdrawal);
+                version.canary_since = decided.canary_since;
+            }
+        }
+        for file in &newer.files {
+            self.note_file(&file.digest, file.is_superseded);
+        }
+    }
+
     /// A host's deployment wins if it is newer than every version that this host has not seen. It never undoes a
     /// rollback, a trial or a retirement.
     fn yields_to(&self, own: &Self, deployed: &StoredVersion) -> bool {
@@ -69,6 +90,27 @@ mod tests {
             }
         }
         release
+    }
+
+    #[test]
+    fn catching_up_takes_over_a_rollback_a_retirement_and_a_trial() {
+        const NOW: Timestamp = Timestamp(1_000);
+        let changes: [fn(&mut Release); 3] = [
+            |it| it.switch(1, LiveSource::Command, NOW),
+            |it| it.retire(NOW),
+            |it| it.start_trial(1, false, "10%".parse().unwrap(), NOW),
+        ];
+        for earlier in changes {
+            for later in changes {
+                let mut outdated = release("aBC");
+                earlier(&mut outdated);
+                let mut newer = release("BC");
+                later(&mut newer);
+                outdated.catch_up_with(&newer, NOW);
+                let serving = |it: &Release| Vec::from_iter(it.compared_versions().map(|it| it.digest.clone()));
+                assert_eq!((serving(&outdated), outdated.is_retired), (serving(&newer), newer.is_retired));
+            }
+        }
     }
 
     #[test]

@@ -97,11 +97,13 @@ fn a_host_that_was_stopped_catches_up_as_it_leaves() {
         let host = services.run(&place, endpoint, settings);
         assert!(!accepts(&host, &revoked) && accepts(&host, &kept), "{endpoint}");
         wait_for_version(&host, 1);
+        deploy(&place, "round-up", "");
         revoke(&host, "kept");
         let later = create_token(&host, "later");
         host.stop();
         let host = services.run(&place, "orders", MEMBER);
         assert!(!accepts(&host, &kept) && accepts(&host, &later), "{endpoint}");
+        wait_for_version(&host, 2);
     }
 }
 
@@ -184,7 +186,7 @@ fn fresh_data_directories_keep_tokens_deployments_and_schedules() {
 }
 
 #[test]
-fn revocations_survive_a_move_to_the_postgres_engine_and_back() {
+fn revocations_and_rollbacks_survive_a_move_to_the_postgres_engine_and_back() {
     let services = Services::start();
     let database = services.runtime.block_on(migrated_database());
     let [old, new] = [project(""), project("")];
@@ -198,14 +200,18 @@ fn revocations_survive_a_move_to_the_postgres_engine_and_back() {
 
     let host = new.run();
     wait_for_version(&host, 2);
+    release(&new, "rollback orders");
     revoke(&host, "first");
     assert_is_refused(&old);
     host.stop();
     let host = old.run();
     assert!(!accepts(&host, &first));
+    wait_for_version(&host, 1);
+    deploy(&old, "round-up", "");
     revoke(&host, "second");
     host.stop();
     let host = new.run();
+    wait_for_version(&host, 2);
     assert!(!accepts(&host, &first) && !accepts(&host, &second) && accepts(&host, &kept));
 }
 
