@@ -14,6 +14,7 @@ use sprag_core::{
 use crate::{
     mapping::{KEY_HEADER, numeric_key, session_key},
     naming::KeyFormat::{Double, Float, Integer, Long, Short},
+    options::SourceOptions,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,9 +69,11 @@ impl TryFrom<String> for Key {
 struct Source {
     endpoint: String,
     topic: String,
-    /// The row is deleted, or the topic has events, whose keys nothing ever deletes.
+    /// Otherwise the topic may have events, whose keys nothing ever deletes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    may_expire: bool,
+    is_table: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_deleted: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,19 +90,26 @@ struct KnownKey {
 pub(super) struct Entry(Vec<KnownKey>);
 
 impl Entry {
+    /// A published key stays even if it may be an event's, because a row must keep its partition in a compacted topic.
     pub(super) fn has_live_row(&self) -> bool {
-        self.0.iter().flat_map(|known| &known.sources).any(|source| !source.may_expire)
+        let is_published = self.0.iter().any(|known| !known.pinned_in.is_empty());
+        self.0
+            .iter()
+            .flat_map(|known| &known.sources)
+            .any(|source| !source.is_deleted && (source.is_table || is_published))
     }
 
-    pub(super) fn note_record(&mut self, key: &Key, endpoint: &str, topic: &str, may_expire: bool) {
-        let is_same = |source: &Source| source.endpoint == endpoint && source.topic == topic;
+    pub(super) fn note_record(&mut self, key: &Key, options: &SourceOptions, is_deleted: bool) {
+        let SourceOptions { endpoint, topic, .. } = options;
+        let is_same = |source: &Source| source.endpoint == endpoint.as_str() && source.topic == *topic;
         let sources = &mut self.find_or_add(key).sources;
         if !sources.iter().any(is_same) {
-            sources.push(Source { endpoint: endpoint.to_owned(), topic: topic.to_owned(), may_expire });
+            let is_table = options.is_from_kafka_connect();
+            sources.push(Source { endpoint: endpoint.to_string(), topic: topic.clone(), is_table, is_deleted });
         }
         // This includes the row's keys from before a change of their schema.
         for source in self.0.iter_mut().flat_map(|known| &mut known.sources).filter(|source| is_same(source)) {
-            source.may_expire = may_expire;
+            source.is_deleted = is_deleted;
         }
     }
 

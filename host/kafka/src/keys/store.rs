@@ -72,15 +72,14 @@ impl KeyStore {
                 && let Some((session, key)) = message.session_id.as_ref().zip(Key::of(message))
                 && !key.is_plain(session)
             {
-                let may_expire = !options.is_from_kafka_connect() || mapping::deletes_row(message, options);
-                by_session.entry(session).or_default().push((key, may_expire));
+                by_session.entry(session).or_default().push((key, mapping::deletes_row(message, options)));
             }
         }
         loop {
             let mut entries = try_join_all(by_session.keys().map(|session| self.load(session))).await?;
             for (loaded, records) in entries.iter_mut().zip(by_session.values()) {
-                for (key, may_expire) in records {
-                    loaded.entry.note_record(key, options.endpoint.as_str(), &options.topic, *may_expire);
+                for (key, is_deleted) in records {
+                    loaded.entry.note_record(key, options, *is_deleted);
                 }
             }
             if self.save(entries).await? {

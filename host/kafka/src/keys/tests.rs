@@ -149,12 +149,14 @@ async fn an_entry_is_written_only_for_changes_and_expires_without_a_row() {
 }
 
 #[tokio::test]
-async fn the_keys_of_an_event_topic_expire() {
+async fn a_key_that_may_be_an_events_expires_unless_it_is_published() {
     let fixture = Fixture::new(Some(KeyFormat::Decoded)).await;
     let events = SourceOptions { key_format: Some(KeyFormat::Decoded), ..options(None) };
     let record = Record { key: Some(ORDER.into()), ..mapping::tests::record(b"{}", &[]) };
     fixture.keys().remember(&[inbound(record, 0, &events)], &events).await.unwrap();
     assert!(fixture.stored().await.unwrap().expires_at.is_some());
+    assert_eq!(fixture.key("out", &from_send()).await, ORDER);
+    assert_eq!(fixture.stored().await.unwrap().expires_at, None);
 }
 
 #[tokio::test]
