@@ -303,6 +303,38 @@ fn the_watermark_waits_for_a_held_session_but_not_for_scheduled_messages_or_an_i
 }
 
 #[test]
+fn a_restart_does_not_peek_at_all_scheduled_messages_again() {
+    simulate(async {
+        let fixture = Fixture::new(true, 10).await;
+        let scheduled_for = Some(sprag_clock::now().after(86_400 * SECOND));
+        fixture.send((0..1_000).map(|number| Message { scheduled_for, ..numbered(0, number) })).await;
+        let mut delays = Vec::new();
+        for _ in 0..2 {
+            let started_at = sprag_clock::now();
+            let client = fixture.broker.connect(|config| config.peek_rate = 100.try_into().unwrap());
+            let connector = fixture.start_on(client, UNLIMITED);
+            until(async || fixture.has_watermark_passed(started_at).await).await;
+            delays.push(sprag_clock::now().since(started_at));
+            connector.crash().await;
+        }
+        assert!(delays[1] < delays[0] / 2, "{delays:?}");
+    });
+}
+
+#[test]
+fn only_a_message_without_a_session_expires_in_the_engine() {
+    simulate(async {
+        let fixture = Fixture::new(false, 10).await;
+        let in_session = Message { time_to_live: Some(60 * SECOND), ..numbered(0, 0) };
+        fixture.send([in_session.clone(), Message { session_id: None, ..in_session }]).await;
+        fixture.start(UNLIMITED);
+        fixture.wait_until_drained().await;
+        sleep(61 * SECOND).await;
+        assert_eq!(Vec::from_iter(fixture.take(2).await.into_iter().map(|it| it.session_id)), [Some("s0".into())]);
+    });
+}
+
+#[test]
 fn a_session_that_direct_mode_has_blocked_is_reported_and_not_read() {
     simulate(async {
         let fixture = Fixture::new(true, 1).await;

@@ -48,7 +48,8 @@ pub(super) fn take_inbound(queue: &EntityName, delivery: &mut Delivery) -> Inbou
     let due_at = message.scheduled_for.take();
     let arrived_at = delivery.enqueued_at.max(due_at.unwrap_or_default());
     message.first_stored_at = Some(arrived_at);
-    let ttl = message.time_to_live.filter(|ttl| *ttl < UNLIMITED_TTL);
+    // A message that expired while it was parked would leave a gap in its session (P19).
+    let ttl = message.time_to_live.filter(|ttl| *ttl < UNLIMITED_TTL && message.session_id.is_none());
     message.clear_expiry();
     let remaining = ttl.map(|ttl| ttl.saturating_sub(sprag_clock::now().since(arrived_at)));
     message.time_to_live = remaining.map(|ttl| ttl.max(Duration::from_millis(1)));

@@ -1,20 +1,26 @@
 //! Finds out when a queue's present messages are stored. They are completed only afterwards, so it waits until they
 //! have left the queue.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use sprag_clock::Backoff;
 use sprag_connector::BrokerProbe;
-use sprag_core::{ids::SequenceNumber, time::Timestamp};
+use sprag_core::{
+    ids::{EntityName, SequenceNumber},
+    time::Timestamp,
+};
+use sprag_engine::POSITIONS;
+use sprag_store::{Store, shared::SharedState};
 use sprag_transport::{Error, Part, Peeked};
 use tokio::time::sleep;
 
-use super::queue::SourceQueue;
+use super::{error::SourceError, queue::SourceQueue};
 use crate::links::management::PAGE;
 
 const POLL: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
 /// How far this host's clock may be ahead of the broker's.
 const EXPIRY_MARGIN: Duration = Duration::from_secs(60);
+const CHECKPOINT_TTL: Duration = Duration::from_secs(365 * 86_400);
 
 pub struct QueueProbe {
     queue: SourceQueue,
@@ -22,11 +28,40 @@ pub struct QueueProbe {
     cursor: i64,
     /// The number and enqueue time of the first message in any state, at the last peek.
     first: Option<(SequenceNumber, Timestamp)>,
+    state: SharedState,
+    /// Has the number and enqueue time of a message that the cursor has passed. With it, the next lease need not peek
+    /// at all scheduled and deferred messages again.
+    checkpoint_key: String,
+    passed_since_checkpoint: usize,
 }
 
 impl QueueProbe {
-    pub(super) fn new(queue: SourceQueue) -> Self {
-        Self { queue, cursor: 0, first: None }
+    pub(super) fn new(queue: SourceQueue, store: Arc<dyn Store>, target: &EntityName) -> Self {
+        let state = SharedState::in_namespace(store, POSITIONS);
+        let checkpoint_key = format!("servicebus-probe/{target}");
+        Self { queue, cursor: 0, first: None, state, checkpoint_key, passed_since_checkpoint: 0 }
+    }
+
+    /// Only the checkpoint's message proves that the queue has not been created again.
+    async fn resume_from_checkpoint(&mut self) -> Result<(), SourceError> {
+        let (checkpoint, _) = self.state.get::<(i64, Timestamp)>(&self.checkpoint_key).await?;
+        let Some((number, enqueued_at)) = checkpoint else { return Ok(()) };
+        let found = self.queue.peek(SequenceNumber(number), 1).await?.pop();
+        if found.is_some_and(|found| found.sequence.0 == number && found.enqueued_at == enqueued_at) {
+            self.cursor = number;
+        }
+        Ok(())
+    }
+
+    async fn note_passed(&mut self, passed: &[Peeked]) -> Result<(), SourceError> {
+        self.passed_since_checkpoint += passed.len();
+        if self.passed_since_checkpoint >= PAGE
+            && let Some(due_last) = passed.iter().max_by_key(|peeked| peeked.message.scheduled_for)
+        {
+            self.state.set(&self.checkpoint_key, &(due_last.sequence.0, due_last.enqueued_at), CHECKPOINT_TTL).await?;
+            self.passed_since_checkpoint = 0;
+        }
+        Ok(())
     }
 
     /// Fails once if the queue has been created again, because its numbers have restarted.
@@ -45,17 +80,22 @@ impl QueueProbe {
     }
 
     /// The number of the oldest message that waits for delivery or completion.
-    async fn find_head(&mut self) -> Result<Option<i64>, Error> {
+    async fn find_head(&mut self) -> Result<Option<i64>, SourceError> {
         let Some(first) = self.peek_first().await? else { return Ok(None) };
         if is_deliverable(&first) {
             self.cursor = first.sequence.0;
             return Ok(Some(self.cursor));
         }
+        if self.cursor == 0 {
+            self.resume_from_checkpoint().await?;
+        }
         let mut count = 1;
         loop {
             let page = self.queue.peek(SequenceNumber(self.cursor), count).await?;
             let Some(last) = page.last() else { return Ok(None) };
-            if let Some(head) = page.iter().find(|message| is_deliverable(message)) {
+            let passed = page.iter().position(is_deliverable).unwrap_or(page.len());
+            self.note_passed(&page[..passed]).await?;
+            if let Some(head) = page.get(passed) {
                 self.cursor = head.sequence.0;
                 return Ok(Some(self.cursor));
             }
@@ -83,9 +123,9 @@ fn is_deliverable(peeked: &Peeked) -> bool {
 }
 
 impl BrokerProbe for QueueProbe {
-    type Error = Error;
+    type Error = SourceError;
 
-    async fn wait_until_caught_up(&mut self) -> Result<(), Error> {
+    async fn wait_until_caught_up(&mut self) -> Result<(), SourceError> {
         let Some(head) = self.find_head().await? else { return Ok(()) };
         let end = self.find_end(head).await?;
         let mut backoff = POLL;

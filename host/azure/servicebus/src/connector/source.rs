@@ -128,7 +128,8 @@ impl BrokerConnection for QueueConnection {
     }
 
     fn probe(&self) -> QueueProbe {
-        QueueProbe::new(self.queue().clone())
+        let SourceOptions { queue, store, target, .. } = &self.source.options;
+        QueueProbe::new(queue.clone(), Arc::clone(store), target)
     }
 
     /// Subscribing makes no request, and would report a queue that still refuses receivers as healthy.
