@@ -104,5 +104,10 @@ class Publishing(KafkaTestCase):
         ids = self.ids()
         self.assertEqual(ids, sorted(set(ids)))
 
+    def test_a_schedule_belongs_to_the_endpoint_that_reads_its_topic(self):
+        host = self.host('start = "earliest"', SENDERS.format(ticks=self.name, source=self.name), topics=[self.name])
+        (host.directory / "token.txt").write_text(TOKEN)
+        self.assertEqual([it["name"] for it in host.start().items(f"schedules?endpoint={self.name}")], ["tick"])
+
     def ids(self):
         return [it["headers"]["id"] for it in self.output.read()]

@@ -47,6 +47,7 @@ fn reads(endpoint: &EndpointConfig, schedule: &Schedule) -> bool {
     let entity = resolved.as_ref().map_or(&schedule.entity, |it| &it.entity);
     let rest = endpoint.source.as_str().strip_prefix(entity.as_str());
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        || schedule.remote_readers.contains(&endpoint.name)
 }
 
 /// What operators see of the [`Scheduler`], and do with it.

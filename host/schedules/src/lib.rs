@@ -14,7 +14,7 @@ use std::{iter, time::Duration};
 use bytes::Bytes;
 pub use expression::Expression;
 use sprag_core::{
-    ids::{EntityName, EventType, SessionId},
+    ids::{EndpointName, EntityName, EventType, SessionId},
     message::{Body, Message, Value, property},
     time::Timestamp,
 };
@@ -51,6 +51,8 @@ pub struct Schedule {
     pub timetable: Timetable,
     pub missed: Missed,
     pub entity: EntityName,
+    /// The endpoints that read `entity` from a remote broker.
+    pub remote_readers: Vec<EndpointName>,
     pub event_type: EventType,
     /// `None`: each message has its own session, so that a failed one blocks no other.
     pub session: Option<SessionId>,

@@ -166,6 +166,7 @@ fn missed_times_follow_the_rule() {
             timetable: timetable(cron, "UTC"),
             missed,
             entity: "q".into(),
+            remote_readers: Vec::new(),
             event_type: "T".into(),
             session: None,
             body: Bytes::new(),

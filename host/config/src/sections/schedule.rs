@@ -68,11 +68,14 @@ impl ScheduleSection {
         }
         let (body, content_type) = read_body(node);
         let entity = self.resolve_entity(node, config, body.len() as u64);
+        // `resolve_entity` has reported an unknown destination.
+        let readers = config.destination(&self.entity).map(|it| config.remote_readers(&it)).unwrap_or_default();
         Some(Schedule {
             timetable: self.timetable(node)?,
             name: self.name,
             missed: self.missed.into(),
             entity,
+            remote_readers: readers.iter().map(|reader| reader.name.clone()).collect(),
             event_type: self.event_type.into(),
             session: self.session,
             body: body.into(),

@@ -17,6 +17,7 @@ fn schedule(cron: &str, missed: Missed) -> Schedule {
         timetable: Timetable { expression: Expression::parse(cron).unwrap(), zone: Zone::get("UTC").unwrap() },
         missed,
         entity: "q".into(),
+        remote_readers: Vec::new(),
         event_type: "T".into(),
         session: None,
         body: Default::default(),

@@ -248,6 +248,7 @@ fn schedule(cron: &str, missed: Missed) -> Schedule {
         timetable: Timetable { expression, zone: Zone::get("UTC").expect("UTC is a zone") },
         missed,
         entity: OUT.into(),
+        remote_readers: Vec::new(),
         event_type: "Tick".into(),
         session: None,
         body: "{}".into(),
