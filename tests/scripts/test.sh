@@ -3,7 +3,7 @@
 # These parts run their tests in parallel and have deadlines, so each runs alone.
 parallel_parts=(builds crates services azure)
 # These run one test at a time, so several run at once. The longest start first.
-serial_parts=(kafka libraries browser guests clients demo api ingress deploy oidc)
+serial_parts=(kafka libraries guests browser clients demo api ingress deploy oidc)
 extended_parts=("${parallel_parts[@]}" "${serial_parts[@]}" lint)
 # With SPRAG_PREPARE_ONLY, these parts only install their packages, and `guests` also compiles its tests.
 parts_with_packages=(azure kafka browser clients api ingress deploy oidc)

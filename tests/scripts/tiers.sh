@@ -121,6 +121,7 @@ stress_tests='
   + binary(process) & test(/^workflows::(removal::starts_wait_visibly|moves::a_move_survives_a_crash)/)
   + binary(process) & test(/^versions::groups::(a_host_group_keeps_the_version|services_in_one|an_erasure_reaches)/)
   + (binary(process) & test(/^versions::groups::leaving::/) - test(/simulated_rollback|fresh_data_directories/))
+  + binary(process) & test(/^workflows::hosts::a_host_group_keeps|^publishing::joining_or_leaving_a_group/)
   + binary(servicebus) & test(/^crowd::six_hundred|^scans::a_cancelled_replay/)
   + binary(worker) & test(/^simulation::a_seed_repeats|::a_small_tenant_does_not_wait_for_busy/)'
 long_tests+=" + $stress_tests"

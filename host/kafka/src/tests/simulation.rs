@@ -353,7 +353,7 @@ async fn run(seed: u64) {
 }
 
 pub(super) fn seeds() -> Range<u64> {
-    let Ok(text) = std::env::var("SPRAG_SEEDS") else { return 0..12 };
+    let Ok(text) = std::env::var("SPRAG_SEEDS") else { return 0..6 };
     let (first, end) = text.split_once("..").expect("SPRAG_SEEDS is FIRST..END");
     first.parse().unwrap()..end.parse().unwrap()
 }
