@@ -67,6 +67,17 @@ class Compatibility(unittest.TestCase):
         self.host.stop()
         # The failed and the queued record hold their partitions' offsets.
         self.assertEqual(self.java.group_offsets("orders"), {0: 4, 1: 1, 2: 1, 3: 0})
+        self.check_return_after_an_old_hosts_commit()
+
+    def check_return_after_an_old_hosts_commit(self) -> None:
+        """The consumer begins after the queued record, where a 0.4.0 host would leave the group."""
+        self.java("commit", "orders", group="orders", partition=2, offset=2)
+        self.host.start().until_problem("group-ahead")
+        seek = ["offsets", "seek", "orders", "--to", "committed"]
+        self.assertIn("`--unfinished keep`", self.host.run(*seek).stderr)
+        self.run_command(*seek, "--unfinished", "keep")
+        self.run_command("endpoints", "resume", "orders")
+        self.host.until("the queued record has run", lambda: self.labels()["queued"] == ["1", "2"])
 
     def extract(self, archive: str, *arguments: str) -> None:
         subprocess.run(["tar", "-xf", RELEASE / archive, *arguments], cwd=self.host.directory, check=True)
