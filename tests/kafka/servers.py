@@ -16,8 +16,9 @@ from local_kafka import QUICK_START, Cluster, free_port
 from postgres import start_postgres
 
 STACK = ExitStack()
-atexit.register(STACK.close)
 DIRECTORY = Path(STACK.enter_context(tempfile.TemporaryDirectory(prefix="sprag-kafka-")))
+# Exit handlers run in reverse order, and the directory's own must not delete it while the servers still write.
+atexit.register(STACK.close)
 PORTS = {name: free_port() for name in ("SSL", "SASL_SSL", "oauth")}
 ISSUER = f"http://127.0.0.1:{PORTS['oauth']}"
 CLIENT_SECRET = "a secret: 100% +odd"
