@@ -209,10 +209,7 @@ impl Repairs {
         let state = storage.state().await;
         let mut violations = Vec::new();
         for (session, ids) in &self.sessions {
-            let committed = state.get(session).map_or("", String::as_str);
-            if !committed.split_whitespace().eq(ids.iter().filter(|id| !id.starts_with(BROKEN))) {
-                violations.push(format!("effects: of {ids:?}, these have committed: {committed}"));
-            }
+            let mut expected = Vec::new();
             for id in ids {
                 let history = storage.history(id).await;
                 let failures = history.iter().filter(|line| line.outcome == Some(Outcome::Failed)).count();
@@ -220,6 +217,17 @@ impl Repairs {
                 if failures != actions {
                     violations.push(format!("effects: {id} has {failures} failures for {actions} repairs"));
                 }
+                // Three crashes during its runs fail any event, and a later repair then skips it.
+                let last_failure = history.iter().rfind(|line| line.outcome == Some(Outcome::Failed));
+                let has_crashed =
+                    last_failure.and_then(|line| line.error.as_ref()).is_some_and(|it| it.kind == "host-ended");
+                let is_skipped = history.iter().any(|line| line.outcome == Some(Outcome::Skipped));
+                let has_no_effect = id.starts_with(BROKEN) || (has_crashed && is_skipped);
+                expected.extend((!has_no_effect).then_some(id));
+            }
+            let committed = state.get(session).map_or("", String::as_str);
+            if !committed.split_whitespace().eq(expected) {
+                violations.push(format!("effects: of {ids:?}, these have committed: {committed}"));
             }
         }
         violations
