@@ -41,6 +41,7 @@ TEXT
       --only PART             run one part instead; docs/benchmarks.md lists them
       --language NAME         in that part, measure only rust, javascript or python
       --quick                 run one short round
+      --rounds N              alternate N times, in a part that runs the sprag binary (default: 5)
       --json FILE             save the results in this file
       --profile release       build as cargo install does (default profile: dist)
 ./x bench --write-docs FILE   Write the chart and the figures of the documents from the results of a complete run
