@@ -31,6 +31,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use sprag_clock::Backoff;
 use sprag_core::{
@@ -51,7 +52,7 @@ use tracing::{error, warn};
 pub(crate) use self::targets::Targets;
 use self::{
     in_flight::{BATCH_BYTES, InFlight, Load, size},
-    targets::Target,
+    targets::{Target, TargetKind},
 };
 use crate::{
     config::Named,
@@ -259,8 +260,8 @@ impl Relay {
     /// Returns whether more rows are probably waiting.
     async fn claim_and_send(self: &Arc<Self>, which: Try, in_flight: &mut InFlight, stop: &Stop) -> bool {
         let limit = self.targets.claim_size();
-        let has_room = |index| in_flight.has_room(index, self.targets.get(index).sink.is_some(), limit);
-        let Some(destinations) = self.targets.claimable(has_room) else { return false };
+        let has_room = |index| in_flight.has_room(index, self.targets.get(index).kind(), limit);
+        let Some(destinations) = self.targets.claimable(has_room, in_flight.busy_destinations()) else { return false };
         let (filter, claimed_at) = (ClaimFilter { destinations, bytes: BATCH_BYTES }, Instant::now());
         let rows = match self.store.outbox_claim_filtered(&self.endpoints, which, limit, self.lease, &filter).await {
             Ok(rows) => rows,
@@ -290,9 +291,9 @@ impl Relay {
         }
         let mut started = HashSet::new();
         for (index, rows) in by_target {
-            let load = Load::new(index, &rows);
-            let batch =
-                Batch { target: self.targets.get(index), claimed_at, stop: stop.clone(), load: Arc::clone(&load) };
+            let target = self.targets.get(index);
+            let load = Load::new(index, target.kind(), &rows);
+            let batch = Batch { target, claimed_at, stop: stop.clone(), load: Arc::clone(&load) };
             started.insert(in_flight.spawn(load, Arc::clone(self).send(rows, Arc::new(batch))));
         }
         let expected = in_flight.count() - started.len();
@@ -315,20 +316,36 @@ impl Relay {
         let noting = self.note(noted, rows.iter().map(|row| (row.id, row.tries)).collect(), &batch);
         let sending = async {
             let notes = notes;
+            let kind = batch.target.kind();
             // A sink limits its own concurrency. The host's own engines store a group's actions in one transaction.
-            let is_group =
-                batch.target.transport.call_support().is_some() && rows.iter().all(|row| action_of(row).is_some());
-            let concurrency = if batch.target.sink.is_some() || is_group { usize::MAX } else { SIDE_BY_SIDE };
-            let mut under_way = JoinSet::new();
+            let is_group = kind == TargetKind::Engine && rows.iter().all(|row| action_of(row).is_some());
+            let concurrency = if kind == TargetKind::Sink || is_group { usize::MAX } else { SIDE_BY_SIDE };
+            // In a namespace the limit is per entity, so that a stalled one cannot use it up.
+            let mut queues: BTreeMap<Option<EntityName>, Vec<_>> = BTreeMap::new();
             for lane in merge(lanes(rows), &batch.target) {
-                if under_way.len() == concurrency {
-                    under_way.join_next().await;
-                }
-                under_way.spawn(Arc::clone(&self).send_lane(lane, Arc::clone(&batch), notes.clone()));
+                let entity = (kind == TargetKind::Namespace).then(|| lane[0].entity.clone());
+                queues.entry(entity).or_default().push(lane);
             }
-            while under_way.join_next().await.is_some() {}
+            join_all(queues.into_values().map(|lanes| self.send_lanes(lanes, concurrency, &batch, &notes))).await;
         };
         tokio::join!(sending, noting);
+    }
+
+    async fn send_lanes(
+        self: &Arc<Self>,
+        lanes: Vec<Vec<OutboxRow>>,
+        concurrency: usize,
+        batch: &Arc<Batch>,
+        notes: &mpsc::Sender<(i64, Became)>,
+    ) {
+        let mut running = JoinSet::new();
+        for lane in lanes {
+            if running.len() == concurrency {
+                running.join_next().await;
+            }
+            running.spawn(Arc::clone(self).send_lane(lane, Arc::clone(batch), notes.clone()));
+        }
+        while running.join_next().await.is_some() {}
     }
 
     /// In a session the rows behind one that is not sent are given back.

@@ -107,6 +107,7 @@ struct Shared {
     locks: AtomicU64,
     faults: Faults<Call, Error>,
     frozen: watch::Sender<bool>,
+    stalled: watch::Sender<Option<EntityName>>,
     refusal: Mutex<Option<String>>,
     looks: Mutex<Vec<Look>>,
     certain: Mutex<bool>,
@@ -121,6 +122,7 @@ impl MemoryTransport {
             locks: AtomicU64::new(1),
             faults: Faults::default(),
             frozen: watch::Sender::new(false),
+            stalled: watch::Sender::new(None),
             refusal: Mutex::default(),
             looks: Mutex::default(),
             certain: Mutex::new(true),
@@ -140,6 +142,11 @@ impl MemoryTransport {
 
     pub fn thaw(&self) {
         self.shared.frozen.send_replace(false);
+    }
+
+    /// Sends to this entity wait, as under flow control, until this is called with another or none.
+    pub fn stall_sends(&self, entity: Option<&str>) {
+        self.shared.stalled.send_replace(entity.map(Into::into));
     }
 
     /// Sends are refused as full, with this text, until this is called with none.
@@ -283,6 +290,8 @@ impl MessageReceiver for MemoryTransport {
 impl MessageSender for MemoryTransport {
     async fn send(&self, entity: &EntityName, messages: Vec<Message>) -> Result<Vec<SequenceNumber>, Error> {
         self.shared.enter(Call::Send).await?;
+        let mut stalled = self.shared.stalled.subscribe();
+        stalled.wait_for(|name| name.as_ref() != Some(entity)).await.expect("the transport owns the sender");
         self.shared.refused()?;
         self.shared.change(entity, |entity| entity.send(messages))?
     }

@@ -1,24 +1,36 @@
 //! The batches that a relay is sending, and whether a target has room for another.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeMap, HashMap},
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
+    time::Duration,
 };
 
-use sprag_core::limits;
+use sprag_core::{ids::EntityName, limits};
 use sprag_store::OutboxRow;
-use tokio::task::{self, JoinError, JoinSet};
+use tokio::{
+    task::{self, JoinError, JoinSet},
+    time::Instant,
+};
 use tracing::error;
 
-/// A claim ends at this size. No more is claimed for a target while as much is being sent to it.
+use super::targets::TargetKind;
+
+/// A claim ends at this size. No more is claimed for a sink while as much is being sent to it.
 pub(super) const BATCH_BYTES: u32 = 4 << 20;
 /// The rows in progress for one sink, as a multiple of a claim's.
 const MAX_FULL_CLAIMS: usize = 16;
 /// Each batch renews its own claims. One unconfirmed message keeps it open, so this exceeds their limit on RabbitMQ.
 const MAX_BATCHES: usize = 256;
+/// After this long, a batch for a namespace holds back only its unfinished destinations. Not sooner, because a claim
+/// that leaves out a destination has to read past its backlog.
+const STALL_TIME: Duration = Duration::from_secs(2);
+const MAX_STALLED_BATCHES: usize = 8;
+/// On a slow connection every batch stalls, and all of them must be confirmed before their sends time out.
+const MAX_STALLED_BYTES: usize = 2 * BATCH_BYTES as usize;
 
 pub(super) fn size(row: &OutboxRow) -> usize {
     row.message.body.len() + limits::header_size(&row.message)
@@ -27,19 +39,34 @@ pub(super) fn size(row: &OutboxRow) -> usize {
 /// The unfinished part of a batch. Only that counts, so that one stuck queue does not stop a whole exchange.
 pub(super) struct Load {
     target: usize,
-    rows: AtomicUsize,
+    kind: TargetKind,
+    started_at: Instant,
+    rows_by_destination: BTreeMap<EntityName, AtomicUsize>,
     bytes: AtomicUsize,
 }
 
 impl Load {
-    pub(super) fn new(target: usize, rows: &[OutboxRow]) -> Arc<Self> {
+    pub(super) fn new(target: usize, kind: TargetKind, rows: &[OutboxRow]) -> Arc<Self> {
         let bytes = AtomicUsize::new(rows.iter().map(size).sum());
-        Arc::new(Self { target, rows: AtomicUsize::new(rows.len()), bytes })
+        let mut rows_by_destination: BTreeMap<EntityName, AtomicUsize> = BTreeMap::new();
+        for row in rows {
+            *rows_by_destination.entry(row.entity.clone()).or_default().get_mut() += 1;
+        }
+        Arc::new(Self { target, kind, started_at: Instant::now(), rows_by_destination, bytes })
     }
 
-    pub(super) fn subtract(&self, finished: &[OutboxRow]) {
-        self.rows.fetch_sub(finished.len(), Relaxed);
-        self.bytes.fetch_sub(finished.iter().map(size).sum(), Relaxed);
+    pub(super) fn subtract(&self, lane: &[OutboxRow]) {
+        self.rows_by_destination[&lane[0].entity].fetch_sub(lane.len(), Relaxed);
+        self.bytes.fetch_sub(lane.iter().map(size).sum(), Relaxed);
+    }
+
+    fn rows(&self) -> usize {
+        self.rows_by_destination.values().map(|rows| rows.load(Relaxed)).sum()
+    }
+
+    /// A batch without unsent rows waits for the store, not for its broker.
+    fn is_stalled(&self) -> bool {
+        self.started_at.elapsed() >= STALL_TIME && self.rows() > 0
     }
 }
 
@@ -64,12 +91,30 @@ impl InFlight {
         self.loads.contains_key(&id)
     }
 
-    pub(super) fn has_room(&self, target: usize, is_sink: bool, claim_size: u32) -> bool {
-        let loads = || self.loads.values().filter(|load| load.target == target);
-        let max_batches = if is_sink { MAX_BATCHES } else { 1 };
-        let rows: usize = loads().map(|load| load.rows.load(Relaxed)).sum();
-        let bytes: usize = loads().map(|load| load.bytes.load(Relaxed)).sum();
-        loads().count() < max_batches && rows < MAX_FULL_CLAIMS * claim_size as usize && bytes < BATCH_BYTES as usize
+    pub(super) fn has_room(&self, target: usize, kind: TargetKind, claim_size: u32) -> bool {
+        let loads = Vec::from_iter(self.loads.values().filter(|load| load.target == target));
+        let bytes: usize = loads.iter().map(|load| load.bytes.load(Relaxed)).sum();
+        match kind {
+            TargetKind::Engine => loads.is_empty(),
+            TargetKind::Namespace => {
+                loads.len() < MAX_STALLED_BATCHES
+                    && bytes < MAX_STALLED_BYTES
+                    && loads.iter().all(|load| load.is_stalled())
+            }
+            TargetKind::Sink => {
+                let rows: usize = loads.iter().map(|load| load.rows()).sum();
+                loads.len() < MAX_BATCHES
+                    && rows < MAX_FULL_CLAIMS * claim_size as usize
+                    && bytes < BATCH_BYTES as usize
+            }
+        }
+    }
+
+    /// The namespaces' entities with unfinished rows. Each gets one batch at a time.
+    pub(super) fn busy_destinations(&self) -> Vec<EntityName> {
+        let loads = self.loads.values().filter(|load| load.kind == TargetKind::Namespace);
+        let counts = loads.flat_map(|load| &load.rows_by_destination);
+        counts.filter(|(_, rows)| rows.load(Relaxed) > 0).map(|(name, _)| name.clone()).collect()
     }
 
     /// Waits for a batch to end. `None` if there is none.

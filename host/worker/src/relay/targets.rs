@@ -82,26 +82,37 @@ impl Targets {
         Arc::clone(&self.all[index])
     }
 
-    /// The destinations of the targets that are reachable and have room, or `None` if there are none.
-    pub(super) fn claimable(&self, has_room: impl Fn(usize) -> bool) -> Option<Destinations> {
+    /// The destinations of the targets that are reachable and have room, except `busy`. `None` if there are none.
+    pub(super) fn claimable(&self, has_room: impl Fn(usize) -> bool, busy: Vec<EntityName>) -> Option<Destinations> {
         let is_ready = |index: usize| self.all[index].is_ready() && has_room(index);
-        if let Some(only) = &self.only {
-            let names = Vec::from_iter(only.iter().filter(|name| is_ready(self.index_of(name))).cloned());
-            return (!names.is_empty()).then_some(Destinations::Only(names));
-        }
         let others = |ready: bool| -> Vec<EntityName> {
             self.others.iter().filter(|(_, index)| is_ready(**index) == ready).map(|(name, _)| name.clone()).collect()
         };
-        if is_ready(Self::TRANSPORT) {
-            return Some(Destinations::Except(others(false)));
+        let mut names = match &self.only {
+            Some(only) => only.iter().filter(|name| is_ready(self.index_of(name))).cloned().collect(),
+            None if is_ready(Self::TRANSPORT) => return Some(Destinations::Except([others(false), busy].concat())),
+            None => others(true),
+        };
+        for destination in &busy {
+            let prefix = split_destination(destination.as_str()).map(|(prefix, _)| prefix);
+            names.retain(|name| name != destination && Some(name.as_str()) != prefix);
         }
-        Some(others(true)).filter(|names| !names.is_empty()).map(Destinations::Only)
+        (!names.is_empty()).then_some(Destinations::Only(names))
     }
 
     /// Ends each outage once its target responds, until the result is dropped.
     pub(super) fn watch(&self) -> JoinSet<()> {
         self.all.iter().map(|target| Arc::clone(target).watch()).collect()
     }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum TargetKind {
+    /// The host's own engine, whose queues share one database.
+    Engine,
+    /// A Service Bus namespace, where each entity has its own link and flow control.
+    Namespace,
+    Sink,
 }
 
 pub(super) struct Target {
@@ -130,6 +141,14 @@ fn batch_kind(row: &OutboxRow) -> (EntityName, bool) {
 }
 
 impl Target {
+    pub(super) fn kind(&self) -> TargetKind {
+        match (&self.sink, self.transport.call_support()) {
+            (Some(_), _) => TargetKind::Sink,
+            (None, Some(_)) => TargetKind::Engine,
+            (None, None) => TargetKind::Namespace,
+        }
+    }
+
     /// The row's destination as its broker names it.
     pub(super) fn entity_of(&self, row: &OutboxRow) -> EntityName {
         row.entity.as_str()[self.prefix_len..].into()

@@ -22,12 +22,12 @@ use sprag_store::{
 };
 use sprag_testkit::memory_transport::Call;
 use sprag_transport::{Error, Part};
-use sprag_worker::Sink;
+use sprag_worker::{Broker, Sink};
 use tokio::time::sleep;
 
 use crate::{
     outage::Lines,
-    world::{Bench, ENDPOINT, OUT, Setup, World, simulated, until, until_within},
+    world::{Bench, ENDPOINT, OUT, SOURCE, Setup, World, simulated, until, until_within},
 };
 
 simulated! {
@@ -46,6 +46,7 @@ simulated! {
     a_stop_records_the_send_in_progress_and_starts_no_other
     a_short_outage_of_the_store_repeats_nothing
     unconfirmed_messages_do_not_stop_their_sink
+    a_stalled_entity_does_not_stop_its_namespace
     a_throttled_sink_gets_each_message_once
     delayed_messages_reach_a_sink_by_time_and_block_nothing
 }
@@ -377,6 +378,42 @@ async fn unconfirmed_messages_do_not_stop_their_sink() {
     until("all are sent", async || waiting(&world).await.is_empty()).await;
     assert_eq!(sink.received.lock().len(), 80);
     world.end().await;
+}
+
+/// The first claim has more stalled sessions than concurrent sends, and the later backlog fills many claims.
+async fn a_stalled_entity_does_not_stop_its_namespace() {
+    for prefix in ["", "prod:"] {
+        let handle = |_, _| async { (End::Done, UnitOfWork::default()) };
+        let mut world = World::build(Bench::Memory, Setup::default(), handle).await;
+        let transport = Arc::clone(&world.memory().transport);
+        transport.stall_sends(Some(OUT));
+        world.brokers.insert("prod:".into(), Broker { transport, source: None });
+        world.go().await;
+        let stalled = format!("{prefix}{OUT}");
+        let healthy = format!("{prefix}{SOURCE}");
+        for round in 1..=10 {
+            for session in ((round - 1) * 40..round * 40).map(|n| format!("s{n}")) {
+                leave_for(
+                    &world,
+                    &stalled,
+                    &[(&session, &format!("{session}-1")), (&session, &format!("{session}-2"))],
+                )
+                .await;
+            }
+            leave_for(&world, &healthy, &[("healthy", &round.to_string())]).await;
+            until_within(Duration::from_secs(4), "the healthy entity has its message", async || {
+                world.count(|counters| &counters.outbox_sent) == round
+            })
+            .await;
+        }
+        sleep(WITH_PAUSES).await;
+        world.memory().transport.stall_sends(None);
+        until("all are sent", async || waiting(&world).await.is_empty()).await;
+        let arrived = sent(&world).await;
+        assert_eq!(arrived.len(), 800);
+        are_in_order(&arrived, 400);
+        world.end().await;
+    }
 }
 
 /// The first sends alone take longer than two leases.

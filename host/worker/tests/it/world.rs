@@ -181,6 +181,7 @@ pub(crate) struct World {
     /// How long the next host waits for running handlers when it stops.
     pub(crate) grace: Duration,
     pub(crate) sinks: sprag_worker::Sinks,
+    pub(crate) brokers: sprag_worker::Brokers,
     purges: bool,
     flight: PathBuf,
     running: Mutex<Option<Running>>,
@@ -258,6 +259,7 @@ impl World {
             observed,
             grace: HOUR,
             sinks: Default::default(),
+            brokers: Default::default(),
             script,
             counters,
             purges: setup.purges,
@@ -308,7 +310,8 @@ impl World {
             ..assembly::worker_config(self.endpoint.clone(), handlers, self.flight.clone(), Arc::clone(&self.counters))
         };
         let worker = Worker::build(config, stop).await.map_err(|error| error.to_string())?;
-        let task = tokio::spawn(worker.with_sinks(self.sinks.clone()).run(self.grace));
+        let worker = worker.with_sinks(self.sinks.clone()).with_brokers(self.brokers.clone());
+        let task = tokio::spawn(worker.run(self.grace));
         let before = self.running.lock().replace(Running { stop: sender, task, alive });
         assert!(before.is_none(), "one host at a time");
         Ok(())
