@@ -6,7 +6,7 @@ parallel_parts=(builds crates services azure)
 serial_parts=(kafka libraries guests browser clients demo api ingress deploy oidc)
 extended_parts=("${parallel_parts[@]}" "${serial_parts[@]}" lint)
 # With SPRAG_PREPARE_ONLY, these parts only install their packages, and `guests` also compiles its tests.
-parts_with_packages=(azure kafka browser clients api ingress deploy oidc)
+parts_with_packages=(kafka browser clients api ingress deploy oidc)
 
 # What each part needs besides the compilers; see `find_missing`.
 nextest=cargo-nextest@0.9.132
@@ -66,7 +66,7 @@ test_oidc() { SPRAG_TOOLS="$work/oidc" tests/oidc/run "$sprag"; }
 test_ingress() { SPRAG_TOOLS="$work/ingress" tests/ingress/run "$sprag"; }
 
 test_azure() {
-  [ -n "${SPRAG_PREPARE_ONLY:-}" ] || cargo build --workspace --quiet --example broker
+  cargo build --workspace --quiet --example broker
   SPRAG_TOOLS="$work/azure" tests/sdk/run "$target/debug/examples" "$@"
 }
 
@@ -181,8 +181,9 @@ run_parts() {
   [[ $wanted != *' builds '* ]] || try_step 'Test: builds' test_builds
   [[ $wanted != *' crates '* ]] || try_step 'Test: crates' test_crates
   [[ $wanted != *' services '* ]] || try_step 'Test: services' test_services
-  prepare_parts "$@"
+  # This part mostly waits, which lets the lint catch up.
   [[ $wanted != *' azure '* ]] || try_step 'Test: azure' test_azure
+  prepare_parts "$@"
   for part in "${serial_parts[@]}"; do
     [[ $wanted == *" $part "* ]] || continue
     # One more part than cores, because each also waits.
