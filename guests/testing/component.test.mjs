@@ -183,12 +183,17 @@ const IMPORT_CASES = `import { cases as attention } from "./test_attention_cases
   import { cases as backlog } from "./test_backlog_cases.js";
   const cases = { ...attention, ...backlog };`;
 
+// CI runs every case with native promises. `./x soak variants` also runs every case in the other variants.
+const variantCases = Object.fromEntries(
+  Object.entries(attentionCases).filter((_, index) => process.env.SPRAG_SOAK || index % 7 === 0),
+);
+
 for (const [variant, code] of Object.entries({
   "native promises": "",
   "an alias of Promise": "globalThis.Alias = Promise;",
   "top-level await": "await null;",
 })) {
-  const cases = code === "" ? { ...attentionCases, ...backlogCases } : attentionCases;
+  const cases = code === "" ? { ...attentionCases, ...backlogCases } : variantCases;
   test(`a workflow reports what it awaits, with ${variant}`, (t) =>
     checkWorkflows(t, `${IMPORT_CASES} ${code}`, cases));
 }

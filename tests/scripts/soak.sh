@@ -164,6 +164,7 @@ soak_back_ends() {
 soak_variants() {
   prepare_needs postgresql handlers samples services released
   run_long_forms "${soak_filters[variants]}" "$@"
+  [ $# -gt 0 ] || SPRAG_SOAK=$soak_factor SPRAG=$sprag node guests/testing/component.test.mjs
 }
 
 soak_stress() {
