@@ -12,7 +12,7 @@ signals       workflows that are sent more signals than they may keep
 retention     steady traffic through twelve retention periods, on both engines
 upgrade       rolling upgrades, rollbacks and killed backfills, with a build of release 0.4.0
 back-ends     scenarios and conformance suites that CI runs on another back end
-variants      process and worker tests that CI runs on another engine or in another language
+variants      tests that CI runs on another engine, in another language or in another build of a handler
 stress        large messages, hundreds of sessions, and series of faults
 compilers     Intl in many locales, Python extensions, further builds, and pnpm, Cargo and uv workspaces
 samples       the demo in all languages, and the scenarios of the shop
@@ -164,7 +164,7 @@ soak_back_ends() {
 soak_variants() {
   prepare_needs postgresql handlers samples services released
   run_long_forms "${soak_filters[variants]}" "$@"
-  [ $# -gt 0 ] || SPRAG_SOAK=$soak_factor SPRAG=$sprag node guests/testing/component.test.mjs
+  [ $# -gt 0 ] || SPRAG_SOAK=$soak_factor SPRAG=$(realpath "$sprag") node guests/testing/component.test.mjs
 }
 
 soak_stress() {
