@@ -350,7 +350,7 @@ impl Relay {
 
     /// In a session the rows behind one that is not sent are given back.
     async fn send_lane(self: Arc<Self>, lane: Vec<OutboxRow>, batch: Arc<Batch>, notes: mpsc::Sender<(i64, Became)>) {
-        let Batch { target, claimed_at, stop, load } = &*batch;
+        let Batch { target, claimed_at, stop, .. } = &*batch;
         let (mut rest, mut may_batch, mut is_blocked) = (&lane[..], target.accepts_batch(&lane[0]), false);
         // The rows of a refused batch that have yet to be accepted singly.
         let mut suspects = 0;
@@ -394,7 +394,6 @@ impl Relay {
             }
             rest = later;
         }
-        load.subtract(&lane);
     }
 
     /// The host's own engines keep the time of the commit, which a workflow compares with its timers.
@@ -482,6 +481,7 @@ impl Relay {
             let is_claimed = Instant::now() < expires_at;
             let mut failed: HashMap<Failure, Vec<i64>> = HashMap::new();
             let mut back = vec![];
+            let finished = Vec::from_iter(some.iter().map(|(id, _)| *id));
             for (id, became) in some.drain(..) {
                 match (became, held.remove(&id)) {
                     (Became::Sent, _) => sent.push(id),
@@ -501,6 +501,7 @@ impl Relay {
                 }
             }
             self.release(&back).await;
+            batch.load.finish(&finished);
         }
         // A short outage of the store must not repeat the messages that the broker has.
         let mut backoff = BACKOFF;

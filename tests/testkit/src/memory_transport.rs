@@ -107,7 +107,7 @@ struct Shared {
     locks: AtomicU64,
     faults: Faults<Call, Error>,
     frozen: watch::Sender<bool>,
-    stalled: watch::Sender<Option<EntityName>>,
+    stalled: watch::Sender<Vec<EntityName>>,
     refusal: Mutex<Option<String>>,
     looks: Mutex<Vec<Look>>,
     certain: Mutex<bool>,
@@ -122,7 +122,7 @@ impl MemoryTransport {
             locks: AtomicU64::new(1),
             faults: Faults::default(),
             frozen: watch::Sender::new(false),
-            stalled: watch::Sender::new(None),
+            stalled: watch::Sender::default(),
             refusal: Mutex::default(),
             looks: Mutex::default(),
             certain: Mutex::new(true),
@@ -144,9 +144,9 @@ impl MemoryTransport {
         self.shared.frozen.send_replace(false);
     }
 
-    /// Sends to this entity wait, as under flow control, until this is called with another or none.
-    pub fn stall_sends(&self, entity: Option<&str>) {
-        self.shared.stalled.send_replace(entity.map(Into::into));
+    /// Sends to these entities wait, as under flow control, until a later call omits them.
+    pub fn stall_sends(&self, entities: &[&str]) {
+        self.shared.stalled.send_replace(entities.iter().copied().map(Into::into).collect());
     }
 
     /// Sends are refused as full, with this text, until this is called with none.
@@ -291,7 +291,7 @@ impl MessageSender for MemoryTransport {
     async fn send(&self, entity: &EntityName, messages: Vec<Message>) -> Result<Vec<SequenceNumber>, Error> {
         self.shared.enter(Call::Send).await?;
         let mut stalled = self.shared.stalled.subscribe();
-        stalled.wait_for(|name| name.as_ref() != Some(entity)).await.expect("the transport owns the sender");
+        stalled.wait_for(|names| !names.contains(entity)).await.expect("the transport owns the sender");
         self.shared.refused()?;
         self.shared.change(entity, |entity| entity.send(messages))?
     }

@@ -1,14 +1,12 @@
 //! The batches that a relay is sending, and whether a target has room for another.
 
 use std::{
-    collections::{BTreeMap, HashMap},
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering::Relaxed},
-    },
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use sprag_core::{ids::EntityName, limits};
 use sprag_store::OutboxRow;
 use tokio::{
@@ -41,30 +39,33 @@ pub(super) struct Load {
     target: usize,
     kind: TargetKind,
     started_at: Instant,
-    rows_by_destination: BTreeMap<EntityName, AtomicUsize>,
-    bytes: AtomicUsize,
+    /// The destination and size of each row, by its id.
+    unfinished: Mutex<HashMap<i64, (EntityName, usize)>>,
 }
 
 impl Load {
     pub(super) fn new(target: usize, kind: TargetKind, rows: &[OutboxRow]) -> Arc<Self> {
-        let bytes = AtomicUsize::new(rows.iter().map(size).sum());
-        let mut rows_by_destination: BTreeMap<EntityName, AtomicUsize> = BTreeMap::new();
-        for row in rows {
-            *rows_by_destination.entry(row.entity.clone()).or_default().get_mut() += 1;
-        }
-        Arc::new(Self { target, kind, started_at: Instant::now(), rows_by_destination, bytes })
+        let unfinished = Mutex::new(rows.iter().map(|row| (row.id, (row.entity.clone(), size(row)))).collect());
+        Arc::new(Self { target, kind, started_at: Instant::now(), unfinished })
     }
 
-    pub(super) fn subtract(&self, lane: &[OutboxRow]) {
-        self.rows_by_destination[&lane[0].entity].fetch_sub(lane.len(), Relaxed);
-        self.bytes.fetch_sub(lane.iter().map(size).sum(), Relaxed);
+    /// Call this after releasing unsent rows. Until then, a claim would skip those that have no session.
+    pub(super) fn finish(&self, ids: &[i64]) {
+        let mut unfinished = self.unfinished.lock();
+        for id in ids {
+            unfinished.remove(id);
+        }
     }
 
     fn rows(&self) -> usize {
-        self.rows_by_destination.values().map(|rows| rows.load(Relaxed)).sum()
+        self.unfinished.lock().len()
     }
 
-    /// A batch without unsent rows waits for the store, not for its broker.
+    fn bytes(&self) -> usize {
+        self.unfinished.lock().values().map(|(_, size)| size).sum()
+    }
+
+    /// A batch without unfinished rows waits for the store, not for its broker.
     fn is_stalled(&self) -> bool {
         self.started_at.elapsed() >= STALL_TIME && self.rows() > 0
     }
@@ -93,7 +94,7 @@ impl InFlight {
 
     pub(super) fn has_room(&self, target: usize, kind: TargetKind, claim_size: u32) -> bool {
         let loads = Vec::from_iter(self.loads.values().filter(|load| load.target == target));
-        let bytes: usize = loads.iter().map(|load| load.bytes.load(Relaxed)).sum();
+        let bytes: usize = loads.iter().map(|load| load.bytes()).sum();
         match kind {
             TargetKind::Engine => loads.is_empty(),
             TargetKind::Namespace => {
@@ -112,9 +113,11 @@ impl InFlight {
 
     /// The namespaces' entities with unfinished rows. Each gets one batch at a time.
     pub(super) fn busy_destinations(&self) -> Vec<EntityName> {
-        let loads = self.loads.values().filter(|load| load.kind == TargetKind::Namespace);
-        let counts = loads.flat_map(|load| &load.rows_by_destination);
-        counts.filter(|(_, rows)| rows.load(Relaxed) > 0).map(|(name, _)| name.clone()).collect()
+        let mut names = BTreeSet::new();
+        for load in self.loads.values().filter(|load| load.kind == TargetKind::Namespace) {
+            names.extend(load.unfinished.lock().values().map(|(name, _)| name.clone()));
+        }
+        names.into_iter().collect()
     }
 
     /// Waits for a batch to end. `None` if there is none.

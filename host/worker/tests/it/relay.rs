@@ -4,7 +4,7 @@ use std::{
     collections::BTreeSet,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -12,7 +12,7 @@ use std::{
 use sprag_clock::VirtualClock;
 use sprag_core::{
     effect::StoreWrite,
-    message::Message,
+    message::{Body, Message},
     run::{End, Outgoing, UnitOfWork},
 };
 use sprag_store::{
@@ -20,9 +20,12 @@ use sprag_store::{
     query::{OutboxListRow, Page},
     shared::SharedState,
 };
-use sprag_testkit::memory_transport::Call;
+use sprag_testkit::{
+    faulty_store::{self, FaultyStore, Interceptor, Reply},
+    memory_transport::Call,
+};
 use sprag_transport::{Error, Part};
-use sprag_worker::{Broker, Sink};
+use sprag_worker::{Broker, Named, Sink};
 use tokio::time::sleep;
 
 use crate::{
@@ -47,6 +50,7 @@ simulated! {
     a_short_outage_of_the_store_repeats_nothing
     unconfirmed_messages_do_not_stop_their_sink
     a_stalled_entity_does_not_stop_its_namespace
+    rows_that_are_being_released_are_not_overtaken
     a_throttled_sink_gets_each_message_once
     delayed_messages_reach_a_sink_by_time_and_block_nothing
 }
@@ -386,7 +390,7 @@ async fn a_stalled_entity_does_not_stop_its_namespace() {
         let handle = |_, _| async { (End::Done, UnitOfWork::default()) };
         let mut world = World::build(Bench::Memory, Setup::default(), handle).await;
         let transport = Arc::clone(&world.memory().transport);
-        transport.stall_sends(Some(OUT));
+        transport.stall_sends(&[OUT]);
         world.brokers.insert("prod:".into(), Broker { transport, source: None });
         world.go().await;
         let stalled = format!("{prefix}{OUT}");
@@ -407,13 +411,63 @@ async fn a_stalled_entity_does_not_stop_its_namespace() {
             .await;
         }
         sleep(WITH_PAUSES).await;
-        world.memory().transport.stall_sends(None);
+        world.memory().transport.stall_sends(&[]);
         until("all are sent", async || waiting(&world).await.is_empty()).await;
         let arrived = sent(&world).await;
         assert_eq!(arrived.len(), 800);
         are_in_order(&arrived, 400);
         world.end().await;
     }
+}
+
+#[derive(Default)]
+struct SlowOutbox {
+    delays_next_call: AtomicBool,
+}
+
+#[sprag_macros::async_trait]
+impl Interceptor for SlowOutbox {
+    async fn before(&self, call: faulty_store::Call) -> Result<Reply, sprag_store::Error> {
+        if call == faulty_store::Call::Outbox && self.delays_next_call.swap(false, Ordering::Relaxed) {
+            sleep(Duration::from_secs(5)).await;
+        }
+        Ok(Reply::Deliver)
+    }
+
+    async fn after(&self) {}
+}
+
+/// A run's messages have no session, and need several claims and sends. Another entity keeps their batch open.
+async fn rows_that_are_being_released_are_not_overtaken() {
+    let handle = |_, _| async { (End::Done, UnitOfWork::default()) };
+    let mut world = World::build(Bench::Memory, Setup::default(), handle).await;
+    let outbox = Arc::new(SlowOutbox::default());
+    world.endpoint.store = Arc::new(FaultyStore::new(Arc::clone(&world.store)).with_interceptor(outbox.clone()));
+    world.endpoint.records = Named::new("main", Arc::clone(&world.endpoint.store));
+    let transport = &world.memory().transport;
+    transport.stall_sends(&[OUT, SOURCE]);
+    leave_for(&world, SOURCE, &[("s", "stalled")]).await;
+    let ids = Vec::from_iter((0..150).map(|n| n.to_string()));
+    let outgoing = |id: &String| Outgoing {
+        entity: OUT.into(),
+        message: Message {
+            message_id: Some(id.as_str().into()),
+            body: Body::Data(vec![0; 4096].into()),
+            ..Message::default()
+        },
+    };
+    let unit = UnitOfWork { outgoing: ids.iter().map(outgoing).collect(), ..UnitOfWork::default() };
+    world.store.write(&ENDPOINT.into(), StoreWrite { unit, ..StoreWrite::default() }).await.expect("it is written");
+    world.go().await;
+
+    // In virtual time, this is between two polls, and too late for the batch to start another send.
+    sleep(Duration::from_millis(22_600)).await;
+    outbox.delays_next_call.store(true, Ordering::Relaxed);
+    transport.stall_sends(&[SOURCE]);
+    until_within(WITH_PAUSES, "all are sent", async || sent(&world).await.len() == ids.len()).await;
+    assert_eq!(sent(&world).await, ids);
+    transport.stall_sends(&[]);
+    world.end().await;
 }
 
 /// The first sends alone take longer than two leases.
