@@ -525,7 +525,8 @@ impl Relay {
     fn warn_about_delay(&self, batch: &Batch) {
         let entity = &batch.target.entity;
         if self.told.is_news(Some(&format!("slow {entity}").into())) {
-            warn!(%entity, "the broker is slow to confirm messages; still waiting, so that none is repeated");
+            let destinations = batch.load.destinations();
+            warn!(%entity, ?destinations, "the broker is slow to confirm messages; still waiting, so that none is repeated");
         }
     }
 

@@ -57,6 +57,10 @@ impl Load {
         }
     }
 
+    pub(super) fn destinations(&self) -> BTreeSet<EntityName> {
+        self.unfinished.lock().values().map(|(name, _)| name.clone()).collect()
+    }
+
     fn rows(&self) -> usize {
         self.unfinished.lock().len()
     }
@@ -113,11 +117,8 @@ impl InFlight {
 
     /// The namespaces' entities with unfinished rows. Each gets one batch at a time.
     pub(super) fn busy_destinations(&self) -> Vec<EntityName> {
-        let mut names = BTreeSet::new();
-        for load in self.loads.values().filter(|load| load.kind == TargetKind::Namespace) {
-            names.extend(load.unfinished.lock().values().map(|(name, _)| name.clone()));
-        }
-        names.into_iter().collect()
+        let loads = self.loads.values().filter(|load| load.kind == TargetKind::Namespace);
+        loads.flat_map(|load| load.destinations()).collect()
     }
 
     /// Waits for a batch to end. `None` if there is none.
