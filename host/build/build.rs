@@ -1,32 +1,73 @@
-//! Lists the files of `tools/javascript` for `src/javascript.rs`, which embeds them.
+//! Lists the files that the binary embeds: the JavaScript build tools for `src/javascript.rs`, and the SDKs for
+//! `src/embedded.rs`.
 
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
-const DIRECTORY: &str = "tools/javascript";
+/// Files below `root` that are embedded under their paths relative to it.
+struct Listing {
+    /// The generated file, in `OUT_DIR`.
+    output: &'static str,
+    root: &'static str,
+    /// Files and directories, relative to `root`.
+    paths: &'static [&'static str],
+    extensions: &'static [&'static str],
+}
 
-fn collect(directory: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {
-    for entry in fs::read_dir(directory)? {
-        let path = entry?.path();
-        if path.is_dir() && !path.ends_with("node_modules") {
-            collect(&path, files)?;
-        } else if path.extension().is_some_and(|extension| ["mjs", "cjs", "js", "json"].iter().any(|e| extension == *e))
-        {
-            files.push(path);
+const LISTINGS: [Listing; 5] = [
+    Listing {
+        output: "javascript_files.rs",
+        root: "tools/javascript",
+        paths: &[""],
+        extensions: &["mjs", "cjs", "js", "json"],
+    },
+    Listing {
+        output: "rust_sdk.rs",
+        root: "../../guests/rust",
+        paths: &["Cargo.toml", "src", "wit/handler.wit"],
+        extensions: &["rs", "toml", "wit"],
+    },
+    Listing {
+        output: "javascript_sdk.rs",
+        root: "../../guests/javascript/sprag",
+        paths: &[""],
+        extensions: &["js", "ts"],
+    },
+    Listing { output: "python_sdk.rs", root: "../../guests/python/sprag", paths: &[""], extensions: &["py"] },
+    Listing { output: "c_sdk.rs", root: "../../guests/c/sprag", paths: &[""], extensions: &["c", "h"] },
+];
+
+fn collect(path: &Path, extensions: &[&str], files: &mut Vec<PathBuf>) -> io::Result<()> {
+    if path.is_dir() && !path.ends_with("node_modules") {
+        for entry in fs::read_dir(path)? {
+            collect(&entry?.path(), extensions, files)?;
         }
+    } else if path.extension().is_some_and(|extension| extensions.iter().any(|wanted| extension == *wanted)) {
+        files.push(path.to_owned());
     }
     Ok(())
 }
 
-fn main() -> io::Result<()> {
-    println!("cargo::rerun-if-changed={DIRECTORY}");
+/// Returns an expression of the type `&[(&str, &str)]`, with the path and the text of each file.
+fn generate(listing: &Listing) -> io::Result<String> {
     let mut files = Vec::new();
-    collect(Path::new(DIRECTORY), &mut files)?;
+    for path in listing.paths {
+        let path = Path::new(listing.root).join(path);
+        println!("cargo::rerun-if-changed={}", path.display());
+        collect(&path, listing.extensions, &mut files)?;
+    }
     files.sort();
     let entries = files.iter().map(|path| {
-        let name = path.strip_prefix(DIRECTORY).expect("the file was found in this directory");
+        let name = path.strip_prefix(listing.root).expect("the file was found in this directory");
         format!("({name:?}, include_str!(concat!(env!(\"CARGO_MANIFEST_DIR\"), \"/\", {path:?}))),\n")
     });
-    let output = PathBuf::from(env::var_os("OUT_DIR").expect("Cargo sets OUT_DIR"));
-    fs::write(output.join("javascript_files.rs"), format!("&[\n{}]\n", entries.collect::<String>()))
+    Ok(format!("&[\n{}]\n", entries.collect::<String>()))
+}
+
+fn main() -> io::Result<()> {
+    let directory = PathBuf::from(env::var_os("OUT_DIR").expect("Cargo sets OUT_DIR"));
+    for listing in &LISTINGS {
+        fs::write(directory.join(listing.output), generate(listing)?)?;
+    }
+    Ok(())
 }

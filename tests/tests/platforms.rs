@@ -1,4 +1,4 @@
-//! Sprag's main job on each implementation of `host/platform`. `./x soak arm` also runs these tests on Arm.
+//! Sprag's main job on each implementation of `host/support/platform`. `./x soak arm` also runs these tests on Arm.
 
 use std::fs;
 

@@ -79,7 +79,7 @@ fn crates_know_only_what_the_architecture_says() {
         ("rabbitmq", "connector core engine http transport"),
         ("kafka", "api connector core engine store transport"),
         ("librdkafka", "core http kafka"),
-        ("registry", "http kafka"),
+        ("schema-registry", "http kafka"),
         ("sql", "core migrations store"),
         ("postgres", "core engine entities http migrations sql store transport"),
         ("sqlserver", "core http migrations sql store"),

@@ -6,14 +6,14 @@ import * as host from "sprag:handler/workflow@0.1.5";
 import * as check from "./arguments.js";
 import { Message, WorkflowDefinition, failed, handler } from "./index.js";
 import { parseJson, toInputJson, toStateJson } from "./json.js";
-import { captureArguments } from "./workflow-arguments.js";
-import { describeClosure } from "./workflow-closures.js";
-import { Cancelled } from "./workflow-errors.js";
-import { Execution, Restart, toDocument } from "./workflow-execution.js";
-import { nativeThen } from "./workflow-promises.js";
+import { captureArguments } from "./workflow/arguments.js";
+import { describeClosure } from "./workflow/closures.js";
+import { Cancelled } from "./workflow/errors.js";
+import { Execution, Restart, toDocument } from "./workflow/execution.js";
+import { nativeThen } from "./workflow/promises.js";
 
-/** @import { Document } from "./workflow-execution.js" */
-/** @import { Variant } from "./workflow-operation.js" */
+/** @import { Document } from "./workflow/execution.js" */
+/** @import { Variant } from "./workflow/operation.js" */
 /** @typedef {(w: WorkflowContext, message: Message) => unknown} WorkflowFunction */
 
 export { Cancelled };
@@ -184,7 +184,7 @@ function toStepOptions(options) {
   return { giveUpAfter: check.optional(check.toDuration, "giveUpAfter", giveUpAfter), cancellable, args, limits };
 }
 
-/** @type {(duration: unknown, count: unknown) => import("./workflow-operation.js").Definition["limits"]} */
+/** @type {(duration: unknown, count: unknown) => import("./workflow/operation.js").Definition["limits"]} */
 function toLimits(duration, count) {
   const timeout = check.optional(check.toDuration, "timeout", duration);
   if (timeout === 0n) throw new RangeError("a step's timeout must be at least 1 millisecond");

@@ -178,7 +178,7 @@ impl Resources {
             inbox_at,
             max_batch: endpoint.max_batch as usize,
             concurrency: endpoint.base_concurrency() as usize,
-            growth: endpoint.concurrency.is_none().then_some(sprag_worker::capacity::Growth {
+            growth: endpoint.concurrency.is_none().then_some(sprag_worker::admission::capacity::Growth {
                 max: if endpoint.remote.is_some() { MAX_REMOTE_LOCKS } else { usize::MAX },
                 headroom: sprag_runtime::Headroom::measure,
             }),
@@ -213,7 +213,7 @@ impl Resources {
                 commands: endpoint.nimbus_commands,
                 // `sprag test` moves the source to the embedded engine, and keeps the keys.
                 routing_keys: (nimbus_topic(endpoint).is_some() || !endpoint.routing_keys.is_empty())
-                    .then(|| sprag_worker::routing_keys::RoutingKeys::new(endpoint.routing_keys.clone())),
+                    .then(|| sprag_worker::nimbus::routing_keys::RoutingKeys::new(endpoint.routing_keys.clone())),
                 topic: nimbus_topic(endpoint).filter(|_| {
                     !endpoint.has_publish_format || endpoint.formats.publish_format != PublishFormat::Plain
                 }),

@@ -32,55 +32,14 @@ pub(crate) const WASI_HTTP_FILE: &str = "deps/wasi-http/wasi-http.wit";
 /// A file of an SDK: its path in the SDK's folder, and its text.
 pub(crate) type File = (&'static str, &'static str);
 
-macro_rules! files {
-    ($folder:literal: $($path:literal),* $(,)?) => {
-        &[$(($path, include_str!(concat!("../../../guests/", $folder, "/", $path)))),*]
-    };
-}
-
-pub(crate) const RUST: &[File] = files!("rust":
-    "Cargo.toml", "src/lib.rs", "src/message.rs", "src/outcome.rs", "src/outgoing.rs", "src/context.rs", "src/log.rs", "src/config.rs",
-    "src/http.rs", "src/memory.rs", "src/sql.rs", "src/errors.rs", "src/json.rs",
-    "src/json/finite.rs", "src/json/numbers.rs", "src/json/unrounded.rs",
-    "src/http/fields.rs", "src/state.rs", "src/content.rs", "src/typed_sql.rs", "wit/handler.wit",
-    "src/workflow.rs", "src/workflow/executor.rs", "src/workflow/operations.rs", "src/workflow/combinators.rs",
-    "src/session.rs", "src/state/session.rs", "src/annotations.rs", "src/workflow/arguments.rs",
-    "src/workflow/attention.rs",
-);
+// build.rs lists these files. They include each SDK's test host.
+const RUST: &[File] = include!(concat!(env!("OUT_DIR"), "/rust_sdk.rs"));
+const JAVASCRIPT: &[File] = include!(concat!(env!("OUT_DIR"), "/javascript_sdk.rs"));
+const PYTHON: &[File] = include!(concat!(env!("OUT_DIR"), "/python_sdk.rs"));
+const C: &[File] = include!(concat!(env!("OUT_DIR"), "/c_sdk.rs"));
 
 /// A new Rust project starts from the dependency versions that the SDK is tested with. Cargo adds the project itself.
 pub(crate) const RUST_LOCK: &str = include_str!("../../../guests/rust/Cargo.lock");
-
-pub(crate) const JAVASCRIPT: &[File] = files!("javascript/sprag":
-    "index.js", "index.d.ts", "http.js", "http.d.ts", "sql.js", "sql.d.ts", "state.js", "state.d.ts", "config.js", "config.d.ts",
-    "arguments.js", "json.js", "exact-json.js", "http-fields.js", "library-errors.js", "sql-values.js", "session.js",
-    "workflow.js", "workflow.d.ts", "workflow-execution.js", "workflow-operation.js", "message-errors.js",
-    "message-types.d.ts",
-    "workflow-closures.js", "workflow-arguments.js", "workflow-attention.js", "workflow-combinators.js", "workflow-errors.js",
-    "sql-scope.js", "pg/connection.js", "pg/control.js", "pg/driver.js", "pg/host.js", "pg/index.js", "pg/journal.js",
-    "pg/lexer.js", "pg/session.js", "pg/settings.js", "pg/statement.js", "pg/turns.js", "pg/assignments.js",
-    "pg/catalog.js", "pg/footprint.js", "pg/overtaking.js",
-    "workflow-backlog.js", "workflow-cancellation.js", "workflow-chains.js", "workflow-preview.js",
-    "workflow-promises.js", "workflow-queues.js", "workflow-report.js", "workflow-scheduler.js",
-);
-
-pub(crate) const PYTHON: &[File] = files!("python/sprag":
-    "__init__.py", "context.py", "log.py", "config.py", "http.py", "sql.py", "_sql_values.py", "state.py", "_arguments.py",
-    "_asyncio.py", "_json.py", "_logging.py", "_session.py", "_text.py",
-    "_http_fields.py", "workflow.py", "_workflow_loop.py", "_workflow_attention.py", "_workflow_cancellation.py",
-    "_workflow_closures.py", "_workflow_errors.py", "_workflow_inputs.py",
-    "_net/__init__.py", "_net/clients.py", "_net/connection.py", "_net/errors.py", "_net/exchange.py", "_net/openssl.py",
-    "_net/outcome.py", "_net/parser.py", "_net/setup.py", "_net/sockets.py", "_net/step_errors.py",
-    "_net/tls.py", "_net/traffic.py",
-    "_net/transport.py", "_net/warm_up.py",
-    "dbapi.py", "sqlalchemy.py", "django/__init__.py", "django/base.py", "_db/__init__.py", "_db/backend.py",
-    "_db/imports.py", "_db/inline_greenlet.py", "_db/libpq.py", "_db/libpq_functions.py", "_db/statements.py",
-    "_db/other_drivers.py", "_db/overlap.py", "_db/server.py", "_db/transactions.py", "_db/turns.py",
-);
-
-pub(crate) const C: &[File] = files!("c/sprag":
-    "sprag.h", "sprag.c", "json.h", "json.c", "sql.h", "sql.c", "internal.h", "bindings.h", "bindings.c", "session.c",
-);
 
 /// The file of an SDK that names the version of its contract.
 pub(crate) fn contract_file(language: Language) -> &'static str {
@@ -92,49 +51,14 @@ pub(crate) fn contract_file(language: Language) -> &'static str {
     }
 }
 
-macro_rules! test_host {
-    ($sdk:literal, $directory:literal: $($name:literal,)*) => {
-        &[$((
-            concat!($directory, "/", $name),
-            include_str!(concat!("../../../guests/", $sdk, "/", $directory, "/", $name)),
-        )),*]
-    };
-}
-
-/// The part of an SDK that only unit tests use.
-fn test_host(language: Language) -> &'static [File] {
-    match language {
-        Language::Rust => test_host!("rust", "src/testing":
-            "http.rs", "imports.rs", "mod.rs", "outgoing.rs", "run.rs", "sql.rs", "state.rs",
-            "session_state.rs", "workflow.rs", "workflow_host.rs", "workflow_turn.rs", "workflow_agenda.rs",
-            "workflow_failures.rs", "workflow_record.rs", "workflow_steps.rs", "workflow_substitution.rs",
-        ),
-        Language::JavaScript => test_host!("javascript/sprag", "testing":
-            "http.js", "imports.js", "index.d.ts", "index.js", "outgoing.js", "register.js", "resolve.js", "run.js",
-            "sql.js", "state.js", "values.js", "content-coding.js", "bundle.js", "esbuild.js", "fetch.js", "network.js",
-            "resolution.js", "workflow-agenda.js", "workflow-globals.js", "workflow-record.js", "workflow-turn.js",
-            "workflows.js", "wasi-http.js", "promise-hooks.js", "workflow-recovery.js",
-            "database.js", "database-values.js", "database-worker.js", "jsx-plugin.js", "wasm-imports.js",
-        ),
-        Language::Python => test_host!("python/sprag", "testing":
-            "__init__.py", "_context.py", "_http.py", "_outgoing.py", "_run.py", "_sql.py", "_state.py", "_values.py",
-            "_isolation.py", "_database.py",
-            "bindings/componentize_py_async_support.py", "bindings/componentize_py_types.py", "bindings/wit_world.py",
-            "_content_coding.py", "_workflow.py", "_workflow_host.py", "_workflow_mailbox.py", "_wasi_http.py",
-            "_workflow_recovery.py",
-        ),
-        Language::C => test_host!("c/sprag", "testing": "host.c", "testing.h",),
-    }
-}
-
 pub(crate) fn sdk_files(language: Language) -> impl Iterator<Item = File> {
-    let runtime = match language {
+    let files = match language {
         Language::Rust => RUST,
         Language::JavaScript => JAVASCRIPT,
         Language::Python => PYTHON,
         Language::C => C,
     };
-    runtime.iter().chain(test_host(language)).copied()
+    files.iter().copied()
 }
 
 pub(crate) fn import_line(import: crate::Import, version: &str) -> String {
@@ -183,11 +107,7 @@ mod tests {
         ] {
             let root = guests.join(root);
             let files = crate::sources::source_files(&root.join(folder)).unwrap();
-            let there: BTreeSet<&Path> = files
-                .iter()
-                .map(|file| file.strip_prefix(&root).unwrap())
-                .filter(|file| !file.iter().any(|part| part == "testing"))
-                .collect();
+            let there: BTreeSet<&Path> = files.iter().map(|file| file.strip_prefix(&root).unwrap()).collect();
             let carried = embedded.iter().map(|(path, _)| Path::new(path)).filter(|path| path.starts_with(folder));
             assert_eq!(carried.collect::<BTreeSet<_>>(), there, "{}", root.display());
         }

@@ -14,7 +14,7 @@ use sprag_transport::Transport;
 use tokio::sync::{Semaphore, watch};
 
 use crate::{
-    capacity::Growth, intake::Intake, limits::Limiter, readers::Readers, routing_keys::RoutingKeys,
+    admission::capacity::Growth, intake::Intake, limits::Limiter, nimbus::routing_keys::RoutingKeys, readers::Readers,
     session_changes::SessionChanges, unreadable::Unreadable,
 };
 

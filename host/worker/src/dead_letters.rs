@@ -18,11 +18,11 @@ use tracing::{debug, info};
 use crate::{
     calls,
     config::EndpointConfig,
+    deferral::resend,
     endpoint::{Endpoint, Fault},
     erasure,
     expired_copies::Expired,
-    identify::{self, Identified},
-    resend,
+    inbox::identify::{self, Identified},
     signal::{Signal, SignalKind, Signals},
 };
 

@@ -11,10 +11,10 @@ use tokio::{
 use tracing::{error, info, warn};
 
 use crate::{
+    admission::slots::{Offer, Slots},
     endpoint::Endpoint,
     intake::Pass,
     observer, session,
-    slots::{Offer, Slots},
 };
 
 const CLAIM_WAIT: Duration = Duration::from_secs(30);
@@ -73,7 +73,7 @@ pub(crate) async fn serve(endpoint: Arc<Endpoint>) {
                 let mut received = vec![];
                 for claim in claims {
                     // A large message is fetched by its task, which renews the lock while it waits for room.
-                    let fetches_now = claim.session().is_none() && !crate::budget::applies(config);
+                    let fetches_now = claim.session().is_none() && !crate::admission::budget::applies(config);
                     let message = if fetches_now { claim.fetch(1).await } else { Ok(vec![]) };
                     received.extend(message.iter().flatten().cloned());
                     let slot = slots.take(offer).await;

@@ -23,17 +23,15 @@ use tokio::{
 use tracing::error;
 
 use crate::{
-    capacity::Capacity,
+    admission::{capacity::Capacity, pacer::Pacer},
     config::EndpointConfig,
     contention::KeyLocks,
+    deferral::parking_hints::ParkingHints,
     flight::FlightRecorder,
     handlers::Handlers,
-    identify::Reservations,
+    inbox::{identify::Reservations, originals::Originals},
     log_limit::LogLimit,
-    nimbus_replies::AnsweredTypes,
-    originals::Originals,
-    pacer::Pacer,
-    parking_hints::ParkingHints,
+    nimbus::replies::AnsweredTypes,
     progress::Subject,
     renew::Renewals,
     rollout::Rollout,
@@ -84,7 +82,7 @@ pub(crate) struct Endpoint {
     pub(crate) running: Running,
     /// How many messages the next fetch asks for. It adapts to their size, their run time and conflicts.
     pub(crate) fetch_limit: AtomicUsize,
-    pub(crate) budget: crate::budget::Budget,
+    pub(crate) budget: crate::admission::budget::Budget,
     /// Keeps claims within the capacity although they can give up their slots: messages without sessions, to let the
     /// next be received ahead, and any claim that waits for a limit.
     pub(crate) turns: Semaphore,

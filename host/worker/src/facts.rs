@@ -15,14 +15,16 @@ use sprag_engine::Provenance;
 use crate::{
     calls,
     context::{ClaimContext, Incoming, Live, Step},
-    delayed_duplicates::is_delayed_duplicate,
+    deferral::overtaken::is_overtaken_by_copy,
     endpoint::Endpoint,
     fence::Fence,
     handlers::{self, Resolved},
-    identify::{self, Identified},
+    inbox::{
+        delayed_duplicates::is_delayed_duplicate,
+        identify::{self, Identified},
+    },
     lease::Lease,
     nimbus,
-    overtaken::is_overtaken_by_copy,
     signal::Counters,
     workflows::{self, PrefetchedRecords},
 };

@@ -1,6 +1,9 @@
 //! NimBus's platform messages, which the host answers without a handler, as NimBus's `StrictMessageHandler` does.
 
 mod commands;
+pub(crate) mod drain_requests;
+pub(crate) mod replies;
+pub mod routing_keys;
 
 use serde_json::{Value as Json, json};
 use sprag_core::{

@@ -24,7 +24,7 @@ use crate::{
     endpoint::Endpoint,
     fence::Fence,
     handlers::{RunSummary, TriedStep},
-    identify::Identified,
+    inbox::identify::Identified,
     signal::{Counters, Signal, SignalKind},
     trace::{self, Ending, Stopped, Trail},
 };

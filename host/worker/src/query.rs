@@ -29,7 +29,7 @@ pub use crate::config::QueryConfig;
 use crate::{
     config::{EndpointConfig, MAX_WAITING},
     handlers::{Handlers, Resolved, Subject},
-    step_progress,
+    workflows::step_progress,
 };
 
 /// How long a query may wait for a slot.

@@ -26,7 +26,7 @@ use tracing::{error, warn};
 use crate::{
     config::EndpointConfig,
     erasure::Marker,
-    nimbus_replies::{self, AnsweredTypes, ReplyAddress},
+    nimbus::replies::{self, AnsweredTypes, ReplyAddress},
 };
 
 /// The author of NimBus's commands in histories and the audit log.
@@ -249,7 +249,7 @@ pub(crate) async fn respond(
     }
     let mut commit = commit.clone();
     let Some(Effect::Store(write)) = commit.effects.first_mut() else { return Ok(None) };
-    let reply = Box::pin(nimbus_replies::error_reply(config, answered, arrival, write, run.map(|run| &run.end))).await;
+    let reply = Box::pin(replies::error_reply(config, answered, arrival, write, run.map(|run| &run.end))).await;
     let response = Box::pin(due_response(config, arrival, known, write, run)).await?;
     if reply.is_none() && response.is_none() {
         return Ok(None);

@@ -21,8 +21,12 @@ use tokio::{
 use tracing::{debug, error, warn};
 
 use crate::{
-    budget::{self, Reservation},
+    admission::budget::{self, Reservation},
     context::{ClaimContext, Incoming, Live, Processed, Step},
+    deferral::{
+        recount::{EMPTY_WAIT, Recount},
+        repair,
+    },
     delivery::{self, Batch},
     endpoint::{Endpoint, Fault},
     facts,
@@ -30,8 +34,6 @@ use crate::{
     intake::Pass,
     limits::Placement,
     nimbus, observer,
-    recount::{EMPTY_WAIT, Recount},
-    repair,
     signal::Counters,
     trace::{self, Ending},
     workflows::{ClaimTries, must_pass_block},

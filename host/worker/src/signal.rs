@@ -229,7 +229,7 @@ pub struct Counters {
     /// Queries that wait for a change now.
     pub queries_waiting: AtomicU64,
     pub progress: crate::progress::Progress,
-    pub load: Arc<crate::capacity::Load>,
+    pub load: Arc<crate::admission::capacity::Load>,
     /// The age of the endpoint's longest stall, or 0.
     pub stalled_seconds: AtomicU64,
     /// Milliseconds by which the clock of the endpoint's transport was last seen to be ahead of this machine's.

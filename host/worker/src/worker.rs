@@ -23,21 +23,24 @@ use tokio::{
 use tracing::warn;
 
 use crate::{
-    capacity::Capacity,
+    admission::capacity::Capacity,
     config::{EndpointConfig, Keep, Named, once},
-    dead_letters, dispatch, drain_requests,
+    dead_letters, dispatch,
     endpoint::Endpoint,
     erasure::{self, Presence},
     flight::{EndedRun, FlightRecorder},
     handlers::Handlers,
-    outbox::{self, HostOutbox, delayed},
+    nimbus::drain_requests,
+    outbox::{
+        self, HostOutbox, delayed,
+        sink::{Broker, Brokers, Sinks},
+    },
     relay::{self, Relay, Told},
     renew::Renewals,
     resolver,
     rollout::Rollout,
     running::{Left, Running},
     signal::{CountersByEndpoint, Signals},
-    sink::{Broker, Brokers, Sinks},
     state::StoreState,
     stop::Stop,
     trace::TracedEndpoint,
@@ -105,7 +108,7 @@ impl Worker {
         let recorder = Arc::new(recorder);
         let running = Running::default();
         let isolation = Arc::default();
-        let pacer = Arc::new(crate::pacer::Pacer::for_current_runtime());
+        let pacer = Arc::new(crate::admission::pacer::Pacer::for_current_runtime());
         let rollout = Rollout::new(&membership, &endpoints, Arc::clone(&handlers));
         let workflow_cache = Arc::<WorkflowCache>::default();
         let loads: Arc<[_]> = endpoints.iter().map(|config| Arc::clone(&counters.of(&config.name).load)).collect();
@@ -231,7 +234,7 @@ impl Worker {
             loops.spawn(dispatch::serve(Arc::clone(endpoint)));
             upkeep.spawn(Arc::clone(&endpoint.renewals).keep(endpoint.lock_duration));
             upkeep.spawn(upkeep::follow_pause(Arc::clone(endpoint), self.stop.clone()));
-            upkeep.spawn(crate::source_status::watch(Arc::clone(endpoint)));
+            upkeep.spawn(crate::admission::source_status::watch(Arc::clone(endpoint)));
             upkeep.spawn(drain_requests::forward(Arc::clone(endpoint)));
             upkeep.spawn(dead_letters::watch(Arc::clone(endpoint)));
             if let Some(inbox) = endpoint.config.inbox.clone() {

@@ -63,7 +63,9 @@ fn assert_none(problems: &[String], advice: &str) {
 fn only_the_clock_crate_reads_a_clock() {
     const WALL_CLOCKS: [&str; 4] = ["SystemTime::now", "UNIX_EPOCH.elapsed", "Timestamp::now", "Zoned::now"];
     let mut problems = Vec::new();
-    for path in product_files(&root().join("host")).iter().filter(|path| !named(path).starts_with("host/clock/")) {
+    for path in
+        product_files(&root().join("host")).iter().filter(|path| !named(path).starts_with("host/support/clock/"))
+    {
         let code = tokens(&fs::read_to_string(path).expect("readable")).concat();
         let imports_std = |statement: &str| statement.starts_with("usestd::") && statement.contains("Instant");
         let mut forbidden = [&WALL_CLOCKS[..], &["std::time::Instant::now", "n()->Timestamp,"]].concat();
@@ -94,12 +96,12 @@ fn only_the_platform_crate_depends_on_the_operating_system() {
     let manifests = files("host").into_iter().filter(|path| path.ends_with("Cargo.toml"));
     let product = product_files(&root().join("host")).into_iter().chain(manifests).chain(files("host/build/tools"));
     let mut problems = Vec::new();
-    for path in product.filter(|path| !named(path).starts_with("host/platform/")) {
+    for path in product.filter(|path| !named(path).starts_with("host/support/platform/")) {
         let bytes = fs::read(&path).expect("readable");
         let text = String::from_utf8_lossy(&bytes);
         problems.extend(MARKS.iter().filter(|it| text.contains(*it)).map(|it| format!("{}: {it}", named(&path))));
     }
-    assert_none(&problems, "move it to host/platform, with a portable fallback");
+    assert_none(&problems, "move it to host/support/platform, with a portable fallback");
 }
 
 /// The root files of a package's library and binaries: those that Cargo discovers, and those that the manifest names.

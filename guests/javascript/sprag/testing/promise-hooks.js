@@ -12,7 +12,7 @@ const NodePromise = Promise;
 
 /** @type {WeakMap<object, object>} */
 const parents = new WeakMap();
-/** @type {WeakMap<object, import("../workflow-queues.js").Context>} */
+/** @type {WeakMap<object, import("../workflow/queues.js").Context>} */
 const contexts = new WeakMap();
 /** @type {object | undefined} The promise whose job is running. */
 let currentJob;
@@ -22,7 +22,7 @@ let isInstalled = false;
 const isBuiltIn = (callback) =>
   typeof callback === "function" && callback.name === "" && `${callback}`.endsWith("{ [native code] }");
 
-/** @type {import("../workflow-scheduler.js").PromiseHooks} */
+/** @type {import("../workflow/scheduler.js").PromiseHooks} */
 export const promiseHooks = {
   // Several test hosts can run concurrently, so this depends on the asynchronous context.
   get isActive() {

@@ -29,7 +29,7 @@ function currentTasks() {
   return tasks;
 }
 
-/** @type {import("../workflow-scheduler.js").Scheduler} */
+/** @type {import("../workflow/scheduler.js").Scheduler} */
 export const scheduler = {
   promiseHooks,
   whenIdle(callback) {

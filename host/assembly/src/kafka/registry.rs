@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use sprag_config::Kafka;
 use sprag_kafka::registry::SchemaRegistry;
-use sprag_registry::{Login, RegistryOptions};
+use sprag_schema_registry::{Login, RegistryOptions};
 
 /// Does not connect yet.
 pub(super) fn client(cluster: &Kafka) -> Option<Arc<dyn SchemaRegistry>> {
@@ -14,5 +14,5 @@ pub(super) fn client(cluster: &Kafka) -> Option<Arc<dyn SchemaRegistry>> {
     let username = section.username.clone();
     let dead_letter_unknown = section.dead_letter_unknown;
     let login = section.has_login().then(|| Login { username, secret: Box::new(move || section.read_secret()) });
-    sprag_registry::registry(RegistryOptions { url, ca_files, login, dead_letter_unknown })
+    sprag_schema_registry::registry(RegistryOptions { url, ca_files, login, dead_letter_unknown })
 }

@@ -14,7 +14,7 @@ const toPromise = NativePromise.resolve.bind(NativePromise);
 const { then } = Promise.prototype;
 let pending = 0;
 
-/** @type {any} The SDK's workflow-scheduler.js documents these, and its workflows add the remaining members. */
+/** @type {any} The SDK's workflow/scheduler.js documents these, and its workflows add the remaining members. */
 export const promiseHooks = { isActive: false };
 
 /** @typedef {ConstructorParameters<PromiseConstructor>[0]} Executor */

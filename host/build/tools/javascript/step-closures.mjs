@@ -1,4 +1,4 @@
-// Lets the SDK see the local variables that a step's function captures (workflow-closures.js).
+// Lets the SDK see the local variables that a step's function captures (workflow/closures.js).
 //
 // `w.step(name, code)` becomes `w.step(name, spragClosure(code, repeats, () => [captured, varying]))`. The wrapper
 // returns `code`, so another object's `step` method is unaffected. esbuild has renamed all variables that shadow others.

@@ -42,7 +42,7 @@ function afterTimers(callback) {
   lastTimer = startTimer(check, 0);
 }
 
-// The SDK's workflow-scheduler.js documents these functions.
+// The SDK's workflow/scheduler.js documents these functions.
 Reflect.get(globalThis, Symbol.for("sprag.runtime")).scheduler = {
   // @ts-expect-error: the driver defines this constant.
   promiseHooks: SPRAG_HAS_NATIVE_ASYNC ? undefined : promiseHooks,

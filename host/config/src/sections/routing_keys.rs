@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::Deserialize;
 use sprag_core::ids::EventType;
-use sprag_worker::routing_keys::RoutingKey;
+use sprag_worker::nimbus::routing_keys::RoutingKey;
 
 use crate::document::{BAD_VALUE, DUPLICATE, MISSING, Node};
 

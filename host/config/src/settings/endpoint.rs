@@ -11,7 +11,7 @@ use sprag_core::{
     ids::{EndpointName, EntityName, EventType, HandlerName},
     retry::RetryPolicy,
 };
-use sprag_worker::{limits::Limits, routing_keys::RoutingKey};
+use sprag_worker::{limits::Limits, nimbus::routing_keys::RoutingKey};
 
 use super::{
     kafka::KafkaSource,

@@ -4,7 +4,7 @@ use sprag_api::{Caller, InboxFilter, Inboxes, Page, PurgeInbox, Result, view};
 use sprag_endpoints::{AuditWriter, EndpointDirectory};
 use sprag_macros::async_trait;
 use sprag_store::query;
-use sprag_worker::inbox_purges;
+use sprag_worker::inbox::purges;
 
 use crate::{convert, listings::across};
 
@@ -28,7 +28,7 @@ impl Inboxes for InboxService {
     async fn purge_inbox(&self, request: PurgeInbox, caller: &Caller) -> Result<view::Done> {
         let endpoint = &request.endpoint;
         let before = request.before.0;
-        let count = inbox_purges::purge(self.directory.endpoint(endpoint)?, before).await?;
+        let count = purges::purge(self.directory.endpoint(endpoint)?, before).await?;
         Ok(self
             .audit
             .record_done(Some(endpoint), caller, "purge-inbox", format!("before {before}"), request.reason, count)

@@ -112,7 +112,7 @@ pub(crate) fn worker(out: &mut Snapshot, all: &[(EndpointName, Arc<Counters>)]) 
     out.gauges("sprag_concurrency_waiting", "Sessions or messages whose run waits for a response or a timer", waiting);
     let constraints = all.iter().flat_map(|(endpoint, it)| {
         let current = *it.load.constraint.lock();
-        let causes = sprag_worker::capacity::Constraint::ALL;
+        let causes = sprag_worker::admission::capacity::Constraint::ALL;
         let values = causes.map(|cause| (cause.name(), f64::from(current == Some(cause))));
         by_label(("endpoint", endpoint.as_str()), "cause", values)
     });

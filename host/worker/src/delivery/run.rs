@@ -22,7 +22,7 @@ use crate::{
     context::Step,
     handlers::RunSummary,
     limits::Permit,
-    outgoing,
+    outbox::outgoing,
     resource::{Resource, key_id},
     shared_commit,
     signal::Counters,
@@ -163,7 +163,7 @@ async fn execute(
             memos: Some(Arc::clone(&context.memos)),
             step: None,
             running_steps: match runner {
-                Runner::Turn(_) => crate::step_progress::of_session(config, arrival.session.as_ref()),
+                Runner::Turn(_) => crate::workflows::step_progress::of_session(config, arrival.session.as_ref()),
                 Runner::Handler(_) => None,
             },
         },

@@ -9,7 +9,7 @@ use sprag_core::{
 };
 use tracing::warn;
 
-use crate::{endpoint::Endpoint, identify::Identified, workflows::WorkflowFacts};
+use crate::{endpoint::Endpoint, inbox::identify::Identified, workflows::WorkflowFacts};
 
 pub(super) enum Unapplied {
     Duplicate,

@@ -24,7 +24,7 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-use crate::sink::{Broker, Brokers, CLAIM_SIZE, PROBE_TIMEOUT, Sink, Sinks};
+use crate::outbox::sink::{Broker, Brokers, CLAIM_SIZE, PROBE_TIMEOUT, Sink, Sinks};
 
 /// The time between probes during an outage.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);

@@ -32,7 +32,7 @@ use super::{
     tries::{ClaimTries, Tries},
     turn_access::RunResources,
 };
-use crate::{handlers::RunSummary, input_backlog, kafka_key, state::Overlay, timers::not_run};
+use crate::{handlers::RunSummary, outbox::kafka_key, state::Overlay, timers::not_run, workflows::input_backlog};
 
 /// A shorter journal is replayed after a wait, which costs less than its instance's memory.
 const MIN_KEPT_ENTRIES: u64 = 12;

@@ -10,7 +10,7 @@ use sprag_core::{
 use sprag_runtime::RunInput;
 
 use super::{error::WorkflowError, inputs, services::WorkflowServices, tries::ClaimTries};
-use crate::input_backlog::durable_at;
+use crate::workflows::input_backlog::durable_at;
 
 /// A workflow that gets a signal.
 pub(super) struct Recipient {

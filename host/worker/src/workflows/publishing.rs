@@ -11,7 +11,7 @@ use sprag_runtime::RunInput;
 
 use crate::{
     config::EndpointConfig,
-    outgoing::{Cause, inherit_notification_mark, prepare_messages},
+    outbox::outgoing::{Cause, inherit_notification_mark, prepare_messages},
 };
 
 /// A step's messages continue the conversation of the start message. An error is the step's failure.

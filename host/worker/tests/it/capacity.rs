@@ -16,7 +16,7 @@ use sprag_core::{
     run::{End, UnitOfWork},
 };
 use sprag_runtime::{Headroom, RunInput, waiting};
-use sprag_worker::capacity::{Constraint, Growth};
+use sprag_worker::admission::capacity::{Constraint, Growth};
 use tokio::time::sleep;
 
 use crate::{

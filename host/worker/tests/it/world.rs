@@ -67,7 +67,7 @@ pub(crate) struct Setup {
     /// The source's time to live.
     pub(crate) ttl: Option<Duration>,
     pub(crate) concurrency: usize,
-    pub(crate) growth: Option<sprag_worker::capacity::Growth>,
+    pub(crate) growth: Option<sprag_worker::admission::capacity::Growth>,
     pub(crate) retry: Option<RetryPolicy>,
     pub(crate) ready: bool,
     /// Who is told of outcomes.

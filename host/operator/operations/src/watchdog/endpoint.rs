@@ -257,7 +257,7 @@ fn explain_idle(
     endpoint: &EndpointConfig,
     outage: Option<String>,
     held: usize,
-    load: &sprag_worker::capacity::Load,
+    load: &sprag_worker::admission::capacity::Load,
 ) -> (String, Option<String>) {
     let cause = if let Some((_, reason)) = intake::closed(endpoint) {
         reason

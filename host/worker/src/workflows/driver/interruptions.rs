@@ -11,13 +11,11 @@ use sprag_runtime::RunInput;
 use tokio::time::{Instant, sleep_until};
 use tracing::debug;
 
-use crate::{
+use crate::workflows::{
+    inputs,
     queued_input::{QueuePosition, wait_for_messages},
-    workflows::{
-        inputs,
-        services::WorkflowServices,
-        tries::{ClaimTries, woken_record},
-    },
+    services::WorkflowServices,
+    tries::{ClaimTries, woken_record},
 };
 
 /// A shorter step never reads the queue.

@@ -1,7 +1,7 @@
 // The errors that a workflow's function can catch, and the data that they carry through the journal.
 
-import { Failure, failed, log } from "./index.js";
-import { parseJson, toStateJson } from "./json.js";
+import { Failure, failed, log } from "../index.js";
+import { parseJson, toStateJson } from "../json.js";
 
 const MAX_DATA_BYTES = 16 << 10;
 /** Every Failure has these members. */

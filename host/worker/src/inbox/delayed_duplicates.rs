@@ -10,7 +10,7 @@ use sprag_core::{
 };
 use sprag_store::Error;
 
-use crate::{endpoint::Endpoint, inbox_purges};
+use crate::{endpoint::Endpoint, inbox::purges};
 
 /// Queries the store only for a message that has completed before and has no inbox record.
 pub(crate) async fn is_delayed_duplicate(
@@ -42,5 +42,5 @@ pub(crate) async fn is_delayed_duplicate(
     if arrived_at > expired_at && !was_due_in_time {
         return Ok(false);
     }
-    Ok(!inbox_purges::was_purged(config, completed_at).await?)
+    Ok(!purges::was_purged(config, completed_at).await?)
 }

@@ -1,9 +1,9 @@
 // The open operations of one execution, and the commands and notes that the host has not seen yet.
 
-import { AWAITED, BACKGROUND, DRAINING, LOST } from "./workflow-attention.js";
-import { MAX_RESUMABLE_LOSERS, Queues, isLeftBehind } from "./workflow-queues.js";
+import { AWAITED, BACKGROUND, DRAINING, LOST } from "./attention.js";
+import { MAX_RESUMABLE_LOSERS, Queues, isLeftBehind } from "./queues.js";
 
-/** @import { Operation, Variant } from "./workflow-operation.js" */
+/** @import { Operation, Variant } from "./operation.js" */
 
 /** By level. */
 const ATTENTION = ["idle", "idle", "idle", "background", "awaited"];

@@ -3,14 +3,14 @@
 //
 // A journal depends on the order of promise jobs, so nothing here adds or removes a job.
 
-import { BACKGROUND, DRAINING, LOST, WaitNode, executors } from "./workflow-attention.js";
-import { traceCancellation } from "./workflow-cancellation.js";
-import { trackJobStart, trackTail } from "./workflow-chains.js";
-import { isCancellation } from "./workflow-errors.js";
-import { hooks } from "./workflow-scheduler.js";
+import { BACKGROUND, DRAINING, LOST, WaitNode, executors } from "./attention.js";
+import { traceCancellation } from "./cancellation.js";
+import { trackJobStart, trackTail } from "./chains.js";
+import { isCancellation } from "./errors.js";
+import { hooks } from "./scheduler.js";
 
-/** @import { Source } from "./workflow-attention.js" */
-/** @import { Context, Job } from "./workflow-queues.js" */
+/** @import { Source } from "./attention.js" */
+/** @import { Context, Job } from "./queues.js" */
 
 /**
  * @typedef {(this: any, onFulfilled: any, onRejected: any) => Promise<any>} Then
@@ -71,7 +71,7 @@ function nodeOf(promise) {
 
 /**
  * Creates a promise for the SDK's own use. With an alias of `Promise` in the bundle, its class reports the executor.
- * @type {(type: PromiseConstructor, executor: import("./workflow-scheduler.js").Executor) => Promise<any>}
+ * @type {(type: PromiseConstructor, executor: import("./scheduler.js").Executor) => Promise<any>}
  */
 export function createPromise(type, executor) {
   ownExecutor = executor;

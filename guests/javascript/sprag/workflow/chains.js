@@ -1,10 +1,10 @@
 // Recognises a chain of promises that serves as a lock: `result = tail.then(task); tail = result.catch(() => {})`, or
 // `tail = tail.then(task, task)`. Such a chain catches a job's cancellation only so that the next job can start.
 
-import { WaitNode } from "./workflow-attention.js";
-import { hooks } from "./workflow-scheduler.js";
+import { WaitNode } from "./attention.js";
+import { hooks } from "./scheduler.js";
 
-/** @import { Source } from "./workflow-attention.js" */
+/** @import { Source } from "./attention.js" */
 
 /**
  * @typedef {object} Link

@@ -7,7 +7,7 @@ use sprag_core::{format::nimbus, ids::SessionId, message::Value};
 use sprag_transport::{DeferredProcessor, Error};
 use tracing::warn;
 
-use crate::{endpoint::Endpoint, recount};
+use crate::{deferral::recount, endpoint::Endpoint};
 
 const RECEIVE_WAIT: Duration = Duration::from_secs(60);
 const RETRY_DELAYS: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));

@@ -4,14 +4,14 @@
 // are added later may be the compensation, and are left alone. A queue's worker does not show which job it starts, so
 // the function gets the cancellation only after the backlog has, and cannot add a job before then.
 
-import { LOST, executors, reaches } from "./workflow-attention.js";
-import { isCancellation } from "./workflow-errors.js";
-import { Job, waitsForOperation } from "./workflow-queues.js";
+import { LOST, executors, reaches } from "./attention.js";
+import { isCancellation } from "./errors.js";
+import { Job, waitsForOperation } from "./queues.js";
 
-/** @import { Source, WaitNode } from "./workflow-attention.js" */
-/** @import { Completion, Operation } from "./workflow-operation.js" */
-/** @import { Queue } from "./workflow-queues.js" */
-/** @import { Report } from "./workflow-report.js" */
+/** @import { Source, WaitNode } from "./attention.js" */
+/** @import { Completion, Operation } from "./operation.js" */
+/** @import { Queue } from "./queues.js" */
+/** @import { Report } from "./report.js" */
 
 export class CancelledBacklog {
   #report;

@@ -6,7 +6,7 @@
  * @typedef {object} PromiseHooks Shows the SDK the waits that do not pass through a method of `Promise`.
  * @property {boolean} isActive Whether the running code belongs to a workflow's function, outside its steps.
  *   The SDK sets it.
- * @property {import("./workflow-queues.js").Context} [context] The SDK sets it and passes it on to callbacks. Where
+ * @property {import("./queues.js").Context} [context] The SDK sets it and passes it on to callbacks. Where
  *   async functions are native, the hooks restore it after each `await`.
  * @property {(onFulfilled: unknown, onRejected: unknown) => object | undefined} [findAsyncCaller] If a native async
  *   function has passed these callbacks to `then`, returns that function's promise.

@@ -3,16 +3,16 @@
 // The host then cancels background code or a race's loser. If that frees a slot, the first operation of the next job
 // gets the cancellation. If it leaves nothing that could resolve the promise, the promise is rejected.
 
-import { AWAITED, BACKGROUND, reaches } from "./workflow-attention.js";
-import { CancelledBacklog } from "./workflow-backlog.js";
-import { Cancelled } from "./workflow-errors.js";
-import { waitsForOperation } from "./workflow-queues.js";
-import { levelOf } from "./workflow-report.js";
+import { AWAITED, BACKGROUND, reaches } from "./attention.js";
+import { CancelledBacklog } from "./backlog.js";
+import { Cancelled } from "./errors.js";
+import { waitsForOperation } from "./queues.js";
+import { levelOf } from "./report.js";
 
-/** @import { WaitNode } from "./workflow-attention.js" */
-/** @import { Completion, Operation } from "./workflow-operation.js" */
-/** @import { Job } from "./workflow-queues.js" */
-/** @import { Report } from "./workflow-report.js" */
+/** @import { WaitNode } from "./attention.js" */
+/** @import { Completion, Operation } from "./operation.js" */
+/** @import { Job } from "./queues.js" */
+/** @import { Report } from "./report.js" */
 
 /** @type {WeakMap<Cancelled, CancellationRelay>} */
 const relays = new WeakMap();

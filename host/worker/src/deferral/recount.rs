@@ -15,7 +15,7 @@ use sprag_store::query::{EventFilter, EventRow, Listing, Page};
 use sprag_transport::Part;
 use tracing::warn;
 
-use crate::{endpoint::Endpoint, parking_hints::DeferredEvents};
+use crate::{deferral::parking_hints::DeferredEvents, endpoint::Endpoint};
 
 /// How long a receive must stay empty before expected parked messages are taken to be missing.
 pub(crate) const EMPTY_WAIT: Duration = Duration::from_secs(5);

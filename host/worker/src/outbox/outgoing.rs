@@ -15,8 +15,8 @@ use sprag_store::codec;
 use crate::{
     config::EndpointConfig,
     endpoint::Endpoint,
-    kafka_key,
-    nimbus_replies::{self, ReplyAddress},
+    nimbus::replies::{self, ReplyAddress},
+    outbox::kafka_key,
 };
 
 /// Counts the hop, applies the endpoint's `publish_format`, and checks the result against the broker's limits.
@@ -87,7 +87,7 @@ fn encode(config: &EndpointConfig, cause: &Cause<'_>, outgoing: &mut Outgoing) -
         address.format(&mut outgoing.message);
         return Ok(());
     }
-    nimbus_replies::check_request(config, &outgoing.message);
+    replies::check_request(config, &outgoing.message);
     if let Some(keys) = &config.nimbus.routing_keys {
         keys.set_property(&mut outgoing.message);
     }

@@ -19,7 +19,7 @@ use sprag_core::{
 };
 use tracing::warn;
 
-use crate::{config::EndpointConfig, routing_keys};
+use crate::{config::EndpointConfig, nimbus::routing_keys};
 
 const STATUS: &str = "ReplyStatus";
 const ERROR_TYPE: &str = "ErrorType";

@@ -12,7 +12,7 @@ use tokio::{
 use tracing::warn;
 
 use crate::{
-    capacity::{Constraint, Limit},
+    admission::capacity::{Constraint, Limit},
     endpoint::Endpoint,
 };
 

@@ -3,12 +3,12 @@
 // Closures hide what a lock or a queue waits for, so the loser runs to its end with placeholder outcomes. It is needed
 // if the function's own code then continues. No step runs, and the host discards the instance.
 
-import { failed } from "./index.js";
-import { AWAITED, BACKGROUND } from "./workflow-attention.js";
-import { levelOf } from "./workflow-report.js";
+import { failed } from "../index.js";
+import { AWAITED, BACKGROUND } from "./attention.js";
+import { levelOf } from "./report.js";
 
-/** @import { Operation, Variant } from "./workflow-operation.js" */
-/** @import { Report } from "./workflow-report.js" */
+/** @import { Operation, Variant } from "./operation.js" */
+/** @import { Report } from "./report.js" */
 
 /**
  * @typedef {"advanced" | "ended" | "guessed" | "rejected" | "endless"} Result The last three may be due to placeholders:

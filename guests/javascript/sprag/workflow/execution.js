@@ -6,22 +6,22 @@
 // @ts-expect-error: the host provides this module.
 import * as host from "sprag:handler/workflow@0.1.5";
 
-import { Failure, explicitSuccess, failed, failureOf, log, transient } from "./index.js";
-import { forgetStepNumbers, toJson, toStateJson, trackStepNumbers } from "./json.js";
-import { findResponse } from "./library-errors.js";
-import { findUnreadableMessage } from "./message-errors.js";
-import { beginSqlScope, endSqlScope } from "./sql-scope.js";
-import { AWAITED, LOST, WaitNode } from "./workflow-attention.js";
-import { CancellationRelay } from "./workflow-cancellation.js";
-import { installCombinators } from "./workflow-combinators.js";
-import { Cancelled, decodeFailure, encodeErrorData, findWrappedFailures, isCancellation } from "./workflow-errors.js";
-import { Operation } from "./workflow-operation.js";
-import { Preview } from "./workflow-preview.js";
-import { NativePromise, setContinuation, withContext } from "./workflow-promises.js";
-import { Report } from "./workflow-report.js";
-import { hooks, scheduler } from "./workflow-scheduler.js";
+import { Failure, explicitSuccess, failed, failureOf, log, transient } from "../index.js";
+import { forgetStepNumbers, toJson, toStateJson, trackStepNumbers } from "../json.js";
+import { findResponse } from "../library-errors.js";
+import { findUnreadableMessage } from "../message-errors.js";
+import { beginSqlScope, endSqlScope } from "../sql-scope.js";
+import { AWAITED, LOST, WaitNode } from "./attention.js";
+import { CancellationRelay } from "./cancellation.js";
+import { installCombinators } from "./combinators.js";
+import { Cancelled, decodeFailure, encodeErrorData, findWrappedFailures, isCancellation } from "./errors.js";
+import { Operation } from "./operation.js";
+import { Preview } from "./preview.js";
+import { NativePromise, setContinuation, withContext } from "./promises.js";
+import { Report } from "./report.js";
+import { hooks, scheduler } from "./scheduler.js";
 
-/** @import { Completion, Definition, Variant } from "./workflow-operation.js" */
+/** @import { Completion, Definition, Variant } from "./operation.js" */
 
 /** @typedef {{ contentType?: string, body: Uint8Array }} Document */
 

@@ -13,8 +13,8 @@ use sprag_transport::{Part, SEARCH_LIMIT};
 use tracing::{error, info, warn};
 
 use crate::{
+    deferral::recount::peek_parked,
     endpoint::{Endpoint, Fault},
-    recount::peek_parked,
     unreadable::blocker,
 };
 

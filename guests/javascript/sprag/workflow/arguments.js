@@ -1,7 +1,7 @@
 // A step's arguments: the form that replays compare, and the copies that its tries get.
 
-import { MAX_QUOTED_LENGTH, isPlainJson } from "./exact-json.js";
-import { parseJson, toStateJson } from "./json.js";
+import { MAX_QUOTED_LENGTH, isPlainJson } from "../exact-json.js";
+import { parseJson, toStateJson } from "../json.js";
 
 /** With a list of names, JSON.stringify looks up each of them in every object. */
 const MAX_LISTED_NAMES = 100;

@@ -1,8 +1,8 @@
 // Makes `await` and the static methods of `Promise` aware of a workflow's operations.
 
-import { BACKGROUND, DETACHED, LOST, WaitNode } from "./workflow-attention.js";
-import { traceCancellation } from "./workflow-cancellation.js";
-import { Operation } from "./workflow-operation.js";
+import { BACKGROUND, DETACHED, LOST, WaitNode } from "./attention.js";
+import { traceCancellation } from "./cancellation.js";
+import { Operation } from "./operation.js";
 import {
   NODE,
   NativePromise,
@@ -15,10 +15,10 @@ import {
   setContinuation,
   toPromise,
   trackJoin,
-} from "./workflow-promises.js";
-import { hooks } from "./workflow-scheduler.js";
+} from "./promises.js";
+import { hooks } from "./scheduler.js";
 
-/** @import { Join } from "./workflow-promises.js" */
+/** @import { Join } from "./promises.js" */
 /** @typedef {(this: PromiseConstructor, values: Iterable<unknown>) => Promise<unknown>} Combinator */
 
 const arrayIterator = Array.prototype[Symbol.iterator];

@@ -8,9 +8,9 @@
 // job waits behind a loser if no other job of the same library is running. That can be the wrong loser, so its
 // receives take a signal only after a preview.
 
-import { AWAITED, BACKGROUND, DETACHED, DRAINING, LOST, WaitNode, reaches } from "./workflow-attention.js";
+import { AWAITED, BACKGROUND, DETACHED, DRAINING, LOST, WaitNode, reaches } from "./attention.js";
 
-/** @import { Source } from "./workflow-attention.js" */
+/** @import { Source } from "./attention.js" */
 
 /**
  * @typedef {object} Context The asynchronous context of a workflow's code.

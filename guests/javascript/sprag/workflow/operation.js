@@ -6,9 +6,9 @@
 // Each promise job adds to the cost of a replay, so awaiting a pending operation creates only the promise that `then`
 // must return.
 
-import { AWAITED, DETACHED, WaitNode, executors } from "./workflow-attention.js";
-import { NativePromise, nativeThen, trackThen } from "./workflow-promises.js";
-import { hooks } from "./workflow-scheduler.js";
+import { AWAITED, DETACHED, WaitNode, executors } from "./attention.js";
+import { NativePromise, nativeThen, trackThen } from "./promises.js";
+import { hooks } from "./scheduler.js";
 
 /**
  * @typedef {{ tag: string, val?: any }} Variant
@@ -64,7 +64,7 @@ export class Operation {
     this.epoch = executors.count;
     this.waiters = [0, 0, 0, 0, 0];
     this.inertWaiters = 0;
-    /** @type {import("./workflow-queues.js").Work["owners"]} */
+    /** @type {import("./queues.js").Work["owners"]} */
     this.owners = NO_OWNERS;
     /** As the host knows it. */
     this.attention = "awaited";
