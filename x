@@ -38,7 +38,7 @@ TEXT
 ./x soak FILTER...            Run the matching long forms of Rust tests
 ./x soak --list               List the parts
 ./x bench                     Run the benchmarks that the documents quote, and save the results in .work/bench.json
-      --only PART             run one part instead; docs/benchmarks.md lists them
+      --only PART             run one part instead; docs/internals/benchmarks.md lists them
       --language NAME         in that part, measure only rust, javascript or python
       --quick                 run one short round
       --rounds N              alternate N times, in a part that runs the sprag binary (default: 5)

@@ -1,5 +1,5 @@
 # Restores the volume of kubernetes.yaml from a backup on standard input. Stop the host first.
-# See "Backup" in docs/production.md.
+# See "Backup" in docs/run/production.md.
 apiVersion: v1
 kind: Pod
 metadata:

@@ -1,6 +1,6 @@
-# Multiple hosts that share Azure Service Bus and PostgreSQL. See docs/azure-service-bus.md.
+# Multiple hosts that share Azure Service Bus and PostgreSQL. See docs/connect/azure-service-bus.md.
 #
-# For PostgreSQL alone (docs/postgresql.md): add `[host] engine = "main"` and a [[queue]] named orders, and remove
+# For PostgreSQL alone (docs/run/postgresql.md): add `[host] engine = "main"` and a [[queue]] named orders, and remove
 # [servicebus.prod], the source's `transport`, and the variables for the Service Bus connection and the control key.
 #
 #   kubectl create secret generic sprag --from-literal=control-key="$(openssl rand -hex 32)" \

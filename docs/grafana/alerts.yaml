@@ -1,4 +1,4 @@
-# Prometheus alert rules. See docs/reference/metrics.md for the metrics and docs/failures.md for troubleshooting.
+# Prometheus alert rules. See docs/reference/metrics.md for the metrics and docs/repair/failures.md for troubleshooting.
 groups:
   - name: sprag
     rules:

@@ -1,4 +1,4 @@
-// The examples of docs/custom-webhooks.md, read from the page. Twilio's library signs its requests; the others are signed
+// The examples of docs/connect/incoming-webhooks.md, read from the page. Twilio's library signs its requests; the others are signed
 // with node:crypto, as their providers' documentation describes.
 
 import assert from "node:assert/strict";

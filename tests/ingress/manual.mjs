@@ -1,4 +1,4 @@
-// The examples of docs/incoming-webhooks.md, read from the page, with each kind of event that the page names.
+// The examples of docs/connect/incoming-webhooks.md, read from the page, with each kind of event that the page names.
 // Shopify's and Slack's libraries cannot sign a webhook, so they verify the requests that the tests sign.
 
 import "@shopify/shopify-api/adapters/web-api";

@@ -1,4 +1,4 @@
-# The soak's parts for macOS and Arm. docs/support.md states what they show.
+# The soak's parts for macOS and Arm. docs/reference/support.md states what they show.
 
 macos_target=aarch64-apple-darwin
 arm_target=aarch64-unknown-linux-gnu

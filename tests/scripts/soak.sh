@@ -20,7 +20,7 @@ refund        the refund agent with the AI SDK, against a fake model and under k
 rabbitmq      a RabbitMQ 4.2 cluster that loses a node
 kafka         three Kafka brokers and two cells under faults, and the Kafka sample
 postgresql    the PostgreSQL tests on version 18
-libraries     all npm and PyPI packages of docs/libraries.md
+libraries     all npm and PyPI packages of docs/handlers/libraries.md
 orms          all ORMs against their real drivers, and the dialect suite of SQLAlchemy
 azure-faults  the Python, JavaScript and Rust SDKs for Service Bus under random faults
 azure-orders  500 orders from the Python SDK through two hosts in connector mode, under kills and lost locks

@@ -275,7 +275,7 @@ fn what_git_leaves_out_is_not_sent_to_the_build() {
     }
 }
 
-/// `docs/production.md`: a backup leaves the container by its standard output, and another one takes it in, over what it has.
+/// `docs/run/production.md`: a backup leaves the container by its standard output, and another one takes it in, over what it has.
 #[test]
 fn a_backup_leaves_a_container_and_comes_into_one() {
     let console = [("SPRAG_HOST__CONSOLE", "127.0.0.1:0")];
@@ -388,9 +388,9 @@ impl Unit {
         host
     }
 
-    /// A command of `docs/production.md`, by its beginning.
+    /// A command of `docs/run/production.md`, by its beginning.
     fn documented(&self, start: &str) {
-        let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/production.md");
+        let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/run/production.md");
         let text = fs::read_to_string(file).expect("the document is there");
         let line = text.lines().find(|line| line.starts_with(start)).unwrap_or_else(|| panic!("no {start}"));
         let words = line.split(" #").next().expect("a command").split_whitespace().skip(1);
@@ -423,7 +423,7 @@ fn the_unit_of_systemd_starts_a_host_that_says_when_it_is_ready() {
     assert_eq!(never, codes);
 }
 
-/// `docs/production.md`: the host may write nowhere but to its own folders, and the backup is where the operator wants it all the same.
+/// `docs/run/production.md`: the host may write nowhere but to its own folders, and the backup is where the operator wants it all the same.
 #[test]
 fn a_service_is_backed_up_and_restored_by_the_documented_commands() {
     let unit = Unit::new();

@@ -583,7 +583,7 @@ fn the_database_refuses_the_late_commit_of_a_frozen_host() {
     assert_eq!(books(&world, BTreeSet::new()).runs, 1, "only the successor's run is stored");
 }
 
-/// `docs/failures.md`: a pause that one host is told of becomes one at the other, and so is its end.
+/// `docs/repair/failures.md`: a pause that one host is told of becomes one at the other, and so is its end.
 #[test]
 fn a_pause_at_one_host_is_one_at_both() {
     let world = World::new(LONG_LOCK);

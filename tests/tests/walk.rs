@@ -1,4 +1,4 @@
-//! The operator's way, as `docs/failures.md` tells it: with the verbs, against the real process.
+//! The operator's way, as `docs/repair/failures.md` tells it: with the verbs, against the real process.
 
 use std::{collections::BTreeSet, fs, time::Duration};
 

@@ -35,9 +35,9 @@ pub(crate) struct File {
     topic: Vec<entities::TopicSection>,
     /// An Azure Service Bus namespace or compatible broker. Sources select it with `transport`.
     servicebus: BTreeMap<String, servicebus::ServiceBusSection>,
-    /// A RabbitMQ virtual host. Sources select it with `transport` (docs/rabbitmq.md).
+    /// A RabbitMQ virtual host. Sources select it with `transport` (docs/connect/rabbitmq.md).
     rabbitmq: BTreeMap<String, RabbitMq>,
-    /// A Kafka cluster. Sources select it with `transport` (docs/kafka.md).
+    /// A Kafka cluster. Sources select it with `transport` (docs/connect/kafka.md).
     kafka: BTreeMap<String, Kafka>,
     /// A database. Endpoints select it with `store`.
     store: BTreeMap<String, store::StoreSection>,
@@ -45,11 +45,11 @@ pub(crate) struct File {
     endpoint: Vec<endpoint::EndpointSection>,
     /// Optional settings for the handler with this file name.
     handler: BTreeMap<String, handler::HandlerSection>,
-    /// Receive signed webhooks at POST /ingress/NAME (docs/incoming-webhooks.md).
+    /// Receive signed webhooks at POST /ingress/NAME (docs/connect/incoming-webhooks.md).
     ingress: Vec<ingress::IngressSection>,
-    /// Send a message at recurring times (docs/schedules.md).
+    /// Send a message at recurring times (docs/connect/schedules.md).
     schedule: Vec<schedule::ScheduleSection>,
-    /// Send notifications to a URL, queue or topic (docs/notifications.md).
+    /// Send notifications to a URL, queue or topic (docs/run/notifications.md).
     webhook: Vec<webhook::WebhookSection>,
     /// OTLP export of traces and metrics. Off unless a collector is set here or in OTEL_* variables
     /// (docs/telemetry.md).

@@ -9,7 +9,7 @@ const SASL: &str = "use `sasl = { mechanism = \"scram-sha-512\", username = \"NA
                     your mechanism in lower case";
 const OAUTH: &str = "use `mechanism = \"oauth\"` in `sasl`, with `token_url`, `client_id` and `client_secret`";
 const IAM: &str = "for MSK's IAM, use `sasl = { mechanism = \"oauth\", token = \"file:PATH\" }` with a token from \
-                   AWS's signer (docs/kafka-connections.md)";
+                   AWS's signer (docs/connect/kafka.md)";
 const KERBEROS: &str = "Sprag does not support Kerberos; use a listener with SCRAM, OAuth or client certificates";
 
 /// By the beginning of a property's name. The first match applies.

@@ -199,7 +199,7 @@ def render(results: Results) -> dict[str, dict[str, str]]:
             "idle-steps": idle_steps(results),
             "scripts": scripts(results),
         },
-        "docs/benchmarks.md": {
+        "docs/internals/benchmarks.md": {
             "example": example(results),
             "waiting-side": waiting_side(results),
             "under-load": under_load(results),

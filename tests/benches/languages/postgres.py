@@ -11,7 +11,7 @@ from pathlib import Path
 
 from processes import Server, free_port, serve
 
-# See "Server settings" in docs/postgresql.md. Baselines run on the same server.
+# See "Server settings" in docs/run/postgresql.md. Baselines run on the same server.
 SIZING = ["-c", "shared_buffers=2GB", "-c", "max_wal_size=8GB"]
 
 

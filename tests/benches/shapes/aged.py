@@ -1,6 +1,6 @@
 """Operations on an installation with a million events, against one with a tenth of its data, on both engines.
 
-Release 0.4.0, which SPRAG_RELEASED_BINARY names, writes the data. docs/benchmarks.md describes the method.
+Release 0.4.0, which SPRAG_RELEASED_BINARY names, writes the data. docs/internals/benchmarks.md describes the method.
 """
 
 import itertools

@@ -28,7 +28,7 @@ fn apply_diff(source: &str, diff: &str) -> String {
 
 #[test]
 fn the_tutorial_works_as_written() {
-    let page = read_page("docs/getting-started.md");
+    let page = read_page("docs/start/getting-started.md");
     let handler = code_blocks(&page, "typescript");
     let [create, build, start, send_twice, fail, inspect, repair, call] = code_blocks(&page, "sh")[..] else {
         panic!("the tutorial's steps have changed; update this test");
@@ -100,7 +100,7 @@ fn run_the_readme(project: &Path, host: &Host, handler: &str, set_up: &str) {
 }
 
 fn run_on_two_hosts(project: &Path) {
-    let page = read_page("docs/postgresql.md");
+    let page = read_page("docs/run/postgresql.md");
     let section = page.split("\n## ").find(|it| it.starts_with("Run two hosts")).expect("the section exists");
     let [_create_database, prepare, start, send, send_after_crash] = code_blocks(section, "sh")[..] else {
         panic!("the tutorial's steps have changed; update this test");

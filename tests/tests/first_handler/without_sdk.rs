@@ -1,4 +1,4 @@
-//! Builds the component of `docs/components.md` with Cargo alone, and drops it into a running host.
+//! Builds the component of `docs/handlers/components.md` with Cargo alone, and drops it into a running host.
 
 use std::{env, fs, os::unix::fs::symlink, path::PathBuf};
 
@@ -12,7 +12,7 @@ use super::{
 
 #[test]
 fn a_component_without_an_sdk_is_dropped_in_and_called() {
-    let page = read_page("docs/components.md");
+    let page = read_page("docs/handlers/components.md");
     let [create, start, build_and_copy] = code_blocks(&page, "sh")[..] else {
         panic!("the page's steps have changed; update this test");
     };

@@ -40,7 +40,7 @@ pub(crate) struct EndpointSection {
     /// Automatic retries of failed events. Default: off.
     #[schemars(example = json!({ "base": "10s", "max": "5m", "attempts": 5 }))]
     retry: Option<RetrySection>,
-    /// Format of incoming messages; `auto` detects it for each message (docs/formats.md).
+    /// Format of incoming messages; `auto` detects it for each message (docs/connect/formats.md).
     #[schemars(transform = one_of(&[&["auto"], Format::NAMES].concat()), extend("default" = "auto"))]
     format: String,
     /// Format of published messages. With the NimBus topology, the endpoint's own topic defaults to `nimbus`.
@@ -55,7 +55,7 @@ pub(crate) struct EndpointSection {
     /// Circuit breaker: pause the endpoint while too many runs fail. Default: off.
     #[schemars(example = json!({ "minimum_runs": 10, "open": "1m" }))]
     circuit: Option<circuit::CircuitSection>,
-    /// Maximum runs per second (`/s`), minute (`/m`) or hour (`/h`), over all hosts (docs/rate-limits.md). Default: no
+    /// Maximum runs per second (`/s`), minute (`/m`) or hour (`/h`), over all hosts (docs/run/concurrency.md). Default: no
     /// limit.
     #[schemars(example = &"50/s")]
     rate: Option<String>,

@@ -35,7 +35,7 @@ pub(crate) struct IngressSection {
     /// The NAME in `POST /ingress/NAME`, and the prefix of message ids: at most 50 letters, digits, `-` and `_`.
     #[schemars(transform = name, example = &"stripe")]
     name: String,
-    /// Queue, topic or exchange that receives the events, on any broker (docs/publishing.md).
+    /// Queue, topic or exchange that receives the events, on any broker (docs/connect/publishing.md).
     #[schemars(transform = name, example = &"orders")]
     entity: EntityName,
     /// Signature scheme: `stripe`, `github`, `gitlab`, `shopify`, `slack`, `standard-webhooks`, `svix`, or a table that

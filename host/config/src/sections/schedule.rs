@@ -34,7 +34,7 @@ pub(crate) struct ScheduleSection {
     /// IANA time zone of `cron`, such as Europe/Berlin.
     #[schemars(extend("default" = "UTC"))]
     timezone: String,
-    /// Queue, topic or exchange that receives the messages, on any broker (docs/publishing.md).
+    /// Queue, topic or exchange that receives the messages, on any broker (docs/connect/publishing.md).
     #[schemars(transform = name, example = &"orders")]
     entity: EntityName,
     /// Event type of the messages.

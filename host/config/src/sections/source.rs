@@ -43,7 +43,7 @@ pub(super) struct SourceSection {
     #[schemars(example = &"EventTypeId LIKE 'Order%'")]
     filter: Option<String>,
     /// Service Bus only. `direct` processes messages on the broker. `connector` stores them in the host's engine first,
-    /// which workflows and calls need (docs/service-bus-connector.md).
+    /// which workflows and calls need (docs/connect/azure-service-bus.md).
     #[schemars(extend("default" = "direct"))]
     mode: SourceMode,
     /// Service Bus only: the subscription forwards to a queue with the endpoint's name. If false, a connector reads the

@@ -28,7 +28,7 @@ pub struct Endpoint {
     #[schemars(transform = name, example = &"billing")]
     pub name: EndpointName,
     /// Maximum concurrent sessions on each host, or concurrent messages if the source has no sessions. Default: 64,
-    /// plus as many that wait for a response as the host's memory allows (docs/concurrency.md).
+    /// plus as many that wait for a response as the host's memory allows (docs/run/concurrency.md).
     #[schemars(range(min = 1, max = 4_096), example = 64)]
     pub concurrency: Option<u32>,
     /// Maximum messages of one session that are fetched and committed together. 1 turns batching off.
@@ -53,7 +53,7 @@ pub struct Endpoint {
     /// Let `sprag run` use an in-memory store or inbox, whose data is lost when the host stops.
     #[schemars(extend("default" = false))]
     pub allow_volatile: bool,
-    /// Queues, topics and exchanges that handlers may publish to, on any broker (docs/publishing.md). Default: all.
+    /// Queues, topics and exchanges that handlers may publish to, on any broker (docs/connect/publishing.md). Default: all.
     #[schemars(transform = name, example = ["invoices"])]
     pub publish: Option<Vec<EntityName>>,
     /// Message types that clients may run as read-only queries (docs/api.md). Default: none.
@@ -79,7 +79,7 @@ pub struct Endpoint {
     #[schemars(extend("default" = false))]
     pub keep_bodies: bool,
     /// Delete the oldest completed events while the embedded engine uses over 75% of `max_size`, to keep room for new
-    /// messages. Inbox records and unresolved work stay (docs/retention.md).
+    /// messages. Inbox records and unresolved work stay (docs/run/retention.md).
     #[schemars(extend("default" = false))]
     pub drop_history_when_full: bool,
     /// The queue or subscription to receive from.

@@ -14,7 +14,7 @@ use crate::schema::{duration, name, one_of, secret, size};
 #[derive(Debug, Clone, Deserialize, JsonSchema)]
 pub struct HostOptions {
     /// Where queues and topics are stored: `embedded`, or the NAME of a PostgreSQL [store.NAME], which several hosts
-    /// can share (docs/postgresql.md). Default: embedded.
+    /// can share (docs/run/postgresql.md). Default: embedded.
     #[schemars(transform = name, example = &"main")]
     pub engine: Option<String>,
     /// Data directory, relative to this file. Only one process can use it at a time.

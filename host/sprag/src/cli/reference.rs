@@ -1,4 +1,4 @@
-//! Generates `docs/commands.md` from the argument definitions, and checks that it is current.
+//! Generates `docs/reference/commands.md` from the argument definitions, and checks that it is current.
 
 use std::{env, fs, path::Path};
 
@@ -169,7 +169,7 @@ fn cell(text: &str) -> String {
 
 #[test]
 fn the_command_reference_is_current() {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/commands.md");
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/commands.md");
     let text = render();
     for expected in ["\n## sprag events show\n", "Alias: `mend-session`", "`SPRAG_TOKEN`", "`--lines`", "Exit codes"] {
         assert!(text.contains(expected), "{expected}");
@@ -179,6 +179,6 @@ fn the_command_reference_is_current() {
     }
     assert!(
         fs::read_to_string(&file).unwrap() == text,
-        "docs/commands.md is outdated; run: SPRAG_WRITE_DOCS=1 ./x test the_command_reference_is_current"
+        "docs/reference/commands.md is outdated; run: SPRAG_WRITE_DOCS=1 ./x test the_command_reference_is_current"
     );
 }

@@ -36,7 +36,7 @@ const SOURCES: [(&str, usize); 14] = [
 const SKIPPED: [&str; 9] = ["target", "node_modules", "dist", "out", "bin", "obj", "__pycache__", "tests", "tests.rs"];
 
 /// The generated reference, whose examples are checked in the help texts, and the faulty examples of this test.
-const SKIPPED_PATHS: [&str; 3] = ["docs/commands.md", "cli/suggestions.rs", "cli/suggestions"];
+const SKIPPED_PATHS: [&str; 3] = ["docs/reference/commands.md", "cli/suggestions.rs", "cli/suggestions"];
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")

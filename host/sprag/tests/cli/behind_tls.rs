@@ -1,4 +1,4 @@
-//! A host behind a proxy that speaks TLS, as `docs/security.md` has it, and the verbs that speak to it.
+//! A host behind a proxy that speaks TLS, as `docs/run/security.md` has it, and the verbs that speak to it.
 
 use std::{net::SocketAddr, path::Path, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! The consecutive round trips to PostgreSQL of calls and steps, as `docs/postgresql.md` lists them.
+//! The consecutive round trips to PostgreSQL of calls and steps, as `docs/run/postgresql.md` lists them.
 
 use sprag_api::call::{Answer, CallState};
 use sprag_core::{
